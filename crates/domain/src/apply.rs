@@ -225,7 +225,14 @@ fn dispatch(state: &mut State, at: Stamp, entry: &Entry) -> Result<(Change, Answ
             let answer = Answer::Group(order.group.clone());
             Ok((group::config::update(state, order)?, answer))
         }
-        Command::RestartGroup { group } => Ok((group::config::restart(state, &group)?, Answer::Group(group))),
+        Command::RestartGroup { group } => {
+            let change = group::config::restart(state, &group, actor, &entry.seed.reason)?;
+            Ok((change, Answer::Group(group)))
+        }
+        Command::SetGroupPolicy(order) => {
+            let answer = Answer::Group(order.group.clone());
+            Ok((group::policy::set(state, order)?, answer))
+        }
         Command::AdvanceReplication(order) => group::failover::advance(state, at, order).map(plain),
         Command::ManageReplication(order) => {
             let answer = Answer::Group(order.group.clone());
@@ -450,6 +457,7 @@ fn action_of(command: &Command) -> (String, String) {
         Command::UnfenceGroup { .. } => ("group.unfence", String::new()),
         Command::UpdateGroupConfig(order) => ("group.configure", order.summary()),
         Command::RestartGroup { .. } => ("group.restart", String::new()),
+        Command::SetGroupPolicy(order) => ("group.set_policy", order.summary()),
         Command::AdvanceReplication(order) => order.transition.summary(),
         Command::ManageReplication(order) => order.summary(),
         Command::ReportStep(report) => (

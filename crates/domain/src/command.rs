@@ -91,6 +91,7 @@ pub enum Command {
     ManageReplication(replication::commands::Manage),
     Backup(backup::Command),
     Migration(migration::Order),
+    SetGroupPolicy(crate::group::policy::SetPolicy),
     /// What a later release might bring: a command that only rehearsals of an upgrade know.
     #[cfg(feature = "mutants")]
     Rehearse(Region),

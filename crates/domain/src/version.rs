@@ -17,6 +17,8 @@ use crate::command::Command;
 use crate::ids::NodeId;
 use crate::operation::StepResult;
 use crate::refusal::Refusal;
+use crate::replication::commands::{Action, Manage};
+use crate::replication::{Advance, Transition};
 use crate::state::{Change, State};
 use crate::tenant::Create;
 use crate::{alert, backup};
@@ -99,6 +101,25 @@ pub fn reads_entry(known: Versions, format: u16) -> bool {
 pub fn since(command: &Command) -> u32 {
     match command {
         Command::Found(order) => order.version,
+        Command::SetGroupPolicy(_)
+        | Command::CreateTenant(Create { zone: Some(_), .. })
+        | Command::AdvanceReplication(Advance {
+            transition: Transition::Distrust(_) | Transition::SwitchOverForUpdate { .. },
+            ..
+        })
+        | Command::ManageReplication(Manage {
+            action: Action::ForceDurability(_),
+            ..
+        }) => CHECKED_RESTORES,
+        Command::Backup(backup::Command::Import(order)) if order.create.zone.is_some() => CHECKED_RESTORES,
+        Command::ReportMember(order) if order.facts.config.iter().any(|status| status.needs_version_10()) => {
+            CHECKED_RESTORES
+        }
+        Command::ReportAlerts(order)
+            if order.raised.iter().any(|a| a.kind == alert::Kind::RestartPending) =>
+        {
+            CHECKED_RESTORES
+        }
         Command::Backup(order) if differences::are_accepted_by(order) => CHECKED_RESTORES,
         Command::ReportStep(report) if differences::are_in(report.result.as_ref()) => CHECKED_RESTORES,
         Command::Backup(backup::Command::Remove(_)) => CHECKED_RESTORES,
@@ -233,6 +254,7 @@ pub fn name(command: &Command) -> &'static str {
         Command::PushSchema(_) => "PushSchema",
         Command::UpdateGroupConfig(_) => "UpdateGroupConfig",
         Command::RestartGroup { .. } => "RestartGroup",
+        Command::SetGroupPolicy(_) => "SetGroupPolicy",
         Command::AdvanceReplication(_) => "AdvanceReplication",
         Command::ManageReplication(_) => "ManageReplication",
         Command::Backup(_) => "Backup",

@@ -1,6 +1,6 @@
 //! Converts regions, groups, members and endpoints.
 
-use reeve_domain::group::{Endpoint, Group, Member, MemberStatus, Region};
+use reeve_domain::group::{Endpoint, Group, Member, MemberStatus, Region, policy, updates};
 use reeve_domain::plan::AgentLiveness;
 use reeve_domain::{Stamp, State};
 
@@ -46,8 +46,15 @@ pub fn group(state: &State, group: &Group, liveness: &AgentLiveness, now: Stamp)
             last_seen: seen
                 .map(|s| time::duration(std::time::Duration::from_millis(now.millis_since(s.seen)))),
             lag_bytes: seen.map_or(0, |s| s.lag_bytes),
+            zone: member.zone.as_ref().map(ToString::to_string).unwrap_or_default(),
+            priority: member.priority.map(u32::from),
+            programs_replaced: updates::is_outdated(member),
         }
     });
+    let maintenance = state
+        .group_configs
+        .get(&group.name)
+        .map(|config| &config.maintenance);
     v1::Group {
         name: group.name.to_string(),
         region: group.region.to_string(),
@@ -59,5 +66,13 @@ pub fn group(state: &State, group: &Group, liveness: &AgentLiveness, now: Stamp)
         databases: state.databases_in(&group.name) as u32,
         capacity: group.capacity,
         mod_revision: group.modified.0,
+        only_zone: policy::only_zone(state, group)
+            .map(ToString::to_string)
+            .unwrap_or_default(),
+        automatic_restarts_off: maintenance.is_some_and(|maintenance| maintenance.restarts_off),
+        maintenance_window: maintenance
+            .and_then(|maintenance| maintenance.window)
+            .map(|window| window.to_string())
+            .unwrap_or_default(),
     }
 }

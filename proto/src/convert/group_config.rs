@@ -30,6 +30,7 @@ pub fn group_config(state: &State, group: &Name) -> v1::GroupConfig {
         revision: config.revision.0,
         restart_revision: config.restart_revision.0,
         read_revision: state.revision.0,
+        restart_for_update: false,
     }
 }
 
@@ -95,6 +96,8 @@ pub fn config_status(from: &Status) -> v1::ConfigStatus {
     v1::ConfigStatus {
         revision: from.revision.0,
         restart_revision: from.restart_revision.0,
+        programs_replaced: from.programs_replaced,
+        lowers_limits: from.lowers_limits,
         settings: settings.collect(),
     }
 }
@@ -120,6 +123,8 @@ pub(super) fn config_status_from_wire(wire: &v1::ConfigStatus) -> Status {
     Status {
         revision: Revision(wire.revision),
         restart_revision: Revision(wire.restart_revision),
+        programs_replaced: wire.programs_replaced,
+        lowers_limits: wire.lowers_limits,
         settings: wire.settings.iter().filter_map(read).take(STATUSES_MAX).collect(),
     }
 }

@@ -145,6 +145,7 @@ pub struct NewTenantSpec {
     pub labels: BTreeMap<String, String>,
     pub scheduling: SchedulingOptions,
     pub locale: Option<String>,
+    pub zone: Option<Name>,
     pub database_settings: DatabaseSettings,
 }
 
@@ -216,6 +217,10 @@ pub fn wanted_from_wire(wire: &v1::CreateTenantRequest) -> Result<NewTenantSpec,
         labels: labels_from_wire("labels", &wire.labels)?,
         scheduling: scheduling_from_wire(wire.turn.as_ref())?,
         database_settings: database_settings_from_wire(wire.import.as_ref())?,
+        zone: match wire.zone.as_str() {
+            "" => None,
+            text => Some(Name::parse(text).map_err(|error| BadField::new("zone", error))?),
+        },
         locale: match wire.locale.as_str() {
             "" => None,
             text => Some(reeve_domain::tenant::locale::parse(text).map_err(|e| BadField::new("locale", e))?),

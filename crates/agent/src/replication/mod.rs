@@ -14,6 +14,7 @@ mod follow;
 mod health;
 mod heartbeat;
 mod history;
+mod in_place;
 mod lease;
 mod member;
 mod primary;

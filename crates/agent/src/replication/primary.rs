@@ -53,7 +53,7 @@ impl Member {
                 let repaired = repaired.map_err(|error| error.of("unlogged sequences may be unreadable"));
                 self.note("sequences", repaired);
             }
-            let why = self.serve(is_candidate).await;
+            let why = self.serve_across_restarts(is_candidate).await;
             warn!(why, "PostgreSQL is no longer the primary");
         }
         if self.may_be_primary() {
@@ -105,7 +105,7 @@ impl Member {
     }
 
     /// Runs the primary, and returns why it has ended or must be killed.
-    async fn serve(self: &Arc<Member>, is_new: bool) -> &'static str {
+    pub(super) async fn serve(self: &Arc<Member>, is_new: bool) -> &'static str {
         let (applied, applied_revision) = watch::channel(None);
         let (beat, last_beat) = watch::channel(Instant::now());
         // Dropping the set stops the heartbeat.

@@ -229,6 +229,14 @@ impl<'a> Supervisor<'a> {
             // Replay pauses at a limit that the primary has raised, and the next start raises it here.
             host.shut_down().await?;
         }
+        if self.follows
+            && probe.upstream_lsn.is_none()
+            && quiet > QUERY_TIMEOUT
+            && host.has_new_programs().await
+        {
+            // The old postmaster may be unable to load the new WAL receiver, and a promotion may be waiting for it.
+            host.shut_down().await?;
+        }
         let is_slow = |(since, ..): (Instant, _, _)| self.end.is_none() && since.elapsed() > REPLAY_TIMEOUT;
         if member.is_unhealthy() {
             if host.mode() != Mode::Closed {

@@ -32,6 +32,7 @@ pub(super) async fn run(args: DismissWal, session: &Session) -> Result<(), Failu
         action: Action::DismissWal(member.clone()),
         reason: &args.reason,
         trial: args.trial,
+        accept_data_loss: false,
         unchanged: format!("the diverged WAL of {member} was not dismissed"),
     };
     let would = format!("the diverged WAL of {member} would no longer be reported");

@@ -38,6 +38,9 @@ pub struct Pause {
 pub struct Resume {
     /// The group's name
     group: String,
+    /// Go on even if this may discard acknowledged commits, which is possible only while the group has no working primary
+    #[arg(long)]
+    accept_data_loss: bool,
     /// The reason, in one line, for the audit log
     #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]
     reason: String,
@@ -55,6 +58,9 @@ pub struct Durability {
     group: String,
     #[arg(value_enum)]
     mode: Mode,
+    /// Go on even if this may discard acknowledged commits, which is possible only while the group has no working primary
+    #[arg(long)]
+    accept_data_loss: bool,
     #[command(flatten)]
     options: Options,
 }
@@ -100,6 +106,9 @@ struct Standby {
     /// The standby's name, to confirm; prompted for on a terminal
     #[arg(long, value_name = "MEMBER")]
     confirm: Option<String>,
+    /// Go on even if this may discard acknowledged commits, which is possible only while the group has no working primary
+    #[arg(long)]
+    accept_data_loss: bool,
     #[command(flatten)]
     options: Options,
 }
@@ -110,6 +119,7 @@ pub(super) struct Change<'a> {
     pub action: Action,
     pub reason: &'a str,
     pub trial: DryRunArgs,
+    pub accept_data_loss: bool,
     /// What did not happen, if it is refused.
     pub unchanged: String,
 }
@@ -121,6 +131,7 @@ impl Change<'_> {
             group: self.group.to_owned(),
             reason: self.reason.to_owned(),
             validate_only: self.trial.dry_run,
+            accept_data_loss: self.accept_data_loss,
             action: Some(self.action.clone()),
         };
         match session
@@ -130,7 +141,9 @@ impl Change<'_> {
             .await
         {
             Ok(answer) => Ok(answer.into_inner().status.unwrap_or_default()),
-            Err(status) => Err(with_next_command(status.into(), self.group).doing(&self.unchanged)),
+            Err(status) => {
+                Err(with_next_command(status.into(), self.group, &self.action).doing(&self.unchanged))
+            }
         }
     }
 
@@ -144,7 +157,15 @@ impl Change<'_> {
         let Some(group) = super::get(self.group, session).await? else {
             return Ok(());
         };
-        let replication = Some(Replication::from(status));
+        let is_setting = matches!(self.action, Action::Pause(_) | Action::Resume(_));
+        let replication = Some(match self.trial.dry_run && !is_setting {
+            // The answer is the first moment of the change, in which a healthy group looks broken.
+            true => Replication::from(&ReplicationStatus {
+                durability: status.durability,
+                ..super::status::replication(session, self.group).await?
+            }),
+            false => Replication::from(status),
+        });
         self.trial
             .print(session, would, GroupDetail { group, replication })
     }
@@ -165,9 +186,14 @@ impl Change<'_> {
     }
 }
 
-fn with_next_command(failure: Failure, group: &str) -> Failure {
+fn with_next_command(failure: Failure, group: &str, action: &Action) -> Failure {
     let fix = match (failure.reason, failure.field.as_deref()) {
         (Some(ErrorReason::Fenced), _) => format!("wait until `reeve group get {group}` shows a primary"),
+        (Some(ErrorReason::BadField), Some("accept_data_loss")) if !matches!(action, Action::Failover(_)) => {
+            format!(
+                "start the members that `reeve group get {group}` waits for, or repeat this command with --accept-data-loss"
+            )
+        }
         (Some(ErrorReason::BadField), Some("accept_data_loss")) => {
             format!("run `reeve group switchover {group}`, or repeat this command with --accept-data-loss")
         }
@@ -192,6 +218,7 @@ pub(super) async fn pause(args: Pause, session: &Session) -> Result<(), Failure>
         action: Action::Pause(args.pause.try_into().unwrap_or_default()),
         reason: &args.reason,
         trial: args.trial,
+        accept_data_loss: false,
         unchanged: format!("automatic failover of {group} was not paused"),
     };
     let would = format!("automatic failover of {group} would be paused");
@@ -205,6 +232,7 @@ pub(super) async fn resume(args: Resume, session: &Session) -> Result<(), Failur
         action: Action::Resume(request::Resume {}),
         reason: &args.reason,
         trial: args.trial,
+        accept_data_loss: args.accept_data_loss,
         unchanged: format!("automatic failover of {group} was not resumed"),
     };
     let would = format!("automatic failover of {group} would be resumed");
@@ -212,7 +240,9 @@ pub(super) async fn resume(args: Resume, session: &Session) -> Result<(), Failur
 }
 
 pub(super) async fn durability(args: Durability, session: &Session) -> Result<(), Failure> {
-    let Durability { group, mode, options } = &args;
+    let Durability {
+        group, mode, options, ..
+    } = &args;
     let durability = match mode {
         Mode::Strict => v1::Durability::Strict,
         Mode::Available => v1::Durability::Available,
@@ -224,6 +254,7 @@ pub(super) async fn durability(args: Durability, session: &Session) -> Result<()
         action: Action::SetDurability(durability.into()),
         reason: &options.reason,
         trial: options.trial,
+        accept_data_loss: args.accept_data_loss,
         unchanged: format!("the durability of {group} was not changed"),
     };
     let would = format!("the durability of {group} would be set");
@@ -266,6 +297,7 @@ impl Standby {
             action,
             reason: &self.options.reason,
             trial: self.options.trial,
+            accept_data_loss: self.accept_data_loss,
             unchanged: stake.stays,
         })
     }

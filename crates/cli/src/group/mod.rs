@@ -3,6 +3,7 @@
 mod config;
 mod dismiss;
 mod manage;
+mod policy;
 mod promote;
 mod restart;
 pub(crate) mod status;
@@ -57,6 +58,8 @@ enum Verb {
     RemoveMember(manage::RemoveMember),
     Reinit(manage::Reinit),
     DismissWal(dismiss::DismissWal),
+    SetMember(policy::SetMember),
+    Maintenance(policy::Maintenance),
     Drain(crate::backup::relocate::Drain),
     Recover(crate::backup::recover::Recover),
     Progress(crate::backup::evacuation::Progress),
@@ -111,6 +114,8 @@ pub async fn run(group: Group, session: &Session) -> Result<(), Failure> {
         Verb::RemoveMember(args) => manage::remove_member(args, session).await,
         Verb::Reinit(args) => manage::reinit(args, session).await,
         Verb::DismissWal(args) => dismiss::run(args, session).await,
+        Verb::SetMember(args) => policy::set_member(args, session).await,
+        Verb::Maintenance(args) => policy::maintenance(args, session).await,
         Verb::Drain(args) => crate::backup::relocate::drain(args, session).await,
         Verb::Recover(args) => crate::backup::recover::run(args, session).await,
         Verb::Progress(args) => crate::backup::evacuation::progress(args, session).await,

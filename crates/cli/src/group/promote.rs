@@ -93,6 +93,7 @@ async fn run(args: Promotion, action: Action, session: &Session) -> Result<(), F
         action,
         reason: &options.reason,
         trial: options.trial,
+        accept_data_loss: false,
         unchanged: format!("the primary of {group} was not changed"),
     };
     let old = primary(session, group)

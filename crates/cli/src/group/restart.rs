@@ -12,7 +12,7 @@ use crate::session::Session;
 /// Restart a group's PostgreSQL, which applies the settings that wait for a restart
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve group restart vn-1\n  reeve group restart vn-1 --reason 'new shared_buffers' --no-wait\n\nEvery connection to the group is closed. Standbys restart first, one at a time; then the primary switches over to one of them and restarts. If PostgreSQL does not start with a new setting, it starts with the previous value, and the exit code is 8."
+    after_help = "Examples:\n  reeve group restart vn-1\n  reeve group restart vn-1 --reason 'new shared_buffers' --no-wait\n\nEvery connection to the group is closed. Standbys restart first, one at a time; then the primary switches over to one of them and restarts. To lower a limit such as max_connections, the primary restarts first and stays the primary. If PostgreSQL does not start with a new setting, it starts with the previous value, and the exit code is 8."
 )]
 pub struct Restart {
     /// The group's name
@@ -34,7 +34,10 @@ pub(super) async fn run(Restart { group, options }: Restart, session: &Session) 
         .into_inner();
     let before = GroupConfig::new(&group, &answer.config.unwrap_or_default(), &answer.members);
     let is_rolling = before.members.len() > 1;
-    let order = if is_rolling {
+    let mut statuses = answer.members.iter().filter_map(|member| member.status.as_ref());
+    let order = if statuses.any(|status| status.lowers_limits) {
+        ": the primary first, which lowers a limit, then the standbys one at a time"
+    } else if is_rolling {
         ": the standbys one at a time, then the primary by a switchover"
     } else {
         ""

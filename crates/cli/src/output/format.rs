@@ -52,7 +52,7 @@ const LISTING: [&str; 9] = [
 ];
 
 /// What shows one thing.
-const SHOWING: [&str; 75] = [
+const SHOWING: [&str; 77] = [
     "tenant create",
     "tenant get",
     "tenant status",
@@ -84,6 +84,8 @@ const SHOWING: [&str; 75] = [
     "group remove-member",
     "group reinit",
     "group dismiss-wal",
+    "group set-member",
+    "group maintenance",
     "region create",
     "principal revoke",
     "whoami",

@@ -206,7 +206,7 @@ fn groups_say_who_writes_and_how_full_they_are() {
             seconds: 1,
             nanos: 500_000_000,
         }),
-        lag_bytes: 0,
+        ..Default::default()
     };
     let given = v1::Group {
         name: "vn-1".into(),

@@ -48,6 +48,9 @@ pub struct Create {
     /// ICU locale by which its database sorts text, such as vi-VN; by code point by default. Cannot be changed later
     #[arg(long, value_name = "LOCALE")]
     pub locale: Option<String>,
+    /// Place it on a group whose primary is in this zone
+    #[arg(long, value_name = "ZONE")]
+    zone: Option<String>,
     /// Display name
     #[arg(long, value_name = "TEXT")]
     display_name: Option<String>,
@@ -186,6 +189,7 @@ fn order(args: &Create, schema_version: u32, request_id: String) -> Result<v1::C
         validate_only: args.trial.dry_run,
         turn: args.order.wire(),
         locale: args.locale.clone().unwrap_or_default(),
+        zone: args.zone.clone().unwrap_or_default(),
         import: None,
     })
 }

@@ -53,11 +53,13 @@ pub enum Kind {
     RestoreFailed,
     /// A store's copy is not up to date.
     BackupCopyBehind,
+    /// PostgreSQL's programs were replaced, and it has not been restarted.
+    RestartPending,
 }
 
 impl Kind {
     /// All of them; the worst are the first.
-    pub const ALL: [Kind; 23] = [
+    pub const ALL: [Kind; 24] = [
         Kind::GroupWithoutPrimary,
         Kind::AgentSilent,
         Kind::PostgresDown,
@@ -74,6 +76,7 @@ impl Kind {
         Kind::BackupCopyBehind,
         Kind::NoSafeStandby,
         Kind::StandbyDown,
+        Kind::RestartPending,
         Kind::IsolationFindingWarning,
         Kind::TransactionIdsAging,
         Kind::OperationStuck,
@@ -102,6 +105,7 @@ impl Kind {
             Kind::GroupWithoutPrimary => "GroupWithoutPrimary",
             Kind::NoSafeStandby => "NoSafeStandby",
             Kind::StandbyDown => "StandbyDown",
+            Kind::RestartPending => "RestartPending",
             Kind::BackupStoreMissing => "BackupStoreMissing",
             Kind::BackupCopyBehind => "BackupCopyBehind",
             Kind::BackupOverdue => "BackupOverdue",
@@ -160,6 +164,7 @@ impl Kind {
             | Kind::TransactionIdsAging
             | Kind::NoSafeStandby
             | Kind::StandbyDown
+            | Kind::RestartPending
             | Kind::OperationStuck
             | Kind::RolloutStuck
             | Kind::SchemaDrift
@@ -196,6 +201,7 @@ impl Kind {
             Kind::GroupWithoutPrimary => "a group has no primary: its tenants cannot write",
             Kind::NoSafeStandby => "a group cannot fail over automatically if it loses its primary",
             Kind::StandbyDown => "a standby's agent or PostgreSQL does not answer",
+            Kind::RestartPending => "PostgreSQL was updated, and needs a restart",
             Kind::BackupStoreMissing => "a region has no backup store",
             Kind::BackupCopyBehind => "the copy of a backup store is not up to date",
             Kind::BackupOverdue => "tenants have missed their scheduled backups",

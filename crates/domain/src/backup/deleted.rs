@@ -109,6 +109,7 @@ impl Profile {
             audit_key: identity.audit_key,
             turn: Default::default(),
             locale: self.locale,
+            zone: None,
             database_settings: self.database_settings,
         }
     }

@@ -7,13 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::policy::Maintenance;
 use super::{Group, Member, MemberStatus};
 use crate::audit;
 use crate::ids::Revision;
 use crate::refusal::Refusal;
-use crate::replication::{LEASE_EXPIRED_MS, Observation, Role};
+use crate::replication::{LEASE_EXPIRED_MS, Observation, Requester, Role};
 use crate::state::{Change, State};
 use crate::values::Name;
+use crate::version;
 
 /// The most settings that a group may have.
 pub const SETTINGS_MAX: usize = 100;
@@ -27,6 +29,11 @@ pub struct Config {
     pub revision: Revision,
     /// Of the last restart request; 0 if there was none.
     pub restart_revision: Revision,
+    /// Who asked for that restart, for the history of the change of primary that it causes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restart_requester: Option<Requester>,
+    #[serde(default, skip_serializing_if = "Maintenance::is_default")]
+    pub maintenance: Maintenance,
 }
 
 /// The desired value of one setting.
@@ -48,6 +55,25 @@ pub struct Status {
     pub restart_revision: Revision,
     /// The group's settings, the defaults sized from memory, and any other setting that waits for a restart.
     pub settings: BTreeMap<String, SettingStatus>,
+    /// PostgreSQL runs from program files that have been replaced since it started.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub programs_replaced: bool,
+    /// A primary with standbys waits for a restart that lowers a limit, such as `max_connections`. A standby cannot run with
+    /// less than its primary, so the primary restarts first, and stays the primary.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lowers_limits: bool,
+}
+
+impl Status {
+    /// Whether it uses a field that came with cluster version 10.
+    pub(crate) fn needs_version_10(&self) -> bool {
+        self.programs_replaced || self.lowers_limits
+    }
+
+    /// Removes those fields.
+    pub fn remove_version_10_fields(&mut self) {
+        (self.programs_replaced, self.lowers_limits) = (false, false);
+    }
 }
 
 /// One setting on one member.
@@ -131,7 +157,7 @@ fn is_rejected(group: &Group, name: &str) -> bool {
 }
 
 /// Asks every member to restart PostgreSQL once. An agent that is away does so when it is back.
-pub fn restart(state: &mut State, name: &Name) -> Result<Change, Refusal> {
+pub fn restart(state: &mut State, name: &Name, actor: &str, reason: &str) -> Result<Change, Refusal> {
     // Such an agent would restart by surprise on the day that it is upgraded.
     let mut members = state.group(name)?.members.iter();
     if let Some(old) = members.find(|m| m.status != MemberStatus::Joining && m.facts.config.is_none()) {
@@ -141,14 +167,49 @@ pub fn restart(state: &mut State, name: &Name) -> Result<Change, Refusal> {
     }
     let mut config = state.group_configs.get(name).cloned().unwrap_or_default();
     config.restart_revision = state.revision.next();
+    if state.cluster.version >= version::CHECKED_RESTORES {
+        let parts = ["group restart", reason]
+            .into_iter()
+            .filter(|part| !part.is_empty());
+        config.restart_requester = Some(Requester {
+            actor: actor.to_owned(),
+            reason: parts.collect::<Vec<_>>().join(": "),
+        });
+    }
     state.group_configs.insert(name.clone(), config);
     Ok(Change::group(name))
 }
 
-/// The member of a group with standbys that may restart now: one at a time, the primary last, and each only while the
-/// others stream. A standby whose agent does not report restarts when it is back.
+/// Whether a member has yet to do the restart that a person asked for.
+pub(super) fn is_restart_requested(state: &State, group: &Group, member: &Member) -> bool {
+    let both = state
+        .group_configs
+        .get(&group.name)
+        .zip(member.facts.config.as_ref());
+    both.is_some_and(|(config, status)| status.restart_revision < config.restart_revision)
+}
+
+/// The member of a group with standbys that may do a requested restart now.
 pub fn next_to_restart<'a>(state: &State, group: &'a Group, seen: &Observation) -> Option<&'a Name> {
-    let wanted = state.group_configs.get(&group.name)?.restart_revision;
+    let is_due = |member: &Member| is_restart_requested(state, group, member);
+    let next = next_due(state, group, seen, is_due)?;
+    let primary = group.primary_member().filter(|primary| is_due(primary));
+    match primary.and_then(|primary| primary.facts.config.as_ref()) {
+        // The order depends on what the primary makes of the newest settings.
+        Some(status) if status.revision < state.group_configs.get(&group.name)?.revision => None,
+        Some(status) if status.lowers_limits => Some(&group.primary),
+        _ => Some(next),
+    }
+}
+
+/// The next of the members that are due for a restart: one at a time, the primary last, and each only while the others
+/// stream. A standby whose agent does not report restarts when it is back.
+pub(super) fn next_due<'a>(
+    state: &State,
+    group: &'a Group,
+    seen: &Observation,
+    is_due: impl Fn(&Member) -> bool,
+) -> Option<&'a Name> {
     let primary = seen
         .reports
         .get(&group.primary)
@@ -158,12 +219,7 @@ pub fn next_to_restart<'a>(state: &State, group: &'a Group, seen: &Observation) 
     if !state.is_steady(&group.name) || !knows_all {
         return None;
     }
-    let is_due = |m: &&Member| {
-        m.facts
-            .config
-            .as_ref()
-            .is_some_and(|s| s.restart_revision < wanted)
-    };
+    let is_due = |member: &&Member| is_due(member);
     let streams = |m: &&Member| {
         let is_standby = seen.reports.get(&m.name).is_some_and(|r| r.role == Role::Standby);
         is_standby && primary.standbys.get(&m.name).is_some_and(|s| s.streaming)

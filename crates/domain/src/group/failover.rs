@@ -1,15 +1,16 @@
 //! Carries a change of primary or of members over to the rest of State: operations, principals and join tokens.
 
 use crate::access;
-use crate::group::Group;
+use crate::group::{Group, config};
 use crate::ids::Stamp;
 use crate::operation;
 use crate::policy::Role;
 use crate::refusal::Refusal;
 use crate::replication::commands::{self, Action, Manage};
-use crate::replication::{self, Advance, Decision, Observation, Replication, Report, Transition};
+use crate::replication::{self, Advance, Decision, Observation, Replication, Report, Requester, Transition};
 use crate::state::{Change, State};
 use crate::values::Name;
+use crate::version;
 
 /// The name of a member's replication slot has a prefix, and at most 63 bytes.
 const MEMBER_NAME_BYTES_MAX: usize = 56;
@@ -33,17 +34,55 @@ pub fn check_standby(state: &State, group: &Group, agent: &Name, region: &Name) 
 pub fn advance(state: &mut State, at: Stamp, order: Advance) -> Result<Change, Refusal> {
     let name = order.group.clone();
     let before = (state.is_steady(&name), state.group(&name)?.epoch);
+    let requester = restart_requester(state, &order);
     let change = replication::advance(state, at, order)?;
+    if let Some(requester) = requester {
+        set_requester(state, &name, requester);
+    }
     if state.is_steady(&name) && before != (true, state.group(&name)?.epoch) {
         operation::follow_primary(state, at, &name);
     }
     Ok(change)
 }
 
+/// Who asked for the restart, if the primary has shut down for one.
+fn restart_requester(state: &State, order: &Advance) -> Option<Requester> {
+    let group = state.groups.get(&order.group)?;
+    let has_shut_down =
+        matches!(&order.transition, Transition::Elect(election) if election.shutdown_lsn.is_some());
+    let is_restart = has_shut_down
+        && state.is_steady(&group.name)
+        && config::is_restart_requested(state, group, group.primary_member()?);
+    state
+        .group_configs
+        .get(&group.name)?
+        .restart_requester
+        .clone()
+        .filter(|_| is_restart)
+}
+
+/// Does nothing unless the group is changing its primary.
+fn set_requester(state: &mut State, group: &Name, requester: Requester) {
+    if state.cluster.version >= version::CHECKED_RESTORES
+        && !state.is_steady(group)
+        && let Some(replication) = state.replication.get_mut(group)
+    {
+        replication.requester = Some(requester);
+    }
+}
+
 /// Carries out an operator's command. A removed member loses its rights, and its join tokens are cancelled.
 pub fn manage(state: &mut State, at: Stamp, actor: &str, order: Manage) -> Result<Change, Refusal> {
     let action = order.action.clone();
+    let (name, reason) = (order.group.clone(), order.reason.clone());
     let change = commands::manage(state, at, actor, order)?;
+    if matches!(
+        action,
+        Action::Switchover { .. } | Action::Failover { .. } | Action::ForceDurability(_)
+    ) {
+        let actor = actor.to_owned();
+        set_requester(state, &name, Requester { actor, reason });
+    }
     if let Action::RemoveMember(member) = action {
         let principal = access::agent_principal(state, &member);
         access::revoke(state, &principal)?;
@@ -77,11 +116,14 @@ pub fn can_fail_over(
         lease_age_ms: u64::MAX,
     };
     let decision = replication::plan(group, replication, &primary_lost, now);
-    replication.has_primary() && matches!(decision, Decision::Commit(Transition::Elect(_)))
+    replication.has_primary()
+        && !replication.is_restored()
+        && matches!(decision, Decision::Commit(Transition::Elect(_)))
 }
 
-/// Whether operators count on an automatic failover: the group has a standby in its region, and is not paused.
+/// Whether operators count on an automatic failover: the group has a standby in its region that may be promoted, and is not paused.
 pub fn is_expected(group: &Group, replication: &Replication, now: Stamp) -> bool {
     let mut standbys = group.standbys();
-    standbys.any(|m| replication.share_region(&m.name, &group.primary)) && !replication.is_paused(now)
+    standbys.any(|m| replication.share_region(&m.name, &group.primary) && group.is_promotable(&m.name))
+        && !replication.is_paused(now)
 }

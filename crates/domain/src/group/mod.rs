@@ -4,7 +4,10 @@ pub mod admission;
 pub mod config;
 pub mod failover;
 mod placement;
+pub mod policy;
 pub mod protected;
+pub mod updates;
+pub mod window;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -52,6 +55,12 @@ pub struct Member {
     pub name: Name,
     pub status: MemberStatus,
     pub facts: Facts,
+    /// The failure domain of its host, within its region.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub zone: Option<Name>,
+    /// See [`Group::priority_of`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub priority: Option<u8>,
 }
 
 /// What its agent last said.
@@ -183,6 +192,8 @@ pub fn enrol(state: &mut State, agent: &Name, region: &Name, group: &Name) -> Re
         name: agent.clone(),
         status: MemberStatus::Joining,
         facts: Facts::default(),
+        zone: None,
+        priority: None,
     };
     let revision = state.revision.next();
     match state.groups.get(group) {

@@ -11,7 +11,8 @@ use crate::tenant::{Class, Create, Tenant, database_settings};
 use crate::values::Name;
 
 /// Chooses where a new database goes: in its home region, ready, unfenced, with room, with no member in a region that the
-/// tenant does not allow, with an agent that can apply its schema and its locale, the emptiest first.
+/// tenant does not allow, with an agent that can apply its schema and its locale, in the zone that it asks for. Groups that
+/// span zones come first, then the emptiest.
 pub fn place<'a>(state: &'a State, region: &'a Name, order: &Create) -> Result<&'a Group, Refusal> {
     let (class, channel, target) = (order.class, &order.channel, order.target);
     let pushed = state.schemas.get(channel);
@@ -34,6 +35,8 @@ pub fn place<'a>(state: &'a State, region: &'a Name, order: &Create) -> Result<&
         || schema::settings::are_set(state, channel);
     let lacks_settings = |group: &Group| has_settings.then(|| database_settings::obstacle(group))?;
     let fit = of_region(state, region).filter(|group| obstacle(state, group, class).is_none());
+    let lacks_zone =
+        |group: &Group| order.zone.is_some() && group.zone_of(&group.primary) != order.zone.as_ref();
     let member_elsewhere = |group: &Group| {
         let mut regions = state.replication.get(&group.name)?.regions.iter();
         regions.find(|(_, region)| !order.regions.contains(region))
@@ -41,10 +44,12 @@ pub fn place<'a>(state: &'a State, region: &'a Name, order: &Create) -> Result<&
     let best = fit.min_by_key(|group| {
         let rank = gap(group).map(|gap| gap.rank());
         (
+            lacks_zone(group),
             member_elsewhere(group).is_some(),
             rank,
             lacks_locale(group),
             lacks_settings(group).is_some(),
+            !group.spans_zones(),
             state.databases_in(&group.name),
             &group.name,
         )
@@ -53,6 +58,13 @@ pub fn place<'a>(state: &'a State, region: &'a Name, order: &Create) -> Result<&
         region: region.clone(),
         class: class.as_str().to_owned(),
     })?;
+    if let Some(zone) = order.zone.as_ref().filter(|_| lacks_zone(best)) {
+        let why = format!(
+            "no group in {region} that can take this tenant has its primary in zone {zone}; \
+             `reeve group get GROUP` shows the zones, and `reeve group set-member` sets them"
+        );
+        return Err(Refusal::field("zone", why));
+    }
     if let Some((member, elsewhere)) = member_elsewhere(best) {
         let why = format!(
             "group {} has the standby {member} in region {elsewhere}, and no other group in {region} has capacity; \

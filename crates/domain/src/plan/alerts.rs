@@ -30,6 +30,8 @@ const FIRST_STORE_MS: u64 = 15_000;
 const XID_STEP: u64 = 50_000_000;
 /// A tenant may be away so long while something passes.
 const NOT_READY_MS: u64 = 60_000;
+/// An automatic restart after an update normally takes less.
+const RESTART_MS: u64 = 30_000;
 /// A test is open so long.
 const TEST_MS: u64 = 30_000;
 /// What comes and goes is one alert: it is over when it was over for so long.
@@ -69,6 +71,9 @@ pub fn evaluate(state: &State, seen: AlertInputs<'_>, terms: AgeLimits, now: Sta
     let mut evaluation = AlertEvaluation::default();
     let mut explained = instances(&mut evaluation, state, seen, now);
     explained.extend(replication(&mut evaluation, state, seen, now));
+    for (group, detail) in crate::group::updates::alerts(state, now) {
+        evaluation.say(Kind::RestartPending, group.as_str(), detail);
+    }
     findings(&mut evaluation, state);
     not_ready(&mut evaluation, seen.census, &explained, now);
     transaction_ids(&mut evaluation, state, seen, now);
@@ -355,6 +360,7 @@ pub fn delta(
         let since = *memory.wrong_since.entry(id.clone()).or_insert(now);
         let delay = match wrong.kind {
             Kind::AgentSilent | Kind::StandbyDown | Kind::NoSafeStandby => SILENT_MS,
+            Kind::RestartPending => RESTART_MS,
             Kind::PostgresDown | Kind::GroupWithoutPrimary => DOWN_MS,
             Kind::IsolationAuditStale => FIRST_ROUND_MS,
             Kind::BackupStoreMissing => FIRST_STORE_MS,

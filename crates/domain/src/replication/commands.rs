@@ -1,5 +1,7 @@
 //! What operators can do to a group's members and its primary.
 
+use std::cmp::Reverse;
+
 use serde::{Deserialize, Serialize};
 
 use super::plan::{CAUGHT_UP_BYTES, is_current};
@@ -47,6 +49,8 @@ pub enum Action {
         member: Name,
         end: Lsn,
     },
+    /// Sets the durability, and resumes a restored group with the members that are present.
+    ForceDurability(Option<Durability>),
 }
 
 impl Manage {
@@ -68,8 +72,12 @@ impl Manage {
             }
             Action::Pause { duration_ms } => ("group.pause", format!("for {} s", duration_ms / 1_000)),
             Action::Resume => ("group.resume", String::new()),
-            Action::SetDurability(Some(durability)) => ("group.set_durability", format!("{durability:?}")),
-            Action::SetDurability(None) => ("group.set_durability", "default".to_owned()),
+            Action::SetDurability(Some(durability)) | Action::ForceDurability(Some(durability)) => {
+                ("group.set_durability", format!("{durability:?}"))
+            }
+            Action::SetDurability(None) | Action::ForceDurability(None) => {
+                ("group.set_durability", "default".to_owned())
+            }
             Action::RemoveMember(name) => ("group.remove_member", name.to_string()),
             Action::Reinit(name) => ("group.reinit", name.to_string()),
             Action::DismissWal { member, end } => ("group.dismiss_wal", format!("{member}, up to {end}")),
@@ -99,7 +107,7 @@ impl Replication {
     ) -> Result<(), Refusal> {
         match &order.action {
             Action::Switchover { target } => {
-                self.check_standby(group, "to", target)?;
+                self.check_target(group, target)?;
                 self.check_steady(group)?;
                 if self.durability_for(target) == Durability::Strict && !self.has_local_standby(target) {
                     let why = format!(
@@ -138,6 +146,19 @@ impl Replication {
             }
             Action::Resume => self.pause = None,
             Action::SetDurability(durability) => self.durability = *durability,
+            Action::ForceDurability(durability) => {
+                self.durability = *durability;
+                let election = Election {
+                    cause: Cause::Forced,
+                    target: None,
+                    shutdown_lsn: None,
+                    began: at,
+                };
+                // The group may have resumed since the leader reviewed this.
+                if self.is_restored() {
+                    self.apply(group, Transition::Elect(election), at, revision);
+                }
+            }
             Action::RemoveMember(name) => self.remove_member(group, name, revision)?,
             Action::DismissWal { member, end } => {
                 if *member != group.primary {
@@ -163,6 +184,7 @@ impl Replication {
         self.readable.remove(name);
         self.reinit.remove(name);
         self.dismissed_wal.remove(name);
+        self.distrusted.remove(name);
         let mut quorum = self.wanted_quorum();
         if quorum.standbys.remove(name) {
             if quorum.standbys.is_empty() && self.durability_for(&group.primary) == Durability::Strict {
@@ -186,7 +208,7 @@ impl Replication {
     ) -> Result<(), Refusal> {
         let is_local = |name: &Name| self.share_region(name, &group.primary);
         match target {
-            Some(target) => self.check_standby(group, "to", target)?,
+            Some(target) => self.check_target(group, target)?,
             None if !self.has_local_standby(&group.primary) => {
                 let why = format!(
                     "group {} has no standby in {}; name a member",
@@ -203,6 +225,16 @@ impl Replication {
             return Err(Refusal::field("accept_data_loss", why));
         }
         Ok(())
+    }
+
+    fn check_target(&self, group: &Group, target: &Name) -> Result<(), Refusal> {
+        self.check_standby(group, "to", target)?;
+        if group.is_promotable(target) {
+            return Ok(());
+        }
+        let why =
+            format!("{target} is never promoted; give it a priority with `reeve group set-member` first");
+        Err(Refusal::field("to", why))
     }
 
     fn check_standby(&self, group: &Group, field: &str, name: &Name) -> Result<(), Refusal> {
@@ -227,7 +259,7 @@ impl Replication {
     }
 }
 
-/// The standby that a switchover goes to: the named one, or the local one with the least lag. It must be caught up.
+/// The standby that a switchover goes to: the named one, or the local one with the highest priority and the least lag. It must be caught up.
 pub fn switchover_target(
     group: &Group,
     replication: &Replication,
@@ -235,7 +267,7 @@ pub fn switchover_target(
     named: Option<&Name>,
 ) -> Result<Name, Refusal> {
     if let Some(named) = named {
-        replication.check_standby(group, "to", named)?;
+        replication.check_target(group, named)?;
     }
     let report = seen.reports.get(&group.primary);
     let Some(report) = report.filter(|report| report.role == Role::Primary) else {
@@ -254,14 +286,16 @@ pub fn switchover_target(
     let standbys = report
         .standbys
         .iter()
-        .filter(|(name, _)| is_eligible(name) && is_healthy(name));
+        .filter(|(name, _)| is_eligible(name) && is_healthy(name) && group.is_promotable(name));
     let ready =
         standbys.filter(|(_, status)| is_current(status) && status.replay_lag_bytes < CAUGHT_UP_BYTES);
-    let best = ready.min_by_key(|(name, status)| (status.replay_lag_bytes, *name));
+    let best =
+        ready.min_by_key(|(name, status)| (Reverse(group.priority_of(name)), status.replay_lag_bytes, *name));
     best.map(|(name, _)| name.clone()).ok_or_else(|| {
-        let who = named.map_or("no local standby streams".to_owned(), |name| {
-            format!("{name} does not stream")
-        });
+        let who = named.map_or(
+            "no local standby streams, of those that may be promoted,".to_owned(),
+            |name| format!("{name} does not stream"),
+        );
         Refusal::field(
             "to",
             format!("{who} with less than {} MiB of lag", CAUGHT_UP_BYTES >> 20),

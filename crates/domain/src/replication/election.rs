@@ -22,6 +22,10 @@ impl<'a> Planner<'a> {
     /// The step that ends an election.
     pub(super) fn elect(&self, election: &Election) -> Result<Transition, Blocker> {
         let (candidate, position) = self.choose(election)?;
+        let distrusted = self.members_to_distrust(candidate);
+        if !distrusted.is_empty() {
+            return Ok(Transition::Distrust(distrusted));
+        }
         Ok(match self.epoch_to_abandon(election, candidate) {
             Some(epoch) => Transition::AbandonEpoch(epoch),
             None => self.promote(candidate, position),
@@ -30,6 +34,9 @@ impl<'a> Planner<'a> {
 
     /// A standby if one is safe, or else the old primary, which has every commit.
     fn choose(&self, election: &Election) -> Choice<'a> {
+        if self.replication.is_restored() && election.target.is_none() {
+            return self.choose_after_restore(election);
+        }
         let name = &self.group.primary;
         let old = self.position(name).map(|position| (name, position.lsn));
         let is_automatic = matches!(election.cause, Cause::PrimaryStopped | Cause::PrimaryLost);
@@ -66,12 +73,15 @@ impl<'a> Planner<'a> {
             let is_in_grace = self.is_in_grace(election);
             let takes_any = election.target.is_none() || !is_in_grace;
             let complete = self.positions().filter(|(name, position)| {
-                position.lsn > shutdown_lsn && (is_target(name) || (takes_any && self.is_in_quorum(name)))
+                position.lsn > shutdown_lsn
+                    && (is_target(name)
+                        || (takes_any && self.is_in_quorum(name) && self.group.is_promotable(name)))
             });
             let best = complete.max_by_key(|(name, position)| {
                 (
                     Reverse(self.failures(name)),
                     is_target(name),
+                    self.group.priority_of(name),
                     position.lsn,
                     Reverse(*name),
                 )
@@ -99,24 +109,31 @@ impl<'a> Planner<'a> {
         let best = candidates.max_by_key(|(name, position)| {
             (
                 position.lsn,
+                self.group.is_promotable(name),
                 Reverse(self.failures(name)),
                 is_target(name),
+                self.group.priority_of(name),
                 Reverse(*name),
             )
         });
-        best.map(|(name, position)| (name, position.lsn))
-            .ok_or(Blocker::NoCandidate)
+        let (name, position) = best.ok_or(Blocker::NoCandidate)?;
+        match self.group.is_promotable(name) {
+            true => Ok((name, position.lsn)),
+            false => Err(Blocker::NeverPromoted),
+        }
     }
 
     /// The member that a person named, or the local one with the newest WAL.
     fn forced_standby(&self, election: &Election) -> Choice<'a> {
         let is_eligible = |name: &Name| match &election.target {
             Some(target) => target == name,
-            None => self.replication.share_region(name, &self.group.primary),
+            None => {
+                self.replication.share_region(name, &self.group.primary) && self.group.is_promotable(name)
+            }
         };
         let eligible = self.positions().filter(|(name, _)| is_eligible(name));
         let (name, position) = eligible
-            .max_by_key(|(name, position)| (*position, Reverse(*name)))
+            .max_by_key(|(name, position)| (*position, self.group.priority_of(name), Reverse(*name)))
             .ok_or(Blocker::NoCandidate)?;
         let waited_ms = self.now.millis_since(election.began);
         let may_extend_lease =
@@ -132,7 +149,7 @@ impl<'a> Planner<'a> {
 
     /// A candidate whose promotion was abandoned is as safe as when it was chosen, because no client has written since.
     /// The other members may have no position to prove that with, having begun to copy from it.
-    fn earlier_candidate(&self) -> Option<(&'a Name, Lsn)> {
+    pub(super) fn earlier_candidate(&self) -> Option<(&'a Name, Lsn)> {
         let mut attempts = self.attempts();
         attempts.find_map(|attempt| Some((&attempt.to, self.position(&attempt.to)?.lsn)))
     }
@@ -192,7 +209,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Counted in pairs: a change of candidate makes members clone again, so each gets a second try.
-    fn failures(&self, name: &Name) -> usize {
+    pub(super) fn failures(&self, name: &Name) -> usize {
         self.attempts().filter(|attempt| attempt.to == *name).count() / 2
     }
 
@@ -202,7 +219,7 @@ impl<'a> Planner<'a> {
             .is_some_and(|report| report.role != Role::Primary)
     }
 
-    fn is_lease_expired(&self) -> bool {
+    pub(super) fn is_lease_expired(&self) -> bool {
         self.seen.lease_age_ms >= LEASE_EXPIRED_MS
     }
 
@@ -230,7 +247,7 @@ impl<'a> Planner<'a> {
             .filter_map(|name| Some((name, self.position(name)?)))
     }
 
-    fn position(&self, name: &Name) -> Option<Position> {
+    pub(super) fn position(&self, name: &Name) -> Option<Position> {
         self.report(name)
             .filter(|report| report.role == Role::Standby && self.has_valid_position(name, report))?
             .position

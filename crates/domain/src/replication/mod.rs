@@ -8,10 +8,12 @@
 //! passes the reports to [`plan`], and commits the [`Transition`] that it returns.
 
 pub mod commands;
+pub mod data_loss;
 mod election;
 mod health;
 mod plan;
 mod report;
+mod restored;
 mod transition;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -65,7 +67,24 @@ pub struct Replication {
     /// For each member, the end of the diverged WAL that an operator has dismissed.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub dismissed_wal: BTreeMap<Name, Lsn>,
+    /// The same for single members, after a restore of the registry.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub distrusted: BTreeMap<Name, Epoch>,
+    /// Who asked for the change of primary that is under way.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub requester: Option<Requester>,
 }
+
+/// Who asked for a change of primary, and why.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Requester {
+    pub actor: String,
+    pub reason: String,
+}
+
+/// The actor of the changes of primary that no person asked for.
+pub const AUTOMATIC: &str = "registry";
 
 /// What a commit waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -157,6 +176,9 @@ pub struct Promotion {
     pub timeline: Option<u32>,
     pub began: Stamp,
     pub ended: Stamp,
+    /// `None`: it was automatic, or it is from before cluster version 10.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub requester: Option<Requester>,
 }
 
 impl Quorum {
@@ -188,6 +210,8 @@ impl Replication {
             history: Vec::new(),
             abandoned: None,
             dismissed_wal: BTreeMap::new(),
+            distrusted: BTreeMap::new(),
+            requester: None,
         }
     }
 
@@ -239,7 +263,7 @@ impl Replication {
 
     /// Whether every commit waits for standbys, whichever quorum the primary uses.
     fn is_synchronous(&self) -> bool {
-        self.quorums.iter().all(|quorum| quorum.synchronous)
+        !self.is_restored() && self.quorums.iter().all(|quorum| quorum.synchronous)
     }
 
     /// Whether automatic failover is off.
@@ -281,7 +305,7 @@ impl Replication {
         while let Some(attempt) = self.history.pop_if(|promotion| promotion.timeline.is_none()) {
             self.abandoned = self.abandoned.max(Some(attempt.epoch));
         }
-        self.quorums.insert(0, Quorum::default());
+        self.quorums.insert(0, Quorum::unknown());
         self.quorum_revision = revision;
     }
 }

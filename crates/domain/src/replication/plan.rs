@@ -49,6 +49,10 @@ pub enum Blocker {
     NeedsStandby(Name),
     /// A member knows of an election after the backup that the registry was restored from.
     UnknownEpoch,
+    /// The registry was restored, and these members may have commits that it does not know of.
+    Restored(BTreeSet<Name>),
+    /// Only members that are never promoted are known to have every acknowledged commit.
+    NeverPromoted,
 }
 
 impl fmt::Display for Blocker {
@@ -73,6 +77,18 @@ impl fmt::Display for Blocker {
                 let names: Vec<&str> = names.iter().map(Name::as_str).collect();
                 write!(f, "acknowledged commits may exist only on {}", names.join(", "))
             }
+            Blocker::Restored(names) => {
+                let names: Vec<&str> = names.iter().map(Name::as_str).collect();
+                let names = names.join(", ");
+                write!(
+                    f,
+                    "the registry was restored, and newer commits may exist only on {names}"
+                )
+            }
+            Blocker::NeverPromoted => write!(
+                f,
+                "only a standby that is never promoted is known to have every acknowledged commit"
+            ),
             Blocker::LeaseValid => write!(f, "the old primary's lease has not expired yet"),
             Blocker::FinalWalMissing => write!(f, "no standby has reported the old primary's last WAL yet"),
             Blocker::NoCandidate => write!(f, "no standby has reported its position yet"),
@@ -98,6 +114,9 @@ pub fn plan(group: &Group, replication: &Replication, seen: &Observation, now: S
     };
     if let Some(adoption) = planner.newer_primary() {
         return Decision::Commit(adoption);
+    }
+    if let Some(decision) = planner.after_restore() {
+        return decision;
     }
     match &replication.phase {
         Phase::Steady => planner.supervise(None),
@@ -170,10 +189,6 @@ impl<'a> Planner<'a> {
             {
                 Decision::Wait(Blocker::UnknownEpoch)
             }
-            // After a restore of the registry, a newer primary may be about to report.
-            Some(_) if self.may_have_forgotten_quorum() && self.seen.leader_age_ms < LEASE_EXPIRED_MS => {
-                Decision::Wait(Blocker::NoSynchronousStandby)
-            }
             Some(report) if target.is_some() => elect(Cause::Switchover, report.shutdown_lsn),
             Some(report) => elect(Cause::PrimaryStopped, report.shutdown_lsn),
             None if self.seen.lease_age_ms < LEASE_EXPIRED_MS => Decision::Healthy,
@@ -185,16 +200,20 @@ impl<'a> Planner<'a> {
         }
     }
 
-    fn may_have_forgotten_quorum(&self) -> bool {
-        matches!(&self.replication.quorums[..], [oldest, _, ..] if oldest.standbys.is_empty())
-    }
-
     fn can_replace_lost_primary(&self) -> Result<(), Blocker> {
         let is_standby = |name: &Name| {
             self.report(name)
                 .is_some_and(|report| report.role == Role::Standby)
         };
         self.check_quorums(is_standby)?;
+        let mut quorum = self
+            .replication
+            .quorums
+            .iter()
+            .flat_map(|quorum| &quorum.standbys);
+        if !quorum.any(|name| self.group.is_promotable(name)) {
+            return Err(Blocker::NeverPromoted);
+        }
         if self
             .check_quorums(|name| is_standby(name) && self.is_quiet(name))
             .is_err()
@@ -242,6 +261,7 @@ impl<'a> Planner<'a> {
             }
         });
         self.prefer_healthy(&mut standbys);
+        self.group.keep_preferred_standbys(primary, &mut standbys);
         if standbys.is_empty() && durability == Durability::Strict {
             standbys = wanted.standbys;
         }

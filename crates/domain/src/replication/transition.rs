@@ -4,12 +4,14 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Election, HISTORY_MAX, Lsn, Phase, Promotion, Quorum, Replication};
+use super::{AUTOMATIC, Election, HISTORY_MAX, Lsn, Phase, Promotion, Quorum, Replication, Requester};
 use crate::group::Group;
 use crate::ids::{Epoch, Revision, Stamp};
 use crate::refusal::Refusal;
 use crate::state::{Change, State};
 use crate::values::Name;
+
+const UPDATE_REASON: &str = "PostgreSQL was updated";
 
 /// One step of a group's replication state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,6 +40,12 @@ pub enum Transition {
     },
     /// A forced failover is about to promote a member that never saw this epoch's timeline.
     AbandonEpoch(Epoch),
+    /// After a restore of the registry, these members must be cloned again before they follow the next primary.
+    Distrust(BTreeSet<Name>),
+    /// Begins a switchover, because the primary's programs were replaced.
+    SwitchOverForUpdate {
+        target: Name,
+    },
 }
 
 /// The command that commits a transition.
@@ -65,6 +73,10 @@ impl Transition {
             }
             Transition::ChangeQuorum(quorum) => ("group.change_quorum", list(&quorum.standbys)),
             Transition::AbandonEpoch(epoch) => ("group.abandon_epoch", epoch.to_string()),
+            Transition::Distrust(names) => ("group.distrust_members", list(names)),
+            Transition::SwitchOverForUpdate { target } => {
+                ("group.switchover", format!("to {target}; {UPDATE_REASON}"))
+            }
             Transition::ConfirmQuorum => ("group.confirm_quorum", String::new()),
             Transition::SetReadable(names) => ("group.set_readable", list(names)),
             Transition::Adopt { primary, epoch } => {
@@ -144,7 +156,19 @@ impl Replication {
                 }
             }
             Transition::AbandonEpoch(epoch) => self.abandoned = Some(epoch),
-            Transition::CancelSwitchover => self.phase = Phase::Steady,
+            Transition::Distrust(names) => {
+                let epoch = self.last_past_epoch();
+                self.distrusted
+                    .extend(names.into_iter().map(|name| (name, epoch)));
+            }
+            Transition::SwitchOverForUpdate { target } => {
+                self.phase = Phase::Switchover { target };
+                self.requester = Some(Requester {
+                    actor: AUTOMATIC.to_owned(),
+                    reason: UPDATE_REASON.to_owned(),
+                });
+            }
+            Transition::CancelSwitchover => (self.phase, self.requester) = (Phase::Steady, None),
             Transition::ChangeQuorum(quorum) => self.want_quorum(quorum, revision),
             Transition::ConfirmQuorum => self.quorums = vec![self.wanted_quorum()],
             Transition::SetReadable(names) => self.readable = names,
@@ -153,11 +177,15 @@ impl Replication {
                 let mut standbys: BTreeSet<Name> = self.regions.keys().cloned().collect();
                 standbys.retain(|name| *name != primary && self.share_region(name, &primary));
                 let synchronous = !standbys.is_empty() && self.wanted_quorum().synchronous;
+                let was_restored = self.is_restored();
                 self.quorums = vec![Quorum {
                     standbys,
                     synchronous,
                 }];
                 self.forget_quorum(revision);
+                if !was_restored {
+                    self.quorums[0] = Quorum::default();
+                }
                 self.readable.clear();
                 self.epoch = epoch;
                 group.epoch = group.epoch.max(epoch).next();
@@ -171,6 +199,7 @@ impl Replication {
             group.region = region.clone();
         }
         group.primary = primary;
+        self.requester = None;
         self.phase = Phase::Steady;
     }
 
@@ -192,6 +221,7 @@ impl Replication {
                 timeline,
                 began: election.began,
                 ended: at,
+                requester: self.requester.clone(),
             });
             self.history
                 .drain(..self.history.len().saturating_sub(HISTORY_MAX));

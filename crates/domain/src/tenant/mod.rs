@@ -235,6 +235,9 @@ pub struct Create {
     /// An ICU locale, as `locale::parse` returns it. `None`: text sorts by code point.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub locale: Option<String>,
+    /// The zone that its group's primary must be in now.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub zone: Option<Name>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub database_settings: database_settings::DatabaseSettings,
 }

@@ -34,6 +34,7 @@ pub(super) fn tenant(authority: &Authority, wanted: NewTenantSpec) -> Result<Cre
         labels: wanted.labels,
         turn: wanted.scheduling,
         locale: wanted.locale,
+        zone: wanted.zone,
         database_settings: wanted.database_settings,
         credential_a: identity.credential_a,
         credential_b: identity.credential_b,

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use reeve_domain::Command;
+use reeve_domain::group::updates::{self, Step};
 use reeve_domain::replication::{Advance, Decision, Transition, plan};
 use reeve_domain::values::Name;
 use tokio::sync::OwnedMutexGuard;
@@ -87,12 +88,21 @@ fn next_transition(context: &NodeContext, name: &Name) -> Option<Advance> {
     let state = &context.consensus.published().state;
     let (replication, group) = (state.replication.get(name)?, state.groups.get(name)?);
     let seen = context.replication.view(group)?.seen;
-    match plan(group, replication, &seen, controllers::now(state)) {
-        Decision::Commit(transition) => Some(Advance {
-            group: name.clone(),
-            planned_at: group.modified,
-            transition,
-        }),
-        Decision::Healthy | Decision::Wait(_) => None,
-    }
+    let now = controllers::now(state);
+    let transition = match plan(group, replication, &seen, now) {
+        Decision::Commit(transition) => transition,
+        Decision::Healthy => match updates::next(state, group, &seen, now)? {
+            Step::SwitchOverTo(target) => Transition::SwitchOverForUpdate {
+                target: target.clone(),
+            },
+            // Its agent learns of that with a heartbeat.
+            Step::Restart(_) => return None,
+        },
+        Decision::Wait(_) => return None,
+    };
+    Some(Advance {
+        group: name.clone(),
+        planned_at: group.modified,
+        transition,
+    })
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use reeve_consensus::Consensus;
 use reeve_domain::State;
 use reeve_domain::group::admission::VersionCache;
+use reeve_domain::group::updates::{self, Step};
 use reeve_domain::group::{Group, config};
 use reeve_domain::replication::{LEASE_EXPIRED_MS, Observation, Report, Role};
 use reeve_domain::values::Name;
@@ -101,7 +102,10 @@ impl ReplicationTracker {
         let state = &self.consensus.published().state;
         let next = state.group_of_agent(member).and_then(|group| {
             let seen = self.view(group)?.seen;
-            config::next_to_restart(state, group, &seen)
+            match updates::next(state, group, &seen, super::now(state)) {
+                Some(Step::Restart(name)) => Some(name),
+                _ => config::next_to_restart(state, group, &seen),
+            }
         });
         next == Some(member)
     }

@@ -210,9 +210,10 @@ fn needs(command: &Command) -> Requirement<'_> {
         Command::UploadSchemaChunks(_) | Command::PushSchema(_) => {
             Requirement::Action(Action::PushSchema, None)
         }
-        Command::UpdateGroupConfig(_) | Command::RestartGroup { .. } | Command::ManageReplication(_) => {
-            Requirement::Action(Action::ChangeGroup, None)
-        }
+        Command::UpdateGroupConfig(_)
+        | Command::SetGroupPolicy(_)
+        | Command::RestartGroup { .. }
+        | Command::ManageReplication(_) => Requirement::Action(Action::ChangeGroup, None),
         Command::ReportMember(order) => Requirement::Agent(&order.agent),
         Command::ReportStep(report) => Requirement::Agent(&report.agent),
         Command::ReportFindings(order) => Requirement::Agent(&order.agent),

@@ -1,10 +1,12 @@
 //! Converts members' replication reports, the topology and admission that answer them, and operators' commands.
 
+mod policy;
 mod status;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use reeve_domain::agent_record::NUMBER_MAX;
+use reeve_domain::group::policy::Edit;
 use reeve_domain::group::{Group, admission};
 use reeve_domain::replication::commands::Action;
 use reeve_domain::replication::{Durability, Lsn, Phase, Position, Replication, Report, Role, StandbyStatus};
@@ -158,7 +160,7 @@ pub fn topology(group: &Group, replication: &Replication, caller: &Name) -> v1::
         members: members.collect(),
         quorum: Some(quorum(replication)),
         abandoned_epochs: replication
-            .abandoned_epochs()
+            .abandoned_epochs_of(caller)
             .iter()
             .map(|epoch| epoch.0)
             .collect(),
@@ -192,6 +194,8 @@ pub enum RequestedAction {
     /// The registry's leader knows which WAL this member reports.
     DismissWal(Name),
     Other(Action),
+    /// Needs no standby and no report.
+    Policy(Vec<Edit>),
 }
 
 /// Reads what an operator asks for.
@@ -211,6 +215,10 @@ pub fn action_from_wire(wire: Option<&WireAction>) -> Result<RequestedAction, Ba
             },
             _ => return Err(BadField::new("pause", "must be between 1 ms and 7 days")),
         },
+        WireAction::SetMember(wire) => return policy::member_edits(wire).map(RequestedAction::Policy),
+        WireAction::SetMaintenance(wire) => {
+            return policy::maintenance_edits(wire).map(RequestedAction::Policy);
+        }
         WireAction::Resume(_) => Action::Resume,
         WireAction::SetDurability(wire) => Action::SetDurability(match v1::Durability::try_from(*wire) {
             Ok(v1::Durability::Unspecified) => None,

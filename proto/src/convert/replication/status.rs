@@ -6,7 +6,7 @@ use std::time::Duration;
 use reeve_domain::Stamp;
 use reeve_domain::group::{Group, failover};
 use reeve_domain::replication::{
-    Cause, Decision, Durability, Observation, Phase, Promotion, Replication, Role, plan,
+    AUTOMATIC, Cause, Decision, Durability, Observation, Phase, Promotion, Replication, Role, plan,
 };
 use reeve_domain::values::Name;
 
@@ -148,7 +148,15 @@ fn promotion(from: &Promotion) -> v1::Promotion {
         Cause::Manual => v1::promotion::Cause::Manual,
         Cause::Forced => v1::promotion::Cause::Forced,
     };
+    let (actor, reason) = match (&from.requester, from.cause) {
+        (Some(requester), _) => (requester.actor.as_str(), requester.reason.as_str()),
+        (None, Cause::PrimaryStopped) => (AUTOMATIC, "the primary's PostgreSQL was not running"),
+        (None, Cause::PrimaryLost) => (AUTOMATIC, "the primary's leases expired"),
+        (None, _) => ("", ""),
+    };
     v1::Promotion {
+        actor: actor.to_owned(),
+        reason: reason.to_owned(),
         epoch: from.epoch.0,
         cause: cause as i32,
         from: from.from.to_string(),

@@ -31,6 +31,7 @@ fn lifecycle() -> Vec<RpcSpec> {
                     ("request_id", REQUEST_ID),
                     ("slug", NEVER),
                     ("import.*", ANY),
+                    ("zone", EMPTY_OR_NOT),
                     // It has the form of a language, and only the agent knows those with three letters.
                     (
                         "locale",

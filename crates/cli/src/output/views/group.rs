@@ -3,6 +3,7 @@
 use reeve_client::v1;
 use serde::Serialize;
 
+use super::group_policy::GroupPolicy;
 use crate::output::{Freshness, Page, Show, ago_ms, bytes, col, lines, pairs, plain, spare, table, wide};
 
 #[derive(Clone, Debug, Serialize)]
@@ -16,6 +17,8 @@ pub struct Group {
     pub members: Vec<Member>,
     pub databases: u32,
     pub capacity: u32,
+    #[serde(flatten)]
+    pub policy: GroupPolicy,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -38,6 +41,7 @@ pub struct Endpoint {
 impl From<v1::Group> for Group {
     fn from(group: v1::Group) -> Group {
         Group {
+            policy: GroupPolicy::from(&group),
             class: plain(group.class().as_str_name(), "CLASS_"),
             name: group.name,
             region: group.region,
@@ -140,7 +144,10 @@ impl Group {
 
 impl Show for Group {
     fn page(&self) -> Page {
-        pairs(self.summary()).and(self.members_page())
+        let about = self.summary().into_iter().chain(self.policy.summary());
+        pairs(about)
+            .and(self.members_page())
+            .and(self.policy.warnings(&self.name))
     }
 }
 

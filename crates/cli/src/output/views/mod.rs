@@ -5,6 +5,7 @@ pub mod audit;
 pub mod cluster;
 pub mod group;
 pub mod group_config;
+pub mod group_policy;
 pub mod health;
 pub mod isolation;
 pub mod operation;

@@ -277,8 +277,16 @@ impl Replication {
             "" => format!("{}; commits wait for no standby", self.durability),
             names => format!("{}; commits wait for {} of {names}", self.durability, self.acks),
         };
+        let is_excluded =
+            |member: &Member| member.name == group.primary || group.policy.never_promotes(&member.name);
         let failover = match self.problem.as_str() {
             "" => "automatic".to_owned(),
+            _ if !self.lacks_primary()
+                && group.members.len() > 1
+                && group.members.iter().all(is_excluded) =>
+            {
+                "off: no standby may be promoted".to_owned()
+            }
             why => format!("not now: {why}"),
         };
         let paused = self.paused_until.as_ref();
@@ -319,8 +327,10 @@ impl Show for GroupDetail {
             .group
             .summary()
             .into_iter()
-            .chain(replication.summary(&self.group));
+            .chain(replication.summary(&self.group))
+            .chain(self.group.policy.summary());
         let page = pairs(about).and(replication.members_page(&self.group));
+        let page = page.and(self.group.policy.warnings(&self.group.name));
         match replication.notes(&self.group.name) {
             notes if notes.is_empty() => page,
             notes => page.and(Page::sentences(notes.join("\n"))),
@@ -345,6 +355,8 @@ pub struct Promotion {
     pub timeline: Option<u32>,
     pub began: String,
     pub ended: String,
+    pub actor: String,
+    pub reason: String,
     #[serde(skip)]
     took: String,
 }
@@ -360,6 +372,8 @@ impl From<v1::Promotion> for Promotion {
             timeline: promotion.timeline,
             began: time(promotion.began),
             ended: time(promotion.ended),
+            actor: promotion.actor,
+            reason: promotion.reason,
             took: took(promotion.began, promotion.ended),
         }
     }
@@ -382,9 +396,15 @@ impl Show for History {
                     .map_or_else(|| "abandoned".to_owned(), |number| number.to_string()),
                 one.lsn.clone(),
                 one.took.clone(),
+                // The cluster's name is the same in every row.
+                one.actor.splitn(4, '/').last().unwrap_or_default().to_owned(),
+                one.reason.clone(),
             ]
         };
-        let columns = ["TIME", "EPOCH", "CAUSE", "FROM", "TO", "TIMELINE", "LSN", "TOOK"].map(col);
+        let columns = [
+            "TIME", "EPOCH", "CAUSE", "FROM", "TO", "TIMELINE", "LSN", "TOOK", "ACTOR", "REASON",
+        ]
+        .map(col);
         table(columns, self.promotions.iter().map(row)).or("the primary has never changed")
     }
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod group_config;
 pub(crate) mod isolation;
+pub(crate) mod maintenance;
 pub(crate) mod networks;
 pub(crate) mod replication;
 pub(crate) mod scheduling;

@@ -2,4 +2,5 @@
 
 pub(crate) mod agent_records;
 pub(crate) mod last_release;
+pub(crate) mod standbys;
 pub(crate) mod total_loss;

@@ -248,6 +248,7 @@ fn commands() -> Vec<Command> {
         upload("a d"),
         crate::migrations::golden::commands().remove(0).1,
         crate::backups::golden::commands().remove(0).1,
+        crate::fixture::standbys::set_policy("vn-1", crate::fixture::standbys::every_edit("vn-2")),
         Command::PushSchema(Push {
             versions: vec![Migration {
                 down_file: Some(file("d")),
@@ -333,6 +334,18 @@ fn replication() -> Vec<(&'static str, Command)> {
         (
             "AdvanceReplication.AbandonEpoch",
             advance(Transition::AbandonEpoch(Epoch(3))),
+        ),
+        (
+            "AdvanceReplication.Distrust",
+            advance(Transition::Distrust([name("vn-2")].into())),
+        ),
+        (
+            "AdvanceReplication.SwitchOverForUpdate",
+            advance(Transition::SwitchOverForUpdate { target: name("vn-2") }),
+        ),
+        (
+            "ManageReplication.ForceDurability",
+            manage(Action::ForceDurability(Some(Durability::Available))),
         ),
         ("ManageReplication.Failover", manage(failover)),
         (
@@ -468,6 +481,18 @@ fn grown() -> Vec<(&'static str, Command)> {
         _ => None,
     }));
     grown.extend(crate::backups::database_settings::commands());
+    grown.extend(commands().into_iter().filter_map(|command| match command {
+        Command::ReportMember(mut order) => {
+            let config = order.facts.config.get_or_insert_default();
+            (config.programs_replaced, config.lowers_limits) = (true, true);
+            Some(("ReportMember.programs_replaced", Command::ReportMember(order)))
+        }
+        Command::CreateTenant(mut order) => {
+            order.zone = Some(name("hanoi-a"));
+            Some(("CreateTenant.zone", Command::CreateTenant(order)))
+        }
+        _ => None,
+    }));
     grown.extend(replication());
     grown.extend(crate::backups::golden::commands().into_iter().skip(1));
     grown.extend(crate::migrations::golden::commands().into_iter().skip(1));

@@ -3,7 +3,7 @@
 use reeve_domain::replication::commands::Action;
 use reeve_domain::replication::{Lsn, Transition};
 
-use crate::fixture::standbys::{elect, manage};
+use crate::fixture::standbys::{elect, every_edit, manage, set_policy};
 use crate::fixture::{TestCluster, name};
 
 pub fn failover(world: &mut TestCluster) {
@@ -16,6 +16,11 @@ pub fn failover(world: &mut TestCluster) {
     world.advance(elect());
     world.say(manage(Action::Reinit(name("vn-3"))));
     world.promote();
+    world.say(set_policy("vn-1", every_edit("vn-3")));
+    world.advance(Transition::SwitchOverForUpdate { target: name("vn-3") });
+    world.advance(Transition::CancelSwitchover);
+    world.advance(Transition::Distrust([name("vn-1")].into()));
+    world.say(manage(Action::ForceDurability(None)));
     for action in [
         Action::Pause { duration_ms: 60_000 },
         Action::Reinit(name("vn-3")),

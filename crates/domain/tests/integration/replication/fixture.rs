@@ -39,6 +39,8 @@ pub fn add_member(group: &mut Group, replication: &mut Replication, member: Name
         name: member,
         status: MemberStatus::Ready,
         facts: Facts::default(),
+        zone: None,
+        priority: None,
     });
 }
 
@@ -112,6 +114,8 @@ impl Scenario {
         match self.plan() {
             Decision::Healthy => "healthy".to_owned(),
             Decision::Wait(Blocker::StandbysMissing(names)) => format!("missing {}", list(&names)),
+            Decision::Wait(Blocker::Restored(names)) => format!("waits for {}", list(&names)),
+            Decision::Commit(Transition::Distrust(names)) => format!("distrust {}", list(&names)),
             Decision::Wait(Blocker::Promoting(name)) => format!("promoting {name}"),
             Decision::Wait(Blocker::NeedsStandby(name)) => format!("{name} needs a standby"),
             Decision::Wait(blocker) => format!("{blocker:?}"),

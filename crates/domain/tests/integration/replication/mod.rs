@@ -4,4 +4,6 @@ mod commands;
 mod fixture;
 mod health;
 mod planner;
+mod preferences;
+mod restored;
 mod simulation;

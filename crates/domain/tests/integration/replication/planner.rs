@@ -3,22 +3,22 @@
 use reeve_domain::ids::{Epoch, Revision};
 use reeve_domain::replication::commands::Action;
 use reeve_domain::replication::{
-    Blocker, Cause, Durability, HISTORY_MAX, LEASE_EXPIRED_MS, Lsn, Phase, Role, Transition,
+    Blocker, Cause, Durability, HISTORY_MAX, LEASE_EXPIRED_MS, Lsn, Phase, Quorum, Role, Transition,
 };
 
 use super::fixture::{Scenario, failover, quorum};
 use crate::fixture::name;
 
 /// A description, what happens, and the planner's decision.
-type Case = (&'static str, fn(&mut Scenario) -> &mut Scenario, &'static str);
+pub(super) type Case = (&'static str, fn(&mut Scenario) -> &mut Scenario, &'static str);
 
-fn check(start: fn() -> Scenario, cases: &[Case]) {
+pub(super) fn check(start: fn() -> Scenario, cases: &[Case]) {
     for (description, change, expected) in cases {
         assert_eq!(change(&mut start()).decision(), *expected, "{description}");
     }
 }
 
-fn electing(cause: Cause, target: Option<&str>, shutdown_lsn: Option<u64>) -> Scenario {
+pub(super) fn electing(cause: Cause, target: Option<&str>, shutdown_lsn: Option<u64>) -> Scenario {
     let mut scenario = Scenario::new();
     scenario.elect(cause, target, shutdown_lsn);
     scenario
@@ -158,10 +158,7 @@ fn a_restored_registry_adopts_a_newer_primary_and_overrules_no_newer_epoch() {
     #[rustfmt::skip]
     check(restored, &[
         ("a newer primary", |s| s.stopped("a").primary("b", "c").in_epoch("b", 4), "adopt b"),
-        ("a newer standby", |s| s.stopped("a").standby("b", 5).in_epoch("b", 4), "UnknownEpoch"),
-        ("the others have had no time", |s| s.stopped("a").new_leader(), "NoSynchronousStandby"),
-        ("nothing newer", |s| s.stopped("a"), "elect PrimaryStopped"),
-        ("the quorum is not known", |s| s.expire().quiet("b", 0).quiet("c", 0), "NoSynchronousStandby"),
+        ("a newer standby", |s| s.stopped("a").standby("b", 5).in_epoch("b", 4), "waits for c r"),
     ]);
 
     let mut scenario = restored();
@@ -170,7 +167,7 @@ fn a_restored_registry_adopts_a_newer_primary_and_overrules_no_newer_epoch() {
         (&scenario.group.primary, scenario.group.epoch),
         (&name("b"), Epoch(5))
     );
-    assert_eq!(scenario.replication.quorums, [quorum(""), quorum("a c")]);
+    assert_eq!(scenario.replication.quorums, [Quorum::unknown(), quorum("a c")]);
     // `a` may have diverged, so the quorum is not confirmed before it streams.
     scenario.primary("b", "c");
     let report = scenario.seen.reports.get_mut(&name("b")).unwrap();
@@ -260,12 +257,12 @@ fn a_blocker_names_the_members_that_it_waits_for() {
 }
 
 impl Scenario {
-    fn expire(&mut self) -> &mut Scenario {
+    pub(super) fn expire(&mut self) -> &mut Scenario {
         self.seen.lease_age_ms += LEASE_EXPIRED_MS;
         self.wait(LEASE_EXPIRED_MS)
     }
 
-    fn wait(&mut self, millis: u64) -> &mut Scenario {
+    pub(super) fn wait(&mut self, millis: u64) -> &mut Scenario {
         self.now = self.now.plus_millis(millis);
         self
     }
@@ -275,12 +272,12 @@ impl Scenario {
         self
     }
 
-    fn stopped(&mut self, member: &str) -> &mut Scenario {
+    pub(super) fn stopped(&mut self, member: &str) -> &mut Scenario {
         self.report(member, Role::Stopped);
         self
     }
 
-    fn silent(&mut self, member: &str) -> &mut Scenario {
+    pub(super) fn silent(&mut self, member: &str) -> &mut Scenario {
         self.seen.reports.remove(&name(member));
         self
     }
@@ -297,18 +294,18 @@ impl Scenario {
     }
 
     /// A standby that has received nothing for a lease.
-    fn quiet(&mut self, member: &str, lsn: u64) -> &mut Scenario {
+    pub(super) fn quiet(&mut self, member: &str, lsn: u64) -> &mut Scenario {
         self.standby(member, lsn);
         self.seen.reports.get_mut(&name(member)).unwrap().quiet_ms = LEASE_EXPIRED_MS;
         self
     }
 
-    fn in_epoch(&mut self, member: &str, epoch: u64) -> &mut Scenario {
+    pub(super) fn in_epoch(&mut self, member: &str, epoch: u64) -> &mut Scenario {
         self.seen.reports.get_mut(&name(member)).unwrap().epoch = Epoch(epoch);
         self
     }
 
-    fn pause(&mut self, duration_ms: u64) -> &mut Scenario {
+    pub(super) fn pause(&mut self, duration_ms: u64) -> &mut Scenario {
         self.must(Action::Pause { duration_ms })
     }
 

@@ -230,6 +230,11 @@ fn a_standby_that_is_down_raises_no_critical_alert() {
     let all = ["vn-1", "vn-2", "vn-3"];
     let mut world = TestCluster::with_regions(&["vn"]).with_standbys();
     assert_eq!(alerts(&world, &all), []);
+    let mut updated = world.clone();
+    updated.report_member("vn-2", |facts| {
+        facts.config.as_mut().unwrap().programs_replaced = true
+    });
+    assert_eq!(alerts(&updated, &all), [Kind::RestartPending]);
     assert_eq!(
         alerts(&world, &all[..2]),
         [Kind::NoSafeStandby, Kind::StandbyDown]

@@ -2,5 +2,6 @@
 
 mod admission;
 mod follows_primary;
+mod policy;
 mod restart;
 mod restore;

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use reeve_domain::group::Group;
+use reeve_domain::group::policy::SetPolicy;
 use reeve_domain::replication::commands::{Action, Manage, switchover_target};
+use reeve_domain::replication::data_loss;
 use reeve_domain::values::Name;
 use reeve_domain::{Command, Refusal, State, version};
 use reeve_proto::convert::replication::{self as convert, LeaderView, RequestedAction};
@@ -97,7 +99,7 @@ pub(crate) async fn manage(
 ) -> Result<v1::ManageReplicationResponse, Status> {
     let key = ctx.key(call, wire)?;
     let name = parse::name("group", &wire.group)?;
-    let reason = parse::reason(wire.reason.clone())?;
+    let mut reason = parse::reason(wire.reason.clone())?;
     let requested = convert::action_from_wire(wire.action.as_ref())?;
     let permit = policy::decide(&ctx.state(), &call.caller, call.action(), None)?;
     if let Some(manage_replication_request::Action::Failover(failover)) = &wire.action
@@ -115,7 +117,27 @@ pub(crate) async fn manage(
     let view = complete_view(ctx, call, group).await?;
     let is_repeated = state.requests.recall(call.caller.id(), &key).is_some();
     let action = match requested {
-        RequestedAction::Other(action) => action,
+        RequestedAction::Policy(edits) => {
+            let group = name.clone();
+            let intent = Intent::new(Command::SetGroupPolicy(SetPolicy { group, edits, reason })).once(key);
+            let answered = ctx
+                .propose_or_dry_run(call, permit, intent, wire.validate_only)
+                .await?;
+            return Ok(v1::ManageReplicationResponse {
+                status: Some(shown(&answered.state, &name, &view)?),
+            });
+        }
+        RequestedAction::Other(action) if is_repeated => action,
+        RequestedAction::Other(action) => {
+            let replication = state.replication_of(group);
+            let reviewed = data_loss::review(group, &replication, &view.seen, action, wire.accept_data_loss);
+            let (action, may_lose) = reviewed.map_err(|refusal| error::refusal(&refusal))?;
+            if may_lose {
+                let separator = if reason.is_empty() { "" } else { "; " };
+                reason = format!("accepting data loss{separator}{reason}");
+            }
+            action
+        }
         RequestedAction::DismissWal(member) => {
             let details = view.details.get(&member);
             let end = details.and_then(|d| d.undismissed_wal(&state.replication_of(group), &member));

@@ -136,8 +136,8 @@ impl LoadedGroup {
             request_id: request_id(),
             group: GROUP.to_owned(),
             reason: "a test".to_owned(),
-            validate_only: false,
             action: Some(action),
+            ..Default::default()
         };
         self.fleet
             .api()

@@ -7,6 +7,7 @@
 
 mod fallback;
 mod memory;
+mod restart;
 mod status;
 mod stored;
 pub(crate) mod task;
@@ -21,8 +22,10 @@ use parking_lot::Mutex;
 use reeve_domain::Revision;
 use reeve_domain::group::config::Config;
 use reeve_domain::group::protected::check_setting;
+use tokio::sync::watch;
 use tracing::{info, warn};
 
+use crate::postgres::process::programs::Programs;
 use crate::postgres::{Error, Instance, InstanceSettings, Mode};
 use fallback::Attempt;
 use stored::StoredSettings;
@@ -43,6 +46,9 @@ pub(crate) struct Tuning {
     is_reload_due: AtomicBool,
     /// Where the output of the latest postmaster begins in the startup log.
     output_offset: AtomicU64,
+    pub(crate) programs: Mutex<Option<Programs>>,
+    /// The primary of a group with standbys is to restart without an election.
+    in_place_request: watch::Sender<bool>,
 }
 
 impl Tuning {
@@ -56,6 +62,8 @@ impl Tuning {
             stored: Mutex::new(StoredSettings::read(&settings.state_dir)?),
             is_reload_due: AtomicBool::new(false),
             output_offset: AtomicU64::new(0),
+            programs: Mutex::default(),
+            in_place_request: watch::Sender::new(false),
         })
     }
 
@@ -176,10 +184,7 @@ impl Instance {
                 ));
             }
             info!(request = request.0, "restarting PostgreSQL on request");
-            // Clients wait for the shutdown's checkpoint, and this leaves it little to write. It is only an
-            // optimisation.
-            let _ = sqlx::raw_sql("CHECKPOINT").execute(self).await;
-            self.shut_down().await?;
+            self.end_postmaster_on_request().await?;
         }
         self.bring_up().await?;
         let mut stored = self.inner.tuning.stored.lock().clone();

@@ -37,7 +37,15 @@ impl Instance {
             .await?;
         let running: BTreeMap<&String, &Option<String>> =
             rows.iter().map(|(name, value, _)| (name, value)).collect();
-        let pending: BTreeSet<&String> = rows.iter().filter(|row| row.2).map(|row| &row.0).collect();
+        let lowered = match self.leads_standbys() {
+            true => self.limits_to_lower().await?,
+            false => Vec::new(),
+        };
+        // A former standby has its former primary's limits on its command line, where PostgreSQL sees nothing pending.
+        let pending = rows
+            .iter()
+            .filter(|row| row.2 || lowered.contains(&row.0.as_str()));
+        let pending: BTreeSet<&String> = pending.map(|row| &row.0).collect();
         names.extend(&pending);
 
         let status = |name: &String| {
@@ -70,7 +78,10 @@ impl Instance {
                 message,
             }
         };
+        let programs_replaced = self.has_new_programs().await;
         Ok(Status {
+            programs_replaced,
+            lowers_limits: !lowered.is_empty(),
             revision: stored.desired.revision,
             restart_revision: stored.restart_done,
             settings: names

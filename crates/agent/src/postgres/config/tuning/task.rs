@@ -44,7 +44,7 @@ impl Tuner {
 }
 
 async fn run(host: Instance, mut inbox: mpsc::Receiver<GroupConfig>, publish: watch::Sender<Status>) {
-    let mut last_read = Some((Instant::now(), host.starts()));
+    let mut last_read = Some((Instant::now(), (host.starts(), host.mode())));
     let mut unfinished = None;
     loop {
         let received = match tokio::time::timeout(TICK, inbox.recv()).await {
@@ -53,6 +53,15 @@ async fn run(host: Instance, mut inbox: mpsc::Receiver<GroupConfig>, publish: wa
             Err(_) => None,
         };
         let is_retry = unfinished.is_some();
+        // Never retried: the registry permits it again, if it is still this member's turn.
+        if received.as_ref().is_some_and(|wire| wire.restart_for_update)
+            && let Err(error) = host.restart_for_update().await
+        {
+            warn!(%error, "PostgreSQL was not restarted after its update");
+        }
+        // Also when PostgreSQL accepts no connection.
+        let programs_replaced = host.has_new_programs().await;
+        publish.send_modify(|status| status.programs_replaced = programs_replaced);
         if let Some(wire) = received.or(unfinished.take()) {
             last_read = None;
             if let Err(error) = host
@@ -66,14 +75,14 @@ async fn run(host: Instance, mut inbox: mpsc::Receiver<GroupConfig>, publish: wa
                 continue;
             }
         }
-        let starts = host.starts();
-        if last_read.is_some_and(|(at, seen)| seen == starts && at.elapsed() < REFRESH) {
+        let life = (host.starts(), host.mode());
+        if last_read.is_some_and(|(at, seen)| seen == life && at.elapsed() < REFRESH) {
             continue;
         }
         match host.settings_status().await {
             Ok(status) => {
                 publish.send_replace(status);
-                last_read = Some((Instant::now(), starts));
+                last_read = Some((Instant::now(), life));
             }
             Err(error) => debug!(%error, "the status of the settings could not be read"),
         }
@@ -89,5 +98,6 @@ fn desired(wire: &GroupConfig) -> Config {
         settings: settings.collect(),
         revision: Revision(wire.revision),
         restart_revision: Revision(wire.restart_revision),
+        ..Config::default()
     }
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use reeve_domain::agent_record::StatementBody;
-use reeve_domain::group::{Group, Member, MemberStatus, ReportMember};
+use reeve_domain::group::{Group, Member, MemberStatus, ReportMember, updates};
 use reeve_domain::operation::Direction;
 use reeve_domain::plan::operations;
 use reeve_domain::values::Name;
@@ -276,15 +276,20 @@ impl Session {
         let state = self.ctx.state();
         let group = state.group_of_agent(&self.agent)?;
         let mut config = convert::group_config(&state, &group.name);
-        let must_wait = config.restart_revision > status.restart_revision
+        let is_requested = config.restart_revision > status.restart_revision;
+        let is_update_due = !is_requested
+            && status.programs_replaced
+            && updates::hindrance(&state, group, controllers::now(&state)).is_none();
+        let must_wait = (is_requested || is_update_due)
             && group.members.len() > 1
             && !self.ctx.node.replication.may_restart(&self.agent).await;
         if must_wait {
             config.restart_revision = status.restart_revision;
         }
+        config.restart_for_update = is_update_due && !must_wait;
         let has_work =
             config.revision != status.revision || config.restart_revision > status.restart_revision;
-        has_work.then_some(config)
+        (has_work || config.restart_for_update).then_some(config)
     }
 
     /// Proposes facts that differ from State's; heartbeats alone never reach the log.
@@ -297,6 +302,11 @@ impl Session {
         // Every heartbeat carries the facts, so the first one after the version has risen reports this.
         if state.cluster.version < version::SCHEMAS {
             facts.remove_version_9_fields();
+        }
+        if state.cluster.version < version::CHECKED_RESTORES
+            && let Some(status) = &mut facts.config
+        {
+            status.remove_version_10_fields();
         }
         let group = self.group(&state)?;
         let status = match facts.postgres_up {

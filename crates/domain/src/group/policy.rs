@@ -1,0 +1,160 @@
+//! What operators choose for a group and its members: zones, failover priorities, and when restarts are automatic.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::Group;
+use super::window::Window;
+use crate::refusal::Refusal;
+use crate::state::{Change, State};
+use crate::values::Name;
+
+/// The priority of a member that is never promoted.
+pub const NEVER: u8 = 0;
+/// The priority of a member that was given none.
+pub const PRIORITY_DEFAULT: u8 = 50;
+/// The highest priority.
+pub const PRIORITY_MAX: u8 = 100;
+
+/// When PostgreSQL may be restarted without a person.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Maintenance {
+    pub restarts_off: bool,
+    /// `None`: at any time.
+    pub window: Option<Window>,
+}
+
+/// The command that changes one of these choices.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SetPolicy {
+    pub group: Name,
+    pub edits: Vec<Edit>,
+    pub reason: String,
+}
+
+/// One new value.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub enum Edit {
+    Zone { member: Name, zone: Option<Name> },
+    Priority { member: Name, priority: u8 },
+    AutomaticRestarts(bool),
+    Window(Option<Window>),
+}
+
+impl Maintenance {
+    pub fn is_default(&self) -> bool {
+        *self == Maintenance::default()
+    }
+}
+
+impl SetPolicy {
+    /// One line for the audit log.
+    pub(crate) fn summary(&self) -> String {
+        let edits = self.edits.iter().map(|edit| match edit {
+            Edit::Zone { member, zone } => {
+                format!("zone of {member}: {}", zone.as_ref().map_or("none", Name::as_str))
+            }
+            Edit::Priority { member, priority } => format!("priority of {member}: {priority}"),
+            Edit::AutomaticRestarts(is_on) => {
+                format!("automatic restarts: {}", if *is_on { "on" } else { "off" })
+            }
+            Edit::Window(None) => "window: any".to_owned(),
+            Edit::Window(Some(window)) => format!("window: {window}"),
+        });
+        let reason = Some(self.reason.clone()).filter(|reason| !reason.is_empty());
+        edits.chain(reason).collect::<Vec<_>>().join("; ")
+    }
+}
+
+/// Makes all of the edits, or none.
+pub fn set(state: &mut State, order: SetPolicy) -> Result<Change, Refusal> {
+    let before = state.group(&order.group)?;
+    let config_before = state.group_configs.get(&order.group).cloned().unwrap_or_default();
+    let (mut group, mut config) = (before.clone(), config_before.clone());
+    let index = |name: &Name| {
+        let found = before.members.iter().position(|member| member.name == *name);
+        found.ok_or_else(|| {
+            Refusal::field(
+                "member",
+                format!("{name} is not a member of group {}", before.name),
+            )
+        })
+    };
+    for edit in order.edits {
+        match edit {
+            Edit::Zone { member, zone } => group.members[index(&member)?].zone = zone,
+            Edit::Priority { member, priority } => {
+                group.members[index(&member)?].priority = Some(priority).filter(|p| *p != PRIORITY_DEFAULT);
+            }
+            Edit::AutomaticRestarts(is_on) => config.maintenance.restarts_off = !is_on,
+            Edit::Window(window) => config.maintenance.window = window,
+        }
+    }
+    if group == *before && config == config_before {
+        return Ok(Change::none());
+    }
+    group.modified = state.revision.next();
+    state.groups.insert(order.group.clone(), group);
+    if config != config_before {
+        state.group_configs.insert(order.group.clone(), config);
+    }
+    Ok(Change::group(&order.group))
+}
+
+impl Group {
+    /// Higher is promoted first.
+    pub fn priority_of(&self, name: &Name) -> u8 {
+        let member = self.members.iter().find(|member| member.name == *name);
+        member
+            .and_then(|member| member.priority)
+            .unwrap_or(PRIORITY_DEFAULT)
+    }
+
+    pub fn is_promotable(&self, name: &Name) -> bool {
+        self.priority_of(name) != NEVER
+    }
+
+    pub fn zone_of(&self, name: &Name) -> Option<&Name> {
+        self.members
+            .iter()
+            .find(|member| member.name == *name)?
+            .zone
+            .as_ref()
+    }
+
+    /// Whether its members are known to be in more than one zone.
+    pub fn spans_zones(&self) -> bool {
+        let zones: BTreeSet<&Name> = self.members.iter().filter_map(|m| m.zone.as_ref()).collect();
+        zones.len() > 1
+    }
+
+    /// Narrows a quorum to the standbys that may be promoted, and then to those outside the primary's zone, if it has any.
+    /// A commit that only the others had would block a failover, or be lost with the zone.
+    pub(crate) fn keep_preferred_standbys(&self, primary: &Name, standbys: &mut BTreeSet<Name>) {
+        let mut prefer = |is_preferred: &dyn Fn(&Name) -> bool| {
+            if standbys.iter().any(is_preferred) {
+                standbys.retain(is_preferred);
+            }
+        };
+        prefer(&|name: &Name| self.is_promotable(name));
+        if let Some(own) = self.zone_of(primary) {
+            prefer(&|name: &Name| self.zone_of(name) != Some(own));
+        }
+    }
+}
+
+/// The zone that holds every member of a group, if one does.
+pub fn only_zone<'a>(state: &State, group: &'a Group) -> Option<&'a Name> {
+    let (zone, replication) = (group.zone_of(&group.primary)?, state.replication_of(group));
+    let is_there =
+        |name: &Name| group.zone_of(name) == Some(zone) && replication.share_region(name, &group.primary);
+    group
+        .members
+        .iter()
+        .all(|member| is_there(&member.name))
+        .then_some(zone)
+}

@@ -1,0 +1,163 @@
+//! Finds a group's newest member after a restore of the registry, which may have forgotten failovers.
+//!
+//! The restore marks each group with [`Quorum::unknown`]. The mark goes when a running primary confirms its quorum, or when
+//! an election among enough members has ended.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use super::plan::Planner;
+use super::{
+    Blocker, Cause, Decision, Durability, Election, LEASE_EXPIRED_MS, Lsn, Phase, Position, Quorum,
+    Replication, Report, Role, Transition,
+};
+use crate::ids::Epoch;
+use crate::values::Name;
+
+/// How long an election waits for a member that it could do without.
+const LAST_MEMBER_WAIT_MS: u64 = 30_000;
+
+impl Quorum {
+    /// Stands for the quorums that a restored registry has forgotten. No other quorum is both empty and synchronous.
+    pub fn unknown() -> Quorum {
+        Quorum {
+            standbys: BTreeSet::new(),
+            synchronous: true,
+        }
+    }
+}
+
+impl Replication {
+    /// Whether the registry was restored, and does not know yet which member has the newest commits.
+    pub fn is_restored(&self) -> bool {
+        self.quorums.contains(&Quorum::unknown())
+    }
+
+    /// [`abandoned_epochs`](Self::abandoned_epochs), and the epoch up to which this member's own history is not trusted.
+    pub fn abandoned_epochs_of(&self, member: &Name) -> Vec<Epoch> {
+        let mut epochs = self.abandoned_epochs();
+        epochs.extend(self.distrusted.get(member));
+        epochs
+    }
+
+    /// Every epoch before the current one.
+    pub(super) fn last_past_epoch(&self) -> Epoch {
+        Epoch(self.epoch.0.saturating_sub(1))
+    }
+}
+
+impl<'a> Planner<'a> {
+    /// Decides when the first election after a restore begins. `None`: the ordinary rules apply.
+    pub(super) fn after_restore(&self) -> Option<Decision> {
+        let replication = self.replication;
+        let leader = replication.leader(self.group).and_then(|name| self.report(name));
+        let is_alone = self.group.members.len() == 1 && replication.phase == Phase::Steady;
+        if !replication.is_restored() || is_alone || leader.is_some_and(|r| r.role == Role::Primary) {
+            return None;
+        }
+        // The restore raised only the group's epoch, and an election takes that.
+        if !replication.has_primary() && replication.epoch == self.group.epoch {
+            return None;
+        }
+        // An election stops a primary that is alive, so it begins only when it can end.
+        let missing = self.missing(|name| {
+            self.seen
+                .reports
+                .get(name)
+                .is_some_and(|r| r.role != Role::Primary)
+        });
+        if !(missing.is_empty() || self.can_do_without(&missing) && self.has_no_writer()) {
+            return Some(Decision::Wait(Blocker::Restored(missing)));
+        }
+        Some(Decision::Commit(Transition::Elect(Election {
+            cause: Cause::PrimaryStopped,
+            target: None,
+            shutdown_lsn: None,
+            began: self.now,
+        })))
+    }
+
+    /// The member with the newest WAL, once the others cannot have newer commits, or a person has accepted their loss.
+    pub(super) fn choose_after_restore(&self, election: &Election) -> Result<(&'a Name, Lsn), Blocker> {
+        let missing = self.missing(|name| self.position(name).is_some());
+        let is_forced = election.cause == Cause::Forced;
+        let is_eligible = |name: &Name| *name == self.group.primary || self.group.is_promotable(name);
+        let is_local = |name: &Name| self.replication.share_region(name, &self.group.primary);
+        let present = || self.names().filter_map(|name| Some((name, self.position(name)?)));
+        let rank = |(name, position): &(&'a Name, Position)| {
+            (
+                *position,
+                Reverse(self.failures(name)),
+                **name == self.group.primary,
+                is_local(name),
+                self.group.priority_of(name),
+                Reverse(*name),
+            )
+        };
+        let best = present()
+            .filter(|(name, _)| !is_forced || is_eligible(name))
+            .max_by_key(rank);
+        let Some((name, position)) = best else {
+            return Err(Blocker::Restored(missing));
+        };
+        let waited_ms = self.now.millis_since(election.began);
+        let is_safe = if missing.is_empty() {
+            true
+        } else if is_forced {
+            waited_ms >= LEASE_EXPIRED_MS && self.has_no_writer()
+        } else {
+            // A standby takes a new epoch before it has caught up, so the epoch alone does not prove that it has every commit.
+            let is_longest = present().all(|(_, other)| other.lsn <= position.lsn);
+            self.can_do_without(&missing)
+                && self.has_no_writer()
+                && waited_ms >= LAST_MEMBER_WAIT_MS
+                && (is_longest && is_local(name) && is_eligible(name))
+        };
+        match is_safe {
+            true => Ok((name, position.lsn)),
+            false if is_forced => Err(Blocker::LeaseValid),
+            false => self.earlier_candidate().ok_or(Blocker::Restored(missing)),
+        }
+    }
+
+    /// The members that must be cloned again, and are not marked yet. One that is absent, or last followed another leader than
+    /// the candidate did, may have been promoted at the same position under the same timeline number. PostgreSQL would take
+    /// the two histories for one.
+    pub(super) fn members_to_distrust(&self, candidate: &Name) -> BTreeSet<Name> {
+        let replication = self.replication;
+        let wal_epoch = |name: &Name| self.position(name).map(|position| position.wal_epoch);
+        let is_marked =
+            |name: &Name| replication.distrusted.get(name) == Some(&replication.last_past_epoch());
+        self.missing(|name| {
+            !replication.is_restored() || wal_epoch(name) == wal_epoch(candidate) || is_marked(name)
+        })
+    }
+
+    /// In a strict group every acknowledged commit is on two members, so one may be absent.
+    fn can_do_without(&self, missing: &BTreeSet<Name>) -> bool {
+        let replication = self.replication;
+        let is_copied = |name: &Name| {
+            replication.durability_for(name) == Durability::Strict && replication.has_local_standby(name)
+        };
+        let was_synchronous = replication
+            .quorums
+            .last()
+            .is_some_and(|quorum| quorum.synchronous);
+        missing.len() == 1 && was_synchronous && missing.iter().all(is_copied)
+    }
+
+    /// Whether every lease of an absent member has expired.
+    fn has_no_writer(&self) -> bool {
+        let extends_lease =
+            |report: &Report| report.role == Role::Standby && report.quiet_ms < LEASE_EXPIRED_MS;
+        self.is_lease_expired() && !self.seen.reports.values().any(extends_lease)
+    }
+
+    fn missing(&self, is_present: impl Fn(&Name) -> bool) -> BTreeSet<Name> {
+        self.names().filter(|name| !is_present(name)).cloned().collect()
+    }
+
+    fn names(&self) -> impl Iterator<Item = &'a Name> {
+        self.group.members.iter().map(|member| &member.name)
+    }
+}

@@ -1,0 +1,158 @@
+//! Elections after a restore of the registry, and commands that would discard commits.
+
+use reeve_domain::ids::{Epoch, Revision};
+use reeve_domain::replication::commands::Action;
+use reeve_domain::replication::{Cause, Durability, Lsn, Position, Transition, data_loss};
+
+use super::fixture::{Scenario, failover};
+use super::planner::check;
+use crate::fixture::name;
+
+/// The strict group of `a`, `b` and `c`, with `r` in another region, as a restore leaves it.
+fn restored() -> Scenario {
+    let mut scenario = Scenario::new();
+    scenario.group.epoch = Epoch(1_000);
+    scenario.replication.forget_quorum(Revision(1));
+    scenario
+}
+
+fn electing() -> Scenario {
+    let mut scenario = restored();
+    scenario.elect(Cause::PrimaryStopped, None, None).expire();
+    scenario
+}
+
+impl Scenario {
+    /// A quiet standby whose WAL is of this epoch.
+    fn holds(&mut self, member: &str, wal_epoch: u64, lsn: u64) -> &mut Scenario {
+        self.quiet(member, lsn);
+        self.seen.reports.get_mut(&name(member)).unwrap().position = Some(Position {
+            wal_epoch: Epoch(wal_epoch),
+            lsn: Lsn(lsn),
+        });
+        self
+    }
+
+    /// Every member but `b`, which took over from `a` in epoch 2.
+    fn without_b(&mut self) -> &mut Scenario {
+        self.holds("a", 1, 5).holds("c", 2, 8).holds("r", 2, 7)
+    }
+}
+
+#[test]
+fn the_election_begins_when_enough_members_are_back_in_whatever_order() {
+    let members = ["a", "b", "c", "r"];
+    for first in 0..members.len() {
+        let mut scenario = restored();
+        for (count, member) in members.iter().cycle().skip(first).take(4).enumerate() {
+            assert!(scenario.decision().starts_with("waits for"), "{first}, {count}");
+            scenario
+                .stopped(member)
+                .in_epoch(member, if *member == "a" { 1 } else { 2 });
+        }
+        assert_eq!(scenario.decision(), "elect PrimaryStopped");
+    }
+    #[rustfmt::skip]
+    check(restored, &[
+        ("only the former primary", |s| s.stopped("a").expire(), "waits for b c r"),
+        ("a strict group can do without one", |s| s.without_b().expire(), "elect PrimaryStopped"),
+        ("which may still be the primary", |s| s.without_b().standby("c", 8).expire(), "waits for b"),
+        ("one that could write alone is needed", |s| s.stopped("a").stopped("b").stopped("c").expire(), "waits for r"),
+        ("as in a group that is not strict", |s| s.durability(Durability::Available).without_b().expire(), "waits for b"),
+        ("the primary still runs", |s| s.primary("a", "b c r"), "ConfirmQuorum"),
+        (
+            "the backup was taken during an election",
+            |s| {
+                s.elect(Cause::PrimaryLost, None, None).group.epoch = Epoch(2_000);
+                s.holds("a", 1, 5).expire()
+            },
+            "waits for b c r",
+        ),
+    ]);
+}
+
+#[test]
+fn the_member_with_the_newest_epoch_is_promoted_however_long_a_stale_wal_is() {
+    #[rustfmt::skip]
+    check(electing, &[
+        ("no position yet", |s| s, "waits for a b c r"),
+        ("nothing has happened", |s| s.holds("a", 1, 5).holds("b", 1, 5).holds("c", 1, 4).holds("r", 1, 4), "promote a with b c"),
+        ("a failover", |s| s.without_b().holds("a", 1, 99).holds("b", 2, 9), "distrust a"),
+        ("then", |s| s.without_b().holds("a", 1, 99).holds("b", 2, 9).commit(), "promote b with c"),
+        ("a pause favours no old primary", |s| s.pause(600_000).without_b().holds("b", 2, 9).commit(), "promote b with a c"),
+        ("the last member gets time", |s| s.without_b(), "waits for b"),
+        ("but not for ever", |s| s.without_b().wait(30_000), "distrust a b"),
+        ("and then", |s| s.without_b().wait(30_000).commit(), "promote c with a"),
+        ("the newest epoch has not caught up", |s| s.without_b().holds("a", 1, 9).wait(30_000), "waits for b"),
+        ("only another region has it all", |s| s.without_b().holds("r", 2, 9).wait(30_000), "waits for b"),
+        ("two are absent", |s| s.without_b().silent("c").wait(600_000), "waits for b c"),
+        ("a person accepts the loss", |s| s.must(failover(None, true)).holds("a", 1, 5), "LeaseValid"),
+        ("after a lease", |s| s.must(failover(None, true)).holds("a", 1, 5).expire().commit(), "promote a with async "),
+    ]);
+}
+
+#[test]
+fn members_that_may_hold_another_promotion_are_cloned_again() {
+    let mut scenario = electing();
+    scenario.without_b().wait(30_000).commit().commit();
+    scenario.apply(Transition::Open { timeline: 3 });
+    let replication = &scenario.replication;
+    assert!(!replication.is_restored());
+    let abandoned = ["a", "b", "r"].map(|member| replication.abandoned_epochs_of(&name(member)));
+    assert_eq!(abandoned, [vec![Epoch(1_000)], vec![Epoch(1_000)], Vec::new()]);
+}
+
+#[test]
+fn a_command_that_may_discard_commits_needs_the_loss_to_be_accepted() {
+    type Change = fn(&mut Scenario) -> &mut Scenario;
+    let set = |durability| Action::SetDurability(Some(durability));
+    let (remove, reinit) = (
+        |m: &str| Action::RemoveMember(name(m)),
+        |m: &str| Action::Reinit(name(m)),
+    );
+    let healthy: Change = |s| s.primary("a", "b c r");
+    #[rustfmt::skip]
+    let cases: [(bool, Change, Action, &str); 14] = [
+        (true, |s| s.stopped("a"), set(Durability::Available), "would resume without"),
+        (true, |s| s.stopped("a"), remove("r"), "r may have commits"),
+        (true, |s| s.stopped("a"), reinit("b"), "b may have commits"),
+        (true, healthy, set(Durability::Available), ""),
+        (false, |s| s.primary("a", "c").stopped("b").in_epoch("b", 4), reinit("b"), "b may have commits"),
+        (false, healthy, remove("b"), ""),
+        (false, healthy, set(Durability::Async), ""),
+        (false, |s| s, remove("b"), "only other copy"),
+        (false, |s| s, reinit("r"), ""),
+        (false, |s| s, remove("a"), ""),
+        (false, |s| s, set(Durability::Async), ""),
+        (false, |s| s.make_async().durability(Durability::Strict), set(Durability::Async), "may lack its last commits"),
+        (false, |s| s.make_async().pause(600_000), Action::Resume, "may lack its last commits"),
+        (false, |s| s.pause(600_000), Action::Resume, ""),
+    ];
+    for (is_restored, change, action, expected) in cases {
+        let mut scenario = if is_restored { restored() } else { Scenario::new() };
+        let s = change(&mut scenario);
+        let review =
+            |is_accepted| data_loss::review(&s.group, &s.replication, &s.seen, action.clone(), is_accepted);
+        match review(false) {
+            Ok(reviewed) => assert_eq!((reviewed, ""), ((action.clone(), false), expected)),
+            Err(refusal) => {
+                assert!(
+                    !expected.is_empty() && refusal.to_string().contains(expected),
+                    "{action:?}: {refusal}"
+                );
+                assert!(review(true).unwrap().1, "{action:?}");
+            }
+        }
+    }
+
+    let mut s = restored();
+    let accepted = data_loss::review(
+        &s.group,
+        &s.replication,
+        &s.seen,
+        set(Durability::Available),
+        true,
+    );
+    s.must(accepted.unwrap().0).holds("a", 1, 5).expire().commit();
+    assert_eq!(s.decision(), "promote a with async ");
+}

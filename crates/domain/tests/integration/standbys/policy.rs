@@ -1,0 +1,225 @@
+//! Zones in placement, maintenance windows, restarts after an update, and the requester in a group's history.
+
+use reeve_domain::group::config::{Status, next_to_restart};
+use reeve_domain::group::policy::{Edit, only_zone};
+use reeve_domain::group::updates;
+use reeve_domain::group::window::Window;
+use reeve_domain::replication::commands::Action;
+use reeve_domain::replication::{Cause, Election, Lsn, Observation, Report, Role, StandbyStatus, Transition};
+use reeve_domain::tenant::Create;
+use reeve_domain::{Command, Epoch, Stamp};
+
+use crate::fixture::standbys::{elect, every_edit, manage, set_policy, zone};
+use crate::fixture::{TestCluster, name};
+
+/// vn-1 is the primary, and both standbys stream.
+fn healthy() -> Observation {
+    let report = |role| Report {
+        epoch: Epoch(1),
+        role,
+        ..Report::default()
+    };
+    let (mut primary, mut seen) = (report(Role::Primary), Observation::default());
+    for member in ["vn-2", "vn-3"] {
+        let status = StandbyStatus {
+            streaming: true,
+            ..Default::default()
+        };
+        primary.standbys.insert(name(member), status);
+        seen.reports.insert(name(member), report(Role::Standby));
+    }
+    seen.reports.insert(name("vn-1"), primary);
+    seen
+}
+
+fn report(world: &mut TestCluster, member: &str, change: impl FnOnce(&mut Status)) {
+    let mut status = Status::default();
+    change(&mut status);
+    world.report_member(member, |facts| facts.config = Some(status));
+}
+
+#[test]
+fn a_window_is_read_as_people_write_it() {
+    // 5 January 1970 was a Monday.
+    let at = |day: u64, hour: u64| Stamp(((4 + day) * 24 + hour) * 3_600_000);
+    for (text, shown, inside, outside) in [
+        ("2:00-4:00", "02:00-04:00 UTC", at(3, 2), at(3, 4)),
+        (
+            "Sunday 22:00-24:00 UTC",
+            "sun 22:00-24:00 UTC",
+            at(6, 23),
+            at(5, 23),
+        ),
+        ("sun 23:00-01:00", "sun 23:00-01:00 UTC", at(7, 0), at(6, 0)),
+        (
+            "sat-mon, wed 23:00-01:00",
+            "mon,wed,sat,sun 23:00-01:00 UTC",
+            at(0, 23),
+            at(1, 23),
+        ),
+    ] {
+        let window = Window::parse(text).unwrap();
+        assert_eq!(
+            (window.to_string().as_str(), Window::parse(shown)),
+            (shown, Ok(window))
+        );
+        assert!(window.contains(inside) && !window.contains(outside), "{text}");
+    }
+    for text in [
+        "",
+        "sun",
+        "2-4",
+        "02:00-02:00",
+        "24:00-01:00",
+        "02:60-04:00",
+        "s 02:00-04:00",
+        "é 1:00-2:00",
+    ] {
+        assert!(Window::parse(text).is_err(), "{text}");
+    }
+}
+
+#[test]
+fn placement_prefers_a_group_that_spans_zones_and_honours_a_tenants_zone() {
+    let mut world = TestCluster::with_regions(&["vn"]).with_standbys();
+    world.enrol("vn-9", "vn");
+    world.up("vn-9", true);
+    world.say(set_policy("vn-9", vec![zone("vn-9", "c")]));
+    world.say(set_policy(
+        "vn-1",
+        ["vn-1", "vn-2", "vn-3"].map(|member| zone(member, "a")).into(),
+    ));
+    let shared = |world: &TestCluster| only_zone(&world.state, &world.state.groups[&name("vn-1")]).cloned();
+    assert_eq!(shared(&world), Some(name("a")));
+    world.say(set_policy("vn-1", vec![zone("vn-3", "b")]));
+    assert_eq!(shared(&world), None);
+
+    for (serial, wanted, expected) in [
+        (1, None, "vn-1"),
+        (2, None, "vn-1"),
+        (3, Some("c"), "vn-9"),
+        (4, Some("b"), ""),
+    ] {
+        let slug = format!("clinic-{serial}");
+        let order = Create {
+            zone: wanted.map(name),
+            ..world.order(serial, &slug, "vn", None)
+        };
+        match world.say(Command::CreateTenant(order)).outcome {
+            Ok(_) => assert_eq!(
+                world.state.find_tenant(&slug).unwrap().placement.group.as_str(),
+                expected
+            ),
+            Err(refusal) => assert!(
+                expected.is_empty() && refusal.to_string().contains("in zone b"),
+                "{refusal}"
+            ),
+        }
+    }
+    let before = world.state.groups.clone();
+    let refused = world.say(set_policy("vn-1", vec![zone("vn-2", "z"), zone("vn-9", "z")]));
+    assert!(refused.outcome.is_err() && world.state.groups == before);
+}
+
+#[test]
+fn after_an_update_the_standbys_restart_and_then_the_primary_switches_over() {
+    let mut world = TestCluster::with_regions(&["vn"]).with_standbys();
+    // A Thursday, at midnight.
+    let next = |world: &TestCluster| {
+        let step = updates::next(
+            &world.state,
+            &world.state.groups[&name("vn-1")],
+            &healthy(),
+            Stamp(0),
+        );
+        match step {
+            Some(updates::Step::Restart(member)) => format!("restart {member}"),
+            Some(updates::Step::SwitchOverTo(member)) => format!("switch to {member}"),
+            None => String::new(),
+        }
+    };
+    assert_eq!(next(&world), "");
+    for member in ["vn-1", "vn-2", "vn-3"] {
+        report(&mut world, member, |status| status.programs_replaced = true);
+    }
+    let window = |text: &str| Edit::Window(Window::parse(text).ok());
+    for (edit, expected) in [
+        (Edit::AutomaticRestarts(false), ""),
+        (Edit::AutomaticRestarts(true), "restart vn-2"),
+        (window("fri 00:00-01:00"), ""),
+        (window("thu 00:00-01:00"), "restart vn-2"),
+    ] {
+        world.say(set_policy("vn-1", vec![edit]));
+        assert_eq!(next(&world), expected);
+    }
+    world.say(manage(Action::Pause { duration_ms: 60_000 }));
+    assert_eq!(next(&world), "");
+    world.say(manage(Action::Resume));
+    report(&mut world, "vn-2", |_| {});
+    assert_eq!(next(&world), "restart vn-3");
+    report(&mut world, "vn-3", |_| {});
+    for (member, priority, expected) in [
+        ("vn-2", 60, "switch to vn-2"),
+        ("vn-2", 0, "switch to vn-3"),
+        ("vn-3", 0, "restart vn-1"),
+    ] {
+        let member = name(member);
+        world.say(set_policy("vn-1", vec![Edit::Priority { member, priority }]));
+        assert_eq!(next(&world), expected);
+    }
+    world.say(Command::RestartGroup { group: name("vn-1") });
+    assert_eq!(next(&world), "", "a requested restart does it");
+}
+
+#[test]
+fn a_primary_that_lowers_a_limit_restarts_first() {
+    let mut world = TestCluster::with_regions(&["vn"]).with_standbys();
+    report(&mut world, "vn-1", |status| status.lowers_limits = true);
+    let revision = world.say(Command::RestartGroup { group: name("vn-1") }).revision;
+    let next = |world: &TestCluster| {
+        next_to_restart(&world.state, &world.state.groups[&name("vn-1")], &healthy()).cloned()
+    };
+    assert_eq!(next(&world), Some(name("vn-1")));
+    report(&mut world, "vn-1", |status| status.restart_revision = revision);
+    assert_eq!(next(&world), Some(name("vn-2")));
+}
+
+#[test]
+fn the_history_keeps_who_asked_for_a_change_of_primary() {
+    let shut_down = Transition::Elect(Election {
+        cause: Cause::PrimaryStopped,
+        target: None,
+        shutdown_lsn: Some(Lsn(1)),
+        began: Stamp(1_000),
+    });
+    let switchover = manage(Action::Switchover { target: name("vn-2") });
+    let update = Transition::SwitchOverForUpdate { target: name("vn-2") };
+    for (command, transitions, expected) in [
+        (switchover.clone(), vec![elect()], Some("maintenance")),
+        (switchover, vec![Transition::CancelSwitchover, elect()], None),
+        (
+            Command::RestartGroup { group: name("vn-1") },
+            vec![shut_down],
+            Some("group restart"),
+        ),
+        (Command::RestartGroup { group: name("vn-1") }, vec![elect()], None),
+        (
+            set_policy("vn-1", every_edit("vn-2")),
+            vec![update, elect()],
+            Some("PostgreSQL was updated"),
+        ),
+    ] {
+        let mut world = TestCluster::with_regions(&["vn"]).with_standbys();
+        world.say(command).outcome.unwrap();
+        for transition in transitions {
+            world.advance(transition);
+        }
+        world.promote();
+        let replication = &world.state.replication[&name("vn-1")];
+        let requester = replication.history[0].requester.as_ref();
+        assert_eq!(requester.map(|requester| requester.reason.as_str()), expected);
+        assert!(
+            requester.is_none_or(|requester| !requester.actor.is_empty()) && replication.requester.is_none()
+        );
+    }
+}

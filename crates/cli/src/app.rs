@@ -307,6 +307,7 @@ mod tests {
             "schema status",
             "schema drift",
             "rollout start",
+            "rollout exec",
             "rollout ls",
             "rollout status",
             "rollout pause",

@@ -109,6 +109,8 @@ mod tenant_db;
 #[cfg(feature = "token")]
 pub mod token;
 mod trace;
+#[doc(hidden)]
+pub mod tunnel;
 pub mod v1;
 mod watch;
 

@@ -168,6 +168,9 @@ pub fn since(command: &Command) -> u32 {
             CHECKED_RESTORES
         }
         Command::Backup(_) => BACKUPS,
+        Command::Migration(
+            crate::migration::Order::BuildTemplate(_) | crate::migration::Order::ExecRollout(_),
+        ) => CHECKED_RESTORES,
         Command::Migration(_) => MIGRATIONS,
         Command::ReportAlerts(order) if order.raised.iter().any(|a| a.kind.is_about_schemas()) => MIGRATIONS,
         Command::ReportMember(order) if !order.facts.steps.is_empty() => BACKUPS,

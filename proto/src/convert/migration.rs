@@ -217,5 +217,6 @@ pub fn rollout(state: &State, from: &Rollout) -> v1::Rollout {
         actor: from.actor.clone(),
         create_time: Some(time::timestamp(from.created)),
         end_time: from.ended.map(time::timestamp),
+        exec: from.jobs.is_some(),
     }
 }

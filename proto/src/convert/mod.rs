@@ -43,7 +43,9 @@ pub use operation::{
     scheduling_from_wire, wanted_limits_from_wire,
 };
 pub use resolution::{resolution, state as tenant_state};
-pub use schema::{chunk_hashes_from_wire, push_from_wire, schema_channel, schema_summary};
+pub use schema::{
+    chunk_hashes_from_wire, push_from_wire, schema_channel, schema_summary, template_from_wire,
+};
 pub use tenant::{
     DISPLAY_NAME_BYTES_MAX, NewTenantSpec, allowlist_from_wire, class_from_wire, settings, status_from_wire,
     tenant, wanted_from_wire,

@@ -95,6 +95,11 @@ pub fn push_from_wire(wire: &v1::PushSchemaRequest) -> Result<Push, BadField> {
     })
 }
 
+/// Reads the dump of a template database.
+pub fn template_from_wire(wire: &v1::SchemaFile) -> Result<File, BadField> {
+    file_from_wire(wire).map_err(|bad| within("template", bad))
+}
+
 /// Reads a list of chunk hashes that must not be empty.
 pub fn chunk_hashes_from_wire(field: &str, wire: &[Vec<u8>]) -> Result<Vec<ChunkHash>, BadField> {
     if wire.is_empty() {

@@ -36,6 +36,19 @@ pub(super) fn input(state: &State, operation: &Operation, goal: Goal) -> Option<
             backups: expire.backups.iter().map(backup_ref).collect(),
         }),
         (Task::Export(_), Goal::ExportDatabase) => Input::ExportDatabase(transfer(operation)),
+        (Task::Migrate(task), Goal::RunCommand) => Input::RunCommand(v1::RunCommand {
+            client: operation.actor.clone(),
+            target_version: task.target,
+            lock_timeout: Some(time::duration(std::time::Duration::from_millis(
+                task.locks.timeout_ms,
+            ))),
+            extensions: Vec::new(),
+        }),
+        (Task::Template(task), Goal::RunCommand) => Input::RunCommand(v1::RunCommand {
+            client: operation.actor.clone(),
+            extensions: task.extensions.clone(),
+            ..Default::default()
+        }),
         (Task::Migrate(task), _) => Input::ChangeSchema(migration::change_schema(state, operation, task)),
         (Task::CheckDrift(_), _) => Input::CheckDrift(migration::check_drift(
             state,

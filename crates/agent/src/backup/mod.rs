@@ -21,7 +21,8 @@ mod side;
 pub(crate) mod stores;
 mod swap;
 mod take;
-mod transfer;
+pub(crate) mod template;
+pub(crate) mod transfer;
 mod verify;
 
 use reeve_client::grpc::Api;

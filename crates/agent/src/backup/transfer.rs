@@ -89,7 +89,8 @@ async fn next_frame(
     Ok(Some((frame.into(), client)))
 }
 
-async fn accept(
+/// Waits a minute for the client.
+pub(crate) async fn accept(
     services: &Services,
     context: &Context<'_>,
     order: &Transfer,

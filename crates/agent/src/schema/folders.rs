@@ -33,6 +33,7 @@ pub fn read(path: &Path, channel: &str) -> Result<Channel, Error> {
         versions: folder.versions,
         repeatables: folder.repeatables,
         seeds: folder.seeds,
+        templates: None,
         expected: Default::default(),
     }
     .prepared())

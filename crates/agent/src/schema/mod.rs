@@ -15,6 +15,7 @@ pub(crate) mod objects;
 pub(crate) mod privileges;
 mod pushed;
 pub(crate) mod runner;
+pub(crate) mod templates;
 
 pub use pushed::PushedChannels;
 
@@ -34,6 +35,8 @@ pub struct Channel {
     pub versions: Vec<Migration>,
     pub repeatables: Vec<Migration>,
     pub seeds: Vec<Migration>,
+    /// Set if the migrations are code. The versions then hold no SQL.
+    pub(crate) templates: Option<templates::Templates>,
     /// The objects that each version builds, as far as a drift check has needed them.
     pub(crate) expected: Mutex<BTreeMap<u32, Arc<objects::Expected>>>,
 }

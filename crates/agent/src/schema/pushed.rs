@@ -111,6 +111,9 @@ impl PushedChannels {
 }
 
 fn parse(listing: &SchemaChannel, chunks: &Chunks) -> Result<Channel, Error> {
+    if listing.layout == reeve_domain::schema::templates::LAYOUT {
+        return super::templates::parse(listing, |file| unpack(file, chunks));
+    }
     let unknown = |_| {
         invalid(format!(
             "this agent cannot read the layout {}; upgrade it",
@@ -135,6 +138,7 @@ fn parse(listing: &SchemaChannel, chunks: &Chunks) -> Result<Channel, Error> {
         versions: parse_all(Kind::Version, &listing.versions)?,
         repeatables: parse_all(Kind::Repeatable, &listing.repeatables)?,
         seeds: parse_all(Kind::Seed, &listing.seeds)?,
+        templates: None,
         expected: Mutex::default(),
     }
     .prepared())

@@ -65,6 +65,7 @@ async fn expected(context: &Context<'_>, channel: &Channel, version: u32) -> Res
     if let Some(cached) = channel.expected.lock().get(&version) {
         return Ok(cached.clone());
     }
+    let expanded = crate::schema::templates::expand(channel, version as usize)?;
     let spec = shadow_spec(context.tenant);
     let login = Login {
         slot: Slot::A,
@@ -73,7 +74,7 @@ async fn expected(context: &Context<'_>, channel: &Channel, version: u32) -> Res
     let shadow = of_shadow(context, &spec, Some(&login));
     // A crash may have left one.
     drop_shadow(&shadow).await?;
-    let built = build(&shadow, channel, version as usize).await;
+    let built = build(&shadow, expanded.as_ref().unwrap_or(channel), version as usize).await;
     drop_shadow(&shadow).await?;
     let built = Arc::new(built.map_err(|error| error.of("building the shadow database"))?);
     let mut cache = channel.expected.lock();

@@ -149,6 +149,7 @@ fn spec_of(goal: Goal) -> Option<StepSpec> {
         | Goal::ProveAbsence => (Tenant, Total, Primary, true, Unused),
         Goal::Migrate | Goal::Seed => (Tenant, Total, Primary, true, Run),
         Goal::ChangeSchema => (Tenant, NoProgress, Primary, true, RunAndReadInUndo),
+        Goal::RunCommand => (Tenant, NoProgress, Primary, true, RunAndReadInUndo),
         Goal::CheckDrift => (Shadow, NoProgress, Primary, true, ReadBothWays),
         Goal::TakeBackup => (Operation, NoProgress, AnyMember, false, Unused),
         Goal::VerifyBackup => (Operation, NoProgress, Primary, false, Unused),

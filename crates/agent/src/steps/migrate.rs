@@ -11,7 +11,7 @@ use crate::postgres::Error;
 use crate::postgres::identifiers::Ident;
 use crate::schema::ledger::Ledger;
 use crate::schema::runner::Runner;
-use crate::schema::{Channel, extensions, folders, privileges};
+use crate::schema::{Channel, extensions, folders, privileges, templates};
 
 /// Skipped files that a step's report names.
 const SKIPPED_SHOWN_MAX: usize = 20;
@@ -48,6 +48,7 @@ pub(super) async fn migrate(context: &Context<'_>) -> StepResult {
             return Err(Error::permanent("SCHEMA_FOLDER", why));
         }
     };
+    let channel = templates::expand(&channel, target)?.map_or(channel.clone(), Arc::new);
     let progress = loop {
         database::create(context).await?;
         let mut session = migration_role::open(context.host, &context.tenant.id).await?;

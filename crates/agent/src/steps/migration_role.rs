@@ -44,17 +44,35 @@ pub(super) async fn close<T>(
     result
 }
 
-async fn close_after_error(host: &Instance, tenant: &TenantId) {
+pub(super) async fn close_after_error(host: &Instance, tenant: &TenantId) {
     if let Err(error) = close_role(host, tenant).await {
         warn!(%error, "the migration role could not be disabled; its password expires in 15 minutes");
     }
 }
 
+/// Enables the role for a migration tool, whose pool may open several sessions. The database has five to spare.
+pub(super) async fn open_for_tool(host: &Instance, tenant: &TenantId) -> Result<Zeroizing<String>, Error> {
+    let role = Ident::role(tenant, RoleSuffix::Mig).quoted();
+    let limit = format!("ALTER ROLE {role} CONNECTION LIMIT 5");
+    host.in_one_transaction("postgres", &[limit]).await?;
+    open_role(host, tenant).await
+}
+
+/// Makes the password valid for another 15 minutes.
+pub(super) async fn renew(host: &Instance, tenant: &TenantId) -> Result<(), Error> {
+    let role = Ident::role(tenant, RoleSuffix::Mig).quoted();
+    let renewed = format!("ALTER ROLE {role} VALID UNTIL {}", literal(&expiry(host).await?));
+    host.in_one_transaction("postgres", &[renewed]).await
+}
+
+async fn expiry(host: &Instance) -> Result<String, Error> {
+    let query = sqlx::query_scalar("SELECT (now() + interval '15 minutes')::text");
+    Ok(query.fetch_one(host).await?)
+}
+
 async fn open_role(host: &Instance, tenant: &TenantId) -> Result<Zeroizing<String>, Error> {
     let password = random_password();
-    let until: String = sqlx::query_scalar("SELECT (now() + interval '15 minutes')::text")
-        .fetch_one(host)
-        .await?;
+    let until = expiry(host).await?;
     let role = Ident::role(tenant, RoleSuffix::Mig).quoted();
     let opened = format!(
         "ALTER ROLE {role} LOGIN PASSWORD {} VALID UNTIL {}",
@@ -71,7 +89,10 @@ pub(crate) async fn close_role(host: &Instance, tenant: &TenantId) -> Result<(),
     // A file may have changed the role that it runs as, and hold its row.
     host.execute_ending_blockers(
         "postgres",
-        &[format!("ALTER ROLE {} NOLOGIN PASSWORD NULL", role.quoted())],
+        &[format!(
+            "ALTER ROLE {} NOLOGIN PASSWORD NULL CONNECTION LIMIT 2",
+            role.quoted()
+        )],
     )
     .await?;
     for attempt in 1..=ENDINGS_MAX {

@@ -24,6 +24,7 @@ mod probe;
 mod relocate;
 mod roles;
 mod rotate;
+mod run_command;
 mod sessions;
 mod standbys;
 
@@ -150,6 +151,7 @@ pub async fn forward(goal: Goal, context: &Context<'_>) -> StepResult {
         Goal::Migrate => migrate::migrate(context).await,
         Goal::Seed => migrate::seed(context).await,
         Goal::ChangeSchema => change_schema::forward(context).await,
+        Goal::RunCommand => Box::pin(run_command::forward(context)).await,
         Goal::CheckDrift => drift::forward(context).await,
         Goal::Probe => probe::probe(context).await,
         Goal::Audit => isolation_check::audit(context).await,
@@ -195,6 +197,7 @@ pub async fn undo(goal: Goal, context: &Context<'_>) -> StepResult {
         Goal::ChangeDoors => hba::set(context).await,
         Goal::PrepareLogin => rotate::take_back(context).await,
         Goal::ChangeSchema => change_schema::undo(context).await,
+        Goal::RunCommand => run_command::undo(context).await,
         Goal::CheckDrift => drift::undo(context).await,
         Goal::Migrate | Goal::Seed | Goal::Probe | Goal::Audit | Goal::ConfirmFreeze => {
             Ok(Outcome::AlreadyTrue(Proof::of("nothing to undo")))

@@ -42,7 +42,7 @@ const ARGUMENTS: [(&str, &[&str]); 18] = [
     ("schema.target_version", &["schema_version"]),
     ("allowlist_cidrs", &["allow", "cidrs"]),
     ("labels", &["label"]),
-    ("version", &["target", "version"]),
+    ("version", &["target", "version", "name"]),
     ("canary_tenants", &["canary"]),
     ("tenant.labels", &["label"]),
     ("settings", &["setting"]),

@@ -14,7 +14,7 @@ pub(crate) mod restore;
 mod restore_server;
 mod store;
 mod store_check;
-mod transfer;
+pub(crate) mod transfer;
 mod views;
 pub(crate) mod window;
 

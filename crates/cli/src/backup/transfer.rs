@@ -27,7 +27,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const REASON_TIMEOUT: Duration = Duration::from_secs(20);
 const UNDO_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(super) type Connection = TlsStream<TcpStream>;
+pub(crate) type Connection = TlsStream<TcpStream>;
 
 /// Why a transfer stopped.
 pub(super) enum Stopped {
@@ -105,6 +105,14 @@ async fn connect(session: &Session, operation: &str) -> Result<Connection, Failu
         Failure::new(Exit::TimedOut, format!("{operation} is being undone"), why)
             .fix("run the command again, with a longer --timeout")
     })??;
+    dial(&connector, endpoints).await
+}
+
+/// Connects to the first of an agent's addresses that answers.
+pub(crate) async fn dial(
+    connector: &TlsConnector,
+    endpoints: Vec<v1::Endpoint>,
+) -> Result<Connection, Failure> {
     let mut errors = Vec::new();
     for v1::Endpoint { host, port, .. } in endpoints {
         let attempt = async {
@@ -159,7 +167,7 @@ async fn endpoints(session: &Session, id: &str) -> Result<Vec<v1::Endpoint>, Fai
 }
 
 /// Presents the user's certificate, and verifies the database server's as libpq would.
-fn connector(session: &Session) -> Result<TlsConnector, Failure> {
+pub(crate) fn connector(session: &Session) -> Result<TlsConnector, Failure> {
     let files = session.meant()?;
     let config = || -> anyhow::Result<ClientConfig> {
         let mut roots = RootCertStore::empty();

@@ -60,6 +60,29 @@ pub(super) const CODES: &[Row] = &[
         "Install what the message names, or restore a backup.",
     ),
     (
+        "COMMAND_FAILED",
+        "The command of `reeve rollout exec` failed, or never connected to the database. What it had committed stays, \
+         and the tenant keeps its version.",
+        "Read the command's output, remove the cause, and run `reeve rollout exec` again with the same name.",
+    ),
+    (
+        "COMMAND_INTERRUPTED",
+        "`reeve rollout exec` was stopped, or lost its connection to the agent, while the command was running. \
+         PostgreSQL rolled its open transaction back.",
+        "Run `reeve rollout exec` again with the same name.",
+    ),
+    (
+        "NO_RUNNER",
+        "`reeve rollout exec` did not connect to the agent within a minute. Nothing was run, and the rollout is paused.",
+        "Run it again with the same name, on a machine that can reach the agents' `transfer.port`.",
+    ),
+    (
+        "TEMPLATE",
+        "A template database cannot be copied: its dump is too large, names its own database or roles, or is no \
+         longer kept.",
+        "Change the migration that the message names, or use the channel's newest version.",
+    ),
+    (
         "SCHEMA_FOLDER",
         "The agent has no usable migrations for the channel: the folder is missing or unreadable, a file \
          cannot be run, or the requested version does not exist.",

@@ -52,7 +52,7 @@ const LISTING: [&str; 9] = [
 ];
 
 /// What shows one thing.
-const SHOWING: [&str; 77] = [
+const SHOWING: [&str; 78] = [
     "tenant create",
     "tenant get",
     "tenant status",
@@ -68,6 +68,7 @@ const SHOWING: [&str; 77] = [
     "tenant pin",
     "tenant unpin",
     "rollout start",
+    "rollout exec",
     "rollout status",
     "rollout pause",
     "rollout resume",

@@ -32,7 +32,7 @@ pub(super) async fn until_stopped(session: &Session, rollout: v1::Rollout) -> Re
     }
 }
 
-async fn follow(session: &Session, mut rollout: v1::Rollout) -> Result<v1::Rollout, Failure> {
+pub(super) async fn follow(session: &Session, mut rollout: v1::Rollout) -> Result<v1::Rollout, Failure> {
     let (mut printed, mut printed_at, mut printed_wave) = (String::new(), Instant::now(), None);
     let mut failed = BTreeSet::new();
     loop {
@@ -72,6 +72,17 @@ pub(super) fn verdict(rollout: &v1::Rollout) -> Result<(), Failure> {
     let failed: u32 = rollout.waves.iter().map(|wave| wave.failed_count).sum();
     let failure = match rollout.state() {
         State::Done | State::RolledBack if failed == 0 => return Ok(()),
+        State::Done | State::Paused if rollout.exec => {
+            let what = match rollout.state() {
+                State::Done => format!("{id} has ended, and {failed} of its tenants failed"),
+                _ => format!("{id} is paused"),
+            };
+            Failure::new(Exit::NeedsPerson, what, &rollout.detail).fix(format!(
+                "remove the cause, then run `reeve rollout exec {channel} --name {} -- COMMAND` again. If that changes \
+                 what the migrations build, abort a rollout that is still open, and use a new name",
+                rollout.to_version_name
+            ))
+        }
         State::Done | State::RolledBack => Failure::new(
             Exit::NeedsPerson,
             format!("{id} has ended, and {failed} of its tenants failed"),

@@ -1,5 +1,6 @@
 //! `reeve rollout`: migrates a channel's tenants in waves.
 
+mod exec;
 mod follow;
 mod start;
 mod views;
@@ -27,6 +28,7 @@ pub struct Rollout {
 #[derive(Debug, Subcommand)]
 enum Verb {
     Start(start::Start),
+    Exec(exec::Exec),
     /// List the open rollouts and the last 100 that ended
     #[command(after_help = "Examples:\n  reeve rollout ls\n  reeve rollout ls shop -o json")]
     Ls {
@@ -98,6 +100,7 @@ pub async fn run(args: Rollout, session: &Session) -> Result<(), Failure> {
     };
     match args.verb {
         Verb::Start(args) => start::run(args, session).await,
+        Verb::Exec(args) => exec::run(args, session).await,
         Verb::Ls { channel } => ls(channel.unwrap_or_default(), session).await,
         Verb::Status { rollout, wait } => {
             let found = get(session, &rollout).await?;

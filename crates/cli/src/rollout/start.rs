@@ -23,6 +23,20 @@ pub struct Start {
     /// A version's name such as V3, or its number; by default the newest
     #[arg(id = "target", long = "to", value_name = "VERSION")]
     version: Option<String>,
+    #[command(flatten)]
+    waves: WaveArgs,
+    #[command(flatten)]
+    locks: LockArgs,
+    /// Show its progress until it ends or pauses
+    #[arg(long)]
+    wait: bool,
+    #[command(flatten)]
+    trial: DryRunArgs,
+}
+
+/// A rollout's tenants, waves and limits.
+#[derive(Debug, Args)]
+pub(super) struct WaveArgs {
     /// Only tenants in these regions
     #[arg(long = "region", value_delimiter = ',', value_name = "REGION")]
     regions: Vec<String>,
@@ -45,13 +59,27 @@ pub struct Start {
     /// How long to wait after each wave
     #[arg(long, value_parser = duration, value_name = "TIME")]
     soak: Option<Duration>,
-    #[command(flatten)]
-    locks: LockArgs,
-    /// Show its progress until it ends or pauses
-    #[arg(long)]
-    wait: bool,
-    #[command(flatten)]
-    trial: DryRunArgs,
+}
+
+impl WaveArgs {
+    pub(super) fn request(self) -> v1::StartRolloutRequest {
+        let canary_count = match self.canary.as_slice() {
+            [one] => one.parse().ok(),
+            _ => None,
+        };
+        let named = self.canary.iter().filter(|_| canary_count.is_none());
+        v1::StartRolloutRequest {
+            regions: self.regions,
+            labels: self.label.into_iter().collect(),
+            canary_tenants: named.map(|tenant| tenant.to_ascii_lowercase()).collect(),
+            canary_count,
+            waves: self.waves,
+            per_instance: self.per_instance,
+            max_failures: self.max_failures,
+            soak: self.soak.map(time::duration),
+            ..Default::default()
+        }
+    }
 }
 
 fn label(text: &str) -> Result<(String, String), &'static str> {
@@ -60,11 +88,6 @@ fn label(text: &str) -> Result<(String, String), &'static str> {
 }
 
 pub async fn run(args: Start, session: &Session) -> Result<(), Failure> {
-    let canary_count = match args.canary.as_slice() {
-        [one] => one.parse().ok(),
-        _ => None,
-    };
-    let named = args.canary.iter().filter(|_| canary_count.is_none());
     let versions = match args.version {
         Some(_) => schema::Versions::of(session, &args.channel).await?,
         None => schema::Versions::default(),
@@ -74,16 +97,9 @@ pub async fn run(args: Start, session: &Session) -> Result<(), Failure> {
         request_id: session.request_id(),
         channel: args.channel,
         version,
-        regions: args.regions,
-        labels: args.label.into_iter().collect(),
-        canary_tenants: named.map(|tenant| tenant.to_ascii_lowercase()).collect(),
-        canary_count,
-        waves: args.waves,
-        per_instance: args.per_instance,
-        max_failures: args.max_failures,
-        soak: args.soak.map(time::duration),
         locks: args.locks.wire(),
         validate_only: args.trial.dry_run,
+        ..args.waves.request()
     };
     let response = session
         .api()?

@@ -91,6 +91,22 @@ pub(crate) async fn push_folder(
     Ok((pushed.into_inner(), bytes))
 }
 
+/// Uploads one file's chunks, and returns how a request names it.
+pub(crate) async fn upload_file(api: &Api, file: &File) -> Result<v1::SchemaFile, Failure> {
+    let mut packed = Packed::default();
+    let listed = packed.file(file);
+    for chunks in batches(packed.chunks.into_values().collect()) {
+        let upload = v1::UploadSchemaChunksRequest {
+            request_id: reeve_client::request_id(),
+            chunks,
+            validate_only: false,
+        };
+        let request = PushOptions::default().request(upload);
+        api.schemas().upload_schema_chunks(request).await?;
+    }
+    Ok(listed)
+}
+
 fn batches(chunks: Vec<Vec<u8>>) -> Vec<Vec<Vec<u8>>> {
     let (mut batches, mut remaining) = (Vec::<Vec<Vec<u8>>>::new(), 0);
     for chunk in chunks {

@@ -73,7 +73,9 @@ fn of_tenant<'a>(tenant: &'a Tenant, operations: &'a Operations) -> Option<Tenan
     let step = |goal| operation.steps.iter().find(|s| s.goal == goal).map(|s| s.state);
     let has_rules = match operation.kind {
         Kind::Onboard | Kind::Recover => {
+            // A template's operation also removes it.
             matches!(step(Goal::OpenDoors), Some(StepState::Open | StepState::Done))
+                && matches!(step(Goal::CloseDoors), None | Some(StepState::Waiting))
         }
         Kind::Offboard => matches!(
             step(Goal::CloseDoors),

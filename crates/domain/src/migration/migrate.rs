@@ -11,8 +11,10 @@ use crate::ids::{OperationId, RolloutId, Stamp, TenantId};
 use crate::operation::task::{self, NewTask, StepResult, Task, Workflow};
 use crate::operation::{Executor, Goal, Kind, Operation, SchedulingOptions, Status};
 use crate::refusal::Refusal;
+use crate::schema::templates;
 use crate::state::{Change, State};
 use crate::tenant::{self, Tenant};
+use crate::values::Name;
 
 /// The code of a failure that left a file half-applied.
 pub const HALF_APPLIED: &str = "HALF_APPLIED";
@@ -96,6 +98,7 @@ pub struct Changed {
 
 pub(super) fn request(state: &mut State, at: Stamp, actor: &str, order: Request) -> Result<Change, Refusal> {
     let tenant = state.tenant(&order.tenant)?;
+    templates::refuse_exec(state, &tenant.schema.channel)?;
     let (name, applied) = (&tenant.schema.channel, tenant.schema.applied);
     let channel = versions::pushed(state, name)?;
     let target = match (
@@ -133,15 +136,24 @@ pub(super) fn start(
     migrate: Migrate,
     scheduling: SchedulingOptions,
 ) -> Result<Change, Refusal> {
+    let goal = goal(state, &state.tenant(&tenant)?.schema.channel);
     let new = NewTask {
         id,
         kind: Kind::Migrate,
         tenant,
         task: Task::Migrate(migrate),
-        steps: vec![(Goal::ChangeSchema, Executor::Primary)],
+        steps: vec![(goal, Executor::Primary)],
         turn: scheduling,
     };
     task::start(state, at, actor, new)
+}
+
+/// The step that migrates a tenant of this channel.
+pub(super) fn goal(state: &State, channel: &Name) -> Goal {
+    match templates::is_exec(state, channel) {
+        true => Goal::RunCommand,
+        false => Goal::ChangeSchema,
+    }
 }
 
 impl Migrate {

@@ -6,6 +6,7 @@ pub mod drift;
 pub mod migrate;
 pub mod names;
 pub mod rollout;
+pub mod template;
 pub mod versions;
 
 use std::collections::BTreeMap;
@@ -18,6 +19,7 @@ use self::rollout::Rollout;
 use crate::command::Answer;
 use crate::ids::{RolloutId, Stamp, TenantId};
 use crate::refusal::Refusal;
+use crate::schema::templates;
 use crate::state::{Change, State};
 
 /// What the state holds about migrations.
@@ -65,6 +67,8 @@ pub enum Order {
     StartRollout(Box<rollout::Start>),
     ManageRollout(rollout::Manage),
     AdvanceRollout(rollout::Advance),
+    BuildTemplate(Box<template::Build>),
+    ExecRollout(Box<rollout::Exec>),
 }
 
 impl Order {
@@ -79,6 +83,8 @@ impl Order {
             Order::StartRollout(order) => ("rollout.start", order.summary()),
             Order::ManageRollout(order) => (order.action.audit_name(), String::new()),
             Order::AdvanceRollout(order) => order.summary(),
+            Order::BuildTemplate(order) => ("rollout.build_template", order.summary()),
+            Order::ExecRollout(order) => ("rollout.exec", order.start.summary()),
         }
     }
 }
@@ -100,7 +106,19 @@ pub(crate) fn apply(
         Order::Pin(order) => Ok((migrate::pin(state, at, &order)?, Answer::Tenant(order.tenant))),
         Order::RequestDriftChecks(order) => Ok((drift::request(state, &order)?, Answer::Done)),
         Order::StartDriftCheck(order) => Ok((drift::start(state, at, actor, order)?, Answer::Done)),
+        Order::BuildTemplate(order) => {
+            let answer = Answer::Operation {
+                operation: order.create.operation.clone(),
+                tenant: order.create.id.clone(),
+            };
+            Ok((template::build(state, at, actor, *order)?, answer))
+        }
+        Order::ExecRollout(order) => {
+            let (change, id) = rollout::exec(state, at, actor, *order)?;
+            Ok((change, Answer::Rollout(id)))
+        }
         Order::StartRollout(order) => {
+            templates::refuse_exec(state, &order.channel)?;
             let answer = Answer::Rollout(order.id.clone());
             Ok((rollout::start(state, at, actor, *order)?, answer))
         }

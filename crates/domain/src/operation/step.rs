@@ -86,11 +86,13 @@ pub enum Goal {
     ReplaceServer,
     /// The tenant's database in that server has the registry's credential.
     AdoptDatabase,
+    /// The command of the operation's actor has migrated the database.
+    RunCommand,
 }
 
 impl Goal {
     /// All of them.
-    pub const ALL: [Goal; 35] = [
+    pub const ALL: [Goal; 36] = [
         Goal::CreateRoles,
         Goal::CreateDatabase,
         Goal::OpenDoors,
@@ -126,6 +128,7 @@ impl Goal {
         Goal::RestoreServer,
         Goal::ReplaceServer,
         Goal::AdoptDatabase,
+        Goal::RunCommand,
     ];
 
     /// Its name on the wire and on the operator's screen.
@@ -166,6 +169,7 @@ impl Goal {
             Goal::RestoreServer => "restore_server",
             Goal::ReplaceServer => "replace_server",
             Goal::AdoptDatabase => "adopt_database",
+            Goal::RunCommand => "run_command",
         }
     }
 
@@ -188,6 +192,7 @@ impl Goal {
                 | Goal::VerifyBackup
                 | Goal::ExportDatabase
                 | Goal::ChangeSchema
+                | Goal::RunCommand
                 | Goal::CheckDrift
         )
     }
@@ -220,7 +225,7 @@ impl Goal {
         match self {
             Goal::Migrate | Goal::Seed => 600_000,
             // One statement, such as an index build, shows no progress.
-            Goal::ChangeSchema => 24 * 3_600_000,
+            Goal::ChangeSchema | Goal::RunCommand => 24 * 3_600_000,
             Goal::CheckDrift => 1_200_000,
             Goal::TakeBackup | Goal::VerifyBackup | Goal::DeleteBackups => 600_000,
             Goal::LoadDatabase | Goal::DropSideDatabase | Goal::ExportDatabase => 600_000,

@@ -22,6 +22,7 @@ pub enum Task {
     Move(backup::relocate::Move),
     Migrate(migration::migrate::Migrate),
     CheckDrift(migration::drift::CheckDrift),
+    Template(migration::template::Template),
 }
 
 /// What a step returns.
@@ -49,6 +50,7 @@ macro_rules! with_workflow {
             Task::Move($workflow) => $call,
             Task::Migrate($workflow) => $call,
             Task::CheckDrift($workflow) => $call,
+            Task::Template($workflow) => $call,
         }
     };
 }

@@ -80,6 +80,9 @@ pub fn plan(state: &State, rollout: &Rollout, liveness: &AgentLiveness, now: Sta
         return Decision::Wait(Reason::Soak { left_ms });
     }
     let is_idle = running.is_empty();
+    let free_jobs = rollout
+        .jobs
+        .map(|jobs| jobs.saturating_sub(running.values().sum()));
     let (mut start, mut blocked) = (Vec::new(), None);
     for tenant in waiting {
         let load = running.entry(&tenant.placement.group).or_default();
@@ -94,6 +97,7 @@ pub fn plan(state: &State, rollout: &Rollout, liveness: &AgentLiveness, now: Sta
             reason => blocked = blocked.or(reason),
         }
     }
+    start.truncate(free_jobs.map_or(usize::MAX, |free| free as usize));
     match start.is_empty() {
         true => Decision::Wait(blocked.filter(|_| is_idle).unwrap_or(Reason::Migrations)),
         false => Decision::Migrate(start),

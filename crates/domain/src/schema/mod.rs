@@ -5,6 +5,7 @@
 mod chunk;
 mod push;
 pub mod settings;
+pub mod templates;
 
 use std::collections::{BTreeMap, BTreeSet};
 

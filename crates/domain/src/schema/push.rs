@@ -190,6 +190,7 @@ fn merge(state: &State, order: &Push) -> Result<(Channel, Pushed), Refusal> {
 }
 
 fn check(state: &State, order: &Push) -> Result<(), Refusal> {
+    super::templates::refuse_exec(state, &order.channel)?;
     if order.versions.is_empty() && order.repeatables.is_empty() {
         return Err(Refusal::field(
             "versions",

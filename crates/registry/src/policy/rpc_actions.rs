@@ -108,6 +108,8 @@ pub fn action(rpc: Rpc) -> Action {
         | Rpc::MigrationCheckDrift
         | Rpc::MigrationStartRollout
         | Rpc::MigrationManageRollout => Action::ChangeTenant,
+        // The caller's command can read every row, as an export does.
+        Rpc::MigrationBuildTemplate | Rpc::MigrationExecRollout => Action::ExportTenant,
 
         Rpc::AuditTailRecords | Rpc::AuditListShards => Action::ReadAudit,
 

@@ -93,6 +93,8 @@ const MATRIX: &str = "\
 /reeve.v1.MigrationService/GetSchemaStatus     ---oua
 /reeve.v1.MigrationService/CheckDrift          ---o-a
 /reeve.v1.MigrationService/StartRollout        ---o-a
+/reeve.v1.MigrationService/BuildTemplate       -----a
+/reeve.v1.MigrationService/ExecRollout         -----a
 /reeve.v1.MigrationService/ManageRollout       ---o-a
 /reeve.v1.MigrationService/GetRollout          ---oua
 /reeve.v1.MigrationService/ListRollouts        ---oua

@@ -6,6 +6,7 @@ use super::*;
 
 /// The state machine looks it up, after the tenant and the channel.
 const VERSION: (&str, FieldKind) = ("version", FieldKind::Text(|text| is_line(text, 1024)));
+const WORD: FieldKind = FieldKind::Text(|text| text == "ABC");
 
 pub(super) fn specs() -> Vec<RpcSpec> {
     let change = || vec![("request_id", REQUEST_ID), ("validate_only", ANY)];
@@ -68,24 +69,49 @@ pub(super) fn specs() -> Vec<RpcSpec> {
                 "waves": ["10%"],
             }),
             Reason::TenantNotFound,
+            all([vec![VERSION], waves(), change(), locks()]),
+        ),
+        spec(
+            "MigrationService/BuildTemplate",
+            json!({
+                "requestId": "bad-1", "channel": "shop", "version": "1.0", "region": "nowhere", "extensions": ["vector"],
+            }),
+            Reason::RegionUnknown,
             all([
                 vec![
                     ("channel", NEVER),
-                    VERSION,
-                    ("regions", FieldKind::Many(256)),
-                    ("regions[]", NEVER),
-                    ("labels{}", FieldKind::Labels),
-                    ("canary_tenants", FieldKind::Many(256)),
-                    ("canary_tenants[]", NEVER),
-                    // It cannot be combined with named tenants.
-                    ("canary_count", FieldKind::Number(|_| false)),
-                    ("waves", FieldKind::Many(64)),
-                    // A text with `=` in it names a label.
-                    ("waves[]", FieldKind::Text(|text| text.contains('='))),
-                    ("per_instance", FieldKind::Number(|count| count <= 64)),
-                    ("max_failures", EMPTY_OR_NOT),
-                    ("soak", FieldKind::Length(is_bound)),
+                    ("version", WORD),
+                    ("region", FieldKind::OnlyBad(&EMPTY_OR_NOT)),
+                    ("extensions", FieldKind::Many(64)),
+                    ("extensions[]", WORD),
                 ],
+                change(),
+            ]),
+        ),
+        spec(
+            "MigrationService/ExecRollout",
+            json!({
+                "requestId": "bad-1", "channel": "shop", "version": "1.0", "regions": ["vn"],
+                "canaryTenants": ["nobody"], "waves": ["10%"],
+                "template": {"path": "template.sql", "checksum": "0".repeat(64), "chunkHashes": ["A".repeat(43) + "="]},
+            }),
+            Reason::TenantNotFound,
+            all([
+                vec![
+                    ("version", WORD),
+                    ("jobs", FieldKind::Number(|count| count <= 64)),
+                    ("skip_failed", ANY),
+                    ("template", FieldKind::Part(None)),
+                    (
+                        "template.path",
+                        FieldKind::Text(|text| !text.is_empty() && is_line(text, 1024)),
+                    ),
+                    ("template.checksum", NEVER),
+                    ("template.size_bytes", FieldKind::Number(|size| size <= 64 << 20)),
+                    ("template.chunk_hashes", ANY),
+                    ("template.chunk_hashes[]", FieldKind::OnlyBad(&FieldKind::Sha256)),
+                ],
+                waves(),
                 change(),
                 locks(),
             ]),
@@ -117,6 +143,25 @@ pub(super) fn specs() -> Vec<RpcSpec> {
             ends: BaselineOutcome::Done,
             fields: all([vec![("channel", EMPTY_OR_NOT)], read()]),
         },
+    ]
+}
+
+fn waves() -> Fields {
+    vec![
+        ("channel", NEVER),
+        ("regions", FieldKind::Many(256)),
+        ("regions[]", NEVER),
+        ("labels{}", FieldKind::Labels),
+        ("canary_tenants", FieldKind::Many(256)),
+        ("canary_tenants[]", NEVER),
+        // It cannot be combined with named tenants.
+        ("canary_count", FieldKind::Number(|_| false)),
+        ("waves", FieldKind::Many(64)),
+        // A text with `=` in it names a label.
+        ("waves[]", FieldKind::Text(|text| text.contains('='))),
+        ("per_instance", FieldKind::Number(|count| count <= 64)),
+        ("max_failures", EMPTY_OR_NOT),
+        ("soak", FieldKind::Length(is_bound)),
     ]
 }
 

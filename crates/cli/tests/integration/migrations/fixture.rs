@@ -21,7 +21,7 @@ pub const PATIENT: &str = "CREATE TABLE patient (id serial PRIMARY KEY, name tex
 pub struct Channel<'a> {
     pub fleet: &'a Fleet,
     pub admin: Admin<'a>,
-    name: &'static str,
+    pub name: &'static str,
     dir: TempDir,
     pub service: reeve_client::Fleet,
 }
@@ -29,15 +29,19 @@ pub struct Channel<'a> {
 impl<'a> Channel<'a> {
     /// Pushes these files.
     pub async fn new(fleet: &'a Fleet, name: &'static str, files: &[(&str, &str)]) -> Result<Channel<'a>> {
-        let channel = Channel {
+        let channel = Channel::unpushed(fleet, name).await?;
+        channel.push(files)?;
+        Ok(channel)
+    }
+
+    pub async fn unpushed(fleet: &'a Fleet, name: &'static str) -> Result<Channel<'a>> {
+        Ok(Channel {
             fleet,
             admin: Admin::of(fleet)?,
             name,
             dir: tempfile::tempdir()?,
             service: fleet.service_client(name, &[]).await?,
-        };
-        channel.push(files)?;
-        Ok(channel)
+        })
     }
 
     /// Adds or replaces files, pushes the folder, and returns the output.

@@ -1,6 +1,7 @@
 //! Tests of migrations, rollouts and drift checks, through the CLI and against real PostgreSQL.
 
 mod drift;
+mod exec;
 mod faults;
 pub(crate) mod fixture;
 mod layouts;

@@ -159,11 +159,13 @@ pub(in crate::migration) fn migration_ended(
     let tenant = &operation.tenant;
     // One that was still running when the rollback began says nothing about the rollback.
     let is_current = Migrate::of(operation).is_some_and(|migrate| migrate.target == rollout.goal(tenant));
+    let step = format!("{}: ", migrate::goal(state, &rollout.channel).as_str());
+    let detail = operation.detail.trim_start_matches(&step);
     if operation.status == operation::Status::Done {
         rollout.failures.remove(tenant);
+    } else if operation.reason == super::NO_RUNNER {
+        rollout.lost_its_runner(operation, detail);
     } else if is_current {
-        let step = format!("{}: ", operation::Goal::ChangeSchema.as_str());
-        let detail = operation.detail.trim_start_matches(&step);
         rollout.record_failure(
             state,
             tenant,

@@ -91,6 +91,13 @@ pub(in crate::migration) fn manage(
 }
 
 fn roll_back(state: &State, at: Stamp, rollout: &mut Rollout) -> Result<(), Refusal> {
+    if rollout.jobs.is_some() {
+        return Err(rollout.refuse(format!(
+            "its migrations are code, which Reeve cannot undo; abort it if it is open, then run the tool's own \
+             command for going back as a new version: `reeve rollout exec {} --name NEW -- COMMAND`",
+            rollout.channel
+        )));
+    }
     if rollout.is_rolling_back && rollout.status != Status::Aborted {
         return Err(rollout.refuse("its rollback was started already"));
     }

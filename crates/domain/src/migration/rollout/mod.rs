@@ -8,6 +8,7 @@
 //! restored meanwhile is picked up like any other.
 
 mod advance;
+mod exec;
 mod manage;
 mod progress;
 mod start;
@@ -21,6 +22,8 @@ use serde::{Deserialize, Serialize};
 
 pub use self::advance::{Advance, Move};
 pub(super) use self::advance::{advance, migration_ended};
+pub(super) use self::exec::exec;
+pub use self::exec::{Exec, JOBS, NO_RUNNER};
 pub(super) use self::manage::manage;
 pub use self::manage::{Action, Manage};
 pub(crate) use self::manage::{channel_replaced, pause_restored};
@@ -75,6 +78,9 @@ pub struct Rollout {
     pub ended: Option<Stamp>,
     /// Orders the rollouts.
     pub started: Revision,
+    /// Set if the actor's own command migrates the tenants: how many run at once, on all instances together.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub jobs: Option<u32>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -216,6 +222,17 @@ fn region_of<'a>(state: &'a State, tenant: &Tenant) -> Option<&'a Name> {
 /// A channel's open rollout.
 pub fn open<'a>(state: &'a State, channel: &Name) -> Option<&'a Rollout> {
     all(state).find(|rollout| rollout.is_open() && rollout.channel == *channel)
+}
+
+/// Refuses while the channel has an open rollout.
+pub(super) fn check_none_open(state: &State, channel: &Name) -> Result<(), Refusal> {
+    let Some(open) = open(state, channel) else {
+        return Ok(());
+    };
+    let id = &open.id;
+    Err(open.refuse(format!(
+        "a channel has one rollout at a time: see `reeve rollout status {id}`, then resume or abort it"
+    )))
 }
 
 /// Every rollout that is kept, in no order.

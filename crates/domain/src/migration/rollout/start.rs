@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 use super::waves::{self, Canary, WaveRule};
 use super::{Member, Rollout, Selection, Stage, Status};
 use crate::ids::{RolloutId, Stamp};
-use crate::migration::migrate::{LockLimits, is_in_use};
+use crate::migration::migrate::{self, LockLimits, is_in_use};
 use crate::migration::versions;
-use crate::operation::{self, Goal};
+use crate::operation;
 use crate::refusal::Refusal;
 use crate::state::{Change, State};
 use crate::tenant::Tenant;
@@ -113,6 +113,7 @@ pub(in crate::migration) fn start(
         created: at,
         ended: None,
         started: state.revision.next(),
+        jobs: None,
     };
     let is_due = |tenant: &&Tenant| {
         tenant.schema.channel == rollout.channel
@@ -124,7 +125,7 @@ pub(in crate::migration) fn start(
         operation::check_supported(
             state,
             &state.group(&tenant.placement.group)?.primary,
-            Goal::ChangeSchema,
+            migrate::goal(state, &rollout.channel),
         )?;
     }
     rollout.from = most_common_version(state, &rollout);
@@ -170,12 +171,7 @@ fn check(state: &State, order: &Start) -> Result<u32, Refusal> {
     if state.migrations.rollouts.contains_key(&order.id) {
         return Err(Refusal::AlreadyExists(format!("rollout {}", order.id)));
     }
-    if let Some(open) = super::open(state, &order.channel) {
-        let id = &open.id;
-        return Err(open.refuse(format!(
-            "a channel has one rollout at a time: see `reeve rollout status {id}`, then resume or abort it"
-        )));
-    }
+    super::check_none_open(state, &order.channel)?;
     if let Some(unknown) = order
         .selection
         .regions

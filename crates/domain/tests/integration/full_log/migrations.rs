@@ -1,10 +1,14 @@
 //! The part of that log in which a rollout is started and aborted.
 
+use reeve_domain::Command;
+use reeve_domain::migration::Order;
 use reeve_domain::migration::rollout::Action;
+use reeve_domain::operation::Outcome;
 
 use crate::backups::fixture::announce;
-use crate::fixture::TestCluster;
-use crate::fixture::schema::push_of;
+use crate::fixture::schema::{push_of, upload};
+use crate::fixture::{TestCluster, name};
+use crate::migrations::exec;
 use crate::migrations::fixture::{VERSIONS, manage, one_wave, start};
 
 pub fn rollout(world: &mut TestCluster) {
@@ -17,4 +21,21 @@ pub fn rollout(world: &mut TestCluster) {
     for action in [Action::Abort, Action::Pause] {
         manage(world, action);
     }
+}
+
+/// A channel whose migrations are code gets a version, and the template of its next one.
+pub fn code(world: &mut TestCluster) {
+    world.say(upload("r1"));
+    let mut first = exec::order(2, "r1");
+    first.start.channel = name("code");
+    let first = Order::ExecRollout(Box::new(first));
+    world.say(Command::Migration(first)).outcome.unwrap();
+    if let Order::BuildTemplate(mut next) = exec::build(world, 850, "r2") {
+        next.create.channel = name("code");
+        world.say(Command::Migration(Order::BuildTemplate(next)));
+    }
+    while world
+        .report(&world.operation(850), Outcome::Done)
+        .is_some_and(|applied| applied.outcome.is_ok())
+    {}
 }

@@ -44,6 +44,7 @@ pub fn entries() -> Vec<Entry> {
     standbys::failover(&mut world);
     backups::life_cycle(&mut world);
     migrations::rollout(&mut world);
+    migrations::code(&mut world);
     for (_, command) in crate::backups::database_settings::commands() {
         world.say(command);
     }

@@ -57,6 +57,14 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         ("Migration.StartRollout", Order::StartRollout(Box::new(start))),
         ("Migration.ManageRollout", Order::ManageRollout(manage)),
         ("Migration.AdvanceRollout", Order::AdvanceRollout(advance)),
+        (
+            "Migration.BuildTemplate",
+            super::exec::build(&cluster(), 50, "1.0"),
+        ),
+        (
+            "Migration.ExecRollout",
+            Order::ExecRollout(Box::new(super::exec::order(1, "1.0"))),
+        ),
     ];
     orders
         .map(|(file, order)| (file, Command::Migration(order)))

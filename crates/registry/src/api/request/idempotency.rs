@@ -42,6 +42,20 @@ impl CanonicalRequest for v1::StartRolloutRequest {
     }
 }
 
+impl CanonicalRequest for v1::ExecRolloutRequest {
+    fn request_id(&self) -> &str {
+        &self.request_id
+    }
+
+    fn validate_only(&mut self) -> &mut bool {
+        &mut self.validate_only
+    }
+
+    fn take_unordered(&mut self) -> BTreeMap<String, String> {
+        std::mem::take(&mut self.labels).into_iter().collect()
+    }
+}
+
 macro_rules! canonical {
     ($($name:ident $(($etag:ident))?),*) => { $(
         impl CanonicalRequest for v1::$name {
@@ -81,6 +95,7 @@ canonical!(
     PinTenantRequest,
     CheckDriftRequest,
     ManageRolloutRequest,
+    BuildTemplateRequest,
     ScanIsolationRequest,
     SetAllowlistRequest(etag),
     RotateCredentialRequest(etag),

@@ -332,6 +332,26 @@ async fn what_was_only_tried_changes_nothing_and_can_be_meant_under_the_same_id(
         ..Default::default()
     };
     try_and_mean!(world, seen, migrations.start_rollout(start));
+    let exec = v1::ExecRolloutRequest {
+        channel: "code".into(),
+        version: "1.0".into(),
+        template: super::services::schema::push_of(&[vec![1]]).versions[0]
+            .file
+            .clone(),
+        ..Default::default()
+    };
+    let (would, did) = try_and_mean!(world, seen, migrations.exec_rollout(exec));
+    assert!(would.rollout.unwrap().exec && did.rollout.unwrap().to_version == 1);
+    let again = v1::BuildTemplateRequest {
+        request_id: id(),
+        channel: "code".into(),
+        version: "1.0".into(),
+        validate_only: true,
+        ..Default::default()
+    };
+    let refused = migrations.build_template(again).await.unwrap_err();
+    assert_eq!(reason(&refused), "BAD_FIELD");
+    seen.extend(["build_template"]);
     // That rollout has ended, and the tenants' own channel is not pushed. A dry run is refused too.
     let pause = v1::ManageRolloutRequest {
         request_id: id(),

@@ -1,5 +1,6 @@
 //! MigrationService: migrates and pins tenants, runs rollouts, and reports versions and drift.
 
+mod exec;
 mod rollouts;
 mod schema_status;
 
@@ -130,6 +131,27 @@ impl MigrationService for MigrationHandler {
         let (call, wire) = self.ctx.admit(request)?;
         let rollout = rollouts::start(&self.ctx, &call, wire).await?;
         Ok(Response::new(v1::StartRolloutResponse {
+            rollout: Some(rollout),
+        }))
+    }
+
+    async fn build_template(
+        &self,
+        request: Request<v1::BuildTemplateRequest>,
+    ) -> Result<Response<v1::BuildTemplateResponse>, Status> {
+        let (call, wire) = self.ctx.admit(request)?;
+        exec::build_template(&self.ctx, &call, wire)
+            .await
+            .map(Response::new)
+    }
+
+    async fn exec_rollout(
+        &self,
+        request: Request<v1::ExecRolloutRequest>,
+    ) -> Result<Response<v1::ExecRolloutResponse>, Status> {
+        let (call, wire) = self.ctx.admit(request)?;
+        let rollout = exec::start(&self.ctx, &call, wire).await?;
+        Ok(Response::new(v1::ExecRolloutResponse {
             rollout: Some(rollout),
         }))
     }

@@ -37,6 +37,15 @@ pub(super) async fn start(
     wire: v1::StartRolloutRequest,
 ) -> Result<v1::Rollout, Status> {
     let key = ctx.key(call, &wire)?;
+    let order = Order::StartRollout(Box::new(parse_start(ctx, call, &wire).await?));
+    propose(ctx, call, order, key, wire.validate_only).await
+}
+
+pub(super) async fn parse_start(
+    ctx: &HandlerContext,
+    call: &AdmittedCall,
+    wire: &v1::StartRolloutRequest,
+) -> Result<rollout::Start, Status> {
     for (field, count) in [
         ("regions", wire.regions.len()),
         ("canary_tenants", wire.canary_tenants.len()),
@@ -62,7 +71,7 @@ pub(super) async fn start(
         .iter()
         .enumerate()
         .map(|(at, name)| parse::name(&format!("regions[{at}]"), name));
-    let order = rollout::Start {
+    Ok(rollout::Start {
         id: RolloutId::from_random(rand::random()),
         channel: parse::name("channel", &wire.channel)?,
         version: migration::version_from_wire(&wire.version)?,
@@ -75,16 +84,8 @@ pub(super) async fn start(
         max_failures: migration::budget_from_wire(&wire.max_failures)?.unwrap_or(Budget::Count(0)),
         soak_ms: soak.as_millis() as u64,
         locks: migration::locks_from_wire(wire.locks)?,
-        canary: canary(ctx, call, &wire).await?,
-    };
-    propose(
-        ctx,
-        call,
-        Order::StartRollout(Box::new(order)),
-        key,
-        wire.validate_only,
-    )
-    .await
+        canary: canary(ctx, call, wire).await?,
+    })
 }
 
 async fn canary(
@@ -148,7 +149,7 @@ pub(super) async fn manage(
     propose(ctx, call, order, key, wire.validate_only).await
 }
 
-async fn propose(
+pub(super) async fn propose(
     ctx: &HandlerContext,
     call: &AdmittedCall,
     order: Order,
@@ -248,6 +249,9 @@ async fn detailed(
             ..named(state, tenant)
         })
     });
+    // `reeve rollout exec` needs every running tenant, and has at most `JOBS` of them.
+    let reserved = found.jobs.map_or(0, |_| *rollout::JOBS.end() as usize);
+    let failed = failed.take(TENANTS_SHOWN_MAX - reserved);
     shown.tenants = failed.chain(running).take(TENANTS_SHOWN_MAX).collect();
     Ok(shown)
 }

@@ -1,0 +1,66 @@
+//! Reads a channel whose migrations are code. A new database is loaded from the template's dump at its version.
+
+use std::collections::BTreeMap;
+
+use reeve_proto::v1::{SchemaChannel, SchemaFile};
+use reeve_schema::{File, Kind, Layout, Migration};
+
+use super::Channel;
+use crate::postgres::Error;
+
+/// The dumps that the registry keeps, by version.
+#[derive(Debug)]
+pub(crate) struct Templates(BTreeMap<usize, Migration>);
+
+/// The versions get files without SQL, so a database's ledger does not depend on which dumps are kept.
+pub(super) fn parse(
+    listing: &SchemaChannel,
+    unpack: impl Fn(&SchemaFile) -> Result<File, Error>,
+) -> Result<Channel, Error> {
+    let parse = |layout, name: &str, file| {
+        let parsed = Migration::parse(layout, Kind::Version, name.to_owned(), file, None);
+        parsed.map_err(|error| Error::permanent("TEMPLATE", error))
+    };
+    let (mut versions, mut dumps) = (Vec::new(), BTreeMap::new());
+    for listed in &listing.versions {
+        let name = listed.name.as_str();
+        let marker = File {
+            path: format!("template of {name}"),
+            bytes: format!("-- reeve rollout exec --name {name}\n").into_bytes(),
+        };
+        versions.push(parse(Layout::Numbered, name, marker)?);
+        if let Some(file) = listed.file.as_ref().filter(|file| !file.chunk_hashes.is_empty()) {
+            dumps.insert(versions.len(), parse(Layout::Dump, name, unpack(file)?)?);
+        }
+    }
+    Ok(channel(versions, Some(Templates(dumps))))
+}
+
+/// For building an empty database up to `version`: the same versions, of which that one loads its dump. None if the
+/// channel's own files do that.
+pub(crate) fn expand(from: &Channel, version: usize) -> Result<Option<Channel>, Error> {
+    let Some(Templates(dumps)) = from.templates.as_ref().filter(|_| version > 0) else {
+        return Ok(None);
+    };
+    let mut versions = from.versions.clone();
+    let Some((last, dump)) = versions.get_mut(version - 1).zip(dumps.get(&version)) else {
+        let why =
+            format!("the template of version {version} is no longer kept; use the channel's newest version");
+        return Err(Error::permanent("TEMPLATE", why));
+    };
+    last.up = dump.up.clone();
+    Ok(Some(channel(versions, None)))
+}
+
+fn channel(versions: Vec<Migration>, templates: Option<Templates>) -> Channel {
+    Channel {
+        layout: Layout::Numbered,
+        setup: Layout::Numbered.into(),
+        start_callbacks: Vec::new(),
+        versions,
+        repeatables: Vec::new(),
+        seeds: Vec::new(),
+        templates,
+        expected: Default::default(),
+    }
+}

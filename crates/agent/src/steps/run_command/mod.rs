@@ -1,0 +1,229 @@
+//! The step `run_command`: lends the migration role to a command that runs on the client's machine.
+//!
+//! The command's sessions come through the client's connection to the agent, so PostgreSQL gets no new HBA rule, and
+//! the password goes nowhere else. The version is recorded last, when the grants and the isolation check have passed.
+
+mod relay;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use reeve_client::tunnel::{Event, FRAME_BYTES_MAX, Tunnel};
+use reeve_domain::migration::rollout::NO_RUNNER;
+use reeve_proto::convert::time::length;
+use reeve_proto::v1::step_order::Input;
+use reeve_proto::v1::{self, RunCommand};
+use reeve_schema::Extension;
+use sqlx::PgConnection;
+use tokio::task::JoinSet;
+use tracing::warn;
+use zeroize::Zeroizing;
+
+use self::relay::Relay;
+use super::migrate::{channel, checksum};
+use super::{Context, Outcome, Proof, StepResult, database_settings, isolation_check, migration_role};
+use crate::backup::{template, transfer};
+use crate::postgres::Error;
+use crate::postgres::identifiers::{Ident, RoleSuffix, tenants_own};
+use crate::schema::ledger::{self, Ledger};
+use crate::schema::{Channel, extensions, privileges};
+
+const RENEW_EVERY: Duration = Duration::from_secs(300);
+const STATUS_CHARS_MAX: usize = 200;
+
+pub(super) async fn forward(context: &Context<'_>) -> StepResult {
+    let (Some(Input::RunCommand(order)), Some(services)) = (context.input, context.backups) else {
+        return Err(Error::permanent("BAD_ORDER", "it lacks the step's input"));
+    };
+    let channel = channel(context).await?;
+    let target = order.target_version as usize;
+    database_settings::catch_up(context).await?;
+    // An earlier attempt may have got that far.
+    let version = record(context, &channel, 0).await?;
+    if target > 0 && version >= target {
+        return Ok(Outcome::AlreadyTrue(proof(&channel, version, true, Vec::new())));
+    }
+    create_extensions(context, &order.extensions).await?;
+
+    let client = v1::Transfer {
+        client: order.client.clone(),
+    };
+    let accepted = transfer::accept(services, context, &client).await;
+    let connection = accepted.map_err(|error| Error::permanent(NO_RUNNER, error))?;
+    connection.get_ref().0.set_nodelay(true)?;
+    match migrate(context, order, &channel, Tunnel::new(connection)).await {
+        // Under its own code the error would cost no attempt, and the command could run again and again.
+        Err(error) if !error.is_permanent() => Err(Error::retry("STEP_FAILED", error)),
+        result => result.map(Outcome::Done),
+    }
+}
+
+/// Ends the command's sessions, and lets the tenant's logins use what it has committed.
+pub(super) async fn undo(context: &Context<'_>) -> StepResult {
+    migration_role::close_role(context.host, &context.tenant.id).await?;
+    let cleanup = async {
+        let channel = channel(context).await?;
+        let version = record(context, &channel, 0).await?;
+        grant(context, &channel).await?;
+        Ok::<_, Error>(proof(&channel, version, false, Vec::new()))
+    };
+    match cleanup.await {
+        Err(error) if error.is_permanent() => Ok(Outcome::Done(Proof::of(format!(
+            "the login is disabled; {error}"
+        )))),
+        result => result.map(Outcome::Done),
+    }
+}
+
+async fn migrate(
+    context: &Context<'_>,
+    order: &RunCommand,
+    channel: &Channel,
+    mut tunnel: Tunnel,
+) -> Result<Proof, Error> {
+    let (host, tenant) = (context.host, &context.tenant.id);
+    let sessions = match lend_login(context, order, &mut tunnel).await {
+        Ok(sessions) => sessions,
+        Err(error) => {
+            migration_role::close_after_error(host, tenant).await;
+            return Err(error);
+        }
+    };
+    context.progress.note("checking");
+    grant(context, channel).await?;
+    let login = Ident::role(tenant, context.tenant.active_slot.ending());
+    privileges::verify(host, tenant, &login, &channel.setup).await?;
+    // Running the command again would not change a finding.
+    let checked = isolation_check::audit(context)
+        .await
+        .map_err(|error| match error.code() {
+            "FINDING" => error.for_good(),
+            _ => error,
+        });
+    let (Outcome::Done(isolation) | Outcome::AlreadyTrue(isolation)) = checked?;
+    let mut lines = vec![
+        format!(
+            "the command of {} succeeded, in {sessions} sessions of the migration role",
+            order.client
+        ),
+        "the login is disabled, and the grants are refreshed".to_owned(),
+    ];
+    lines.extend(isolation.lines);
+    if order.target_version > 0 {
+        let version = record(context, channel, order.target_version as usize).await?;
+        return Ok(proof(channel, version, true, lines));
+    }
+    let dump = template::dump(host, tenant).await?;
+    for piece in dump.chunks(FRAME_BYTES_MAX) {
+        tunnel.send(piece).await;
+    }
+    tunnel.send(&[]).await;
+    while tunnel.recv().await.is_some() {}
+    lines.push(format!("sent the template's dump of {} bytes", dump.len()));
+    Ok(Proof {
+        lines,
+        ..Proof::default()
+    })
+}
+
+/// Relays the command's sessions until it ends. Returns how many it had.
+async fn lend_login(context: &Context<'_>, order: &RunCommand, tunnel: &mut Tunnel) -> Result<u32, Error> {
+    let (host, tenant) = (context.host, &context.tenant.id);
+    let lock_timeout = order.lock_timeout.as_ref().and_then(length).unwrap_or_default();
+    let relay = Arc::new(Relay::new(host, tenant, lock_timeout));
+    let password = migration_role::open_for_tool(host, tenant).await?;
+    let login = Zeroizing::new(format!(
+        "{}\n{tenant}\n{}",
+        Ident::role(tenant, RoleSuffix::Mig).as_str(),
+        *password
+    ));
+    tunnel.send(login.as_bytes()).await;
+    context.progress.note("running the command");
+
+    let mut sessions = JoinSet::new();
+    let mut renewal = tokio::time::interval_at(tokio::time::Instant::now() + RENEW_EVERY, RENEW_EVERY);
+    let status = loop {
+        tokio::select! {
+            event = tunnel.recv() => match event {
+                Some(Event::Stream(stream)) => drop(sessions.spawn(relay.clone().serve(stream))),
+                Some(Event::Message(status)) => break status,
+                None => {
+                    let why = "the connection to `reeve rollout exec` ended while the command was running";
+                    return Err(Error::permanent("COMMAND_INTERRUPTED", why));
+                }
+            },
+            Some(_) = sessions.join_next() => {}
+            _ = renewal.tick() => if let Err(error) = migration_role::renew(host, tenant).await {
+                warn!(%error, "the migration role's password was not renewed");
+            },
+        }
+    };
+    let why = match relay.sessions() {
+        _ if !status.is_empty() => {
+            let status = String::from_utf8_lossy(&status);
+            let shown: String = status.chars().filter(|c| !c.is_control()).take(STATUS_CHARS_MAX).collect();
+            format!("the command failed ({shown}); what it had committed stays")
+        }
+        0 => "the command succeeded, but never connected to this database; make it use DATABASE_URL, or PGHOST, \
+              PGPORT, PGUSER, PGPASSWORD and PGDATABASE"
+            .to_owned(),
+        count => return Ok(count),
+    };
+    Err(Error::permanent("COMMAND_FAILED", why))
+}
+
+async fn create_extensions(context: &Context<'_>, names: &[String]) -> Result<(), Error> {
+    let (tenant, allowed) = (&context.tenant.id, &context.allowed.extensions);
+    for name in names {
+        let extension = Extension {
+            name: name.clone(),
+            schema: None,
+            version: None,
+            cascade: true,
+        };
+        extensions::create_if_privileged(context.host, tenant.as_str(), tenant, allowed, &extension).await?;
+    }
+    Ok(())
+}
+
+/// Opening the role also changes its password and ends its other sessions.
+async fn grant(context: &Context<'_>, channel: &Channel) -> Result<(), Error> {
+    let (host, tenant) = (context.host, &context.tenant.id);
+    let mut session = migration_role::open(host, tenant).await?;
+    let granted = privileges::grant(&mut session, tenant, &channel.setup).await;
+    migration_role::close(host, tenant, session, granted).await
+}
+
+/// Adds the versions up to `target` that the ledger lacks. Returns the database's version.
+async fn record(context: &Context<'_>, channel: &Channel, target: usize) -> Result<usize, Error> {
+    let (host, tenant) = (context.host, &context.tenant.id);
+    let mut session = migration_role::open(host, tenant).await?;
+    let recorded = record_in(&mut session, channel, target).await;
+    migration_role::close(host, tenant, session, recorded).await
+}
+
+async fn record_in(session: &mut PgConnection, channel: &Channel, target: usize) -> Result<usize, Error> {
+    let version = Ledger::read(session).await?.version(&channel.versions)?;
+    let missing = channel.versions.get(version..target).unwrap_or_default();
+    if !missing.is_empty() {
+        let script: Vec<String> = missing.iter().map(ledger::record_applied).collect();
+        sqlx::raw_sql(tenants_own(script.join(";\n")))
+            .execute(session)
+            .await?;
+    }
+    Ok(version + missing.len())
+}
+
+fn proof(channel: &Channel, version: usize, complete: bool, mut lines: Vec<String>) -> Proof {
+    lines.push(format!("at version {}", channel.label(version as u32)));
+    Proof {
+        lines,
+        schema: None,
+        result: Some(v1::step_report::Result::SchemaChanged(v1::SchemaChanged {
+            version: version as u32,
+            checksum: channel.versions.get(..version).map(checksum).unwrap_or_default(),
+            complete,
+            ..Default::default()
+        })),
+    }
+}

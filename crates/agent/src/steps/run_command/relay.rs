@@ -1,0 +1,172 @@
+//! Passes a command's sessions to PostgreSQL's socket, as the tenant's migration role only.
+//!
+//! On that socket PostgreSQL trusts the agent's OS user with the superuser role. So a client's startup message is never
+//! forwarded: the relay writes its own, which names no other role and no other database.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use reeve_domain::TenantId;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
+use tokio::net::UnixStream;
+
+use crate::postgres::Instance;
+use crate::postgres::identifiers::{Ident, RoleSuffix};
+
+const CANCEL_REQUEST: u32 = 80_877_102;
+const SSL_REQUEST: u32 = 80_877_103;
+const GSS_REQUEST: u32 = 80_877_104;
+/// PostgreSQL's own limit.
+const STARTUP_BYTES_MAX: usize = 10_000;
+
+pub(super) struct Relay {
+    socket: PathBuf,
+    role: String,
+    database: String,
+    /// They come before the client's own, which may change them.
+    options: String,
+    sessions: AtomicU32,
+}
+
+impl Relay {
+    pub(super) fn new(host: &Instance, tenant: &TenantId, lock_timeout: Duration) -> Relay {
+        let settings = host.settings();
+        Relay {
+            socket: settings.socket_dir.join(format!(".s.PGSQL.{}", settings.port)),
+            role: Ident::role(tenant, RoleSuffix::Mig).as_str().to_owned(),
+            database: tenant.to_string(),
+            // A group's settings may limit the first two for tenants.
+            options: format!(
+                "-c statement_timeout=0 -c idle_session_timeout=0 -c client_connection_check_interval=1s \
+                 -c lock_timeout={}",
+                lock_timeout.as_millis()
+            ),
+            sessions: AtomicU32::new(0),
+        }
+    }
+
+    /// How many sessions were started.
+    pub(super) fn sessions(&self) -> u32 {
+        self.sessions.load(Ordering::Relaxed)
+    }
+
+    /// Serves one connection of the command.
+    pub(super) async fn serve(self: Arc<Self>, mut client: DuplexStream) -> io::Result<()> {
+        let first = loop {
+            let (length, code) = (client.read_u32().await? as usize, client.read_u32().await?);
+            if !(8..=STARTUP_BYTES_MAX).contains(&length) {
+                return Err(io::ErrorKind::InvalidData.into());
+            }
+            let mut body = vec![0; length - 8];
+            client.read_exact(&mut body).await?;
+            match code {
+                // The tunnel is encrypted.
+                SSL_REQUEST | GSS_REQUEST => client.write_all(b"N").await?,
+                CANCEL_REQUEST => break packet(code, &body),
+                _ => match self.startup(code, &body) {
+                    Some(startup) => break startup,
+                    None => return client.write_all(&self.refusal()).await,
+                },
+            }
+        };
+        let mut server = UnixStream::connect(&self.socket).await?;
+        server.write_all(&first).await?;
+        tokio::io::copy_bidirectional(&mut client, &mut server)
+            .await
+            .map(drop)
+    }
+
+    /// The startup message to send in place of the client's. None if that asks for more than the login.
+    fn startup(&self, protocol: u32, body: &[u8]) -> Option<Vec<u8>> {
+        let words: Vec<&str> = str::from_utf8(body)
+            .ok()?
+            .strip_suffix("\0\0")?
+            .split('\0')
+            .collect();
+        let (pairs, []) = words.as_chunks::<2>() else {
+            return None;
+        };
+        let mut options = self.options.clone();
+        let mut sent = vec!["user", self.role.as_str(), "database", self.database.as_str()];
+        for &[name, value] in pairs {
+            match name {
+                "user" if value == self.role => {}
+                "database" if value == self.database => {}
+                "user" | "database" | "replication" | "" => return None,
+                "options" => options = format!("{options} {value}"),
+                _ => sent.extend([name, value]),
+            }
+        }
+        if protocol >> 16 != 3 {
+            return None;
+        }
+        sent.extend(["options", options.as_str(), "\0"]);
+        self.sessions.fetch_add(1, Ordering::Relaxed);
+        Some(packet(protocol, sent.join("\0").as_bytes()))
+    }
+
+    /// PostgreSQL's ErrorResponse.
+    fn refusal(&self) -> Vec<u8> {
+        let fields = format!(
+            "SFATAL\0VFATAL\0C28000\0Mreeve rollout exec admits only role {} to database {}; \
+             use DATABASE_URL or the PG variables as they are\0\0",
+            self.role, self.database
+        );
+        let length = fields.len() as u32 + 4;
+        [&b"E"[..], &length.to_be_bytes(), fields.as_bytes()].concat()
+    }
+}
+
+fn packet(code: u32, body: &[u8]) -> Vec<u8> {
+    let length = body.len() as u32 + 8;
+    [&length.to_be_bytes()[..], &code.to_be_bytes(), body].concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const V3: u32 = 3 << 16;
+
+    fn relay() -> Relay {
+        Relay {
+            socket: PathBuf::new(),
+            role: "t_mig".into(),
+            database: "t".into(),
+            options: "-c a=1".into(),
+            sessions: AtomicU32::new(0),
+        }
+    }
+
+    #[test]
+    fn the_startup_message_keeps_the_clients_settings() {
+        let relay = relay();
+        let sent = relay.startup(V3, b"user\0t_mig\0options\0-c b=2\0application_name\0\0\0");
+        let expected = b"user\0t_mig\0database\0t\0application_name\0\0options\0-c a=1 -c b=2\0\0";
+        assert_eq!(sent, Some(packet(V3, expected)));
+        assert_eq!(relay.sessions(), 1);
+    }
+
+    #[test]
+    fn any_other_role_database_or_protocol_is_refused() {
+        let relay = relay();
+        let refused: [(u32, &[u8]); 9] = [
+            (V3, b"user\0ctl_agent\0\0"),
+            (V3, b"user\0t_mig\0user\0ctl_agent\0\0"),
+            (V3, b"user\0t_mig\0database\0postgres\0\0"),
+            (V3, b"user\0t_mig\0replication\0true\0\0"),
+            (V3, b"user\0t_mig\0\0x\0a\0b\0\0"),
+            (V3, b"user\0t_mig\0odd\0\0"),
+            (V3, b"user\0t_mig"),
+            (V3, b"user\0\xff\0\0"),
+            (2 << 16, b"user\0t_mig\0\0"),
+        ];
+        for (protocol, body) in refused {
+            assert_eq!(relay.startup(protocol, body), None, "{}", body.escape_ascii());
+        }
+        assert_eq!(relay.sessions(), 0);
+    }
+}

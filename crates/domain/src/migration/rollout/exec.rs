@@ -1,0 +1,104 @@
+//! Starts or resumes a rollout in which the caller's own command migrates each tenant.
+
+use std::ops::RangeInclusive;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Action, Rollout, Start, Status};
+use crate::ids::{RolloutId, Stamp};
+use crate::operation::Operation;
+use crate::refusal::Refusal;
+use crate::schema::{File, templates};
+use crate::state::{Change, State};
+
+/// The code of a migration whose command was never run, because the caller did not connect.
+pub const NO_RUNNER: &str = "NO_RUNNER";
+/// How many commands may run at once on the caller's machine.
+pub const JOBS: RangeInclusive<u32> = 1..=64;
+
+/// An order to take a channel's tenants to the version that `start` names, which is new or the newest.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Exec {
+    pub start: Start,
+    /// The template's dump, which a new version needs.
+    pub template: Option<File>,
+    pub jobs: u32,
+    /// When it resumes: failed tenants are left out.
+    pub skip_failed: bool,
+}
+
+pub(in crate::migration) fn exec(
+    state: &mut State,
+    at: Stamp,
+    actor: &str,
+    order: Exec,
+) -> Result<(Change, RolloutId), Refusal> {
+    let Exec {
+        start,
+        template,
+        jobs,
+        skip_failed,
+    } = order;
+    let channel = start.channel.clone();
+    if templates::is_new(state, &channel, &start.version)? {
+        super::check_none_open(state, &channel)?;
+        let missing = || Refusal::field("template", "is required for a new version; build it first");
+        templates::add(
+            state,
+            at,
+            actor,
+            &channel,
+            &start.version,
+            template.ok_or_else(missing)?,
+        )?;
+    }
+    let mut rollout = match super::open(state, &channel).cloned() {
+        Some(open) => resume(state, at, actor, &open, &start, skip_failed)?,
+        None => {
+            let id = start.id.clone();
+            // A name such as `v2` could be read as a number.
+            let version = String::new();
+            super::start(state, at, actor, Start { version, ..start })?;
+            super::find(state, id.as_str())?.clone()
+        }
+    };
+    rollout.jobs = Some(jobs);
+    let id = rollout.id.clone();
+    Ok((rollout.store(state), id))
+}
+
+/// The caller takes the rollout over. Its tenants, waves and soak time stay.
+fn resume(
+    state: &mut State,
+    at: Stamp,
+    actor: &str,
+    open: &Rollout,
+    start: &Start,
+    skip_failed: bool,
+) -> Result<Rollout, Refusal> {
+    let action = Action::Resume {
+        skip_failed,
+        max_failures: Some(start.max_failures),
+    };
+    super::manage(state, at, actor, &open.id, action)?;
+    let wave_opens = open.wave_opens.max(at);
+    Ok(Rollout {
+        actor: actor.to_owned(),
+        per_instance: start.per_instance,
+        locks: start.locks,
+        wave_opens,
+        progressed: wave_opens,
+        ..super::find(state, open.id.as_str())?.clone()
+    })
+}
+
+impl Rollout {
+    /// No tenant has failed, but none can be migrated until the command is run again.
+    pub(super) fn lost_its_runner(&mut self, operation: &Operation, detail: &str) {
+        if self.status == Status::Running && operation.actor == self.actor {
+            self.status = Status::Halted;
+            self.detail = format!("`reeve rollout exec` is not running, or cannot reach the agent: {detail}");
+        }
+    }
+}

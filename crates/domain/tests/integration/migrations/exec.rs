@@ -1,0 +1,259 @@
+//! Channels whose migrations are code: their templates, versions and rollouts.
+
+use reeve_domain::ids::RolloutId;
+use reeve_domain::migration::Order;
+use reeve_domain::migration::migrate::{self, LockLimits};
+use reeve_domain::migration::rollout::{Action, Exec, NO_RUNNER, Start, Status};
+use reeve_domain::migration::template::{Build, Template};
+use reeve_domain::operation::{self, Goal, Outcome, Report};
+use reeve_domain::{Applied, Command, OperationId, TenantId};
+
+use super::fixture::*;
+use crate::fixture::schema::{file, push_of, upload};
+use crate::fixture::{TestCluster, name};
+
+pub fn build(world: &TestCluster, serial: u64, version: &str) -> Order {
+    let mut create = world.order(serial, &format!("template-{serial}"), "vn", None);
+    create.regions.clear();
+    let template = Template {
+        version: version.into(),
+        extensions: vec!["vector".into()],
+    };
+    Order::BuildTemplate(Box::new(Build { create, template }))
+}
+
+pub fn order(serial: u64, version: &str) -> Exec {
+    Exec {
+        start: Start {
+            id: RolloutId::from_random(serial),
+            version: version.into(),
+            ..one_wave()
+        },
+        template: Some(file(version)),
+        jobs: 8,
+        skip_failed: false,
+    }
+}
+
+fn exec(world: &mut TestCluster, order: Exec) -> Applied {
+    world.say(upload(&order.start.version));
+    world.say(Command::Migration(Order::ExecRollout(Box::new(order))))
+}
+
+fn empty() -> TestCluster {
+    let mut world = TestCluster::with_regions(&["vn", "eu"]);
+    for agent in AGENTS {
+        world.report_folders(agent, &[]);
+        announce(&mut world, agent, &["run_command"]);
+    }
+    world
+}
+
+/// Six versions, and three tenants in `vn` at the sixth.
+fn with_tenants() -> TestCluster {
+    let mut world = empty();
+    for serial in 1..=6 {
+        exec(&mut world, order(serial, &format!("r{serial}")))
+            .outcome
+            .unwrap();
+    }
+    for number in 1..=3 {
+        onboard(&mut world, number, "vn");
+    }
+    world
+}
+
+fn refusal(applied: Applied) -> String {
+    applied.outcome.unwrap_err().to_string()
+}
+
+/// Fails the open step, and finishes the undo.
+fn fail_with(world: &mut TestCluster, operation: &OperationId, code: &str) {
+    let report = Report {
+        code: code.into(),
+        ..world.report_of(operation, Outcome::Failed).unwrap()
+    };
+    world.say_report(report).outcome.unwrap();
+    while world.report(operation, Outcome::Done).is_some() {}
+}
+
+fn holder(world: &TestCluster, tenant: &TenantId) -> OperationId {
+    world.state.holder(tenant).unwrap().id.clone()
+}
+
+#[test]
+fn a_template_is_never_active_and_leaves_nothing_wherever_it_fails() {
+    for failing in 0..=9 {
+        let mut world = empty();
+        world
+            .say(Command::Migration(build(&world, 50, "r1")))
+            .outcome
+            .unwrap();
+        let id = world.operation(50);
+        for _ in 0..failing {
+            assert!(!world.state.tenants[&tenant(50)].has_database());
+            world.report(&id, Outcome::Done).unwrap().outcome.unwrap();
+        }
+        let expected = match failing {
+            9 => operation::Status::Done,
+            _ => {
+                fail_with(&mut world, &id, "COMMAND_FAILED");
+                operation::Status::Undone
+            }
+        };
+        assert_eq!(world.state.operations[&id].status, expected, "{failing}");
+        assert!(
+            world.state.tenants.is_empty() && world.state.schemas.is_empty(),
+            "{failing}"
+        );
+    }
+}
+
+#[test]
+fn a_template_goes_where_the_channel_has_tenants_and_needs_a_new_agent() {
+    let mut world = with_tenants();
+    assert!(refusal(world.say(Command::Migration(build(&world, 50, "r6")))).contains("name a new version"));
+    world
+        .say(Command::Migration(build(&world, 50, "r7")))
+        .outcome
+        .unwrap();
+    assert_eq!(world.state.tenants[&tenant(50)].placement.group, name("vn-1"));
+    announce(&mut world, "vn-1", &["change_schema"]);
+    assert!(refusal(world.say(Command::Migration(build(&world, 51, "r7")))).contains("run_command"));
+    assert!(refusal(exec(&mut world, order(7, "r7"))).contains("run_command"));
+    assert_eq!(world.state.schemas[&name("ehr")].versions.len(), 6);
+}
+
+#[test]
+fn a_rollout_runs_no_more_commands_than_its_jobs_and_pauses_without_its_runner() {
+    let mut world = with_tenants();
+    // It is the seventh version, whatever its name looks like.
+    let two_jobs = |serial| Exec {
+        jobs: 2,
+        ..order(serial, "v2")
+    };
+    exec(&mut world, two_jobs(7)).outcome.unwrap();
+    let started = round(&mut world);
+    assert_eq!((started.len(), round(&mut world).len()), (2, 0));
+    assert!(
+        world
+            .state
+            .holder(&started[0])
+            .unwrap()
+            .is_running(Goal::RunCommand)
+    );
+    succeed(&mut world, &started[0]);
+
+    let waiting = holder(&world, &started[1]);
+    fail_with(&mut world, &waiting, NO_RUNNER);
+    let paused = latest(&world);
+    assert!(
+        paused.status == Status::Halted && paused.failures.is_empty(),
+        "{paused:?}"
+    );
+    assert!(refusal(exec(&mut world, order(8, "r8"))).contains("one rollout at a time"));
+    assert!(
+        refusal(world.say(Command::Migration(build(&world, 50, "r8")))).contains("one rollout at a time")
+    );
+
+    exec(&mut world, two_jobs(9)).outcome.unwrap();
+    assert_eq!(latest(&world).id, RolloutId::from_random(7));
+    run_to_end(&mut world);
+    assert_eq!(versions(&world), [7, 7, 7]);
+    assert!(refusal(manage(&mut world, Action::Rollback)).contains("--name NEW"));
+}
+
+#[test]
+fn a_failed_command_counts_against_the_budget_and_can_be_skipped() {
+    let mut world = with_tenants();
+    exec(
+        &mut world,
+        Exec {
+            jobs: 1,
+            ..order(7, "r7")
+        },
+    )
+    .outcome
+    .unwrap();
+    let started = round(&mut world);
+    let failing = holder(&world, &started[0]);
+    fail_with(&mut world, &failing, "COMMAND_FAILED");
+    assert!(latest(&world).detail.contains("failure budget"));
+    assert_eq!(latest(&world).failures[&started[0]].detail, "it broke");
+    exec(
+        &mut world,
+        Exec {
+            skip_failed: true,
+            ..order(8, "r7")
+        },
+    )
+    .outcome
+    .unwrap();
+    run_to_end(&mut world);
+    assert_eq!(versions(&world), [6, 7, 7]);
+
+    exec(
+        &mut world,
+        Exec {
+            template: None,
+            ..order(9, "r7")
+        },
+    )
+    .outcome
+    .unwrap();
+    run_to_end(&mut world);
+    assert_eq!(versions(&world), [7, 7, 7]);
+}
+
+#[test]
+fn only_the_newest_dumps_and_those_in_use_are_kept() {
+    let mut world = with_tenants();
+    for serial in 7..=12 {
+        exec(&mut world, order(serial, &format!("r{serial}")))
+            .outcome
+            .unwrap();
+        manage(&mut world, Action::Abort).outcome.unwrap();
+    }
+    let versions = world.state.schemas[&name("ehr")].versions.iter();
+    let kept: Vec<&str> = versions
+        .filter(|one| !one.file.chunks.is_empty())
+        .map(|one| &*one.name)
+        .collect();
+    assert_eq!(kept, ["r6", "r8", "r9", "r10", "r11", "r12"]);
+}
+
+#[test]
+fn code_and_sql_files_do_not_mix() {
+    let mut world = with_tenants();
+    let migrate = migrate::Request {
+        tenant: tenant(1),
+        operation: new_operation(&world),
+        version: String::new(),
+        locks: LockLimits::default(),
+        repair: None,
+        turn: Default::default(),
+    };
+    let advice = "reeve rollout exec ehr --name r6";
+    assert!(refusal(world.say(Command::Migration(Order::Migrate(migrate)))).contains(advice));
+    assert!(refusal(start(&mut world, one_wave())).contains(advice));
+    assert!(
+        world
+            .push("a", push_of("a"))
+            .unwrap_err()
+            .to_string()
+            .contains(advice)
+    );
+    assert!(refusal(exec(&mut world, order(7, "r2"))).contains("an earlier version"));
+    let without = Exec {
+        template: None,
+        ..order(7, "r7")
+    };
+    assert!(refusal(exec(&mut world, without)).contains("is required"));
+    let lost = Exec {
+        template: Some(file("lost")),
+        ..order(7, "r7")
+    };
+    assert!(refusal(exec(&mut world, lost)).contains("is not uploaded"));
+
+    assert!(refusal(exec(&mut cluster(), order(7, "r7"))).contains("a channel of SQL files"));
+}

@@ -1,0 +1,143 @@
+//! Builds templates and starts rollouts for channels whose migrations are code.
+
+use reeve_domain::Answer;
+use reeve_domain::migration::template::{Build, Template};
+use reeve_domain::migration::{Order, rollout};
+use reeve_domain::schema::File;
+use reeve_domain::tenant::{Class, Create};
+use reeve_domain::values::Slug;
+use reeve_proto::convert::{self, BadField};
+use reeve_proto::v1;
+use tonic::Status;
+
+use super::{intent, rollouts};
+use crate::api::context::HandlerContext;
+use crate::api::middleware::admission::AdmittedCall;
+use crate::api::request::parse;
+use crate::api::{generate, status};
+use crate::policy;
+
+const JOBS_DEFAULT: u32 = 8;
+const EXTENSIONS_MAX: usize = 64;
+/// PostgreSQL's longest identifier.
+const EXTENSION_BYTES_MAX: usize = 63;
+const VERSION_BYTES_MAX: usize = 128;
+
+pub(super) async fn build_template(
+    ctx: &HandlerContext,
+    call: &AdmittedCall,
+    wire: v1::BuildTemplateRequest,
+) -> Result<v1::BuildTemplateResponse, Status> {
+    let key = ctx.key(call, &wire)?;
+    let channel = parse::name("channel", &wire.channel)?;
+    check_word("version", &wire.version, VERSION_BYTES_MAX)?;
+    let region = parse::name_or_none("region", &wire.region)?;
+    let count = wire.extensions.len();
+    if count > EXTENSIONS_MAX {
+        let why = format!("has {count}; at most {EXTENSIONS_MAX} are allowed");
+        return Err(BadField::new("extensions", why).into());
+    }
+    for (at, name) in wire.extensions.iter().enumerate() {
+        check_word(&format!("extensions[{at}]"), name, EXTENSION_BYTES_MAX)?;
+    }
+    let permit = policy::decide(&ctx.state(), &call.caller, call.action(), None)?;
+    let identity = generate::identity(&ctx.node.authority)?;
+    let slug = Slug::parse(&identity.id.as_str().replacen("t_", "template-", 1));
+    let create = Create {
+        slug: slug.map_err(|error| BadField::new("channel", error))?,
+        id: identity.id,
+        operation: identity.operation,
+        display_name: format!("Template of {channel}"),
+        regions: region.into_iter().collect(),
+        class: Class::Shared,
+        claims: Vec::new(),
+        channel,
+        target: 0,
+        allowlist: Vec::new(),
+        connections_max: 1,
+        settings: Default::default(),
+        labels: Default::default(),
+        credential_a: identity.credential_a,
+        credential_b: identity.credential_b,
+        audit_key: identity.audit_key,
+        turn: Default::default(),
+        locale: None,
+        database_settings: Default::default(),
+    };
+    let template = Template {
+        version: wire.version,
+        extensions: wire.extensions,
+    };
+    let order = Order::BuildTemplate(Box::new(Build { create, template }));
+    let answered = ctx
+        .propose_or_dry_run(call, permit, intent(order, key), wire.validate_only)
+        .await?;
+    let Answer::Operation { operation, .. } = &answered.answer else {
+        return Err(status::odd_answer("an operation"));
+    };
+    let found = ctx.find_operation(&answered.state, operation).await?;
+    let liveness = ctx.liveness().await;
+    Ok(v1::BuildTemplateResponse {
+        operation: found.map(|operation| liveness.operation(&operation)),
+    })
+}
+
+pub(super) async fn start(
+    ctx: &HandlerContext,
+    call: &AdmittedCall,
+    wire: v1::ExecRolloutRequest,
+) -> Result<v1::Rollout, Status> {
+    let key = ctx.key(call, &wire)?;
+    check_word("version", &wire.version, VERSION_BYTES_MAX)?;
+    let jobs = match wire.jobs {
+        0 => JOBS_DEFAULT,
+        given if rollout::JOBS.contains(&given) => given,
+        _ => return Err(BadField::new("jobs", "must be 1 to 64").into()),
+    };
+    let template = wire
+        .template
+        .as_ref()
+        .map(convert::template_from_wire)
+        .transpose()?;
+    // A dry run comes before the template is built.
+    let placeholder = wire.validate_only.then(|| File {
+        path: String::new(),
+        checksum: String::new(),
+        size_bytes: 0,
+        chunks: Vec::new(),
+    });
+    let start = v1::StartRolloutRequest {
+        channel: wire.channel,
+        version: wire.version,
+        regions: wire.regions,
+        labels: wire.labels,
+        canary_tenants: wire.canary_tenants,
+        canary_count: wire.canary_count,
+        waves: wire.waves,
+        per_instance: wire.per_instance,
+        max_failures: wire.max_failures,
+        soak: wire.soak,
+        locks: wire.locks,
+        ..Default::default()
+    };
+    let order = Order::ExecRollout(Box::new(rollout::Exec {
+        start: rollouts::parse_start(ctx, call, &start).await?,
+        template: template.or(placeholder),
+        jobs,
+        skip_failed: wire.skip_failed,
+    }));
+    rollouts::propose(ctx, call, order, key, wire.validate_only).await
+}
+
+/// Such a name needs no quotes in a command that a message suggests.
+fn check_word(field: &str, text: &str, bytes_max: usize) -> Result<(), BadField> {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._-+/:@".contains(c);
+    let starts_well = text.starts_with(|c: char| c.is_ascii_alphanumeric());
+    if starts_well && text.len() <= bytes_max && text.chars().all(is_allowed) {
+        return Ok(());
+    }
+    let why = format!(
+        "must be 1 to {bytes_max} of a-z, A-Z, 0-9 and . _ - + / : @, and begin with a letter or digit"
+    );
+    Err(BadField::new(field, why))
+}

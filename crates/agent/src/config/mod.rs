@@ -158,8 +158,8 @@ pub struct Http {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Transfer {
-    /// The port for `reeve tenant import` and `export`. It is open on the addresses of `postgres.listen`, and only while
-    /// a transfer waits for its client. 0: any free port.
+    /// The port for `reeve tenant import`, `reeve tenant export` and `reeve rollout exec`. It is open on the addresses of
+    /// `postgres.listen`, and only while a transfer waits for its client. 0: any free port.
     pub port: u16,
 }
 

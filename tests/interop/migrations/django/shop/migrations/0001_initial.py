@@ -5,5 +5,7 @@ from django.db import migrations, models
 
 class Migration(migrations.Migration):
     operations = (
-        migrations.CreateModel("Sale", [("id", models.BigAutoField(primary_key=True)), ("amount", models.IntegerField())]),
+        migrations.CreateModel(
+            "Sale", [("id", models.BigAutoField(primary_key=True)), ("amount", models.IntegerField())]
+        ),
     )

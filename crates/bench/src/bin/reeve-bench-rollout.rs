@@ -1,4 +1,5 @@
-//! Measures a rollout beside a loop of `psql` over the same databases, and a rollout that has nothing to do.
+//! Measures a rollout beside a loop of `psql` over the same databases, a rollout that has nothing to do, and a new
+//! tenant with a long history beside `createdb` and `psql`.
 
 use std::ops::Range;
 use std::path::Path;
@@ -27,6 +28,9 @@ struct Args {
     /// Tenants of the rollout that has nothing to do; they have no databases
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u16).range(1..))]
     idle_tenants: u16,
+    /// Migration files that a new tenant runs
+    #[arg(long, default_value_t = 300, value_parser = clap::value_parser!(u16).range(1..=5_000))]
+    history_files: u16,
 }
 
 #[tokio::main]
@@ -35,7 +39,83 @@ async fn main() -> Result<()> {
     let dir = tempfile::tempdir()?;
     std::fs::write(dir.path().join("1.sql"), "CREATE TABLE patient (name text);")?;
     measure_idle(dir.path(), args.idle_tenants.into()).await?;
-    measure_beside_psql(dir.path(), args.tenants.into()).await
+    measure_beside_psql(dir.path(), args.tenants.into()).await?;
+    measure_new_tenant(args.history_files.into()).await
+}
+
+/// One `psql` runs all the files, each in a transaction, which is the least that a migration tool has to do.
+async fn measure_new_tenant(files: usize) -> Result<()> {
+    let (dir, scripts) = (tempfile::tempdir()?, tempfile::tempdir()?);
+    let mut all = String::new();
+    for number in 1..=files {
+        let sql = history_file(number);
+        std::fs::write(dir.path().join(format!("{number}.sql")), &sql)?;
+        all += &format!("BEGIN;\n{sql}COMMIT;\n");
+    }
+    let fleet = Fleet::builder().regions([REGION]).direct().start().await?;
+    let postgres = fleet.postgres("vn-1")?;
+    push(&fleet, dir.path()).await?;
+    let (mut tenants, mut peers) = (Vec::new(), Vec::new());
+    for round in 0..ROUNDS {
+        let began = Instant::now();
+        let tenant = onboard(&fleet, round..round + 1, 1).await?.concat();
+        tenants.push(began.elapsed());
+
+        let (database, script) = (format!("by_psql_{round}"), scripts.path().join("all.sql"));
+        std::fs::write(&script, format!("\\connect {database}\n{all}"))?;
+        let mut psql = Command::new("sh");
+        psql.arg("-c")
+            .arg(format!("{} -Xq -v ON_ERROR_STOP=1", postgres.psql_hint()));
+        psql.stdin(std::fs::File::open(&script)?).current_dir("/");
+        let began = Instant::now();
+        postgres
+            .ask("postgres", &format!("CREATE DATABASE {database}"))
+            .await?;
+        ensure!(psql.status().await?.success(), "psql failed");
+        peers.push(began.elapsed());
+
+        let relations = "SELECT count(*) FROM pg_class WHERE relnamespace = 'public'::regnamespace";
+        let (ours, theirs) = (
+            postgres.ask(&tenant, relations).await?,
+            postgres.ask(&database, relations).await?,
+        );
+        ensure!(
+            ours == theirs,
+            "the tenant has {ours} relations, and psql made {theirs}"
+        );
+        // It would be an isolation finding, and keep the next tenant out.
+        postgres
+            .ask("postgres", &format!("DROP DATABASE {database}"))
+            .await?;
+    }
+    let (ours, peer) = (median_seconds(tenants), median_seconds(peers));
+    println!(
+        "a new tenant with {files} files: {ours:.2} s, createdb and psql {peer:.2} s, ratio {:.2}",
+        ours / peer
+    );
+    fleet.shutdown().await
+}
+
+/// Every fifth file creates a table, and the others change it.
+fn history_file(number: usize) -> String {
+    let table = format!("table_{}", (number - 1) / 5);
+    match number % 5 {
+        1 => format!(
+            "CREATE TABLE {table} (id bigserial PRIMARY KEY, name text NOT NULL, created timestamptz DEFAULT now());\n\
+             CREATE INDEX ON {table} (name);\n"
+        ),
+        2 => {
+            format!("ALTER TABLE {table} ADD note text;\nALTER TABLE {table} ADD amount numeric DEFAULT 0;\n")
+        }
+        3 => format!(
+            "ALTER TABLE {table} ADD owner bigint;\nALTER TABLE {table} ADD FOREIGN KEY (owner) REFERENCES table_0;\n\
+             CREATE INDEX ON {table} (owner);\n"
+        ),
+        4 => format!(
+            "UPDATE {table} SET note = '' WHERE note IS NULL;\nALTER TABLE {table} ALTER note SET NOT NULL;\n"
+        ),
+        _ => format!("ALTER TABLE {table} RENAME name TO title;\n"),
+    }
 }
 
 async fn measure_beside_psql(dir: &Path, count: usize) -> Result<()> {

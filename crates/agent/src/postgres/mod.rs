@@ -33,7 +33,7 @@ pub(crate) use process::health::Fault;
 pub use process::liveness::{CheckResult, Liveness};
 pub use process::logs::LogRetention;
 pub use process::orphan::stop_orphan;
-pub use scram::{random_password, verifier};
+pub use scram::{quick_verifier, random_password, verifier};
 pub(crate) use sessions::connect;
 pub use sessions::{PROBE, Statement};
 pub use standby::{STANDBY, StandbyConfig, StandbyLag};

@@ -1,13 +1,32 @@
 //! Computes SCRAM verifiers, so that no plaintext password reaches a statement or PostgreSQL's log.
 
+use aws_lc_rs::{digest, hmac};
 use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use postgres_protocol::password::scram_sha_256;
 use zeroize::Zeroizing;
 
 /// A SCRAM-SHA-256 verifier with a fresh salt.
 pub fn verifier(password: &str) -> String {
     scram_sha_256(password.as_bytes())
+}
+
+/// A verifier with one iteration instead of 4096, only for a [`random_password`] that the agent itself logs in with.
+///
+/// Iterations slow down guessing, which 256 random bits rule out anyway. They would be paid three times for each login:
+/// here, in the client, and in `ALTER ROLE`, which tests the verifier against the empty password.
+pub fn quick_verifier(password: &str) -> String {
+    let sign = |key: &[u8], text: &[u8]| hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), text);
+    let salt: [u8; 16] = rand::random();
+    let salted = sign(password.as_bytes(), &[&salt[..], &1u32.to_be_bytes()].concat());
+    let stored_key = digest::digest(&digest::SHA256, sign(salted.as_ref(), b"Client Key").as_ref());
+    let server_key = sign(salted.as_ref(), b"Server Key");
+    format!(
+        "SCRAM-SHA-256$1:{}${}:{}",
+        STANDARD.encode(salt),
+        STANDARD.encode(stored_key),
+        STANDARD.encode(server_key)
+    )
 }
 
 /// 256 random bits as text.

@@ -8,7 +8,7 @@ use tracing::warn;
 use zeroize::Zeroizing;
 
 use crate::postgres::identifiers::{Ident, RoleSuffix, literal};
-use crate::postgres::{Error, Instance, random_password, verifier};
+use crate::postgres::{Error, Instance, quick_verifier, random_password, verifier};
 
 /// How often to check that terminated sessions are gone.
 const ENDINGS_MAX: u32 = 200;
@@ -18,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(25);
 pub(super) async fn open(host: &Instance, tenant: &TenantId) -> Result<PgConnection, Error> {
     // An interrupted attempt may have left its session and its login.
     close_role(host, tenant).await?;
-    let password = open_role(host, tenant).await?;
+    let password = open_role(host, tenant, quick_verifier).await?;
     let session = host.as_migrator(tenant, &password).await;
     if session.is_err() {
         close_after_error(host, tenant).await;
@@ -55,7 +55,8 @@ pub(super) async fn open_for_tool(host: &Instance, tenant: &TenantId) -> Result<
     let role = Ident::role(tenant, RoleSuffix::Mig).quoted();
     let limit = format!("ALTER ROLE {role} CONNECTION LIMIT 5");
     host.in_one_transaction("postgres", &[limit]).await?;
-    open_role(host, tenant).await
+    // Some drivers insist on 4096 iterations.
+    open_role(host, tenant, verifier).await
 }
 
 /// Makes the password valid for another 15 minutes.
@@ -70,7 +71,11 @@ async fn expiry(host: &Instance) -> Result<String, Error> {
     Ok(query.fetch_one(host).await?)
 }
 
-async fn open_role(host: &Instance, tenant: &TenantId) -> Result<Zeroizing<String>, Error> {
+async fn open_role(
+    host: &Instance,
+    tenant: &TenantId,
+    verifier: fn(&str) -> String,
+) -> Result<Zeroizing<String>, Error> {
     let password = random_password();
     let until = expiry(host).await?;
     let role = Ident::role(tenant, RoleSuffix::Mig).quoted();

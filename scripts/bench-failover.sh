@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Measures the write gap of Reeve and of Patroni after the same faults, and prints a table. Keep the machine quiet.
-#   scripts/bench-failover.sh [--trials N] [--tenants N] [--busy-minutes N]
+#   scripts/bench-failover.sh [--trials N] [--tenants N] [--faults LIST] [--busy-minutes N] [--grow-to TENANTS]
 set -euo pipefail
 cd "$(dirname "$0")/.."
 

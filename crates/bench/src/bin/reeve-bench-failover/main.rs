@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use clap::Parser;
+use clap::{Parser, ValueEnum};
 use comfy_table::{Table, presets};
 use reeve_bench::gap;
 use sqlx::postgres::PgConnectOptions;
@@ -36,25 +36,39 @@ struct Args {
     /// Tenants in Reeve's group; each takes 25 MB of disk
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
     tenants: u32,
+    /// The faults to measure, separated by commas; by default all
+    #[arg(long, value_enum, value_delimiter = ',')]
+    faults: Vec<Fault>,
+    /// Last, grow the group to this many tenants, and compare Reeve's gaps with those from before
+    #[arg(long, value_name = "TENANTS")]
+    grow_to: Option<u32>,
     /// Then keep every core busy for this long, and count Reeve's failovers
     #[arg(long, default_value_t = 10)]
     busy_minutes: u64,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, ValueEnum)]
 enum Fault {
     /// All of the host's processes are stopped with SIGSTOP, so that its peers get neither data nor a reset.
     HostLost,
+    /// The same, while Reeve's group has a lease of 1 s.
+    HostLostShortLease,
     PostgresKilled,
     Switchover,
 }
 
 /// Each fault, its name, and the most that Reeve's median gap should be, as a multiple of Patroni's.
-const FAULTS: [(Fault, &str, f64); 3] = [
+const FAULTS: [(Fault, &str, f64); 4] = [
     (Fault::HostLost, "Host lost", 0.2),
+    (Fault::HostLostShortLease, "Host lost, 1 s lease", 0.1),
     (Fault::PostgresKilled, "PostgreSQL killed", 0.3),
-    (Fault::Switchover, "Planned switchover", 0.5),
+    (Fault::Switchover, "Planned switchover", 0.25),
 ];
+/// The most that a gap in the grown group should be, as a multiple of the one before.
+const GROWN_AIM: f64 = 1.5;
+
+/// One fault, its name, and Reeve's gaps.
+type Measured = (Fault, &'static str, Vec<f64>);
 
 /// A group of PostgreSQL servers under one of the two systems. Members are identified by their index.
 trait Cluster {
@@ -72,8 +86,12 @@ async fn main() -> Result<()> {
     let args = Args::parse();
     let reeve = Reeve::start(args.tenants).await.context("starting Reeve")?;
     let measure = async {
-        println!("{}", compare(&args, &reeve).await?);
-        saturate(&reeve, args.busy_minutes).await
+        let measured = compare(&args, &reeve).await?;
+        saturate(&reeve, args.busy_minutes).await?;
+        match args.grow_to {
+            Some(tenants) => compare_grown(&args, &reeve, tenants, &measured).await,
+            None => Ok(()),
+        }
     };
     let measured = tokio::select! {
         measured = measure => measured,
@@ -88,6 +106,7 @@ async fn saturate(reeve: &Reeve, minutes: u64) -> Result<()> {
     if minutes == 0 {
         return Ok(());
     }
+    reeve.choose_lease(false).await?;
     let writer = Writer::start(reeve.logins(), reeve.wait_healthy().await?).await?;
     let epoch = reeve.epoch().await?;
     let end = Instant::now() + Duration::from_secs(minutes * 60);
@@ -104,19 +123,15 @@ async fn saturate(reeve: &Reeve, minutes: u64) -> Result<()> {
     Ok(())
 }
 
-async fn compare(args: &Args, reeve: &Reeve) -> Result<Table> {
+async fn compare(args: &Args, reeve: &Reeve) -> Result<Vec<Measured>> {
     let patroni = Patroni::start(&args.patroni, &args.etcd, &reeve.postgres_bin_dir()?).await;
     let patroni = patroni.context("starting Patroni")?;
-    let mut table = Table::new();
-    table.load_style(presets::ASCII_MARKDOWN);
-    table.set_header([
-        "Write gap: median (min to max)",
-        "Reeve",
-        "Patroni",
-        "Ratio",
-        "Target",
-    ]);
+    let (mut table, mut measured) = (table("Reeve", "Patroni"), Vec::new());
     for (fault, name, aim) in FAULTS {
+        if !args.faults.is_empty() && !args.faults.contains(&fault) {
+            continue;
+        }
+        reeve.choose_lease(fault == Fault::HostLostShortLease).await?;
         let (mut ours, mut theirs) = (Vec::new(), Vec::new());
         for number in 1..=args.trials {
             let our_gap = trial(reeve, fault)
@@ -129,18 +144,58 @@ async fn compare(args: &Args, reeve: &Reeve) -> Result<Table> {
             ours.push(our_gap);
             theirs.push(their_gap);
         }
-        let [(our_median, ours), (their_median, theirs)] = [summarize(&ours)?, summarize(&theirs)?];
-        let ratio = our_median / their_median;
-        let verdict = if ratio <= aim { "met" } else { "missed" };
-        table.add_row([
-            name.to_owned(),
-            ours,
-            theirs,
-            format!("{ratio:.2}"),
-            format!("{aim}: {verdict}"),
-        ]);
+        table.add_row(row(name, &ours, &theirs, aim)?);
+        measured.push((fault, name, ours));
     }
-    Ok(table)
+    println!("{table}");
+    Ok(measured)
+}
+
+async fn compare_grown(args: &Args, reeve: &Reeve, tenants: u32, before: &[Measured]) -> Result<()> {
+    reeve.choose_lease(false).await?;
+    reeve.add_tenants(args.tenants..tenants).await?;
+    let mut table = table(
+        &format!("{tenants} tenants"),
+        &format!("{} tenants", args.tenants),
+    );
+    for (fault, name, smaller) in before {
+        reeve.choose_lease(*fault == Fault::HostLostShortLease).await?;
+        let mut gaps = Vec::new();
+        for number in 1..=args.trials {
+            let gap = trial(reeve, *fault).await.context(*name)?;
+            eprintln!("{name}, {tenants} tenants, trial {number}: {gap:.2} s");
+            gaps.push(gap);
+        }
+        table.add_row(row(name, &gaps, smaller, GROWN_AIM)?);
+    }
+    println!("{table}");
+    Ok(())
+}
+
+fn table(measured: &str, baseline: &str) -> Table {
+    let mut table = Table::new();
+    table.load_style(presets::ASCII_MARKDOWN);
+    table.set_header([
+        "Write gap: median (min to max)",
+        measured,
+        baseline,
+        "Ratio",
+        "Target",
+    ]);
+    table
+}
+
+fn row(name: &str, gaps: &[f64], baseline: &[f64], aim: f64) -> Result<[String; 5]> {
+    let [(median, gaps), (baseline_median, baseline)] = [summarize(gaps)?, summarize(baseline)?];
+    let ratio = median / baseline_median;
+    let verdict = if ratio <= aim { "met" } else { "missed" };
+    Ok([
+        name.to_owned(),
+        gaps,
+        baseline,
+        format!("{ratio:.2}"),
+        format!("{aim}: {verdict}"),
+    ])
 }
 
 /// Returns the longest time between two acknowledged writes, in seconds. A lost row is an error.
@@ -158,7 +213,7 @@ async fn trial(cluster: &impl Cluster, fault: Fault) -> Result<f64> {
         "{lost} of {} acknowledged rows were lost",
         acknowledged.len()
     );
-    if matches!(fault, Fault::HostLost) {
+    if matches!(fault, Fault::HostLost | Fault::HostLostShortLease) {
         cluster.reboot(old).await?;
     }
     let gap = gap::longest(acknowledged).context("fewer than two writes were acknowledged")?;

@@ -250,7 +250,7 @@ impl Cluster for Patroni {
     async fn inject(&self, fault: Fault, primary: usize) -> Result<()> {
         let member = &self.members[primary];
         match fault {
-            Fault::HostLost => drop(freeze(&member.dir)),
+            Fault::HostLost | Fault::HostLostShortLease => drop(freeze(&member.dir)),
             Fault::PostgresKilled => {
                 let text = fs::read_to_string(member.dir.join("data/postmaster.pid"))?;
                 let pid = Pid::from_raw(text.lines().next().unwrap_or_default().parse()?);

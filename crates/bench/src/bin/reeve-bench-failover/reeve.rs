@@ -1,12 +1,14 @@
-//! Runs one Reeve group with its default settings.
+//! Runs one Reeve group with its default settings, except for the lease.
 
+use std::ops::Range;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use reeve_client::request_id;
 use reeve_client::v1::manage_replication_request::{Action, Switchover};
 use reeve_client::v1::{GetCredentialRequest, ManageReplicationRequest, operation};
-use reeve_local::{EXAMPLE_CHANNELS, Fleet, tenants};
+use reeve_local::{EXAMPLE_CHANNELS, Fleet, tenants, until};
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 
 use crate::writer::CREATE_TABLE;
@@ -15,6 +17,8 @@ use crate::{Cluster, Fault, MEMBERS, TIMEOUT};
 const REGION: &str = "vn";
 const GROUP: &str = "vn-1";
 const DOMAIN: &str = "bench.example";
+/// After a crash, a former primary with many tenants syncs and rewinds a great many files.
+const REJOIN_TIMEOUT: Duration = Duration::from_secs(1_800);
 
 pub struct Reeve {
     fleet: Fleet,
@@ -26,14 +30,6 @@ impl Reeve {
         let builder = Fleet::builder().regions([REGION]).members(MEMBERS);
         let fleet = builder.builtin_examples().direct().start().await?;
         onboard(&fleet, "bench", DOMAIN).await?;
-        for number in 1..tenant_count {
-            onboard(
-                &fleet,
-                &format!("idle-{number}"),
-                &format!("idle-{number}.example"),
-            )
-            .await?;
-        }
 
         let service = fleet.service_client("bench", &[]).await?;
         let tenant = tenants::wait_resolved(&service, DOMAIN).await?;
@@ -55,7 +51,33 @@ impl Reeve {
             .username(&credential.role)
             .password(&credential.password)
             .ssl_mode(PgSslMode::Require);
-        Ok(Reeve { fleet, login })
+        let reeve = Reeve { fleet, login };
+        reeve.add_tenants(1..tenant_count).await?;
+        Ok(reeve)
+    }
+
+    pub async fn add_tenants(&self, numbers: Range<u32>) -> Result<()> {
+        for slug in numbers.map(|number| format!("idle-{number}")) {
+            onboard(&self.fleet, &slug, &format!("{slug}.example")).await?;
+        }
+        Ok(())
+    }
+
+    /// 1 s, or the default.
+    pub async fn choose_lease(&self, is_short: bool) -> Result<()> {
+        let length = Duration::from_secs(if is_short { 1 } else { 3 });
+        self.manage(Action::SetLease(length.try_into()?)).await
+    }
+
+    async fn manage(&self, action: Action) -> Result<()> {
+        let request = ManageReplicationRequest {
+            request_id: request_id(),
+            group: GROUP.to_owned(),
+            action: Some(action),
+            ..Default::default()
+        };
+        self.fleet.api().groups().manage_replication(request).await?;
+        Ok(())
     }
 
     /// Where the agents found PostgreSQL, so that Patroni runs the same version.
@@ -97,7 +119,12 @@ impl Cluster for Reeve {
     }
 
     async fn wait_healthy(&self) -> Result<usize> {
-        let primary = self.fleet.wait_replicated(GROUP).await?.name();
+        let primary = until("a healthy group", REJOIN_TIMEOUT, async || {
+            let primary = self.fleet.wait_replicated(GROUP).await?.name();
+            let status = self.fleet.replication(GROUP).await?;
+            Ok((status.lease_in_force_ms == status.lease_ms).then_some(primary))
+        })
+        .await?;
         let mut agents = self.fleet.agents().iter();
         agents
             .position(|agent| agent.name() == primary)
@@ -107,18 +134,9 @@ impl Cluster for Reeve {
     async fn inject(&self, fault: Fault, primary: usize) -> Result<()> {
         let agent = &self.fleet.agents()[primary];
         match fault {
-            Fault::HostLost => self.fleet.freeze_host(agent.name()),
+            Fault::HostLost | Fault::HostLostShortLease => self.fleet.freeze_host(agent.name()),
             Fault::PostgresKilled => agent.postgres().kill9(),
-            Fault::Switchover => {
-                let request = ManageReplicationRequest {
-                    request_id: request_id(),
-                    group: GROUP.to_owned(),
-                    action: Some(Action::Switchover(Switchover::default())),
-                    ..Default::default()
-                };
-                self.fleet.api().groups().manage_replication(request).await?;
-                Ok(())
-            }
+            Fault::Switchover => self.manage(Action::Switchover(Switchover::default())).await,
         }
     }
 

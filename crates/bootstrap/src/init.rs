@@ -156,6 +156,7 @@ pub fn cluster_init(options: &InitOptions) -> Result<NewCluster> {
     let issuer = Issuer::new(&issuing.cert_pem, &issuing.key_pem, &root.cert_pem)?;
     let cluster_id = uuid::Uuid::new_v4().to_string();
 
+    crate::files::ignore_keys(dir)?;
     write_root(&dir.join("ca"), &root)?;
     let provider_key = dir.join("root.key");
     write_secret(&provider_key, &random_hex())?;

@@ -218,7 +218,13 @@ impl Host {
                 format!("{} holds another key", path.display()),
                 "check that this is the right host; if the key is no longer needed, move it away",
             )),
-            None => write(&path, key, self.layout.owner),
+            None => {
+                // Some hosts keep /etc in git.
+                path.parent()
+                    .map(reeve_bootstrap::files::ignore_keys)
+                    .transpose()?;
+                write(&path, key, self.layout.owner)
+            }
         }
     }
 

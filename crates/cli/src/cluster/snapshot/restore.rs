@@ -128,6 +128,7 @@ pub(super) fn from(
         let _ = fs::remove_dir_all(&part);
     }
     let result = result?;
+    reeve_bootstrap::files::ignore_keys(&part)?;
     reeve_storage::files::rename(&part, &dir).map_err(|error| Failure::error(&what, error.to_string()))?;
 
     let config =

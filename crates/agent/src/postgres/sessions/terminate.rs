@@ -11,6 +11,8 @@ use tracing::{Instrument, error};
 
 /// Time for the backend to send its client the reason.
 const FAREWELL: Duration = Duration::from_millis(250);
+/// How long a backend whose socket cannot be closed gets to exit by itself.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The client's socket is among a backend's first file descriptors.
 const DESCRIPTORS_MAX: i32 = 64;
 
@@ -21,12 +23,24 @@ pub(crate) fn end(pid: i32) -> io::Result<()> {
     pidfd_send_signal(&process, Signal::TERM)?;
     let disconnect = async move {
         tokio::time::sleep(FAREWELL).await;
-        if let Err(error) = cut(&process) {
+        // The default seccomp profiles of containers refuse `pidfd_getfd`, also for a process that has exited.
+        if let Err(error) = cut(&process)
+            && !exits_within(&process, EXIT_TIMEOUT).await
+        {
             error!(pid, %error, "a session does not terminate, and its connection cannot be closed: stop its client");
         }
     };
     tokio::spawn(disconnect.in_current_span());
     Ok(())
+}
+
+async fn exits_within(process: &OwnedFd, limit: Duration) -> bool {
+    let exited = async {
+        while pidfd_send_signal(process, Signal::TERM) != Err(Errno::SRCH) {
+            tokio::time::sleep(FAREWELL).await;
+        }
+    };
+    tokio::time::timeout(limit, exited).await.is_ok()
 }
 
 fn cut(process: &OwnedFd) -> io::Result<()> {
@@ -43,4 +57,29 @@ fn cut(process: &OwnedFd) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read;
+    use std::process::{Command, Stdio};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_process_that_outlives_the_signal_is_taken_to_be_stuck() {
+        let mut command = Command::new("sh");
+        command.args(["-c", "trap '' TERM; echo; read -r line"]);
+        let mut child = command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        child.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+        let process = pidfd_open(Pid::from_child(&child), PidfdFlags::empty()).unwrap();
+        assert!(!exits_within(&process, FAREWELL).await);
+        // This closes its input.
+        child.wait().unwrap();
+        assert!(exits_within(&process, EXIT_TIMEOUT).await);
+    }
 }

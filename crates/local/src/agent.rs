@@ -141,6 +141,11 @@ impl Agent {
         self.process.stop().await
     }
 
+    /// Asks it to stop, and neither waits for that nor kills it.
+    pub fn begin_stop(&self) {
+        self.process.begin_stop();
+    }
+
     pub fn pause(&self) {
         self.process.pause();
     }

@@ -34,6 +34,11 @@ pub enum ProxyMode {
     Freeze,
     /// Every byte arrives this much later.
     Delay(Duration),
+    /// The same, and each connection carries at most this much in each direction.
+    Slow {
+        bytes_per_second: u32,
+        delay: Duration,
+    },
     /// Bytes from the caller are lost; those back to it arrive. Connections that lost any are reset after.
     DropForth,
     /// Bytes back to the caller are lost; those from it arrive. Connections that lost any are reset after.

@@ -133,7 +133,7 @@ async fn read(
             continue;
         }
         let delay = match now {
-            ProxyMode::Delay(delay) => delay,
+            ProxyMode::Delay(delay) | ProxyMode::Slow { delay, .. } => delay,
             ProxyMode::Stutter { percent, pause } if rand::random_range(0..100) < percent => pause,
             _ => Duration::ZERO,
         };
@@ -150,13 +150,21 @@ async fn write(
     mut queued: mpsc::Receiver<Chunk>,
     mut weather: watch::Receiver<FaultState>,
 ) -> Result<(), ConnectionLost> {
-    while let Some(chunk) = queued.recv().await {
+    let mut free_at = Instant::now();
+    while let Some(mut chunk) = queued.recv().await {
+        let mode = weather.borrow().mode;
+        if let ProxyMode::Slow { bytes_per_second, .. } = mode {
+            let takes = Duration::from_secs(chunk.bytes.len() as u64) / bytes_per_second;
+            free_at = free_at.max(chunk.due) + takes;
+            chunk.due = free_at;
+        }
         // Timers go by whole milliseconds: one that is due already would keep each chunk for up to another.
         if chunk.due > Instant::now() {
             tokio::time::sleep_until(chunk.due).await;
         }
         while weather.borrow_and_update().mode == ProxyMode::Freeze {
             weather.changed().await.map_err(|_| ConnectionLost)?;
+            free_at = Instant::now();
         }
         if weather.borrow().mode == ProxyMode::Cut {
             return Err(ConnectionLost);

@@ -119,6 +119,24 @@ async fn a_stranded_connection_is_dead_without_a_word_and_a_new_one_is_not() {
 }
 
 #[tokio::test]
+async fn a_slow_link_adds_the_time_that_its_bytes_take_to_its_delay() {
+    let hop = echo().await;
+    hop.set(ProxyMode::Slow {
+        bytes_per_second: 500_000,
+        delay: Duration::from_millis(20),
+    });
+    let mut stream = TcpStream::connect(hop.address()).await.unwrap();
+    let (begun, mut bytes) = (Instant::now(), vec![7; 50_000]);
+    stream.write_all(&bytes).await.unwrap();
+    stream.read_exact(&mut bytes).await.unwrap();
+    assert!(
+        begun.elapsed() >= Duration::from_millis(140),
+        "{:?}",
+        begun.elapsed()
+    );
+}
+
+#[tokio::test]
 async fn a_stuttering_link_is_late_and_whole() {
     let hop = echo().await;
     let pause = Duration::from_millis(30);

@@ -57,6 +57,14 @@ impl Fleet {
         peers.try_for_each(|peer| self.cut_between(member, peer.name()))
     }
 
+    /// Changes every link on which one member replicates from another.
+    pub fn set_replication_links(&self, mode: ProxyMode) {
+        let names = self.hops.names().filter(|name| name.starts_with("pg "));
+        names
+            .filter_map(|name| self.hops.get(name).ok())
+            .for_each(|link| link.set(mode));
+    }
+
     fn set_host_links(&self, member: &str, mode: ProxyMode) {
         self.hops.set_around(&format!("pg {member}"), mode);
         self.hops.set_around(&format!("agent {member}"), mode);

@@ -188,10 +188,14 @@ impl Process {
         self.stop_within(STOP_TIMEOUT).await
     }
 
-    async fn stop_within(&self, timeout: Duration) -> Result<()> {
+    pub(crate) fn begin_stop(&self) {
         self.retire();
         self.signal(Signal::CONT);
         self.signal(Signal::TERM);
+    }
+
+    async fn stop_within(&self, timeout: Duration) -> Result<()> {
+        self.begin_stop();
         let left = poll::until("a process to exit", timeout, async || {
             Ok((!self.is_running()).then_some(()))
         });

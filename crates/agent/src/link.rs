@@ -380,7 +380,12 @@ impl Link {
             config: Some(convert::config_status(&self.tuner.status())),
             icu_locales: true,
             replication: true,
-            steps: [StepKind::announced(), vec![store_check::CAPABILITY.to_owned()]].concat(),
+            steps: [
+                StepKind::announced(),
+                vec![store_check::CAPABILITY.to_owned()],
+                crate::replication::capabilities(),
+            ]
+            .concat(),
         };
         (facts, health.connections)
     }

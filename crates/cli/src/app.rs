@@ -354,6 +354,7 @@ mod tests {
             "group resume",
             "group history",
             "group durability",
+            "group lease",
             "group remove-member",
             "group reinit",
             "group dismiss-wal",

@@ -209,7 +209,9 @@ fn dispatch(state: &mut State, at: Stamp, entry: &Entry) -> Result<(Change, Answ
             Answer::Tenant(tenant),
         )),
         Command::ResumeTenant { tenant, etag } => {
-            Ok((tenant::resume(state, at, &tenant, &etag)?, Answer::Tenant(tenant)))
+            let change = tenant::resume(state, at, &tenant, &etag)?;
+            group::opening::await_tenant(state, &tenant)?;
+            Ok((change, Answer::Tenant(tenant)))
         }
         Command::DeleteTenant(order) => {
             let answer = Answer::Operation {
@@ -221,6 +223,7 @@ fn dispatch(state: &mut State, at: Stamp, entry: &Entry) -> Result<(Change, Answ
         Command::ReportMember(order) => group::report(state, order).map(plain),
         Command::FenceGroup { group } => Ok((group::fence(state, &group)?, Answer::Group(group))),
         Command::UnfenceGroup { group } => Ok((group::unfence(state, &group)?, Answer::Group(group))),
+        Command::ConfirmAdmission(order) => group::opening::confirm(state, at, order).map(plain),
         Command::UpdateGroupConfig(order) => {
             let answer = Answer::Group(order.group.clone());
             Ok((group::config::update(state, order)?, answer))
@@ -455,6 +458,7 @@ fn action_of(command: &Command) -> (String, String) {
         ),
         Command::FenceGroup { .. } => ("group.fence", String::new()),
         Command::UnfenceGroup { .. } => ("group.unfence", String::new()),
+        Command::ConfirmAdmission(order) => ("group.confirm_admission", order.agent.to_string()),
         Command::UpdateGroupConfig(order) => ("group.configure", order.summary()),
         Command::RestartGroup { .. } => ("group.restart", String::new()),
         Command::SetGroupPolicy(order) => ("group.set_policy", order.summary()),

@@ -57,6 +57,7 @@ pub enum Command {
     UnfenceGroup {
         group: Name,
     },
+    ConfirmAdmission(crate::group::opening::Confirm),
     ReportStep(Report),
     TimeoutStep(Timeout),
     CancelOperation(Cancel),

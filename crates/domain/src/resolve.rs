@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::group::{Endpoint, Group, Member, MemberStatus};
+use crate::group::{Endpoint, Group, Member, MemberStatus, opening};
 use crate::health::Unready;
 use crate::ids::{Epoch, PlacementNumber, Revision, TenantId};
 use crate::refusal::Refusal;
@@ -37,7 +37,7 @@ pub struct Resolution {
     /// Not stored: watches are served from memory, and earlier releases must be able to read archived events.
     #[serde(skip)]
     pub settings: BTreeMap<String, Setting>,
-    /// Set in a group with standbys, unless the tenant is fenced. Not stored either.
+    /// Set in a group with standbys and while the primary has yet to admit the tenant, unless it is fenced. Not stored either.
     #[serde(skip)]
     pub replicas: Option<Box<Replicas>>,
 }
@@ -58,7 +58,7 @@ impl Resolution {
         self.status == Status::Active && !self.write.is_empty()
     }
 
-    /// Whether it will serve again as soon as its group has a new primary.
+    /// Whether it will serve again as soon as its group has a primary that admits it.
     pub fn is_changing_primary(&self) -> bool {
         self.status == Status::Active && self.replicas.as_ref().is_some_and(|r| !r.has_primary)
     }
@@ -84,7 +84,7 @@ pub fn of(state: &State, tenant: &Tenant) -> Resolution {
     let group = state.groups.get(&tenant.placement.group);
     let open = group.filter(|_| tenant.access_mode != AccessMode::Fenced && tenant.dispute.is_none());
     let write = open
-        .map(|group| write_endpoints(state, group))
+        .map(|group| write_endpoints(state, group, &tenant.id))
         .unwrap_or_default();
     Resolution {
         tenant: tenant.id.clone(),
@@ -102,26 +102,27 @@ pub fn of(state: &State, tenant: &Tenant) -> Resolution {
         modified: group.map_or(tenant.modified, |g| g.modified.max(tenant.modified)),
         unready: tenant.unready.clone(),
         settings: tenant.settings.clone(),
-        replicas: open.and_then(|group| replicas(state, group)),
+        replicas: open.and_then(|group| replicas(state, group, &tenant.id)),
     }
 }
 
-fn replicas(state: &State, group: &Group) -> Option<Box<Replicas>> {
-    if group.fenced || group.members.len() == 1 {
+fn replicas(state: &State, group: &Group, tenant: &TenantId) -> Option<Box<Replicas>> {
+    let is_awaited = opening::is_awaited(state, group, tenant);
+    if group.fenced || (group.members.len() == 1 && !is_awaited) {
         return None;
     }
-    let replication = state.replication.get(&group.name)?;
+    let replication = state.replication_of(group);
     let endpoints = |member: &Member| member.facts.endpoints.to_vec();
     let is_readable = |m: &&Member| m.status == MemberStatus::Ready && replication.readable.contains(&m.name);
     Some(Box::new(Replicas {
         read: group.standbys().filter(is_readable).flat_map(endpoints).collect(),
         members: group.members.iter().flat_map(endpoints).collect(),
-        has_primary: replication.has_primary(),
+        has_primary: replication.has_primary() && !is_awaited,
     }))
 }
 
-fn write_endpoints(state: &State, group: &Group) -> Arc<[Endpoint]> {
-    if group.fenced || !state.has_primary(&group.name) {
+fn write_endpoints(state: &State, group: &Group, tenant: &TenantId) -> Arc<[Endpoint]> {
+    if group.fenced || !state.has_primary(&group.name) || opening::is_awaited(state, group, tenant) {
         return Arc::default();
     }
     group
@@ -160,9 +161,14 @@ pub fn explain(state: &State, claim: &Claim) -> Vec<String> {
     ));
     if !state.has_primary(&group.name) {
         lines.push(format!("NO PRIMARY: group {} is electing one", group.name));
+    } else if opening::is_awaited(state, group, id) {
+        lines.push(format!(
+            "NOT ADMITTED: agent {} has yet to confirm the tenant's logins",
+            group.primary
+        ));
     }
     let is_closed = tenant.dispute.is_some();
-    for endpoint in write_endpoints(state, group).iter().filter(|_| !is_closed) {
+    for endpoint in write_endpoints(state, group, id).iter().filter(|_| !is_closed) {
         lines.push(format!(
             "write {}:{}/{} as {} over network {}, verify-full, credential v{}",
             endpoint.host,

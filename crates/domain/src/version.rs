@@ -120,6 +120,23 @@ pub fn since(command: &Command) -> u32 {
         {
             CHECKED_RESTORES
         }
+        Command::ConfirmAdmission(_) => CHECKED_RESTORES,
+        Command::AdvanceReplication(order)
+            if matches!(
+                order.transition,
+                crate::replication::Transition::ConfirmLease { .. }
+            ) =>
+        {
+            CHECKED_RESTORES
+        }
+        Command::ManageReplication(order)
+            if matches!(
+                order.action,
+                crate::replication::commands::Action::SetLease { .. }
+            ) =>
+        {
+            CHECKED_RESTORES
+        }
         Command::Backup(order) if differences::are_accepted_by(order) => CHECKED_RESTORES,
         Command::ReportStep(report) if differences::are_in(report.result.as_ref()) => CHECKED_RESTORES,
         Command::Backup(backup::Command::Remove(_)) => CHECKED_RESTORES,
@@ -234,6 +251,7 @@ pub fn name(command: &Command) -> &'static str {
         Command::ReportMember(_) => "ReportMember",
         Command::FenceGroup { .. } => "FenceGroup",
         Command::UnfenceGroup { .. } => "UnfenceGroup",
+        Command::ConfirmAdmission(_) => "ConfirmAdmission",
         Command::ReportStep(_) => "ReportStep",
         Command::TimeoutStep(_) => "TimeoutStep",
         Command::CancelOperation(_) => "CancelOperation",

@@ -2,11 +2,13 @@
 //!
 //! ```text
 //! SyncReplication's admission_version ─► differs? ─► GetAdmission ─► saved ─► pg_hba.conf ─► sessions ended
+//!                                                                                └─► confirmed in the next report
 //! ```
 
 mod sessions;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use reeve_client::grpc::Api;
@@ -18,7 +20,7 @@ use tracing::{debug, warn};
 
 pub use self::sessions::SessionSweeper;
 use crate::postgres::hba::access::{Allowlists, Blocked};
-use crate::postgres::{Error, Instance};
+use crate::postgres::{Error, Instance, Mode};
 
 const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -27,8 +29,17 @@ const SWEEP_EVERY: Duration = Duration::from_millis(500);
 /// A handle to the tasks. Cheap to clone.
 #[derive(Clone)]
 pub struct Admission {
-    offered: Arc<watch::Sender<u64>>,
+    offered: Arc<watch::Sender<Offer>>,
     applied: watch::Receiver<Option<Applied>>,
+    confirmed: Arc<AtomicU64>,
+}
+
+/// From one answer of the registry.
+#[derive(Clone, Copy, Default)]
+struct Offer {
+    version: u64,
+    /// Not 0: the number with which the primary confirms that version.
+    awaited_revision: u64,
 }
 
 #[derive(Clone, Copy)]
@@ -47,19 +58,29 @@ impl Applied {
 impl Admission {
     /// Starts the tasks. Nothing is fetched before the first offer, so a registry that lacks the call is never asked.
     pub fn start(api: Api, instance: Instance) -> Admission {
-        let (offered, offers) = watch::channel(0);
+        let (offered, offers) = watch::channel(Offer::default());
+        let confirmed = Arc::new(AtomicU64::new(0));
         let (publish, applied) = watch::channel(None);
-        tokio::spawn(follow(api, instance.clone(), offers, publish));
+        tokio::spawn(follow(api, instance.clone(), offers, publish, confirmed.clone()));
         tokio::spawn(sweep(instance, applied.clone()));
         Admission {
             offered: Arc::new(offered),
             applied,
+            confirmed,
         }
     }
 
     /// Passes on the version in an answer of the registry. Call it for every answer: a failed fetch is repeated only then.
-    pub fn offer(&self, version: u64) {
-        self.offered.send_replace(version);
+    pub fn offer(&self, version: u64, awaited_revision: u64) {
+        self.offered.send_replace(Offer {
+            version,
+            awaited_revision,
+        });
+    }
+
+    /// The last awaited revision whose admission PostgreSQL enforces as the primary.
+    pub fn confirmed(&self) -> u64 {
+        self.confirmed.load(Ordering::SeqCst)
     }
 
     /// Whether this version, or one fetched after it was offered, has been applied.
@@ -73,7 +94,7 @@ impl Admission {
     pub async fn wait_for(&self, version: u64) {
         let mut applied = self.applied.clone();
         while !self.is_current(version) {
-            self.offer(version);
+            self.offer(version, 0);
             if let Ok(Err(_)) = tokio::time::timeout(RETRY_PAUSE, applied.changed()).await {
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
@@ -84,16 +105,23 @@ impl Admission {
 async fn follow(
     api: Api,
     instance: Instance,
-    mut offers: watch::Receiver<u64>,
+    mut offers: watch::Receiver<Offer>,
     publish: watch::Sender<Option<Applied>>,
+    confirmed: Arc<AtomicU64>,
 ) {
     let mut is_failing = false;
     while offers.changed().await.is_ok() {
-        let requested = *offers.borrow_and_update();
+        let offer = *offers.borrow_and_update();
+        let requested = offer.version;
         if publish
             .borrow()
             .is_some_and(|applied| applied.version == requested)
         {
+            // In this task, so that no other version can be applied between the check and the confirmation.
+            let is_new = offer.awaited_revision != confirmed.load(Ordering::SeqCst);
+            if is_new && (offer.awaited_revision == 0 || is_enforced(&instance).await) {
+                confirmed.store(offer.awaited_revision, Ordering::SeqCst);
+            }
             continue;
         }
         match fetch_and_apply(&api, &instance).await {
@@ -109,6 +137,15 @@ async fn follow(
             }
         }
     }
+}
+
+/// The postmaster handles the signal to reload before it accepts a later connection.
+async fn is_enforced(instance: &Instance) -> bool {
+    if instance.mode() != Mode::Primary || instance.retry_hba().is_err() {
+        return false;
+    }
+    let session = tokio::time::timeout(FETCH_TIMEOUT, instance.control("postgres")).await;
+    matches!(session, Ok(Ok(_)))
 }
 
 async fn fetch_and_apply(api: &Api, instance: &Instance) -> Result<u64, Error> {

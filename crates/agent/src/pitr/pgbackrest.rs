@@ -16,6 +16,8 @@ pub(super) const CONFIG_FILE: &str = "pgbackrest.conf";
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 /// A backup or a restore prints a line for each file, and a file has at most 1 GiB.
 const FILE_TIMEOUT: Duration = Duration::from_secs(1_800);
+/// Less traffic than this within a timeout is only keep-alives and retries.
+const PROGRESS_BYTES: u64 = 1 << 20;
 const ERROR_CHARS_MAX: usize = 300;
 
 /// A repository, and the private folder that holds its configuration.
@@ -112,23 +114,25 @@ impl PgBackRest {
         let (Some(stdout), Some(mut stderr)) = (child.stdout.take(), child.stderr.take()) else {
             return Err(archive_error("pgbackrest has no pipes"));
         };
+        let pid = child.id().unwrap_or_default();
         let output = async {
-            let (mut lines, mut line) = (BufReader::new(stdout), Vec::new());
-            let stalled = |_| {
-                archive_error(format!(
-                    "pgbackrest {name} made no progress for {} s",
-                    timeout.as_secs()
-                ))
-            };
-            while tokio::time::timeout(timeout, lines.read_until(b'\n', &mut line))
-                .await
-                .map_err(stalled)??
-                > 0
-            {
+            let (mut lines, mut line, mut moved) = (BufReader::new(stdout), Vec::new(), 0);
+            loop {
+                let Ok(read) = tokio::time::timeout(timeout, lines.read_until(b'\n', &mut line)).await else {
+                    // It prints a line for each file, and over a slow link one file can take longer.
+                    let before = std::mem::replace(&mut moved, bytes_moved(pid));
+                    if moved.abs_diff(before) >= PROGRESS_BYTES {
+                        continue;
+                    }
+                    let why = format!("pgbackrest {name} made no progress for {} s", timeout.as_secs());
+                    return Err(archive_error(why));
+                };
+                if read? == 0 {
+                    return Ok(());
+                }
                 on_line(&String::from_utf8_lossy(&line));
                 line.clear();
             }
-            Ok::<(), Error>(())
         };
         let mut errors = Vec::new();
         tokio::try_join!(output, async { Ok(stderr.read_to_end(&mut errors).await?) })?;
@@ -141,6 +145,17 @@ impl PgBackRest {
             "pgbackrest {name} failed ({status}): {why}"
         )))
     }
+}
+
+/// What a process and its children have read and written. Counters that cannot be read count as 0.
+fn bytes_moved(pid: u32) -> u64 {
+    let read = |path: String| std::fs::read_to_string(path).unwrap_or_default();
+    let io = read(format!("/proc/{pid}/io"));
+    let counters = io.lines().filter_map(|line| line.split_once("char: "));
+    let children = read(format!("/proc/{pid}/task/{pid}/children"));
+    let children = children.split_whitespace().filter_map(|child| child.parse().ok());
+    let own: u64 = counters.filter_map(|(_, bytes)| bytes.parse::<u64>().ok()).sum();
+    own + children.map(bytes_moved).sum::<u64>()
 }
 
 fn cores() -> usize {

@@ -26,7 +26,6 @@ use crate::executor::progress::Progress;
 use crate::postgres::{CANARY, Error, Instance, connect};
 
 const WATCH_EVERY: Duration = Duration::from_millis(250);
-const FLUSH_TIMEOUT: Duration = Duration::from_secs(120);
 /// How far the registry's clock may be ahead of this host's.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
 
@@ -222,9 +221,8 @@ impl Recovery<'_> {
         }
         tokio::time::sleep(ahead).await;
         let mark = Mark::write(self.host).await?;
-        let deadline = Instant::now() + FLUSH_TIMEOUT;
         while !mark.wait(self.host, WATCH_EVERY).await {
-            if Instant::now() >= deadline || mark.is_stalled(self.host).await? {
+            if mark.is_stalled(self.host).await? {
                 // What is there may reach the target all the same.
                 return self.pgbackrest.list().await;
             }

@@ -121,7 +121,7 @@ impl Mark {
 
     pub(super) async fn has_later_commits(&self, host: &Instance) -> Result<bool, Error> {
         let snapshot: String = sqlx::query_scalar(SNAPSHOT).fetch_one(host).await?;
-        Ok(snapshot != self.snapshot)
+        Ok(host.heartbeats().have_others_ended(&self.snapshot, &snapshot))
     }
 
     /// Whether PostgreSQL has archived it within this time.

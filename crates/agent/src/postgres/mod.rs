@@ -8,6 +8,7 @@
 pub mod config;
 mod error;
 pub mod hba;
+pub(crate) mod heartbeats;
 pub mod identifiers;
 mod logins;
 pub(crate) mod members;
@@ -29,6 +30,7 @@ pub use error::{Error, sqlstate_of};
 pub use hba::probe::{HbaProbe, HbaProbeResult};
 pub use members::{REPLICATOR, SLOT_PREFIX};
 pub use mode::Mode;
+pub(crate) use process::activity::Activity;
 pub(crate) use process::health::Fault;
 pub use process::liveness::{CheckResult, Liveness};
 pub use process::logs::LogRetention;
@@ -156,6 +158,7 @@ struct Inner {
     admin_pool: sessions::admin_pool::AdminPool,
     tuning: config::tuning::Tuning,
     members: Mutex<members::MemberSettings>,
+    heartbeats: heartbeats::Heartbeats,
     /// Starting and stopping, one at a time.
     lifecycle_lock: tokio::sync::Mutex<()>,
     stopping: std::sync::atomic::AtomicBool,
@@ -216,6 +219,7 @@ impl Instance {
                 admin_pool: sessions::admin_pool::AdminPool::nobody(),
                 tuning,
                 members: Mutex::default(),
+                heartbeats: Default::default(),
                 lifecycle_lock: tokio::sync::Mutex::new(()),
                 stopping: std::sync::atomic::AtomicBool::new(false),
                 starts: std::sync::atomic::AtomicU32::new(0),
@@ -240,6 +244,10 @@ impl Instance {
     /// How often this agent process has started PostgreSQL.
     pub fn starts(&self) -> u32 {
         self.inner.starts.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
+    pub(crate) fn heartbeats(&self) -> &heartbeats::Heartbeats {
+        &self.inner.heartbeats
     }
 
     /// Whether it answers.

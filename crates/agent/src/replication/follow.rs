@@ -15,15 +15,15 @@ use super::sync::QUIET_MS;
 use super::timeline::{self, Fork, History};
 use super::upstream::{Facts, Session, Upstream};
 use crate::backoff::Backoff;
-use crate::postgres::Error;
+use crate::postgres::{Activity, Error};
 
 const PROMOTION_POLL: Duration = Duration::from_millis(10);
 const CHECK_PERIOD: Duration = Duration::from_millis(500);
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// A rewound standby that is not consistent after this long is cloned.
+/// A rewound standby that is not consistent, and makes no progress for this long, is cloned.
 const REWOUND_TIMEOUT: Duration = Duration::from_secs(60);
-/// A standby that accepts no connection for this long is rewound without knowing where its WAL ends.
+/// A standby whose start makes no progress for this long is rewound without knowing where its WAL ends.
 const START_TIMEOUT: Duration = Duration::from_secs(300);
 
 impl Member {
@@ -127,12 +127,14 @@ impl Member {
 
     /// `None` if PostgreSQL cannot tell.
     async fn wait_for_end_of_wal(&self, mut observed: watch::Receiver<Observed>) -> Option<u64> {
-        let began = Instant::now();
+        let mut activity = Activity::begin();
         loop {
             let end = observed.borrow_and_update().end;
             let failure = self.host.start_error().map(|error| error.to_string());
             let is_hopeless = failure.is_some_and(|message| message.contains("timeline"))
-                || (began.elapsed() > START_TIMEOUT && self.host.has_postmaster() && !self.host.is_ready());
+                || (activity.idle_for(&self.host) > START_TIMEOUT
+                    && self.host.has_postmaster()
+                    && !self.host.is_ready());
             if end.is_some() || is_hopeless || !self.host.has_data() {
                 return end;
             }
@@ -209,7 +211,7 @@ impl Member {
 
     /// Returns only if this standby can never catch up, with the reason.
     async fn wait_until_stranded(&self, observed: watch::Receiver<Observed>) -> &'static str {
-        let began = Instant::now();
+        let mut activity = Activity::begin();
         loop {
             sleep(CHECK_PERIOD).await;
             if self.left_history_at().is_some() {
@@ -218,8 +220,9 @@ impl Member {
             if !self.host.has_data() {
                 return "its data directory was emptied";
             }
-            let has_failed = self.host.start_error().is_some() || began.elapsed() > REWOUND_TIMEOUT;
-            if self.store.get().data == Data::Rewound && has_failed {
+            if self.store.get().data == Data::Rewound
+                && (self.host.start_error().is_some() || activity.idle_for(&self.host) > REWOUND_TIMEOUT)
+            {
                 return "it did not start after its rewind";
             }
             let Observed {

@@ -1,4 +1,4 @@
-//! Writes a small WAL record twice a second on the primary, and watches the standbys flush it.
+//! Writes a small WAL record on the primary for each renewal of its lease, and watches the standbys flush it.
 //!
 //! That renews the lease without the registry, shows which standbys are stalled, and confirms a new quorum.
 
@@ -7,7 +7,6 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use reeve_domain::replication::RENEW_EVERY_MS;
 use reeve_proto::v1::MemberRole;
 use reeve_proto::v1::replication_report::Standby;
 use sqlx::PgConnection;
@@ -21,13 +20,13 @@ use super::topology::{Quorum, Topology};
 use crate::guard;
 use crate::postgres::{Error, REPLICATOR, members};
 
-const PERIOD: Duration = Duration::from_millis(RENEW_EVERY_MS);
 /// While an acknowledgement is awaited, the pause between polls grows with the wait.
 const POLL_MIN: Duration = Duration::from_millis(10);
 const POLL_MAX: Duration = Duration::from_millis(100);
 const BEATS_KEPT: usize = 64;
 
-const BEAT: &str = "SELECT (pg_logical_emit_message(true, 'reeve', '') - '0/0')::int8";
+const BEAT: &str = "SELECT (pg_logical_emit_message(true, 'reeve', '') - '0/0')::int8, \
+    pg_current_xact_id()::text::int8";
 const PRIMARY: &str = "SELECT (pg_current_wal_flush_lsn() - '0/0')::int8, pg_walfile_name(pg_current_wal_lsn()), \
     current_setting('synchronous_standby_names') = $1";
 const SENDERS: &str = "SELECT application_name, state = 'streaming', sync_priority > 0, \
@@ -105,7 +104,7 @@ impl Heartbeat {
             .await?;
         members::create_replicator(&mut session).await?;
         loop {
-            let began = Instant::now();
+            let (began, period) = (Instant::now(), self.member.lease.period());
             self.beat(&mut session).await?;
             self.member.note("heartbeat", Ok(()));
             let slots = slots::maintain(&mut session, &self.member.topology().peer_names()).await;
@@ -116,13 +115,13 @@ impl Heartbeat {
                 let is_waiting = self.poll(&mut session).await?;
                 let next = match is_waiting {
                     true => Instant::now() + (began.elapsed() / 8).clamp(POLL_MIN, POLL_MAX),
-                    false => began + PERIOD,
+                    false => began + period,
                 };
                 // A new quorum is polled for at once.
-                if let Ok(Err(_)) = timeout_at(next.min(began + PERIOD), self.applied.changed()).await {
+                if let Ok(Err(_)) = timeout_at(next.min(began + period), self.applied.changed()).await {
                     return Err(Error::retry("STOP", "it is no longer the primary"));
                 }
-                if began.elapsed() >= PERIOD {
+                if began.elapsed() >= period {
                     break;
                 }
             }
@@ -131,7 +130,9 @@ impl Heartbeat {
 
     async fn beat(&mut self, session: &mut PgConnection) -> Result<u64, Error> {
         let began = guard::now();
-        let lsn: i64 = sqlx::query_scalar(BEAT).fetch_one(session).await?;
+        let transaction = self.member.host.heartbeats().begin();
+        let (lsn, xid): (i64, i64) = sqlx::query_as(BEAT).fetch_one(session).await?;
+        transaction.committed(xid.cast_unsigned());
         let (lsn, committed) = (lsn.cast_unsigned(), Instant::now());
         self.last_beat.send_replace(committed);
         if self.beats.len() == BEATS_KEPT {

@@ -61,6 +61,8 @@ pub(super) struct Memory {
     pub received: Option<((Option<u64>, u32), Instant)>,
     /// When it last stopped being the primary.
     pub demoted_at: Option<Instant>,
+    /// The processes whose standbys must receive a shutdown's last WAL. Empty: all of them.
+    pub awaited_senders: Vec<i32>,
 }
 
 /// What a member works towards. Its work is cancelled when the goal changes, and only then.
@@ -168,6 +170,7 @@ impl Member {
 
     async fn save_topology(&self, topology: Topology) -> bool {
         let saved = self.store.update(|saved| saved.topology = topology).await;
+        self.lease.set_length(self.store.get().topology.lease_ms);
         let saved = saved.map_err(|error| Error::from(error).of("the group's topology cannot be saved"));
         self.note("save", saved).is_some()
     }
@@ -261,6 +264,7 @@ impl Member {
 
     pub(super) fn report(&self) -> ReplicationReport {
         let left_history_at = self.left_history_at();
+        let (lease_ms, admitted_revision) = (self.lease.longest_ms(), self.admission.confirmed());
         let (saved, memory) = (self.store.get(), self.memory.lock());
         let texts = memory.faults.values().chain(memory.errors.values());
         let diverged = left_history_at.map(|_| LEFT_HISTORY);
@@ -269,6 +273,8 @@ impl Member {
             unhealthy: left_history_at.is_some() || !memory.faults.is_empty(),
             left_history_at,
             error: errors.join("; "),
+            lease_ms,
+            admitted_revision,
             reinit_revision: saved.reinit_done,
             diverged: saved.diverged.as_ref().map(|wal| v1::DivergedWal {
                 path: wal.path.display().to_string(),

@@ -11,6 +11,7 @@
 mod alone;
 mod diverged;
 mod follow;
+mod handover;
 mod health;
 mod heartbeat;
 mod history;
@@ -56,6 +57,17 @@ use crate::postgres::{Instance, InstanceSettings, Mode};
 const ADOPTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a stopping primary's agent stays to tell the election that it is fenced.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
+/// The same if commits wait for no standby. Only its report then keeps one that lacks the last of them from being elected.
+const ASYNC_HANDOVER_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// What the agent announces to the registry, in addition to its steps.
+pub fn capabilities() -> Vec<String> {
+    let lease = reeve_domain::replication::lease::CAPABILITY;
+    vec![
+        lease.to_owned(),
+        reeve_domain::group::opening::CAPABILITY.to_owned(),
+    ]
+}
 
 /// This member's replication state, for probes and metrics.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -110,6 +122,7 @@ impl Replicator {
         let folders = (config.data_dir.clone(), settings.data_dir.clone());
         let status = watch::Sender::default();
         let lease = Lease::new(folders, status.clone());
+        lease.set_length(saved.topology.lease_ms);
         if is_alone && saved.has_had_standbys {
             // An earlier agent may have died before it disarmed the guard.
             lease.guard().await?;
@@ -166,6 +179,14 @@ impl Replicator {
     pub async fn stop(&self) -> anyhow::Result<()> {
         let member = &self.member;
         let hands_over = member.host.has_standbys() && member.may_be_primary();
+        if hands_over && member.host.is_ready() {
+            member.prepare_shutdown("").await;
+        }
+        let quorum = member.topology().quorum;
+        let limit = match quorum.synchronous || quorum.standbys.is_empty() {
+            true => HANDOVER_TIMEOUT,
+            false => ASYNC_HANDOVER_TIMEOUT,
+        };
         member.host.stop().await.context("PostgreSQL did not stop")?;
         if hands_over {
             let mut answers = member.answers.subscribe();
@@ -176,7 +197,7 @@ impl Replicator {
                 })
             });
             // Without the registry, the others wait for the lease to expire.
-            let _ = timeout(HANDOVER_TIMEOUT, is_known).await;
+            let _ = timeout(limit, is_known).await;
         }
         Ok(())
     }

@@ -19,16 +19,15 @@ use super::slots;
 use super::topology::{Phase, Topology};
 use crate::failpoint::{self, Failpoint};
 use crate::postgres::members::MemberSettings;
-use crate::postgres::{Error, Mode};
+use crate::postgres::{Activity, Error, Mode};
 
-const PROMOTION_TIMEOUT: Duration = Duration::from_secs(60);
+/// A promotion or a shutdown fails when it has made no progress for this long.
+const PROMOTION_IDLE_MAX: Duration = Duration::from_secs(60);
+const SHUTDOWN_IDLE_MAX: Duration = Duration::from_secs(30);
 const FAST_POLL: Duration = Duration::from_millis(5);
 const WATCH_PERIOD: Duration = Duration::from_millis(25);
 /// A primary that commits nothing for this long is frozen or hung.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long standbys get to receive the shutdown checkpoint. The postmaster exits sooner unless one of them is dead.
-const LAST_WAL_TIMEOUT: Duration = Duration::from_millis(300);
 /// The checkpoint after a promotion waits at most this long for the opening, which it would slow down.
 const CHECKPOINT_DELAY: Duration = Duration::from_secs(2);
 
@@ -43,8 +42,11 @@ impl Member {
         let init_forks = (saved.stage != Stage::Open).then(|| self.host.find_init_forks());
         if is_candidate && saved.wal_epoch != saved.topology.epoch {
             let timed_out = Error::retry("PROMOTE", "PostgreSQL did not finish its promotion in time");
-            let promoted = timeout(PROMOTION_TIMEOUT, self.promote()).await;
-            is_ready = self.note("promote", promoted.unwrap_or(Err(timed_out))).is_some();
+            let promoted = tokio::select! {
+                promoted = self.promote() => promoted,
+                () = self.host.wait_until_idle_for(PROMOTION_IDLE_MAX) => Err(timed_out),
+            };
+            is_ready = self.note("promote", promoted).is_some();
         }
         if is_ready && self.host.has_postmaster() {
             self.set_role(MemberRole::Primary);
@@ -124,7 +126,7 @@ impl Member {
     }
 
     async fn wait_for_end(&self, last_beat: watch::Receiver<Instant>) -> &'static str {
-        let (mut needed_since, mut shutdown_began) = (Instant::now(), None);
+        let (mut needed_since, mut shutdown) = (Instant::now(), None);
         loop {
             if !self.host.has_postmaster() {
                 return "it has exited";
@@ -139,9 +141,9 @@ impl Member {
                 if self.shutdown_lsn().await.is_some() {
                     return "it has shut down";
                 }
-                let began = *shutdown_began.get_or_insert_with(Instant::now);
-                if is_replaceable && began.elapsed() > SHUTDOWN_TIMEOUT {
-                    return "it did not shut down in time";
+                let idle = shutdown.get_or_insert_with(Activity::begin).idle_for(&self.host);
+                if is_replaceable && idle > SHUTDOWN_IDLE_MAX {
+                    return "its shutdown makes no progress";
                 }
             } else if !is_replaceable {
                 needed_since = Instant::now();
@@ -159,10 +161,7 @@ impl Member {
     /// Ends what is left of the primary, and tells the registry before anything is written to disk.
     async fn report_end(&self) {
         if self.host.is_shutting_down() && self.shutdown_lsn().await.is_some() {
-            let until = Instant::now() + LAST_WAL_TIMEOUT;
-            while self.host.has_postmaster() && Instant::now() < until {
-                sleep(FAST_POLL).await;
-            }
+            self.wait_for_last_wal().await;
         }
         self.persist("stop", async || self.host.kill().await).await;
         self.report_stopped().await;
@@ -287,11 +286,15 @@ impl Member {
         let is_requested = |saved: &Arc<Saved>| saved.topology.phase == Phase::Switchover;
         loop {
             let _ = self.store.watch().wait_for(is_requested).await;
-            // It leaves the shutdown's checkpoint, which clients wait for, little to write.
-            if let Ok(mut session) = self.host.control("postgres").await {
-                let _ = checkpoint(&mut session).await;
+            let (target, mut changes) = (self.topology().switchover_target, self.store.watch());
+            let is_current =
+                |saved: &Arc<Saved>| is_requested(saved) && saved.topology.switchover_target == target;
+            let cancelled = async { changes.wait_for(|saved| !is_current(saved)).await.is_ok() };
+            tokio::select! {
+                () = self.prepare_shutdown(&target) => {}
+                _ = cancelled => continue,
             }
-            if is_requested(&self.store.get()) {
+            if is_current(&self.store.get()) {
                 info!("shutting down for a switchover");
                 // The shutdown would wait for the store. The next primary archives the last segment.
                 crate::pitr::stop_archiving(&self.host);

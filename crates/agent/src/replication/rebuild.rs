@@ -40,7 +40,7 @@ impl Member {
         remove_folder(&clone).await?;
         failpoint::at("clone", false, Failpoint::Before).await;
         let arguments = [
-            format!("--dbname={}", upstream.conninfo(APPLICATION)),
+            format!("--dbname={}", conninfo(upstream)),
             format!("--slot={}", slot_name(&self.name)),
             "--wal-method=stream".to_owned(),
             "--checkpoint=fast".to_owned(),
@@ -79,7 +79,7 @@ impl Member {
         failpoint::at("rewind", false, Failpoint::Before).await;
         let own_settings = self.set_own_files_aside()?;
         let arguments = [
-            format!("--source-server={}", upstream.conninfo(APPLICATION)),
+            format!("--source-server={}", conninfo(upstream)),
             "--no-ensure-shutdown".to_owned(),
         ];
         let output = self
@@ -203,6 +203,11 @@ impl Drop for Target {
     fn drop(&mut self) {
         self.kill();
     }
+}
+
+/// A broken connection makes a clone or a rewind begin again, so these outlast a much longer stall than streaming does.
+fn conninfo(upstream: &Upstream) -> String {
+    upstream.conninfo(APPLICATION) + " keepalives_count=55 tcp_user_timeout=60000"
 }
 
 async fn remove_folder(path: &Path) -> Result<(), Error> {

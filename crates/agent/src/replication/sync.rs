@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use reeve_client::grpc::{Api, reason};
-use reeve_domain::replication::RENEW_EVERY_MS;
 use reeve_proto::v1::{
     ErrorReason, MemberRole, ReplicationReport, SyncReplicationRequest, SyncReplicationResponse,
 };
@@ -21,8 +20,7 @@ use crate::guard;
 /// A silent node costs one call; the next goes to another node, before the lease ends.
 const CALL_TIMEOUT: Duration = Duration::from_millis(900);
 const SINGLE_MEMBER_PERIOD: Duration = Duration::from_secs(1);
-const STEADY_PERIOD: Duration = Duration::from_millis(RENEW_EVERY_MS);
-const URGENT_PERIOD: Duration = Duration::from_millis(50);
+const URGENT_PERIOD: Duration = Duration::from_millis(25);
 /// For a situation that has been urgent for longer than `URGENT_MAX`.
 const LASTING_PERIOD: Duration = Duration::from_millis(250);
 const URGENT_MAX: Duration = Duration::from_secs(10);
@@ -40,6 +38,8 @@ pub(super) struct Answer {
     pub topology: Topology,
     pub has_lease: bool,
     pub admission_version: u64,
+    /// Not 0: the registry waits for this member to confirm that admission.
+    awaited_revision: u64,
     /// The role and epoch in the report that it answers.
     pub reported: (MemberRole, u64),
 }
@@ -84,6 +84,7 @@ pub(super) async fn run(member: Arc<Member>, api: Api) {
                 },
                 has_lease: false,
                 admission_version: 0,
+                awaited_revision: 0,
                 reported,
             }));
         }
@@ -93,7 +94,9 @@ pub(super) async fn run(member: Arc<Member>, api: Api) {
                 if answer.has_lease {
                     member.lease.renew(lease_start);
                 }
-                member.admission.offer(answer.admission_version);
+                member
+                    .admission
+                    .offer(answer.admission_version, answer.awaited_revision);
                 member.answers.send_replace(Some(answer));
                 if std::mem::take(&mut failures) >= FAILURES_LOGGED_AT {
                     info!("the registry answers replication reports again");
@@ -113,10 +116,10 @@ pub(super) async fn run(member: Arc<Member>, api: Api) {
         urgent_since = is_urgent(&member, &topology).then(|| urgent_since.unwrap_or(sent));
         let period = match urgent_since {
             Some(since) if since.elapsed() < URGENT_MAX => URGENT_PERIOD,
-            Some(_) => LASTING_PERIOD,
+            Some(_) => LASTING_PERIOD.min(member.lease.period()),
             None if topology.is_single_member() && is_old_registry => OLD_REGISTRY_PERIOD,
             None if topology.is_single_member() || topology.phase == Phase::Removed => SINGLE_MEMBER_PERIOD,
-            None => STEADY_PERIOD,
+            None => member.lease.period(),
         };
         // Either way, it is time for the next report.
         let _ = timeout_at(sent + period, member.report_changed.notified()).await;
@@ -140,6 +143,7 @@ fn parse(
         has_lease: response.lease_granted && reported.0 == MemberRole::Primary && topology.is_primary_here(),
         topology,
         admission_version: response.admission_version,
+        awaited_revision: response.awaited_revision,
         reported,
     })
 }
@@ -147,8 +151,14 @@ fn parse(
 /// Whether the registry's next answer may differ from its last.
 fn is_urgent(member: &Member, topology: &Topology) -> bool {
     let (report, status) = (member.report(), member.status.borrow().clone());
+    let is_awaited = member
+        .answers
+        .borrow()
+        .as_ref()
+        .is_some_and(|a| a.awaited_revision > 0);
     match (topology.phase, report.role()) {
         (Phase::Removed, _) => false,
+        _ if is_awaited => true,
         (Phase::Switchover | Phase::Electing | Phase::Promoting, _) => true,
         _ if topology.peers.is_empty() => false,
         (_, MemberRole::Primary) => report.quorum_revision != Some(topology.quorum.revision),

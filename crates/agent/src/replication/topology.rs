@@ -23,6 +23,12 @@ pub(super) struct Topology {
     pub abandoned_epochs: Vec<u64>,
     pub reinit_revision: u64,
     pub system_identifier: String,
+    /// 0: the default.
+    #[serde(default)]
+    pub lease_ms: u64,
+    /// Empty outside a switchover, and from a registry of release 0.1.
+    #[serde(default)]
+    pub switchover_target: String,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -89,6 +95,8 @@ impl Topology {
             abandoned_epochs: wire.abandoned_epochs,
             reinit_revision: wire.reinit_revision,
             system_identifier: wire.system_identifier,
+            lease_ms: wire.lease_ms,
+            switchover_target: wire.switchover_target,
         })
     }
 

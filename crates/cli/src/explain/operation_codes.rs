@@ -422,8 +422,8 @@ pub(super) const CODES: &[Row] = &[
     ),
     (
         "STOP",
-        "PostgreSQL did not stop in time.",
-        "Read its log; a long checkpoint is a common cause.",
+        "PostgreSQL's shutdown made no progress for 30 s.",
+        "Read its log, and check its disk.",
     ),
     (
         "CONTROL_FILE",

@@ -2,6 +2,7 @@
 
 mod config;
 mod dismiss;
+mod lease;
 mod manage;
 mod policy;
 mod promote;
@@ -55,6 +56,7 @@ enum Verb {
         group: String,
     },
     Durability(manage::Durability),
+    Lease(lease::Lease),
     RemoveMember(manage::RemoveMember),
     Reinit(manage::Reinit),
     DismissWal(dismiss::DismissWal),
@@ -111,6 +113,7 @@ pub async fn run(group: Group, session: &Session) -> Result<(), Failure> {
         Verb::Resume(args) => manage::resume(args, session).await,
         Verb::History { group } => status::history(&group, session).await,
         Verb::Durability(args) => manage::durability(args, session).await,
+        Verb::Lease(args) => lease::run(args, session).await,
         Verb::RemoveMember(args) => manage::remove_member(args, session).await,
         Verb::Reinit(args) => manage::reinit(args, session).await,
         Verb::DismissWal(args) => dismiss::run(args, session).await,

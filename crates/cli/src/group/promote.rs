@@ -114,6 +114,7 @@ async fn run(args: Promotion, action: Action, session: &Session) -> Result<(), F
     }
     let after = wait::for_replication(session, group, begun.clone(), primary_pending).await?;
     let new = primary(session, group).await?;
+    let after = wait::for_rejoin(session, group, &old, after).await;
     // A request that was repeated by its id has had its effect before this run began.
     let is_repeat = session.flags().request_id.is_some() && begun.phase() == ReplicationPhase::Steady;
     let old = match after.history.first() {

@@ -11,6 +11,8 @@ use crate::session::Session;
 const POLL: Duration = Duration::from_millis(200);
 /// After this time the command prints which agent it waits for.
 const NOTICE_AFTER: Duration = Duration::from_secs(5);
+/// A rewind or a clone can take much longer, and the change of primary has succeeded without it.
+const REJOIN_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// The group's settings and their state now.
 pub(super) async fn fetch(session: &Session, group: &str) -> Result<GroupConfig, Failure> {
@@ -103,6 +105,38 @@ pub(super) async fn for_replication(
     interruptible(session, group, "get", polling).await
 }
 
+/// Gives a former primary a moment to stream again, which the next switchover or failover needs. It cannot fail.
+pub(super) async fn for_rejoin(
+    session: &Session,
+    group: &str,
+    member: &str,
+    status: v1::ReplicationStatus,
+) -> v1::ReplicationStatus {
+    let pending = |status: &v1::ReplicationStatus| {
+        is_rejoining(status, member).then(|| format!("{member} to stream from the new primary"))
+    };
+    let waiting = for_replication(session, group, status.clone(), pending);
+    match tokio::time::timeout(REJOIN_WAIT_MAX, waiting).await {
+        Ok(Ok(now)) => now,
+        _ => status,
+    }
+}
+
+fn is_rejoining(status: &v1::ReplicationStatus, name: &str) -> bool {
+    let mut members = status.members.iter();
+    let primary = members
+        .clone()
+        .find(|member| member.role() == v1::MemberRole::Primary);
+    let (Some(primary), Some(member)) = (primary, members.find(|member| member.name == name)) else {
+        return false;
+    };
+    match member.role() {
+        v1::MemberRole::Unspecified | v1::MemberRole::Primary | v1::MemberRole::Cloning => false,
+        _ if member.region == primary.region => !(member.streaming && member.in_quorum),
+        _ => !member.streaming,
+    }
+}
+
 /// Ends the wait at `--timeout` or Ctrl-C. `verb` is the command that shows the result later.
 async fn interruptible<T>(
     session: &Session,
@@ -119,5 +153,41 @@ async fn interruptible<T>(
         done = polling => done,
         () = tokio::time::sleep(session.wait_timeout()) => Err(stopped(Exit::TimedOut)),
         _ = tokio::signal::ctrl_c() => Err(stopped(Exit::Interrupted)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use v1::MemberRole::{Cloning, Primary, Standby, Stopped, Unspecified};
+
+    use super::*;
+
+    #[test]
+    fn only_a_former_primary_that_is_on_its_way_back_is_waited_for() {
+        for (new, old, region, streaming, in_quorum, expected) in [
+            (Primary, Stopped, "vn", false, false, true),
+            (Primary, Standby, "vn", true, false, true),
+            (Primary, Standby, "vn", true, true, false),
+            (Primary, Standby, "eu", false, false, true),
+            (Primary, Standby, "eu", true, false, false),
+            (Primary, Unspecified, "vn", false, false, false),
+            (Primary, Cloning, "vn", false, false, false),
+            (Standby, Primary, "vn", false, false, false),
+            (Stopped, Standby, "vn", false, false, false),
+        ] {
+            let member = |name: &str, role: v1::MemberRole, region: &str| v1::MemberReplication {
+                name: name.to_owned(),
+                role: role as i32,
+                region: region.to_owned(),
+                streaming,
+                in_quorum,
+                ..Default::default()
+            };
+            let status = v1::ReplicationStatus {
+                members: vec![member("old", old, region), member("new", new, "vn")],
+                ..Default::default()
+            };
+            assert_eq!(is_rejoining(&status, "old"), expected, "{status:?}");
+        }
     }
 }

@@ -82,6 +82,7 @@ const SHOWING: [&str; 78] = [
     "group pause",
     "group resume",
     "group durability",
+    "group lease",
     "group remove-member",
     "group reinit",
     "group dismiss-wal",

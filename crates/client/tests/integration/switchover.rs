@@ -25,23 +25,6 @@ async fn write(service: &Fleet) -> Result<u16> {
     Ok(pool.connect_options().get_port())
 }
 
-/// The registry names a new primary a moment before that admits tenants. Only this refusal is retried.
-async fn write_once_admitted(service: &Fleet) -> Result<u16> {
-    let is_refused = |error: &anyhow::Error| match error.downcast_ref() {
-        Some(sqlx::Error::Database(error)) => error.code().as_deref() == Some("28000"),
-        _ => false,
-    };
-    until(
-        "the new primary to admit tenants",
-        TIMEOUT,
-        async || match write(service).await {
-            Err(error) if is_refused(&error) => Err(error),
-            result => Ok(Some(result)),
-        },
-    )
-    .await?
-}
-
 /// Waits until reads go to a standby, and returns its port.
 async fn standby(service: &Fleet) -> Result<u16> {
     until("a read from a standby", TIMEOUT, async || {
@@ -83,21 +66,18 @@ async fn reads_use_a_standby_and_pools_follow_a_switchover() -> Result<()> {
     let (first, second) = (write(&service).await?, standby(&service).await?);
     ensure!(first != second);
     let old_pool = pool(&service, Access::Write).await?;
-    until("the switchover to be accepted", TIMEOUT, async || {
-        let request = ManageReplicationRequest {
-            request_id: request_id(),
-            group: "vn-1".to_owned(),
-            action: Some(Action::Switchover(Switchover::default())),
-            ..Default::default()
-        };
-        Ok(Some(fleet.api().groups().manage_replication(request).await?))
-    })
-    .await?;
+    let request = ManageReplicationRequest {
+        request_id: request_id(),
+        group: "vn-1".to_owned(),
+        action: Some(Action::Switchover(Switchover::default())),
+        ..Default::default()
+    };
+    fleet.api().groups().manage_replication(request).await?;
 
     // The election's watch event closes the pool. From then on a call waits for the new primary, also without a watch.
     tokio::time::timeout(TIMEOUT, old_pool.close_event()).await?;
     let unwatched = builder().watch(false).build()?;
-    let ports = tokio::try_join!(write_once_admitted(&service), write_once_admitted(&unwatched))?;
+    let ports = tokio::try_join!(write(&service), write(&unwatched))?;
     ensure!(
         ports == (second, second),
         "writes went to {ports:?}, not to {second}"

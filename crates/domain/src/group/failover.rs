@@ -35,9 +35,13 @@ pub fn advance(state: &mut State, at: Stamp, order: Advance) -> Result<Change, R
     let name = order.group.clone();
     let before = (state.is_steady(&name), state.group(&name)?.epoch);
     let requester = restart_requester(state, &order);
+    let is_promotion = matches!(order.transition, Transition::Open { .. });
     let change = replication::advance(state, at, order)?;
     if let Some(requester) = requester {
         set_requester(state, &name, requester);
+    }
+    if is_promotion {
+        super::opening::await_group(state, &name);
     }
     if state.is_steady(&name) && before != (true, state.group(&name)?.epoch) {
         operation::follow_primary(state, at, &name);

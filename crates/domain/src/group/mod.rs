@@ -3,6 +3,7 @@
 pub mod admission;
 pub mod config;
 pub mod failover;
+pub mod opening;
 mod placement;
 pub mod policy;
 pub mod protected;
@@ -274,7 +275,11 @@ pub fn fence(state: &mut State, name: &Name) -> Result<Change, Refusal> {
 
 /// Lifts the fence at the present epoch.
 pub fn unfence(state: &mut State, name: &Name) -> Result<Change, Refusal> {
-    edit(state, name, |group| std::mem::replace(&mut group.fenced, false))
+    let change = edit(state, name, |group| std::mem::replace(&mut group.fenced, false))?;
+    if change.happened {
+        opening::await_group(state, name);
+    }
+    Ok(change)
 }
 
 fn edit(state: &mut State, name: &Name, change: impl FnOnce(&mut Group) -> bool) -> Result<Change, Refusal> {

@@ -15,6 +15,9 @@ use crate::refusal::Refusal;
 use crate::state::{Change, State};
 use crate::values::Name;
 
+/// The primary serves until its successor has caught up, so a switchover can begin while a segment is on its way.
+const SWITCHOVER_LAG_BYTES: u64 = 4 * CAUGHT_UP_BYTES;
+
 /// An operator's command for one group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -51,6 +54,9 @@ pub enum Action {
     },
     /// Sets the durability, and resumes a restored group with the members that are present.
     ForceDurability(Option<Durability>),
+    SetLease {
+        length_ms: u64,
+    },
 }
 
 impl Manage {
@@ -79,6 +85,7 @@ impl Manage {
                 ("group.set_durability", "default".to_owned())
             }
             Action::RemoveMember(name) => ("group.remove_member", name.to_string()),
+            Action::SetLease { length_ms } => ("group.set_lease", format!("{length_ms} ms")),
             Action::Reinit(name) => ("group.reinit", name.to_string()),
             Action::DismissWal { member, end } => ("group.dismiss_wal", format!("{member}, up to {end}")),
         };
@@ -145,6 +152,12 @@ impl Replication {
                 });
             }
             Action::Resume => self.pause = None,
+            Action::SetLease { length_ms } if *length_ms == self.lease.wanted_ms => {}
+            Action::SetLease { length_ms } => {
+                super::lease::check_supported(group, *length_ms)?;
+                self.lease.choose(*length_ms);
+                self.quorum_revision = revision;
+            }
             Action::SetDurability(durability) => self.durability = *durability,
             Action::ForceDurability(durability) => {
                 self.durability = *durability;
@@ -259,7 +272,7 @@ impl Replication {
     }
 }
 
-/// The standby that a switchover goes to: the named one, or the local one with the highest priority and the least lag. It must be caught up.
+/// The standby that a switchover goes to: the named one, or the local one with the highest priority and the least lag. It must be streaming.
 pub fn switchover_target(
     group: &Group,
     replication: &Replication,
@@ -288,9 +301,15 @@ pub fn switchover_target(
         .iter()
         .filter(|(name, _)| is_eligible(name) && is_healthy(name) && group.is_promotable(name));
     let ready =
-        standbys.filter(|(_, status)| is_current(status) && status.replay_lag_bytes < CAUGHT_UP_BYTES);
-    let best =
-        ready.min_by_key(|(name, status)| (Reverse(group.priority_of(name)), status.replay_lag_bytes, *name));
+        standbys.filter(|(_, status)| status.streaming && status.replay_lag_bytes < SWITCHOVER_LAG_BYTES);
+    let best = ready.min_by_key(|(name, status)| {
+        (
+            !is_current(status),
+            Reverse(group.priority_of(name)),
+            status.replay_lag_bytes,
+            *name,
+        )
+    });
     best.map(|(name, _)| name.clone()).ok_or_else(|| {
         let who = named.map_or(
             "no local standby streams, of those that may be promoted,".to_owned(),
@@ -298,7 +317,7 @@ pub fn switchover_target(
         );
         Refusal::field(
             "to",
-            format!("{who} with less than {} MiB of lag", CAUGHT_UP_BYTES >> 20),
+            format!("{who} with less than {} MiB of lag", SWITCHOVER_LAG_BYTES >> 20),
         )
     })
 }

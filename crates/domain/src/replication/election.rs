@@ -13,6 +13,8 @@ use crate::values::Name;
 
 /// How long an election waits for a standby that is alive, before it takes a second choice.
 const GRACE_MS: u64 = LEASE_EXPIRED_MS;
+/// The same after a command, which asked for a standby and not for the old primary again.
+const REQUESTED_GRACE_MS: u64 = 20_000;
 /// How long a forced failover waits for the standbys that it does not promote to stop receiving WAL.
 const FORCED_WAIT_MAX_MS: u64 = 3 * LEASE_EXPIRED_MS;
 
@@ -70,7 +72,7 @@ impl<'a> Planner<'a> {
     fn safe_standby(&self, election: &Election) -> Choice<'a> {
         let is_target = |name: &Name| election.target.as_ref() == Some(name);
         if let Some(shutdown_lsn) = election.shutdown_lsn {
-            let is_in_grace = self.is_in_grace(election);
+            let is_in_grace = self.waited_ms(election) < GRACE_MS || self.is_standby_expected(election);
             let takes_any = election.target.is_none() || !is_in_grace;
             let complete = self.positions().filter(|(name, position)| {
                 position.lsn > shutdown_lsn
@@ -89,9 +91,9 @@ impl<'a> Planner<'a> {
             if let Some((name, position)) = best.filter(|_| self.is_fenced() || self.is_lease_expired()) {
                 return Ok((name, position.lsn));
             }
-            // The old primary will restart, and can take over again.
+            // The old primary can take over again. Without synchronous standbys, only it is known to have every commit.
             let is_old_alive = self.seen.reports.contains_key(&self.group.primary);
-            if is_old_alive && (is_in_grace || !self.replication.is_synchronous()) {
+            if (is_old_alive && is_in_grace) || !self.replication.is_synchronous() {
                 return Err(Blocker::FinalWalMissing);
             }
         }
@@ -162,14 +164,19 @@ impl<'a> Planner<'a> {
                 || self.is_in_quorum(name)
         };
         let is_late = |name: &Name| self.is_standby(name) && self.position(name).is_none();
-        self.is_in_grace(election) && self.standbys().any(|name| is_late(name) && could_be_chosen(name))
+        let grace_ms = match election.cause {
+            Cause::Switchover | Cause::Manual => REQUESTED_GRACE_MS,
+            _ => GRACE_MS,
+        };
+        self.waited_ms(election) < grace_ms
+            && self.standbys().any(|name| is_late(name) && could_be_chosen(name))
     }
 
-    fn is_in_grace(&self, election: &Election) -> bool {
+    /// Since the election began, or since its last promotion was abandoned.
+    fn waited_ms(&self, election: &Election) -> u64 {
         let retried = self.attempts().next().map(|attempt| attempt.ended);
         self.now
             .millis_since(election.began.max(retried.unwrap_or_default()))
-            < GRACE_MS
     }
 
     /// A member that missed the last promotion has, or will take, a timeline number that is already in use.
@@ -220,7 +227,7 @@ impl<'a> Planner<'a> {
     }
 
     pub(super) fn is_lease_expired(&self) -> bool {
-        self.seen.lease_age_ms >= LEASE_EXPIRED_MS
+        self.seen.lease_age_ms >= self.replication.lease.expired_ms()
     }
 
     /// Whether it last reported as a standby, in any epoch.

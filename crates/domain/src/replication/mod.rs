@@ -11,6 +11,7 @@ pub mod commands;
 pub mod data_loss;
 mod election;
 mod health;
+pub mod lease;
 mod plan;
 mod report;
 mod restored;
@@ -27,11 +28,11 @@ use crate::group::Group;
 use crate::ids::{Epoch, Revision, Stamp};
 use crate::values::Name;
 
-/// How long a primary may accept writes after it began a renewal that succeeded.
+/// The default length of a [`lease::Lease`], and the longest.
 pub const LEASE_MS: u64 = 3_000;
-/// How long others wait before they consider a lease expired. Clocks may differ in rate by 1 %.
+/// After this long, a lease of any length has expired. Clocks may differ in rate by 1 %.
 pub const LEASE_EXPIRED_MS: u64 = LEASE_MS + LEASE_MS / 100;
-/// The time between two renewals.
+/// The time between two renewals of a default lease.
 pub const RENEW_EVERY_MS: u64 = 500;
 /// The most members that a group may have.
 pub const MEMBERS_MAX: usize = 5;
@@ -73,6 +74,8 @@ pub struct Replication {
     /// Who asked for the change of primary that is under way.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requester: Option<Requester>,
+    #[serde(default, skip_serializing_if = "lease::Lease::is_default")]
+    pub lease: lease::Lease,
 }
 
 /// Who asked for a change of primary, and why.
@@ -212,6 +215,7 @@ impl Replication {
             dismissed_wal: BTreeMap::new(),
             distrusted: BTreeMap::new(),
             requester: None,
+            lease: lease::Lease::default(),
         }
     }
 
@@ -306,6 +310,7 @@ impl Replication {
             self.abandoned = self.abandoned.max(Some(attempt.epoch));
         }
         self.quorums.insert(0, Quorum::unknown());
+        self.lease.forget_confirmation();
         self.quorum_revision = revision;
     }
 }

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use super::{
-    Cause, Durability, Election, LEASE_EXPIRED_MS, Observation, Phase, Quorum, Replication, Report, Role,
-    StandbyStatus, Transition,
+    Cause, Durability, Election, LEASE_EXPIRED_MS, LEASE_MS, Observation, Phase, Quorum, Replication, Report,
+    Role, StandbyStatus, Transition,
 };
 use crate::group::Group;
 use crate::ids::Stamp;
@@ -13,7 +13,9 @@ use crate::values::Name;
 
 /// A standby that has been stalled for this long leaves the quorum and gets no readers.
 const STALLED_MAX_MS: u64 = 2_000;
-/// A standby joins the quorum, gets readers or takes over in a switchover only while it lags by less.
+/// A switchover is cancelled when its target has not streamed for this long. The primary serves meanwhile.
+const TARGET_AWAY_MAX_MS: u64 = 15_000;
+/// A standby joins the quorum or gets readers only while it lags by less.
 pub(super) const CAUGHT_UP_BYTES: u64 = 16 << 20;
 /// A standby that lags by more loses its readers.
 const READ_LAG_MAX_BYTES: u64 = 64 << 20;
@@ -161,16 +163,19 @@ impl<'a> Planner<'a> {
                 began: self.now,
             }))
         };
-        match self.report(primary) {
+        // A report outlasts a short lease.
+        let lease = self.replication.lease;
+        let is_outdated = lease.in_force_ms < LEASE_MS && self.seen.lease_age_ms >= lease.expired_ms();
+        let report = self.report(primary);
+        match report.filter(|report| report.role != Role::Primary || !is_outdated) {
             Some(report) if report.role == Role::Primary && self.should_replace(report) => {
                 elect(Cause::PrimaryStopped, None)
             }
             Some(report) if report.role == Role::Primary => match target {
-                Some(target) if report.standbys.get(target).is_some_and(is_stalled) => {
+                Some(target) if self.is_target_lost(target, report) => {
                     Decision::Commit(Transition::CancelSwitchover)
                 }
-                Some(_) => Decision::Healthy,
-                None => self
+                _ => self
                     .maintain(report)
                     .map_or(self.verdict(report), Decision::Commit),
             },
@@ -191,13 +196,24 @@ impl<'a> Planner<'a> {
             }
             Some(report) if target.is_some() => elect(Cause::Switchover, report.shutdown_lsn),
             Some(report) => elect(Cause::PrimaryStopped, report.shutdown_lsn),
-            None if self.seen.lease_age_ms < LEASE_EXPIRED_MS => Decision::Healthy,
+            None if self.seen.lease_age_ms < lease.expired_ms() => Decision::Healthy,
             // An election stops a primary that is alive, so it begins only when it can end.
             None => match self.can_replace_lost_primary() {
                 Ok(()) => elect(Cause::PrimaryLost, None),
                 Err(blocker) => Decision::Wait(blocker),
             },
         }
+    }
+
+    /// A target that is slow, or that reconnects after a stall, is waited for.
+    fn is_target_lost(&self, target: &Name, primary: &Report) -> bool {
+        let is_standby = self.report(target).is_some_and(|r| r.role == Role::Standby);
+        let is_away = |status: &StandbyStatus| match is_standby {
+            true => status.stalled_ms >= TARGET_AWAY_MAX_MS,
+            false => is_stalled(status),
+        };
+        let status = primary.standbys.get(target);
+        status.is_some_and(|status| !status.streaming && is_away(status))
     }
 
     fn can_replace_lost_primary(&self) -> Result<(), Blocker> {
@@ -240,6 +256,9 @@ impl<'a> Planner<'a> {
             && quorum.standbys.iter().all(is_streaming)
         {
             return Some(Transition::ConfirmQuorum);
+        }
+        if let Some(transition) = super::lease::confirmation(replication, report) {
+            return Some(transition);
         }
         let readable = self.local_standbys(primary, report, |name, status| {
             match replication.readable.contains(name) {
@@ -338,7 +357,7 @@ impl<'a> Planner<'a> {
     /// Whether any lease that the primary got from this standby has expired.
     pub(super) fn is_quiet(&self, name: &Name) -> bool {
         self.report(name)
-            .is_some_and(|report| report.quiet_ms >= LEASE_EXPIRED_MS)
+            .is_some_and(|report| report.quiet_ms >= self.replication.lease.expired_ms())
     }
 }
 

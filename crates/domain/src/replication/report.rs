@@ -64,6 +64,8 @@ pub struct Report {
     pub left_history_at: Option<Lsn>,
     /// A primary: every other member.
     pub standbys: BTreeMap<Name, StandbyStatus>,
+    /// A primary: its lease lasts at most this long after a renewal. 0: the default.
+    pub lease_ms: u64,
 }
 
 /// A standby as its primary sees it.

@@ -46,6 +46,10 @@ pub enum Transition {
     SwitchOverForUpdate {
         target: Name,
     },
+    /// The primary's lease is no longer than this.
+    ConfirmLease {
+        length_ms: u64,
+    },
 }
 
 /// The command that commits a transition.
@@ -77,6 +81,7 @@ impl Transition {
             Transition::SwitchOverForUpdate { target } => {
                 ("group.switchover", format!("to {target}; {UPDATE_REASON}"))
             }
+            Transition::ConfirmLease { length_ms } => ("group.confirm_lease", format!("{length_ms} ms")),
             Transition::ConfirmQuorum => ("group.confirm_quorum", String::new()),
             Transition::SetReadable(names) => ("group.set_readable", list(names)),
             Transition::Adopt { primary, epoch } => {
@@ -169,6 +174,7 @@ impl Replication {
                 });
             }
             Transition::CancelSwitchover => (self.phase, self.requester) = (Phase::Steady, None),
+            Transition::ConfirmLease { length_ms } => self.lease.in_force_ms = length_ms,
             Transition::ChangeQuorum(quorum) => self.want_quorum(quorum, revision),
             Transition::ConfirmQuorum => self.quorums = vec![self.wanted_quorum()],
             Transition::SetReadable(names) => self.readable = names,
@@ -200,6 +206,7 @@ impl Replication {
         }
         group.primary = primary;
         self.requester = None;
+        self.lease.forget_confirmation();
         self.phase = Phase::Steady;
     }
 

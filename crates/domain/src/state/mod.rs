@@ -101,6 +101,9 @@ pub struct State {
     /// The replication state of each group that has had a second member. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub replication: OrdMap<Name, Replication>,
+    /// What each group's primary has yet to confirm before clients are sent to it. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub openings: OrdMap<Name, crate::group::opening::Opening>,
     /// Where backups go. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub backup_stores: OrdMap<Name, backup::Store>,

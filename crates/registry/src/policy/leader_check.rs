@@ -176,6 +176,7 @@ fn needs(command: &Command) -> Requirement<'_> {
         | Command::RaiseVersion(_)
         | Command::BeginOperation(_)
         | Command::AdvanceReplication(_)
+        | Command::ConfirmAdmission(_)
         | Command::ReportAlerts(_)
         | Command::NoteTold(_) => Requirement::Pilot,
         Command::RedeemToken(_) => Requirement::Token,

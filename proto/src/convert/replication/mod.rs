@@ -9,6 +9,7 @@ use reeve_domain::agent_record::NUMBER_MAX;
 use reeve_domain::group::policy::Edit;
 use reeve_domain::group::{Group, admission};
 use reeve_domain::replication::commands::Action;
+use reeve_domain::replication::lease;
 use reeve_domain::replication::{Durability, Lsn, Phase, Position, Replication, Report, Role, StandbyStatus};
 use reeve_domain::values::Name;
 use reeve_domain::{Epoch, Revision, State};
@@ -39,6 +40,8 @@ pub struct ReportDetails {
     pub lost_slots: BTreeSet<Name>,
     /// The last request to clone itself again that it has obeyed.
     pub reinit_revision: Revision,
+    /// A primary: the changes of admission up to this one are in effect.
+    pub admitted_revision: Revision,
 }
 
 impl ReportDetails {
@@ -76,6 +79,7 @@ pub fn report(from: &Report) -> v1::ReplicationReport {
         promotion_failed: from.promotion_failed,
         quorum_revision: from.quorum_revision.map(|revision| revision.0),
         standbys: from.standbys.iter().map(standby).collect(),
+        lease_ms: from.lease_ms,
         ..Default::default()
     }
 }
@@ -128,6 +132,7 @@ pub fn report_from_wire(wire: Option<&v1::ReplicationReport>) -> Result<(Report,
         promotion_failed: wire.promotion_failed,
         quorum_revision: wire.quorum_revision.map(Revision),
         standbys,
+        lease_ms: wire.lease_ms,
     };
     let text = |text: &str| plain(&text.chars().take(TEXT_CHARS_MAX).collect::<String>());
     let details = ReportDetails {
@@ -141,6 +146,7 @@ pub fn report_from_wire(wire: Option<&v1::ReplicationReport>) -> Result<(Report,
         }),
         lost_slots,
         reinit_revision: Revision(wire.reinit_revision),
+        admitted_revision: Revision(wire.admitted_revision),
     };
     Ok((report, details))
 }
@@ -168,6 +174,11 @@ pub fn topology(group: &Group, replication: &Replication, caller: &Name) -> v1::
         system_identifier: primary
             .map(|m| m.facts.system_identifier.clone())
             .unwrap_or_default(),
+        lease_ms: replication.lease.wanted_ms,
+        switchover_target: match &replication.phase {
+            Phase::Switchover { target } => target.to_string(),
+            _ => String::new(),
+        },
     }
 }
 
@@ -220,6 +231,13 @@ pub fn action_from_wire(wire: Option<&WireAction>) -> Result<RequestedAction, Ba
             return policy::maintenance_edits(wire).map(RequestedAction::Policy);
         }
         WireAction::Resume(_) => Action::Resume,
+        WireAction::SetLease(wire) => {
+            let ms = time::length(wire).and_then(|length| u64::try_from(length.as_millis()).ok());
+            match ms.filter(|ms| lease::CHOICES_MS.contains(ms)) {
+                Some(length_ms) => Action::SetLease { length_ms },
+                None => return Err(BadField::new("set_lease", "must be between 1 s and 3 s")),
+            }
+        }
         WireAction::SetDurability(wire) => Action::SetDurability(match v1::Durability::try_from(*wire) {
             Ok(v1::Durability::Unspecified) => None,
             Ok(v1::Durability::Strict) => Some(Durability::Strict),

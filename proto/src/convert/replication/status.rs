@@ -69,6 +69,8 @@ pub fn status(
         next_primary: next_primary.map(Name::to_string).unwrap_or_default(),
         epoch: replication.epoch.0,
         quorum_confirmed: replication.has_primary() && replication.quorums.len() == 1,
+        lease_ms: replication.lease.wanted_ms,
+        lease_in_force_ms: replication.lease.in_force_ms,
     }
 }
 

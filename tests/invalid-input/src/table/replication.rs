@@ -30,6 +30,8 @@ pub(super) fn specs() -> Vec<RpcSpec> {
                 ("report.unhealthy", ANY),
                 ("report.left_history_at", ANY),
                 ("report.replay_lsn", ANY),
+                ("report.lease_ms", ANY),
+                ("report.admitted_revision", ANY),
                 ("report.standbys", FieldKind::Many(16)),
                 ("report.standbys[].name", NEVER),
                 ("report.standbys[].streaming", ANY),
@@ -76,6 +78,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
                 // Read only together with accept_data_loss.
                 ("failover.confirm", ANY),
                 ("pause", FieldKind::Length(|_, _| false)),
+                ("set_lease", FieldKind::Length(|_, _| false)),
                 ("resume", FieldKind::Part(Some("action"))),
                 ("set_durability", FieldKind::Enum(true)),
                 ("remove_member", NEVER),

@@ -1,5 +1,6 @@
 //! The PostgreSQL server process, its programs, files and liveness.
 
+pub(super) mod activity;
 pub(super) mod binaries;
 mod control_file;
 pub(super) mod data_dir;

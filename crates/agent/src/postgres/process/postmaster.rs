@@ -14,10 +14,11 @@ use tracing::{info, warn};
 use super::leftovers;
 use crate::backoff::Backoff;
 use crate::postgres::identifiers::Ident;
-use crate::postgres::{Error, Instance};
+use crate::postgres::{Activity, Error, Instance};
 
-const START_MAX: Duration = Duration::from_secs(60);
-const STOP_MAX: Duration = Duration::from_secs(30);
+/// A start or a shutdown fails when it has made no progress for this long.
+const START_IDLE_MAX: Duration = Duration::from_secs(60);
+const STOP_IDLE_MAX: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(30);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(500);
 const RESTART_PAUSE_MIN: Duration = Duration::from_millis(100);
@@ -237,9 +238,9 @@ impl Instance {
     /// In a group with standbys this only waits: replication starts PostgreSQL there, and never as a primary.
     pub(crate) async fn bring_up(&self) -> Result<(), Error> {
         let began = Instant::now();
-        let mut is_counted = false;
+        let (mut is_counted, mut activity) = (false, Activity::begin());
         while !self.inner.stopping.load(Ordering::SeqCst) {
-            if began.elapsed() >= START_MAX {
+            if activity.idle_for(self) >= START_IDLE_MAX {
                 return Err(self.start_timed_out());
             }
             match self.postmaster() {
@@ -342,7 +343,7 @@ impl Instance {
     fn start_timed_out(&self) -> Error {
         let failure = self.inner.restarts.lock().failure.clone();
         let why = failure.unwrap_or_else(|| self.log_hint());
-        let seconds = START_MAX.as_secs();
+        let seconds = START_IDLE_MAX.as_secs();
         Error::retry(
             "START",
             format!("PostgreSQL did not accept connections within {seconds} s: {why}"),
@@ -380,14 +381,13 @@ impl Instance {
             return Ok(());
         };
         self.begin_shutdown()?;
-        let poll = async {
-            while self.postmaster() == Some(pid) {
-                tokio::time::sleep(POLL_INTERVAL).await;
+        let mut activity = Activity::begin();
+        while self.postmaster() == Some(pid) {
+            if activity.idle_for(self) >= STOP_IDLE_MAX {
+                return Err(Error::retry("STOP", "PostgreSQL's shutdown makes no progress"));
             }
-        };
-        tokio::time::timeout(STOP_MAX, poll)
-            .await
-            .map_err(|_| Error::retry("STOP", "PostgreSQL did not stop in time"))?;
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
         info!("PostgreSQL has stopped");
         Ok(())
     }

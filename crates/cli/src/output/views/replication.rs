@@ -28,6 +28,9 @@ pub struct Replication {
     /// How many of those must flush a commit.
     pub acks: u32,
     pub can_fail_over: bool,
+    /// The length of the primary's lease that the group has chosen, and the length that an election waits for.
+    pub lease_ms: u64,
+    pub lease_in_force_ms: u64,
     /// Why there is no primary, or no automatic failover. Empty while there are both.
     pub problem: String,
     pub paused_until: Option<String>,
@@ -83,12 +86,19 @@ impl From<&v1::ReplicationStatus> for Replication {
             synchronous_standbys: quorum.standbys,
             acks: quorum.acks,
             can_fail_over: status.can_fail_over,
+            lease_ms: or_default_lease(status.lease_ms),
+            lease_in_force_ms: or_default_lease(status.lease_in_force_ms),
             problem: problem(status),
             paused_until: status.paused_until.map(|until| time(Some(until))),
             pause_reason: status.pause_reason.clone(),
             members: status.members.iter().map(MemberReplication::from).collect(),
         }
     }
+}
+
+/// A registry of release 0.1 sends none.
+fn or_default_lease(ms: u64) -> u64 {
+    if ms == 0 { LEASE_MS } else { ms }
 }
 
 fn problem(status: &v1::ReplicationStatus) -> String {
@@ -280,6 +290,12 @@ impl Replication {
         let is_excluded =
             |member: &Member| member.name == group.primary || group.policy.never_promotes(&member.name);
         let failover = match self.problem.as_str() {
+            "" if self.lease_in_force_ms < LEASE_MS => {
+                format!(
+                    "automatic, with a lease of {} s",
+                    self.lease_in_force_ms as f64 / 1e3
+                )
+            }
             "" => "automatic".to_owned(),
             _ if !self.lacks_primary()
                 && group.members.len() > 1

@@ -67,15 +67,6 @@ async fn eventually(admin: &Admin<'_>, command: &str, texts: &[&str]) -> Result<
     .await
 }
 
-/// Repeats a command while it is refused, or undone, because a standby has stalled.
-async fn promote(fleet: &Fleet, admin: &Admin<'_>, command: &str, texts: &[&str]) -> Result<()> {
-    until(command, TIMEOUT, async || {
-        fleet.wait_replicated("vn-1").await?;
-        expect(admin, command, 0, texts).map(Some)
-    })
-    .await
-}
-
 async fn status(admin: &Admin<'_>) -> Result<()> {
     let shown = [
         "strict; commits wait for 1 of vn-2, vn-3",
@@ -108,6 +99,7 @@ async fn status(admin: &Admin<'_>) -> Result<()> {
 
 fn refusals(admin: &Admin<'_>) -> Result<()> {
     let get = "reeve group get vn-1";
+    expect(admin, "group lease vn-1 500ms", 2, &["between 1 s and 3 s"])?;
     expect(
         admin,
         "group switchover vn-1 --to VN-1",
@@ -166,18 +158,18 @@ async fn switchover(fleet: &Fleet, admin: &Admin<'_>) -> Result<()> {
         "the URL does not list all members"
     );
 
-    eventually(
+    expect(
         admin,
         "group switchover vn-1 --to vn-3 --dry-run",
+        0,
         &["vn-3 would replace vn-1"],
-    )
-    .await?;
+    )?;
     ensure!(admin.json("group get vn-1", 0)?["primary"] == "vn-1");
     let progress = [
         "waiting for the primary to shut down",
         "vn-3 is the primary of vn-1",
     ];
-    promote(fleet, admin, "group switchover vn-1 --to vn-3", &progress).await?;
+    expect(admin, "group switchover vn-1 --to vn-3", 0, &progress)?;
     let last = &admin.json("group history vn-1", 0)?["promotions"][0];
     ensure!(
         last["cause"] == "switchover" && last["from"] == "vn-1" && last["to"] == "vn-3",
@@ -190,15 +182,10 @@ async fn switchover(fleet: &Fleet, admin: &Admin<'_>) -> Result<()> {
     let port = fleet.postgres("vn-3")?.ask("postgres", "SHOW port").await?;
     let query = "SELECT(inet_server_port())";
     for target in ["service=cho-ray", &url] {
-        let reached = until("psql to connect", TIMEOUT, async || {
-            let mut psql = Command::new("psql");
-            stdout(
-                psql.args(["-XAtc", query, target])
-                    .env("PGSERVICEFILE", &service_file),
-            )
-            .map(Some)
-        });
-        ensure!(reached.await? == port.trim());
+        let mut psql = Command::new("psql");
+        psql.args(["-XAtc", query, target])
+            .env("PGSERVICEFILE", &service_file);
+        ensure!(stdout(&mut psql)? == port.trim());
     }
     ensure!(as_service(fleet, home, &format!("psql cho-ray -- -XAtc {query}"))? == port.trim());
     as_service(fleet, home, "service-file services.conf")?;
@@ -224,6 +211,9 @@ async fn pause_and_durability(fleet: &Fleet, admin: &Admin<'_>) -> Result<()> {
     )
     .await?;
     ensure!(admin.json("group resume vn-1", 0)?["replication"]["paused_until"].is_null());
+
+    ensure!(admin.json("group lease vn-1 2900ms", 0)?["replication"]["lease_in_force_ms"] == 2_900);
+    ensure!(admin.json("group lease vn-1 3s", 0)?["replication"]["lease_in_force_ms"] == 3_000);
 
     let setting = async || {
         fleet
@@ -256,13 +246,12 @@ async fn pause_and_durability(fleet: &Fleet, admin: &Admin<'_>) -> Result<()> {
 }
 
 async fn failover_and_restart(fleet: &Fleet, admin: &Admin<'_>) -> Result<()> {
-    promote(
-        fleet,
+    expect(
         admin,
         "group failover vn-1",
+        0,
         &["waiting for a new primary", "is the primary of vn-1"],
-    )
-    .await?;
+    )?;
     expect(admin, "group history vn-1 -o jsonl", 0, &[r#""cause":"manual""#])?;
     fleet.wait_replicated("vn-1").await?;
     let progress = [

@@ -243,6 +243,7 @@ fn commands() -> Vec<Command> {
         Command::TestAlert(TestAlert { note: "drill".into() }),
         configure("vn-1", "work_mem=8MB jit"),
         Command::RestartGroup { group: name("vn-1") },
+        crate::fixture::standbys::confirm_admission("vn-2", reeve_domain::Revision(7)),
         advance(elect()),
         manage(Action::Switchover { target: name("vn-2") }),
         upload("a d"),
@@ -346,6 +347,14 @@ fn replication() -> Vec<(&'static str, Command)> {
         (
             "ManageReplication.ForceDurability",
             manage(Action::ForceDurability(Some(Durability::Available))),
+        ),
+        (
+            "AdvanceReplication.ConfirmLease",
+            advance(Transition::ConfirmLease { length_ms: 1_000 }),
+        ),
+        (
+            "ManageReplication.SetLease",
+            manage(Action::SetLease { length_ms: 1_000 }),
         ),
         ("ManageReplication.Failover", manage(failover)),
         (

@@ -249,6 +249,7 @@ fn a_state_with_every_noun_in_it_is_read_as_it_was_written() {
         locales: _,
         database_settings: _,
         replication: _,
+        openings: _,
         // Covered in `backups::golden` and `migrations::golden`.
         backup_stores: _,
         store_checks: _,
@@ -329,6 +330,24 @@ fn a_state_with_standbys_is_read_as_it_was_written() {
     world.advance(elect());
     let state = gold::kept("state.v9/replication", &world.state);
     assert_eq!(state.replication, world.state.replication);
+}
+
+#[test]
+fn a_state_with_a_short_lease_and_an_unconfirmed_admission_is_read_as_it_was_written() {
+    let mut world = TestCluster::with_regions(&["vn"]).with_standbys();
+    world.create(1, "cho-ray", "vn", None);
+    world.finish(&world.operation(1));
+    world.announce_current_agents();
+    world.say(manage(Action::SetLease { length_ms: 1_000 }));
+    world.suspend_and_resume(1);
+    world.advance(elect());
+    world.promote();
+    let state = gold::kept("state.v10/openings", &world.state);
+    assert!(!state.openings.is_empty());
+    assert_eq!(
+        (state.openings, state.replication),
+        (world.state.openings, world.state.replication)
+    );
 }
 
 #[test]

@@ -2,8 +2,9 @@
 
 use reeve_domain::replication::commands::Action;
 use reeve_domain::replication::{Lsn, Transition};
+use reeve_domain::{Actor, Command, version};
 
-use crate::fixture::standbys::{elect, every_edit, manage, set_policy};
+use crate::fixture::standbys::{confirm_admission, elect, every_edit, manage, set_policy};
 use crate::fixture::{TestCluster, name};
 
 pub fn failover(world: &mut TestCluster) {
@@ -32,5 +33,15 @@ pub fn failover(world: &mut TestCluster) {
         Action::RemoveMember(name("vn-1")),
     ] {
         world.say(manage(action));
+    }
+    if world.state.cluster.version >= version::CHECKED_RESTORES {
+        world.announce_current_agents();
+        world.say(manage(Action::SetLease { length_ms: 1_000 }));
+        world.advance(Transition::ConfirmLease { length_ms: 1_000 });
+        world.say(Command::FenceGroup { group: name("vn-1") });
+        let unfenced = world.say(Command::UnfenceGroup { group: name("vn-1") }).revision;
+        for agent in ["vn-3", "vn-2"] {
+            world.say_as(Actor::Pilot, confirm_admission(agent, unfenced));
+        }
     }
 }

@@ -3,7 +3,7 @@
 use reeve_domain::ids::{Epoch, Revision};
 use reeve_domain::replication::commands::Action;
 use reeve_domain::replication::{
-    Blocker, Cause, Durability, HISTORY_MAX, LEASE_EXPIRED_MS, Lsn, Phase, Quorum, Role, Transition,
+    Blocker, Cause, Durability, HISTORY_MAX, LEASE_EXPIRED_MS, Lsn, Phase, Quorum, Role, Transition, lease,
 };
 
 use super::fixture::{Scenario, failover, quorum};
@@ -54,8 +54,11 @@ fn the_quorum_follows_the_local_standbys_that_stream() {
         ("async waits for none", |s| s.durability(Durability::Async).primary("a", "b c"), "async quorum b c"),
         ("the primary confirms", |s| s.want("b").primary("a", "b"), "ConfirmQuorum"),
         ("it confirms an older one", |s| s.primary("a", "b c").want("b").want("b c"), "healthy"),
-        ("a switchover waits for the primary", |s| s.switch_to("b").primary("a", "b"), "healthy"),
-        ("its target stalls", |s| s.switch_to("b").primary("a", "c"), "CancelSwitchover"),
+        ("a switchover waits for the primary", |s| s.switch_to("b").primary("a", "b c"), "healthy"),
+        ("its target is lost", |s| s.switch_to("b").primary("a", "c").stall("b", 2_000), "CancelSwitchover"),
+        ("its target stalls", |s| s.switch_to("b").primary("a", "c").standby("b", 1).stall("b", 9_000), "quorum c"),
+        ("for too long", |s| s.switch_to("b").primary("a", "c").standby("b", 1), "CancelSwitchover"),
+        ("its target is slow", |s| s.switch_to("b").primary("a", "b c").stall("b", 60_000), "quorum c"),
         ("its primary has stopped", |s| s.switch_to("b").stopped("a"), "elect Switchover"),
     ]);
 }
@@ -91,6 +94,13 @@ fn a_switchover_needs_only_a_standby_with_the_final_wal() {
         ("another has it", |s| s.stopped("a").standby("b", 6).standby("c", 5), "FinalWalMissing"),
         ("the old primary is back", |s| s.standby("a", 6).standby("b", 6), "promote a with b"),
         ("neither comes back", |s| s.stopped("a").standby("b", 6).expire(), "promote b with async "),
+        ("the target is slow", |s| s.standby("a", 6).standby("b", 6).late("c").expire(), "FinalWalMissing"),
+        ("too slow", |s| s.standby("a", 6).standby("b", 6).late("c").wait(20_000), "promote b with async "),
+        (
+            "async, and the old primary's agent has left",
+            |s| s.make_async().standby("b", 5).standby("c", 5).expire().quiet("b", 5).quiet("c", 5),
+            "FinalWalMissing",
+        ),
         ("no standby has it", |s| s.stopped("a").standby("b", 5).standby("c", 4).expire(), "promote b with c"),
         (
             "async, and no standby has it",
@@ -245,6 +255,38 @@ fn a_quorum_is_blocked_by_one_member_of_every_set_that_can_acknowledge() {
 }
 
 #[test]
+fn a_short_lease_counts_only_while_the_primary_is_known_to_use_it() {
+    let chosen = || {
+        let mut scenario = Scenario::new();
+        for member in &mut scenario.group.members {
+            member.facts.steps.insert(lease::CAPABILITY.to_owned());
+        }
+        scenario.lease(1_000);
+        scenario
+    };
+    #[rustfmt::skip]
+    check(chosen, &[
+        ("an agent that does not know of it", |s| s.uses_lease(0), "healthy"),
+        ("the longer lease still runs", |s| s.uses_lease(3_000), "healthy"),
+        ("not confirmed", |s| s.uses_lease(3_000).all_silent_for(1_010), "healthy"),
+        ("it confirms", |s| s.uses_lease(1_000), "ConfirmLease { length_ms: 1000 }"),
+        ("a report from before the last choice", |s| s.uses_lease(1_000).lease(3_000).lease(1_000), "healthy"),
+        ("confirmed, and valid", |s| s.uses_lease(1_000).commit().all_silent_for(1_009), "healthy"),
+        ("confirmed, and expired", |s| s.uses_lease(1_000).commit().all_silent_for(1_010), "elect PrimaryLost"),
+        ("the election waits no longer", |s| s.uses_lease(1_000).commit().all_silent_for(1_010).commit().all_silent_for(1_010), "promote b with c"),
+        ("a longer one counts at once", |s| s.uses_lease(1_000).commit().lease(3_000).all_silent_for(1_010), "healthy"),
+        ("its agent was downgraded", |s| s.uses_lease(1_000).commit().uses_lease(0), "ConfirmLease { length_ms: 3000 }"),
+    ]);
+    let mut scenario = chosen();
+    scenario
+        .uses_lease(1_000)
+        .commit()
+        .replication
+        .forget_quorum(Revision(90));
+    assert_eq!(scenario.replication.lease.expired_ms(), LEASE_EXPIRED_MS);
+}
+
+#[test]
 fn a_blocker_names_the_members_that_it_waits_for() {
     let cases = [
         (Blocker::StandbysMissing(quorum("b c").standbys), "only on b, c"),
@@ -264,6 +306,33 @@ impl Scenario {
 
     pub(super) fn wait(&mut self, millis: u64) -> &mut Scenario {
         self.now = self.now.plus_millis(millis);
+        self
+    }
+
+    /// How long the primary `a` has seen this standby stalled.
+    fn stall(&mut self, member: &str, millis: u64) -> &mut Scenario {
+        let primary = self.seen.reports.get_mut(&name("a")).unwrap();
+        primary.standbys.get_mut(&name(member)).unwrap().stalled_ms = millis;
+        self
+    }
+
+    fn lease(&mut self, length_ms: u64) -> &mut Scenario {
+        self.must(Action::SetLease { length_ms })
+    }
+
+    fn uses_lease(&mut self, millis: u64) -> &mut Scenario {
+        self.primary("a", "b c");
+        self.seen.reports.get_mut(&name("a")).unwrap().lease_ms = millis;
+        self
+    }
+
+    /// Neither the registry nor the standbys have received anything from the primary.
+    fn all_silent_for(&mut self, millis: u64) -> &mut Scenario {
+        self.seen.lease_age_ms = millis;
+        for member in ["b", "c"] {
+            self.standby(member, 5);
+            self.seen.reports.get_mut(&name(member)).unwrap().quiet_ms = millis;
+        }
         self
     }
 

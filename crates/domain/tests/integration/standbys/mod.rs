@@ -2,6 +2,7 @@
 
 mod admission;
 mod follows_primary;
+mod opening;
 mod policy;
 mod restart;
 mod restore;

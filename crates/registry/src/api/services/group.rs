@@ -133,10 +133,13 @@ impl GroupService for GroupHandler {
         let intent = Intent::new(Command::UnfenceGroup { group })
             .once(key)
             .because(reason);
-        let answered = self
+        let mut answered = self
             .ctx
             .propose_or_dry_run(&call, permit, intent, wire.validate_only)
             .await?;
+        if !wire.validate_only {
+            super::opening::wait(&self.ctx, &call, &mut answered).await;
+        }
         Ok(Response::new(v1::UnfenceGroupResponse {
             group: self.changed(&answered).await?,
         }))

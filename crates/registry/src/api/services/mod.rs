@@ -11,6 +11,7 @@ pub(super) mod database;
 pub(super) mod group;
 pub(super) mod health;
 pub(super) mod migration;
+mod opening;
 pub(super) mod operation;
 pub(super) mod replication;
 pub(super) mod resolver;

@@ -34,6 +34,7 @@ pub(crate) async fn sync(
 ) -> Result<v1::SyncReplicationResponse, Status> {
     let agent = calling_agent(call)?;
     let (report, details) = convert::report_from_wire(wire.report.as_ref())?;
+    let admitted = details.admitted_revision;
     let tracker = &ctx.node.replication;
     // Before anything else: an election that is committed from here on waits for the lease that this call may grant.
     let Some(receipt) = tracker.note(&agent, report, details) else {
@@ -46,8 +47,9 @@ pub(crate) async fn sync(
         return Err(status::no_leader());
     }
     check_version(ctx, call, "SyncReplication").await?;
-    let name = &group_of(&state, &agent)?.name;
-    controllers::advance_replication(&ctx.node, name).await;
+    let group = group_of(&state, &agent)?;
+    super::opening::confirm(ctx, &state, group, &agent, admitted).await;
+    controllers::advance_replication(&ctx.node, &group.name).await;
 
     let state = ctx.state();
     let group = group_of(&state, &agent)?;
@@ -55,6 +57,7 @@ pub(crate) async fn sync(
         topology: Some(convert::topology(group, &state.replication_of(group), &agent)),
         lease_granted: receipt.renews_lease && state.is_primary(group, &agent),
         admission_version: tracker.admission_version(&state, group),
+        awaited_revision: super::opening::awaited_from(&state, group, &agent),
     })
 }
 
@@ -195,12 +198,9 @@ async fn complete_view(
 
 fn shown(state: &State, name: &Name, view: &LeaderView) -> Result<v1::ReplicationStatus, Status> {
     let group = state.group(name).map_err(|refusal| error::refusal(&refusal))?;
-    Ok(convert::status(
-        group,
-        &state.replication_of(group),
-        view,
-        controllers::now(state),
-    ))
+    let mut status = convert::status(group, &state.replication_of(group), view, controllers::now(state));
+    super::opening::show(state, group, &mut status);
+    Ok(status)
 }
 
 /// The newest State, in which the caller still has its rights.

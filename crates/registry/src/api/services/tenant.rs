@@ -167,10 +167,13 @@ impl TenantService for TenantHandler {
             etag: parse::etag("etag", wire.etag)?,
         };
         let intent = Intent::new(command).once(key);
-        let answered = self
+        let mut answered = self
             .ctx
             .propose_or_dry_run(&call, permit, intent, wire.validate_only)
             .await?;
+        if !wire.validate_only {
+            super::opening::wait(&self.ctx, &call, &mut answered).await;
+        }
         Ok(Response::new(v1::ResumeTenantResponse {
             tenant: changed(&answered)?,
         }))

@@ -5,9 +5,9 @@ use reeve_chaos::workloads::write_sampler::login;
 use reeve_client::request_id;
 use reeve_client::v1::manage_replication_request::{Action, Switchover};
 use reeve_client::v1::{
-    DeleteTenantRequest, FenceGroupRequest, ListFindingsRequest, ManageReplicationRequest, PostgresSetting,
-    ResumeTenantRequest, RotateCredentialRequest, ScanIsolationRequest, SetAllowlistRequest,
-    SuspendTenantRequest, UnfenceGroupRequest, UpdateGroupConfigRequest,
+    Claim, DeleteTenantRequest, FenceGroupRequest, ListFindingsRequest, ManageReplicationRequest,
+    PostgresSetting, ResolveRequest, ResumeTenantRequest, RotateCredentialRequest, ScanIsolationRequest,
+    SetAllowlistRequest, SuspendTenantRequest, UnfenceGroupRequest, UpdateGroupConfigRequest, claim,
 };
 use reeve_local::{Agent, Fleet, http, until};
 use sqlx::postgres::PgConnectOptions;
@@ -20,7 +20,7 @@ async fn a_suspension_and_a_fence_refuse_a_client_that_kept_its_password() -> Re
     let fleet = builder().members(1).start().await?;
     let agent = fleet.agent(GROUP)?;
     let (kept, other) = (onboard(&fleet, "kept").await?, onboard(&fleet, "other").await?);
-    let (session, mut others) = (open(agent, &kept).await?, open(agent, &other).await?);
+    let (session, mut others) = (connect(agent, &kept).await?, connect(agent, &other).await?);
     http::get(&agent.http()?, "/primary").await?;
 
     suspend(&fleet, "kept").await?;
@@ -34,7 +34,7 @@ async fn a_suspension_and_a_fence_refuse_a_client_that_kept_its_password() -> Re
         ..Default::default()
     };
     fleet.api().tenants().resume_tenant(resume).await?;
-    open(agent, &kept).await?;
+    connect_once_named(&fleet, agent, "kept", &kept).await?;
 
     let fence = FenceGroupRequest {
         request_id: request_id(),
@@ -61,7 +61,7 @@ async fn a_suspension_and_a_fence_refuse_a_client_that_kept_its_password() -> Re
         ..Default::default()
     };
     fleet.api().groups().unfence_group(unfence).await?;
-    open(agent, &other).await?;
+    connect_once_named(&fleet, agent, "other", &other).await?;
     ensure_no_finding_ever(&fleet).await?;
     fleet.shutdown().await
 }
@@ -168,26 +168,23 @@ async fn a_standby_follows_tenants_changes_and_has_no_findings_once_promoted() -
 
 /// Returns once this member is the primary and the others follow it.
 pub async fn switch_over(fleet: &Fleet, to: &Agent) -> Result<()> {
-    until(
-        &format!("a switchover to {}", to.name()),
-        2 * TIMEOUT,
-        async || {
-            if fleet.wait_replicated(GROUP).await?.name() == to.name() {
-                return Ok(Some(()));
-            }
-            let request = ManageReplicationRequest {
-                request_id: request_id(),
-                group: GROUP.to_owned(),
-                action: Some(Action::Switchover(Switchover {
-                    to: to.name().to_owned(),
-                })),
-                ..Default::default()
-            };
-            fleet.api().groups().manage_replication(request).await?;
-            Ok(None)
-        },
-    )
-    .await
+    fleet.wait_replicated(GROUP).await?;
+    let request = ManageReplicationRequest {
+        request_id: request_id(),
+        group: GROUP.to_owned(),
+        action: Some(Action::Switchover(Switchover {
+            to: to.name().to_owned(),
+        })),
+        ..Default::default()
+    };
+    fleet.api().groups().manage_replication(request).await?;
+    let primary = fleet.wait_replicated(GROUP).await?.name();
+    ensure!(
+        primary == to.name(),
+        "{primary} is the primary, not {}",
+        to.name()
+    );
+    Ok(())
 }
 
 pub async fn onboard(fleet: &Fleet, slug: &str) -> Result<PgConnectOptions> {
@@ -235,6 +232,27 @@ async fn ensure_no_finding_ever(fleet: &Fleet) -> Result<()> {
 
 async fn connect(member: &Agent, login: &PgConnectOptions) -> sqlx::Result<PgConnection> {
     PgConnection::connect_with(&login.clone().port(member.postgres().port())).await
+}
+
+/// The first login after the registry has named the server must succeed.
+async fn connect_once_named(
+    fleet: &Fleet,
+    member: &Agent,
+    slug: &str,
+    login: &PgConnectOptions,
+) -> Result<()> {
+    let resolve = ResolveRequest {
+        claim: Some(Claim {
+            kind: claim::Kind::Slug as i32,
+            key: slug.to_owned(),
+        }),
+        ..Default::default()
+    };
+    until("the tenant to resolve", TIMEOUT, async || {
+        Ok(Some(fleet.api().resolver().resolve(resolve.clone()).await?))
+    })
+    .await?;
+    Ok(connect(member, login).await.map(drop)?)
 }
 
 async fn open(member: &Agent, login: &PgConnectOptions) -> Result<PgConnection> {

@@ -11,6 +11,7 @@ mod leader_change;
 mod membership;
 mod primary_loss;
 mod rejoin;
+mod slow_link;
 mod standby_loss;
 mod tenant_state;
 mod upkeep;

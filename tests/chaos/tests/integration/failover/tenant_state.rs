@@ -33,7 +33,7 @@ async fn an_onboarding_continues_on_the_new_primary() -> Result<()> {
         group.fleet.lose_host(primary.name())?;
         group.release()?;
         wait_done(&group.fleet, &operation).await?;
-        wait_admitted(&group, &login(&group.service, &domain(slug)).await?).await?;
+        write_as(&group, &login(&group.service, &domain(slug)).await?).await?;
     }
     group.finish().await
 }
@@ -58,7 +58,7 @@ async fn a_password_rotation_continues_on_the_new_primary() -> Result<()> {
         group.release()?;
         wait_done(&group.fleet, &response.into_inner().operation.unwrap()).await?;
         group.wait_failover(&primary).await?;
-        wait_admitted(&group, &login(&group.service, &domain(TENANT)).await?).await?;
+        write_as(&group, &login(&group.service, &domain(TENANT)).await?).await?;
         let primary = group.fleet.primary(GROUP).await?.name();
         ensure!(
             is_refused(&group, primary, &before, Ipv4Addr::LOCALHOST).await?,
@@ -76,7 +76,7 @@ async fn a_promoted_standby_enforces_an_allowlist_and_a_suspension_that_it_had_m
     }
     let listed = login(&group.service, &domain("listed")).await?;
     let suspended = login(&group.service, &domain("suspended")).await?;
-    wait_admitted(&group, &suspended).await?;
+    write_as(&group, &suspended).await?;
     allow_only(&group, OLD_CLIENT).await?;
     let primary = group.recover().await?;
     ensure!(!is_refused(&group, primary.name(), &listed, OLD_CLIENT).await?);
@@ -117,15 +117,12 @@ async fn allow_only(group: &LoadedGroup, client: Ipv4Addr) -> Result<()> {
 }
 
 /// Waits until this login can write on the primary.
-async fn wait_admitted(group: &LoadedGroup, login: &PgConnectOptions) -> Result<()> {
-    until("the tenant's write", TIMEOUT, async || {
-        let port = group.fleet.primary(GROUP).await?.postgres().port();
-        let mut session = PgConnection::connect_with(&login.clone().port(port)).await?;
-        let insert = sqlx::query("INSERT INTO note (hospital, text) VALUES ('test', '')");
-        insert.execute(&mut session).await?;
-        Ok(Some(()))
-    })
-    .await
+async fn write_as(group: &LoadedGroup, login: &PgConnectOptions) -> Result<()> {
+    let port = group.fleet.primary(GROUP).await?.postgres().port();
+    let mut session = PgConnection::connect_with(&login.clone().port(port)).await?;
+    let insert = sqlx::query("INSERT INTO note (hospital, text) VALUES ('test', '')");
+    insert.execute(&mut session).await?;
+    Ok(())
 }
 
 /// The member's first answer to this login from this address.

@@ -114,7 +114,7 @@ fn check_serving(resolution: &Resolution, reading: &StateRead, explanation: &[St
     }
     let state = match resolution.status {
         _ if resolution.is_changing_primary() => {
-            "without a primary: its group is electing one; try again shortly"
+            "without a primary: its group is electing one, or the primary has yet to admit it; try again shortly"
         }
         tenant::Status::Active => "without a writable endpoint: its group is fenced or not ready",
         status => status.as_str(),

@@ -1,0 +1,127 @@
+//! Keeps clients away from a primary until its agent confirms that PostgreSQL admits them.
+//!
+//! ```text
+//! promotion, unfence, resume ─► Opening ─► the agent rewrites pg_hba.conf ─► Confirm ─► the tenants resolve
+//! ```
+
+use imbl::OrdMap;
+use serde::{Deserialize, Serialize};
+
+use super::Group;
+use crate::ids::{Revision, Stamp, TenantId};
+use crate::refusal::Refusal;
+use crate::state::{Change, State};
+use crate::values::Name;
+use crate::version;
+
+/// Announced by an agent that confirms. Any other primary is named at once.
+pub const CAPABILITY: &str = "confirm_admission";
+
+/// What a group's primary has yet to confirm, each with the revision that asked for it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Opening {
+    /// All tenants, after a promotion or an unfence.
+    pub group: Option<Revision>,
+    /// Tenants that were resumed.
+    pub tenants: OrdMap<TenantId, Revision>,
+}
+
+/// The primary's PostgreSQL enforces an admission that is at least as new as this revision.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Confirm {
+    pub agent: Name,
+    pub revision: Revision,
+}
+
+impl Opening {
+    /// What the primary must confirm for all tenants to resolve.
+    pub fn newest(&self) -> Option<Revision> {
+        self.revisions().max()
+    }
+
+    /// Whether confirming this revision would let a tenant resolve.
+    pub fn is_advanced_by(&self, confirmed: Revision) -> bool {
+        self.revisions().any(|revision| revision <= confirmed)
+    }
+
+    fn revisions(&self) -> impl Iterator<Item = Revision> + '_ {
+        self.tenants.values().copied().chain(self.group)
+    }
+}
+
+/// What is awaited from a group's primary.
+pub fn of<'a>(state: &'a State, group: &Group) -> Option<&'a Opening> {
+    state.openings.get(&group.name).filter(|_| confirms(state, group))
+}
+
+/// Whether the primary may still refuse this tenant.
+pub fn is_awaited(state: &State, group: &Group, tenant: &TenantId) -> bool {
+    of(state, group).is_some_and(|opening| opening.group.is_some() || opening.tenants.contains_key(tenant))
+}
+
+/// Call when a group gets a new primary, or its fence is lifted.
+pub(crate) fn await_group(state: &mut State, group: &Name) {
+    begin(state, group, |opening, revision| opening.group = Some(revision));
+}
+
+/// Call when a tenant is resumed.
+pub(crate) fn await_tenant(state: &mut State, id: &TenantId) -> Result<(), Refusal> {
+    let group = state.tenant(id)?.placement.group.clone();
+    begin(state, &group, |opening, revision| {
+        opening.tenants.insert(id.clone(), revision);
+    });
+    Ok(())
+}
+
+/// Lets the tenants resolve that the primary now admits.
+pub fn confirm(state: &mut State, at: Stamp, order: Confirm) -> Result<Change, Refusal> {
+    let Some(mut group) = state.group_of_agent(&order.agent).cloned() else {
+        return Err(Refusal::GroupNotFound(format!("of agent {}", order.agent)));
+    };
+    group.check_primary(state, &order.agent)?;
+    let name = group.name.clone();
+    let mut opening = state.openings.get(&name).cloned().unwrap_or_default();
+    if !opening.is_advanced_by(order.revision) {
+        return Ok(Change::none());
+    }
+    // Watches and caches notice a new resolution by the revision of its group or tenant.
+    if opening
+        .group
+        .take_if(|revision| *revision <= order.revision)
+        .is_some()
+    {
+        group.modified = state.revision.next();
+        state.groups.insert(name.clone(), group);
+    }
+    for (id, revision) in std::mem::take(&mut opening.tenants) {
+        if revision > order.revision {
+            opening.tenants.insert(id, revision);
+        } else if state
+            .tenant(&id)
+            .is_ok_and(|tenant| tenant.placement.group == name)
+        {
+            state.edit_tenant(&id, at, |_| Ok(()))?;
+        }
+    }
+    match opening.newest() {
+        Some(_) => state.openings.insert(name.clone(), opening),
+        None => state.openings.remove(&name),
+    };
+    Ok(Change::group(&name))
+}
+
+fn begin(state: &mut State, name: &Name, add: impl FnOnce(&mut Opening, Revision)) {
+    if state.groups.get(name).is_some_and(|group| confirms(state, group)) {
+        let mut opening = state.openings.get(name).cloned().unwrap_or_default();
+        add(&mut opening, state.revision.next());
+        state.openings.insert(name.clone(), opening);
+    }
+}
+
+fn confirms(state: &State, group: &Group) -> bool {
+    let primary = group.primary_member();
+    state.cluster.version >= version::CHECKED_RESTORES
+        && primary.is_some_and(|member| member.facts.steps.contains(CAPABILITY))
+}

@@ -1,0 +1,95 @@
+//! A primary is named only once it has confirmed that it admits a tenant.
+
+use reeve_domain::replication::commands::Action;
+use reeve_domain::{Actor, Applied, Command, Event, Revision, TenantId, resolve};
+
+use crate::fixture::standbys::{confirm_admission, elect, manage};
+use crate::fixture::{TestCluster, name};
+
+fn world(has_standbys: bool) -> TestCluster {
+    let mut world = TestCluster::with_regions(&["vn"]);
+    for (serial, slug) in [(1, "one"), (2, "two")] {
+        world.create(serial, slug, "vn", None);
+        world.finish(&world.operation(serial));
+    }
+    if has_standbys {
+        world.with_standbys()
+    } else {
+        world
+    }
+}
+
+/// For each tenant, whether it resolves. One that does not must be worth waiting for.
+fn serving(world: &TestCluster) -> [bool; 2] {
+    [1, 2].map(|serial| {
+        let resolution = resolve::of(&world.state, &world.state.tenants[&TenantId::from_random(serial)]);
+        assert_ne!(resolution.serves(), resolution.is_changing_primary());
+        resolution.serves()
+    })
+}
+
+fn confirm(world: &mut TestCluster, agent: &str, revision: Revision) -> Applied {
+    world.say_as(Actor::Pilot, confirm_admission(agent, revision))
+}
+
+/// The tenants that watchers learn of as serving, with a revision that replaces what they have cached.
+fn announced(applied: &Applied) -> usize {
+    let is_new =
+        |event: &&Event| matches!(event, Event::Resolves(r) if r.serves() && r.modified == applied.revision);
+    applied.events.iter().filter(is_new).count()
+}
+
+#[test]
+fn a_new_primary_is_named_once_it_has_confirmed_its_own_promotion() {
+    let mut world = world(true);
+    world.announce_current_agents();
+    let before = world.advance(elect()).revision;
+    let promoted = world.promote().revision;
+    assert!(confirm(&mut world, "vn-1", promoted).outcome.is_err());
+    assert!(confirm(&mut world, "vn-9", promoted).outcome.is_err());
+    assert!(confirm(&mut world, "vn-2", before).record.is_none());
+    assert_eq!(serving(&world), [false, false]);
+    assert_eq!(announced(&confirm(&mut world, "vn-2", promoted)), 2);
+    assert!(serving(&world) == [true, true] && world.state.openings.is_empty());
+}
+
+#[test]
+fn a_resume_and_an_unfence_wait_for_their_own_confirmation() {
+    for has_standbys in [false, true] {
+        let mut world = world(has_standbys);
+        world.announce_current_agents();
+        let first = world.suspend_and_resume(1).revision;
+        assert_eq!(serving(&world), [false, true]);
+        let claim = &world.state.tenants[&TenantId::from_random(1)].claims[0];
+        assert!(
+            resolve::explain(&world.state, claim)
+                .join("; ")
+                .contains("NOT ADMITTED")
+        );
+        let second = world.suspend_and_resume(2).revision;
+        assert_eq!(announced(&confirm(&mut world, "vn-1", first)), 1);
+        assert_eq!(serving(&world), [true, false]);
+
+        world.say(Command::FenceGroup { group: name("vn-1") });
+        let unfenced = world.say(Command::UnfenceGroup { group: name("vn-1") }).revision;
+        confirm(&mut world, "vn-1", second);
+        assert_eq!(serving(&world), [false, false]);
+        confirm(&mut world, "vn-1", unfenced);
+        world.say(Command::UnfenceGroup { group: name("vn-1") });
+        assert_eq!(serving(&world), [true, true]);
+    }
+}
+
+#[test]
+fn an_older_agent_is_not_waited_for_and_gets_no_short_lease() {
+    let mut world = world(true);
+    world.suspend_and_resume(1);
+    assert!(serving(&world) == [true, true] && world.state.openings.is_empty());
+    let refused = world.say(manage(Action::SetLease { length_ms: 1_000 })).outcome;
+    assert!(format!("{refused:?}").contains("upgrade it first"), "{refused:?}");
+
+    world.announce_current_agents();
+    world.suspend_and_resume(1);
+    world.report_member("vn-1", |_| {});
+    assert_eq!(serving(&world), [true, true], "after a downgrade");
+}

@@ -1,0 +1,81 @@
+//! Commits a primary's confirmation that it admits tenants, and lets a resume or an unfence wait for it.
+
+use std::time::Duration;
+
+use reeve_domain::group::{Group, opening};
+use reeve_domain::values::Name;
+use reeve_domain::{Command, Revision, State};
+use reeve_proto::v1::{ReplicationPhase, ReplicationStatus};
+use tokio::time::{Instant, timeout, timeout_at};
+use tracing::debug;
+
+use crate::api::context::{HandlerContext, ProposalOutcome};
+use crate::api::middleware::admission::AdmittedCall;
+use crate::policy;
+
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
+/// A slow disk must not hold up the answer that renews a lease for longer.
+const CALLER_WAIT_MAX: Duration = Duration::from_millis(100);
+const CONFIRMATION_WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// Commits what an agent has confirmed, if anything waits for that. After a failure, its next report repeats this.
+pub(super) async fn confirm(
+    ctx: &HandlerContext,
+    state: &State,
+    group: &Group,
+    agent: &Name,
+    revision: Revision,
+) {
+    let is_due = opening::of(state, group).is_some_and(|opening| opening.is_advanced_by(revision));
+    if !is_due || !state.is_primary(group, agent) {
+        return;
+    }
+    let (node, agent) = (ctx.node.clone(), agent.clone());
+    let commit = tokio::spawn(async move {
+        let committed = async {
+            let permit = policy::for_controller(&node.consensus).await?;
+            let command = Command::ConfirmAdmission(opening::Confirm { agent, revision });
+            policy::propose(&node, permit, command, COMMIT_TIMEOUT).await
+        };
+        if let Err(error) = committed.await {
+            debug!(%error, "a primary's confirmation was not committed");
+        }
+    });
+    let _ = timeout(CALLER_WAIT_MAX, commit).await;
+}
+
+/// What this agent is asked to confirm, or 0.
+pub(super) fn awaited_from(state: &State, group: &Group, agent: &Name) -> u64 {
+    let awaited = opening::of(state, group).filter(|_| state.is_primary(group, agent));
+    awaited.and_then(opening::Opening::newest).unwrap_or_default().0
+}
+
+/// Waits until the primary admits what this change has opened, so that the caller can connect at once. The change
+/// stands either way, so an agent that does not answer is no error.
+pub(super) async fn wait(ctx: &HandlerContext, call: &AdmittedCall, outcome: &mut ProposalOutcome) {
+    let revision = outcome.revision;
+    let is_awaited = |state: &State| {
+        let mut openings = state.openings.values();
+        openings.any(|o| o.group == Some(revision) || o.tenants.values().any(|r| *r == revision))
+    };
+    let now = Instant::now();
+    let until = now + CONFIRMATION_WAIT_MAX.min(call.deadline.saturating_duration_since(now) / 2);
+    while is_awaited(&outcome.state) {
+        let newer = ctx.newer_than(outcome.state.revision);
+        if timeout_at(until, newer).await.is_err() {
+            return;
+        }
+        outcome.state = ctx.state();
+    }
+}
+
+/// For operators, a promotion lasts until the new primary admits tenants.
+pub(super) fn show(state: &State, group: &Group, status: &mut ReplicationStatus) {
+    let is_awaited = opening::of(state, group).is_some_and(|opening| opening.group.is_some());
+    let is_healthy = status.phase() == ReplicationPhase::Steady && status.blocker.is_empty();
+    if is_awaited && is_healthy && group.members.len() > 1 {
+        status.set_phase(ReplicationPhase::Promoting);
+        status.next_primary = group.primary.to_string();
+        status.blocker = format!("{} does not admit tenants yet", group.primary);
+    }
+}

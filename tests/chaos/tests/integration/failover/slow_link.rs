@@ -1,0 +1,158 @@
+//! Switchovers, clean stops and failovers while members replicate over 10 Mbit/s with 100 ms of delay.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use reeve_client::v1::manage_replication_request::{Action, Switchover};
+use reeve_client::v1::{Durability, promotion};
+use reeve_local::{ProxyMode, until};
+
+use super::fixture::{GROUP, LoadedGroup, Primary, TIMEOUT, builder};
+
+const SLOW: ProxyMode = ProxyMode::Slow {
+    bytes_per_second: 1_250_000,
+    delay: Duration::from_millis(100),
+};
+/// Longer than PostgreSQL's timeouts for streaming.
+const STALL: Duration = Duration::from_secs(7);
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_async_group_switches_over_through_a_stall_and_loses_nothing() -> Result<()> {
+    let group = LoadedGroup::start(builder().members(2)).await?;
+    set_durability(&group, Durability::Async).await?;
+    switch_over(&group).await?;
+    group.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn switchovers_and_clean_stops_lose_nothing_in_any_durability() -> Result<()> {
+    let group = LoadedGroup::start(builder()).await?;
+    for durability in [Durability::Async, Durability::Available, Durability::Strict] {
+        set_durability(&group, durability).await?;
+        switch_over(&group)
+            .await
+            .with_context(|| format!("switchover, {durability:?}"))?;
+        stop_agent(&group)
+            .await
+            .with_context(|| format!("clean stop, {durability:?}"))?;
+    }
+    group.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failed_primary_is_replaced_and_rejoins_and_a_standby_is_cloned() -> Result<()> {
+    let group = LoadedGroup::start(builder()).await?;
+    for fault in ["PostgreSQL killed", "host lost", "isolated"] {
+        let primary = group.recover().await?;
+        group.fleet.set_replication_links(SLOW);
+        group.wait_write().await?;
+        match fault {
+            "PostgreSQL killed" => primary.agent.postgres().kill9()?,
+            "host lost" => group.fleet.lose_host(primary.name())?,
+            _ => {
+                group.fleet.cut_from_registry(primary.name());
+                group.fleet.cut_from_peers(primary.name())?;
+            }
+        }
+        group.wait_failover(&primary).await.context(fault)?;
+        group.fleet.restore_host(primary.name())?;
+        group.fleet.set_replication_links(SLOW);
+        group.fleet.wait_replicated(GROUP).await.context(fault)?;
+    }
+
+    let standby = group.recover().await?.standbys[0].clone();
+    group.fleet.set_replication_links(SLOW);
+    group.manage(Action::Reinit(standby.name().to_owned())).await?;
+    let is_cloning =
+        |member: &reeve_client::v1::MemberReplication| !member.reinit_pending && !member.streaming;
+    group
+        .wait_member(standby.name(), "to begin its clone", is_cloning)
+        .await?;
+    stall(&group).await;
+    until("the clone", 5 * TIMEOUT, async || {
+        group.fleet.wait_replicated(GROUP).await.map(|_| Some(()))
+    })
+    .await?;
+    group.finish().await
+}
+
+/// On a fast link: a lease this short leaves no time for delay.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lease_of_one_second_never_leaves_two_writers() -> Result<()> {
+    let group = LoadedGroup::start(builder()).await?;
+    group
+        .manage(Action::SetLease(Duration::from_secs(1).try_into()?))
+        .await?;
+    for _ in 0..2 {
+        let primary = group.recover().await?;
+        group
+            .wait_status("the short lease", |status| status.lease_in_force_ms == 1_000)
+            .await?;
+        group.fleet.cut_from_registry(primary.name());
+        group.fleet.cut_from_peers(primary.name())?;
+        group.wait_failover(&primary).await?;
+        ensure!(!primary.is_running(), "{} still runs", primary.name());
+    }
+    group
+        .manage(Action::SetLease(Duration::from_secs(3).try_into()?))
+        .await?;
+    group.finish().await
+}
+
+async fn set_durability(group: &LoadedGroup, durability: Durability) -> Result<()> {
+    Ok(group.manage(Action::SetDurability(durability.into())).await?)
+}
+
+async fn stall(group: &LoadedGroup) {
+    group.fleet.set_replication_links(ProxyMode::Freeze);
+    tokio::time::sleep(STALL).await;
+    group.fleet.set_replication_links(SLOW);
+}
+
+async fn switch_over(group: &LoadedGroup) -> Result<()> {
+    let primary = group.recover().await?;
+    let to = primary.standbys[0].name().to_owned();
+    group.fleet.set_replication_links(SLOW);
+    group
+        .manage(Action::Switchover(Switchover { to: to.clone() }))
+        .await?;
+    stall(group).await;
+    let successor = group.wait_failover(&primary).await?;
+    ensure!(successor == to, "{successor} took over, not {to}");
+    check_handover(group, &primary, promotion::Cause::Switchover).await
+}
+
+async fn stop_agent(group: &LoadedGroup) -> Result<()> {
+    let primary = group.recover().await?;
+    group.fleet.set_replication_links(SLOW);
+    // The stop takes longer than `Agent::stop` waits.
+    primary.agent.begin_stop();
+    stall(group).await;
+    let successor = group.wait_failover(&primary).await?;
+    ensure!(successor != primary.name(), "no standby was promoted");
+    until("the agent to exit", TIMEOUT, async || {
+        Ok((!primary.agent.is_running()).then_some(()))
+    })
+    .await?;
+    check_handover(group, &primary, promotion::Cause::PrimaryStopped).await
+}
+
+/// Recovery checks that every acknowledged row is on every member.
+async fn check_handover(group: &LoadedGroup, old: &Primary, cause: promotion::Cause) -> Result<()> {
+    group.recover().await?;
+    let status = group.fleet.replication(GROUP).await?;
+    let mut changes = status.history.iter();
+    let last = changes.find(|change| change.from == old.name());
+    ensure!(last.is_some_and(|change| change.cause() == cause), "{status:?}");
+    ensure!(
+        status.members.iter().all(|member| member.diverged.is_none()),
+        "{status:?}"
+    );
+    let mut errors = group.writers.errors();
+    errors.retain(|error| error.contains("pg_hba.conf"));
+    ensure!(
+        errors.is_empty(),
+        "a primary that the registry named refused a login: {errors:?}"
+    );
+    Ok(())
+}

@@ -342,6 +342,16 @@ groups:
           description: It serves no reads and protects no commits.
           runbook_url: docs/runbooks/StandbyDown.md
 
+      - alert: RestartPending
+        expr: max by (job, group) (reeve_group_restart_pending) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: PostgreSQL of group {{ $labels.group }} was updated and needs a restart
+          description: Until then, PL/pgSQL and replication may fail to load.
+          runbook_url: docs/runbooks/RestartPending.md
+
       - alert: ReplicationSlotLost
         expr: max by (job, group, agent) (reeve_standby_slot_lost) == 1
         for: 1m

@@ -32,6 +32,27 @@ tests:
         alertname: StandbyDown
         exp_alerts: []
 
+  # An automatic restart after an update raises nothing. One that waits does.
+  - interval: 1m
+    input_series:
+      - series: 'reeve_group_restart_pending{job="reeve-registry", instance="n1", group="vn-1"}'
+        values: '3 1 stale _x7 3x10'
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: RestartPending
+        exp_alerts: []
+      - eval_time: 18m
+        alertname: RestartPending
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: reeve-registry
+              group: vn-1
+            exp_annotations:
+              summary: PostgreSQL of group vn-1 was updated and needs a restart
+              description: Until then, PL/pgSQL and replication may fail to load.
+              runbook_url: docs/runbooks/RestartPending.md
+
   # The only standby's host is lost, and later its slot. That is no critical alert.
   - interval: 1m
     input_series:

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::Registry;
-use reeve_domain::group::failover;
+use reeve_domain::group::{failover, updates};
 use reeve_domain::replication::{Blocker, Cause, Decision, plan};
 use reeve_domain::{Stamp, State};
 use reeve_proto::convert::replication::status;
@@ -21,6 +21,7 @@ pub struct ReplicationMetrics {
     pub(super) streaming: GaugeTable<2>,
     pub(super) lag_bytes: GaugeTable<2>,
     pub(super) slot_lost: GaugeTable<2>,
+    pub(super) restart_pending: GaugeTable<1>,
     failovers: Family<SingleLabel, Counter>,
 }
 
@@ -58,6 +59,11 @@ impl ReplicationMetrics {
                 to,
                 "standby_slot_lost",
                 "1 if the primary has removed WAL that a standby needs; leader only",
+            ),
+            restart_pending: add(
+                to,
+                "group_restart_pending",
+                "Members whose PostgreSQL was updated and has not restarted; absent while there is none",
             ),
             failovers: each(
                 to,
@@ -113,5 +119,10 @@ impl ReplicationMetrics {
         self.streaming.show(streaming);
         self.lag_bytes.show(lag_bytes);
         self.slot_lost.show(slot_lost);
+        let outdated = state.groups.values().filter_map(|group| {
+            let count = group.members.iter().filter(|m| updates::is_outdated(m)).count();
+            (count > 0).then(|| ([("group", group.name.to_string())], count as i64))
+        });
+        self.restart_pending.show(outdated.collect::<BTreeMap<_, _>>());
     }
 }

@@ -180,7 +180,11 @@ fn page() -> String {
     metrics.agent_last_audit.show(one("agent", "vn-1"));
     metrics.agent_last_heartbeat.show(one("agent", "vn-1"));
     let replication = &metrics.replication;
-    for gauge in [&replication.has_primary, &replication.can_fail_over] {
+    for gauge in [
+        &replication.has_primary,
+        &replication.can_fail_over,
+        &replication.restart_pending,
+    ] {
         gauge.show(one("group", "vn-1"));
     }
     for gauge in [

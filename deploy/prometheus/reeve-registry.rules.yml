@@ -320,6 +320,16 @@ groups:
           description: Its tenants cannot write. `reeve group get {{ $labels.group }}` shows what the failover waits for.
           runbook_url: docs/runbooks/GroupWithoutPrimary.md
 
+      - alert: CollationVersionsDiffer
+        expr: max by (job, group) (reeve_group_collations_differ) == 1
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: The members of group {{ $labels.group }} of {{ $labels.job }} may sort text differently
+          description: "A standby may give wrong results. `reeve alert ls` shows each member's version."
+          runbook_url: docs/runbooks/CollationVersionsDiffer.md
+
       - alert: NoSafeStandby
         expr: max by (job, group) (reeve_group_can_fail_over) == 0
         for: 2m

@@ -32,4 +32,5 @@ mod release_data;
 pub mod repair;
 pub mod replication;
 pub mod schema;
+mod software;
 pub mod steps;

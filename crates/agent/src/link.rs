@@ -35,6 +35,7 @@ use crate::postgres::Liveness;
 use crate::postgres::config::tuning::task::Tuner;
 use crate::records::RecordWriter;
 use crate::replication::Status;
+use crate::software::SoftwareReport;
 use crate::steps::kind::{RunsOn, StepKind, Timeout};
 
 const BEAT: Duration = Duration::from_secs(1);
@@ -58,6 +59,7 @@ pub struct Link {
     isolation: IsolationChecker,
     checker: HealthChecker,
     boot_id: String,
+    software: SoftwareReport,
     tuner: Tuner,
     replication: watch::Receiver<Status>,
     /// Reports that no node has acknowledged.
@@ -98,6 +100,7 @@ impl Link {
             checker,
             tuner,
             replication,
+            software: SoftwareReport::default(),
             boot_id: uuid::Uuid::new_v4().to_string(),
             unacknowledged: Arc::default(),
             running: Arc::default(),
@@ -125,6 +128,7 @@ impl Link {
 
     /// Keeps a session open for ever.
     pub async fn run(self) {
+        self.software.refresh(&self.executor).await;
         let mut backoff = Backoff::between(PAUSE_MIN, PAUSE_MAX);
         loop {
             let why = self.session(&mut backoff).await;
@@ -379,6 +383,7 @@ impl Link {
             schemas: Some(SchemaSupport { folders }),
             config: Some(convert::config_status(&self.tuner.status())),
             icu_locales: true,
+            software: self.software.current(&self.executor),
             replication: true,
             steps: [
                 StepKind::announced(),

@@ -93,6 +93,7 @@ pub mod join;
 pub mod layer;
 #[cfg(feature = "metrics")]
 mod metrics;
+mod offline;
 mod per_core;
 mod pools;
 mod request_id;

@@ -236,6 +236,13 @@ fn dispatch(state: &mut State, at: Stamp, entry: &Entry) -> Result<(Change, Answ
             let answer = Answer::Group(order.group.clone());
             Ok((group::policy::set(state, order)?, answer))
         }
+        Command::CordonGroup { group, cordoned } => {
+            Ok((group::cordon::set(state, &group, cordoned)?, Answer::Group(group)))
+        }
+        Command::SetOfflineLimit(order) => {
+            let answer = Answer::Group(order.group.clone());
+            Ok((group::offline::set(state, order)?, answer))
+        }
         Command::AdvanceReplication(order) => group::failover::advance(state, at, order).map(plain),
         Command::ManageReplication(order) => {
             let answer = Answer::Group(order.group.clone());
@@ -460,6 +467,9 @@ fn action_of(command: &Command) -> (String, String) {
         Command::UnfenceGroup { .. } => ("group.unfence", String::new()),
         Command::ConfirmAdmission(order) => ("group.confirm_admission", order.agent.to_string()),
         Command::UpdateGroupConfig(order) => ("group.configure", order.summary()),
+        Command::CordonGroup { cordoned: true, .. } => ("group.cordon", String::new()),
+        Command::CordonGroup { .. } => ("group.uncordon", String::new()),
+        Command::SetOfflineLimit(order) => ("group.offline", order.summary()),
         Command::RestartGroup { .. } => ("group.restart", String::new()),
         Command::SetGroupPolicy(order) => ("group.set_policy", order.summary()),
         Command::AdvanceReplication(order) => order.transition.summary(),

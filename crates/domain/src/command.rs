@@ -88,6 +88,11 @@ pub enum Command {
     RestartGroup {
         group: Name,
     },
+    CordonGroup {
+        group: Name,
+        cordoned: bool,
+    },
+    SetOfflineLimit(crate::group::offline::Set),
     AdvanceReplication(replication::Advance),
     ManageReplication(replication::commands::Manage),
     Backup(backup::Command),

@@ -140,6 +140,17 @@ pub fn since(command: &Command) -> u32 {
         Command::Backup(order) if differences::are_accepted_by(order) => CHECKED_RESTORES,
         Command::ReportStep(report) if differences::are_in(report.result.as_ref()) => CHECKED_RESTORES,
         Command::Backup(backup::Command::Remove(_)) => CHECKED_RESTORES,
+        Command::Backup(backup::Command::MoveBack(_)) => CHECKED_RESTORES,
+        Command::CordonGroup { .. } | Command::SetOfflineLimit(_) => CHECKED_RESTORES,
+        Command::ReportMember(order) if order.facts.software.is_some() => CHECKED_RESTORES,
+        Command::ReportAlerts(order)
+            if order
+                .raised
+                .iter()
+                .any(|a| a.kind == alert::Kind::CollationVersionsDiffer) =>
+        {
+            CHECKED_RESTORES
+        }
         Command::DeleteTenant(order) if order.skip_drill => CHECKED_RESTORES,
         Command::ReportAlerts(order) if order.raised.iter().any(|a| a.kind == alert::Kind::RestoreFailed) => {
             CHECKED_RESTORES
@@ -274,6 +285,8 @@ pub fn name(command: &Command) -> &'static str {
         Command::UploadSchemaChunks(_) => "UploadSchemaChunks",
         Command::PushSchema(_) => "PushSchema",
         Command::UpdateGroupConfig(_) => "UpdateGroupConfig",
+        Command::CordonGroup { .. } => "CordonGroup",
+        Command::SetOfflineLimit(_) => "SetOfflineLimit",
         Command::RestartGroup { .. } => "RestartGroup",
         Command::SetGroupPolicy(_) => "SetGroupPolicy",
         Command::AdvanceReplication(_) => "AdvanceReplication",

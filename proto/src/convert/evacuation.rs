@@ -1,6 +1,7 @@
 //! Converts a group's drain or recovery.
 
 use reeve_domain::backup::evacuation::{Entry, Evacuation, Method, Plan, Progress};
+use reeve_domain::backup::upgrade::Check;
 use reeve_domain::operation::Status;
 use reeve_domain::values::Name;
 use reeve_domain::{State, stored_text};
@@ -14,6 +15,7 @@ pub fn evacuation(state: &State, group: &Name, from: &Evacuation) -> v1::Evacuat
     let (kind, to) = match &from.plan {
         Plan::Drain { to, .. } => (v1::evacuation::Kind::Drain, to.as_ref()),
         Plan::Recover(recovery) => (v1::evacuation::Kind::Recover, Some(&recovery.to)),
+        Plan::Upgrade(upgrade) => (v1::evacuation::Kind::Upgrade, Some(&upgrade.to)),
     };
     let running = from.tenants.iter().filter(|e| e.progress == Progress::Running);
     let mut operations = running.filter_map(|entry| state.operations.get(entry.operation.as_ref()?));
@@ -25,13 +27,27 @@ pub fn evacuation(state: &State, group: &Name, from: &Evacuation) -> v1::Evacuat
         actor: from.actor.clone(),
         create_time: Some(time::timestamp(from.started)),
         end_time: from.ended.map(time::timestamp),
-        tenants: from.tenants.iter().map(|entry| tenant(from, entry)).collect(),
+        tenants: from
+            .tenants
+            .iter()
+            .enumerate()
+            .map(|(index, entry)| tenant(from, index, entry))
+            .collect(),
+        checks: from.checks.iter().map(check).collect(),
         per_tenant_reason: from.why_not_server.clone().unwrap_or_default(),
         stuck_operation_id: stuck.map(|o| o.id.to_string()).unwrap_or_default(),
     }
 }
 
-fn tenant(evacuation: &Evacuation, from: &Entry) -> v1::EvacuatedTenant {
+fn check(from: &Check) -> v1::evacuation::Check {
+    v1::evacuation::Check {
+        name: from.name.clone(),
+        warning: from.is_warning,
+        detail: from.detail.clone(),
+    }
+}
+
+fn tenant(evacuation: &Evacuation, index: usize, from: &Entry) -> v1::EvacuatedTenant {
     let (state, reason, error) = match (&from.progress, &evacuation.stopped) {
         (Progress::Waiting, Some(why)) => (WireState::Skipped, "", why.clone()),
         (Progress::Waiting, None) => (WireState::Waiting, "", String::new()),
@@ -63,12 +79,17 @@ fn tenant(evacuation: &Evacuation, from: &Entry) -> v1::EvacuatedTenant {
         Method::Server => WireMethod::Server,
         Method::Archive => WireMethod::Archive,
         Method::Backup => WireMethod::Backup,
+        Method::Trial => WireMethod::Trial,
     };
     v1::EvacuatedTenant {
         tenant_id: from.tenant.to_string(),
         slug: from.slug.to_string(),
         state: state as i32,
         method: method as i32,
+        wave: match &evacuation.plan {
+            Plan::Upgrade(upgrade) => upgrade.wave(index),
+            Plan::Drain { .. } | Plan::Recover(_) => 0,
+        },
         to_group: from.to.as_ref().map(ToString::to_string).unwrap_or_default(),
         operation_id: from
             .operation

@@ -55,12 +55,20 @@ pub fn group(state: &State, group: &Group, liveness: &AgentLiveness, now: Stamp)
         .group_configs
         .get(&group.name)
         .map(|config| &config.maintenance);
+    let site = state.offline_sites.get(&group.name);
     v1::Group {
         name: group.name.to_string(),
         region: group.region.to_string(),
         class: super::tenant::class(group.class) as i32,
         epoch: group.epoch.0,
         fenced: group.fenced,
+        cordoned: state.cordoned.contains(&group.name),
+        offline_limit: site.map(|site| time::duration(std::time::Duration::from_millis(site.limit_ms))),
+        offline_services: site
+            .iter()
+            .flat_map(|site| &site.services)
+            .map(ToString::to_string)
+            .collect(),
         primary: group.primary.to_string(),
         members: members.collect(),
         databases: state.databases_in(&group.name) as u32,

@@ -19,6 +19,7 @@ mod record;
 pub mod replication;
 mod resolution;
 mod schema;
+mod software;
 mod step_input;
 mod tenant;
 mod text;

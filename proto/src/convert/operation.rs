@@ -27,6 +27,7 @@ pub fn operation(from: &Operation, waits_for: String) -> v1::Operation {
         Kind::Export => v1::operation::Kind::Export,
         Kind::Migrate => v1::operation::Kind::Migrate,
         Kind::CheckDrift => v1::operation::Kind::CheckDrift,
+        Kind::TrialLoad => v1::operation::Kind::TrialLoad,
         Kind::Move => v1::operation::Kind::Move,
     };
     let backup = from.backups().first().filter(|_| from.kind != Kind::Expire);

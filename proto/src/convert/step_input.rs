@@ -55,6 +55,14 @@ pub(super) fn input(state: &State, operation: &Operation, goal: Goal) -> Option<
             state.tenants.get(&operation.tenant)?,
         )),
         (Task::Move(task), _) => move_input(state, operation, task, goal)?,
+        (Task::TrialLoad(trial), Goal::TakeBackup) => Input::TakeBackup(take_backup(state, &trial.take)),
+        (Task::TrialLoad(trial), Goal::LoadDatabase) => Input::LoadDatabase(v1::LoadDatabase {
+            accept_differences: trial.accept_differences,
+            ..load_backup(staged(), &trial.take.backup)
+        }),
+        (Task::TrialLoad(_), Goal::DropSideDatabase) => drop(vec![staged()]),
+        (Task::MoveBack(task), Goal::CompareBackup) => Input::CompareBackup(backup_ref(&task.backup)),
+        (Task::MoveBack(task), _) => arrival_input(operation, &task.backup, task.accept_differences, goal)?,
         (Task::Restore(restore), _) => restore_input(state, operation, restore, goal)?,
         _ => return None,
     })
@@ -125,19 +133,30 @@ fn restore_server(state: &State, operation: &Operation, server: &ServerRestore) 
 }
 
 fn move_input(state: &State, operation: &Operation, task: &Move, goal: Goal) -> Option<Input> {
-    let take = &task.take;
+    if goal != Goal::TakeBackup {
+        return arrival_input(operation, &task.take.backup, task.accept_differences, goal);
+    }
+    Some(Input::TakeBackup(v1::TakeBackup {
+        hash_rows: ![&task.from, &task.to]
+            .iter()
+            .all(|group| differences::is_supported(state, group)),
+        ..take_backup(state, &task.take)
+    }))
+}
+
+/// For the steps that put a backup in place on one group, and retire the database on another.
+fn arrival_input(
+    operation: &Operation,
+    source: &BackupRef,
+    accept_differences: bool,
+    goal: Goal,
+) -> Option<Input> {
     let database = backup::staged_database(&operation.tenant, &operation.id);
     let keep_as = backup::kept_database(&operation.tenant, &operation.id);
     Some(match goal {
-        Goal::TakeBackup => Input::TakeBackup(v1::TakeBackup {
-            hash_rows: ![&task.from, &task.to]
-                .iter()
-                .all(|group| differences::is_supported(state, group)),
-            ..take_backup(state, take)
-        }),
         Goal::LoadDatabase => Input::LoadDatabase(v1::LoadDatabase {
-            accept_differences: task.accept_differences,
-            ..load_backup(database, &take.backup)
+            accept_differences,
+            ..load_backup(database, source)
         }),
         Goal::SwapDatabase => Input::SwapDatabase(v1::SwapDatabase { database, keep_as }),
         Goal::RetireDatabase => Input::RetireDatabase(v1::RetireDatabase { keep_as }),

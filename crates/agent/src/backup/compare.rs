@@ -1,4 +1,4 @@
-//! Compares a loaded side database with what its backup recorded, as the dump role.
+//! Compares a database with what a backup recorded, as the dump role.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,6 @@ use futures::TryStreamExt;
 use reeve_proto::v1::DatabaseLoaded;
 use reeve_storage::backup::{Contents, Digest, Manifest, RowSet, Table};
 
-use super::SideDatabase;
 use super::contents::definitions;
 use super::contents::hash::{LargeObject, Sum};
 use super::contents::relations::{self, Relation, label};
@@ -31,10 +30,10 @@ impl Source<'_> {
     pub(super) async fn compare_rows(
         &self,
         context: &Context<'_>,
-        side: &SideDatabase<'_>,
+        database: &str,
         differences: &mut Differences,
     ) -> Result<DatabaseLoaded, Error> {
-        let mut snapshot = Snapshot::open(&Server::live(context.host), side.name()).await?;
+        let mut snapshot = Snapshot::open(&Server::live(context.host), database).await?;
         let relations = relations::list(&mut snapshot.session).await?;
         let rows = match self.recorded {
             Some(recorded) => {
@@ -85,7 +84,7 @@ impl Source<'_> {
     pub(super) async fn compare_definitions(
         &self,
         context: &Context<'_>,
-        side: &SideDatabase<'_>,
+        database: &str,
         differences: &mut Differences,
     ) -> Result<String, Error> {
         let (manifest, recorded) = match (self.manifest, self.recorded) {
@@ -93,7 +92,7 @@ impl Source<'_> {
             (Some(_), None) => return Ok("the row counts are the backup's".to_owned()),
             (None, _) => return Ok("every statement of the dump succeeded".to_owned()),
         };
-        let mut session = connect(&Server::live(context.host).options(DUMP_ROLE, side.name())).await?;
+        let mut session = connect(&Server::live(context.host).options(DUMP_ROLE, database)).await?;
         let found = definitions::read(&mut session).await?;
         let version: String = sqlx::query_scalar("SHOW server_version")
             .fetch_one(&mut session)

@@ -86,14 +86,14 @@ async fn load_into(
     };
     let mut about_indexes = Differences::default();
     let (mut loaded, indexes) = tokio::try_join!(
-        source.compare_rows(context, side, &mut differences),
+        source.compare_rows(context, side.name(), &mut differences),
         check_and_analyze(context, side, &mut session, restored, &mut about_indexes)
     )?;
     differences.append(about_indexes);
     let _ = session.close().await;
     side.drop_login().await?;
     let compared = source
-        .compare_definitions(context, side, &mut differences)
+        .compare_definitions(context, side.name(), &mut differences)
         .await?;
     for difference in differences.all() {
         warn!(

@@ -14,6 +14,7 @@ mod contents;
 mod differences;
 pub(crate) mod dump;
 mod load;
+mod lost_writes;
 mod program;
 mod restore;
 pub(crate) mod roles;
@@ -49,6 +50,7 @@ pub(crate) async fn forward(context: &Context<'_>) -> StepResult {
     match context.input {
         Some(Input::TakeBackup(order)) => take::take(services, context, order).await,
         Some(Input::VerifyBackup(backup)) => read_back(services, context, backup).await,
+        Some(Input::CompareBackup(backup)) => lost_writes::list(services, context, backup).await,
         Some(Input::DeleteBackups(order)) => delete(services, context, order).await,
         Some(Input::LoadDatabase(order)) => load::load(services, context, order).await,
         Some(Input::SwapDatabase(order)) => swap::swap(context, order).await,

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use reeve_client::{Credentials, JoinToken, KeyRequest, grpc::Api, join};
-use reeve_proto::v1::RenewRequest;
+use reeve_proto::v1::{RenewRequest, WhoAmIRequest};
 use tracing::{info, warn};
 use zeroize::Zeroizing;
 
@@ -24,7 +24,9 @@ pub struct IdentityFiles {
 /// Between two tries to renew.
 const RENEW_PAUSE: Duration = Duration::from_secs(30);
 /// The longest sleep between two looks at the clock, which can jump and does not stop for a suspended machine.
-const CLOCK_POLL: Duration = Duration::from_secs(60);
+const CLOCK_POLL: Duration = Duration::from_secs(10);
+/// A certificate holds whole seconds.
+const ROUNDING: Duration = Duration::from_secs(2);
 /// Says that every file of a swap is on disk.
 const SWAP: &str = "swap";
 
@@ -213,7 +215,8 @@ impl IdentityFiles {
         ))
     }
 
-    /// Renews at half of the certificate's life, and at once while PostgreSQL's holds other names than it must; for ever.
+    /// Renews at half of the certificate's life, and at once while PostgreSQL's holds other names than it must or the
+    /// site needs a longer one to work offline; for ever.
     pub async fn keep_fresh(
         self,
         api: Api,
@@ -223,11 +226,20 @@ impl IdentityFiles {
     ) {
         crate::mutant::panic_if_active(crate::mutant::PANIC_IN_RENEWAL);
         let mut has_failed = false;
+        // Near the end of the issuing CA no renewal gives the full lifetime, so each value is tried once.
+        let mut renewed_for = None;
         loop {
             let left = until_half_life(&credentials, SystemTime::now());
-            if !has_failed && names.are_held() && !left.is_zero() {
+            let is_due = has_failed || !names.are_held() || left.is_zero();
+            if !is_due {
                 tokio::time::sleep(left.min(CLOCK_POLL)).await;
-                continue;
+                let wanted = offline_lifetime(&api)
+                    .await
+                    .filter(|wanted| lifetime(&credentials) + ROUNDING < *wanted);
+                if wanted.is_none() || wanted == renewed_for {
+                    continue;
+                }
+                renewed_for = wanted;
             }
             let renewed = self.renew(&api, &credentials, &host, &names).await;
             has_failed = renewed.is_err();
@@ -235,7 +247,7 @@ impl IdentityFiles {
                 Ok(()) => info!("certificates renewed"),
                 Err(error) => warn!(error = %chain(error), "certificates were not renewed; trying again"),
             }
-            tokio::time::sleep(RENEW_PAUSE).await;
+            tokio::time::sleep(RENEW_PAUSE.min(lifetime(&credentials) / 6)).await;
         }
     }
 
@@ -278,6 +290,19 @@ impl IdentityFiles {
         names.read(&renewed.postgres_certificate_chain_pem);
         Ok(())
     }
+}
+
+/// The lifetime that the registry gives this agent's certificates, if its site is to work offline.
+async fn offline_lifetime(api: &Api) -> Option<Duration> {
+    let response = api.access().who_am_i(WhoAmIRequest {}).await.ok()?;
+    Duration::try_from(response.into_inner().certificate_lifetime?).ok()
+}
+
+fn lifetime(credentials: &Credentials) -> Duration {
+    credentials
+        .not_after()
+        .duration_since(credentials.issued())
+        .unwrap_or(Duration::MAX / 2)
 }
 
 fn until_half_life(credentials: &Credentials, now: SystemTime) -> Duration {

@@ -24,6 +24,7 @@ use std::sync::atomic::AtomicBool;
 
 use reeve_client::grpc::Api;
 
+pub(crate) use self::pgbackrest::check_program as check_pgbackrest;
 pub(crate) use self::wal::{archive_settings, stop_archiving};
 use crate::postgres::{Error, Instance};
 

@@ -27,6 +27,18 @@ pub(super) struct PgBackRest {
     pub(super) folder: PathBuf,
 }
 
+/// The version of pgBackRest, if it is installed and supports this PostgreSQL.
+pub(crate) async fn check_program(host: &Instance) -> Result<[u32; 3], Error> {
+    let output = program(host).arg("version").output().await?;
+    if !output.status.success() {
+        return Err(unsupported(
+            "pgbackrest is not on the agent's PATH; install the package pgbackrest. Per-tenant backups continue",
+        ));
+    }
+    let postgres = host.major_version().await?.parse().unwrap_or(0);
+    config::check_version(&String::from_utf8_lossy(&output.stdout), postgres)
+}
+
 impl PgBackRest {
     /// Checks the program's version, and writes the configuration. Sends no request to the store.
     pub(super) async fn configure(
@@ -34,14 +46,7 @@ impl PgBackRest {
         repository: &WalRepository,
         folder: PathBuf,
     ) -> Result<PgBackRest, Error> {
-        let output = program(host).arg("version").output().await?;
-        if !output.status.success() {
-            return Err(unsupported(
-                "pgbackrest is not on the agent's PATH; install the package pgbackrest. Per-tenant backups continue",
-            ));
-        }
-        let postgres = host.major_version().await?.parse().unwrap_or(0);
-        let version = config::check_version(&String::from_utf8_lossy(&output.stdout), postgres)?;
+        let version = check_program(host).await?;
         let text = config::render(repository, host.settings(), &folder, version)?;
         host.make_work_folder("point-in-time recovery")?;
         host.make_owned_folder(&folder, 0o700)?;

@@ -153,6 +153,7 @@ fn spec_of(goal: Goal) -> Option<StepSpec> {
         Goal::CheckDrift => (Shadow, NoProgress, Primary, true, ReadBothWays),
         Goal::TakeBackup => (Operation, NoProgress, AnyMember, false, Unused),
         Goal::VerifyBackup => (Operation, NoProgress, Primary, false, Unused),
+        Goal::CompareBackup => (Operation, NoProgress, Primary, false, Unused),
         Goal::DeleteBackups => (Operation, NoProgress, Primary, false, Unused),
         Goal::ExportDatabase => (Operation, NoProgress, Primary, false, Unused),
         Goal::LoadDatabase => (Operation, NoProgress, Primary, true, Read),

@@ -169,6 +169,7 @@ pub async fn forward(goal: Goal, context: &Context<'_>) -> StepResult {
         Goal::ProveAbsence => absence::prove(context).await,
         Goal::TakeBackup
         | Goal::VerifyBackup
+        | Goal::CompareBackup
         | Goal::DeleteBackups
         | Goal::LoadDatabase
         | Goal::SwapDatabase
@@ -205,6 +206,7 @@ pub async fn undo(goal: Goal, context: &Context<'_>) -> StepResult {
         Goal::ProveAbsence => absence::prove(context).await,
         Goal::TakeBackup
         | Goal::VerifyBackup
+        | Goal::CompareBackup
         | Goal::DeleteBackups
         | Goal::LoadDatabase
         | Goal::SwapDatabase

@@ -16,21 +16,21 @@ use crate::session::Session;
 
 const POLL: Duration = Duration::from_millis(300);
 
-/// Show a group's running or last drain or recovery, tenant by tenant
+/// Show a group's running or last drain, upgrade or recovery, tenant by tenant
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  reeve group progress vn-1\n  reeve group progress vn-1 -o json")]
 pub struct Progress {
-    /// The group that is drained or recovered
+    /// The group that is drained, upgraded or recovered
     group: String,
 }
 
-/// Stop a group's drain or recovery; tenants that have started continue
+/// Stop a group's drain, upgrade or recovery; tenants that have started continue
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  reeve group cancel vn-1\n\nThe restore of a whole server is undone, until the target's server has been replaced. After that the recovery cannot be cancelled."
 )]
 pub struct Cancel {
-    /// The group that is drained or recovered
+    /// The group that is drained, upgraded or recovered
     group: String,
     #[command(flatten)]
     trial: DryRunArgs,
@@ -98,7 +98,13 @@ async fn poll(session: &Session, mut evacuation: Evacuation) -> Result<Evacuatio
     let (mut reported, mut is_answered) = (BTreeMap::new(), true);
     loop {
         for tenant in &evacuation.tenants {
+            let is_trial = tenant.method() == v1::evacuated_tenant::Method::Trial;
             let line = match tenant.state() {
+                State::Running if is_trial => format!(
+                    "trial load on {} (reeve op watch {})",
+                    tenant.to_group, tenant.operation_id
+                ),
+                State::Done if is_trial => "the trial load passed".to_owned(),
                 State::Waiting | State::Skipped => continue,
                 State::Running => format!(
                     "started, to {} (reeve op watch {})",
@@ -175,7 +181,16 @@ pub(super) struct View {
     /// Empty while it runs.
     end_time: String,
     per_tenant_reason: String,
+    /// Of an upgrade.
+    checks: Vec<CheckView>,
     tenants: Vec<TenantView>,
+}
+
+#[derive(Serialize)]
+struct CheckView {
+    name: String,
+    warning: bool,
+    detail: String,
 }
 
 #[derive(Serialize)]
@@ -183,6 +198,8 @@ struct TenantView {
     tenant: String,
     state: String,
     method: String,
+    /// 0 unless it is an upgrade.
+    wave: u32,
     to: String,
     operation: String,
     data_time: String,
@@ -195,14 +212,21 @@ impl From<Evacuation> for View {
             tenant: tenant.slug.clone(),
             state: plain(tenant.state().as_str_name(), "STATE_"),
             method: method_of(tenant),
+            wave: tenant.wave,
             to: tenant.to_group.clone(),
             operation: tenant.operation_id.clone(),
             data_time: time(tenant.data_time),
             error: error_of(tenant),
         };
+        let check = |check: &v1::evacuation::Check| CheckView {
+            name: check.name.clone(),
+            warning: check.warning,
+            detail: check.detail.clone(),
+        };
         View {
             kind: plain(from.kind().as_str_name(), "KIND_"),
             tenants: from.tenants.iter().map(tenant).collect(),
+            checks: from.checks.iter().map(check).collect(),
             create_time: time(from.create_time),
             end_time: time(from.end_time),
             group: from.group,
@@ -227,6 +251,11 @@ impl Show for View {
                 &one.to,
                 &one.error,
                 &one.operation,
+                &if one.wave == 0 {
+                    String::new()
+                } else {
+                    one.wave.to_string()
+                },
             ]
             .map(String::clone)
             .to_vec()
@@ -238,6 +267,7 @@ impl Show for View {
             col("TO"),
             wrap("ERROR"),
             wide("OPERATION"),
+            wide("WAVE"),
         ];
         let end = match self.end_time.as_str() {
             "" => "is running".to_owned(),
@@ -249,8 +279,20 @@ impl Show for View {
             self.group,
             to_the_second(&self.create_time)
         );
-        table(head, self.tenants.iter().map(row))
+        let tenants = table(head, self.tenants.iter().map(row))
             .or(&format!("{} had no tenants", self.group))
-            .over(summary)
+            .over(summary);
+        if self.checks.is_empty() {
+            return tenants;
+        }
+        let check = |one: &CheckView| {
+            let result = if one.warning { "warning" } else { "ok" };
+            vec![one.name.clone(), result.to_owned(), one.detail.clone()]
+        };
+        table(
+            [col("CHECK"), col("RESULT"), wrap("DETAIL")],
+            self.checks.iter().map(check),
+        )
+        .and(tenants)
     }
 }

@@ -6,6 +6,7 @@ pub(crate) mod export;
 mod extract;
 pub(crate) mod hold;
 pub(crate) mod import;
+pub(crate) mod move_back;
 mod policy;
 pub(crate) mod recover;
 pub(crate) mod relocate;
@@ -15,6 +16,7 @@ mod restore_server;
 mod store;
 mod store_check;
 pub(crate) mod transfer;
+pub(crate) mod upgrade;
 mod views;
 pub(crate) mod window;
 

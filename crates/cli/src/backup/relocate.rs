@@ -45,7 +45,7 @@ pub struct Move {
 /// Move all tenants of a group to other groups, one after the other
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve group drain vn-1 --dry-run\n  reeve group drain vn-1 --to vn-3\n\nEach tenant's writes are refused while it is copied; see `reeve tenant move`. The registry does the work, and continues if this command exits. Run it again to retry tenants that failed. New tenants are still placed on the group until it is fenced."
+    after_help = "Examples:\n  reeve group drain vn-1 --dry-run\n  reeve group drain vn-1 --to vn-3\n\nEach tenant's writes are refused while it is copied; see `reeve tenant move`. The registry does the work, and continues if this command exits. Run it again to retry tenants that failed. New tenants are still placed on the group unless it is cordoned."
 )]
 pub struct Drain {
     /// The group's name

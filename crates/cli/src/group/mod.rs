@@ -1,9 +1,11 @@
 //! `reeve group`: shows and manages groups of PostgreSQL instances.
 
 mod config;
+mod cordon;
 mod dismiss;
 mod lease;
 mod manage;
+mod offline;
 mod policy;
 mod promote;
 mod restart;
@@ -62,6 +64,14 @@ enum Verb {
     DismissWal(dismiss::DismissWal),
     SetMember(policy::SetMember),
     Maintenance(policy::Maintenance),
+    /// Stop placing and moving tenants onto a group; those that it has are served as before
+    #[command(after_help = "Examples:\n  reeve group cordon vn-1 --reason 'to be replaced'")]
+    Cordon(cordon::Cordon),
+    /// Let a cordoned group take new tenants again
+    #[command(after_help = "Examples:\n  reeve group uncordon vn-1")]
+    Uncordon(cordon::Cordon),
+    Offline(offline::Offline),
+    Upgrade(crate::backup::upgrade::Upgrade),
     Drain(crate::backup::relocate::Drain),
     Recover(crate::backup::recover::Recover),
     Progress(crate::backup::evacuation::Progress),
@@ -119,6 +129,10 @@ pub async fn run(group: Group, session: &Session) -> Result<(), Failure> {
         Verb::DismissWal(args) => dismiss::run(args, session).await,
         Verb::SetMember(args) => policy::set_member(args, session).await,
         Verb::Maintenance(args) => policy::maintenance(args, session).await,
+        Verb::Cordon(args) => cordon::run(args, true, session).await,
+        Verb::Uncordon(args) => cordon::run(args, false, session).await,
+        Verb::Offline(args) => offline::run(args, session).await,
+        Verb::Upgrade(args) => crate::backup::upgrade::run(args, session).await,
         Verb::Drain(args) => crate::backup::relocate::drain(args, session).await,
         Verb::Recover(args) => crate::backup::recover::run(args, session).await,
         Verb::Progress(args) => crate::backup::evacuation::progress(args, session).await,

@@ -52,7 +52,7 @@ const LISTING: [&str; 9] = [
 ];
 
 /// What shows one thing.
-const SHOWING: [&str; 78] = [
+const SHOWING: [&str; 83] = [
     "tenant create",
     "tenant get",
     "tenant status",
@@ -77,6 +77,10 @@ const SHOWING: [&str; 78] = [
     "group get",
     "group fence",
     "group unfence",
+    "group cordon",
+    "group uncordon",
+    "group offline",
+    "tenant move-back",
     "group switchover",
     "group failover",
     "group pause",

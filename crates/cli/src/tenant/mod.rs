@@ -55,6 +55,7 @@ enum Verb {
     Delete(delete::Delete),
     Undelete(backup::restore::Undelete),
     Move(backup::relocate::Move),
+    MoveBack(backup::move_back::MoveBack),
     /// Put a tenant under a legal hold: it cannot be deleted, and none of its backups expires
     #[command(after_help = "Examples:\n  reeve tenant hold cho-ray --reason 'case 2026/114'")]
     Hold(backup::hold::Hold),
@@ -121,6 +122,7 @@ pub async fn run(tenant: Tenant, session: &Session) -> Result<(), Failure> {
         Verb::Resume(args) => suspend::resume(args, session).await,
         Verb::Delete(args) => delete::run(args, session).await,
         Verb::Move(args) => backup::relocate::run(args, session).await,
+        Verb::MoveBack(args) => backup::move_back::run(args, session).await,
         Verb::Undelete(args) => backup::restore::undelete(args, session).await,
         Verb::Hold(args) => backup::hold::run(args, true, session).await,
         Verb::Unhold(args) => backup::hold::run(args, false, session).await,

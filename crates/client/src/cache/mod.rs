@@ -264,6 +264,17 @@ impl Cache {
         self.writing.lock().watched
     }
 
+    /// The tenants that pass a filter, and up to when the watch has confirmed them. `None` until a listing is complete.
+    pub fn watched_tenants(
+        &self,
+        filter: impl Fn(&Resolution) -> bool,
+    ) -> Option<(Vec<Arc<Resolution>>, Instant)> {
+        let writing = self.writing.lock();
+        let confirmed = self.confirmed_at().filter(|_| writing.watched > 0)?;
+        let tenants = writing.tenants.all().filter(|one| filter(one));
+        Some((tenants.cloned().collect(), confirmed))
+    }
+
     /// How many claims are remembered, those of nobody among them.
     #[cfg(feature = "metrics")]
     pub fn len(&self) -> usize {
@@ -272,7 +283,6 @@ impl Cache {
     }
 
     /// Up to when the watch vouches for what it guards.
-    #[cfg(feature = "metrics")]
     pub fn confirmed_at(&self) -> Option<Instant> {
         let nanos = u64::try_from(self.vouched()?.0).unwrap_or_default();
         self.clock

@@ -39,6 +39,10 @@ impl TenantIndex {
         }
     }
 
+    pub(super) fn all(&self) -> impl Iterator<Item = &Arc<Resolution>> {
+        self.parts.iter().flatten()
+    }
+
     pub(super) fn ids(&self) -> impl Iterator<Item = &TenantId> {
         self.parts.iter().flatten().map(|held| &held.tenant)
     }

@@ -1,5 +1,6 @@
 //! Configures a `Fleet` and starts its background tasks.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use reeve_pki::Credentials;
@@ -8,6 +9,8 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use super::reachability::Reachability;
 use super::{ASKING_MAX, Fleet, FleetInner};
 use crate::cache::Cache;
+use crate::offline::OfflineCache;
+use crate::offline::sync::OfflineSync;
 use crate::pools::{Budget, Pools, acknowledge};
 use crate::rpc::Api;
 use crate::single_flight::SingleFlight;
@@ -28,6 +31,7 @@ pub struct Builder {
     network: String,
     limits: Limits,
     watch: bool,
+    offline_cache: Option<PathBuf>,
 }
 
 impl Builder {
@@ -69,6 +73,16 @@ impl Builder {
         self
     }
 
+    /// Saves addresses and passwords in this file, to resolve and open pools while no registry node answers, also after a
+    /// restart. It covers the groups for which `reeve group offline` names this service, for as long as that allows.
+    ///
+    /// The passwords are not encrypted; only the file's owner can read them. Its folder must exist, and processes of one
+    /// service may share it. Needs the watch.
+    pub fn offline_cache(mut self, file: impl Into<PathBuf>) -> Builder {
+        self.offline_cache = Some(file.into());
+        self
+    }
+
     /// Builds the fleet. Needs a tokio runtime, but no reachable registry: connections are opened on first use.
     pub fn build(self) -> Result<Fleet, Error> {
         let (credentials, files) = match self.identity {
@@ -81,6 +95,14 @@ impl Builder {
                 });
             }
         };
+        if self.offline_cache.is_some() && !self.watch {
+            return Err(Error::Invalid {
+                what: "offline cache",
+                why: "it needs the watch, which is turned off".to_owned(),
+            });
+        }
+        let open = |path| OfflineCache::open(path, &credentials.spiffe().to_string(), &self.network);
+        let offline = self.offline_cache.map(open).transpose()?.map(Arc::new);
         let api = Api::connect(&self.nodes, &credentials)?;
         // Names this process to the registry, and its sessions to PostgreSQL. Opaque on purpose: every role of
         // the instance can read it.
@@ -109,6 +131,17 @@ impl Builder {
             tokio::spawn(watch.run())
         });
         let acknowledging = tokio::spawn(acknowledge::run(api.clone(), pools.held().clone(), due));
+        let saving = offline.clone().map(|offline| {
+            let sync = OfflineSync {
+                offline,
+                api: api.clone(),
+                cache: cache.clone(),
+                pools: pools.clone(),
+                credentials: credentials.clone(),
+                files: files.clone(),
+            };
+            tokio::spawn(sync.run())
+        });
         let renewing = tokio::spawn(identity::keep_fresh(api.clone(), credentials, files));
         let inner = FleetInner {
             server_ca: Default::default(),
@@ -121,7 +154,12 @@ impl Builder {
             away: Reachability::default(),
             ready: is_ready,
             counts,
-            tasks: watching.into_iter().chain([acknowledging, renewing]).collect(),
+            offline,
+            tasks: watching
+                .into_iter()
+                .chain(saving)
+                .chain([acknowledging, renewing])
+                .collect(),
             #[cfg(feature = "mock")]
             script: None,
             #[cfg(feature = "stand")]
@@ -142,6 +180,7 @@ impl Fleet {
             network: "default".to_owned(),
             limits: Limits::default(),
             watch: true,
+            offline_cache: None,
         }
     }
 }

@@ -31,6 +31,7 @@ use crate::Limits;
 use crate::cache::responses::{self, serving, unknown};
 use crate::cache::{Cache, Lookup};
 use crate::error::status::{is_changing_primary, reason, revision, unanswered};
+use crate::offline::OfflineCache;
 use crate::pools::{Pools, acknowledge};
 use crate::rpc::{AnsweredBy, Api};
 use crate::single_flight::SingleFlight;
@@ -67,6 +68,7 @@ pub(crate) struct FleetInner {
     /// Seats for questions that are under way.
     asking: Semaphore,
     away: Reachability,
+    offline: Option<Arc<OfflineCache>>,
     ready: watch::Receiver<bool>,
     counts: Arc<Counters>,
     tasks: Vec<JoinHandle<()>>,
@@ -92,6 +94,7 @@ impl FleetInner {
             flights: SingleFlight::default(),
             asking: Semaphore::new(ASKING_MAX),
             away: Reachability::default(),
+            offline: None,
             ready,
             counts: Arc::default(),
             tasks: Vec::new(),
@@ -172,7 +175,8 @@ impl Fleet {
         (Fleet { inner }, watch)
     }
 
-    /// Waits until the watch has listed everything once. Not needed for correctness, only for a warm start.
+    /// Waits until the watch has listed everything once. Not needed for correctness, only for a warm start. It waits
+    /// for as long as no node answers, so a service that must start offline gives it a timeout.
     pub async fn ready(&self) -> Result<(), Error> {
         let waited = self.inner.ready.clone().wait_for(|ready| *ready).await.map(drop);
         waited.map_err(|_| Error::Invalid {
@@ -206,6 +210,9 @@ impl Fleet {
         #[cfg(feature = "mock")]
         if let Some(script) = &self.inner.script {
             return (Source::Registry, script.resolve(selector));
+        }
+        if let Some(saved) = self.cut_off().and_then(|offline| offline.resolve(selector)) {
+            return (Source::Fallback, Ok(saved));
         }
         let leave = match self.leave(selector) {
             Ok(leave) => leave,
@@ -255,8 +262,24 @@ impl Fleet {
             Lookup::Ask {
                 fallback: Some(fallback),
             } => (Source::Fallback, Ok(fallback)),
-            Lookup::Ask { fallback: None } => (Source::Registry, Err(error)),
+            Lookup::Ask { fallback: None } => match self
+                .inner
+                .offline
+                .as_ref()
+                .and_then(|offline| offline.resolve(selector))
+            {
+                Some(saved) => (Source::Fallback, Ok(saved)),
+                None => (Source::Registry, Err(error)),
+            },
         }
+    }
+
+    /// The offline cache, while it finds that no node answers.
+    fn cut_off(&self) -> Option<&OfflineCache> {
+        self.inner
+            .offline
+            .as_deref()
+            .filter(|offline| offline.is_cut_off())
     }
 
     /// Whether a node may be asked; else what there is to fall back on, while nobody answers and another one tries.
@@ -335,6 +358,9 @@ impl Fleet {
         if let Some(script) = &self.inner.script {
             return script.close().await;
         }
+        if let Some(offline) = &self.inner.offline {
+            offline.close();
+        }
         let held = self.inner.pools.close().await;
         let acks = held.iter().map(|one| {
             // It is a courtesy: who is not told waits for the grace of the next change.
@@ -406,6 +432,16 @@ impl Fleet {
     }
 
     async fn credential(&self, tenant: &Resolution) -> Result<GetCredentialResponse, Error> {
+        if let Some(saved) = self.cut_off().and_then(|offline| offline.credential(tenant)) {
+            return Ok(saved);
+        }
+        match (self.fetch_credential(tenant).await, &self.inner.offline) {
+            (Err(error), Some(offline)) if error.is_transient() => offline.credential(tenant).ok_or(error),
+            (fetched, _) => fetched,
+        }
+    }
+
+    async fn fetch_credential(&self, tenant: &Resolution) -> Result<GetCredentialResponse, Error> {
         #[cfg(feature = "stand")]
         if let Some(password) = &self.inner.password {
             return Ok(GetCredentialResponse {

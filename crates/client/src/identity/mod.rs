@@ -31,7 +31,7 @@ const ANOTHERS_PAUSE: Duration = Duration::from_secs(1);
 
 /// What one certificate's renewal came to.
 #[derive(Debug, PartialEq, Eq)]
-enum RenewalOutcome {
+pub(crate) enum RenewalOutcome {
     Renewed,
     /// Somebody else had put a newer one on disk.
     Taken,
@@ -62,11 +62,11 @@ pub(crate) async fn keep_fresh(api: Api, credentials: Credentials, files: Option
                 PAUSE
             }
         };
-        tokio::time::sleep(jittered(pause)).await;
+        tokio::time::sleep(jittered(pause.min(lifetime(&credentials) / 6))).await;
     }
 }
 
-async fn renew(
+pub(crate) async fn renew(
     api: &Api,
     credentials: &Credentials,
     files: Option<&IdentityFiles>,
@@ -113,6 +113,18 @@ async fn request_certificate(api: &Api, credentials: &Credentials) -> Result<(St
         .renew_pem(&chain, &own.key_pem)
         .map_err(|error| Error::Answer(error.to_string()))?;
     Ok((chain, own))
+}
+
+/// Whether the certificate was issued for less than this. It holds whole seconds.
+pub(crate) fn lasts_less_than(credentials: &Credentials, wanted: Duration) -> bool {
+    lifetime(credentials) < wanted.saturating_sub(Duration::from_secs(2))
+}
+
+fn lifetime(credentials: &Credentials) -> Duration {
+    credentials
+        .not_after()
+        .duration_since(credentials.issued())
+        .unwrap_or(Duration::MAX)
 }
 
 fn until_half_life(credentials: &Credentials, now: SystemTime) -> Duration {

@@ -61,7 +61,7 @@ struct TenantVersions {
 }
 
 /// A version in use; it ends when dropped.
-pub(super) struct CredentialLease {
+pub(crate) struct CredentialLease {
     held: CredentialTracker,
     tenant: TenantId,
     rank: Rank,

@@ -39,8 +39,7 @@ pub(crate) use self::budget::Budget;
 use self::budget::{Account, Share};
 #[cfg(feature = "metrics")]
 pub(crate) use self::counters::PoolCounters;
-use self::credentials::CredentialLease;
-pub(crate) use self::credentials::{Acknowledgement, CredentialTracker};
+pub(crate) use self::credentials::{Acknowledgement, CredentialLease, CredentialTracker};
 use self::eviction::WaitReason;
 use self::lru::{Evictable, EvictedPool, PoolLookup};
 #[cfg(feature = "stand")]
@@ -187,6 +186,11 @@ impl Pools {
 
     pub(crate) fn held(&self) -> &CredentialTracker {
         &self.held
+    }
+
+    /// Counts a resolution's password as held outside any pool. `None` if a later one is known.
+    pub(crate) fn hold(&self, resolution: &Resolution) -> Option<CredentialLease> {
+        self.held.lease(&resolution.tenant, rank(resolution))
     }
 
     pub(crate) fn timeout(&self) -> Duration {

@@ -49,6 +49,8 @@ pub enum Kind {
     WalArchiveStalled,
     /// A WAL archive has a gap.
     WalSegmentMissing,
+    /// A group's members have different versions of ICU or libc.
+    CollationVersionsDiffer,
     /// A restore, an undelete or a recovery failed.
     RestoreFailed,
     /// A store's copy is not up to date.
@@ -59,7 +61,7 @@ pub enum Kind {
 
 impl Kind {
     /// All of them; the worst are the first.
-    pub const ALL: [Kind; 24] = [
+    pub const ALL: [Kind; 25] = [
         Kind::GroupWithoutPrimary,
         Kind::AgentSilent,
         Kind::PostgresDown,
@@ -78,6 +80,7 @@ impl Kind {
         Kind::StandbyDown,
         Kind::RestartPending,
         Kind::IsolationFindingWarning,
+        Kind::CollationVersionsDiffer,
         Kind::TransactionIdsAging,
         Kind::OperationStuck,
         Kind::RolloutStuck,
@@ -101,6 +104,7 @@ impl Kind {
             Kind::CredentialOverdue => "CredentialOverdue",
             Kind::Test => "Test",
             Kind::RolloutStuck => "RolloutStuck",
+            Kind::CollationVersionsDiffer => "CollationVersionsDiffer",
             Kind::SchemaDrift => "SchemaDrift",
             Kind::GroupWithoutPrimary => "GroupWithoutPrimary",
             Kind::NoSafeStandby => "NoSafeStandby",
@@ -168,6 +172,7 @@ impl Kind {
             | Kind::OperationStuck
             | Kind::RolloutStuck
             | Kind::SchemaDrift
+            | Kind::CollationVersionsDiffer
             | Kind::CredentialOverdue
             | Kind::BackupStoreMissing
             | Kind::BackupCopyBehind
@@ -197,6 +202,9 @@ impl Kind {
             Kind::CredentialOverdue => "credentials are overdue for rotation",
             Kind::RolloutStuck => "a rollout was paused by failures, or makes no progress",
             Kind::SchemaDrift => "tenants' schemas differ from what their migrations build",
+            Kind::CollationVersionsDiffer => {
+                "a group's members may sort text differently: a standby may give wrong results"
+            }
             Kind::Test => "this is a test of alert delivery",
             Kind::GroupWithoutPrimary => "a group has no primary: its tenants cannot write",
             Kind::NoSafeStandby => "a group cannot fail over automatically if it loses its primary",

@@ -40,6 +40,17 @@ pub(crate) fn object(state: &State, change: &Change) -> Hash {
     if let Some(id) = change.resource.strip_prefix(rollout::RESOURCE_PREFIX) {
         return digest::of(&(&change.resource, rollout::find(state, id).ok().map(Rollout::hash)));
     }
+    let hash = of_rows(state, change);
+    let group = change.group.as_ref();
+    let is_cordoned = group.is_some_and(|name| state.cordoned.contains(name));
+    match group.and_then(|name| state.offline_sites.get(name)) {
+        None if !is_cordoned => hash,
+        site => digest::of(&(ByteArray::new(hash), is_cordoned, site)),
+    }
+}
+
+/// Of the tenant, the operation and the group that a change names.
+fn of_rows(state: &State, change: &Change) -> Hash {
     let tenant = change.tenant.as_ref().and_then(|id| state.tenants.get(id));
     let operation = change.operation.as_ref().and_then(|id| state.operations.get(id));
     let group = change.group.as_ref().and_then(|name| state.groups.get(name));

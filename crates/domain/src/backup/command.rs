@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    deleted, evacuation, expire, export, give_up, policy, relocate, remove, restore, store, store_check,
-    store_copy, take, verify, wal_archive,
+    deleted, evacuation, expire, export, give_up, move_back, policy, relocate, remove, restore, store,
+    store_check, store_copy, take, verify, wal_archive,
 };
 use crate::command::Answer;
 use crate::ids::Stamp;
@@ -38,6 +38,7 @@ pub enum Command {
     GiveUp(give_up::GiveUp),
     Export(export::Start),
     Move(relocate::Start),
+    MoveBack(move_back::Start),
     ReportWalArchive(wal_archive::Report),
     Remove(remove::Start),
 }
@@ -74,6 +75,7 @@ impl Command {
             Command::GiveUp(order) => give_up::give_up(state, at, actor, order),
             Command::Export(order) => export::start(state, at, actor, order),
             Command::Move(order) => relocate::start(state, at, actor, order),
+            Command::MoveBack(order) => move_back::start(state, at, actor, order),
             Command::ReportWalArchive(report) => wal_archive::report(state, at, report),
         }?;
         let answer = match (change.operation.clone(), change.tenant.clone()) {
@@ -134,6 +136,8 @@ impl Command {
             Command::GiveUp(_) => ("tenant.delete", "given up with its lost group".to_owned()),
             Command::Export(order) => ("tenant.export", order.operation.to_string()),
             Command::Move(order) => ("tenant.move", order.operation.to_string()),
+            Command::MoveBack(order) if order.compare_only => ("backup.compare", order.operation.to_string()),
+            Command::MoveBack(order) => ("tenant.move_back", order.operation.to_string()),
             Command::ReportWalArchive(report) => ("wal_archive.report", report.archive.folder()),
         }
     }

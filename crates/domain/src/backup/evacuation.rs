@@ -1,4 +1,4 @@
-//! Takes the tenants of a group to other groups: a drain moves them, and a recovery restores those of a lost group.
+//! Takes the tenants of a group to other groups: a drain or an upgrade moves them, and a recovery restores those of a lost group.
 //!
 //! An evacuation is a list of tenants. The leader proposes [`Advance`] whenever [`due`] names a group, and each one
 //! records the operations that have ended and starts at most one more.
@@ -9,8 +9,9 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::restore::{self, Source};
+use super::upgrade::{Check, Upgrade};
 use super::whole_server::{self, ServerRestore};
-use super::{RESOURCE_PREFIX, relocate};
+use super::{RESOURCE_PREFIX, relocate, trial};
 use crate::group::MemberStatus;
 use crate::ids::{OperationId, Stamp, TenantId};
 use crate::operation::{self, Operation, SchedulingOptions, Status, Task};
@@ -33,6 +34,7 @@ pub enum Plan {
         to: Option<Name>,
     },
     Recover(Recovery),
+    Upgrade(Upgrade),
 }
 
 /// How to recover a lost group.
@@ -55,6 +57,8 @@ pub enum Method {
     /// Dumped from a scratch server that has replayed the WAL archive, and loaded.
     Archive,
     Backup,
+    /// Only a copy is loaded, before an upgrade moves any tenant.
+    Trial,
 }
 
 /// A group's last drain or recovery.
@@ -74,6 +78,9 @@ pub struct Evacuation {
     pub why_not_server: Option<String>,
     /// Why the tenants that still wait will not start.
     pub stopped: Option<String>,
+    /// What an upgrade found when it compared the two groups.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub checks: Vec<Check>,
 }
 
 /// One tenant of an evacuation.
@@ -146,12 +153,12 @@ pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
         if !(group.fenced
             && matches!(
                 (&running.plan, &order.plan),
-                (Plan::Drain { .. }, Plan::Recover(_))
+                (Plan::Drain { .. } | Plan::Upgrade(_), Plan::Recover(_))
             ))
         {
             let name = &order.group;
             return Err(Refusal::AlreadyExists(format!(
-                "a drain or recovery of group {name} (see `reeve group progress {name}` and `reeve group cancel {name}`)"
+                "an upgrade, drain or recovery of group {name} (see `reeve group progress {name}` and `reeve group cancel {name}`)"
             )));
         }
     }
@@ -165,6 +172,10 @@ pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
         server: None,
         why_not_server: None,
         stopped: None,
+        checks: match &order.plan {
+            Plan::Upgrade(upgrade) => upgrade.check(state, group)?,
+            Plan::Drain { .. } | Plan::Recover(_) => Vec::new(),
+        },
     };
     if let Plan::Recover(recovery) = &order.plan {
         state.group(&recovery.to)?;
@@ -176,6 +187,9 @@ pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
             return Err(Refusal::field("group", why));
         }
         whole_server::choose(state, at, &order.group, recovery, &mut evacuation)?;
+    }
+    if matches!(&order.plan, Plan::Upgrade(upgrade) if !upgrade.trial_only) {
+        state.cordoned.insert(order.group.clone());
     }
     evacuation.ended = evacuation.tenants.is_empty().then_some(at);
     state
@@ -218,9 +232,11 @@ pub(super) fn advance(state: &mut State, at: Stamp, order: &Advance) -> Result<C
     // It is out of State meanwhile, so that the reservation of its target does not keep its own tenants out.
     let mut evacuation = take(state, &order.group)?;
     evacuation.record_outcomes(state);
+    evacuation.review_upgrade();
     let mut started = None;
     while let Some(index) = evacuation.next(state).filter(|_| started.is_none()) {
         started = evacuation.start_tenant(state, at, &order.group, index, order.operation.clone());
+        evacuation.review_upgrade();
     }
     evacuation.ended = evacuation.is_finished().then_some(at);
     state
@@ -313,6 +329,7 @@ impl Plan {
         match self {
             Plan::Drain { .. } => "group.drain",
             Plan::Recover(_) => "group.recover",
+            Plan::Upgrade(_) => "group.upgrade",
         }
     }
 }
@@ -326,6 +343,7 @@ impl Entry {
                 Plan::Drain { .. } => Method::Move,
                 Plan::Recover(recovery) if recovery.method == Method::Backup => Method::Backup,
                 Plan::Recover(_) => Method::Archive,
+                Plan::Upgrade(_) => Method::Trial,
             },
             progress: Progress::Waiting,
             operation: None,
@@ -357,11 +375,12 @@ impl Evacuation {
             .is_some_and(|server| server.data_time.is_none())
     }
 
-    /// The group that takes a lost group's tenants.
+    /// The group that takes the tenants of a lost or an upgraded group.
     pub fn target(&self) -> Option<&Name> {
         match &self.plan {
             Plan::Drain { .. } => None,
             Plan::Recover(recovery) => Some(&recovery.to),
+            Plan::Upgrade(upgrade) => Some(&upgrade.to),
         }
     }
 
@@ -392,11 +411,20 @@ impl Evacuation {
             Plan::Recover(_) if !self.awaits_server() => RECOVERIES_AT_ONCE,
             _ => 1,
         };
-        let may_start = self.stopped.is_none()
-            && self.count(&Progress::Running) < at_once
-            && (self.is_target_ready(state) || self.is_target_fenced(state));
-        let waiting = self.tenants.iter().position(|e| e.progress == Progress::Waiting);
+        let waiting = match &self.plan {
+            Plan::Upgrade(upgrade) => upgrade.next(&self.tenants),
+            _ if self.count(&Progress::Running) >= at_once => None,
+            _ => self.tenants.iter().position(|e| e.progress == Progress::Waiting),
+        };
+        let may_start =
+            self.stopped.is_none() && (self.is_target_ready(state) || self.is_target_fenced(state));
         waiting.filter(|_| may_start)
+    }
+
+    fn review_upgrade(&mut self) {
+        if let (Plan::Upgrade(upgrade), None) = (&self.plan, &self.stopped) {
+            self.stopped = upgrade.review(&mut self.tenants);
+        }
     }
 
     /// How a running tenant's operation has ended, if it has. A stuck one holds up the others only if they need its server.
@@ -496,11 +524,23 @@ impl Evacuation {
             return Err(tenant.wrong_state(&format!("it is on group {}", tenant.placement.group)));
         }
         match &self.plan {
-            Plan::Drain { to } => {
+            Plan::Upgrade(upgrade) if entry.method == Method::Trial => {
+                let order = trial::Start {
+                    tenant: entry.tenant.clone(),
+                    operation,
+                    to: upgrade.to.clone(),
+                    accept_differences: self.accept_differences,
+                };
+                trial::start(state, at, &self.actor, order)
+            }
+            Plan::Drain { .. } | Plan::Upgrade(_) => {
                 let order = relocate::Start {
                     tenant: entry.tenant.clone(),
                     operation,
-                    to: to.clone(),
+                    to: match &self.plan {
+                        Plan::Drain { to } => to.clone(),
+                        _ => self.target().cloned(),
+                    },
                     accept_differences: self.accept_differences,
                     turn: SchedulingOptions {
                         queue: true,

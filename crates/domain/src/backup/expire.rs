@@ -92,7 +92,10 @@ pub(super) fn expired_databases<'a>(
 ) -> Vec<&'a KeptDatabase> {
     let kept = state.backups.get(tenant).into_iter().flat_map(|c| &c.kept);
     let expired: Vec<_> = kept.filter(|kept| kept.until <= now).collect();
-    let is_restoring = |o: &Operation| o.tenant == *tenant && o.kind == Kind::Restore;
+    let is_restoring = |o: &Operation| {
+        o.tenant == *tenant
+            && (o.kind == Kind::Restore || matches!(o.task.as_deref(), Some(Task::MoveBack(_))))
+    };
     if expired.is_empty() || policy::is_held(state, tenant) || state.open_operations().any(is_restoring) {
         return Vec::new();
     }

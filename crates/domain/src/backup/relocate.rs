@@ -148,19 +148,14 @@ fn choose(state: &State, tenant: &Tenant, to: Option<&Name>) -> Result<Name, Ref
     Err(refuse(obstacles.join("; ")))
 }
 
-fn check_target(state: &State, tenant: &Tenant, target: &Group) -> Result<(), String> {
+pub(super) fn check_target(state: &State, tenant: &Tenant, target: &Group) -> Result<(), String> {
     group::check_fits(state, tenant, &target.name)?;
-    let major = |group: &Group| {
-        let version = &group.primary_member()?.facts.postgres_version;
-        version
-            .split(|c: char| !c.is_ascii_digit())
-            .next()?
-            .parse::<u32>()
-            .ok()
-    };
     match (
-        state.groups.get(&tenant.placement.group).and_then(major),
-        major(target),
+        state
+            .groups
+            .get(&tenant.placement.group)
+            .and_then(Group::major_version),
+        target.major_version(),
     ) {
         (Some(from), Some(to)) if to < from => Err(format!(
             "group {} runs PostgreSQL {to}, which cannot load a dump of version {from}",
@@ -181,7 +176,12 @@ pub fn involves(state: &State, tenant: &TenantId, group: &Name) -> bool {
     let task = state
         .holder(tenant)
         .and_then(|operation| operation.task.as_deref());
-    matches!(task, Some(Task::Move(task)) if [&task.from, &task.to].contains(&group))
+    match task {
+        Some(Task::Move(task)) => [&task.from, &task.to].contains(&group),
+        Some(Task::MoveBack(task)) => [&task.from, &task.to].contains(&group),
+        Some(Task::TrialLoad(task)) => task.to == *group,
+        _ => false,
+    }
 }
 
 impl Workflow for Move {

@@ -1,8 +1,9 @@
 //! Decides which of a tenant's backups are kept, and why.
 
-use super::{Backup, Catalog, DAY_MS, Kind, Policy, Status, deleted, policy};
+use super::{Backup, Catalog, DAY_MS, Kind, Policy, Status, deleted, move_back, policy};
 use crate::ids::{Stamp, TenantId};
 use crate::state::State;
+use crate::version;
 
 /// Why a backup is kept. Of several reasons, the one that lasts longest is given.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -12,6 +13,8 @@ pub enum KeptAs {
     Monthly,
     Weekly,
     Daily,
+    /// A move took it, and the tenant can still go back.
+    Move,
     /// It is the last verified one, or none is verified.
     Latest,
 }
@@ -25,6 +28,7 @@ impl KeptAs {
             KeptAs::Monthly => "monthly",
             KeptAs::Weekly => "weekly",
             KeptAs::Daily => "daily",
+            KeptAs::Move => "move",
             KeptAs::Latest => "latest",
         }
     }
@@ -42,7 +46,15 @@ pub fn review<'a>(state: &'a State, tenant: &TenantId, now: Stamp) -> Vec<(&'a B
     if deleted::undelete_until(state, tenant).is_some_and(|until| now >= until) {
         return all(None);
     }
-    by_policy(catalog, &policy::of(state, tenant), now)
+    let mut reviewed = by_policy(catalog, &policy::of(state, tenant), now);
+    if state.cluster.version >= version::CHECKED_RESTORES
+        && let Some((_, source)) = move_back::source(state, tenant)
+    {
+        for (_, reason) in reviewed.iter_mut().filter(|(backup, _)| backup.at == source.at) {
+            reason.get_or_insert(KeptAs::Move);
+        }
+    }
+    reviewed
 }
 
 fn by_policy<'a>(catalog: &'a Catalog, policy: &Policy, now: Stamp) -> Vec<(&'a Backup, Option<KeptAs>)> {

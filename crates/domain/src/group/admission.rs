@@ -45,6 +45,7 @@ pub fn tenants<'a>(state: &'a State, group: &Name) -> impl Iterator<Item = Tenan
 fn move_target(operation: &Operation) -> Option<&Name> {
     match operation.task.as_deref()? {
         Task::Move(task) => Some(&task.to),
+        Task::MoveBack(task) => Some(&task.to),
         _ => None,
     }
 }

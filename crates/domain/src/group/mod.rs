@@ -2,11 +2,14 @@
 
 pub mod admission;
 pub mod config;
+pub mod cordon;
 pub mod failover;
+pub mod offline;
 pub mod opening;
 mod placement;
 pub mod policy;
 pub mod protected;
+pub mod software;
 pub mod updates;
 pub mod window;
 
@@ -93,6 +96,9 @@ pub struct Facts {
     /// The agent can create a database with an ICU locale.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub icu_locales: bool,
+    /// `None` before cluster version 10, and until the agent has read it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub software: Option<software::Software>,
     /// The agent can serve or be a standby.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub replication: bool,
@@ -107,6 +113,7 @@ impl Facts {
         self.schemas = None;
         self.config = None;
         self.icu_locales = false;
+        self.software = None;
         self.replication = false;
         self.steps.clear();
     }
@@ -134,6 +141,12 @@ pub const CAPACITY_DEFAULT: u32 = 2000;
 pub const ENDPOINTS_MAX: usize = 16;
 
 impl Group {
+    /// The major version of its primary's PostgreSQL, once the agent has reported it.
+    pub fn major_version(&self) -> Option<u32> {
+        let version = &self.primary_member()?.facts.postgres_version;
+        version.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
+    }
+
     /// The member that may be written to.
     pub fn primary_member(&self) -> Option<&Member> {
         self.members.iter().find(|m| m.name == self.primary)

@@ -182,6 +182,7 @@ impl SchemaGap<'_> {
 pub enum PlacementObstacle {
     Fenced,
     NoPrimary,
+    Cordoned,
     /// Its primary has not said that its PostgreSQL answers, or has said that it does not.
     NotReady(MemberStatus),
     /// It holds what it may hold.
@@ -198,6 +199,7 @@ impl fmt::Display for PlacementObstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             PlacementObstacle::Fenced => f.write_str("is fenced"),
+            PlacementObstacle::Cordoned => f.write_str("is cordoned"),
             PlacementObstacle::NoPrimary => f.write_str("is changing its primary"),
             PlacementObstacle::NotReady(MemberStatus::Down) => {
                 f.write_str("is down: its PostgreSQL does not answer")
@@ -230,6 +232,7 @@ fn obstacle(state: &State, group: &Group, class: Class) -> Option<PlacementObsta
     match class {
         _ if group.fenced => Some(PlacementObstacle::Fenced),
         _ if whole_server::is_reserved(state, &group.name) => Some(PlacementObstacle::Reserved),
+        _ if state.cordoned.contains(&group.name) => Some(PlacementObstacle::Cordoned),
         _ if !state.has_primary(&group.name) => Some(PlacementObstacle::NoPrimary),
         _ if status != Some(MemberStatus::Ready) => Some(PlacementObstacle::NotReady(
             status.unwrap_or(MemberStatus::Joining),

@@ -118,6 +118,8 @@ pub enum Kind {
     Migrate,
     /// Compares a tenant's schema with its version's.
     CheckDrift,
+    /// Loads a copy of a tenant on another group, and drops it.
+    TrialLoad,
     /// Takes a tenant to another group.
     Move,
 }
@@ -149,6 +151,7 @@ impl Kind {
         match self {
             Kind::Scan | Kind::Allow | Kind::Rotate => Lock::Tenant,
             Kind::Backup | Kind::Verify | Kind::Drill | Kind::Expire | Kind::Export => Lock::Shared,
+            Kind::TrialLoad => Lock::Exclusive,
             Kind::CheckDrift => Lock::Shared,
             Kind::Migrate | Kind::Move => Lock::Exclusive,
             Kind::Onboard | Kind::Offboard | Kind::Restore | Kind::Recover => Lock::Exclusive,

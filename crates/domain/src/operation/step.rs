@@ -80,6 +80,8 @@ pub enum Goal {
     SwitchGroup,
     /// The database that a tenant has left is kept under another name, and needs none of its roles.
     RetireDatabase,
+    /// The step's proof lists how the tenant's database differs from a backup.
+    CompareBackup,
     /// A lost group's server is restored and replayed next to the target's own.
     RestoreServer,
     /// The target runs that server in place of its own.
@@ -92,7 +94,7 @@ pub enum Goal {
 
 impl Goal {
     /// All of them.
-    pub const ALL: [Goal; 36] = [
+    pub const ALL: [Goal; 37] = [
         Goal::CreateRoles,
         Goal::CreateDatabase,
         Goal::OpenDoors,
@@ -125,6 +127,7 @@ impl Goal {
         Goal::ConfirmFreeze,
         Goal::SwitchGroup,
         Goal::RetireDatabase,
+        Goal::CompareBackup,
         Goal::RestoreServer,
         Goal::ReplaceServer,
         Goal::AdoptDatabase,
@@ -166,6 +169,7 @@ impl Goal {
             Goal::ConfirmFreeze => "confirm_freeze",
             Goal::SwitchGroup => "switch_group",
             Goal::RetireDatabase => "retire_database",
+            Goal::CompareBackup => "compare_backup",
             Goal::RestoreServer => "restore_server",
             Goal::ReplaceServer => "replace_server",
             Goal::AdoptDatabase => "adopt_database",
@@ -190,6 +194,7 @@ impl Goal {
                 // The undo of these stops the work.
                 | Goal::TakeBackup
                 | Goal::VerifyBackup
+                | Goal::CompareBackup
                 | Goal::ExportDatabase
                 | Goal::ChangeSchema
                 | Goal::RunCommand
@@ -229,6 +234,7 @@ impl Goal {
             Goal::CheckDrift => 1_200_000,
             Goal::TakeBackup | Goal::VerifyBackup | Goal::DeleteBackups => 600_000,
             Goal::LoadDatabase | Goal::DropSideDatabase | Goal::ExportDatabase => 600_000,
+            Goal::CompareBackup => 600_000,
             Goal::RestoreServer | Goal::ReplaceServer => 600_000,
             _ => 60_000,
         }

@@ -87,6 +87,11 @@ pub fn evaluate(state: &State, seen: AlertInputs<'_>, terms: AgeLimits, now: Sta
     for (kind, group, detail) in backup::wal_archive::alerts(state, now) {
         evaluation.say(kind, group.as_str(), detail);
     }
+    for group in state.groups.values() {
+        if let Some(detail) = crate::group::software::collation_mismatch(group) {
+            evaluation.say(Kind::CollationVersionsDiffer, group.name.as_str(), detail);
+        }
+    }
     for (kind, store, detail) in backup::store_copy::alerts(state, now) {
         evaluation.say(kind, store.as_str(), detail);
     }

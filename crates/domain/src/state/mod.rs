@@ -92,6 +92,12 @@ pub struct State {
     /// The PostgreSQL settings of groups. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub group_configs: OrdMap<Name, config::Config>,
+    /// The groups that take no new tenants. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdSet::is_empty")]
+    pub cordoned: OrdSet<Name>,
+    /// The groups whose site works without the registry. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub offline_sites: OrdMap<Name, crate::group::offline::Site>,
     /// The ICU locale of each tenant that has one. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub locales: OrdMap<TenantId, String>,

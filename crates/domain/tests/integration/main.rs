@@ -7,6 +7,7 @@
 mod backups;
 mod compatibility;
 mod migrations;
+mod offline;
 mod operations;
 mod replication;
 mod restore;

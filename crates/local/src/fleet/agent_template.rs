@@ -17,7 +17,8 @@ pub(super) struct AgentTemplate {
     pub(super) program: PathBuf,
     pub(super) schemas: Vec<(String, PathBuf)>,
     pub(super) settings: Table,
-    pub(super) env: Vec<(String, String)>,
+    /// For one agent, or for all.
+    pub(super) env: Vec<(Option<String>, String, String)>,
 }
 
 impl AgentTemplate {
@@ -36,8 +37,10 @@ impl AgentTemplate {
         };
         let log = dir.join(format!("agent-{}.log", ports.name));
         let agent = Agent::new(ports, &config, &self.program, log, ledger.clone())?;
-        for (key, value) in &self.env {
-            agent.set_env(key, value);
+        for (only, key, value) in &self.env {
+            if only.as_ref().is_none_or(|name| *name == ports.name) {
+                agent.set_env(key, value);
+            }
         }
         Ok(Arc::new(agent))
     }

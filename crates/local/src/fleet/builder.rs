@@ -43,7 +43,7 @@ pub struct Builder {
     node_settings: Table,
     node_env: Vec<(Option<u64>, String, String)>,
     agent_settings: Table,
-    agent_env: Vec<(String, String)>,
+    agent_env: Vec<(Option<String>, String, String)>,
     pub(super) on_stage: StageCallback,
     dir: Option<PathBuf>,
     binaries: Option<Binaries>,
@@ -147,7 +147,14 @@ impl Builder {
 
     /// A variable that every agent is started with.
     pub fn agent_env(mut self, key: &str, value: &str) -> Builder {
-        self.agent_env.push((key.to_owned(), value.to_owned()));
+        self.agent_env.push((None, key.to_owned(), value.to_owned()));
+        self
+    }
+
+    /// The same for one agent.
+    pub fn agent_env_of(mut self, agent: &str, key: &str, value: &str) -> Builder {
+        self.agent_env
+            .push((Some(agent.to_owned()), key.to_owned(), value.to_owned()));
         self
     }
 

@@ -25,6 +25,7 @@ use zeroize::Zeroizing;
 
 pub use sign::{RequestedUsage, SigningRequest};
 
+use crate::config::Access;
 use crate::keys::{self, KeyProvider};
 use crate::node::peer_rpc::{LeaderRequest, LeaderResponse, PeerRpcError, ask_leader};
 use reeve_consensus::Consensus;
@@ -39,7 +40,7 @@ pub const FLEET_AUDIT_KEY: &str = "audit_key/fleet";
 pub struct Authority {
     root: Arc<dyn KeyProvider>,
     consensus: Consensus,
-    person_ttl: Duration,
+    access: Access,
 }
 
 /// Why no certificate was made.
@@ -57,12 +58,18 @@ pub enum IssueError {
 }
 
 impl Authority {
-    pub fn new(root: Arc<dyn KeyProvider>, consensus: Consensus, person_ttl: Duration) -> Authority {
+    pub fn new(root: Arc<dyn KeyProvider>, consensus: Consensus, access: Access) -> Authority {
         Authority {
             root,
             consensus,
-            person_ttl,
+            access,
         }
+    }
+
+    /// The lifetime of an agent's or a service's certificates, which is longer at a site that works offline.
+    pub fn program_ttl(&self, state: &State, principal: &str) -> Duration {
+        let extra_ms = reeve_domain::group::offline::extra_lifetime_ms(state, principal);
+        Duration::from_millis(self.access.certificate_lifetime_ms + extra_ms)
     }
 
     /// Seals a secret to its place.

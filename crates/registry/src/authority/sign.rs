@@ -68,8 +68,9 @@ impl Authority {
             return Err(IssueError::NotLeader("another node is the leader".to_owned()));
         }
         let ttl = |kind: &Kind| match kind {
-            Kind::Person(_) => self.person_ttl,
-            other => ca::default_ttl(other),
+            Kind::Person(_) => self.access.person_ttl(),
+            Kind::Agent(_) | Kind::Service(_) => self.program_ttl(view.state(), &order.principal),
+            Kind::Node(_) => ca::NODE_TTL,
         };
         issue(self.root.as_ref(), view.state(), order, ttl, SystemTime::now())
     }

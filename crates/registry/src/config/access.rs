@@ -1,4 +1,4 @@
-//! How long people stay enrolled.
+//! How long certificates last.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -8,20 +8,25 @@ use serde::{Deserialize, Serialize};
 
 use super::Error;
 
-/// The lifetime of people's certificates, which the leader signs.
+/// The lifetimes of the certificates that the leader signs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Access {
     /// How long a person's certificate stays valid after their last command, 1 hour to 365 days.
     pub person_idle_ms: u64,
+    /// The lifetime of agents' and services' certificates, 30 s to 7 days. Below 6 hours, which is for tests, they are
+    /// renewed continually.
+    pub certificate_lifetime_ms: u64,
 }
 
 const PERSON_IDLE_MS: RangeInclusive<u64> = 3_600_000..=365 * 86_400_000;
+const CERTIFICATE_LIFETIME_MS: RangeInclusive<u64> = 30_000..=7 * 86_400_000;
 
 impl Default for Access {
     fn default() -> Access {
         Access {
             person_idle_ms: ca::PERSON_IDLE.as_secs() * 1_000,
+            certificate_lifetime_ms: ca::AGENT_TTL.as_secs() * 1_000,
         }
     }
 }
@@ -37,6 +42,12 @@ impl Access {
             return Err(Error::field(
                 "access.person_idle_ms",
                 "must be between 1 hour and 365 days",
+            ));
+        }
+        if !CERTIFICATE_LIFETIME_MS.contains(&self.certificate_lifetime_ms) {
+            return Err(Error::field(
+                "access.certificate_lifetime_ms",
+                "must be between 30 seconds and 7 days",
             ));
         }
         Ok(())

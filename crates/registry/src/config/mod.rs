@@ -66,7 +66,7 @@ pub struct Config {
     pub backup: Backup,
     /// Scheduled rotation of tenants' passwords.
     pub rotation: Rotation,
-    /// The lifetime of people's certificates.
+    /// The lifetimes of certificates.
     pub access: Access,
     /// Delivery of alerts to a webhook.
     pub alerts: Alerts,

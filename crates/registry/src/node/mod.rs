@@ -260,7 +260,7 @@ async fn build(
         .follow(move || Arc::new(published.published().state.clone()))
         .context("the archive")?;
     let node = NodeContext {
-        authority: Authority::new(root, consensus.clone(), config.access.person_ttl()),
+        authority: Authority::new(root, consensus.clone(), config.access),
         liveness: LivenessTracker::new(consensus.clone()),
         database_stats: DatabaseStatsTracker::new(consensus.clone()),
         replication: ReplicationTracker::new(consensus.clone()),

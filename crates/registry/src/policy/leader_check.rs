@@ -179,6 +179,8 @@ fn needs(command: &Command) -> Requirement<'_> {
         | Command::ConfirmAdmission(_)
         | Command::ReportAlerts(_)
         | Command::NoteTold(_) => Requirement::Pilot,
+        Command::CordonGroup { .. } => Requirement::Action(Action::ChangeGroup, None),
+        Command::SetOfflineLimit(_) => Requirement::Action(Action::ChangeCluster, None),
         Command::RedeemToken(_) => Requirement::Token,
         Command::CreateRegion(_) | Command::FenceGroup { .. } | Command::UnfenceGroup { .. } => {
             Requirement::Action(Action::ChangeGroup, None)
@@ -253,7 +255,9 @@ fn for_backup(command: &backup::Command) -> Requirement<'_> {
         Recover(order) => Requirement::Action(Action::DeleteTenant, Some(&order.tenant)),
         GiveUp(order) => Requirement::Action(Action::DeleteTenant, Some(&order.tenant)),
         Evacuate(order) => match order.plan {
-            backup::evacuation::Plan::Drain { .. } => Requirement::Action(Action::ChangeTenant, None),
+            backup::evacuation::Plan::Drain { .. } | backup::evacuation::Plan::Upgrade(_) => {
+                Requirement::Action(Action::ChangeTenant, None)
+            }
             backup::evacuation::Plan::Recover(_) => Requirement::Action(Action::DeleteTenant, None),
         },
         CancelEvacuation(_) => Requirement::Action(Action::ChangeTenant, None),
@@ -261,6 +265,7 @@ fn for_backup(command: &backup::Command) -> Requirement<'_> {
         Clone(_) | Undelete(_) | Import(_) => Requirement::Action(Action::CreateTenant, None),
         Export(order) => Requirement::Action(Action::ExportTenant, Some(&order.tenant)),
         Move(order) => Requirement::Action(Action::ChangeTenant, Some(&order.tenant)),
+        MoveBack(order) => Requirement::Action(Action::DeleteTenant, Some(&order.tenant)),
         ReportWalArchive(report) => Requirement::Agent(&report.agent),
     }
 }

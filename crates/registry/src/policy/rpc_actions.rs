@@ -99,6 +99,11 @@ pub fn action(rpc: Rpc) -> Action {
         Rpc::BackupMoveTenant | Rpc::BackupDrainGroup | Rpc::BackupCancelEvacuation => Action::ChangeTenant,
         Rpc::BackupRecoverGroup => Action::DeleteTenant,
         Rpc::BackupGetEvacuation => Action::ReadTenant,
+        Rpc::BackupUpgradeGroup => Action::ChangeTenant,
+        Rpc::BackupMoveTenantBack => Action::DeleteTenant,
+        Rpc::GroupCordonGroup => Action::ChangeGroup,
+        // It lengthens certificates and delays revocations.
+        Rpc::GroupSetOfflineLimit => Action::ChangeCluster,
 
         Rpc::MigrationGetSchemaStatus | Rpc::MigrationGetRollout | Rpc::MigrationListRollouts => {
             Action::ReadTenant

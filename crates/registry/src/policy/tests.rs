@@ -60,7 +60,9 @@ const MATRIX: &str = "\
 /reeve.v1.BackupService/UndeleteTenant         ---o-a
 /reeve.v1.BackupService/RecoverTenant          ---o-a
 /reeve.v1.BackupService/MoveTenant             ---o-a
+/reeve.v1.BackupService/MoveTenantBack         ---o-a
 /reeve.v1.BackupService/DrainGroup             ---o-a
+/reeve.v1.BackupService/UpgradeGroup           ---o-a
 /reeve.v1.BackupService/RecoverGroup           ---o-a
 /reeve.v1.BackupService/GetEvacuation          ---oua
 /reeve.v1.BackupService/CancelEvacuation       ---o-a
@@ -83,6 +85,8 @@ const MATRIX: &str = "\
 /reeve.v1.GroupService/GetGroup                ---oua
 /reeve.v1.GroupService/FenceGroup              ---o-a
 /reeve.v1.GroupService/UnfenceGroup            ---o-a
+/reeve.v1.GroupService/CordonGroup             ---o-a
+/reeve.v1.GroupService/SetOfflineLimit         -----a
 /reeve.v1.GroupService/GetGroupConfig          ---oua
 /reeve.v1.GroupService/UpdateGroupConfig       ---o-a
 /reeve.v1.GroupService/RestartGroup            ---o-a

@@ -28,7 +28,7 @@ const EVERY: Duration = Duration::from_secs(1);
 const BACKUP_TICKS: u64 = 10;
 const TENANT_STATES: [&str; 5] = ["provisioning", "active", "suspended", "deleting", "failed"];
 const AGENT_STATES: [&str; 3] = ["joining", "ready", "down"];
-const OPERATION_KINDS: [&str; 15] = [
+const OPERATION_KINDS: [&str; 16] = [
     "onboard",
     "offboard",
     "scan",
@@ -43,6 +43,7 @@ const OPERATION_KINDS: [&str; 15] = [
     "export",
     "migrate",
     "check_drift",
+    "trial_load",
     "move",
 ];
 const OPERATION_STATES: [&str; 5] = ["running", "undoing", "done", "undone", "stuck"];
@@ -352,6 +353,7 @@ fn kind_of(operation: &Operation) -> &'static str {
         operation::Kind::Export => "export",
         operation::Kind::Migrate => "migrate",
         operation::Kind::CheckDrift => "check_drift",
+        operation::Kind::TrialLoad => "trial_load",
         operation::Kind::Move => "move",
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::Registry;
-use reeve_domain::group::{failover, updates};
+use reeve_domain::group::{failover, software, updates};
 use reeve_domain::replication::{Blocker, Cause, Decision, plan};
 use reeve_domain::{Stamp, State};
 use reeve_proto::convert::replication::status;
@@ -18,6 +18,7 @@ use crate::controllers::ReplicationTracker;
 pub struct ReplicationMetrics {
     pub(super) has_primary: GaugeTable<1>,
     pub(super) can_fail_over: GaugeTable<1>,
+    pub(super) collations_differ: GaugeTable<1>,
     pub(super) streaming: GaugeTable<2>,
     pub(super) lag_bytes: GaugeTable<2>,
     pub(super) slot_lost: GaugeTable<2>,
@@ -44,6 +45,11 @@ impl ReplicationMetrics {
                 to,
                 "group_can_fail_over",
                 "1 if losing the primary now would lead to a failover; absent while paused, electing or without a standby in the primary's region; leader only",
+            ),
+            collations_differ: add(
+                to,
+                "group_collations_differ",
+                "1 if the members of a group with standbys have different ICU or libc collation versions; leader only",
             ),
             streaming: add(
                 to,
@@ -90,6 +96,7 @@ impl ReplicationMetrics {
         let [mut has_primary, mut can_fail_over] = [BTreeMap::new(), BTreeMap::new()];
         let [mut streaming, mut lag_bytes, mut slot_lost] =
             [BTreeMap::new(), BTreeMap::new(), BTreeMap::new()];
+        let mut collations_differ = BTreeMap::new();
         let groups = state.groups.values().filter(|group| group.members.len() > 1);
         for (group, view) in groups.filter_map(|group| Some((group, reports.view(group)?))) {
             let replication = state.replication_of(group);
@@ -100,6 +107,10 @@ impl ReplicationMetrics {
             };
             let of_group = || ("group", group.name.to_string());
             has_primary.insert([of_group()], i64::from(replication.has_primary() && !is_lost));
+            collations_differ.insert(
+                [of_group()],
+                i64::from(software::collation_mismatch(group).is_some()),
+            );
             if replication.has_primary() && failover::is_expected(group, &replication, now) {
                 can_fail_over.insert([of_group()], i64::from(shown.can_fail_over));
             }
@@ -116,6 +127,7 @@ impl ReplicationMetrics {
         }
         self.has_primary.show(has_primary);
         self.can_fail_over.show(can_fail_over);
+        self.collations_differ.show(collations_differ);
         self.streaming.show(streaming);
         self.lag_bytes.show(lag_bytes);
         self.slot_lost.show(slot_lost);

@@ -40,6 +40,7 @@ fn facts(part: &str) -> Fields {
         (path("facts.schemas.*"), ANY),
         (path("facts.config.*"), ANY),
         (path("facts.icu_locales"), ANY),
+        (path("facts.software.*"), ANY),
         (path("facts.replication"), ANY),
         (path("facts.steps.*"), ANY),
     ]

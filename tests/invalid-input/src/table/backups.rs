@@ -95,7 +95,7 @@ fn lists() -> [RpcSpec; 3] {
     ]
 }
 
-fn of_a_group() -> [RpcSpec; 4] {
+fn of_a_group() -> [RpcSpec; 5] {
     let unknown = |call, mut base: Value, fields| {
         base["group"] = json!("nowhere");
         change(
@@ -110,6 +110,18 @@ fn of_a_group() -> [RpcSpec; 4] {
             "BackupService/DrainGroup",
             json!({}),
             vec![("to", EMPTY_OR_NOT), ("accept_differences", ANY)],
+        ),
+        unknown(
+            "BackupService/UpgradeGroup",
+            json!({"to": "vn-1", "tenants": ["cho-ray"]}),
+            vec![
+                ("to", NEVER),
+                ("tenants", FieldKind::Many(2_000)),
+                ("tenants[]", NEVER),
+                ("wave_size", COUNT),
+                ("trial_only", ANY),
+                ("accept_differences", ANY),
+            ],
         ),
         unknown("BackupService/CancelEvacuation", json!({}), Vec::new()),
         unknown(
@@ -222,6 +234,12 @@ fn of_a_tenant() -> Vec<RpcSpec> {
             json!({"source": latest}),
             Reason::BackupNotFound,
             all([source(), scheduling()]),
+        ),
+        confirmed(
+            "BackupService/MoveTenantBack",
+            json!({}),
+            Reason::WrongState,
+            vec![("compare_only", ANY), ("accept_differences", ANY)],
         ),
         confirmed(
             "BackupService/UndoRestore",

@@ -236,6 +236,27 @@ fn groups() -> Vec<RpcSpec> {
             fields: fence(),
         },
         RpcSpec {
+            call: "GroupService/CordonGroup",
+            who: Caller::Admin,
+            base: nowhere.clone(),
+            ends: BaselineOutcome::Refused(Reason::GroupNotFound),
+            fields: all([fence(), vec![("cordoned", ANY)]]),
+        },
+        RpcSpec {
+            call: "GroupService/SetOfflineLimit",
+            who: Caller::Admin,
+            base: json!({"requestId": "bad-1", "group": "nowhere", "limit": "60s", "services": ["ehr"]}),
+            ends: BaselineOutcome::Refused(Reason::GroupNotFound),
+            fields: all([
+                fence(),
+                vec![
+                    ("limit", FieldKind::OnlyBad(&FieldKind::Length(is_length))),
+                    ("services", FieldKind::Many(100)),
+                    ("services[]", NEVER),
+                ],
+            ]),
+        },
+        RpcSpec {
             call: "GroupService/UnfenceGroup",
             who: Caller::Admin,
             base: nowhere,

@@ -13,6 +13,13 @@ pub struct Group {
     pub class: String,
     pub epoch: u64,
     pub fenced: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub cordoned: bool,
+    /// How long its site works without the registry.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub offline_limit_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub offline_services: Vec<String>,
     pub primary: String,
     pub members: Vec<Member>,
     pub databases: u32,
@@ -47,6 +54,9 @@ impl From<v1::Group> for Group {
             region: group.region,
             epoch: group.epoch,
             fenced: group.fenced,
+            cordoned: group.cordoned,
+            offline_limit_ms: group.offline_limit.map(ago_ms),
+            offline_services: group.offline_services,
             primary: group.primary,
             members: group.members.into_iter().map(Member::from).collect(),
             databases: group.databases,
@@ -91,19 +101,31 @@ impl Group {
     fn fence_state(&self) -> &'static str {
         match self.fenced {
             true => "fenced",
+            false if self.cordoned => "open, cordoned",
             false => "open",
         }
     }
 
-    pub fn summary(&self) -> [(&'static str, String); 6] {
-        [
+    pub fn summary(&self) -> Vec<(&'static str, String)> {
+        let mut summary = vec![
             ("group", self.name.clone()),
             ("region", self.region.clone()),
             ("class", self.class.clone()),
             ("access", self.fence_state().to_owned()),
             ("epoch", self.epoch.to_string()),
             ("databases", format!("{} of {}", self.databases, self.capacity)),
-        ]
+        ];
+        summary.extend(self.offline_limit_ms.map(|limit_ms| {
+            let services = match self.offline_services.is_empty() {
+                true => "no services".to_owned(),
+                false => self.offline_services.join(", "),
+            };
+            (
+                "offline",
+                format!("up to {}, with {services}", crate::output::rough(limit_ms)),
+            )
+        }));
+        summary
     }
 
     pub fn members_page(&self) -> Page {

@@ -15,6 +15,7 @@ mod standby;
 mod status;
 mod stores;
 mod transfer;
+mod upgrade;
 mod wal_faults;
 mod whole_server;
 

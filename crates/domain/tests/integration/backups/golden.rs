@@ -6,7 +6,7 @@ use reeve_domain::backup::{
     Command as Backup, deleted, expire, export, policy, relocate, remove, store, store_check, store_copy,
     take, verify,
 };
-use reeve_domain::backup::{evacuation, give_up};
+use reeve_domain::backup::{evacuation, give_up, move_back};
 use reeve_domain::group::{Facts, ReportMember};
 use reeve_domain::operation::{Goal, Outcome, StepResult};
 use reeve_domain::tenant::Delete;
@@ -221,6 +221,16 @@ pub fn commands() -> Vec<(&'static str, Command)> {
                 operation: operation(),
                 to: Some(name("vn-2")),
                 turn: scheduling,
+                accept_differences: false,
+            }),
+        ),
+        (
+            "Backup.MoveBack",
+            Backup::MoveBack(move_back::Start {
+                tenant: tenant(),
+                operation: operation(),
+                confirm: confirm(),
+                compare_only: false,
                 accept_differences: false,
             }),
         ),

@@ -16,4 +16,5 @@ mod schedule;
 mod status;
 pub mod store_copies;
 mod stores;
+pub mod upgrade;
 mod wal_archive;

@@ -145,6 +145,11 @@ fn commands() -> Vec<Command> {
         }),
         Command::FenceGroup { group: name("vn-1") },
         Command::UnfenceGroup { group: name("vn-1") },
+        Command::CordonGroup {
+            group: name("vn-1"),
+            cordoned: true,
+        },
+        crate::offline::set("vn-1", 60_000, &["ehr"]),
         Command::ReportStep(Report {
             agent: name("vn-1"),
             operation: operation.clone(),
@@ -503,6 +508,7 @@ fn grown() -> Vec<(&'static str, Command)> {
         _ => None,
     }));
     grown.extend(replication());
+    grown.extend(crate::backups::upgrade::golden_commands());
     grown.extend(crate::backups::golden::commands().into_iter().skip(1));
     grown.extend(crate::migrations::golden::commands().into_iter().skip(1));
     grown.extend(commands().into_iter().find_map(|command| match command {

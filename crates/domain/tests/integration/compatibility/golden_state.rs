@@ -246,6 +246,8 @@ fn a_state_with_every_noun_in_it_is_read_as_it_was_written() {
         schema_chunks: _,
         certificates: _,
         group_configs: _,
+        cordoned: _,
+        offline_sites: _,
         locales: _,
         database_settings: _,
         replication: _,

@@ -431,6 +431,13 @@ fn ends(world: &mut TestCluster) {
     }
     world.create(50, "paris", "eu", None);
     world.say(Command::UnfenceGroup { group: name("eu-1") });
+    for cordoned in [true, false] {
+        world.say(Command::CordonGroup {
+            group: name("eu-1"),
+            cordoned,
+        });
+    }
+    world.say(crate::offline::set("eu-1", 60_000, &[]));
     let delete = |confirm: &str, serial| {
         Command::DeleteTenant(Delete {
             tenant: tenant(11),

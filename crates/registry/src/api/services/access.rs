@@ -194,7 +194,18 @@ impl AccessService for AccessHandler {
         let allowed = Action::ALL
             .into_iter()
             .filter(|action| rules::allows(principal.role, *action));
+        let limits = reeve_domain::group::offline::limits_of(&reading.state, &principal.id);
+        let offline_groups: Vec<_> = limits
+            .into_iter()
+            .map(|(group, limit_ms)| v1::OfflineGroup {
+                group: group.to_string(),
+                limit: Some(time::duration(std::time::Duration::from_millis(limit_ms))),
+            })
+            .collect();
+        let lifetime = self.ctx.node.authority.program_ttl(&reading.state, &principal.id);
         Ok(Response::new(v1::WhoAmIResponse {
+            certificate_lifetime: (!offline_groups.is_empty()).then(|| time::duration(lifetime)),
+            offline_groups,
             principal: Some(convert::principal(principal)),
             actions: allowed.map(|action| action.as_str().to_owned()).collect(),
             freshness: Some(reading.freshness),

@@ -1,6 +1,6 @@
 //! GroupService: regions, groups of PostgreSQL instances, their fences and their settings.
 
-use reeve_domain::group::Region;
+use reeve_domain::group::{Region, offline};
 use reeve_domain::values::Name;
 use reeve_domain::{Answer, Command, Refusal, State};
 use reeve_proto::convert::{self, BadField};
@@ -145,6 +145,49 @@ impl GroupService for GroupHandler {
         }))
     }
 
+    async fn cordon_group(
+        &self,
+        request: Request<v1::CordonGroupRequest>,
+    ) -> Result<Response<v1::CordonGroupResponse>, Status> {
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
+        let command = Command::CordonGroup {
+            group: parse::name("group", &wire.group)?,
+            cordoned: wire.cordoned,
+        };
+        let intent = Intent::new(command)
+            .once(key)
+            .because(parse::reason(wire.reason)?);
+        let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
+        let outcome = self
+            .ctx
+            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
+            .await?;
+        Ok(Response::new(v1::CordonGroupResponse {
+            group: self.changed(&outcome).await?,
+        }))
+    }
+
+    async fn set_offline_limit(
+        &self,
+        request: Request<v1::SetOfflineLimitRequest>,
+    ) -> Result<Response<v1::SetOfflineLimitResponse>, Status> {
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
+        let command = Command::SetOfflineLimit(offline_limit(&wire)?);
+        let intent = Intent::new(command)
+            .once(key)
+            .because(parse::reason(wire.reason)?);
+        let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
+        let outcome = self
+            .ctx
+            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
+            .await?;
+        Ok(Response::new(v1::SetOfflineLimitResponse {
+            group: self.changed(&outcome).await?,
+        }))
+    }
+
     async fn get_group_config(
         &self,
         request: Request<v1::GetGroupConfigRequest>,
@@ -249,6 +292,30 @@ impl GroupHandler {
             _ => Err(status::odd_answer("a group")),
         }
     }
+}
+
+fn offline_limit(wire: &v1::SetOfflineLimitRequest) -> Result<offline::Set, BadField> {
+    let group = parse::name("group", &wire.group)?;
+    if wire.services.len() > offline::SERVICES_MAX {
+        return Err(BadField::new(
+            "services",
+            format!("must name at most {}", offline::SERVICES_MAX),
+        ));
+    }
+    let names = wire.services.iter().enumerate();
+    let names = names.map(|(index, name)| parse::name(&format!("services[{index}]"), name));
+    let services = names.collect::<Result<std::collections::BTreeSet<Name>, BadField>>()?;
+    let site = match &wire.limit {
+        None if services.is_empty() => None,
+        None => return Err(BadField::new("limit", "is required with services")),
+        Some(limit) => {
+            let limit = convert::time::length(limit)
+                .ok_or_else(|| BadField::new("limit", "is not a valid duration"))?;
+            let limit_ms = u64::try_from(limit.as_millis()).unwrap_or(u64::MAX);
+            Some(offline::Site { limit_ms, services })
+        }
+    };
+    Ok(offline::Set { group, site })
 }
 
 fn region(wire: Option<v1::Region>) -> Result<Region, BadField> {

@@ -278,6 +278,25 @@ async fn what_was_only_tried_changes_nothing_and_can_be_meant_under_the_same_id(
         ..Default::default()
     };
     try_and_mean!(world, seen, groups.unfence_group(unfence));
+    for cordoned in [true, false] {
+        let cordon = v1::CordonGroupRequest {
+            group: "vn-1".into(),
+            cordoned,
+            ..Default::default()
+        };
+        let (would, _) = try_and_mean!(world, seen, groups.cordon_group(cordon));
+        assert_eq!(would.group.unwrap().cordoned, cordoned);
+    }
+    let offline = v1::SetOfflineLimitRequest {
+        group: "vn-1".into(),
+        limit: Some(prost_types::Duration {
+            seconds: 60,
+            nanos: 0,
+        }),
+        ..Default::default()
+    };
+    let (would, _) = try_and_mean!(world, seen, groups.set_offline_limit(offline));
+    assert_eq!(would.group.unwrap().offline_limit.unwrap().seconds, 60);
     let configure = v1::UpdateGroupConfigRequest {
         group: "vn-1".into(),
         set: vec![v1::PostgresSetting {

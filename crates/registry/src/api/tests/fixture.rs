@@ -226,7 +226,7 @@ async fn node(folder: &TempDir, key: Arc<dyn KeyProvider>, signer: Credentials) 
     let consensus = consensus.await.unwrap();
     NodeContext {
         replication: crate::controllers::ReplicationTracker::new(consensus.clone()),
-        authority: Authority::new(key, consensus.clone(), ca::PERSON_TTL),
+        authority: Authority::new(key, consensus.clone(), Default::default()),
         liveness: LivenessTracker::new(consensus.clone()),
         database_stats: DatabaseStatsTracker::new(consensus.clone()),
         terms: AgeLimits { credential_ms: 0 },

@@ -300,6 +300,9 @@ impl Session {
         let mut facts = convert::facts_from_wire(facts)?;
         let state = self.ctx.state();
         // Every heartbeat carries the facts, so the first one after the version has risen reports this.
+        facts
+            .software
+            .take_if(|_| state.cluster.version < version::CHECKED_RESTORES);
         if state.cluster.version < version::SCHEMAS {
             facts.remove_version_9_fields();
         }

@@ -1,10 +1,12 @@
-//! Starts, shows and cancels a group's drain or recovery. Each call is about all its tenants, and needs the whole fleet's scope.
+//! Starts, shows and cancels a group's drain, upgrade or recovery. Each call is about all its tenants, and needs the whole fleet's scope.
 
 use reeve_domain::backup::Command;
 use reeve_domain::backup::evacuation::{self, Cancel, Method, Plan, Recovery, Start};
+use reeve_domain::backup::upgrade::{Upgrade, WAVE_SIZE_DEFAULT};
 use reeve_domain::group::CAPACITY_DEFAULT;
 use reeve_domain::request::Key;
 use reeve_domain::values::Name;
+use reeve_domain::{State, TenantId};
 use reeve_proto::convert::{self, BadField};
 use reeve_proto::{error, v1};
 use tonic::Status;
@@ -45,25 +47,11 @@ pub(super) async fn recover(
     let key = ctx.key(call, wire)?;
     let group = parse::name("group", &wire.group)?;
     let recovery = recovery(wire)?;
-    if wire.tenants.len() > CAPACITY_DEFAULT as usize {
-        return Err(BadField::new("tenants", format!("must name at most {CAPACITY_DEFAULT}")).into());
-    }
-    for (index, text) in wire.tenants.iter().enumerate() {
-        lookup::check_short_text(&format!("tenants[{index}]"), text)?;
-    }
+    check_names(&wire.tenants)?;
     let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
     policy::decide(&state, &call.caller, call.action(), None)?;
     parse::confirmed(&wire.confirm, group.as_str(), "the group")?;
-    let mut tenants = Vec::new();
-    for text in &wire.tenants {
-        tenants.push(
-            state
-                .find_tenant(text)
-                .map_err(|_| status::no_tenant(text))?
-                .id
-                .clone(),
-        );
-    }
+    let tenants = find_tenants(&state, &wire.tenants)?;
     let command = Command::Evacuate(Start {
         accept_differences: wire.accept_differences,
         group: group.clone(),
@@ -72,6 +60,53 @@ pub(super) async fn recover(
     });
     let evacuation = propose(ctx, call, key, &group, command, wire.validate_only).await?;
     Ok(v1::RecoverGroupResponse { evacuation })
+}
+
+pub(super) async fn upgrade(
+    ctx: &HandlerContext,
+    call: &AdmittedCall,
+    wire: &v1::UpgradeGroupRequest,
+) -> Result<v1::UpgradeGroupResponse, Status> {
+    let key = ctx.key(call, wire)?;
+    let group = parse::name("group", &wire.group)?;
+    let plan = Plan::Upgrade(Upgrade {
+        to: parse::name("to", &wire.to)?,
+        wave_size: if wire.wave_size == 0 {
+            WAVE_SIZE_DEFAULT
+        } else {
+            wire.wave_size
+        },
+        trial_only: wire.trial_only,
+    });
+    check_names(&wire.tenants)?;
+    let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
+    policy::decide(&state, &call.caller, call.action(), None)?;
+    let command = Command::Evacuate(Start {
+        accept_differences: wire.accept_differences,
+        group: group.clone(),
+        plan,
+        tenants: find_tenants(&state, &wire.tenants)?,
+    });
+    let evacuation = propose(ctx, call, key, &group, command, wire.validate_only).await?;
+    Ok(v1::UpgradeGroupResponse { evacuation })
+}
+
+fn check_names(tenants: &[String]) -> Result<(), Status> {
+    if tenants.len() > CAPACITY_DEFAULT as usize {
+        return Err(BadField::new("tenants", format!("must name at most {CAPACITY_DEFAULT}")).into());
+    }
+    for (index, text) in tenants.iter().enumerate() {
+        lookup::check_short_text(&format!("tenants[{index}]"), text)?;
+    }
+    Ok(())
+}
+
+fn find_tenants(state: &State, names: &[String]) -> Result<Vec<TenantId>, Status> {
+    let find = |text: &String| match state.find_tenant(text) {
+        Ok(tenant) => Ok(tenant.id.clone()),
+        Err(_) => Err(status::no_tenant(text)),
+    };
+    names.iter().map(find).collect()
 }
 
 fn recovery(wire: &v1::RecoverGroupRequest) -> Result<Recovery, Status> {

@@ -9,7 +9,7 @@ pub(super) mod wal_archive;
 use std::collections::BTreeSet;
 
 use reeve_domain::backup::{
-    Command, deleted, expire, export, relocate, remove, restore, store, take, verify,
+    Command, deleted, expire, export, move_back, relocate, remove, restore, store, take, verify,
 };
 use reeve_domain::operation::Task;
 use reeve_domain::request::Key;
@@ -434,6 +434,47 @@ impl BackupService for BackupHandler {
             response.operation = Some(self.ctx.liveness().await.operation(&operation));
         }
         Ok(Response::new(response))
+    }
+
+    async fn move_tenant_back(
+        &self,
+        request: Request<v1::MoveTenantBackRequest>,
+    ) -> Result<Response<v1::MoveTenantBackResponse>, Status> {
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
+        let (tenant, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant", &wire.tenant).await?;
+        let command = Command::MoveBack(move_back::Start {
+            tenant,
+            operation: new_operation(),
+            confirm: wire.confirm,
+            compare_only: wire.compare_only,
+            accept_differences: wire.accept_differences,
+        });
+        let intent = intent(command, key);
+        let outcome = self
+            .ctx
+            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
+            .await?;
+        let (id, _) = operation_of(&outcome)?;
+        let mut response = v1::MoveTenantBackResponse::default();
+        if let Some(operation) = self.ctx.find_operation(&outcome.state, &id).await? {
+            if let Some(Task::MoveBack(task)) = operation.task.as_deref() {
+                (response.from_group, response.to_group) = (task.from.to_string(), task.to.to_string());
+                response.data_time = Some(convert::time::timestamp(task.data_time));
+            }
+            response.operation = Some(self.ctx.liveness().await.operation(&operation));
+        }
+        Ok(Response::new(response))
+    }
+
+    async fn upgrade_group(
+        &self,
+        request: Request<v1::UpgradeGroupRequest>,
+    ) -> Result<Response<v1::UpgradeGroupResponse>, Status> {
+        let (call, wire) = self.ctx.admit(request)?;
+        evacuation::upgrade(&self.ctx, &call, &wire)
+            .await
+            .map(Response::new)
     }
 
     async fn drain_group(

@@ -224,6 +224,29 @@ async fn every_change_has_a_dry_run() {
         "GROUP_NOT_FOUND"
     );
     seen.extend(["recover_group", "cancel_evacuation", "drain_group"]);
+    let upgrade = v1::UpgradeGroupRequest {
+        request_id: id(),
+        group: "vn-1".into(),
+        to: "vn-1".into(),
+        validate_only: true,
+        ..Default::default()
+    };
+    assert_eq!(
+        reason(&backups.upgrade_group(upgrade).await.unwrap_err()),
+        "BAD_FIELD"
+    );
+    let back = v1::MoveTenantBackRequest {
+        request_id: id(),
+        tenant: "hue".into(),
+        compare_only: true,
+        validate_only: true,
+        ..Default::default()
+    };
+    assert_eq!(
+        reason(&backups.move_tenant_back(back).await.unwrap_err()),
+        "WRONG_STATE"
+    );
+    seen.extend(["upgrade_group", "move_tenant_back"]);
 
     let remove = v1::RemoveStoreRequest {
         store: "vn".into(),

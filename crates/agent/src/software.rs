@@ -1,0 +1,85 @@
+//! Reads what is installed with PostgreSQL: the versions of its collation libraries, its extensions and pgBackRest.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use reeve_proto::v1::MemberSoftware;
+use reeve_proto::v1::member_software::Extension;
+use tokio::time::Instant;
+use tracing::debug;
+
+use crate::executor::StepExecutor;
+use crate::pitr;
+use crate::postgres::{Error, Instance};
+
+const PERIOD: Duration = Duration::from_secs(30);
+/// After PostgreSQL did not answer.
+const RETRY: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// All of libc's collations have one version, except `C` and its variants, which have none.
+const COLLATION_VERSIONS: &str = "SELECT \
+    (SELECT pg_collation_actual_version(oid) FROM pg_collation WHERE collprovider = 'c' AND collversion IS NOT NULL LIMIT 1), \
+    (SELECT pg_collation_actual_version(oid) FROM pg_collation WHERE collname = 'und-x-icu' LIMIT 1)";
+const EXTENSIONS: &str = "SELECT name::text, coalesce(default_version, '') FROM pg_available_extensions \
+    WHERE name::text = ANY ($1) ORDER BY 1";
+
+/// The last reading. Clones share it.
+#[derive(Clone, Default)]
+pub(crate) struct SoftwareReport(Arc<Mutex<Reading>>);
+
+#[derive(Default)]
+struct Reading {
+    software: Option<MemberSoftware>,
+    /// `None` while one is being taken.
+    next: Option<Instant>,
+}
+
+impl SoftwareReport {
+    /// Does not wait, since heartbeats call it: a reading that is due is taken in the background.
+    pub(crate) fn current(&self, executor: &Arc<StepExecutor>) -> Option<MemberSoftware> {
+        let mut reading = self.0.lock();
+        if reading.next.take_if(|next| *next <= Instant::now()).is_some() {
+            let (report, executor) = (self.clone(), executor.clone());
+            tokio::spawn(async move { report.refresh(&executor).await });
+        }
+        reading.software.clone()
+    }
+
+    /// Takes a reading. Call it once before [`SoftwareReport::current`]. A failure keeps the last one.
+    pub(crate) async fn refresh(&self, executor: &StepExecutor) {
+        let read = tokio::time::timeout(TIMEOUT, read(&executor.host, &executor.allowed.extensions)).await;
+        let mut reading = self.0.lock();
+        reading.next = Some(Instant::now() + RETRY);
+        match read {
+            Ok(Ok(software)) => {
+                (reading.software, reading.next) = (Some(software), Some(Instant::now() + PERIOD))
+            }
+            Ok(Err(error)) => debug!(%error, "the installed software was not read"),
+            Err(_) => debug!("reading the installed software timed out"),
+        }
+    }
+}
+
+async fn read(host: &Instance, allowed: &[String]) -> Result<MemberSoftware, Error> {
+    if !host.is_running() {
+        return Err(Error::retry("POSTGRES", "PostgreSQL is not running"));
+    }
+    let (libc, icu): (Option<String>, Option<String>) =
+        sqlx::query_as(COLLATION_VERSIONS).fetch_one(host).await?;
+    let extensions: Vec<(String, String)> = sqlx::query_as(EXTENSIONS).bind(allowed).fetch_all(host).await?;
+    let extension = |(name, default_version): (String, String)| Extension {
+        name,
+        default_version,
+    };
+    let pgbackrest_error = pitr::check_pgbackrest(host).await.err();
+    Ok(MemberSoftware {
+        libc_collation: libc.unwrap_or_default(),
+        icu_collation: icu.unwrap_or_default(),
+        extensions: extensions.into_iter().map(extension).collect(),
+        pgbackrest_error: pgbackrest_error
+            .map(|error| error.to_string())
+            .unwrap_or_default(),
+    })
+}

@@ -1,0 +1,119 @@
+//! Upgrades a group by moving its tenants to another one, and takes a tenant back.
+
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use reeve_local::{Builder, Fleet, until};
+
+use super::fixture::{GROUP, Hospitals, TIMEOUT, small_fleet};
+
+const TARGET: &str = "eu-1";
+const UPGRADE: &str = "group upgrade vn-1 --to eu-1";
+
+fn two_groups() -> Builder {
+    small_fleet().regions(["vn", "eu"])
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tenants_are_tried_and_moved_between_groups_of_one_version() -> Result<()> {
+    let fleet = two_groups().start().await?;
+    upgrade_and_go_back(&fleet).await?;
+    fleet.shutdown().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn from_15_to_18_and_back() -> Result<()> {
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scripts/postgres.sh");
+    let found = Command::new(script).output()?;
+    let oldest = "/usr/lib/postgresql/15/bin";
+    if found.status.code() == Some(3) || !Path::new(oldest).exists() {
+        let why = "install postgresql-15, and postgresql-18 or micromamba";
+        return Ok(reeve_support::skip(why)?);
+    }
+    ensure!(found.status.success(), "{found:?}");
+    let newest = String::from_utf8(found.stdout)?;
+    let fleet = two_groups()
+        .agent_env_of(GROUP, "REEVE_AGENT_POSTGRES__BIN_DIR", oldest)
+        .agent_env_of(TARGET, "REEVE_AGENT_POSTGRES__BIN_DIR", newest.trim())
+        .start()
+        .await?;
+    let app = upgrade_and_go_back(&fleet).await?;
+    let major = "SELECT current_setting('server_version_num')::int / 10000";
+    app.expect_sql("hue", major, "15").await?;
+    app.expect_sql("vinh", major, "18").await?;
+    app.expect("group progress vn-1", 0, &["PostgreSQL 15 to 18"])?;
+    app.expect("group uncordon vn-1", 0, &[])?;
+    app.expect(
+        "tenant move vinh --to vn-1",
+        2,
+        &["cannot load a dump of version 18"],
+    )?;
+    app.expect("group upgrade eu-1 --to vn-1", 2, &["move-back"])?;
+    drop(app);
+    fleet.shutdown().await
+}
+
+/// Leaves vinh on the target, and hue back on the source.
+async fn upgrade_and_go_back(fleet: &Fleet) -> Result<Hospitals<'_>> {
+    let app = Hospitals::new(fleet, &[]).await?;
+    fleet.add_backup_stores(0).await?;
+    for slug in ["hue", "vinh"] {
+        app.onboard_movable(slug).await?;
+    }
+    let (hue, vinh) = (app.digest("hue").await?, app.digest("vinh").await?);
+
+    app.expect("group cordon eu-1", 0, &["cordoned"])?;
+    app.expect("tenant move hue --to eu-1", 2, &["is cordoned"])?;
+    app.expect("tenant create paris --region eu --channel app", 4, &["cordoned"])?;
+    app.expect("group uncordon eu-1", 0, &[])?;
+    let checks = ["extensions", "collations", "ICU ", "pgbackrest"];
+    until("both agents' reports", TIMEOUT, async || {
+        app.expect(&format!("{UPGRADE} --dry-run"), 0, &checks).map(Some)
+    })
+    .await?;
+
+    // A row that breaks a constraint which was never checked against it: only a load finds that.
+    let id = app.sql("vinh", "SELECT current_database()").await?;
+    let broken = "ALTER TABLE patient ADD CONSTRAINT few CHECK (id < 50) NOT VALID; \
+        UPDATE pg_constraint SET convalidated = true WHERE conname = 'few'";
+    app.as_superuser(&id, broken).await?;
+    app.expect(
+        UPGRADE,
+        8,
+        &["1 of 2 tenants did not pass their trial", "RESTORE_DIFFERS"],
+    )?;
+    let left = "SELECT count(*) + (SELECT count(*) FROM pg_roles WHERE rolname ~ '^t_') FROM pg_database WHERE datname ~ '^t_'";
+    ensure!(fleet.postgres(TARGET)?.ask("postgres", left).await? == "0");
+    app.as_superuser(&id, "ALTER TABLE patient DROP CONSTRAINT few")
+        .await?;
+
+    let report = app.admin.json(UPGRADE, 0)?;
+    println!("{report:#}");
+    for (index, slug) in ["hue", "vinh"].into_iter().enumerate() {
+        let moved = &report["tenants"][index];
+        ensure!(moved["method"] == "move" && moved["state"] == "done" && moved["wave"] == index + 1);
+        ensure!(app.admin.json(&format!("tenant get {slug}"), 0)?["group"] == TARGET);
+    }
+    ensure!(app.admin.json("group get vn-1", 0)?["cordoned"] == true);
+    app.expect_digest("vinh", &vinh).await?;
+
+    app.expect(
+        "tenant move-back vinh --compare",
+        0,
+        &["nothing that was checked has changed"],
+    )?;
+    app.admit("hue", 5).await?;
+    let lost = [
+        "patient has 105 rows, and the backup 100",
+        "loses every write of hue since",
+        "--confirm hue",
+    ];
+    app.expect("tenant move-back hue", 2, &lost)?;
+    app.expect("tenant move-back hue --confirm hue", 0, &["going back to vn-1"])?;
+    ensure!(app.admin.json("tenant get hue", 0)?["group"] == GROUP);
+    app.expect_digest("hue", &hue).await?;
+    app.admit("hue", 1).await?;
+    app.expect("isolation scan --all", 0, &[])?;
+    Ok(app)
+}

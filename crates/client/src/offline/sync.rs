@@ -1,0 +1,237 @@
+//! The task that keeps the offline cache equal to what the watch has delivered, and fetches the passwords for it.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant, SystemTime};
+
+use reeve_domain::TenantId;
+use reeve_pki::Credentials;
+use reeve_proto::v1::{GetCredentialRequest, WhoAmIRequest};
+use tonic::Request;
+
+use super::{OfflineCache, SavedTenant};
+use crate::cache::{Cache, LEASE};
+use crate::pools::{CredentialLease, Pools};
+use crate::rpc::Api;
+use crate::trace::{debug, warn};
+use crate::{Error, IdentityFiles, Resolution, identity};
+
+const TICK: Duration = Duration::from_millis(200);
+/// Between two requests for the limits, which also show whether a node answers.
+const LIMITS_EVERY: Duration = Duration::from_secs(2);
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+/// Passwords that are fetched before the file is written.
+const FETCHES_MAX: usize = 50;
+/// The file is not written for the passing of time more often than this, or a tenth of the limit.
+const EXTEND_EVERY_MAX: Duration = Duration::from_secs(600);
+/// Between two attempts to write a file that cannot be written, or to renew a certificate.
+const RETRY: Duration = Duration::from_secs(10);
+
+/// What the task works with.
+pub(crate) struct OfflineSync {
+    pub(crate) offline: Arc<OfflineCache>,
+    pub(crate) api: Api,
+    pub(crate) cache: Arc<Cache>,
+    pub(crate) pools: Arc<Pools>,
+    pub(crate) credentials: Credentials,
+    pub(crate) files: Option<IdentityFiles>,
+}
+
+/// What the task remembers between its rounds.
+#[derive(Default)]
+struct Memory {
+    /// By group. `None` until a node has answered.
+    limits: Option<HashMap<String, Duration>>,
+    next_limits: Option<Instant>,
+    /// The certificate lifetime for which a renewal has succeeded.
+    renewed_for: Option<Duration>,
+    next_renewal: Option<Instant>,
+    /// A saved password counts as held, so a rotation waits until the file has the next one.
+    leases: HashMap<TenantId, (Arc<Resolution>, CredentialLease)>,
+    /// Those of the passwords that only the file still has.
+    outdated: Vec<CredentialLease>,
+    /// When to write the file, if it is behind.
+    next_write: Option<Instant>,
+}
+
+impl OfflineSync {
+    /// Runs until the fleet is closed or dropped.
+    pub(crate) async fn run(self) {
+        let mut memory = Memory::default();
+        let rounds = async {
+            loop {
+                self.round(&mut memory).await;
+                tokio::time::sleep(TICK).await;
+            }
+        };
+        self.offline.closing.run_until_cancelled(rounds).await;
+    }
+
+    async fn round(&self, memory: &mut Memory) {
+        let mut tenants = self.offline.saved.read().tenants.clone();
+        if is_due(memory.next_limits) {
+            match self.read_limits(memory).await {
+                Ok(()) => self.offline.is_cut_off.store(false, Ordering::Relaxed),
+                Err(error) => {
+                    debug!(%error, "the offline limits were not read");
+                    let is_cut_off = matches!(error, Error::Retry(_));
+                    self.offline.is_cut_off.store(is_cut_off, Ordering::Relaxed);
+                    if matches!(error, Error::Denied(_)) {
+                        memory.limits = Some(HashMap::new());
+                    }
+                }
+            }
+            memory.next_limits = Some(Instant::now() + LIMITS_EVERY);
+        }
+        if let Some(limits) = memory.limits.clone() {
+            tenants.retain(|_, saved| limits.contains_key(saved.resolution.group()));
+            self.follow_watch(&limits, &mut tenants, memory).await;
+        }
+        let gone = memory
+            .leases
+            .extract_if(|tenant, _| !tenants.contains_key(tenant));
+        memory.outdated.extend(gone.map(|(_, (_, lease))| lease));
+        let has_changed = tenants != self.offline.saved.read().tenants;
+        if has_changed {
+            self.offline.replace(tenants.clone());
+            memory.next_write.get_or_insert_with(Instant::now);
+        }
+        if memory.next_write.is_none() {
+            memory.outdated.clear();
+        } else if is_due(memory.next_write) {
+            self.write(tenants, memory).await;
+        }
+    }
+
+    async fn read_limits(&self, memory: &mut Memory) -> Result<(), Error> {
+        let mut request = Request::new(WhoAmIRequest {});
+        request.set_timeout(CALL_TIMEOUT);
+        let response = self.api.access().who_am_i(request).await?.into_inner();
+        let groups = response.offline_groups.into_iter();
+        let limits = groups.filter_map(|one| Some((one.group, Duration::try_from(one.limit?).ok()?)));
+        let limits: HashMap<String, Duration> = limits.collect();
+        if limits.is_empty() && memory.limits.as_ref() != Some(&limits) {
+            warn!("the offline cache stays empty until `reeve group offline` names this service");
+        }
+        memory.limits = Some(limits);
+
+        let wanted = response
+            .certificate_lifetime
+            .and_then(|lifetime| Duration::try_from(lifetime).ok());
+        let is_short = wanted.is_some_and(|wanted| identity::lasts_less_than(&self.credentials, wanted));
+        // Near the end of the issuing CA no renewal gives the full lifetime, so each value is renewed for once.
+        if is_short && wanted != memory.renewed_for && is_due(memory.next_renewal) {
+            memory.next_renewal = Some(Instant::now() + RETRY);
+            match identity::renew(&self.api, &self.credentials, self.files.as_ref()).await {
+                Ok(identity::RenewalOutcome::Renewed) => memory.renewed_for = wanted,
+                Ok(_) => {}
+                Err(error) => {
+                    warn!(%error, "the certificate is too short for the offline limit, and was not renewed")
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// A saved tenant stays as it is while its group elects a primary, and until its next password has been fetched.
+    async fn follow_watch(
+        &self,
+        limits: &HashMap<String, Duration>,
+        tenants: &mut HashMap<TenantId, SavedTenant>,
+        memory: &mut Memory,
+    ) {
+        let is_wanted = |one: &Resolution| {
+            limits.contains_key(one.group()) && (one.serves() || one.is_changing_primary())
+        };
+        let Some((wanted, confirmed)) = self.cache.watched_tenants(is_wanted) else {
+            return;
+        };
+        let ids: HashSet<&TenantId> = wanted.iter().map(|one| &one.tenant).collect();
+        tenants.retain(|id, _| ids.contains(id));
+        let age = confirmed.elapsed();
+        let is_online = age < LEASE && !self.offline.is_cut_off();
+        let mut fetches_left = if is_online { FETCHES_MAX } else { 0 };
+        for resolution in &wanted {
+            if !resolution.serves() {
+                continue;
+            }
+            let (id, limit) = (&resolution.tenant, limits[resolution.group()]);
+            let needed = SystemTime::now() - age + limit;
+            let extension = (limit / 10).min(EXTEND_EVERY_MAX);
+            let is_held = memory
+                .leases
+                .get(id)
+                .is_some_and(|(held, _)| held.rank() == resolution.rank());
+            if !is_held && fetches_left > 0 {
+                fetches_left -= 1;
+                match self.fetch(resolution, needed + extension, memory).await {
+                    Ok(saved) => drop(tenants.insert(id.clone(), saved)),
+                    Err(error) => {
+                        debug!(tenant = %id, %error, "a password for the offline cache was not fetched");
+                        if error.is_transient() {
+                            fetches_left = 0;
+                        }
+                    }
+                }
+            }
+            let saved = tenants.get_mut(id);
+            if let Some(saved) =
+                saved.filter(|saved| saved.credential.version == resolution.credential_version)
+            {
+                saved.resolution = resolution.clone();
+                // The second case is a limit that was shortened.
+                if saved.expires < needed || saved.expires > needed + 2 * extension {
+                    saved.expires = needed + extension;
+                }
+            }
+        }
+    }
+
+    async fn fetch(
+        &self,
+        resolution: &Arc<Resolution>,
+        expires: SystemTime,
+        memory: &mut Memory,
+    ) -> Result<SavedTenant, Error> {
+        let tenant = &resolution.tenant;
+        let lease = self.pools.hold(resolution).ok_or_else(|| Error::Superseded {
+            tenant: tenant.to_string(),
+        })?;
+        let mut request = Request::new(GetCredentialRequest {
+            tenant_id: tenant.to_string(),
+            version: resolution.credential_version,
+            slot: String::new(),
+            instance: self.pools.held().instance(tenant),
+        });
+        request.set_timeout(CALL_TIMEOUT);
+        let credential = self.api.resolver().get_credential(request).await?.into_inner();
+        let former = memory.leases.insert(tenant.clone(), (resolution.clone(), lease));
+        memory.outdated.extend(former.map(|(_, lease)| lease));
+        Ok(SavedTenant {
+            resolution: resolution.clone(),
+            credential,
+            expires,
+        })
+    }
+
+    async fn write(&self, tenants: HashMap<TenantId, SavedTenant>, memory: &mut Memory) {
+        let file = self.offline.file.clone();
+        let written = tokio::task::spawn_blocking(move || file.write(&tenants)).await;
+        memory.next_write = Some(Instant::now() + RETRY);
+        match written {
+            Ok(Ok(())) => {
+                memory.next_write = None;
+                memory.outdated.clear();
+            }
+            Ok(Err(error)) => {
+                warn!(%error, "the offline cache was not saved; a restart would lose its latest changes")
+            }
+            Err(error) => debug!(%error, "saving the offline cache was interrupted"),
+        }
+    }
+}
+
+fn is_due(time: Option<Instant>) -> bool {
+    time.is_none_or(|time| time <= Instant::now())
+}

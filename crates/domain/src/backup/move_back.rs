@@ -1,0 +1,186 @@
+//! The operation that takes a tenant back to the group that it was moved from, with the data that it left there.
+//!
+//! It works for any PostgreSQL version, since nothing is copied from the present group: what was written there is lost.
+//! The kept database has lost its owners, grants and role-bound policies, so the move's own backup is loaded instead. That
+//! backup was taken while writes were refused, and has the same rows.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Backup, BackupRef, KeptDatabase, Status, differences, policy, take, window};
+use crate::group;
+use crate::ids::{OperationId, Stamp, TenantId};
+use crate::operation::task::{self, NewTask, Workflow};
+use crate::operation::{Executor, Goal, Kind, Operation, SchedulingOptions, StepResult, StepState, Task};
+use crate::refusal::Refusal;
+use crate::state::{Change, State};
+use crate::tenant::Tenant;
+use crate::values::Name;
+
+/// Starts one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Start {
+    pub tenant: TenantId,
+    pub operation: OperationId,
+    /// The slug, typed again. A comparison needs none.
+    pub confirm: String,
+    /// Only lists what would be lost.
+    pub compare_only: bool,
+    /// Goes on although the loaded database differs from its source.
+    pub accept_differences: bool,
+}
+
+/// One in progress.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct MoveBack {
+    pub from: Name,
+    pub to: Name,
+    pub backup: BackupRef,
+    /// What was committed after this is lost.
+    pub data_time: Stamp,
+    pub schema_version: u32,
+    pub schema_checksum: String,
+    pub accept_differences: bool,
+}
+
+/// The database that a tenant's last move left behind, while it is kept, and that move's backup.
+pub fn source<'a>(state: &'a State, tenant: &TenantId) -> Option<(&'a KeptDatabase, &'a Backup)> {
+    let (catalog, here) = (
+        state.backups.get(tenant)?,
+        &state.tenants.get(tenant)?.placement.group,
+    );
+    let arrived = window::arrival(state, tenant)?;
+    let is_source = |kept: &&KeptDatabase| kept.replaced == arrived && kept.group != *here && !kept.dropping;
+    let kept = catalog.kept.iter().rfind(is_source)?;
+    // Both are named after the move's operation.
+    let is_of_move = |backup: &&Backup| kept.name.ends_with(backup.at.id.digits());
+    let backup = catalog.backups.iter().find(is_of_move)?;
+    (backup.status != Status::Expiring).then_some((kept, backup))
+}
+
+pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Change, Refusal> {
+    let tenant = state.tenant(&order.tenant)?;
+    if !order.compare_only {
+        tenant.check_confirmed(&order.confirm)?;
+    }
+    let (kept, backup) = source(state, &tenant.id).ok_or_else(|| no_source(tenant))?;
+    let task = MoveBack {
+        from: tenant.placement.group.clone(),
+        to: kept.group.clone(),
+        backup: backup.at.clone(),
+        data_time: backup.data_time,
+        schema_version: kept.schema_version,
+        schema_checksum: kept.schema_checksum.clone(),
+        accept_differences: order.accept_differences,
+    };
+    if task.accept_differences {
+        differences::check_supported(state, &task.to)?;
+    }
+    let (present, former) = (&task.from, &task.to);
+    // The load comes first: the undo of `create_database` drops the kept database, which must outlive a damaged backup.
+    let steps = [
+        (Goal::CreateRoles, former),
+        (Goal::LoadDatabase, former),
+        (Goal::CreateDatabase, former),
+        (Goal::OpenDoors, former),
+        (Goal::SwapDatabase, former),
+        (Goal::Probe, former),
+        (Goal::Audit, former),
+        (Goal::FreezeWrites, present),
+        (Goal::CompareBackup, present),
+        (Goal::SwitchGroup, former),
+        (Goal::CloseDoors, present),
+        (Goal::RetireDatabase, present),
+        (Goal::DropRoles, present),
+        (Goal::DropSideDatabase, former),
+    ];
+    let steps = steps
+        .into_iter()
+        .filter(|(goal, _)| !order.compare_only || *goal == Goal::CompareBackup)
+        .map(|(goal, group)| (goal, Executor::PrimaryOf(group.clone())))
+        .collect();
+    let (kind, turn) = match order.compare_only {
+        true => (Kind::Verify, take::scheduling(false)),
+        false => (Kind::Move, SchedulingOptions::default()),
+    };
+    let new = NewTask {
+        id: order.operation,
+        kind,
+        tenant: order.tenant,
+        steps,
+        task: Task::MoveBack(task),
+        turn,
+    };
+    task::start(state, at, actor, new)
+}
+
+fn no_source(tenant: &Tenant) -> Refusal {
+    tenant.wrong_state(
+        "it has no kept source: it was not moved, or what the move left has expired or was removed; \
+         use `reeve tenant move` or restore a backup",
+    )
+}
+
+impl Workflow for MoveBack {
+    fn check(&self, state: &State, tenant: &TenantId) -> Result<(), Refusal> {
+        let tenant = state.tenant(tenant)?;
+        tenant.check_has_database()?;
+        if source(state, &tenant.id).is_none_or(|(_, backup)| backup.at != self.backup) {
+            return Err(no_source(tenant));
+        }
+        if state.group(&self.from)?.fenced {
+            return Err(tenant
+                .wrong_state("its group is fenced; unfence it, or use `reeve group recover` if it is lost"));
+        }
+        // An upgrade has cordoned the group that the tenant goes back to.
+        let mut uncordoned = state.clone();
+        uncordoned.cordoned.remove(&self.to);
+        group::check_fits(&uncordoned, tenant, &self.to)
+            .map_err(|why| tenant.wrong_state(&format!("{why}; correct that, and try again")))
+    }
+
+    fn step_done(
+        &mut self,
+        state: &mut State,
+        at: Stamp,
+        operation: &Operation,
+        _result: Option<StepResult>,
+    ) -> Result<(), Refusal> {
+        if !operation.is_running(Goal::SwitchGroup) {
+            return Ok(());
+        }
+        let tenant = &operation.tenant;
+        let schema = state.tenant(tenant)?.schema.clone();
+        // Listed now, while its schema version is known. It cannot expire before this operation has retired it.
+        let kept = KeptDatabase {
+            name: super::kept_database(tenant, &operation.id),
+            group: self.from.clone(),
+            replaced: at,
+            until: at.plus_millis(policy::of(state, tenant).keep_replaced_ms),
+            schema_version: schema.applied,
+            schema_checksum: schema.checksum,
+            dropping: false,
+        };
+        window::depart(state, at, tenant, &self.from);
+        super::edit(state, tenant, |catalog| {
+            catalog.kept.push(kept);
+            // The last backup may hold what was just given up.
+            catalog.replaced = Some(at);
+        });
+        state.set_schema(tenant, at, self.schema_version, &self.schema_checksum)?;
+        state.set_placement(tenant, at, &self.to)
+    }
+
+    fn stays_forward(&self, operation: &Operation) -> Option<(&'static str, &'static str)> {
+        let has_switched = operation.step(Goal::SwitchGroup)?.state == StepState::Done;
+        has_switched.then_some((
+            "being moved back",
+            "its clients use the former group already; wait",
+        ))
+    }
+
+    fn backups(&self) -> &[BackupRef] {
+        std::slice::from_ref(&self.backup)
+    }
+}

@@ -1,0 +1,85 @@
+//! The operation that loads a copy of a tenant on another group, checks it as a move does, and drops it.
+//!
+//! The tenant's writes continue.
+
+use serde::{Deserialize, Serialize};
+
+use super::take::{self, Take};
+use super::{BackupRef, differences, relocate};
+use crate::ids::{OperationId, Stamp, TenantId};
+use crate::operation::task::{self, NewTask, Workflow};
+use crate::operation::{Executor, Goal, Kind, Operation, StepResult, Task};
+use crate::refusal::Refusal;
+use crate::state::{Change, State};
+use crate::values::Name;
+
+/// A trial load in progress.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TrialLoad {
+    pub to: Name,
+    pub take: Take,
+    pub accept_differences: bool,
+}
+
+/// Starts one.
+pub(super) struct Start {
+    pub tenant: TenantId,
+    pub operation: OperationId,
+    pub to: Name,
+    pub accept_differences: bool,
+}
+
+pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Change, Refusal> {
+    let tenant = state.tenant(&order.tenant)?;
+    if order.accept_differences {
+        differences::check_supported(state, &order.to)?;
+    }
+    let target = Executor::PrimaryOf(order.to.clone());
+    let new = NewTask {
+        task: Task::TrialLoad(TrialLoad {
+            to: order.to,
+            take: Take::new(state, tenant, &order.operation, super::Kind::Manual)?,
+            accept_differences: order.accept_differences,
+        }),
+        id: order.operation,
+        kind: Kind::TrialLoad,
+        tenant: order.tenant,
+        steps: vec![
+            (Goal::TakeBackup, Executor::Primary),
+            (Goal::CreateRoles, target.clone()),
+            (Goal::LoadDatabase, target.clone()),
+            (Goal::DropSideDatabase, target.clone()),
+            (Goal::DropRoles, target),
+        ],
+        turn: take::scheduling(false),
+    };
+    task::start(state, at, actor, new)
+}
+
+impl Workflow for TrialLoad {
+    /// Among other things, the tenant must not be on the target: the last step drops its roles there.
+    fn check(&self, state: &State, tenant: &TenantId) -> Result<(), Refusal> {
+        let tenant = state.tenant(tenant)?;
+        tenant.check_has_database()?;
+        relocate::check_target(state, tenant, state.group(&self.to)?).map_err(|why| Refusal::field("to", why))
+    }
+
+    fn step_done(
+        &mut self,
+        state: &mut State,
+        at: Stamp,
+        operation: &Operation,
+        result: Option<StepResult>,
+    ) -> Result<(), Refusal> {
+        self.take.step_done(state, at, operation, result)
+    }
+
+    fn ended(&self, state: &mut State, at: Stamp, operation: &Operation) {
+        self.take.ended(state, at, operation);
+    }
+
+    fn backups(&self) -> &[BackupRef] {
+        self.take.backups()
+    }
+}

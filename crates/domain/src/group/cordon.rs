@@ -1,0 +1,18 @@
+//! Keeps new tenants off a group. Those that it has are served as before.
+
+use crate::refusal::Refusal;
+use crate::state::{Change, State};
+use crate::values::Name;
+
+/// Cordons a group, or lifts the cordon.
+pub fn set(state: &mut State, group: &Name, cordoned: bool) -> Result<Change, Refusal> {
+    state.group(group)?;
+    let has_changed = match cordoned {
+        true => state.cordoned.insert(group.clone()).is_none(),
+        false => state.cordoned.remove(group).is_some(),
+    };
+    Ok(match has_changed {
+        true => Change::group(group),
+        false => Change::none(),
+    })
+}

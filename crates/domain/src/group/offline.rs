@@ -1,0 +1,101 @@
+//! Groups whose site keeps working while it is cut off from the registry, and the services at each site.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::access;
+use crate::refusal::Refusal;
+use crate::state::{Change, State};
+use crate::values::Name;
+
+/// The longest limit.
+pub const LIMIT_MS_MAX: u64 = 30 * 86_400_000;
+/// The services that one site may have.
+pub const SERVICES_MAX: usize = 100;
+
+/// What keeps working without the registry.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Site {
+    /// For how long.
+    pub limit_ms: u64,
+    /// They may save the addresses and passwords of the group's tenants that are in their scope.
+    pub services: BTreeSet<Name>,
+}
+
+/// Replaces a group's setting.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Set {
+    pub group: Name,
+    /// `None` turns it off.
+    pub site: Option<Site>,
+}
+
+impl Set {
+    /// For its audit record.
+    pub(crate) fn summary(&self) -> String {
+        let Some(site) = &self.site else {
+            return "off".to_owned();
+        };
+        let services: Vec<&str> = site.services.iter().map(Name::as_str).collect();
+        format!("{} s, services [{}]", site.limit_ms / 1_000, services.join(" "))
+    }
+}
+
+/// Stores the setting, or removes it.
+pub fn set(state: &mut State, order: Set) -> Result<Change, Refusal> {
+    state.group(&order.group)?;
+    if state.offline_sites.get(&order.group) == order.site.as_ref() {
+        return Ok(Change::none());
+    }
+    let change = Change::group(&order.group);
+    let Some(site) = order.site else {
+        state.offline_sites.remove(&order.group);
+        return Ok(change);
+    };
+    if !(1_000..=LIMIT_MS_MAX).contains(&site.limit_ms) {
+        return Err(Refusal::field("limit", "must be between 1 s and 30 days"));
+    }
+    let is_enrolled = |name: &Name| {
+        let principal = state.principals.get(&service_principal(state, name));
+        principal.is_some_and(|principal| !principal.revoked)
+    };
+    if let Some(name) = site.services.iter().find(|name| !is_enrolled(name)) {
+        let why = format!(
+            "service {name} is not enrolled, or was revoked; `reeve principal ls` lists the services"
+        );
+        return Err(Refusal::field("services", why));
+    }
+    state.offline_sites.insert(order.group, site);
+    Ok(change)
+}
+
+/// The groups at whose site an agent or a service is, each with its limit in milliseconds.
+pub fn limits_of<'a>(state: &'a State, principal: &str) -> Vec<(&'a Name, u64)> {
+    let is_at = |group: &Name, site: &Site| {
+        let mut members = state.groups.get(group).into_iter().flat_map(|g| &g.members);
+        members.any(|member| access::agent_principal(state, &member.name) == principal)
+            || site
+                .services
+                .iter()
+                .any(|name| service_principal(state, name) == principal)
+    };
+    let sites = state
+        .offline_sites
+        .iter()
+        .filter(|(group, site)| is_at(group, site));
+    sites.map(|(group, site)| (group, site.limit_ms)).collect()
+}
+
+/// How much longer than usual a principal's certificates last. They are renewed at half their lifetime, and the link may
+/// fail just before that, so it is twice the limit.
+pub fn extra_lifetime_ms(state: &State, principal: &str) -> u64 {
+    let limits = limits_of(state, principal).into_iter();
+    2 * limits.map(|(_, limit_ms)| limit_ms).max().unwrap_or(0)
+}
+
+fn service_principal(state: &State, name: &Name) -> String {
+    format!("spiffe://{}/svc/{name}", state.cluster.name)
+}

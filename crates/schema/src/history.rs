@@ -184,30 +184,27 @@ pub fn remove(setup: &Setup, migration: &Migration, previous: Option<&Migration>
     Some(format!("DELETE FROM {table} WHERE {condition}"))
 }
 
-/// Selects the [`key`] of the latest applied version, as text. `None` for a layout without a history table.
-pub fn latest(setup: &Setup) -> Option<String> {
-    let (column, condition, order) = match setup.layout {
+/// Gives a repaired version's row the checksum of its new text, so that the tool's own validation passes.
+pub fn update_checksum(setup: &Setup, migration: &Migration) -> Option<String> {
+    let (key, file) = (literal(&key(setup.layout, migration)?), &migration.file);
+    let (checksum, condition) = match setup.layout {
         Layout::Prisma => (
-            "migration_name",
-            "finished_at IS NOT NULL AND rolled_back_at IS NULL",
-            "migration_name COLLATE pg_catalog.\"C\"",
+            format!("'{}'", hex::encode(Sha256::digest(&file.bytes))),
+            format!("migration_name = {key}"),
         ),
         Layout::Flyway => (
-            "version",
-            "success AND version IS NOT NULL",
-            "pg_catalog.string_to_array(version, '.')::numeric[]",
+            flyway::checksum(file).to_string(),
+            format!("version = {key} AND type = 'SQL'"),
         ),
-        Layout::Sqlx => ("version", "success", "version"),
-        Layout::GolangMigrate => ("version", "NOT dirty", "version"),
-        Layout::Dbmate => ("version", "true", "version::numeric"),
-        Layout::Goose => ("version_id", "is_applied", "version_id"),
-        Layout::Drizzle => ("created_at", "created_at IS NOT NULL", "created_at"),
-        Layout::Diesel | Layout::Supabase => ("version", "true", "version COLLATE pg_catalog.\"C\""),
-        Layout::Numbered | Layout::Dump | Layout::Manifest => return None,
+        Layout::Sqlx => (
+            format!("'\\x{}'", hex::encode(Sha384::digest(&file.bytes))),
+            format!("version = {key}"),
+        ),
+        _ => return None,
     };
     let table = setup.history_table()?;
     Some(format!(
-        "SELECT {column}::pg_catalog.text AS key FROM {table} WHERE {condition} ORDER BY {order} DESC LIMIT 1"
+        "UPDATE {table} SET checksum = {checksum} WHERE {condition}"
     ))
 }
 

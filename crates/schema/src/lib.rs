@@ -3,6 +3,7 @@
 //! [`Folder::read`] finds and checks the files of a folder. [`Migration::parse`] makes the same per-file checks on
 //! files that were stored elsewhere. Nothing here connects to a database.
 
+pub mod applied;
 pub mod callbacks;
 pub mod chunks;
 mod error;
@@ -17,6 +18,7 @@ mod placeholders;
 mod sections;
 mod setup;
 mod sql;
+pub mod squash;
 mod version_number;
 
 pub use error::Error;

@@ -26,6 +26,8 @@ pub struct Migration {
     /// Whether there is a down script, separate or as a section of `file`.
     pub has_down: bool,
     pub up: Script,
+    /// Of the texts that a pushed version had before it was repaired.
+    pub former_checksums: Vec<String>,
 }
 
 impl Migration {
@@ -70,6 +72,7 @@ impl Migration {
             down_file,
             has_down,
             up,
+            former_checksums: Vec::new(),
         })
     }
 

@@ -27,6 +27,8 @@ pub struct Folder {
     pub versions: Vec<Migration>,
     pub repeatables: Vec<Migration>,
     pub seeds: Vec<Migration>,
+    /// By name, the versions that Flyway's baseline replaces. Only a channel that is older than the baseline needs them.
+    pub squashed: Vec<(String, Result<Migration, Error>)>,
     /// `channel` in versions.toml.
     pub manifest_channel: Option<String>,
     /// A guessed layout, and files that were ignored.
@@ -95,6 +97,7 @@ impl Folder {
 struct Plan {
     layout: Layout,
     files: Vec<Planned>,
+    squashed: Vec<Planned>,
     /// Each `.sql.conf` file, by the path of its script and the folder that holds both.
     flyway_settings: HashMap<(String, Option<PathBuf>), Entry>,
     manifest_channel: Option<String>,
@@ -138,6 +141,7 @@ impl Plan {
         Plan {
             layout,
             files: Vec::new(),
+            squashed: Vec::new(),
             flyway_settings: HashMap::new(),
             manifest_channel: None,
             warnings,
@@ -286,6 +290,7 @@ impl Plan {
     fn entries(&self) -> impl Iterator<Item = &Entry> {
         self.files
             .iter()
+            .chain(&self.squashed)
             .flat_map(|file| [&file.up].into_iter().chain(&file.down))
     }
 
@@ -301,6 +306,11 @@ impl Plan {
             list.extend(problems.keep(self.migration(planned, options)));
         }
         problems.finish()?;
+        let squashed = self
+            .squashed
+            .iter()
+            .map(|planned| (planned.name.clone(), self.migration(planned, options)));
+        let squashed = squashed.collect();
         if self.warnings.len() > WARNINGS_MAX {
             let more = self.warnings.drain(WARNINGS_MAX..).count();
             self.warnings.push(format!("{more} more files are ignored"));
@@ -331,6 +341,7 @@ impl Plan {
             versions,
             repeatables,
             seeds,
+            squashed,
             manifest_channel,
             warnings,
         })

@@ -147,10 +147,18 @@ pub(super) fn flyway(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> {
         let skipped = versions.ups.range(..=&version).count() + baselines.ups.len();
         if skipped > 0 {
             plan.warnings.push(format!(
-                "{}: this baseline replaces {skipped} earlier files, which are not run",
+                "{}: this baseline replaces {skipped} earlier files, which new tenants do not run",
                 entry.path
             ));
         }
+        let squashed = versions
+            .ups
+            .range(..=&version)
+            .map(|(version, (name, up))| Planned {
+                down: versions.downs.get(version).map(|down| (*down).clone()),
+                ..Planned::new(Kind::Version, (*name).to_owned(), (*up).clone())
+            });
+        plan.squashed = squashed.collect();
         versions.ups.retain(|other, _| *other > version);
         versions.downs.retain(|other, _| *other > version);
         versions.ups.insert(version, (name, entry));
@@ -254,17 +262,7 @@ pub(super) fn dump(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> {
     match dumps[..] {
         [] => return Ok(()),
         [dump] => plan.files.push(Planned::whole_file(Kind::Version, dump.clone())),
-        [first, second, ..] => {
-            let what = format!(
-                "the pg_dump layout has one file, and there is also {}",
-                first.path
-            );
-            return Err(Error::new(
-                &second.path,
-                what,
-                "name the file itself, or number the files",
-            ));
-        }
+        _ => return dump_and_versions(entries, &dumps, plan),
     }
     for entry in entries
         .iter()
@@ -276,6 +274,36 @@ pub(super) fn dump(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> {
         );
     }
     Ok(())
+}
+
+/// The dump is the file without a number, or else the first. The others follow it as in the numbered layout.
+fn dump_and_versions(entries: &[Entry], files: &[&Entry], plan: &mut Plan) -> Result<(), Error> {
+    let mut unnumbered = files
+        .iter()
+        .filter(|entry| leading_digits(entry.name()).is_empty());
+    let dump = unnumbered.next();
+    if let Some((first, second)) = dump.zip(unnumbered.next()) {
+        return Err(Error::new(
+            &second.path,
+            format!(
+                "the pg_dump layout has one file without a number, and there is also {}",
+                first.path
+            ),
+            "name the dump itself, number the files after it like 002_name.sql, or name their tool with --layout",
+        ));
+    }
+    let others = entries
+        .iter()
+        .filter(|entry| dump.is_none_or(|dump| dump.path != entry.path));
+    let others: Vec<Entry> = others.cloned().collect();
+    plan.layout = Layout::Numbered;
+    let planned = numbered(&others, plan);
+    plan.layout = Layout::Dump;
+    if let Some(dump) = dump {
+        plan.files
+            .insert(0, Planned::whole_file(Kind::Version, (*dump).clone()));
+    }
+    planned
 }
 
 pub(super) fn is_code(entry: &Entry) -> bool {

@@ -1,5 +1,6 @@
 //! Tests of the reader through its public API.
 
+mod applied;
 mod folders;
 mod history;
 mod lint;

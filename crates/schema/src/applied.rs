@@ -1,0 +1,328 @@
+//! Reads which migrations a database has from its tool's history table, by that tool's rules.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::error::clip;
+use crate::squash::{Baseline, flyway_baseline};
+use crate::version_number::Version;
+use crate::{Layout, Migration, flyway, history};
+
+/// The name of Reeve's own table, without its schema.
+pub const LEDGER_TABLE: &str = "schema_migrations";
+/// Migrations that one message names.
+const NAMED_MAX: usize = 3;
+const KEY_CHARS_MAX: usize = 60;
+
+/// One row of [`query`].
+#[derive(Clone, Debug)]
+pub struct Row {
+    /// What the tool calls the migration.
+    pub key: String,
+    /// `applied`, `failed`, `undone`, `deleted`, `baseline` (everything up to the key) or `repeatable`.
+    pub state: String,
+    /// Only where it decides something.
+    pub checksum: String,
+}
+
+/// Selects the [`Row`]s of `table`, as three columns of text. A later row overrides an earlier one of the same key.
+pub fn query(layout: Layout, table: &str) -> Option<String> {
+    let (key, state, checksum, rest) = match layout {
+        // `prisma migrate resolve` marks a failed row as rolled back; with --applied it adds a finished one.
+        Layout::Prisma => (
+            "migration_name",
+            "CASE WHEN finished_at IS NULL THEN 'failed' ELSE 'applied' END",
+            "''",
+            "WHERE rolled_back_at IS NULL ORDER BY finished_at IS NULL, started_at",
+        ),
+        Layout::Flyway => (
+            "COALESCE(version, description)",
+            "CASE WHEN version IS NULL THEN 'repeatable' WHEN NOT success THEN 'failed' \
+             WHEN type = 'DELETE' THEN 'deleted' WHEN type LIKE 'UNDO%' THEN 'undone' \
+             WHEN type LIKE '%BASELINE' THEN 'baseline' ELSE 'applied' END",
+            "CASE WHEN success AND type <> 'DELETE' THEN checksum END",
+            "WHERE type <> 'SCHEMA' ORDER BY installed_rank",
+        ),
+        Layout::Sqlx => (
+            "version",
+            "CASE WHEN success THEN 'applied' ELSE 'failed' END",
+            "''",
+            "ORDER BY version",
+        ),
+        Layout::GolangMigrate => (
+            "version",
+            "CASE WHEN dirty THEN 'failed' ELSE 'baseline' END",
+            "''",
+            "ORDER BY version",
+        ),
+        // These delete the row of a migration that is reverted, and keep none of one that failed.
+        Layout::Dbmate | Layout::Diesel | Layout::Supabase => {
+            ("version", "'applied'", "''", "ORDER BY version")
+        }
+        Layout::Drizzle => ("created_at", "'applied'", "hash", "ORDER BY created_at, id"),
+        // Older releases of goose add a row for a rollback, and newer ones delete the version's row.
+        Layout::Goose => (
+            "version_id",
+            "CASE WHEN is_applied THEN 'applied' ELSE 'undone' END",
+            "''",
+            "WHERE version_id <> 0 ORDER BY version_id, id",
+        ),
+        Layout::Numbered | Layout::Dump | Layout::Manifest => return None,
+    };
+    let text = |value: &str, name: &str| format!("COALESCE(({value})::pg_catalog.text, '') AS reeve_{name}");
+    let columns = [text(key, "key"), text(state, "state"), text(checksum, "checksum")];
+    Some(format!("SELECT {} FROM {table} {rest}", columns.join(", ")))
+}
+
+/// The numbers of the versions that the rows show as applied. The error says why they do not fit the channel.
+pub fn versions(
+    layout: Layout,
+    rows: &[Row],
+    versions: &[Migration],
+    baseline: Option<&Baseline>,
+) -> Result<BTreeSet<u32>, String> {
+    if layout == Layout::Drizzle {
+        let files = versions
+            .iter()
+            .chain(baseline.map(|baseline| &baseline.migration));
+        let mut applied = read(layout, &by_drizzle_names(rows, files), versions, baseline)?;
+        // Drizzle runs nothing that is older than a row, so teams mark an existing schema with one row of its last file.
+        applied.extend(1..applied.first().copied().unwrap_or(0));
+        return Ok(applied);
+    }
+    read(layout, rows, versions, baseline)
+}
+
+/// Drizzle's rows have no name. A file's time changes when a branch is rebased, and its hash when it is edited.
+fn by_drizzle_names<'a>(rows: &[Row], files: impl Iterator<Item = &'a Migration>) -> Vec<Row> {
+    let describe = |file: &'a Migration| {
+        (
+            &file.name,
+            history::key(Layout::Drizzle, file),
+            history::drizzle_hash(file),
+        )
+    };
+    let mut files: Vec<_> = files.map(describe).collect();
+    let mut names: Vec<Option<&String>> = vec![None; rows.len()];
+    for (by_time, by_hash) in [(true, true), (false, true), (true, false)] {
+        for (row, name) in rows.iter().zip(&mut names).filter(|(_, name)| name.is_none()) {
+            let found = files.iter().position(|(_, time, hash)| {
+                (!by_time || time.as_ref() == Some(&row.key)) && (!by_hash || *hash == row.checksum)
+            });
+            *name = found.map(|index| files.remove(index).0);
+        }
+    }
+    let named = |(row, name): (&Row, Option<&String>)| Row {
+        key: name.unwrap_or(&row.key).clone(),
+        ..row.clone()
+    };
+    rows.iter().zip(names).map(named).collect()
+}
+
+fn read(
+    layout: Layout,
+    rows: &[Row],
+    versions: &[Migration],
+    baseline: Option<&Baseline>,
+) -> Result<BTreeSet<u32>, String> {
+    let key_of = |migration: &Migration| match layout {
+        Layout::Drizzle => migration.name.clone(),
+        _ => history::key(layout, migration).unwrap_or_default(),
+    };
+    let reader = Reader {
+        layout,
+        keys: versions.iter().map(key_of).collect(),
+        baseline: baseline.map(|baseline| (key_of(&baseline.migration), &baseline.versions)),
+    };
+    let rows = reader.last_rows(rows);
+    if let Some(failed) = rows.iter().find(|row| row.state == "failed") {
+        return Err(format!(
+            "its migration {} failed, and may be half-applied. Resolve that with {layout} and import again",
+            names([&failed.key])
+        ));
+    }
+    let mut applied = reader.named(&rows)?;
+    applied.extend(reader.below_baseline_rows(&rows)?);
+    let first = versions.first().filter(|_| layout == Layout::Flyway);
+    let floor = first.and_then(|first| flyway_baseline(&first.name));
+    let floor = floor.map(|name| name.order());
+    // Flyway never runs a baseline in a database that has a history, so that database must have come as far.
+    let has_reached = |row: &&Row| row.state != "undone" && Some(number(&row.key)) >= floor;
+    if floor.is_some() && !rows.is_empty() {
+        if !rows.iter().any(has_reached) {
+            return Err(format!(
+                "it is older than {}, with which the channel begins. Migrate it that far with Flyway and import again",
+                versions[0].name
+            ));
+        }
+        applied.insert(1);
+    }
+    reader.check_unknown(&rows, floor.as_ref())?;
+    Ok(applied)
+}
+
+/// Whether Flyway last ran a repeatable file with its present text.
+pub fn has_repeatable(rows: &[Row], repeatable: &Migration) -> bool {
+    let Some(name) = flyway::Name::parse(&repeatable.name) else {
+        return false;
+    };
+    let last = rows
+        .iter()
+        .rfind(|row| row.state == "repeatable" && row.key == name.description);
+    last.is_some_and(|row| row.checksum == flyway::checksum(&repeatable.file).to_string())
+}
+
+struct Reader<'a> {
+    layout: Layout,
+    /// Of the channel's versions.
+    keys: Vec<String>,
+    baseline: Option<(String, &'a BTreeSet<u32>)>,
+}
+
+impl Reader<'_> {
+    /// For Flyway, `1.0` and `01` are the same version.
+    fn identity(&self, key: &str) -> (Option<Version>, String) {
+        match self.layout {
+            Layout::Flyway => (Some(number(key)), String::new()),
+            _ => (None, key.to_owned()),
+        }
+    }
+
+    fn numbers(&self) -> BTreeMap<(Option<Version>, String), u32> {
+        self.keys.iter().map(|key| self.identity(key)).zip(1..).collect()
+    }
+
+    /// The row that decides for each version, in the order of the table.
+    fn last_rows<'r>(&self, rows: &'r [Row]) -> Vec<&'r Row> {
+        let mut seen = BTreeSet::new();
+        let versioned = rows.iter().rev().filter(|row| row.state != "repeatable");
+        // A baseline row stays true of the lower versions, whatever happens to its own.
+        let mut last: Vec<&Row> = versioned
+            .filter(|row| seen.insert(self.identity(&row.key)) || row.state == "baseline")
+            .collect();
+        last.reverse();
+        last
+    }
+
+    /// The versions that rows name, themselves or through the channel's baseline.
+    fn named(&self, rows: &[&Row]) -> Result<BTreeSet<u32>, String> {
+        let numbers = self.numbers();
+        let with_state = |state: &str| -> BTreeSet<u32> {
+            let rows = rows.iter().filter(|row| row.state == state);
+            rows.filter_map(|row| numbers.get(&self.identity(&row.key)).copied())
+                .collect()
+        };
+        let mut applied = with_state("applied");
+        let Some((key, squashed)) = &self.baseline else {
+            return Ok(applied);
+        };
+        // `flyway repair` marks the rows of squashed files as deleted, and their effects stay.
+        applied.extend(with_state("deleted").intersection(squashed));
+        let has_row = rows.iter().any(|row| row.state == "applied" && row.key == *key);
+        if self.layout == Layout::Flyway || !has_row {
+            return Ok(applied);
+        }
+        // A squash often takes the name or number of a file that it replaces.
+        if let Some(namesake) = numbers.get(&self.identity(key)).filter(|_| squashed.len() > 1) {
+            if applied.intersection(squashed).any(|other| other != namesake) {
+                return Ok(applied);
+            }
+            if applied.len() == 1 && squashed.first() == Some(namesake) {
+                return Err(format!(
+                    "its only migration, {}, may be the first file or the baseline that replaced it",
+                    names([key])
+                ));
+            }
+        }
+        applied.extend(squashed.iter());
+        Ok(applied)
+    }
+
+    /// Flyway's baseline and golang-migrate's one row stand for every version up to theirs.
+    fn below_baseline_rows(&self, rows: &[&Row]) -> Result<Vec<u32>, String> {
+        let marks = rows.iter().filter(|row| row.state == "baseline");
+        let Some(mark) = marks.map(|row| &row.key).max_by_key(|key| number(key)) else {
+            return Ok(Vec::new());
+        };
+        let mut known = self.keys.iter().chain(self.baseline.iter().map(|(key, _)| key));
+        let is_known = match self.layout {
+            Layout::Flyway => known.any(|key| number(key) >= number(mark)),
+            _ => known.any(|key| key == mark),
+        };
+        if !is_known {
+            return Err(lacking([mark]));
+        }
+        let squashed = self.baseline.as_ref().filter(|(key, _)| key == mark);
+        let numbered = (1..)
+            .zip(&self.keys)
+            .filter(|(_, key)| number(key) <= number(mark));
+        let mut applied: Vec<u32> = numbered.map(|(version, _)| version).collect();
+        if let Some((key, versions)) = squashed {
+            if versions.iter().any(|version| !applied.contains(version)) && self.keys.contains(key) {
+                return Err(format!(
+                    "its version, {}, may be an early file or the baseline that replaced it",
+                    names([key])
+                ));
+            }
+            applied.extend(versions.iter());
+        }
+        // Flyway can undo a version that a baseline row names.
+        let undone: Vec<_> = rows
+            .iter()
+            .filter(|row| row.state == "undone")
+            .map(|row| number(&row.key))
+            .collect();
+        applied.retain(|version| !undone.contains(&number(&self.keys[*version as usize - 1])));
+        Ok(applied)
+    }
+
+    /// A migration that the channel lacks could be pushed later, or be there under another name, and would run again.
+    fn check_unknown(&self, rows: &[&Row], floor: Option<&Version>) -> Result<(), String> {
+        let numbers = self.numbers();
+        let is_baseline = |row: &Row| self.baseline.as_ref().is_some_and(|(key, _)| row.key == *key);
+        let is_start = |row: &Row| is_baseline(row) || numbers.get(&self.identity(&row.key)) == Some(&1);
+        let applied: Vec<&Row> = rows
+            .iter()
+            .copied()
+            .filter(|row| row.state == "applied")
+            .collect();
+        // What ran before the channel's first file was squashed into that file.
+        let start = applied.iter().position(|row| is_start(row)).unwrap_or(0);
+        let is_unknown = |row: &&&Row| {
+            let is_squashed = floor.is_some_and(|floor| number(&row.key) <= *floor);
+            !numbers.contains_key(&self.identity(&row.key)) && !is_baseline(row) && !is_squashed
+        };
+        let unknown: Vec<&String> = applied[start..]
+            .iter()
+            .filter(is_unknown)
+            .map(|row| &row.key)
+            .collect();
+        match unknown.is_empty() {
+            true => Ok(()),
+            false => Err(lacking(unknown)),
+        }
+    }
+}
+
+fn number(key: &str) -> Version {
+    Version::new(key.split(['.', '_']))
+}
+
+fn lacking<'a>(keys: impl IntoIterator<Item = &'a String>) -> String {
+    format!(
+        "it has {}, which the channel lacks. Push the migrations that it has and import again",
+        names(keys)
+    )
+}
+
+/// The keys are a stranger's text.
+fn names<'a>(keys: impl IntoIterator<Item = &'a String>) -> String {
+    let mut keys = keys.into_iter();
+    let shown = keys.by_ref().take(NAMED_MAX);
+    let shown: Vec<String> = shown
+        .map(|key| clip(&key.escape_debug().to_string(), KEY_CHARS_MAX))
+        .collect();
+    match keys.count() {
+        0 => shown.join(", "),
+        more => format!("{} and {more} more", shown.join(", ")),
+    }
+}

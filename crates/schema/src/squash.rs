@@ -1,0 +1,102 @@
+//! Works out which of a channel's versions a folder's baseline stands for.
+
+use std::collections::BTreeSet;
+
+use crate::flyway::{Name, Prefix};
+use crate::{Error, Folder, Layout, Migration};
+
+/// One file that a new database runs in place of several versions.
+#[derive(Clone, Debug)]
+pub struct Baseline {
+    pub migration: Migration,
+    /// Their numbers in the channel.
+    pub versions: BTreeSet<u32>,
+}
+
+/// A file that a channel has.
+#[derive(Clone, Copy, Debug)]
+pub struct Stored<'a> {
+    pub name: &'a str,
+    pub checksum: &'a str,
+}
+
+/// A folder as it is pushed to a channel whose versions it squashes.
+#[derive(Debug)]
+pub struct Squash<'a> {
+    pub baseline: &'a Migration,
+    pub stands_for: Vec<String>,
+    /// Without the baseline, and with the squashed files that the folder still has.
+    pub versions: Vec<&'a Migration>,
+}
+
+/// A Flyway baseline is known by its name. In any other layout, `is_asked` says that the first file is one.
+pub fn plan<'a>(
+    folder: &'a Folder,
+    versions: &[Stored<'_>],
+    baseline: Option<Stored<'_>>,
+    is_asked: bool,
+) -> Result<Option<Squash<'a>>, Error> {
+    let Some((first, rest)) = folder.versions.split_first().filter(|_| !versions.is_empty()) else {
+        return Ok(None);
+    };
+    if folder.layout == Layout::Flyway && flyway_baseline(&first.name).is_some() {
+        return of_flyway(folder, versions);
+    }
+    let is_first = |stored: &Stored<'_>| stored.name == first.name && first.file.matches(stored.checksum);
+    if !is_asked || baseline.as_ref().is_some_and(is_first) {
+        return Ok(None);
+    }
+    let is_kept = |stored: &Stored<'_>| rest.iter().any(|version| version.name == stored.name);
+    let first_kept = versions.iter().position(is_kept).unwrap_or(versions.len());
+    // Any other missing version shows an outdated checkout, which the registry refuses.
+    let is_merged_late = |stored: &Stored<'_>| {
+        folder.layout.allows_out_of_order() && !is_kept(stored) && stored.name < versions[first_kept].name
+    };
+    let (earlier, later) = versions.split_at(first_kept);
+    let squashed = earlier
+        .iter()
+        .chain(later.iter().filter(|stored| is_merged_late(stored)));
+    let stands_for: Vec<String> = squashed.map(|stored| stored.name.to_owned()).collect();
+    if stands_for.is_empty() || versions.iter().any(is_first) {
+        return Err(Error::new(
+            &first.file.path,
+            "the folder's first file squashes nothing",
+            "put one file with the whole schema in place of the oldest ones, or leave out --squash",
+        ));
+    }
+    Ok(Some(Squash {
+        baseline: first,
+        stands_for,
+        versions: rest.iter().collect(),
+    }))
+}
+
+fn of_flyway<'a>(folder: &'a Folder, stored: &[Stored<'_>]) -> Result<Option<Squash<'a>>, Error> {
+    let baseline = &folder.versions[0];
+    let order = |name: &str| Name::parse(name).map(|name| name.order());
+    let is_squashed = |name: &&str| order(name).is_some() && order(name) <= order(&baseline.name);
+    let names = stored.iter().map(|stored| stored.name);
+    let mut stands_for: Vec<String> = names.filter(is_squashed).map(str::to_owned).collect();
+    if stands_for.is_empty() || stands_for.contains(&baseline.name) {
+        return Ok(None);
+    }
+    // A channel that began with an earlier baseline has what came before that.
+    let floor = flyway_baseline(stored[0].name).map(|name| name.order());
+    let mut versions = Vec::new();
+    for (name, parsed) in folder.squashed.iter().filter(|(name, _)| order(name) > floor) {
+        versions.push(parsed.as_ref().map_err(Error::clone)?);
+        if !stands_for.contains(name) {
+            stands_for.push(name.clone());
+        }
+    }
+    versions.extend(&folder.versions[1..]);
+    Ok(Some(Squash {
+        baseline,
+        stands_for,
+        versions,
+    }))
+}
+
+pub(crate) fn flyway_baseline(name: &str) -> Option<Name> {
+    Name::parse(name).filter(|name| name.prefix == Prefix::Baseline)
+}

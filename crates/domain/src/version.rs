@@ -139,6 +139,13 @@ pub fn since(command: &Command) -> u32 {
         }
         Command::Backup(order) if differences::are_accepted_by(order) => CHECKED_RESTORES,
         Command::ReportStep(report) if differences::are_in(report.result.as_ref()) => CHECKED_RESTORES,
+        Command::PushSchema(order) if !order.repair.is_empty() || order.baseline.is_some() => {
+            CHECKED_RESTORES
+        }
+        Command::Migration(crate::migration::Order::ChangeChannel(_)) => CHECKED_RESTORES,
+        Command::ReportStep(report) if matches!(&report.result, Some(StepResult::DatabaseLoaded(loaded)) if !loaded.later_versions.is_empty()) => {
+            CHECKED_RESTORES
+        }
         Command::Backup(backup::Command::Remove(_)) => CHECKED_RESTORES,
         Command::Backup(backup::Command::MoveBack(_)) => CHECKED_RESTORES,
         Command::CordonGroup { .. } | Command::SetOfflineLimit(_) => CHECKED_RESTORES,

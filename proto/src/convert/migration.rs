@@ -45,6 +45,7 @@ pub(super) fn change_schema(state: &State, operation: &Operation, task: &Migrate
 
 pub(super) fn check_drift(state: &State, tenant: &Tenant) -> v1::CheckDrift {
     v1::CheckDrift {
+        later_versions: state.migrations.later(&tenant.id),
         version: tenant.schema.applied,
         skip_repeatables: versions::lacks_repeatables(state, tenant)
             || tenant.schema.applied < versions::newest(state, &tenant.schema.channel),
@@ -172,6 +173,7 @@ pub fn tenant_schema(state: &State, tenant: &Tenant) -> v1::TenantSchema {
         }),
         drift_error: last.map(|last| last.error.clone()).unwrap_or_default(),
         restore_points: Vec::new(),
+        later_versions: state.migrations.later(&tenant.id),
     }
 }
 

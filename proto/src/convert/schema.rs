@@ -2,7 +2,7 @@
 
 use reeve_domain::State;
 use reeve_domain::schema::settings::{self, Settings};
-use reeve_domain::schema::{Channel, ChunkHash, File, Migration, Push};
+use reeve_domain::schema::{Baseline, Channel, ChunkHash, File, Migration, Push};
 use reeve_domain::values::Name;
 
 use crate::convert::{BadField, line, time};
@@ -18,7 +18,17 @@ const AGENTS_MAX: usize = 16;
 /// A pushed channel with its list of files.
 pub fn schema_channel(name: &Name, from: &Channel) -> v1::SchemaChannel {
     let list = |migrations: &[Migration]| migrations.iter().map(migration).collect();
+    let former_texts = from.former_checksums.iter().flat_map(|(version, checksums)| {
+        checksums.iter().map(move |checksum| v1::FormerText {
+            version_name: version.clone(),
+            checksum: checksum.clone(),
+        })
+    });
+    let baseline = from.baseline.as_ref();
     v1::SchemaChannel {
+        baseline: baseline.map(|baseline| migration(&baseline.migration)),
+        baseline_versions: baseline.map_or_else(Vec::new, |baseline| baseline.stands_for.clone()),
+        former_texts: former_texts.collect(),
         name: name.to_string(),
         layout: from.layout.clone(),
         revision: from.revision.0,
@@ -90,6 +100,8 @@ pub fn push_from_wire(wire: &v1::PushSchemaRequest) -> Result<Push, BadField> {
         seeds: (wire.remove_seeds || !seeds.is_empty()).then_some(seeds),
         allow_out_of_order: wire.allow_out_of_order,
         replace: wire.replace,
+        repair: names_from_wire("repair", &wire.repair)?,
+        baseline: baseline_from_wire(wire)?,
         large_objects: wire.large_objects,
         settings: settings_from_wire(wire)?,
     })
@@ -145,6 +157,25 @@ fn file(from: &File) -> v1::SchemaFile {
         size_bytes: from.size_bytes,
         chunk_hashes: from.chunks.iter().map(|hash| hash.0.to_vec()).collect(),
     }
+}
+
+fn baseline_from_wire(wire: &v1::PushSchemaRequest) -> Result<Option<Baseline>, BadField> {
+    let stands_for = names_from_wire("baseline_versions", &wire.baseline_versions)?;
+    match &wire.baseline {
+        Some(baseline) => Ok(Some(Baseline {
+            migration: migration_from_wire(baseline).map_err(|bad| within("baseline", bad))?,
+            stands_for,
+        })),
+        None if stands_for.is_empty() => Ok(None),
+        None => Err(BadField::new("baseline", "is required with baseline_versions")),
+    }
+}
+
+fn names_from_wire(field: &str, wire: &[String]) -> Result<Vec<String>, BadField> {
+    for (index, name) in wire.iter().enumerate() {
+        required_line(&format!("{field}[{index}]"), name, NAME_BYTES_MAX)?;
+    }
+    Ok(wire.to_vec())
 }
 
 fn list_from_wire(field: &str, wire: &[v1::SchemaMigration]) -> Result<Vec<Migration>, BadField> {

@@ -14,6 +14,8 @@ use crate::v1;
 use crate::v1::step_order::Input;
 
 const CHECKSUM_BYTES_MAX: usize = 128;
+/// More than a channel's list of files can hold.
+const LATER_VERSIONS_MAX: usize = 20_000;
 const DIFFERENCE_CHARS_MAX: usize = 400;
 
 /// The input of one of an operation's steps, if it takes any.
@@ -99,6 +101,7 @@ fn restore_input(state: &State, operation: &Operation, restore: &Restore, goal: 
             database: staged,
             source: Some(v1::load_database::Source::Upload(transfer(operation))),
             schema_version: *schema_version,
+            allow_gaps: state.cluster.version >= reeve_domain::version::CHECKED_RESTORES,
             accept_differences: restore.accept_differences,
         }),
         (_, Goal::LoadDatabase) => Input::LoadDatabase(v1::LoadDatabase {
@@ -180,6 +183,7 @@ fn take_backup(state: &State, take: &Take) -> v1::TakeBackup {
 
 fn load_backup(database: String, backup: &BackupRef) -> v1::LoadDatabase {
     v1::LoadDatabase {
+        allow_gaps: false,
         database,
         source: Some(v1::load_database::Source::Backup(backup_ref(backup))),
         schema_version: None,
@@ -236,6 +240,11 @@ pub(super) fn result(wire: v1::step_report::Result) -> Result<StepResult, BadFie
                 schema_version: loaded.schema_version,
                 schema_checksum: loaded.schema_checksum,
                 rows: loaded.rows,
+                later_versions: loaded
+                    .later_versions
+                    .into_iter()
+                    .take(LATER_VERSIONS_MAX)
+                    .collect(),
                 differences: loaded
                     .differences
                     .iter()

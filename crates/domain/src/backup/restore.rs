@@ -108,6 +108,9 @@ pub struct Loaded {
     /// The first of the differences that were accepted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub differences: Vec<String>,
+    /// Versions that the database has beyond a missing one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub later_versions: Vec<u32>,
 }
 
 /// Replaces a tenant's database.
@@ -454,6 +457,10 @@ impl Restore {
             (_, None) => return Err(task::missing_result()),
         };
         state.set_schema(&tenant.id, at, version, checksum)?;
+        if let Some(loaded) = &self.loaded {
+            let later = loaded.later_versions.iter().filter(|later| **later > version);
+            state.migrations.set_later(&tenant.id, later.copied().collect());
+        }
         if self.purpose != Purpose::Replace {
             return Ok(());
         }

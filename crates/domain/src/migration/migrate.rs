@@ -259,6 +259,11 @@ impl Workflow for Migrate {
             .tenants
             .get(id)
             .and_then(|known| known.repeatables);
+        // Closing a gap takes the version past those that the tenant had already, and perhaps past the target.
+        let has_jumped = changed.version > before && state.migrations.later(id).contains(&changed.version);
+        if has_jumped {
+            self.target = self.target.max(changed.version);
+        }
         state.set_schema(id, at, changed.version, &changed.checksum)?;
         state.edit_tenant(id, at, |tenant| {
             tenant.unready.take_if(|unready| unready.cause == Cause::Schema);
@@ -280,7 +285,10 @@ impl Workflow for Migrate {
                 path: clip(&half.path, PATH_BYTES_MAX),
                 ..half
             });
-        if let Some(started) = changed.started.filter(|_| changed.version > before) {
+        if let Some(started) = changed
+            .started
+            .filter(|_| changed.version > before && !has_jumped)
+        {
             schema.restore_points.insert(changed.version, started);
         }
         while schema.restore_points.len() > RESTORE_POINTS_MAX {

@@ -1,7 +1,9 @@
 //! Schema changes of tenants that are in use: migrations, pins, rollouts and drift checks.
 //!
-//! A tenant's version is in its row. A nonzero `schema.target` is its pin.
+//! A tenant has a set of migrations: every one up to the version in its row, and any in [`TenantSchema::later`].
+//! A nonzero `schema.target` is its pin.
 
+pub mod change_channel;
 pub mod drift;
 pub mod migrate;
 pub mod names;
@@ -9,7 +11,7 @@ pub mod rollout;
 pub mod template;
 pub mod versions;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
@@ -43,6 +45,9 @@ pub struct TenantSchema {
     /// The channel's `repeatables_changed` when they last ran.
     pub repeatables: Option<Stamp>,
     pub drift: Option<drift::LastCheck>,
+    /// Versions that it has beyond a missing one, because it got them in another order than its channel did.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub later: BTreeSet<u32>,
 }
 
 /// A file that stopped half-way outside a transaction.
@@ -62,6 +67,7 @@ pub struct HalfApplied {
 pub enum Order {
     Migrate(migrate::Request),
     Pin(migrate::Pin),
+    ChangeChannel(change_channel::Request),
     RequestDriftChecks(drift::Request),
     StartDriftCheck(drift::Start),
     StartRollout(Box<rollout::Start>),
@@ -78,6 +84,7 @@ impl Order {
             Order::Migrate(order) => ("tenant.migrate", order.summary()),
             Order::Pin(order) if order.unpin => ("tenant.unpin", String::new()),
             Order::Pin(order) => ("tenant.pin", order.version.clone()),
+            Order::ChangeChannel(order) => ("tenant.set_channel", format!("to {}", order.channel)),
             Order::RequestDriftChecks(_) => ("schema.request_drift_check", String::new()),
             Order::StartDriftCheck(_) => ("schema.check_drift", String::new()),
             Order::StartRollout(order) => ("rollout.start", order.summary()),
@@ -104,6 +111,13 @@ pub(crate) fn apply(
             Ok((migrate::request(state, at, actor, order)?, answer))
         }
         Order::Pin(order) => Ok((migrate::pin(state, at, &order)?, Answer::Tenant(order.tenant))),
+        Order::ChangeChannel(order) => {
+            let answer = Answer::Operation {
+                operation: order.operation.clone(),
+                tenant: order.tenant.clone(),
+            };
+            Ok((change_channel::request(state, at, actor, order)?, answer))
+        }
         Order::RequestDriftChecks(order) => Ok((drift::request(state, &order)?, Answer::Done)),
         Order::StartDriftCheck(order) => Ok((drift::start(state, at, actor, order)?, Answer::Done)),
         Order::BuildTemplate(order) => {
@@ -148,6 +162,18 @@ impl Migrations {
         self.tenants.get(tenant)?.drift.as_ref()
     }
 
+    /// The versions that the tenant has beyond a missing one, in ascending order.
+    pub fn later(&self, tenant: &TenantId) -> Vec<u32> {
+        let known = self.tenants.get(tenant);
+        known.map_or_else(Vec::new, |known| known.later.iter().copied().collect())
+    }
+
+    pub(crate) fn set_later(&mut self, tenant: &TenantId, later: BTreeSet<u32>) {
+        if !later.is_empty() || self.tenants.contains_key(tenant) {
+            self.edit(tenant).later = later;
+        }
+    }
+
     fn edit(&mut self, tenant: &TenantId) -> &mut TenantSchema {
         Arc::make_mut(self.tenants.entry(tenant.clone()).or_default())
     }
@@ -159,6 +185,7 @@ impl Migrations {
         };
         schema.half_applied = None;
         schema.repeatables = None;
+        schema.later.retain(|later| *later > version);
         schema.restore_points.retain(|applied, _| *applied <= version);
         if schema.drift.as_ref().is_some_and(drift::LastCheck::has_drift) {
             self.drift_requests.insert(tenant.clone());

@@ -65,6 +65,19 @@ pub fn name<'a>(state: &'a State, channel: &Name, version: u32) -> &'a str {
     found.map_or("", |version| &version.name)
 }
 
+/// Whether a tenant has applied a version.
+pub fn has(state: &State, tenant: &Tenant, version: u32) -> bool {
+    let known = state.migrations.tenants.get(&tenant.id);
+    version <= tenant.schema.applied || known.is_some_and(|known| known.later.contains(&version))
+}
+
+/// The highest version that a tenant has applied. It may lack lower ones.
+pub fn highest(state: &State, tenant: &Tenant) -> u32 {
+    let known = state.migrations.tenants.get(&tenant.id);
+    let later = known.and_then(|known| known.later.last());
+    later.copied().unwrap_or(tenant.schema.applied)
+}
+
 /// What a channel's tenants should have: the newest version, unless a rollout since the last push chose another.
 pub fn current(state: &State, name: &Name) -> u32 {
     let open = rollout::open(state, name).filter(|open| open.selection.is_everything());
@@ -113,6 +126,23 @@ pub fn lacks_repeatables(state: &State, tenant: &Tenant) -> bool {
 /// Refuses a way back on which a down script is missing, and names the restore that leads there instead.
 pub(super) fn check_way_back(state: &State, tenant: &Tenant, target: u32) -> Result<(), Refusal> {
     let (name, slug) = (&tenant.schema.channel, &tenant.slug);
+    let highest = highest(state, tenant);
+    if target < tenant.schema.applied && highest > tenant.schema.applied {
+        return Err(Refusal::WrongState {
+            tenant: slug.to_string(),
+            state: format!(
+                "at version {} and has version {highest} too",
+                tenant.schema.applied
+            ),
+            next: format!("close the gap first, with `reeve tenant migrate {slug} --to {highest}`"),
+        });
+    }
+    // A down section is part of the version's own file.
+    let has_sections = matches!(pushed(state, name)?.layout.as_str(), "dbmate" | "goose");
+    let with_repair = match has_sections && state.cluster.version >= crate::version::CHECKED_RESTORES {
+        true => " with --repair",
+        false => "",
+    };
     let versions = (1..).zip(&pushed(state, name)?.versions);
     let mut undone = versions
         .take(tenant.schema.applied as usize)
@@ -136,7 +166,7 @@ pub(super) fn check_way_back(state: &State, tenant: &Tenant, target: u32) -> Res
         tenant: slug.to_string(),
         state: format!("at version {}", names::label(state, name, tenant.schema.applied)),
         next: format!(
-            "version {number}, {}, has no down script. Add one and push again, or {restore}",
+            "version {number}, {}, has no down script. Add one and push again{with_repair}, or {restore}",
             version.name
         ),
     })

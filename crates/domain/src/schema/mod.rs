@@ -2,6 +2,7 @@
 //!
 //! The registry never reads SQL. The CLI checks a folder before it pushes it, and agents parse the files again.
 
+mod amend;
 mod chunk;
 mod push;
 pub mod settings;
@@ -9,6 +10,8 @@ pub mod templates;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use amend::Baseline;
+pub(crate) use amend::DUMP_LAYOUT;
 pub use chunk::{
     CHUNK_BYTES_MAX, Chunk, ChunkHash, STORED_BYTES_MAX, STORED_CHUNKS_MAX, StoredChunk, UNUSED_KEEP_MS,
     Upload, upload,
@@ -17,11 +20,15 @@ pub use push::{CHANNELS_MAX, LIST_BYTES_MAX, Push, Pushed, missing_chunks, push}
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Revision, Stamp};
+use crate::refusal::Refusal;
 use crate::state::State;
+use crate::tenant::Tenant;
 use crate::values::Name;
 
 /// How a channel's resource name begins in audit records.
 pub(crate) const RESOURCE_PREFIX: &str = "schema/";
+/// An agent lists this with its steps if it reads a ledger as a set of names, and accepts a repaired file's former texts.
+pub const CAPABILITY: &str = "migration_sets";
 /// Channels named in one message.
 const NAMED_MAX: usize = 10;
 
@@ -38,6 +45,12 @@ pub struct Channel {
     pub revision: Revision,
     pub pushed_at: Stamp,
     pub pushed_by: String,
+    /// What new tenants run in place of the oldest versions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub baseline: Option<Baseline>,
+    /// By a version's name, the checksums of its earlier texts. A tenant that ran one of them has the version.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub former_checksums: BTreeMap<String, BTreeSet<String>>,
     /// The version that its tenants should have, if a rollout since the last new version chose an earlier one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub current: Option<u32>,
@@ -83,7 +96,15 @@ pub struct Support {
 
 impl Channel {
     fn migrations(&self) -> impl Iterator<Item = &Migration> {
-        self.versions.iter().chain(&self.repeatables).chain(&self.seeds)
+        let baseline = self.baseline.iter().map(|baseline| &baseline.migration);
+        let others = self.repeatables.iter().chain(&self.seeds).chain(baseline);
+        self.versions.iter().chain(others)
+    }
+
+    /// Of every text that a version has had.
+    pub(crate) fn checksums(&self, version: &Migration) -> BTreeSet<String> {
+        let former = self.former_checksums.get(&version.name).into_iter().flatten();
+        former.chain([&version.file.checksum]).cloned().collect()
     }
 
     fn files(&self) -> impl Iterator<Item = &File> {
@@ -108,6 +129,17 @@ pub fn channel_names(state: &State) -> BTreeSet<&Name> {
 /// Whether the tenants of a channel may have large objects.
 pub fn allows_large_objects(state: &State, channel: &Name) -> bool {
     state.schemas.get(channel).is_some_and(|c| c.large_objects)
+}
+
+/// An agent without [`CAPABILITY`] would take a repaired or renumbered version for drift.
+pub(crate) fn check_agent(state: &State, tenant: &Tenant) -> Result<(), Refusal> {
+    match state.group(&tenant.placement.group)?.primary_member() {
+        Some(member) if !member.facts.steps.contains(CAPABILITY) => Err(Refusal::AgentTooOld {
+            agent: member.name.clone(),
+            step: CAPABILITY.to_owned(),
+        }),
+        _ => Ok(()),
+    }
 }
 
 /// Says that a channel does not exist, which ones do, and how to create it.

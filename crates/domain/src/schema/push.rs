@@ -1,4 +1,4 @@
-//! Merges a pushed folder into its channel: new versions are appended, and pushed ones stay as they are.
+//! Merges a pushed folder into its channel: new versions are appended, and pushed ones keep their numbers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -6,14 +6,15 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::settings::Settings;
-use super::{Channel, ChunkHash, File, Migration, RESOURCE_PREFIX, chunk};
+use super::{Baseline, Channel, ChunkHash, DUMP_LAYOUT, File, Migration, RESOURCE_PREFIX, amend, chunk};
 use crate::ids::Stamp;
 use crate::migration::migrate::Migrate;
-use crate::migration::rollout;
+use crate::migration::{rollout, versions};
 use crate::refusal::Refusal;
 use crate::state::{Change, State};
 use crate::tenant::{Status, Tenant};
 use crate::values::Name;
+use crate::version::CHECKED_RESTORES;
 
 /// The most pushed channels.
 pub const CHANNELS_MAX: usize = 256;
@@ -39,6 +40,12 @@ pub struct Push {
     pub allow_out_of_order: bool,
     /// Conflicting versions are replaced if no tenant has applied them.
     pub replace: bool,
+    /// The versions, or the baseline, whose text may change although tenants have applied them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub repair: Vec<String>,
+    /// A new baseline. The versions that it stands for may be missing from `versions`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub baseline: Option<Baseline>,
     /// Allows large objects from now on. False keeps what the channel has.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub large_objects: bool,
@@ -51,10 +58,10 @@ impl Push {
     pub(crate) fn summary(&self) -> String {
         let newest = self.versions.last().map_or("none", |version| &version.name);
         let replace = if self.replace { ", replace" } else { "" };
-        let count = self.versions.len();
+        let (count, amended) = (self.versions.len(), amend::summary(self));
         let large_objects = if self.large_objects { ", large objects" } else { "" };
         format!(
-            "{}, {count} versions, last {newest}{replace}{large_objects}",
+            "{}, {count} versions, last {newest}{replace}{amended}{large_objects}",
             self.layout
         )
     }
@@ -127,14 +134,24 @@ fn merge(state: &State, order: &Push) -> Result<(Channel, Pushed), Refusal> {
         revision: state.revision,
         pushed_at: state.clock,
         pushed_by: String::new(),
+        baseline: None,
+        former_checksums: BTreeMap::new(),
         current: None,
         repeatables_changed: None,
         large_objects: false,
         settings: Settings::default(),
     };
-    let before = state.schemas.get(&order.channel).map_or(&empty, Arc::as_ref);
+    let stored = state.schemas.get(&order.channel).map_or(&empty, Arc::as_ref);
+    let can_amend = state.cluster.version >= CHECKED_RESTORES;
+    let amended = can_amend
+        .then(|| amend::amend(state, stored, order))
+        .transpose()?;
+    let (before, order) = match &amended {
+        Some((before, order)) => (before, order),
+        None => (stored, order),
+    };
     let incoming = by_name(&order.versions);
-    let kept = match first_conflict(before, order, &incoming) {
+    let kept = match first_conflict(before, order, &incoming, can_amend) {
         Some(conflict) => conflict.resolve(state, order)?,
         None => before.versions.len(),
     };
@@ -167,7 +184,7 @@ fn merge(state: &State, order: &Push) -> Result<(Channel, Pushed), Refusal> {
     }
 
     let seeds = order.seeds.as_deref().unwrap_or(&before.seeds);
-    let after = Channel {
+    let mut after = Channel {
         layout: order.layout.clone(),
         versions,
         repeatables: reuse_stored(&before.repeatables, &order.repeatables),
@@ -175,6 +192,8 @@ fn merge(state: &State, order: &Push) -> Result<(Channel, Pushed), Refusal> {
         revision: before.revision,
         pushed_at: before.pushed_at,
         pushed_by: before.pushed_by.clone(),
+        baseline: before.baseline.clone(),
+        former_checksums: before.former_checksums.clone(),
         current: before
             .current
             .filter(|_| pushed.added == 0 && pushed.replaced == 0),
@@ -182,16 +201,17 @@ fn merge(state: &State, order: &Push) -> Result<(Channel, Pushed), Refusal> {
         large_objects: before.large_objects || order.large_objects,
         settings: before.settings.merge(state, &order.channel, &order.settings)?,
     };
+    amend::finish(&mut after, kept)?;
     check_size(&after)?;
     pushed.repeatables_changed = after.repeatables != before.repeatables;
     pushed.seeds_changed = after.seeds != before.seeds;
-    pushed.changed = after != *before;
+    pushed.changed = after != *stored;
     Ok((after, pushed))
 }
 
 fn check(state: &State, order: &Push) -> Result<(), Refusal> {
     super::templates::refuse_exec(state, &order.channel)?;
-    if order.versions.is_empty() && order.repeatables.is_empty() {
+    if order.versions.is_empty() && order.repeatables.is_empty() && order.baseline.is_none() {
         return Err(Refusal::field(
             "versions",
             "is empty; push at least one migration",
@@ -238,7 +258,13 @@ fn check(state: &State, order: &Push) -> Result<(), Refusal> {
 fn check_size(channel: &Channel) -> Result<(), Refusal> {
     let names: usize = channel.migrations().map(|migration| migration.name.len()).sum();
     let size = |file: &File| FILE_OVERHEAD_BYTES + file.path.len() + HASH_BYTES * file.chunks.len();
-    let bytes = names + channel.files().map(size).sum::<usize>();
+    let squashed = channel.baseline.iter().flat_map(|baseline| &baseline.stands_for);
+    let former = channel.former_checksums.iter();
+    let amendments = squashed.map(|name| name.len() + 4).sum::<usize>()
+        + former
+            .map(|(name, sums)| sums.len() * (name.len() + FILE_OVERHEAD_BYTES))
+            .sum::<usize>();
+    let bytes = names + amendments + channel.files().map(size).sum::<usize>();
     if bytes > LIST_BYTES_MAX {
         let why = format!(
             "the list of files takes {bytes} bytes, and at most {LIST_BYTES_MAX} are allowed; use fewer files or shorter names"
@@ -257,8 +283,23 @@ struct Conflict {
     remedy: String,
 }
 
-fn first_conflict(before: &Channel, order: &Push, incoming: &BTreeMap<&str, &Migration>) -> Option<Conflict> {
+fn first_conflict(
+    before: &Channel,
+    order: &Push,
+    incoming: &BTreeMap<&str, &Migration>,
+    can_amend: bool,
+) -> Option<Conflict> {
     let channel = &order.channel;
+    let or = |remedy: &'static str| if can_amend { remedy } else { "" };
+    let beside_dump = match before.layout.as_str() {
+        DUMP_LAYOUT => or(", such as 002_name.sql in the dump's folder, and push that folder"),
+        _ => "",
+    };
+    let out_of_order = match before.layout.as_str() {
+        // Its history table holds one number, and cannot record that a lower one ran later.
+        "golang-migrate" => "",
+        _ => or(", or push with --allow-out-of-order"),
+    };
     if before.layout != order.layout {
         return Some(Conflict {
             index: 0,
@@ -276,18 +317,23 @@ fn first_conflict(before: &Channel, order: &Push, incoming: &BTreeMap<&str, &Mig
         let (problem, remedy) = match (incoming.get(old.name.as_str()), in_its_place) {
             (None, _) => (
                 format!("{version} is missing from the folder"),
-                format!("restore {}, or update your checkout", old.file.path),
+                format!(
+                    "restore {}, or update your checkout{}",
+                    old.file.path,
+                    or(". If the folder's first file has taken its place, push with --squash")
+                ),
             ),
             (Some(new), _) if new.file.checksum != old.file.checksum => (
                 format!("{version} has changed since it was pushed"),
                 format!(
-                    "restore {} and put the change into a new migration",
-                    old.file.path
+                    "restore {} and put the change into a new migration{beside_dump}{}",
+                    old.file.path,
+                    or(". To correct it only for tenants that have not applied it, push with --repair")
                 ),
             ),
             (_, Some(early)) if !order.allow_out_of_order => (
                 format!("{} sorts before {version} which is already pushed", early.name),
-                format!("renumber {} so that it comes last", early.name),
+                format!("renumber {} so that it comes last{out_of_order}", early.name),
             ),
             _ => return None,
         };
@@ -314,7 +360,7 @@ impl Conflict {
             }
             (Some(_), false) => format!("{problem}; {remedy}"),
             (Some(tenant), true) => {
-                let uses = match tenant.schema.applied as usize > self.index {
+                let uses = match versions::highest(state, tenant) as usize > self.index {
                     true => "has applied",
                     false => "may be applying",
                 };
@@ -331,10 +377,10 @@ impl Conflict {
 /// The highest version that a tenant's database has, or may get from an operation that is open.
 fn highest_version(state: &State, tenant: &Tenant) -> u32 {
     if let Some(migration) = state.holder(&tenant.id).and_then(Migrate::of) {
-        return migration.target.max(tenant.schema.applied);
+        return migration.target.max(versions::highest(state, tenant));
     }
     let may_migrate = matches!(tenant.status, Status::Provisioning | Status::Failed);
-    match (tenant.schema.applied, tenant.schema.target) {
+    match (versions::highest(state, tenant), tenant.schema.target) {
         (0, 0) if may_migrate => u32::MAX,
         (0, target) if may_migrate => target,
         (applied, _) => applied,

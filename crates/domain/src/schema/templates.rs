@@ -76,6 +76,8 @@ pub(crate) fn ensure(state: &mut State, at: Stamp, actor: &str, name: &Name) -> 
         revision: state.revision.next(),
         pushed_at: at,
         pushed_by: actor.to_owned(),
+        baseline: None,
+        former_checksums: Default::default(),
         current: None,
         repeatables_changed: None,
         large_objects: false,

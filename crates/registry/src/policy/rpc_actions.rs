@@ -110,6 +110,7 @@ pub fn action(rpc: Rpc) -> Action {
         }
         Rpc::MigrationMigrateTenant
         | Rpc::MigrationPinTenant
+        | Rpc::MigrationSetTenantChannel
         | Rpc::MigrationCheckDrift
         | Rpc::MigrationStartRollout
         | Rpc::MigrationManageRollout => Action::ChangeTenant,

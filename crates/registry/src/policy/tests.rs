@@ -94,6 +94,7 @@ const MATRIX: &str = "\
 /reeve.v1.GroupService/ManageReplication       ---o-a
 /reeve.v1.MigrationService/MigrateTenant       ---o-a
 /reeve.v1.MigrationService/PinTenant           ---o-a
+/reeve.v1.MigrationService/SetTenantChannel    ---o-a
 /reeve.v1.MigrationService/GetSchemaStatus     ---oua
 /reeve.v1.MigrationService/CheckDrift          ---o-a
 /reeve.v1.MigrationService/StartRollout        ---o-a

@@ -40,6 +40,12 @@ pub(super) fn specs() -> Vec<RpcSpec> {
             all([vec![("tenant", NEVER), VERSION, ("unpin", ANY)], change()]),
         ),
         spec(
+            "MigrationService/SetTenantChannel",
+            json!({"requestId": "bad-1", "tenant": "nobody", "channel": "shop"}),
+            Reason::TenantNotFound,
+            all([vec![("tenant", NEVER), ("channel", NEVER)], change()]),
+        ),
+        spec(
             "MigrationService/GetSchemaStatus",
             json!({"channel": "shop"}),
             Reason::SchemaNotFound,

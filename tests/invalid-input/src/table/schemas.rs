@@ -29,7 +29,8 @@ pub(super) fn rpc_specs() -> Vec<RpcSpec> {
             who: Caller::Admin,
             base: json!({
                 "requestId": "bad-1", "channel": "shop", "layout": "numbered", "validateOnly": true,
-                "versions": list, "repeatables": list, "seeds": list, "searchPath": ["app"],
+                "versions": list, "repeatables": list, "seeds": list,
+                "baseline": {"name": "0", "file": file, "downFile": file}, "baselineVersions": ["1"], "repair": ["1"], "searchPath": ["app"],
             }),
             ends: BaselineOutcome::Done,
             fields: all([
@@ -43,6 +44,12 @@ pub(super) fn rpc_specs() -> Vec<RpcSpec> {
                     ("remove_seeds", ANY),
                     ("allow_out_of_order", ANY),
                     ("replace", ANY),
+                    ("repair.*", FieldKind::Text(is_name)),
+                    ("baseline", FieldKind::Part(Some("baseline"))),
+                    (
+                        "baseline_versions.*",
+                        FieldKind::OnlyBad(&FieldKind::Text(is_name)),
+                    ),
                     ("large_objects", ANY),
                     ("search_path.*", FieldKind::Text(is_schema)),
                     (
@@ -59,6 +66,7 @@ pub(super) fn rpc_specs() -> Vec<RpcSpec> {
                 migrations("versions"),
                 migrations("repeatables"),
                 migrations("seeds"),
+                migration("baseline", "baseline"),
             ]),
         },
         RpcSpec {
@@ -85,8 +93,20 @@ pub(super) fn rpc_specs() -> Vec<RpcSpec> {
     ]
 }
 
+fn is_name(text: &str) -> bool {
+    !text.is_empty() && is_line(text, 255)
+}
+
 fn migrations(list: &'static str) -> Fields {
-    let path = |name: &str| -> &'static str { Box::leak(format!("{list}[].{name}").into_boxed_str()) };
+    all([
+        vec![(list, ANY)],
+        migration(&format!("{list}[]"), &format!("{list}[0]")),
+    ])
+}
+
+/// `named` is how a refusal names the message that is at `place`.
+fn migration(place: &str, named: &str) -> Fields {
+    let path = |name: &str| -> &'static str { Box::leak(format!("{place}.{name}").into_boxed_str()) };
     let file = |file: &str| {
         let path = |name: &str| path(&format!("{file}.{name}"));
         vec![
@@ -100,13 +120,9 @@ fn migrations(list: &'static str) -> Fields {
             (path("chunk_hashes[]"), BAD_HASH),
         ]
     };
-    let required = Box::leak(format!("{list}[0].file").into_boxed_str());
+    let required = Box::leak(format!("{named}.file").into_boxed_str());
     let own = vec![
-        (list, ANY),
-        (
-            path("name"),
-            FieldKind::Text(|text| !text.is_empty() && is_line(text, 255)),
-        ),
+        (path("name"), FieldKind::Text(is_name)),
         (path("file"), FieldKind::Part(Some(required))),
         (path("down_file"), FieldKind::Part(None)),
         (path("has_down"), ANY),

@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{Failure, Member, Rollout, Stage, Status};
 use crate::ids::{OperationId, RolloutId, Stamp, TenantId};
-use crate::migration::clip;
 use crate::migration::migrate::{self, HALF_APPLIED, Migrate};
+use crate::migration::{clip, versions};
 use crate::operation::{self, Operation, Priority, SchedulingOptions};
 use crate::refusal::Refusal;
 use crate::state::{Change, State};
@@ -84,7 +84,7 @@ fn start_migration(
     let from = if rollout.is_rolling_back {
         rollout.from
     } else {
-        from
+        versions::highest(state, tenant)
     };
     rollout.members.entry(id.clone()).or_insert(Member { wave, from });
     rollout.progressed = at;

@@ -135,7 +135,8 @@ pub(in crate::migration) fn start(
     for (wave, (name, tenants)) in (0..).zip(division.waves) {
         rollout.waves.push(name);
         for tenant in tenants {
-            let from = tenant.schema.applied;
+            // A rollback must not take away a version that the tenant had beyond a gap.
+            let from = versions::highest(state, tenant);
             rollout.members.insert(tenant.id.clone(), Member { wave, from });
         }
     }

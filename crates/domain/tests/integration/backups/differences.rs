@@ -41,6 +41,32 @@ pub fn loaded_with_difference(world: &TestCluster, operation: &OperationId) -> C
     Command::ReportStep(report)
 }
 
+/// The report of a load whose database lacks one version and has the next.
+pub fn loaded_with_gap(world: &TestCluster, operation: &OperationId) -> Command {
+    let mut report = world.step_report(operation, Outcome::Done).unwrap();
+    let Some(StepResult::DatabaseLoaded(loaded)) = &mut report.result else {
+        panic!("{report:?}");
+    };
+    loaded.later_versions = vec![LOADED_VERSION + 2];
+    Command::ReportStep(report)
+}
+
+#[test]
+fn a_restore_records_the_versions_beyond_a_gap() {
+    let mut world = cluster();
+    world.back_up(1);
+    for expected in [vec![LOADED_VERSION + 2], vec![]] {
+        let operation = world.start_restore(1, Point::Latest).unwrap();
+        if !expected.is_empty() {
+            let report = loaded_with_gap(&world, &operation);
+            assert_eq!(version::since(&report), version::CHECKED_RESTORES);
+            world.say(report).outcome.unwrap();
+        }
+        world.finish(&operation);
+        assert_eq!(world.state.migrations.later(&tenant(1)), expected);
+    }
+}
+
 #[test]
 fn accepting_differences_needs_version_10_and_an_agent_that_can() {
     let mut world = cluster();

@@ -249,6 +249,7 @@ impl TestCluster {
                     schema_checksum: "10aded".into(),
                     rows: 42,
                     differences: Vec::new(),
+                    later_versions: Vec::new(),
                 }))
             }
             _ => None,

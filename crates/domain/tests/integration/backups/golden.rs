@@ -295,6 +295,8 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     ];
     let differing = super::differences::loaded_with_difference(&world, &steps[1]);
     commands.push(("ReportStep.DatabaseLoaded.differences", differing));
+    let with_gap = super::differences::loaded_with_gap(&world, &steps[1]);
+    commands.push(("ReportStep.DatabaseLoaded.later_versions", with_gap));
     let [taken, loaded] = steps.map(|id| Command::ReportStep(world.step_report(&id, Outcome::Done).unwrap()));
     let Command::ReportStep(mut replaced) = loaded.clone() else {
         unreachable!();

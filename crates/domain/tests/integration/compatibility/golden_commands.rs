@@ -495,6 +495,7 @@ fn grown() -> Vec<(&'static str, Command)> {
         _ => None,
     }));
     grown.extend(crate::backups::database_settings::commands());
+    grown.extend(crate::migrations::histories::commands());
     grown.extend(commands().into_iter().filter_map(|command| match command {
         Command::ReportMember(mut order) => {
             let config = order.facts.config.get_or_insert_default();

@@ -48,6 +48,9 @@ pub fn entries() -> Vec<Entry> {
     for (_, command) in crate::backups::database_settings::commands() {
         world.say(command);
     }
+    for (_, command) in crate::migrations::histories::commands() {
+        world.say(command);
+    }
     for (number, entry) in world.log.iter_mut().enumerate() {
         entry.request.get_or_insert_with(|| Key {
             id: RequestId::parse(&format!("e-{number}")).unwrap(),

@@ -2,7 +2,7 @@
 
 use reeve_domain::migration::migrate::{self, LockLimits, Repair};
 use reeve_domain::migration::rollout::{Action, Advance, Budget, Canary, Manage, Move, Start, WaveRule};
-use reeve_domain::migration::{Order, drift};
+use reeve_domain::migration::{Order, change_channel, drift};
 use reeve_domain::operation::SchedulingOptions;
 use reeve_domain::{Command, OperationId};
 
@@ -27,6 +27,11 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         version: "6".into(),
         unpin: false,
     };
+    let change = change_channel::Request {
+        tenant: tenant.clone(),
+        operation: operation.clone(),
+        channel: name("beta"),
+    };
     let check = drift::Start {
         tenant: tenant.clone(),
         operation: operation.clone(),
@@ -49,6 +54,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     let orders = [
         ("Migration.Migrate", Order::Migrate(migrate)),
         ("Migration.Pin", Order::Pin(pin)),
+        ("Migration.ChangeChannel", Order::ChangeChannel(change)),
         (
             "Migration.RequestDriftChecks",
             Order::RequestDriftChecks(drift::Request::Channel(name("ehr"))),

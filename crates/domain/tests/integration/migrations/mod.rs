@@ -4,4 +4,5 @@ mod drift;
 pub mod exec;
 pub mod fixture;
 pub mod golden;
+pub mod histories;
 mod rollouts;

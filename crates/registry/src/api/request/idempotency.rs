@@ -93,6 +93,7 @@ canonical!(
     PushSchemaRequest,
     MigrateTenantRequest,
     PinTenantRequest,
+    SetTenantChannelRequest,
     CheckDriftRequest,
     ManageRolloutRequest,
     BuildTemplateRequest,

@@ -390,6 +390,15 @@ async fn what_was_only_tried_changes_nothing_and_can_be_meant_under_the_same_id(
     let refused = migrations.migrate_tenant(migrate).await.unwrap_err();
     assert_eq!(reason(&refused), "BAD_FIELD");
     seen.extend(["manage_rollout", "migrate_tenant"]);
+    let change = v1::SetTenantChannelRequest {
+        request_id: id(),
+        tenant: "allowed".into(),
+        channel: "shop".into(),
+        validate_only: true,
+    };
+    let refused = migrations.set_tenant_channel(change).await.unwrap_err();
+    assert_eq!(reason(&refused), "BAD_FIELD");
+    seen.extend(["set_tenant_channel"]);
 
     let mut alerts = AlertServiceClient::new(world.channel_as(ADMIN));
     let (_, raised) = try_and_mean!(

@@ -5,7 +5,7 @@ mod rollouts;
 mod schema_status;
 
 use reeve_domain::migration::migrate::{self, Migrate};
-use reeve_domain::migration::{Order, drift};
+use reeve_domain::migration::{Order, change_channel, drift};
 use reeve_domain::request::Key;
 use reeve_domain::{Answer, Command, OperationId};
 use reeve_proto::convert::{self, BadField, migration};
@@ -87,6 +87,36 @@ impl MigrationService for MigrationHandler {
                 .tenants
                 .get(&tenant)
                 .map(|tenant| convert::tenant(state, tenant)),
+        }))
+    }
+
+    async fn set_tenant_channel(
+        &self,
+        request: Request<v1::SetTenantChannelRequest>,
+    ) -> Result<Response<v1::SetTenantChannelResponse>, Status> {
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
+        let channel = parse::name("channel", &wire.channel)?;
+        let (tenant, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant", &wire.tenant).await?;
+        let order = Order::ChangeChannel(change_channel::Request {
+            tenant,
+            operation: OperationId::from_random(rand::random()),
+            channel,
+        });
+        let answered = self
+            .ctx
+            .propose_or_dry_run(&call, permit, intent(order, key), wire.validate_only)
+            .await?;
+        let Answer::Operation { operation, tenant } = &answered.answer else {
+            return Err(status::odd_answer("an operation"));
+        };
+        let state = &answered.state;
+        let found = self.ctx.find_operation(state, operation).await?;
+        let liveness = self.ctx.liveness().await;
+        let tenant = state.tenants.get(tenant);
+        Ok(Response::new(v1::SetTenantChannelResponse {
+            operation: found.map(|operation| liveness.operation(&operation)),
+            schema: tenant.map(|tenant| migration::tenant_schema(state, tenant)),
         }))
     }
 

@@ -1,0 +1,168 @@
+//! The changes that a push may make to a channel's past: repairs, a baseline, and a new name or layout for a dump.
+//!
+//! No version changes its number, and a squashed version's file stays stored for the tenants that lack it.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Channel, Migration, Push, check_agent};
+use crate::refusal::Refusal;
+use crate::state::State;
+
+/// The layout of a channel that began as one dump.
+pub(crate) const DUMP_LAYOUT: &str = "pg_dump";
+/// Repaired files that one audit record names.
+const NAMED_MAX: usize = 10;
+
+/// One file that a new tenant runs in place of several versions.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Baseline {
+    pub migration: Migration,
+    /// The names of those versions.
+    pub stands_for: Vec<String>,
+}
+
+/// Returns the channel with its past amended, and the push as if its folder still had the squashed versions.
+pub(super) fn amend(state: &State, before: &Channel, order: &Push) -> Result<(Channel, Push), Refusal> {
+    let (mut channel, mut order) = (before.clone(), order.clone());
+    adopt_dump(&mut channel, &order);
+    set_baseline(&mut channel, &mut order)?;
+    if repair(&mut channel, &order) {
+        let tenants = state.tenants.values();
+        for tenant in tenants.filter(|tenant| tenant.schema.channel == order.channel) {
+            check_agent(state, tenant)?;
+        }
+    }
+    Ok((channel, order))
+}
+
+/// Checks the merged channel's baseline, and forgets the repairs of versions that were replaced.
+pub(super) fn finish(channel: &mut Channel, kept: usize) -> Result<(), Refusal> {
+    let versions = &channel.versions;
+    let is_kept = |name: &String| versions[..kept].iter().any(|version| version.name == *name);
+    channel.former_checksums.retain(|name, _| is_kept(name));
+    let Some(baseline) = &channel.baseline else {
+        return Ok(());
+    };
+    let name = &baseline.migration.name;
+    let is_unknown = |name: &&String| versions.iter().all(|version| version.name != **name);
+    let why = match baseline.stands_for.iter().find(is_unknown) {
+        Some(unknown) => format!(
+            "the baseline {name} stands for {unknown}, which the channel would lack; keep that file in the folder"
+        ),
+        None if baseline.stands_for.is_empty() => {
+            format!("the baseline {name} stands for no version; name at least one")
+        }
+        None => return Ok(()),
+    };
+    Err(Refusal::field("baseline_versions", why))
+}
+
+/// What the audit record says about a push's repairs and baseline.
+pub(super) fn summary(order: &Push) -> String {
+    let mut text = String::new();
+    let files = order.versions.iter();
+    let files = files.chain(order.baseline.iter().map(|baseline| &baseline.migration));
+    let mut repaired = files.filter(|one| order.repair.contains(&one.name));
+    for one in repaired.by_ref().take(NAMED_MAX) {
+        text += &format!(", repair {} to checksum {:.12}", one.name, one.file.checksum);
+    }
+    match repaired.count() {
+        0 => {}
+        more => text += &format!(", and {more} more repairs"),
+    }
+    if let Some(Baseline {
+        migration,
+        stands_for,
+    }) = &order.baseline
+    {
+        text += &format!(", baseline {} for {} versions", migration.name, stands_for.len());
+    }
+    text
+}
+
+/// No tool has a record of a dump, so its files may take other names, and with them a tool's layout.
+fn adopt_dump(channel: &mut Channel, order: &Push) {
+    let pairs = || channel.versions.iter().zip(&order.versions);
+    let is_same = pairs().all(|(old, new)| old.file.checksum == new.file.checksum);
+    if channel.layout != DUMP_LAYOUT || !is_same || order.versions.len() < channel.versions.len() {
+        return;
+    }
+    let mut former = std::mem::take(&mut channel.former_checksums);
+    for (old, new) in channel.versions.iter_mut().zip(&order.versions) {
+        if let Some(checksums) = former.remove(&old.name) {
+            channel.former_checksums.insert(new.name.clone(), checksums);
+        }
+        if old.name != new.name {
+            *old = new.clone();
+        }
+    }
+    channel.layout.clone_from(&order.layout);
+}
+
+fn set_baseline(channel: &mut Channel, order: &mut Push) -> Result<(), Refusal> {
+    let Some(mut new) = order.baseline.take().or_else(|| take_stored(channel, order)) else {
+        // A folder from before the squash removes the baseline only when asked to.
+        if order.replace {
+            channel.baseline = None;
+        }
+        return Ok(());
+    };
+    let name = &new.migration.name;
+    let is_same = |old: &&Baseline| old.migration.name == *name && old.stands_for == new.stands_for;
+    match channel.baseline.as_ref().filter(is_same) {
+        Some(old) if old.migration.file.checksum == new.migration.file.checksum => new = old.clone(),
+        Some(old) if !order.repair.contains(name) && !order.replace => {
+            let why = format!(
+                "the baseline {name} of {} has changed since it was pushed; restore {}, or push with --repair",
+                order.channel, old.migration.file.path
+            );
+            return Err(Refusal::field("versions", why));
+        }
+        _ => {}
+    }
+    for (index, version) in channel.versions.iter().enumerate() {
+        let is_missing = || order.versions.iter().all(|other| other.name != version.name);
+        if new.stands_for.contains(&version.name) && is_missing() {
+            let index = index.min(order.versions.len());
+            order.versions.insert(index, version.clone());
+        }
+    }
+    channel.baseline = Some(new);
+    Ok(())
+}
+
+/// After a squash, a folder's reader lists the baseline as one more version. It must never be appended as one.
+fn take_stored(channel: &Channel, order: &mut Push) -> Option<Baseline> {
+    let stored = channel.baseline.as_ref()?;
+    let is_it = |new: &Migration| {
+        let is_version = |old: &Migration| old.name == new.name && old.file.checksum == new.file.checksum;
+        new.name == stored.migration.name && !channel.versions.iter().any(is_version)
+    };
+    let index = order.versions.iter().position(is_it)?;
+    Some(Baseline {
+        migration: order.versions.remove(index),
+        stands_for: stored.stands_for.clone(),
+    })
+}
+
+/// Returns whether a version got a new text.
+fn repair(channel: &mut Channel, order: &Push) -> bool {
+    let mut has_repaired = false;
+    for new in order
+        .versions
+        .iter()
+        .filter(|new| order.repair.contains(&new.name))
+    {
+        let is_outdated =
+            |old: &&mut Migration| old.name == new.name && old.file.checksum != new.file.checksum;
+        if let Some(old) = channel.versions.iter_mut().find(is_outdated) {
+            let former = std::mem::replace(&mut old.file, new.file.clone());
+            old.has_down = new.has_down || old.down_file.is_some();
+            let checksums = channel.former_checksums.entry(new.name.clone()).or_default();
+            checksums.insert(former.checksum);
+            has_repaired = true;
+        }
+    }
+    has_repaired
+}

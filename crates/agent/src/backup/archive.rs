@@ -67,7 +67,7 @@ pub(super) struct Archive<'a> {
     pub(super) entries: Vec<Entry>,
     /// The encoding of the rows, if it is not UTF-8. Until [`Archive::convert`], each character of an entry is a byte.
     pub(super) encoding: Option<String>,
-    chunks: Chunks<'a>,
+    chunks: futures::stream::Fuse<Chunks<'a>>,
     current: Bytes,
     received: u64,
     compression: Compression,
@@ -84,7 +84,8 @@ impl<'a> Archive<'a> {
         let mut archive = Archive {
             entries: Vec::new(),
             encoding: None,
-            chunks,
+            // A load may ask for another block after the last.
+            chunks: futures::StreamExt::fuse(chunks),
             current: Bytes::new(),
             received: 0,
             compression: Compression::None,

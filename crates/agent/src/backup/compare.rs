@@ -77,6 +77,7 @@ impl Source<'_> {
             schema_checksum,
             rows,
             differences: Vec::new(),
+            later_versions: Vec::new(),
         })
     }
 

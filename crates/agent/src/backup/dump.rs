@@ -226,6 +226,12 @@ impl Snapshot {
             }
         }
         versions.sort();
+        // Versions beyond a missing one do not count.
+        let unbroken = (1..)
+            .zip(&versions)
+            .take_while(|(place, (number, _))| place == number)
+            .count();
+        versions.truncate(unbroken);
         let sum = versions
             .iter()
             .fold(Sha256::new(), |sum, (_, file)| sum.chain_update(file));

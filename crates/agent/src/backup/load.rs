@@ -18,6 +18,8 @@ use super::restore::{Restore, Restored};
 use super::{Services, SideDatabase, access, bad_order, compare, contents, transfer, verify};
 use crate::failpoint::{self, Failpoint};
 use crate::postgres::Error;
+use crate::postgres::identifiers::tenants_own;
+use crate::schema::ledger::Ledger;
 use crate::schema::{baseline, privileges};
 use crate::steps::migrate::channel;
 use crate::steps::{Context, Outcome, Proof, StepResult};
@@ -70,6 +72,7 @@ async fn load_into(
         side,
         loader: &loader,
         is_backup: manifest.is_some(),
+        order,
         row_sets: recorded.map_or(&[], |recorded| &recorded.rows),
         accepts_differences: order.accept_differences,
     };
@@ -90,6 +93,7 @@ async fn load_into(
         check_and_analyze(context, side, &mut session, restored, &mut about_indexes)
     )?;
     differences.append(about_indexes);
+    find_versions(context, &mut session, &mut loaded).await?;
     let _ = session.close().await;
     side.drop_login().await?;
     let compared = source
@@ -129,7 +133,7 @@ async fn prepare_for_use(
     // A table that is missing may be the migration history, and is the better reason.
     differences.check(order.accept_differences)?;
     let channel = channel(context).await?;
-    baseline::record(session, &channel, order.schema_version).await?;
+    baseline::record(session, &channel, order).await?;
     privileges::grant(session, tenant, &channel.setup).await?;
     match privileges::check_policies(session, tenant.as_str()).await {
         Err(error) if error.is_permanent() && order.accept_differences => {
@@ -138,6 +142,27 @@ async fn prepare_for_use(
         }
         checked => checked,
     }
+}
+
+/// Reports the database's versions by the numbers of the tenant's channel, which may have changed since a backup. A
+/// restore does not depend on the channel, so a ledger that does not fit it stays as it is.
+async fn find_versions(
+    context: &Context<'_>,
+    session: &mut PgConnection,
+    loaded: &mut v1::DatabaseLoaded,
+) -> Result<(), Error> {
+    let (Ok(channel), Ok(ledger)) = (channel(context).await, Ledger::read_existing(session).await) else {
+        return Ok(());
+    };
+    let Ok(versions) = ledger.versions(&channel.versions) else {
+        return Ok(());
+    };
+    if let Some(renumber) = ledger.renumber(&channel.versions)? {
+        sqlx::raw_sql(tenants_own(renumber)).execute(session).await?;
+    }
+    loaded.schema_version = versions.version();
+    loaded.later_versions = versions.later();
+    Ok(())
 }
 
 /// Returns the number of indexes that passed.

@@ -1,13 +1,47 @@
 //! The table `_reeve.schema_migrations`, in which a tenant's database records the files applied to it.
+//!
+//! A version's row has the version's name and its number in the channel. The name decides, since a tenant may have
+//! changed its channel. Numbers may be missing: a tenant that was imported can have a version and lack an earlier one.
 
-use reeve_schema::{Kind, Migration, callbacks};
+use std::collections::{BTreeMap, BTreeSet};
+
+use reeve_schema::{Kind, Migration, Setup, callbacks, history};
 use sqlx::{PgConnection, Row};
 
 use crate::postgres::Error;
-use crate::postgres::identifiers::literal;
+use crate::postgres::identifiers::{literal, tenants_own};
 
+pub(super) const CREATE: &str = "CREATE TABLE IF NOT EXISTS _reeve.schema_migrations (kind text, number integer, \
+    name text NOT NULL, checksum text NOT NULL, applied_at timestamptz NOT NULL DEFAULT now(), \
+    PRIMARY KEY (kind, number))";
+const SELECT: &str = "SELECT kind, number, name, checksum FROM _reeve.schema_migrations ORDER BY number";
 /// The kind of the row that exists while a file runs outside a transaction.
 const STARTED: &str = "started";
+
+/// The numbers of the versions that a database has.
+#[derive(Debug, Default)]
+pub(crate) struct Versions(pub(crate) BTreeSet<u32>);
+
+impl Versions {
+    /// It has every version up to this one, and lacks the next.
+    pub(crate) fn version(&self) -> u32 {
+        (1..).take_while(|number| self.0.contains(number)).count() as u32
+    }
+
+    /// Those beyond the first that is missing.
+    pub(crate) fn later(&self) -> Vec<u32> {
+        self.0.range(self.version() + 1..).copied().collect()
+    }
+
+    pub(crate) fn highest(&self) -> u32 {
+        self.0.last().copied().unwrap_or(0)
+    }
+
+    /// Those up to `target` that it lacks.
+    pub(crate) fn missing(&self, target: u32) -> impl Iterator<Item = u32> {
+        (1..=target).filter(|number| !self.0.contains(number))
+    }
+}
 
 /// What had been applied when the table was read.
 pub(crate) struct Ledger {
@@ -24,11 +58,19 @@ struct Entry {
 impl Ledger {
     /// Reads the table, creating it if needed.
     pub(crate) async fn read(session: &mut PgConnection) -> Result<Ledger, Error> {
-        let rows = sqlx::raw_sql(
-            "CREATE TABLE IF NOT EXISTS _reeve.schema_migrations (kind text, number integer, name text NOT NULL, \
-             checksum text NOT NULL, applied_at timestamptz NOT NULL DEFAULT now(), PRIMARY KEY (kind, number)); \
-             SELECT kind, number, name, checksum FROM _reeve.schema_migrations ORDER BY number",
-        );
+        Ledger::select(session, format!("{CREATE}; {SELECT}")).await
+    }
+
+    /// Reads the table if there is one.
+    pub(crate) async fn read_existing(session: &mut PgConnection) -> Result<Ledger, Error> {
+        match has_table(session, "_reeve.schema_migrations").await? {
+            true => Ledger::select(session, SELECT.to_owned()).await,
+            false => Ok(Ledger { entries: Vec::new() }),
+        }
+    }
+
+    async fn select(session: &mut PgConnection, sql: String) -> Result<Ledger, Error> {
+        let rows = sqlx::raw_sql(tenants_own(sql));
         let mut entries = Vec::new();
         for row in rows.fetch_all(session).await? {
             entries.push(Entry {
@@ -46,19 +88,71 @@ impl Ledger {
         self.of(STARTED).next().map(|entry| entry.name.as_str())
     }
 
-    /// The number of applied versions, after checking that they are the channel's.
+    /// The database's version, after checking that what it has is the channel's.
     pub(crate) fn version(&self, versions: &[Migration]) -> Result<usize, Error> {
-        let mut applied = 0;
-        for (entry, expected) in self.of(kind_name(Kind::Version)).zip(1..) {
-            if entry.number != expected {
-                return Err(drift(format!("version {expected} is missing from the database")));
+        Ok(self.versions(versions)?.version() as usize)
+    }
+
+    /// The applied versions, after checking that they are the channel's.
+    pub(crate) fn versions(&self, versions: &[Migration]) -> Result<Versions, Error> {
+        Ok(Versions(self.places(versions)?.into_keys().collect()))
+    }
+
+    /// SQL that gives each version's row its number in the channel. None if they have it.
+    pub(crate) fn renumber(&self, versions: &[Migration]) -> Result<Option<String>, Error> {
+        let places = self.places(versions)?.into_iter();
+        let moved = places.filter(|(number, entry)| *number as i32 != entry.number);
+        let cases: Vec<String> = moved
+            .map(|(number, entry)| format!("WHEN {} THEN {number}", entry.number))
+            .collect();
+        // The primary key is checked row by row, so the numbers pass through their negatives.
+        Ok((!cases.is_empty()).then(|| {
+            format!(
+                "UPDATE _reeve.schema_migrations SET number = -(CASE number {} ELSE number END) WHERE kind = 'version'; \
+                 UPDATE _reeve.schema_migrations SET number = -number WHERE kind = 'version'",
+                cases.join(" ")
+            )
+        }))
+    }
+
+    /// SQL that brings the ledger and the tool's history table in line with versions that were renumbered, renamed or
+    /// repaired. Empty if none was.
+    pub(crate) fn catch_up(&self, setup: &Setup, versions: &[Migration]) -> Result<Vec<String>, Error> {
+        let mut sql = Vec::from_iter(self.renumber(versions)?);
+        for (number, entry) in self.places(versions)? {
+            let Some(version) = versions.get(number as usize - 1) else {
+                continue;
+            };
+            let is_repaired = !version.former_checksums.is_empty() && !version.file.matches(&entry.checksum);
+            if !is_repaired && version.name == entry.name {
+                continue;
             }
-            if let Some(version) = versions.get(applied).filter(|v| !v.file.matches(&entry.checksum)) {
-                return Err(changed(version));
+            sql.push(format!(
+                "UPDATE _reeve.schema_migrations SET name = {}, checksum = '{}' WHERE kind = 'version' AND number = {number}",
+                text(&version.name),
+                version.file.checksum()
+            ));
+            sql.extend(history::create_table(setup));
+            if version.name == entry.name {
+                sql.extend(history::update_checksum(setup, version));
+            } else {
+                // A dump has become a tool's migration.
+                sql.extend(history::remove(setup, version, None));
+                sql.extend(history::record(setup, version, std::time::Duration::ZERO));
             }
-            applied += 1;
         }
-        Ok(applied)
+        Ok(sql)
+    }
+
+    /// Each version's row, by the version's number in the channel.
+    fn places(&self, versions: &[Migration]) -> Result<BTreeMap<u32, &Entry>, Error> {
+        let mut places = BTreeMap::new();
+        for entry in self.of(kind_name(Kind::Version)) {
+            if places.insert(entry.place(versions)?, entry).is_some() {
+                return Err(drift(format!("the database has {} twice", entry.name)));
+            }
+        }
+        Ok(places)
     }
 
     /// Whether a seed or repeatable file still has to run. Only a repeatable file runs again after a change, and a
@@ -83,12 +177,60 @@ impl Ledger {
     }
 }
 
+impl Entry {
+    /// A row beyond the channel's newest version keeps its number.
+    fn place(&self, versions: &[Migration]) -> Result<u32, Error> {
+        let has_text = |version: &Migration| {
+            version.file.matches(&self.checksum) || version.former_checksums.contains(&self.checksum)
+        };
+        let lacking = || drift(format!("the database has {}, which the channel lacks", self.name));
+        let number = u32::try_from(self.number)
+            .ok()
+            .filter(|number| *number > 0)
+            .ok_or_else(lacking)?;
+        let in_place = versions.get(number as usize - 1);
+        let named = match in_place {
+            Some(version) if version.name == self.name => Some((number, version)),
+            _ => (1..).zip(versions).find(|(_, version)| version.name == self.name),
+        };
+        match (named, in_place) {
+            (Some((number, version)), _) if has_text(version) => Ok(number),
+            // It was renamed.
+            (_, Some(version)) if has_text(version) => Ok(number),
+            (Some((_, version)), _) => Err(changed(version)),
+            (None, Some(_)) => Err(lacking()),
+            (None, None) => Ok(number),
+        }
+    }
+}
+
+pub(super) async fn has_table(session: &mut PgConnection, table: &str) -> Result<bool, Error> {
+    let exists = format!("SELECT pg_catalog.to_regclass({}) IS NOT NULL", text(table));
+    Ok(sqlx::raw_sql(tenants_own(exists))
+        .fetch_one(session)
+        .await?
+        .try_get(0)?)
+}
+
+/// SQL that records these versions as applied.
+pub(crate) fn record_versions(versions: &[Migration], numbers: &BTreeSet<u32>) -> String {
+    let mut sql = format!("DELETE FROM _reeve.schema_migrations WHERE kind = '{STARTED}'");
+    for (number, version) in (1..).zip(versions).filter(|(number, _)| numbers.contains(number)) {
+        sql += &format!(
+            ";\nINSERT INTO _reeve.schema_migrations (kind, number, name, checksum) VALUES ('version', {number}, {}, '{}')",
+            text(&version.name),
+            version.file.checksum()
+        );
+    }
+    sql
+}
+
 /// SQL that records that a file is running outside a transaction.
 pub(super) fn record_start(migration: &Migration) -> String {
     insert(STARTED, &migration.file.path, migration)
 }
 
-/// SQL that records a file as applied.
+/// SQL that records a file as applied. A version must be the first that the database lacks.
 pub(crate) fn record_applied(migration: &Migration) -> String {
     format!(
         "DELETE FROM _reeve.schema_migrations WHERE kind = '{STARTED}'; {}",
@@ -109,11 +251,12 @@ pub(super) fn backdate(version: u32) -> String {
     )
 }
 
-/// The highest version, and when its file started, in milliseconds since the Unix epoch.
+/// The database's version, and when its file started, in milliseconds since the Unix epoch.
 pub(crate) async fn newest(session: &mut PgConnection) -> Result<(u32, Option<i64>), Error> {
     let newest = sqlx::raw_sql(
-        "SELECT number, floor(extract(epoch FROM applied_at) * 1000)::bigint FROM _reeve.schema_migrations \
-         WHERE kind = 'version' ORDER BY number DESC LIMIT 1",
+        "SELECT number, floor(extract(epoch FROM applied_at) * 1000)::bigint FROM \
+         (SELECT *, row_number() OVER (ORDER BY number) AS place FROM _reeve.schema_migrations WHERE kind = 'version') v \
+         WHERE number = place ORDER BY number DESC LIMIT 1",
     );
     match newest.fetch_all(session).await?.first() {
         Some(row) => Ok((row.try_get::<i32, _>(0)? as u32, row.try_get(1)?)),
@@ -121,15 +264,20 @@ pub(crate) async fn newest(session: &mut PgConnection) -> Result<(u32, Option<i6
     }
 }
 
+/// The row gets the lowest free number of its kind.
 fn insert(kind: &str, name: &str, migration: &Migration) -> String {
-    // The E prefix makes the literal mean the same whatever the file did to standard_conforming_strings.
     format!(
         "INSERT INTO _reeve.schema_migrations (kind, number, name, checksum) \
-         SELECT '{kind}', coalesce(pg_catalog.max(number), 0) + 1, E{}, '{}' \
-         FROM _reeve.schema_migrations WHERE kind = '{kind}'",
-        literal(&name.replace('\\', "\\\\")),
+         SELECT '{kind}', pg_catalog.count(*) + 1, {}, '{}' FROM (SELECT number, pg_catalog.row_number() \
+         OVER (ORDER BY number) AS place FROM _reeve.schema_migrations WHERE kind = '{kind}') taken WHERE number = place",
+        text(name),
         migration.file.checksum()
     )
+}
+
+/// The E prefix makes the literal mean the same whatever a file did to standard_conforming_strings.
+fn text(text: &str) -> String {
+    format!("E{}", literal(&text.replace('\\', "\\\\")))
 }
 
 fn kind_name(kind: Kind) -> &'static str {

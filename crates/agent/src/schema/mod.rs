@@ -12,6 +12,7 @@ pub(crate) mod ledger;
 pub(crate) mod live;
 pub(crate) mod lock_retry;
 pub(crate) mod objects;
+pub(crate) mod pending;
 pub(crate) mod privileges;
 mod pushed;
 pub(crate) mod runner;
@@ -23,6 +24,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use reeve_schema::squash::Baseline;
 use reeve_schema::{Layout, Migration, Setup, callbacks};
 
 /// The parsed files of a channel. Version N is `versions[N - 1]`.
@@ -33,6 +35,7 @@ pub struct Channel {
     /// Flyway's callbacks that run before the first version of a migration.
     pub start_callbacks: Vec<Migration>,
     pub versions: Vec<Migration>,
+    pub baseline: Option<Baseline>,
     pub repeatables: Vec<Migration>,
     pub seeds: Vec<Migration>,
     /// Set if the migrations are code. The versions then hold no SQL.
@@ -52,11 +55,19 @@ impl Channel {
 
     /// Makes the files ready to run: sorts out the callbacks, and allows for the schemas that the agent creates.
     fn prepared(mut self) -> Channel {
+        // The baseline runs as a version does.
+        let baseline = self.baseline.take();
+        let (file, squashed) = baseline.map(|one| (one.migration, one.versions)).unzip();
+        self.versions.extend(file);
         self.start_callbacks = callbacks::arrange(self.layout, &mut self.versions, &mut self.repeatables);
         let files = self.versions.iter_mut().chain(&mut self.repeatables);
         for file in files.chain(&mut self.start_callbacks).chain(&mut self.seeds) {
             self.setup.allow_existing_schemas(file);
         }
+        self.baseline = squashed.and_then(|versions| {
+            let migration = self.versions.pop()?;
+            Some(Baseline { migration, versions })
+        });
         self
     }
 }

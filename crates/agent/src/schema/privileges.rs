@@ -28,7 +28,7 @@ pub(crate) async fn grant(session: &mut PgConnection, tenant: &TenantId, setup: 
 }
 
 /// The same as SQL, for a transaction that is open.
-pub(super) fn grant_statements(tenant: &TenantId, setup: &Setup) -> String {
+pub(crate) fn grant_statements(tenant: &TenantId, setup: &Setup) -> String {
     let group = Ident::of(tenant);
     format!(
         "SET LOCAL search_path = pg_catalog, pg_temp;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use reeve_client::grpc::Api;
 use reeve_proto::v1::{GetSchemaChunksRequest, GetSchemaRequest, SchemaChannel, SchemaFile, SchemaMigration};
+use reeve_schema::squash::Baseline;
 use reeve_schema::{File, Kind, Layout, Migration, Setup, chunks};
 
 use super::Channel;
@@ -85,7 +86,7 @@ impl PushedChannels {
     /// Leaves exactly the listing's chunks in `chunks`.
     async fn download(&self, listing: &SchemaChannel, chunks: &mut Chunks) -> Result<(), Error> {
         let migrations = [&listing.versions, &listing.repeatables, &listing.seeds];
-        let files = migrations.into_iter().flatten();
+        let files = migrations.into_iter().flatten().chain(&listing.baseline);
         let files = files.flat_map(|migration| migration.file.iter().chain(&migration.down_file));
         let wanted: BTreeSet<&Vec<u8>> = files.flat_map(|file| &file.chunk_hashes).collect();
         chunks.retain(|hash, _| wanted.contains(hash));
@@ -131,11 +132,26 @@ fn parse(listing: &SchemaChannel, chunks: &Chunks) -> Result<Channel, Error> {
     let parse_all = |kind, listed: &[SchemaMigration]| -> Result<Vec<Migration>, Error> {
         listed.iter().map(|one| parse_one(kind, one)).collect()
     };
+    let mut versions = parse_all(Kind::Version, &listing.versions)?;
+    for former in &listing.former_texts {
+        if let Some(version) = versions.iter_mut().find(|one| one.name == former.version_name) {
+            version.former_checksums.push(former.checksum.clone());
+        }
+    }
+    let squashed = (1..)
+        .zip(&versions)
+        .filter(|(_, one)| listing.baseline_versions.contains(&one.name));
+    let squashed: BTreeSet<u32> = squashed.map(|(number, _)| number).collect();
+    let baseline = listing.baseline.as_ref().map(|one| parse_one(Kind::Version, one));
     Ok(Channel {
         layout,
         setup: Setup::new(layout, listing.search_path.clone(), &listing.history_table),
         start_callbacks: Vec::new(),
-        versions: parse_all(Kind::Version, &listing.versions)?,
+        versions,
+        baseline: baseline.transpose()?.map(|migration| Baseline {
+            migration,
+            versions: squashed,
+        }),
         repeatables: parse_all(Kind::Repeatable, &listing.repeatables)?,
         seeds: parse_all(Kind::Seed, &listing.seeds)?,
         templates: None,

@@ -70,6 +70,16 @@ impl<'a> Runner<'a> {
 
     /// Runs a file and records it.
     pub(crate) async fn apply(&mut self, migration: &Migration) -> Result<(), Error> {
+        self.apply_and_record(migration, ledger::record_applied(migration))
+            .await
+    }
+
+    /// Runs a file, and with it the SQL that records it in the ledger.
+    pub(crate) async fn apply_and_record(
+        &mut self,
+        migration: &Migration,
+        ledger_rows: String,
+    ) -> Result<(), Error> {
         let began = Instant::now();
         let whole_file = |error| failure::describe(error, &migration.file, None);
         self.in_transaction = migration.up.in_transaction;
@@ -107,7 +117,7 @@ impl<'a> Runner<'a> {
             record.extend(history::create_table(&self.setup));
             record.push(row);
         }
-        record.extend([ledger::record_applied(migration), "COMMIT".to_owned()]);
+        record.extend([ledger_rows, "COMMIT".to_owned()]);
         self.execute(record.join(";\n")).await.map_err(whole_file)?;
         self.reset().await
     }

@@ -57,6 +57,7 @@ fn channel(versions: Vec<Migration>, templates: Option<Templates>) -> Channel {
         layout: Layout::Numbered,
         setup: Layout::Numbered.into(),
         start_callbacks: Vec::new(),
+        baseline: None,
         versions,
         repeatables: Vec::new(),
         seeds: Vec::new(),

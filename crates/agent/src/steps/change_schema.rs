@@ -15,12 +15,13 @@ use sqlx::PgConnection;
 use super::migrate::{channel, checksum};
 use super::{Context, Outcome, Proof, StepResult, database_settings, migration_role};
 use crate::postgres::Error;
+use crate::postgres::identifiers::tenants_own;
 use crate::schema::checkpoint::Checkpoint;
 use crate::schema::ledger::{self, Ledger};
 use crate::schema::live::{Change, LiveRunner};
 use crate::schema::lock_retry::{LockLimits, LockRetry};
 use crate::schema::runner::Runner;
-use crate::schema::{Channel, extensions};
+use crate::schema::{Channel, extensions, privileges};
 
 const HALF_APPLIED: &str = "HALF_APPLIED";
 /// How long the undo waits to drop an invalid index. What it cannot drop, the next migration drops.
@@ -112,10 +113,9 @@ impl Migrator<'_> {
     /// more that could fail, so a failure never hides a version from the registry.
     async fn next(&mut self) -> Result<bool, Error> {
         let ledger = Ledger::read(self.session()).await?;
-        let (version, target) = (
-            ledger.version(&self.channel.versions)? as u32,
-            self.order.target_version,
-        );
+        let applied = ledger.versions(&self.channel.versions)?;
+        self.catch_up(&ledger).await?;
+        let (version, target) = (applied.version(), self.order.target_version);
         if version != self.order.current_version {
             return Ok(false);
         }
@@ -128,6 +128,14 @@ impl Migrator<'_> {
                 "the database has version {}, which is later than {}",
                 self.channel.label(version),
                 self.channel.label(target)
+            );
+            return Err(Error::permanent("SCHEMA_DRIFT", why));
+        }
+        if version > target && applied.highest() > version {
+            let why = format!(
+                "the database has version {} and lacks version {}; migrate it forward before it goes back",
+                self.channel.label(applied.highest()),
+                self.channel.label(version + 1)
             );
             return Err(Error::permanent("SCHEMA_DRIFT", why));
         }
@@ -154,12 +162,11 @@ impl Migrator<'_> {
             (version, true)
         };
         let down_script = self.down_script(number, down)?;
-        let change = change(
-            self.channel,
-            number,
-            down_script.as_ref(),
-            version.abs_diff(target) == 1,
-        )?;
+        let is_last = match down {
+            true => version == target + 1,
+            false => applied.missing(target).count() == 1,
+        };
+        let change = change(self.channel, number, down_script.as_ref(), is_last)?;
         self.apply(&change, checkpoint).await?;
         Ok(change.is_last && pending.is_empty())
     }
@@ -181,6 +188,19 @@ impl Migrator<'_> {
             };
             self.live.apply(&change).await?;
             self.lines.push(format!("ran {}", migration.name));
+        }
+        Ok(())
+    }
+
+    /// Updates the database's records of versions that the channel has renumbered, renamed or repaired.
+    async fn catch_up(&mut self, ledger: &Ledger) -> Result<(), Error> {
+        let (channel, context) = (self.channel, self.context);
+        let mut sql = ledger.catch_up(&channel.setup, &channel.versions)?;
+        if !sql.is_empty() {
+            // The tool's history table may be new.
+            sql.push(privileges::grant_statements(&context.tenant.id, &channel.setup));
+            let script = sqlx::raw_sql(tenants_own(sql.join(";\n")));
+            script.execute(self.session()).await?;
         }
         Ok(())
     }

@@ -16,9 +16,9 @@ use super::migrate::{apply_unversioned, channel, runner};
 use super::{Context, Outcome, Proof, StepResult, TenantSpec, database, hba, migration_role, roles};
 use crate::credentials::{Login, Slot};
 use crate::postgres::{Error, random_password};
-use crate::schema::Channel;
-use crate::schema::ledger::Ledger;
+use crate::schema::ledger::{Ledger, Versions};
 use crate::schema::objects::{Expected, Objects};
+use crate::schema::{Channel, pending};
 
 /// Versions of one channel whose objects are kept in memory.
 const CACHED_MAX: usize = 16;
@@ -33,7 +33,7 @@ pub(super) async fn forward(context: &Context<'_>) -> StepResult {
         return Err(Error::permanent("BAD_ORDER", "it lacks the step's input"));
     };
     let (channel, version) = (channel(context).await?, order.version);
-    let expected = expected(context, &channel, version).await?;
+    let expected = expected(context, &channel, order).await?;
     let found = Objects::read(context.host, &context.tenant.id, &channel.setup).await?;
     let mut ignored = expected.of_seeds.clone();
     if order.skip_repeatables {
@@ -61,8 +61,13 @@ pub(super) async fn undo(context: &Context<'_>) -> StepResult {
     Ok(Outcome::Done(Proof::of("no shadow database is left")))
 }
 
-async fn expected(context: &Context<'_>, channel: &Channel, version: u32) -> Result<Arc<Expected>, Error> {
-    if let Some(cached) = channel.expected.lock().get(&version) {
+async fn expected(
+    context: &Context<'_>,
+    channel: &Channel,
+    order: &v1::CheckDrift,
+) -> Result<Arc<Expected>, Error> {
+    let (version, has_gap) = (order.version, !order.later_versions.is_empty());
+    if let Some(cached) = channel.expected.lock().get(&version).filter(|_| !has_gap) {
         return Ok(cached.clone());
     }
     let expanded = crate::schema::templates::expand(channel, version as usize)?;
@@ -74,9 +79,12 @@ async fn expected(context: &Context<'_>, channel: &Channel, version: u32) -> Res
     let shadow = of_shadow(context, &spec, Some(&login));
     // A crash may have left one.
     drop_shadow(&shadow).await?;
-    let built = build(&shadow, expanded.as_ref().unwrap_or(channel), version as usize).await;
+    let built = build(&shadow, expanded.as_ref().unwrap_or(channel), order).await;
     drop_shadow(&shadow).await?;
     let built = Arc::new(built.map_err(|error| error.of("building the shadow database"))?);
+    if has_gap {
+        return Ok(built);
+    }
     let mut cache = channel.expected.lock();
     if cache.len() >= CACHED_MAX {
         cache.pop_first();
@@ -85,14 +93,14 @@ async fn expected(context: &Context<'_>, channel: &Channel, version: u32) -> Res
     Ok(built)
 }
 
-async fn build(shadow: &Context<'_>, channel: &Channel, version: usize) -> Result<Expected, Error> {
+async fn build(shadow: &Context<'_>, channel: &Channel, order: &v1::CheckDrift) -> Result<Expected, Error> {
     roles::create(shadow).await?;
     database::create(shadow).await?;
     hba::open(shadow).await?;
     // In a group with standbys, a change of the registry's allowlists removes the shadow's HBA rule.
     let opened = migration_role::open(shadow.host, &shadow.tenant.id).await;
     let mut session = opened.map_err(|error| Error::retry(error.code(), &error))?;
-    let result = apply(shadow, &mut session, channel, version).await;
+    let result = apply(shadow, &mut session, channel, order).await;
     migration_role::close(shadow.host, &shadow.tenant.id, session, result).await
 }
 
@@ -100,25 +108,33 @@ async fn apply(
     shadow: &Context<'_>,
     session: &mut PgConnection,
     channel: &Channel,
-    version: usize,
+    order: &v1::CheckDrift,
 ) -> Result<Expected, Error> {
-    let Some(versions) = channel.versions.get(..version) else {
+    let version = order.version;
+    if version as usize > channel.versions.len() {
         return Err(Error::permanent(
             "SCHEMA_FOLDER",
             format!("the channel has no version {version}"),
         ));
-    };
+    }
+    let mut versions = pending::up_to(channel, &Versions::default(), version);
+    let later = order.later_versions.iter();
+    versions.extend(later.filter_map(|number| pending::version(channel, *number)));
     let defines = |seed: &&Migration| seed.up.statements.iter().any(Statement::is_definition);
     let seeds = match channel.seeds.iter().any(|seed| defines(&seed)) {
         true => channel.seeds.as_slice(),
         false => &[],
     };
     let ledger = Ledger::read(session).await?;
-    let files = versions.iter().chain(&channel.repeatables).chain(seeds);
+    let files = versions.iter().map(|file| file.migration);
+    let files = files.chain(&channel.repeatables).chain(seeds);
     let mut runner = runner(shadow, session, channel, files.collect()).await?;
     runner.create_history_table().await?;
-    for version in channel.start_callbacks.iter().chain(versions) {
-        runner.apply(version).await?;
+    for callback in &channel.start_callbacks {
+        runner.apply(callback).await?;
+    }
+    for file in &versions {
+        file.apply(&mut runner).await?;
         shadow.progress.keep_alive();
     }
     let mut objects = Objects::read(shadow.host, &shadow.tenant.id, &channel.setup).await?;

@@ -77,7 +77,11 @@ impl StepKind {
     /// The steps that the registry orders only from an agent that lists them, and the capabilities listed with them.
     pub fn announced() -> Vec<String> {
         let kinds = StepKind::all().filter(|kind| kind.goal.must_be_announced());
-        let capabilities = [differences::CAPABILITY, database_settings::CAPABILITY];
+        let capabilities = [
+            differences::CAPABILITY,
+            database_settings::CAPABILITY,
+            reeve_domain::schema::CAPABILITY,
+        ];
         let names = kinds.map(StepKind::name).chain(capabilities);
         names.map(str::to_owned).collect()
     }

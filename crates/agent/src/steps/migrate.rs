@@ -11,7 +11,7 @@ use crate::postgres::Error;
 use crate::postgres::identifiers::Ident;
 use crate::schema::ledger::Ledger;
 use crate::schema::runner::Runner;
-use crate::schema::{Channel, extensions, folders, privileges, templates};
+use crate::schema::{Channel, extensions, folders, pending, privileges, templates};
 
 /// Skipped files that a step's report names.
 const SKIPPED_SHOWN_MAX: usize = 20;
@@ -96,17 +96,24 @@ async fn apply_versions(
     target: usize,
 ) -> Result<Option<Progress>, Error> {
     let ledger = Ledger::read(session).await?;
-    // A rollback may have lowered the target since an earlier attempt.
-    if ledger.interrupted().is_some() || ledger.version(&channel.versions[..target])? > target {
+    if ledger.interrupted().is_some() {
         return Ok(None);
     }
-    let wanted = &channel.versions[..target];
-    let pending = wanted.get(ledger.version(wanted)?..).unwrap_or_default();
-    let files = pending.iter().chain(&channel.repeatables).chain(&channel.seeds);
+    let applied = ledger.versions(&channel.versions)?;
+    // A rollback may have lowered the target since an earlier attempt.
+    if applied.highest() as usize > target {
+        return Ok(None);
+    }
+    let pending = pending::up_to(channel, &applied, target as u32);
+    let files = pending.iter().map(|file| file.migration);
+    let files = files.chain(&channel.repeatables).chain(&channel.seeds);
     let mut runner = runner(context, session, channel, files.collect()).await?;
     runner.create_history_table().await?;
-    for version in channel.start_callbacks.iter().chain(pending) {
-        runner.apply(version).await?;
+    for callback in &channel.start_callbacks {
+        runner.apply(callback).await?;
+    }
+    for file in &pending {
+        file.apply(&mut runner).await?;
     }
     let is_newest = target == channel.versions.len();
     let mut progress = apply_unversioned(&mut runner, &ledger, &channel.repeatables, is_newest).await?;

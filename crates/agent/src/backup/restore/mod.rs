@@ -13,7 +13,8 @@ pub(super) mod session;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use reeve_schema::Action;
+use reeve_proto::v1::LoadDatabase;
+use reeve_schema::{Action, applied};
 use reeve_storage::backup::RowSet;
 use sqlx::PgConnection;
 
@@ -29,8 +30,9 @@ use super::contents::relations::label;
 use super::differences::Differences;
 use super::side::Loader;
 use crate::postgres::Error;
-use crate::schema::extensions;
+use crate::schema::{baseline, extensions};
 use crate::steps::Context;
+use crate::steps::migrate::channel;
 
 /// Hosted databases often have this extension. It holds no data, so it is left out unless it is allowed.
 const STATISTICS: &str = "pg_stat_statements";
@@ -49,6 +51,7 @@ pub(super) struct Restore<'a> {
     pub(super) loader: &'a Loader<'a>,
     /// Its owners and privileges are restored. Those of an upload name another server's roles.
     pub(super) is_backup: bool,
+    pub(super) order: &'a LoadDatabase,
     /// From the manifest, if that has any.
     pub(super) row_sets: &'a [RowSet],
     pub(super) accepts_differences: bool,
@@ -94,8 +97,16 @@ impl Restore<'_> {
         let cleanup = script.path.lend_to_functions(&mut sessions[0]).await?;
         let checks = Checks::drop_all(&mut sessions[0], &script.path).await?;
         let mut about_rows = Differences::default();
-        self.load_rows(&script, &mut archive, sessions, &checks, &mut about_rows)
-            .await?;
+        let has_all_tables = failed.is_empty();
+        self.load_rows(
+            &script,
+            &mut archive,
+            sessions,
+            &checks,
+            has_all_tables,
+            &mut about_rows,
+        )
+        .await?;
 
         progress.note("building indexes");
         failed.extend(in_parallel(sessions, script.jobs(Phase::Indexes)).await?);
@@ -201,6 +212,7 @@ impl Restore<'_> {
         archive: &mut Archive<'_>,
         sessions: &mut [PgConnection; 2],
         checks: &Checks,
+        has_all_tables: bool,
         differences: &mut Differences,
     ) -> Result<(), Error> {
         let allows_large_objects = large_objects::are_allowed(&mut sessions[0]).await?;
@@ -222,11 +234,22 @@ impl Restore<'_> {
             large_objects: allows_large_objects.then_some(self.loader),
             encoding: archive.encoding.clone(),
             progress: self.context.progress,
+            reported: Default::default(),
         };
         let owner = self.side.owner().quoted();
         self.on_configuration_tables(&format!("GRANT ALL ON %s TO {owner}"))
             .await?;
-        rows.load(archive, sessions, differences).await?;
+        if !self.is_backup {
+            let channel = channel(self.context).await?;
+            // The client sends these first if it can.
+            let history = script.history_blocks(channel.setup.history_names());
+            rows.load(archive, sessions, Some(history), differences).await?;
+            // Otherwise the history itself may be incomplete, and what is missing is the better reason.
+            if has_all_tables && differences.all().is_empty() {
+                baseline::read(&mut sessions[0], &channel, self.order).await?;
+            }
+        }
+        rows.load(archive, sessions, None, differences).await?;
         self.on_configuration_tables(&format!("REVOKE ALL ON %s FROM {owner} CASCADE"))
             .await?;
         computed.finish(&mut sessions[0], differences).await
@@ -256,6 +279,18 @@ impl Script {
             can_skip_validation: ["FK CONSTRAINT", "CHECK CONSTRAINT"].contains(&entry.kind.as_str()),
         };
         self.of_phase(phase).map(job).collect()
+    }
+
+    /// The rows of Reeve's ledger, and of the migration tool's table, which is given by its schema and name.
+    fn history_blocks(&self, table: Option<(&str, &str)>) -> BTreeSet<i64> {
+        let is_history = |entry: &&Entry| {
+            let name = (entry.schema.as_str(), entry.name.as_str());
+            entry.kind == "TABLE DATA" && (name == ("_reeve", applied::LEDGER_TABLE) || Some(name) == table)
+        };
+        self.of_phase(Phase::Rows)
+            .filter(is_history)
+            .map(|entry| entry.id)
+            .collect()
     }
 
     fn targets(&self) -> BTreeMap<i64, Target> {

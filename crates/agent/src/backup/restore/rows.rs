@@ -1,7 +1,7 @@
 //! Loads a dump's rows in batches, in two sessions. A row that cannot be loaded does not take the others with it.
 
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use sqlx::PgConnection;
@@ -49,6 +49,8 @@ pub(super) struct Rows<'a> {
     pub(super) large_objects: Option<&'a Loader<'a>>,
     pub(super) encoding: Option<String>,
     pub(super) progress: &'a Progress,
+    /// The archive's position when progress was last reported.
+    pub(super) reported: AtomicU64,
 }
 
 impl Target {
@@ -72,17 +74,18 @@ impl Target {
 }
 
 impl Rows<'_> {
-    /// Reads the archive to its end.
+    /// Reads the archive to its end, or only until it has had the blocks in `until`.
     pub(super) async fn load(
         &self,
         archive: &mut Archive<'_>,
         [first, second]: &mut [PgConnection; 2],
+        until: Option<BTreeSet<i64>>,
         differences: &mut Differences,
     ) -> Result<(), Error> {
         let (sender, receiver) = mpsc::channel(1);
         let receiver = tokio::sync::Mutex::new(receiver);
         tokio::try_join!(
-            self.read(archive, sender, differences),
+            self.read(archive, sender, until, differences),
             self.work(first, &receiver),
             self.work(second, &receiver)
         )?;
@@ -98,14 +101,19 @@ impl Rows<'_> {
         &'a self,
         archive: &mut Archive<'_>,
         batches: mpsc::Sender<Batch<'a>>,
+        mut until: Option<BTreeSet<i64>>,
         differences: &mut Differences,
     ) -> Result<(), Error> {
-        let mut reported = 0;
-        while let Some(block) = archive.next_block().await? {
+        while !until.as_ref().is_some_and(BTreeSet::is_empty)
+            && let Some(block) = archive.next_block().await?
+        {
             let Block::Rows(id) = block else {
                 large_objects::load(archive, self.large_objects, differences).await?;
                 continue;
             };
+            if let Some(awaited) = &mut until {
+                awaited.remove(&id);
+            }
             let Some(target) = self.targets.get(&id) else {
                 archive.skip().await?;
                 continue;
@@ -130,8 +138,8 @@ impl Rows<'_> {
                     // It fails only after a worker has, whose error ends the load.
                     let _ = batches.send((target, std::mem::replace(&mut data, rest))).await;
                 }
+                let reported = self.reported.swap(archive.position(), Ordering::Relaxed);
                 self.progress.advance(archive.position() - reported);
-                reported = archive.position();
             }
         }
         Ok(())

@@ -71,7 +71,8 @@ async fn try_once(host: &Instance, tenant: &TenantId, login: &Login) -> Result<L
 /// What the tenant itself sees in its book of versions. It may not see it, or may have made it up: it is its own word.
 async fn schema_version(session: &mut PgConnection) -> Option<u32> {
     let found: Result<Option<i32>, _> = sqlx::query_scalar(
-        "SELECT max(number::int) FROM _reeve.schema_migrations WHERE kind::text = 'version'",
+        "SELECT max(number) FROM (SELECT number::int, row_number() OVER (ORDER BY number::int) AS place \
+         FROM _reeve.schema_migrations WHERE kind::text = 'version') v WHERE number = place",
     )
     .fetch_one(session)
     .await;

@@ -292,6 +292,7 @@ mod tests {
             "tenant migrate",
             "tenant pin",
             "tenant unpin",
+            "tenant set-channel",
             "tenant suspend",
             "tenant resume",
             "tenant delete",

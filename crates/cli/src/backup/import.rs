@@ -57,7 +57,19 @@ pub async fn run(import: Import, session: &Session) -> Result<(), Failure> {
     let (from, encoding, mut args) = (import.from, import.encoding, import.create);
     let not_imported = format!("{} was not imported", args.slug);
     let refused = |failure: Failure| failure.doing(&not_imported);
-    let dump = on_thread(move || open(&from, encoding)).await.map_err(refused)?;
+    // The caller may not be allowed to read channels. The agent then checks the history when it arrives.
+    let channel = crate::schema::get(session, &args.channel)
+        .await
+        .unwrap_or_default();
+    let table = channel
+        .history_table
+        .rsplit('.')
+        .next()
+        .unwrap_or_default()
+        .to_owned();
+    let dump = on_thread(move || open(&from, encoding, &table))
+        .await
+        .map_err(refused)?;
 
     let properties = Properties::of(&dump, args.locale.as_deref(), &import.database_setting);
     if let Some(locale) = &properties.locale {
@@ -99,9 +111,9 @@ pub async fn run(import: Import, session: &Session) -> Result<(), Failure> {
     }
 }
 
-fn open(from: &str, encoding: Option<Encoding>) -> Result<Dump, Failure> {
+fn open(from: &str, encoding: Option<Encoding>, history_table: &str) -> Result<Dump, Failure> {
     let dump = match from.split_once("://") {
-        Some(("postgres" | "postgresql", _)) => Dump::of_stream(PgDump::start(from)?, encoding),
+        Some(("postgres" | "postgresql", _)) => Dump::of_stream(PgDump::start(from, &[])?, encoding),
         // Not repeated: it may hold a password.
         Some(_) => {
             let failure = Failure::usage("--from is a URL, but not a postgresql:// one", "");
@@ -115,7 +127,19 @@ fn open(from: &str, encoding: Option<Encoding>) -> Result<Dump, Failure> {
             opened => opened,
         },
     };
-    dump.map_err(cannot_read)
+    let mut dump = dump.map_err(cannot_read)?;
+    let again = |tables: Vec<(&str, &str)>| match from.contains("://") {
+        true => {
+            let output = PgDump::start(from, &tables).map_err(|failure| io::Error::other(failure.why))?;
+            Dump::of_stream(output, encoding).map(Some)
+        }
+        false if from != "-" && Path::new(from).is_file() => {
+            Dump::of_path(Path::new(from), encoding).map(Some)
+        }
+        false => Ok(None),
+    };
+    dump.read_history(history_table, again).map_err(cannot_read)?;
+    Ok(dump)
 }
 
 /// The agent refuses them too, but only after the tenant has been created.
@@ -190,9 +214,14 @@ impl Write for Frames {
 struct PgDump(Child);
 
 impl PgDump {
-    fn start(url: &str) -> Result<PgDump, Failure> {
+    /// Dumps the whole database, or only these tables, each given by its schema and name.
+    fn start(url: &str, tables: &[(&str, &str)]) -> Result<PgDump, Failure> {
         let mut command = Command::new("pg_dump");
         command.args(["--format=custom", "--compress=0", "--dbname", url]);
+        for (schema, name) in tables {
+            let (schema, name) = (schema.replace('"', "\"\""), name.replace('"', "\"\""));
+            command.arg(format!("--table=\"{schema}\".\"{name}\""));
+        }
         command
             .stdout(Stdio::piped())
             .spawn()

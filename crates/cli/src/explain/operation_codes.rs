@@ -96,9 +96,9 @@ pub(super) const CODES: &[Row] = &[
     ),
     (
         "SCHEMA_DRIFT",
-        "The migrations recorded in the tenant's database differ from the channel's: one is missing, or \
+        "The migrations recorded in the tenant's database differ from the channel's: the channel lacks one, or \
          its file changed after it was applied.",
-        "Restore the original file and put the change into a new migration.",
+        "Push a folder that has the file as the tenant applied it; add `--repair` if the channel has another text.",
     ),
     (
         "LOCK_TIMEOUT",
@@ -186,8 +186,9 @@ pub(super) const CODES: &[Row] = &[
     ),
     (
         "SCHEMA_UNKNOWN",
-        "The imported database has no migration history that matches its channel.",
-        "Push the migrations that it has, or import it again with `--schema-version N`.",
+        "The imported database has no migration history, or one with a migration that failed or that its channel lacks.",
+        "Push the migrations that it has, or resolve the failed one with its tool. If it has exactly the channel's \
+         versions up to one, name that one with `--schema-version`.",
     ),
     (
         "DATA_DIR",

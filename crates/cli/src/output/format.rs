@@ -52,7 +52,7 @@ const LISTING: [&str; 9] = [
 ];
 
 /// What shows one thing.
-const SHOWING: [&str; 83] = [
+const SHOWING: [&str; 84] = [
     "tenant create",
     "tenant get",
     "tenant status",
@@ -67,6 +67,7 @@ const SHOWING: [&str; 83] = [
     "tenant migrate",
     "tenant pin",
     "tenant unpin",
+    "tenant set-channel",
     "rollout start",
     "rollout exec",
     "rollout status",

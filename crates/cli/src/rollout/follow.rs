@@ -91,8 +91,9 @@ pub(super) fn verdict(rollout: &v1::Rollout) -> Result<(), Failure> {
         .fix("remove the cause, then run `reeve tenant migrate` for each"),
         State::Aborted => Failure::new(Exit::Conflict, format!("{id} was aborted"), &rollout.detail),
         _ => Failure::new(Exit::NeedsPerson, format!("{id} is paused"), &rollout.detail).fix(format!(
-            "remove the cause, or correct the file with `reeve schema push {channel} DIR --replace`; \
-             then `reeve rollout resume {id}`. It can also be aborted or rolled back"
+            "remove the cause, or correct the file with `reeve schema push {channel} DIR --repair`; \
+             then `reeve rollout resume {id}`. A tenant with a half-applied file first needs `reeve tenant migrate \
+             TENANT --retry`. The rollout can also be aborted, or rolled back if its versions have down scripts"
         )),
     };
     Err(failure)

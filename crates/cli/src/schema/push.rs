@@ -7,6 +7,7 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use reeve_client::v1::ErrorReason;
 use reeve_schema::{Folder, Layout, Options};
 
+use super::history::HistoryArgs;
 use super::tool_args::ToolArgs;
 use super::views::PushResult;
 use super::{PushOptions, push_folder};
@@ -37,6 +38,8 @@ pub struct Push {
     /// Replace changed or missing versions, or the layout, if no tenant has applied them
     #[arg(long)]
     replace: bool,
+    #[command(flatten)]
+    history: HistoryArgs,
     /// Let the channel's tenants have large objects, from now on; existing ones get them with their next migration
     #[arg(long)]
     large_objects: bool,
@@ -95,6 +98,7 @@ pub async fn run(args: Push, session: &Session) -> Result<(), Failure> {
         request_id: Some(session.request_id()),
         timeout: session.flags().timeout,
         replace: args.replace,
+        changes: args.history.changes(&folder, &before)?,
         remove_seeds: args.remove_seeds,
         large_objects: args.large_objects,
         search_path,
@@ -104,7 +108,14 @@ pub async fn run(args: Push, session: &Session) -> Result<(), Failure> {
     let pushed = push_folder(session.api()?, channel, &folder, &options).await;
     let (response, uploaded_bytes) = pushed.map_err(not_pushed)?;
     let warnings = super::warnings::report(session, &folder, &response.added_versions);
-    let result = PushResult::new(response, warnings, uploaded_bytes, args.trial.dry_run);
+    let mut result = PushResult::new(response, warnings, uploaded_bytes, args.trial.dry_run);
+    result.history = options.changes.report(&before);
+    if let Some(baseline) = &result.history.baseline {
+        session.say(&format!(
+            "note: only new tenants run {baseline}, and it was not checked against the versions that it stands for; \
+             `reeve schema drift {channel}` compares the existing tenants with it"
+        ));
+    }
     for name in &result.out_of_order_versions {
         session.say(&format!(
             "note: {name} sorts before a version that was pushed earlier, and is applied after it"

@@ -109,6 +109,17 @@ pub(crate) async fn of_tenant(
         .unwrap_or_default())
 }
 
+/// Version numbers, with runs shortened: `3, 5-9`.
+pub(crate) fn numbers(ascending: &[u32]) -> String {
+    let runs = ascending
+        .chunk_by(|one, next| one + 1 == *next)
+        .map(|run| match run {
+            [first, .., last] => format!("{first}-{last}"),
+            _ => run[0].to_string(),
+        });
+    runs.collect::<Vec<_>>().join(", ")
+}
+
 #[derive(Debug, Serialize)]
 struct View {
     #[serde(skip)]
@@ -140,6 +151,9 @@ struct Tenant {
     id: String,
     slug: String,
     version: u32,
+    /// It has these too, beyond one that it lacks.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    later_versions: Vec<u32>,
     wanted_version: u32,
     behind: bool,
     pinned: bool,
@@ -181,6 +195,7 @@ impl From<v1::TenantSchema> for Tenant {
             id: wire.tenant_id,
             slug: wire.slug,
             version: wire.version,
+            later_versions: wire.later_versions,
             wanted_version: wire.wanted_version,
             behind: wire.behind,
             pinned: wire.pinned,
@@ -248,6 +263,13 @@ impl Tenant {
     fn row(&self, names: &Versions) -> Vec<String> {
         let state = match (&self.half_applied_file, self.behind, self.pinned) {
             (Some(file), ..) => format!("half-applied: {file}"),
+            _ if !self.later_versions.is_empty() => {
+                format!(
+                    "lacks {}, has {}",
+                    self.version + 1,
+                    numbers(&self.later_versions)
+                )
+            }
             (None, true, _) => "behind".to_owned(),
             (None, false, true) => "pinned".to_owned(),
             _ if self.version > self.wanted_version => "ahead".to_owned(),

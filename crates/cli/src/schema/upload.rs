@@ -8,6 +8,7 @@ use reeve_client::v1;
 use reeve_schema::{File, Folder, Migration, chunks};
 use tonic::Request;
 
+use super::history::Changes;
 use crate::failure::Failure;
 
 /// Chunk bytes in one request; the registry's default limit is 1 MiB.
@@ -18,12 +19,13 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How a folder is pushed.
 #[derive(Debug, Default)]
-pub(crate) struct PushOptions {
+pub(crate) struct PushOptions<'a> {
     /// A new one by default.
     pub request_id: Option<String>,
     /// For each call.
     pub timeout: Option<Duration>,
     pub replace: bool,
+    pub changes: Changes<'a>,
     pub remove_seeds: bool,
     pub large_objects: bool,
     pub search_path: Vec<String>,
@@ -31,7 +33,7 @@ pub(crate) struct PushOptions {
     pub dry_run: bool,
 }
 
-impl PushOptions {
+impl PushOptions<'_> {
     fn request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         request.set_timeout(self.timeout.unwrap_or(CALL_TIMEOUT));
@@ -44,9 +46,10 @@ pub(crate) async fn push_folder(
     api: &Api,
     channel: &str,
     folder: &Folder,
-    options: &PushOptions,
+    options: &PushOptions<'_>,
 ) -> Result<(v1::PushSchemaResponse, u64), Failure> {
     let mut packed = Packed::default();
+    let squash = options.changes.squash.as_ref();
     let mut push = v1::PushSchemaRequest {
         request_id: options
             .request_id
@@ -54,11 +57,17 @@ pub(crate) async fn push_folder(
             .unwrap_or_else(reeve_client::request_id),
         channel: channel.to_owned(),
         layout: folder.layout.name().to_owned(),
-        versions: packed.list(&folder.versions),
+        versions: match squash {
+            Some(squash) => packed.list(squash.versions.iter().copied()),
+            None => packed.list(&folder.versions),
+        },
+        baseline: packed.list(squash.map(|squash| squash.baseline)).pop(),
+        baseline_versions: squash.map_or_else(Vec::new, |squash| squash.stands_for.clone()),
+        repair: options.changes.repair.clone(),
         repeatables: packed.list(&folder.repeatables),
-        seeds: packed.list(if options.remove_seeds { &[] } else { &folder.seeds }),
+        seeds: packed.list(folder.seeds.iter().filter(|_| !options.remove_seeds)),
         remove_seeds: options.remove_seeds,
-        allow_out_of_order: folder.layout.allows_out_of_order(),
+        allow_out_of_order: folder.layout.allows_out_of_order() || options.changes.out_of_order,
         replace: options.replace,
         large_objects: options.large_objects,
         search_path: options.search_path.clone(),
@@ -130,14 +139,14 @@ struct Packed {
 }
 
 impl Packed {
-    fn list(&mut self, migrations: &[Migration]) -> Vec<v1::SchemaMigration> {
+    fn list<'a>(&mut self, migrations: impl IntoIterator<Item = &'a Migration>) -> Vec<v1::SchemaMigration> {
         let pack = |migration: &Migration| v1::SchemaMigration {
             name: migration.name.clone(),
             file: Some(self.file(&migration.file)),
             down_file: migration.down_file.as_ref().map(|file| self.file(file)),
             has_down: migration.has_down,
         };
-        migrations.iter().map(pack).collect()
+        migrations.into_iter().map(pack).collect()
     }
 
     fn file(&mut self, file: &File) -> v1::SchemaFile {

@@ -3,6 +3,7 @@
 use reeve_client::v1;
 use serde::Serialize;
 
+use super::history::{Report, describe_baseline};
 use super::warnings::Warning;
 use crate::output::{Freshness, Page, Show, bytes, col, cut, lines, pairs, table, time, to_the_second, wide};
 
@@ -101,6 +102,8 @@ pub struct PushResult {
     added_versions: Vec<String>,
     pub out_of_order_versions: Vec<String>,
     replaced_versions: u32,
+    #[serde(flatten)]
+    pub(super) history: Report,
     updated_down_scripts: u32,
     repeatables_changed: bool,
     seeds_changed: bool,
@@ -125,6 +128,7 @@ impl PushResult {
             out_of_order_versions: out_of_order.cloned().collect(),
             added_versions: wire.added_versions,
             replaced_versions: wire.replaced_count,
+            history: Report::default(),
             updated_down_scripts: wire.down_script_count,
             repeatables_changed: wire.repeatables_changed,
             seeds_changed: wire.seeds_changed,
@@ -155,6 +159,11 @@ impl Show for PushResult {
             ("versions", schema.newest_version.to_string()),
             ("newest", schema.newest_version_name.clone()),
             ("added", added),
+            ("repaired", self.history.repaired_versions.join(", ")),
+            (
+                "baseline",
+                describe_baseline(self.history.baseline.as_ref(), &self.history.baseline_versions),
+            ),
             ("replaced", unless_zero(replaced.into(), replaced.to_string())),
             (
                 "down scripts",
@@ -184,7 +193,7 @@ impl Show for PushResult {
 /// One migration of a channel.
 #[derive(Debug, Serialize)]
 pub struct Entry {
-    /// "version", "repeatable", "callback" or "seed".
+    /// "version", "baseline", "repeatable", "callback" or "seed".
     kind: &'static str,
     /// Only versions have one.
     pub number: Option<u32>,
@@ -210,7 +219,9 @@ impl Entry {
                     None => ("repeatable", None, one),
                 });
         let seeds = schema.seeds.iter().map(|one| ("seed", None, one));
+        let baseline = schema.baseline.iter().map(|one| ("baseline", None, one));
         versions
+            .chain(baseline)
             .chain(repeatables)
             .chain(seeds)
             .map(|(kind, number, migration)| {
@@ -238,6 +249,8 @@ pub struct Channel {
     push_time: String,
     pushed_by: String,
     migrations: Vec<Entry>,
+    #[serde(flatten)]
+    history: Report,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     large_objects: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -249,7 +262,18 @@ pub struct Channel {
 
 impl From<&v1::SchemaChannel> for Channel {
     fn from(wire: &v1::SchemaChannel) -> Channel {
+        let mut repaired_versions: Vec<String> = wire
+            .former_texts
+            .iter()
+            .map(|text| text.version_name.clone())
+            .collect();
+        repaired_versions.dedup();
         Channel {
+            history: Report {
+                repaired_versions,
+                baseline: wire.baseline.as_ref().map(|baseline| baseline.name.clone()),
+                baseline_versions: wire.baseline_versions.clone(),
+            },
             name: wire.name.clone(),
             layout: wire.layout.clone(),
             revision: wire.revision,
@@ -294,6 +318,11 @@ impl Show for Channel {
             ("layout", self.layout.clone()),
             ("search path", self.search_path.join(", ")),
             ("history table", self.history_table.clone()),
+            (
+                "baseline",
+                describe_baseline(self.history.baseline.as_ref(), &self.history.baseline_versions),
+            ),
+            ("repaired", self.history.repaired_versions.join(", ")),
             (
                 "large objects",
                 if self.large_objects { "allowed" } else { "" }.to_owned(),

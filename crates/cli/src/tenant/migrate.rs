@@ -169,8 +169,8 @@ fn stopped(
     let Some(half) = &now.half_applied else {
         let what = format!("{slug} did not reach version {target}, and is at version {version}");
         return Failure { what, ..failure }.fix(format!(
-            "remove the cause and run this again; a file that no tenant has applied can be corrected with \
-             `reeve schema push {channel} DIR --replace`"
+            "remove the cause and run this again; to correct the file for the tenants that have not applied it, \
+             first run `reeve schema push {channel} DIR --repair`"
         ));
     };
     let what = format!("{} is half-applied in {slug}", half.path);

@@ -7,6 +7,7 @@ mod delete;
 mod edit;
 mod migrate;
 mod set;
+mod set_channel;
 pub(crate) mod setting;
 mod suspend;
 
@@ -50,6 +51,7 @@ enum Verb {
     Migrate(migrate::Migrate),
     Pin(migrate::Pin),
     Unpin(migrate::Unpin),
+    SetChannel(set_channel::SetChannel),
     Suspend(suspend::Suspend),
     Resume(suspend::Resume),
     Delete(delete::Delete),
@@ -118,6 +120,7 @@ pub async fn run(tenant: Tenant, session: &Session) -> Result<(), Failure> {
         Verb::Migrate(args) => migrate::migrate(args, session).await,
         Verb::Pin(args) => migrate::pin(args, session).await,
         Verb::Unpin(args) => migrate::unpin(args, session).await,
+        Verb::SetChannel(args) => set_channel::run(args, session).await,
         Verb::Suspend(args) => suspend::suspend(args, session).await,
         Verb::Resume(args) => suspend::resume(args, session).await,
         Verb::Delete(args) => delete::run(args, session).await,

@@ -9,6 +9,7 @@
 
 mod archive;
 mod encoding;
+mod history;
 mod input;
 mod names;
 mod plain;
@@ -19,6 +20,7 @@ mod tests;
 mod toc;
 mod writer;
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::path::Path;
@@ -27,12 +29,14 @@ use self::archive::Files;
 pub(super) use self::encoding::Encoding;
 use self::input::{Format, Reader};
 use self::toc::{Entry, Toc};
-use self::writer::Writer;
+use self::writer::{ROWS_BLOCK, Writer};
 
 /// A dump whose definitions have been read.
 pub(super) struct Dump {
     entries: Vec<Entry>,
     rows: Rows,
+    /// The rows of its migration history by entry, if they were read ahead.
+    history: BTreeMap<i64, Vec<u8>>,
 }
 
 /// Where the rows are.
@@ -74,7 +78,7 @@ impl Dump {
             Format::Custom => {
                 let (toc, entries) = toc::read(&mut input.reader, true, encoding)?;
                 let rows = Rows::Custom(toc, input.reader);
-                Ok(Dump { entries, rows })
+                Ok(Dump::new(entries, rows))
             }
             Format::Tar => {
                 let file = file.filter(|_| !input.is_compressed);
@@ -88,7 +92,7 @@ impl Dump {
                 let entries = plain::convert(input::reopen(&file)?, encoding, &mut checker)?;
                 checker.finish()?;
                 let rows = Rows::Plain(file, encoding);
-                Ok(Dump { entries, rows })
+                Ok(Dump::new(entries, rows))
             }
         }
     }
@@ -96,7 +100,16 @@ impl Dump {
     fn of_files(files: Files, encoding: Option<Encoding>) -> io::Result<Dump> {
         let (toc, entries) = toc::read(&mut files.open("toc.dat")?, false, encoding)?;
         let rows = Rows::Files(toc, files);
-        Ok(Dump { entries, rows })
+        Ok(Dump::new(entries, rows))
+    }
+
+    fn new(entries: Vec<Entry>, rows: Rows) -> Dump {
+        let history = BTreeMap::new();
+        Dump {
+            entries,
+            rows,
+            history,
+        }
     }
 
     pub(super) fn has_large_objects(&self) -> bool {
@@ -107,6 +120,12 @@ impl Dump {
     pub(super) fn write(self, out: &mut dyn Write) -> io::Result<()> {
         toc::write(out, &self.entries)?;
         let mut writer = Writer::new(out);
+        for (entry, rows) in &self.history {
+            writer.begin(ROWS_BLOCK, *entry)?;
+            writer.write_all(rows)?;
+            writer.end()?;
+        }
+        writer.set_aside(self.history.keys().copied());
         match self.rows {
             Rows::Custom(toc, reader) => archive::copy_custom(&toc, &self.entries, reader, &mut writer)?,
             Rows::Files(toc, files) => archive::copy_files(&toc, &self.entries, &files, &mut writer)?,
@@ -116,7 +135,12 @@ impl Dump {
                 }
             }
         }
-        writer.finish()
+        match writer.finish()? == self.history {
+            true => Ok(()),
+            false => Err(invalid(
+                "its migration history changed while it was read; import it again",
+            )),
+        }
     }
 }
 

@@ -369,3 +369,30 @@ fn the_locale_and_settings_are_kept_or_named() {
         );
     }
 }
+
+#[test]
+fn the_migration_history_is_sent_first_and_once() {
+    let plain = |version: &str| {
+        format!(
+            "CREATE TABLE public.a (x text);\nCREATE TABLE public.schema_migrations (version text);\n\
+             COPY public.a (x) FROM stdin;\nsome-row\n\\.\n\
+             COPY public.schema_migrations (version) FROM stdin;\n{version}\n\\.\n"
+        )
+    };
+    let custom = |version| written(open(plain(version), None)).unwrap();
+    let send = |dump: Vec<u8>, again: Option<Vec<u8>>| {
+        let mut dump = open(dump, None)?;
+        dump.read_history("", |_| again.map(|again| open(again, None)).transpose())?;
+        let text = String::from_utf8_lossy(&written(Ok(dump))?).into_owned();
+        assert_eq!(text.matches("v-one").count(), 1);
+        io::Result::Ok(text.find("v-one") < text.find("some-row"))
+    };
+    assert!(send(plain("v-one").into_bytes(), None).unwrap());
+    assert!(send(custom("v-one"), Some(custom("v-one"))).unwrap());
+    assert!(!send(custom("v-one"), None).unwrap());
+    let changed = send(custom("v-one"), Some(custom("v-two"))).unwrap_err();
+    assert!(
+        changed.to_string().contains("changed while it was read"),
+        "{changed}"
+    );
+}

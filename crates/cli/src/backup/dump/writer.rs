@@ -1,5 +1,6 @@
 //! Writes the data blocks of a custom archive, and collects the tables whose rows have invalid bytes.
 
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 
 use super::Encoding;
@@ -15,6 +16,10 @@ pub(super) struct Writer<'a> {
     chunk: Vec<u8>,
     /// Once there is one, nothing more is written. The rest is only searched for other such tables.
     invalid: Vec<InvalidRows>,
+    /// The rows of the entries that are kept here instead of being written.
+    aside: BTreeMap<i64, Vec<u8>>,
+    /// The one of those that has begun and not ended.
+    current_aside: Option<i64>,
 }
 
 struct InvalidRows {
@@ -30,11 +35,23 @@ impl<'a> Writer<'a> {
             out,
             chunk: Vec::new(),
             invalid: Vec::new(),
+            aside: BTreeMap::new(),
+            current_aside: None,
         }
+    }
+
+    /// From now on the rows of these entries are not written; [`Writer::finish`] returns them.
+    pub(super) fn set_aside(&mut self, entries: impl Iterator<Item = i64>) {
+        self.aside = entries.map(|entry| (entry, Vec::new())).collect();
     }
 
     /// Rows follow, or for each large object its OID and its bytes. An OID of 0 ends those.
     pub(super) fn begin(&mut self, block: u8, entry: i64) -> io::Result<()> {
+        self.current_aside =
+            Some(entry).filter(|entry| block == ROWS_BLOCK && self.aside.contains_key(entry));
+        if self.current_aside.is_some() {
+            return Ok(());
+        }
         if self.invalid.is_empty() {
             self.out.write_all(&[block])?;
         }
@@ -50,6 +67,9 @@ impl<'a> Writer<'a> {
 
     /// Ends the rows of a table, or the bytes of a large object.
     pub(super) fn end(&mut self) -> io::Result<()> {
+        if self.current_aside.take().is_some() {
+            return Ok(());
+        }
         self.flush()?;
         self.int(0)
     }
@@ -67,9 +87,9 @@ impl<'a> Writer<'a> {
         }
     }
 
-    pub(super) fn finish(self) -> io::Result<()> {
+    pub(super) fn finish(self) -> io::Result<BTreeMap<i64, Vec<u8>>> {
         let Some(encoding) = self.invalid.first().map(|rows| rows.encoding) else {
-            return self.out.flush();
+            return self.out.flush().map(|()| self.aside);
         };
         let name = |rows: &InvalidRows| match rows.count - 1 {
             0 => format!("row {} of table {}", rows.first, rows.table),
@@ -88,6 +108,10 @@ impl<'a> Writer<'a> {
 
 impl Write for Writer<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if let Some(entry) = self.current_aside {
+            self.aside.entry(entry).or_default().extend_from_slice(bytes);
+            return Ok(bytes.len());
+        }
         let length = bytes.len().min(CHUNK_BYTES);
         self.chunk.extend_from_slice(&bytes[..length]);
         if self.chunk.len() >= CHUNK_BYTES {

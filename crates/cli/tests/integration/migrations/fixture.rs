@@ -49,12 +49,17 @@ impl<'a> Channel<'a> {
         self.push_expecting(files, 0, &[])
     }
 
-    pub fn push_expecting(&self, files: &[(&str, &str)], code: i32, texts: &[&str]) -> Result<String> {
+    pub fn write(&self, files: &[(&str, &str)]) -> Result<()> {
         for (name, sql) in files {
             let path = self.dir.path().join(name);
             fs::create_dir_all(path.parent().unwrap())?;
             fs::write(path, sql)?;
         }
+        Ok(())
+    }
+
+    pub fn push_expecting(&self, files: &[(&str, &str)], code: i32, texts: &[&str]) -> Result<String> {
+        self.write(files)?;
         let push = format!(
             "schema push {} {} --replace",
             self.name,

@@ -4,6 +4,7 @@ mod drift;
 mod exec;
 mod faults;
 pub(crate) mod fixture;
+mod histories;
 mod layouts;
 mod one_tenant;
 mod rollouts;

@@ -1,0 +1,129 @@
+//! The flags of `reeve schema push` that change a channel's past, and what they mean for one folder.
+
+use clap::Args;
+use reeve_client::v1;
+use reeve_schema::squash::{self, Squash, Stored};
+use reeve_schema::{Folder, Layout};
+use serde::Serialize;
+
+use crate::failure::Failure;
+
+#[derive(Debug, Args)]
+pub(super) struct HistoryArgs {
+    /// Accept changed files that tenants have applied; only tenants that have not applied them run the new text
+    #[arg(long)]
+    repair: bool,
+    /// Take the folder's first file as a baseline for the oldest versions, which the folder no longer has
+    #[arg(long)]
+    squash: bool,
+    /// Accept a new version that sorts before a pushed one, and apply it after that one
+    #[arg(long)]
+    allow_out_of_order: bool,
+}
+
+/// How a push changes its channel's past.
+#[derive(Debug, Default)]
+pub(crate) struct Changes<'a> {
+    pub(super) repair: Vec<String>,
+    pub(super) squash: Option<Squash<'a>>,
+    pub(super) out_of_order: bool,
+}
+
+/// The same, for the output.
+#[derive(Debug, Default, Serialize)]
+pub(super) struct Report {
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) repaired_versions: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) baseline: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) baseline_versions: Vec<String>,
+}
+
+impl HistoryArgs {
+    /// `channel` is empty before its first push.
+    pub(super) fn changes<'a>(
+        &self,
+        folder: &'a Folder,
+        channel: &v1::SchemaChannel,
+    ) -> Result<Changes<'a>, Failure> {
+        if self.allow_out_of_order && folder.layout == Layout::GolangMigrate {
+            let why = "its history table holds one number, and cannot record that a lower one ran later";
+            let failure = Failure::usage("golang-migrate has no migrations out of order", why);
+            return Err(failure.fix("renumber the new file so that it comes last"));
+        }
+        let versions: Vec<Stored<'_>> = channel.versions.iter().map(stored).collect();
+        let baseline = channel.baseline.as_ref().map(stored);
+        let squash = squash::plan(folder, &versions, baseline, self.squash);
+        let squash =
+            squash.map_err(|error| Failure::usage("the folder cannot be squashed", error.to_string()))?;
+        let files = match &squash {
+            Some(squash) => squash.versions.clone(),
+            None => folder.versions.iter().collect(),
+        };
+        let mut repair = Vec::new();
+        for file in files
+            .iter()
+            .copied()
+            .chain(squash.iter().map(|squash| squash.baseline))
+        {
+            // A baseline may have the name of a version that it replaces.
+            let is_baseline = squash
+                .as_ref()
+                .is_some_and(|squash| squash.baseline.name == file.name);
+            let candidates = versions.iter().filter(|_| !is_baseline).chain(&baseline);
+            let mut namesakes = candidates.filter(|old| old.name == file.name).peekable();
+            if self.repair
+                && namesakes.peek().is_some()
+                && !namesakes.any(|old| file.file.matches(old.checksum))
+            {
+                repair.push(file.name.clone());
+            }
+        }
+        // Once a channel has taken a version out of order, every later folder sorts differently from it.
+        let places = files
+            .iter()
+            .filter_map(|file| versions.iter().position(|old| old.name == file.name));
+        let is_sorted_by_name = !matches!(folder.layout, Layout::Manifest | Layout::GolangMigrate);
+        let out_of_order = self.allow_out_of_order || (is_sorted_by_name && !places.is_sorted());
+        Ok(Changes {
+            repair,
+            squash,
+            out_of_order,
+        })
+    }
+}
+
+impl Changes<'_> {
+    /// Leaves out a baseline that the channel has already.
+    pub(super) fn report(&self, channel: &v1::SchemaChannel) -> Report {
+        let is_new = |squash: &&Squash<'_>| {
+            let name = channel.baseline.as_ref().map(|old| &old.name);
+            name != Some(&squash.baseline.name) || squash.stands_for != channel.baseline_versions
+        };
+        let squash = self.squash.as_ref().filter(is_new);
+        Report {
+            repaired_versions: self.repair.clone(),
+            baseline: squash.map(|squash| squash.baseline.name.clone()),
+            baseline_versions: squash.map_or_else(Vec::new, |squash| squash.stands_for.clone()),
+        }
+    }
+}
+
+/// Such as `B2__all, for V1__a to V2__b`.
+pub(super) fn describe_baseline(name: Option<&String>, versions: &[String]) -> String {
+    match (name, versions) {
+        (Some(name), [only]) => format!("{name}, for {only}"),
+        (Some(name), [first, .., last]) => {
+            format!("{name}, for {} versions, {first} to {last}", versions.len())
+        }
+        _ => String::new(),
+    }
+}
+
+fn stored(migration: &v1::SchemaMigration) -> Stored<'_> {
+    Stored {
+        name: &migration.name,
+        checksum: migration.file.as_ref().map_or("", |file| &file.checksum),
+    }
+}

@@ -35,7 +35,8 @@ spec:
   replicas: 3
   # After a full stop, no pod is ready before others run.
   podManagementPolicy: Parallel
-  minReadySeconds: 15
+  # With that policy, a rolling update would take a pod down while another is unready. update.sh does not.
+  updateStrategy: { type: OnDelete }
   selector:
     matchLabels: { app.kubernetes.io/name: reeve-db }
   template:
@@ -43,7 +44,8 @@ spec:
       labels: { app.kubernetes.io/name: reeve-db }
     spec:
       automountServiceAccountToken: false
-      terminationGracePeriodSeconds: 120
+      # A primary waits for a standby to receive its last WAL.
+      terminationGracePeriodSeconds: 600
       enableServiceLinks: false
       securityContext:
         runAsNonRoot: true
@@ -75,7 +77,7 @@ spec:
             httpGet: { path: /livez, port: http }
             timeoutSeconds: 5
             failureThreshold: 12
-          # Rolling updates and evictions wait until this member is the primary or a standby that has caught up.
+          # Updates and evictions wait until this member is the primary or a standby that has caught up.
           readinessProbe:
             exec:
               command: [sh, -c, "curl -fs 127.0.0.1:7413/primary || curl -fs '127.0.0.1:7413/replica?lag=16MB'"]

@@ -36,7 +36,8 @@ spec:
   replicas: 3
   # After a full stop, no pod is ready before others run.
   podManagementPolicy: Parallel
-  minReadySeconds: 15
+  # With that policy, a rolling update would take a pod down while another is unready. update.sh does not.
+  updateStrategy: { type: OnDelete }
   selector:
     matchLabels: { app.kubernetes.io/name: reeve-registry }
   template:
@@ -62,7 +63,8 @@ spec:
                 matchLabels: { app.kubernetes.io/name: reeve-registry }
       containers:
         - name: registry
-          image: reeve
+          # The same image under a name of its own, so that an overlay can change it first.
+          image: reeve-registry
           command: [/usr/local/lib/reeve/registry.sh]
           ports:
             - { name: api, containerPort: 7400 }

@@ -1,4 +1,4 @@
-# Copy this folder, and change the image, the names and the sizes before the first start.
+# Copy this folder, and change the images, the names and the sizes before the first start.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: reeve
@@ -7,6 +7,9 @@ resources:
   - namespace.yaml
   - network-policy.yaml
 images:
+  - name: reeve-registry
+    newName: registry.example/reeve
+    newTag: 0.2.0
   - name: reeve
     newName: registry.example/reeve
     newTag: 0.2.0

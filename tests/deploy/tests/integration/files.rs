@@ -132,6 +132,8 @@ fn every_replicated_stateful_set_has_a_service_a_budget_and_anti_affinity() -> R
             .filter(|set| set["spec"]["replicas"] == 3)
             .collect();
         ensure!(sets.len() == 2, "{folder}");
+        let image = |at: usize| &sets[at]["spec"]["template"]["spec"]["containers"][0]["image"];
+        ensure!((image(0) == image(1)) == (folder != "base"), "{folder}");
         for spec in sets.iter().map(|set| &set["spec"]) {
             let (name, selector) = (&spec["serviceName"], &spec["selector"]);
             let mut services = kubernetes::of_kind(&objects, "Service");
@@ -147,6 +149,7 @@ fn every_replicated_stateful_set_has_a_service_a_budget_and_anti_affinity() -> R
             ensure!(
                 budgets.any(|one| one["spec"]["selector"] == *selector && one["spec"]["maxUnavailable"] == 1)
             );
+            ensure!(spec["updateStrategy"]["type"] == "OnDelete", "{name}");
             let apart = &spec["template"]["spec"]["affinity"]["podAntiAffinity"];
             ensure!(apart["requiredDuringSchedulingIgnoredDuringExecution"][0]["labelSelector"] == *selector);
         }

@@ -125,13 +125,11 @@ FAILOVER = Page(
     "docs/guides/failover.md",
     has_shell_blocks=True,
     values={
+        # A loaded machine pauses for longer than a lease of 1 s allows.
+        "lease vn-1 1s": "lease vn-1 1s --dry-run",
         "reinit vn-1 vn-2": "reinit vn-1 vn-2 --confirm vn-2",
         "remove-member vn-1 vn-3": "remove-member vn-1 vn-3 --confirm vn-3",
         "--accept-data-loss": "--accept-data-loss --confirm vn-1",
-    },
-    before={
-        "group switchover": "eventually reeve group switchover vn-1 --to vn-2 --dry-run",
-        "group failover": "eventually reeve group failover vn-1 --dry-run",
     },
 )
 

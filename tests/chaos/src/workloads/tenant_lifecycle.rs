@@ -364,11 +364,7 @@ pub async fn fence_for_a_while(
         }
     });
     answers_after(recorder, group, |answer| !answer.hosts.is_empty()).await?;
-    // The agent lifts the block at its next report, after the registry already resolves the group again.
-    until("PostgreSQL to accept a login", OPERATION_TIMEOUT, async || {
-        Ok(Some(PgConnection::connect_with(login).await?.close().await?))
-    })
-    .await
+    Ok(PgConnection::connect_with(login).await?.close().await?)
 }
 
 /// Until every node has given some answers of this kind from now on.

@@ -107,20 +107,10 @@ async fn a_primary_without_space_for_wal_is_replaced_and_rejoins_once_it_has_spa
     let member = group.recover().await?.standbys.remove(0);
     group.fleet.lose_host(member.name())?;
     let disk = SmallDisk::at(member.dir(), 600)?;
-    let primary = until(
-        "the member with the small disk to be the primary",
-        3 * TIMEOUT,
-        async || {
-            let primary = group.recover().await?;
-            if primary.name() == member.name() {
-                return Ok(Some(primary));
-            }
-            let to = member.name().to_owned();
-            group.manage(Action::Switchover(Switchover { to })).await?;
-            group.wait_failover(&primary).await.map(|_| None)
-        },
-    )
-    .await?;
+    let (old, to) = (group.recover().await?, member.name().to_owned());
+    group.manage(Action::Switchover(Switchover { to })).await?;
+    ensure!(group.wait_failover(&old).await? == member.name());
+    let primary = group.recover().await?;
 
     disk.fill(0)?;
     // It first uses up the segments that it has recycled.

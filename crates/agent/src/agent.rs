@@ -138,12 +138,14 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         replicator.status(),
     );
 
+    let usage = crate::usage::start(executor.clone(), api.clone(), config.health.min_free_disk_mb);
     let http = http::serve(
         config.http.listen,
         host.clone(),
         link.clone(),
         isolation.clone(),
         config.health.tenant_metrics.then(|| checker.clone()),
+        usage,
         hosted.clone(),
         replicator.status(),
     );

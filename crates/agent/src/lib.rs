@@ -34,3 +34,4 @@ pub mod replication;
 pub mod schema;
 mod software;
 pub mod steps;
+pub mod usage;

@@ -389,6 +389,7 @@ impl Link {
                 StepKind::announced(),
                 vec![store_check::CAPABILITY.to_owned()],
                 crate::replication::capabilities(),
+                vec![reeve_domain::usage::CAPABILITY.to_owned()],
             ]
             .concat(),
         };

@@ -12,7 +12,7 @@ use crate::session::{Colour, GlobalArgs, NodesArgs, Session};
 use crate::{
     alert, audit, backup, bench, cluster, completion, config_export, connect, context, debug, demo, dev,
     doctor, explain, group, host, isolation, op, principal, region, resolve, rollout, schema, secret, tenant,
-    version,
+    top, version,
 };
 
 const AFTER_HELP: &str = "Examples:
@@ -50,6 +50,7 @@ enum TopCommand {
     /// Back up tenants, and manage stores, schedules and retention
     Backup(backup::Backup),
     Restore(backup::restore::Restore),
+    Top(top::Top),
     Resolve(resolve::Resolve),
     Psql(connect::Psql),
     Url(connect::Url),
@@ -104,10 +105,11 @@ enum TopCommand {
 }
 
 /// `dev` has a `--nodes` of its own (how many), so this one is given to the nouns that ask a registry.
-const ASKING: [&str; 24] = [
+const ASKING: [&str; 25] = [
     "tenant",
     "schema",
     "rollout",
+    "top",
     "resolve",
     "psql",
     "url",
@@ -226,6 +228,7 @@ async fn lead(noun: TopCommand, session: &Session) -> Result<(), Failure> {
         TopCommand::Rollout(rollout) => rollout::run(rollout, session).await,
         TopCommand::Backup(args) => backup::run(args, session).await,
         TopCommand::Restore(args) => backup::restore::run(args, session).await,
+        TopCommand::Top(args) => top::run(args, session).await,
         TopCommand::Resolve(resolve) => resolve::run(resolve, session).await,
         TopCommand::Psql(args) => connect::psql(args, session).await,
         TopCommand::Url(args) => connect::url(args, session).await,
@@ -287,6 +290,7 @@ mod tests {
             "tenant ls",
             "tenant get",
             "tenant status",
+            "tenant activity",
             "tenant set",
             "tenant allowlist",
             "tenant migrate",
@@ -330,6 +334,7 @@ mod tests {
             "restore",
             "restore undo",
             "restore discard",
+            "top",
             "resolve",
             "psql",
             "url",
@@ -441,6 +446,7 @@ mod tests {
                 "backup show",
                 "backup extract",
                 "backup store ls",
+                "top",
                 "resolve",
                 "op ls",
                 "op get",

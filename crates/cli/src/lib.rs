@@ -50,5 +50,6 @@ mod schema;
 mod secret;
 mod session;
 mod tenant;
+mod top;
 mod version;
 mod wait;

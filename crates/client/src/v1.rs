@@ -31,4 +31,5 @@ hidden! {
     resolver_service_client resolver_service_server
     schema_service_client schema_service_server
     tenant_service_client tenant_service_server
+    usage_service_client usage_service_server
 }

@@ -98,6 +98,7 @@ pub enum Command {
     Backup(backup::Command),
     Migration(migration::Order),
     SetGroupPolicy(crate::group::policy::SetPolicy),
+    Usage(crate::usage::Order),
     /// What a later release might bring: a command that only rehearsals of an upgrade know.
     #[cfg(feature = "mutants")]
     Rehearse(Region),

@@ -35,6 +35,7 @@ pub mod secret;
 pub mod state;
 pub mod stored_text;
 pub mod tenant;
+pub mod usage;
 pub mod values;
 pub mod version;
 

@@ -137,6 +137,10 @@ pub fn since(command: &Command) -> u32 {
         {
             CHECKED_RESTORES
         }
+        Command::Usage(_) => CHECKED_RESTORES,
+        Command::ReportAlerts(order) if order.raised.iter().any(|a| a.kind.is_about_usage()) => {
+            CHECKED_RESTORES
+        }
         Command::Backup(order) if differences::are_accepted_by(order) => CHECKED_RESTORES,
         Command::ReportStep(report) if differences::are_in(report.result.as_ref()) => CHECKED_RESTORES,
         Command::PushSchema(order) if !order.repair.is_empty() || order.baseline.is_some() => {
@@ -300,6 +304,7 @@ pub fn name(command: &Command) -> &'static str {
         Command::ManageReplication(_) => "ManageReplication",
         Command::Backup(_) => "Backup",
         Command::Migration(_) => "Migration",
+        Command::Usage(_) => "Usage",
         #[cfg(feature = "mutants")]
         Command::Rehearse(_) => "Rehearse",
     }

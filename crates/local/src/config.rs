@@ -88,6 +88,14 @@ impl AgentConfig {
     }
 }
 
+/// An agent's settings on top of those for a disk that others fill too: only a full one counts as low.
+pub(crate) fn on_a_shared_disk(settings: &Table) -> Table {
+    let health = table([("min_free_disk_mb".to_owned(), Value::from(1))]);
+    let mut merged = Table::from_iter([("health".to_owned(), health)]);
+    merge(&mut merged, settings);
+    merged
+}
+
 /// A node's settings on top of those for a developer's machine, where little disk space is kept back.
 pub(crate) fn for_development(settings: &Table) -> Table {
     let disk = [("reserve_mb", 32), ("ballast_mb", 0)].map(|(key, mb)| (key.to_owned(), Value::from(mb)));

@@ -24,6 +24,7 @@ mod step_input;
 mod tenant;
 mod text;
 pub mod time;
+pub mod usage;
 pub mod wal_archive;
 
 pub use access::{principal, role, role_from_wire};

@@ -56,6 +56,7 @@ pub fn tenant(state: &State, from: &Tenant) -> v1::Tenant {
         limits: Some(v1::Limits {
             connections: from.connections_max,
         }),
+        quota: reeve_domain::usage::limits::quota_of(state, &from.id).map(super::usage::quota),
         settings: Some(settings(&from.settings)),
         labels: from.labels.clone().into_iter().collect(),
         etag: from.etag(),
@@ -165,13 +166,9 @@ pub fn allowlist_from_wire(wire: &[String]) -> Result<Vec<Cidr>, BadField> {
     read.collect()
 }
 
-/// Reads what a caller wants.
-pub fn wanted_from_wire(wire: &v1::CreateTenantRequest) -> Result<NewTenantSpec, BadField> {
-    let slug = Slug::parse(&wire.slug).map_err(|e| BadField::new("slug", e))?;
-    let policy = wire
-        .region_policy
-        .as_ref()
-        .ok_or_else(|| BadField::new("region_policy.home", "is required"))?;
+/// Reads the allowed regions, with the home region first.
+pub(super) fn regions_from_wire(policy: Option<&v1::RegionPolicy>) -> Result<Vec<Name>, BadField> {
+    let policy = policy.ok_or_else(|| BadField::new("region_policy.home", "is required"))?;
     let home = Name::parse(&policy.home).map_err(|e| BadField::new("region_policy.home", e))?;
     let got = policy.allowed.len();
     if got > REGIONS_MAX {
@@ -186,6 +183,13 @@ pub fn wanted_from_wire(wire: &v1::CreateTenantRequest) -> Result<NewTenantSpec,
             regions.push(region);
         }
     }
+    Ok(regions)
+}
+
+/// Reads what a caller wants.
+pub fn wanted_from_wire(wire: &v1::CreateTenantRequest) -> Result<NewTenantSpec, BadField> {
+    let slug = Slug::parse(&wire.slug).map_err(|e| BadField::new("slug", e))?;
+    let regions = regions_from_wire(wire.region_policy.as_ref())?;
     let claims = claims_from_wire("claims", &wire.claims)?;
     let schema = wire
         .schema

@@ -144,6 +144,9 @@ pub struct Health {
     pub databases_per_round: usize,
     /// Exports metrics for each tenant.
     pub tenant_metrics: bool,
+    /// The free space below which a disk is low: an alert is raised, and the group gets no new tenants. 0: a tenth
+    /// of the disk, and at most 10 GB.
+    pub min_free_disk_mb: u64,
 }
 
 /// The listener for health probes and metrics.
@@ -191,6 +194,7 @@ impl Default for Health {
             tries_per_round: 64,
             databases_per_round: 32,
             tenant_metrics: true,
+            min_free_disk_mb: 0,
         }
     }
 }

@@ -13,6 +13,7 @@ use prometheus_client::registry::Registry;
 use super::member_metrics::MemberMetrics;
 use super::standby_metrics::StandbyMetrics;
 use super::tenant_metrics::TenantMetrics;
+use super::usage_metrics::UsageMetrics;
 use crate::checks::isolation::RoundResult;
 use crate::link::Link;
 use crate::postgres::{CheckResult, Instance};
@@ -39,6 +40,7 @@ pub(super) struct Metrics {
     lags: StandbyMetrics,
     pub(super) member: MemberMetrics,
     pub(super) tenants: TenantMetrics,
+    pub(super) usage: UsageMetrics,
 }
 
 impl Metrics {
@@ -115,6 +117,7 @@ impl Metrics {
         Metrics {
             lags,
             member: MemberMetrics::new(&mut registry),
+            usage: UsageMetrics::new(&mut registry),
             tenants,
             registry,
             pg_up,
@@ -297,6 +300,10 @@ mod tests {
             (1..=SERIES_MAX).contains(&series),
             "{series} series of one tenant:\n{page}"
         );
+        metrics
+            .usage
+            .show(&crate::http::usage_metrics::tests::sample(1), true);
+        let page = metrics.page().unwrap();
         let words = |mark: &str| -> BTreeMap<String, String> {
             let marked = page
                 .lines()
@@ -308,6 +315,12 @@ mod tests {
         let (help, kind) = (words("# HELP "), words("# TYPE "));
         let row = |(name, what): (&String, &String)| match kind[name].as_str() {
             "info" => format!("| `{name}_info` | info | `version` | {what} |"),
+            "counter" if name.starts_with("reeve_tenant_") => {
+                format!("| `{name}_total` | counter | `tenant` | {what} |")
+            }
+            kind if name.starts_with("reeve_agent_disk_") => {
+                format!("| `{name}` | {kind} | `disk`, `store` | {what} |")
+            }
             kind if name.starts_with("reeve_tenant_") => format!("| `{name}` | {kind} | `tenant` | {what} |"),
             kind if name.starts_with("reeve_pg_replication_") => {
                 format!("| `{name}` | {kind} | `standby` | {what} |")

@@ -5,6 +5,7 @@ mod metrics;
 mod roles;
 mod standby_metrics;
 mod tenant_metrics;
+mod usage_metrics;
 
 use std::io;
 use std::net::SocketAddr;
@@ -22,6 +23,7 @@ use crate::isolation_loop::HostedTenants;
 use crate::link::Link;
 use crate::postgres::Instance;
 use crate::replication::Status;
+use crate::usage::Sample;
 use metrics::Metrics;
 use tenant_metrics::TenantFactsSource;
 
@@ -35,6 +37,7 @@ pub async fn serve(
     link: Link,
     isolation: IsolationChecker,
     checker: Option<HealthChecker>,
+    usage: watch::Receiver<Arc<Sample>>,
     hosted: Arc<HostedTenants>,
     replication: watch::Receiver<Status>,
 ) -> io::Result<()> {
@@ -53,6 +56,7 @@ pub async fn serve(
                 let (metrics, host, link) = (metrics.clone(), host.clone(), link.clone());
                 let last = isolation.last();
                 metrics.member.show(&replication.borrow());
+                metrics.usage.show(&usage.borrow(), checker.is_some());
                 if let Some(checker) = &checker {
                     let book = TenantFactsSource::open(&hosted);
                     metrics

@@ -210,14 +210,11 @@ async fn postgres_comes_back_without_a_value_that_it_cannot_start_with() {
     assert_eq!(group.findings().await, []);
 
     group.unset("shared_preload_libraries").await;
-    group
-        .expect(
-            "shared_preload_libraries",
-            PendingRestart,
-            "pg_stat_statements",
-            "",
-        )
-        .await;
+    let status = group.bench.host.settings_status().await.unwrap();
+    assert!(
+        !status.settings.contains_key("shared_preload_libraries"),
+        "it is loaded by default too: {status:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

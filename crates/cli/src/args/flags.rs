@@ -8,12 +8,13 @@ use clap::{Arg, ArgMatches, Command};
 use crate::failure::Failure;
 
 /// Arguments whose valid values are all lower case.
-const LOWER_CASE: [&str; 19] = [
+const LOWER_CASE: [&str; 20] = [
     "admin",
     "alert",
     "allow_region",
     "channel",
     "confirm",
+    "disallow_region",
     "group",
     "member",
     "operation",
@@ -33,12 +34,16 @@ const LOWER_CASE: [&str; 19] = [
 const LOWER_CASE_NAME: [&str; 3] = ["create", "init", "join-token"];
 
 /// Fields of the API, and the arguments that fill them. Other fields are matched by the last part of their name.
-const ARGUMENTS: [(&str, &[&str]); 18] = [
+const ARGUMENTS: [(&str, &[&str]); 22] = [
     ("region_policy", &["region", "allow_region"]),
     ("region_policy.home", &["region"]),
     ("region_policy.allowed", &["allow_region"]),
     ("claims", &["domain", "header", "subject"]),
     ("tenant.claims", &["add_domain", "add_header", "add_subject"]),
+    ("tenant.region_policy", &["disallow_region"]),
+    ("tenant.region_policy.home", &["region"]),
+    ("tenant.region_policy.allowed", &["allow_region"]),
+    ("pid", &["cancel", "terminate"]),
     ("schema.target_version", &["schema_version"]),
     ("allowlist_cidrs", &["allow", "cidrs"]),
     ("labels", &["label"]),

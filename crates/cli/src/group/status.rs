@@ -6,6 +6,7 @@ use reeve_client::v1::{self, read_level::Level};
 use tonic::Request;
 
 use crate::failure::{Exit, Failure};
+use crate::output::views::disks::WithDisks;
 use crate::output::views::group::Group;
 use crate::output::views::replication::{GroupDetail, History, Replication};
 use crate::session::Session;
@@ -71,11 +72,36 @@ pub(super) async fn show(name: &str, session: &Session) -> Result<(), Failure> {
             session.complain(
                 "warning: the registry's leader does not answer, so this may be out of date; see `reeve cluster status`",
             );
-            (group, None)
+            return session.print(&GroupDetail {
+                group,
+                replication: None,
+            });
         }
         Err(failure) => return Err(failure),
     };
-    session.print(&GroupDetail { group, replication })
+    let usage = usage(session, name).await?;
+    session.print(&WithDisks::new(GroupDetail { group, replication }, usage))
+}
+
+/// Empty if the registry does not answer, or is too old to know it.
+async fn usage(session: &Session, group: &str) -> Result<v1::GetGroupUsageResponse, Failure> {
+    let request = v1::GetGroupUsageRequest {
+        group: group.to_owned(),
+    };
+    match session
+        .api()?
+        .usage()
+        .get_group_usage(brief(session, request))
+        .await
+    {
+        Ok(answer) => Ok(answer.into_inner()),
+        Err(status) if status.code() == tonic::Code::Unimplemented => Ok(Default::default()),
+        Err(status) => {
+            let failure = Failure::from(status).doing("the disks were not checked");
+            session.complain(&format!("warning: {failure}"));
+            Ok(Default::default())
+        }
+    }
 }
 
 pub(super) async fn history(group: &str, session: &Session) -> Result<(), Failure> {

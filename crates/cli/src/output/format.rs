@@ -39,11 +39,12 @@ const NAMING: [&str; 14] = [
 ];
 
 /// What lists without names, or goes on and on.
-const LISTING: [&str; 9] = [
+const LISTING: [&str; 10] = [
     "group history",
     "tenant apply",
     "schema show",
     "isolation scan",
+    "top",
     "secret age",
     "audit tail",
     "cluster status",
@@ -52,10 +53,11 @@ const LISTING: [&str; 9] = [
 ];
 
 /// What shows one thing.
-const SHOWING: [&str; 84] = [
+const SHOWING: [&str; 85] = [
     "tenant create",
     "tenant get",
     "tenant status",
+    "tenant activity",
     "tenant allowlist",
     "tenant set",
     "tenant suspend",

@@ -78,9 +78,18 @@ pub struct Create {
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
-enum Class {
+pub(super) enum Class {
     Shared,
     Dedicated,
+}
+
+impl From<Class> for v1::tenant::Class {
+    fn from(class: Class) -> v1::tenant::Class {
+        match class {
+            Class::Shared => v1::tenant::Class::Shared,
+            Class::Dedicated => v1::tenant::Class::Dedicated,
+        }
+    }
 }
 
 impl Create {
@@ -162,10 +171,7 @@ fn order(args: &Create, schema_version: u32, request_id: String) -> Result<v1::C
             .filter(|region| **region != args.region)
             .cloned(),
     );
-    let class = match args.class {
-        Class::Shared => v1::tenant::Class::Shared,
-        Class::Dedicated => v1::tenant::Class::Dedicated,
-    };
+    let class = v1::tenant::Class::from(args.class);
     Ok(v1::CreateTenantRequest {
         request_id,
         slug: args.slug.clone(),

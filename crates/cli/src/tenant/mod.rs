@@ -1,10 +1,12 @@
 //! `reeve tenant`: creates, lists, changes and deletes tenants.
 
+mod activity;
 mod allowlist;
 mod apply;
 pub(crate) mod create;
 mod delete;
 mod edit;
+mod limits;
 mod migrate;
 mod set;
 mod set_channel;
@@ -46,6 +48,7 @@ enum Verb {
     /// Show a tenant's health, hosts and last operation
     #[command(after_help = "Examples:\n  reeve tenant status cho-ray")]
     Status(TenantArg),
+    Activity(activity::Activity),
     Set(set::Set),
     Allowlist(allowlist::Allowlist),
     Migrate(migrate::Migrate),
@@ -115,6 +118,7 @@ pub async fn run(tenant: Tenant, session: &Session) -> Result<(), Failure> {
             session.print(&Shown::from(tenant))
         }
         Verb::Status(named) => status(&named.tenant, session).await,
+        Verb::Activity(args) => activity::run(args, session).await,
         Verb::Set(args) => set::run(args, session).await,
         Verb::Allowlist(args) => allowlist::run(args, session).await,
         Verb::Migrate(args) => migrate::migrate(args, session).await,

@@ -1,10 +1,11 @@
-//! `reeve tenant set`: changes a tenant's name, claims, labels and settings.
+//! `reeve tenant set`: changes a tenant's name, claims, labels, settings and limits.
 
 use clap::Args;
 use reeve_client::v1::claim::Kind;
 use reeve_domain::tenant::Setting;
 
 use super::edit::{Edit, Fields};
+use super::limits::LimitArgs;
 use super::{create::label, get, setting};
 use crate::args::claim;
 use crate::args::dry_run::DryRunArgs;
@@ -15,10 +16,13 @@ const HELP: &str = "Examples:
   reeve tenant set cho-ray --add-domain choray.example --remove-domain cho-ray.example
   reeve tenant set cho-ray --setting beds=900 --setting teaching=true --unset-setting trial
   reeve tenant set cho-ray --display-name 'Chợ Rẫy' --label tier=gold,city=hcmc --unlabel trial
+  reeve tenant set cho-ray --allow-region eu --connections 100
+  reeve tenant set cho-ray --quota 20GB --on-quota block
 
-Other fields are kept. Services see the change at once. A concurrent change to the tenant makes this one fail.";
+Other fields are kept. Services see the change at once; a connection limit or quota applies within seconds.
+A change that the tenant's database or backups would violate is refused. So is one that meets a concurrent change.";
 
-/// Change a tenant's domains, headers, token subjects, settings, labels or name
+/// Change a tenant's domains, settings, labels, name, regions, class, connection limit or quota
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
 pub struct Set {
@@ -58,6 +62,8 @@ pub struct Set {
     #[arg(long, value_delimiter = ',', value_name = "NAME")]
     unlabel: Vec<String>,
     #[command(flatten)]
+    limits: LimitArgs,
+    #[command(flatten)]
     trial: DryRunArgs,
 }
 
@@ -83,7 +89,7 @@ pub async fn run(args: Set, session: &Session) -> Result<(), Failure> {
         ),
     ];
     let unchanged = |why: String| Failure::usage(format!("{} was not changed", args.tenant), why);
-    if fields.iter().all(|(_, is_named)| !is_named) {
+    if fields.iter().all(|(_, is_named)| !is_named) && args.limits.paths().is_empty() {
         return Err(unchanged("no change was specified".to_owned())
             .fix("`reeve tenant set --help` lists the options"));
     }
@@ -110,7 +116,10 @@ pub async fn run(args: Set, session: &Session) -> Result<(), Failure> {
     if let Some(name) = args.display_name {
         wanted.display_name = name;
     }
-    let request = edit.request(session.request_id(), fields, args.trial.dry_run);
+    let mut request = edit.request(session.request_id(), fields, args.trial.dry_run);
+    args.limits
+        .add_to(&mut request, &tenant)
+        .map_err(|why| unchanged(why).fix(format!("`reeve tenant get {slug}` shows what it has")))?;
     let answer = session.api()?.tenants().update_tenant(session.ask(request)).await;
     let answer = answer.map_err(|status| Failure::from(status).doing(format!("{slug} was not changed")))?;
     let would = format!("{slug} would be changed");

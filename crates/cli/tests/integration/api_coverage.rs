@@ -6,12 +6,13 @@ use std::path::{Path, PathBuf};
 use anyhow::Result;
 
 /// What programs call, and people never do by hand: each with who does.
-const OF_PROGRAMS: [(&str, &str); 18] = [
+const OF_PROGRAMS: [(&str, &str); 19] = [
     ("Join", "the agent"),
     ("Session", "the agent"),
     ("Renew", "the agent"),
     ("SyncReplication", "the agent"),
     ("GetAdmission", "the agent"),
+    ("SyncUsage", "the agent"),
     ("JoinNode", "the registry"),
     ("RenewNode", "the registry"),
     ("Enroll", "`reeve cluster enroll`, through the client"),

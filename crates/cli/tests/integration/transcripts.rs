@@ -39,6 +39,12 @@ async fn what_is_said_stays_as_it_was() -> Result<()> {
     })
     .await?;
 
+    until("a report of the disks", TIMEOUT, async || {
+        let (group, _, _) = shell.ran("reeve group get vn-1 -o json")?;
+        Ok(group.contains("\"wal\"").then_some(()))
+    })
+    .await?;
+
     let mut odd = Vec::new();
     for file in transcripts()? {
         let before = fs::read_to_string(&file)?;
@@ -114,6 +120,12 @@ impl Shell {
             (
                 r#"("?(?i:revision|mod_revision|staleness_ms|age_s|node_id|last_seen_ms|applied_index|matched_index|matched_ms|last_heard_ms|lag_entries|lag_bytes)"?[:=] ?)(\d+|null)"#,
                 "${1}<n>",
+            ),
+            // The disk is shared, so it may or may not be filling.
+            (r"(?m)(ok +<size> +<size>) +<length>$", "$1"),
+            (
+                r#"("size_bytes": )\d+(,\s+"free_bytes": )\d+(,\s+"full_in_s": )\w+"#,
+                "${1}<n>${2}<n>${3}<n>",
             ),
             (r"(revision|changed at|index|term|xid age)(\s+)\d+", "$1$2<n>"),
         ] {

@@ -16,6 +16,7 @@ use reeve_proto::v1::operation_service_client::OperationServiceClient;
 use reeve_proto::v1::resolver_service_client::ResolverServiceClient;
 use reeve_proto::v1::schema_service_client::SchemaServiceClient;
 use reeve_proto::v1::tenant_service_client::TenantServiceClient;
+use reeve_proto::v1::usage_service_client::UsageServiceClient;
 
 use super::Failover;
 use crate::Error;
@@ -83,4 +84,5 @@ services! {
     resolver: ResolverServiceClient,
     schemas: SchemaServiceClient,
     tenants: TenantServiceClient,
+    usage: UsageServiceClient,
 }

@@ -43,6 +43,18 @@ pub enum Kind {
     RestoreDrillFailed,
     /// A rollout was paused by failures, or makes no progress.
     RolloutStuck,
+    /// A disk of a member or a folder store is low on space, or will be full within a day.
+    DiskSpaceLow,
+    /// A disk has almost no space left, or will be full within two hours.
+    DiskAlmostFull,
+    /// Tenants have used four fifths of their quotas.
+    QuotaNearLimit,
+    /// Tenants have reached their quotas.
+    QuotaReached,
+    /// A server or a tenant uses nine tenths of its connections.
+    ConnectionsNearLimit,
+    /// A transaction has been open for half an hour.
+    LongTransaction,
     /// Tenants' schemas differ from their versions'.
     SchemaDrift,
     /// A group cannot archive its WAL or take a base backup.
@@ -61,7 +73,7 @@ pub enum Kind {
 
 impl Kind {
     /// All of them; the worst are the first.
-    pub const ALL: [Kind; 25] = [
+    pub const ALL: [Kind; 31] = [
         Kind::GroupWithoutPrimary,
         Kind::AgentSilent,
         Kind::PostgresDown,
@@ -69,6 +81,8 @@ impl Kind {
         Kind::IsolationFindingCritical,
         Kind::IsolationAuditStale,
         Kind::TransactionIdsEnding,
+        Kind::DiskAlmostFull,
+        Kind::QuotaReached,
         Kind::BackupOverdue,
         Kind::RestoreFailed,
         Kind::RestoreDrillFailed,
@@ -82,6 +96,10 @@ impl Kind {
         Kind::IsolationFindingWarning,
         Kind::CollationVersionsDiffer,
         Kind::TransactionIdsAging,
+        Kind::DiskSpaceLow,
+        Kind::QuotaNearLimit,
+        Kind::ConnectionsNearLimit,
+        Kind::LongTransaction,
         Kind::OperationStuck,
         Kind::RolloutStuck,
         Kind::SchemaDrift,
@@ -103,6 +121,12 @@ impl Kind {
             Kind::OperationStuck => "OperationStuck",
             Kind::CredentialOverdue => "CredentialOverdue",
             Kind::Test => "Test",
+            Kind::DiskSpaceLow => "DiskSpaceLow",
+            Kind::DiskAlmostFull => "DiskAlmostFull",
+            Kind::QuotaNearLimit => "QuotaNearLimit",
+            Kind::QuotaReached => "QuotaReached",
+            Kind::ConnectionsNearLimit => "ConnectionsNearLimit",
+            Kind::LongTransaction => "LongTransaction",
             Kind::RolloutStuck => "RolloutStuck",
             Kind::CollationVersionsDiffer => "CollationVersionsDiffer",
             Kind::SchemaDrift => "SchemaDrift",
@@ -145,6 +169,19 @@ impl Kind {
         self == Kind::BackupCopyBehind
     }
 
+    /// Whether it follows from agents' reports of usage.
+    pub(crate) fn is_about_usage(self) -> bool {
+        matches!(
+            self,
+            Kind::DiskSpaceLow
+                | Kind::DiskAlmostFull
+                | Kind::QuotaNearLimit
+                | Kind::QuotaReached
+                | Kind::ConnectionsNearLimit
+                | Kind::LongTransaction
+        )
+    }
+
     /// Whether it is about migrations.
     pub(crate) fn is_about_schemas(self) -> bool {
         matches!(self, Kind::RolloutStuck | Kind::SchemaDrift)
@@ -161,6 +198,8 @@ impl Kind {
             | Kind::IsolationAuditStale
             | Kind::BackupOverdue
             | Kind::RestoreDrillFailed
+            | Kind::DiskAlmostFull
+            | Kind::QuotaReached
             | Kind::RestoreFailed
             | Kind::WalArchiveStalled
             | Kind::TransactionIdsEnding => Severity::Critical,
@@ -170,6 +209,10 @@ impl Kind {
             | Kind::StandbyDown
             | Kind::RestartPending
             | Kind::OperationStuck
+            | Kind::DiskSpaceLow
+            | Kind::QuotaNearLimit
+            | Kind::ConnectionsNearLimit
+            | Kind::LongTransaction
             | Kind::RolloutStuck
             | Kind::SchemaDrift
             | Kind::CollationVersionsDiffer
@@ -200,6 +243,12 @@ impl Kind {
             Kind::TransactionIdsAging => "vacuum is not freezing old rows fast enough",
             Kind::OperationStuck => "operations are stuck and need an operator",
             Kind::CredentialOverdue => "credentials are overdue for rotation",
+            Kind::DiskSpaceLow => "a disk is running out of space",
+            Kind::DiskAlmostFull => "a disk is about to be full: writes to it will fail",
+            Kind::QuotaNearLimit => "tenants' databases are close to their size quotas",
+            Kind::QuotaReached => "tenants' databases have reached their size quotas",
+            Kind::ConnectionsNearLimit => "a server or a tenant is running out of connections",
+            Kind::LongTransaction => "a long transaction holds locks and keeps vacuum from removing rows",
             Kind::RolloutStuck => "a rollout was paused by failures, or makes no progress",
             Kind::SchemaDrift => "tenants' schemas differ from what their migrations build",
             Kind::CollationVersionsDiffer => {

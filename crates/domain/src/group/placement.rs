@@ -98,6 +98,10 @@ pub fn check_fits(state: &State, tenant: &Tenant, name: &Name) -> Result<(), Str
     if let Some(obstacle) = obstacle(state, group, tenant.class) {
         return Err(format!("group {name} {obstacle}"));
     }
+    let has_quota = crate::usage::limits::quota_of(state, &tenant.id).is_some();
+    if let Some(why) = crate::usage::limits::old_agent(group).filter(|_| has_quota) {
+        return Err(why);
+    }
     let has_settings = state.database_settings.contains_key(&tenant.id)
         || schema::allows_large_objects(state, &tenant.schema.channel)
         || schema::settings::are_set(state, &tenant.schema.channel);
@@ -187,6 +191,7 @@ pub enum PlacementObstacle {
     NotReady(MemberStatus),
     /// It holds what it may hold.
     Full(u32),
+    Short(crate::usage::shortage::Shortage),
     /// A tenant has it for itself.
     Dedicated,
     /// Somebody is there, and the tenant wants to be alone.
@@ -206,6 +211,7 @@ impl fmt::Display for PlacementObstacle {
             }
             PlacementObstacle::NotReady(_) => f.write_str("is not ready yet"),
             PlacementObstacle::Full(capacity) => write!(f, "is full: it holds {capacity} databases"),
+            PlacementObstacle::Short(shortage) => write!(f, "{shortage}"),
             PlacementObstacle::Dedicated => f.write_str("is dedicated to one tenant"),
             PlacementObstacle::NotEmpty => f.write_str("is not empty"),
             PlacementObstacle::Reserved => f.write_str("is taking over the server of a lost group"),
@@ -240,6 +246,10 @@ fn obstacle(state: &State, group: &Group, class: Class) -> Option<PlacementObsta
         Class::Shared if state.has_dedicated(&group.name) => Some(PlacementObstacle::Dedicated),
         Class::Shared if held >= group.capacity as usize => Some(PlacementObstacle::Full(group.capacity)),
         Class::Dedicated if held > 0 => Some(PlacementObstacle::NotEmpty),
-        Class::Shared | Class::Dedicated => None,
+        Class::Shared | Class::Dedicated => state
+            .shortages
+            .get(&group.name)
+            .cloned()
+            .map(PlacementObstacle::Short),
     }
 }

@@ -32,6 +32,8 @@ const XID_STEP: u64 = 50_000_000;
 const NOT_READY_MS: u64 = 60_000;
 /// An automatic restart after an update normally takes less.
 const RESTART_MS: u64 = 30_000;
+/// A pool may use all its connections during a burst.
+const CROWDED_MS: u64 = 60_000;
 /// A test is open so long.
 const TEST_MS: u64 = 30_000;
 /// What comes and goes is one alert: it is over when it was over for so long.
@@ -104,12 +106,12 @@ pub fn evaluate(state: &State, seen: AlertInputs<'_>, terms: AgeLimits, now: Sta
 }
 
 impl AlertEvaluation {
-    fn say(&mut self, kind: Kind, subject: &str, detail: String) {
+    pub(crate) fn say(&mut self, kind: Kind, subject: &str, detail: String) {
         self.say_all(kind, subject, &[detail]);
     }
 
     /// All of these at once: how many, and which is the first.
-    fn say_all(&mut self, kind: Kind, subject: &str, details: &[String]) {
+    pub(crate) fn say_all(&mut self, kind: Kind, subject: &str, details: &[String]) {
         let first = details.first().map_or("", String::as_str);
         let raised = RaisedAlert {
             kind,
@@ -123,7 +125,7 @@ impl AlertEvaluation {
         self.wrong.insert(raised.id(), raised);
     }
 
-    fn cannot_tell(&mut self, kind: Kind, subject: &str) {
+    pub(crate) fn cannot_tell(&mut self, kind: Kind, subject: &str) {
         self.unknown.insert(alert::id(kind, subject));
     }
 }
@@ -367,6 +369,7 @@ pub fn delta(
             Kind::AgentSilent | Kind::StandbyDown | Kind::NoSafeStandby => SILENT_MS,
             Kind::RestartPending => RESTART_MS,
             Kind::PostgresDown | Kind::GroupWithoutPrimary => DOWN_MS,
+            Kind::ConnectionsNearLimit => CROWDED_MS,
             Kind::IsolationAuditStale => FIRST_ROUND_MS,
             Kind::BackupStoreMissing => FIRST_STORE_MS,
             _ => 0,

@@ -104,6 +104,12 @@ pub struct State {
     /// The settings of each tenant's database that has some. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub database_settings: OrdMap<TenantId, crate::tenant::database_settings::DatabaseSettings>,
+    /// The tenants whose connection limit or quota was changed. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub tenant_limits: OrdMap<TenantId, crate::usage::limits::Limits>,
+    /// The groups that get no new databases for lack of disk space or connections. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub shortages: OrdMap<Name, crate::usage::shortage::Shortage>,
     /// The replication state of each group that has had a second member. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub replication: OrdMap<Name, Replication>,
@@ -402,6 +408,7 @@ impl State {
             self.placed.insert(tenant.placement.group.clone(), placed);
         }
         self.holders.remove(id);
+        self.tenant_limits.remove(id);
         self.locales.remove(id);
         self.database_settings.remove(id);
         self.migrations.remove_tenant(id);

@@ -13,6 +13,7 @@ mod replication;
 mod restore;
 mod standbys;
 mod tenants;
+mod usage;
 // Fixtures.
 mod fixture;
 mod full_log;

@@ -189,6 +189,12 @@ impl Builder {
             self.members
         );
         let binaries = self.binaries.take().map_or_else(Binaries::find, Ok)?;
+        // Another agent may be of a release that does not know the key.
+        if Binaries::find()
+            .is_ok_and(|own| own.agent.canonicalize().ok() == binaries.agent.canonicalize().ok())
+        {
+            self.agent_settings = crate::config::on_a_shared_disk(&self.agent_settings);
+        }
         for (channel, dir) in &mut self.schemas {
             *dir = std::path::absolute(&dir)?;
             ensure!(dir.exists(), "schema {channel}: {} does not exist", dir.display());

@@ -34,6 +34,7 @@ use reeve_proto::v1::operation_service_server::OperationServiceServer;
 use reeve_proto::v1::resolver_service_server::ResolverServiceServer;
 use reeve_proto::v1::schema_service_server::SchemaServiceServer;
 use reeve_proto::v1::tenant_service_server::TenantServiceServer;
+use reeve_proto::v1::usage_service_server::UsageServiceServer;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
@@ -135,6 +136,10 @@ pub fn routes(node: NodeContext, options: Options, shutdown: CancellationToken) 
         .add_service(serve!(
             BackupServiceServer,
             services::backup::BackupHandler { ctx: context_of() }
+        ))
+        .add_service(serve!(
+            UsageServiceServer,
+            services::usage::UsageHandler { ctx: context_of() }
         ))
         // A push may be larger than other requests; `concurrency` applies each call's own limit.
         .add_service(

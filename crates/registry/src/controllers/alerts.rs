@@ -6,6 +6,7 @@ use reeve_domain::Command;
 use reeve_domain::alert::ReportAlerts;
 use reeve_domain::plan::alerts::{AlertHistory, AlertInputs, delta, evaluate};
 use reeve_domain::tenant::counts::TenantCounts;
+use reeve_domain::usage;
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
@@ -101,7 +102,9 @@ async fn news(
         });
         (found, counted)
     });
-    let (found, counted) = evaluation.await.ok()?;
+    let (mut found, counted) = evaluation.await.ok()?;
+    node.usage
+        .with_reports(|reports| usage::alerts::evaluate(&mut found, state, reports, controllers::wall()));
     *census = counted;
     delta(state, &found, memory, now)
 }

@@ -16,6 +16,7 @@ mod operations;
 mod replication;
 mod replication_reports;
 mod rotation;
+mod usage;
 
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -28,6 +29,7 @@ pub use database_stats::{DatabaseSample, DatabaseStatsTracker};
 pub use liveness::{AgentHeartbeat, LivenessTracker};
 pub use replication::advance_replication;
 pub use replication_reports::ReplicationTracker;
+pub use usage::UsageTracker;
 
 use crate::NodeContext;
 use crate::config::Rotation;
@@ -41,6 +43,7 @@ pub fn spawn(node: &NodeContext, rotation: Rotation, tasks: &TaskTracker, stop: 
     tasks.spawn(operations::run(node.clone(), stop.clone()));
     tasks.spawn(replication::run(node.clone(), stop.clone()));
     tasks.spawn(rotation::run(node.clone(), rotation, stop.clone()));
+    tasks.spawn(usage::run(node.clone(), stop.clone()));
     tasks.spawn(cluster_version::run(node.clone(), stop.clone()));
     tasks.spawn(liveness::refresh(node.liveness.clone(), stop.clone()));
 }

@@ -8,7 +8,7 @@ use reeve_pki::Credentials;
 
 use crate::archive::Archive;
 use crate::authority::Authority;
-use crate::controllers::{DatabaseStatsTracker, LivenessTracker, ReplicationTracker};
+use crate::controllers::{DatabaseStatsTracker, LivenessTracker, ReplicationTracker, UsageTracker};
 use crate::telemetry::Metrics;
 use crate::watch::WatchHub;
 use reeve_consensus::Consensus;
@@ -31,6 +31,8 @@ pub struct NodeContext {
     pub database_stats: DatabaseStatsTracker,
     /// What members last reported about replication.
     pub replication: ReplicationTracker,
+    /// What members last reported about disks and load.
+    pub usage: UsageTracker,
     /// How old what is trusted may be.
     pub terms: AgeLimits,
     /// Signs what this node says to agents, with its own key.

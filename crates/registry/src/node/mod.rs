@@ -263,6 +263,7 @@ async fn build(
         authority: Authority::new(root, consensus.clone(), config.access),
         liveness: LivenessTracker::new(consensus.clone()),
         database_stats: DatabaseStatsTracker::new(consensus.clone()),
+        usage: Default::default(),
         replication: ReplicationTracker::new(consensus.clone()),
         terms: AgeLimits {
             credential_ms: config.rotation.every_ms,

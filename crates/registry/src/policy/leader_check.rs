@@ -10,6 +10,7 @@ use reeve_domain::backup;
 use reeve_domain::command::AuditOnly;
 use reeve_domain::migration::{self, drift};
 use reeve_domain::policy::{Action, Role};
+use reeve_domain::usage;
 use reeve_domain::values::Name;
 use reeve_domain::{Actor, Command, NodeId, Refusal, State, TenantId};
 use reeve_pki::SpiffeId;
@@ -230,6 +231,10 @@ fn needs(command: &Command) -> Requirement<'_> {
         Command::ScanTenant(order) => Requirement::Action(Action::ChangeTenant, Some(&order.tenant)),
         Command::Backup(command) => for_backup(command),
         Command::Migration(order) => for_migration(order),
+        Command::Usage(usage::Order::SetLimits(order)) => {
+            Requirement::Action(Action::ChangeTenant, Some(&order.update.tenant))
+        }
+        Command::Usage(usage::Order::ReportShortage(_)) => Requirement::Pilot,
         Command::Witness(witness) => witnessed(witness),
         #[cfg(feature = "mutants")]
         Command::Rehearse(_) => Requirement::Action(Action::ChangeGroup, None),
@@ -289,6 +294,7 @@ fn for_migration(order: &migration::Order) -> Requirement<'_> {
 fn witnessed(witness: &AuditOnly) -> Requirement<'_> {
     match (witness.action.as_str(), &witness.tenant) {
         (super::CREDENTIAL_READ, Some(tenant)) => Requirement::Action(Action::ReadCredential, Some(tenant)),
+        (super::SESSION_CANCEL, Some(tenant)) => Requirement::Action(Action::ChangeTenant, Some(tenant)),
         (super::CERTIFICATE_ISSUE, None) => Requirement::Certificate,
         (super::LEADER_TRANSFER | super::SNAPSHOT_SAVE, None) => {
             Requirement::Action(Action::ChangeCluster, None)

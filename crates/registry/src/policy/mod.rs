@@ -30,6 +30,8 @@ pub const CREDENTIAL_READ: &str = "credential.read";
 pub const CERTIFICATE_ISSUE: &str = "certificate.issue";
 /// An admin token is about to be created with the root key.
 pub const ADMIN_RECOVER: &str = "admin.recover";
+/// A session of a tenant is about to be signalled.
+pub const SESSION_CANCEL: &str = "session.cancel";
 /// Leadership is about to be handed over.
 pub const LEADER_TRANSFER: &str = "leader.transfer";
 /// A snapshot of the registry is about to be sent through the API.

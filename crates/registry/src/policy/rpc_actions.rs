@@ -117,6 +117,11 @@ pub fn action(rpc: Rpc) -> Action {
         // The caller's command can read every row, as an export does.
         Rpc::MigrationBuildTemplate | Rpc::MigrationExecRollout => Action::ExportTenant,
 
+        Rpc::UsageGetGroupUsage => Action::ReadGroup,
+        Rpc::UsageListTenantLoad | Rpc::UsageGetActivity => Action::ReadTenant,
+        Rpc::UsageCancelSession => Action::ChangeTenant,
+        Rpc::UsageSyncUsage => Action::ServeAsAgent,
+
         Rpc::AuditTailRecords | Rpc::AuditListShards => Action::ReadAudit,
 
         // It measures the fixed overhead of Resolve, so it is authorized in the same way.

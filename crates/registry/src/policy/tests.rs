@@ -129,6 +129,11 @@ const MATRIX: &str = "\
 /reeve.v1.TenantService/ResumeTenant           ---o-a
 /reeve.v1.TenantService/SetAllowlist           ---o-a
 /reeve.v1.TenantService/DeleteTenant           ---o-a
+/reeve.v1.UsageService/GetGroupUsage           ---oua
+/reeve.v1.UsageService/ListTenantLoad          ---oua
+/reeve.v1.UsageService/GetActivity             ---oua
+/reeve.v1.UsageService/CancelSession           ---o-a
+/reeve.v1.UsageService/SyncUsage               -g----
 ";
 
 const LETTERS: [(Role, char); 6] = [

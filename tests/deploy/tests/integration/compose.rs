@@ -69,6 +69,10 @@ fn define(container: &mut Container, name: &str, service: &Value, stack: &Contai
         .into_iter()
         .skip(1)
         .collect();
+    // Others fill this disk too.
+    container
+        .env
+        .push("REEVE_AGENT_HEALTH__MIN_FREE_DISK=1MB".to_owned());
     for (key, value) in service["environment"].as_object().into_iter().flatten() {
         container.env.push(format!("{key}={}", text(value)));
     }

@@ -138,6 +138,8 @@ fn pod(set: &Value, ordinal: u64, pods: &Containers<'_>) -> Result<Container> {
         .extend(known.iter().map(|(key, value)| format!("{key}={value}")));
     // There is no memory limit for the agent to size PostgreSQL by.
     pod.env.push("REEVE_AGENT_POSTGRES__MEMORY=256MB".to_owned());
+    // Others fill this disk too.
+    pod.env.push("REEVE_AGENT_HEALTH__MIN_FREE_DISK=1MB".to_owned());
 
     for mount in list(&container["volumeMounts"]) {
         let target = text(&mount["mountPath"]);

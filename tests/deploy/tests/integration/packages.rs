@@ -146,8 +146,8 @@ fn boot(network: &Network, number: usize, cgroup: &Path) -> Result<Sandbox> {
             "[Unit]\nDefaultDependencies=no\n",
         )?;
     }
-    let log =
-        "[Service]\nStandardOutput=append:/var/log/services.log\nEnvironment=LLVM_PROFILE_FILE=/dev/null\n";
+    let log = "[Service]\nStandardOutput=append:/var/log/services.log\nEnvironment=LLVM_PROFILE_FILE=/dev/null\n\
+         Environment=REEVE_AGENT_HEALTH__MIN_FREE_DISK=1MB\n";
     fs::write(vendor.join("service.d/log.conf"), log)?;
     let mut options: Vec<OsString> = vec!["--cgroup".into(), cgroup.join(number.to_string()).into()];
     options.extend(bind(vendor, "/usr/lib/systemd/system", false));

@@ -11,6 +11,7 @@ mod registry;
 mod replication;
 mod schemas;
 mod tenants;
+mod usage;
 
 use anyhow::{Result, ensure};
 use reeve_proto::error::Reason;
@@ -51,6 +52,7 @@ pub fn rpc_specs(world: &TestFleet) -> Vec<RpcSpec> {
     all.extend(backups::specs());
     all.extend(agents::rpc_specs());
     all.extend(replication::specs());
+    all.extend(usage::specs());
     all
 }
 

@@ -113,6 +113,8 @@ fn lifecycle() -> Vec<RpcSpec> {
                 ("tenant.schema.*", FieldKind::Unread),
                 ("tenant.allowlist_cidrs.*", FieldKind::Unread),
                 ("tenant.limits.*", FieldKind::Unread),
+                ("tenant.quota.*", FieldKind::Unread),
+                ("force", ANY),
                 ("tenant.settings", FieldKind::Settings),
                 ("tenant.labels{}", FieldKind::Labels),
                 ("tenant.etag", ETAG),

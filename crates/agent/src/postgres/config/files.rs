@@ -100,11 +100,22 @@ impl Instance {
         for (name, value) in crate::pitr::archive_settings(self) {
             conf += &format!("{name} = {}\n", quote_setting(&value));
         }
+        if self.has_statement_statistics() {
+            conf += "shared_preload_libraries = 'pg_stat_statements'\n";
+        }
         conf += "# Sized from memory, or set with `reeve group config set`.\n";
         for (name, value) in self.inner.tuning.values() {
             conf += &format!("{name} = {}\n", quote_setting(&value));
         }
         conf
+    }
+
+    /// Some distributions package the library separately, and PostgreSQL does not start if one is missing.
+    fn has_statement_statistics(&self) -> bool {
+        let folders = ["../lib", "../lib/postgresql"].map(|folder| self.inner.bin_dir.join(folder));
+        folders
+            .iter()
+            .any(|folder| folder.join("pg_stat_statements.so").exists())
     }
 
     fn base_conf(&self) -> String {

@@ -1,13 +1,16 @@
 //! The printable form of each API resource.
 
+pub mod activity;
 pub mod alert;
 pub mod audit;
 pub mod cluster;
+pub mod disks;
 pub mod group;
 pub mod group_config;
 pub mod group_policy;
 pub mod health;
 pub mod isolation;
+pub mod load;
 pub mod operation;
 pub mod principal;
 pub mod region;

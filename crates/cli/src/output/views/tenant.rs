@@ -7,6 +7,7 @@ use serde::Serialize;
 
 use super::group::Group;
 use super::health::Health;
+use super::load::Quota;
 use super::operation::Operation;
 use crate::output::{Freshness, Page, Show, col, cut, lines, pairs, plain, spare, table, time, wide};
 use crate::tenant::setting;
@@ -40,6 +41,8 @@ pub struct Tenant {
     pub schema_target_name: String,
     pub allowlist_cidrs: Vec<String>,
     pub connections: u32,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub quota: Option<Quota>,
     pub labels: BTreeMap<String, String>,
     /// Left out while there are none.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -91,6 +94,7 @@ impl From<v1::Tenant> for Tenant {
             schema_target_name: tenant.target_version_name,
             allowlist_cidrs: tenant.allowlist_cidrs,
             connections: tenant.limits.unwrap_or_default().connections,
+            quota: tenant.quota.map(Quota::from),
             labels: tenant.labels.into_iter().collect(),
             settings: setting::shown(tenant.settings.as_ref()),
             current_operation: tenant.current_operation,
@@ -161,6 +165,10 @@ impl Show for Tenant {
             ),
             ("allowlist", self.allowlist_cidrs.join(", ")),
             ("connections", self.connections.to_string()),
+            (
+                "quota",
+                self.quota.map(|quota| quota.to_string()).unwrap_or_default(),
+            ),
             (
                 "labels",
                 self.labels.iter().map(label).collect::<Vec<_>>().join(", "),

@@ -280,6 +280,7 @@ async fn check_fixed_columns(session: &Session, entry: &Entry, tenant: &v1::Tena
         let wanted = wanted.filter(|wanted| !wanted.eq_ignore_ascii_case(&actual))?;
         let next = match column {
             "allowlist" => "change it with `reeve tenant allowlist`",
+            "region" | "allowed_regions" | "class" | "connections" => "change it with `reeve tenant set`",
             _ => "it is set only when a tenant is created",
         };
         Some(format!(

@@ -12,3 +12,4 @@ pub(crate) mod tenant_files;
 pub(crate) mod tenant_health;
 pub(crate) mod tenant_lifecycle;
 pub(crate) mod tenants;
+pub(crate) mod usage;

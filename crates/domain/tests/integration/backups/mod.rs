@@ -17,4 +17,4 @@ mod status;
 pub mod store_copies;
 mod stores;
 pub mod upgrade;
-mod wal_archive;
+pub mod wal_archive;

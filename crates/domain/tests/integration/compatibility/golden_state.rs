@@ -261,6 +261,9 @@ fn a_state_with_every_noun_in_it_is_read_as_it_was_written() {
         wal_archives: _,
         evacuations: _,
         migrations: _,
+        // Covered in `usage`.
+        tenant_limits: _,
+        shortages: _,
     } = &state;
     let counts = [
         nodes.len(),

@@ -45,6 +45,7 @@ pub fn entries() -> Vec<Entry> {
     backups::life_cycle(&mut world);
     migrations::rollout(&mut world);
     migrations::code(&mut world);
+    crate::usage::add_to_log(&mut world);
     for (_, command) in crate::backups::database_settings::commands() {
         world.say(command);
     }

@@ -10,6 +10,8 @@ use prost::Message;
 use reeve_domain::NodeId;
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1::cluster_service_server::ClusterService;
+use reeve_proto::v1::tenant_service_server::TenantService;
+use reeve_proto::v1::usage_service_server::UsageService;
 use reeve_proto::{Rpc, v1};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -20,6 +22,8 @@ use super::unknown_fields;
 use crate::api::context::HandlerContext;
 use crate::api::services::cluster::ClusterHandler;
 use crate::api::services::replication;
+use crate::api::services::tenant::TenantHandler;
+use crate::api::services::usage::UsageHandler;
 use crate::api::status;
 use crate::config::Limits;
 use crate::node::context::NodeContext;
@@ -146,6 +150,7 @@ impl ForwardedCallHandler for ForwardedCallExecutor {
             is_forwarded: true,
         };
         let (cluster, ctx) = (&self.cluster, &self.cluster.ctx);
+        let usage = || UsageHandler { ctx: ctx.clone() };
         match rpc {
             Rpc::ClusterRemoveNode => {
                 let wire: v1::RemoveNodeRequest = read(rpc, &forwarded)?;
@@ -154,6 +159,33 @@ impl ForwardedCallHandler for ForwardedCallExecutor {
             Rpc::ClusterTransferLeader => {
                 let wire: v1::TransferLeaderRequest = read(rpc, &forwarded)?;
                 cluster.transfer_leader(request(call, wire)).await.map(written)
+            }
+            Rpc::UsageGetGroupUsage => usage()
+                .get_group_usage(request(call, decode(&forwarded)?))
+                .await
+                .map(written),
+            Rpc::UsageListTenantLoad => usage()
+                .list_tenant_load(request(call, decode(&forwarded)?))
+                .await
+                .map(written),
+            Rpc::UsageGetActivity => usage()
+                .get_activity(request(call, decode(&forwarded)?))
+                .await
+                .map(written),
+            Rpc::UsageCancelSession => usage()
+                .cancel_session(request(call, read(rpc, &forwarded)?))
+                .await
+                .map(written),
+            Rpc::UsageSyncUsage => usage()
+                .sync_usage(request(call, decode(&forwarded)?))
+                .await
+                .map(written),
+            Rpc::TenantUpdateTenant => {
+                let tenants = TenantHandler { ctx: ctx.clone() };
+                tenants
+                    .update_tenant(request(call, read(rpc, &forwarded)?))
+                    .await
+                    .map(written)
             }
             Rpc::AgentSyncReplication => {
                 let answer = replication::sync(ctx, &call, &decode(&forwarded)?).await;

@@ -17,3 +17,4 @@ pub(super) mod replication;
 pub(super) mod resolver;
 pub(super) mod schema;
 pub(super) mod tenant;
+pub(super) mod usage;

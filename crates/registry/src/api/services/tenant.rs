@@ -5,7 +5,8 @@ use reeve_domain::backup::{self, restore::Import};
 use reeve_domain::operation::SetAllowlist;
 use reeve_domain::tenant::{Delete, Update};
 use reeve_domain::values::Name;
-use reeve_domain::{Answer, Command, OperationId, State, TenantId, version};
+use reeve_domain::{Answer, Command, OperationId, State, TenantId, usage, version};
+use reeve_proto::convert::usage::LIMIT_PATHS;
 use reeve_proto::convert::{self, BadField};
 use reeve_proto::v1;
 use reeve_proto::v1::tenant_service_server::TenantService;
@@ -16,6 +17,7 @@ use crate::api::request::pagination::{self, Page};
 use crate::api::request::read_level::{self, ReadConsistency};
 use crate::api::request::{lookup, parse};
 use crate::api::{generate, status};
+use crate::controllers::wall;
 use crate::policy::{self, Intent};
 
 pub(crate) struct TenantHandler {
@@ -122,7 +124,34 @@ impl TenantService for TenantHandler {
         };
         let (id, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant.id", text).await?;
         let order = changes(id, named, &wire.update_mask)?;
-        let intent = Intent::new(Command::UpdateTenant(order)).once(key);
+        let command = if wire
+            .update_mask
+            .iter()
+            .any(|path| LIMIT_PATHS.contains(&path.as_str()))
+        {
+            let mut order = convert::usage::limits_from_wire(order, named, &wire.update_mask)?;
+            let is_supported = self.ctx.state().cluster.version >= version::CHECKED_RESTORES;
+            if let Some(quota) = order.quota.as_mut().filter(|_| is_supported && !wire.force) {
+                // Only the leader knows the database's size.
+                if !self.ctx.node.consensus.is_leader() {
+                    return self
+                        .ctx
+                        .at_leader(&call, &wire, |_| false)
+                        .await
+                        .map(Response::new);
+                }
+                let (state, tenant) = (self.ctx.state(), &order.update.tenant);
+                quota.size_bytes = self
+                    .ctx
+                    .node
+                    .usage
+                    .with_reports(|reports| reports.size_of(&state, tenant, wall()));
+            }
+            Command::Usage(usage::Order::SetLimits(Box::new(order)))
+        } else {
+            Command::UpdateTenant(order)
+        };
+        let intent = Intent::new(command).once(key);
         let answered = self
             .ctx
             .propose_or_dry_run(&call, permit, intent, wire.validate_only)
@@ -309,7 +338,7 @@ fn changes(tenant: TenantId, from: &v1::Tenant, mask: &[String]) -> Result<Updat
     if mask.is_empty() {
         return Err(BadField::new(
             "update_mask",
-            "is required: display_name, labels, settings or claims",
+            "is required: display_name, labels, settings, claims, region_policy, class, limits or quota",
         ));
     }
     for (i, path) in mask.iter().enumerate() {
@@ -323,10 +352,11 @@ fn changes(tenant: TenantId, from: &v1::Tenant, mask: &[String]) -> Result<Updat
                 )?)
             }
             "claims" => update.claims = Some(convert::claims_from_wire("tenant.claims", &from.claims)?),
+            path if LIMIT_PATHS.contains(&path) => {}
             _ => {
                 return Err(BadField::new(
                     format!("update_mask[{i}]"),
-                    "may name display_name, labels, settings or claims",
+                    "may name display_name, labels, settings, claims, region_policy, class, limits or quota",
                 ));
             }
         }

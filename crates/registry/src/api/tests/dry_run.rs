@@ -32,10 +32,15 @@ const READ_VERBS: [&str; 9] = [
     "Empty",
 ];
 /// Writes that have no dry run, and why.
-const NOT_TRIED: [(&str, &str); 12] = [
+const NOT_TRIED: [(&str, &str); 14] = [
     (
         "AgentService/SyncReplication",
         "a program's: what its PostgreSQL is doing",
+    ),
+    ("UsageService/SyncUsage", "a program's: what it has measured"),
+    (
+        "UsageService/CancelSession",
+        "GetActivity shows what it would cancel",
     ),
     (
         "ClusterService/SaveSnapshot",

@@ -229,6 +229,7 @@ async fn node(folder: &TempDir, key: Arc<dyn KeyProvider>, signer: Credentials) 
         authority: Authority::new(key, consensus.clone(), Default::default()),
         liveness: LivenessTracker::new(consensus.clone()),
         database_stats: DatabaseStatsTracker::new(consensus.clone()),
+        usage: Default::default(),
         terms: AgeLimits { credential_ms: 0 },
         metrics,
         signer,

@@ -1,0 +1,229 @@
+//! Metrics of disks, and of the load of the busiest tenants.
+
+use std::cmp::Reverse;
+use std::sync::atomic::AtomicU64;
+
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+use reeve_domain::usage::Load;
+use reeve_domain::usage::disk::{Disk, Purpose};
+
+use crate::usage::{Counters, Sample};
+
+/// Tenants with counters: those with the most query time. Tenants with a quota's series: those that are closest to it.
+const TENANTS_MAX: usize = 200;
+
+type TenantLabels = [(&'static str, String); 1];
+type Gauges<L> = Family<L, Gauge<f64, AtomicU64>>;
+/// A name, a description, and how the value is read.
+type Series<T> = (&'static str, &'static str, fn(&T) -> Option<f64>);
+
+const DISKS: [Series<Disk>; 4] = [
+    (
+        "agent_disk_size_bytes",
+        "Size of the file system of PostgreSQL's data, its WAL or a folder store",
+        |disk| Some(disk.size_bytes as f64),
+    ),
+    ("agent_disk_free_bytes", "Free space on it", |disk| {
+        Some(disk.free_bytes as f64)
+    }),
+    (
+        "agent_disk_min_free_bytes",
+        "Free space below which it counts as low",
+        |disk| Some(disk.min_free_bytes as f64),
+    ),
+    (
+        "agent_disk_full_in_seconds",
+        "Time until it is full at the rate of the last hour; absent while it is not filling",
+        |disk| disk.full_in_s.map(|seconds| seconds as f64),
+    ),
+];
+const COUNTERS: [Series<Counters>; 4] = [
+    (
+        "tenant_transactions",
+        "Transactions in the tenant's database; of the 200 busiest tenants",
+        |all| Some(all.transactions as f64),
+    ),
+    (
+        "tenant_query_seconds",
+        "Time spent in statements; of the 200 busiest tenants",
+        |all| Some(all.query_ms as f64 / 1_000.0),
+    ),
+    (
+        "tenant_io_bytes",
+        "Bytes read from outside PostgreSQL's buffers or written to temporary files; of the 200 busiest tenants",
+        |all| Some((all.read_bytes + all.temp_bytes) as f64),
+    ),
+    (
+        "tenant_rows_written",
+        "Rows inserted, updated or deleted; of the 200 busiest tenants",
+        |all| Some(all.rows_written as f64),
+    ),
+];
+/// Zero has no series, so `max_connections` bounds their number.
+const SESSIONS: [Series<Load>; 3] = [
+    (
+        "tenant_connections",
+        "Connections of the tenant's roles; absent while it has none",
+        |load| Some(f64::from(load.connections)),
+    ),
+    (
+        "tenant_lock_waits",
+        "Sessions of the tenant that wait for a lock; absent while none does",
+        |load| Some(f64::from(load.lock_waits)),
+    ),
+    (
+        "tenant_oldest_transaction_seconds",
+        "Age of the tenant's oldest open transaction; absent while it has none",
+        |load| Some(load.oldest_transaction_s as f64),
+    ),
+];
+
+pub(super) struct UsageMetrics {
+    disks: [Gauges<[(&'static str, String); 2]>; 4],
+    counters: [Family<TenantLabels, Counter<f64, AtomicU64>>; 4],
+    sessions: [Gauges<TenantLabels>; 3],
+    quota_used: Gauges<TenantLabels>,
+}
+
+impl UsageMetrics {
+    pub(super) fn new(registry: &mut Registry) -> UsageMetrics {
+        let metrics = UsageMetrics {
+            disks: Default::default(),
+            counters: Default::default(),
+            sessions: Default::default(),
+            quota_used: Default::default(),
+        };
+        for ((name, help, _), family) in DISKS.into_iter().zip(&metrics.disks) {
+            registry.register(name, help, family.clone());
+        }
+        for ((name, help, _), family) in COUNTERS.into_iter().zip(&metrics.counters) {
+            registry.register(name, help, family.clone());
+        }
+        for ((name, help, _), family) in SESSIONS.into_iter().zip(&metrics.sessions) {
+            registry.register(name, help, family.clone());
+        }
+        registry.register(
+            "tenant_quota_used_ratio",
+            "Size of the tenant's database divided by its quota; of the 200 tenants that are closest to theirs",
+            metrics.quota_used.clone(),
+        );
+        metrics
+    }
+
+    /// Shows this sample and nothing earlier.
+    pub(super) fn show(&self, sample: &Sample, with_tenants: bool) {
+        for ((_, _, value), family) in DISKS.into_iter().zip(&self.disks) {
+            family.clear();
+            for disk in sample.report.disks.iter().filter(|disk| disk.size_bytes > 0) {
+                let (kind, store) = match &disk.purpose {
+                    Purpose::Data => ("data", ""),
+                    Purpose::Wal => ("wal", ""),
+                    Purpose::Store(name) => ("store", name.as_str()),
+                };
+                if let Some(value) = value(disk) {
+                    family
+                        .get_or_create(&[("disk", kind.to_owned()), ("store", store.to_owned())])
+                        .set(value);
+                }
+            }
+        }
+        if with_tenants {
+            self.show_tenants(sample);
+        }
+    }
+
+    fn show_tenants(&self, sample: &Sample) {
+        let mut busiest: Vec<_> = sample.databases.iter().collect();
+        busiest.sort_by_key(|(_, database)| Reverse(database.counters.query_ms));
+        for ((_, _, value), family) in COUNTERS.into_iter().zip(&self.counters) {
+            family.clear();
+            for (id, database) in busiest.iter().take(TENANTS_MAX) {
+                let value = value(&database.counters).unwrap_or_default();
+                family.get_or_create(&[("tenant", id.to_string())]).inc_by(value);
+            }
+        }
+        for ((_, _, value), family) in SESSIONS.into_iter().zip(&self.sessions) {
+            family.clear();
+            for (id, load) in &sample.report.databases {
+                if let Some(value) = value(load).filter(|value| *value > 0.0) {
+                    family.get_or_create(&[("tenant", id.to_string())]).set(value);
+                }
+            }
+        }
+        let used = sample.quotas.iter().filter_map(|(id, quota)| {
+            let size = sample.report.databases.get(id)?.size_bytes?;
+            Some((id, size as f64 / quota.bytes as f64))
+        });
+        let mut used: Vec<_> = used.collect();
+        used.sort_by(|(_, one), (_, other)| other.total_cmp(one));
+        self.quota_used.clear();
+        for (id, ratio) in used.into_iter().take(TENANTS_MAX) {
+            self.quota_used
+                .get_or_create(&[("tenant", id.to_string())])
+                .set(ratio);
+        }
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use reeve_domain::TenantId;
+    use reeve_domain::usage::limits::Quota;
+
+    use super::*;
+    use crate::usage::Database;
+
+    /// Every series has a value. Tenant `n` has `n` ms of query time, and only the first is connected.
+    pub(in crate::http) fn sample(tenants: u64) -> Sample {
+        let mut sample = Sample::default();
+        sample.report.disks.push(Disk {
+            purpose: Purpose::Data,
+            size_bytes: 100,
+            free_bytes: 40,
+            min_free_bytes: 10,
+            full_in_s: Some(60),
+        });
+        for number in 1..=tenants {
+            let id = TenantId::from_random(number);
+            let mut database = Database::default();
+            database.counters.query_ms = number;
+            let load = Load {
+                connections: u32::from(number == 1),
+                lock_waits: u32::from(number == 1),
+                oldest_transaction_s: u64::from(number == 1),
+                size_bytes: Some(number),
+                ..Load::default()
+            };
+            let quota = Quota {
+                bytes: 1_000,
+                blocks_growth: false,
+            };
+            sample.quotas.insert(id.clone(), quota);
+            sample.report.databases.insert(id.clone(), load);
+            sample.databases.insert(id, database);
+        }
+        sample
+    }
+
+    #[test]
+    fn only_the_busiest_tenants_have_series() {
+        let page = |with_tenants| {
+            let (mut registry, mut page) = (Registry::default(), String::new());
+            UsageMetrics::new(&mut registry).show(&sample(1_000), with_tenants);
+            prometheus_client::encoding::text::encode(&mut page, &registry).unwrap();
+            page
+        };
+        let (with, without) = (page(true), page(false));
+        assert_eq!(with.matches("tenant=").count(), 5 * TENANTS_MAX + 3);
+        let busiest = TenantId::from_random(1_000);
+        assert!(with.contains(&format!("tenant_query_seconds_total{{tenant=\"{busiest}\"}} 1.0")));
+        assert!(
+            without.contains("agent_disk_free_bytes{disk=\"data\",store=\"\"} 40.0"),
+            "{without}"
+        );
+        assert!(!without.contains("tenant="));
+    }
+}

@@ -1,0 +1,27 @@
+-- One row for each tenant's database. Sessions count only if they are of the tenant's own roles.
+SELECT d.datname::text, d.oid::bigint AS oid,
+    pg_stat_get_db_xact_commit(d.oid) + pg_stat_get_db_xact_rollback(d.oid) AS transactions,
+    -- PostgreSQL adds a statement's time only when it ends.
+    (pg_stat_get_db_active_time(d.oid) + coalesce(a.running_ms, 0))::bigint AS query_ms,
+    (pg_stat_get_db_blocks_fetched(d.oid) - pg_stat_get_db_blocks_hit(d.oid)) * current_setting('block_size')::bigint AS read_bytes,
+    pg_stat_get_db_temp_bytes(d.oid) AS temp_bytes,
+    pg_stat_get_db_tuples_inserted(d.oid) + pg_stat_get_db_tuples_updated(d.oid) + pg_stat_get_db_tuples_deleted(d.oid) AS rows_written,
+    coalesce(a.connections, 0) AS connections, coalesce(a.lock_waits, 0) AS lock_waits, coalesce(a.oldest_s, 0) AS oldest_s,
+    -- 0 unless the two logins and the database agree.
+    CASE WHEN ra.rolconnlimit = rb.rolconnlimit AND d.datconnlimit = ra.rolconnlimit::bigint * 2 + 5
+        THEN ra.rolconnlimit ELSE 0 END::bigint AS connection_limit,
+    -- See block_growth.sql.
+    d.oid IN (SELECT dbid FROM pg_shdepend WHERE refclassid = 'pg_authid'::regclass AND refobjid = to_regrole('ctl_owner')::oid
+        AND classid = 'pg_proc'::regclass AND deptype = 'o') AS growth_blocked
+FROM pg_database d
+LEFT JOIN pg_authid ra ON ra.rolname = (d.datname || '_a')::name
+LEFT JOIN pg_authid rb ON rb.rolname = (d.datname || '_b')::name
+LEFT JOIN (
+    SELECT datid, count(*) AS connections, count(*) FILTER (WHERE wait_event_type = 'Lock') AS lock_waits,
+        max(extract(epoch FROM clock_timestamp() - xact_start))::bigint AS oldest_s,
+        sum(extract(epoch FROM clock_timestamp() - state_change) * 1000) FILTER (WHERE state = 'active')::float8 AS running_ms
+    FROM pg_stat_activity
+    WHERE backend_type = 'client backend' AND left(usename, 14) = datname
+    GROUP BY datid
+) a ON a.datid = d.oid
+WHERE d.datname ~ '^t_[0-9a-f]{12}$'

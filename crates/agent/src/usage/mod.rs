@@ -1,0 +1,157 @@
+//! Measures disks and load, applies tenants' limits, and answers questions about sessions.
+//!
+//! ```text
+//! sampler (every 5 s) ─► Sample ─► sync (every second) ◄─► the registry's leader
+//!                          ├─► /metrics     └─► orders
+//!                          └─► limits ◄───────────┘
+//! ```
+//! Measuring uses a few queries in the database `postgres`, and connects to no tenant's database.
+
+mod activity;
+mod disks;
+mod limits;
+mod load;
+mod redact;
+mod sizes;
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use reeve_client::grpc::Api;
+use reeve_domain::TenantId;
+use reeve_domain::usage::Report;
+use reeve_domain::usage::limits::Quota;
+use reeve_proto::convert::usage as convert;
+use reeve_proto::v1;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{MissedTickBehavior, interval, timeout};
+use tracing::debug;
+
+pub use self::load::{Counters, Database};
+use crate::executor::StepExecutor;
+use crate::postgres::Instance;
+
+const SAMPLE_EVERY: Duration = Duration::from_secs(5);
+/// A person's question about sessions waits this long at most.
+const SYNC_EVERY: Duration = Duration::from_secs(1);
+const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// What one round measured.
+#[derive(Debug, Default)]
+pub struct Sample {
+    pub report: Report,
+    /// More about the databases of `report`.
+    pub databases: BTreeMap<TenantId, Database>,
+    pub quotas: BTreeMap<TenantId, Quota>,
+}
+
+/// What the registry last sent.
+#[derive(Debug, Default, PartialEq)]
+struct Orders {
+    store_folders: HashMap<String, String>,
+    /// A connection limit and a quota.
+    limits: BTreeMap<TenantId, (u32, Option<Quota>)>,
+}
+
+/// `None` until the registry has answered. Until then no limit is changed.
+type LatestOrders = watch::Receiver<Option<Arc<Orders>>>;
+
+/// Starts the tasks, which run as long as the agent does.
+pub fn start(executor: Arc<StepExecutor>, api: Api, min_free_disk_mb: u64) -> watch::Receiver<Arc<Sample>> {
+    let host = executor.host.clone();
+    let (publish_sample, samples) = watch::channel(Arc::default());
+    let (publish_orders, orders) = watch::channel(None);
+    let disks = disks::Disks::new(host.settings().data_dir.clone(), min_free_disk_mb);
+    tokio::spawn(sample(host.clone(), disks, orders.clone(), publish_sample));
+    tokio::spawn(sync(host, api, samples.clone(), publish_orders));
+    tokio::spawn(limits::run(executor, samples.clone(), orders));
+    samples
+}
+
+async fn sample(
+    host: Instance,
+    mut disks: disks::Disks,
+    mut orders: LatestOrders,
+    publish: watch::Sender<Arc<Sample>>,
+) {
+    let (mut sampler, mut sizes) = (load::Sampler::default(), sizes::Sizes::default());
+    let mut ticks = interval(SAMPLE_EVERY);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        tokio::select! {
+            _ = ticks.tick() => {}
+            // A new limit is applied to a new sample.
+            Ok(()) = orders.changed() => ticks.reset(),
+        }
+        let wanted = orders.borrow_and_update().clone().unwrap_or_default();
+        let mut sample = match timeout(QUERY_TIMEOUT, sampler.sample(&host)).await {
+            Ok(Ok(sample)) => sample,
+            // The health check reports that PostgreSQL is down. Its disks matter most just then.
+            failed => {
+                debug!(error = ?failed.map(Result::err), "cannot measure the load");
+                Sample::default()
+            }
+        };
+        let quotas = wanted
+            .limits
+            .iter()
+            .filter_map(|(id, (_, quota))| Some((id.clone(), (*quota)?)));
+        sample.quotas = quotas.collect();
+        sizes.fill(&host, &mut sample).await;
+        sample.report.disks = disks.measure(&wanted.store_folders).await;
+        publish.send_replace(Arc::new(sample));
+    }
+}
+
+async fn sync(
+    host: Instance,
+    api: Api,
+    mut samples: watch::Receiver<Arc<Sample>>,
+    publish: watch::Sender<Option<Arc<Orders>>>,
+) {
+    let mut answering = JoinSet::new();
+    loop {
+        let mut request = v1::SyncUsageRequest::default();
+        tokio::select! {
+            () = tokio::time::sleep(SYNC_EVERY) => {}
+            Ok(()) = samples.changed() => request.report = Some(convert::report(&samples.borrow_and_update().report)),
+            Some(Ok((id, answer))) = answering.join_next() => drop(request.answers.insert(id, answer)),
+        }
+        let mut usage = api.usage();
+        let response = match timeout(SYNC_TIMEOUT, usage.sync_usage(request)).await {
+            Ok(Ok(response)) => response.into_inner(),
+            failed => {
+                debug!(error = ?failed.map(Result::err), "SyncUsage failed");
+                continue;
+            }
+        };
+        if let Some(orders) = response.orders.map(|orders| Arc::new(Orders::from(orders))) {
+            publish.send_if_modified(|known| known.replace(orders.clone()) != Some(orders));
+        }
+        for question in response.questions {
+            let host = host.clone();
+            answering.spawn(async move { (question.id, activity::answer(&host, &question).await) });
+        }
+    }
+}
+
+impl From<v1::UsageOrders> for Orders {
+    fn from(wire: v1::UsageOrders) -> Orders {
+        let limits = wire.limits.into_iter().filter_map(|(id, limits)| {
+            let quota = limits.quota.map(convert::quota_from_wire);
+            Some((TenantId::parse(&id).ok()?, (limits.connections, quota)))
+        });
+        Orders {
+            limits: limits.collect(),
+            store_folders: wire.store_folders,
+        }
+    }
+}
+
+/// PostgreSQL has no unsigned numbers.
+fn unsigned(count: i64) -> u64 {
+    u64::try_from(count).unwrap_or_default()
+}

@@ -1,0 +1,187 @@
+//! Output for a tenant's sessions and statements.
+
+use reeve_client::v1;
+use serde::Serialize;
+
+use crate::output::{Page, Show, col, cut, rough, spare, table, wide};
+
+#[derive(Debug, Default, Serialize)]
+pub struct Activity {
+    pub sessions: Vec<Session>,
+    /// Including those that are not listed.
+    pub session_count: u32,
+    pub statements: Vec<Statement>,
+    /// What is missing, and why.
+    pub not_checked: Vec<String>,
+}
+
+#[derive(Debug, Serialize)]
+pub struct Session {
+    pub member: String,
+    pub pid: u32,
+    pub role: String,
+    pub application: String,
+    pub client_address: String,
+    pub state: String,
+    pub wait_event: String,
+    pub transaction_ms: Option<u64>,
+    pub state_ms: u64,
+    pub blocked_by: Vec<u32>,
+    pub statement: String,
+}
+
+#[derive(Debug, Serialize)]
+pub struct Statement {
+    pub member: String,
+    pub statement: String,
+    pub calls: u64,
+    pub total_ms: f64,
+    pub mean_ms: f64,
+    pub max_ms: f64,
+    pub rows: u64,
+}
+
+impl From<Vec<v1::MemberActivity>> for Activity {
+    fn from(members: Vec<v1::MemberActivity>) -> Activity {
+        let mut all = Activity::default();
+        for one in members {
+            let member = one.member;
+            all.session_count += one.session_count;
+            all.sessions
+                .extend(one.sessions.into_iter().map(|session| Session {
+                    member: member.clone(),
+                    pid: session.pid,
+                    role: session.role,
+                    application: session.application,
+                    client_address: session.client_address,
+                    state: session.state,
+                    wait_event: session.wait_event,
+                    transaction_ms: session.transaction_ms,
+                    state_ms: session.state_ms,
+                    blocked_by: session.blocked_by,
+                    statement: session.statement,
+                }));
+            all.statements
+                .extend(one.statements.into_iter().map(|statement| Statement {
+                    member: member.clone(),
+                    statement: statement.statement,
+                    calls: statement.calls,
+                    total_ms: statement.total_ms,
+                    mean_ms: statement.total_ms / statement.calls.max(1) as f64,
+                    max_ms: statement.max_ms,
+                    rows: statement.rows,
+                }));
+            for (what, why) in [("sessions", one.error), ("statements", one.statements_error)] {
+                all.not_checked
+                    .extend((!why.is_empty()).then(|| format!("{what} on {member}: {why}")));
+            }
+        }
+        all.statements
+            .sort_by(|one, other| other.total_ms.total_cmp(&one.total_ms));
+        all
+    }
+}
+
+impl Show for Activity {
+    fn page(&self) -> Page {
+        let session = |one: &Session| {
+            let blockers: Vec<String> = one.blocked_by.iter().map(u32::to_string).collect();
+            vec![
+                one.pid.to_string(),
+                one.member.clone(),
+                one.state.clone(),
+                rough(one.state_ms),
+                one.transaction_ms.map(rough).unwrap_or_default(),
+                blockers.join(","),
+                one.wait_event.clone(),
+                one.role.clone(),
+                one.application.clone(),
+                one.client_address.clone(),
+                one.statement.clone(),
+            ]
+        };
+        let head = [
+            col("PID"),
+            spare("MEMBER"),
+            col("STATE"),
+            col("FOR"),
+            spare("TRANSACTION"),
+            col("BLOCKED BY"),
+            wide("WAITS FOR"),
+            wide("ROLE"),
+            wide("APPLICATION"),
+            wide("CLIENT"),
+            cut("STATEMENT"),
+        ];
+        let mut sessions = table(head, self.sessions.iter().map(session)).or("no sessions");
+        if self.session_count as usize > self.sessions.len() {
+            sessions = sessions.over(format!(
+                "{} of {} sessions",
+                self.sessions.len(),
+                self.session_count
+            ));
+        }
+        let statement = |one: &Statement| {
+            vec![
+                time(one.total_ms),
+                one.calls.to_string(),
+                time(one.mean_ms),
+                time(one.max_ms),
+                one.rows.to_string(),
+                one.member.clone(),
+                one.statement.clone(),
+            ]
+        };
+        let head = [
+            col("TOTAL"),
+            col("CALLS"),
+            col("MEAN"),
+            col("MAX"),
+            spare("ROWS"),
+            wide("MEMBER"),
+            cut("STATEMENT"),
+        ];
+        let mut page = sessions;
+        if !self.statements.is_empty() {
+            page = page.and(table(head, self.statements.iter().map(statement)).under("Slowest statements"));
+        }
+        let missing = self.not_checked.iter().map(|what| format!("not checked: {what}"));
+        missing.fold(page, |page, line| page.and(Page::sentences(line)))
+    }
+}
+
+fn time(ms: f64) -> String {
+    match ms < 1_000.0 {
+        true => format!("{ms:.1} ms"),
+        false => format!("{:.1} s", ms / 1_000.0),
+    }
+}
+
+/// A session whose statement was cancelled, or that was ended.
+#[derive(Debug, Serialize)]
+pub struct Signalled {
+    pub member: String,
+    pub pid: u32,
+    pub terminated: bool,
+}
+
+impl Signalled {
+    /// `verb` is "was" or "would be".
+    pub fn sentence(&self, verb: &str) -> String {
+        let what = if self.terminated {
+            "end"
+        } else {
+            "cancel its statement"
+        };
+        format!(
+            "session {} on {} {verb} signalled to {what}",
+            self.pid, self.member
+        )
+    }
+}
+
+impl Show for Signalled {
+    fn page(&self) -> Page {
+        self.sentence("was").into()
+    }
+}

@@ -1,0 +1,89 @@
+//! Ranks tenants by their load.
+
+use super::{Load, Reports};
+use crate::group::Group;
+use crate::ids::Stamp;
+use crate::state::State;
+use crate::tenant::Tenant;
+use crate::values::Name;
+
+/// What tenants are ranked by.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum By {
+    QueryTime,
+    Transactions,
+    Connections,
+    LockWaits,
+    Io,
+    Size,
+}
+
+impl By {
+    fn value(self, load: &Load) -> f64 {
+        match self {
+            By::QueryTime => load.query_seconds,
+            By::Transactions => load.transactions,
+            By::Connections => f64::from(load.connections),
+            By::LockWaits => f64::from(load.lock_waits),
+            By::Io => load.read_bytes + load.temp_bytes,
+            By::Size => load.size_bytes.unwrap_or(0) as f64,
+        }
+    }
+}
+
+/// The tenants of some groups.
+#[derive(Debug, Default)]
+pub struct Ranking<'a> {
+    /// The highest first. Each has the load of all members together.
+    pub tenants: Vec<(&'a Tenant, Load)>,
+    /// Members without recent figures.
+    pub not_checked: Vec<&'a Name>,
+}
+
+/// Ranks the tenants of these groups. A tenant for which no member has figures is left out.
+pub fn rank<'a>(
+    state: &'a State,
+    groups: impl Iterator<Item = &'a Group>,
+    reports: &Reports,
+    by: By,
+    now: Stamp,
+) -> Ranking<'a> {
+    let mut ranking = Ranking::default();
+    for group in groups {
+        let mut known = Vec::new();
+        for member in group.primary_member().into_iter().chain(group.standbys()) {
+            match reports.with_load(&member.name, now) {
+                Some(report) => known.push(report),
+                None => ranking.not_checked.push(&member.name),
+            }
+        }
+        for id in state.placed.get(&group.name).into_iter().flatten() {
+            let loads = known
+                .iter()
+                .filter_map(|report| report.databases.get(id).copied());
+            ranking
+                .tenants
+                .extend(state.tenant(id).ok().zip(loads.reduce(sum)));
+        }
+    }
+    ranking.tenants.sort_by(|(one, its), (other, others)| {
+        let by_value = by.value(others).total_cmp(&by.value(its));
+        by_value.then_with(|| one.slug.cmp(&other.slug))
+    });
+    ranking
+}
+
+fn sum(first: Load, next: Load) -> Load {
+    Load {
+        transactions: first.transactions + next.transactions,
+        query_seconds: first.query_seconds + next.query_seconds,
+        read_bytes: first.read_bytes + next.read_bytes,
+        temp_bytes: first.temp_bytes + next.temp_bytes,
+        rows_written: first.rows_written + next.rows_written,
+        connections: first.connections.saturating_add(next.connections),
+        lock_waits: first.lock_waits.saturating_add(next.lock_waits),
+        oldest_transaction_s: first.oldest_transaction_s.max(next.oldest_transaction_s),
+        size_bytes: first.size_bytes.or(next.size_bytes),
+        growth_blocked: first.growth_blocked,
+    }
+}

@@ -1,0 +1,127 @@
+//! Passes questions about a tenant's sessions to its group's agents, and waits for their answers.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use reeve_domain::command::AuditOnly;
+use reeve_domain::group::Member;
+use reeve_domain::{Command, usage};
+use reeve_proto::convert::BadField;
+use reeve_proto::{error, v1};
+use tokio::time::{Instant, timeout_at};
+use tonic::Status;
+
+use super::state_if_leader;
+use crate::api::context::HandlerContext;
+use crate::api::middleware::admission::AdmittedCall;
+use crate::api::request::{lookup, parse};
+use crate::policy::{self, Intent};
+
+/// Agents call every second. A forwarded call has five in all.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
+/// Time for the response to reach the caller.
+const MARGIN: Duration = Duration::from_millis(300);
+
+pub(super) async fn get(
+    ctx: &HandlerContext,
+    call: &AdmittedCall,
+    wire: &v1::GetActivityRequest,
+) -> Result<v1::GetActivityResponse, Status> {
+    lookup::check_short_text("tenant", &wire.tenant)?;
+    let Some(state) = state_if_leader(ctx, call).await? else {
+        return ctx.at_leader(call, wire, |_| false).await;
+    };
+    let grant = policy::authorize_role(&state, &call.caller, call.action())?;
+    let tenant = lookup::tenant(&state, &grant, "tenant", &wire.tenant)?;
+    let group = state
+        .group(&tenant.placement.group)
+        .map_err(|refusal| error::refusal(&refusal))?;
+    let mut answers = Vec::new();
+    for member in group.primary_member().into_iter().chain(group.standbys()) {
+        let question = v1::ActivityQuestion {
+            tenant_id: tenant.id.to_string(),
+            ..Default::default()
+        };
+        answers.push(ask(ctx, call, member, question));
+    }
+    Ok(v1::GetActivityResponse {
+        members: join_all(answers).await,
+    })
+}
+
+pub(super) async fn cancel(
+    ctx: &HandlerContext,
+    call: &AdmittedCall,
+    wire: &v1::CancelSessionRequest,
+) -> Result<v1::CancelSessionResponse, Status> {
+    lookup::check_short_text("tenant", &wire.tenant)?;
+    let named = parse::name_or_none("member", &wire.member)?;
+    if wire.pid == 0 {
+        return Err(BadField::new("pid", "is required").into());
+    }
+    let Some(state) = state_if_leader(ctx, call).await? else {
+        // A second attempt could cancel the session's next statement.
+        return ctx.at_leader_once(call, wire).await;
+    };
+    let grant = policy::authorize_role(&state, &call.caller, call.action())?;
+    let tenant = lookup::tenant(&state, &grant, "tenant", &wire.tenant)?;
+    let permit = grant.permit(&state, Some(&tenant.id))?;
+    let group = state
+        .group(&tenant.placement.group)
+        .map_err(|refusal| error::refusal(&refusal))?;
+    let name = named.as_ref().unwrap_or(&group.primary);
+    let Some(member) = group.members.iter().find(|member| member.name == *name) else {
+        return Err(BadField::new("member", format!("group {} has no member {name}", group.name)).into());
+    };
+
+    let verb = if wire.terminate { "terminate" } else { "cancel" };
+    let record = AuditOnly {
+        action: policy::SESSION_CANCEL.to_owned(),
+        resource: format!("tenant/{}", tenant.id),
+        tenant: Some(tenant.id.clone()),
+        detail: format!("{verb} {} on {name}", wire.pid),
+        validity: None,
+    };
+    ctx.propose(call, permit, Intent::new(Command::Witness(record)))
+        .await?;
+    let question = v1::ActivityQuestion {
+        id: 0,
+        tenant_id: tenant.id.to_string(),
+        cancel_pid: wire.pid,
+        terminate: wire.terminate,
+    };
+    let answer = ask(ctx, call, member, question).await;
+    if !answer.error.is_empty() {
+        let why = format!(
+            "{name}: {}; `reeve tenant activity {}` shows its sessions",
+            answer.error, tenant.slug
+        );
+        return Err(BadField::new("pid", why).into());
+    }
+    Ok(v1::CancelSessionResponse {
+        member: answer.member,
+    })
+}
+
+async fn ask(
+    ctx: &HandlerContext,
+    call: &AdmittedCall,
+    member: &Member,
+    question: v1::ActivityQuestion,
+) -> v1::MemberActivity {
+    let failed = |error: &str| v1::MemberActivity {
+        error: error.to_owned(),
+        ..Default::default()
+    };
+    let mut activity = if member.facts.steps.contains(usage::CAPABILITY) {
+        let until = (Instant::now() + ANSWER_TIMEOUT).min(call.deadline - MARGIN);
+        match timeout_at(until, ctx.node.usage.ask(member.name.clone(), question)).await {
+            Ok(Ok(activity)) => activity,
+            _ => failed("its agent did not answer in time"),
+        }
+    } else {
+        failed("its agent is too old for this, and must be upgraded")
+    };
+    activity.member = member.name.to_string();
+    activity
+}

@@ -1,0 +1,66 @@
+//! Records an agent's report and answers, and gives it its limits and questions.
+
+use reeve_domain::group::Group;
+use reeve_domain::{Refusal, State};
+use reeve_proto::convert::usage as convert;
+use reeve_proto::error::{self, Reason};
+use reeve_proto::v1;
+use tonic::Status;
+
+use crate::api::context::HandlerContext;
+use crate::api::middleware::admission::AdmittedCall;
+use crate::api::request::read_level::ReadConsistency;
+use crate::policy;
+
+pub(super) async fn sync(
+    ctx: &HandlerContext,
+    call: &AdmittedCall,
+    wire: v1::SyncUsageRequest,
+) -> Result<v1::SyncUsageResponse, Status> {
+    let denied = || error::status(Reason::PermissionDenied, "only an agent makes this call", &[]);
+    policy::authorize_role(&ctx.state(), &call.caller, call.action())?;
+    let agent = call.caller.agent().ok_or_else(denied)?;
+    super::check_version(&ctx.state(), call)?;
+    if !ctx.node.consensus.is_leader() {
+        return ctx.at_leader_once(call, &wire).await;
+    }
+    let mut response = v1::SyncUsageResponse::default();
+    if let Some(report) = &wire.report {
+        // With an older State, the agent would apply a former limit again.
+        let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
+        let removed = || error::refusal(&Refusal::GroupNotFound(format!("of agent {agent}")));
+        let group = state.group_of_agent(&agent).ok_or_else(removed)?;
+        response.orders = Some(orders(&state, group));
+        ctx.node
+            .usage
+            .record(agent.clone(), convert::report_from_wire(report));
+    }
+    response.questions = ctx.node.usage.exchange(&agent, wire.answers);
+    Ok(response)
+}
+
+fn orders(state: &State, group: &Group) -> v1::UsageOrders {
+    let stores = state.backup_stores.values().filter(|store| {
+        let original = state
+            .store_copies
+            .get(&store.name)
+            .and_then(|copy| state.backup_stores.get(&copy.of));
+        original.unwrap_or(*store).region == group.region
+    });
+    let folders = stores.filter_map(|store| {
+        let path = store.url.strip_prefix("file://")?;
+        Some((store.name.to_string(), path.to_owned()))
+    });
+    let placed = state.placed.get(&group.name).into_iter().flatten();
+    let limits = placed.filter_map(|id| {
+        let limits = v1::TenantLimits {
+            quota: state.tenant_limits.get(id)?.quota.map(convert::quota),
+            connections: state.tenants.get(id)?.connections_max,
+        };
+        Some((id.to_string(), limits))
+    });
+    v1::UsageOrders {
+        store_folders: folders.collect(),
+        limits: limits.collect(),
+    }
+}

@@ -1,0 +1,133 @@
+//! Holds agents' reports of usage and the questions that wait for agents, and records groups' shortages.
+//!
+//! Only the leader's copy is used. Agents report again within seconds after the leader has changed.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use reeve_domain::Command;
+use reeve_domain::usage::{Order, Report, Reports, shortage};
+use reeve_domain::values::Name;
+use reeve_proto::v1::{ActivityQuestion, MemberActivity};
+use tokio::sync::oneshot;
+use tokio_util::sync::CancellationToken;
+use tracing::{info, warn};
+
+use super::{Shared, wall};
+use crate::{NodeContext, policy};
+
+const EVERY: Duration = Duration::from_secs(1);
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A cloneable handle.
+#[derive(Clone, Default)]
+pub struct UsageTracker {
+    reports: Shared<Reports>,
+    questions: Shared<BTreeMap<u64, OpenQuestion>>,
+}
+
+struct OpenQuestion {
+    member: Name,
+    /// Taken when it is sent, so that no session is signalled twice.
+    unsent: Option<ActivityQuestion>,
+    answer: oneshot::Sender<MemberActivity>,
+}
+
+impl UsageTracker {
+    pub fn record(&self, member: Name, report: Report) {
+        self.reports.lock().insert(member, report, wall());
+    }
+
+    pub fn with_reports<T>(&self, read: impl FnOnce(&Reports) -> T) -> T {
+        read(&self.reports.lock())
+    }
+
+    /// Keeps a question for a member's next call. Dropping the receiver withdraws it.
+    pub fn ask(&self, member: Name, mut question: ActivityQuestion) -> oneshot::Receiver<MemberActivity> {
+        let (answer, receiver) = oneshot::channel();
+        let id = rand::random();
+        question.id = id;
+        let open = OpenQuestion {
+            member,
+            unsent: Some(question),
+            answer,
+        };
+        let mut questions = self.questions.lock();
+        questions.retain(|_, open| !open.answer.is_closed());
+        questions.insert(id, open);
+        receiver
+    }
+
+    /// Delivers a member's answers to its own questions, and returns its new questions.
+    pub fn exchange(
+        &self,
+        member: &Name,
+        answers: impl IntoIterator<Item = (u64, MemberActivity)>,
+    ) -> Vec<ActivityQuestion> {
+        let mut questions = self.questions.lock();
+        questions.retain(|_, open| !open.answer.is_closed());
+        for (id, answer) in answers {
+            if questions.get(&id).is_some_and(|open| open.member == *member)
+                && let Some(open) = questions.remove(&id)
+            {
+                // The caller may have left just now.
+                let _ = open.answer.send(answer);
+            }
+        }
+        let own = questions.values_mut().filter(|open| open.member == *member);
+        own.filter_map(|open| open.unsent.take()).collect()
+    }
+}
+
+pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
+    loop {
+        tokio::select! {
+            () = stop.cancelled() => return,
+            () = tokio::time::sleep(EVERY) => {}
+        }
+        if !node.consensus.is_leader() {
+            continue;
+        }
+        let changes = node
+            .usage
+            .with_reports(|reports| shortage::plan(&node.consensus.published().state, reports, wall()));
+        for change in changes {
+            info!(group = %change.group, shortage = ?change.shortage, "a group's shortage has changed");
+            if let Err(error) = propose(&node, change).await {
+                warn!(error, "the shortage was not recorded; the leader keeps trying");
+            }
+        }
+    }
+}
+
+async fn propose(node: &NodeContext, change: shortage::Report) -> Result<(), String> {
+    let permit = policy::for_controller(&node.consensus).await;
+    let permit = permit.map_err(|error| error.to_string())?;
+    let command = Command::Usage(Order::ReportShortage(change));
+    let committed = policy::propose(node, permit, command, PROPOSE_TIMEOUT).await;
+    let outcome = committed.map_err(|error| error.to_string())?.outcome;
+    outcome.map(drop).map_err(|refusal| refusal.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_question_is_sent_once_to_its_member_and_only_that_member_answers_it() {
+        let tracker = UsageTracker::default();
+        let [asked, other] = ["vn-1", "vn-2"].map(|name| Name::parse(name).unwrap());
+        drop(tracker.ask(asked.clone(), ActivityQuestion::default()));
+        let mut answer = tracker.ask(asked.clone(), ActivityQuestion::default());
+
+        assert!(tracker.exchange(&other, []).is_empty());
+        let sent = tracker.exchange(&asked, []);
+        assert_eq!(sent.len(), 1, "the withdrawn question is not sent");
+        assert!(tracker.exchange(&asked, []).is_empty());
+
+        tracker.exchange(&other, [(sent[0].id, MemberActivity::default())]);
+        assert!(answer.try_recv().is_err());
+        tracker.exchange(&asked, [(sent[0].id, MemberActivity::default())]);
+        assert!(answer.try_recv().is_ok());
+    }
+}

@@ -1,0 +1,56 @@
+//! Table rows for the RPCs of `UsageService`.
+
+use serde_json::json;
+
+use super::*;
+
+pub(super) fn specs() -> Vec<RpcSpec> {
+    vec![
+        RpcSpec {
+            call: "UsageService/GetGroupUsage",
+            who: Caller::Admin,
+            base: json!({"group": "vn-1"}),
+            ends: BaselineOutcome::Done,
+            fields: vec![("group", NEVER)],
+        },
+        RpcSpec {
+            call: "UsageService/ListTenantLoad",
+            who: Caller::Admin,
+            base: json!({}),
+            ends: BaselineOutcome::Done,
+            fields: vec![
+                ("order", FieldKind::Enum(true)),
+                ("limit", ANY),
+                ("region", EMPTY_OR_NOT),
+                ("group", EMPTY_OR_NOT),
+            ],
+        },
+        RpcSpec {
+            call: "UsageService/GetActivity",
+            who: Caller::Admin,
+            base: json!({"tenant": "nobody"}),
+            ends: BaselineOutcome::Refused(Reason::TenantNotFound),
+            fields: vec![("tenant", NEVER)],
+        },
+        RpcSpec {
+            call: "UsageService/CancelSession",
+            who: Caller::Admin,
+            base: json!({"tenant": "nobody", "pid": 7}),
+            ends: BaselineOutcome::Refused(Reason::TenantNotFound),
+            fields: vec![
+                ("tenant", NEVER),
+                ("pid", FieldKind::Number(|pid| pid > 0)),
+                ("member", EMPTY_OR_NOT),
+                ("terminate", ANY),
+            ],
+        },
+        RpcSpec {
+            call: "UsageService/SyncUsage",
+            who: Caller::Agent,
+            base: json!({}),
+            ends: BaselineOutcome::Done,
+            // The leader's memory: what cannot be read is left out.
+            fields: vec![("report.*", ANY), ("answers{}", ANY)],
+        },
+    ]
+}

@@ -25,14 +25,14 @@ const STATE: &str = "SELECT (pg_last_wal_replay_lsn() - '0/0')::int8, pg_is_wal_
     current_setting('recovery_min_apply_delay') <> '0', s.pid, \
     coalesce(s.wait_event IN ('RecoveryWalStream', 'RecoveryRetrieveRetryInterval'), false), \
     coalesce(s.wait_event_type IN ('Lock', 'BufferPin') OR s.wait_event LIKE 'RecoveryConflict%', false) \
-    FROM (SELECT) AS one LEFT JOIN pg_stat_get_activity(NULL) s ON s.backend_type = 'startup'";
-const END_TRANSACTIONS: &str = "SELECT pg_terminate_backend(pid) FROM pg_stat_get_activity(NULL) \
+    FROM (SELECT) AS one LEFT JOIN pg_stat_get_state(NULL) s ON s.backend_type = 'startup'";
+const END_TRANSACTIONS: &str = "SELECT pg_terminate_backend(pid) FROM pg_stat_get_state(NULL) \
     WHERE backend_type = 'client backend' AND xact_start IS NOT NULL AND pid <> pg_backend_pid()";
 const RELOAD: &str = "SELECT pg_reload_conf()";
 
 /// What the startup process is doing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Activity {
+enum ReplayState {
     Working,
     WaitingForWal,
     WaitingForQuery,
@@ -60,20 +60,20 @@ struct Progress {
 
 impl Progress {
     /// What holds replay up, once that counts.
-    fn obstacle(&mut self, replayed: i64, activity: Activity, now: Instant) -> Option<Activity> {
-        if std::mem::replace(&mut self.replayed, replayed) != replayed || activity == Activity::WaitingForWal
+    fn obstacle(&mut self, replayed: i64, state: ReplayState, now: Instant) -> Option<ReplayState> {
+        if std::mem::replace(&mut self.replayed, replayed) != replayed || state == ReplayState::WaitingForWal
         {
             (self.advanced, self.explained) = (now, now);
-        } else if activity == Activity::WaitingForQuery {
+        } else if state == ReplayState::WaitingForQuery {
             self.explained = now;
         }
-        let counts = match activity {
-            Activity::Paused | Activity::Delayed => true,
-            Activity::Suspended | Activity::WaitingForQuery => now - self.advanced >= PASSING,
-            Activity::Working => now - self.explained >= STANDSTILL_MAX,
-            Activity::WaitingForWal => false,
+        let counts = match state {
+            ReplayState::Paused | ReplayState::Delayed => true,
+            ReplayState::Suspended | ReplayState::WaitingForQuery => now - self.advanced >= PASSING,
+            ReplayState::Working => now - self.explained >= STANDSTILL_MAX,
+            ReplayState::WaitingForWal => false,
         };
-        counts.then_some(activity)
+        counts.then_some(state)
     }
 }
 
@@ -117,31 +117,33 @@ impl<'a> ReplayCheck<'a> {
         let row: (i64, bool, bool, Option<i32>, bool, bool) =
             sqlx::query_as(STATE).fetch_one(&mut *session).await?;
         let (replayed, is_paused, is_delayed, pid, waits_for_wal, waits_for_query) = row;
-        let activities = [
-            (pid.is_some_and(is_suspended), Activity::Suspended),
-            (is_paused, Activity::Paused),
-            (is_delayed, Activity::Delayed),
-            (waits_for_wal, Activity::WaitingForWal),
-            (waits_for_query, Activity::WaitingForQuery),
+        let states = [
+            (pid.is_some_and(is_suspended), ReplayState::Suspended),
+            (is_paused, ReplayState::Paused),
+            (is_delayed, ReplayState::Delayed),
+            (waits_for_wal, ReplayState::WaitingForWal),
+            (waits_for_query, ReplayState::WaitingForQuery),
         ];
-        let activity = activities.into_iter().find(|(holds, _)| *holds);
-        let activity = activity.map_or(Activity::Working, |(_, activity)| activity);
-        let obstacle = self.progress.obstacle(replayed, activity, Instant::now());
+        let state = states.into_iter().find(|(holds, _)| *holds);
+        let state = state.map_or(ReplayState::Working, |(_, state)| state);
+        let obstacle = self.progress.obstacle(replayed, state, Instant::now());
         self.member
             .set_fault(CHECK, obstacle.and_then(fault).map(str::to_owned));
         let repair: &[&'static str] = match obstacle {
-            Some(Activity::Suspended) => return self.member.host.kill().await,
-            Some(Activity::WaitingForQuery) if follows => {
+            Some(ReplayState::Suspended) => return self.member.host.kill().await,
+            Some(ReplayState::WaitingForQuery) if follows => {
                 let why = "its replay waits for a query, as max_standby_streaming_delay allows";
                 return Err(Error::retry("REPLAY", why));
             }
-            Some(Activity::WaitingForQuery) => &[END_TRANSACTIONS],
-            Some(Activity::Paused) if !follows => &["SELECT pg_wal_replay_resume()"],
-            Some(Activity::Delayed) if !follows => &["ALTER SYSTEM RESET recovery_min_apply_delay", RELOAD],
+            Some(ReplayState::WaitingForQuery) => &[END_TRANSACTIONS],
+            Some(ReplayState::Paused) if !follows => &["SELECT pg_wal_replay_resume()"],
+            Some(ReplayState::Delayed) if !follows => {
+                &["ALTER SYSTEM RESET recovery_min_apply_delay", RELOAD]
+            }
             _ => return Ok(()),
         };
         warn!(
-            ?activity,
+            ?state,
             "a change of primary waits for this standby's replay; ending what holds it up"
         );
         execute(session, repair).await
@@ -155,17 +157,17 @@ impl Drop for ReplayCheck<'_> {
     }
 }
 
-fn fault(obstacle: Activity) -> Option<&'static str> {
+fn fault(obstacle: ReplayState) -> Option<&'static str> {
     match obstacle {
-        Activity::Paused => Some("its replay is paused; run SELECT pg_wal_replay_resume() on it"),
-        Activity::Delayed => {
+        ReplayState::Paused => Some("its replay is paused; run SELECT pg_wal_replay_resume() on it"),
+        ReplayState::Delayed => {
             Some("recovery_min_apply_delay delays its replay; run ALTER SYSTEM RESET for it")
         }
-        Activity::Suspended => Some("its startup process is suspended, so PostgreSQL is restarted"),
-        Activity::Working => {
+        ReplayState::Suspended => Some("its startup process is suspended, so PostgreSQL is restarted"),
+        ReplayState::Working => {
             Some("its replay has not advanced for 30 s; check its disk and PostgreSQL's log")
         }
-        Activity::WaitingForWal | Activity::WaitingForQuery => None,
+        ReplayState::WaitingForWal | ReplayState::WaitingForQuery => None,
     }
 }
 
@@ -184,7 +186,7 @@ fn is_suspended(pid: i32) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::Activity::{Delayed, Paused, Suspended, WaitingForQuery, WaitingForWal, Working};
+    use super::ReplayState::{Delayed, Paused, Suspended, WaitingForQuery, WaitingForWal, Working};
     use super::*;
 
     #[test]
@@ -195,8 +197,8 @@ mod tests {
             advanced: start,
             explained: start,
         };
-        // The second, the position, the activity, whether it is an obstacle, and whether it is a fault.
-        for (second, replayed, activity, counts, is_fault) in [
+        // The second, the position, the state, whether it is an obstacle, and whether it is a fault.
+        for (second, replayed, state, counts, is_fault) in [
             (100, 1, Working, false, false),
             (900, 1, WaitingForWal, false, false),
             (901, 1, Working, false, false),
@@ -209,7 +211,7 @@ mod tests {
             (1027, 3, Paused, true, true),
             (1028, 4, Delayed, true, true),
         ] {
-            let obstacle = progress.obstacle(replayed, activity, start + Duration::from_secs(second));
+            let obstacle = progress.obstacle(replayed, state, start + Duration::from_secs(second));
             let found = (obstacle.is_some(), obstacle.and_then(fault).is_some());
             assert_eq!(found, (counts, is_fault), "at {second} s");
         }

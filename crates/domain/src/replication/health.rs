@@ -23,7 +23,7 @@ impl Planner<'_> {
             && self.check_quorums(is_standby).is_ok()
             && quorum
                 .iter()
-                .any(|name| is_standby(name) && !self.is_unhealthy(name))
+                .any(|name| is_standby(name) && !self.is_unhealthy(name) && self.group.is_promotable(name))
     }
 
     /// What is left to say about a primary that stays.

@@ -61,7 +61,7 @@ bench-backup: setup ## compare backup and restore with pg_dump and pg_restore at
 	@scripts/bench-build.sh reeve-registry reeve-agent reeve-bench-backup
 	@"$(CARGO_TARGET_DIR)/lto/reeve-bench-backup" $(ARGS)
 
-bench-databases: setup ## time onboarding, connecting and the isolation check, with up to 1,000 tenants on one PostgreSQL
+bench-databases: setup ## time onboarding, connecting, the isolation check and pgbench, with up to 1,000 tenants on one PostgreSQL
 	@scripts/bench-build.sh reeve reeve-registry reeve-agent
 	@scripts/bench-databases.sh "$(CARGO_TARGET_DIR)/lto"
 

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # What tenants' databases cost on one real PostgreSQL of `reeve dev`: coming in as a service, onboarding, and a round of the
-# isolation audit with 10, 300 and 1 000 of them. It needs 10 GB of disk; keep the machine quiet.
+# isolation audit with 10, 300 and 1 000 of them; the agent's CPU while those are idle; then bench-load.sh.
+# It needs 25 GB of disk; keep the machine quiet.
 #   scripts/bench-databases.sh BIN_DIR    `make bench-databases` builds the programs, and names their folder
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -46,6 +47,16 @@ audit() {
         "$(metric isolation_audit_findings)" $((($(busy) - before) / (SECONDS - began)))
 }
 
+# In ticks, over a minute. The agent's queries run in PostgreSQL, and count in the machine's figure.
+idle_agent() {
+    local agent before
+    agent=$(pgrep -P $fleet -x reeve-agent)
+    before=$(awk '{ print $14 + $15 }' "/proc/$agent/stat")
+    sleep 60
+    awk -v tenants="$1" -v before="$before" -v per_s="$(getconf CLK_TCK)" '{
+        printf "== %d idle tenants: the agent used %.1f %% of a core\n", tenants, ($14 + $15 - before) / per_s / 60 * 100 }' "/proc/$agent/stat"
+}
+
 onboard() {
     echo "== $1 more tenants, $2 at once"
     reeve bench onboard --region vn --tenants "$1" --at-once "$2" --keep
@@ -71,3 +82,8 @@ onboard 90 8
 audit 300
 onboard 700 8
 audit 1000
+idle_agent 1000
+
+kill $fleet && wait $fleet
+rm -rf "$dir"
+scripts/bench-load.sh "$1"

@@ -50,6 +50,7 @@ FIRST_STEPS = (
     Page("docs/quickstart.md"),
     Page("docs/isolation.md"),
     Page("docs/guides/monitoring.md"),
+    Page("docs/guides/usage.md"),
     Page("docs/guides/connecting.md"),
     Page(
         "docs/guides/tenants.md",

@@ -39,6 +39,42 @@ groups:
           description: "Tenants whose login probe fails: {{ $value }}. The series reeve_tenant_up shows which."
           runbook_url: docs/runbooks/TenantsNotReady.md
 
+      - alert: DiskSpaceLow
+        expr: |
+          reeve_agent_disk_free_bytes < reeve_agent_disk_min_free_bytes
+          or reeve_agent_disk_free_bytes < reeve_agent_disk_size_bytes / 2 < reeve_agent_disk_min_free_bytes * 20
+            and reeve_agent_disk_full_in_seconds < 86400
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: The {{ $labels.disk }} disk on {{ $labels.instance }} is running out of space
+          description: It is below its minimum of free space, or will be full within a day.
+          runbook_url: docs/runbooks/DiskSpaceLow.md
+
+      - alert: DiskAlmostFull
+        expr: |
+          reeve_agent_disk_free_bytes < reeve_agent_disk_min_free_bytes / 4
+          or reeve_agent_disk_free_bytes < reeve_agent_disk_size_bytes / 2 < reeve_agent_disk_min_free_bytes * 20
+            and reeve_agent_disk_full_in_seconds < 7200
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: The {{ $labels.disk }} disk on {{ $labels.instance }} is about to be full
+          description: It has under a quarter of its minimum of free space, or will be full within two hours.
+          runbook_url: docs/runbooks/DiskAlmostFull.md
+
+      - alert: LongTransaction
+        expr: reeve_tenant_oldest_transaction_seconds >= 1800
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: Tenant {{ $labels.tenant }} has a long transaction on {{ $labels.instance }}
+          description: It has been open for {{ $value | humanizeDuration }}. It holds locks, and keeps vacuum from removing rows.
+          runbook_url: docs/runbooks/LongTransaction.md
+
       - alert: ConnectionsNearLimit
         expr: sum without (state) (reeve_pg_connections) / reeve_pg_connections_limit > 0.85
         for: 5m

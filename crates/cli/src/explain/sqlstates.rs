@@ -137,6 +137,11 @@ pub(super) const SQLSTATES: &[Row] = &[
         "Close some connections, or raise the limit.",
     ),
     (
+        "53400",
+        "configuration_limit_exceeded: the database has reached its size quota, or a statement its `temp_file_limit`.",
+        "`reeve top --sort size` shows a blocked tenant. Raise its quota with `reeve tenant set TENANT --quota SIZE`.",
+    ),
+    (
         "55006",
         "object_in_use: another session is using the object. It is retried.",
         "If it lasts, find the session in `pg_stat_activity`.",

@@ -365,6 +365,8 @@ mod tests {
             "group remove-member",
             "group reinit",
             "group dismiss-wal",
+            "group set-member",
+            "group maintenance",
             "group cordon",
             "group uncordon",
             "group offline",

@@ -44,6 +44,7 @@ pub(super) async fn run(args: Lease, session: &Session) -> Result<(), Failure> {
         action: Action::SetLease((*length).try_into().unwrap_or_default()),
         reason: &options.reason,
         trial: options.trial,
+        accept_data_loss: false,
         unchanged: format!("the lease of {group} was not changed"),
     };
     let mut status = change.send(session).await?;

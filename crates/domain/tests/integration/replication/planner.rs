@@ -336,11 +336,6 @@ impl Scenario {
         self
     }
 
-    fn new_leader(&mut self) -> &mut Scenario {
-        self.seen.leader_age_ms = 0;
-        self
-    }
-
     pub(super) fn stopped(&mut self, member: &str) -> &mut Scenario {
         self.report(member, Role::Stopped);
         self

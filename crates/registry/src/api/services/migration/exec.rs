@@ -62,6 +62,7 @@ pub(super) async fn build_template(
         audit_key: identity.audit_key,
         turn: Default::default(),
         locale: None,
+        zone: None,
         database_settings: Default::default(),
     };
     let template = Template {

@@ -116,13 +116,26 @@ impl Ledger {
     }
 
     /// SQL that brings the ledger and the tool's history table in line with versions that were renumbered, renamed or
-    /// repaired. Empty if none was.
-    pub(crate) fn catch_up(&self, setup: &Setup, versions: &[Migration]) -> Result<Vec<String>, Error> {
+    /// repaired. Empty if none was. A database that began as a dump has no history table yet, and gets a complete one.
+    pub(crate) async fn catch_up(
+        &self,
+        session: &mut PgConnection,
+        setup: &Setup,
+        versions: &[Migration],
+    ) -> Result<Vec<String>, Error> {
+        let lacks_history = match setup.history_table() {
+            Some(table) => !has_table(session, &table).await?,
+            None => false,
+        };
         let mut sql = Vec::from_iter(self.renumber(versions)?);
+        sql.extend(history::create_table(setup).filter(|_| lacks_history));
         for (number, entry) in self.places(versions)? {
             let Some(version) = versions.get(number as usize - 1) else {
                 continue;
             };
+            if lacks_history {
+                sql.extend(history::record(setup, version, std::time::Duration::ZERO));
+            }
             let is_repaired = !version.former_checksums.is_empty() && !version.file.matches(&entry.checksum);
             if !is_repaired && version.name == entry.name {
                 continue;
@@ -132,14 +145,7 @@ impl Ledger {
                 text(&version.name),
                 version.file.checksum()
             ));
-            sql.extend(history::create_table(setup));
-            if version.name == entry.name {
-                sql.extend(history::update_checksum(setup, version));
-            } else {
-                // A dump has become a tool's migration.
-                sql.extend(history::remove(setup, version, None));
-                sql.extend(history::record(setup, version, std::time::Duration::ZERO));
-            }
+            sql.extend(history::update_checksum(setup, version));
         }
         Ok(sql)
     }

@@ -195,7 +195,9 @@ impl Migrator<'_> {
     /// Updates the database's records of versions that the channel has renumbered, renamed or repaired.
     async fn catch_up(&mut self, ledger: &Ledger) -> Result<(), Error> {
         let (channel, context) = (self.channel, self.context);
-        let mut sql = ledger.catch_up(&channel.setup, &channel.versions)?;
+        let mut sql = ledger
+            .catch_up(self.session(), &channel.setup, &channel.versions)
+            .await?;
         if !sql.is_empty() {
             // The tool's history table may be new.
             sql.push(privileges::grant_statements(&context.tenant.id, &channel.setup));

@@ -127,7 +127,11 @@ pub async fn migrate(args: Migrate, session: &Session) -> Result<(), Failure> {
                 versions.label(to)
             ),
         };
-        let plan = Plan::new(&versions.0, from, to, &scripts);
+        let mut plan = Plan::new(&versions.0, from, to, &scripts);
+        let has = schema::of_tenant(session, &channel, &tenant.id)
+            .await?
+            .later_versions;
+        plan.files.retain(|file| !has.contains(&file.version));
         return args.trial.print(session, would, plan);
     }
     match wait::answer(session, response.operation, &args.wait, ExpectedOutcome::Done).await {

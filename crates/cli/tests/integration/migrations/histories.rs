@@ -211,6 +211,8 @@ async fn merged_late(fleet: &Fleet) -> Result<()> {
         &["lacks migrations of sorted"],
     )?;
     sorted.expect("schema status sorted", 0, &["lacks 2, has 3"])?;
+    let plan = sorted.expect("tenant migrate early --dry-run", 0, &["b/migration.sql"])?;
+    ensure!(!plan.contains("c/migration.sql"), "{plan}");
     sorted.expect("schema drift sorted", 0, &["0 drifted"])?;
     sorted.expect("rollout start sorted --wait", 0, &[])?;
     sorted.expect_sql("early", RAN, "a b c").await?;

@@ -280,6 +280,7 @@ fn for_migration(order: &migration::Order) -> Requirement<'_> {
     let tenant = match order {
         Migrate(order) => Some(&order.tenant),
         Pin(order) => Some(&order.tenant),
+        ChangeChannel(order) => Some(&order.tenant),
         BuildTemplate(_) | ExecRollout(_) => return Requirement::Action(Action::ExportTenant, None),
         RequestDriftChecks(drift::Request::Tenant(tenant)) => Some(tenant),
         RequestDriftChecks(drift::Request::Channel(_)) | StartRollout(_) | ManageRollout(_) => None,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use reeve_proto::v1::{SchemaChannel, SchemaFile};
+use reeve_schema::squash::Baseline;
 use reeve_schema::{File, Kind, Layout, Migration};
 
 use super::Channel;
@@ -33,26 +34,32 @@ pub(super) fn parse(
             dumps.insert(versions.len(), parse(Layout::Dump, name, unpack(file)?)?);
         }
     }
-    Ok(channel(versions, Some(Templates(dumps))))
+    Ok(channel(versions, dumps))
 }
 
-/// For building an empty database up to `version`: the same versions, of which that one loads its dump. None if the
+/// For building an empty database at `version`: the same versions, with that one's dump as their baseline. None if the
 /// channel's own files do that.
 pub(crate) fn expand(from: &Channel, version: usize) -> Result<Option<Channel>, Error> {
     let Some(Templates(dumps)) = from.templates.as_ref().filter(|_| version > 0) else {
         return Ok(None);
     };
-    let mut versions = from.versions.clone();
-    let Some((last, dump)) = versions.get_mut(version - 1).zip(dumps.get(&version)) else {
+    let Some(dump) = dumps.get(&version) else {
+        let name = from.label(version as u32);
         let why =
-            format!("the template of version {version} is no longer kept; use the channel's newest version");
+            format!("the template of version {name} is no longer kept; use the channel's newest version");
         return Err(Error::permanent("TEMPLATE", why));
     };
-    last.up = dump.up.clone();
-    Ok(Some(channel(versions, None)))
+    let baseline = Baseline {
+        migration: dump.clone(),
+        versions: (1..=version as u32).collect(),
+    };
+    Ok(Some(Channel {
+        baseline: Some(baseline),
+        ..channel(from.versions.clone(), BTreeMap::new())
+    }))
 }
 
-fn channel(versions: Vec<Migration>, templates: Option<Templates>) -> Channel {
+fn channel(versions: Vec<Migration>, dumps: BTreeMap<usize, Migration>) -> Channel {
     Channel {
         layout: Layout::Numbered,
         setup: Layout::Numbered.into(),
@@ -61,7 +68,7 @@ fn channel(versions: Vec<Migration>, templates: Option<Templates>) -> Channel {
         versions,
         repeatables: Vec::new(),
         seeds: Vec::new(),
-        templates,
+        templates: Some(Templates(dumps)),
         expected: Default::default(),
     }
 }

@@ -101,7 +101,9 @@ async fn apply_versions(
     }
     let applied = ledger.versions(&channel.versions)?;
     // A rollback may have lowered the target since an earlier attempt.
-    if applied.highest() as usize > target {
+    let highest = applied.highest() as usize;
+    // Or a version was added since, and its template loads only into an empty database.
+    if highest > target || (channel.templates.is_some() && (1..target).contains(&highest)) {
         return Ok(None);
     }
     let pending = pending::up_to(channel, &applied, target as u32);

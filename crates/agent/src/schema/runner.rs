@@ -29,6 +29,8 @@ pub(crate) struct Runner<'a> {
     pub(crate) created: Created,
     /// Switches to the role that owns the tenant's objects, and to the channel's `search_path`.
     pub(super) set_role: String,
+    /// The file's commit waits neither for the disk nor for standbys. A later commit of this session must, and covers it.
+    pub(crate) defers_flush: bool,
     /// Whether nothing of the current file has been committed.
     in_transaction: bool,
 }
@@ -47,6 +49,7 @@ impl<'a> Runner<'a> {
             setup: setup.clone(),
             created,
             set_role,
+            defers_flush: false,
             in_transaction: false,
         }
     }
@@ -116,6 +119,9 @@ impl<'a> Runner<'a> {
             // The file may have dropped the table.
             record.extend(history::create_table(&self.setup));
             record.push(row);
+        }
+        if self.defers_flush {
+            record.push("SET LOCAL synchronous_commit = off".to_owned());
         }
         record.extend([ledger_rows, "COMMIT".to_owned()]);
         self.execute(record.join(";\n")).await.map_err(whole_file)?;

@@ -114,7 +114,8 @@ async fn apply_versions(
     for callback in &channel.start_callbacks {
         runner.apply(callback).await?;
     }
-    for file in &pending {
+    for (done, file) in (1..).zip(&pending) {
+        runner.defers_flush = done < pending.len();
         file.apply(&mut runner).await?;
     }
     let is_newest = target == channel.versions.len();

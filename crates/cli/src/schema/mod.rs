@@ -19,7 +19,7 @@ use crate::failure::Failure;
 use crate::output::Freshness;
 use crate::session::Session;
 pub(crate) use push::{layout_parser, read};
-pub(crate) use status::{numbers, of_tenant};
+pub(crate) use status::of_tenant;
 pub(crate) use upload::{PushOptions, push_folder, upload_file};
 pub(crate) use versions::{Versions, label, version_number};
 use views::{Channels, Summary};

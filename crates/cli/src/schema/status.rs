@@ -109,17 +109,6 @@ pub(crate) async fn of_tenant(
         .unwrap_or_default())
 }
 
-/// Version numbers, with runs shortened: `3, 5-9`.
-pub(crate) fn numbers(ascending: &[u32]) -> String {
-    let runs = ascending
-        .chunk_by(|one, next| one + 1 == *next)
-        .map(|run| match run {
-            [first, .., last] => format!("{first}-{last}"),
-            _ => run[0].to_string(),
-        });
-    runs.collect::<Vec<_>>().join(", ")
-}
-
 #[derive(Debug, Serialize)]
 struct View {
     #[serde(skip)]
@@ -266,8 +255,8 @@ impl Tenant {
             _ if !self.later_versions.is_empty() => {
                 format!(
                     "lacks {}, has {}",
-                    self.version + 1,
-                    numbers(&self.later_versions)
+                    names.label(self.version + 1),
+                    names.list(&self.later_versions)
                 )
             }
             (None, true, _) => "behind".to_owned(),

@@ -45,6 +45,17 @@ impl Versions {
         label(&self.name(number), number)
     }
 
+    /// With runs shortened: `V3, V5 to V9`.
+    pub(crate) fn list(&self, ascending: &[u32]) -> String {
+        let runs = ascending
+            .chunk_by(|one, next| one + 1 == *next)
+            .map(|run| match run {
+                [first, .., last] => format!("{} to {}", self.label(*first), self.label(*last)),
+                _ => self.label(run[0]),
+            });
+        runs.collect::<Vec<_>>().join(", ")
+    }
+
     pub(crate) fn find(&self, text: &str) -> Result<Found, String> {
         let versions = self.0.versions.iter();
         let versions: Vec<names::Version<'_>> = versions.map(|one| (one.name.as_str(), path(one))).collect();

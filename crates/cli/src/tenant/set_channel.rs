@@ -45,6 +45,7 @@ pub async fn run(args: SetChannel, session: &Session) -> Result<(), Failure> {
     let schema = response.schema.unwrap_or_default();
     if args.trial.dry_run {
         let place = Place {
+            names: schema::Versions::of(session, channel).await?,
             channel: channel.clone(),
             version: schema.version,
             later_versions: schema.later_versions,
@@ -73,6 +74,8 @@ pub async fn run(args: SetChannel, session: &Session) -> Result<(), Failure> {
 /// Where a tenant is in a channel.
 #[derive(Debug, Serialize)]
 struct Place {
+    #[serde(skip)]
+    names: schema::Versions,
     channel: String,
     version: u32,
     /// It has these too, beyond one that it lacks.
@@ -84,9 +87,9 @@ impl Show for Place {
     fn page(&self) -> Page {
         pairs([
             ("channel", self.channel.clone()),
-            ("version", self.version.to_string()),
-            ("also has", schema::numbers(&self.later_versions)),
-            ("wanted", self.wanted_version.to_string()),
+            ("version", self.names.label(self.version)),
+            ("also has", self.names.list(&self.later_versions)),
+            ("wanted", self.names.label(self.wanted_version)),
         ])
     }
 }

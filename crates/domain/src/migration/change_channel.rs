@@ -99,7 +99,13 @@ fn check_tenant(state: &State, tenant: &Tenant, to: &Name) -> Result<(), Refusal
     }
     if tenant.schema.target != 0 {
         let next = format!("run `reeve tenant unpin {slug}` first");
-        return refuse(format!("pinned at version {}", tenant.schema.target), next);
+        return refuse(
+            format!(
+                "pinned at version {}",
+                super::names::label(state, &tenant.schema.channel, tenant.schema.target)
+            ),
+            next,
+        );
     }
     for channel in [&tenant.schema.channel, to] {
         if let Some(open) = rollout::open(state, channel) {

@@ -128,12 +128,10 @@ pub(super) fn check_way_back(state: &State, tenant: &Tenant, target: u32) -> Res
     let (name, slug) = (&tenant.schema.channel, &tenant.slug);
     let highest = highest(state, tenant);
     if target < tenant.schema.applied && highest > tenant.schema.applied {
+        let [applied, highest] = [tenant.schema.applied, highest].map(|one| names::label(state, name, one));
         return Err(Refusal::WrongState {
             tenant: slug.to_string(),
-            state: format!(
-                "at version {} and has version {highest} too",
-                tenant.schema.applied
-            ),
+            state: format!("at version {applied} and has version {highest} too"),
             next: format!("close the gap first, with `reeve tenant migrate {slug} --to {highest}`"),
         });
     }

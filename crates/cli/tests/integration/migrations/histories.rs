@@ -210,7 +210,7 @@ async fn merged_late(fleet: &Fleet) -> Result<()> {
         0,
         &["lacks migrations of sorted"],
     )?;
-    sorted.expect("schema status sorted", 0, &["lacks 2, has 3"])?;
+    sorted.expect("schema status sorted", 0, &["lacks b, has c"])?;
     let plan = sorted.expect("tenant migrate early --dry-run", 0, &["b/migration.sql"])?;
     ensure!(!plan.contains("c/migration.sql"), "{plan}");
     sorted.expect("schema drift sorted", 0, &["0 drifted"])?;

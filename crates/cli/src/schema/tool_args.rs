@@ -11,7 +11,7 @@ use crate::failure::Failure;
 #[derive(Debug, Args)]
 pub(super) struct ToolArgs {
     /// The schemas in which migrations and applications look for names; missing ones are created. The channel keeps it
-    #[arg(long, value_delimiter = ',', value_parser = sql_name, value_name = "SCHEMAS")]
+    #[arg(long, value_delimiter = ',', value_name = "SCHEMAS")]
     search_path: Vec<String>,
     /// The tool's default schema: it comes first in the search_path, and holds the history table. The channel keeps it
     #[arg(long, value_name = "SCHEMA")]
@@ -31,13 +31,9 @@ pub(super) struct ToolArgs {
 }
 
 /// As in `SET search_path`: lower case, unless it is in double quotes.
-fn sql_name(text: &str) -> Result<String, &'static str> {
-    let text = text.trim();
+fn sql_name(text: &str) -> String {
     let quoted = text.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
-    match quoted.map_or(text.to_ascii_lowercase(), str::to_owned) {
-        name if name == "$user" => Err("a tenant's roles have names of their own; name the schema itself"),
-        name => Ok(name),
-    }
+    quoted.map_or(text.to_ascii_lowercase(), str::to_owned)
 }
 
 fn placeholder(text: &str) -> Result<(String, String), &'static str> {
@@ -47,13 +43,18 @@ fn placeholder(text: &str) -> Result<(String, String), &'static str> {
 }
 
 impl ToolArgs {
+    fn search_path(&self) -> Vec<String> {
+        self.search_path.iter().map(|name| sql_name(name)).collect()
+    }
+
     /// How to read the folder for this channel, which is empty before its first push.
     pub(super) fn options(&self, channel: &v1::SchemaChannel) -> Options {
         let (schema, table) = self.history(Layout::Flyway, channel).unwrap_or_default();
+        let path = self.search_path();
         let first = self
             .default_schema
             .iter()
-            .chain(&self.search_path)
+            .chain(&path)
             .chain(&channel.search_path)
             .next();
         let built_in = [
@@ -93,7 +94,14 @@ impl ToolArgs {
         let moved = history
             .filter(|(schema, name)| current.history_names() != Some((schema.as_str(), name.as_str())));
 
-        let mut path = self.search_path.clone();
+        let mut path = self.search_path();
+        if path.iter().any(|name| name == "$user") {
+            let failure = Failure::usage(
+                "the search_path cannot have $user",
+                "a tenant's roles have names of their own",
+            );
+            return Err(failure.fix("name the schema itself"));
+        }
         if path.is_empty() && layout == Layout::Supabase && channel.search_path.is_empty() {
             path = vec!["public".to_owned(), "extensions".to_owned()];
         }

@@ -31,6 +31,18 @@ pub async fn each_tool_fills_its_history(fleet: &Fleet) -> Result<()> {
     )
     .await?;
     app.onboard("vn", &["hoi-an"]).await?;
+    for (flags, expected) in [
+        ("--search-path $user,public", "name the schema itself"),
+        ("--placeholder a=b", "only Flyway has placeholders"),
+        ("--no-placeholders", "only Flyway has placeholders"),
+        ("--placeholder a", "NAME=VALUE"),
+    ] {
+        app.expect(
+            &format!("schema push diesel {} {flags}", app.folder()),
+            2,
+            &[expected],
+        )?;
+    }
     // A channel that has tenants gets a search_path.
     app.expect(
         &format!("schema push diesel {} --search-path Later,public", app.folder()),
@@ -60,6 +72,11 @@ pub async fn each_tool_fills_its_history(fleet: &Fleet) -> Result<()> {
         "schema push supabase {} --layout supabase --replace",
         folder.path().display()
     );
+    let plain = format!(
+        "schema push supabase {} --layout numbered --history-table a",
+        app.folder()
+    );
+    app.expect(&plain, 2, &["has no history table"])?;
     app.expect(&push, 0, &["Supabase's own roles"])?;
     app.onboard("vn", &["sapa"]).await?;
     let history =
@@ -168,6 +185,8 @@ pub async fn versions_go_by_name(fleet: &Fleet) -> Result<()> {
         0,
         &[],
     )?;
+    app.expect("tenant get hue", 0, &["pinned at V4__note"])?;
+    app.expect("tenant unpin hue", 0, &[])?;
     app.expect(
         "tenant migrate hue --to V5",
         2,

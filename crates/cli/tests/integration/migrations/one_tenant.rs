@@ -209,7 +209,7 @@ pub async fn repairs_a_half_applied_file(fleet: &Fleet) -> Result<()> {
     app.expect(
         "schema status halves",
         0,
-        &["retried 1 2 half-applied: 2_half.sql"],
+        &["retried 1_init 2_half half-applied: 2_half.sql"],
     )?;
 
     let corrected = "CREATE TABLE phone AS SELECT current_setting('application_name') AS setting;";
@@ -248,7 +248,7 @@ pub async fn runs_a_changed_repeatable_file(fleet: &Fleet) -> Result<()> {
     .await?;
     app.onboard("vn", &["can-tho"]).await?;
     app.push(&[("R__answer.sql", &view(2))])?;
-    app.expect("schema status views", 0, &["can-tho 1 1 behind"])?;
+    app.expect("schema status views", 0, &["can-tho V1__init V1__init behind"])?;
     app.expect("schema drift views", 0, &["0 drifted"])?;
     app.expect("rollout start views --wait", 0, &["1 of 1 done"])?;
     app.expect_sql("can-tho", "TABLE answer", "2").await?;

@@ -15,6 +15,8 @@ pub(super) const LEFT_HISTORY: &str = "it was promoted by hand, or has otherwise
 const UNKNOWN: u64 = u64::MAX;
 /// A promotion removes `standby.signal` a moment before it ends recovery.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(2);
+/// Tenants are already refused, and the command that promoted it gets its answer instead of a broken connection.
+const ANSWER_DELAY: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_millis(10);
 
 const END_OF_RECOVERY: &str = "SELECT (greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()) - '0/0')::int8 \
@@ -42,6 +44,9 @@ impl Member {
             return Ok(());
         }
         warn!("this standby was promoted or started by hand; stopping it");
+        if self.host.set_mode(Mode::Closed).await.is_ok() && end.is_some() {
+            sleep(ANSWER_DELAY).await;
+        }
         self.host.kill().await?;
         self.mark_diverged(end.flatten().unwrap_or(UNKNOWN)).await?;
         // Last, because its absence is what an agent that restarts goes by.

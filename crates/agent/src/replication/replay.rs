@@ -25,8 +25,8 @@ const STATE: &str = "SELECT (pg_last_wal_replay_lsn() - '0/0')::int8, pg_is_wal_
     current_setting('recovery_min_apply_delay') <> '0', s.pid, \
     coalesce(s.wait_event IN ('RecoveryWalStream', 'RecoveryRetrieveRetryInterval'), false), \
     coalesce(s.wait_event_type IN ('Lock', 'BufferPin') OR s.wait_event LIKE 'RecoveryConflict%', false) \
-    FROM (SELECT) AS one LEFT JOIN pg_stat_get_state(NULL) s ON s.backend_type = 'startup'";
-const END_TRANSACTIONS: &str = "SELECT pg_terminate_backend(pid) FROM pg_stat_get_state(NULL) \
+    FROM (SELECT) AS one LEFT JOIN pg_stat_get_activity(NULL) s ON s.backend_type = 'startup'";
+const END_TRANSACTIONS: &str = "SELECT pg_terminate_backend(pid) FROM pg_stat_get_activity(NULL) \
     WHERE backend_type = 'client backend' AND xact_start IS NOT NULL AND pid <> pg_backend_pid()";
 const RELOAD: &str = "SELECT pg_reload_conf()";
 

@@ -17,16 +17,18 @@ use super::fixture::{GROUP, LoadedGroup, TIMEOUT, builder};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_hung_primary_is_replaced_and_standbys_that_do_not_replay_are_fenced() -> Result<()> {
-    let group = LoadedGroup::start(builder()).await?;
-    promoted_standby_is_cloned(&group)
-        .await
-        .context("promoted by hand")?;
+    let mut group = LoadedGroup::start(builder()).await?;
     held_replay_blocks_no_failover(&group)
         .await
         .context("replay held up")?;
     hung_postmaster_is_replaced(&group)
         .await
         .context("postmaster hung")?;
+    // Its commits wait for no standby, so it could write on a promoted one until the agent notices.
+    group.sampler.stop().await;
+    promoted_standby_is_cloned(&group)
+        .await
+        .context("promoted by hand")?;
     group.finish().await
 }
 
@@ -38,11 +40,7 @@ async fn promoted_standby_is_cloned(group: &LoadedGroup) -> Result<()> {
         .postgres()
         .ask("postgres", "SELECT pg_promote(false)")
         .await?;
-    until("a new clone", TIMEOUT, async || {
-        Ok((!marker.exists()).then_some(()))
-    })
-    .await?;
-    group.recover().await?;
+    wait_cloned(group, &marker).await?;
     ensure!(fs::read_to_string(standby.log())?.contains("promoted or started by hand"));
     let healed = group.wait_member(standby.name(), "to serve reads", |member| member.readable);
     let healed = healed.await?;
@@ -161,7 +159,7 @@ async fn exhausted_connections_are_no_fault(group: &LoadedGroup) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_standby_that_hangs_or_follows_another_server_is_repaired() -> Result<()> {
-    let group = LoadedGroup::start(builder()).await?;
+    let mut group = LoadedGroup::start(builder()).await?;
     let standbys = group.recover().await?.standbys;
     let (hung, stuck) = (standbys[0].postgres(), standbys[1].postgres());
     let before = [hung.pid(), stuck.pid()];
@@ -189,6 +187,8 @@ async fn a_standby_that_hangs_or_follows_another_server_is_repaired() -> Result<
 
     // A promotion that the agent misses, and whose only trace is the timeline.
     group.recover().await?;
+    // Its commits wait for no standby, so it would write on the one that is promoted below.
+    group.sampler.stop().await;
     let marker = postgres.data_dir().join("from-before-the-promotion");
     fs::write(&marker, "")?;
     standby.kill9_and_keep_down()?;
@@ -204,10 +204,7 @@ async fn a_standby_that_hangs_or_follows_another_server_is_repaired() -> Result<
         .await?;
     postgres.kill9()?;
     group.fleet.restore_host(standby.name())?;
-    until("a new clone", TIMEOUT, async || {
-        Ok((!marker.exists()).then_some(()))
-    })
-    .await?;
+    wait_cloned(&group, &marker).await?;
     let has_commit =
         |member: &MemberReplication| member.diverged.as_ref().is_some_and(|wal| wal.commits == Some(1));
     group
@@ -254,6 +251,14 @@ async fn a_full_disk_loses_nothing_and_a_single_server_comes_back_once_there_is_
     group.fleet.lose_host(member.name())?;
     drop(disk);
     group.shutdown().await
+}
+
+async fn wait_cloned(group: &LoadedGroup, marker: &Path) -> Result<()> {
+    until("a new clone", TIMEOUT, async || {
+        Ok((!marker.exists()).then_some(()))
+    })
+    .await?;
+    group.recover().await.map(drop)
 }
 
 async fn wait_fenced(group: &LoadedGroup, standby: &Agent, why: &str) -> Result<()> {

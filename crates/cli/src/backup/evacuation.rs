@@ -279,9 +279,12 @@ impl Show for View {
             self.group,
             to_the_second(&self.create_time)
         );
-        let tenants = table(head, self.tenants.iter().map(row))
-            .or(&format!("{} had no tenants", self.group))
-            .over(summary);
+        let mut tenants =
+            table(head, self.tenants.iter().map(row)).or(&format!("{} had no tenants", self.group));
+        // A dry run has not begun.
+        if !self.create_time.is_empty() {
+            tenants = tenants.over(summary);
+        }
         if self.checks.is_empty() {
             return tenants;
         }

@@ -52,7 +52,9 @@ pub async fn run(args: Upgrade, session: &Session) -> Result<(), Failure> {
     let response = session.api()?.backups().upgrade_group(session.ask(request)).await;
     let response = response.map_err(refused(format!("{} was not upgraded", args.group)))?;
     let mut upgrade = response.into_inner().evacuation.unwrap_or_default();
-    if !args.trial.dry_run && !args.wait.no_wait {
+    if args.trial.dry_run {
+        upgrade.create_time = None;
+    } else if !args.wait.no_wait {
         for check in upgrade.checks.iter().filter(|check| check.warning) {
             session.say(&format!("warning: {}: {}", check.name, check.detail));
         }

@@ -23,11 +23,8 @@ fn import(slug: &str, channel: &str, from: &str) -> String {
 /// Writes files, and pushes the folder with these flags only.
 fn push(app: &Channel<'_>, files: &[(&str, &str)], flags: &str, code: i32, texts: &[&str]) -> Result<String> {
     app.write(files)?;
-    app.expect(
-        &format!("schema push {} {} {flags}", app.name, app.folder()),
-        code,
-        texts,
-    )
+    let command = format!("schema push {} {} {flags}", app.name, app.folder());
+    app.expect(command.trim_end(), code, texts)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -191,12 +188,21 @@ async fn merged_late(fleet: &Fleet) -> Result<()> {
 
     let dump = tempfile::NamedTempFile::new()?;
     let path = dump.path().display().to_string();
-    let url = String::from_utf8(sorted.admin.run("url source")?.stdout)?;
+    let (source, primary) = (
+        sorted.admin.json("tenant get source", 0)?,
+        fleet.primary("vn-1").await?,
+    );
+    let url = format!(
+        "postgresql://ctl_agent@/{}?host={}&port={}",
+        source["id"].as_str().context("an id")?,
+        primary.postgres().socket_dir().display(),
+        primary.postgres().port()
+    );
     let mut pg_dump = Command::new("pg_dump");
-    pg_dump.args(["-Fc", "--exclude-schema=_reeve", "-f", &path, url.trim()]);
+    pg_dump.args(["-Fc", "--exclude-schema=_reeve", "-f", &path, &url]);
     ensure!(pg_dump.status()?.success());
     // The live database has Reeve's ledger too, with the other channel's numbers.
-    for (slug, from) in [("from-file", path.as_str()), ("from-url", url.trim())] {
+    for (slug, from) in [("from-file", path.as_str()), ("from-url", url.as_str())] {
         late.expect(&import(slug, "late", from), 0, &[])?;
         late.expect(&format!("tenant migrate {slug}"), 0, &[])?;
         late.expect_sql(slug, RAN, "a b c").await?;

@@ -56,7 +56,7 @@ measure() {
         pids+=($!)
     done
     for pid in "${pids[@]}"; do wait "$pid" || return; done
-    awk '$1 == "tps" { sum += $3 } END { print sum }' "$dir"/run.*
+    awk '$1 == "tps" { sum += $3 } END { if (!sum) exit 1; print sum }' "$dir"/run.* || { cat "$dir"/run.* >&2 && return 1; }
     rm "$dir"/run.*
 }
 

@@ -23,20 +23,20 @@ type Series<T> = (&'static str, &'static str, fn(&T) -> Option<f64>);
 const DISKS: [Series<Disk>; 4] = [
     (
         "agent_disk_size_bytes",
-        "Size of the file system of PostgreSQL's data, its WAL or a folder store",
+        "Size of a disk: the file system of PostgreSQL's data, its WAL or a folder store",
         |disk| Some(disk.size_bytes as f64),
     ),
-    ("agent_disk_free_bytes", "Free space on it", |disk| {
+    ("agent_disk_free_bytes", "Free space on a disk", |disk| {
         Some(disk.free_bytes as f64)
     }),
     (
         "agent_disk_min_free_bytes",
-        "Free space below which it counts as low",
+        "Free space below which a disk counts as low",
         |disk| Some(disk.min_free_bytes as f64),
     ),
     (
         "agent_disk_full_in_seconds",
-        "Time until it is full at the rate of the last hour; absent while it is not filling",
+        "Time until a disk is full at the rate of the last hour; absent while it is not filling",
         |disk| disk.full_in_s.map(|seconds| seconds as f64),
     ),
 ];

@@ -25,12 +25,12 @@ const SESSIONS: &str = "
         CASE WHEN usename IS NULL OR left(usename, 14) = datname THEN coalesce(query, '') ELSE '' END, count(*) OVER ()
     FROM s ORDER BY pid IN (SELECT unnest(blockers) FROM s) DESC, blockers = '{}', xact_start NULLS LAST, pid LIMIT 200";
 
-/// The two logins run the same statements in turn, so their rows are added up.
+/// Of the tenant's services. Its two logins run the same statements in turn, so their rows are added up.
 const STATEMENTS: &str = "
     SELECT coalesce(left(min(s.query), 8000), ''), sum(s.calls)::bigint, sum(s.total_exec_time), max(s.max_exec_time),
         sum(s.rows)::bigint
     FROM public.pg_stat_statements s JOIN pg_database d ON d.oid = s.dbid JOIN pg_roles r ON r.oid = s.userid
-    WHERE d.datname = $1 AND left(r.rolname, 14) = d.datname AND s.calls > 0
+    WHERE d.datname = $1 AND r.rolname IN ($1 || '_a', $1 || '_b') AND s.calls > 0
     GROUP BY s.queryid ORDER BY 3 DESC LIMIT 20";
 const IS_READY: &str = "SELECT current_setting('shared_preload_libraries') ~ 'pg_stat_statements', \
     EXISTS (SELECT FROM pg_extension WHERE extname = 'pg_stat_statements')";

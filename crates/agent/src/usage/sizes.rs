@@ -31,6 +31,10 @@ struct Measured {
 impl Sizes {
     /// Measures the databases that are most overdue, and adds all known sizes to the sample.
     pub(super) async fn fill(&mut self, host: &Instance, sample: &mut Sample) {
+        // A round in which PostgreSQL did not answer must not make it forget every size.
+        if sample.report.connection_limit == 0 {
+            return;
+        }
         let now = Instant::now();
         let is_same = |id: &TenantId, oid| sample.databases.get(id).is_some_and(|is| is.oid == oid);
         self.0.retain(|id, measured| is_same(id, measured.database.oid));

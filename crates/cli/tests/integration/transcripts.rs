@@ -122,11 +122,8 @@ impl Shell {
                 "${1}<n>",
             ),
             // The disk is shared, so it may or may not be filling.
-            (r"(?m)(ok +<size> +<size>) +<length>$", "$1"),
-            (
-                r#"("size_bytes": )\d+(,\s+"free_bytes": )\d+(,\s+"full_in_s": )\w+"#,
-                "${1}<n>${2}<n>${3}<n>",
-            ),
+            (r"(?m)(ok +<size> +<size>) +<length>$", "$1  -"),
+            (r#"("(?:size_bytes|free_bytes|full_in_s)": )\w+"#, "${1}<n>"),
             (r"(revision|changed at|index|term|xid age)(\s+)\d+", "$1$2<n>"),
         ] {
             masks.push((Regex::new(pattern)?, name));

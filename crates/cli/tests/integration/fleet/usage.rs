@@ -40,6 +40,14 @@ async fn sqlstate(pool: &PgPool, sql: &str) -> Result<String> {
     }
 }
 
+/// Waits for this output: the figures are missing for a moment after the leader has changed.
+async fn shows(case: &Channel<'_>, command: &str, texts: &[&str]) -> Result<String> {
+    until(command, TIMEOUT, async || {
+        case.expect(command, 0, texts).map(Some)
+    })
+    .await
+}
+
 fn has_alert(alerts: &Value, kind: &str) -> bool {
     alerts.to_string().contains(&format!("\"{kind}\""))
 }
@@ -68,7 +76,7 @@ async fn sessions(case: &Channel<'_>) -> Result<()> {
             && top["total"] == 2
     })
     .await?;
-    case.expect("top --limit 1", 0, &["busy vn-1", "1 of 2 tenants"])?;
+    shows(case, "top --limit 1", &["busy vn-1", "1 of 2 tenants"]).await?;
     case.expect("top --region eu", 0, &["no tenant"])?;
     case.expect("top --region mars", 3, &["mars"])?;
 
@@ -78,7 +86,7 @@ async fn sessions(case: &Channel<'_>) -> Result<()> {
         "UPDATE patient SET name = ?",
         "INSERT INTO patient (name) VALUES ($1)",
     ];
-    let shown = case.expect("tenant activity busy", 0, &texts)?.to_lowercase();
+    let shown = shows(case, "tenant activity busy", &texts).await?.to_lowercase();
     ensure!(
         !shown.contains("secret") && !shown.contains("only_of_quiet"),
         "{shown}"
@@ -135,15 +143,30 @@ async fn quota(case: &Channel<'_>) -> Result<()> {
     let grow = "INSERT INTO patient (name) SELECT repeat('x', 1000) FROM generate_series(1, 6000); \
         INSERT INTO visit VALUES (1)";
     case.expect("tenant set busy --on-quota block", 2, &["needs a quota"])?;
-    let set = "tenant set busy --quota 12MB --on-quota block --connections 70";
-    case.expect(set, 0, &["12.0 MiB, then no growth"])?;
+    case.expect(
+        "tenant set busy --quota 12MB --connections 70",
+        0,
+        &["12.0 MiB, then an alert"],
+    )?;
     sqlx::raw_sql(grow).execute(&pool).await?;
+    case.eventually("alert ls", |alerts| has_alert(alerts, "QuotaReached"))
+        .await?;
+    ensure!(sqlstate(&pool, "INSERT INTO visit VALUES (2)").await?.is_empty());
+    // A new leader knows the size only from the agent's next report.
+    until("a refusal", TIMEOUT, async || {
+        let block = "tenant set busy --on-quota block --dry-run";
+        case.expect(block, 2, &["already", "--force"]).map(Some)
+    })
+    .await?;
+    case.expect(
+        "tenant set busy --on-quota block --force",
+        0,
+        &["12.0 MiB, then no growth"],
+    )?;
     case.eventually("top --sort size", |top| {
         top["tenants"][0]["growth_blocked"] == true
     })
     .await?;
-    case.eventually("alert ls", |alerts| has_alert(alerts, "QuotaReached"))
-        .await?;
     for (sql, expected) in [
         ("INSERT INTO visit VALUES (2)", "53400"),
         ("UPDATE patient SET name = 'y'", "53400"),
@@ -160,7 +183,6 @@ async fn quota(case: &Channel<'_>) -> Result<()> {
     );
     let limits = "SELECT string_agg(rolconnlimit::text, ' ') FROM pg_roles WHERE rolname ~ (current_database() || '_[ab]')";
     case.expect_sql("busy", limits, "70 70").await?;
-    case.expect("tenant set busy --quota 10MB", 2, &["already", "--force"])?;
     // The triggers are no finding, no drift, and not in a backup.
     for command in [
         "isolation scan busy",
@@ -209,11 +231,12 @@ async fn disks(case: &Channel<'_>) -> Result<()> {
         group["disks"][2]["free_bytes"].as_u64() > Some(0)
     })
     .await?;
-    case.expect(
+    shows(
+        case,
         "group get vn-1",
-        0,
         &["vn-1 data ok", "vn-1 wal ok", "vn-1 store vn ok"],
-    )?;
+    )
+    .await?;
 
     // No disk has a petabyte free.
     let agent = case.fleet.primary("vn-1").await?;
@@ -222,11 +245,12 @@ async fn disks(case: &Channel<'_>) -> Result<()> {
     agent.start()?;
     case.eventually("group get vn-1", |group| group["shortage"].is_string())
         .await?;
-    case.expect(
+    shows(
+        case,
         "group get vn-1",
-        0,
         &["vn-1 data critical", "gets no new tenants"],
-    )?;
+    )
+    .await?;
     let (code, output) = case
         .admin
         .code_and_output("tenant create more --region vn --channel shop")?;

@@ -20,8 +20,9 @@ const SEGMENT_BYTES: i64 = 16 << 20;
 const CHUNK_BYTES: i64 = 256 << 10;
 const POLL_MIN: Duration = Duration::from_millis(2);
 const POLL_MAX: Duration = Duration::from_millis(50);
-/// Longer than the registry waits before it cancels a switchover.
 const STALL_MAX: Duration = Duration::from_secs(20);
+/// Longer than the registry waits before it cancels a switchover.
+const TARGET_STALL_MAX: Duration = Duration::from_secs(60);
 /// A connection that ends after such a stall has timed out. One that ends sooner was closed by a standby that stops.
 const TIMED_OUT_MS: u64 = 3_500;
 /// How long the registry gets to add a standby that has caught up to the quorum, without which it is not elected.
@@ -31,21 +32,24 @@ const OTHERS_WAIT: Duration = Duration::from_millis(300);
 
 const FLUSHED: &str = "SELECT (pg_current_wal_flush_lsn() - '0/0')::int8";
 const FILL: &str = "SELECT pg_logical_emit_message(true, 'reeve', repeat(' ', $1::int4))::text";
-const SENDERS: &str = "SELECT application_name, pid, coalesce(flush_lsn - '0/0', 0)::int8 \
+const SENDERS: &str = "SELECT application_name, pid, coalesce(flush_lsn - '0/0', 0)::int8, \
+    coalesce(write_lsn - '0/0', 0)::int8 \
     FROM pg_stat_replication WHERE usename = $1 AND state IN ('catchup', 'streaming')";
 
-/// A standby's name, the process that sends it WAL, and how much it has flushed.
-type Sender = (String, i32, i64);
+/// A standby's name, the process that sends it WAL, how much it has flushed, and where it last wrote.
+type Sender = (String, i32, i64, i64);
 
 /// The standbys of which one is to take over.
 struct Successors {
     standbys: BTreeMap<String, Progress>,
     advanced_at: Instant,
+    stall_max: Duration,
 }
 
 #[derive(Default)]
 struct Progress {
-    flushed: i64,
+    /// After a reconnection a standby receives its segment again from the start, which only this position shows.
+    written: i64,
     /// It is waited for while it is not connected.
     may_return: bool,
 }
@@ -56,7 +60,7 @@ impl Member {
     pub(super) async fn prepare_shutdown(&self, target: &str) {
         match self.send_wal_ahead(target).await {
             Ok(senders) => {
-                self.memory.lock().awaited_senders = senders.iter().map(|(_, pid, _)| *pid).collect()
+                self.memory.lock().awaited_senders = senders.iter().map(|(_, pid, ..)| *pid).collect()
             }
             Err(error) => warn!(%error, "the standbys may not have caught up before the shutdown"),
         }
@@ -141,12 +145,16 @@ impl Member {
                 let mut standbys = report.standbys.iter();
                 standbys.any(|standby| standby.name == name && standby.stalled_ms >= TIMED_OUT_MS)
             });
-            connected.retain(|(name, _, flushed)| *flushed >= lsn && successors.standbys.contains_key(name));
+            connected
+                .retain(|(name, _, flushed, _)| *flushed >= lsn && successors.standbys.contains_key(name));
             if !connected.is_empty() || successors.standbys.is_empty() {
                 return Ok(connected);
             }
-            if successors.advanced_at.elapsed() > STALL_MAX {
-                let why = format!("no standby has received WAL for {} s", STALL_MAX.as_secs());
+            if successors.advanced_at.elapsed() > successors.stall_max {
+                let why = format!(
+                    "no standby has received WAL for {} s",
+                    successors.stall_max.as_secs()
+                );
                 return Err(Error::retry("STANDBY_BEHIND", why));
             }
             sleep((began.elapsed() / 8).clamp(POLL_MIN, POLL_MAX)).await;
@@ -172,18 +180,23 @@ impl Successors {
         Successors {
             standbys: names.into_iter().map(|name| (name, progress())).collect(),
             advanced_at: Instant::now(),
+            stall_max: if target.is_empty() {
+                STALL_MAX
+            } else {
+                TARGET_STALL_MAX
+            },
         }
     }
 
     /// Records progress, and drops the standbys that have stopped.
     fn note(&mut self, connected: &[Sender], has_stalled: impl Fn(&str) -> bool) {
         self.standbys.retain(|name, progress| {
-            let Some((.., flushed)) = connected.iter().find(|sender| sender.0 == *name) else {
+            let Some((.., written)) = connected.iter().find(|sender| sender.0 == *name) else {
                 progress.may_return |= has_stalled(name);
                 return progress.may_return;
             };
-            if *flushed > progress.flushed {
-                (progress.flushed, self.advanced_at) = (*flushed, Instant::now());
+            if *written != progress.written && *written > 0 {
+                (progress.written, self.advanced_at) = (*written, Instant::now());
             }
             true
         });
@@ -206,8 +219,12 @@ mod tests {
 
     #[test]
     fn a_standby_is_waited_for_after_a_timeout_but_not_after_its_own_shutdown() {
-        let senders =
-            |names: &str| -> Vec<Sender> { names.split_whitespace().map(|n| (n.to_owned(), 1, 5)).collect() };
+        let senders = |names: &str| -> Vec<Sender> {
+            names
+                .split_whitespace()
+                .map(|n| (n.to_owned(), 1, 5, 5))
+                .collect()
+        };
         // The target, the quorum, who is connected at first and later, who has stalled, and who is still waited for.
         for (target, quorum, first, later, stalled, expected) in [
             ("b", "c", "c", "c", "", "b"),

@@ -13,8 +13,8 @@ use crate::values::Name;
 
 /// A standby that has been stalled for this long leaves the quorum and gets no readers.
 const STALLED_MAX_MS: u64 = 2_000;
-/// A switchover is cancelled when its target has not streamed for this long. The primary serves meanwhile.
-const TARGET_AWAY_MAX_MS: u64 = 15_000;
+/// A switchover is cancelled when its target has received no WAL for this long. The primary serves meanwhile.
+const TARGET_AWAY_MAX_MS: u64 = 30_000;
 /// A standby joins the quorum or gets readers only while it lags by less.
 pub(super) const CAUGHT_UP_BYTES: u64 = 16 << 20;
 /// A standby that lags by more loses its readers.
@@ -207,13 +207,12 @@ impl<'a> Planner<'a> {
 
     /// A target that is slow, or that reconnects after a stall, is waited for.
     fn is_target_lost(&self, target: &Name, primary: &Report) -> bool {
-        let is_standby = self.report(target).is_some_and(|r| r.role == Role::Standby);
-        let is_away = |status: &StandbyStatus| match is_standby {
-            true => status.stalled_ms >= TARGET_AWAY_MAX_MS,
-            false => is_stalled(status),
-        };
+        let is_catching_up = self.report(target).is_some_and(|report| {
+            report.role == Role::Standby && !report.is_unhealthy && report.quiet_ms < TARGET_AWAY_MAX_MS
+        });
         let status = primary.standbys.get(target);
-        status.is_some_and(|status| !status.streaming && is_away(status))
+        !is_catching_up
+            && status.is_some_and(|status| !status.streaming && status.stalled_ms >= TARGET_AWAY_MAX_MS)
     }
 
     fn can_replace_lost_primary(&self) -> Result<(), Blocker> {

@@ -55,9 +55,9 @@ fn the_quorum_follows_the_local_standbys_that_stream() {
         ("the primary confirms", |s| s.want("b").primary("a", "b"), "ConfirmQuorum"),
         ("it confirms an older one", |s| s.primary("a", "b c").want("b").want("b c"), "healthy"),
         ("a switchover waits for the primary", |s| s.switch_to("b").primary("a", "b c"), "healthy"),
-        ("its target is lost", |s| s.switch_to("b").primary("a", "c").stall("b", 2_000), "CancelSwitchover"),
-        ("its target stalls", |s| s.switch_to("b").primary("a", "c").standby("b", 1).stall("b", 9_000), "quorum c"),
-        ("for too long", |s| s.switch_to("b").primary("a", "c").standby("b", 1), "CancelSwitchover"),
+        ("its target is lost", |s| s.switch_to("b").primary("a", "c"), "CancelSwitchover"),
+        ("its target stalls", |s| s.switch_to("b").primary("a", "c").stall("b", 29_000), "quorum c"),
+        ("it catches up", |s| s.switch_to("b").primary("a", "c").standby("b", 1), "quorum c"),
         ("its target is slow", |s| s.switch_to("b").primary("a", "b c").stall("b", 60_000), "quorum c"),
         ("its primary has stopped", |s| s.switch_to("b").stopped("a"), "elect Switchover"),
     ]);

@@ -57,7 +57,7 @@ async fn a_failed_primary_is_replaced_and_rejoins_and_a_standby_is_cloned() -> R
         group.wait_failover(&primary).await.context(fault)?;
         group.fleet.restore_host(primary.name())?;
         group.fleet.set_replication_links(SLOW);
-        group.fleet.wait_replicated(GROUP).await.context(fault)?;
+        wait_rebuilt(&group).await.context(fault)?;
     }
 
     let standby = group.recover().await?.standbys[0].clone();
@@ -69,10 +69,7 @@ async fn a_failed_primary_is_replaced_and_rejoins_and_a_standby_is_cloned() -> R
         .wait_member(standby.name(), "to begin its clone", is_cloning)
         .await?;
     stall(&group).await;
-    until("the clone", 5 * TIMEOUT, async || {
-        group.fleet.wait_replicated(GROUP).await.map(|_| Some(()))
-    })
-    .await?;
+    wait_rebuilt(&group).await?;
     group.finish().await
 }
 
@@ -97,6 +94,14 @@ async fn a_lease_of_one_second_never_leaves_two_writers() -> Result<()> {
         .manage(Action::SetLease(Duration::from_secs(3).try_into()?))
         .await?;
     group.finish().await
+}
+
+/// A rewind or a clone takes minutes over this link.
+async fn wait_rebuilt(group: &LoadedGroup) -> Result<()> {
+    until("all standbys to stream", 5 * TIMEOUT, async || {
+        group.fleet.wait_replicated(GROUP).await.map(|_| Some(()))
+    })
+    .await
 }
 
 async fn set_durability(group: &LoadedGroup, durability: Durability) -> Result<()> {

@@ -1,21 +1,18 @@
 //! Finds a group's newest member after a restore of the registry, which may have forgotten failovers.
 //!
 //! The restore marks each group with [`Quorum::unknown`]. The mark goes when a running primary confirms its quorum, or when
-//! an election among enough members has ended.
+//! an election has ended. That needs every member: since the backup, any one of them may have written alone.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use super::plan::Planner;
 use super::{
-    Blocker, Cause, Decision, Durability, Election, LEASE_EXPIRED_MS, Lsn, Phase, Position, Quorum,
-    Replication, Report, Role, Transition,
+    Blocker, Cause, Decision, Election, LEASE_EXPIRED_MS, Lsn, Phase, Position, Quorum, Replication, Report,
+    Role, Transition,
 };
 use crate::ids::Epoch;
 use crate::values::Name;
-
-/// How long an election waits for a member that it could do without.
-const LAST_MEMBER_WAIT_MS: u64 = 30_000;
 
 impl Quorum {
     /// Stands for the quorums that a restored registry has forgotten. No other quorum is both empty and synchronous.
@@ -66,7 +63,7 @@ impl<'a> Planner<'a> {
                 .get(name)
                 .is_some_and(|r| r.role != Role::Primary)
         });
-        if !(missing.is_empty() || self.can_do_without(&missing) && self.has_no_writer()) {
+        if !missing.is_empty() {
             return Some(Decision::Wait(Blocker::Restored(missing)));
         }
         Some(Decision::Commit(Transition::Elect(Election {
@@ -100,19 +97,8 @@ impl<'a> Planner<'a> {
         let Some((name, position)) = best else {
             return Err(Blocker::Restored(missing));
         };
-        let waited_ms = self.now.millis_since(election.began);
-        let is_safe = if missing.is_empty() {
-            true
-        } else if is_forced {
-            waited_ms >= LEASE_EXPIRED_MS && self.has_no_writer()
-        } else {
-            // A standby takes a new epoch before it has caught up, so the epoch alone does not prove that it has every commit.
-            let is_longest = present().all(|(_, other)| other.lsn <= position.lsn);
-            self.can_do_without(&missing)
-                && self.has_no_writer()
-                && waited_ms >= LAST_MEMBER_WAIT_MS
-                && (is_longest && is_local(name) && is_eligible(name))
-        };
+        let has_waited = self.now.millis_since(election.began) >= LEASE_EXPIRED_MS;
+        let is_safe = missing.is_empty() || (is_forced && has_waited && self.has_no_writer());
         match is_safe {
             true => Ok((name, position.lsn)),
             false if is_forced => Err(Blocker::LeaseValid),
@@ -131,19 +117,6 @@ impl<'a> Planner<'a> {
         self.missing(|name| {
             !replication.is_restored() || wal_epoch(name) == wal_epoch(candidate) || is_marked(name)
         })
-    }
-
-    /// In a strict group every acknowledged commit is on two members, so one may be absent.
-    fn can_do_without(&self, missing: &BTreeSet<Name>) -> bool {
-        let replication = self.replication;
-        let is_copied = |name: &Name| {
-            replication.durability_for(name) == Durability::Strict && replication.has_local_standby(name)
-        };
-        let was_synchronous = replication
-            .quorums
-            .last()
-            .is_some_and(|quorum| quorum.synchronous);
-        missing.len() == 1 && was_synchronous && missing.iter().all(is_copied)
     }
 
     /// Whether every lease of an absent member has expired.

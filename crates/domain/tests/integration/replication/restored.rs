@@ -40,7 +40,7 @@ impl Scenario {
 }
 
 #[test]
-fn the_election_begins_when_enough_members_are_back_in_whatever_order() {
+fn the_election_begins_when_all_members_are_back_in_whatever_order() {
     let members = ["a", "b", "c", "r"];
     for first in 0..members.len() {
         let mut scenario = restored();
@@ -55,10 +55,9 @@ fn the_election_begins_when_enough_members_are_back_in_whatever_order() {
     #[rustfmt::skip]
     check(restored, &[
         ("only the former primary", |s| s.stopped("a").expire(), "waits for b c r"),
-        ("a strict group can do without one", |s| s.without_b().expire(), "elect PrimaryStopped"),
-        ("which may still be the primary", |s| s.without_b().standby("c", 8).expire(), "waits for b"),
-        ("one that could write alone is needed", |s| s.stopped("a").stopped("b").stopped("c").expire(), "waits for r"),
-        ("as in a group that is not strict", |s| s.durability(Durability::Available).without_b().expire(), "waits for b"),
+        ("a strict group may have changed its durability", |s| s.without_b().expire(), "waits for b"),
+        ("a member in another region", |s| s.stopped("a").stopped("b").stopped("c").expire(), "waits for r"),
+        ("a group that is not strict", |s| s.durability(Durability::Available).without_b().expire(), "waits for b"),
         ("the primary still runs", |s| s.primary("a", "b c r"), "ConfirmQuorum"),
         (
             "the backup was taken during an election",
@@ -80,11 +79,7 @@ fn the_member_with_the_newest_epoch_is_promoted_however_long_a_stale_wal_is() {
         ("a failover", |s| s.without_b().holds("a", 1, 99).holds("b", 2, 9), "distrust a"),
         ("then", |s| s.without_b().holds("a", 1, 99).holds("b", 2, 9).commit(), "promote b with c"),
         ("a pause favours no old primary", |s| s.pause(600_000).without_b().holds("b", 2, 9).commit(), "promote b with c"),
-        ("the last member gets time", |s| s.without_b(), "waits for b"),
-        ("but not for ever", |s| s.without_b().wait(30_000), "distrust a b"),
-        ("and then", |s| s.without_b().wait(30_000).commit(), "promote c with async "),
-        ("the newest epoch has not caught up", |s| s.without_b().holds("a", 1, 9).wait(30_000), "waits for b"),
-        ("only another region has it all", |s| s.without_b().holds("r", 2, 9).wait(30_000), "waits for b"),
+        ("one is absent", |s| s.without_b().wait(600_000), "waits for b"),
         ("two are absent", |s| s.without_b().silent("c").wait(600_000), "waits for b c"),
         ("a person accepts the loss", |s| s.must(failover(None, true)).holds("a", 1, 5), "LeaseValid"),
         ("after a lease", |s| s.must(failover(None, true)).holds("a", 1, 5).expire().commit(), "promote a with async "),
@@ -94,12 +89,17 @@ fn the_member_with_the_newest_epoch_is_promoted_however_long_a_stale_wal_is() {
 #[test]
 fn members_that_may_hold_another_promotion_are_cloned_again() {
     let mut scenario = electing();
-    scenario.without_b().wait(30_000).commit().commit();
+    scenario
+        .must(failover(None, true))
+        .without_b()
+        .expire()
+        .commit()
+        .commit();
     scenario.apply(Transition::Open { timeline: 3 });
     let replication = &scenario.replication;
     assert!(!replication.is_restored());
     let abandoned = ["a", "b", "r"].map(|member| replication.abandoned_epochs_of(&name(member)));
-    assert_eq!(abandoned, [vec![Epoch(1_000)], vec![Epoch(1_000)], Vec::new()]);
+    assert_eq!(abandoned, [vec![Epoch(1_001)], vec![Epoch(1_001)], Vec::new()]);
 }
 
 #[test]

@@ -101,21 +101,37 @@ fn by_drizzle_names<'a>(rows: &[Row], files: impl Iterator<Item = &'a Migration>
             history::drizzle_hash(file),
         )
     };
-    let mut files: Vec<_> = files.map(describe).collect();
+    let files: Vec<_> = files.map(describe).collect();
+    // Drizzle takes no lock and its table has no unique key, so two processes can both record a file.
+    let mut seen = BTreeSet::new();
+    let rows: Vec<&Row> = rows
+        .iter()
+        .filter(|row| seen.insert((&row.key, &row.checksum)))
+        .collect();
     let mut names: Vec<Option<&String>> = vec![None; rows.len()];
-    for (by_time, by_hash) in [(true, true), (false, true), (true, false)] {
+    let mut taken = BTreeSet::new();
+    // The third pass is for a file that Drizzle ran again because it was given a later time.
+    for (by_time, by_hash, again) in [
+        (true, true, false),
+        (false, true, false),
+        (false, true, true),
+        (true, false, false),
+    ] {
         for (row, name) in rows.iter().zip(&mut names).filter(|(_, name)| name.is_none()) {
-            let found = files.iter().position(|(_, time, hash)| {
-                (!by_time || time.as_ref() == Some(&row.key)) && (!by_hash || *hash == row.checksum)
+            let found = files.iter().find(|(file, time, hash)| {
+                (again || !taken.contains(file))
+                    && (!by_time || time.as_ref() == Some(&row.key))
+                    && (!by_hash || *hash == row.checksum)
             });
-            *name = found.map(|index| files.remove(index).0);
+            *name = found.map(|(file, ..)| *file);
+            taken.extend(*name);
         }
     }
     let named = |(row, name): (&Row, Option<&String>)| Row {
         key: name.unwrap_or(&row.key).clone(),
         ..row.clone()
     };
-    rows.iter().zip(names).map(named).collect()
+    rows.into_iter().zip(names).map(named).collect()
 }
 
 fn read(

@@ -126,6 +126,10 @@ fn a_drizzle_row_is_matched_by_its_hash_or_its_time() {
         // One row that was added by hand marks everything before it as applied, as it does for Drizzle.
         (format!("20:applied:{c}"), "[1, 2, 3]"),
         ("10 99".to_owned(), "it has 99, which"),
+        // Two processes recorded the same file. The second row does not stand for b, which has the same time.
+        (format!("10 10 20:applied:{c} 20:applied:{c}"), "[1, 3]"),
+        // It ran again after it was given a later time.
+        (format!("10 15:applied:{c} 20:applied:{c}"), "[1, 3]"),
     ];
     for (history, expected) in cases {
         let found = applied::versions(Layout::Drizzle, &rows(&history), &versions, None);

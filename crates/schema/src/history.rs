@@ -121,10 +121,11 @@ pub fn record(setup: &Setup, migration: &Migration, took: Duration) -> Option<St
                 i64::try_from(took.as_nanos()).unwrap_or(i64::MAX),
             )
         }
+        // A file that was merged late must not lower the row, or golang-migrate would run the later files again.
         Layout::GolangMigrate => format!(
-            "DELETE FROM {table}; \
-             INSERT INTO {table} (version, dirty) VALUES ({}, false)",
-            number_and_title(name)?.0,
+            "DELETE FROM {table} WHERE version <= {version} OR dirty; \
+             INSERT INTO {table} (version, dirty) SELECT {version}, false WHERE NOT EXISTS (SELECT FROM {table})",
+            version = number_and_title(name)?.0,
         ),
         Layout::Dbmate => format!(
             "INSERT INTO {table} (version) VALUES ('{}') ON CONFLICT DO NOTHING",
@@ -173,9 +174,13 @@ pub fn remove(setup: &Setup, migration: &Migration, previous: Option<&Migration>
             drizzle_hash(migration)
         ),
         Layout::Diesel | Layout::Supabase => format!("version = {}", literal(&key(setup.layout, migration)?)),
-        // Its table holds the current version only.
+        // Its table holds the highest version only.
         Layout::GolangMigrate => match previous {
-            Some(previous) => return record(setup, previous, Duration::ZERO),
+            Some(previous) => format!(
+                "version <= {}; {}",
+                number_and_title(name)?.0,
+                record(setup, previous, Duration::ZERO)?
+            ),
             None => "true".to_owned(),
         },
         Layout::Numbered | Layout::Dump | Layout::Manifest => return None,

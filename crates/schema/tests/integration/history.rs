@@ -52,7 +52,7 @@ fn each_tool_gets_its_own_values_and_checksum() {
             Kind::Version,
             "000007_a",
             "",
-            "VALUES (7, false)",
+            "SELECT 7, false WHERE NOT EXISTS",
         ),
         (
             Layout::Dbmate,
@@ -76,6 +76,18 @@ fn each_tool_gets_its_own_values_and_checksum() {
         let table = format!("public.{} ", layout.history_table().unwrap());
         assert!(record.contains(&table) && history::create_table(&layout.into()).unwrap().contains(&table));
     }
+}
+
+#[test]
+fn only_a_rollback_of_its_version_lowers_the_row_of_golang_migrate() {
+    let folder = read(&[("1_a.up.sql", "SELECT 1;"), ("2_b.up.sql", "SELECT 2;")]).unwrap();
+    let (setup, first) = (Layout::GolangMigrate.into(), &folder.versions[0]);
+    let record = history::record(&setup, first, TOOK).unwrap();
+    assert!(record.contains("WHERE version <= 1 OR dirty;"), "{record}");
+    assert_eq!(
+        history::remove(&setup, &folder.versions[1], Some(first)).unwrap(),
+        format!("DELETE FROM public.schema_migrations WHERE version <= 2; {record}")
+    );
 }
 
 #[test]

@@ -211,6 +211,13 @@ pub(super) fn numbered(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> 
             );
             continue;
         }
+        if layout == Layout::Supabase && is_old_supabase_init(entry, entries) {
+            plan.ignore(
+                entry,
+                "Supabase skips a first file named init from before 9 December 2021; rename it to run it",
+            );
+            continue;
+        }
         let half = |direction: &str| {
             let separators: &[char] = if layout == Layout::Numbered {
                 &['.', '_', '-']
@@ -240,6 +247,15 @@ pub(super) fn numbered(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> 
         plan.files.sort_by(|a, b| a.up.path.cmp(&b.up.path));
     }
     problems.finish()
+}
+
+/// Supabase neither runs nor records such a file, so an imported database would seem to lack it.
+fn is_old_supabase_init(entry: &Entry, entries: &[Entry]) -> bool {
+    let time = leading_digits(&entry.path);
+    time.len() == 14
+        && time < "20211209000000"
+        && entry.path.strip_prefix(time) == Some("_init.sql")
+        && entries.iter().all(|other| other.path >= entry.path)
 }
 
 pub(super) fn dump(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> {

@@ -157,6 +157,23 @@ fn diesel_orders_by_version_without_dashes() {
 }
 
 #[test]
+fn supabase_skips_an_old_first_file_named_init() {
+    let options = Options {
+        layout: Some(Layout::Supabase),
+        ..Options::default()
+    };
+    for (init, other, runs) in [
+        ("20211208000000_init.sql", "20220101000000_a.sql", false),
+        ("20211209000000_init.sql", "20220101000000_a.sql", true),
+        ("20211208000000_init.sql", "20210101000000_a.sql", true),
+        ("20211208000000_initial.sql", "20220101000000_a.sql", true),
+    ] {
+        let folder = read_with(&[(init, SQL), (other, SQL)], &options).unwrap();
+        assert_eq!(folder.versions.len(), 1 + usize::from(runs), "{init}, {other}");
+    }
+}
+
+#[test]
 fn supabase_skips_privileges_of_its_own_roles() {
     let sql = "create table t (); alter table t owner to \"postgres\"; grant all on table t to anon, service_role; \
                alter default privileges for role supabase_admin grant all on tables to anon; grant select on t to public";

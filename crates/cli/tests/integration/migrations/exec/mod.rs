@@ -6,7 +6,7 @@ mod tools;
 
 use std::process::{Child, Command, Output, Stdio};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use reeve_local::{Fleet, until};
 
 use super::fixture::{Channel, TIMEOUT};
@@ -15,9 +15,7 @@ use super::fixture::{Channel, TIMEOUT};
 async fn a_teams_own_tool_migrates_the_template_and_each_tenant() -> Result<()> {
     let builder = Fleet::builder().nodes(1).regions(["vn", "eu"]);
     let fleet = builder.direct().start().await?;
-    scripts::all(&fleet).await.context("scripts")?;
-    tools::django(&fleet).await.context("Django")?;
-    tools::typeorm(&fleet).await.context("TypeORM")?;
+    scripts::all(&fleet).await?;
     fleet.shutdown().await
 }
 

@@ -2,7 +2,7 @@
 
 use std::process::{Command, Stdio};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use reeve_local::Fleet;
 
 use super::super::fixture::Channel;
@@ -10,7 +10,16 @@ use super::check;
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 
-pub async fn django(fleet: &Fleet) -> Result<()> {
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn django_and_typeorm_migrate_old_tenants_and_serve_new_ones() -> Result<()> {
+    let builder = Fleet::builder().nodes(1).regions(["vn", "eu"]);
+    let fleet = builder.direct().start().await?;
+    django(&fleet).await.context("Django")?;
+    typeorm(&fleet).await.context("TypeORM")?;
+    fleet.shutdown().await
+}
+
+async fn django(fleet: &Fleet) -> Result<()> {
     let python = format!("{}/python/bin/python", libraries()?);
     let migrate = [
         python.as_str(),
@@ -51,7 +60,7 @@ pub async fn django(fleet: &Fleet) -> Result<()> {
     app.expect_sql("django-new", made_by_a_signal, "t").await
 }
 
-pub async fn typeorm(fleet: &Fleet) -> Result<()> {
+async fn typeorm(fleet: &Fleet) -> Result<()> {
     let modules = format!("{}/node_modules", libraries()?);
     let cli = format!("{modules}/typeorm/cli.js");
     let source = format!("{ROOT}/tests/interop/migrations/typeorm/data-source.js");

@@ -78,8 +78,9 @@ pub(super) fn verdict(rollout: &v1::Rollout) -> Result<(), Failure> {
                 _ => format!("{id} is paused"),
             };
             Failure::new(Exit::NeedsPerson, what, &rollout.detail).fix(format!(
-                "remove the cause, then run `reeve rollout exec {channel} --name {} -- COMMAND` again. If that changes \
-                 what the migrations build, abort a rollout that is still open, and use a new name",
+                "remove the cause, then run `reeve rollout exec {channel} --name {} -- COMMAND` again. To change or \
+                 withdraw a migration, abort the rollout if it is open, and use a new name. A database that has run \
+                 the migration keeps its changes, so also add one that undoes them where they exist",
                 rollout.to_version_name
             ))
         }

@@ -1,7 +1,7 @@
 //! The operation that builds a channel's template database for a new version.
 //!
-//! The template is a tenant that never becomes active, so it holds no customer's data. It is onboarded at the newest
-//! version, the caller's command migrates it, the caller receives its dump, and it is removed. New tenants on any
+//! The template is a tenant that never becomes active, so it holds no customer's data. It is onboarded like any new
+//! tenant, the caller's command migrates it, the caller receives its dump, and it is removed. New tenants on any
 //! group are loaded from that dump.
 
 use serde::{Deserialize, Serialize};

@@ -87,7 +87,7 @@ pub fn current(state: &State, name: &Name) -> u32 {
         .unwrap_or_else(|| newest(state, name))
 }
 
-/// What one tenant should have. A new tenant is onboarded at this version.
+/// What one tenant should have.
 pub fn wanted(state: &State, tenant: &Tenant) -> u32 {
     let name = &tenant.schema.channel;
     match (tenant.schema.target, rollout::open(state, name)) {
@@ -99,6 +99,11 @@ pub fn wanted(state: &State, tenant: &Tenant) -> u32 {
 
 /// The version to onboard a tenant at; 0 leaves a folder's newest to the agent.
 pub fn for_onboarding(state: &State, tenant: &Tenant) -> u32 {
+    // An open rollout's template may yet be withdrawn. That rollout migrates the new tenant like any other.
+    let base = schema::templates::base(state, &tenant.schema.channel);
+    if let Some(base) = base.filter(|_| tenant.schema.target == 0) {
+        return base;
+    }
     match state.schemas.contains_key(&tenant.schema.channel) {
         true => wanted(state, tenant),
         false => tenant.schema.target,

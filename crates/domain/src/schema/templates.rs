@@ -21,6 +21,14 @@ pub fn is_exec(state: &State, name: &Name) -> bool {
     state.schemas.get(name).is_some_and(|c| c.layout == LAYOUT)
 }
 
+/// The version that new tenants and the next template start from: the last one whose rollout was completed.
+/// None for a channel of SQL files, or without a version.
+pub(crate) fn base(state: &State, name: &Name) -> Option<u32> {
+    let channel = state.schemas.get(name).filter(|c| c.layout == LAYOUT)?;
+    let newest = channel.versions.len() as u32;
+    channel.current.or((newest > 0).then_some(newest))
+}
+
 /// Refuses what only a channel of SQL files can do.
 pub(crate) fn refuse_exec(state: &State, name: &Name) -> Result<(), Refusal> {
     let Some(channel) = state.schemas.get(name).filter(|c| c.layout == LAYOUT) else {
@@ -87,7 +95,7 @@ pub(crate) fn ensure(state: &mut State, at: Stamp, actor: &str, name: &Name) -> 
     Ok(())
 }
 
-/// Appends a version, and drops the dumps that are no longer needed.
+/// Appends a version, and drops the dumps that are no longer needed. The [`base`] stays.
 pub(crate) fn add(
     state: &mut State,
     at: Stamp,
@@ -105,9 +113,11 @@ pub(crate) fn add(
         return Err(Refusal::field("template.chunk_hashes", why));
     }
     ensure(state, at, actor, name)?;
+    let base = base(state, name);
     let tenants = state.tenants.values().filter(|t| t.schema.channel == *name);
     let in_use: BTreeSet<u32> = tenants
         .flat_map(|t| [t.schema.applied, t.schema.target])
+        .chain(base)
         .collect();
     let revision = state.revision.next();
     if let Some(channel) = state.schemas.get_mut(name).map(Arc::make_mut) {
@@ -123,7 +133,7 @@ pub(crate) fn add(
                 old.file.chunks.clear();
             }
         }
-        (channel.revision, channel.pushed_at, channel.current) = (revision, at, None);
+        (channel.revision, channel.pushed_at, channel.current) = (revision, at, base);
         channel.pushed_by = actor.to_owned();
     }
     chunk::update_references(state, at);

@@ -52,6 +52,8 @@ pub(in crate::migration) fn exec(
             &start.version,
             template.ok_or_else(missing)?,
         )?;
+    } else {
+        check_not_withdrawn(state, &start)?;
     }
     let mut rollout = match super::open(state, &channel).cloned() {
         Some(open) => resume(state, at, actor, &open, &start, skip_failed)?,
@@ -66,6 +68,21 @@ pub(in crate::migration) fn exec(
     rollout.jobs = Some(jobs);
     let id = rollout.id.clone();
     Ok((rollout.store(state), id))
+}
+
+/// An aborted version's template may hold a migration that the caller's code no longer has.
+fn check_not_withdrawn(state: &State, start: &Start) -> Result<(), Refusal> {
+    let is_aborted = |latest: &Rollout| {
+        latest.status == Status::Aborted && templates::base(state, &start.channel) != Some(latest.to)
+    };
+    if !super::latest(state, start.channel.as_str()).is_some_and(is_aborted) {
+        return Ok(());
+    }
+    let why = format!(
+        "the rollout of {} was aborted, so its template is not used again; name a new version",
+        start.version
+    );
+    Err(Refusal::field("version", why))
 }
 
 /// The caller takes the rollout over. Its tenants, waves and soak time stay.
@@ -94,6 +111,12 @@ fn resume(
 }
 
 impl Rollout {
+    /// Whether it has ended with failed tenants, and has migrated none.
+    pub(super) fn has_only_failures(&self) -> bool {
+        let waves = || self.totals.iter().flat_map(|totals| &totals.waves);
+        waves().any(|wave| wave.failed > 0) && waves().all(|wave| wave.done == 0)
+    }
+
     /// No tenant has failed, but none can be migrated until the command is run again.
     pub(super) fn lost_its_runner(&mut self, operation: &Operation, detail: &str) {
         if self.status == Status::Running && operation.actor == self.actor {

@@ -175,8 +175,12 @@ impl Rollout {
 
     /// Makes its version the one that the channel's tenants should have from now on.
     fn set_current(&self, state: &mut State) {
+        let is_decisive = match crate::schema::templates::is_exec(state, &self.channel) {
+            true => !self.has_only_failures(),
+            false => self.selection.is_everything(),
+        };
         let channel = state.schemas.get_mut(&self.channel);
-        if let Some(channel) = channel.filter(|_| self.selection.is_everything()) {
+        if let Some(channel) = channel.filter(|_| is_decisive) {
             let current = Some(self.version()).filter(|version| *version as usize != channel.versions.len());
             if channel.current != current {
                 Arc::make_mut(channel).current = current;

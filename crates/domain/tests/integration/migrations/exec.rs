@@ -3,8 +3,9 @@
 use reeve_domain::ids::RolloutId;
 use reeve_domain::migration::Order;
 use reeve_domain::migration::migrate::{self, LockLimits};
-use reeve_domain::migration::rollout::{Action, Exec, NO_RUNNER, Start, Status};
+use reeve_domain::migration::rollout::{Action, Budget, Exec, NO_RUNNER, Start, Status};
 use reeve_domain::migration::template::{Build, Template};
+use reeve_domain::migration::versions::for_onboarding;
 use reeve_domain::operation::{self, Goal, Outcome, Report};
 use reeve_domain::{Applied, Command, OperationId, TenantId};
 
@@ -203,6 +204,59 @@ fn a_failed_command_counts_against_the_budget_and_can_be_skipped() {
     .unwrap();
     run_to_end(&mut world);
     assert_eq!(versions(&world), [7, 7, 7]);
+}
+
+/// The version that a tenant created now would be loaded at.
+fn for_new_tenants(world: &TestCluster) -> u32 {
+    for_onboarding(&world.state, &world.state.tenants[&tenant(3)])
+}
+
+#[test]
+fn an_aborted_version_serves_neither_new_tenants_nor_the_next_template() {
+    for migrated in [0, 1] {
+        let mut world = with_tenants();
+        let one_job = Exec {
+            jobs: 1,
+            ..order(7, "r7")
+        };
+        exec(&mut world, one_job).outcome.unwrap();
+        for _ in 0..migrated {
+            let started = round(&mut world);
+            succeed(&mut world, &started[0]);
+        }
+        assert_eq!(for_new_tenants(&world), 6);
+        manage(&mut world, Action::Abort).outcome.unwrap();
+        assert_eq!(for_new_tenants(&world), 6);
+        assert!(refusal(exec(&mut world, order(8, "r7"))).contains("was aborted"));
+
+        world
+            .say(Command::Migration(build(&world, 50, "r8")))
+            .outcome
+            .unwrap();
+        assert_eq!(for_onboarding(&world.state, &world.state.tenants[&tenant(50)]), 6);
+        while world.report(&world.operation(50), Outcome::Done).is_some() {}
+        exec(&mut world, order(8, "r8")).outcome.unwrap();
+        run_to_end(&mut world);
+        assert_eq!((versions(&world), for_new_tenants(&world)), (vec![8, 8, 8], 8));
+    }
+}
+
+#[test]
+fn a_version_that_failed_in_every_tenant_serves_new_ones_only_after_a_retry() {
+    let mut world = with_tenants();
+    let mut tolerant = order(7, "r7");
+    tolerant.start.max_failures = Budget::Percent(100);
+    exec(&mut world, tolerant).outcome.unwrap();
+    for started in round(&mut world) {
+        let failing = holder(&world, &started);
+        fail_with(&mut world, &failing, "COMMAND_FAILED");
+    }
+    run_to_end(&mut world);
+    assert_eq!((versions(&world), for_new_tenants(&world)), (vec![6, 6, 6], 6));
+
+    exec(&mut world, order(8, "r7")).outcome.unwrap();
+    run_to_end(&mut world);
+    assert_eq!(for_new_tenants(&world), 7);
 }
 
 #[test]

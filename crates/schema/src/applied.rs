@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::error::clip;
 use crate::squash::{Baseline, flyway_baseline};
 use crate::version_number::Version;
-use crate::{Layout, Migration, flyway, history};
+use crate::{Layout, Migration, flyway, history, namesakes};
 
 /// The name of Reeve's own table, without its schema.
 pub const LEDGER_TABLE: &str = "schema_migrations";
@@ -22,9 +22,13 @@ pub struct Row {
     pub state: String,
     /// Only where it decides something.
     pub checksum: String,
+    /// The description that the tool keeps next to a version's number, if it keeps one.
+    pub title: String,
+    /// Flyway's path of the file.
+    pub script: String,
 }
 
-/// Selects the [`Row`]s of `table`, as three columns of text. A later row overrides an earlier one of the same key.
+/// Selects the [`Row`]s of `table`, as five columns of text. A later row overrides an earlier one of the same key.
 pub fn query(layout: Layout, table: &str) -> Option<String> {
     let (key, state, checksum, rest) = match layout {
         // `prisma migrate resolve` marks a failed row as rolled back; with --applied it adds a finished one.
@@ -45,7 +49,7 @@ pub fn query(layout: Layout, table: &str) -> Option<String> {
         Layout::Sqlx => (
             "version",
             "CASE WHEN success THEN 'applied' ELSE 'failed' END",
-            "''",
+            "pg_catalog.encode(checksum, 'hex')",
             "ORDER BY version",
         ),
         Layout::GolangMigrate => (
@@ -68,9 +72,25 @@ pub fn query(layout: Layout, table: &str) -> Option<String> {
         ),
         Layout::Numbered | Layout::Dump | Layout::Manifest => return None,
     };
+    let (title, script) = match layout {
+        Layout::Flyway => ("description", "script"),
+        Layout::Sqlx => ("description", "''"),
+        // Older tables lack this column.
+        Layout::Supabase => ("pg_catalog.to_jsonb(reeve_row) ->> 'name'", "''"),
+        _ => ("''", "''"),
+    };
     let text = |value: &str, name: &str| format!("COALESCE(({value})::pg_catalog.text, '') AS reeve_{name}");
-    let columns = [text(key, "key"), text(state, "state"), text(checksum, "checksum")];
-    Some(format!("SELECT {} FROM {table} {rest}", columns.join(", ")))
+    let columns = [
+        text(key, "key"),
+        text(state, "state"),
+        text(checksum, "checksum"),
+        text(title, "title"),
+        text(script, "script"),
+    ];
+    Some(format!(
+        "SELECT {} FROM {table} AS reeve_row {rest}",
+        columns.join(", ")
+    ))
 }
 
 /// The numbers of the versions that the rows show as applied. The error says why they do not fit the channel.
@@ -156,6 +176,7 @@ fn read(
             names([&failed.key])
         ));
     }
+    reader.check_names(&rows, versions, baseline)?;
     let mut applied = reader.named(&rows)?;
     applied.extend(reader.below_baseline_rows(&rows)?);
     let first = versions.first().filter(|_| layout == Layout::Flyway);
@@ -176,14 +197,16 @@ fn read(
     Ok(applied)
 }
 
-/// Whether Flyway last ran a repeatable file with its present text.
+/// Whether Flyway last ran a repeatable file with its present text. An undo script since then may have dropped its objects.
 pub fn has_repeatable(rows: &[Row], repeatable: &Migration) -> bool {
     let Some(name) = flyway::Name::parse(&repeatable.name) else {
         return false;
     };
     let last = rows
         .iter()
-        .rfind(|row| row.state == "repeatable" && row.key == name.description);
+        .rev()
+        .take_while(|row| row.state != "undone")
+        .find(|row| row.state == "repeatable" && row.key == name.description);
     last.is_some_and(|row| row.checksum == flyway::checksum(&repeatable.file).to_string())
 }
 
@@ -217,6 +240,41 @@ impl Reader<'_> {
             .collect();
         last.reverse();
         last
+    }
+
+    /// Two branches may have used one number, and the channel's file would then never run.
+    fn check_names(
+        &self,
+        rows: &[&Row],
+        versions: &[Migration],
+        baseline: Option<&Baseline>,
+    ) -> Result<(), String> {
+        let numbers = self.numbers();
+        for (place, row) in rows.iter().filter(|row| row.state == "applied").enumerate() {
+            let Some(&number) = numbers.get(&self.identity(&row.key)) else {
+                continue;
+            };
+            let file = &versions[number as usize - 1];
+            let Some(other) = namesakes::other_name(self.layout, row, file) else {
+                continue;
+            };
+            // A squash often takes the number of a file that it replaces.
+            let is_squashed = number == 1 && (place > 0 || flyway_baseline(&file.name).is_some());
+            let is_of_baseline = self.baseline.as_ref().is_some_and(|(key, _)| *key == row.key)
+                && baseline
+                    .is_some_and(|one| namesakes::other_name(self.layout, row, &one.migration).is_none());
+            if !is_squashed && !is_of_baseline {
+                return Err(format!(
+                    "its version {} is {}, and the channel's is {name}. If they are different migrations, delete that \
+                     row from the source's history table and import again; the next migration then runs {name}. If \
+                     they are the same, put the channel's name into the row",
+                    names([&row.key]),
+                    names([other]),
+                    name = file.name
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// The versions that rows name, themselves or through the channel's baseline.
@@ -278,6 +336,15 @@ impl Reader<'_> {
                     "its version, {}, may be an early file or the baseline that replaced it",
                     names([key])
                 ));
+            }
+            // The baseline's file lacks a version that was merged after it.
+            let ran_file = |row: &&Row| {
+                row.key == *key
+                    && namesakes::flyway_script(row)
+                        .is_some_and(|name| name.prefix == flyway::Prefix::Baseline)
+            };
+            if rows.iter().any(ran_file) {
+                applied.clear();
             }
             applied.extend(versions.iter());
         }

@@ -13,6 +13,7 @@ mod folder;
 pub mod history;
 mod layout;
 mod migration;
+mod namesakes;
 mod notes;
 mod placeholders;
 mod sections;

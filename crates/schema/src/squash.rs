@@ -30,17 +30,30 @@ pub struct Squash<'a> {
 }
 
 /// A Flyway baseline is known by its name. In any other layout, `is_asked` says that the first file is one.
+///
+/// `stood_for` names the versions that the channel's `baseline` stands for.
 pub fn plan<'a>(
     folder: &'a Folder,
     versions: &[Stored<'_>],
     baseline: Option<Stored<'_>>,
+    stood_for: &[String],
     is_asked: bool,
 ) -> Result<Option<Squash<'a>>, Error> {
     let Some((first, rest)) = folder.versions.split_first().filter(|_| !versions.is_empty()) else {
         return Ok(None);
     };
     if folder.layout == Layout::Flyway && flyway_baseline(&first.name).is_some() {
-        return of_flyway(folder, versions);
+        let order = |name: &str| Name::parse(name).map(|name| name.order());
+        let is_pushed = baseline.is_some_and(|old| {
+            old.name == first.name
+                || (order(old.name) == order(&first.name) && first.file.matches(old.checksum))
+        });
+        let mut squash = of_flyway(folder, versions)?;
+        // A baseline does not contain a version that was merged after it, whatever that version's number.
+        if let Some(squash) = squash.as_mut().filter(|_| is_pushed) {
+            squash.stands_for = stood_for.to_vec();
+        }
+        return Ok(squash);
     }
     let is_first = |stored: &Stored<'_>| stored.name == first.name && first.file.matches(stored.checksum);
     if !is_asked || baseline.as_ref().is_some_and(is_first) {

@@ -124,6 +124,8 @@ async fn history(session: &mut PgConnection, channel: &Channel) -> Result<Vec<ap
             key: row.try_get(0)?,
             state: row.try_get(1)?,
             checksum: row.try_get(2)?,
+            title: row.try_get(3)?,
+            script: row.try_get(4)?,
         });
     }
     if history.is_empty() {

@@ -244,9 +244,12 @@ pub(crate) fn record_applied(migration: &Migration) -> String {
     )
 }
 
-/// SQL that removes a version that was rolled back.
+/// SQL that removes a version that was rolled back. Its down script may have dropped what repeatable files made, so
+/// they all become pending.
 pub(super) fn remove(version: u32) -> String {
-    format!("DELETE FROM _reeve.schema_migrations WHERE kind = 'version' AND number = {version}")
+    format!(
+        "DELETE FROM _reeve.schema_migrations WHERE kind = 'repeatable' OR (kind = 'version' AND number = {version})"
+    )
 }
 
 /// SQL that dates a version from the start of its file, as it is for a file that runs in one transaction.

@@ -167,7 +167,7 @@ async fn confirm_rollback(session: &Session, target: &Target, asks: bool) -> Res
         "The tenants of {} go back to the versions they had before {}",
         planned.channel, planned.id
     );
-    schema::way_back::confirm(session, &heading, &scripts, asks, STAYS)?;
+    schema::way_back::confirm(session, &versions, &heading, &scripts, asks, STAYS)?;
     Ok(planned.id)
 }
 

@@ -54,7 +54,13 @@ impl HistoryArgs {
         }
         let versions: Vec<Stored<'_>> = channel.versions.iter().map(stored).collect();
         let baseline = channel.baseline.as_ref().map(stored);
-        let squash = squash::plan(folder, &versions, baseline, self.squash);
+        let squash = squash::plan(
+            folder,
+            &versions,
+            baseline,
+            &channel.baseline_versions,
+            self.squash,
+        );
         let squash =
             squash.map_err(|error| Failure::usage("the folder cannot be squashed", error.to_string()))?;
         let files = match &squash {
@@ -91,6 +97,32 @@ impl HistoryArgs {
             squash,
             out_of_order,
         })
+    }
+
+    /// What the push leaves out or takes away, although its user may not expect that.
+    pub(super) fn warnings(&self, folder: &Folder, channel: &v1::SchemaChannel) -> Vec<String> {
+        let mut warnings = Vec::new();
+        let names = channel.repeatables.iter().map(|old| old.name.as_str());
+        let removed: Vec<&str> = names
+            .filter(|name| folder.repeatables.iter().all(|new| new.name != *name))
+            .collect();
+        if !removed.is_empty() {
+            warnings.push(format!(
+                "this push removes {} from the channel: new tenants will not run them, and existing tenants keep what \
+                 they made. If that is a mistake, push again with the files, and with every --location",
+                removed.join(", ")
+            ));
+        }
+        let first = channel.versions.first().map(|first| &first.name);
+        let is_below_start =
+            self.allow_out_of_order && !folder.squashed.is_empty() && folder.layout == Layout::Flyway;
+        if let Some(first) = first.filter(|first| is_below_start && first.starts_with('B')) {
+            warnings.push(format!(
+                "the channel begins with {first}, so no tenant runs a file with that number or a lower one; give a \
+                 file that was merged late a higher number"
+            ));
+        }
+        warnings
     }
 }
 

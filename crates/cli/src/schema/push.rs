@@ -108,6 +108,9 @@ pub async fn run(args: Push, session: &Session) -> Result<(), Failure> {
     let pushed = push_folder(session.api()?, channel, &folder, &options).await;
     let (response, uploaded_bytes) = pushed.map_err(not_pushed)?;
     let warnings = super::warnings::report(session, &folder, &response.added_versions);
+    for warning in args.history.warnings(&folder, &before) {
+        session.complain(&format!("warning: {warning}"));
+    }
     let mut result = PushResult::new(response, warnings, uploaded_bytes, args.trial.dry_run);
     result.history = options.changes.report(&before);
     if let Some(baseline) = &result.history.baseline {

@@ -2,6 +2,7 @@
 
 use reeve_client::v1;
 use reeve_domain::migration::names::{self, Found};
+use reeve_schema::Layout;
 
 use crate::args::question;
 use crate::failure::{Exit, Failure};
@@ -59,6 +60,23 @@ impl Versions {
     pub(crate) fn find(&self, text: &str) -> Result<Found, String> {
         let versions = self.0.versions.iter();
         let versions: Vec<names::Version<'_>> = versions.map(|one| (one.name.as_str(), path(one))).collect();
+        // Diesel's table has a folder's date without the dashes.
+        let date = text.trim();
+        let is_date =
+            is_zero_time(date) || (self.0.layout == Layout::Diesel.name() && date.len() >= "20240611".len());
+        let has_date = |name: &str| name.split('_').next().unwrap_or_default().replace('-', "") == date;
+        if is_date && let Some(index) = versions.iter().position(|(name, _)| has_date(name)) {
+            return Ok(Found {
+                number: index as u32 + 1,
+                is_by_place: false,
+                other: None,
+            });
+        }
+        if is_zero_time(date) {
+            return Err(format!(
+                "{date} was not found among the channel's versions; give the version's whole name, or 0 for the empty database"
+            ));
+        }
         names::find(&self.0.name, &versions, text)
     }
 
@@ -113,6 +131,8 @@ impl Versions {
             return Ok((None, String::new()));
         };
         let found = match self.find(&text) {
+            // The registry would read it as the empty database.
+            Err(why) if is_zero_time(&text) => return Err(Failure::usage("nothing was changed", why)),
             _ if self.0.versions.is_empty() => return Ok((None, text)),
             Ok(found) => found,
             // An older registry would read it as a place in the list.
@@ -125,6 +145,11 @@ impl Versions {
         let name = Some(self.name(number)).filter(|name| !looks_like_number(name) && name.trim() == name);
         Ok((Some(number), label(&name.unwrap_or_default(), number)))
     }
+}
+
+/// The version of Diesel's first folder, which other tools' users copy.
+fn is_zero_time(text: &str) -> bool {
+    text.trim() == "00000000000000"
 }
 
 fn looks_like_number(text: &str) -> bool {
@@ -149,6 +174,7 @@ pub(crate) async fn version_number(
     let versions = Versions::of(session, channel).await?;
     match (versions.find(text), text.parse()) {
         (Ok(found), _) if !versions.0.versions.is_empty() => versions.settle(session, text, found, may_ask),
+        (Err(why), _) if is_zero_time(text) => Err(Failure::usage(why, "")),
         // The registry checks a number.
         (_, Ok(number)) => Ok(number),
         (Err(why), _) if !versions.0.versions.is_empty() => Err(Failure::usage(why, "")),
@@ -157,5 +183,37 @@ pub(crate) async fn version_number(
             let failure = Failure::usage(what, "only a pushed channel that you may read has version names");
             Err(failure.fix("give the version's number; `reeve schema ls` shows the newest"))
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_version_is_found_as_diesels_table_spells_it() {
+        let names = ["00000000000000_setup", "2017-11-23-064836_users"];
+        let channel = |names: &[&str]| {
+            let version = |name: &&str| v1::SchemaMigration {
+                name: (*name).to_owned(),
+                ..Default::default()
+            };
+            Versions(v1::SchemaChannel {
+                layout: Layout::Diesel.name().to_owned(),
+                versions: names.iter().map(version).collect(),
+                ..Default::default()
+            })
+        };
+        for (text, expected) in [
+            ("00000000000000", 1),
+            ("20171123064836", 2),
+            ("2017-11-23-064836", 2),
+            ("0", 0),
+            ("2", 2),
+        ] {
+            assert_eq!(channel(&names).find(text).unwrap().number, expected, "{text}");
+        }
+        assert!(channel(&names[1..]).find("00000000000000").is_err());
+        assert!(channel(&names).find("20171123064837").is_err());
     }
 }

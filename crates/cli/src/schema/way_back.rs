@@ -1,7 +1,7 @@
 //! Before going back to an earlier version: lists the down scripts with what they drop, and asks.
 
 use reeve_client::v1;
-use reeve_schema::{Kind, Layout, Migration};
+use reeve_schema::{Kind, Layout, Migration, callbacks};
 use serde::Serialize;
 
 use super::Versions;
@@ -61,6 +61,7 @@ async fn drops(session: &Session, layout: &str, listed: &v1::SchemaMigration) ->
 /// Prints the scripts. If `may_ask`, a person at a terminal has to agree; `stays` says what did not happen otherwise.
 pub(crate) fn confirm(
     session: &Session,
+    versions: &Versions,
     heading: &str,
     scripts: &[DownScript],
     may_ask: bool,
@@ -80,6 +81,13 @@ pub(crate) fn confirm(
             };
             text.push_str(&format!("\n    {verb}{}", object.replace(char::is_control, " ")));
         }
+    }
+    let mut repeatables = versions.0.repeatables.iter();
+    if !scripts.is_empty() && repeatables.any(|one| callbacks::phase(&one.name).is_none()) {
+        text.push_str(
+            "\nRepeatable files are not reverted: their objects stay as they are, unless a down script drops them. \
+             They all run again with the next migration forward.",
+        );
     }
     if !may_ask || !question::can_ask() {
         session.say(&text);

@@ -113,7 +113,7 @@ pub async fn migrate(args: Migrate, session: &Session) -> Result<(), Failure> {
                 versions.label(from),
                 versions.label(to)
             );
-            way_back::confirm(session, &heading, &scripts, !args.yes, &not_migrated)?;
+            way_back::confirm(session, &versions, &heading, &scripts, !args.yes, &not_migrated)?;
         }
     }
     let response = send(session, request, &not_migrated).await?;

@@ -15,7 +15,7 @@ fn migration(layout: Layout, kind: Kind, name: &str) -> Migration {
     Migration::parse(layout, kind, name.to_owned(), file("a.sql", text), None).unwrap()
 }
 
-/// Each word is `key`, `key:state` or `key:state:checksum`.
+/// Each word is `key`, or has more of `key:state:checksum:title:script`.
 fn rows(words: &str) -> Vec<Row> {
     let row = |word: &str| {
         let mut parts = word.split(':');
@@ -24,6 +24,8 @@ fn rows(words: &str) -> Vec<Row> {
             key: next(""),
             state: next("applied"),
             checksum: next(""),
+            title: next(""),
+            script: next(""),
         }
     };
     words.split_whitespace().map(row).collect()
@@ -93,6 +95,44 @@ fn a_history_is_read_by_its_tools_rules() {
             "[1, 2]",
         ),
         (Flyway, "V1__a V2__b / B2.5__all 2", "2.5:baseline", "[1, 2]"),
+        // V2 was merged after the baseline's file was written.
+        (
+            Flyway,
+            "V1__a V3__c V2__b / B3__all 2",
+            "3:baseline::all:B3__all.sql",
+            "[1, 2]",
+        ),
+        (Flyway, "V1__a V3__c V2__b / B3__all 2", "3:baseline", "[1, 2, 3]"),
+        // Another migration has the number. 78787420 is the checksum of the channel's files.
+        (
+            Flyway,
+            flyway,
+            "1 2:applied:1:fix",
+            "is fix, and the channel's is V2__b",
+        ),
+        (
+            Flyway,
+            flyway,
+            "1 2:applied:1:b:V2__fix.sql",
+            "is V2__fix.sql, and",
+        ),
+        (Flyway, flyway, "1 2:applied:1:b:old/V02__b.sql", "[1, 2]"),
+        (Flyway, flyway, "1 2:applied:78787420:fix:V2__fix.sql", "[1, 2]"),
+        (Flyway, from_b2, "2:applied:1:b:V2__b.sql", "[1]"),
+        (
+            Sqlx,
+            numbered,
+            "1 2:applied::fix",
+            "is fix, and the channel's is 2_b",
+        ),
+        (Sqlx, "1_a 2_b 3_c / 2_all 2", "2:applied::all", "[1, 2]"),
+        (Sqlx, "2_all 3_c", "1:applied::a 2:applied::b", "[1]"),
+        (
+            Supabase,
+            numbered,
+            "1:applied::fix",
+            "is fix, and the channel's is 1_a",
+        ),
     ];
     for (layout, channel, history, expected) in cases {
         let (versions, baseline) = channel.split_once(" / ").unwrap_or((channel, ""));
@@ -144,6 +184,7 @@ fn a_repeatable_file_has_run_if_its_last_row_has_its_checksum() {
     let same = "view:repeatable:78787420";
     for (history, expected) in [
         (same.to_owned(), true),
+        (format!("{same} 2:undone"), false),
         (format!("{same} view:repeatable:1"), false),
         ("other:repeatable:78787420".to_owned(), false),
     ] {
@@ -163,7 +204,7 @@ fn squashed(pushed: &str, now: &Folder, is_asked: bool) -> Result<String, reeve_
         checksum: &checksum,
     };
     let versions: Vec<Stored<'_>> = pushed.split_whitespace().map(stored).collect();
-    let plan = squash::plan(now, &versions, None, is_asked)?;
+    let plan = squash::plan(now, &versions, None, &[], is_asked)?;
     Ok(plan.map_or_else(String::new, |plan| {
         let versions: Vec<&str> = plan.versions.iter().map(|one| one.name.as_str()).collect();
         format!(

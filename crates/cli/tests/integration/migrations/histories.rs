@@ -42,6 +42,10 @@ async fn a_history_is_squashed_repaired_and_extended() -> Result<()> {
     let fleet = Fleet::builder().nodes(1).regions(["vn"]).direct().start().await?;
     repaired_and_squashed(&fleet).await.context("Flyway")?;
     dump_grows(&fleet).await.context("a dump")?;
+    late_below_baseline(&fleet)
+        .await
+        .context("a late merge below a baseline")?;
+    repeatables_return(&fleet).await.context("repeatable files")?;
     fleet.shutdown().await
 }
 
@@ -165,6 +169,11 @@ async fn by_its_history(fleet: &Fleet, tool: &Tool) -> Result<()> {
         fs::write(file.path(), dump(", (NULL)", &format!(", {}", tool.failed)))?;
         app.expect(&command, 8, &["failed, and may be half-applied"])?;
     }
+    if layout == Layout::Flyway {
+        let other = ", (8, '2', 'hotfix', 'SQL', 'V2__hotfix.sql', 0, '', now(), 0, true)";
+        fs::write(file.path(), dump("", other))?;
+        app.expect(&command, 8, &["is V2__hotfix.sql, and the channel's is V2__b"])?;
+    }
     fs::write(file.path(), dump("", ""))?;
     app.expect(&command, 0, &[])?;
     app.expect(&format!("tenant migrate {name}"), 0, &[])?;
@@ -285,6 +294,40 @@ async fn repaired_and_squashed(fleet: &Fleet) -> Result<()> {
     push(&app, &[], "", 0, &["is up to date"])?;
     app.expect("schema show app", 0, &["B3__all, for 3 versions", "repaired"])
         .map(drop)
+}
+
+async fn late_below_baseline(fleet: &Fleet) -> Result<()> {
+    let c = runs("c");
+    let app = Channel::new(fleet, "below", &[("V1__a.sql", FIRST), ("V3__c.sql", &c)]).await?;
+    push(&app, &[("B3__all.sql", &format!("{FIRST} {c}"))], "", 0, &[])?;
+    push(&app, &[("V2__b.sql", &runs("b"))], "--allow-out-of-order", 0, &[])?;
+    push(&app, &[], "", 0, &["is up to date"])?;
+    app.expect("schema show below", 0, &["B3__all, for 2 versions"])?;
+    app.onboard("vn", &["fresh"]).await?;
+    app.expect_sql("fresh", RAN, "a b c").await
+}
+
+async fn repeatables_return(fleet: &Fleet) -> Result<()> {
+    let files = [
+        ("V1__a.sql", "CREATE TABLE patient (id int);"),
+        ("V2__phone.sql", "ALTER TABLE patient ADD phone text;"),
+        ("U2__phone.sql", "ALTER TABLE patient DROP phone CASCADE;"),
+        (
+            "R__phones.sql",
+            "CREATE OR REPLACE VIEW phones AS SELECT phone FROM patient;",
+        ),
+    ];
+    let app = Channel::new(fleet, "views", &files).await?;
+    app.onboard("vn", &["back"]).await?;
+    app.expect(
+        "tenant migrate back --to V1",
+        0,
+        &["Repeatable files are not reverted"],
+    )?;
+    app.expect("tenant migrate back", 0, &[])?;
+    app.expect_sql("back", "SELECT count(*) FROM phones", "0").await?;
+    fs::remove_file(format!("{}/R__phones.sql", app.folder()))?;
+    push(&app, &[], "", 0, &["warning: this push removes R__phones"]).map(drop)
 }
 
 async fn dump_grows(fleet: &Fleet) -> Result<()> {

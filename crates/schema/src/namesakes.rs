@@ -1,0 +1,49 @@
+//! Notices a history row that has the number of a channel's version, and is of another migration.
+
+use sha2::{Digest, Sha384};
+
+use crate::applied::Row;
+use crate::version_number::{number_and_title, without_suffix};
+use crate::{Layout, Migration, flyway};
+
+/// Flyway shortens a description of more than 200 characters.
+const COMPARED_CHARS: usize = 190;
+
+/// What the row calls its migration, if that is not this file. A file that was only renamed has the row's checksum.
+pub(crate) fn other_name<'a>(layout: Layout, row: &'a Row, file: &Migration) -> Option<&'a String> {
+    let (title, checksum) = match layout {
+        Layout::Flyway => (
+            flyway::Name::parse(&file.name)?.description,
+            Some(flyway::checksum(&file.file).to_string()),
+        ),
+        Layout::Sqlx => (
+            number_and_title(&file.name)?.1.to_owned(),
+            Some(hex::encode(Sha384::digest(&file.file.bytes))),
+        ),
+        Layout::Supabase => (number_and_title(&file.name)?.1.to_owned(), None),
+        _ => return None,
+    };
+    if checksum.as_ref() == Some(&row.checksum) {
+        return None;
+    }
+    let differs = |other: &str| comparable(other) != comparable(&title);
+    if flyway_script(row).is_some_and(|name| differs(&name.description)) {
+        return Some(&row.script);
+    }
+    (!row.title.is_empty() && differs(&row.title)).then_some(&row.title)
+}
+
+/// The name of the file that a row of Flyway's table was written for.
+pub(crate) fn flyway_script(row: &Row) -> Option<flyway::Name> {
+    let file = row.script.rsplit(['/', '\\']).next()?;
+    flyway::Name::parse(without_suffix(file, ".sql")?)
+}
+
+fn comparable(title: &str) -> String {
+    title
+        .replace('_', " ")
+        .trim()
+        .chars()
+        .take(COMPARED_CHARS)
+        .collect()
+}

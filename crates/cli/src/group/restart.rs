@@ -44,7 +44,12 @@ pub(super) async fn run(Restart { group, options }: Restart, session: &Session) 
     };
     if options.trial.dry_run || options.no_wait {
         let would = format!("PostgreSQL of {group} would be restarted{order}");
-        return options.trial.print(session, would, before);
+        let shown = match options.trial.dry_run {
+            // The answer shows the restart as requested.
+            true => wait::fetch(session, &group).await?,
+            false => before,
+        };
+        return options.trial.print(session, would, shown);
     }
     if is_rolling {
         session.say(&format!("restarting {group}{order}"));

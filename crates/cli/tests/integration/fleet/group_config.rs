@@ -65,6 +65,13 @@ async fn set_and_restart(fleet: &Fleet, admin: &Admin<'_>) -> Result<()> {
         "invalid value for parameter \"work_mem\": \"lots\"",
     )?;
     ensure!(show(fleet, "work_mem").await? == "8MB");
+    // The advice is left out once a restart is requested.
+    expect(
+        admin,
+        "group restart vn-1 --dry-run",
+        0,
+        "To apply what is pending",
+    )?;
     // An earlier rejection does not fail later commands.
     expect(admin, "group restart vn-1 --reason memory", 0, "restarted vn-1")?;
     ensure!(show(fleet, "shared_buffers").await? == "32MB");

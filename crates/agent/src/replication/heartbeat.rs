@@ -12,8 +12,10 @@ use reeve_proto::v1::replication_report::Standby;
 use sqlx::PgConnection;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
+use tracing::info;
 
 use super::member::Member;
+use super::primary::WAIT_LOGGED_AFTER;
 use super::slots;
 use super::timeline::Segment;
 use super::topology::{Quorum, Topology};
@@ -24,6 +26,8 @@ use crate::postgres::{Error, REPLICATOR, members};
 const POLL_MIN: Duration = Duration::from_millis(10);
 const POLL_MAX: Duration = Duration::from_millis(100);
 const BEATS_KEPT: usize = 64;
+
+const NOT_LOADED: &str = "synchronous_standby_names to take effect";
 
 const BEAT: &str = "SELECT (pg_logical_emit_message(true, 'reeve', '') - '0/0')::int8, \
     pg_current_xact_id()::text::int8";
@@ -46,6 +50,8 @@ pub(super) struct Heartbeat {
     /// A quorum's revision, and a position written after every walsender had begun to use it.
     barrier: Option<(u64, u64)>,
     confirmed: Option<u64>,
+    /// What the promotion or the quorum waits for, since when, and whether that was logged.
+    waiting: Option<(&'static str, Instant, bool)>,
 }
 
 struct Beat {
@@ -80,6 +86,7 @@ impl Heartbeat {
             lost_slots: BTreeSet::new(),
             barrier: None,
             confirmed: None,
+            waiting: None,
         }
     }
 
@@ -187,11 +194,16 @@ impl Heartbeat {
         let is_in_use = senders
             .iter()
             .all(|(name, _, is_sync, ..)| *is_sync == is_listed(name));
+        let has_overrides = self.member.has_overrides();
         match self.barrier {
+            // Commits may not have waited meanwhile, so a new barrier must follow them.
+            Some((revision, _)) if has_overrides || (revision == quorum.revision && !is_loaded) => {
+                (self.barrier, self.confirmed) = (None, None);
+            }
             Some((revision, lsn)) if revision == quorum.revision => {
                 self.confirmed = (acknowledged >= lsn).then_some(revision).or(self.confirmed);
             }
-            _ if is_applied && is_loaded && is_in_use => {
+            _ if is_applied && is_loaded && is_in_use && !has_overrides => {
                 self.barrier = Some((quorum.revision, self.beat(session).await?));
             }
             _ => {}
@@ -199,7 +211,47 @@ impl Heartbeat {
         self.publish(lsn.cast_unsigned(), &segment, now);
         let is_renewed = self.beats.back().is_some_and(|beat| beat.lsn <= acknowledged);
         let is_promoting = !self.member.store.get().topology.is_primary_here();
-        Ok(!is_renewed || is_promoting || self.confirmed != Some(quorum.revision))
+        let is_confirmed = self.confirmed == Some(quorum.revision);
+        let waits = [
+            (has_overrides, "the reset of what ALTER SYSTEM has overridden"),
+            (!is_applied, "the quorum's settings and lease to be applied"),
+            (!is_loaded, NOT_LOADED),
+            (!is_confirmed && !is_in_use, "every WAL sender to use the quorum"),
+            (!is_confirmed, "the quorum's standbys to flush new WAL"),
+            (
+                is_promoting && quorum.standbys.is_empty(),
+                "the registry, which may need a standby to stream first",
+            ),
+            (is_promoting, "the registry to name this member the primary"),
+        ];
+        let awaited = waits.into_iter().find(|(holds, _)| *holds);
+        self.note_wait(awaited.map(|(_, what)| what), is_promoting, now);
+        Ok(!is_renewed || is_promoting || !is_confirmed)
+    }
+
+    /// Logs a wait that lasts, and reports a quorum that stays out of force.
+    fn note_wait(&mut self, awaited: Option<&'static str>, is_promoting: bool, now: Instant) {
+        if self.waiting.map(|(what, ..)| what) != awaited {
+            self.waiting = awaited.map(|what| (what, now, false));
+            self.member.note("quorum setting", Ok(()));
+        }
+        let lasting = self
+            .waiting
+            .filter(|(_, since, is_logged)| !*is_logged && now - *since >= WAIT_LOGGED_AFTER);
+        let Some((what, since, _)) = lasting else {
+            return;
+        };
+        self.waiting = Some((what, since, true));
+        match is_promoting {
+            true => info!("the promotion waits for {what}"),
+            false => info!("the quorum's confirmation waits for {what}"),
+        }
+        if what == NOT_LOADED {
+            let why = "synchronous_standby_names is not what the agent wrote, so commits may not wait for standbys; \
+                pg_file_settings shows which file overrides it or has an error";
+            self.member
+                .note::<()>("quorum setting", Err(Error::retry("QUORUM", why)));
+        }
     }
 
     /// The position that enough of the quorum have flushed. An empty quorum acknowledges everything.

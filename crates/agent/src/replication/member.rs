@@ -57,6 +57,8 @@ pub(super) struct Memory {
     errors: BTreeMap<&'static str, String>,
     /// Why it is unhealthy, by the check that found it.
     pub faults: BTreeMap<&'static str, String>,
+    /// `ALTER SYSTEM` has overridden a setting that durability depends on, and that may still be in force.
+    pub has_overrides: bool,
     /// A standby's last received LSN with the number of its start, and when this agent first saw them.
     pub received: Option<((Option<u64>, u32), Instant)>,
     /// When it last stopped being the primary.

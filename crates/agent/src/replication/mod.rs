@@ -18,6 +18,7 @@ mod history;
 mod in_place;
 mod lease;
 mod member;
+mod overrides;
 mod primary;
 mod rebuild;
 mod replay;
@@ -164,6 +165,7 @@ impl Replicator {
         }
         tokio::spawn(member.clone().run());
         tokio::spawn(member.clone().check_health());
+        tokio::spawn(member.clone().undo_overrides());
         Ok(Replicator { member })
     }
 

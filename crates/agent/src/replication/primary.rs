@@ -30,6 +30,7 @@ const WATCH_PERIOD: Duration = Duration::from_millis(25);
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The checkpoint after a promotion waits at most this long for the opening, which it would slow down.
 const CHECKPOINT_DELAY: Duration = Duration::from_secs(2);
+pub(super) const WAIT_LOGGED_AFTER: Duration = Duration::from_secs(2);
 
 const NEEDS_CHECKPOINT: &str = "SELECT upper(lpad(to_hex(timeline_id), 8, '0')) <> left(pg_walfile_name(pg_current_wal_lsn()), 8) \
      FROM pg_control_checkpoint()";
@@ -44,6 +45,7 @@ impl Member {
             let timed_out = Error::retry("PROMOTE", "PostgreSQL did not finish its promotion in time");
             let promoted = tokio::select! {
                 promoted = self.promote() => promoted,
+                never = log_wait("PostgreSQL to end its recovery") => match never {},
                 () = self.host.wait_until_idle_for(PROMOTION_IDLE_MAX) => Err(timed_out),
             };
             is_ready = self.note("promote", promoted).is_some();
@@ -216,7 +218,7 @@ impl Member {
             if show.fetch_one(&mut session).await? != names {
                 self.host.signal_reload()?;
                 let why =
-                    "synchronous_standby_names is not in effect yet; if this lasts, ALTER SYSTEM RESET it";
+                    "synchronous_standby_names is not in effect yet; if this lasts, see pg_file_settings";
                 return Err(Error::retry("QUORUM", why));
             }
             checkpoint(&mut session).await?;
@@ -245,11 +247,20 @@ impl Member {
             // The senders live as long as `self`.
             let _ = saved.wait_for(|saved| saved.topology.is_primary_here()).await;
             let granted = answers.wait_for(|answer| answer.as_ref().is_some_and(|a| a.has_lease));
-            let version = granted
-                .await
-                .ok()
-                .and_then(|a| Some(a.as_ref()?.admission_version));
-            self.admission.wait_for(version.unwrap_or_default()).await;
+            let version = async {
+                granted
+                    .await
+                    .ok()
+                    .and_then(|a| Some(a.as_ref()?.admission_version))
+            };
+            let version = tokio::select! {
+                version = version => version,
+                never = log_wait("a lease from the registry") => match never {},
+            };
+            tokio::select! {
+                () = self.admission.wait_for(version.unwrap_or_default()) => {}
+                never = log_wait("the registry's list of tenants to admit") => match never {},
+            }
             self.persist("open", async || {
                 self.apply_lease(&self.topology()).await?;
                 if self.lease.has_run_out() {
@@ -302,6 +313,13 @@ impl Member {
             }
         }
     }
+}
+
+/// Runs beside a step of a promotion, and names it if it lasts.
+async fn log_wait(what: &'static str) -> Infallible {
+    sleep(WAIT_LOGGED_AFTER).await;
+    info!("the promotion waits for {what}");
+    pending().await
 }
 
 fn primary_settings(topology: &Topology) -> MemberSettings {

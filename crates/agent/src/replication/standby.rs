@@ -36,6 +36,8 @@ const PROBE: &str = "SELECT current_setting('primary_conninfo') AS conninfo, \
     pg_get_wal_replay_pause_state() = 'paused', w.received_tli, (w.latest_end_lsn - '0/0')::int8, \
     (SELECT greatest(timeline_id, min_recovery_end_timeline) FROM pg_control_checkpoint(), pg_control_recovery()) \
     FROM (SELECT) AS one LEFT JOIN pg_stat_wal_receiver w ON w.status = 'streaming'";
+const LIMITS: &str =
+    "SELECT name, setting::int8 FROM pg_settings WHERE vartype = 'integer' AND name LIKE 'max%'";
 
 type ProbeRow = (
     String,
@@ -220,14 +222,16 @@ impl<'a> Supervisor<'a> {
         if member.store.get().data == Data::Rewound {
             member.store.update(|saved| saved.data = Data::Intact).await?;
         }
+        if probe.is_paused && self.runs_below_limits().await? {
+            // Replay pauses at a limit that the primary has raised, and the next start raises it here.
+            tracing::info!("restarting PostgreSQL, because its primary has higher limits");
+            host.shut_down().await?;
+            return Ok(None);
+        }
         if let Some(session) = &mut self.session {
             self.replay
                 .run(session, self.follows, probe.conninfo == conninfo)
                 .await;
-        }
-        if probe.is_paused && !host.limits_to_raise(&host.control_file().await?).is_empty() {
-            // Replay pauses at a limit that the primary has raised, and the next start raises it here.
-            host.shut_down().await?;
         }
         if self.follows
             && probe.upstream_lsn.is_none()
@@ -273,6 +277,20 @@ impl<'a> Supervisor<'a> {
             upstream_lsn: row.6.and(row.7).map(i64::cast_unsigned),
             timeline: row.6.unwrap_or(row.8).cast_unsigned(),
         })
+    }
+
+    /// Asks the server, because its configuration may already have the higher value.
+    async fn runs_below_limits(&mut self) -> Result<bool, Error> {
+        let control = self.member.host.control_file().await?;
+        let Some(session) = &mut self.session else {
+            return Ok(false);
+        };
+        let limits = timeout(QUERY_TIMEOUT, sqlx::query_as(LIMITS).fetch_all(session)).await;
+        let limits: Vec<(String, i64)> =
+            limits.map_err(|_| Error::retry("SILENT", "PostgreSQL does not answer"))??;
+        Ok(limits
+            .iter()
+            .any(|(name, running)| control.needs_more(name, running.cast_unsigned())))
     }
 
     async fn connect(&self) -> Result<PgConnection, Error> {

@@ -33,6 +33,14 @@ impl ControlFile {
         self.field("Database system identifier")
     }
 
+    /// Whether a standby that runs with this value cannot replay its primary's WAL.
+    pub(crate) fn needs_more(&self, name: &str, running: u64) -> bool {
+        SHARED_LIMITS.iter().any(|(limit, label, _)| {
+            let needed = self.field(&format!("{label} setting")).parse::<u64>();
+            *limit == name && needed.is_ok_and(|needed| running < needed)
+        })
+    }
+
     /// Where the shutdown checkpoint begins, if the instance was a primary and has written one.
     pub(crate) fn shutdown_lsn(&self) -> Option<u64> {
         let (high, low) = self.field("Latest checkpoint location").split_once('/')?;
@@ -68,6 +76,7 @@ impl Instance {
         let mut values = self.inner.tuning.values();
         let connections = self.inner.settings.max_connections.to_string();
         values.entry("max_connections".to_owned()).or_insert(connections);
+        values.extend(self.altered_settings());
         let limits = SHARED_LIMITS.into_iter().filter_map(|(name, label, default)| {
             Some(RaisedLimit {
                 name,

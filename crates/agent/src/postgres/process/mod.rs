@@ -1,6 +1,7 @@
 //! The PostgreSQL server process, its programs, files and liveness.
 
 pub(super) mod activity;
+mod auto_conf;
 pub(super) mod binaries;
 mod control_file;
 pub(super) mod data_dir;

@@ -5,10 +5,9 @@ use std::path::Path;
 use reeve_storage::files::rename;
 use tracing::info;
 
+use super::auto_conf::AUTO_CONF;
 use crate::disk::read_if_there;
 use crate::postgres::{Error, Instance};
-
-const AUTO_CONF: &str = "postgresql.auto.conf";
 
 impl Instance {
     /// Stops PostgreSQL and swaps the directories. The former one is kept in the work folder, since an operator may have

@@ -8,8 +8,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use reeve_chaos::faults::disk::full::SmallDisk;
 use reeve_chaos::invariants::acked_rows_survive;
-use reeve_client::v1::MemberReplication;
-use reeve_client::v1::manage_replication_request::Action;
+use reeve_client::request_id;
+use reeve_client::v1::manage_replication_request::{Action, Switchover};
+use reeve_client::v1::{MemberReplication, PostgresSetting, UpdateGroupConfigRequest};
 use reeve_local::{Agent, until};
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -18,6 +19,7 @@ use super::fixture::{GROUP, LoadedGroup, TIMEOUT, builder};
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_hung_primary_is_replaced_and_standbys_that_do_not_replay_are_fenced() -> Result<()> {
     let mut group = LoadedGroup::start(builder()).await?;
+    overrides_are_reset(&group).await.context("ALTER SYSTEM")?;
     held_replay_blocks_no_failover(&group)
         .await
         .context("replay held up")?;
@@ -214,6 +216,85 @@ async fn a_standby_that_hangs_or_follows_another_server_is_repaired() -> Result<
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_switchover_survives_an_override_and_restarts_a_standby_with_low_limits() -> Result<()> {
+    let group = LoadedGroup::start(builder()).await?;
+    low_limits_are_raised(&group).await.context("max_connections")?;
+    group.finish().await
+}
+
+async fn overrides_are_reset(group: &LoadedGroup) -> Result<()> {
+    let primary = group.recover().await?;
+    for member in [&primary.agent, &primary.standbys[0]] {
+        let postgres = member.postgres();
+        for statement in [
+            "ALTER SYSTEM SET synchronous_standby_names = ''",
+            "ALTER SYSTEM SET synchronous_commit = off",
+            "ALTER SYSTEM SET fsync = off",
+            "ALTER SYSTEM SET full_page_writes = off",
+            "ALTER SYSTEM SET work_mem = '5MB'",
+        ] {
+            postgres.ask("postgres", statement).await?;
+            postgres.ask("postgres", "SELECT pg_reload_conf()").await?;
+        }
+        until("only work_mem to stay", TIMEOUT, async || {
+            let altered = "SELECT string_agg(name, ' ') FROM pg_settings WHERE sourcefile LIKE '%auto.conf'";
+            let altered = postgres.ask("postgres", altered).await?;
+            ensure!(altered == "work_mem", "{altered}");
+            Ok(Some(()))
+        })
+        .await?;
+        ensure!(fs::read_to_string(member.log())?.contains("ALTER SYSTEM overrides"));
+    }
+    Ok(())
+}
+
+/// One standby has the higher limit only in its configuration. The other has an override when it is promoted.
+async fn low_limits_are_raised(group: &LoadedGroup) -> Result<()> {
+    let standbys = group.recover().await?.standbys;
+    let (successor, other) = (standbys[0].postgres(), standbys[1].postgres());
+    let config = UpdateGroupConfigRequest {
+        request_id: request_id(),
+        group: GROUP.to_owned(),
+        set: vec![PostgresSetting {
+            name: "max_connections".to_owned(),
+            value: "333".to_owned(),
+            ..Default::default()
+        }],
+        ..Default::default()
+    };
+    group.fleet.api().groups().update_group_config(config).await?;
+    for postgres in [successor, other] {
+        until("the limit to be configured", TIMEOUT, async || {
+            let settings = fs::read_to_string(postgres.data_dir().join("postgresql.conf"))?;
+            Ok(settings.contains("max_connections = '333'").then_some(()))
+        })
+        .await?;
+    }
+    let pid = Pid::from_raw(successor.pid().context("no postmaster")?);
+    kill_process(pid.context("no process")?, Signal::INT)?;
+    wait_higher_limit(&standbys[0]).await?;
+
+    let before = group.recover().await?;
+    for statement in [
+        "ALTER SYSTEM SET synchronous_standby_names = ''",
+        "SELECT pg_reload_conf()",
+    ] {
+        successor.ask("postgres", statement).await?;
+    }
+    group
+        .manage(Action::Switchover(Switchover {
+            to: standbys[0].name().to_owned(),
+        }))
+        .await?;
+    until("the old primary to stop", TIMEOUT, async || {
+        Ok((!before.is_running()).then_some(()))
+    })
+    .await?;
+    group.wait_write().await?;
+    wait_higher_limit(&standbys[1]).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_disk_loses_nothing_and_a_single_server_comes_back_once_there_is_room() -> Result<()> {
     let group = LoadedGroup::start(builder().members(1)).await?;
     let member = group.fleet.members(GROUP).remove(0);
@@ -251,6 +332,14 @@ async fn a_full_disk_loses_nothing_and_a_single_server_comes_back_once_there_is_
     group.fleet.lose_host(member.name())?;
     drop(disk);
     group.shutdown().await
+}
+
+async fn wait_higher_limit(standby: &Agent) -> Result<()> {
+    until("the higher limit", TIMEOUT, async || {
+        let limit = standby.postgres().ask("postgres", "SHOW max_connections").await?;
+        Ok((limit == "333").then_some(()))
+    })
+    .await
 }
 
 async fn wait_cloned(group: &LoadedGroup, marker: &Path) -> Result<()> {

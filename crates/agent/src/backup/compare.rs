@@ -94,7 +94,10 @@ impl Source<'_> {
             (None, _) => return Ok("every statement of the dump succeeded".to_owned()),
         };
         let mut session = connect(&Server::live(context.host).options(DUMP_ROLE, database)).await?;
-        let found = definitions::read(&mut session).await?;
+        let is_before_17 = major(&manifest.postgres_version)
+            .parse::<u32>()
+            .is_ok_and(|number| number < 17);
+        let found = definitions::read(&mut session, is_before_17).await?;
         let version: String = sqlx::query_scalar("SHOW server_version")
             .fetch_one(&mut session)
             .await?;
@@ -165,7 +168,15 @@ async fn compare_hashes(
                 continue;
             }
         }
-        let found = hash_rows(snapshot, relation, set, progress).await?;
+        let mut found = hash_rows(snapshot, relation, set, progress).await?;
+        if !uses_query && found.count == set.digest.count && found.hash != set.digest.hash {
+            // A dump that quotes every name also quotes the values of types such as regclass. Older backups do not.
+            let quote = sqlx::raw_sql("SET LOCAL quote_all_identifiers = on");
+            quote.execute(&mut snapshot.session).await?;
+            found = hash_rows(snapshot, relation, set, progress).await?;
+            let reset = sqlx::raw_sql("SET LOCAL quote_all_identifiers = off");
+            reset.execute(&mut snapshot.session).await?;
+        }
         rows += if set.is_view { 0 } else { found.count };
         compare_digests(&object, &set.digest, &found, "rows", differences);
     }

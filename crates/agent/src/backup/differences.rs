@@ -56,7 +56,8 @@ impl Differences {
         }
         let message = format!(
             "the loaded database differs from its source, and was discarded: {}. To get everything else, restore, \
-             undelete, move or import with --accept-differences",
+             undelete, move or import with --accept-differences; tables and rows that could not be loaded are then \
+             left out, so correct those in the source if you can",
             list(&self.lines, LISTED_BYTES_MAX)
         );
         Err(Error::permanent(RESTORE_DIFFERS, message))

@@ -117,6 +117,9 @@ impl Server {
     }
 }
 
+/// A later major version may reserve more words, so a dump that one may load quotes every name.
+pub(super) const QUOTE_ALL: &str = "--quote-all-identifiers";
+
 pub(super) fn dump_failed(failure: Failure) -> Error {
     Error::retry("DUMP_FAILED", format!("pg_dump failed: {failure}"))
 }

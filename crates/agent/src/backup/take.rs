@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use tracing::warn;
 
 use super::contents::{definitions, record, relations};
-use super::dump::{Server, Snapshot, dump_failed};
+use super::dump::{QUOTE_ALL, Server, Snapshot, dump_failed};
 use super::{Services, access, bad_order, program, roles};
 use crate::failpoint::{self, Failpoint};
 use crate::postgres::{Error, Instance, Mode, connect};
@@ -129,7 +129,7 @@ impl Attempt<'_> {
         if self.is_standby && snapshot.has_unlogged_tables {
             return Err(needs_primary("the database has unlogged tables"));
         }
-        let args = ["--compress=0", "--snapshot", &snapshot.id];
+        let args = ["--compress=0", QUOTE_ALL, "--snapshot", &snapshot.id];
         let (pg_dump, archive) = self.server.dump(self.context.host, database, &args)?;
         let relations = relations::list(&mut snapshot.session).await?;
         let (mut out, stored) = tokio::io::duplex(4 * record::PIECE_BYTES);
@@ -146,7 +146,7 @@ impl Attempt<'_> {
                 pg_dump.wait().await.map_err(dump_failed).and(recorded)
             };
             let describing = async {
-                let definitions = definitions::read(&mut snapshot.session).await?;
+                let definitions = definitions::read(&mut snapshot.session, false).await?;
                 match self.hash_rows {
                     true => Ok((definitions, Some(snapshot.tables(true, progress).await?))),
                     false => Ok((definitions, None)),

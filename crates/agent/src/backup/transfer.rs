@@ -22,7 +22,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use super::archive::Chunks;
-use super::dump::{Server, dump_failed};
+use super::dump::{QUOTE_ALL, Server, dump_failed};
 use super::{Services, roles};
 use crate::postgres::config::listen;
 use crate::postgres::{Error, TlsFiles};
@@ -48,7 +48,7 @@ async fn send(services: &Services, context: &Context<'_>, order: &Transfer) -> R
     let mut client = accept(services, context, order).await?;
     context.progress.begin("sending", 0, "bytes");
     // Privileges name Reeve's roles, which another server lacks.
-    let (pg_dump, mut archive) = Server::live(host).dump(host, database, &["--no-privileges"])?;
+    let (pg_dump, mut archive) = Server::live(host).dump(host, database, &["--no-privileges", QUOTE_ALL])?;
     let (mut frame, mut sent) = (vec![0; FRAME_BYTES_MAX], 0);
     while let length @ 1.. = archive.read(&mut frame).await? {
         client.write_u32(length as u32).await.map_err(cut)?;

@@ -217,7 +217,14 @@ impl PgDump {
     /// Dumps the whole database, or only these tables, each given by its schema and name.
     fn start(url: &str, tables: &[(&str, &str)]) -> Result<PgDump, Failure> {
         let mut command = Command::new("pg_dump");
-        command.args(["--format=custom", "--compress=0", "--dbname", url]);
+        // The tenant's server may be of a later major version, which reserves more words.
+        command.args([
+            "--format=custom",
+            "--compress=0",
+            "--quote-all-identifiers",
+            "--dbname",
+            url,
+        ]);
         for (schema, name) in tables {
             let (schema, name) = (schema.replace('"', "\"\""), name.replace('"', "\"\""));
             command.arg(format!("--table=\"{schema}\".\"{name}\""));

@@ -10,9 +10,13 @@ use crate::postgres::Error;
 
 const DEFINITIONS: &str = include_str!("definitions.sql");
 
-/// In a session of the dump role.
-pub(in crate::backup) async fn read(session: &mut PgConnection) -> Result<Vec<Definition>, Error> {
-    let rows: Vec<(String, String, String)> = sqlx::query_as(DEFINITIONS).fetch_all(session).await?;
+/// In a session of the dump role. `as_before_17` is for a comparison with what an earlier version recorded.
+pub(in crate::backup) async fn read(
+    session: &mut PgConnection,
+    as_before_17: bool,
+) -> Result<Vec<Definition>, Error> {
+    let query = sqlx::query_as(DEFINITIONS).bind(as_before_17);
+    let rows: Vec<(String, String, String)> = query.fetch_all(session).await?;
     let definition = |(name, structure, text)| Definition {
         name,
         structure,

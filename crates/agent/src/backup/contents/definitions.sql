@@ -28,7 +28,10 @@ WITH members AS (
     GROUP BY classid, objid
 ), columns AS (
     SELECT a.attrelid,
-        string_agg(concat_ws(' ', a.attname, format_type(a.atttypid, a.atttypmod), a.attnotnull, a.attidentity,
+        string_agg(concat_ws(' ', a.attname, format_type(a.atttypid, a.atttypmod), a.attnotnull,
+            -- Since PostgreSQL 17, a partition has its parent's identity. $1: the source was older.
+            CASE WHEN $1::boolean AND current_setting('server_version_num')::integer >= 170000
+                AND a.attrelid IN (SELECT oid FROM relations WHERE relispartition) THEN '' ELSE a.attidentity::text END,
             a.attgenerated, a.atthasdef, nullif(a.attcollation, 0)::regcollation, u.names), ', ' ORDER BY a.attname) AS structure,
         string_agg(pg_get_expr(d.adbin, d.adrelid), ', ' ORDER BY a.attname) AS text,
         array_agg(a.attname ORDER BY a.attnum)::text AS names

@@ -40,8 +40,9 @@ impl SearchPath {
         let properties = entries.iter().filter(|entry| entry.kind == "DATABASE PROPERTIES");
         let mut lines = properties.flat_map(|entry| entry.create.lines());
         let dumped = lines.find_map(|line| {
-            line.strip_prefix("ALTER DATABASE ")?
-                .split_once(" SET search_path TO ")
+            let rest = line.strip_prefix("ALTER DATABASE ")?;
+            rest.split_once(" SET search_path TO ")
+                .or_else(|| rest.split_once(r#" SET "search_path" TO "#))
         });
         let set_dumped = dumped.map(|(_, list)| format!("SET search_path TO {list}"));
         drop(lines);

@@ -94,7 +94,10 @@ async fn follow(session: &Session, request: &v1::ListTenantLoadRequest) -> Resul
     }
 }
 
-async fn fetch(session: &Session, request: &v1::ListTenantLoadRequest) -> Result<Ranking, Failure> {
+pub(crate) async fn fetch(
+    session: &Session,
+    request: &v1::ListTenantLoadRequest,
+) -> Result<Ranking, Failure> {
     let answer = session
         .api()?
         .usage()

@@ -66,7 +66,7 @@ pub struct Maintenance {
 
 fn priority(text: &str) -> Result<u8, String> {
     match text.parse() {
-        Ok(number) if number <= PRIORITY_MAX => Ok(number),
+        Ok(number) if (1..=PRIORITY_MAX).contains(&number) => Ok(number),
         _ if text.eq_ignore_ascii_case("never") => Ok(NEVER),
         _ => Err(format!("must be a number from 1 to {PRIORITY_MAX}, or `never`")),
     }

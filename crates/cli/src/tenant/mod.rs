@@ -21,7 +21,7 @@ use crate::failure::Failure;
 use crate::output::Freshness;
 use crate::output::views::health::Health;
 use crate::output::views::operation::Operation;
-use crate::output::views::tenant::{Status, Tenant as Shown, Tenants};
+use crate::output::views::tenant::{Growth, Status, Tenant as Shown, Tenants};
 use crate::session::Session;
 use crate::{backup, group, op};
 
@@ -220,10 +220,29 @@ async fn status(named: &str, session: &Session) -> Result<(), Failure> {
     let health = health(&tenant.id, session).await?;
     session.print(&Status {
         health,
+        growth: growth(&tenant, session).await,
         tenant: Shown::from(tenant),
         group,
         operation: operations.into_iter().next().map(Operation::from),
         freshness,
+    })
+}
+
+/// `None` unless it has a quota that blocks growth.
+async fn growth(tenant: &v1::Tenant, session: &Session) -> Option<Growth> {
+    tenant.quota.filter(|quota| quota.block_growth)?;
+    let request = v1::ListTenantLoadRequest {
+        order: v1::list_tenant_load_request::Order::Size as i32,
+        limit: 1_000,
+        group: tenant.placement.as_ref()?.group.clone(),
+        ..Default::default()
+    };
+    let ranking = crate::top::fetch(session, &request).await.ok();
+    let mut loads = ranking.into_iter().flat_map(|ranking| ranking.tenants);
+    Some(match loads.find(|load| load.id == tenant.id) {
+        Some(load) if load.growth_blocked => Growth::Blocked,
+        Some(_) => Growth::Allowed,
+        None => Growth::NotChecked,
     })
 }
 

@@ -244,7 +244,19 @@ pub struct Status {
     pub health: Option<Health>,
     pub group: Option<Group>,
     pub operation: Option<Operation>,
+    /// Only with a quota that blocks growth.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub growth: Option<Growth>,
     pub freshness: Freshness,
+}
+
+/// Whether a tenant's quota refuses its inserts and updates now.
+#[derive(Clone, Copy, Debug, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Growth {
+    Allowed,
+    Blocked,
+    NotChecked,
 }
 
 impl Show for Status {
@@ -262,6 +274,17 @@ impl Show for Status {
             let why = tenant.fenced_because.join("\n- ");
             let fenced = "FENCED by a restore until it is resumed or deleted:";
             page = page.and(format!("{fenced}\n- {why}"));
+        }
+        if let Some((growth, quota)) = self.growth.zip(tenant.quota) {
+            page = page.and(match growth {
+                Growth::Blocked => format!(
+                    "BLOCKED by its quota of {}: inserts and updates fail.\nRaise it with `reeve tenant set {} --quota SIZE`.",
+                    crate::output::bytes(quota.size_bytes),
+                    tenant.slug
+                ),
+                Growth::Allowed => format!("quota {quota}: not blocked"),
+                Growth::NotChecked => format!("quota {quota}: not checked whether it is blocked"),
+            });
         }
         if let Some(health) = &self.health {
             page = page.and(health.page());

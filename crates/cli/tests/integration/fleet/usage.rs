@@ -167,6 +167,7 @@ async fn quota(case: &Channel<'_>) -> Result<()> {
         top["tenants"][0]["growth_blocked"] == true
     })
     .await?;
+    case.expect("tenant status busy", 0, &["BLOCKED by its quota of 12.0 MiB"])?;
     for (sql, expected) in [
         ("INSERT INTO visit VALUES (2)", "53400"),
         ("UPDATE patient SET name = 'y'", "53400"),

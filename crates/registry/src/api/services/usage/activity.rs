@@ -92,8 +92,12 @@ pub(super) async fn cancel(
     };
     let answer = ask(ctx, call, member, question).await;
     if !answer.error.is_empty() {
+        let hint = match named.is_none() && group.members.len() > 1 {
+            true => ", and one on a standby needs --member",
+            false => "",
+        };
         let why = format!(
-            "{name}: {}; `reeve tenant activity {}` shows its sessions",
+            "{name}: {}; `reeve tenant activity {}` shows its sessions{hint}",
             answer.error, tenant.slug
         );
         return Err(BadField::new("pid", why).into());

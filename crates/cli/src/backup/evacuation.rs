@@ -100,6 +100,10 @@ async fn poll(session: &Session, mut evacuation: Evacuation) -> Result<Evacuatio
         for tenant in &evacuation.tenants {
             let is_trial = tenant.method() == v1::evacuated_tenant::Method::Trial;
             let line = match tenant.state() {
+                State::Done if !tenant.error.is_empty() => {
+                    let what = if is_trial { "tried" } else { "now" };
+                    format!("{what} on {}; {}", tenant.to_group, tenant.error)
+                }
                 State::Running if is_trial => format!(
                     "trial load on {} (reeve op watch {})",
                     tenant.to_group, tenant.operation_id
@@ -141,7 +145,7 @@ async fn poll(session: &Session, mut evacuation: Evacuation) -> Result<Evacuatio
     }
 }
 
-/// Empty unless the tenant has stayed.
+/// Why the tenant has stayed, or the differences that were accepted.
 pub(super) fn error_of(tenant: &EvacuatedTenant) -> String {
     match (tenant.state(), tenant.reason.as_str()) {
         (State::Refused, _) | (_, "") => tenant.error.clone(),

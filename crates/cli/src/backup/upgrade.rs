@@ -13,7 +13,7 @@ use crate::wait::WaitArgs;
 /// Move a group's tenants to a group with a newer PostgreSQL, after checks and a trial load of each
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve group upgrade vn-1 --to vn-2 --dry-run\n  reeve group upgrade vn-1 --to vn-2 --trial-only\n  reeve group upgrade vn-1 --to vn-2 --wave-size 8\n\nIt compares extensions, collation versions and pgBackRest, cordons the group, and loads a copy of each tenant on the target. If all pass, one tenant moves, and then the others in waves; a failure stops it. Each tenant's writes are refused while it moves. The registry does the work, and continues if this command exits. `reeve tenant move-back` returns a tenant."
+    after_help = "Examples:\n  reeve group upgrade vn-1 --to vn-2 --dry-run\n  reeve group upgrade vn-1 --to vn-2 --trial-only\n  reeve group upgrade vn-1 --to vn-2 --wave-size 8\n\nIt compares extensions, collation versions and pgBackRest, cordons the group, and loads a copy of each tenant on the target. If all pass, one tenant moves, and then the others in waves; a failure stops it. --accept-differences needs exactly one --tenant. Each tenant's writes are refused while it moves. The registry does the work, and continues if this command exits. `reeve tenant move-back` returns a tenant."
 )]
 pub struct Upgrade {
     /// The group's name

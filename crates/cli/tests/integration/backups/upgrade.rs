@@ -11,6 +11,12 @@ use super::fixture::{GROUP, Hospitals, TIMEOUT, small_fleet};
 const TARGET: &str = "eu-1";
 const UPGRADE: &str = "group upgrade vn-1 --to eu-1";
 
+/// A word that PostgreSQL 16 reserves, an identity that partitions have since 17, and values that a dump quotes.
+const CHANGED_SINCE_15: &str = "CREATE TABLE account (\"system_user\" boolean CHECK (\"system_user\"), t regclass, c regconfig); \
+    INSERT INTO account VALUES (true, 'patient', 'english'); \
+    CREATE TABLE event (id bigint GENERATED ALWAYS AS IDENTITY, day int) PARTITION BY RANGE (day); \
+    CREATE TABLE event_rest PARTITION OF event DEFAULT; INSERT INTO event (day) VALUES (1)";
+
 fn two_groups() -> Builder {
     small_fleet().regions(["vn", "eu"])
 }
@@ -61,8 +67,12 @@ async fn upgrade_and_go_back(fleet: &Fleet) -> Result<Hospitals<'_>> {
     for slug in ["hue", "vinh"] {
         app.onboard_movable(slug).await?;
     }
+    let id = app.sql("vinh", "SELECT current_database()").await?;
+    app.as_superuser(&id, &format!("SET ROLE {id}_ddl; {CHANGED_SINCE_15}"))
+        .await?;
     let (hue, vinh) = (app.digest("hue").await?, app.digest("vinh").await?);
 
+    app.expect("group set-member vn-1 vn-1 --priority 0", 2, &["or `never`"])?;
     app.expect("group cordon eu-1", 0, &["cordoned"])?;
     app.expect("tenant move hue --to eu-1", 2, &["is cordoned"])?;
     app.expect("tenant create paris --region eu --channel app", 4, &["cordoned"])?;
@@ -74,7 +84,6 @@ async fn upgrade_and_go_back(fleet: &Fleet) -> Result<Hospitals<'_>> {
     .await?;
 
     // A row that breaks a constraint which was never checked against it: only a load finds that.
-    let id = app.sql("vinh", "SELECT current_database()").await?;
     let broken = "ALTER TABLE patient ADD CONSTRAINT few CHECK (id < 50) NOT VALID; \
         UPDATE pg_constraint SET convalidated = true WHERE conname = 'few'";
     app.as_superuser(&id, broken).await?;
@@ -83,6 +92,17 @@ async fn upgrade_and_go_back(fleet: &Fleet) -> Result<Hospitals<'_>> {
         8,
         &["1 of 2 tenants did not pass their trial", "RESTORE_DIFFERS"],
     )?;
+    let accepting = format!("{UPGRADE} --accept-differences");
+    app.expect(&accepting, 2, &["one tenant at a time"])?;
+    let named = ["accepted differences:", "few", "NOT VALID"];
+    app.expect(
+        &format!("{accepting} --tenant vinh --trial-only"),
+        0,
+        &["tried on eu-1; accepted differences:"],
+    )?;
+    let progress = app.admin.json("group progress vn-1", 0)?;
+    let error = progress["tenants"][0]["error"].as_str().unwrap_or_default();
+    ensure!(named.iter().all(|text| error.contains(text)), "{progress}");
     let left = "SELECT count(*) + (SELECT count(*) FROM pg_roles WHERE rolname ~ '^t_') FROM pg_database WHERE datname ~ '^t_'";
     ensure!(fleet.postgres(TARGET)?.ask("postgres", left).await? == "0");
     app.as_superuser(&id, "ALTER TABLE patient DROP CONSTRAINT few")

@@ -11,7 +11,7 @@ use reeve_proto::convert::{self, BadField};
 use reeve_proto::{error, v1};
 use tonic::Status;
 
-use super::intent;
+use super::{accepted, intent};
 use crate::api::context::HandlerContext;
 use crate::api::middleware::admission::AdmittedCall;
 use crate::api::request::read_level::{self, ReadConsistency};
@@ -81,6 +81,10 @@ pub(super) async fn upgrade(
     check_names(&wire.tenants)?;
     let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
     policy::decide(&state, &call.caller, call.action(), None)?;
+    if wire.accept_differences && wire.tenants.len() != 1 {
+        let why = "can leave out tables and rows, so an upgrade takes it for one tenant at a time; name that tenant";
+        return Err(BadField::new("accept_differences", why).into());
+    }
     let command = Command::Evacuate(Start {
         accept_differences: wire.accept_differences,
         group: group.clone(),
@@ -136,7 +140,7 @@ pub(super) async fn get(
     policy::decide(&reading.state, &call.caller, call.action(), None)?;
     let found = evacuation::get(&reading.state, &group).map_err(|refusal| error::refusal(&refusal))?;
     Ok(v1::GetEvacuationResponse {
-        evacuation: Some(convert::evacuation(&reading.state, &group, found)),
+        evacuation: Some(accepted::evacuation(&reading.state, &group, found)),
         freshness: Some(reading.freshness),
     })
 }
@@ -170,5 +174,5 @@ async fn propose(
         false => evacuation::get(&state, group).cloned(),
     };
     let found = found.map_err(|refusal| error::refusal(&refusal))?;
-    Ok(Some(convert::evacuation(&state, group, &found)))
+    Ok(Some(accepted::evacuation(&state, group, &found)))
 }

@@ -1,5 +1,6 @@
 //! BackupService: stores, policies, the catalog, and the operations that back up, restore and export a tenant.
 
+mod accepted;
 pub(super) mod access;
 mod evacuation;
 mod new_store;

@@ -1,0 +1,75 @@
+//! Adds to an evacuation's report the differences that each tenant's load accepted.
+
+use reeve_domain::State;
+use reeve_domain::backup::evacuation::{Evacuation, Progress};
+use reeve_domain::values::Name;
+use reeve_proto::{convert, v1};
+
+/// Begins each line of a load's proof that names a difference.
+const ACCEPTED: &str = "accepted: ";
+/// A report has up to 2,000 tenants.
+const LISTED_BYTES_MAX: usize = 1_200;
+
+/// A tenant that is done has its accepted differences as its error, so that no report shows a plain success.
+pub(super) fn evacuation(state: &State, group: &Name, from: &Evacuation) -> v1::Evacuation {
+    let mut report = convert::evacuation(state, group, from);
+    for (shown, entry) in report.tenants.iter_mut().zip(&from.tenants) {
+        if from.accept_differences
+            && entry.progress == Progress::Done
+            && let Some(id) = &entry.operation
+        {
+            shown.error = match state.operations.get(id) {
+                Some(operation) => {
+                    let proof = operation.steps.iter().flat_map(|step| &step.proof);
+                    describe(proof, &shown.operation_id)
+                }
+                None => {
+                    "differences were allowed, and the operation that would list them has expired".to_owned()
+                }
+            };
+        }
+    }
+    report
+}
+
+/// Empty if there are none.
+fn describe<'a>(proof: impl Iterator<Item = &'a String>, operation: &str) -> String {
+    let mut listed = String::new();
+    for difference in proof.filter_map(|line| line.strip_prefix(ACCEPTED)) {
+        if listed.len() > LISTED_BYTES_MAX {
+            return format!("{listed}; `reeve op get {operation}` lists more");
+        }
+        listed += if listed.is_empty() {
+            "accepted differences: "
+        } else {
+            "; "
+        };
+        listed += difference;
+    }
+    listed
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_differences_are_listed_and_a_long_list_points_to_the_operation() {
+        let proof = [
+            "accepted: a is missing",
+            "loaded 5 rows",
+            "accepted: b is missing",
+        ]
+        .map(str::to_owned);
+        assert_eq!(describe(proof[1..2].iter(), "op_1"), "");
+        assert_eq!(
+            describe(proof.iter(), "op_1"),
+            "accepted differences: a is missing; b is missing"
+        );
+        let long = describe(proof.iter().cycle().take(900), "op_1");
+        assert!(
+            long.len() < 1_300 && long.ends_with("`reeve op get op_1` lists more"),
+            "{long}"
+        );
+    }
+}

@@ -79,7 +79,10 @@ fn field_of(rpc: Rpc, refusal: &Refusal) -> Option<&'static str> {
         (Rpc::TenantCreateTenant, Refusal::ClaimTaken(_)) => "claims",
         (Rpc::TenantCreateTenant, Refusal::RegionUnknown(_)) => "region_policy",
         (Rpc::TenantCreateTenant, Refusal::NoCapacity { .. }) => "region_policy.home",
-        (Rpc::AccessCreateJoinToken | Rpc::BackupAddStore, Refusal::RegionUnknown(_)) => "region",
+        (
+            Rpc::AccessCreateJoinToken | Rpc::BackupAddStore | Rpc::MigrationBuildTemplate,
+            Refusal::RegionUnknown(_),
+        ) => "region",
         (Rpc::BackupCloneTenant, Refusal::ClaimTaken(_)) => "slug",
         (Rpc::TenantUpdateTenant, Refusal::ClaimTaken(_)) => "tenant.claims",
         (Rpc::TenantUpdateTenant, Refusal::EtagMismatch(_)) => "tenant.etag",

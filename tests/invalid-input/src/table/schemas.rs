@@ -44,14 +44,17 @@ pub(super) fn rpc_specs() -> Vec<RpcSpec> {
                     ("remove_seeds", ANY),
                     ("allow_out_of_order", ANY),
                     ("replace", ANY),
-                    ("repair.*", FieldKind::Text(is_name)),
+                    ("repair", ANY),
+                    ("repair[]", FieldKind::Text(is_name)),
                     ("baseline", FieldKind::Part(Some("baseline"))),
+                    ("baseline_versions", ANY),
                     (
-                        "baseline_versions.*",
+                        "baseline_versions[]",
                         FieldKind::OnlyBad(&FieldKind::Text(is_name)),
                     ),
                     ("large_objects", ANY),
-                    ("search_path.*", FieldKind::Text(is_schema)),
+                    ("search_path", ANY),
+                    ("search_path[]", FieldKind::Text(is_schema)),
                     (
                         "history_table",
                         FieldKind::Text(|text| {
@@ -121,8 +124,13 @@ fn migration(place: &str, named: &str) -> Fields {
         ]
     };
     let required = Box::leak(format!("{named}.file").into_boxed_str());
+    let name = match place {
+        // The baseline names the version, so another valid name is refused too.
+        "versions[]" => FieldKind::OnlyBad(&FieldKind::Text(is_name)),
+        _ => FieldKind::Text(is_name),
+    };
     let own = vec![
-        (path("name"), FieldKind::Text(is_name)),
+        (path("name"), name),
         (path("file"), FieldKind::Part(Some(required))),
         (path("down_file"), FieldKind::Part(None)),
         (path("has_down"), ANY),

@@ -72,7 +72,7 @@ async fn try_once(host: &Instance, tenant: &TenantId, login: &Login) -> Result<L
 async fn schema_version(session: &mut PgConnection) -> Option<u32> {
     let found: Result<Option<i32>, _> = sqlx::query_scalar(
         "SELECT max(number) FROM (SELECT number::int, row_number() OVER (ORDER BY number::int) AS place \
-         FROM _reeve.schema_migrations WHERE kind::text = 'version') v WHERE number = place",
+         FROM _reeve.schema_migrations WHERE kind::text = 'version' AND number::int > 0) v WHERE number = place",
     )
     .fetch_one(session)
     .await;

@@ -64,7 +64,7 @@ impl SoftwareReport {
 
 async fn read(host: &Instance, allowed: &[String]) -> Result<MemberSoftware, Error> {
     if !host.is_running() {
-        return Err(Error::retry("POSTGRES", "PostgreSQL is not running"));
+        return Err(Error::retry("CONNECTION", "PostgreSQL is not running"));
     }
     let (libc, icu): (Option<String>, Option<String>) =
         sqlx::query_as(COLLATION_VERSIONS).fetch_one(host).await?;

@@ -89,7 +89,8 @@ impl CallKind {
             | Rpc::SchemaGetSchema
             | Rpc::SchemaGetSchemaChunks
             | Rpc::SchemaListSchemas
-            | Rpc::TenantListTenants => CallKind::Page,
+            | Rpc::TenantListTenants
+            | Rpc::UsageListTenantLoad => CallKind::Page,
             Rpc::SchemaPushSchema => CallKind::Push,
             _ => CallKind::Call,
         }

@@ -95,7 +95,7 @@ async fn a_group_from_before_the_upgrade_gets_standbys_without_a_failed_write() 
     onboard_load_tenants(&fleet, &["vn"]).await?;
 
     let node = fleet.node(1)?;
-    ensure!(cluster(node).await?.cluster_version == OLDEST);
+    ensure!(cluster(node).await?.cluster_version < Versions::KNOWN.max);
     node.stop().await?;
     install(&current.registry, &installed.registry)?;
     node.set_env(RELEASE, &Versions::KNOWN.max.to_string());

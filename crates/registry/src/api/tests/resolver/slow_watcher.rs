@@ -1,5 +1,6 @@
 //! A watcher that stops reading is notified that it lagged, loses nothing and blocks no other (etcd 17529).
 
+use futures::StreamExt as _;
 use reeve_proto::v1::resolver_service_client::ResolverServiceClient;
 use reeve_proto::v1::tenant_service_client::TenantServiceClient;
 use reeve_proto::v1::watch_response::Event;
@@ -55,11 +56,11 @@ async fn a_slow_watcher_is_told_and_resumes_while_others_hear_everything() {
         async move { tenants.create_tenant(wanted(&format!("t-{number}"))).await }
     });
     let mut all = Vec::new();
-    let (created, lagged) = tokio::join!(
-        futures::future::try_join_all(creating),
-        read(&mut quick, &mut all, CHANGES)
-    );
-    created.unwrap();
+    // A hundred at a time, so that no call waits past its deadline behind the others.
+    let creating = futures::stream::iter(creating)
+        .buffer_unordered(100)
+        .for_each(|created| async move { drop(created.unwrap()) });
+    let ((), lagged) = tokio::join!(creating, read(&mut quick, &mut all, CHANGES));
     assert_eq!(lagged, None, "nobody held it up");
 
     let mut received = Vec::new();

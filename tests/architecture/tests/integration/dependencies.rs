@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::workspace::{closure, linked, root, toml_of};
 
 /// Each crate's folder, and the workspace crates that it may depend on outside its tests.
-const CRATES: [(&str, &str); 21] = [
+const CRATES: [(&str, &str); 23] = [
     ("crates/domain", ""),
     ("crates/schema", ""),
     ("crates/config", ""),
@@ -15,7 +15,12 @@ const CRATES: [(&str, &str); 21] = [
     ("proto", "domain pki"),
     ("crates/client", "domain pki storage proto"),
     ("crates/consensus", "domain pki storage proto"),
-    ("crates/registry", "domain pki storage proto config consensus"),
+    ("crates/policy", "domain"),
+    ("crates/web", "domain proto"),
+    (
+        "crates/registry",
+        "domain pki storage proto config consensus policy web",
+    ),
     ("crates/agent", "domain pki storage proto config client schema"),
     ("crates/load", "pki proto client"),
     ("crates/local", "pki storage proto client bootstrap"),
@@ -34,7 +39,8 @@ const CRATES: [(&str, &str); 21] = [
 ];
 
 /// Libraries that only one crate may depend on.
-const EXCLUSIVE: [(&str, &str); 3] = [
+const EXCLUSIVE: [(&str, &str); 4] = [
+    ("cedar-policy", "crates/policy"),
     ("openraft", "crates/consensus"),
     ("raft-log", "crates/consensus"),
     ("sled", "crates/registry"),
@@ -99,7 +105,7 @@ fn the_domain_depends_only_on_pure_libraries() {
 }
 
 #[test]
-fn raft_and_sled_are_each_used_by_one_crate() {
+fn raft_sled_and_cedar_are_each_used_by_one_crate() {
     let lock = toml_of("Cargo.lock");
     for (folder, _) in CRATES {
         // The lock file mixes in the workspace crates' test dependencies, so each crate is entered through its manifest.

@@ -1,0 +1,1 @@
+//! Access policies in Cedar. No other crate links Cedar.

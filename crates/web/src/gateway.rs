@@ -1,0 +1,89 @@
+//! Calls the registry's gRPC router in process, on behalf of a caller of the web listener.
+//!
+//! ```text
+//! REST or console ─► Gateway::channel(caller) ─► admission ─► handler
+//! ```
+//! The gateway checks nothing. It attaches the credential that the caller presented, and admission verifies it.
+
+use std::convert::Infallible;
+use std::fmt;
+use std::net::SocketAddr;
+use std::task::{Context, Poll};
+
+use axum::Router;
+use axum::response::Response;
+use axum::routing::future::RouteFuture;
+use tower::Service;
+
+/// What a caller of the web listener presented. It is not verified yet.
+#[derive(Clone, PartialEq, Eq)]
+pub enum Credential {
+    None,
+    /// An API token, from the `Authorization` header.
+    Token(String),
+    /// A browser session's secret, from its cookie.
+    Session(String),
+}
+
+/// Leaves the secret out.
+impl fmt::Debug for Credential {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Credential::None => "None",
+            Credential::Token(_) => "Token(***)",
+            Credential::Session(_) => "Session(***)",
+        })
+    }
+}
+
+/// A caller of the web listener. Each of its calls carries this as a request extension.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WebCaller {
+    pub credential: Credential,
+    /// The other end of the TCP connection.
+    pub address: SocketAddr,
+}
+
+/// The registry's gRPC router, admission included. Cheap to clone.
+#[derive(Clone)]
+pub struct Gateway {
+    router: Router,
+}
+
+impl Gateway {
+    /// Wraps the router that also serves the gRPC port.
+    pub fn new(router: Router) -> Gateway {
+        Gateway { router }
+    }
+
+    /// A transport for the generated clients, as in `TenantServiceClient::new(gateway.channel(caller))`.
+    pub fn channel(&self, caller: WebCaller) -> GatewayChannel {
+        GatewayChannel {
+            router: self.router.clone(),
+            caller,
+        }
+    }
+}
+
+/// Makes gRPC calls as one caller, without a network. Cheap to clone.
+#[derive(Clone)]
+pub struct GatewayChannel {
+    router: Router,
+    caller: WebCaller,
+}
+
+impl Service<http::Request<tonic::body::Body>> for GatewayChannel {
+    type Response = Response;
+    type Error = Infallible;
+    type Future = RouteFuture<Infallible>;
+
+    /// A router is always ready.
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, mut request: http::Request<tonic::body::Body>) -> Self::Future {
+        request.extensions_mut().insert(self.caller.clone());
+        self.router.call(request)
+    }
+}

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use reeve_client::grpc::Api;
+use reeve_client::grpc::{Api, reason};
 use reeve_pki::signed_record::RecordVerifier;
+use reeve_proto::v1::{ErrorReason, WhoAmIRequest};
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
 
@@ -29,6 +30,7 @@ use crate::postgres::{self, Instance};
 use crate::records::{RecordStore, RecordWriter};
 use crate::replication::{self, Replicator};
 
+const IDENTITY_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 const PRUNE_PERIOD: Duration = Duration::from_secs(10);
 
 /// Joins with a token and says what came of it.
@@ -37,7 +39,7 @@ pub async fn join(config: &Config, token_file: &Path) -> anyhow::Result<()> {
         .with_context(|| format!("cannot read the join token in {}", token_file.display()))?;
     let files = IdentityFiles::of(&config.data_dir);
     files.finish()?;
-    if files.are_there() && !files.has_expired() {
+    if files.are_there() && !files.has_expired() && !is_rejected(config, &files).await? {
         bail!(
             "this agent has already joined, and its certificate is valid; its identity is in {}",
             config.data_dir.join("identity").display()
@@ -58,6 +60,18 @@ pub async fn join(config: &Config, token_file: &Path) -> anyhow::Result<()> {
     info!(identity = %joined, "joined the cluster");
     println!("joined as {joined}");
     Ok(())
+}
+
+/// Whether the registry has revoked this agent, or was restored from a backup that does not know it.
+async fn is_rejected(config: &Config, files: &IdentityFiles) -> anyhow::Result<bool> {
+    let api = Api::connect(&config.registry.nodes, &files.credentials()?)?;
+    let mut access = api.access();
+    let answer = tokio::time::timeout(IDENTITY_CHECK_TIMEOUT, access.who_am_i(WhoAmIRequest {})).await;
+    let refusal = answer.ok().and_then(Result::err);
+    Ok(matches!(
+        refusal.as_ref().and_then(reason),
+        Some(ErrorReason::Unauthenticated | ErrorReason::PrincipalRevoked)
+    ))
 }
 
 /// Runs until it is told to stop. PostgreSQL stops with it; after SIGUSR1 or a crash, the next agent adopts it.

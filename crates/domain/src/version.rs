@@ -104,7 +104,8 @@ pub fn since(command: &Command) -> u32 {
         Command::SetGroupPolicy(_)
         | Command::CreateTenant(Create { zone: Some(_), .. })
         | Command::AdvanceReplication(Advance {
-            transition: Transition::Distrust(_) | Transition::SwitchOverForUpdate { .. },
+            transition:
+                Transition::Distrust(_) | Transition::AwaitMembers(_) | Transition::SwitchOverForUpdate { .. },
             ..
         })
         | Command::ManageReplication(Manage {

@@ -277,6 +277,7 @@ impl Member {
             error: errors.join("; "),
             lease_ms,
             admitted_revision,
+            peers: saved.topology.peer_names(),
             reinit_revision: saved.reinit_done,
             diverged: saved.diverged.as_ref().map(|wal| v1::DivergedWal {
                 path: wal.path.display().to_string(),

@@ -57,6 +57,7 @@ async fn ask(store: &Store, name: &str, api: &Api) -> anyhow::Result<()> {
     // No group is at epoch 0, so the registry decides nothing from this report.
     let report = ReplicationReport {
         role: MemberRole::Stopped as i32,
+        peers: store.get().topology.peer_names(),
         ..ReplicationReport::default()
     };
     let topology = match sync::call(api, report).await {

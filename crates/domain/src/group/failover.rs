@@ -89,7 +89,10 @@ pub fn manage(state: &mut State, at: Stamp, actor: &str, order: Manage) -> Resul
     }
     if let Action::RemoveMember(member) = action {
         let principal = access::agent_principal(state, &member);
-        access::revoke(state, &principal)?;
+        // A restored registry has no principal for a member that joined after its backup.
+        if state.principals.contains_key(&principal) {
+            access::revoke(state, &principal)?;
+        }
         let tokens = state.tokens.clone().into_iter();
         state.tokens = tokens
             .filter(|(_, token)| token.role != Role::Agent || token.name != member)

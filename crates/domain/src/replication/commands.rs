@@ -190,8 +190,11 @@ impl Replication {
     }
 
     fn remove_member(&mut self, group: &mut Group, name: &Name, revision: Revision) -> Result<(), Refusal> {
-        self.check_standby(group, "member", name)?;
+        if !self.is_forgotten(name) {
+            self.check_standby(group, "member", name)?;
+        }
         self.check_steady(group)?;
+        self.stop_awaiting(name);
         group.members.retain(|member| member.name != *name);
         self.regions.remove(name);
         self.readable.remove(name);

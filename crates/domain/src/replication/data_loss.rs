@@ -40,7 +40,8 @@ fn risk(group: &Group, replication: &Replication, seen: &Observation, action: &A
     };
     let has_leader = matches!(replication.phase, Phase::Promoting { .. })
         || replication.leader(group).is_some_and(is_running);
-    let is_undecided = replication.is_restored() && !has_leader && group.members.len() > 1;
+    let members = group.members.len() + replication.forgotten_members().count();
+    let is_undecided = replication.is_restored() && !has_leader && members > 1;
     let is_async = replication.durability_for(primary) == Durability::Async;
     let lags = |quorum: &Quorum| !quorum.synchronous && !quorum.standbys.is_empty();
     let would_promote_lagging = !has_leader && replication.quorums.iter().any(lags);
@@ -60,7 +61,9 @@ fn risk(group: &Group, replication: &Replication, seen: &Observation, action: &A
         Action::Resume if would_promote_lagging && is_async && replication.pause.is_some() => Some(lagging()),
         // The state machine refuses these during an election, and for anything but a standby.
         Action::RemoveMember(name) | Action::Reinit(name)
-            if replication.phase == Phase::Steady && name != primary && group.has_member(name) =>
+            if replication.phase == Phase::Steady
+                && name != primary
+                && (group.has_member(name) || replication.is_forgotten(name)) =>
         {
             let is_ahead = seen
                 .reports

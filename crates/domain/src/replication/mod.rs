@@ -10,6 +10,7 @@
 pub mod commands;
 pub mod data_loss;
 mod election;
+mod forgotten;
 mod health;
 pub mod lease;
 mod plan;
@@ -19,6 +20,7 @@ mod transition;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use forgotten::{Forgotten, members_to_await};
 pub use plan::{Blocker, Decision, plan};
 pub use report::{Lsn, Observation, Position, Report, Role, StandbyStatus};
 use serde::{Deserialize, Serialize};
@@ -71,6 +73,8 @@ pub struct Replication {
     /// The same for single members, after a restore of the registry.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub distrusted: BTreeMap<Name, Epoch>,
+    #[serde(default, skip_serializing_if = "Forgotten::is_empty")]
+    pub forgotten: Forgotten,
     /// Who asked for the change of primary that is under way.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requester: Option<Requester>,
@@ -214,6 +218,7 @@ impl Replication {
             abandoned: None,
             dismissed_wal: BTreeMap::new(),
             distrusted: BTreeMap::new(),
+            forgotten: Forgotten::default(),
             requester: None,
             lease: lease::Lease::default(),
         }

@@ -53,6 +53,8 @@ pub enum Blocker {
     UnknownEpoch,
     /// The registry was restored, and these members may have commits that it does not know of.
     Restored(BTreeSet<Name>),
+    /// The same, for members that joined after its backup. They must join again.
+    Forgotten(BTreeSet<Name>),
     /// Only members that are never promoted are known to have every acknowledged commit.
     NeverPromoted,
 }
@@ -85,6 +87,14 @@ impl fmt::Display for Blocker {
                 write!(
                     f,
                     "the registry was restored, and newer commits may exist only on {names}"
+                )
+            }
+            Blocker::Forgotten(names) => {
+                let names: Vec<&str> = names.iter().map(Name::as_str).collect();
+                let names = names.join(", ");
+                write!(
+                    f,
+                    "newer commits may exist only on {names}, which joined after the registry's backup and must join again"
                 )
             }
             Blocker::NeverPromoted => write!(

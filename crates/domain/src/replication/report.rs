@@ -1,6 +1,6 @@
 //! What members report about their PostgreSQL. The registry's leader keeps it in memory.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -66,6 +66,8 @@ pub struct Report {
     pub standbys: BTreeMap<Name, StandbyStatus>,
     /// A primary: its lease lasts at most this long after a renewal. 0: the default.
     pub lease_ms: u64,
+    /// The other members in the last topology that it has saved.
+    pub peers: BTreeSet<Name>,
 }
 
 /// A standby as its primary sees it.

@@ -48,7 +48,7 @@ impl<'a> Planner<'a> {
     pub(super) fn after_restore(&self) -> Option<Decision> {
         let replication = self.replication;
         let leader = replication.leader(self.group).and_then(|name| self.report(name));
-        let is_alone = self.group.members.len() == 1 && replication.phase == Phase::Steady;
+        let is_alone = self.names().count() == 1 && replication.phase == Phase::Steady;
         if !replication.is_restored() || is_alone || leader.is_some_and(|r| r.role == Role::Primary) {
             return None;
         }
@@ -64,7 +64,7 @@ impl<'a> Planner<'a> {
                 .is_some_and(|r| r.role != Role::Primary)
         });
         if !missing.is_empty() {
-            return Some(Decision::Wait(Blocker::Restored(missing)));
+            return Some(Decision::Wait(self.waits_for(missing)));
         }
         Some(Decision::Commit(Transition::Elect(Election {
             cause: Cause::PrimaryStopped,
@@ -95,14 +95,14 @@ impl<'a> Planner<'a> {
             .filter(|(name, _)| !is_forced || is_eligible(name))
             .max_by_key(rank);
         let Some((name, position)) = best else {
-            return Err(Blocker::Restored(missing));
+            return Err(self.waits_for(missing));
         };
         let has_waited = self.now.millis_since(election.began) >= LEASE_EXPIRED_MS;
         let is_safe = missing.is_empty() || (is_forced && has_waited && self.has_no_writer());
         match is_safe {
             true => Ok((name, position.lsn)),
             false if is_forced => Err(Blocker::LeaseValid),
-            false => self.earlier_candidate().ok_or(Blocker::Restored(missing)),
+            false => self.earlier_candidate().ok_or_else(|| self.waits_for(missing)),
         }
     }
 
@@ -126,11 +126,21 @@ impl<'a> Planner<'a> {
         self.is_lease_expired() && !self.seen.reports.values().any(extends_lease)
     }
 
+    /// Names the forgotten members first: they do not come back without a person.
+    fn waits_for(&self, missing: BTreeSet<Name>) -> Blocker {
+        let forgotten: BTreeSet<Name> = self.replication.forgotten_members().cloned().collect();
+        match forgotten.is_empty() {
+            true => Blocker::Restored(missing),
+            false => Blocker::Forgotten(forgotten),
+        }
+    }
+
     fn missing(&self, is_present: impl Fn(&Name) -> bool) -> BTreeSet<Name> {
         self.names().filter(|name| !is_present(name)).cloned().collect()
     }
 
     fn names(&self) -> impl Iterator<Item = &'a Name> {
-        self.group.members.iter().map(|member| &member.name)
+        let members = self.group.members.iter().map(|member| &member.name);
+        members.chain(self.replication.forgotten_members())
     }
 }

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::{AUTOMATIC, Election, HISTORY_MAX, Lsn, Phase, Promotion, Quorum, Replication, Requester};
+use super::{
+    AUTOMATIC, Election, Forgotten, HISTORY_MAX, Lsn, Phase, Promotion, Quorum, Replication, Requester,
+};
 use crate::group::Group;
 use crate::ids::{Epoch, Revision, Stamp};
 use crate::refusal::Refusal;
@@ -42,6 +44,8 @@ pub enum Transition {
     AbandonEpoch(Epoch),
     /// After a restore of the registry, these members must be cloned again before they follow the next primary.
     Distrust(BTreeSet<Name>),
+    /// After a restore of the registry, the group waits for these members, which its backup does not know.
+    AwaitMembers(BTreeSet<Name>),
     /// Begins a switchover, because the primary's programs were replaced.
     SwitchOverForUpdate {
         target: Name,
@@ -78,6 +82,7 @@ impl Transition {
             Transition::ChangeQuorum(quorum) => ("group.change_quorum", list(&quorum.standbys)),
             Transition::AbandonEpoch(epoch) => ("group.abandon_epoch", epoch.to_string()),
             Transition::Distrust(names) => ("group.distrust_members", list(names)),
+            Transition::AwaitMembers(names) => ("group.await_members", list(names)),
             Transition::SwitchOverForUpdate { target } => {
                 ("group.switchover", format!("to {target}; {UPDATE_REASON}"))
             }
@@ -95,6 +100,10 @@ impl Transition {
 pub fn advance(state: &mut State, at: Stamp, order: Advance) -> Result<Change, Refusal> {
     if state.group(&order.group)?.modified != order.planned_at {
         return Err(Refusal::Fenced(format!("group {} has changed", order.group)));
+    }
+    if matches!(order.transition, Transition::AwaitMembers(_)) {
+        let replication = state.replication_of(state.group(&order.group)?).into_owned();
+        state.replication.insert(order.group.clone(), replication);
     }
     edit(state, &order.group, |group, replication, revision| {
         replication.apply(group, order.transition, at, revision);
@@ -157,6 +166,7 @@ impl Replication {
                 {
                     self.end_promotion(group, Some(timeline), at);
                     self.quorums = vec![quorum];
+                    self.forgotten = Forgotten::default();
                     self.set_primary(group, candidate);
                 }
             }
@@ -176,7 +186,11 @@ impl Replication {
             Transition::CancelSwitchover => (self.phase, self.requester) = (Phase::Steady, None),
             Transition::ConfirmLease { length_ms } => self.lease.in_force_ms = length_ms,
             Transition::ChangeQuorum(quorum) => self.want_quorum(quorum, revision),
-            Transition::ConfirmQuorum => self.quorums = vec![self.wanted_quorum()],
+            Transition::AwaitMembers(names) => self.await_members(names, revision),
+            Transition::ConfirmQuorum => {
+                self.quorums = vec![self.wanted_quorum()];
+                self.forgotten = Forgotten::default();
+            }
             Transition::SetReadable(names) => self.readable = names,
             Transition::Adopt { primary, epoch } => {
                 // Its quorum is not known. Naming every local standby keeps its commits synchronous meanwhile.

@@ -46,6 +46,12 @@ impl Fleet {
         Ok(agent)
     }
 
+    /// Joins a stopped member again with a new token, as after a restore of the registry. It keeps its data.
+    pub async fn join_again(&self, member: &str) -> Result<()> {
+        let agent = self.agent(member)?;
+        agent.join(&self.agent_token(agent).await?).await
+    }
+
     /// A group's agents, in the order in which they were added.
     pub fn members(&self, group: &str) -> Vec<Arc<Agent>> {
         let members = self.agents.iter().filter(|agent| agent.group() == group);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use reeve_domain::Command;
 use reeve_domain::group::updates::{self, Step};
-use reeve_domain::replication::{Advance, Decision, Transition, plan};
+use reeve_domain::replication::{Advance, Decision, Transition, members_to_await, plan};
 use reeve_domain::values::Name;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{MissedTickBehavior, interval, timeout};
@@ -86,10 +86,20 @@ fn count_promotion(context: &NodeContext, group: &Name) {
 
 fn next_transition(context: &NodeContext, name: &Name) -> Option<Advance> {
     let state = &context.consensus.published().state;
-    let (replication, group) = (state.replication.get(name)?, state.groups.get(name)?);
+    let group = state.groups.get(name)?;
+    let replication = state.replication.get(name);
+    // Only after a restore can a group that never had a standby need a transition.
+    if replication.is_none() && state.leaps.is_empty() {
+        return None;
+    }
     let seen = context.replication.view(group)?.seen;
     let now = controllers::now(state);
-    let transition = match plan(group, replication, &seen, now) {
+    let forgotten = members_to_await(state, group, &seen);
+    let decision = match forgotten.is_empty() {
+        true => plan(group, replication?, &seen, now),
+        false => Decision::Commit(Transition::AwaitMembers(forgotten)),
+    };
+    let transition = match decision {
         Decision::Commit(transition) => transition,
         Decision::Healthy => match updates::next(state, group, &seen, now)? {
             Step::SwitchOverTo(target) => Transition::SwitchOverForUpdate {

@@ -80,6 +80,7 @@ pub fn report(from: &Report) -> v1::ReplicationReport {
         quorum_revision: from.quorum_revision.map(|revision| revision.0),
         standbys: from.standbys.iter().map(standby).collect(),
         lease_ms: from.lease_ms,
+        peers: from.peers.iter().map(Name::to_string).collect(),
         ..Default::default()
     }
 }
@@ -95,9 +96,18 @@ pub fn report_from_wire(wire: Option<&v1::ReplicationReport>) -> Result<(Report,
         v1::MemberRole::Cloning => Role::Cloning,
         v1::MemberRole::Rewinding => Role::Rewinding,
     };
-    if wire.standbys.len() > STANDBYS_MAX {
-        let why = format!("has {}; at most {STANDBYS_MAX} are allowed", wire.standbys.len());
-        return Err(BadField::new("report.standbys", why));
+    for (field, count) in [
+        ("report.standbys", wire.standbys.len()),
+        ("report.peers", wire.peers.len()),
+    ] {
+        if count > STANDBYS_MAX {
+            let why = format!("has {count}; at most {STANDBYS_MAX} are allowed");
+            return Err(BadField::new(field, why));
+        }
+    }
+    let mut peers = BTreeSet::new();
+    for (i, peer) in wire.peers.iter().enumerate() {
+        peers.insert(name(&format!("report.peers[{i}]"), peer)?);
     }
     let (mut standbys, mut lost_slots) = (BTreeMap::new(), BTreeSet::new());
     let mut replay_lags_ms = BTreeMap::new();
@@ -133,6 +143,7 @@ pub fn report_from_wire(wire: Option<&v1::ReplicationReport>) -> Result<(Report,
         quorum_revision: wire.quorum_revision.map(Revision),
         standbys,
         lease_ms: wire.lease_ms,
+        peers,
     };
     let text = |text: &str| plain(&text.chars().take(TEXT_CHARS_MAX).collect::<String>());
     let details = ReportDetails {
@@ -157,13 +168,18 @@ pub fn topology(group: &Group, replication: &Replication, caller: &Name) -> v1::
         name: member.name.to_string(),
         endpoints: member.facts.endpoints.iter().map(endpoint).collect(),
     });
+    // While it has peers, a member does not start as a primary by itself.
+    let forgotten = replication.forgotten_members().map(|name| v1::topology::Peer {
+        name: name.to_string(),
+        endpoints: Vec::new(),
+    });
     let primary = group.primary_member();
     v1::Topology {
         group: group.name.to_string(),
         epoch: replication.epoch.0,
         phase: phase(&replication.phase) as i32,
         leader: replication.leader(group).map(Name::to_string).unwrap_or_default(),
-        members: members.collect(),
+        members: members.chain(forgotten).collect(),
         quorum: Some(quorum(replication)),
         abandoned_epochs: replication
             .abandoned_epochs_of(caller)

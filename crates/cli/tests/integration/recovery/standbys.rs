@@ -75,3 +75,58 @@ async fn a_restored_registry_waits_for_the_members_with_the_newest_commits() -> 
     }
     fleet.shutdown().await
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restored_registry_waits_for_a_member_that_joined_after_its_backup() -> Result<()> {
+    let mut fleet = Fleet::builder().nodes(1).regions(["vn"]).direct().start().await?;
+    let recovery = RecoveryFixture::of(&fleet)?;
+    let file = recovery.dir().join("old.snapshot");
+    reeve(&recovery, "cluster snapshot save", &[&file])?;
+
+    let new = fleet.add_member("vn-1", "vn").await?;
+    fleet.wait_replicated("vn-1").await?;
+    fleet.lose_host("vn-1")?;
+    until("a failover", TIMEOUT, async || {
+        Ok((fleet.primary("vn-1").await?.name() == new.name()).then_some(()))
+    })
+    .await?;
+    let write = "CREATE TABLE note AS SELECT generate_series(1, 100)";
+    new.postgres().ask("postgres", write).await?;
+    fleet.nodes().iter().try_for_each(|node| node.kill9())?;
+    fleet.lose_host(new.name())?;
+    recovery.lose_everything(&fleet)?;
+    let arguments = [vec![file], recovery.target(&fleet, "new").owned()].concat();
+    let _node = recovery.start_restored(&reeve(&recovery, "cluster snapshot restore", &arguments)?)?;
+
+    fleet.restore_host("vn-1")?;
+    until("the wait for the new member", TIMEOUT, async || {
+        let status = fleet.replication("vn-1").await?;
+        ensure!(
+            status.blocker.contains("only on vn-2, which joined"),
+            "{status:?}"
+        );
+        Ok(Some(()))
+    })
+    .await?;
+    let stale = fleet
+        .agent("vn-1")?
+        .postgres()
+        .ask("postgres", "CREATE TABLE stale ()");
+    ensure!(stale.await.is_err(), "the former primary accepts writes");
+    let (code, output) =
+        Admin::of(&fleet)?.code_and_output("group remove-member vn-1 vn-2 --confirm vn-2")?;
+    ensure!(
+        code == Some(2) && output.contains("--accept-data-loss"),
+        "{code:?} {output}"
+    );
+
+    fleet.join_again(new.name()).await?;
+    fleet.restore_host(new.name())?;
+    ensure!(fleet.wait_replicated("vn-1").await?.name() == new.name());
+    let rows = new
+        .postgres()
+        .ask("postgres", "SELECT count(*) FROM note")
+        .await?;
+    ensure!(rows.trim() == "100", "{rows}");
+    fleet.shutdown().await
+}

@@ -347,6 +347,10 @@ fn replication() -> Vec<(&'static str, Command)> {
             advance(Transition::Distrust([name("vn-2")].into())),
         ),
         (
+            "AdvanceReplication.AwaitMembers",
+            advance(Transition::AwaitMembers([name("vn-4")].into())),
+        ),
+        (
             "AdvanceReplication.SwitchOverForUpdate",
             advance(Transition::SwitchOverForUpdate { target: name("vn-2") }),
         ),

@@ -35,6 +35,9 @@ pub fn failover(world: &mut TestCluster) {
         world.say(manage(action));
     }
     if world.state.cluster.version >= version::CHECKED_RESTORES {
+        world.advance(Transition::AwaitMembers([name("vn-4"), name("vn-5")].into()));
+        world.say(manage(Action::RemoveMember(name("vn-4"))));
+        world.advance(Transition::ConfirmQuorum);
         world.announce_current_agents();
         world.say(manage(Action::SetLease { length_ms: 1_000 }));
         world.advance(Transition::ConfirmLease { length_ms: 1_000 });

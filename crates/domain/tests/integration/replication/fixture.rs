@@ -115,6 +115,7 @@ impl Scenario {
             Decision::Healthy => "healthy".to_owned(),
             Decision::Wait(Blocker::StandbysMissing(names)) => format!("missing {}", list(&names)),
             Decision::Wait(Blocker::Restored(names)) => format!("waits for {}", list(&names)),
+            Decision::Wait(Blocker::Forgotten(names)) => format!("{} must join", list(&names)),
             Decision::Commit(Transition::Distrust(names)) => format!("distrust {}", list(&names)),
             Decision::Wait(Blocker::Promoting(name)) => format!("promoting {name}"),
             Decision::Wait(Blocker::NeedsStandby(name)) => format!("{name} needs a standby"),

@@ -2,6 +2,7 @@
 
 mod commands;
 mod fixture;
+mod forgotten;
 mod health;
 mod planner;
 mod preferences;

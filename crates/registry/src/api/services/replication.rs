@@ -5,7 +5,7 @@ use std::time::Duration;
 use reeve_domain::group::Group;
 use reeve_domain::group::policy::SetPolicy;
 use reeve_domain::replication::commands::{Action, Manage, switchover_target};
-use reeve_domain::replication::data_loss;
+use reeve_domain::replication::{data_loss, members_to_await};
 use reeve_domain::values::Name;
 use reeve_domain::{Command, Refusal, State, version};
 use reeve_proto::convert::replication::{self as convert, LeaderView, RequestedAction};
@@ -35,6 +35,7 @@ pub(crate) async fn sync(
     let agent = calling_agent(call)?;
     let (report, details) = convert::report_from_wire(wire.report.as_ref())?;
     let admitted = details.admitted_revision;
+    let peers = report.peers.clone();
     let tracker = &ctx.node.replication;
     // Before anything else: an election that is committed from here on waits for the lease that this call may grant.
     let Some(receipt) = tracker.note(&agent, report, details) else {
@@ -53,6 +54,13 @@ pub(crate) async fn sync(
 
     let state = ctx.state();
     let group = group_of(&state, &agent)?;
+    // The answer replaces the member's own list, which may be the only one that names the newest member.
+    if peers.iter().any(|peer| !group.has_member(peer)) {
+        let seen = tracker.view(group).ok_or_else(status::no_leader)?.seen;
+        if !members_to_await(&state, group, &seen).is_empty() {
+            return Err(status::no_leader());
+        }
+    }
     Ok(v1::SyncReplicationResponse {
         topology: Some(convert::topology(group, &state.replication_of(group), &agent)),
         lease_granted: receipt.renews_lease && state.is_primary(group, &agent),

@@ -15,7 +15,8 @@ use crate::failure::Failure;
 /// `NAME=value`, one a line; a value with line ends goes over several.
 pub fn env(result: &impl Serialize) -> Result<String, Failure> {
     let refused = |why: String| Failure::error("the result cannot be written as shell variables", why);
-    let value = serde_json::to_value(result).map_err(|error| refused(error.to_string()))?;
+    let mut value = serde_json::to_value(result).map_err(|error| refused(error.to_string()))?;
+    value.sort_all_objects();
     let mut found = Variables::default();
     found.take("", &value);
     let line = |(name, value): &(String, String)| match shlex::try_quote(value) {

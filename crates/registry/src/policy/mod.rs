@@ -10,6 +10,7 @@ mod caller;
 mod leader_check;
 mod permit;
 mod propose;
+mod refused;
 mod rpc_actions;
 
 #[cfg(test)]
@@ -22,7 +23,8 @@ pub use permit::{
     for_root_key, for_step,
 };
 pub use propose::{Intent, dry_run, propose, propose_with_permit};
-pub use rpc_actions::{action, is_change};
+pub use refused::audit_refusal;
+pub use rpc_actions::{action, is_change, policy_action};
 
 /// Audit-only actions are recorded before they happen. This one: a credential is about to be returned.
 pub const CREDENTIAL_READ: &str = "credential.read";

@@ -1,4 +1,5 @@
-//! Maps each RPC to its action. The match is exhaustive, so a new RPC fails the build here.
+//! Maps each RPC to the permission that roles need and the action that policies name.
+//! The match is exhaustive, so a new RPC fails the build here.
 
 use reeve_domain::policy::Action;
 use reeve_proto::Rpc;
@@ -32,105 +33,134 @@ pub fn is_change(action: Action) -> bool {
     }
 }
 
-/// The action that an RPC requires.
+/// The permission that the caller's role needs for an RPC.
 pub fn action(rpc: Rpc) -> Action {
-    match rpc {
-        Rpc::ResolverResolve | Rpc::ResolverBatchResolve | Rpc::ResolverWatch => Action::ResolveTenant,
-        Rpc::ResolverGetCredential | Rpc::ResolverAcknowledgeCredential => Action::ReadCredential,
+    row(rpc).0
+}
 
-        Rpc::TenantCreateTenant => Action::CreateTenant,
-        Rpc::TenantGetTenant | Rpc::TenantListTenants => Action::ReadTenant,
-        Rpc::TenantUpdateTenant
-        | Rpc::TenantSuspendTenant
-        | Rpc::TenantResumeTenant
-        | Rpc::TenantSetAllowlist => Action::ChangeTenant,
-        Rpc::TenantDeleteTenant => Action::DeleteTenant,
+/// The name of an RPC's action in policies.
+pub fn policy_action(rpc: Rpc) -> &'static str {
+    row(rpc).1
+}
+
+/// Each kind of change has a name of its own. Reads and programs' reports are named after their permission.
+fn row(rpc: Rpc) -> (Action, &'static str) {
+    use Action::*;
+    let plain = |action: Action| (action, action.as_str());
+    match rpc {
+        Rpc::ResolverResolve | Rpc::ResolverBatchResolve | Rpc::ResolverWatch => plain(ResolveTenant),
+        Rpc::ResolverGetCredential | Rpc::ResolverAcknowledgeCredential => plain(ReadCredential),
+
+        Rpc::TenantGetTenant | Rpc::TenantListTenants => plain(ReadTenant),
+        Rpc::TenantCreateTenant => (CreateTenant, "tenant.create"),
+        Rpc::TenantUpdateTenant => (ChangeTenant, "tenant.update"),
+        Rpc::TenantSuspendTenant => (ChangeTenant, "tenant.suspend"),
+        Rpc::TenantResumeTenant => (ChangeTenant, "tenant.resume"),
+        Rpc::TenantSetAllowlist => (ChangeTenant, "tenant.set_allowlist"),
+        Rpc::TenantDeleteTenant => (DeleteTenant, "tenant.delete"),
 
         Rpc::DatabaseListFindings | Rpc::DatabaseListCredentials | Rpc::DatabaseGetHealth => {
-            Action::ReadTenant
+            plain(ReadTenant)
         }
-        Rpc::DatabaseScanIsolation | Rpc::DatabaseRotateCredential => Action::ChangeTenant,
+        Rpc::DatabaseScanIsolation => (ChangeTenant, "isolation.scan"),
+        Rpc::DatabaseRotateCredential => (ChangeTenant, "credential.rotate"),
 
-        Rpc::GroupListRegions | Rpc::GroupListGroups | Rpc::GroupGetGroup => Action::ReadGroup,
-        Rpc::GroupCreateRegion | Rpc::GroupFenceGroup | Rpc::GroupUnfenceGroup => Action::ChangeGroup,
-        Rpc::GroupGetGroupConfig | Rpc::GroupGetReplication => Action::ReadGroup,
-        Rpc::GroupUpdateGroupConfig | Rpc::GroupRestartGroup | Rpc::GroupManageReplication => {
-            Action::ChangeGroup
-        }
+        Rpc::GroupListRegions | Rpc::GroupListGroups | Rpc::GroupGetGroup => plain(ReadGroup),
+        Rpc::GroupGetGroupConfig | Rpc::GroupGetReplication => plain(ReadGroup),
+        Rpc::GroupCreateRegion => (ChangeGroup, "region.create"),
+        Rpc::GroupFenceGroup => (ChangeGroup, "group.fence"),
+        Rpc::GroupUnfenceGroup => (ChangeGroup, "group.unfence"),
+        Rpc::GroupCordonGroup => (ChangeGroup, "group.cordon"),
+        Rpc::GroupUpdateGroupConfig => (ChangeGroup, "group.configure"),
+        Rpc::GroupRestartGroup => (ChangeGroup, "group.restart"),
+        Rpc::GroupManageReplication => (ChangeGroup, "group.set_replication"),
+        // It lengthens certificates and delays revocations.
+        Rpc::GroupSetOfflineLimit => (ChangeCluster, "group.set_offline_limit"),
 
         Rpc::OperationGetOperation
         | Rpc::OperationListOperations
         | Rpc::OperationWaitOperation
         | Rpc::OperationWatchOperation
-        | Rpc::OperationGetOperationLimits => Action::ReadOperation,
-        Rpc::OperationCancelOperation | Rpc::OperationRetryOperation => Action::CancelOperation,
+        | Rpc::OperationGetOperationLimits => plain(ReadOperation),
+        Rpc::OperationCancelOperation => (CancelOperation, "operation.cancel"),
+        Rpc::OperationRetryOperation => (CancelOperation, "operation.retry"),
+        Rpc::OperationSetOperationLimits => (ChangeCluster, "operation.set_limits"),
 
-        Rpc::ClusterGetCluster => Action::ReadCluster,
-        Rpc::ClusterRemoveNode
-        | Rpc::ClusterTransferLeader
-        | Rpc::ClusterSaveSnapshot
-        | Rpc::OperationSetOperationLimits => Action::ChangeCluster,
-        Rpc::ClusterRenewNode => Action::KnowSelf,
+        Rpc::ClusterGetCluster => plain(ReadCluster),
+        Rpc::ClusterRemoveNode => (ChangeCluster, "node.remove"),
+        Rpc::ClusterTransferLeader => (ChangeCluster, "leader.transfer"),
+        Rpc::ClusterSaveSnapshot => (ChangeCluster, "snapshot.save"),
+        Rpc::ClusterRenewNode => plain(KnowSelf),
 
-        Rpc::AccessCreateJoinToken | Rpc::AccessRevokePrincipal => Action::ChangeAccess,
-        Rpc::AccessListPrincipals => Action::ReadAccess,
-        Rpc::AccessRenewCertificate | Rpc::AccessWhoAmI => Action::KnowSelf,
+        Rpc::AccessCreateJoinToken => (ChangeAccess, "join_token.create"),
+        Rpc::AccessRevokePrincipal => (ChangeAccess, "principal.revoke"),
+        Rpc::AccessListPrincipals => plain(ReadAccess),
+        Rpc::AccessRenewCertificate | Rpc::AccessWhoAmI => plain(KnowSelf),
 
-        Rpc::AlertListAlerts => Action::ReadAlert,
-        Rpc::AlertAcknowledgeAlert | Rpc::AlertTestAlert => Action::ChangeAlert,
+        Rpc::AlertListAlerts => plain(ReadAlert),
+        Rpc::AlertAcknowledgeAlert => (ChangeAlert, "alert.acknowledge"),
+        Rpc::AlertTestAlert => (ChangeAlert, "alert.test"),
 
-        Rpc::SchemaListSchemas | Rpc::SchemaGetSchema | Rpc::SchemaGetSchemaChunks => Action::ReadSchema,
-        Rpc::SchemaUploadSchemaChunks | Rpc::SchemaPushSchema => Action::PushSchema,
+        Rpc::SchemaListSchemas | Rpc::SchemaGetSchema | Rpc::SchemaGetSchemaChunks => plain(ReadSchema),
+        Rpc::SchemaUploadSchemaChunks => (PushSchema, "schema.upload"),
+        Rpc::SchemaPushSchema => (PushSchema, "schema.push"),
 
-        Rpc::BackupListBackups | Rpc::BackupListSummaries => Action::ReadTenant,
-        Rpc::BackupListStores | Rpc::BackupGetStoreCheck => Action::ReadGroup,
-        Rpc::BackupAddStore | Rpc::BackupRemoveStore => Action::ChangeCluster,
-        Rpc::BackupCreateBackup | Rpc::BackupVerifyBackup | Rpc::BackupSetLegalHold => Action::ChangeTenant,
-        Rpc::BackupUpdatePolicy
-        | Rpc::BackupRemoveBackup
-        | Rpc::BackupRestoreTenant
-        | Rpc::BackupUndoRestore
-        | Rpc::BackupDiscardReplaced
-        | Rpc::BackupRecoverTenant => Action::DeleteTenant,
-        Rpc::BackupCloneTenant | Rpc::BackupUndeleteTenant => Action::CreateTenant,
-        Rpc::BackupExportTenant => Action::ExportTenant,
-        Rpc::AgentGetBackupStore | Rpc::AgentGetBackupKey | Rpc::AgentSyncStores => Action::ServeAsAgent,
-        Rpc::AgentSyncWalArchive | Rpc::AgentGetWalRepository => Action::ServeAsAgent,
-        Rpc::BackupMoveTenant | Rpc::BackupDrainGroup | Rpc::BackupCancelEvacuation => Action::ChangeTenant,
-        Rpc::BackupRecoverGroup => Action::DeleteTenant,
-        Rpc::BackupGetEvacuation => Action::ReadTenant,
-        Rpc::BackupUpgradeGroup => Action::ChangeTenant,
-        Rpc::BackupMoveTenantBack => Action::DeleteTenant,
-        Rpc::GroupCordonGroup => Action::ChangeGroup,
-        // It lengthens certificates and delays revocations.
-        Rpc::GroupSetOfflineLimit => Action::ChangeCluster,
+        Rpc::BackupListBackups | Rpc::BackupListSummaries | Rpc::BackupGetEvacuation => plain(ReadTenant),
+        Rpc::BackupListStores | Rpc::BackupGetStoreCheck => plain(ReadGroup),
+        Rpc::BackupAddStore => (ChangeCluster, "store.add"),
+        Rpc::BackupRemoveStore => (ChangeCluster, "store.remove"),
+        Rpc::BackupCreateBackup => (ChangeTenant, "backup.create"),
+        Rpc::BackupVerifyBackup => (ChangeTenant, "backup.verify"),
+        Rpc::BackupSetLegalHold => (ChangeTenant, "tenant.hold"),
+        Rpc::BackupUpdatePolicy => (DeleteTenant, "backup.set_policy"),
+        Rpc::BackupRemoveBackup => (DeleteTenant, "backup.remove"),
+        Rpc::BackupRestoreTenant => (DeleteTenant, "tenant.restore"),
+        Rpc::BackupUndoRestore => (DeleteTenant, "tenant.undo_restore"),
+        Rpc::BackupDiscardReplaced => (DeleteTenant, "tenant.discard_replaced"),
+        Rpc::BackupRecoverTenant => (DeleteTenant, "tenant.recover"),
+        Rpc::BackupCloneTenant => (CreateTenant, "tenant.clone"),
+        Rpc::BackupUndeleteTenant => (CreateTenant, "tenant.undelete"),
+        Rpc::BackupExportTenant => (ExportTenant, "tenant.export"),
+        Rpc::BackupMoveTenant => (ChangeTenant, "tenant.move"),
+        Rpc::BackupMoveTenantBack => (DeleteTenant, "tenant.move_back"),
+        Rpc::BackupDrainGroup => (ChangeTenant, "group.drain"),
+        Rpc::BackupUpgradeGroup => (ChangeTenant, "group.upgrade"),
+        Rpc::BackupRecoverGroup => (DeleteTenant, "group.recover"),
+        Rpc::BackupCancelEvacuation => (ChangeTenant, "group.cancel_evacuation"),
 
         Rpc::MigrationGetSchemaStatus | Rpc::MigrationGetRollout | Rpc::MigrationListRollouts => {
-            Action::ReadTenant
+            plain(ReadTenant)
         }
-        Rpc::MigrationMigrateTenant
-        | Rpc::MigrationPinTenant
-        | Rpc::MigrationSetTenantChannel
-        | Rpc::MigrationCheckDrift
-        | Rpc::MigrationStartRollout
-        | Rpc::MigrationManageRollout => Action::ChangeTenant,
+        Rpc::MigrationMigrateTenant => (ChangeTenant, "tenant.migrate"),
+        Rpc::MigrationPinTenant => (ChangeTenant, "tenant.pin"),
+        Rpc::MigrationSetTenantChannel => (ChangeTenant, "tenant.set_channel"),
+        Rpc::MigrationCheckDrift => (ChangeTenant, "schema.check_drift"),
+        Rpc::MigrationStartRollout => (ChangeTenant, "rollout.start"),
+        Rpc::MigrationManageRollout => (ChangeTenant, "rollout.pause"),
         // The caller's command can read every row, as an export does.
-        Rpc::MigrationBuildTemplate | Rpc::MigrationExecRollout => Action::ExportTenant,
+        Rpc::MigrationBuildTemplate => (ExportTenant, "rollout.build_template"),
+        Rpc::MigrationExecRollout => (ExportTenant, "rollout.exec"),
 
-        Rpc::UsageGetGroupUsage => Action::ReadGroup,
-        Rpc::UsageListTenantLoad | Rpc::UsageGetActivity => Action::ReadTenant,
-        Rpc::UsageCancelSession => Action::ChangeTenant,
-        Rpc::UsageSyncUsage => Action::ServeAsAgent,
+        Rpc::UsageGetGroupUsage => plain(ReadGroup),
+        Rpc::UsageListTenantLoad | Rpc::UsageGetActivity => plain(ReadTenant),
+        Rpc::UsageCancelSession => (ChangeTenant, "session.cancel"),
 
-        Rpc::AuditTailRecords | Rpc::AuditListShards => Action::ReadAudit,
+        Rpc::AuditTailRecords | Rpc::AuditListShards => plain(ReadAudit),
 
         // It measures the fixed overhead of Resolve, so it is authorized in the same way.
-        Rpc::BenchEmpty => Action::ResolveTenant,
+        Rpc::BenchEmpty => plain(ResolveTenant),
 
-        Rpc::AgentSession | Rpc::AgentRenew | Rpc::AgentSyncReplication | Rpc::AgentGetAdmission => {
-            Action::ServeAsAgent
-        }
+        Rpc::AgentSession
+        | Rpc::AgentRenew
+        | Rpc::AgentSyncReplication
+        | Rpc::AgentGetAdmission
+        | Rpc::AgentGetBackupStore
+        | Rpc::AgentGetBackupKey
+        | Rpc::AgentSyncStores
+        | Rpc::AgentSyncWalArchive
+        | Rpc::AgentGetWalRepository
+        | Rpc::UsageSyncUsage => plain(ServeAsAgent),
 
-        Rpc::AgentJoin | Rpc::ClusterJoinNode | Rpc::AccessEnroll => Action::Join,
+        Rpc::AgentJoin | Rpc::ClusterJoinNode | Rpc::AccessEnroll => plain(Join),
     }
 }

@@ -1,6 +1,7 @@
 //! `reeve dev`: runs a fleet on this machine until Ctrl-C.
 
 pub(crate) mod schemas;
+mod service_environment;
 mod sql_identity;
 
 use std::path::PathBuf;
@@ -12,6 +13,7 @@ use reeve_local::{Fleet, RestartPolicy};
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::schemas::{FolderArgs, SchemaArg, UserSchema};
+use self::service_environment::ServiceEnvironment;
 use crate::connect::sql_context;
 use crate::context_file::{self, Contexts};
 use crate::demo::hospitals;
@@ -119,6 +121,8 @@ async fn serve(fleet: &Fleet, args: &Args, schemas: &[UserSchema]) -> Result<()>
     }
     let renew = sql_identity::enroll(fleet, &sql_context(CONTEXT)).await;
     let renew = renew.context("enrolling the identity for `reeve psql`")?;
+    let environment = service_environment::prepare(fleet, &sql_context(CONTEXT)).await;
+    let environment = environment.context("preparing the environment for services")?;
     let files = fleet.admin_files();
     context_file::write(CONTEXT, &fleet.addresses(), &files.ca, &files.cert, &files.key)?;
     let tenants = tenants(fleet).await?;
@@ -129,7 +133,8 @@ async fn serve(fleet: &Fleet, args: &Args, schemas: &[UserSchema]) -> Result<()>
                 .as_ref()
                 .is_some_and(|schema| schema.channel == channel)
     });
-    banner(fleet, channel, sample.map(|tenant| tenant.slug.as_str()));
+    let sample = sample.map(|tenant| tenant.slug.as_str());
+    banner(fleet, channel, sample, &environment);
     renew.await;
     std::future::pending().await
 }
@@ -165,7 +170,7 @@ fn stage_done(stage: &str, took: Duration) {
     say!("  ✓ {stage:<24} {:>5.1} s", took.as_secs_f64());
 }
 
-fn banner(fleet: &Fleet, channel: &str, sample: Option<&str>) {
+fn banner(fleet: &Fleet, channel: &str, sample: Option<&str>, environment: &ServiceEnvironment) {
     say!("\n  WARNING: for development only. Every key of this fleet is on this machine.\n");
     say!("  gRPC      {}", fleet.addresses().join("  "));
     for agent in fleet.agents() {
@@ -181,6 +186,7 @@ fn banner(fleet: &Fleet, channel: &str, sample: Option<&str>) {
         say!("\n  As the owner of {}'s PostgreSQL:", agent.name());
         say!("    {}", agent.postgres().psql_hint());
     }
+    environment.print();
     let region = fleet.agents().first().map_or("vn", |agent| agent.region());
     let tenant = sample.unwrap_or("my-clinic");
     say!("\n  Try in another terminal:");

@@ -1,9 +1,11 @@
-//! The service identity with which `reeve psql` and `reeve url` read passwords in a development fleet.
+//! The service identity with which `reeve psql`, `reeve url` and users' services read passwords in a development fleet.
+
+use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 use reeve_client::grpc::Api;
 use reeve_client::v1::Role;
-use reeve_client::{IdentityFiles, KeyRequest, join};
+use reeve_client::{Credentials, IdentityFiles, KeyRequest, join};
 use reeve_local::Fleet;
 
 use crate::{context_file, files};
@@ -11,18 +13,30 @@ use crate::{context_file, files};
 /// Enrols it and writes a context, both called `name`. The returned future renews its certificate while it is polled.
 pub(super) async fn enroll(fleet: &Fleet, name: &str) -> Result<impl Future<Output = ()> + use<>> {
     let nodes = fleet.addresses();
-    let token = fleet.token(Role::Service, name, "", &[]).await?;
-    let request = KeyRequest::generate()?;
-    let identity = join::enroll(&nodes, &token, &request).await?.identity;
-    let [cert, key] = ["client.crt", "client.key"].map(|file| fleet.dir().join(name).join(file));
-    for (path, pem) in [
-        (&cert, identity.chain_pem.as_str()),
-        (&key, request.key_pem.as_str()),
-    ] {
-        files::write_secret(path, pem).with_context(|| format!("writing {}", path.display()))?;
-    }
-    let ca = fleet.admin_files().ca;
+    let (folder, credentials) = enroll_in_folder(fleet, Role::Service, name).await?;
+    let [cert, key, ca] = ["client.crt", "client.key", "root.crt"].map(|file| folder.join(file));
     context_file::write(name, &nodes, &ca, &cert, &key)?;
-    let api = Api::connect(&nodes, &identity.credentials)?;
-    Ok(IdentityFiles::new(cert, key, ca).keep_fresh(api, identity.credentials))
+    let api = Api::connect(&nodes, &credentials)?;
+    Ok(IdentityFiles::new(cert, key, ca).keep_fresh(api, credentials))
+}
+
+/// Enrolls an identity into a folder of that name in the fleet's folder.
+pub(super) async fn enroll_in_folder(
+    fleet: &Fleet,
+    role: Role,
+    name: &str,
+) -> Result<(PathBuf, Credentials)> {
+    let token = fleet.token(role, name, "", &[]).await?;
+    let request = KeyRequest::generate()?;
+    let identity = join::enroll(&fleet.addresses(), &token, &request).await?.identity;
+    let folder = fleet.dir().join(name);
+    for (file, pem) in [
+        ("root.crt", identity.root_pem.as_str()),
+        ("client.crt", identity.chain_pem.as_str()),
+        ("client.key", request.key_pem.as_str()),
+    ] {
+        let path = folder.join(file);
+        files::write_secret(&path, pem).with_context(|| format!("writing {}", path.display()))?;
+    }
+    Ok((folder, identity.credentials))
 }

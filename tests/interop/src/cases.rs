@@ -40,6 +40,20 @@ struct Expect {
     answer: Map<String, Value>,
 }
 
+impl Case {
+    /// The error reason that the case expects; `None` if it expects an answer.
+    pub fn expected_reason(&self) -> Option<&str> {
+        self.expect.reason.as_deref()
+    }
+
+    /// The id of the tenant that the case expects, in the answer or in the error's metadata.
+    pub fn expected_tenant(&self) -> Option<&str> {
+        let resolution = self.expect.answer.get("resolution");
+        let id = resolution.and_then(|resolution| resolution.get("tenant_id"));
+        id.or(self.expect.metadata.get("tenant"))?.as_str()
+    }
+}
+
 fn service() -> String {
     "ehr".to_owned()
 }

@@ -10,7 +10,7 @@ use reeve_client::v1::{
     SuspendTenantRequest, Tenant, UpdateTenantRequest, claim, not_ready, read_level,
 };
 use reeve_client::{Fleet as Service, IdentityFiles, KeyRequest, join, request_id};
-use reeve_local::{Fleet, tenants, until};
+use reeve_local::{Builder, Fleet, tenants, until};
 use serde_json::{Map, Value, json};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -38,15 +38,19 @@ const AUDITOR: (&str, Role, &[&str]) = ("auditor", Role::Auditor, &[]);
 
 impl TestFleet {
     pub async fn start() -> Result<TestFleet> {
+        TestFleet::start_with(|builder| builder).await
+    }
+
+    /// Starts it with further schemas, regions or settings.
+    pub async fn start_with(adjust: impl FnOnce(Builder) -> Builder) -> Result<TestFleet> {
         let frequent_checks: toml::Table = toml::from_str("[health]\nevery_s = 1\n")?;
-        let fleet = Fleet::builder()
+        let builder = Fleet::builder()
             .cluster("hospital")
             .regions(["vn", "eu"])
             .schema("ehr", reeve_local::examples_dir()?.join("ehr"))
             .agent_settings(frequent_checks)
-            .direct()
-            .start()
-            .await?;
+            .direct();
+        let fleet = adjust(builder).start().await?;
         let mut world = TestFleet {
             fleet,
             identities: tempfile::tempdir()?,

@@ -6,8 +6,8 @@
 //!                         └─► node/contract.js      likewise        ─► matching: one comparison for all
 //! python/live.py, node/live.js ─► program ─► watch_check: a service under load while the leader is killed
 //! ```
-//! The code in docs/clients.md is the code that runs here: `example.rs`, and in `python` and `node` the program
-//! `service` and the modules `registry`, `database`, `errors`, `watch` and `renewal`.
+//! The programs in `python` and `node` use nothing but the protos, as a client for another language would. The docs show
+//! `example.rs` and the Python modules. The packages in `clients/` have their own contract, in `tests/integration/packages`.
 
 mod cases;
 pub mod example;

@@ -1,4 +1,4 @@
-//! docs/clients.md shows the tested code, and the shipped gRPC config retries only idempotent calls.
+//! The client pages show the tested code, and the shipped gRPC config retries only idempotent calls.
 
 use std::path::Path;
 
@@ -7,20 +7,19 @@ use prost_reflect::DescriptorPool;
 use reeve_interop::root;
 use serde_json::{Value, json};
 
-const SHOWN: [&str; 13] = [
-    "src/example.rs",
-    "python/service.py",
-    "node/service.js",
-    "python/registry.py",
-    "node/registry.js",
-    "python/database.py",
-    "node/database.js",
-    "python/errors.py",
-    "node/errors.js",
-    "python/watch.py",
-    "node/watch.js",
-    "python/renewal.py",
-    "node/renewal.js",
+/// Each page, and the tested programs that it shows.
+const SHOWN: [(&str, &[&str]); 2] = [
+    ("docs/clients/rust.md", &["src/example.rs"]),
+    (
+        "docs/reference/client-protocol.md",
+        &[
+            "python/registry.py",
+            "python/database.py",
+            "python/errors.py",
+            "python/watch.py",
+            "python/renewal.py",
+        ],
+    ),
 ];
 
 /// The longest sample that the page may show.
@@ -67,14 +66,23 @@ fn the_page_shows_the_programs_that_run_and_no_others() {
         ["b", "e(\"f://g\");"]
     );
 
-    let blocks = code(&read("docs/clients.md"));
+    for (page, files) in SHOWN {
+        check_page(page, files);
+    }
+}
+
+fn check_page(page: &str, files: &[&str]) {
+    let blocks = code(&read(page));
     let shown: Vec<_> = blocks.iter().map(|block| without_comments(block)).collect();
-    let programs = SHOWN.map(|file| read(Path::new("tests/interop").join(file)));
+    let programs: Vec<_> = files
+        .iter()
+        .map(|file| read(Path::new("tests/interop").join(file)))
+        .collect();
     let run: Vec<_> = programs.iter().map(|text| without_comments(text)).collect();
-    for (file, text) in SHOWN.iter().zip(&programs) {
+    for (file, text) in files.iter().zip(&programs) {
         assert!(
             shown.contains(&without_comments(text)),
-            "docs/clients.md does not show the code of tests/interop/{file}"
+            "{page} does not show the code of tests/interop/{file}"
         );
         let lines = text.lines().count();
         assert!(lines <= LINES_MAX, "{file} has {lines} lines");
@@ -82,7 +90,7 @@ fn the_page_shows_the_programs_that_run_and_no_others() {
     let strange: Vec<_> = shown.iter().filter(|block| !run.contains(block)).collect();
     assert!(
         strange.is_empty(),
-        "docs/clients.md shows code that no test runs: {strange:#?}"
+        "{page} shows code that no test runs: {strange:#?}"
     );
 }
 

@@ -7,6 +7,8 @@ mod contract;
 mod docs;
 mod examples;
 mod node_failures;
+mod node_package;
+mod packages;
 mod reflection;
 mod tls_verification;
 
@@ -34,9 +36,6 @@ async fn rust_python_and_node_are_served_alike_also_while_the_leader_dies() -> R
     reflection::describes_every_service(&world, &tools).await?;
     examples::rust(&world).await?;
     for language in LANGUAGES {
-        examples::follows_a_change(&world, &tools, language)
-            .await
-            .with_context(|| format!("{language:?}, as it is shown"))?;
         node_failures::lives(&world, &tools, language)
             .await
             .with_context(|| format!("{language:?}"))?;

@@ -229,7 +229,7 @@ async fn lead_from_the_watched_node(world: &TestFleet, service: &mut Program) ->
     .await
 }
 
-pub(super) async fn rotate(world: &TestFleet) -> Result<()> {
+async fn rotate(world: &TestFleet) -> Result<()> {
     let order = RotateCredentialRequest {
         request_id: reeve_client::request_id(),
         tenant: TENANT.to_owned(),

@@ -1,0 +1,33 @@
+//! Runs the tests in `clients/node/test`.
+
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use reeve_interop::root;
+
+fn run(suite: &str) -> Result<()> {
+    let programs = reeve_local::program("reeve")?.with_file_name("");
+    // `reeve dev` starts these, so they must be built too.
+    reeve_local::Binaries::find()?;
+    let status = Command::new(root().join("scripts/node.sh"))
+        .args(["test", suite])
+        .env("REEVE_BIN_DIR", programs)
+        .status()?;
+    ensure!(status.success(), "the tests in {suite} ended with {status}");
+    Ok(())
+}
+
+#[test]
+fn its_unit_tests_pass() -> Result<()> {
+    run("unit")
+}
+
+#[test]
+fn it_serves_the_nestjs_example_from_a_development_fleet() -> Result<()> {
+    run("fleet")
+}
+
+#[test]
+fn it_installs_from_its_tarball_and_from_a_git_url() -> Result<()> {
+    run("install")
+}

@@ -1,0 +1,469 @@
+//! One contract for the Rust, Node and Python clients, which all run at once against one fleet.
+
+mod driver;
+mod load;
+mod rust_driver;
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use anyhow::{Context, Result, bail, ensure};
+use reeve_client::v1::operation::State;
+use reeve_client::v1::{
+    ListCredentialsRequest, MoveTenantRequest, Operation, RegionPolicy, ResumeTenantRequest, Role,
+    RotateCredentialRequest, SuspendTenantRequest,
+};
+use reeve_client::{IdentityFiles, request_id};
+use reeve_interop::{ResolveQuery, TestFleet, cases, root};
+use reeve_local::{tenants, until};
+use serde_json::{Value, json};
+
+use self::driver::{DRIVERS, Driver};
+use self::load::{Load, Tenant, Write};
+
+const TIMEOUT: Duration = Duration::from_secs(180);
+/// Longer than a client trusts its cache without contact to the registry.
+const OUTAGE: Duration = Duration::from_secs(12);
+/// The tenants of the resolve table that the drivers may see.
+const VISIBLE: [&str; 4] = ["cho-ray", "hue", "da-nang", "charite"];
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clients_resolve_alike_and_follow_a_rotation_and_a_killed_leader() -> Result<()> {
+    let world =
+        TestFleet::start_with(|fleet| fleet.schema("visits", root().join("tests/interop/visits"))).await?;
+    let mut contract = Contract::start(world, &["vn"; 3]).await?;
+    contract.resolve_table().await.context("the resolve table")?;
+    contract
+        .interleaved_requests(60)
+        .await
+        .context("interleaved requests")?;
+    contract.rotation().await.context("a rotation")?;
+    contract.killed_leader().await.context("a killed leader")?;
+    contract.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn fifty_tenants_through_a_move_a_failover_renewal_and_an_outage() -> Result<()> {
+    let short_certificates: toml::Table = toml::from_str("[access]\ncertificate_lifetime_ms = 150000\n")?;
+    let mut world = TestFleet::start_with(|fleet| {
+        let fleet = fleet.schema("visits", root().join("tests/interop/visits"));
+        fleet
+            .regions(["vn", "eu", "us"])
+            .node_settings(short_certificates)
+    })
+    .await?;
+    world.fleet.add_member("vn-1", "vn").await?;
+    world.fleet.add_backup_stores(0).await?;
+    world.fleet.wait_replicated("vn-1").await?;
+    let mut regions = ["vn"; 50];
+    regions[1] = "us";
+    let mut contract = Contract::start(world, &regions).await?;
+    let first_expiry = contract.certificate_expiry()?;
+    contract.resolve_table().await.context("the resolve table")?;
+    contract
+        .interleaved_requests(1_000)
+        .await
+        .context("interleaved requests")?;
+    contract.rotation().await.context("a rotation")?;
+    contract.killed_leader().await.context("a killed leader")?;
+    contract.move_tenant().await.context("a move")?;
+    contract.failover().await.context("a failover")?;
+    contract.renewal(&first_expiry).await.context("renewal")?;
+    contract.outage().await.context("a registry outage")?;
+    contract.finish().await
+}
+
+struct Contract {
+    world: TestFleet,
+    tenants: Vec<Tenant>,
+    drivers: Vec<Arc<Driver>>,
+    /// Every write of every load.
+    writes: Vec<Write>,
+}
+
+impl Contract {
+    /// Creates a tenant in each of these regions, and starts the drivers, which enroll themselves.
+    async fn start(world: TestFleet, regions: &[&str]) -> Result<Contract> {
+        let api = world.fleet.api();
+        let mut operations = Vec::new();
+        for (number, region) in regions.iter().enumerate() {
+            let slug = format!("clinic-{number}");
+            let mut order = tenants::order(&slug, &format!("{slug}.example"), region, "visits");
+            let allowed: HashSet<&str> = [*region, "vn"].into();
+            order.region_policy = Some(RegionPolicy {
+                home: (*region).to_owned(),
+                allowed: allowed.into_iter().map(str::to_owned).collect(),
+            });
+            let beds = prost_types::value::Kind::NumberValue(40.0);
+            order.settings = Some(prost_types::Struct {
+                fields: [("beds".to_owned(), prost_types::Value { kind: Some(beds) })].into(),
+            });
+            operations.push((slug, tenants::create(api, order).await?));
+        }
+        let mut created = Vec::new();
+        for (slug, operation) in operations {
+            let id = done(&world, Some(operation)).await?.tenant_id;
+            let host = format!("{slug}.example");
+            created.push(Tenant { id, slug, host });
+        }
+        let scope: Vec<&str> = created
+            .iter()
+            .map(|tenant| tenant.slug.as_str())
+            .chain(VISIBLE)
+            .collect();
+        let addresses = world.fleet.addresses();
+        let nodes: Vec<String> = addresses
+            .iter()
+            .map(|node| node.replace("127.0.0.1", "localhost"))
+            .collect();
+        let mut drivers = Vec::new();
+        for program in DRIVERS.iter().copied().map(Some).chain([None]) {
+            let language = program.map_or("rust", |(language, _)| language);
+            let folder = world.identity(language);
+            std::fs::create_dir(&folder)?;
+            let token = world.fleet.token(Role::Service, language, "", &scope).await?;
+            drivers.push(Arc::new(match program {
+                Some(program) => Driver::program(program, &nodes, &folder, &token).await?,
+                None => Driver::rust(&nodes, &folder, &token).await?,
+            }));
+        }
+        Ok(Contract {
+            world,
+            tenants: created,
+            drivers,
+            writes: Vec::new(),
+        })
+    }
+
+    /// Runs the cases of `contract.json` that a service can express with its client.
+    async fn resolve_table(&self) -> Result<()> {
+        let mut table = cases(self.world.known())?;
+        table.retain(|case| {
+            case.identity == "ehr" && ResolveQuery::of(case).is_some_and(|query| query.network == "default")
+        });
+        ensure!(table.len() > 50, "only {} cases", table.len());
+        let (suspended, mut wrong) = (self.world.id("hue")?, Vec::new());
+        for driver in &self.drivers {
+            for case in &table {
+                let text = |name: &str| case.request["claim"][name].as_str().unwrap_or_default();
+                let kind = text("kind").trim_start_matches("KIND_").to_lowercase();
+                let reply = driver.resolve(&kind, text("key")).await?;
+                let is_right = match (case.expected_reason(), case.expected_tenant()) {
+                    (None, Some(tenant)) => reply["tenant"] == tenant,
+                    (Some("BAD_FIELD"), _) => is_error(&reply, (400, "TENANT_UNREADABLE")),
+                    (Some("TENANT_NOT_FOUND"), _) => is_error(&reply, (404, "TENANT_NOT_FOUND")),
+                    (_, Some(tenant)) if tenant == suspended => is_error(&reply, driver.suspended()),
+                    (Some("TENANT_NOT_SERVING"), _) => is_error(&reply, (503, "TENANT_NOT_SERVING")),
+                    other => bail!("{}: the contract does not cover {other:?}", case.name),
+                };
+                if !is_right {
+                    wrong.push(format!("{}, {}: {reply}", driver.language, case.name));
+                }
+            }
+            let reply = driver.resolve("slug", &self.tenants[0].slug).await?;
+            ensure!(
+                reply["settings"] == json!({"beds": 40}),
+                "{}: {reply}",
+                driver.language
+            );
+        }
+        ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
+        Ok(())
+    }
+
+    async fn interleaved_requests(&mut self, each: usize) -> Result<()> {
+        let mut load = Load::start(&self.drivers, &self.tenants, 0);
+        load.advance(each).await?;
+        self.finish_without_failures(load).await
+    }
+
+    /// The grace period is longer than the test waits, so a rotation ends only if every client acknowledges it.
+    async fn rotation(&mut self) -> Result<()> {
+        let mut load = Load::start(&self.drivers, &self.tenants[..1], 50);
+        load.advance(10).await?;
+        let (busy, idle) = (&self.tenants[0], &self.tenants[2]);
+        tokio::try_join!(self.rotate(busy), self.rotate(idle))?;
+        load.advance(10).await?;
+        for tenant in [busy, idle] {
+            for driver in &self.drivers {
+                let reply = driver.write(&tenant.host, 0).await?;
+                let role = format!("{}_b", tenant.id);
+                ensure!(reply["role"] == role.as_str(), "{}: {reply}", driver.language);
+            }
+        }
+        self.finish_without_failures(load).await
+    }
+
+    async fn rotate(&self, tenant: &Tenant) -> Result<()> {
+        let request = RotateCredentialRequest {
+            request_id: request_id(),
+            tenant: tenant.id.clone(),
+            ..Default::default()
+        };
+        let response = self
+            .world
+            .fleet
+            .api()
+            .databases()
+            .rotate_credential(request)
+            .await?;
+        done(&self.world, response.into_inner().operation).await.map(drop)
+    }
+
+    /// No write fails, and changes still reach the clients afterwards.
+    async fn killed_leader(&mut self) -> Result<()> {
+        let mut load = Load::start(&self.drivers, &self.tenants[..2], 20);
+        load.advance(10).await?;
+        let killed = self.world.fleet.leader().await?;
+        killed.kill9()?;
+        self.world.fleet.leader().await?;
+        self.suspend_and_resume(&self.tenants[2]).await?;
+        load.advance(10).await?;
+        killed.start()?;
+        self.finish_without_failures(load).await
+    }
+
+    async fn suspend_and_resume(&self, tenant: &Tenant) -> Result<()> {
+        let api = self.world.fleet.api();
+        let suspend = SuspendTenantRequest {
+            request_id: request_id(),
+            tenant: tenant.id.clone(),
+            ..Default::default()
+        };
+        until("the suspension", TIMEOUT, async || {
+            Ok(Some(api.tenants().suspend_tenant(suspend.clone()).await?))
+        })
+        .await?;
+        for driver in &self.drivers {
+            let what = format!("{} to refuse a suspended tenant", driver.language);
+            until(&what, TIMEOUT, async || {
+                let reply = driver.read(&tenant.host).await?;
+                ensure!(is_error(&reply, driver.suspended()), "{reply}");
+                Ok(Some(()))
+            })
+            .await?;
+        }
+        let resume = ResumeTenantRequest {
+            request_id: request_id(),
+            tenant: tenant.id.clone(),
+            ..Default::default()
+        };
+        until("the resumption", TIMEOUT, async || {
+            Ok(Some(api.tenants().resume_tenant(resume.clone()).await?))
+        })
+        .await?;
+        self.writes_reach(tenant, "vn-1").await
+    }
+
+    async fn move_tenant(&mut self) -> Result<()> {
+        let tenant = self.tenants[1].clone();
+        self.writes_reach(&tenant, "us-1").await?;
+        let mut load = Load::start(&self.drivers, &self.tenants[..2], 20);
+        load.advance(10).await?;
+        let request = MoveTenantRequest {
+            request_id: request_id(),
+            tenant: tenant.id.clone(),
+            to: "vn-1".to_owned(),
+            ..Default::default()
+        };
+        let response = self.world.fleet.api().backups().move_tenant(request).await?;
+        done(&self.world, response.into_inner().operation).await?;
+        self.writes_reach(&tenant, "vn-1").await?;
+        let writes = load.finish().await?;
+        let other = writes
+            .iter()
+            .find(|write| write.failed() && write.tenant.id != tenant.id);
+        ensure!(
+            other.is_none(),
+            "the move failed another tenant's write: {other:?}"
+        );
+        self.writes.extend(writes);
+        Ok(())
+    }
+
+    /// Reads go to the standby while there is one. Then the primary's host is lost.
+    async fn failover(&mut self) -> Result<()> {
+        let fleet = &self.world.fleet;
+        let (tenant, old) = (&self.tenants[0], fleet.wait_replicated("vn-1").await?.name());
+        self.reads_reach(tenant, true).await?;
+        let mut load = Load::start(&self.drivers, &self.tenants[..5], 20);
+        load.advance(10).await?;
+        fleet.lose_host(old)?;
+        until("another primary", TIMEOUT, async || {
+            Ok((fleet.primary("vn-1").await?.name() != old).then_some(()))
+        })
+        .await?;
+        for tenant in &self.tenants[..5] {
+            self.writes_reach(tenant, "vn-1").await?;
+        }
+        self.reads_reach(tenant, false).await?;
+        self.writes.extend(load.finish().await?);
+        Ok(())
+    }
+
+    fn certificate_expiry(&self) -> Result<Vec<SystemTime>> {
+        let read = |driver: &Arc<Driver>| -> Result<SystemTime> {
+            Ok(IdentityFiles::in_folder(&driver.identity)
+                .credentials()?
+                .not_after())
+        };
+        self.drivers.iter().map(read).collect()
+    }
+
+    /// Waits until the first certificates have expired. Each folder then holds a valid one, which the Rust client can read.
+    async fn renewal(&self, first_expiry: &[SystemTime]) -> Result<()> {
+        let last = *first_expiry.iter().max().context("no drivers")?;
+        tokio::time::sleep(last.duration_since(SystemTime::now()).unwrap_or_default()).await;
+        let expiry = self.certificate_expiry()?;
+        ensure!(
+            expiry.iter().all(|expiry| *expiry > SystemTime::now()),
+            "{expiry:?}"
+        );
+        Ok(())
+    }
+
+    /// Restarting the nodes also makes every client present its renewed certificate.
+    async fn outage(&mut self) -> Result<()> {
+        let mut load = Load::start(&self.drivers, &self.tenants[..2], 50);
+        load.advance(20).await?;
+        for node in self.world.fleet.nodes() {
+            node.kill9()?;
+        }
+        tokio::time::sleep(OUTAGE).await;
+        self.unknown_host_gives((503, "REGISTRY_UNAVAILABLE")).await?;
+        load.advance(10).await?;
+        for node in self.world.fleet.nodes() {
+            node.start()?;
+        }
+        self.finish_without_failures(load).await?;
+        self.world.fleet.leader().await?;
+        self.unknown_host_gives((404, "TENANT_NOT_FOUND")).await?;
+        self.suspend_and_resume(&self.tenants[2]).await
+    }
+
+    async fn unknown_host_gives(&self, expected: (u16, &str)) -> Result<()> {
+        for driver in &self.drivers {
+            until(
+                &format!("{expected:?} from {}", driver.language),
+                TIMEOUT,
+                async || {
+                    let reply = driver.read("unknown.example").await?;
+                    ensure!(is_error(&reply, expected), "{reply}");
+                    Ok(Some(()))
+                },
+            )
+            .await?;
+        }
+        Ok(())
+    }
+
+    /// Each database holds its own committed writes and no other tenant's, and closed clients hold no password.
+    async fn finish(self) -> Result<()> {
+        for driver in &self.drivers {
+            driver.close().await?;
+        }
+        let primary = self.world.fleet.primary("vn-1").await?.postgres();
+        for tenant in &self.tenants {
+            let rows = primary
+                .ask(&tenant.id, "SELECT id || ' ' || host FROM visit")
+                .await?;
+            let rows: HashSet<&str> = rows.lines().filter(|row| !row.is_empty()).collect();
+            let suffix = format!(" {}", tenant.host);
+            let foreign = rows.iter().find(|row| !row.ends_with(&suffix));
+            ensure!(foreign.is_none(), "{tenant:?} has the row {foreign:?}");
+            let own = self.writes.iter().filter(|write| write.tenant.id == tenant.id);
+            for write in own.filter(|write| !write.failed()) {
+                let row = format!("{}{suffix}", write.reply["visit"].as_str().unwrap_or_default());
+                ensure!(
+                    rows.contains(row.as_str()),
+                    "a committed write is missing: {write:?}"
+                );
+            }
+        }
+        let request = ListCredentialsRequest {
+            tenant: self.tenants[0].id.clone(),
+            ..Default::default()
+        };
+        until("the passwords to be released", TIMEOUT, async || {
+            let listed = self
+                .world
+                .fleet
+                .api()
+                .databases()
+                .list_credentials(request.clone())
+                .await?;
+            let listed = listed.into_inner().credentials;
+            ensure!(listed.len() == 1 && listed[0].client_count == 0, "{listed:?}");
+            Ok(Some(()))
+        })
+        .await?;
+        let failed = self.writes.iter().filter(|write| write.failed()).count();
+        println!(
+            "{} writes, of which {failed} failed in a move or failover",
+            self.writes.len()
+        );
+        self.world.fleet.shutdown().await
+    }
+
+    async fn finish_without_failures(&mut self, load: Load) -> Result<()> {
+        let writes = load.finish().await?;
+        let failed: Vec<_> = writes.iter().filter(|write| write.failed()).collect();
+        ensure!(
+            failed.is_empty(),
+            "{} of {} writes failed: {:#?}",
+            failed.len(),
+            writes.len(),
+            &failed[..failed.len().min(5)]
+        );
+        self.writes.extend(writes);
+        Ok(())
+    }
+
+    /// Waits until every driver writes to the group's primary.
+    async fn writes_reach(&self, tenant: &Tenant, group: &str) -> Result<()> {
+        let port = self.world.fleet.primary(group).await?.postgres().port();
+        for driver in &self.drivers {
+            until(
+                &format!("{} to write to {group}", driver.language),
+                TIMEOUT,
+                async || {
+                    let reply = driver.write(&tenant.host, 0).await?;
+                    ensure!(
+                        reply["port"] == port && reply["database"] == tenant.id.as_str(),
+                        "{reply}"
+                    );
+                    Ok(Some(()))
+                },
+            )
+            .await?;
+        }
+        Ok(())
+    }
+
+    async fn reads_reach(&self, tenant: &Tenant, standby: bool) -> Result<()> {
+        for driver in &self.drivers {
+            until(&format!("a read by {}", driver.language), TIMEOUT, async || {
+                let reply = driver.read(&tenant.host).await?;
+                ensure!(
+                    reply["standby"] == standby && reply["database"] == tenant.id.as_str(),
+                    "{reply}"
+                );
+                Ok(Some(()))
+            })
+            .await?;
+        }
+        Ok(())
+    }
+}
+
+fn is_error(reply: &Value, (status, reason): (u16, &str)) -> bool {
+    reply["status"] == status && reply["reason"] == reason
+}
+
+async fn done(world: &TestFleet, operation: Option<Operation>) -> Result<Operation> {
+    let id = operation.context("no operation")?.id;
+    let ended = tenants::ended(world.fleet.api(), &id, TIMEOUT).await?;
+    ensure!(ended.state() == State::Done, "{ended:?}");
+    Ok(ended)
+}

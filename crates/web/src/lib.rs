@@ -1,5 +1,26 @@
 //! The REST API, its OpenAPI document, and the web console.
 
+mod body;
 pub mod gateway;
+pub mod rest;
 
+use axum::Router;
+use axum::middleware::from_fn_with_state;
+
+pub use body::BodyLimits;
 pub use gateway::{Credential, Gateway, GatewayChannel, WebCaller};
+
+/// The settings of a web listener.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// Where browsers reach it, without a final slash.
+    pub url: String,
+    pub body: BodyLimits,
+}
+
+/// Everything that the web listener serves. Requests must carry a `ConnectInfo<SocketAddr>`.
+pub fn router(gateway: Gateway, settings: &Settings) -> Router {
+    let pages: Router = Router::new();
+    let pages = pages.layer(from_fn_with_state(settings.body, body::limit_forms));
+    rest::router(gateway, settings.body).merge(pages).with_state(())
+}

@@ -1,0 +1,148 @@
+//! The route of each call. Routes are public API: add rows, and never change or remove one.
+//!
+//! A row is `METHOD PATH [OPTION]`. `{tenant}` fills the request's field `tenant`, and `{node=node_id}` its field
+//! `node_id`. The other fields come from the query for GET and DELETE, and otherwise from the JSON body. Options:
+//!
+//! - `public`: the call needs no bearer token.
+//! - `download`: the response is the stream's `data` fields, joined.
+//! - `mask=a,b`: the body has these fields of the resource, and its keys become the `update_mask`.
+
+use reeve_proto::Rpc::{self, *};
+
+#[rustfmt::skip]
+pub(super) const ROUTES: &[(Rpc, &str)] = &[
+    (TenantListTenants, "GET /v1/tenants"),
+    (TenantCreateTenant, "POST /v1/tenants"),
+    (TenantGetTenant, "GET /v1/tenants/{tenant}"),
+    (TenantUpdateTenant, "PATCH /v1/tenants/{tenant=tenant.id} mask=display_name,labels,settings,claims,region_policy,class,limits,quota"),
+    (TenantDeleteTenant, "DELETE /v1/tenants/{tenant}"),
+    (TenantSuspendTenant, "POST /v1/tenants/{tenant}/suspend"),
+    (TenantResumeTenant, "POST /v1/tenants/{tenant}/resume"),
+    (TenantSetAllowlist, "PUT /v1/tenants/{tenant}/allowlist"),
+
+    (DatabaseGetHealth, "GET /v1/tenants/{tenant}/health"),
+    (DatabaseScanIsolation, "POST /v1/tenants/{tenant}/isolation-checks"),
+    (DatabaseListFindings, "GET /v1/findings"),
+    (DatabaseListCredentials, "GET /v1/credentials"),
+    (DatabaseRotateCredential, "POST /v1/tenants/{tenant}/credential/rotate"),
+
+    (ResolverResolve, "GET /v1/resolutions"),
+    (ResolverBatchResolve, "POST /v1/resolutions/batch"),
+    (ResolverWatch, "GET /v1/resolutions/watch"),
+    (ResolverGetCredential, "GET /v1/tenants/{tenant=tenant_id}/credential"),
+    (ResolverAcknowledgeCredential, "POST /v1/tenants/{tenant=tenant_id}/credential/acknowledge"),
+
+    (OperationListOperations, "GET /v1/operations"),
+    (OperationGetOperation, "GET /v1/operations/{operation}"),
+    (OperationWaitOperation, "GET /v1/operations/{operation}/wait"),
+    (OperationWatchOperation, "GET /v1/operations/{operation}/watch"),
+    (OperationCancelOperation, "POST /v1/operations/{operation}/cancel"),
+    (OperationRetryOperation, "POST /v1/operations/{operation}/retry"),
+    (OperationGetOperationLimits, "GET /v1/operation-limits"),
+    (OperationSetOperationLimits, "PUT /v1/operation-limits"),
+
+    (BackupListBackups, "GET /v1/tenants/{tenant}/backups"),
+    (BackupCreateBackup, "POST /v1/tenants/{tenant}/backups"),
+    (BackupRemoveBackup, "DELETE /v1/tenants/{tenant}/backups/{backup}"),
+    (BackupVerifyBackup, "POST /v1/tenants/{tenant}/backups/{backup}/verify"),
+    (BackupListSummaries, "GET /v1/backup-summaries"),
+    (BackupUpdatePolicy, "PATCH /v1/backup-policy"),
+    (BackupUpdatePolicy, "PATCH /v1/tenants/{tenant}/backup-policy"),
+    (BackupSetLegalHold, "PUT /v1/tenants/{tenant}/legal-hold"),
+    (BackupRestoreTenant, "POST /v1/tenants/{tenant}/restore"),
+    (BackupUndoRestore, "POST /v1/tenants/{tenant}/undo-restore"),
+    (BackupDiscardReplaced, "DELETE /v1/tenants/{tenant}/replaced-databases"),
+    (BackupCloneTenant, "POST /v1/tenants/{tenant}/clone"),
+    (BackupUndeleteTenant, "POST /v1/tenants/{tenant}/undelete"),
+    (BackupRecoverTenant, "POST /v1/tenants/{tenant}/recover"),
+    (BackupMoveTenant, "POST /v1/tenants/{tenant}/move"),
+    (BackupMoveTenantBack, "POST /v1/tenants/{tenant}/move-back"),
+    (BackupExportTenant, "POST /v1/tenants/{tenant}/export"),
+    (BackupListStores, "GET /v1/backup-stores"),
+    (BackupAddStore, "POST /v1/backup-stores"),
+    (BackupRemoveStore, "DELETE /v1/backup-stores/{store}"),
+    (BackupGetStoreCheck, "GET /v1/backup-stores/{store}/check"),
+    (BackupDrainGroup, "POST /v1/groups/{group}/drain"),
+    (BackupUpgradeGroup, "POST /v1/groups/{group}/upgrade"),
+    (BackupRecoverGroup, "POST /v1/groups/{group}/recover"),
+    (BackupGetEvacuation, "GET /v1/groups/{group}/evacuation"),
+    (BackupCancelEvacuation, "POST /v1/groups/{group}/evacuation/cancel"),
+
+    (GroupListRegions, "GET /v1/regions"),
+    (GroupCreateRegion, "POST /v1/regions"),
+    (GroupListGroups, "GET /v1/groups"),
+    (GroupGetGroup, "GET /v1/groups/{group}"),
+    (GroupFenceGroup, "POST /v1/groups/{group}/fence"),
+    (GroupUnfenceGroup, "POST /v1/groups/{group}/unfence"),
+    (GroupCordonGroup, "PUT /v1/groups/{group}/cordon"),
+    (GroupSetOfflineLimit, "PUT /v1/groups/{group}/offline-limit"),
+    (GroupGetGroupConfig, "GET /v1/groups/{group}/config"),
+    (GroupUpdateGroupConfig, "PATCH /v1/groups/{group}/config"),
+    (GroupRestartGroup, "POST /v1/groups/{group}/restart"),
+    (GroupGetReplication, "GET /v1/groups/{group}/replication"),
+    (GroupManageReplication, "POST /v1/groups/{group}/replication"),
+
+    (UsageGetGroupUsage, "GET /v1/groups/{group}/usage"),
+    (UsageListTenantLoad, "GET /v1/tenant-load"),
+    (UsageGetActivity, "GET /v1/tenants/{tenant}/activity"),
+    (UsageCancelSession, "POST /v1/tenants/{tenant}/sessions/{pid}/cancel"),
+
+    (SchemaListSchemas, "GET /v1/schemas"),
+    (SchemaGetSchema, "GET /v1/schemas/{channel}"),
+    (SchemaPushSchema, "PUT /v1/schemas/{channel}"),
+    (SchemaUploadSchemaChunks, "POST /v1/schema-chunks"),
+    (SchemaGetSchemaChunks, "POST /v1/schema-chunks/read"),
+
+    (MigrationGetSchemaStatus, "GET /v1/schemas/{channel}/status"),
+    (MigrationCheckDrift, "POST /v1/schemas/{channel}/drift-checks"),
+    (MigrationBuildTemplate, "POST /v1/schemas/{channel}/templates"),
+    (MigrationMigrateTenant, "POST /v1/tenants/{tenant}/migrate"),
+    (MigrationPinTenant, "PUT /v1/tenants/{tenant}/pin"),
+    (MigrationSetTenantChannel, "PUT /v1/tenants/{tenant}/channel"),
+    (MigrationListRollouts, "GET /v1/rollouts"),
+    (MigrationStartRollout, "POST /v1/rollouts"),
+    (MigrationExecRollout, "POST /v1/command-rollouts"),
+    (MigrationGetRollout, "GET /v1/rollouts/{rollout}"),
+    (MigrationManageRollout, "POST /v1/rollouts/{rollout}/{action}"),
+
+    (AlertListAlerts, "GET /v1/alerts"),
+    (AlertTestAlert, "POST /v1/alerts/test"),
+    (AlertAcknowledgeAlert, "POST /v1/alerts/{alert}/acknowledge"),
+
+    (AuditListShards, "GET /v1/audit/shards"),
+    (AuditTailRecords, "GET /v1/audit/records"),
+
+    (AccessWhoAmI, "GET /v1/me"),
+    (AccessListPrincipals, "GET /v1/principals"),
+    (AccessRevokePrincipal, "POST /v1/principals/{principal=principal_id}/revoke"),
+    (AccessCreateJoinToken, "POST /v1/join-tokens"),
+    (AccessEnroll, "POST /v1/enrollments public"),
+
+    (ClusterGetCluster, "GET /v1/cluster"),
+    (ClusterRemoveNode, "DELETE /v1/cluster/nodes/{node=node_id}"),
+    (ClusterTransferLeader, "POST /v1/cluster/transfer-leader"),
+    (ClusterSaveSnapshot, "POST /v1/cluster/snapshots download"),
+];
+
+/// The calls without a route. A test fails for a call that is in neither list.
+#[cfg(test)]
+pub(super) const INTERNAL: &[Rpc] = &[
+    // Only agents and nodes make these, and they have certificates.
+    AgentJoin,
+    AgentSession,
+    AgentRenew,
+    AgentSyncReplication,
+    AgentGetAdmission,
+    AgentGetBackupStore,
+    AgentGetBackupKey,
+    AgentSyncStores,
+    AgentSyncWalArchive,
+    AgentGetWalRepository,
+    UsageSyncUsage,
+    ClusterJoinNode,
+    ClusterRenewNode,
+    // It renews the certificate that the caller presented. A token must not be exchanged for one that outlives it.
+    AccessRenewCertificate,
+    // It measures the overhead of gRPC.
+    BenchEmpty,
+];

@@ -10,6 +10,7 @@ mod backup;
 mod layers;
 mod limits;
 mod rotation;
+mod web;
 
 #[cfg(test)]
 mod tests;
@@ -27,6 +28,7 @@ pub use layers::{load, load_backup};
 pub use limits::{Limits, Rate, Rates};
 pub use reeve_config::Error;
 pub use rotation::Rotation;
+pub use web::Web;
 
 /// The configuration of one registry node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,6 +44,8 @@ pub struct Config {
     pub listen: Listen,
     /// The addresses at which others reach the node.
     pub advertise: Advertise,
+    /// The listener of the REST API and the console.
+    pub web: Web,
     /// The node's certificate and key.
     pub identity: Identity,
     /// The root key, which protects the registry's data and secrets.
@@ -342,6 +346,7 @@ impl Config {
         self.access.validate()?;
         self.alerts.validate()?;
         self.limits.validate()?;
+        self.web.validate()?;
         for seed in &self.seeds.api {
             host_port("seeds.api", seed)?;
         }

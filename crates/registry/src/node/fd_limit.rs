@@ -9,7 +9,8 @@ use tracing::warn;
 const KEPT: usize = 512 + RESERVED_MAX;
 
 /// Asks for as many as may be had, and gives back how many connections fit beside everything else: at most those wanted.
-pub fn for_connections(wanted: usize) -> usize {
+/// The web listener gets `for_web` of them, but no more than a quarter.
+pub fn for_connections(wanted: usize, for_web: usize) -> usize {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit {
         current: limit.maximum,
@@ -19,7 +20,7 @@ pub fn for_connections(wanted: usize) -> usize {
         Ok(()) => limit.maximum,
         Err(_) => limit.current,
     };
-    let fits = fitting(wanted, current);
+    let fits = fitting(wanted, current.map(|all| all - (all / 4).min(for_web as u64)));
     if fits < wanted {
         warn!(
             configured = wanted,

@@ -7,6 +7,7 @@ pub mod peer_rpc;
 pub mod probes;
 pub mod scrub;
 pub(crate) mod shutdown;
+mod web;
 
 use std::panic::resume_unwind;
 use std::sync::Arc;
@@ -317,7 +318,7 @@ async fn serve_api(
         .with_context(|| format!("listen.api: cannot listen at {}", config.listen.api))?;
     let tls = server_config(credentials, ClientAuth::Optional)?;
     let bounds = ConnectionLimits {
-        connections: fd_limit::for_connections(config.limits.connections),
+        connections: fd_limit::for_connections(config.limits.connections, web::descriptors(&config.web)),
         ..config.limits.bounds()
     };
     let connections = incoming(listener, tls, credentials, bounds);
@@ -326,6 +327,7 @@ async fn serve_api(
         limits: config.limits,
     };
     let routes = api::routes(node.clone(), options, part.stop.clone())?;
+    web::serve(config, routes.clone().into_axum_router(), credentials, part).await?;
     let server = Server::builder()
         .http2_keepalive_interval(Some(Duration::from_secs(20)))
         .max_concurrent_streams(config.limits.streams_per_connection)

@@ -22,6 +22,7 @@ pub struct Node {
     api: Api,
     address: String,
     http: String,
+    web: String,
 }
 
 /// What a node is made of.
@@ -33,6 +34,7 @@ pub(crate) struct NodeSpec<'a> {
     /// The hop in front of its API.
     pub(crate) address: String,
     pub(crate) http: String,
+    pub(crate) web: String,
     pub(crate) admin: &'a Credentials,
     pub(crate) ledger: Arc<PidFile>,
     pub(crate) env: Vec<(String, String)>,
@@ -52,6 +54,7 @@ impl Node {
             config: parts.config,
             address: parts.address,
             http: parts.http,
+            web: parts.web,
         })
     }
 
@@ -67,6 +70,16 @@ impl Node {
     /// Where `/livez`, `/readyz` and `/metrics` are.
     pub fn http(&self) -> &str {
         &self.http
+    }
+
+    /// The `host:port` of its REST API and console.
+    pub fn web(&self) -> &str {
+        &self.web
+    }
+
+    /// The URL of its REST API and console, over plain HTTP and without a final slash.
+    pub fn web_url(&self) -> String {
+        format!("http://{}", self.web)
     }
 
     /// An admin's calls to this node and no other.

@@ -33,6 +33,9 @@ pub(crate) struct NodePorts {
     pub(crate) api: u16,
     pub(crate) peer: u16,
     pub(crate) http: u16,
+    /// The REST API and the console. 0 in the file of a release that had neither.
+    #[serde(default)]
+    pub(crate) web: u16,
     /// The hop from clients to its API.
     pub(crate) client_hop: u16,
     /// The hops from it to the other nodes.
@@ -65,7 +68,7 @@ impl PortPlan {
             nodes > 0 && all <= NODES_MAX,
             "{nodes} nodes and {spares} to be added: between 1 and {NODES_MAX} are possible"
         );
-        let per_node = usize::try_from(4 + all - 1)?;
+        let per_node = usize::try_from(5 + all - 1)?;
         let per_agent = usize::try_from(3 + nodes)?;
         let count = usize::try_from(all)? * per_node + regions.len() * per_agent;
         let mut free = ports::free(count)?.into_iter();
@@ -83,6 +86,7 @@ impl PortPlan {
                 api: next()?,
                 peer: next()?,
                 http: next()?,
+                web: next()?,
                 client_hop: next()?,
                 peer_hops: others.map(|other| Ok((other, next()?))).collect::<Result<_>>()?,
             };
@@ -195,8 +199,24 @@ impl PortPlan {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(error).with_context(|| format!("reading {}", path.display())),
         };
-        let plan = serde_json::from_str(&text).with_context(|| format!("reading {}", path.display()))?;
+        let mut plan: PortPlan =
+            serde_json::from_str(&text).with_context(|| format!("reading {}", path.display()))?;
+        if plan.nodes.iter().any(|node| node.web == 0) {
+            plan.draw_web_ports()?;
+            plan.save(dir)?;
+        }
         Ok(Some(plan))
+    }
+
+    /// Nothing listens on the plan's own ports yet, so those may be drawn too and must be skipped.
+    fn draw_web_ports(&mut self) -> Result<()> {
+        let planned = self.ports();
+        let free = ports::free(planned.len() + self.nodes.len() + self.spares.len())?;
+        let mut free = free.into_iter().filter(|port| !planned.contains(port));
+        for node in self.nodes.iter_mut().chain(&mut self.spares) {
+            node.web = free.next().context("ports ran out")?;
+        }
+        Ok(())
     }
 
     /// Waits until everybody could listen: a fleet that just ended takes a moment to let go.
@@ -271,7 +291,7 @@ impl PortPlan {
     fn ports(&self) -> Vec<u16> {
         let mut ports = Vec::new();
         for node in self.nodes.iter().chain(&self.spares) {
-            ports.extend([node.api, node.peer, node.http, node.client_hop]);
+            ports.extend([node.api, node.peer, node.http, node.web, node.client_hop]);
             ports.extend(node.peer_hops.values());
         }
         for agent in &self.agents {
@@ -382,6 +402,18 @@ mod tests {
         let plan = PortPlan::draw("dev", 1, 0, &["vn".to_owned()]).unwrap();
         plan.save(dir.path()).unwrap();
         assert_eq!(PortPlan::load(dir.path()).unwrap().unwrap().ports(), plan.ports());
+    }
+
+    #[test]
+    fn a_plan_without_web_ports_gains_them_once() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut plan = PortPlan::draw("dev", 1, 0, &[]).unwrap();
+        plan.nodes[0].web = 0;
+        plan.save(dir.path()).unwrap();
+        let web = || PortPlan::load(dir.path()).unwrap().unwrap().nodes[0].web;
+        let drawn = web();
+        assert!(!plan.ports().contains(&drawn));
+        assert_eq!(web(), drawn);
     }
 
     #[test]

@@ -173,6 +173,9 @@ fn stage_done(stage: &str, took: Duration) {
 fn banner(fleet: &Fleet, channel: &str, sample: Option<&str>, environment: &ServiceEnvironment) {
     say!("\n  WARNING: for development only. Every key of this fleet is on this machine.\n");
     say!("  gRPC      {}", fleet.addresses().join("  "));
+    if let Some(node) = fleet.nodes().first() {
+        say!("  web       {}", node.web_url());
+    }
     for agent in fleet.agents() {
         let postgres = agent.postgres();
         say!(

@@ -219,6 +219,8 @@ impl Builder {
         plan.link_peers(&dir, &mut hops);
         let recipe = NodeTemplate {
             program: binaries.registry.clone(),
+            serves_web: crate::registry_program()
+                .is_ok_and(|own| own.canonicalize().ok() == binaries.registry.canonicalize().ok()),
             settings: crate::config::for_development(&self.node_settings),
             env: std::mem::take(&mut self.node_env),
         };

@@ -16,6 +16,8 @@ use crate::system::pid_file::PidFile;
 pub(super) struct NodeTemplate {
     pub(super) program: PathBuf,
     pub(super) settings: Table,
+    /// False for a program that may be of a release without the `[web]` settings.
+    pub(super) serves_web: bool,
     /// Variables: for one node, or for all.
     pub(super) env: Vec<(Option<u64>, String, String)>,
 }
@@ -46,9 +48,10 @@ impl NodeTemplate {
             dir,
             address: node.address(),
             http: local(node.http),
+            web: local(node.web),
             admin,
             ledger: ledger.clone(),
-            env: self.env_of(node.id),
+            env: self.env_of(node),
         };
         Ok(Arc::new(Node::new(parts)?))
     }
@@ -72,14 +75,18 @@ impl NodeTemplate {
         config.write(&config_path(dir, node)).map(drop)
     }
 
-    fn env_of(&self, node: u64) -> Vec<(String, String)> {
+    /// The web listener is set here, so that a fleet from an earlier release gets it too. Later variables win.
+    fn env_of(&self, node: &NodePorts) -> Vec<(String, String)> {
+        let web = [
+            ("REEVE_REGISTRY_WEB__LISTEN".to_owned(), local(node.web)),
+            ("REEVE_REGISTRY_WEB__PLAIN_HTTP".to_owned(), "true".to_owned()),
+        ];
         let meant = self
             .env
             .iter()
-            .filter(|(who, ..)| who.is_none_or(|who| who == node));
-        meant
-            .map(|(_, key, value)| (key.clone(), value.clone()))
-            .collect()
+            .filter(|(who, ..)| who.is_none_or(|who| who == node.id));
+        let meant = meant.map(|(_, key, value)| (key.clone(), value.clone()));
+        web.into_iter().filter(|_| self.serves_web).chain(meant).collect()
     }
 }
 

@@ -7,9 +7,11 @@ mod message_fields;
 mod redacted;
 mod rpc;
 pub mod server_ca;
+mod step_label;
 
 pub use message_fields::MessageFields;
 pub use rpc::Rpc;
+pub use step_label::step_label;
 
 /// The public API, one file per service.
 #[allow(clippy::all, missing_docs, reason = "generated")]

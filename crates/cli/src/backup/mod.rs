@@ -228,7 +228,7 @@ async fn summaries(session: &Session) -> Result<views::Summaries, Failure> {
         let request = v1::ListSummariesRequest {
             page_size: 1000,
             page_token,
-            read: None,
+            ..Default::default()
         };
         let page = session
             .api()?

@@ -1,6 +1,7 @@
 //! Formats times, durations, sizes and states for display.
 
 use jiff::{SignedDuration, Timestamp};
+pub use reeve_proto::step_label;
 
 /// The plain word of an enum on the wire: `STATE_ACTIVE` with `STATE_` is `active`.
 pub fn plain(name: &str, prefix: &str) -> String {
@@ -70,24 +71,6 @@ pub fn bytes(size: u64) -> String {
 
 fn instant(time: prost_types::Timestamp) -> Option<Timestamp> {
     Timestamp::new(time.seconds, time.nanos).ok()
-}
-
-/// A step's name in plain words, at most 18 characters long. JSON and YAML keep the name itself.
-pub fn step_label(name: &str) -> String {
-    let label = match name {
-        "open_doors" => "allow logins",
-        "close_doors" => "block logins",
-        "change_doors" => "apply allowlist",
-        "keep_doors" => "save allowlist",
-        "probe" => "test login",
-        "audit" => "check isolation",
-        "prove_absence" => "confirm removal",
-        "release" => "release names",
-        "drop_side_database" => "drop extra copy",
-        "verify_backup" => "read backup back",
-        other => other,
-    };
-    label.replace('_', " ")
 }
 
 #[cfg(test)]

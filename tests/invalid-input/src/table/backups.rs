@@ -86,7 +86,11 @@ fn lists() -> [RpcSpec; 3] {
     };
     [
         list("BackupService/ListStores", json!({}), Vec::new()),
-        list("BackupService/ListSummaries", json!({}), page()),
+        list(
+            "BackupService/ListSummaries",
+            json!({}),
+            all([page(), vec![("overdue_only", ANY)]]),
+        ),
         list(
             "BackupService/ListBackups",
             json!({"tenant": "cho-ray"}),

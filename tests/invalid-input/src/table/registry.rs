@@ -60,14 +60,17 @@ fn nodes(csr: &str) -> Vec<RpcSpec> {
             who: Caller::Admin,
             base: json!({}),
             ends: BaselineOutcome::Done,
-            fields: vec![
-                ("shard", EMPTY_OR_NOT),
-                // Behind the last one there is nothing, and that is an answer.
-                ("from_sequence", ANY),
-                ("follow", ANY),
-                ("limit", ANY),
-                ("newest", ANY),
-            ],
+            fields: all([
+                vec![
+                    ("shard", EMPTY_OR_NOT),
+                    // Behind the last one there is nothing, and that is an answer.
+                    ("from_sequence", ANY),
+                    ("follow", ANY),
+                    ("limit", ANY),
+                    ("newest", ANY),
+                ],
+                read(),
+            ]),
         },
         RpcSpec {
             call: "AuditService/ListShards",

@@ -81,6 +81,11 @@ fn lifecycle() -> Vec<RpcSpec> {
             fields: all([
                 page(),
                 vec![("region", EMPTY_OR_NOT), ("state", FieldKind::Enum(true))],
+                vec![
+                    ("search", NOTE),
+                    ("order", FieldKind::Enum(true)),
+                    ("group", EMPTY_OR_NOT),
+                ],
                 read(),
             ]),
         },

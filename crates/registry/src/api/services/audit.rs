@@ -56,8 +56,9 @@ impl AuditService for AuditHandler {
     ) -> Result<Response<Self::TailRecordsStream>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
         let mut tail = TailCursor::parse(&wire)?;
-        // The response includes everything acknowledged before the call.
-        let reading = self.ctx.read(&call, ReadConsistency::Linearizable).await?;
+        // By default the response includes everything acknowledged before the call.
+        let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
+        let reading = self.ctx.read(&call, level).await?;
         policy::authorize_role(&reading.state, &call.caller, call.action())?;
         if tail.shard != FLEET && Slug::parse(&tail.shard).is_ok() {
             tail.shard = self

@@ -17,4 +17,5 @@ pub(super) mod replication;
 pub(super) mod resolver;
 pub(super) mod schema;
 pub(super) mod tenant;
+mod tenant_search;
 pub(super) mod usage;

@@ -12,6 +12,7 @@ use reeve_proto::v1;
 use reeve_proto::v1::tenant_service_server::TenantService;
 use tonic::{Request, Response, Status};
 
+use super::tenant_search::TenantSearch;
 use crate::api::context::{HandlerContext, ProposalOutcome};
 use crate::api::request::pagination::{self, Page};
 use crate::api::request::read_level::{self, ReadConsistency};
@@ -80,6 +81,9 @@ impl TenantService for TenantHandler {
         let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
         let region = parse::name_or_none("region", &wire.region)?;
         let wanted = filter(&wire)?;
+        if let Some(search) = TenantSearch::parse(&wire, region.clone(), wanted)? {
+            return search.list(&self.ctx, &call, level).await.map(Response::new);
+        }
         let query = format!("tenants region={} state={}", wire.region, wire.state);
         let page = Page::parse(wire.page_size, &wire.page_token, query)?;
         let after = pagination::key(page.after.as_deref(), TenantId::parse)?;
@@ -306,7 +310,7 @@ pub(super) fn operation_of(answered: &ProposalOutcome) -> Result<(OperationId, T
     }
 }
 
-fn region_of<'a>(state: &'a State, tenant: &reeve_domain::Tenant) -> Option<&'a Name> {
+pub(super) fn region_of<'a>(state: &'a State, tenant: &reeve_domain::Tenant) -> Option<&'a Name> {
     state
         .groups
         .get(&tenant.placement.group)

@@ -4,6 +4,7 @@ mod accepted;
 pub(super) mod access;
 mod evacuation;
 mod new_store;
+mod overdue;
 pub(super) mod stores;
 pub(super) mod wal_archive;
 
@@ -184,6 +185,11 @@ impl BackupService for BackupHandler {
     ) -> Result<Response<v1::ListSummariesResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
         let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
+        if wire.overdue_only {
+            return overdue::list(&self.ctx, &call, &wire, level)
+                .await
+                .map(Response::new);
+        }
         let page = Page::parse(wire.page_size, &wire.page_token, "backup summaries".to_owned())?;
         let after = pagination::key(page.after.as_deref(), TenantId::parse)?;
         let reading = self.ctx.read(&call, level).await?;

@@ -1,0 +1,19 @@
+//! The labels of operations' steps, for the CLI and the console.
+
+/// A step's name in plain words, at most 18 characters long. JSON and YAML keep the name itself.
+pub fn step_label(name: &str) -> String {
+    let label = match name {
+        "open_doors" => "allow logins",
+        "close_doors" => "block logins",
+        "change_doors" => "apply allowlist",
+        "keep_doors" => "save allowlist",
+        "probe" => "test login",
+        "audit" => "check isolation",
+        "prove_absence" => "confirm removal",
+        "release" => "release names",
+        "drop_side_database" => "drop extra copy",
+        "verify_backup" => "read backup back",
+        other => other,
+    };
+    label.replace('_', " ")
+}

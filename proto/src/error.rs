@@ -244,6 +244,7 @@ pub fn reason(refusal: &Refusal) -> Reason {
         Refusal::StoreNotFound(_) => Reason::StoreNotFound,
         Refusal::BackupNotFound(_) => Reason::BackupNotFound,
         Refusal::RolloutNotFound(_) => Reason::RolloutNotFound,
+        Refusal::CaState(_) => Reason::WrongState,
         Refusal::RolloutState { .. } => Reason::WrongState,
         Refusal::AgentTooOld { .. } => Reason::AgentTooOld,
     }

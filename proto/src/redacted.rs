@@ -71,6 +71,13 @@ mod tests {
             ),
             format!(
                 "{:?}",
+                v1::RenewCaRequest {
+                    secret_key: secret(),
+                    ..Default::default()
+                }
+            ),
+            format!(
+                "{:?}",
                 v1::S3Keys {
                     secret_key: secret(),
                     ..Default::default()

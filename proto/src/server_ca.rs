@@ -1,6 +1,6 @@
 //! Omits the database servers' CA certificate from a resolution when the client already has it.
 //!
-//! It never varies, and is three quarters of a resolution's size.
+//! It seldom varies, and is three quarters of a resolution's size.
 //!
 //! ```text
 //! caller: known() ─► its SHA-256 in the request ─► node: unless_known() ─► caller: complete(), from what it had named

@@ -124,7 +124,9 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     .context("the migration folders cannot be watched")?;
     let names = CertificateHostnames::of(&config);
     names.read(&files.postgres_pem()?);
-    let verifier = RecordVerifier::new(spiffe.cluster(), &files.root_pem()?).context("root.crt")?;
+    let verifier = RecordVerifier::following(&credentials)
+        .with_retired(&files.retired_roots_pem()?, u64::MAX)
+        .context("retired-roots.crt")?;
     let store = RecordStore::open(&config.data_dir, &config.name, verifier)
         .context("the records cannot be opened")?;
     let record_writer = RecordWriter::start(store).context("the records' thread cannot be started")?;

@@ -15,6 +15,7 @@ pub mod checks;
 pub mod config;
 pub mod credentials;
 pub mod disk;
+mod encryption;
 pub mod executor;
 mod failpoint;
 pub mod guard;

@@ -60,6 +60,7 @@ pub struct Link {
     checker: HealthChecker,
     boot_id: String,
     software: SoftwareReport,
+    encryption: crate::encryption::Detector,
     tuner: Tuner,
     replication: watch::Receiver<Status>,
     /// Reports that no node has acknowledged.
@@ -101,6 +102,7 @@ impl Link {
             tuner,
             replication,
             software: SoftwareReport::default(),
+            encryption: Default::default(),
             boot_id: uuid::Uuid::new_v4().to_string(),
             unacknowledged: Arc::default(),
             running: Arc::default(),
@@ -129,6 +131,7 @@ impl Link {
     /// Keeps a session open for ever.
     pub async fn run(self) {
         self.software.refresh(&self.executor).await;
+        self.encryption.start(self.executor.host.clone()).await;
         let mut backoff = Backoff::between(PAUSE_MIN, PAUSE_MAX);
         loop {
             let why = self.session(&mut backoff).await;
@@ -384,6 +387,7 @@ impl Link {
             config: Some(convert::config_status(&self.tuner.status())),
             icu_locales: true,
             software: self.software.current(&self.executor),
+            encryption: self.encryption.current(),
             replication: true,
             steps: [
                 StepKind::announced(),

@@ -1,7 +1,7 @@
 //! Creates a cluster's certificate authorities, its first node's folder and its first admin's certificate.
 //!
 //! ```text
-//! dir/ca/     root.crt root.key        the offline root: take this folder off the machine
+//! dir/ca/     root.crt root.key        a copy of the root: take this folder off the machine
 //! dir/admin/  admin.crt admin.key root.crt
 //! dir/        root.key                 the key provider's file, the same on each node
 //! dir/n1/     registry.toml node.crt node.key.pem root.crt data/bootstrap.json
@@ -170,12 +170,14 @@ pub fn cluster_init(options: &InitOptions) -> Result<NewCluster> {
     let admin_files = IdentityFiles::admin(dir);
     certify(&issuer, &admin, &Usage::Client, &admin_files, &root.cert_pem)?;
 
+    // In one field, because release 0.1 refuses a field that it does not know.
+    let ca_keys = Zeroizing::new([issuing.key_pem.as_str(), root.key_pem.as_str()].concat());
     let mut bootstrap = Bootstrap {
         cluster: &options.cluster,
         cluster_id: &cluster_id,
         root_ca_pem: &root.cert_pem,
         issuing_chain_pem: &format!("{}{}", issuing.cert_pem, root.cert_pem),
-        issuing_key_pem: &issuing.key_pem,
+        issuing_key_pem: &ca_keys,
         admin: admin.to_string(),
         regions: &options.regions,
         node_id: FIRST_NODE,

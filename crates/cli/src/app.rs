@@ -64,6 +64,10 @@ enum TopCommand {
     Region(region::Region),
     /// Check that tenants are isolated from each other
     Isolation(isolation::Isolation),
+    /// Show, attest and require encryption at rest
+    Encryption(crate::encryption::Encryption),
+    /// Show, renew and replace the certificate authority
+    Ca(crate::ca::Ca),
     /// List and acknowledge alerts
     Alert(alert::AlertArgs),
     /// Rotate tenants' database passwords and show their age
@@ -105,7 +109,7 @@ enum TopCommand {
 }
 
 /// `dev` has a `--nodes` of its own (how many), so this one is given to the nouns that ask a registry.
-const ASKING: [&str; 25] = [
+const ASKING: [&str; 27] = [
     "tenant",
     "schema",
     "rollout",
@@ -119,6 +123,8 @@ const ASKING: [&str; 25] = [
     "group",
     "region",
     "isolation",
+    "encryption",
+    "ca",
     "alert",
     "secret",
     "principal",
@@ -228,6 +234,8 @@ async fn lead(noun: TopCommand, session: &Session) -> Result<(), Failure> {
         TopCommand::Rollout(rollout) => rollout::run(rollout, session).await,
         TopCommand::Backup(args) => backup::run(args, session).await,
         TopCommand::Restore(args) => backup::restore::run(args, session).await,
+        TopCommand::Encryption(args) => crate::encryption::run(args, session).await,
+        TopCommand::Ca(args) => crate::ca::run(args, session).await,
         TopCommand::Top(args) => top::run(args, session).await,
         TopCommand::Resolve(resolve) => resolve::run(resolve, session).await,
         TopCommand::Psql(args) => connect::psql(args, session).await,
@@ -380,6 +388,18 @@ mod tests {
             "isolation report",
             "isolation scan",
             "isolation test",
+            "encryption status",
+            "encryption attest",
+            "encryption require",
+            "encryption waive",
+            "ca status",
+            "ca bundle",
+            "ca sync",
+            "ca renew",
+            "ca rotate start",
+            "ca rotate switch",
+            "ca rotate finish",
+            "ca rotate revert",
             "alert ls",
             "alert ack",
             "alert test",
@@ -461,6 +481,9 @@ mod tests {
                 "group progress",
                 "region ls",
                 "isolation report",
+                "encryption status",
+                "ca status",
+                "ca bundle",
                 "alert ls",
                 "secret age",
                 "principal ls",
@@ -488,6 +511,7 @@ mod tests {
                 "cluster snapshot restore",
                 "cluster recover",
                 "backup restore-server",
+                "ca sync",
                 "context use",
                 "context refresh",
                 "completion",

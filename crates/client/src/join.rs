@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use reeve_domain::Versions;
 use reeve_pki::certificate::{Certificate, pinned_root};
-use reeve_pki::{Credentials, JoinToken, KeyRequest, Tuning, pinned, token};
+use reeve_pki::{Credentials, JoinToken, KeyRequest, Tuning, bundle, pinned, token};
 use reeve_proto::v1::{EnrollRequest, JoinNodeRequest, JoinNodeResponse, JoinRequest};
 use rustls_pki_types::{CertificateDer, pem::PemObject};
 use tonic::Request;
@@ -145,10 +145,9 @@ fn patiently<T>(order: T) -> Request<T> {
 /// Holds the answer to the pin, to our key and to its own word about the cluster.
 fn accept(token: &JoinToken, own: &KeyRequest, chain_pem: String, cluster: String) -> Result<Joined, Error> {
     let chain = read(&chain_pem)?;
-    let root = pinned_root(&chain, &token.pin()).map_err(|e| Error::Answer(e.to_string()))?;
-    let at = chain.iter().position(|cert| cert == root).unwrap_or_default();
-    let root_pem =
-        nth_pem(&chain_pem, at).ok_or_else(|| Error::Answer("the certificate chain has no root".into()))?;
+    pinned_root(&chain, &token.pin()).map_err(|e| Error::Answer(e.to_string()))?;
+    // The pinned root has vouched for the node that sent the others.
+    let root_pem = bundle::of_chain(&chain_pem);
     let credentials = Credentials::from_pem(&chain_pem, &own.key_pem, &root_pem)
         .map_err(|e| Error::Answer(format!("the certificate is refused: {e}")))?;
     let found = credentials.spiffe().cluster().to_owned();
@@ -179,16 +178,6 @@ fn proves(postgres_pem: &str) -> Result<(), Error> {
             "PostgreSQL's certificate is not a server certificate".into(),
         )),
     }
-}
-
-/// The text of the n-th certificate of a PEM bundle, as it stands there.
-fn nth_pem(pem: &str, n: usize) -> Option<String> {
-    const END: &str = "-----END CERTIFICATE-----";
-    let block = pem.split_inclusive(END).nth(n)?;
-    Some(format!(
-        "{}\n",
-        &block[block.find("-----BEGIN CERTIFICATE-----")?..]
-    ))
 }
 
 /// The pin of a root that is already trusted, for creating join tokens.

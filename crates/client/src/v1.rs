@@ -23,8 +23,10 @@ hidden! {
     audit_service_client audit_service_server
     backup_service_client backup_service_server
     bench_service_client bench_service_server
+    ca_service_client ca_service_server
     cluster_service_client cluster_service_server
     database_service_client database_service_server
+    encryption_service_client encryption_service_server
     group_service_client group_service_server
     migration_service_client migration_service_server
     operation_service_client operation_service_server

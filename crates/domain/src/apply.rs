@@ -236,6 +236,8 @@ fn dispatch(state: &mut State, at: Stamp, entry: &Entry) -> Result<(Change, Answ
             let answer = Answer::Group(order.group.clone());
             Ok((group::policy::set(state, order)?, answer))
         }
+        Command::Ca(order) => crate::ca::apply(state, at, actor, order).map(plain),
+        Command::Encryption(order) => crate::encryption::apply(state, at, actor, order).map(plain),
         Command::CordonGroup { group, cordoned } => {
             Ok((group::cordon::set(state, &group, cordoned)?, Answer::Group(group)))
         }
@@ -324,6 +326,7 @@ fn found(state: &mut State, at: Stamp, order: BootstrapCluster) -> Result<Change
     state.cluster.root_ca_pem = order.root_ca_pem;
     state.cluster.issuing_chain_pem = order.issuing_chain_pem;
     state.cluster.issuing_key = Some(order.issuing_key);
+    state.ca.root_key = order.root_ca_key;
     state.cluster.audit_key = Some(order.audit_key);
     state.policy_rev = 1;
     let node = Node {
@@ -469,6 +472,8 @@ fn action_of(command: &Command) -> (String, String) {
         Command::UnfenceGroup { .. } => ("group.unfence", String::new()),
         Command::ConfirmAdmission(order) => ("group.confirm_admission", order.agent.to_string()),
         Command::UpdateGroupConfig(order) => ("group.configure", order.summary()),
+        Command::Ca(order) => order.summary(),
+        Command::Encryption(order) => order.summary(),
         Command::CordonGroup { cordoned: true, .. } => ("group.cordon", String::new()),
         Command::CordonGroup { .. } => ("group.uncordon", String::new()),
         Command::SetOfflineLimit(order) => ("group.offline", order.summary()),

@@ -93,6 +93,8 @@ pub enum Command {
         cordoned: bool,
     },
     SetOfflineLimit(crate::group::offline::Set),
+    Ca(crate::ca::Order),
+    Encryption(crate::encryption::Order),
     AdvanceReplication(replication::Advance),
     ManageReplication(replication::commands::Manage),
     Backup(backup::Command),
@@ -114,6 +116,9 @@ pub struct BootstrapCluster {
     /// Certificates of the issuing CA and the root.
     pub issuing_chain_pem: String,
     pub issuing_key: Sealed,
+    /// The root CA's key, with which the issuing CA renews itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub root_ca_key: Option<Sealed>,
     pub audit_key: Sealed,
     pub regions: Vec<Region>,
     pub admin: String,

@@ -178,6 +178,9 @@ pub enum Refusal {
         /// The step's name.
         step: String,
     },
+    /// The CA is not in a state that allows it.
+    #[error("{0}")]
+    CaState(String),
     /// No such rollout.
     #[error("no rollout {0}; `reeve rollout ls` lists them")]
     RolloutNotFound(String),

@@ -101,6 +101,19 @@ pub fn reads_entry(known: Versions, format: u16) -> bool {
 pub fn since(command: &Command) -> u32 {
     match command {
         Command::Found(order) => order.version,
+        Command::Ca(_) | Command::Encryption(_) | Command::CreateTenant(Create { encrypted: true, .. }) => {
+            CHECKED_RESTORES
+        }
+        Command::Backup(backup::Command::Import(order)) if order.create.encrypted => CHECKED_RESTORES,
+        Command::ReportMember(order) if order.facts.encryption.is_some() => CHECKED_RESTORES,
+        Command::ReportAlerts(order)
+            if order
+                .raised
+                .iter()
+                .any(|a| a.kind == alert::Kind::EncryptionMissing) =>
+        {
+            CHECKED_RESTORES
+        }
         Command::SetGroupPolicy(_)
         | Command::CreateTenant(Create { zone: Some(_), .. })
         | Command::AdvanceReplication(Advance {
@@ -297,6 +310,8 @@ pub fn name(command: &Command) -> &'static str {
         Command::UploadSchemaChunks(_) => "UploadSchemaChunks",
         Command::PushSchema(_) => "PushSchema",
         Command::UpdateGroupConfig(_) => "UpdateGroupConfig",
+        Command::Ca(_) => "Ca",
+        Command::Encryption(_) => "Encryption",
         Command::CordonGroup { .. } => "CordonGroup",
         Command::SetOfflineLimit(_) => "SetOfflineLimit",
         Command::RestartGroup { .. } => "RestartGroup",

@@ -1,4 +1,4 @@
-//! The cluster's certificate authority: an offline root, one issuing CA, and the leaf certificates.
+//! The cluster's certificate authority: a root, one issuing CA, and the leaf certificates.
 
 use std::time::{Duration, SystemTime};
 
@@ -9,6 +9,7 @@ use rcgen::{
     SubjectPublicKeyInfo,
 };
 use rustls::pki_types::{CertificateSigningRequestDer, pem::PemObject};
+use sha2::{Digest, Sha256};
 use x509_parser::prelude::{FromDer, X509CertificationRequest};
 use zeroize::Zeroizing;
 
@@ -69,7 +70,7 @@ impl Usage {
 /// A signed leaf.
 #[derive(Clone, Debug)]
 pub struct IssuedCertificate {
-    /// Leaf, issuing CA and root, in this order.
+    /// Leaf, issuing CA and the trusted roots, in this order.
     pub chain_pem: String,
     /// The leaf's serial as bytes; revocation speaks of it.
     pub serial: Vec<u8>,
@@ -92,6 +93,10 @@ pub enum Error {
     Hosts(usize),
     #[error("issuing CA has expired; a new one must be signed by the root")]
     Expired,
+    #[error("the root CA has expired")]
+    RootExpired,
+    #[error("it is not the key of the cluster's root CA")]
+    WrongRootKey,
     #[error("the system's random number generator failed")]
     Randomness,
     #[error("certificate authority cannot be read")]
@@ -102,10 +107,21 @@ pub enum Error {
     Sign(#[from] rcgen::Error),
 }
 
-/// Makes a root. It signs issuing CAs and nothing else; keep its key off the machines.
+/// Makes a root. It signs issuing CAs and nothing else.
 pub fn root(cluster: &str, now: SystemTime) -> Result<Authority, Error> {
+    named_root(&format!("{cluster} root"), cluster, now)
+}
+
+/// Makes a root that replaces another. Its name differs, because some TLS libraries choose a root by name alone.
+pub fn next_root(cluster: &str, now: SystemTime) -> Result<Authority, Error> {
+    let mut suffix = [0u8; 4];
+    rand::fill(&mut suffix).map_err(|_| Error::Randomness)?;
+    named_root(&format!("root {}", hex::encode(suffix)), cluster, now)
+}
+
+fn named_root(name: &str, cluster: &str, now: SystemTime) -> Result<Authority, Error> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-    let params = authority_params(&format!("{cluster} root"), cluster, 1, now, now + ROOT_TTL)?;
+    let params = authority_params(name, cluster, 1, now, now + ROOT_TTL)?;
     let cert = params.self_signed(&key)?;
     Ok(Authority {
         cert_pem: cert.pem(),
@@ -115,10 +131,28 @@ pub fn root(cluster: &str, now: SystemTime) -> Result<Authority, Error> {
 
 /// Makes an issuing CA under a root. It can sign leaves and no further CA.
 pub fn issuing(root: &Authority, cluster: &str, now: SystemTime) -> Result<Authority, Error> {
-    let root_key = KeyPair::from_pem(&root.key_pem)?;
+    issuing_for(root, cluster, now, ISSUING_TTL)
+}
+
+/// The same with another lifetime. It never outlasts the root.
+pub fn issuing_for(
+    root: &Authority,
+    cluster: &str,
+    now: SystemTime,
+    ttl: Duration,
+) -> Result<Authority, Error> {
+    let root_key = KeyPair::from_pem(&root.key_pem).map_err(|_| Error::WrongRootKey)?;
+    let above = Certificate::read(&credentials::certificates(&root.cert_pem, "root")?[0])?;
+    if Sha256::digest(root_key.subject_public_key_info())[..] != above.spki {
+        return Err(Error::WrongRootKey);
+    }
+    if now >= above.not_after {
+        return Err(Error::RootExpired);
+    }
+    let not_after = (now + ttl).min(above.not_after);
     let signer = rcgen::Issuer::from_ca_cert_pem(&root.cert_pem, root_key)?;
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-    let params = authority_params(&format!("{cluster} issuing"), cluster, 0, now, now + ISSUING_TTL)?;
+    let params = authority_params(&format!("{cluster} issuing"), cluster, 0, now, not_after)?;
     let cert = params.signed_by(&key, &signer)?;
     Ok(Authority {
         cert_pem: cert.pem(),
@@ -126,7 +160,7 @@ pub fn issuing(root: &Authority, cluster: &str, now: SystemTime) -> Result<Autho
     })
 }
 
-/// An issuing CA that is open for signing, with the root it stands under.
+/// An issuing CA that is open for signing, with the roots that its chains carry.
 pub struct Issuer {
     signer: rcgen::Issuer<'static, KeyPair>,
     not_after: SystemTime,

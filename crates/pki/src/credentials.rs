@@ -31,6 +31,8 @@ pub(crate) struct Held {
     pub(crate) spiffe: SpiffeId,
     pub(crate) revoked: Arc<BTreeSet<Vec<u8>>>,
     leaf: Certificate,
+    chain_pem: Arc<str>,
+    roots_pem: Arc<str>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -60,7 +62,7 @@ pub enum Error {
 impl Credentials {
     /// Takes a chain (leaf first), its key and the trusted roots, all PEM.
     pub fn from_pem(chain: &str, key: &str, roots: &str) -> Result<Credentials, Error> {
-        let held = Held::build(chain, key, read_roots(roots)?)?;
+        let held = Held::build(chain, key, roots)?;
         Ok(Credentials(Arc::new(ArcSwap::from_pointee(held))))
     }
 
@@ -72,12 +74,12 @@ impl Credentials {
 
     /// Replaces chain, key and roots; the identity must stay the same. Revocations are kept.
     pub fn replace_pem(&self, chain: &str, key: &str, roots: &str) -> Result<(), Error> {
-        self.replace(Held::build(chain, key, read_roots(roots)?)?)
+        self.replace(Held::build(chain, key, roots)?)
     }
 
     /// Replaces chain and key, under the roots that are trusted already.
     pub fn renew_pem(&self, chain: &str, key: &str) -> Result<(), Error> {
-        self.replace(Held::build(chain, key, self.held().roots.clone())?)
+        self.replace(Held::build(chain, key, &self.held().roots_pem)?)
     }
 
     /// Takes what another handle holds; the identity must be the same.
@@ -134,6 +136,16 @@ impl Credentials {
         self.not_before() + super::ca::SKEW
     }
 
+    /// The certificate chain in use.
+    pub fn chain_pem(&self) -> String {
+        self.0.load().chain_pem.to_string()
+    }
+
+    /// The roots that are trusted.
+    pub fn roots_pem(&self) -> String {
+        self.0.load().roots_pem.to_string()
+    }
+
     /// The serial of the certificate in use.
     pub fn serial(&self) -> Vec<u8> {
         self.0.load().leaf.serial.clone()
@@ -164,8 +176,9 @@ impl std::fmt::Debug for Credentials {
 }
 
 impl Held {
-    fn build(chain: &str, key: &str, roots: Arc<RootCertStore>) -> Result<Held, Error> {
-        let chain = certificates(chain, "chain")?;
+    fn build(chain_pem: &str, key: &str, roots_pem: &str) -> Result<Held, Error> {
+        let roots = read_roots(roots_pem)?;
+        let chain = certificates(chain_pem, "chain")?;
         let key = PrivateKeyDer::from_pem_slice(key.as_bytes())
             .map_err(|_| Error::Pem("key", "one PKCS#8 private key"))?;
         let leaf = Certificate::read(&chain[0])?;
@@ -180,6 +193,9 @@ impl Held {
             spiffe,
             revoked: Arc::default(),
             leaf,
+            // One file may hold both the chain and its key, and the chain is sent to the registry.
+            chain_pem: super::bundle::only_certificates(chain_pem).into(),
+            roots_pem: super::bundle::only_certificates(roots_pem).into(),
         })
     }
 
@@ -191,6 +207,8 @@ impl Held {
             spiffe: self.spiffe.clone(),
             revoked,
             leaf: self.leaf.clone(),
+            chain_pem: self.chain_pem.clone(),
+            roots_pem: self.roots_pem.clone(),
         }
     }
 }

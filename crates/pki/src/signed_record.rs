@@ -106,31 +106,81 @@ pub fn sign(statement: &Statement, node: &Credentials) -> Result<SignedRecord, E
     })
 }
 
-/// Judges records by the root of one cluster.
+/// Judges records by the roots of one cluster.
 #[derive(Clone, Debug)]
 pub struct RecordVerifier {
     cluster: String,
-    verifier: Arc<dyn ClientCertVerifier>,
+    roots: Roots,
+    /// Roots that were rotated out, and the last revision that may have been signed under them.
+    retired: Option<(Arc<dyn ClientCertVerifier>, u64)>,
+}
+
+#[derive(Clone, Debug)]
+enum Roots {
+    Fixed(Arc<dyn ClientCertVerifier>),
+    Following(Credentials),
+}
+
+fn chain_verifier(roots_pem: &str) -> Result<Arc<dyn ClientCertVerifier>, Error> {
+    let mut store = RootCertStore::empty();
+    for root in certificates(roots_pem, "roots")? {
+        store.add(root).map_err(Error::Chain)?;
+    }
+    Ok(WebPkiClientVerifier::builder_with_provider(Arc::new(store), provider()).build()?)
 }
 
 impl RecordVerifier {
-    /// Of a cluster's name and its root.
+    /// Of a cluster's name and its roots.
     pub fn new(cluster: &str, roots_pem: &str) -> Result<RecordVerifier, Error> {
-        let mut store = RootCertStore::empty();
-        for root in certificates(roots_pem, "roots")? {
-            store.add(root).map_err(Error::Chain)?;
-        }
-        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(store), provider()).build()?;
         Ok(RecordVerifier {
             cluster: cluster.to_owned(),
-            verifier,
+            roots: Roots::Fixed(chain_verifier(roots_pem)?),
+            retired: None,
         })
+    }
+
+    /// Trusts the roots that these credentials trust at the time of each verification.
+    pub fn following(credentials: &Credentials) -> RecordVerifier {
+        RecordVerifier {
+            cluster: credentials.spiffe().cluster().to_owned(),
+            roots: Roots::Following(credentials.clone()),
+            retired: None,
+        }
+    }
+
+    /// Lets `open_stored` accept records up to a revision under these former roots, of which there may be none.
+    pub fn with_retired(mut self, roots_pem: &str, last_revision: u64) -> Result<RecordVerifier, Error> {
+        if !roots_pem.is_empty() {
+            self.retired = Some((chain_verifier(roots_pem)?, last_revision));
+        }
+        Ok(self)
     }
 
     /// The statement, and the number of the node that signed it; or why it is not believed.
     pub fn open(&self, signed: &SignedRecord) -> Result<(Statement, u64), Error> {
+        match &self.roots {
+            Roots::Fixed(roots) => self.open_under(roots.as_ref(), signed),
+            Roots::Following(credentials) => self.open_under(credentials.held().clients.as_ref(), signed),
+        }
+    }
+
+    /// The same for a record from a disk, which may have been signed before the root was rotated.
+    pub fn open_stored(&self, signed: &SignedRecord) -> Result<(Statement, u64), Error> {
+        match (self.open(signed), &self.retired) {
+            (Err(Error::Chain(_)), Some((roots, last))) if read(signed)?.revision.0 <= *last => {
+                self.open_under(roots.as_ref(), signed)
+            }
+            (opened, _) => opened,
+        }
+    }
+
+    fn open_under(
+        &self,
+        roots: &dyn ClientCertVerifier,
+        signed: &SignedRecord,
+    ) -> Result<(Statement, u64), Error> {
         let statement = read(signed)?;
-        let node = self.signer(signed, &statement)?;
+        let node = self.signer(roots, signed, &statement)?;
         if statement.cluster != self.cluster {
             return Err(Error::Cluster {
                 found: statement.cluster,
@@ -140,7 +190,12 @@ impl RecordVerifier {
         Ok((statement, node))
     }
 
-    fn signer(&self, signed: &SignedRecord, statement: &Statement) -> Result<u64, Error> {
+    fn signer(
+        &self,
+        roots: &dyn ClientCertVerifier,
+        signed: &SignedRecord,
+        statement: &Statement,
+    ) -> Result<u64, Error> {
         let chain: Vec<_> = signed
             .chain
             .iter()
@@ -150,7 +205,7 @@ impl RecordVerifier {
             return Err(Error::TooLarge("no certificate"));
         };
         let signed_at = UnixTime::since_unix_epoch(Duration::from_millis(statement.at.0));
-        self.verifier
+        roots
             .verify_client_cert(leaf, above, signed_at)
             .map_err(Error::Chain)?;
         let caller = Certificate::read(leaf)?.caller(&self.cluster)?;

@@ -171,6 +171,7 @@ pub fn facts(from: &Facts) -> v1::MemberFacts {
         config: from.config.as_ref().map(config_status),
         icu_locales: from.icu_locales,
         software: from.software.as_ref().map(super::software::to_wire),
+        encryption: from.encryption.as_ref().map(super::encryption::report),
         replication: from.replication,
         steps: from.steps.iter().cloned().collect(),
         schemas: from.schemas.as_ref().map(|support| v1::SchemaSupport {
@@ -214,6 +215,7 @@ pub fn facts_from_wire(wire: &v1::MemberFacts) -> Result<Facts, BadField> {
         config: wire.config.as_ref().map(config_status_from_wire),
         icu_locales: wire.icu_locales,
         software: wire.software.as_ref().map(super::software::from_wire),
+        encryption: wire.encryption.as_ref().map(super::encryption::report_from_wire),
         replication: wire.replication,
         schemas: wire.schemas.as_ref().map(support_from_wire),
         unusable_channels: unusable.take(UNUSABLE_MAX).collect(),

@@ -8,6 +8,7 @@ pub mod backup;
 pub mod backup_store;
 mod claim;
 mod credential;
+pub mod encryption;
 mod evacuation;
 mod group;
 mod group_config;

@@ -147,6 +147,7 @@ pub struct NewTenantSpec {
     pub scheduling: SchedulingOptions,
     pub locale: Option<String>,
     pub zone: Option<Name>,
+    pub encrypted: bool,
     pub database_settings: DatabaseSettings,
 }
 
@@ -221,6 +222,7 @@ pub fn wanted_from_wire(wire: &v1::CreateTenantRequest) -> Result<NewTenantSpec,
         labels: labels_from_wire("labels", &wire.labels)?,
         scheduling: scheduling_from_wire(wire.turn.as_ref())?,
         database_settings: database_settings_from_wire(wire.import.as_ref())?,
+        encrypted: wire.require_encryption,
         zone: match wire.zone.as_str() {
             "" => None,
             text => Some(Name::parse(text).map_err(|error| BadField::new("zone", error))?),

@@ -1,4 +1,4 @@
-//! The agent's certificates: obtained with a join token, stored on disk, renewed at half their lifetime.
+//! The agent's certificates: obtained with a join token, stored on disk, renewed at half their lifetime or when the CA changes.
 
 pub mod hostnames;
 
@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use reeve_client::{Credentials, JoinToken, KeyRequest, grpc::Api, join};
-use reeve_proto::v1::{RenewRequest, WhoAmIRequest};
+use reeve_pki::bundle;
+use reeve_proto::v1::{CheckCertificateRequest, RenewRequest, WhoAmIRequest};
 use tracing::{info, warn};
 use zeroize::Zeroizing;
 
@@ -29,6 +30,7 @@ const CLOCK_POLL: Duration = Duration::from_secs(10);
 const ROUNDING: Duration = Duration::from_secs(2);
 /// Says that every file of a swap is on disk.
 const SWAP: &str = "swap";
+const RETIRED_ROOTS: &str = "retired-roots.crt";
 
 /// Why there is no identity.
 #[derive(Debug, thiserror::Error)]
@@ -106,7 +108,24 @@ impl IdentityFiles {
             .is_ok_and(|own| own.not_after() <= SystemTime::now())
     }
 
-    /// The root that everybody trusts.
+    /// Roots that were rotated out. Stored records may have been signed under them.
+    pub fn retired_roots_pem(&self) -> Result<String, Error> {
+        Ok(self.read(RETIRED_ROOTS)?.unwrap_or_default())
+    }
+
+    fn write_roots(&self, roots_pem: &str) -> Result<(), Error> {
+        let trusted = self.root_pem()?;
+        if roots_pem == trusted {
+            return Ok(());
+        }
+        let dropped = bundle::dropped(&trusted, roots_pem);
+        if !dropped.is_empty() {
+            self.write(RETIRED_ROOTS, &format!("{}{dropped}", self.retired_roots_pem()?))?;
+        }
+        self.write("root.crt", roots_pem)
+    }
+
+    /// The trusted roots.
     pub fn root_pem(&self) -> Result<String, Error> {
         Ok(self.read("root.crt")?.unwrap_or_default())
     }
@@ -186,7 +205,7 @@ impl IdentityFiles {
     pub async fn join(&self, nodes: &[String], token: &str, hosts: &[String]) -> Result<String, Error> {
         let token = JoinToken::parse(token.trim()).map_err(Error::Token)?;
         let former = self.are_there().then(|| self.credentials()).transpose()?;
-        if former.is_some() && join::pin_of(&self.root_pem()?).ok() != Some(token.pin()) {
+        if former.is_some() && !bundle::has_pin(&self.root_pem()?, &token.pin()) {
             return Err(Error::OtherCluster);
         }
         let (own, postgres) = (self.request("agent")?, self.request("pg")?);
@@ -201,7 +220,7 @@ impl IdentityFiles {
                 own: former.kind().name(),
             });
         }
-        self.write("root.crt", &joined.identity.root_pem)?;
+        self.write_roots(&joined.identity.root_pem)?;
         self.swap(&[
             ("agent.key", own.key_pem.as_str()),
             ("agent.crt", joined.identity.chain_pem.as_str()),
@@ -216,7 +235,7 @@ impl IdentityFiles {
     }
 
     /// Renews at half of the certificate's life, and at once while PostgreSQL's holds other names than it must or the
-    /// site needs a longer one to work offline; for ever.
+    /// site needs a longer one to work offline, or the CA has changed; for ever.
     pub async fn keep_fresh(
         self,
         api: Api,
@@ -228,26 +247,31 @@ impl IdentityFiles {
         let mut has_failed = false;
         // Near the end of the issuing CA no renewal gives the full lifetime, so each value is tried once.
         let mut renewed_for = None;
+        let mut check = CaCheck::default();
         loop {
             let left = until_half_life(&credentials, SystemTime::now());
             let is_due = has_failed || !names.are_held() || left.is_zero();
             if !is_due {
-                tokio::time::sleep(left.min(CLOCK_POLL)).await;
+                tokio::time::sleep(left.min(CLOCK_POLL).min(check.interval)).await;
                 let wanted = offline_lifetime(&api)
                     .await
                     .filter(|wanted| lifetime(&credentials) + ROUNDING < *wanted);
-                if wanted.is_none() || wanted == renewed_for {
+                if wanted.is_some() && wanted != renewed_for {
+                    renewed_for = wanted;
+                } else if !check.is_outdated(&api, &credentials, &host).await {
                     continue;
                 }
-                renewed_for = wanted;
             }
-            let renewed = self.renew(&api, &credentials, &host, &names).await;
+            let renewed = self.renew(&api, &credentials, &host, &names, &mut check).await;
             has_failed = renewed.is_err();
             match &renewed {
                 Ok(()) => info!("certificates renewed"),
                 Err(error) => warn!(error = %chain(error), "certificates were not renewed; trying again"),
             }
-            tokio::time::sleep(RENEW_PAUSE.min(lifetime(&credentials) / 6)).await;
+            if !has_failed {
+                check.is_outdated(&api, &credentials, &host).await;
+            }
+            tokio::time::sleep(RENEW_PAUSE.min(lifetime(&credentials) / 6).min(check.interval)).await;
         }
     }
 
@@ -257,6 +281,7 @@ impl IdentityFiles {
         own: &Credentials,
         host: &Instance,
         names: &CertificateHostnames,
+        check: &mut CaCheck,
     ) -> Result<(), Error> {
         if own.not_after() <= SystemTime::now() {
             return Err(Error::Expired);
@@ -274,9 +299,10 @@ impl IdentityFiles {
             .await
             .map_err(|status| Error::Renew(Box::new(status)))?;
         let renewed = renewed.into_inner();
-        let root = self.read("root.crt")?.unwrap_or_default();
-        own.replace_pem(&renewed.certificate_chain_pem, &request.key_pem, &root)
+        let roots = bundle::updated(&self.root_pem()?, &renewed.certificate_chain_pem);
+        own.replace_pem(&renewed.certificate_chain_pem, &request.key_pem, &roots)
             .map_err(Error::Files)?;
+        self.write_roots(&roots)?;
         let files: [(&str, &str); 4] = [
             ("agent.key", &request.key_pem),
             ("agent.crt", &renewed.certificate_chain_pem),
@@ -284,11 +310,55 @@ impl IdentityFiles {
             ("pg.crt", &renewed.postgres_certificate_chain_pem),
         ];
         self.swap(&files)?;
-        if let Err(error) = host.reload_tls().await {
-            warn!(%error, "PostgreSQL did not load its new certificate");
-        }
+        check.reload(host).await;
         names.read(&renewed.postgres_certificate_chain_pem);
         Ok(())
+    }
+}
+
+/// Asks the registry whether the CA has changed. A check that finds no change tells it that this agent has caught up.
+struct CaCheck {
+    interval: Duration,
+    /// PostgreSQL may still use the files from before the last renewal.
+    is_reload_due: bool,
+}
+
+impl Default for CaCheck {
+    fn default() -> CaCheck {
+        CaCheck {
+            interval: RENEW_PAUSE,
+            is_reload_due: false,
+        }
+    }
+}
+
+impl CaCheck {
+    async fn reload(&mut self, host: &Instance) {
+        let reloaded = host.reload_tls().await;
+        self.is_reload_due = reloaded.is_err();
+        if let Err(error) = reloaded {
+            warn!(%error, "PostgreSQL did not load its new certificate");
+        }
+    }
+
+    async fn is_outdated(&mut self, api: &Api, own: &Credentials, host: &Instance) -> bool {
+        if self.is_reload_due && host.reload_tls().await.is_err() {
+            return false;
+        }
+        self.is_reload_due = false;
+        let request = CheckCertificateRequest {
+            certificate_chain_pem: own.chain_pem(),
+            trusted_roots_pem: own.roots_pem(),
+        };
+        let Ok(response) = api.ca().check_certificate(request).await else {
+            return false;
+        };
+        let response = response.into_inner();
+        let wanted = response
+            .check_interval
+            .and_then(|interval| Duration::try_from(interval).ok());
+        self.interval = wanted.unwrap_or(self.interval);
+        response.renew
     }
 }
 

@@ -123,7 +123,7 @@ impl RecordStore {
                 fs::remove_file(&path).map_err(failed)?;
                 continue;
             };
-            match verifier.open(&signed) {
+            match verifier.open_stored(&signed) {
                 Ok((statement, _)) => {
                     held.insert(
                         statement.said.subject().to_string(),

@@ -140,10 +140,7 @@ fn refuse_foreign_certificates(dir: &Path, token: &JoinToken) -> Result<(), Fail
     if key.exists() {
         return Ok(());
     }
-    let is_our_root = |pem: &[u8]| {
-        let pin = reeve_pki::token::pin_of(&String::from_utf8_lossy(pem));
-        pin.is_ok_and(|pin| pin == token.pin())
-    };
+    let is_our_root = |pem: &[u8]| reeve_pki::bundle::has_pin(&String::from_utf8_lossy(pem), &token.pin());
     files::ensure_replaceable(&ca, "this cluster's root certificate", is_our_root)
         .map_err(|error| wrote(&ca, &error))?;
     // A certificate next to our root is what remains of an earlier identity.

@@ -13,7 +13,7 @@ use anyhow::Context;
 use clap::Args;
 use reeve_bootstrap::IdentityFiles;
 use reeve_bootstrap::tables::merge;
-use reeve_client::{JoinToken, join};
+use reeve_client::JoinToken;
 use reeve_storage::files::AtomicWrite;
 use toml::{Table, Value};
 
@@ -165,7 +165,7 @@ impl Host {
         let [cert, key, ca] =
             ["agent.crt", "agent.key", "root.crt"].map(|name| data_dir.join("identity").join(name));
         let token = JoinToken::parse(token).context("the invitation's token")?;
-        if read_if_exists(&ca)?.is_some_and(|root| join::pin_of(&root).ok() != Some(token.pin())) {
+        if read_if_exists(&ca)?.is_some_and(|root| !reeve_pki::bundle::has_pin(&root, &token.pin())) {
             return Err(conflict(
                 format!("the agent in {} belongs to another cluster", data_dir.display()),
                 "check that this is the right host and the right context",

@@ -53,7 +53,7 @@ const LISTING: [&str; 10] = [
 ];
 
 /// What shows one thing.
-const SHOWING: [&str; 85] = [
+const SHOWING: [&str; 96] = [
     "tenant create",
     "tenant get",
     "tenant status",
@@ -80,6 +80,17 @@ const SHOWING: [&str; 85] = [
     "group get",
     "group fence",
     "group unfence",
+    "encryption status",
+    "encryption attest",
+    "encryption require",
+    "encryption waive",
+    "ca status",
+    "ca bundle",
+    "ca renew",
+    "ca rotate start",
+    "ca rotate switch",
+    "ca rotate finish",
+    "ca rotate revert",
     "group cordon",
     "group uncordon",
     "group offline",
@@ -142,13 +153,14 @@ const SHOWING: [&str; 85] = [
 ];
 
 /// What prints no result of its own.
-const SILENT: [&str; 12] = [
+const SILENT: [&str; 13] = [
     "psql",
     "service-file",
     "pgbouncer-ini",
     "host invite node",
     "host invite agent",
     "host join",
+    "ca sync",
     "context use",
     "context refresh",
     "dev",

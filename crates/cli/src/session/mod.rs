@@ -122,6 +122,15 @@ impl Session {
         }
     }
 
+    /// Renews the certificate and the roots if the CA has changed, and tells the registry that they are current.
+    pub async fn follow_ca(&self) -> Result<(), Failure> {
+        self.api()?;
+        match self.connection.get() {
+            Some(used) => renewal::follow_ca(&used.api, &used.credentials, &used.files).await,
+            None => Ok(()),
+        }
+    }
+
     /// What was said beside the verb.
     pub fn flags(&self) -> &GlobalArgs {
         &self.globals

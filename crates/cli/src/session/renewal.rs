@@ -3,10 +3,11 @@
 use std::time::{Duration, SystemTime};
 
 use reeve_client::grpc::Api;
-use reeve_client::{Credentials, IdentityFiles};
+use reeve_client::{Credentials, IdentityFiles, v1};
 use reeve_pki::Kind;
 use reeve_pki::ca::CLI_RENEWS_AFTER;
 
+use crate::failure::Failure;
 use crate::output::time;
 
 /// The command's result is already printed, and the next command tries again.
@@ -14,6 +15,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// People's certificates from before the CLI renewed them last this long. They are exchanged early.
 const OLD_LIFETIME: Duration = Duration::from_secs(8 * 3_600);
 const OLD_RENEWS_AFTER: Duration = Duration::from_secs(60);
+const TRIES: usize = 4;
 
 /// Renews if that is due. The error is a warning for the user.
 pub async fn renew_if_due(api: &Api, credentials: &Credentials, files: &IdentityFiles) -> Result<(), String> {
@@ -24,7 +26,11 @@ pub async fn renew_if_due(api: &Api, credentials: &Credentials, files: &Identity
         return Ok(());
     }
     let why = match tokio::time::timeout(TIMEOUT, files.renew(api, credentials)).await {
-        Ok(Ok(())) => return Ok(()),
+        Ok(Ok(())) => {
+            // During a rotation this records that the user has caught up. If it fails, they stay listed as behind.
+            let _ = is_outdated(api, credentials).await;
+            return Ok(());
+        }
         Ok(Err(error)) => error.to_string(),
         Err(_) => "the registry did not answer in time".to_owned(),
     };
@@ -32,6 +38,27 @@ pub async fn renew_if_due(api: &Api, credentials: &Credentials, files: &Identity
         "warning: your certificate was not renewed and expires at {}: {why}",
         time(Some(expires.into()))
     ))
+}
+
+/// Renews until the registry finds the certificate and the roots current.
+pub async fn follow_ca(api: &Api, credentials: &Credentials, files: &IdentityFiles) -> Result<(), Failure> {
+    for _ in 0..TRIES {
+        if !is_outdated(api, credentials).await? {
+            return Ok(());
+        }
+        files.renew(api, credentials).await?;
+    }
+    let why = "another process is renewing it, or the CA keeps changing";
+    Err(Failure::error("your certificate is not up to date", why).fix("run `reeve ca sync` again"))
+}
+
+async fn is_outdated(api: &Api, credentials: &Credentials) -> Result<bool, Failure> {
+    let mut request = tonic::Request::new(v1::CheckCertificateRequest {
+        certificate_chain_pem: credentials.chain_pem(),
+        trusted_roots_pem: credentials.roots_pem(),
+    });
+    request.set_timeout(TIMEOUT);
+    Ok(api.ca().check_certificate(request).await?.into_inner().renew)
 }
 
 fn is_due(issued: SystemTime, expires: SystemTime, now: SystemTime) -> bool {

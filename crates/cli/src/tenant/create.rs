@@ -51,6 +51,9 @@ pub struct Create {
     /// Place it on a group whose primary is in this zone
     #[arg(long, value_name = "ZONE")]
     zone: Option<String>,
+    /// Keep it only on members that are encrypted at rest, or attested to be
+    #[arg(long)]
+    require_encryption: bool,
     /// Display name
     #[arg(long, value_name = "TEXT")]
     display_name: Option<String>,
@@ -196,6 +199,7 @@ fn order(args: &Create, schema_version: u32, request_id: String) -> Result<v1::C
         turn: args.order.wire(),
         locale: args.locale.clone().unwrap_or_default(),
         zone: args.zone.clone().unwrap_or_default(),
+        require_encryption: args.require_encryption,
         import: None,
     })
 }

@@ -218,7 +218,20 @@ impl Cache {
             listing.insert(resolution.tenant.clone());
         }
         // The listing's own revision comes last; until then this is known from its last change on.
-        let stamp = Stamp::new(resolution.changed.0, self.clock.at(now), true);
+        let mut revision = resolution.changed.0;
+        // New roots do not count as a change of the tenant, and must replace what a call has returned since.
+        let held = writing.tenants.get(&resolution.tenant);
+        if held.is_some_and(|held| {
+            held.changed == resolution.changed && held.server_ca_pem() != resolution.server_ca_pem()
+        }) {
+            let entries = resolution
+                .strings
+                .names()
+                .filter_map(|(_, name)| self.entry(name));
+            let own = entries.filter(|entry| entry.known.tenant == resolution.tenant);
+            revision = own.map(|entry| entry.stamp.revision()).fold(revision, u64::max);
+        }
+        let stamp = Stamp::new(revision, self.clock.at(now), true);
         self.put(&mut writing, resolution, stamp);
     }
 

@@ -142,7 +142,11 @@ impl Builder {
             };
             tokio::spawn(sync.run())
         });
-        let renewing = tokio::spawn(identity::keep_fresh(api.clone(), credentials, files));
+        let trust = {
+            let pools = pools.clone();
+            move |roots_pem: String| pools.trust(roots_pem)
+        };
+        let renewing = tokio::spawn(identity::keep_fresh(api.clone(), credentials, files, trust));
         let inner = FleetInner {
             server_ca: Default::default(),
             api,

@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use reeve_pki::Credentials;
+use reeve_pki::{Credentials, bundle};
 use reeve_storage::files::AtomicWrite;
 
 use crate::{Error, rpc::Api, trace::warn};
@@ -55,7 +55,7 @@ impl IdentityFiles {
     /// Renews the certificate halfway through each lifetime, in `credentials` and in these files. Runs forever, but
     /// returns at once if the identity is not a service.
     pub async fn keep_fresh(self, api: Api, credentials: Credentials) {
-        super::keep_fresh(api, credentials, Some(self)).await;
+        super::keep_fresh(api, credentials, Some(self), drop).await;
     }
 
     /// Renews the certificate now, in `credentials` and in these files. Of several processes that try at once, one renews.
@@ -141,6 +141,10 @@ impl IdentityFiles {
 
     /// Puts the next ones in place: both are on disk before the first is renamed.
     pub(super) fn write(&self, chain: &str, key: &str) -> Result<(), Error> {
+        self.write_roots(chain).map_err(|error| Error::Invalid {
+            what: "identity",
+            why: format!("{} could not be written: {error}", self.root.display()),
+        })?;
         let files = [(&self.key, key), (&self.chain, chain)];
         let written = files.iter().try_for_each(|(path, text)| stage(path, text));
         let renamed = written.and_then(|()| {
@@ -155,6 +159,24 @@ impl IdentityFiles {
             what: "identity",
             why: format!("{} could not be written: {error}", self.chain.display()),
         })
+    }
+
+    /// Saves the roots that a chain carries, if they have changed.
+    fn write_roots(&self, chain: &str) -> io::Result<()> {
+        let trusted = fs::read_to_string(&self.root)?;
+        let roots = bundle::updated(&trusted, chain);
+        if roots == trusted {
+            return Ok(());
+        }
+        if trusted.contains("PRIVATE KEY-----") {
+            return Err(io::Error::other(
+                "it also holds a key; keep the roots in a file of their own",
+            ));
+        }
+        let next = next_of(&self.root);
+        stage(&self.root, &roots)?;
+        fs::set_permissions(&next, fs::metadata(&self.root)?.permissions())?;
+        fs::rename(next, &self.root)
     }
 }
 

@@ -1,4 +1,4 @@
-//! Renews a service's certificate at half its lifetime.
+//! Renews a service's certificate at half its lifetime, and when the issuing CA or the roots change.
 //!
 //! ```text
 //! half of its life ─► is a newer one on disk? ─┬─► yes: taken
@@ -10,8 +10,8 @@ mod files;
 
 use std::time::{Duration, SystemTime};
 
-use reeve_pki::{Credentials, KeyRequest, Kind};
-use reeve_proto::v1::RenewCertificateRequest;
+use reeve_pki::{Credentials, KeyRequest, Kind, bundle};
+use reeve_proto::v1::{CheckCertificateRequest, RenewCertificateRequest};
 use tonic::Request;
 
 pub use self::files::IdentityFiles;
@@ -19,13 +19,15 @@ use self::files::RenewalLock;
 use crate::{
     Error,
     rpc::Api,
-    trace::{info, warn},
+    trace::{debug, info, warn},
 };
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Before it is tried again. Some hundred tries fit into what is left of a certificate.
 const PAUSE: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
+/// A program that ends sooner has no need to check its certificate.
+const FIRST_CHECK: Duration = Duration::from_secs(5);
 /// While somebody else renews it, which takes moments.
 const ANOTHERS_PAUSE: Duration = Duration::from_secs(1);
 
@@ -39,19 +41,92 @@ pub(crate) enum RenewalOutcome {
     Later,
 }
 
-/// Keeps a service's certificate fresh, for ever. A person's is renewed only when they run a command.
-pub(crate) async fn keep_fresh(api: Api, credentials: Credentials, files: Option<IdentityFiles>) {
-    if !matches!(credentials.spiffe().kind(), Kind::Service(_)) {
-        return;
+/// Keeps a service's certificate fresh, for ever. A person's is renewed only when they run a command. Once the roots have
+/// changed, `trust` gets them before each check.
+pub(crate) async fn keep_fresh(
+    api: Api,
+    credentials: Credentials,
+    files: Option<IdentityFiles>,
+    trust: impl Fn(String),
+) {
+    if matches!(credentials.spiffe().kind(), Kind::Service(_)) {
+        let files = files.as_ref();
+        futures::future::join(
+            renew_at_half_life(&api, &credentials, files),
+            follow_ca(&api, &credentials, files, trust),
+        )
+        .await;
     }
+}
+
+/// Renews whenever the registry says so. A check that finds nothing to do tells it that this service has caught up.
+async fn follow_ca(
+    api: &Api,
+    credentials: &Credentials,
+    files: Option<&IdentityFiles>,
+    trust: impl Fn(String),
+) {
+    let (first_roots, mut have_changed) = (credentials.roots_pem(), false);
+    let (mut interval, mut pause, mut has_renewed) = (POLL_INTERVAL, FIRST_CHECK, false);
     loop {
-        let left = until_half_life(&credentials, SystemTime::now());
+        tokio::time::sleep(pause).await;
+        let request = check_request(credentials);
+        have_changed |= request.trusted_roots_pem != first_roots;
+        if have_changed {
+            trust(request.trusted_roots_pem.clone());
+        }
+        let is_outdated = match check(api, request).await {
+            Ok((is_outdated, wanted)) => {
+                interval = wanted;
+                is_outdated
+            }
+            Err(error) => {
+                debug!(%error, "this service's certificate was not checked");
+                false
+            }
+        };
+        pause = jittered(interval);
+        // At most one renewal in an interval, and a check right after it.
+        if std::mem::take(&mut has_renewed) || !is_outdated {
+            continue;
+        }
+        match renew(api, credentials, files).await {
+            Ok(RenewalOutcome::Later) => pause = pause.min(ANOTHERS_PAUSE),
+            Ok(_) => (pause, has_renewed) = (Duration::ZERO, true),
+            Err(error) => {
+                warn!(%error, "the CA has changed, and this service's certificate was not renewed; retrying")
+            }
+        }
+    }
+}
+
+fn check_request(credentials: &Credentials) -> CheckCertificateRequest {
+    CheckCertificateRequest {
+        certificate_chain_pem: credentials.chain_pem(),
+        trusted_roots_pem: credentials.roots_pem(),
+    }
+}
+
+/// Whether the certificate must be renewed, and when to check again.
+async fn check(api: &Api, request: CheckCertificateRequest) -> Result<(bool, Duration), Error> {
+    let mut request = Request::new(request);
+    request.set_timeout(TIMEOUT);
+    let response = api.ca().check_certificate(request).await?.into_inner();
+    let interval = response
+        .check_interval
+        .and_then(|interval| Duration::try_from(interval).ok());
+    Ok((response.renew, interval.unwrap_or(POLL_INTERVAL)))
+}
+
+async fn renew_at_half_life(api: &Api, credentials: &Credentials, files: Option<&IdentityFiles>) {
+    loop {
+        let left = until_half_life(credentials, SystemTime::now());
         if !left.is_zero() {
             // Clocks jump and machines sleep: it is looked at again and again.
             tokio::time::sleep(left.min(POLL_INTERVAL)).await;
             continue;
         }
-        let pause = match renew(&api, &credentials, files.as_ref()).await {
+        let pause = match renew(api, credentials, files).await {
             Ok(RenewalOutcome::Later) => ANOTHERS_PAUSE,
             Ok(done) => {
                 info!(?done, "this service's certificate has changed");
@@ -62,7 +137,7 @@ pub(crate) async fn keep_fresh(api: Api, credentials: Credentials, files: Option
                 PAUSE
             }
         };
-        tokio::time::sleep(jittered(pause.min(lifetime(&credentials) / 6))).await;
+        tokio::time::sleep(jittered(pause.min(lifetime(credentials) / 6))).await;
     }
 }
 
@@ -109,8 +184,9 @@ async fn request_certificate(api: &Api, credentials: &Credentials) -> Result<(St
         .await?
         .into_inner()
         .certificate_chain_pem;
+    let roots = bundle::updated(&credentials.roots_pem(), &chain);
     credentials
-        .renew_pem(&chain, &own.key_pem)
+        .replace_pem(&chain, &own.key_pem, &roots)
         .map_err(|error| Error::Answer(error.to_string()))?;
     Ok((chain, own))
 }

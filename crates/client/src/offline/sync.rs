@@ -179,6 +179,10 @@ impl OfflineSync {
             if let Some(saved) =
                 saved.filter(|saved| saved.credential.version == resolution.credential_version)
             {
+                if saved.resolution.server_ca_pem() != resolution.server_ca_pem() {
+                    // The root that came with the password may have been rotated out.
+                    saved.credential.server_ca_sha256.clear();
+                }
                 saved.resolution = resolution.clone();
                 // The second case is a limit that was shortened.
                 if saved.expires < needed || saved.expires > needed + 2 * extension {

@@ -150,7 +150,6 @@ impl<P: Evictable> PoolCache<P> {
         lent.chain(draining).map(EvictedPool::from).collect()
     }
 
-    #[cfg(feature = "metrics")]
     pub(super) fn all(&self) -> impl Iterator<Item = &P> {
         self.pools.values().chain(&self.draining).map(|slot| &slot.pool)
     }

@@ -160,6 +160,8 @@ pub(crate) struct Pools {
     closing: CancellationToken,
     /// Held by whoever looks for a pool that can go.
     eviction_lock: tokio::sync::Mutex<()>,
+    /// The roots of this service's identity, once they have changed. A resolution may be from before that.
+    roots_pem: parking_lot::Mutex<String>,
 }
 
 impl Pools {
@@ -181,6 +183,7 @@ impl Pools {
             standbys: StandbyTracker::default(),
             closing: CancellationToken::new(),
             eviction_lock: tokio::sync::Mutex::default(),
+            roots_pem: parking_lot::Mutex::default(),
         }
     }
 
@@ -316,6 +319,17 @@ impl Pools {
         self.held.hear(&resolution.tenant, rank);
     }
 
+    /// Verifies the next connections of every pool against these roots. Open connections stay.
+    pub(crate) fn trust(&self, roots_pem: String) {
+        self.roots_pem.lock().clone_from(&roots_pem);
+        let pool_cache = self.account.pool_cache.lock();
+        for open in pool_cache.all() {
+            let options = PgConnectOptions::clone(&open.pool.connect_options());
+            open.pool
+                .set_connect_options(options.ssl_root_cert_from_pem(roots_pem.clone().into_bytes()));
+        }
+    }
+
     /// Closes all pools of a tenant that is not here any more.
     pub(crate) fn gone(&self, tenant: &TenantId) {
         self.leave(tenant, NOWHERE);
@@ -437,6 +451,7 @@ impl Pools {
                 "the database servers' CA is not the one named with the credential".into(),
             ));
         }
+        let roots = format!("{}\n{}", resolution.server_ca_pem(), self.roots_pem.lock());
         let options = PgConnectOptions::new_without_pgpass()
             .host(&key.host.host)
             .port(key.host.port)
@@ -444,7 +459,7 @@ impl Pools {
             .username(&credential.role)
             .password(&credential.password)
             .ssl_mode(PgSslMode::VerifyFull)
-            .ssl_root_cert_from_pem(resolution.server_ca_pem().as_bytes().to_vec())
+            .ssl_root_cert_from_pem(roots.into_bytes())
             .application_name(&self.application_name);
         credential.password.zeroize();
         Ok(options)

@@ -8,8 +8,10 @@ use reeve_proto::v1::agent_service_client::AgentServiceClient;
 use reeve_proto::v1::alert_service_client::AlertServiceClient;
 use reeve_proto::v1::audit_service_client::AuditServiceClient;
 use reeve_proto::v1::backup_service_client::BackupServiceClient;
+use reeve_proto::v1::ca_service_client::CaServiceClient;
 use reeve_proto::v1::cluster_service_client::ClusterServiceClient;
 use reeve_proto::v1::database_service_client::DatabaseServiceClient;
+use reeve_proto::v1::encryption_service_client::EncryptionServiceClient;
 use reeve_proto::v1::group_service_client::GroupServiceClient;
 use reeve_proto::v1::migration_service_client::MigrationServiceClient;
 use reeve_proto::v1::operation_service_client::OperationServiceClient;
@@ -76,8 +78,10 @@ services! {
     alerts: AlertServiceClient,
     audit: AuditServiceClient,
     backups: BackupServiceClient,
+    ca: CaServiceClient,
     cluster: ClusterServiceClient,
     databases: DatabaseServiceClient,
+    encryption: EncryptionServiceClient,
     groups: GroupServiceClient,
     migrations: MigrationServiceClient,
     operations: OperationServiceClient,

@@ -63,6 +63,8 @@ pub enum Kind {
     WalSegmentMissing,
     /// A group's members have different versions of ICU or libc.
     CollationVersionsDiffer,
+    /// A group that must be encrypted at rest has a member that is neither encrypted nor attested.
+    EncryptionMissing,
     /// A restore, an undelete or a recovery failed.
     RestoreFailed,
     /// A store's copy is not up to date.
@@ -73,7 +75,7 @@ pub enum Kind {
 
 impl Kind {
     /// All of them; the worst are the first.
-    pub const ALL: [Kind; 31] = [
+    pub const ALL: [Kind; 32] = [
         Kind::GroupWithoutPrimary,
         Kind::AgentSilent,
         Kind::PostgresDown,
@@ -94,6 +96,7 @@ impl Kind {
         Kind::StandbyDown,
         Kind::RestartPending,
         Kind::IsolationFindingWarning,
+        Kind::EncryptionMissing,
         Kind::CollationVersionsDiffer,
         Kind::TransactionIdsAging,
         Kind::DiskSpaceLow,
@@ -128,6 +131,7 @@ impl Kind {
             Kind::ConnectionsNearLimit => "ConnectionsNearLimit",
             Kind::LongTransaction => "LongTransaction",
             Kind::RolloutStuck => "RolloutStuck",
+            Kind::EncryptionMissing => "EncryptionMissing",
             Kind::CollationVersionsDiffer => "CollationVersionsDiffer",
             Kind::SchemaDrift => "SchemaDrift",
             Kind::GroupWithoutPrimary => "GroupWithoutPrimary",
@@ -216,6 +220,7 @@ impl Kind {
             | Kind::RolloutStuck
             | Kind::SchemaDrift
             | Kind::CollationVersionsDiffer
+            | Kind::EncryptionMissing
             | Kind::CredentialOverdue
             | Kind::BackupStoreMissing
             | Kind::BackupCopyBehind
@@ -251,6 +256,7 @@ impl Kind {
             Kind::LongTransaction => "a long transaction holds locks and keeps vacuum from removing rows",
             Kind::RolloutStuck => "a rollout was paused by failures, or makes no progress",
             Kind::SchemaDrift => "tenants' schemas differ from what their migrations build",
+            Kind::EncryptionMissing => "a group does not have the encryption at rest that is required of it",
             Kind::CollationVersionsDiffer => {
                 "a group's members may sort text differently: a standby may give wrong results"
             }

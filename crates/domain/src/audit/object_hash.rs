@@ -18,6 +18,16 @@ pub(crate) fn object(state: &State, change: &Change) -> Hash {
         let channel = Name::parse(name).ok().and_then(|name| state.schemas.get(&name));
         return digest::of(&(&change.resource, channel));
     }
+    if change.resource == crate::ca::RESOURCE {
+        return digest::of(&(
+            &change.resource,
+            &state.cluster.root_ca_pem,
+            &state.cluster.issuing_chain_pem,
+        ));
+    }
+    if change.resource.starts_with(crate::encryption::RESOURCE_PREFIX) {
+        return digest::of(&(&change.resource, &state.encryption));
+    }
     if let Some(evacuation) = backup::evacuation::of_resource(state, &change.resource) {
         return digest::of(&(&change.resource, evacuation));
     }

@@ -110,6 +110,7 @@ impl Profile {
             turn: Default::default(),
             locale: self.locale,
             zone: None,
+            encrypted: false,
             database_settings: self.database_settings,
         }
     }

@@ -16,6 +16,7 @@ use super::take::Take;
 use super::wal_archive::ArchiveRef;
 use super::whole_server::ServerRestore;
 use super::{Backup, BackupRef, DAMAGED, KeptDatabase, differences, former, policy, verify, window};
+use crate::encryption;
 use crate::group;
 use crate::ids::{BackupId, OperationId, Stamp, TenantId};
 use crate::operation::task::{self, NewTask, Workflow};
@@ -253,9 +254,12 @@ pub(super) fn into_new_tenant(
     state: &mut State,
     at: Stamp,
     actor: &str,
-    create: Create,
+    mut create: Create,
     restore: Restore,
 ) -> Result<Change, Refusal> {
+    if let Purpose::NewTenant(Some(original)) | Purpose::Undelete(original) = &restore.purpose {
+        create.encrypted = state.encryption.tenants.contains(original);
+    }
     let (tenant, operation, scheduling) = (create.id.clone(), create.operation.clone(), create.turn);
     tenant::reserve(state, at, create)?;
     restore.start(state, at, actor, operation, tenant, scheduling)
@@ -419,6 +423,7 @@ impl Restore {
                 _ => (Kind::Recover, [before, load, after].concat()),
             },
         };
+        self.check_encryption(state, state.tenant(&tenant)?)?;
         if self.accept_differences {
             differences::check_supported(state, &state.tenant(&tenant)?.placement.group)?;
         }
@@ -434,6 +439,26 @@ impl Restore {
             turn: scheduling,
         };
         task::start(state, at, actor, new)
+    }
+
+    /// Checks the groups that get a new copy of the data. One that replays an archive gets every tenant in it.
+    fn check_encryption(&self, state: &State, tenant: &Tenant) -> Result<(), Refusal> {
+        let is_required = encryption::is_required_by(state, tenant);
+        let own = state.group(&tenant.placement.group)?;
+        let obstacle = match &self.source {
+            Source::Kept(_) => None,
+            Source::Archive { archive, .. } => {
+                let origin = state.groups.get(&archive.group);
+                let is_shared = origin.is_some_and(|group| encryption::is_required_of(state, group));
+                let replays = origin.filter(|group| !group.fenced).unwrap_or(own);
+                encryption::obstacle(state, own, is_required)
+                    .or_else(|| encryption::obstacle(state, replays, is_required || is_shared))
+            }
+            _ => encryption::obstacle(state, own, is_required),
+        };
+        obstacle.map_or(Ok(()), |why| {
+            Err(tenant.wrong_state(&format!("{why}; see `reeve encryption status`")))
+        })
     }
 
     /// Only the primary that writes an archive can send its last WAL there on demand.
@@ -508,6 +533,7 @@ impl Workflow for Restore {
     fn check(&self, state: &State, tenant: &TenantId) -> Result<(), Refusal> {
         let tenant = state.tenant(tenant)?;
         tenant.check_has_database()?;
+        self.check_encryption(state, tenant)?;
         if let Source::Kept(kept) = &self.source {
             return match last_kept(state, tenant)?.name == kept.name {
                 true => Ok(()),

@@ -25,7 +25,7 @@ use crate::schema::Support;
 use crate::state::{Change, State};
 use crate::tenant::Class;
 use crate::values::Name;
-use crate::{replication, version};
+use crate::{encryption, replication, version};
 
 /// A jurisdiction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -99,6 +99,9 @@ pub struct Facts {
     /// `None` before cluster version 10, and until the agent has read it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub software: Option<software::Software>,
+    /// `None` before cluster version 10, and for an agent that does not check its devices.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub encryption: Option<encryption::Report>,
     /// The agent can serve or be a standby.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub replication: bool,
@@ -114,6 +117,7 @@ impl Facts {
         self.config = None;
         self.icu_locales = false;
         self.software = None;
+        self.encryption = None;
         self.replication = false;
         self.steps.clear();
     }
@@ -200,6 +204,7 @@ pub fn enrol(state: &mut State, agent: &Name, region: &Name, group: &Name) -> Re
                 home.name
             )));
         }
+        encryption::joined(state, agent, false);
         return Ok(());
     }
     let member = Member {
@@ -216,7 +221,9 @@ pub fn enrol(state: &mut State, agent: &Name, region: &Name, group: &Name) -> Re
         ))),
         Some(known) => {
             failover::check_standby(state, known, agent, region)?;
-            replication::commands::add_member(state, group, member, region)
+            replication::commands::add_member(state, group, member, region)?;
+            encryption::joined(state, agent, true);
+            Ok(())
         }
         None => {
             let group = Group {
@@ -231,6 +238,7 @@ pub fn enrol(state: &mut State, agent: &Name, region: &Name, group: &Name) -> Re
                 modified: revision,
             };
             state.groups.insert(group.name.clone(), group);
+            encryption::joined(state, agent, false);
             Ok(())
         }
     }
@@ -271,6 +279,7 @@ pub fn report(state: &mut State, order: ReportMember) -> Result<Change, Refusal>
     next.modified = state.revision.next();
     let change = Change::group(&next.name);
     state.groups.insert(next.name.clone(), next);
+    encryption::admit_standbys(state);
     Ok(change)
 }
 

@@ -4,6 +4,7 @@ use std::fmt;
 
 use super::{Facts, Group, MemberStatus};
 use crate::backup::whole_server;
+use crate::encryption;
 use crate::refusal::Refusal;
 use crate::schema;
 use crate::state::State;
@@ -41,9 +42,12 @@ pub fn place<'a>(state: &'a State, region: &'a Name, order: &Create) -> Result<&
         let mut regions = state.replication.get(&group.name)?.regions.iter();
         regions.find(|(_, region)| !order.regions.contains(region))
     };
+    let needs_encryption = order.encrypted || encryption::is_required_at_home(state, &order.regions);
+    let unencrypted = |group: &Group| encryption::obstacle(state, group, needs_encryption);
     let best = fit.min_by_key(|group| {
         let rank = gap(group).map(|gap| gap.rank());
         (
+            unencrypted(group).is_some(),
             lacks_zone(group),
             member_elsewhere(group).is_some(),
             rank,
@@ -58,6 +62,12 @@ pub fn place<'a>(state: &'a State, region: &'a Name, order: &Create) -> Result<&
         region: region.clone(),
         class: class.as_str().to_owned(),
     })?;
+    if let Some(why) = unencrypted(best) {
+        let why = format!(
+            "{why}, and no other group in {region} that can take this tenant is encrypted; see `reeve encryption status`"
+        );
+        return Err(Refusal::field("region_policy.home", why));
+    }
     if let Some(zone) = order.zone.as_ref().filter(|_| lacks_zone(best)) {
         let why = format!(
             "no group in {region} that can take this tenant has its primary in zone {zone}; \
@@ -97,6 +107,9 @@ pub fn check_fits(state: &State, tenant: &Tenant, name: &Name) -> Result<(), Str
     }
     if let Some(obstacle) = obstacle(state, group, tenant.class) {
         return Err(format!("group {name} {obstacle}"));
+    }
+    if let Some(why) = encryption::obstacle(state, group, encryption::is_required_by(state, tenant)) {
+        return Err(why);
     }
     let has_quota = crate::usage::limits::quota_of(state, &tenant.id).is_some();
     if let Some(why) = crate::usage::limits::old_agent(group).filter(|_| has_quota) {

@@ -90,6 +90,9 @@ pub fn evaluate(state: &State, seen: AlertInputs<'_>, terms: AgeLimits, now: Sta
         evaluation.say(kind, group.as_str(), detail);
     }
     for group in state.groups.values() {
+        if let Some(detail) = crate::encryption::violation(state, group) {
+            evaluation.say(Kind::EncryptionMissing, group.name.as_str(), detail);
+        }
         if let Some(detail) = crate::group::software::collation_mismatch(group) {
             evaluation.say(Kind::CollationVersionsDiffer, group.name.as_str(), detail);
         }

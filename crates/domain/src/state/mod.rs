@@ -92,6 +92,12 @@ pub struct State {
     /// The PostgreSQL settings of groups. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub group_configs: OrdMap<Name, config::Config>,
+    /// The root CA's key and rotation. Left out while empty.
+    #[serde(default, skip_serializing_if = "crate::ca::Ca::is_empty")]
+    pub ca: crate::ca::Ca,
+    /// Requirements and attestations of encryption at rest. Left out while empty.
+    #[serde(default, skip_serializing_if = "crate::encryption::Encryption::is_empty")]
+    pub encryption: crate::encryption::Encryption,
     /// The groups that take no new tenants. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdSet::is_empty")]
     pub cordoned: OrdSet<Name>,

@@ -238,6 +238,9 @@ pub struct Create {
     /// The zone that its group's primary must be in now.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<Name>,
+    /// It requires encryption at rest.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub encrypted: bool,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub database_settings: database_settings::DatabaseSettings,
 }
@@ -273,6 +276,9 @@ pub(crate) fn reserve(state: &mut State, at: Stamp, order: Create) -> Result<(),
         state
             .database_settings
             .insert(order.id.clone(), order.database_settings);
+    }
+    if order.encrypted {
+        state.encryption.tenants.insert(order.id.clone());
     }
     if let Some(locale) = order.locale {
         state.locales.insert(order.id.clone(), locale);

@@ -35,6 +35,7 @@ pub(super) fn tenant(authority: &Authority, wanted: NewTenantSpec) -> Result<Cre
         turn: wanted.scheduling,
         locale: wanted.locale,
         zone: wanted.zone,
+        encrypted: wanted.encrypted,
         database_settings: wanted.database_settings,
         credential_a: identity.credential_a,
         credential_b: identity.credential_b,

@@ -26,8 +26,10 @@ use reeve_proto::v1::agent_service_server::AgentServiceServer;
 use reeve_proto::v1::alert_service_server::AlertServiceServer;
 use reeve_proto::v1::audit_service_server::AuditServiceServer;
 use reeve_proto::v1::backup_service_server::BackupServiceServer;
+use reeve_proto::v1::ca_service_server::CaServiceServer;
 use reeve_proto::v1::cluster_service_server::ClusterServiceServer;
 use reeve_proto::v1::database_service_server::DatabaseServiceServer;
+use reeve_proto::v1::encryption_service_server::EncryptionServiceServer;
 use reeve_proto::v1::group_service_server::GroupServiceServer;
 use reeve_proto::v1::migration_service_server::MigrationServiceServer;
 use reeve_proto::v1::operation_service_server::OperationServiceServer;
@@ -108,6 +110,14 @@ pub fn routes(node: NodeContext, options: Options, shutdown: CancellationToken) 
         .add_service(serve!(
             DatabaseServiceServer,
             services::database::DatabaseHandler { ctx: context_of() }
+        ))
+        .add_service(serve!(
+            CaServiceServer,
+            services::ca::CaHandler { ctx: context_of() }
+        ))
+        .add_service(serve!(
+            EncryptionServiceServer,
+            services::encryption::EncryptionHandler { ctx: context_of() }
         ))
         .add_service(serve!(
             GroupServiceServer,

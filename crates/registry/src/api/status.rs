@@ -83,6 +83,7 @@ fn field_of(rpc: Rpc, refusal: &Refusal) -> Option<&'static str> {
             Rpc::AccessCreateJoinToken | Rpc::BackupAddStore | Rpc::MigrationBuildTemplate,
             Refusal::RegionUnknown(_),
         ) => "region",
+        (Rpc::EncryptionRequireEncryption, Refusal::RegionUnknown(_)) => "region",
         (Rpc::BackupCloneTenant, Refusal::ClaimTaken(_)) => "slug",
         (Rpc::TenantUpdateTenant, Refusal::ClaimTaken(_)) => "tenant.claims",
         (Rpc::TenantUpdateTenant, Refusal::EtagMismatch(_)) => "tenant.etag",

@@ -1,8 +1,9 @@
 //! Generates and encrypts secrets, and signs certificates.
 //!
 //! Any node seals and opens under the cluster's root key. Only the leader signs: it opens the issuing key for
-//! one signature and forgets it. Deliberately absent: the root CA's key, which no node ever has.
+//! one signature and forgets it. The root CA's key is opened only to sign an issuing CA.
 
+pub mod ca;
 pub mod credential;
 mod personal_data;
 pub mod renew;
@@ -32,6 +33,8 @@ use reeve_consensus::Consensus;
 
 /// Where the issuing CA's key is sealed to.
 pub const ISSUING_KEY: &str = "cluster/issuing_key";
+/// Where a root CA's key is sealed to.
+pub const ROOT_CA_KEY: &str = "cluster/root_ca_key";
 /// Where the fleet's audit key is sealed to.
 pub const FLEET_AUDIT_KEY: &str = "audit_key/fleet";
 
@@ -103,7 +106,7 @@ impl Authority {
         self.consensus.published().state.cluster.root_ca_pem.clone()
     }
 
-    /// Has a certificate signed by the leader; the answer is leaf, issuing CA and root.
+    /// Has a certificate signed by the leader; the answer is leaf, issuing CA and the trusted roots.
     pub async fn issue(
         &self,
         csr_pem: &str,

@@ -1,17 +1,18 @@
-//! A node's own certificate: renewed at half of its life, or at once on SIGHUP, and swapped without a restart.
+//! A node's own certificate: renewed at half of its life, when the CA changes, or on SIGHUP, and swapped without a restart.
 //!
 //! The node asks at its own API door, so that policy and audit see its renewal like everybody else's.
 
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use reeve_pki::{Credentials, ExpectedNode, KeyRequest, Tuning, channel, connector};
-use reeve_proto::v1::RenewNodeRequest;
+use reeve_pki::{Credentials, ExpectedNode, KeyRequest, Tuning, bundle, channel, connector};
+use reeve_proto::v1::ca_service_client::CaServiceClient;
 use reeve_proto::v1::cluster_service_client::ClusterServiceClient;
+use reeve_proto::v1::{CheckCertificateRequest, RenewNodeRequest};
 use reeve_storage::files;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 use crate::config::Identity;
 
@@ -20,8 +21,6 @@ pub const RECOVERY_TTL: Duration = Duration::from_secs(86_400);
 /// The pause between two tries doubles from the first to the second.
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(30);
-/// Clocks jump: nobody sleeps longer than this without looking again.
-const POLL_INTERVAL: Duration = Duration::from_secs(600);
 const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Renews for as long as the node runs.
@@ -30,6 +29,7 @@ pub async fn run(
     identity: Identity,
     node: u64,
     api: String,
+    check_interval: Duration,
     stop: CancellationToken,
 ) {
     let mut hangup = match signal(SignalKind::hangup()) {
@@ -46,7 +46,7 @@ pub async fn run(
             tokio::select! {
                 () = stop.cancelled() => return,
                 _ = hangup.recv() => is_requested = true,
-                () = tokio::time::sleep(pause.min(POLL_INTERVAL)) => {}
+                outdated = check_after(pause.min(check_interval), &credentials, node, &api) => is_requested = outdated,
             }
             continue;
         }
@@ -85,7 +85,31 @@ pub fn check_not_expired(credentials: &Credentials) -> anyhow::Result<()> {
 fn until_half_life(credentials: &Credentials, now: SystemTime) -> Duration {
     let (begin, end) = (credentials.not_before(), credentials.not_after());
     let half = begin + end.duration_since(begin).unwrap_or_default() / 2;
-    half.duration_since(now).unwrap_or_default()
+    // A certificate is backdated, so one that lasts only hours is past its half when it is issued.
+    let earliest = credentials.issued() + end.duration_since(credentials.issued()).unwrap_or_default() / 3;
+    half.max(earliest).duration_since(now).unwrap_or_default()
+}
+
+/// Waits, and asks whether the CA has changed. The answer "no" also records that this node has caught up.
+async fn check_after(pause: Duration, credentials: &Credentials, node: u64, api: &str) -> bool {
+    tokio::time::sleep(pause).await;
+    let check = async {
+        let dial = connector(credentials, ExpectedNode::Node(node))?;
+        let mut client = CaServiceClient::new(channel(api, dial, &Tuning::default())?);
+        let request = CheckCertificateRequest {
+            certificate_chain_pem: credentials.chain_pem(),
+            trusted_roots_pem: credentials.roots_pem(),
+        };
+        let response = tokio::time::timeout(TIMEOUT, client.check_certificate(request)).await??;
+        anyhow::Ok(response.into_inner().renew)
+    };
+    check.await.unwrap_or_else(|error| {
+        debug!(
+            error = format!("{error:#}"),
+            "this node's certificate was not checked"
+        );
+        false
+    })
 }
 
 async fn renew(credentials: &Credentials, identity: &Identity, node: u64, api: &str) -> anyhow::Result<()> {
@@ -98,8 +122,14 @@ async fn renew(credentials: &Credentials, identity: &Identity, node: u64, api: &
     };
     let answer = tokio::time::timeout(TIMEOUT, client.renew_node(order)).await??;
     let chain = answer.into_inner().certificate_chain_pem;
-    let root = std::fs::read_to_string(&identity.ca)?;
-    credentials.replace_pem(&chain, &request.key_pem, &root)?;
+    let trusted = std::fs::read_to_string(&identity.ca)?;
+    let roots = bundle::updated(&trusted, &chain);
+    let renewed = Credentials::from_pem(&chain, &request.key_pem, &roots)?;
+    // Before the roots are in use: a node that could not save them must not count as caught up.
+    if roots != trusted {
+        files::write(&identity.ca, roots.as_bytes())?;
+    }
+    credentials.replace_with(&renewed)?;
     swap(identity, &chain, &request.key_pem)?;
     Ok(())
 }

@@ -106,10 +106,18 @@ pub(super) fn issue(
         .get(&order.principal)
         .and_then(|known| known.anew);
     let now = reenrolled_at.map_or(now, |then| now.max(UNIX_EPOCH + Duration::from_millis(then.0)));
-    let issued = issuer
-        .issue(&order.csr_pem, &id, &order.usage(), ttl, now)
-        .map_err(|error| refused(&error))?;
-    Ok(issued.chain_pem)
+    let sign = |issuer: Issuer| issuer.issue(&order.csr_pem, &id, &order.usage(), ttl, now);
+    let issued = match sign(issuer) {
+        // The cluster was down when the renewal was due. Its nodes need certificates to elect the leader that renews.
+        Err(ca::Error::Expired) if state.ca.root_key.is_some() => {
+            let above = super::ca::stored_root(root, state).map_err(|error| refused(&error))?;
+            ca::issuing_for(&above, &cluster.name, now, ttl)
+                .and_then(|interim| Issuer::new(&interim.cert_pem, &interim.key_pem, &cluster.root_ca_pem))
+                .and_then(sign)
+        }
+        issued => issued,
+    };
+    Ok(issued.map_err(|error| refused(&error))?.chain_pem)
 }
 
 /// Only a principal in good standing gets a certificate, and only of its own kind.

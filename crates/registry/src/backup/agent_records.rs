@@ -42,6 +42,7 @@ pub struct RejectedRecord {
 /// Reads each file that ends in `.records`.
 pub fn testimony(folder: &Path, state: &State) -> Result<AgentRecords, BackupError> {
     let verifier = RecordVerifier::new(&state.cluster.name, &state.cluster.root_ca_pem)
+        .and_then(|verifier| verifier.with_retired(&state.ca.retired_roots_pem, state.ca.roots_changed.0))
         .map_err(|error| BackupError::Odd(format!("its root certificate: {error}")))?;
     let mut files = Vec::new();
     for entry in fs::read_dir(folder).map_err(|error| BackupError::file(folder, error))? {
@@ -115,7 +116,9 @@ fn believe(verifier: &RecordVerifier, state: &State, signed: &SignedRecord) -> R
     if Mutant::RestoreTakesUnsigned.is_planted() {
         return read(signed).map_err(|error| error.to_string());
     }
-    let (statement, node) = verifier.open(signed).map_err(|error: Error| error.to_string())?;
+    let (statement, node) = verifier
+        .open_stored(signed)
+        .map_err(|error: Error| error.to_string())?;
     let principal = format!("spiffe://{}/node/{node}", state.cluster.name);
     match state.principals.get(&principal) {
         // A node that was taken off the roll has nothing to say of what came later.

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use tracing::info;
 use zeroize::Zeroizing;
 
-use crate::authority::{FLEET_AUDIT_KEY, ISSUING_KEY, seal_new_key};
+use crate::authority::{FLEET_AUDIT_KEY, ISSUING_KEY, ROOT_CA_KEY, seal_new_key};
 use crate::keys::KeyProvider;
 use reeve_consensus::{Consensus, ForwardedProposal};
 
@@ -32,6 +32,7 @@ pub struct Bootstrap {
     pub cluster_id: String,
     pub root_ca_pem: String,
     pub issuing_chain_pem: String,
+    /// The root CA's key may follow as a second PEM block, which release 0.1 ignores.
     #[serde(deserialize_with = "wiped")]
     issuing_key_pem: Zeroizing<String>,
     pub admin: String,
@@ -150,12 +151,24 @@ fn command(root: &dyn KeyProvider, from: Bootstrap) -> anyhow::Result<BootstrapC
             display_name: r.display_name,
         })
     };
+    let version = reeve_consensus::release::known().max;
+    let mut keys = from
+        .issuing_key_pem
+        .split_inclusive("-----END PRIVATE KEY-----\n");
+    let issuing_key = root.seal(ISSUING_KEY, keys.next().unwrap_or_default().as_bytes())?;
+    let root_ca_key = keys
+        .next()
+        .filter(|_| version >= reeve_domain::version::CHECKED_RESTORES);
+    let root_ca_key = root_ca_key
+        .map(|key| root.seal(ROOT_CA_KEY, key.as_bytes()))
+        .transpose()?;
     Ok(BootstrapCluster {
         cluster: Name::parse(&from.cluster).context("cluster")?,
         cluster_id: from.cluster_id,
         root_ca_pem: from.root_ca_pem,
         issuing_chain_pem: from.issuing_chain_pem,
-        issuing_key: root.seal(ISSUING_KEY, from.issuing_key_pem.as_bytes())?,
+        issuing_key,
+        root_ca_key,
         audit_key: seal_new_key(root, FLEET_AUDIT_KEY)?,
         regions: from
             .regions
@@ -166,7 +179,7 @@ fn command(root: &dyn KeyProvider, from: Bootstrap) -> anyhow::Result<BootstrapC
         node: NodeId(from.node_id),
         api_address: from.api_address,
         peer_address: from.peer_address,
-        version: reeve_consensus::release::known().max,
+        version,
     })
 }
 

@@ -118,11 +118,10 @@ pub async fn join_if(
             config.cluster
         );
     }
-    let root = root_of(&answer.certificate_chain_pem)?;
+    let root = reeve_pki::bundle::of_chain(&answer.certificate_chain_pem);
     let credentials = Credentials::from_pem(&answer.certificate_chain_pem, &request.key_pem, &root)
         .context("the certificate that the registry returned is not valid for this node")?;
-    let pin = reeve_pki::token::pin_of(&root)?;
-    if pin != token.pin() {
+    if !reeve_pki::bundle::has_pin(&root, &token.pin()) {
         bail!("the certificate was not issued by the CA that the token pins");
     }
     accept(answer.node_id)?;
@@ -231,15 +230,6 @@ async fn ask<T>(
         }
     }
     bail!("no seed answered; {}", last.unwrap_or_default())
-}
-
-/// The last certificate of a chain.
-fn root_of(chain_pem: &str) -> anyhow::Result<String> {
-    const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
-    let at = chain_pem
-        .rfind(BEGIN)
-        .context("the response has no certificate")?;
-    Ok(chain_pem[at..].to_owned())
 }
 
 #[cfg(test)]

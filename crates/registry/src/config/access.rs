@@ -17,16 +17,25 @@ pub struct Access {
     /// The lifetime of agents' and services' certificates, 30 s to 7 days. Below 6 hours, which is for tests, they are
     /// renewed continually.
     pub certificate_lifetime_ms: u64,
+    /// The lifetime of the next issuing CA, which renews itself at half of it. 20 s to 5 years; below a year is for tests.
+    pub issuing_ca_lifetime_ms: u64,
+    /// How often nodes, agents and services check whether the CA has changed, 0.2 s to 10 minutes. A stage of a rotation
+    /// lasts at least twice as long.
+    pub ca_check_interval_ms: u64,
 }
 
 const PERSON_IDLE_MS: RangeInclusive<u64> = 3_600_000..=365 * 86_400_000;
 const CERTIFICATE_LIFETIME_MS: RangeInclusive<u64> = 30_000..=7 * 86_400_000;
+const ISSUING_CA_LIFETIME_MS: RangeInclusive<u64> = 20_000..=5 * 365 * 86_400_000;
+const CA_CHECK_INTERVAL_MS: RangeInclusive<u64> = 200..=600_000;
 
 impl Default for Access {
     fn default() -> Access {
         Access {
             person_idle_ms: ca::PERSON_IDLE.as_secs() * 1_000,
             certificate_lifetime_ms: ca::AGENT_TTL.as_secs() * 1_000,
+            issuing_ca_lifetime_ms: ca::ISSUING_TTL.as_secs() * 1_000,
+            ca_check_interval_ms: 60_000,
         }
     }
 }
@@ -48,6 +57,18 @@ impl Access {
             return Err(Error::field(
                 "access.certificate_lifetime_ms",
                 "must be between 30 seconds and 7 days",
+            ));
+        }
+        if !ISSUING_CA_LIFETIME_MS.contains(&self.issuing_ca_lifetime_ms) {
+            return Err(Error::field(
+                "access.issuing_ca_lifetime_ms",
+                "must be between 20 seconds and 5 years",
+            ));
+        }
+        if !CA_CHECK_INTERVAL_MS.contains(&self.ca_check_interval_ms) {
+            return Err(Error::field(
+                "access.ca_check_interval_ms",
+                "must be between 0.2 seconds and 10 minutes",
             ));
         }
         Ok(())

@@ -7,6 +7,7 @@
 
 mod alerts;
 mod backups;
+mod ca;
 mod cluster_version;
 mod database_stats;
 mod evacuations;
@@ -38,6 +39,7 @@ use crate::config::Rotation;
 pub fn spawn(node: &NodeContext, rotation: Rotation, tasks: &TaskTracker, stop: &CancellationToken) {
     tasks.spawn(alerts::run(node.clone(), stop.clone()));
     tasks.spawn(backups::run(node.clone(), stop.clone()));
+    tasks.spawn(ca::run(node.clone(), stop.clone()));
     tasks.spawn(evacuations::run(node.clone(), stop.clone()));
     tasks.spawn(migrations::run(node.clone(), stop.clone()));
     tasks.spawn(operations::run(node.clone(), stop.clone()));

@@ -119,6 +119,7 @@ fn spawn_loops(
         config.identity.clone(),
         node_id,
         config.api_address(),
+        node.authority.check_interval(),
         stop.clone(),
     ));
     tasks.spawn(admin_token::serve(

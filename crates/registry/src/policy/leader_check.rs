@@ -180,6 +180,12 @@ fn needs(command: &Command) -> Requirement<'_> {
         | Command::ConfirmAdmission(_)
         | Command::ReportAlerts(_)
         | Command::NoteTold(_) => Requirement::Pilot,
+        Command::Ca(reeve_domain::ca::Order::Confirm(_)) => Requirement::Action(Action::KnowSelf, None),
+        Command::Ca(reeve_domain::ca::Order::Renew(_)) => Requirement::PilotOr(Action::ChangeCluster, None),
+        Command::Encryption(reeve_domain::encryption::Order::Attest { .. }) => {
+            Requirement::Action(Action::ChangeGroup, None)
+        }
+        Command::Ca(_) | Command::Encryption(_) => Requirement::Action(Action::ChangeCluster, None),
         Command::CordonGroup { .. } => Requirement::Action(Action::ChangeGroup, None),
         Command::SetOfflineLimit(_) => Requirement::Action(Action::ChangeCluster, None),
         Command::RedeemToken(_) => Requirement::Token,

@@ -65,6 +65,15 @@ fn row(rpc: Rpc) -> (Action, &'static str) {
         Rpc::DatabaseScanIsolation => (ChangeTenant, "isolation.scan"),
         Rpc::DatabaseRotateCredential => (ChangeTenant, "credential.rotate"),
 
+        Rpc::CaGetCa => plain(ReadCluster),
+        Rpc::CaCheckCertificate => plain(KnowSelf),
+        Rpc::CaRenewCa => (ChangeCluster, "ca.renew"),
+        Rpc::CaRotateCa => (ChangeCluster, "ca.rotate"),
+
+        Rpc::EncryptionGetEncryption => plain(ReadGroup),
+        Rpc::EncryptionAttestEncryption => (ChangeGroup, "encryption.attest"),
+        Rpc::EncryptionRequireEncryption => (ChangeCluster, "encryption.require"),
+
         Rpc::GroupListRegions | Rpc::GroupListGroups | Rpc::GroupGetGroup => plain(ReadGroup),
         Rpc::GroupGetGroupConfig | Rpc::GroupGetReplication => plain(ReadGroup),
         Rpc::GroupCreateRegion => (ChangeGroup, "region.create"),

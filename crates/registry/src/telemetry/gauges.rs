@@ -216,6 +216,11 @@ fn count(node: &NodeContext, state: &State, now: Stamp, leads_since: Option<Stam
     metrics.agents.show(agents(state));
     metrics.replication.update(state, &node.replication, now);
     metrics.isolation_findings.show(findings(state));
+    let unencrypted = state.groups.values().map(|group| {
+        let is_missing = reeve_domain::encryption::violation(state, group).is_some();
+        ([("group", group.name.to_string())], i64::from(is_missing))
+    });
+    metrics.encryption_missing.show(unencrypted.collect());
     metrics.alerts.show(alerts(state));
     let undelivered_count = state.alerts_told.map_or(0, |_| alert::undelivered(state).len());
     metrics.alerts_untold.set(undelivered_count as i64);

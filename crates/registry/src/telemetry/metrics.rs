@@ -112,6 +112,7 @@ pub struct Metrics {
     pub audit_last_verify: Gauge,
     pub audit_verified_revision: Gauge,
     pub certificate_not_after: GaugeTable<1>,
+    pub encryption_missing: GaugeTable<1>,
     pub alerts: GaugeTable<2>,
     pub alerts_untold: Gauge,
     alert_deliveries: Family<SingleLabel, Counter>,
@@ -328,6 +329,11 @@ impl Metrics {
                 to,
                 "audit_verified_revision",
                 "Highest revision that an audit chain check has reached since this node started",
+            ),
+            encryption_missing: add(
+                to,
+                "group_encryption_missing",
+                "1 if a group with tenants must be encrypted at rest, and a member is neither encrypted nor attested",
             ),
             certificate_not_after: add(
                 to,

@@ -218,6 +218,7 @@ fn page() -> String {
         .operation_oldest_running_seconds
         .show(one("kind", "onboard"));
     metrics.certificate_not_after.show(one("role", "node"));
+    metrics.encryption_missing.show(one("group", "vn-1"));
     metrics.backup(Some(BackupFailure {
         reason: "no_bucket",
         what: "there is no such bucket".to_owned(),

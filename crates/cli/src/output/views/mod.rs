@@ -3,8 +3,10 @@
 pub mod activity;
 pub mod alert;
 pub mod audit;
+pub mod ca;
 pub mod cluster;
 pub mod disks;
+pub mod encryption;
 pub mod group;
 pub mod group_config;
 pub mod group_policy;

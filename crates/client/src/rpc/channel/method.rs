@@ -108,6 +108,7 @@ fn describe(method: &MethodDescriptorProto, request_id: Option<u32>) -> Method {
     // Joining is idempotent on the CSR; renewing twice costs one more certificate; an acknowledgement only grows.
     let harmless = begins(&[
         "Acknowledge",
+        "CheckCertificate",
         "Get",
         "List",
         "Resolve",

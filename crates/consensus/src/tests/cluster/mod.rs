@@ -200,6 +200,7 @@ pub(super) fn founding(peer_address: &str) -> Command {
         cluster_id: "c".into(),
         root_ca_pem: String::new(),
         issuing_chain_pem: String::new(),
+        root_ca_key: None,
         issuing_key: sealed(),
         audit_key: sealed(),
         regions: vec![],

@@ -67,6 +67,7 @@ fn founded() -> types::Entry {
         cluster_id: "c".into(),
         root_ca_pem: "root".into(),
         issuing_chain_pem: "chain".into(),
+        root_ca_key: None,
         issuing_key: sealed(),
         audit_key: sealed(),
         regions: vec![],

@@ -71,6 +71,7 @@ fn commands() -> Vec<Command> {
             cluster_id: "c-1".into(),
             root_ca_pem: "root".into(),
             issuing_chain_pem: "chain".into(),
+            root_ca_key: None,
             issuing_key: sealed("issuing"),
             audit_key: sealed("audit/fleet"),
             regions: vec![Region {

@@ -247,6 +247,8 @@ fn a_state_with_every_noun_in_it_is_read_as_it_was_written() {
         certificates: _,
         group_configs: _,
         cordoned: _,
+        ca: _,
+        encryption: _,
         offline_sites: _,
         locales: _,
         database_settings: _,

@@ -61,8 +61,14 @@ pub(crate) async fn sync(
             return Err(status::no_leader());
         }
     }
+    let mut topology = convert::topology(group, &state.replication_of(group), &agent);
+    // A member accepts replication only from those in its list.
+    let others = group.standbys().filter(|member| member.name != agent);
+    for held in others.filter(|member| reeve_domain::encryption::is_held_back(&state, group, &member.name)) {
+        topology.members.retain(|peer| peer.name != held.name.as_str());
+    }
     Ok(v1::SyncReplicationResponse {
-        topology: Some(convert::topology(group, &state.replication_of(group), &agent)),
+        topology: Some(topology),
         lease_granted: receipt.renews_lease && state.is_primary(group, &agent),
         admission_version: tracker.admission_version(&state, group),
         awaited_revision: super::opening::awaited_from(&state, group, &agent),

@@ -51,6 +51,7 @@ fn bootstrap_command() -> Command {
         cluster_id: "c".into(),
         root_ca_pem: String::new(),
         issuing_chain_pem: String::new(),
+        root_ca_key: None,
         issuing_key: key.clone(),
         audit_key: key,
         regions: vec![],

@@ -47,6 +47,7 @@ impl TestRegistry {
                 cluster_id: "c-1".into(),
                 root_ca_pem: root.cert_pem.clone(),
                 issuing_chain_pem: format!("{}{}", issuing.cert_pem, root.cert_pem),
+                root_ca_key: None,
                 issuing_key: seal(ISSUING_KEY, issuing.key_pem.as_bytes()),
                 audit_key: seal(FLEET_AUDIT_KEY, &[3; 32]),
                 regions: vec![region("vn")],

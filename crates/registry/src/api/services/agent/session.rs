@@ -303,6 +303,9 @@ impl Session {
         facts
             .software
             .take_if(|_| state.cluster.version < version::CHECKED_RESTORES);
+        facts
+            .encryption
+            .take_if(|_| state.cluster.version < version::CHECKED_RESTORES);
         if state.cluster.version < version::SCHEMAS {
             facts.remove_version_9_fields();
         }

@@ -63,6 +63,7 @@ pub(super) async fn build_template(
         turn: Default::default(),
         locale: None,
         zone: None,
+        encrypted: false,
         database_settings: Default::default(),
     };
     let template = Template {

@@ -157,6 +157,7 @@ impl Watcher {
             }
         };
         let mut spoke = Instant::now();
+        let began = cursor;
         loop {
             let frame = tokio::select! {
                 biased;
@@ -177,6 +178,11 @@ impl Watcher {
                 // Fires only when no batch is pending, so the stream has seen every published change.
                 _ = ticks.tick() => Some(own(self.bookmark(cursor, &mut marks)?)),
             };
+            // Every resolution carries the roots, so the watcher must list them all again.
+            let roots_changed = self.ctx.state().ca.roots_changed;
+            if roots_changed > began {
+                return Err(StreamEnd::Again(roots_changed));
+            }
             if let Some(frame) = frame {
                 send.send(Ok(frame)).await.map_err(|_| StreamEnd::Left)?;
                 spoke = Instant::now();

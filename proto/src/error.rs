@@ -41,6 +41,9 @@ pub fn code(reason: Reason) -> Code {
         | Reason::NodeNotFound
         | Reason::PrincipalNotFound => Code::NotFound,
         Reason::ClaimTaken | Reason::AlreadyExists => Code::AlreadyExists,
+        Reason::SignInRequired | Reason::SignInFailed => Code::Unauthenticated,
+        Reason::SsoUnavailable => Code::Unavailable,
+        Reason::SessionNotFound => Code::NotFound,
         Reason::TenantNotServing
         | Reason::TenantNotReady
         | Reason::WrongState

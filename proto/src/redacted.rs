@@ -50,6 +50,51 @@ mod tests {
             ),
             format!(
                 "{:?}",
+                v1::CreateApiTokenResponse {
+                    token: secret(),
+                    ..Default::default()
+                }
+            ),
+            format!(
+                "{:?}",
+                v1::CreateSignInLinkResponse {
+                    token: secret(),
+                    ..Default::default()
+                }
+            ),
+            format!("{:?}", v1::RedeemSignInLinkRequest { token: secret() }),
+            format!("{:?}", v1::RedeemSignInLinkResponse { token: secret() }),
+            format!(
+                "{:?}",
+                v1::StartDeviceSignInResponse {
+                    token: secret(),
+                    ..Default::default()
+                }
+            ),
+            format!(
+                "{:?}",
+                v1::FinishDeviceSignInRequest {
+                    token: secret(),
+                    ..Default::default()
+                }
+            ),
+            format!(
+                "{:?}",
+                v1::StartBrowserSignInResponse {
+                    token: secret(),
+                    ..Default::default()
+                }
+            ),
+            format!(
+                "{:?}",
+                v1::FinishBrowserSignInRequest {
+                    token: secret(),
+                    ..Default::default()
+                }
+            ),
+            format!("{:?}", v1::FinishBrowserSignInResponse { token: secret() }),
+            format!(
+                "{:?}",
                 v1::EnrollRequest {
                     token_secret: secret(),
                     ..Default::default()

@@ -76,6 +76,13 @@ enum TopCommand {
     Principal(principal::Principal),
     #[command(name = "whoami")]
     WhoAmI(principal::WhoAmI),
+    Login(crate::identity::login::Login),
+    Logout(crate::identity::sessions::Logout),
+    Console(crate::identity::console::Console),
+    /// List and end people's sessions
+    Session(crate::identity::sessions::SessionArgs),
+    /// Create, list and revoke API tokens
+    Token(crate::identity::token::TokenArgs),
     /// Set up, check and back up the registry cluster, and issue join tokens
     Cluster(cluster::Cluster),
     /// Set up registry nodes and database hosts
@@ -109,7 +116,7 @@ enum TopCommand {
 }
 
 /// `dev` has a `--nodes` of its own (how many), so this one is given to the nouns that ask a registry.
-const ASKING: [&str; 27] = [
+const ASKING: &[&str] = &[
     "tenant",
     "schema",
     "rollout",
@@ -129,6 +136,11 @@ const ASKING: [&str; 27] = [
     "secret",
     "principal",
     "whoami",
+    "login",
+    "logout",
+    "console",
+    "session",
+    "token",
     "cluster",
     "host",
     "audit",
@@ -247,6 +259,11 @@ async fn lead(noun: TopCommand, session: &Session) -> Result<(), Failure> {
         TopCommand::Region(region) => region::run(region, session).await,
         TopCommand::Principal(principal) => principal::run(principal, session).await,
         TopCommand::WhoAmI(_) => principal::whoami(session).await,
+        TopCommand::Login(args) => crate::identity::login::run(args, session).await,
+        TopCommand::Logout(args) => crate::identity::sessions::logout(args, session).await,
+        TopCommand::Console(args) => crate::identity::console::run(args, session).await,
+        TopCommand::Session(args) => crate::identity::sessions::run(args, session).await,
+        TopCommand::Token(args) => crate::identity::token::run(args, session).await,
         TopCommand::Isolation(isolation) => isolation::run(isolation, session).await,
         TopCommand::Alert(alert) => alert::run(alert, session).await,
         TopCommand::Secret(secret) => secret::run(secret, session).await,
@@ -407,7 +424,16 @@ mod tests {
             "secret age",
             "principal ls",
             "principal revoke",
+            "principal reinstate",
             "whoami",
+            "login",
+            "logout",
+            "console",
+            "session ls",
+            "session end",
+            "token create",
+            "token ls",
+            "token revoke",
             "cluster init",
             "cluster status",
             "cluster members",
@@ -488,6 +514,8 @@ mod tests {
                 "secret age",
                 "principal ls",
                 "whoami",
+                "session ls",
+                "token ls",
                 "cluster status",
                 "cluster members",
                 "cluster check",
@@ -523,8 +551,8 @@ mod tests {
             &["psql", "url", "service-file", "pgbouncer-ini"],
         ),
         (
-            "uses up a join token; `cluster join-token` has a dry run",
-            &["cluster enroll", "host join"],
+            "use up a join token or a provider's code; `cluster join-token` has a dry run",
+            &["cluster enroll", "host join", "login"],
         ),
         (
             "scan and look; `isolation scan` can be tried",

@@ -39,6 +39,7 @@ pub mod failure;
 mod files;
 mod group;
 mod host;
+mod identity;
 mod isolation;
 mod op;
 pub mod output;

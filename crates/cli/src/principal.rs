@@ -22,6 +22,7 @@ enum Verb {
     #[command(after_help = "Examples:\n  reeve principal ls\n  reeve principal ls -o jsonl")]
     Ls,
     Revoke(Revoke),
+    Reinstate(Reinstate),
 }
 
 /// Revoke an identity's access immediately
@@ -42,6 +43,21 @@ struct Revoke {
     trial: DryRunArgs,
 }
 
+/// Let a revoked person use single sign-on again
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  reeve principal reinstate vera-3f9a1c2e\n\nEarlier sessions stay ended. An enrolled identity needs a new join token instead."
+)]
+struct Reinstate {
+    /// Its name, or its id as `reeve principal ls` shows it
+    principal: String,
+    /// The reason, in one line, for the audit log
+    #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]
+    reason: String,
+    #[command(flatten)]
+    trial: DryRunArgs,
+}
+
 /// Show your identity, role and permissions
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  reeve whoami\n  reeve whoami -o json")]
@@ -51,6 +67,7 @@ pub async fn run(principal: Principal, session: &Session) -> Result<(), Failure>
     match principal.verb {
         Verb::Ls => session.print(&list(session).await?),
         Verb::Revoke(args) => revoke(args, session).await,
+        Verb::Reinstate(args) => reinstate(args, session).await,
     }
 }
 
@@ -141,4 +158,18 @@ async fn revoke(args: Revoke, session: &Session) -> Result<(), Failure> {
         }
         None => Ok(()),
     }
+}
+
+async fn reinstate(args: Reinstate, session: &Session) -> Result<(), Failure> {
+    let id = id_of(&args.principal, session).await?;
+    let would = format!("{id} could sign in again");
+    let request = session.ask(v1::ReinstatePersonRequest {
+        request_id: session.request_id(),
+        principal_id: id,
+        reason: args.reason,
+        validate_only: args.trial.dry_run,
+    });
+    let answer = session.api()?.identities().reinstate_person(request).await?;
+    let principal = answer.into_inner().principal.unwrap_or_default();
+    args.trial.print(session, would, Shown::from(principal))
 }

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::digest::Hash;
 use crate::group;
+use crate::identity;
 use crate::ids::{NodeId, Revision, Stamp, TenantId, TokenId};
 use crate::policy::{Role, Scope};
 use crate::refusal::Refusal;
@@ -246,6 +247,7 @@ pub fn redeem(state: &mut State, at: Stamp, order: RedeemToken) -> Result<(Chang
     } else {
         Scope::Tenants(token.tenants.clone())
     };
+    identity::note_enrollment(state, &order.id, &redeemed.principal);
     admit(state, at, &redeemed.principal, token.role, scope);
 
     let mut token = token;
@@ -348,6 +350,7 @@ pub fn revoke(state: &mut State, id: &str) -> Result<Change, Refusal> {
     let other_admin = state
         .principals
         .values()
+        .filter(|p| identity::is_enrolled(state, &p.id))
         .any(|p| p.role == Role::Admin && !p.revoked && p.id != principal.id);
     if principal.role == Role::Admin && !other_admin {
         return Err(Refusal::LastAdmin(id.to_owned()));

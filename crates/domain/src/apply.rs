@@ -183,8 +183,11 @@ fn dispatch(state: &mut State, at: Stamp, entry: &Entry) -> Result<(Change, Answ
         }
         Command::MintToken(order) => {
             let id = order.id.clone();
-            Ok((access::mint(state, at, order)?, Answer::Token(id)))
+            let change = access::mint(state, at, order)?;
+            crate::identity::note_invitation(state, &id, actor);
+            Ok((change, Answer::Token(id)))
         }
+        Command::Identity(command) => command.apply(state, at, actor),
         Command::RedeemToken(order) => {
             let (change, redeemed) = access::redeem(state, at, order)?;
             Ok((change, Answer::Redeemed(Box::new(redeemed))))
@@ -452,6 +455,7 @@ fn action_of(command: &Command) -> (String, String) {
         Command::CreateRegion(_) => ("region.create", String::new()),
         Command::MintToken(order) => ("token.mint", format!("{} {}", order.role.as_str(), order.name)),
         Command::RedeemToken(_) => ("token.redeem", String::new()),
+        Command::Identity(command) => command.summary(),
         Command::RevokePrincipal { .. } => ("principal.revoke", String::new()),
         Command::RemoveNode { .. } => ("node.remove", String::new()),
         Command::CreateTenant(order) => ("tenant.create", order.slug.to_string()),

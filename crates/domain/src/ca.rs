@@ -168,7 +168,11 @@ pub fn behind(state: &State, now: Stamp) -> Vec<Behind> {
         return Vec::new();
     };
     let has_expired = |id: &String| state.certificates.get(id).is_some_and(|held| held.expires <= now);
-    let principals = state.principals.values();
+    // Tokens have no certificate, and a session gets a new one at the next sign-in.
+    let principals = state
+        .principals
+        .values()
+        .filter(|known| crate::identity::is_enrolled(state, &known.id));
     let principals =
         principals.filter(|p| !p.revoked && !rotation.confirmed.contains(&p.id) && !has_expired(&p.id));
     let principals = principals.map(|principal| Behind::Principal {

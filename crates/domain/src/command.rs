@@ -101,6 +101,7 @@ pub enum Command {
     Migration(migration::Order),
     SetGroupPolicy(crate::group::policy::SetPolicy),
     Usage(crate::usage::Order),
+    Identity(crate::identity::Command),
     /// What a later release might bring: a command that only rehearsals of an upgrade know.
     #[cfg(feature = "mutants")]
     Rehearse(Region),

@@ -219,6 +219,12 @@ hex_id!(
     16
 );
 hex_id!(
+    /// A session: the start of its secret's hash.
+    SessionId,
+    "s_",
+    16
+);
+hex_id!(
     /// A join token's public half.
     TokenId,
     "",

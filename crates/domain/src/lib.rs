@@ -21,6 +21,7 @@ pub mod entry;
 pub mod event;
 pub mod group;
 pub mod health;
+pub mod identity;
 pub mod ids;
 pub mod isolation;
 pub mod migration;

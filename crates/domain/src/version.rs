@@ -114,6 +114,7 @@ pub fn since(command: &Command) -> u32 {
         {
             CHECKED_RESTORES
         }
+        Command::Identity(_) => CHECKED_RESTORES,
         Command::SetGroupPolicy(_)
         | Command::CreateTenant(Create { zone: Some(_), .. })
         | Command::AdvanceReplication(Advance {
@@ -278,6 +279,7 @@ pub fn name(command: &Command) -> &'static str {
         Command::MintToken(_) => "MintToken",
         Command::RedeemToken(_) => "RedeemToken",
         Command::RevokePrincipal { .. } => "RevokePrincipal",
+        Command::Identity(_) => "Identity",
         Command::RemoveNode { .. } => "RemoveNode",
         Command::CreateTenant(_) => "CreateTenant",
         Command::UpdateTenant(_) => "UpdateTenant",

@@ -25,6 +25,8 @@ pub const ISSUING_TTL: Duration = Duration::from_secs(DAY.as_secs() * 730);
 pub const NODE_TTL: Duration = Duration::from_secs(DAY.as_secs() * 7);
 pub const AGENT_TTL: Duration = DAY;
 pub const SERVICE_TTL: Duration = DAY;
+/// By default, how long a session lasts, and with it the certificate of a person who used single sign-on.
+pub const SESSION_TTL: Duration = Duration::from_secs(12 * 3_600);
 /// By default, how long after their last command a person can still run the next one.
 pub const PERSON_IDLE: Duration = Duration::from_secs(DAY.as_secs() * 30);
 /// The CLI renews the certificate that it used once that is this old.
@@ -214,6 +216,7 @@ pub fn default_ttl(kind: &Kind) -> Duration {
         Kind::Agent(_) => AGENT_TTL,
         Kind::Service(_) => SERVICE_TTL,
         Kind::Person(_) => PERSON_TTL,
+        Kind::Sso(_) | Kind::Token(_) => SESSION_TTL,
     }
 }
 

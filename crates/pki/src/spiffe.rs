@@ -1,4 +1,4 @@
-//! SPIFFE ids of one cluster: `spiffe://<cluster>/{node,agent,svc,person}/<name>`.
+//! SPIFFE ids of one cluster: `spiffe://<cluster>/{node,agent,svc,person,sso,token}/<name>`.
 
 use std::{fmt, str::FromStr};
 
@@ -20,6 +20,10 @@ pub enum Kind {
     Agent(String),
     Service(String),
     Person(String),
+    /// A person who uses single sign-on.
+    Sso(String),
+    /// An API token, which has no certificate.
+    Token(String),
 }
 
 /// Why a text is no identity of ours.
@@ -31,7 +35,7 @@ pub enum Error {
     Shape,
     #[error("cluster name {0:?} must be 1 to 63 of a-z, 0-9 and -")]
     Cluster(String),
-    #[error("kind {0:?} is not one of node, agent, svc, person")]
+    #[error("kind {0:?} is not one of node, agent, svc, person, sso, token")]
     Kind(String),
     #[error("name {0:?} must be 1 to 63 of a-z, 0-9 and -")]
     Name(String),
@@ -47,7 +51,13 @@ impl SpiffeId {
         }
         match &kind {
             Kind::Node(0) => return Err(Error::Node("0".to_owned())),
-            Kind::Agent(name) | Kind::Service(name) | Kind::Person(name) if !is_name(name) => {
+            Kind::Agent(name)
+            | Kind::Service(name)
+            | Kind::Person(name)
+            | Kind::Sso(name)
+            | Kind::Token(name)
+                if !is_name(name) =>
+            {
                 return Err(Error::Name(name.clone()));
             }
             _ => {}
@@ -72,6 +82,8 @@ impl SpiffeId {
             "agent" => Kind::Agent(name.to_owned()),
             "svc" => Kind::Service(name.to_owned()),
             "person" => Kind::Person(name.to_owned()),
+            "sso" => Kind::Sso(name.to_owned()),
+            "token" => Kind::Token(name.to_owned()),
             other => return Err(Error::Kind(other.to_owned())),
         };
         SpiffeId::new(cluster, kind)
@@ -95,6 +107,8 @@ impl Kind {
             Kind::Agent(_) => "agent",
             Kind::Service(_) => "svc",
             Kind::Person(_) => "person",
+            Kind::Sso(_) => "sso",
+            Kind::Token(_) => "token",
         }
     }
 
@@ -102,7 +116,11 @@ impl Kind {
     pub fn name(&self) -> String {
         match self {
             Kind::Node(id) => id.to_string(),
-            Kind::Agent(name) | Kind::Service(name) | Kind::Person(name) => name.clone(),
+            Kind::Agent(name)
+            | Kind::Service(name)
+            | Kind::Person(name)
+            | Kind::Sso(name)
+            | Kind::Token(name) => name.clone(),
         }
     }
 }
@@ -154,6 +172,8 @@ mod tests {
             "spiffe://h-2/agent/vn-1",
             "spiffe://hospital/svc/ehr",
             "spiffe://hospital/person/linh",
+            "spiffe://hospital/sso/linh-3f9a1c2e",
+            "spiffe://hospital/token/portal",
         ] {
             assert_eq!(SpiffeId::parse(text).unwrap().to_string(), text);
         }

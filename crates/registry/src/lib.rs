@@ -22,6 +22,7 @@ pub mod node;
 pub mod notify;
 pub mod policy;
 pub mod recovery;
+pub mod sign_in;
 pub mod watch;
 
 pub mod keys;

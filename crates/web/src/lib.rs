@@ -3,6 +3,7 @@
 mod body;
 pub mod gateway;
 pub mod rest;
+pub mod session;
 
 use axum::Router;
 use axum::middleware::from_fn_with_state;
@@ -15,12 +16,15 @@ pub use gateway::{Credential, Gateway, GatewayChannel, WebCaller};
 pub struct Settings {
     /// Where browsers reach it, without a final slash.
     pub url: String,
+    /// Whether single sign-on is set up.
+    pub offers_sso: bool,
     pub body: BodyLimits,
 }
 
 /// Everything that the web listener serves. Requests must carry a `ConnectInfo<SocketAddr>`.
 pub fn router(gateway: Gateway, settings: &Settings) -> Router {
-    let pages: Router = Router::new();
+    let sessions = session::Sessions::new(gateway.clone(), &settings.url, settings.offers_sso);
+    let pages = session::router(sessions);
     let pages = pages.layer(from_fn_with_state(settings.body, body::limit_forms));
     rest::router(gateway, settings.body).merge(pages).with_state(())
 }

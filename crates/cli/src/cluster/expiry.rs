@@ -30,7 +30,8 @@ pub enum Kind {
 
 /// The caller's own certificate, and everybody's if the caller may list principals.
 pub async fn holders(session: &Session) -> Result<Vec<Holder>, Failure> {
-    let mut holders = vec![Holder::own(&session.endpoints()?.1)];
+    let own = Holder::own(&session.endpoints()?.1);
+    let mut holders: Vec<Holder> = is_enrolled(&own.id).then_some(own).into_iter().collect();
     let mut page_token = String::new();
     loop {
         let request = v1::ListPrincipalsRequest {
@@ -56,6 +57,11 @@ pub async fn holders(session: &Session) -> Result<Vec<Holder>, Failure> {
     }
 }
 
+/// Sessions and API tokens are meant to expire.
+fn is_enrolled(id: &str) -> bool {
+    !matches!(id.split('/').nth(3), Some("sso" | "token"))
+}
+
 impl Holder {
     fn own(credentials: &Credentials) -> Holder {
         Holder {
@@ -73,7 +79,7 @@ impl Holder {
         // The first admin's certificate is made before there is a registry to record it.
         let created = time(principal.create_time).filter(|_| role == v1::Role::Admin);
         let (issued, expires) = recorded.or(created.map(|created| (created, created + PERSON_TTL)))?;
-        (!principal.revoked).then_some(Holder {
+        (!principal.revoked && is_enrolled(&principal.id)).then_some(Holder {
             id: principal.id,
             kind: Kind::Principal(role),
             issued,

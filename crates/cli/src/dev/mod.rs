@@ -134,7 +134,7 @@ async fn serve(fleet: &Fleet, args: &Args, schemas: &[UserSchema]) -> Result<()>
                 .is_some_and(|schema| schema.channel == channel)
     });
     let sample = sample.map(|tenant| tenant.slug.as_str());
-    banner(fleet, channel, sample, &environment);
+    banner(fleet, channel, sample, &environment, sign_in_link(fleet).await);
     renew.await;
     std::future::pending().await
 }
@@ -166,11 +166,29 @@ async fn tenants(fleet: &Fleet) -> Result<Vec<v1::Tenant>> {
         .tenants)
 }
 
+/// None while a fleet that was kept from an earlier release has yet to raise its cluster version.
+async fn sign_in_link(fleet: &Fleet) -> Option<String> {
+    let ttl = Duration::from_millis(reeve_domain::identity::session::LINK_TTL_MS_MAX);
+    let request = v1::CreateSignInLinkRequest {
+        ttl: Some(reeve_proto::convert::time::duration(ttl)),
+        validate_only: false,
+    };
+    let mut client = fleet.nodes().first()?.api().identities();
+    let link = client.create_sign_in_link(request).await.ok()?.into_inner();
+    Some(format!("{}{}", link.url, link.token))
+}
+
 fn stage_done(stage: &str, took: Duration) {
     say!("  ✓ {stage:<24} {:>5.1} s", took.as_secs_f64());
 }
 
-fn banner(fleet: &Fleet, channel: &str, sample: Option<&str>, environment: &ServiceEnvironment) {
+fn banner(
+    fleet: &Fleet,
+    channel: &str,
+    sample: Option<&str>,
+    environment: &ServiceEnvironment,
+    link: Option<String>,
+) {
     say!("\n  WARNING: for development only. Every key of this fleet is on this machine.\n");
     say!("  gRPC      {}", fleet.addresses().join("  "));
     if let Some(node) = fleet.nodes().first() {
@@ -185,6 +203,10 @@ fn banner(fleet: &Fleet, channel: &str, sample: Option<&str>, environment: &Serv
         );
     }
     say!("  files     {}", fleet.dir().display());
+    if let Some(link) = link {
+        say!("\n  Sign in to the console (once, within 15 minutes; `reeve console` prints a new link):");
+        say!("    {link}");
+    }
     if let Some(agent) = fleet.agents().first() {
         say!("\n  As the owner of {}'s PostgreSQL:", agent.name());
         say!("    {}", agent.postgres().psql_hint());

@@ -98,11 +98,15 @@ fn readable(
 }
 
 fn lives(leaf: &Certificate, now: SystemTime, kind: &'static str, question: &str, soon: Duration) -> Check {
-    let again = "enroll again with `reeve cluster enroll`";
+    let again = match leaf.spiffe().map(|who| who.kind().clone()) {
+        Ok(Kind::Sso(_)) => "run `reeve login`",
+        _ => "enroll again with `reeve cluster enroll`",
+    };
     let renew = match leaf.spiffe().map(|who| who.kind().clone()) {
         Ok(Kind::Service(_)) => {
             "the service renews it halfway through its lifetime: check that it is running and can write the file"
         }
+        Ok(Kind::Sso(_)) => "a session is not renewed: run `reeve login` when it has ended",
         _ => "any command that reaches the registry renews it, such as `reeve whoami`",
     };
     let Ok(left) = leaf.not_after.duration_since(now) else {

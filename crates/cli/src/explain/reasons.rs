@@ -57,6 +57,28 @@ const REQUEST: &[(R, &str)] = &[
 
 const CALLER: &[(R, &str)] = &[
     (
+        R::SignInRequired,
+        "The API token or session is unknown, has expired, or was ended. A session also ends when its \
+         principal is revoked or gets other rights. Sign in again with `reeve login` or `reeve console`, or \
+         ask an admin for a new token.",
+    ),
+    (
+        R::SignInFailed,
+        "A sign-in link was already used or has expired, or single sign-on did not succeed. The message \
+         says why: for example, the person declined, the ID token is invalid, none of the person's groups \
+         has a role, or the person was revoked.",
+    ),
+    (
+        R::SsoUnavailable,
+        "The node cannot reach the identity provider, or the provider does not work as `[sso]` describes \
+         it. The node's log has the details. Open sessions, API tokens and enrolled certificates keep \
+         working.",
+    ),
+    (
+        R::SessionNotFound,
+        "No open session has this id. `reeve session ls` lists them.",
+    ),
+    (
         R::Unauthenticated,
         "The caller sent no certificate, or one whose identity this cluster does not know. Enroll with a join token.",
     ),

@@ -21,7 +21,7 @@ pub enum OutputFormat {
 }
 
 /// What lists things that have names.
-const NAMING: [&str; 14] = [
+const NAMING: &[&str] = &[
     "tenant ls",
     "schema ls",
     "rollout ls",
@@ -29,6 +29,8 @@ const NAMING: [&str; 14] = [
     "group ls",
     "region ls",
     "principal ls",
+    "session ls",
+    "token ls",
     "isolation report",
     "alert ls",
     "cluster members",
@@ -53,7 +55,7 @@ const LISTING: [&str; 10] = [
 ];
 
 /// What shows one thing.
-const SHOWING: [&str; 96] = [
+const SHOWING: &[&str] = &[
     "tenant create",
     "tenant get",
     "tenant status",
@@ -108,6 +110,13 @@ const SHOWING: [&str; 96] = [
     "group maintenance",
     "region create",
     "principal revoke",
+    "principal reinstate",
+    "login",
+    "logout",
+    "console",
+    "session end",
+    "token create",
+    "token revoke",
     "whoami",
     "resolve",
     "url",
@@ -286,7 +295,7 @@ mod tests {
                 verbs.push(path.trim_start().to_owned());
             }
         });
-        for named in [&NAMING[..], &LISTING, &SHOWING, &SILENT, &TABULAR].concat() {
+        for named in [NAMING, &LISTING, SHOWING, &SILENT, &TABULAR].concat() {
             assert!(verbs.iter().any(|verb| verb == named), "{named} is no verb");
         }
     }

@@ -330,6 +330,10 @@ fn load(files: &IdentityFiles) -> Result<Credentials, Failure> {
         credentials.not_after(),
     );
     match now {
+        now if now >= to && matches!(credentials.spiffe().kind(), reeve_pki::Kind::Sso(_)) => {
+            let why = format!("it ended at {}", time(Some(to.into())));
+            Err(Failure::new(Exit::Auth, "your session has expired", why).fix("run `reeve login`"))
+        }
         now if now >= to => {
             let fix = "get a join token from an admin and run `reeve cluster enroll`; if no admin has access, create one \
                        on a registry node with `reeve-registry --config FILE admin-token`";

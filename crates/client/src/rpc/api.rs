@@ -13,6 +13,7 @@ use reeve_proto::v1::cluster_service_client::ClusterServiceClient;
 use reeve_proto::v1::database_service_client::DatabaseServiceClient;
 use reeve_proto::v1::encryption_service_client::EncryptionServiceClient;
 use reeve_proto::v1::group_service_client::GroupServiceClient;
+use reeve_proto::v1::identity_service_client::IdentityServiceClient;
 use reeve_proto::v1::migration_service_client::MigrationServiceClient;
 use reeve_proto::v1::operation_service_client::OperationServiceClient;
 use reeve_proto::v1::resolver_service_client::ResolverServiceClient;
@@ -83,6 +84,7 @@ services! {
     databases: DatabaseServiceClient,
     encryption: EncryptionServiceClient,
     groups: GroupServiceClient,
+    identities: IdentityServiceClient,
     migrations: MigrationServiceClient,
     operations: OperationServiceClient,
     resolver: ResolverServiceClient,

@@ -127,6 +127,8 @@ pub fn restore(state: &mut State, now: Stamp, order: Restore) -> Result<Restored
     fence_all(state, revision_bump, revision);
     // A token that was spent behind the copy could be spent again.
     state.tokens = Default::default();
+    // Sessions may have been ended after the copy was made.
+    state.identities.sessions.clear();
     let node = change_nodes(state, at, revision_bump, order.api_address, order.peer_address);
     access::admit(state, at, &order.admin, Role::Admin, Scope::Fleet);
 

@@ -146,6 +146,9 @@ pub struct State {
     /// Rollouts, and what is known of migrated tenants. Left out while empty.
     #[serde(default, skip_serializing_if = "Migrations::is_empty")]
     pub migrations: Migrations,
+    /// API tokens, sessions, and the people who use single sign-on. Left out while empty.
+    #[serde(default, skip_serializing_if = "crate::identity::Identities::is_empty")]
+    pub identities: crate::identity::Identities,
 }
 
 /// The cluster itself.

@@ -31,6 +31,7 @@ use reeve_proto::v1::cluster_service_server::ClusterServiceServer;
 use reeve_proto::v1::database_service_server::DatabaseServiceServer;
 use reeve_proto::v1::encryption_service_server::EncryptionServiceServer;
 use reeve_proto::v1::group_service_server::GroupServiceServer;
+use reeve_proto::v1::identity_service_server::IdentityServiceServer;
 use reeve_proto::v1::migration_service_server::MigrationServiceServer;
 use reeve_proto::v1::operation_service_server::OperationServiceServer;
 use reeve_proto::v1::resolver_service_server::ResolverServiceServer;
@@ -134,6 +135,10 @@ pub fn routes(node: NodeContext, options: Options, shutdown: CancellationToken) 
         .add_service(serve!(
             AccessServiceServer,
             services::access::AccessHandler { ctx: context_of() }
+        ))
+        .add_service(serve!(
+            IdentityServiceServer,
+            services::identity::IdentityHandler { ctx: context_of() }
         ))
         .add_service(serve!(
             AlertServiceServer,

@@ -26,6 +26,7 @@ impl From<Denied> for Status {
         let reason = match denied {
             Denied::NoIdentity | Denied::Unknown(_) => Reason::Unauthenticated,
             Denied::Revoked(_) => Reason::PrincipalRevoked,
+            Denied::SignInRequired => Reason::SignInRequired,
             Denied::WrongRole { .. } => Reason::PermissionDenied,
             Denied::OutOfScope => Reason::TenantNotFound,
         };

@@ -71,6 +71,7 @@ impl Authority {
             Kind::Person(_) => self.access.person_ttl(),
             Kind::Agent(_) | Kind::Service(_) => self.program_ttl(view.state(), &order.principal),
             Kind::Node(_) => ca::NODE_TTL,
+            Kind::Sso(_) | Kind::Token(_) => Duration::from_millis(self.access.session_lifetime_ms),
         };
         issue(self.root.as_ref(), view.state(), order, ttl, SystemTime::now())
     }
@@ -125,7 +126,7 @@ fn may_hold(state: &State, id: &SpiffeId, usage: &RequestedUsage) -> Result<(), 
     let fits = match usage {
         RequestedUsage::Node { .. } => matches!(id.kind(), Kind::Node(_)),
         RequestedUsage::Postgres { .. } => matches!(id.kind(), Kind::Agent(_)),
-        RequestedUsage::Client => !matches!(id.kind(), Kind::Node(_)),
+        RequestedUsage::Client => !matches!(id.kind(), Kind::Node(_) | Kind::Token(_)),
     };
     if !fits {
         return Err(IssueError::Refused(format!(
@@ -133,6 +134,8 @@ fn may_hold(state: &State, id: &SpiffeId, usage: &RequestedUsage) -> Result<(), 
         )));
     }
     match state.principals.get(&id.to_string()) {
+        // At a first sign-in. The certificate is useless until the session that names it is committed.
+        None if matches!(id.kind(), Kind::Sso(_)) => Ok(()),
         None => Err(IssueError::Refused(format!(
             "{id} is not a principal of this cluster"
         ))),

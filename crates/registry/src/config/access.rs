@@ -1,4 +1,4 @@
-//! How long certificates last.
+//! How long certificates and sessions last.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Error;
 
-/// The lifetimes of the certificates that the leader signs.
+/// The lifetimes of certificates and sessions. Use the same on every node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Access {
@@ -22,12 +22,17 @@ pub struct Access {
     /// How often nodes, agents and services check whether the CA has changed, 0.2 s to 10 minutes. A stage of a rotation
     /// lasts at least twice as long.
     pub ca_check_interval_ms: u64,
+    /// How long a browser session lasts without use, 1 minute to 7 days.
+    pub session_idle_ms: u64,
+    /// How long a browser session or a `reeve login` lasts at most, 1 minute to 7 days.
+    pub session_lifetime_ms: u64,
 }
 
 const PERSON_IDLE_MS: RangeInclusive<u64> = 3_600_000..=365 * 86_400_000;
 const CERTIFICATE_LIFETIME_MS: RangeInclusive<u64> = 30_000..=7 * 86_400_000;
 const ISSUING_CA_LIFETIME_MS: RangeInclusive<u64> = 20_000..=5 * 365 * 86_400_000;
 const CA_CHECK_INTERVAL_MS: RangeInclusive<u64> = 200..=600_000;
+const SESSION_MS: RangeInclusive<u64> = 60_000..=7 * 86_400_000;
 
 impl Default for Access {
     fn default() -> Access {
@@ -36,6 +41,8 @@ impl Default for Access {
             certificate_lifetime_ms: ca::AGENT_TTL.as_secs() * 1_000,
             issuing_ca_lifetime_ms: ca::ISSUING_TTL.as_secs() * 1_000,
             ca_check_interval_ms: 60_000,
+            session_idle_ms: 30 * 60_000,
+            session_lifetime_ms: ca::SESSION_TTL.as_secs() * 1_000,
         }
     }
 }
@@ -70,6 +77,14 @@ impl Access {
                 "access.ca_check_interval_ms",
                 "must be between 0.2 seconds and 10 minutes",
             ));
+        }
+        for (field, value) in [
+            ("access.session_idle_ms", self.session_idle_ms),
+            ("access.session_lifetime_ms", self.session_lifetime_ms),
+        ] {
+            if !SESSION_MS.contains(&value) {
+                return Err(Error::field(field, "must be between 1 minute and 7 days"));
+            }
         }
         Ok(())
     }

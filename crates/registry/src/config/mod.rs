@@ -10,6 +10,7 @@ mod backup;
 mod layers;
 mod limits;
 mod rotation;
+mod sso;
 mod web;
 
 #[cfg(test)]
@@ -28,6 +29,7 @@ pub use layers::{load, load_backup};
 pub use limits::{Limits, Rate, Rates};
 pub use reeve_config::Error;
 pub use rotation::Rotation;
+pub use sso::Sso;
 pub use web::Web;
 
 /// The configuration of one registry node.
@@ -70,8 +72,10 @@ pub struct Config {
     pub backup: Backup,
     /// Scheduled rotation of tenants' passwords.
     pub rotation: Rotation,
-    /// The lifetimes of certificates.
+    /// The lifetimes of certificates and sessions.
     pub access: Access,
+    /// Single sign-on with an OpenID Connect provider.
+    pub sso: Sso,
     /// Delivery of alerts to a webhook.
     pub alerts: Alerts,
     /// Benchmark support.
@@ -344,6 +348,7 @@ impl Config {
         self.backup.validate()?;
         self.rotation.validate()?;
         self.access.validate()?;
+        self.sso.validate()?;
         self.alerts.validate()?;
         self.limits.validate()?;
         self.web.validate()?;

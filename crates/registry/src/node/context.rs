@@ -24,6 +24,8 @@ pub struct NodeContext {
     pub archive: Archive,
     /// Seals secrets and signs certificates.
     pub authority: Authority,
+    /// The settings of sessions and single sign-on.
+    pub sign_ins: Arc<crate::sign_in::SignIns>,
     pub metrics: Arc<Metrics>,
     /// Who was heard lately.
     pub liveness: LivenessTracker,

@@ -266,6 +266,11 @@ async fn build(
         liveness: LivenessTracker::new(consensus.clone()),
         database_stats: DatabaseStatsTracker::new(consensus.clone()),
         usage: Default::default(),
+        sign_ins: Arc::new(crate::sign_in::SignIns::new(
+            config.sso.clone(),
+            &config.access,
+            config.web_url(),
+        )),
         replication: ReplicationTracker::new(consensus.clone()),
         terms: AgeLimits {
             credential_ms: config.rotation.every_ms,

@@ -8,6 +8,7 @@ use reeve_domain::Stamp;
 use reeve_domain::digest::Hash;
 use reeve_domain::values::Name;
 use reeve_pki::{Kind, Peer, SpiffeId};
+use serde::{Deserialize, Serialize};
 
 /// One caller. Without an identity it may only present a join token.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,6 +21,18 @@ pub struct Caller {
     /// When the certificate was issued. Unknown for a caller that another node authenticated.
     issued: Option<Stamp>,
     pub address: SocketAddr,
+    /// Set at admission for a caller with an API token or a session.
+    pub(super) sign_in: Option<Arc<SignIn>>,
+}
+
+/// What admission found out about an API token or a session. It is forwarded to the leader with the caller.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SignIn {
+    /// Of the token or the cookie. None if the session is held by a certificate.
+    pub secret_hash: Option<Hash>,
+    pub groups: Vec<String>,
+    pub at: Option<Stamp>,
 }
 
 impl Caller {
@@ -46,7 +59,38 @@ impl Caller {
             certificate,
             issued: None,
             address,
+            sign_in: None,
         }
+    }
+
+    /// The same caller, authenticated by an API token or a session.
+    pub fn with_sign_in(mut self, sign_in: SignIn) -> Caller {
+        self.sign_in = Some(Arc::new(sign_in));
+        self
+    }
+
+    /// The person's groups at the identity provider. Empty without single sign-on.
+    pub fn groups(&self) -> &[String] {
+        self.sign_in
+            .as_ref()
+            .map_or(&[], |sign_in| sign_in.groups.as_slice())
+    }
+
+    /// When the identity provider confirmed the person. None for API tokens and for enrolled certificates, which renew
+    /// themselves, and for the browser sessions that those start.
+    pub fn signed_in(&self) -> Option<Stamp> {
+        self.sign_in.as_ref()?.at
+    }
+
+    /// The hash of the API token or the cookie that it presented.
+    pub fn secret_hash(&self) -> Option<Hash> {
+        self.sign_in.as_ref()?.secret_hash
+    }
+
+    /// Whether it has an API token or a session, as opposed to an enrolled certificate.
+    pub fn is_temporary(&self) -> bool {
+        let kind = self.spiffe.as_ref().map(SpiffeId::kind);
+        self.sign_in.is_some() || matches!(kind, Some(Kind::Sso(_) | Kind::Token(_)))
     }
 
     /// Whether its certificate was issued before `then`. Certificate times are in whole seconds.
@@ -67,7 +111,7 @@ impl Caller {
     pub fn agent(&self) -> Option<Name> {
         match self.spiffe.as_ref()?.kind() {
             Kind::Agent(name) => Name::parse(name).ok(),
-            Kind::Node(_) | Kind::Service(_) | Kind::Person(_) => None,
+            Kind::Node(_) | Kind::Service(_) | Kind::Person(_) | Kind::Sso(_) | Kind::Token(_) => None,
         }
     }
 
@@ -75,7 +119,7 @@ impl Caller {
     pub fn node(&self) -> Option<u64> {
         match self.spiffe.as_ref()?.kind() {
             Kind::Node(id) => Some(*id),
-            Kind::Agent(_) | Kind::Service(_) | Kind::Person(_) => None,
+            Kind::Agent(_) | Kind::Service(_) | Kind::Person(_) | Kind::Sso(_) | Kind::Token(_) => None,
         }
     }
 }

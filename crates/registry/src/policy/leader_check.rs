@@ -33,6 +33,9 @@ struct ForwardedCaller {
     /// See `for_root_key`. Left out otherwise, because older nodes reject unknown fields.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_root_key: bool,
+    /// Left out for a caller with an enrolled certificate, for the same reason.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    sign_in: Option<std::sync::Arc<super::SignIn>>,
 }
 
 /// Encodes the caller that this node authenticated. Empty for a proposal without a caller.
@@ -53,6 +56,7 @@ fn write(caller: &Caller, has_root_key: bool) -> Result<Vec<u8>, Unavailable> {
         spiffe: caller.spiffe().map(ToString::to_string),
         certificate: caller.certificate,
         source: caller.address,
+        sign_in: caller.sign_in.clone(),
         has_root_key,
     };
     rmp_serde::to_vec_named(&seen).map_err(|error| Unavailable::Broken(error.to_string()))
@@ -121,6 +125,12 @@ impl LeaderCheck {
     pub fn admit(&self, state: &State, proposal: &ForwardedProposal) -> Result<(), Refusal> {
         let entry = &proposal.entry;
         let needs = needs(&entry.command);
+        if let (Actor::Principal(id), Command::MintToken(_) | Command::Identity(_)) =
+            (&entry.actor, &entry.command)
+        {
+            let checked = super::check_escalation(&unpack(id, proposal)?.caller()?, &entry.command);
+            checked.map_err(|_| Refusal::PrincipalRevoked(id.clone()))?;
+        }
         match (&entry.actor, needs) {
             // The state machine accepts the bootstrap actor only before any principal exists.
             (Actor::Founder, Requirement::Founding)
@@ -189,6 +199,7 @@ fn needs(command: &Command) -> Requirement<'_> {
         Command::CordonGroup { .. } => Requirement::Action(Action::ChangeGroup, None),
         Command::SetOfflineLimit(_) => Requirement::Action(Action::ChangeCluster, None),
         Command::RedeemToken(_) => Requirement::Token,
+        Command::Identity(command) => for_identity(command),
         Command::CreateRegion(_) | Command::FenceGroup { .. } | Command::UnfenceGroup { .. } => {
             Requirement::Action(Action::ChangeGroup, None)
         }
@@ -244,6 +255,16 @@ fn needs(command: &Command) -> Requirement<'_> {
         Command::Witness(witness) => witnessed(witness),
         #[cfg(feature = "mutants")]
         Command::Rehearse(_) => Requirement::Action(Action::ChangeGroup, None),
+    }
+}
+
+fn for_identity(command: &reeve_domain::identity::Command) -> Requirement<'_> {
+    use reeve_domain::identity::Command::*;
+    match command {
+        CreateToken(_) | EndSession(_) | Reinstate(_) => Requirement::Action(Action::ChangeAccess, None),
+        CreateLink(_) | Touch(_) | SignOut(_) => Requirement::Action(Action::KnowSelf, None),
+        // The state machine verifies a link, and the proposing node has verified an ID token.
+        RedeemLink(_) | SignIn(_) => Requirement::Token,
     }
 }
 
@@ -315,6 +336,7 @@ fn witnessed(witness: &AuditOnly) -> Requirement<'_> {
 fn decided(id: &str, decision: Result<Permit, Denied>) -> Result<(), Refusal> {
     decision.map(drop).map_err(|denied| match denied {
         Denied::NoIdentity | Denied::Unknown(_) => Refusal::Unauthenticated(id.to_owned()),
+        Denied::SignInRequired => Refusal::PrincipalRevoked(id.to_owned()),
         // The receiving node authorized it a moment ago, so the rights have changed since.
         Denied::Revoked(_) | Denied::WrongRole { .. } => Refusal::PrincipalRevoked(id.to_owned()),
         Denied::OutOfScope => Refusal::TenantNotFound("of this id".to_owned()),
@@ -334,6 +356,8 @@ impl ForwardedCaller {
     fn caller(&self) -> Result<Caller, Refusal> {
         let text = self.spiffe.clone().unwrap_or_default();
         let spiffe = SpiffeId::parse(&text).map_err(|_| Refusal::Unauthenticated(text))?;
-        Ok(Caller::new(Some(spiffe), self.certificate, self.source))
+        let mut caller = Caller::new(Some(spiffe), self.certificate, self.source);
+        caller.sign_in = self.sign_in.clone();
+        Ok(caller)
     }
 }

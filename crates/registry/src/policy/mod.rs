@@ -7,6 +7,7 @@
 //! Deliberately absent: another way to make a `Permit`. It has no public field and no other constructor.
 
 mod caller;
+mod credential;
 mod leader_check;
 mod permit;
 mod propose;
@@ -16,7 +17,8 @@ mod rpc_actions;
 #[cfg(test)]
 mod tests;
 
-pub use caller::Caller;
+pub use caller::{Caller, SignIn};
+pub use credential::{check_credential, check_escalation, check_limited_token};
 pub use leader_check::{LeaderCheck, read_caller, write_caller};
 pub use permit::{
     Denied, Permit, RoleGrant, authorize_role, decide, for_controller, for_joiner, for_node_removal,

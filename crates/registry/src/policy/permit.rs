@@ -38,6 +38,11 @@ pub enum Denied {
     /// The principal was revoked.
     #[error("{0} was revoked; an admin can enroll it again")]
     Revoked(String),
+    /// The API token or session is unknown, has expired, or was ended.
+    #[error(
+        "the API token or session is unknown, has expired or was ended; sign in again, or use a new token"
+    )]
+    SignInRequired,
     /// The role does not allow the action.
     #[error("the role {} lacks the permission {}; ask an admin for another role", role.as_str(), action.as_str())]
     WrongRole { role: Role, action: Action },
@@ -64,6 +69,7 @@ pub fn authorize_role<'a>(
     if caller.id().is_empty() {
         return Err(Denied::NoIdentity);
     }
+    super::check_credential(state, caller)?;
     let Some(principal) = state.principals.get(&**caller.id()) else {
         return Err(Denied::Unknown(caller.id().to_string()));
     };

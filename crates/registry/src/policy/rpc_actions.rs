@@ -106,6 +106,18 @@ fn row(rpc: Rpc) -> (Action, &'static str) {
         Rpc::AccessListPrincipals => plain(ReadAccess),
         Rpc::AccessRenewCertificate | Rpc::AccessWhoAmI => plain(KnowSelf),
 
+        Rpc::IdentityListApiTokens | Rpc::IdentityListSessions => plain(ReadAccess),
+        Rpc::IdentityCreateApiToken => (ChangeAccess, "api_token.create"),
+        Rpc::IdentityRevokeApiToken => (ChangeAccess, "principal.revoke"),
+        Rpc::IdentityEndSession => (ChangeAccess, "session.end"),
+        Rpc::IdentityReinstatePerson => (ChangeAccess, "principal.reinstate"),
+        Rpc::IdentitySignOut | Rpc::IdentityCheckSession | Rpc::IdentityCreateSignInLink => plain(KnowSelf),
+        Rpc::IdentityRedeemSignInLink
+        | Rpc::IdentityStartDeviceSignIn
+        | Rpc::IdentityFinishDeviceSignIn
+        | Rpc::IdentityStartBrowserSignIn
+        | Rpc::IdentityFinishBrowserSignIn => (Join, "session.sign_in"),
+
         Rpc::AlertListAlerts => plain(ReadAlert),
         Rpc::AlertAcknowledgeAlert => (ChangeAlert, "alert.acknowledge"),
         Rpc::AlertTestAlert => (ChangeAlert, "alert.test"),

@@ -118,6 +118,13 @@ pub(super) const ROUTES: &[(Rpc, &str)] = &[
     (AccessCreateJoinToken, "POST /v1/join-tokens"),
     (AccessEnroll, "POST /v1/enrollments public"),
 
+    (IdentityListApiTokens, "GET /v1/api-tokens"),
+    (IdentityCreateApiToken, "POST /v1/api-tokens"),
+    (IdentityRevokeApiToken, "POST /v1/api-tokens/{name}/revoke"),
+    (IdentityListSessions, "GET /v1/sessions"),
+    (IdentityEndSession, "DELETE /v1/sessions/{session=session_id}"),
+    (IdentityReinstatePerson, "POST /v1/principals/{principal=principal_id}/reinstate"),
+
     (ClusterGetCluster, "GET /v1/cluster"),
     (ClusterRemoveNode, "DELETE /v1/cluster/nodes/{node=node_id}"),
     (ClusterTransferLeader, "POST /v1/cluster/transfer-leader"),
@@ -143,6 +150,15 @@ pub(super) const INTERNAL: &[Rpc] = &[
     ClusterRenewNode,
     // It renews the certificate that the caller presented. A token must not be exchanged for one that outlives it.
     AccessRenewCertificate,
+    // These start, check and end the caller's own session, and an API token has none. Browsers use `/session`.
+    IdentityCreateSignInLink,
+    IdentityRedeemSignInLink,
+    IdentityStartDeviceSignIn,
+    IdentityFinishDeviceSignIn,
+    IdentityStartBrowserSignIn,
+    IdentityFinishBrowserSignIn,
+    IdentityCheckSession,
+    IdentitySignOut,
     // It measures the overhead of gRPC.
     BenchEmpty,
 ];

@@ -50,6 +50,22 @@ pub(crate) async fn postgres(
     issue(ctx, call, principal, csr, Usage::Postgres { hosts }).await
 }
 
+/// Signs the certificate of a session, and returns it with its hash. It is useless until that session is committed,
+/// which also writes its audit record.
+pub(crate) async fn for_session(
+    ctx: &HandlerContext,
+    call: &AdmittedCall,
+    principal: &str,
+    csr: &str,
+) -> Result<(String, [u8; 32]), Status> {
+    let id = SpiffeId::parse(principal).map_err(|error| status::internal("naming a certificate", &error))?;
+    let signed = ctx.node.authority.issue(csr, &id, Usage::Client);
+    let signed = tokio::time::timeout_at(call.deadline, signed).await;
+    let chain = signed.map_err(|_| status::no_leader())?.map_err(not_signed)?;
+    let hash = leaf(&chain)?.sha256;
+    Ok((chain, hash))
+}
+
 async fn issue(
     ctx: &HandlerContext,
     call: &AdmittedCall,

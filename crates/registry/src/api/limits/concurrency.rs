@@ -71,6 +71,11 @@ impl CallKind {
             | Rpc::ClusterSaveSnapshot
             | Rpc::AuditTailRecords => CallKind::Stream,
             Rpc::AgentJoin | Rpc::ClusterJoinNode | Rpc::AccessEnroll => CallKind::Join,
+            Rpc::IdentityRedeemSignInLink
+            | Rpc::IdentityStartDeviceSignIn
+            | Rpc::IdentityFinishDeviceSignIn
+            | Rpc::IdentityStartBrowserSignIn
+            | Rpc::IdentityFinishBrowserSignIn => CallKind::Join,
             Rpc::AgentRenew | Rpc::ClusterRenewNode => CallKind::Renewal,
             Rpc::AgentSyncReplication | Rpc::AgentGetAdmission => CallKind::Replication,
             Rpc::ResolverBatchResolve
@@ -84,6 +89,8 @@ impl CallKind {
             | Rpc::DatabaseListFindings
             | Rpc::GroupListGroups
             | Rpc::GroupListRegions
+            | Rpc::IdentityListApiTokens
+            | Rpc::IdentityListSessions
             | Rpc::MigrationListRollouts
             | Rpc::OperationListOperations
             | Rpc::SchemaGetSchema

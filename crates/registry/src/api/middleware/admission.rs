@@ -16,9 +16,11 @@ use reeve_domain::policy::Action;
 use reeve_pki::{Peer, network};
 use reeve_proto::Rpc;
 use reeve_proto::error::{self, Reason};
+use reeve_web::{Credential, WebCaller};
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
+use super::authenticate;
 use super::drain;
 use super::unknown_fields;
 use crate::api::context::HandlerContext;
@@ -78,7 +80,11 @@ pub(crate) async fn admission_middleware(
         return unlisted(&ctx, request, next).await;
     };
     let begun = Instant::now();
-    let call = call(rpc, &request);
+    let presented = call(rpc, &request);
+    let call = match presented {
+        Ok((call, credential)) => authenticate::authenticate(&ctx, call, credential).await,
+        Err(denied) => Err(denied.into()),
+    };
     let (response, code) = match admit(&ctx, call).await {
         Ok((call, mut permit)) => {
             request.extensions_mut().insert(call);
@@ -109,6 +115,16 @@ async fn serve(ctx: &HandlerContext, rpc: Rpc, request: Request, next: Next) -> 
         true => Box::pin(unknown_fields::whole(rpc, request)).await?,
         false => request,
     };
+    let admitted = request.extensions().get::<AdmittedCall>();
+    let expiring =
+        admitted.filter(|call| call.caller.is_temporary() && CallKind::of(rpc) == CallKind::Stream);
+    if let Some(caller) = expiring.map(|call| call.caller.clone()) {
+        let run = Box::pin(authenticate::while_valid(ctx, caller, next.run(request)));
+        return Ok(match drain::is_open_ended(rpc) {
+            true => drain::attend(run, &ctx.shutdown).await,
+            false => run.await,
+        });
+    }
     let run = next.run(request);
     Ok(match drain::is_open_ended(rpc) {
         true => drain::attend(run, &ctx.shutdown).await,
@@ -143,20 +159,28 @@ fn holder(caller: &Caller) -> Arc<str> {
 }
 
 /// Collects the call's details, before any check.
-fn call(rpc: Rpc, request: &Request) -> Result<AdmittedCall, Denied> {
-    let peer = request.extensions().get::<Peer>().ok_or(Denied::NoIdentity)?;
-    Ok(AdmittedCall {
+fn call(rpc: Rpc, request: &Request) -> Result<(AdmittedCall, Credential), Denied> {
+    let (caller, credential) = match (
+        request.extensions().get::<Peer>(),
+        request.extensions().get::<WebCaller>(),
+    ) {
+        (_, Some(web)) => (Caller::new(None, None, web.address), web.credential.clone()),
+        (Some(peer), None) => (Caller::of(peer), Credential::None),
+        (None, None) => return Err(Denied::NoIdentity),
+    };
+    let call = AdmittedCall {
         rpc,
-        caller: Caller::of(peer),
+        caller,
         deadline: Instant::now() + call_timeout(rpc, request.headers()),
         trace_id: trace_id(request.headers()),
         is_forwarded: false,
-    })
+    };
+    Ok((call, credential))
 }
 
 async fn admit(
     ctx: &HandlerContext,
-    call: Result<AdmittedCall, Denied>,
+    call: Result<AdmittedCall, Status>,
 ) -> Result<(AdmittedCall, CallPermit), Status> {
     let call = call?;
     let action = call.action();
@@ -176,6 +200,10 @@ async fn admit(
     }
     let permit = ctx.counted(class, ctx.concurrency.admit(kind, call.caller.id()))?;
     ctx.recognise(&call).await?;
+    if call.caller.is_temporary() {
+        let checked = policy::check_limited_token(&ctx.state(), &call.caller, call.rpc);
+        checked.map_err(|why| error::status(Reason::PermissionDenied, why, &[]))?;
+    }
     Ok((call, permit))
 }
 

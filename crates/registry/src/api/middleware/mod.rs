@@ -1,6 +1,7 @@
 //! What runs around a handler: admission, request checks, forwarding to the leader and draining.
 
 pub(super) mod admission;
+pub(super) mod authenticate;
 pub(super) mod drain;
 pub(super) mod forward;
 pub(super) mod unknown_fields;

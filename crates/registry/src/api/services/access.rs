@@ -54,14 +54,11 @@ impl AccessService for AccessHandler {
             let newest = self.ctx.read(&call, ReadConsistency::Linearizable).await?;
             check_new_member(&newest.state, &order).map_err(|refusal| error::refusal(&refusal))?;
         }
+        let command = Command::MintToken(order);
+        super::identity::check_escalation(&call, &command)?;
         let answered = self
             .ctx
-            .propose_or_dry_run(
-                &call,
-                permit,
-                Intent::new(Command::MintToken(order)),
-                wire.validate_only,
-            )
+            .propose_or_dry_run(&call, permit, Intent::new(command), wire.validate_only)
             .await?;
         let Answer::Token(id) = &answered.answer else {
             return Err(status::odd_answer("a join token"));
@@ -108,6 +105,10 @@ impl AccessService for AccessHandler {
         let (call, wire) = self.ctx.admit(request)?;
         parse::csr("csr_pem", &wire.csr_pem)?;
         policy::authorize_role(&self.ctx.state(), &call.caller, call.action())?;
+        if call.caller.is_temporary() {
+            let why = "a session or an API token cannot be renewed; sign in again when it ends";
+            return Err(error::status(error::Reason::PermissionDenied, why, &[]));
+        }
         if !matches!(
             call.caller.spiffe().map(|id| id.kind()),
             Some(Kind::Service(_) | Kind::Person(_))

@@ -12,6 +12,7 @@ pub(super) mod database;
 pub(super) mod encryption;
 pub(super) mod group;
 pub(super) mod health;
+pub(super) mod identity;
 pub(super) mod migration;
 mod opening;
 pub(super) mod operation;

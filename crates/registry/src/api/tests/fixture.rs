@@ -231,6 +231,11 @@ async fn node(folder: &TempDir, key: Arc<dyn KeyProvider>, signer: Credentials) 
         liveness: LivenessTracker::new(consensus.clone()),
         database_stats: DatabaseStatsTracker::new(consensus.clone()),
         usage: Default::default(),
+        sign_ins: Arc::new(crate::sign_in::SignIns::new(
+            Default::default(),
+            &Default::default(),
+            Some("https://reeve.example".to_owned()),
+        )),
         terms: AgeLimits { credential_ms: 0 },
         metrics,
         signer,

@@ -56,6 +56,7 @@ pub(super) async fn serve(
     let listener = listener.with_context(|| format!("web.listen: cannot listen at {listen}"))?;
     let settings = reeve_web::Settings {
         url: url.clone(),
+        offers_sso: config.sso.is_enabled(),
         body: BodyLimits {
             bytes: web.body_bytes,
             timeout: Duration::from_millis(web.request_ms),

@@ -1,0 +1,146 @@
+//! Identifies a caller by its API token or session, and ends its streams when that credential ends.
+
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::http::HeaderMap;
+use axum::response::Response;
+use futures::stream;
+use http_body::Frame;
+use http_body_util::{BodyExt, StreamBody};
+use reeve_domain::identity::{session, token};
+use reeve_domain::values::Name;
+use reeve_domain::{State, digest};
+use reeve_pki::{SpiffeId, network};
+use reeve_web::Credential;
+use tokio::time::Instant;
+use tonic::Status;
+
+use super::admission::AdmittedCall;
+use crate::api::context::HandlerContext;
+use crate::api::limits::rate::LimitClass;
+use crate::controllers;
+use crate::policy::{self, Caller, Denied, SignIn};
+use reeve_consensus::ReadConsistency;
+
+/// An API token is this prefix, its name, '_' and its secret.
+pub(crate) const TOKEN_PREFIX: &str = "rvt_";
+/// Timeout of the read that a node makes when it does not know a secret yet.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often an open stream's credential is checked.
+const CHECK_EVERY: Duration = Duration::from_millis(250);
+
+/// Completes the caller from this node's State, which needs no quorum. Enrolled certificates pass unchanged.
+pub(super) async fn authenticate(
+    ctx: &HandlerContext,
+    mut call: AdmittedCall,
+    credential: Credential,
+) -> Result<AdmittedCall, Status> {
+    let has_secret = credential != Credential::None || call.caller.is_temporary();
+    if !has_secret || call.action() == reeve_domain::policy::Action::Join {
+        return Ok(call);
+    }
+    let mut found = identify(&ctx.state(), &call.caller, &credential);
+    if found.is_none() {
+        // Only failures count against the address, so guessing cannot lock out a valid credential.
+        let address = network(call.caller.address.ip());
+        ctx.counted(LimitClass::Join, ctx.rate_limits.check_address(address))?;
+        // Another node may have created it a moment ago.
+        let mut brief = call.clone();
+        brief.deadline = call.deadline.min(Instant::now() + CATCH_UP_TIMEOUT);
+        let newest = Box::pin(ctx.read(&brief, ReadConsistency::Linearizable)).await?;
+        found = identify(&newest.state, &call.caller, &credential);
+    }
+    call.caller = found.ok_or(Denied::SignInRequired)?;
+    check_not_idle(ctx, &call.caller)?;
+    Ok(call)
+}
+
+/// Finds whose secret this is. A revoked or expired token is found too, so that its refusal can name it.
+fn identify(state: &State, peer: &Caller, credential: &Credential) -> Option<Caller> {
+    let (principal, secret_hash, at) = match credential {
+        Credential::Token(text) => {
+            let (name, _) = text.strip_prefix(TOKEN_PREFIX)?.split_once('_')?;
+            let id = token::principal(state, &Name::parse(name).ok()?);
+            let hash = digest::of_bytes(&[text.as_bytes()]);
+            state
+                .identities
+                .tokens
+                .get(&id)
+                .filter(|known| known.secret_hash == hash)?;
+            (id, Some(hash), None)
+        }
+        Credential::Session(text) => {
+            let hash = digest::of_bytes(&[text.as_bytes()]);
+            let found = session::find(state, session::Kind::Browser, &hash, controllers::now(state))?;
+            (found.principal.clone(), Some(hash), found.signed_in)
+        }
+        Credential::None => {
+            let found = peer.session(state)?;
+            (found.principal.clone(), None, found.signed_in)
+        }
+    };
+    let person = state.identities.people.get(&principal);
+    let caller = match secret_hash {
+        Some(_) => Caller::new(Some(SpiffeId::parse(&principal).ok()?), None, peer.address),
+        None => peer.clone(),
+    };
+    Some(caller.with_sign_in(SignIn {
+        secret_hash,
+        groups: person.map(|person| person.groups.clone()).unwrap_or_default(),
+        at,
+    }))
+}
+
+fn check_not_idle(ctx: &HandlerContext, caller: &Caller) -> Result<(), Denied> {
+    let state = ctx.state();
+    match caller.session(&state) {
+        Some(session) if ctx.node.sign_ins.is_idle(session, controllers::now(&state)) => {
+            Err(Denied::SignInRequired)
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Runs a call that stays open until its token or session ends. Handlers check only when they have something to send, and
+/// an expiry causes no event.
+pub(super) async fn while_valid(
+    ctx: &HandlerContext,
+    caller: Caller,
+    run: impl Future<Output = Response>,
+) -> Response {
+    let mut ended = Box::pin(ended(ctx.clone(), caller));
+    let response = tokio::select! {
+        biased;
+        response = run => response,
+        status = &mut ended => return status.into_http(),
+    };
+    // An error has only headers.
+    if response.headers().contains_key("grpc-status") {
+        return response;
+    }
+    response.map(|body| {
+        let frames = stream::unfold(Some((body, ended)), |open| async move {
+            let (mut body, mut ended) = open?;
+            let status = tokio::select! {
+                biased;
+                status = &mut ended => status,
+                frame = body.frame() => return Some((frame?, Some((body, ended)))),
+            };
+            let mut trailers = HeaderMap::new();
+            status.add_header(&mut trailers).ok()?;
+            Some((Ok(Frame::trailers(trailers)), None))
+        });
+        Body::new(StreamBody::new(futures::StreamExt::fuse(frames)))
+    })
+}
+
+async fn ended(ctx: HandlerContext, caller: Caller) -> Status {
+    loop {
+        tokio::time::sleep(CHECK_EVERY).await;
+        let checked = policy::check_credential(&ctx.state(), &caller);
+        if let Err(denied) = checked.and_then(|()| check_not_idle(&ctx, &caller)) {
+            return denied.into();
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! IdentityService: API tokens, sessions and single sign-on.
+
+mod sessions;
+mod sign_in;
+mod tokens;
+
+use std::time::Duration;
+
+use reeve_domain::Command;
+use reeve_domain::digest::{self, Hash};
+use reeve_domain::identity;
+use reeve_proto::convert::BadField;
+use reeve_proto::error::{self, Reason};
+use reeve_proto::v1;
+use reeve_proto::v1::identity_service_server::IdentityService;
+use tonic::{Request, Response, Status};
+use zeroize::Zeroizing;
+
+use crate::api::context::{HandlerContext, ProposalOutcome};
+use crate::api::middleware::admission::AdmittedCall;
+use crate::api::request::parse;
+use crate::api::status;
+use crate::policy::{self, Intent};
+
+pub(crate) struct IdentityHandler {
+    pub ctx: HandlerContext,
+}
+
+macro_rules! service {
+    ($($method:ident($request:ident) -> $response:ident = $handler:path;)*) => {
+        #[tonic::async_trait]
+        impl IdentityService for IdentityHandler {
+            $(async fn $method(&self, request: Request<v1::$request>) -> Result<Response<v1::$response>, Status> {
+                let (call, wire) = self.ctx.admit(request)?;
+                $handler(&self.ctx, &call, wire).await.map(Response::new)
+            })*
+        }
+    };
+}
+
+service! {
+    create_api_token(CreateApiTokenRequest) -> CreateApiTokenResponse = tokens::create;
+    list_api_tokens(ListApiTokensRequest) -> ListApiTokensResponse = tokens::list;
+    revoke_api_token(RevokeApiTokenRequest) -> RevokeApiTokenResponse = tokens::revoke;
+    list_sessions(ListSessionsRequest) -> ListSessionsResponse = sessions::list;
+    end_session(EndSessionRequest) -> EndSessionResponse = sessions::end;
+    reinstate_person(ReinstatePersonRequest) -> ReinstatePersonResponse = sessions::reinstate;
+    sign_out(SignOutRequest) -> SignOutResponse = sessions::sign_out;
+    check_session(CheckSessionRequest) -> CheckSessionResponse = sessions::check;
+    create_sign_in_link(CreateSignInLinkRequest) -> CreateSignInLinkResponse = sign_in::create_link;
+    redeem_sign_in_link(RedeemSignInLinkRequest) -> RedeemSignInLinkResponse = sign_in::redeem_link;
+    start_device_sign_in(StartDeviceSignInRequest) -> StartDeviceSignInResponse = sign_in::start_device;
+    finish_device_sign_in(FinishDeviceSignInRequest) -> FinishDeviceSignInResponse = sign_in::finish_device;
+    start_browser_sign_in(StartBrowserSignInRequest) -> StartBrowserSignInResponse = sign_in::start_browser;
+    finish_browser_sign_in(FinishBrowserSignInRequest) -> FinishBrowserSignInResponse = sign_in::finish_browser;
+}
+
+/// Refuses a command that would give the holder of a token or a session lasting access.
+pub(crate) fn check_escalation(call: &AdmittedCall, command: &Command) -> Result<(), Status> {
+    policy::check_escalation(&call.caller, command)
+        .map_err(|why| error::status(Reason::PermissionDenied, why, &[]))
+}
+
+/// Authorizes and proposes a command that has no request id.
+async fn propose(
+    ctx: &HandlerContext,
+    call: &AdmittedCall,
+    command: identity::Command,
+    validate_only: bool,
+) -> Result<ProposalOutcome, Status> {
+    let command = Command::Identity(command);
+    let permit = policy::decide(&ctx.state(), &call.caller, call.action(), None)?;
+    check_escalation(call, &command)?;
+    ctx.propose_or_dry_run(call, permit, Intent::new(command), validate_only)
+        .await
+}
+
+/// 256 random bits after a prefix, and the hash of the whole text.
+fn new_secret(ctx: &HandlerContext, prefix: &str) -> Result<(Zeroizing<String>, Hash), Status> {
+    let random = ctx.node.authority.new_password();
+    let random = random.map_err(|error| status::internal("creating a secret", &error))?;
+    let secret = Zeroizing::new(format!("{prefix}{}", random.as_str()));
+    let hash = digest::of_bytes(&[secret.as_bytes()]);
+    Ok((secret, hash))
+}
+
+/// A dry run's secret is not stored and cannot be used, so none is returned.
+fn shown(secret: &str, validate_only: bool) -> String {
+    match validate_only {
+        true => String::new(),
+        false => secret.to_owned(),
+    }
+}
+
+/// The state machine checks the range: a lifetime is never shortened silently.
+fn ttl_ms(wire: Option<&prost_types::Duration>, default_ms: u64) -> Result<u64, BadField> {
+    let ttl = parse::length("ttl", wire, Duration::from_millis(default_ms), Duration::MAX)?;
+    Ok(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX))
+}

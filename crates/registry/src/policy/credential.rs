@@ -1,0 +1,92 @@
+//! Checks the credentials that expire, and what their holders may not do with them.
+
+use reeve_domain::access::MintToken;
+use reeve_domain::identity::{self, session, token};
+use reeve_domain::policy::{Action, Role, Scope};
+use reeve_domain::{Command, State};
+use reeve_pki::{Kind, SpiffeId};
+use reeve_proto::Rpc;
+
+use crate::controllers;
+use crate::policy::{Caller, Denied};
+
+/// Refuses a caller whose API token or session has expired or was ended. Admission checks the idle limit.
+pub fn check_credential(state: &State, caller: &Caller) -> Result<(), Denied> {
+    if !caller.is_temporary() {
+        return Ok(());
+    }
+    let is_valid = match caller.spiffe().map(SpiffeId::kind) {
+        Some(Kind::Token(_)) => token::active(state, caller.id(), controllers::now(state))
+            .is_some_and(|token| Some(token.secret_hash) == caller.secret_hash()),
+        _ => caller.session(state).is_some(),
+    };
+    is_valid.then_some(()).ok_or(Denied::SignInRequired)
+}
+
+/// Keeps a stolen token or session from becoming permanent access. Returns why the caller may not propose the command.
+pub fn check_escalation(caller: &Caller, command: &Command) -> Result<(), &'static str> {
+    let kind = caller.spiffe().map(SpiffeId::kind);
+    let refusal = match command {
+        Command::MintToken(MintToken { role, .. })
+            if caller.is_temporary() && !matches!(role, Role::Agent | Role::Service) =>
+        {
+            "a session or an API token cannot invite people or nodes; use an enrolled admin's certificate"
+        }
+        Command::Identity(identity::Command::CreateToken(_)) if matches!(kind, Some(Kind::Token(_))) => {
+            "an API token cannot create API tokens; ask an admin"
+        }
+        Command::Identity(identity::Command::CreateToken(order))
+            if caller.is_temporary() && order.role == Role::Admin =>
+        {
+            "a session cannot create an admin token; use an enrolled admin's certificate"
+        }
+        Command::Identity(identity::Command::CreateLink(_))
+            if caller.secret_hash().is_some() || !matches!(kind, Some(Kind::Person(_) | Kind::Sso(_))) =>
+        {
+            "only a person with a certificate can create a sign-in link; run `reeve console`"
+        }
+        _ => return Ok(()),
+    };
+    Err(refusal)
+}
+
+/// Keeps an API token that is limited to tenants from every call that may show or change more. A new read is refused
+/// until it is listed here. Returns why the call is refused.
+pub fn check_limited_token(state: &State, caller: &Caller, rpc: Rpc) -> Result<(), &'static str> {
+    let principal = caller
+        .secret_hash()
+        .and_then(|_| state.principals.get(&**caller.id()));
+    if principal.is_none_or(|principal| principal.scope == Scope::Fleet) {
+        return Ok(());
+    }
+    let action = super::action(rpc);
+    let is_allowed = match action {
+        Action::KnowSelf | Action::ResolveTenant | Action::ReadCredential => true,
+        // Its permit names the tenant.
+        _ if super::is_change(action) => action.is_scoped(),
+        _ => matches!(
+            rpc,
+            Rpc::TenantGetTenant
+                | Rpc::TenantListTenants
+                | Rpc::BackupListBackups
+                | Rpc::DatabaseGetHealth
+                | Rpc::OperationGetOperation
+                | Rpc::OperationWaitOperation
+                | Rpc::OperationWatchOperation
+        ),
+    };
+    let why = "this API token is limited to tenants, and the call is about more than those; use a token without that limit";
+    is_allowed.then_some(()).ok_or(why)
+}
+
+impl Caller {
+    /// The open session that this caller presented, as a cookie or as a certificate.
+    pub fn session<'a>(&self, state: &'a State) -> Option<&'a session::Session> {
+        let (kind, hash) = match self.secret_hash() {
+            Some(hash) => (session::Kind::Browser, hash),
+            None => (session::Kind::Certificate, self.certificate?),
+        };
+        let found = session::find(state, kind, &hash, controllers::now(state));
+        found.filter(|session| session.principal == **self.id())
+    }
+}

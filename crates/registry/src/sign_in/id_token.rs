@@ -1,0 +1,120 @@
+//! Verifies an ID token as OpenID Connect Core section 3.1.3.7 requires, and reads the person's groups.
+
+use jsonwebtoken::errors::ErrorKind;
+use jsonwebtoken::jwk::{Jwk, PublicKeyUse};
+use jsonwebtoken::{AlgorithmFamily, DecodingKey, Validation, decode, decode_header};
+use reeve_proto::convert;
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::Error;
+use crate::config::Sso;
+
+/// How far the provider's clock may differ.
+const LEEWAY_S: u64 = 60;
+const GROUPS_MAX: usize = 500;
+const GROUP_BYTES_MAX: usize = 256;
+
+/// Returns the claims. `keys` is the provider's JWKS document, and `nonce` the one that the flow sent.
+pub(super) fn verify(token: &str, keys: &Value, sso: &Sso, nonce: Option<&str>) -> Result<Value, Error> {
+    let header = decode_header(token).map_err(|_| invalid("is malformed"))?;
+    if header.alg.family() == AlgorithmFamily::Hmac {
+        return Err(invalid("is not signed with a public-key algorithm"));
+    }
+    let mut validation = Validation::new(header.alg);
+    validation.set_required_spec_claims(&["exp", "iss", "aud", "sub"]);
+    validation.set_issuer(&[&sso.issuer]);
+    validation.set_audience(&[&sso.client_id]);
+    validation.validate_nbf = true;
+    validation.leeway = LEEWAY_S;
+
+    // RFC 7517 has unknown kinds of keys skipped.
+    let listed = keys["keys"].as_array().into_iter().flatten();
+    let mut candidates = listed
+        .filter_map(|key| Jwk::deserialize(key).ok())
+        .filter(|key| matches!(key.common.public_key_use, None | Some(PublicKeyUse::Signature)))
+        .filter(|key| header.kid.is_none() || key.common.key_id == header.kid);
+    let key = candidates.find_map(|key| DecodingKey::from_jwk(&key).ok());
+    let key = key.ok_or_else(|| invalid("is signed with a key that the provider does not publish"))?;
+    let decoded = decode::<Value>(token, &key, &validation).map_err(|error| {
+        invalid(match error.kind() {
+            ErrorKind::InvalidIssuer => "names another issuer",
+            ErrorKind::InvalidAudience => "is for another audience",
+            ErrorKind::ExpiredSignature => "has expired",
+            ErrorKind::ImmatureSignature => "is not valid yet",
+            ErrorKind::MissingRequiredClaim(_) => "lacks one of the claims exp, iss, aud and sub",
+            _ => "has an invalid signature",
+        })
+    })?;
+    let claims = decoded.claims;
+    let is_shared = claims["aud"].as_array().is_some_and(|all| all.len() > 1);
+    if (is_shared || !claims["azp"].is_null()) && claims["azp"].as_str() != Some(sso.client_id.as_str()) {
+        return Err(invalid("was issued to another client"));
+    }
+    if nonce.is_some() && claims["nonce"].as_str() != nonce {
+        return Err(invalid("belongs to another sign-in"));
+    }
+    match claims["sub"].as_str() {
+        None | Some("") => Err(invalid("names no subject")),
+        Some(_) => Ok(claims),
+    }
+}
+
+/// A claim by its name, or else by its dotted path.
+pub(super) fn claim<'a>(claims: &'a Value, name: &str) -> Option<&'a Value> {
+    let nested = || name.split('.').try_fold(claims, |value, key| value.get(key));
+    claims.get(name).or_else(nested)
+}
+
+/// The groups in a claim, sorted. None is skipped, because a policy may forbid something to that group.
+pub(super) fn groups(claim: &Value) -> Result<Vec<String>, Error> {
+    let listed = claim
+        .as_array()
+        .map_or(std::slice::from_ref(claim), Vec::as_slice);
+    let name = |group: &Value| {
+        let name = group
+            .as_str()
+            .filter(|name| convert::line("group", name, GROUP_BYTES_MAX).is_ok());
+        name.map(str::to_owned)
+    };
+    let groups: Option<Vec<String>> = listed.iter().map(name).collect();
+    let mut groups = groups
+        .filter(|groups| groups.len() <= GROUPS_MAX)
+        .ok_or_else(|| {
+            Error::Refused(format!(
+                "the groups claim must list at most {GROUPS_MAX} names of at most {GROUP_BYTES_MAX} bytes"
+            ))
+        })?;
+    groups.sort();
+    groups.dedup();
+    Ok(groups)
+}
+
+fn invalid(why: &str) -> Error {
+    Error::Refused(format!("the ID token {why}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn groups_are_found_by_name_or_path_and_none_is_skipped() {
+        let claims = json!({
+            "https://id.example/groups": "dba",
+            "realm": {"roles": ["b", "a", "b"]},
+            "mixed": ["a", 1],
+            "odd": ["a\n"],
+            "many": vec!["a"; GROUPS_MAX + 1],
+        });
+        let read = |name: &str| claim(&claims, name).map(|found| groups(found).ok().map(|all| all.join(" ")));
+        assert_eq!(read("https://id.example/groups"), Some(Some("dba".to_owned())));
+        assert_eq!(read("realm.roles"), Some(Some("a b".to_owned())));
+        assert_eq!(read("realm.groups"), None);
+        for refused in ["mixed", "odd", "many", "realm"] {
+            assert_eq!(read(refused), Some(None), "{refused}");
+        }
+    }
+}

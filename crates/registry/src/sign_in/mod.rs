@@ -1,0 +1,64 @@
+//! What a node needs to sign people in: its settings, the identity provider, and when it last saw each session in use.
+
+mod id_token;
+pub mod provider;
+
+use std::collections::HashMap;
+
+use parking_lot::Mutex;
+use reeve_domain::identity::session::{self, Limits, Session};
+use reeve_domain::ids::SessionId;
+use reeve_domain::{Stamp, State};
+
+use crate::config::{Access, Sso};
+
+/// Shared by all handlers of one node.
+pub struct SignIns {
+    pub sso: Sso,
+    pub limits: Limits,
+    /// Where browsers reach this node, without a trailing slash. None if it has no web listener.
+    pub web_url: Option<String>,
+    /// The log records a session's use only now and then, and not at all without a quorum.
+    last_used: Mutex<HashMap<SessionId, Stamp>>,
+}
+
+/// Why single sign-on did not succeed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// The provider cannot be reached, or does not work as configured.
+    #[error("{0}")]
+    Unavailable(String),
+    /// The provider did not confirm the person, or its confirmation is not acceptable.
+    #[error("{0}")]
+    Refused(String),
+}
+
+impl SignIns {
+    pub fn new(sso: Sso, access: &Access, web_url: Option<String>) -> SignIns {
+        SignIns {
+            sso,
+            limits: Limits {
+                idle_ms: access.session_idle_ms,
+                lifetime_ms: access.session_lifetime_ms,
+            },
+            web_url: web_url.map(|url| url.trim_end_matches('/').to_owned()),
+            last_used: Mutex::default(),
+        }
+    }
+
+    /// Whether a session has reached its idle limit.
+    pub fn is_idle(&self, session: &Session, now: Stamp) -> bool {
+        let id = session::id_of(&session.secret_hash);
+        let seen = self.last_used.lock().get(&id).copied();
+        session.is_idle(seen.unwrap_or_default(), now)
+    }
+
+    /// Notes that a session is in use, and returns when this node last saw that.
+    pub fn note_use(&self, state: &State, id: SessionId, now: Stamp) -> Option<Stamp> {
+        let mut last_used = self.last_used.lock();
+        if !last_used.contains_key(&id) {
+            last_used.retain(|known, _| state.identities.sessions.contains_key(known));
+        }
+        last_used.insert(id, now)
+    }
+}

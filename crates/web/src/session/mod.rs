@@ -1,0 +1,239 @@
+//! Browser sessions: the cookie, the check against cross-site requests, and the routes that sign in and out.
+//!
+//! ```text
+//! GET  /session/link?code=…  a link from `reeve console` ─► cookie ─► /
+//! GET  /session/sso          ─► the identity provider ─► GET /session/callback ─► cookie ─► /
+//! POST /session/sign-out     ─► /sign-in
+//! ```
+//! The registry verifies every secret. The console draws the page at [`SIGN_IN_PAGE`], where each failure leads.
+
+mod cookie;
+mod cross_site;
+mod routes;
+
+use std::net::SocketAddr;
+
+use axum::Router;
+use axum::extract::{ConnectInfo, FromRef, FromRequestParts};
+use axum::response::{IntoResponse, Redirect, Response};
+use axum::routing::{get, post};
+use http::request::Parts;
+use http::{HeaderMap, Method, StatusCode};
+use reeve_proto::error::{self, Reason};
+use reeve_proto::v1;
+use reeve_proto::v1::identity_service_client::IdentityServiceClient;
+use tonic::Status;
+
+use self::cookie::Cookie;
+use crate::gateway::{Credential, Gateway, GatewayChannel, WebCaller};
+
+/// The console's page for people who are not signed in. Its query may hold a [`Notice`].
+pub const SIGN_IN_PAGE: &str = "/sign-in";
+/// Starts single sign-on. Link to it: the content security policy stops a form that leads to another site.
+pub const SSO_PATH: &str = "/session/sso";
+/// Where the identity provider sends the browser back to.
+pub const CALLBACK_PATH: &str = "/session/callback";
+/// Opens a sign-in link, whose secret is the parameter `code`.
+pub const LINK_PATH: &str = "/session/link";
+/// Ends the session, on POST.
+pub const SIGN_OUT_PATH: &str = "/session/sign-out";
+
+/// What the session routes and the [`SignedIn`] extractor need. Cheap to clone.
+#[derive(Clone)]
+pub struct Sessions {
+    gateway: Gateway,
+    /// The scheme, host and port at which browsers reach the listener.
+    origin: String,
+    offers_sso: bool,
+}
+
+impl Sessions {
+    /// `url` is where browsers reach the listener, such as `https://reeve.example:7403`.
+    pub fn new(gateway: Gateway, url: &str, offers_sso: bool) -> Sessions {
+        let origin = url::Url::parse(url).map(|url| url.origin().ascii_serialization());
+        Sessions {
+            gateway,
+            origin: origin.unwrap_or_else(|_| url.to_owned()),
+            offers_sso,
+        }
+    }
+
+    /// Whether the sign-in page should link to [`SSO_PATH`].
+    pub fn offers_sso(&self) -> bool {
+        self.offers_sso
+    }
+
+    /// The session that a request presents, not yet verified. A request from another site is refused.
+    pub fn credential(&self, method: &Method, headers: &HeaderMap) -> Result<Credential, Rejection> {
+        if !cross_site::is_allowed(method, headers, &self.origin) {
+            return Err(Rejection::CrossSite);
+        }
+        let secret = self.cookie(cookie::SESSION).read(headers);
+        Ok(secret.map_or(Credential::None, Credential::Session))
+    }
+
+    fn cookie(&self, kind: cookie::Kind) -> Cookie {
+        Cookie::new(kind, !self.origin.starts_with("http://"))
+    }
+
+    fn client(&self, credential: Credential, address: SocketAddr) -> IdentityServiceClient<GatewayChannel> {
+        IdentityServiceClient::new(self.gateway.channel(WebCaller { credential, address }))
+    }
+}
+
+/// The routes below `/session`. Requests must carry `ConnectInfo<SocketAddr>`.
+pub fn router(sessions: Sessions) -> Router {
+    Router::new()
+        .route(LINK_PATH, get(routes::open_link))
+        .route(SSO_PATH, get(routes::start_sso))
+        .route(CALLBACK_PATH, get(routes::finish_sso))
+        .route(SIGN_OUT_PATH, post(routes::sign_out))
+        .with_state(sessions)
+}
+
+/// Extracts the person behind a request, after the cross-site check. The router's state must provide [`Sessions`].
+///
+/// A page load or a POST postpones the idle limit. A script's GET does not, so an unattended page does not keep its
+/// session alive.
+#[derive(Clone, Debug)]
+pub struct SignedIn {
+    /// For `Gateway::channel`. The registry checks the session again on every call.
+    pub caller: WebCaller,
+    /// Who is signed in, with which role, and until when.
+    pub session: v1::Session,
+}
+
+impl<S> FromRequestParts<S> for SignedIn
+where
+    Sessions: FromRef<S>,
+    S: Send + Sync,
+{
+    type Rejection = Rejection;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<SignedIn, Rejection> {
+        let sessions = Sessions::from_ref(state);
+        let credential = sessions.credential(&parts.method, &parts.headers)?;
+        let is_page_load = cross_site::is_page_load(&parts.headers);
+        let refuse = |notice: Option<Notice>| match is_page_load {
+            true => Rejection::SignIn(notice),
+            false => Rejection::Script(notice),
+        };
+        let address = parts.extensions.get::<ConnectInfo<SocketAddr>>();
+        let address = address.map(|address| address.0);
+        let Some(address) = address.filter(|_| credential != Credential::None) else {
+            return Err(refuse(None));
+        };
+        let request = v1::CheckSessionRequest {
+            active: is_page_load || parts.method != Method::GET,
+        };
+        let mut client = sessions.client(credential.clone(), address);
+        let checked = client.check_session(request).await;
+        let checked = checked.map_err(|status| refuse(Some(Notice::of(&status, Notice::Ended))))?;
+        Ok(SignedIn {
+            caller: WebCaller { credential, address },
+            session: checked.into_inner().session.ok_or_else(|| refuse(None))?,
+        })
+    }
+}
+
+/// Why a request is not served.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Rejection {
+    /// Another site made the browser send it: 403.
+    CrossSite,
+    /// A page load without a valid session, which is redirected to the sign-in page.
+    SignIn(Option<Notice>),
+    /// A script's request without a valid session: 401, or 503 if the session could not be checked.
+    Script(Option<Notice>),
+}
+
+impl IntoResponse for Rejection {
+    fn into_response(self) -> Response {
+        match self {
+            Rejection::CrossSite => {
+                (StatusCode::FORBIDDEN, "Requests from other sites are refused.\n").into_response()
+            }
+            Rejection::SignIn(None) => Redirect::to(SIGN_IN_PAGE).into_response(),
+            Rejection::SignIn(Some(notice)) => Redirect::to(&notice.page()).into_response(),
+            Rejection::Script(Some(Notice::Unavailable | Notice::RateLimited)) => {
+                (StatusCode::SERVICE_UNAVAILABLE, "Try again shortly.\n").into_response()
+            }
+            Rejection::Script(_) => (StatusCode::UNAUTHORIZED, "Sign in again.\n").into_response(),
+        }
+    }
+}
+
+/// Why a person is on the sign-in page. It travels as the query parameter `notice`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Notice {
+    /// The session has expired or was ended.
+    Ended,
+    SignedOut,
+    /// The cookie is gone, but the registry did not confirm the end of the session.
+    SignOutUnconfirmed,
+    /// The link was used already, or has expired.
+    BadLink,
+    /// Single sign-on did not succeed, or none of the person's groups has a role.
+    SsoFailed,
+    /// The identity provider cannot be reached.
+    SsoUnavailable,
+    /// Too many attempts came from this address.
+    RateLimited,
+    /// The registry has no quorum, which a sign-in needs.
+    Unavailable,
+}
+
+impl Notice {
+    pub const ALL: [Notice; 8] = [
+        Notice::Ended,
+        Notice::SignedOut,
+        Notice::SignOutUnconfirmed,
+        Notice::BadLink,
+        Notice::SsoFailed,
+        Notice::SsoUnavailable,
+        Notice::RateLimited,
+        Notice::Unavailable,
+    ];
+
+    /// The value of the query parameter.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Notice::Ended => "ended",
+            Notice::SignedOut => "signed-out",
+            Notice::SignOutUnconfirmed => "sign-out-unconfirmed",
+            Notice::BadLink => "bad-link",
+            Notice::SsoFailed => "sso-failed",
+            Notice::SsoUnavailable => "sso-unavailable",
+            Notice::RateLimited => "rate-limited",
+            Notice::Unavailable => "unavailable",
+        }
+    }
+
+    /// Reads the notice from the sign-in page's query string.
+    pub fn from_query(query: Option<&str>) -> Option<Notice> {
+        let given = parameter(query, "notice");
+        Notice::ALL.into_iter().find(|notice| notice.as_str() == given)
+    }
+
+    /// The path of the sign-in page with this notice.
+    pub fn page(self) -> String {
+        format!("{SIGN_IN_PAGE}?notice={}", self.as_str())
+    }
+
+    /// `refused` applies if the registry checked the secret and did not accept it.
+    fn of(status: &Status, refused: Notice) -> Notice {
+        match error::info(status).reason {
+            Reason::RateLimited => Notice::RateLimited,
+            Reason::SsoUnavailable => Notice::SsoUnavailable,
+            _ if status.code() == tonic::Code::Unavailable => Notice::Unavailable,
+            _ => refused,
+        }
+    }
+}
+
+/// The first value of a query parameter; empty if there is none.
+fn parameter(query: Option<&str>, name: &str) -> String {
+    let mut pairs = url::form_urlencoded::parse(query.unwrap_or_default().as_bytes());
+    let found = pairs.find(|(key, _)| key == name);
+    found.map(|(_, value)| value.into_owned()).unwrap_or_default()
+}

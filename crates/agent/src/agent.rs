@@ -154,6 +154,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         replicator.status(),
     );
 
+    crate::logins::start(executor.clone(), api.clone());
     let usage = crate::usage::start(executor.clone(), api.clone(), config.health.min_free_disk_mb);
     let http = http::serve(
         config.http.listen,

@@ -23,6 +23,7 @@ pub mod http;
 pub mod identity;
 pub mod isolation_loop;
 pub mod link;
+pub mod logins;
 mod mutant;
 mod panics;
 pub mod pitr;

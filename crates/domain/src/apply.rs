@@ -256,6 +256,7 @@ fn dispatch(state: &mut State, at: Stamp, entry: &Entry) -> Result<(Change, Answ
         Command::Backup(command) => command.apply(state, at, actor),
         Command::Migration(order) => migration::apply(state, at, actor, order),
         Command::Usage(order) => order.apply(state, at),
+        Command::Login(order) => order.apply(state, at, actor),
         Command::ReportStep(report) => operation::report(state, at, report).map(plain),
         Command::TimeoutStep(order) => operation::timeout(state, at, order).map(plain),
         Command::CancelOperation(order) => operation::cancel(state, at, order).map(plain),
@@ -468,6 +469,7 @@ fn action_of(command: &Command) -> (String, String) {
         Command::Backup(command) => command.summary(),
         Command::Migration(order) => order.summary(),
         Command::Usage(order) => order.summary(),
+        Command::Login(order) => order.summary(),
         Command::ReportMember(order) => (
             "member.report",
             if order.facts.postgres_up { "up" } else { "down" }.to_owned(),

@@ -102,6 +102,7 @@ pub enum Command {
     SetGroupPolicy(crate::group::policy::SetPolicy),
     Usage(crate::usage::Order),
     Identity(crate::identity::Command),
+    Login(crate::login::Order),
     /// What a later release might bring: a command that only rehearsals of an upgrade know.
     #[cfg(feature = "mutants")]
     Rehearse(Region),

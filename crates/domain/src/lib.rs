@@ -24,6 +24,7 @@ pub mod health;
 pub mod identity;
 pub mod ids;
 pub mod isolation;
+pub mod login;
 pub mod migration;
 pub mod operation;
 pub mod plan;

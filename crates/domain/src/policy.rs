@@ -65,6 +65,10 @@ pub enum Action {
     PushSchema,
     /// Receiving a dump of a tenant's database.
     ExportTenant,
+    /// Getting a login of one's own that can read a tenant's database.
+    CreateReadOnlyLogin,
+    /// Getting a login of one's own with the privileges of a tenant's application.
+    CreateReadWriteLogin,
     /// Step orders, reports and heartbeats of an agent's own instance.
     ServeAsAgent,
     /// Renewing one's own certificate, asking who one is.
@@ -75,7 +79,7 @@ pub enum Action {
 
 impl Action {
     /// All of them.
-    pub const ALL: [Action; 23] = [
+    pub const ALL: [Action; 25] = [
         Action::ResolveTenant,
         Action::ReadCredential,
         Action::ReadTenant,
@@ -96,6 +100,8 @@ impl Action {
         Action::ReadSchema,
         Action::PushSchema,
         Action::ExportTenant,
+        Action::CreateReadOnlyLogin,
+        Action::CreateReadWriteLogin,
         Action::ServeAsAgent,
         Action::KnowSelf,
         Action::Join,
@@ -124,6 +130,8 @@ impl Action {
             Action::ReadSchema => "schema.read",
             Action::PushSchema => "schema.push",
             Action::ExportTenant => "tenant.export",
+            Action::CreateReadOnlyLogin => "login.read_only",
+            Action::CreateReadWriteLogin => "login.read_write",
             Action::ServeAsAgent => "agent.serve",
             Action::KnowSelf => "self.know",
             Action::Join => "cluster.join",
@@ -142,6 +150,8 @@ impl Action {
                 | Action::DeleteTenant
                 | Action::PushSchema
                 | Action::ExportTenant
+                | Action::CreateReadOnlyLogin
+                | Action::CreateReadWriteLogin
         )
     }
 }
@@ -152,7 +162,10 @@ pub fn allows(role: Role, action: Action) -> bool {
     match role {
         Role::Node => matches!(action, ReadCluster | KnowSelf),
         Role::Agent => matches!(action, ServeAsAgent | ReadCredential | ReadSchema | KnowSelf),
-        Role::Service => matches!(action, ResolveTenant | ReadCredential | KnowSelf),
+        Role::Service => matches!(
+            action,
+            ResolveTenant | ReadCredential | CreateReadOnlyLogin | KnowSelf
+        ),
         Role::Auditor => {
             matches!(
                 action,
@@ -268,6 +281,8 @@ mod tests {
              schema.read: agent operator admin\n\
              schema.push: operator admin\n\
              tenant.export: admin\n\
+             login.read_only: service admin\n\
+             login.read_write: admin\n\
              agent.serve: agent\n\
              self.know: node agent service operator auditor admin\n\
              cluster.join: \n"

@@ -29,8 +29,12 @@ pub fn operation(from: &Operation, waits_for: String) -> v1::Operation {
         Kind::CheckDrift => v1::operation::Kind::CheckDrift,
         Kind::TrialLoad => v1::operation::Kind::TrialLoad,
         Kind::Move => v1::operation::Kind::Move,
+        Kind::Erase => v1::operation::Kind::Erase,
     };
-    let backup = from.backups().first().filter(|_| from.kind != Kind::Expire);
+    let backup = from
+        .backups()
+        .first()
+        .filter(|_| !matches!(from.kind, Kind::Expire | Kind::Erase));
     let data_time = match from.task.as_deref() {
         Some(Task::Backup(take)) => take.data_time,
         Some(Task::Delete(delete)) => delete.take.data_time,

@@ -37,6 +37,17 @@ pub(super) fn input(state: &State, operation: &Operation, goal: Goal) -> Option<
         (Task::Expire(expire), Goal::DeleteBackups) => Input::DeleteBackups(v1::DeleteBackups {
             backups: expire.backups.iter().map(backup_ref).collect(),
         }),
+        (Task::Erase(erase), _) => {
+            let (_, stores) = erase.steps.get(operation.cursor)?;
+            let stores = stores.iter().map(|name| v1::StoreToErase {
+                name: name.to_string(),
+                has_backups: backup::erase::has_backups(state, name),
+            });
+            Input::EraseTenant(v1::EraseTenantData {
+                tenant_ids: erase.ids.iter().map(ToString::to_string).collect(),
+                stores: stores.collect(),
+            })
+        }
         (Task::Export(_), Goal::ExportDatabase) => Input::ExportDatabase(transfer(operation)),
         (Task::Migrate(task), Goal::RunCommand) => Input::RunCommand(v1::RunCommand {
             client: operation.actor.clone(),

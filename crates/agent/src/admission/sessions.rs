@@ -17,7 +17,7 @@ const SESSIONS: &str = "SELECT a.pid, left(r.rolname, 14), host(a.client_addr), 
         CASE WHEN r.rolcanlogin AND a.datname = left(r.rolname, 14) THEN sha256(convert_to(r.rolpassword, 'UTF8')) END \
     FROM pg_stat_activity a LEFT JOIN pg_authid r ON r.oid = a.usesysid LEFT JOIN pg_stat_ssl s ON s.pid = a.pid \
     WHERE a.backend_type = 'client backend' AND a.client_addr IS NOT NULL AND a.usesysid IS NOT NULL \
-      AND (r.oid IS NULL OR r.rolname ~ '^t_[0-9a-f]{12}_(a|b)$') \
+      AND (r.oid IS NULL OR r.rolname ~ '^t_[0-9a-f]{12}_(a|b|r[ow][0-9a-f]{12})$') \
       AND NOT coalesce(a.application_name = $1 AND s.client_dn !~ '/CN=(?!agent )', false)";
 
 /// The process, its tenant, the client's address, and the checksum of the password with which its role can log in now.

@@ -74,8 +74,16 @@ pub(super) async fn stores_of(
 ) -> Result<(v1::StoreAccess, Option<v1::StoreAccess>), Error> {
     TenantId::parse(&backup.tenant_id).map_err(bad_order)?;
     BackupId::parse(&backup.backup_id).map_err(bad_order)?;
+    named_store(api, &backup.store).await
+}
+
+/// A store that an open step of this agent names, and its copy.
+pub(super) async fn named_store(
+    api: &Api,
+    name: &str,
+) -> Result<(v1::StoreAccess, Option<v1::StoreAccess>), Error> {
     let request = v1::GetBackupStoreRequest {
-        store: backup.store.clone(),
+        store: name.to_owned(),
     };
     let response = api.agents().get_backup_store(request).await;
     let response = response.map_err(unavailable)?.into_inner();

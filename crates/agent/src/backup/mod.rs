@@ -13,6 +13,7 @@ mod compare;
 mod contents;
 mod differences;
 pub(crate) mod dump;
+pub(crate) mod erase;
 mod load;
 mod lost_writes;
 mod program;

@@ -31,7 +31,7 @@ pub(super) async fn is_dump_admitted(session: &mut PgConnection, database: &str)
 }
 
 /// Two sessions may do this at once.
-pub(super) fn create_if_missing(role: &str, options: &str) -> String {
+pub(crate) fn create_if_missing(role: &str, options: &str) -> String {
     format!(
         "DO $reeve$ BEGIN IF to_regrole('{role}') IS NULL THEN CREATE ROLE {role} {options}; END IF; \
          EXCEPTION WHEN unique_violation OR duplicate_object THEN NULL; END $reeve$"

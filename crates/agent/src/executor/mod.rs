@@ -303,8 +303,12 @@ impl StepExecutor {
         work.await
     }
 
-    /// Runs read-only `work` while no step runs on the tenant.
-    async fn with_tenant_lock_read_only<T>(&self, tenant: &TenantId, work: impl Future<Output = T>) -> T {
+    /// Runs `work` that cannot mislead an isolation check, while no step runs on the tenant.
+    pub(crate) async fn with_tenant_lock_read_only<T>(
+        &self,
+        tenant: &TenantId,
+        work: impl Future<Output = T>,
+    ) -> T {
         let tenant_lock = self.tenants.lock().entry(tenant.clone()).or_default().clone();
         let _guard = tenant_lock.mutex.lock().await;
         let _looking = ReadOnlyGuard::begin(&tenant_lock);

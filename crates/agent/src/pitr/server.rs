@@ -33,7 +33,7 @@ const OTHER_DATABASES: &str = "SELECT datname::text FROM pg_database WHERE datna
     AND datname <> ALL ($1)";
 /// Tenants' roles, and whether each is a lasting role of one of the tenants `$1`.
 const ROLES: &str = "SELECT rolname::text, left(rolname, 14) = ANY ($1) AND rolname !~ '_new_' FROM pg_roles \
-    WHERE rolname ~ '^t_[0-9a-f]{12}(_(a|b|ddl|mig|new_[0-9a-f]{16}))?$'";
+    WHERE rolname ~ '^t_[0-9a-f]{12}(_(a|b|ddl|mig|read|login|r[ow][0-9a-f]{12}|new_[0-9a-f]{16}))?$'";
 const DATABASES_WITH_DATA: &str = "SELECT datname::text FROM pg_database \
     WHERE datname NOT IN ('postgres', 'template0', 'template1', $1) AND NOT starts_with(datname, $2) ORDER BY 1";
 

@@ -1,6 +1,8 @@
 //! Quotes identifiers and literals. All dynamically built SQL passes through here.
 
 use reeve_domain::TenantId;
+use reeve_domain::ids::LoginId;
+use reeve_domain::login::{self, Access};
 use sqlx::AssertSqlSafe;
 
 /// A role or database of a tenant, or one of the control roles: letters, digits and '_' only.
@@ -16,6 +18,42 @@ impl Ident {
     /// A tenant's role with this suffix: "ddl", "a", "b" or "mig".
     pub fn role(tenant: &TenantId, ending: RoleSuffix) -> Ident {
         Ident(format!("{tenant}_{}", ending.as_str()))
+    }
+
+    /// The role whose members can read the tenant's database.
+    pub fn reader(tenant: &TenantId) -> Ident {
+        Ident(format!("{tenant}_read"))
+    }
+
+    /// The role whose members `pg_hba.conf` admits to the tenant's database. It has no privileges.
+    pub fn admitted(tenant: &TenantId) -> Ident {
+        Ident(format!("{tenant}_login"))
+    }
+
+    /// The role of a personal login.
+    pub fn login(tenant: &TenantId, access: Access, id: &LoginId) -> Ident {
+        Ident(login::role(tenant, access, id))
+    }
+
+    /// Reads the name of a personal login's role.
+    pub fn parse_login(name: &str) -> Option<(Ident, TenantId, Access)> {
+        let (tenant, suffix) = name.rsplit_once('_')?;
+        let (access, digits) = match suffix.split_at_checked(2)? {
+            ("ro", digits) => (Access::ReadOnly, digits),
+            ("rw", digits) => (Access::ReadWrite, digits),
+            _ => return None,
+        };
+        let (tenant, id) = (
+            TenantId::parse(tenant).ok()?,
+            LoginId::parse(&format!("l_{digits}")).ok()?,
+        );
+        Some((Ident::login(&tenant, access, &id), tenant, access))
+    }
+
+    /// Whether a name is that of a role which exists only for personal logins, of any tenant.
+    pub fn is_for_logins(name: &str) -> bool {
+        let tenant = name.strip_suffix("_read").or_else(|| name.strip_suffix("_login"));
+        tenant.is_some_and(|tenant| TenantId::parse(tenant).is_ok()) || Ident::parse_login(name).is_some()
     }
 
     /// The bare name, for parameters and connections.
@@ -75,6 +113,24 @@ pub(crate) fn tenants_own(sql: String) -> AssertSqlSafe<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_roles_of_personal_logins_are_recognised() {
+        for (name, is_for_logins) in [
+            ("t_000000000001_read", true),
+            ("t_000000000001_login", true),
+            ("t_000000000001_ro0123456789ab", true),
+            ("t_000000000001_rw0123456789ab", true),
+            ("t_000000000001_rx0123456789ab", false),
+            ("t_000000000001_ro0123", false),
+            ("t_000000000001_a", false),
+            ("last_login", false),
+            ("x_ro0123456789ab", false),
+            ("read", false),
+        ] {
+            assert_eq!(Ident::is_for_logins(name), is_for_logins, "{name}");
+        }
+    }
 
     #[test]
     fn names_come_from_ids_alone_and_texts_cannot_end_their_literal() {

@@ -7,6 +7,7 @@
 
 pub mod config;
 mod error;
+pub(crate) mod expiring;
 pub mod hba;
 pub(crate) mod heartbeats;
 pub mod identifiers;

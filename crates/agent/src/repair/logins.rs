@@ -7,9 +7,10 @@ use crate::credentials::Login;
 use crate::postgres::identifiers::{Ident, RoleSuffix, literal, quoted};
 use crate::postgres::{Error, Instance, Statement, verifier};
 
-/// Roles of a tenant's that may log in, or have a password. `$1`: the tenant.
+/// Roles of a tenant's that may log in, or have a password, except personal logins that expire. `$1`: the tenant.
 const OPEN: &str = "SELECT rolname::text, rolcanlogin FROM pg_authid \
-    WHERE left(rolname, 14) = $1 AND (rolcanlogin OR rolpassword IS NOT NULL)";
+    WHERE left(rolname, 14) = $1 AND (rolcanlogin OR rolpassword IS NOT NULL) \
+    AND NOT (rolname ~ '_r[ow][0-9a-f]{12}$' AND coalesce(isfinite(rolvaliduntil), false))";
 
 /// Takes the login from each role of the tenant's that has one and should have none. The two logins of services are
 /// let be while the tenant's doors are open: to shut a hospital out is for a person to say. A password that lets nobody in

@@ -43,7 +43,7 @@ const STICKING: &str = "SELECT r.rolname::text, d.datname::text FROM pg_db_role_
 const END: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_stat_activity a LEFT JOIN pg_stat_ssl s ON s.pid = a.pid \
     WHERE a.backend_type IN ('client backend', 'walsender') AND coalesce(a.usename::text, '') <> ALL ($2) \
     AND (left(a.usename, 14) = $1 OR a.datname = $1) AND (a.datname IS DISTINCT FROM $1 \
-        OR coalesce(substring(a.usename::text from '^(t_[0-9a-f]{12})(?:_(?:a|b|ddl|mig))?$'), '') <> $1 \
+        OR coalesce(substring(a.usename::text from '^(t_[0-9a-f]{12})(?:_(?:a|b|ddl|mig|r[ow][0-9a-f]{12}))?$'), '') <> $1 \
         OR (a.client_addr IS NOT NULL AND (NOT s.ssl OR NOT a.client_addr <<= ANY ($3::text[]::inet[]))))";
 /// Sessions of no tenant's roles that are found whatever database they are in, in the canary's, without TLS, or streaming.
 /// `$1`: roles that may be anywhere.
@@ -51,7 +51,7 @@ const END_STRANGERS: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_stat_act
     LEFT JOIN pg_stat_ssl s ON s.pid = a.pid \
     WHERE a.backend_type IN ('client backend', 'walsender') AND a.state IS DISTINCT FROM 'starting' \
     AND coalesce(a.usename::text, '') <> ALL ($1) \
-    AND coalesce(a.usename::text, '') !~ '^t_[0-9a-f]{12}(_(a|b|ddl|mig))?$' \
+    AND coalesce(a.usename::text, '') !~ '^t_[0-9a-f]{12}(_(a|b|ddl|mig|r[ow][0-9a-f]{12}))?$' \
     AND (a.usename IS NULL OR a.datname = 'ctl_canary' OR a.backend_type = 'walsender' \
         OR a.client_addr IS NOT NULL AND NOT s.ssl)";
 /// Sessions of the tenant's that have changed something and not said so yet: they may hold its own roles' rows.

@@ -21,7 +21,7 @@ const GRANTS: &str = "SELECT DISTINCT r.rolname::text, a.is_grantable FROM pg_da
     LEFT JOIN pg_roles r ON r.oid = a.grantee \
     WHERE d.datname = $1 AND a.grantee <> d.datdba AND (a.grantee = 0 OR r.rolname IS NOT NULL) \
     AND (r.rolname IS NULL OR r.rolname <> ALL ($2)) \
-    AND (a.is_grantable OR coalesce(r.rolname NOT IN ($1, $1 || '_a', $1 || '_b', $1 || '_ddl', $1 || '_mig'), true))";
+    AND (a.is_grantable OR coalesce(r.rolname NOT IN ($1, $1 || '_a', $1 || '_b', $1 || '_ddl', $1 || '_mig', $1 || '_read'), true))";
 
 /// Those on the instance's own databases.
 pub(super) async fn of_instance(host: &Instance, allowed: &AllowedObjects) -> Result<bool, Error> {
@@ -141,6 +141,9 @@ fn is_its_own(database: &str, role: Option<&str>) -> bool {
     let Ok(tenant) = TenantId::parse(database) else {
         return false;
     };
-    let own = RoleSuffix::ALL.map(|ending| Ident::role(&tenant, ending));
+    let mut own = RoleSuffix::ALL
+        .map(|ending| Ident::role(&tenant, ending))
+        .to_vec();
+    own.push(Ident::reader(&tenant));
     role.is_some_and(|role| role == database || own.iter().any(|own| own.as_str() == role))
 }

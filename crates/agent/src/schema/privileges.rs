@@ -42,7 +42,10 @@ pub(crate) fn grant_statements(tenant: &TenantId, setup: &Setup) -> String {
                 EXECUTE format('GRANT %s ON %s TO {group}', missing.privileges, missing.target);
             END LOOP;
         END $reeve$;
-        {MATERIALIZED_VIEWS}",
+        {views};
+        {reader}",
+        views = MATERIALIZED_VIEWS.trim_end(),
+        reader = crate::logins::grant_statement(),
         history = history_table(setup),
         missing = missing(&group, setup),
         group = group.quoted(),

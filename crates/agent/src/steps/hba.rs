@@ -104,9 +104,10 @@ fn ranges(host: &Instance, tenant: &TenantSpec) -> Vec<String> {
 
 /// Ends the sessions of the tenant's logins that come from where nobody may come from now.
 async fn end_strangers(host: &Instance, tenant: &TenantSpec) -> Result<u64, Error> {
-    let (logins, from) = (services(tenant), ranges(host, tenant));
+    let (mut logins, from) = (services(tenant).to_vec(), ranges(host, tenant));
+    logins.extend(crate::logins::of_tenant(host, &tenant.id).await?);
     nobody_is_at_the_door(host, &logins).await?;
-    let logins = logins.map(|login| login.as_str().to_owned());
+    let logins: Vec<String> = logins.iter().map(|login| login.as_str().to_owned()).collect();
     let mut progress = TerminationProgress::default();
     loop {
         let found = sqlx::query(
@@ -183,7 +184,9 @@ async fn end_sessions(host: &Instance, tenant: &TenantId) -> Result<u64, Error> 
             break ended;
         }
     };
-    end_all_of(host, &logins(tenant)).await?;
+    let mut all = logins(tenant).to_vec();
+    all.extend(crate::logins::of_tenant(host, tenant).await?);
+    end_all_of(host, &all).await?;
     Ok(ended)
 }
 

@@ -166,6 +166,7 @@ fn spec_of(goal: Goal) -> Option<StepSpec> {
         Goal::RestoreServer => (Operation, NoProgress, Primary, false, Unused),
         // It closes the server for a moment, which would end a step of the primary.
         Goal::ReplaceServer => (Operation, NoProgress, AnyMember, false, Unused),
+        Goal::EraseTenant => (Tenant, NoProgress, Primary, true, Unused),
         Goal::AdoptDatabase => (Tenant, Total, Primary, true, Unused),
         Goal::Activate
         | Goal::Release

@@ -1,18 +1,12 @@
 //! The tenant's migration role, which can log in only while a step runs the tenant's files.
 
-use std::time::Duration;
-
 use reeve_domain::TenantId;
 use sqlx::{Connection, PgConnection};
 use tracing::warn;
 use zeroize::Zeroizing;
 
 use crate::postgres::identifiers::{Ident, RoleSuffix, literal};
-use crate::postgres::{Error, Instance, quick_verifier, random_password, verifier};
-
-/// How often to check that terminated sessions are gone.
-const ENDINGS_MAX: u32 = 200;
-const POLL_INTERVAL: Duration = Duration::from_millis(25);
+use crate::postgres::{Error, Instance, expiring, quick_verifier, random_password, verifier};
 
 /// Enables the role with a new password and logs in. Pass the session to [`close`].
 pub(super) async fn open(host: &Instance, tenant: &TenantId) -> Result<PgConnection, Error> {
@@ -78,11 +72,10 @@ async fn open_role(
 ) -> Result<Zeroizing<String>, Error> {
     let password = random_password();
     let until = expiry(host).await?;
-    let role = Ident::role(tenant, RoleSuffix::Mig).quoted();
-    let opened = format!(
-        "ALTER ROLE {role} LOGIN PASSWORD {} VALID UNTIL {}",
-        literal(&verifier(&password)),
-        literal(&until)
+    let opened = expiring::enable(
+        &Ident::role(tenant, RoleSuffix::Mig),
+        &verifier(&password),
+        &until,
     );
     host.in_one_transaction("postgres", &[opened]).await?;
     Ok(password)
@@ -90,29 +83,5 @@ async fn open_role(
 
 /// Takes the migration role's login away, and ends whoever is inside with it.
 pub(crate) async fn close_role(host: &Instance, tenant: &TenantId) -> Result<(), Error> {
-    let role = Ident::role(tenant, RoleSuffix::Mig);
-    // A file may have changed the role that it runs as, and hold its row.
-    host.execute_ending_blockers(
-        "postgres",
-        &[format!(
-            "ALTER ROLE {} NOLOGIN PASSWORD NULL CONNECTION LIMIT 2",
-            role.quoted()
-        )],
-    )
-    .await?;
-    for attempt in 1..=ENDINGS_MAX {
-        let ended = sqlx::query("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = $1")
-            .bind(role.as_str())
-            .fetch_all(host)
-            .await?;
-        if ended.is_empty() {
-            return Ok(());
-        }
-        // The step's own session may still be exiting, which takes about a millisecond.
-        tokio::time::sleep(POLL_INTERVAL.min(Duration::from_millis(attempt.into()))).await;
-    }
-    Err(Error::retry(
-        "SESSIONS",
-        "a session of the migration role does not terminate",
-    ))
+    expiring::disable(host, &Ident::role(tenant, RoleSuffix::Mig), 2).await
 }

@@ -12,6 +12,7 @@ mod change_schema;
 pub(crate) mod database;
 pub(crate) mod database_settings;
 mod drift;
+mod erase;
 mod escape_probe;
 mod grants;
 mod hba;
@@ -31,7 +32,9 @@ mod standbys;
 pub(crate) use database::outside as rights_on_database;
 pub(crate) use drift::shadow_id;
 pub(crate) use migration_role::close_role;
+pub(crate) use relocate::FROZEN;
 pub(crate) use roles::{acts_as_owner, own_nothing_elsewhere};
+pub(crate) use sessions::end_all_of;
 
 #[cfg(feature = "mutants")]
 pub use escape_probe::refused_ways;
@@ -167,6 +170,7 @@ pub async fn forward(goal: Goal, context: &Context<'_>) -> StepResult {
         Goal::DropDatabase => database::drop(context).await,
         Goal::DropRoles => roles::drop(context).await,
         Goal::ProveAbsence => absence::prove(context).await,
+        Goal::EraseTenant => Box::pin(erase::erase(context)).await,
         Goal::TakeBackup
         | Goal::VerifyBackup
         | Goal::CompareBackup
@@ -213,6 +217,7 @@ pub async fn undo(goal: Goal, context: &Context<'_>) -> StepResult {
         | Goal::DropSideDatabase
         | Goal::ExportDatabase => backup::undo(context).await,
         Goal::RetireLogin
+        | Goal::EraseTenant
         | Goal::ReplaceServer
         | Goal::RetireDatabase
         | Goal::DropDatabase

@@ -14,7 +14,7 @@ use crate::postgres::identifiers::{Ident, RoleSuffix, literal, quoted};
 use crate::postgres::{Error, Instance, Statement};
 
 /// The comment on a frozen login. With it, the isolation check accepts the read-only default.
-const FROZEN: &str = "reeve: read-only for a move";
+pub(crate) const FROZEN: &str = "reeve: read-only for a move";
 /// For transactions that are open when sessions must reconnect.
 const GRACE: Duration = Duration::from_secs(2);
 
@@ -62,6 +62,7 @@ const END_EARLIER: &str = "SELECT count(*), count(CASE WHEN state = 'idle' OR $3
 pub(super) async fn freeze(context: &Context<'_>) -> StepResult {
     let (host, tenant) = (context.host, &context.tenant.id);
     set_read_only(host, tenant, true).await?;
+    crate::logins::disable_writers(host, tenant).await?;
 
     let mut guards = vec![DROP_GUARDS.to_owned(), ADD_GUARDS.to_owned()];
     if context.tenant.large_objects {
@@ -96,6 +97,8 @@ pub(super) async fn freeze(context: &Context<'_>) -> StepResult {
 /// function could run it, the logins stay closed from here until the switch, or until `unfreeze`.
 pub(super) async fn confirm_freeze(context: &Context<'_>) -> StepResult {
     let (host, tenant) = (context.host, &context.tenant.id);
+    // One may have been enabled just as the freeze began.
+    crate::logins::disable_writers(host, tenant).await?;
     let mut session = host.control(tenant.as_str()).await?;
     if sqlx::query_scalar(HAS_DEFINER_FUNCTIONS)
         .fetch_one(&mut session)

@@ -84,7 +84,10 @@ pub(super) async fn drop(context: &Context<'_>) -> StepResult {
     // Somebody may have kept its data under another name: what would be dropped with its owner waits for a person.
     own_nothing_elsewhere(host, &tenant.id).await?;
     let ordered = own(&tenant.id).into_iter().map(|role| role.as_str().to_owned());
-    let ordered: Vec<String> = ordered.filter(|role| roles.contains(role)).collect();
+    let personal = roles.iter().filter(|role| Ident::is_for_logins(role)).cloned();
+    let ordered: Vec<String> = personal
+        .chain(ordered.filter(|role| roles.contains(role)))
+        .collect();
     // What is in its own database is no neighbour's.
     let is_alone = !super::database::exists(host, &tenant.id).await?;
     let mut naming = Vec::new();
@@ -201,5 +204,7 @@ async fn is_marked(host: &Instance, tenant: &TenantId, mark: &str) -> Result<boo
     .bind(mark)
     .fetch_one(host)
     .await?;
-    Ok(marked == 1 && existing(host, tenant).await?.len() == RoleSuffix::ALL.len() + 1)
+    let mut roles = existing(host, tenant).await?;
+    roles.retain(|role| !Ident::is_for_logins(role));
+    Ok(marked == 1 && roles.len() == RoleSuffix::ALL.len() + 1)
 }

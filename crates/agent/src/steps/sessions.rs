@@ -73,7 +73,7 @@ pub(super) async fn nobody_is_at_the_door(host: &Instance, logins: &[Ident]) -> 
 }
 
 /// Ends all that are inside with one of these logins now, or coming in: also where no catalog shows them yet.
-pub(super) async fn end_all_of(host: &Instance, logins: &[Ident]) -> Result<(), Error> {
+pub(crate) async fn end_all_of(host: &Instance, logins: &[Ident]) -> Result<(), Error> {
     end_those(host, logins, host.processes()?).await
 }
 

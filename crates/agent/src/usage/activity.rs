@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use reeve_domain::TenantId;
+use reeve_domain::usage::redact::redact;
 use reeve_proto::v1::{ActivityQuestion, DatabaseSession, MemberActivity, StatementStatistics};
 use sqlx::Row;
 
-use super::redact::redact;
 use super::unsigned;
 use crate::postgres::{Error, Instance, Mode};
 

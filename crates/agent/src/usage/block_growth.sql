@@ -1,8 +1,8 @@
--- Refuses the inserts and updates of the tenant's two logins. Migrations still run, and so does what a delete causes through
+-- Refuses the inserts and updates of the tenant's own and personal logins. Migrations still run, and so does what a delete causes through
 -- foreign keys and triggers. pg_dump leaves all of it out: functions in pg_catalog, and internal triggers.
 CREATE OR REPLACE FUNCTION pg_catalog.reeve_refuse_growth() RETURNS trigger LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    IF pg_trigger_depth() = 1 AND session_user ~ '^t_[0-9a-f]{12}_[ab]$' THEN
+    IF pg_trigger_depth() = 1 AND session_user ~ '^t_[0-9a-f]{12}_(a|b|rw[0-9a-f]{12})$' THEN
         RAISE configuration_limit_exceeded USING MESSAGE = 'the database has reached its size quota',
             HINT = 'Reads and deletes still work. Delete data, or ask for a larger quota.';
     END IF;

@@ -11,7 +11,6 @@ mod activity;
 mod disks;
 mod limits;
 mod load;
-mod redact;
 mod sizes;
 
 use std::collections::{BTreeMap, HashMap};

@@ -106,6 +106,15 @@ async fn read(session: &Session, target: &Target) -> Result<Login, Failure> {
     })
 }
 
+/// The target as calls about one tenant take it. Only a domain has to be resolved for that.
+pub(super) async fn id_or_slug(session: &Session, target: &Target) -> Result<String, Failure> {
+    match TenantId::parse(&target.tenant).is_ok() || reeve_domain::values::Slug::parse(&target.tenant).is_ok()
+    {
+        true => Ok(target.tenant.clone()),
+        false => Ok(resolve_claim(session, target).await?.tenant_id),
+    }
+}
+
 async fn resolve_claim(session: &Session, target: &Target) -> Result<v1::Resolution, Failure> {
     let selector = claim::selector(&target.tenant)?;
     let request = v1::ResolveRequest {
@@ -170,7 +179,7 @@ async fn read_credential(session: &Session, tenant_id: &str) -> Result<v1::GetCr
 }
 
 /// Keeps the certificate beside the context file, named by its content, so that a printed URL stays valid.
-fn store_ca(pem: &str) -> Result<PathBuf, Failure> {
+pub(super) fn store_ca(pem: &str) -> Result<PathBuf, Failure> {
     let name = format!("{}.crt", hex::encode(&Sha256::digest(pem)[..8]));
     let path = context_file::path()?.with_file_name("server-ca").join(name);
     let store = || {
@@ -203,7 +212,7 @@ async fn needs_service_identity(session: &Session, target: &Target, refusal: Fai
         _ => ("sql".to_owned(), format!("\n    reeve psql {slug} --context sql")),
     };
     let fix = format!(
-        "get a service identity; an admin runs the first command (without --tenant: for all tenants)\n    \
+        "use a login of your own, with --read-only or --read-write and --reason. Or get a service identity; an admin runs the first command (without --tenant: for all tenants)\n    \
          reeve cluster join-token --role service --name {person}-sql --tenant {slug} --out sql.token\n    \
          reeve cluster enroll --token-file sql.token --nodes {nodes} --name {new_context}{last}"
     );

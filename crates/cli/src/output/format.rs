@@ -38,15 +38,17 @@ const NAMING: &[&str] = &[
     "explain",
     "backup ls",
     "backup store ls",
+    "db-login ls",
 ];
 
 /// What lists without names, or goes on and on.
-const LISTING: [&str; 10] = [
+const LISTING: [&str; 11] = [
     "group history",
     "tenant apply",
     "schema show",
     "isolation scan",
     "top",
+    "query",
     "secret age",
     "audit tail",
     "cluster status",
@@ -154,6 +156,9 @@ const SHOWING: &[&str] = &[
     "restore undo",
     "restore discard",
     "tenant undelete",
+    "tenant erase",
+    "tenant erasure",
+    "db-login revoke",
     "tenant hold",
     "tenant unhold",
     "tenant export",

@@ -6,6 +6,7 @@ mod apply;
 pub(crate) mod create;
 mod delete;
 mod edit;
+mod erase;
 mod limits;
 mod migrate;
 mod set;
@@ -59,6 +60,8 @@ enum Verb {
     Resume(suspend::Resume),
     Delete(delete::Delete),
     Undelete(backup::restore::Undelete),
+    Erase(erase::Erase),
+    Erasure(erase::Erasure),
     Move(backup::relocate::Move),
     MoveBack(backup::move_back::MoveBack),
     /// Put a tenant under a legal hold: it cannot be deleted, and none of its backups expires
@@ -128,6 +131,8 @@ pub async fn run(tenant: Tenant, session: &Session) -> Result<(), Failure> {
         Verb::Suspend(args) => suspend::suspend(args, session).await,
         Verb::Resume(args) => suspend::resume(args, session).await,
         Verb::Delete(args) => delete::run(args, session).await,
+        Verb::Erase(args) => erase::erase(args, session).await,
+        Verb::Erasure(args) => erase::erasure(args, session).await,
         Verb::Move(args) => backup::relocate::run(args, session).await,
         Verb::MoveBack(args) => backup::move_back::run(args, session).await,
         Verb::Undelete(args) => backup::restore::undelete(args, session).await,

@@ -12,8 +12,10 @@ use reeve_proto::v1::ca_service_client::CaServiceClient;
 use reeve_proto::v1::cluster_service_client::ClusterServiceClient;
 use reeve_proto::v1::database_service_client::DatabaseServiceClient;
 use reeve_proto::v1::encryption_service_client::EncryptionServiceClient;
+use reeve_proto::v1::erasure_service_client::ErasureServiceClient;
 use reeve_proto::v1::group_service_client::GroupServiceClient;
 use reeve_proto::v1::identity_service_client::IdentityServiceClient;
+use reeve_proto::v1::login_service_client::LoginServiceClient;
 use reeve_proto::v1::migration_service_client::MigrationServiceClient;
 use reeve_proto::v1::operation_service_client::OperationServiceClient;
 use reeve_proto::v1::resolver_service_client::ResolverServiceClient;
@@ -85,6 +87,8 @@ services! {
     encryption: EncryptionServiceClient,
     groups: GroupServiceClient,
     identities: IdentityServiceClient,
+    erasures: ErasureServiceClient,
+    logins: LoginServiceClient,
     migrations: MigrationServiceClient,
     operations: OperationServiceClient,
     resolver: ResolverServiceClient,

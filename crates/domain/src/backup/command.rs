@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    deleted, evacuation, expire, export, give_up, move_back, policy, relocate, remove, restore, store,
+    deleted, erase, evacuation, expire, export, give_up, move_back, policy, relocate, remove, restore, store,
     store_check, store_copy, take, verify, wal_archive,
 };
 use crate::command::Answer;
@@ -41,6 +41,7 @@ pub enum Command {
     MoveBack(move_back::Start),
     ReportWalArchive(wal_archive::Report),
     Remove(remove::Start),
+    Erase(erase::Start),
 }
 
 impl Command {
@@ -63,6 +64,7 @@ impl Command {
             Command::Expire(order) => expire::start(state, at, actor, order),
             Command::Discard(order) => expire::discard(state, at, actor, order),
             Command::Remove(order) => remove::start(state, at, actor, order),
+            Command::Erase(order) => erase::start(state, at, actor, order),
             Command::Restore(order) => restore::replace(state, at, actor, order),
             Command::UndoRestore(order) => restore::undo(state, at, actor, order),
             Command::Clone(order) => restore::clone_tenant(state, at, actor, *order),
@@ -121,6 +123,7 @@ impl Command {
             Command::Discard(order) => ("backup.discard", order.operation.to_string()),
             Command::Remove(order) if order.force => ("backup.remove", format!("{}, forced", order.backup)),
             Command::Remove(order) => ("backup.remove", order.backup.to_string()),
+            Command::Erase(order) => ("tenant.erase", order.operation.to_string()),
             Command::Restore(order) => ("backup.restore", order.point.to_string()),
             Command::UndoRestore(order) => ("backup.undo_restore", order.operation.to_string()),
             Command::Clone(order) => (

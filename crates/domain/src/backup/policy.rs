@@ -204,9 +204,9 @@ pub(super) fn hold(state: &mut State, at: Stamp, order: &Hold) -> Result<Change,
             deleted.legal_hold = order.hold;
         }
     });
-    let destructive = state
-        .open_operations()
-        .filter(|o| order.hold && o.tenant == *id && matches!(o.kind, Kind::Expire | Kind::Offboard));
+    let destructive = state.open_operations().filter(|o| {
+        order.hold && o.tenant == *id && matches!(o.kind, Kind::Expire | Kind::Erase | Kind::Offboard)
+    });
     let mut change = Change::tenant(id);
     for operation in destructive.map(|o| o.id.clone()).collect::<Vec<OperationId>>() {
         let cancel = Cancel {

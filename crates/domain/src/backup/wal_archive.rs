@@ -153,7 +153,7 @@ fn archiving_store<'a>(state: &'a State, group: &Group) -> Option<&'a Store> {
     store::current(state, &group.region).filter(|store| store.pitr_days > 0)
 }
 
-fn is_written(state: &State, group: &Group, at: &ArchiveRef) -> bool {
+pub(super) fn is_written(state: &State, group: &Group, at: &ArchiveRef) -> bool {
     let is_newest = of(state, &group.name).last().is_some_and(|last| last.at == *at);
     is_newest && wanted(state, group, at.system_identifier).as_ref() == Some(at)
 }

@@ -122,6 +122,8 @@ pub enum Kind {
     TrialLoad,
     /// Takes a tenant to another group.
     Move,
+    /// Removes what groups and stores still hold of a deleted tenant.
+    Erase,
 }
 
 /// What an operation keeps from others of its tenant.
@@ -152,7 +154,7 @@ impl Kind {
             Kind::Scan | Kind::Allow | Kind::Rotate => Lock::Tenant,
             Kind::Backup | Kind::Verify | Kind::Drill | Kind::Expire | Kind::Export => Lock::Shared,
             Kind::TrialLoad => Lock::Exclusive,
-            Kind::CheckDrift => Lock::Shared,
+            Kind::CheckDrift | Kind::Erase => Lock::Shared,
             Kind::Migrate | Kind::Move => Lock::Exclusive,
             Kind::Onboard | Kind::Offboard | Kind::Restore | Kind::Recover => Lock::Exclusive,
         }

@@ -90,11 +90,13 @@ pub enum Goal {
     AdoptDatabase,
     /// The command of the operation's actor has migrated the database.
     RunCommand,
+    /// The server and some stores hold nothing of a deleted tenant.
+    EraseTenant,
 }
 
 impl Goal {
     /// All of them.
-    pub const ALL: [Goal; 37] = [
+    pub const ALL: [Goal; 38] = [
         Goal::CreateRoles,
         Goal::CreateDatabase,
         Goal::OpenDoors,
@@ -132,6 +134,7 @@ impl Goal {
         Goal::ReplaceServer,
         Goal::AdoptDatabase,
         Goal::RunCommand,
+        Goal::EraseTenant,
     ];
 
     /// Its name on the wire and on the operator's screen.
@@ -174,6 +177,7 @@ impl Goal {
             Goal::ReplaceServer => "replace_server",
             Goal::AdoptDatabase => "adopt_database",
             Goal::RunCommand => "run_command",
+            Goal::EraseTenant => "erase_tenant",
         }
     }
 
@@ -234,7 +238,7 @@ impl Goal {
             Goal::CheckDrift => 1_200_000,
             Goal::TakeBackup | Goal::VerifyBackup | Goal::DeleteBackups => 600_000,
             Goal::LoadDatabase | Goal::DropSideDatabase | Goal::ExportDatabase => 600_000,
-            Goal::CompareBackup => 600_000,
+            Goal::CompareBackup | Goal::EraseTenant => 600_000,
             Goal::RestoreServer | Goal::ReplaceServer => 600_000,
             _ => 60_000,
         }

@@ -25,6 +25,7 @@ pub enum Task {
     Migrate(migration::migrate::Migrate),
     CheckDrift(migration::drift::CheckDrift),
     Template(migration::template::Template),
+    Erase(backup::erase::Erase),
 }
 
 /// What a step returns.
@@ -55,6 +56,7 @@ macro_rules! with_workflow {
             Task::Migrate($workflow) => $call,
             Task::CheckDrift($workflow) => $call,
             Task::Template($workflow) => $call,
+            Task::Erase($workflow) => $call,
         }
     };
 }
@@ -136,7 +138,8 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, new: NewTask) -> 
     if state.operations.contains_key(&new.id) {
         return Err(Refusal::AlreadyExists(format!("operation {}", new.id)));
     }
-    let slug = backup::deleted::slug_of(state, &new.tenant)?.clone();
+    let erased = backup::erase::operation_slug(state, &new.tenant).filter(|_| new.kind == Kind::Erase);
+    let slug = erased.map_or_else(|| backup::deleted::slug_of(state, &new.tenant).cloned(), Ok)?;
     let mut steps: Vec<Step> = Vec::new();
     let mut epoch = None;
     for (goal, executor) in new.steps {

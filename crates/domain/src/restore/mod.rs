@@ -129,6 +129,8 @@ pub fn restore(state: &mut State, now: Stamp, order: Restore) -> Result<Restored
     state.tokens = Default::default();
     // Sessions may have been ended after the copy was made.
     state.identities.sessions.clear();
+    // They may have been revoked after the copy was made.
+    state.logins.clear();
     let node = change_nodes(state, at, revision_bump, order.api_address, order.peer_address);
     access::admit(state, at, &order.admin, Role::Admin, Scope::Fleet);
 

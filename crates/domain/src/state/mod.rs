@@ -116,6 +116,12 @@ pub struct State {
     /// The groups that get no new databases for lack of disk space or connections. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub shortages: OrdMap<Name, crate::usage::shortage::Shortage>,
+    /// Personal and read-only database logins. Some may have ended. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub logins: OrdMap<crate::ids::LoginId, crate::login::Login>,
+    /// The tenants that were erased. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub erasures: OrdMap<TenantId, backup::erase::Erasure>,
     /// The replication state of each group that has had a second member. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub replication: OrdMap<Name, Replication>,
@@ -418,6 +424,8 @@ impl State {
         }
         self.holders.remove(id);
         self.tenant_limits.remove(id);
+        let logins = std::mem::take(&mut self.logins).into_iter();
+        self.logins = logins.filter(|(_, login)| login.tenant != *id).collect();
         self.locales.remove(id);
         self.database_settings.remove(id);
         self.migrations.remove_tenant(id);

@@ -30,8 +30,10 @@ use reeve_proto::v1::ca_service_server::CaServiceServer;
 use reeve_proto::v1::cluster_service_server::ClusterServiceServer;
 use reeve_proto::v1::database_service_server::DatabaseServiceServer;
 use reeve_proto::v1::encryption_service_server::EncryptionServiceServer;
+use reeve_proto::v1::erasure_service_server::ErasureServiceServer;
 use reeve_proto::v1::group_service_server::GroupServiceServer;
 use reeve_proto::v1::identity_service_server::IdentityServiceServer;
+use reeve_proto::v1::login_service_server::LoginServiceServer;
 use reeve_proto::v1::migration_service_server::MigrationServiceServer;
 use reeve_proto::v1::operation_service_server::OperationServiceServer;
 use reeve_proto::v1::resolver_service_server::ResolverServiceServer;
@@ -147,6 +149,14 @@ pub fn routes(node: NodeContext, options: Options, shutdown: CancellationToken) 
         .add_service(serve!(
             MigrationServiceServer,
             services::migration::MigrationHandler { ctx: context_of() }
+        ))
+        .add_service(serve!(
+            ErasureServiceServer,
+            services::erasure::ErasureHandler { ctx: context_of() }
+        ))
+        .add_service(serve!(
+            LoginServiceServer,
+            services::login::LoginHandler { ctx: context_of() }
         ))
         .add_service(serve!(
             BackupServiceServer,

@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use reeve_domain::access::MintToken;
 use reeve_domain::backup;
 use reeve_domain::command::AuditOnly;
+use reeve_domain::login;
 use reeve_domain::migration::{self, drift};
 use reeve_domain::policy::{Action, Role};
 use reeve_domain::usage;
@@ -248,6 +249,7 @@ fn needs(command: &Command) -> Requirement<'_> {
         Command::ScanTenant(order) => Requirement::Action(Action::ChangeTenant, Some(&order.tenant)),
         Command::Backup(command) => for_backup(command),
         Command::Migration(order) => for_migration(order),
+        Command::Login(order) => for_login(order),
         Command::Usage(usage::Order::SetLimits(order)) => {
             Requirement::Action(Action::ChangeTenant, Some(&order.update.tenant))
         }
@@ -282,6 +284,7 @@ fn for_backup(command: &backup::Command) -> Requirement<'_> {
         UpdatePolicy(order) => Requirement::Action(Action::DeleteTenant, order.tenant.as_ref()),
         Discard(order) => Requirement::Action(Action::DeleteTenant, Some(&order.tenant)),
         Remove(order) => Requirement::Action(Action::DeleteTenant, Some(&order.tenant)),
+        Erase(order) => Requirement::Action(Action::DeleteTenant, Some(&order.tenant)),
         Restore(order) => Requirement::Action(Action::DeleteTenant, Some(&order.tenant)),
         UndoRestore(order) => Requirement::Action(Action::DeleteTenant, Some(&order.tenant)),
         Recover(order) => Requirement::Action(Action::DeleteTenant, Some(&order.tenant)),
@@ -299,6 +302,21 @@ fn for_backup(command: &backup::Command) -> Requirement<'_> {
         Move(order) => Requirement::Action(Action::ChangeTenant, Some(&order.tenant)),
         MoveBack(order) => Requirement::Action(Action::DeleteTenant, Some(&order.tenant)),
         ReportWalArchive(report) => Requirement::Agent(&report.agent),
+    }
+}
+
+fn for_login(order: &login::Order) -> Requirement<'_> {
+    match order {
+        login::Order::Create(order) => match order.access {
+            login::Access::ReadOnly => Requirement::Action(Action::CreateReadOnlyLogin, Some(&order.tenant)),
+            login::Access::ReadWrite => {
+                Requirement::Action(Action::CreateReadWriteLogin, Some(&order.tenant))
+            }
+        },
+        // The state machine checks that the login is the actor's.
+        login::Order::Release { .. } => Requirement::Action(Action::KnowSelf, None),
+        login::Order::Revoke { tenant, .. } => Requirement::Action(Action::ChangeTenant, Some(tenant)),
+        login::Order::Report { agent, .. } => Requirement::Agent(agent),
     }
 }
 

@@ -16,6 +16,8 @@ pub fn is_change(action: Action) -> bool {
         | Action::ChangeAccess
         | Action::ChangeAlert
         | Action::ExportTenant
+        | Action::CreateReadOnlyLogin
+        | Action::CreateReadWriteLogin
         | Action::PushSchema => true,
         Action::ResolveTenant
         | Action::ReadCredential
@@ -161,6 +163,14 @@ fn row(rpc: Rpc) -> (Action, &'static str) {
         // The caller's command can read every row, as an export does.
         Rpc::MigrationBuildTemplate => (ExportTenant, "rollout.build_template"),
         Rpc::MigrationExecRollout => (ExportTenant, "rollout.exec"),
+
+        Rpc::ErasureEraseTenant => (DeleteTenant, "tenant.erase"),
+        Rpc::ErasureGetErasure | Rpc::LoginListLogins => plain(ReadTenant),
+        Rpc::LoginCreateReadOnlyLogin => plain(CreateReadOnlyLogin),
+        Rpc::LoginCreateReadWriteLogin => plain(CreateReadWriteLogin),
+        Rpc::LoginRevokeLogin => (ChangeTenant, "login.revoke"),
+        Rpc::LoginReleaseLogin => plain(KnowSelf),
+        Rpc::LoginSyncLogins => plain(ServeAsAgent),
 
         Rpc::UsageGetGroupUsage => plain(ReadGroup),
         Rpc::UsageListTenantLoad | Rpc::UsageGetActivity => plain(ReadTenant),

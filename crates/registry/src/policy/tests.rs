@@ -79,6 +79,8 @@ const MATRIX: &str = "\
 /reeve.v1.DatabaseService/RotateCredential     ---o-a
 /reeve.v1.DatabaseService/GetHealth            ---oua
 /reeve.v1.DatabaseService/ListCredentials      ---oua
+/reeve.v1.ErasureService/EraseTenant           ---o-a
+/reeve.v1.ErasureService/GetErasure            ---oua
 /reeve.v1.GroupService/ListRegions             ---oua
 /reeve.v1.GroupService/CreateRegion            ---o-a
 /reeve.v1.GroupService/ListGroups              ---oua
@@ -92,6 +94,12 @@ const MATRIX: &str = "\
 /reeve.v1.GroupService/RestartGroup            ---o-a
 /reeve.v1.GroupService/GetReplication          ---oua
 /reeve.v1.GroupService/ManageReplication       ---o-a
+/reeve.v1.LoginService/CreateReadOnlyLogin     --s--a
+/reeve.v1.LoginService/CreateReadWriteLogin    -----a
+/reeve.v1.LoginService/ListLogins              ---oua
+/reeve.v1.LoginService/ReleaseLogin            ngsoua
+/reeve.v1.LoginService/RevokeLogin             ---o-a
+/reeve.v1.LoginService/SyncLogins              -g----
 /reeve.v1.MigrationService/MigrateTenant       ---o-a
 /reeve.v1.MigrationService/PinTenant           ---o-a
 /reeve.v1.MigrationService/SetTenantChannel    ---o-a

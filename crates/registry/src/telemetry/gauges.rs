@@ -28,7 +28,7 @@ const EVERY: Duration = Duration::from_secs(1);
 const BACKUP_TICKS: u64 = 10;
 const TENANT_STATES: [&str; 5] = ["provisioning", "active", "suspended", "deleting", "failed"];
 const AGENT_STATES: [&str; 3] = ["joining", "ready", "down"];
-const OPERATION_KINDS: [&str; 16] = [
+const OPERATION_KINDS: [&str; 17] = [
     "onboard",
     "offboard",
     "scan",
@@ -45,6 +45,7 @@ const OPERATION_KINDS: [&str; 16] = [
     "check_drift",
     "trial_load",
     "move",
+    "erase",
 ];
 const OPERATION_STATES: [&str; 5] = ["running", "undoing", "done", "undone", "stuck"];
 
@@ -359,6 +360,7 @@ fn kind_of(operation: &Operation) -> &'static str {
         operation::Kind::Migrate => "migrate",
         operation::Kind::CheckDrift => "check_drift",
         operation::Kind::TrialLoad => "trial_load",
+        operation::Kind::Erase => "erase",
         operation::Kind::Move => "move",
     }
 }

@@ -82,6 +82,15 @@ pub(super) const ROUTES: &[(Rpc, &str)] = &[
     (GroupGetReplication, "GET /v1/groups/{group}/replication"),
     (GroupManageReplication, "POST /v1/groups/{group}/replication"),
 
+    (ErasureEraseTenant, "POST /v1/tenants/{tenant}/erase"),
+    (ErasureGetErasure, "GET /v1/tenants/{tenant}/erasure"),
+
+    (LoginListLogins, "GET /v1/logins"),
+    (LoginCreateReadOnlyLogin, "POST /v1/tenants/{tenant}/read-only-logins"),
+    (LoginCreateReadWriteLogin, "POST /v1/tenants/{tenant}/read-write-logins"),
+    (LoginRevokeLogin, "DELETE /v1/tenants/{tenant}/logins/{login}"),
+    (LoginReleaseLogin, "DELETE /v1/me/logins/{login}"),
+
     (UsageGetGroupUsage, "GET /v1/groups/{group}/usage"),
     (UsageListTenantLoad, "GET /v1/tenant-load"),
     (UsageGetActivity, "GET /v1/tenants/{tenant}/activity"),
@@ -146,6 +155,7 @@ pub(super) const INTERNAL: &[Rpc] = &[
     AgentSyncWalArchive,
     AgentGetWalRepository,
     UsageSyncUsage,
+    LoginSyncLogins,
     ClusterJoinNode,
     ClusterRenewNode,
     // It renews the certificate that the caller presented. A token must not be exchanged for one that outlives it.

@@ -75,6 +75,7 @@ fn give_to_group(tenant: &TenantId, entry: &Entry) -> Option<String> {
 }
 
 /// An entry's statements, without those that switch to the role that granted a privilege.
+/// Those for personal logins are left out too: in a clone they would name the original's roles.
 fn grants(sql: &str) -> Vec<String> {
     let Ok(statements) = reeve_schema::split("the dump", sql) else {
         return vec![sql.to_owned()];
@@ -82,5 +83,9 @@ fn grants(sql: &str) -> Vec<String> {
     let statements = statements.into_iter().map(|statement| statement.sql);
     statements
         .filter(|sql| !sql.starts_with("SET ") && !sql.starts_with("RESET "))
+        .filter(|sql| {
+            !sql.split(|c: char| !c.is_alphanumeric() && c != '_')
+                .any(Ident::is_for_logins)
+        })
         .collect()
 }

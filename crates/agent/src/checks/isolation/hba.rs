@@ -67,7 +67,7 @@ async fn strangers(
          strange (tenant, role, place) AS ( \
          SELECT DISTINCT left(usename, 14), usename::text, host(client_addr) FROM pg_stat_activity \
          WHERE ($3::text IS NULL OR left(usename, 14) = $3) \
-           AND usename ~ '^t_[0-9a-f]{12}_(a|b)$' AND client_addr IS NOT NULL AND NOT EXISTS ( \
+           AND usename ~ '^t_[0-9a-f]{12}_(a|b|r[ow][0-9a-f]{12})$' AND client_addr IS NOT NULL AND NOT EXISTS ( \
             SELECT FROM allowed WHERE tenant = left(usename, 14) AND client_addr <<= range::inet)) \
          SELECT * FROM strange \
          ORDER BY row_number() OVER (PARTITION BY tenant ORDER BY role, place), tenant LIMIT 2000",

@@ -12,7 +12,7 @@ macro_rules! tenant_of {
         concat!(
             "substring(",
             $role,
-            "::text from '^(t_[0-9a-f]{12})(?:_(?:a|b|ddl|mig|new_[0-9a-f]{16}))?$')"
+            "::text from '^(t_[0-9a-f]{12})(?:_(?:a|b|ddl|mig|read|login|r[ow][0-9a-f]{12}|new_[0-9a-f]{16}))?$')"
         )
     };
 }
@@ -48,7 +48,7 @@ macro_rules! check_query {
     };
 }
 
-const CHECK_QUERIES: [(Rule, &str); 10] = [
+const CHECK_QUERIES: [(Rule, &str); 11] = [
     (
         Rule::Grant,
         check_query!(
@@ -82,7 +82,22 @@ const CHECK_QUERIES: [(Rule, &str); 10] = [
              WHERE m.tenant IS DISTINCT FROM g.tenant AND (m.name <> ALL ($1) OR m.name IN ('ctl_replicator', 'ctl_dump', 'ctl_load'))
                     AND (m.name, g.name) <> ('ctl_dump', 'pg_read_all_data')
                     AND NOT (g.name = 'ctl_load' AND m.name ~ '^t_[0-9a-f]{12}_new_[0-9a-f]{16}$')
-                OR g.name IN ('ctl_replicator', 'ctl_dump')"
+                OR g.name IN ('ctl_replicator', 'ctl_dump')
+                OR m.name ~ '^t_[0-9a-f]{12}_(read|login)$'
+                OR m.name ~ '^t_[0-9a-f]{12}_ro[0-9a-f]{12}$' AND g.name !~ '_(read|login)$'
+                OR m.name ~ '^t_[0-9a-f]{12}_rw[0-9a-f]{12}$' AND g.name !~ '^t_[0-9a-f]{12}(_login)?$'
+                OR g.name ~ '^t_[0-9a-f]{12}_login$' AND m.name !~ '_r[ow][0-9a-f]{12}$'
+                OR g.name ~ '^t_[0-9a-f]{12}_r[ow][0-9a-f]{12}$'"
+        ),
+    ),
+    (
+        Rule::Login,
+        check_query!(
+            "SELECT left(rolname, 14), format('role %s: can log in, %s', rolname,
+                CASE WHEN rolname ~ '_(read|login)$' THEN 'but should not' ELSE 'and does not expire' END)
+             FROM pg_authid
+             WHERE rolcanlogin AND (rolname ~ '^t_[0-9a-f]{12}_(read|login)$'
+                OR rolname ~ '^t_[0-9a-f]{12}_r[ow][0-9a-f]{12}$' AND NOT coalesce(isfinite(rolvaliduntil), false))"
         ),
     ),
     (
@@ -163,6 +178,8 @@ const CHECK_QUERIES: [(Rule, &str); 10] = [
              CROSS JOIN LATERAL unnest(s.setconfig) v
              WHERE NOT (s.setdatabase = 0 AND coalesce(r.rolname ~ '^t_[0-9a-f]{12}_mig$', false)
                         AND v = 'role=' || left(r.rolname, 14) || '_ddl')
+               -- These reach only one person's sessions, until the login ends.
+               AND NOT coalesce(r.rolname ~ '^t_[0-9a-f]{12}_(read|login|r[ow][0-9a-f]{12})$', false)
                AND NOT (coalesce(r.rolname ~ '_new_[0-9a-f]{16}$', false) AND v = 'temp_file_limit=-1')
                AND NOT (s.setrole = 0 AND v IN (
                     SELECT string_to_table(shobj_description(o.oid, 'pg_authid'), chr(10)) FROM pg_authid o

@@ -35,6 +35,8 @@ pub fn render(
         let role = |ending| Ident::role(tenant, ending);
         let (a, b, mig) = (role(RoleSuffix::A), role(RoleSuffix::B), role(RoleSuffix::Mig));
         let (a, b, mig) = (a.as_str(), b.as_str(), mig.as_str());
+        let personal = Ident::admitted(tenant);
+        let personal = personal.as_str();
         // The fleet's default applies only to a tenant with an empty allowlist.
         let from = if cidrs.is_empty() { default_cidrs } else { cidrs };
         // Writing to a String cannot fail.
@@ -43,9 +45,12 @@ pub fn render(
             true => (&[][..], " clientcert=verify-ca"),
             false => (from, ""),
         };
-        let _ = writeln!(text, "hostssl {tenant} {a},{b} {own} scram-sha-256{option}");
+        let _ = writeln!(
+            text,
+            "hostssl {tenant} {a},{b},+{personal} {own} scram-sha-256{option}"
+        );
         for cidr in from.iter().filter(|cidr| cidr.to_string() != own) {
-            let _ = writeln!(text, "hostssl {tenant} {a},{b} {cidr} scram-sha-256");
+            let _ = writeln!(text, "hostssl {tenant} {a},{b},+{personal} {cidr} scram-sha-256");
         }
         let _ = writeln!(text, "host {tenant} all all reject");
     }
@@ -91,15 +96,15 @@ mod tests {
              local all ctl_dump peer map=ctl\n\
              local sameuser +ctl_load scram-sha-256\n\
              local t_000000000001 t_000000000001_mig scram-sha-256\n\
-             hostssl t_000000000001 t_000000000001_a,t_000000000001_b 127.0.0.1/32 scram-sha-256\n\
+             hostssl t_000000000001 t_000000000001_a,t_000000000001_b,+t_000000000001_login 127.0.0.1/32 scram-sha-256\n\
              host t_000000000001 all all reject\n\
              local t_000000000002 t_000000000002_mig scram-sha-256\n\
-             hostssl t_000000000002 t_000000000002_a,t_000000000002_b 127.0.0.1/32 scram-sha-256\n\
-             hostssl t_000000000002 t_000000000002_a,t_000000000002_b 10.1.0.0/16 scram-sha-256\n\
-             hostssl t_000000000002 t_000000000002_a,t_000000000002_b 2001:db8::/32 scram-sha-256\n\
+             hostssl t_000000000002 t_000000000002_a,t_000000000002_b,+t_000000000002_login 127.0.0.1/32 scram-sha-256\n\
+             hostssl t_000000000002 t_000000000002_a,t_000000000002_b,+t_000000000002_login 10.1.0.0/16 scram-sha-256\n\
+             hostssl t_000000000002 t_000000000002_a,t_000000000002_b,+t_000000000002_login 2001:db8::/32 scram-sha-256\n\
              host t_000000000002 all all reject\n\
              local t_000000000003 t_000000000003_mig scram-sha-256\n\
-             hostssl t_000000000003 t_000000000003_a,t_000000000003_b 127.0.0.1/32 scram-sha-256 clientcert=verify-ca\n\
+             hostssl t_000000000003 t_000000000003_a,t_000000000003_b,+t_000000000003_login 127.0.0.1/32 scram-sha-256 clientcert=verify-ca\n\
              host t_000000000003 all all reject\n\
              hostssl replication ctl_standby 10.9.0.7/32 scram-sha-256\n\
              local all all reject\n\

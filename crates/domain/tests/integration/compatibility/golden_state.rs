@@ -266,6 +266,8 @@ fn a_state_with_every_noun_in_it_is_read_as_it_was_written() {
         // Covered in `usage`.
         tenant_limits: _,
         shortages: _,
+        logins: _,
+        erasures: _,
     } = &state;
     let counts = [
         nodes.len(),

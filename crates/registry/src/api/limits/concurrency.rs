@@ -91,6 +91,7 @@ impl CallKind {
             | Rpc::GroupListRegions
             | Rpc::IdentityListApiTokens
             | Rpc::IdentityListSessions
+            | Rpc::LoginListLogins
             | Rpc::MigrationListRollouts
             | Rpc::OperationListOperations
             | Rpc::SchemaGetSchema

@@ -37,7 +37,10 @@ impl LimitClass {
     pub(crate) fn of(action: Action) -> LimitClass {
         match action {
             Action::Join => LimitClass::Join,
-            Action::ReadCredential | Action::ChangeAccess => LimitClass::Secret,
+            Action::ReadCredential
+            | Action::ChangeAccess
+            | Action::CreateReadOnlyLogin
+            | Action::CreateReadWriteLogin => LimitClass::Secret,
             Action::CreateTenant
             | Action::ChangeTenant
             | Action::DeleteTenant

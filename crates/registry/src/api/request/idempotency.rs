@@ -110,6 +110,8 @@ canonical!(
     CreateBackupRequest,
     VerifyBackupRequest,
     RemoveBackupRequest,
+    EraseTenantRequest,
+    RevokeLoginRequest,
     RestoreTenantRequest,
     UndoRestoreRequest,
     DiscardReplacedRequest,

@@ -32,10 +32,23 @@ const READ_VERBS: [&str; 9] = [
     "Empty",
 ];
 /// Writes that have no dry run, and why.
-const NOT_TRIED: [(&str, &str); 14] = [
+const NOT_TRIED: [(&str, &str); 18] = [
     (
         "AgentService/SyncReplication",
         "a program's: what its PostgreSQL is doing",
+    ),
+    ("LoginService/SyncLogins", "a program's: which logins work"),
+    (
+        "LoginService/CreateReadOnlyLogin",
+        "only the primary knows whether it would work",
+    ),
+    (
+        "LoginService/CreateReadWriteLogin",
+        "only the primary knows whether it would work",
+    ),
+    (
+        "LoginService/ReleaseLogin",
+        "it ends only what the caller has asked for",
     ),
     ("UsageService/SyncUsage", "a program's: what it has measured"),
     (

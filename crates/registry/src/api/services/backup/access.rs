@@ -46,8 +46,9 @@ pub(crate) async fn key(
 ) -> Result<v1::GetBackupKeyResponse, Status> {
     let tenant = parse::tenant_id(&wire.tenant_id)?;
     authorize(ctx, call, |state, agent| {
-        backup::open_to(state, agent).any(|backup| backup.owner == tenant)
-            || store_copy::needs_key(state, agent, &tenant)
+        let is_needed = backup::open_to(state, agent).any(|backup| backup.owner == tenant)
+            || store_copy::needs_key(state, agent, &tenant);
+        is_needed && !backup::erase::is_erased(state, &tenant)
     })
     .await?;
     let (authority, aad) = (&ctx.node.authority, backup::key_aad(&tenant));

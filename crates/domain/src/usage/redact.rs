@@ -5,7 +5,7 @@ const LENGTH_MAX: usize = 1_000;
 
 /// Each string and number becomes `?`, and the result is one line. Where the end of a literal is in doubt, the rest is
 /// left out.
-pub(super) fn redact(statement: &str) -> String {
+pub fn redact(statement: &str) -> String {
     let mut out = String::new();
     let mut rest = statement;
     while let Some(first) = rest.chars().next() {

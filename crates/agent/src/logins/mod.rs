@@ -1,0 +1,106 @@
+//! Personal and read-only logins: roles that belong to one principal and expire.
+//!
+//! ```text
+//! the registry's list ─┬─► reconcile (on the primary): roles and privileges ─► statuses, back to the registry
+//!                      └─► sessions (on every member): ends those of logins that have ended
+//! ```
+//! A login is a member of two roles. `pg_hba.conf` admits `TENANT_login`, which has no privileges. Its privileges come
+//! from `TENANT_read` or from the application's group role. So one wrong grant does not open both layers.
+
+mod reader;
+mod reconcile;
+mod roles;
+mod sessions;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use reeve_client::grpc::Api;
+use reeve_domain::ids::LoginId;
+use reeve_domain::login::Access;
+use reeve_domain::{Stamp, TenantId};
+use reeve_proto::convert::time;
+use reeve_proto::v1;
+use tokio::sync::watch;
+use tokio::time::timeout;
+use tracing::debug;
+
+pub(crate) use self::reader::grant_statement;
+pub(crate) use self::roles::{disable_writers, of_tenant};
+use crate::executor::StepExecutor;
+use crate::postgres::identifiers::Ident;
+
+const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// A login that the registry lists.
+struct Wanted {
+    id: LoginId,
+    tenant: TenantId,
+    access: Access,
+    role: Ident,
+    verifier: String,
+    expires: Stamp,
+    connection_limit: u32,
+    status: v1::LoginStatus,
+}
+
+/// By the name of their role.
+type Logins = BTreeMap<String, Wanted>;
+/// `None` until the registry has answered. Until then a login ends only by expiring.
+type Latest = watch::Receiver<Option<Arc<Logins>>>;
+
+/// Starts the tasks, which run as long as the agent does.
+pub fn start(executor: Arc<StepExecutor>, api: Api) {
+    let (publish, latest) = watch::channel(None);
+    tokio::spawn(follow(api.clone(), publish));
+    tokio::spawn(sessions::run(executor.host.clone(), latest.clone()));
+    tokio::spawn(reconcile::run(executor, api, latest));
+}
+
+async fn follow(api: Api, publish: watch::Sender<Option<Arc<Logins>>>) {
+    let mut known_version = 0;
+    loop {
+        let request = v1::SyncLoginsRequest {
+            known_version,
+            ..Default::default()
+        };
+        let mut logins = api.logins();
+        let response = match timeout(SYNC_TIMEOUT, logins.sync_logins(request)).await {
+            Ok(Ok(response)) => response.into_inner(),
+            failed => {
+                debug!(error = ?failed.map(Result::err), "SyncLogins failed");
+                tokio::time::sleep(RETRY_PAUSE).await;
+                continue;
+            }
+        };
+        if std::mem::replace(&mut known_version, response.version) != response.version {
+            let wanted = response.logins.into_iter().filter_map(parse);
+            let wanted = wanted.map(|login| (login.role.as_str().to_owned(), login));
+            publish.send_replace(Some(Arc::new(wanted.collect())));
+        }
+    }
+}
+
+fn parse(wire: v1::WantedLogin) -> Option<Wanted> {
+    let (id, tenant) = (
+        LoginId::parse(&wire.id).ok()?,
+        TenantId::parse(&wire.tenant_id).ok()?,
+    );
+    let access = match wire.read_write {
+        true => Access::ReadWrite,
+        false => Access::ReadOnly,
+    };
+    let expires = time::micros(wire.expire_time.as_ref()?)?;
+    Some(Wanted {
+        role: Ident::login(&tenant, access, &id),
+        id,
+        tenant,
+        access,
+        verifier: wire.verifier,
+        expires: Stamp(u64::try_from(expires / 1_000).ok()?),
+        connection_limit: wire.connection_limit,
+        status: wire.status.unwrap_or_default(),
+    })
+}

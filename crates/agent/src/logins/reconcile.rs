@@ -1,0 +1,200 @@
+//! Makes the primary's roles match the registry's list of logins, and reports which of them work.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use reeve_client::grpc::Api;
+use reeve_domain::TenantId;
+use reeve_domain::login::Access;
+use reeve_proto::v1::{LoginStatus, SyncLoginsRequest};
+use tokio::time::{Instant, timeout};
+use tracing::{debug, info, warn};
+
+use super::reader::{self, Readiness};
+use super::roles::{self, Role};
+use super::{Latest, Logins, SYNC_TIMEOUT, Wanted};
+use crate::executor::StepExecutor;
+use crate::postgres::{Error, Mode};
+use crate::steps::FROZEN;
+
+const ROUND_EVERY: Duration = Duration::from_secs(1);
+/// For a reader's privileges while no step has run, for a role that could not be dropped, and while there is no login.
+const AGAIN_AFTER: Duration = Duration::from_secs(60);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
+const FROZEN_TENANTS: &str = "SELECT DISTINCT left(r.rolname, 14) FROM pg_shdescription d JOIN pg_authid r ON r.oid = d.objoid \
+    WHERE d.classoid = 'pg_authid'::regclass AND d.description = $1";
+
+struct Reconciler {
+    executor: Arc<StepExecutor>,
+    /// Each tenant's reader, and when it was checked.
+    readers: BTreeMap<TenantId, (Readiness, Instant)>,
+    /// When dropping a role last failed. A kept database may hold a large object of it.
+    undroppable: BTreeMap<String, Instant>,
+    last_round: Instant,
+    has_roles: bool,
+}
+
+pub(super) async fn run(executor: Arc<StepExecutor>, api: Api, mut latest: Latest) {
+    let host = executor.host.clone();
+    let mut reconciler = Reconciler {
+        executor,
+        readers: BTreeMap::new(),
+        undroppable: BTreeMap::new(),
+        last_round: Instant::now(),
+        has_roles: true,
+    };
+    loop {
+        if let Ok(Err(_)) = timeout(ROUND_EVERY, latest.changed()).await {
+            return;
+        }
+        let wanted = latest.borrow_and_update().clone();
+        let Some(wanted) = wanted.filter(|_| host.mode() == Mode::Primary && host.is_ready()) else {
+            // Another primary may create roles meanwhile.
+            reconciler.has_roles = true;
+            continue;
+        };
+        if wanted.is_empty() && !reconciler.has_roles && reconciler.last_round.elapsed() < AGAIN_AFTER {
+            continue;
+        }
+        match host.while_primary(reconciler.round(&wanted)).await {
+            Some(Ok(statuses)) if !statuses.is_empty() => report(&api, statuses).await,
+            Some(Err(error)) => debug!(%error, "personal logins could not be checked"),
+            _ => {}
+        }
+    }
+}
+
+/// The next round repeats a report that is lost.
+async fn report(api: &Api, statuses: HashMap<String, LoginStatus>) {
+    let request = SyncLoginsRequest {
+        known_version: 0,
+        statuses,
+    };
+    let mut logins = api.logins();
+    if let Ok(Err(status)) = timeout(SYNC_TIMEOUT, logins.sync_logins(request)).await {
+        debug!(error = status.message(), "the status of logins was not reported");
+    }
+}
+
+impl Reconciler {
+    /// Returns the statuses that the registry lacks.
+    async fn round(&mut self, wanted: &Logins) -> Result<HashMap<String, LoginStatus>, Error> {
+        let executor = self.executor.clone();
+        let host = &executor.host;
+        let touched = executor.touched_since(std::mem::replace(&mut self.last_round, Instant::now()));
+        self.readers.retain(|tenant, (readiness, at)| {
+            *readiness != Readiness::Waiting && at.elapsed() < AGAIN_AFTER && !touched.contains(tenant)
+        });
+        self.undroppable.retain(|_, at| at.elapsed() < AGAIN_AFTER);
+        let existing = roles::all(host).await?;
+        self.has_roles = !(existing.is_empty() && wanted.is_empty());
+        for role in existing
+            .iter()
+            .filter(|role| !wanted.contains_key(role.name.as_str()))
+        {
+            if let Err(error) = self.end(role).await {
+                warn!(%error, role = role.name.as_str(), "a login that has ended was not dropped; the agent keeps trying");
+            }
+        }
+
+        let frozen = sqlx::query_scalar(FROZEN_TENANTS).bind(FROZEN);
+        let frozen: Vec<String> = frozen.fetch_all(host).await?;
+        let frozen: BTreeSet<String> = frozen.into_iter().collect();
+        let existing: BTreeMap<&str, &Role> =
+            existing.iter().map(|role| (role.name.as_str(), role)).collect();
+        let mut statuses = HashMap::new();
+        // Without HBA rules the tenant is being deleted, or has not arrived yet.
+        for login in wanted
+            .values()
+            .filter(|login| host.hba_rules_of(&login.tenant).is_some())
+        {
+            let role = existing.get(login.role.as_str()).copied();
+            let is_frozen = frozen.contains(login.tenant.as_str());
+            match in_time(self.apply(login, role, is_frozen)).await {
+                Ok(Some(status)) if status != login.status => {
+                    statuses.insert(login.id.to_string(), status);
+                }
+                Ok(_) => {}
+                Err(error) => {
+                    warn!(%error, login = %login.id, "a login was not set up; the agent keeps trying")
+                }
+            }
+        }
+        Ok(statuses)
+    }
+
+    async fn end(&mut self, role: &Role) -> Result<(), Error> {
+        let host = &self.executor.host;
+        if role.can_log_in {
+            roles::disable(host, &role.name).await?;
+            info!(role = role.name.as_str(), "disabled a login that has ended");
+        }
+        if self.is_busy(&role.tenant) || self.undroppable.contains_key(role.name.as_str()) {
+            return Ok(());
+        }
+        // A step may have listed the tenant's roles, and be about to name this one.
+        let dropping = self
+            .executor
+            .with_tenant_lock_read_only(&role.tenant, roles::remove(host, role));
+        let dropped = in_time(dropping).await;
+        if dropped.is_err() {
+            self.undroppable
+                .insert(role.name.as_str().to_owned(), Instant::now());
+        }
+        dropped
+    }
+
+    /// `None`: the login has to wait.
+    async fn apply(
+        &mut self,
+        login: &Wanted,
+        role: Option<&Role>,
+        is_frozen: bool,
+    ) -> Result<Option<LoginStatus>, Error> {
+        let disabled_because = match login.access {
+            Access::ReadWrite if is_frozen => {
+                "the database is read-only while it moves; try again afterwards".to_owned()
+            }
+            Access::ReadWrite => String::new(),
+            Access::ReadOnly => match self.reader(&login.tenant, role.is_none()).await? {
+                Readiness::Ready => String::new(),
+                Readiness::Waiting => return Ok(None),
+                Readiness::CanWrite(privilege) => {
+                    format!("it could change data, because {privilege}; revoke that in a migration")
+                }
+            },
+        };
+        let (host, ready) = (&self.executor.host, disabled_because.is_empty());
+        if ready && !role.is_some_and(|role| role.matches(login)) {
+            roles::enable(host, login).await?;
+            info!(role = login.role.as_str(), "enabled a login");
+        } else if !ready && role.is_some_and(|role| role.can_log_in) {
+            roles::disable(host, &login.role).await?;
+        }
+        Ok(Some(LoginStatus {
+            ready,
+            disabled_because: reeve_domain::login::printable(&disabled_because),
+        }))
+    }
+
+    /// A new login never relies on an earlier check.
+    async fn reader(&mut self, tenant: &TenantId, is_new: bool) -> Result<Readiness, Error> {
+        if let Some((readiness, _)) = self.readers.get(tenant).filter(|_| !is_new) {
+            return Ok(readiness.clone());
+        }
+        let readiness = reader::prepare(&self.executor, tenant, self.is_busy(tenant)).await?;
+        self.readers
+            .insert(tenant.clone(), (readiness.clone(), Instant::now()));
+        Ok(readiness)
+    }
+
+    fn is_busy(&self, tenant: &TenantId) -> bool {
+        self.executor.touched_since(Instant::now()).contains(tenant)
+    }
+}
+
+async fn in_time<T>(work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    let ended = timeout(CHANGE_TIMEOUT, work).await;
+    ended.unwrap_or_else(|_| Err(Error::retry("STEP_FAILED", "it took too long")))
+}

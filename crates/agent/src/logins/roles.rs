@@ -1,0 +1,120 @@
+//! Creates, lists and drops the roles of personal logins.
+
+use reeve_domain::TenantId;
+use reeve_domain::login::Access;
+
+use super::Wanted;
+use crate::backup::roles::create_if_missing;
+use crate::postgres::identifiers::Ident;
+use crate::postgres::{Error, Instance, expiring};
+use crate::steps::end_all_of;
+
+/// The name, whether it can log in, its verifier, its expiry in milliseconds, and its connection limit.
+const ROLES: &str = "SELECT rolname::text, rolcanlogin, coalesce(rolpassword, ''), \
+        CASE WHEN isfinite(rolvaliduntil) THEN (extract(epoch FROM rolvaliduntil) * 1000)::int8 ELSE 0 END, rolconnlimit \
+    FROM pg_authid WHERE rolname ~ '^t_[0-9a-f]{12}_r[ow][0-9a-f]{12}$'";
+const HAS_DEPENDENTS: &str = "2BP01";
+
+/// A login's role as PostgreSQL has it.
+pub(super) struct Role {
+    pub name: Ident,
+    pub tenant: TenantId,
+    pub access: Access,
+    pub can_log_in: bool,
+    verifier: String,
+    expires_ms: i64,
+    connection_limit: i32,
+}
+
+impl Role {
+    /// A session can change its own role's password, so that is compared too.
+    pub(super) fn matches(&self, wanted: &Wanted) -> bool {
+        self.can_log_in
+            && self.verifier == wanted.verifier
+            && u64::try_from(self.expires_ms) == Ok(wanted.expires.0)
+            && u32::try_from(self.connection_limit) == Ok(wanted.connection_limit)
+    }
+}
+
+pub(super) async fn all(host: &Instance) -> Result<Vec<Role>, Error> {
+    let rows: Vec<(String, bool, String, i64, i32)> = sqlx::query_as(ROLES).fetch_all(host).await?;
+    let role =
+        |(name, can_log_in, verifier, expires_ms, connection_limit): (String, bool, String, i64, i32)| {
+            let (name, tenant, access) = Ident::parse_login(&name)?;
+            Some(Role {
+                name,
+                tenant,
+                access,
+                can_log_in,
+                verifier,
+                expires_ms,
+                connection_limit,
+            })
+        };
+    Ok(rows.into_iter().filter_map(role).collect())
+}
+
+/// The roles of a tenant's personal logins.
+pub(crate) async fn of_tenant(host: &Instance, tenant: &TenantId) -> Result<Vec<Ident>, Error> {
+    let own = all(host).await?.into_iter().filter(|role| role.tenant == *tenant);
+    Ok(own.map(|role| role.name).collect())
+}
+
+/// Disables a tenant's read-write logins, and ends their sessions.
+pub(crate) async fn disable_writers(host: &Instance, tenant: &TenantId) -> Result<(), Error> {
+    for role in all(host).await? {
+        if role.tenant == *tenant && role.access == Access::ReadWrite {
+            disable(host, &role.name).await?;
+        }
+    }
+    Ok(())
+}
+
+pub(super) async fn enable(host: &Instance, wanted: &Wanted) -> Result<(), Error> {
+    let (role, admitted) = (&wanted.role, Ident::admitted(&wanted.tenant));
+    let privileges = match wanted.access {
+        Access::ReadOnly => Ident::reader(&wanted.tenant),
+        Access::ReadWrite => Ident::of(&wanted.tenant),
+    };
+    let name = role.quoted();
+    let options = format!(
+        "NOLOGIN INHERIT IN ROLE {}, {}",
+        admitted.quoted(),
+        privileges.quoted()
+    );
+    let mut statements = vec![
+        create_if_missing(admitted.as_str(), "NOLOGIN"),
+        create_if_missing(role.as_str(), &options),
+        format!("ALTER ROLE {name} CONNECTION LIMIT {}", wanted.connection_limit),
+        expiring::enable(role, &wanted.verifier, &wanted.expires.rfc3339()),
+    ];
+    if wanted.access == Access::ReadOnly {
+        // Where a channel allows large objects, the database turns their privilege checks off.
+        statements.push(format!("ALTER ROLE {name} SET lo_compat_privileges = off"));
+    }
+    host.execute_ending_blockers("postgres", &statements).await
+}
+
+pub(super) async fn disable(host: &Instance, role: &Ident) -> Result<(), Error> {
+    expiring::disable(host, role, 0).await?;
+    end_all_of(host, std::slice::from_ref(role)).await
+}
+
+/// Drops a disabled role. The tenant gets the large objects that it created.
+pub(super) async fn remove(host: &Instance, role: &Role) -> Result<(), Error> {
+    let name = role.name.quoted();
+    let dropped = format!("DROP ROLE IF EXISTS {name}");
+    match host
+        .in_one_transaction("postgres", std::slice::from_ref(&dropped))
+        .await
+    {
+        Err(error) if error.code() == HAS_DEPENDENTS => {}
+        done => return done,
+    }
+    let disown = [
+        format!("REASSIGN OWNED BY {name} TO {}", Ident::of(&role.tenant).quoted()),
+        format!("DROP OWNED BY {name}"),
+    ];
+    host.in_one_transaction(role.tenant.as_str(), &disown).await?;
+    host.in_one_transaction("postgres", &[dropped]).await
+}

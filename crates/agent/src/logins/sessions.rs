@@ -1,0 +1,64 @@
+//! Ends the sessions of logins that have expired or are no longer listed, on a standby too.
+//!
+//! It needs neither the registry nor replication: the expiry is in the catalog, and each member gets the list itself.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout};
+use tracing::{debug, info};
+
+use super::Latest;
+use crate::postgres::{Error, Instance};
+
+const SWEEP_EVERY: Duration = Duration::from_millis(500);
+/// While there is no login.
+const IDLE_SWEEP_EVERY: Duration = Duration::from_secs(30);
+/// Each login's role, whether it may log in now, and each of its sessions.
+const SESSIONS: &str = "SELECT r.rolname::text, r.rolcanlogin AND coalesce(r.rolvaliduntil > now(), false), a.pid \
+    FROM pg_authid r LEFT JOIN pg_stat_activity a ON a.usesysid = r.oid \
+    WHERE r.rolname ~ '^t_[0-9a-f]{12}_r[ow][0-9a-f]{12}$'";
+
+pub(super) async fn run(host: Instance, mut latest: Latest) {
+    let mut due = Instant::now();
+    loop {
+        let changed = timeout(SWEEP_EVERY, latest.changed()).await;
+        if let Ok(Err(_)) = changed {
+            return;
+        }
+        let is_listed = latest.borrow().as_ref().is_some_and(|all| !all.is_empty());
+        if !(host.is_ready() && (is_listed || changed.is_ok() || Instant::now() >= due)) {
+            continue;
+        }
+        due = match sweep(&host, &latest).await {
+            Ok(false) => Instant::now() + IDLE_SWEEP_EVERY,
+            Ok(true) => Instant::now(),
+            Err(error) => {
+                debug!(%error, "the sessions of personal logins could not be checked");
+                Instant::now()
+            }
+        };
+    }
+}
+
+/// Returns whether the server has any login's role.
+async fn sweep(host: &Instance, latest: &Latest) -> Result<bool, Error> {
+    let rows: Vec<(String, bool, Option<i32>)> = sqlx::query_as(SESSIONS).fetch_all(host).await?;
+    // Read after the sessions, so that none is judged by a list that is older than it is.
+    let wanted = latest.borrow().clone();
+    let is_listed = |role: &String| wanted.as_ref().is_none_or(|all| all.contains_key(role));
+    let over = rows
+        .iter()
+        .filter(|(role, is_valid, _)| !(*is_valid && is_listed(role)));
+    let ended: Vec<i32> = over.filter_map(|(_, _, pid)| *pid).collect();
+    if !ended.is_empty() {
+        sqlx::query("SELECT pg_terminate_backend(pid) FROM unnest($1::int4[]) AS pid")
+            .bind(&ended)
+            .execute(host)
+            .await?;
+        info!(
+            count = ended.len(),
+            "ended the sessions of logins that have ended"
+        );
+    }
+    Ok(!rows.is_empty())
+}

@@ -1,0 +1,68 @@
+//! The step `erase_tenant`: removes a deleted tenant from this server and from some stores, and verifies that.
+
+use reeve_domain::TenantId;
+use reeve_proto::v1::step_order::Input;
+
+use super::{Context, Outcome, Proof, StepResult, TenantSpec, absence, database, hba, roles};
+use crate::backup;
+use crate::postgres::Error;
+
+const DATABASES: &str = "SELECT datname::text FROM pg_database WHERE starts_with(datname, $1) ORDER BY 1";
+
+pub(super) async fn erase(context: &Context<'_>) -> StepResult {
+    let (Some(Input::EraseTenant(order)), Some(services)) = (context.input, context.backups) else {
+        return Err(Error::permanent("BAD_ORDER", "it lacks the step's input"));
+    };
+    let ids: Result<Vec<TenantId>, _> = order.tenant_ids.iter().map(|id| TenantId::parse(id)).collect();
+    let ids = ids.map_err(|error| Error::permanent("BAD_ORDER", error))?;
+    // A store that refuses does not keep the others from being erased.
+    let mut results = Vec::new();
+    for store in &order.stores {
+        let erased = backup::erase::from_store(services, store, &ids, context.progress).await;
+        results.push(erased.map_err(|error| error.of(format!("in store {}", store.name))));
+    }
+    for id in ids {
+        results.push(from_server(context, id).await);
+        context.progress.keep_alive();
+    }
+    Ok(Outcome::Done(Proof {
+        lines: results.into_iter().collect::<Result<_, _>>()?,
+        ..Proof::default()
+    }))
+}
+
+/// A tenant that was given up with its group still has its own database there, if the group has come back.
+async fn from_server(context: &Context<'_>, id: TenantId) -> Result<String, Error> {
+    let tenant = TenantSpec {
+        id,
+        ..context.tenant.clone()
+    };
+    let context = Context {
+        tenant: &tenant,
+        pushed: None,
+        ..*context
+    };
+    let before = databases(&context).await?;
+    if context.host.hba_rules_of(&tenant.id).is_some() {
+        hba::close(&context).await?;
+    }
+    database::drop(&context).await?;
+    roles::drop(&context).await?;
+    absence::prove(&context).await?;
+    if let Some(name) = databases(&context).await?.first() {
+        let why = format!(
+            "database {name} is named after the tenant, but Reeve did not create it; drop or rename it"
+        );
+        return Err(Error::permanent("LEFTOVER", why));
+    }
+    Ok(format!(
+        "{}: {} databases dropped; no database or role is left",
+        tenant.id,
+        before.len()
+    ))
+}
+
+async fn databases(context: &Context<'_>) -> Result<Vec<String>, Error> {
+    let names = sqlx::query_scalar(DATABASES).bind(context.tenant.id.as_str());
+    Ok(names.fetch_all(context.host).await?)
+}

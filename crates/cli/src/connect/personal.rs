@@ -1,0 +1,146 @@
+//! Asks the registry for a login that belongs to the caller alone.
+
+use std::time::Duration;
+
+use clap::{ArgGroup, Args};
+use reeve_client::v1;
+use reeve_proto::convert::time;
+use tonic::Request;
+use zeroize::Zeroizing;
+
+use super::login::{Login, store_ca};
+use super::servers::primary_first;
+use crate::failure::Failure;
+use crate::session::Session;
+
+/// The registry answers when the primary has set the login up, and waits no longer than this.
+const CREATE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The flags that choose a personal login in place of the application's.
+#[derive(Debug, Args)]
+#[group(skip)]
+#[command(group(ArgGroup::new("access").args(["read_only", "read_write"]).requires("reason")))]
+pub(super) struct PersonalArgs {
+    /// Use a login of your own that can only read
+    #[arg(long)]
+    read_only: bool,
+    /// Use a login of your own that can do what the application can
+    #[arg(long)]
+    read_write: bool,
+    /// Why you need that login, for the audit log
+    #[arg(long, requires = "access", value_name = "TEXT")]
+    reason: Option<String>,
+    /// When that login and its sessions end [default: 1h]
+    #[arg(long = "for", requires = "access", value_parser = crate::session::duration, value_name = "DURATION")]
+    duration: Option<Duration>,
+}
+
+/// A personal login that works.
+pub(super) struct Personal {
+    pub record: v1::DatabaseLogin,
+    pub login: Login,
+}
+
+impl PersonalArgs {
+    /// `None` if the flags ask for the application's login.
+    pub(super) async fn create(
+        self,
+        session: &Session,
+        target: &super::Target,
+    ) -> Result<Option<Personal>, Failure> {
+        let Some(reason) = self.reason else {
+            return Ok(None);
+        };
+        let request = v1::CreateReadOnlyLoginRequest {
+            tenant: super::login::id_or_slug(session, target).await?,
+            reason,
+            duration: self.duration.map(time::duration),
+            network: target.network.clone(),
+            statement: String::new(),
+        };
+        let created = match self.read_only {
+            true => read_only(session, request).await,
+            false => read_write(session, request).await,
+        };
+        let personal = created.map_err(|failure| failure.doing(format!("no login for {}", target.tenant)))?;
+        let expires = crate::output::to_the_second(&crate::output::time(personal.record.expire_time));
+        session.say(&format!("login {} ends at {expires}", personal.record.id));
+        Ok(Some(personal))
+    }
+}
+
+pub(super) async fn read_only(
+    session: &Session,
+    request: v1::CreateReadOnlyLoginRequest,
+) -> Result<Personal, Failure> {
+    let mut logins = session.api()?.logins();
+    let created = logins
+        .create_read_only_login(waiting(session, request))
+        .await?
+        .into_inner();
+    Personal::new(created.login, created.password, created.resolution)
+}
+
+async fn read_write(session: &Session, request: v1::CreateReadOnlyLoginRequest) -> Result<Personal, Failure> {
+    let request = v1::CreateReadWriteLoginRequest {
+        tenant: request.tenant,
+        reason: request.reason,
+        duration: request.duration,
+        network: request.network,
+    };
+    let mut logins = session.api()?.logins();
+    let created = logins
+        .create_read_write_login(waiting(session, request))
+        .await?
+        .into_inner();
+    Personal::new(created.login, created.password, created.resolution)
+}
+
+fn waiting<T>(session: &Session, message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    request.set_timeout(session.flags().timeout.unwrap_or(CREATE_TIMEOUT));
+    request
+}
+
+impl Personal {
+    fn new(
+        record: Option<v1::DatabaseLogin>,
+        password: String,
+        resolution: Option<v1::Resolution>,
+    ) -> Result<Personal, Failure> {
+        let (record, resolution) = (record.unwrap_or_default(), resolution.unwrap_or_default());
+        let incomplete = || Failure::error("the registry named no server", "its answer is incomplete");
+        let servers = primary_first(resolution.write.as_ref().ok_or_else(incomplete)?, &resolution);
+        let login = Login {
+            servers: servers
+                .iter()
+                .map(|server| (server.host.clone(), server.port))
+                .collect(),
+            database: resolution.database.clone(),
+            user: record.role.clone(),
+            password: Zeroizing::new(password),
+            ca_file: store_ca(&resolution.server_ca_pem)?,
+        };
+        Ok(Personal { record, login })
+    }
+
+    /// Ends the login before it expires. It may have ended already.
+    pub(super) async fn release(&self, session: &Session) {
+        let id = &self.record.id;
+        match release(session, id).await {
+            Err(failure) if failure.reason != Some(v1::ErrorReason::BadField) => {
+                session.say(&format!(
+                    "warning: login {id} may stay open until it expires: {failure}"
+                ));
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Ends one of the caller's own logins.
+pub(super) async fn release(session: &Session, id: &str) -> Result<(), Failure> {
+    let request = session.ask(v1::ReleaseLoginRequest { login: id.to_owned() });
+    session.api()?.logins().release_login(request).await?;
+    Ok(())
+}

@@ -1,0 +1,160 @@
+//! Runs the statement in one database, and reads its rows as text.
+
+use std::time::Duration;
+
+use futures::TryStreamExt;
+use serde_json::Value;
+use sqlx::postgres::{PgConnectOptions, PgRow, PgSslMode, PgTypeInfo};
+use sqlx::{
+    AssertSqlSafe, Column as _, ConnectOptions, Connection, Executor, PgConnection, Row, SqlSafeStr,
+    Statement, ValueRef,
+};
+use tokio::time::timeout;
+
+use crate::connect::login::Login;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
+/// The text of one tenant's rows.
+const BYTES_MAX: usize = 64 << 20;
+
+/// One tenant's result.
+#[derive(Debug)]
+pub(super) struct Rows {
+    pub columns: Vec<Column>,
+    pub rows: Vec<Vec<Option<String>>>,
+    pub bytes: usize,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Column {
+    pub name: String,
+    pub kind: Kind,
+}
+
+/// As much of a column's type as the output needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    Boolean,
+    Integer,
+    /// A JSON number could lose digits of it.
+    Decimal,
+    Text,
+}
+
+impl Kind {
+    fn of(info: &PgTypeInfo) -> Kind {
+        match info.oid().map(|oid| oid.0) {
+            Some(16) => Kind::Boolean,
+            Some(20 | 21 | 23) => Kind::Integer,
+            Some(700 | 701 | 1700) => Kind::Decimal,
+            _ => Kind::Text,
+        }
+    }
+
+    pub(super) fn json(self, cell: Option<&str>) -> Value {
+        match (self, cell) {
+            (_, None) => Value::Null,
+            (Kind::Boolean, Some(text)) => Value::Bool(text == "t"),
+            (Kind::Integer, Some(text)) => text.parse::<i64>().map_or_else(|_| text.into(), Value::from),
+            (Kind::Decimal | Kind::Text, Some(text)) => text.into(),
+        }
+    }
+}
+
+pub(super) async fn run(
+    login: &Login,
+    statement: &str,
+    limit: Duration,
+    rows_max: usize,
+) -> Result<Rows, String> {
+    let (host, port) = login.servers.first().ok_or("it has no server")?;
+    let options = PgConnectOptions::new_without_pgpass()
+        .host(host)
+        .port(u16::try_from(*port).map_err(|error| error.to_string())?)
+        .database(&login.database)
+        .username(&login.user)
+        .password(&login.password)
+        .ssl_mode(PgSslMode::VerifyFull)
+        .ssl_root_cert(&login.ca_file)
+        .application_name("reeve-query")
+        .options([
+            ("statement_timeout", limit.as_millis().to_string().as_str()),
+            ("default_transaction_read_only", "on"),
+            ("client_connection_check_interval", "1s"),
+        ])
+        .disable_statement_logging();
+    let connecting = timeout(CONNECT_TIMEOUT, options.connect()).await;
+    let connected = connecting.map_err(|_| format!("{host}:{port} does not answer"))?;
+    let mut connection =
+        connected.map_err(|error| format!("cannot connect to {host}:{port}: {}", describe(error)))?;
+    // PostgreSQL cannot enforce its timeout on a link that is down.
+    let fetched = timeout(
+        limit + CONNECT_TIMEOUT,
+        fetch(&mut connection, statement, rows_max),
+    )
+    .await;
+    let rows = fetched.map_err(|_| "the statement timed out".to_owned())??;
+    let _ = timeout(CONNECT_TIMEOUT, connection.close()).await;
+    Ok(rows)
+}
+
+async fn fetch(connection: &mut PgConnection, statement: &str, rows_max: usize) -> Result<Rows, String> {
+    // Preparing refuses more than one statement, and names the columns of an empty result too.
+    let prepared = (&mut *connection)
+        .prepare(AssertSqlSafe(statement.to_owned()).into_sql_str())
+        .await;
+    let prepared = prepared.map_err(describe)?;
+    let columns = prepared.columns().iter().map(|column| Column {
+        name: column.name().to_owned(),
+        kind: Kind::of(column.type_info()),
+    });
+    let mut result = Rows {
+        columns: columns.collect(),
+        rows: Vec::new(),
+        bytes: 0,
+    };
+    if result.columns.is_empty() {
+        return Err("the statement returns no columns; only queries are run".to_owned());
+    }
+    // The simple protocol returns every type as text.
+    let mut rows = sqlx::raw_sql(AssertSqlSafe(statement.to_owned())).fetch(connection);
+    while let Some(row) = rows.try_next().await.map_err(describe)? {
+        let cells: Result<Vec<_>, _> = (0..row.len()).map(|index| cell(&row, index)).collect();
+        let cells = cells?;
+        result.bytes +=
+            cells.iter().flatten().map(String::len).sum::<usize>() + size_of_val(cells.as_slice());
+        if result.rows.len() == rows_max {
+            return Err(format!(
+                "it returns more than {rows_max} rows; narrow the query, or raise --max-rows"
+            ));
+        }
+        if result.bytes > BYTES_MAX {
+            return Err(format!(
+                "it returns more than {} MiB; narrow the query",
+                BYTES_MAX >> 20
+            ));
+        }
+        result.rows.push(cells);
+    }
+    Ok(result)
+}
+
+fn cell(row: &PgRow, index: usize) -> Result<Option<String>, String> {
+    let value = row.try_get_raw(index).map_err(describe)?;
+    if value.is_null() {
+        return Ok(None);
+    }
+    let text = value.as_str().map_err(|error| error.to_string())?;
+    Ok(Some(text.to_owned()))
+}
+
+fn describe(error: sqlx::Error) -> String {
+    match error.as_database_error() {
+        Some(refused) => format!(
+            "{} (SQLSTATE {})",
+            refused.message(),
+            refused.code().unwrap_or_default()
+        ),
+        None => error.to_string(),
+    }
+}

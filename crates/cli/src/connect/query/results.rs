@@ -1,0 +1,231 @@
+//! Collects the tenants' rows, and prints them as a table, JSON or CSV.
+
+use serde::Serialize;
+use serde::ser::SerializeStruct;
+use serde_json::{Map, Value};
+
+use super::execute::{Column, Kind, Rows};
+use crate::failure::Failure;
+use crate::output::{self, Page, Show, table};
+
+const TENANT: &str = "tenant";
+/// The text of all tenants' rows, which are printed together.
+const BYTES_MAX: usize = 512 << 20;
+
+#[derive(Default)]
+pub(super) struct Results {
+    /// Those of the first tenant that succeeded.
+    columns: Vec<Column>,
+    rows: Vec<(String, Vec<Option<String>>)>,
+    bytes: usize,
+    succeeded: usize,
+    pub failed: Vec<Failed>,
+}
+
+#[derive(Serialize)]
+pub(super) struct Failed {
+    pub tenant: String,
+    pub error: String,
+}
+
+impl Results {
+    pub(super) fn add(&mut self, tenant: &str, outcome: Result<Rows, String>) {
+        let error = match outcome {
+            Err(error) => error,
+            Ok(result) if self.succeeded > 0 && result.columns != self.columns => {
+                "its columns differ from those of the tenants before it; name and cast them in the query"
+                    .to_owned()
+            }
+            Ok(result) if self.bytes + result.bytes > BYTES_MAX => {
+                format!(
+                    "the tenants together return more than {} MiB; select fewer",
+                    BYTES_MAX >> 20
+                )
+            }
+            Ok(result) => {
+                self.columns = result.columns;
+                self.bytes += result.bytes;
+                self.succeeded += 1;
+                self.rows
+                    .extend(result.rows.into_iter().map(|row| (tenant.to_owned(), row)));
+                return;
+            }
+        };
+        let tenant = tenant.to_owned();
+        self.failed.push(Failed { tenant, error });
+    }
+
+    /// The tenant's column first. A name that is taken gets a number, so that no JSON member hides another.
+    fn headings(&self) -> Vec<String> {
+        let mut names = vec![TENANT.to_owned()];
+        for column in &self.columns {
+            let (mut name, mut number) = (column.name.clone(), 1);
+            while names.contains(&name) {
+                number += 1;
+                name = format!("{}_{number}", column.name);
+            }
+            names.push(name);
+        }
+        names
+    }
+
+    fn objects(&self) -> Vec<Map<String, Value>> {
+        let headings = self.headings();
+        let objects = self.rows.iter().map(|(tenant, row)| {
+            let values = self
+                .columns
+                .iter()
+                .zip(row)
+                .map(|(column, cell)| column.kind.json(cell.as_deref()));
+            let values = std::iter::once(Value::from(tenant.as_str())).chain(values);
+            headings.iter().cloned().zip(values).collect()
+        });
+        objects.collect()
+    }
+
+    pub(super) fn csv(&self) -> Result<String, Failure> {
+        let failed = |error: &dyn std::fmt::Display| {
+            Failure::error("the rows cannot be written as CSV", error.to_string())
+        };
+        let mut writer = csv::Writer::from_writer(Vec::new());
+        let headings = self.headings();
+        let headings = headings.iter().map(|name| as_text(Kind::Text, name));
+        writer.write_record(headings).map_err(|error| failed(&error))?;
+        for (tenant, row) in &self.rows {
+            let cells = self.columns.iter().zip(row);
+            let cells = cells.map(|(column, cell)| as_text(column.kind, cell.as_deref().unwrap_or_default()));
+            let record = std::iter::once(tenant.clone()).chain(cells);
+            writer.write_record(record).map_err(|error| failed(&error))?;
+        }
+        let bytes = writer.into_inner().map_err(|error| failed(&error))?;
+        String::from_utf8(bytes).map_err(|error| failed(&error))
+    }
+}
+
+/// A spreadsheet runs a cell that begins with one of these characters as a formula, unless an apostrophe comes first.
+/// Where it splits lines at semicolons or tabs, a cell can also begin after one of those, or after a line break.
+fn as_text(kind: Kind, cell: &str) -> String {
+    if kind != Kind::Text && cell.parse::<f64>().is_ok_and(f64::is_finite) {
+        return cell.to_owned();
+    }
+    let (mut text, mut starts_cell) = (String::new(), true);
+    for c in cell.chars() {
+        if starts_cell && "=+-@＝＋－＠".contains(c) {
+            text.push('\'');
+        }
+        starts_cell = ";\t\r\n".contains(c) || (starts_cell && (c.is_whitespace() || c == '"'));
+        text.push(c);
+    }
+    text
+}
+
+/// Without the characters that could move a terminal's cursor or reorder its text.
+pub(super) fn printable(text: &str) -> String {
+    let shown =
+        |c: char| match c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
+            true => c.escape_default().to_string(),
+            false => c.to_string(),
+        };
+    text.chars().map(shown).collect()
+}
+
+impl Serialize for Results {
+    fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        let mut results = to.serialize_struct("Results", 4)?;
+        results.serialize_field("columns", &self.headings())?;
+        results.serialize_field("rows", &self.objects())?;
+        results.serialize_field("succeeded", &self.succeeded)?;
+        results.serialize_field("failed", &self.failed)?;
+        results.end()
+    }
+}
+
+impl Show for Results {
+    fn page(&self) -> Page {
+        // A table's headings live as long as the program, which prints this one and ends.
+        let head = self
+            .headings()
+            .into_iter()
+            .map(|name| output::col(printable(&name).leak()));
+        let rows = self.rows.iter().map(|(tenant, row)| {
+            let cells = row
+                .iter()
+                .map(|cell| cell.as_deref().map_or_else(|| "NULL".to_owned(), printable));
+            std::iter::once(tenant.clone()).chain(cells).collect()
+        });
+        table(head, rows).or("no rows")
+    }
+
+    fn lines(&self) -> Vec<String> {
+        output::lines(&self.objects())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn rows(columns: &[(&str, Kind)], cells: &[Option<&str>], bytes: usize) -> Result<Rows, String> {
+        let column = |(name, kind): &(&str, Kind)| Column {
+            name: (*name).to_owned(),
+            kind: *kind,
+        };
+        Ok(Rows {
+            columns: columns.iter().map(column).collect(),
+            rows: vec![cells.iter().map(|cell| cell.map(str::to_owned)).collect()],
+            bytes,
+        })
+    }
+
+    #[test]
+    fn formulas_stay_text_and_numbers_stay_numbers() {
+        for (kind, cell, expected) in [
+            (Kind::Text, "=1+1", "'=1+1"),
+            (Kind::Text, " @SUM(A1)", " '@SUM(A1)"),
+            (Kind::Text, "-5", "'-5"),
+            (Kind::Text, "a;=b\n+c", "a;'=b\n'+c"),
+            (Kind::Text, "a-b = c", "a-b = c"),
+            (Kind::Integer, "-5", "-5"),
+            (Kind::Decimal, "-0.50", "-0.50"),
+            (Kind::Decimal, "-Infinity", "'-Infinity"),
+        ] {
+            assert_eq!(as_text(kind, cell), expected);
+        }
+    }
+
+    #[test]
+    fn only_tenants_with_the_same_columns_are_combined() {
+        let columns = [("tenant", Kind::Text), ("n", Kind::Integer), ("n", Kind::Boolean)];
+        let mut results = Results::default();
+        results.add("a", Err("down".to_owned()));
+        results.add(
+            "b",
+            rows(&columns, &[Some("x\u{1b}[2J"), Some("-1"), Some("t")], 1),
+        );
+        results.add("c", rows(&columns, &[None, None, None], 1));
+        results.add("d", rows(&columns[..1], &[None], 1));
+        results.add("e", rows(&columns, &[None, None, None], BYTES_MAX));
+
+        let failed: Vec<&str> = results
+            .failed
+            .iter()
+            .map(|failed| failed.tenant.as_str())
+            .collect();
+        assert_eq!(failed, ["a", "d", "e"]);
+        assert_eq!(
+            serde_json::to_value(&results).unwrap()["rows"],
+            json!([
+                {"tenant": "b", "tenant_2": "x\u{1b}[2J", "n": -1, "n_2": true},
+                {"tenant": "c", "tenant_2": null, "n": null, "n_2": null},
+            ])
+        );
+        assert_eq!(
+            results.csv().unwrap(),
+            "tenant,tenant_2,n,n_2\nb,x\u{1b}[2J,-1,t\nc,,,\n"
+        );
+        let table = results.table();
+        assert!(table.contains("NULL") && !table.contains('\u{1b}'), "{table}");
+    }
+}

@@ -1,0 +1,326 @@
+//! Erases a deleted tenant from every group and store that may hold it, and records how far that has come.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::{BackupRef, Catalog, Status, Store, deleted, policy};
+use crate::group::Group;
+use crate::ids::{BackupId, OperationId, Stamp, TenantId};
+use crate::operation::task::{self, NewTask, Workflow};
+use crate::operation::{self, Executor, Goal, Kind, Operation, StepResult, Task};
+use crate::refusal::Refusal;
+use crate::state::{Change, State};
+use crate::values::{Name, Slug};
+
+/// Starts erasing a deleted tenant, or repeats that.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Start {
+    pub tenant: TenantId,
+    pub operation: OperationId,
+    /// What [`confirmation`] returns, typed again.
+    pub confirm: String,
+}
+
+/// What the registry keeps of an erased tenant, for its receipt.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Erasure {
+    /// `None`: the registry had forgotten all but the tenant's id.
+    pub slug: Option<Slug>,
+    /// Its id, and those that it had before it was undeleted.
+    pub ids: BTreeSet<TenantId>,
+    pub actor: String,
+    pub requested: Stamp,
+    /// The last one.
+    pub operation: OperationId,
+    /// The groups that it has been on, and when each was first verified to hold no database of it.
+    pub groups: BTreeMap<Name, Option<Stamp>>,
+    /// The stores that may hold it, and when each was first verified not to.
+    pub stores: BTreeMap<Name, Option<Stamp>>,
+}
+
+/// The inputs of the operation.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Erase {
+    pub ids: BTreeSet<TenantId>,
+    /// For each step, the group whose primary runs it and the stores that it erases.
+    pub steps: Vec<(Name, Vec<Name>)>,
+    /// One for each store, so that the agents may open it. They name no real backup.
+    pub stores: Vec<BackupRef>,
+}
+
+/// The deleted or erased tenants with this id or slug. Those that are erased count only if no other has the slug.
+pub fn find<'a>(state: &'a State, text: &str) -> Vec<&'a TenantId> {
+    if let Ok(id) = TenantId::parse(text) {
+        let known = state.tombstones.get_key_value(&id).map(|(id, _)| id);
+        return known.into_iter().collect();
+    }
+    let has_slug = |id: &&TenantId| deleted::get(state, id).is_some_and(|d| d.profile.slug.as_str() == text);
+    let found: Vec<&TenantId> = state.backups.keys().filter(has_slug).collect();
+    match found.is_empty() {
+        true => last_erased(state, text).into_iter().collect(),
+        false => found,
+    }
+}
+
+/// The erased tenant with this id, or the last one with this slug.
+pub fn last_erased<'a>(state: &'a State, text: &str) -> Option<&'a TenantId> {
+    let named = state.erasures.iter().filter(|(_, erasure)| {
+        erasure.ids.iter().any(|id| id.as_str() == text)
+            || erasure.slug.as_ref().is_some_and(|slug| slug.as_str() == text)
+    });
+    named
+        .max_by_key(|(_, erasure)| erasure.requested)
+        .map(|(id, _)| id)
+}
+
+/// Whether an erasure covers this id. Its backup key is not decrypted or rewrapped any more.
+pub fn is_erased(state: &State, id: &TenantId) -> bool {
+    !state.tenants.contains_key(id) && state.erasures.values().any(|erasure| erasure.ids.contains(id))
+}
+
+/// What must be typed to confirm: the slug, or the id if the slug is forgotten.
+pub fn confirmation(state: &State, tenant: &TenantId) -> String {
+    known_slug(state, tenant).map_or_else(|| tenant.to_string(), Slug::to_string)
+}
+
+fn known_slug<'a>(state: &'a State, tenant: &TenantId) -> Option<&'a Slug> {
+    let remembered = deleted::slug_of(state, tenant).ok();
+    remembered.or_else(|| state.erasures.get(tenant)?.slug.as_ref())
+}
+
+/// The slug that the erasure's operation shows.
+pub(crate) fn operation_slug(state: &State, tenant: &TenantId) -> Option<Slug> {
+    let slug = state.erasures.get(tenant)?.slug.clone();
+    slug.or_else(|| Slug::parse(&format!("erased-{}", tenant.digits())).ok())
+}
+
+/// Whether a store is known to hold backups, so that an empty folder in its place is one that is not mounted.
+pub fn has_backups(state: &State, store: &Name) -> bool {
+    let mut backups = state.backups.values().flat_map(|catalog| &catalog.backups);
+    state.store_copies.get(store).is_some_and(|copy| copy.is_started)
+        || backups.any(|backup| backup.at.store == *store)
+}
+
+pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Change, Refusal> {
+    let Start {
+        tenant,
+        operation,
+        confirm,
+    } = order;
+    if let Ok(live) = state.tenant(&tenant) {
+        return Err(live.wrong_state("only a deleted tenant can be erased; run `reeve tenant delete` first"));
+    }
+    if !state.tombstones.contains_key(&tenant) {
+        return Err(Refusal::TenantNotFound(tenant.to_string()));
+    }
+    let erasure = survey(state, at, actor, &tenant, &operation);
+    check(state, &tenant, &erasure.ids)?;
+    let expected = confirmation(state, &tenant);
+    if confirm != expected {
+        return Err(Refusal::ConfirmationMissing(expected));
+    }
+    let steps = assign(state, &tenant, &erasure)?;
+    let placeholder = |store: &Name| BackupRef {
+        store: store.clone(),
+        owner: tenant.clone(),
+        id: BackupId::of(&operation),
+    };
+    let stores = steps
+        .iter()
+        .flat_map(|(_, stores)| stores)
+        .map(placeholder)
+        .collect();
+    let executor = |(group, _): &(Name, Vec<Name>)| (Goal::EraseTenant, Executor::PrimaryOf(group.clone()));
+    let new = NewTask {
+        id: operation,
+        kind: Kind::Erase,
+        tenant: tenant.clone(),
+        steps: steps.iter().map(executor).collect(),
+        task: Task::Erase(Erase {
+            ids: erasure.ids.clone(),
+            steps,
+            stores,
+        }),
+        turn: Default::default(),
+    };
+    // From here on nothing can be restored, also if the operation fails. Expiry then deletes what is marked.
+    for id in &erasure.ids {
+        super::edit(state, id, |catalog| {
+            catalog.former.clear();
+            for backup in &mut catalog.backups {
+                backup.status = Status::Expiring;
+            }
+            for kept in &mut catalog.kept {
+                (kept.until, kept.dropping) = (at, true);
+            }
+        });
+    }
+    state.erasures.insert(tenant, erasure);
+    task::start(state, at, actor, new)
+}
+
+/// Everything that may hold the tenant, added to what an earlier erasure found.
+fn survey(state: &State, at: Stamp, actor: &str, tenant: &TenantId, operation: &OperationId) -> Erasure {
+    let mut erasure = state.erasures.get(tenant).cloned().unwrap_or_else(|| Erasure {
+        slug: known_slug(state, tenant).cloned(),
+        ids: BTreeSet::from([tenant.clone()]),
+        actor: actor.to_owned(),
+        requested: at,
+        operation: operation.clone(),
+        groups: BTreeMap::new(),
+        stores: BTreeMap::new(),
+    });
+    erasure.operation = operation.clone();
+    if let Some(catalog) = state.backups.get(tenant) {
+        erasure.ids.extend(ids_in(catalog).cloned());
+    }
+    let mut regions: BTreeSet<&Name> = BTreeSet::new();
+    for catalog in erasure.ids.iter().filter_map(|id| state.backups.get(id)) {
+        let last = catalog.deleted.iter().map(|deleted| &deleted.group);
+        let groups = last
+            .chain(catalog.departures.iter().map(|departure| &departure.group))
+            .chain(catalog.former.iter().map(|stay| &stay.group))
+            .chain(catalog.kept.iter().map(|kept| &kept.group));
+        for group in groups {
+            erasure.groups.entry(group.clone()).or_default();
+            regions.extend(state.groups.get(group).map(|group| &group.region));
+        }
+        regions.extend(
+            catalog
+                .deleted
+                .iter()
+                .flat_map(|deleted| &deleted.profile.regions),
+        );
+        let stores = references(catalog).filter_map(|backup| state.backup_stores.get(&backup.store));
+        regions.extend(stores.map(|store| &store.region));
+    }
+    for store in state.backup_stores.values() {
+        if erasure.slug.is_none() || regions.contains(&store.region) {
+            erasure.stores.entry(store.name.clone()).or_default();
+        }
+    }
+    erasure
+}
+
+fn references(catalog: &Catalog) -> impl Iterator<Item = &BackupRef> {
+    let complete = catalog.backups.iter().map(|backup| &backup.at);
+    complete.chain(&catalog.incomplete)
+}
+
+/// The ids under which a catalog's data is stored.
+fn ids_in(catalog: &Catalog) -> impl Iterator<Item = &TenantId> {
+    let owners = references(catalog).map(|backup| &backup.owner);
+    owners.chain(catalog.former.iter().map(|stay| &stay.database))
+}
+
+fn check(state: &State, tenant: &TenantId, ids: &BTreeSet<TenantId>) -> Result<(), Refusal> {
+    let mut others = state.backups.iter().filter(|(id, _)| !ids.contains(*id));
+    let heir = others.find(|(_, catalog)| ids_in(catalog).any(|id| ids.contains(id)));
+    let mut open = state.open_operations();
+    let user = open.find(|o| ids.contains(&o.tenant) || o.backups().iter().any(|b| ids.contains(&b.owner)));
+    let next = if ids.iter().any(|id| policy::is_held(state, id)) {
+        "it is under a legal hold; lift that first".to_owned()
+    } else if let Some(live) = ids.iter().find(|id| state.tenants.contains_key(*id)) {
+        format!("it shares backups with {live}, which exists; delete that one first")
+    } else if let Some((heir, _)) = heir {
+        format!("it was undeleted as {heir}, which has its backups; erase that one")
+    } else if let Some(user) = user {
+        format!("operation {} is using it; wait for that, or cancel it", user.id)
+    } else {
+        return Ok(());
+    };
+    Err(refusal(state, tenant, next))
+}
+
+fn refusal(state: &State, tenant: &TenantId, next: String) -> Refusal {
+    Refusal::WrongState {
+        tenant: confirmation(state, tenant),
+        state: "deleted".to_owned(),
+        next,
+    }
+}
+
+/// One step for each group that has held the tenant and is not fenced, and for each that must erase a store. Those with
+/// stores come first, so that a group that is down does not keep the key from being deleted.
+fn assign(state: &State, tenant: &TenantId, erasure: &Erasure) -> Result<Vec<(Name, Vec<Name>)>, Refusal> {
+    let usable = || state.groups.values().filter(|group| !group.fenced);
+    let has_held = |group: &Group| erasure.groups.contains_key(&group.name);
+    let best = |store: Option<&Store>| {
+        usable().max_by_key(|group| {
+            let is_near = store.is_some_and(|store| store.region == group.region);
+            let is_able = (group.primary_member()).is_some_and(|m| operation::supports(m, Goal::EraseTenant));
+            (is_near, is_able, has_held(group))
+        })
+    };
+    let Some(any) = best(None) else {
+        let next = "every group is fenced, so no agent can erase it; unfence or add one".to_owned();
+        return Err(refusal(state, tenant, next));
+    };
+    let held = usable().filter(|group| has_held(group));
+    let mut work: BTreeMap<Name, Vec<Name>> = held.map(|group| (group.name.clone(), Vec::new())).collect();
+    for store in erasure
+        .stores
+        .keys()
+        .filter_map(|name| state.backup_stores.get(name))
+    {
+        let group = best(Some(store)).unwrap_or(any);
+        work.entry(group.name.clone())
+            .or_default()
+            .push(store.name.clone());
+    }
+    if work.is_empty() {
+        work.insert(any.name.clone(), Vec::new());
+    }
+    let mut steps: Vec<(Name, Vec<Name>)> = work.into_iter().collect();
+    for (_, stores) in &mut steps {
+        // A copy comes after its original, from which it could be filled again.
+        stores.sort_by_key(|store| state.store_copies.contains_key(store));
+    }
+    steps.sort_by_key(|(_, stores)| stores.is_empty());
+    Ok(steps)
+}
+
+impl Workflow for Erase {
+    fn check(&self, _state: &State, _tenant: &TenantId) -> Result<(), Refusal> {
+        Ok(())
+    }
+
+    fn step_done(
+        &mut self,
+        state: &mut State,
+        at: Stamp,
+        operation: &Operation,
+        _result: Option<StepResult>,
+    ) -> Result<(), Refusal> {
+        let erasure = state.erasures.get_mut(&operation.tenant);
+        let (Some(erasure), Some((group, stores))) = (erasure, self.steps.get(operation.cursor)) else {
+            return Ok(());
+        };
+        if let Some(verified) = erasure.groups.get_mut(group) {
+            verified.get_or_insert(at);
+        }
+        for store in stores {
+            erasure.stores.entry(store.clone()).or_default().get_or_insert(at);
+        }
+        for id in &self.ids {
+            super::edit(state, id, |catalog| {
+                catalog.kept.retain(|kept| kept.group != *group);
+                catalog
+                    .backups
+                    .retain(|backup| !stores.contains(&backup.at.store));
+                catalog
+                    .incomplete
+                    .retain(|backup| !stores.contains(&backup.store));
+            });
+        }
+        Ok(())
+    }
+
+    fn backups(&self) -> &[BackupRef] {
+        &self.stores
+    }
+}

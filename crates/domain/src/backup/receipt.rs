@@ -1,0 +1,199 @@
+//! The receipt of an erasure: what is gone, what remains until when, and what Reeve cannot see.
+//!
+//! It is computed from the present State, so an entry changes to "gone" only when that has been reported.
+
+use super::erase::Erasure;
+use super::wal_archive::{self, Archive};
+use super::{DAY_MS, store_copy};
+use crate::ids::Stamp;
+use crate::state::State;
+use crate::values::Name;
+
+/// A primary takes a full base backup at least this often, and checks daily whether one is due.
+const FULL_EVERY_DAYS: u32 = 7;
+
+/// One line of a receipt.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Entry {
+    pub subject: String,
+    pub fate: Fate,
+    pub detail: String,
+}
+
+/// What has become of something that held the tenant's data or key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fate {
+    /// Since when, if that is known.
+    Gone(Option<Stamp>),
+    /// Until when it is expected to. `None`: until an operator acts.
+    Remains(Option<Stamp>),
+    NotChecked,
+}
+
+fn entry(subject: impl Into<String>, fate: Fate, detail: impl Into<String>) -> Entry {
+    Entry {
+        subject: subject.into(),
+        fate,
+        detail: detail.into(),
+    }
+}
+
+/// The entries of a receipt.
+pub fn of(state: &State, erasure: &Erasure) -> Vec<Entry> {
+    let mut entries = databases(state, erasure);
+    entries.extend(stores(state, erasure));
+    entries.extend(wal_archives(state, erasure));
+    entries.extend(keys(state, erasure));
+    entries.extend([
+        entry(
+            "audit log",
+            Fate::Remains(None),
+            "its records and operations name the tenant's id, slug and domains for ever; they hold no rows",
+        ),
+        entry(
+            "agents' records",
+            Fate::NotChecked,
+            "a connected agent replaces its record of the tenant after the deletion; it holds names, and no backup key",
+        ),
+        entry(
+            "disks of hosts",
+            Fate::NotChecked,
+            "freed blocks, volume snapshots, PostgreSQL's log and local WAL, diverged WAL, and members that were \
+             removed or are not replaying",
+        ),
+        entry(
+            "other copies",
+            Fate::NotChecked,
+            "exports, extracted backups, clones, restored servers, and stores that were removed from the registry",
+        ),
+    ]);
+    entries
+}
+
+const REPEAT: &str = "run `reeve tenant erase` again";
+
+fn databases(state: &State, erasure: &Erasure) -> Vec<Entry> {
+    let one = |(name, verified): (&Name, &Option<Stamp>)| {
+        let subject = format!("databases on group {name}");
+        let is_usable = state.groups.get(name).is_some_and(|group| !group.fenced);
+        match verified {
+            Some(_) => entry(
+                subject,
+                Fate::Gone(*verified),
+                "its primary has no database, kept copy or role of the tenant",
+            ),
+            None if is_usable => entry(subject, Fate::Remains(None), unfinished(erasure)),
+            None => entry(
+                subject,
+                Fate::NotChecked,
+                format!("the group is fenced; destroy its disks, or unfence it and {REPEAT}"),
+            ),
+        }
+    };
+    let mut entries: Vec<Entry> = erasure.groups.iter().map(one).collect();
+    if entries.is_empty() {
+        let why = "the registry no longer knows the tenant's groups, and lists no kept copy of it";
+        entries.push(entry("databases", Fate::NotChecked, why));
+    }
+    entries
+}
+
+fn unfinished(erasure: &Erasure) -> String {
+    format!(
+        "not erased yet; if operation {} has failed, {REPEAT}",
+        erasure.operation
+    )
+}
+
+fn stores(state: &State, erasure: &Erasure) -> Vec<Entry> {
+    let mut entries = Vec::new();
+    for (name, verified) in &erasure.stores {
+        let (subject, store) = (
+            format!("backups and key in store {name}"),
+            state.backup_stores.get(name),
+        );
+        entries.push(match (verified, store) {
+            (Some(_), _) => entry(
+                subject,
+                Fate::Gone(*verified),
+                "the store lists no object of the tenant",
+            ),
+            (None, Some(_)) => entry(subject, Fate::Remains(None), unfinished(erasure)),
+            (None, None) => entry(
+                subject,
+                Fate::NotChecked,
+                "the store was removed from the registry",
+            ),
+        });
+        if store.is_some_and(|store| store.s3.is_some()) {
+            entries.push(entry(
+                format!("versions in store {name}"),
+                Fate::NotChecked,
+                "a bucket with versioning or Object Lock keeps deleted objects until its own rules remove them",
+            ));
+        }
+    }
+    entries
+}
+
+/// A WAL archive holds all tenants of its group, under one passphrase.
+fn wal_archives(state: &State, erasure: &Erasure) -> Vec<Entry> {
+    let mut entries = Vec::new();
+    let named = state.wal_archives.keys().filter(|_| erasure.groups.is_empty());
+    for group in erasure.groups.keys().chain(named) {
+        let verified = erasure.groups.get(group).copied().flatten();
+        // A base backup that began before that may have finished later.
+        let cutoff = verified.unwrap_or(erasure.requested).plus_millis(DAY_MS);
+        let reaches_back = |a: &&Archive| a.ranges().first().is_none_or(|range| range.from <= cutoff);
+        let archives = wal_archive::of(state, group).iter();
+        let holding: Vec<&Archive> = archives.filter(reaches_back).collect();
+        if holding.is_empty() {
+            let why = "the registry lists no archive of the group that reaches back to the tenant";
+            entries.push(entry(
+                format!("WAL archive of group {group}"),
+                Fate::Gone(None),
+                why,
+            ));
+        }
+        for archive in holding {
+            let (folder, store) = (archive.at.folder(), &archive.at.store);
+            let copy = store_copy::copy_of(state, store);
+            let copy = copy.map_or_else(String::new, |copy| format!(" and its copy {}", copy.name));
+            let until = expiry(state, archive, cutoff);
+            let when = match until {
+                Some(_) => "the date assumes that base backups keep succeeding",
+                None => "its group is fenced, so no agent expires it",
+            };
+            entries.push(entry(
+                format!("WAL archive {folder}"),
+                Fate::Remains(until),
+                format!("in store {store}{copy}, shared with the group's other tenants; {when}"),
+            ));
+        }
+    }
+    entries
+}
+
+/// pgBackRest drops a full backup once a later one is as old as the window.
+fn expiry(state: &State, archive: &Archive, cutoff: Stamp) -> Option<Stamp> {
+    let group = state
+        .groups
+        .get(&archive.at.group)
+        .filter(|group| !group.fenced)?;
+    let (since, days) = match wal_archive::is_written(state, group, &archive.at) {
+        true => (
+            cutoff,
+            archive.keep_days.min(FULL_EVERY_DAYS) + 1 + archive.keep_days,
+        ),
+        false => (archive.reported, archive.keep_days),
+    };
+    Some(since.plus_millis(u64::from(days) * DAY_MS))
+}
+
+fn keys(_state: &State, _erasure: &Erasure) -> Vec<Entry> {
+    vec![entry(
+        "saved copies of its keys",
+        Fate::Remains(None),
+        "the root key decrypts them until it is replaced",
+    )]
+}

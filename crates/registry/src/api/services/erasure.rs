@@ -1,0 +1,128 @@
+//! ErasureService: erases deleted tenants, and returns their receipts.
+
+use reeve_domain::backup::receipt::{self, Fate};
+use reeve_domain::backup::{self, erase};
+use reeve_domain::{Answer, Command, OperationId, State, TenantId};
+use reeve_proto::convert::{BadField, time};
+use reeve_proto::error::{self, Reason};
+use reeve_proto::v1;
+use reeve_proto::v1::erasure_service_server::ErasureService;
+use tonic::{Request, Response, Status};
+
+use crate::api::context::HandlerContext;
+use crate::api::request::lookup;
+use crate::api::request::read_level::ReadConsistency;
+use crate::api::status;
+use crate::policy::{self, Intent, RoleGrant};
+
+pub(crate) struct ErasureHandler {
+    pub ctx: HandlerContext,
+}
+
+#[tonic::async_trait]
+impl ErasureService for ErasureHandler {
+    async fn erase_tenant(
+        &self,
+        request: Request<v1::EraseTenantRequest>,
+    ) -> Result<Response<v1::EraseTenantResponse>, Status> {
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
+        lookup::check_short_text("tenant", &wire.tenant)?;
+        let state = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
+        let grant = policy::authorize_role(&state, &call.caller, call.action())?;
+        let tenant = only_tenant(&state, &grant, &wire.tenant)?;
+        let permit = grant.permit(&state, Some(&tenant))?;
+        let confirm = match wire.validate_only && wire.confirm.is_empty() {
+            true => erase::confirmation(&state, &tenant),
+            false => wire.confirm,
+        };
+        let command = backup::Command::Erase(erase::Start {
+            tenant,
+            operation: OperationId::from_random(rand::random()),
+            confirm,
+        });
+        let intent = Intent::new(Command::Backup(command)).once(key);
+        let outcome = self
+            .ctx
+            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
+            .await?;
+        let Answer::Operation { operation, tenant } = &outcome.answer else {
+            return Err(status::odd_answer("an operation"));
+        };
+        let found = self.ctx.find_operation(&outcome.state, operation).await?;
+        let liveness = self.ctx.liveness().await;
+        Ok(Response::new(v1::EraseTenantResponse {
+            operation: found.map(|operation| liveness.operation(&operation)),
+            erasure: shown(&outcome.state, tenant),
+        }))
+    }
+
+    async fn get_erasure(
+        &self,
+        request: Request<v1::GetErasureRequest>,
+    ) -> Result<Response<v1::GetErasureResponse>, Status> {
+        let (call, wire) = self.ctx.admit(request)?;
+        lookup::check_short_text("tenant", &wire.tenant)?;
+        let state = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
+        let grant = policy::authorize_role(&state, &call.caller, call.action())?;
+        let Some(tenant) = erase::last_erased(&state, &wire.tenant).filter(|id| grant.sees_id(id)) else {
+            let why = format!(
+                "no tenant {} was erased; `reeve tenant erase` erases a deleted one",
+                wire.tenant
+            );
+            return Err(error::status(Reason::TenantNotFound, why, &[]));
+        };
+        Ok(Response::new(v1::GetErasureResponse {
+            erasure: shown(&state, tenant),
+        }))
+    }
+}
+
+/// A slug can be used again after a deletion. An erasure cannot be undone, so it does not guess which tenant is meant.
+fn only_tenant(state: &State, grant: &RoleGrant<'_>, text: &str) -> Result<TenantId, Status> {
+    let mut found = erase::find(state, text);
+    found.extend(state.find_tenant(text).ok().map(|tenant| &tenant.id));
+    found.retain(|id| grant.sees_id(id));
+    found.dedup();
+    match found.as_slice() {
+        [] => {
+            let why =
+                format!("no deleted tenant {text}; once its backups have expired, only its id finds it");
+            Err(error::status(Reason::TenantNotFound, why, &[]))
+        }
+        [only] => Ok(TenantId::clone(only)),
+        several => {
+            let ids: Vec<&str> = several.iter().take(8).map(|id| id.as_str()).collect();
+            let why = format!(
+                "is or was the slug of several tenants; give one of their ids: {}",
+                ids.join(", ")
+            );
+            Err(BadField::new("tenant", why).into())
+        }
+    }
+}
+
+fn shown(state: &State, tenant: &TenantId) -> Option<v1::Erasure> {
+    let erasure = state.erasures.get(tenant)?;
+    let entries = receipt::of(state, erasure).into_iter().map(|entry| {
+        let (fate, at) = match entry.fate {
+            Fate::Gone(since) => (v1::erasure_entry::State::Gone, since),
+            Fate::Remains(until) => (v1::erasure_entry::State::Remains, until),
+            Fate::NotChecked => (v1::erasure_entry::State::NotChecked, None),
+        };
+        v1::ErasureEntry {
+            subject: entry.subject,
+            state: fate.into(),
+            time: at.map(time::timestamp),
+            detail: entry.detail,
+        }
+    });
+    Some(v1::Erasure {
+        tenant_id: tenant.to_string(),
+        slug: erasure.slug.as_ref().map(ToString::to_string).unwrap_or_default(),
+        actor: erasure.actor.clone(),
+        request_time: Some(time::timestamp(erasure.requested)),
+        operation_id: erasure.operation.to_string(),
+        entries: entries.collect(),
+    })
+}

@@ -1,6 +1,7 @@
 //! The REST API, its OpenAPI document, and the web console.
 
 mod body;
+mod console;
 pub mod gateway;
 pub mod rest;
 pub mod session;
@@ -24,7 +25,7 @@ pub struct Settings {
 /// Everything that the web listener serves. Requests must carry a `ConnectInfo<SocketAddr>`.
 pub fn router(gateway: Gateway, settings: &Settings) -> Router {
     let sessions = session::Sessions::new(gateway.clone(), &settings.url, settings.offers_sso);
-    let pages = session::router(sessions);
+    let pages = session::router(sessions.clone()).merge(console::router(gateway.clone(), sessions));
     let pages = pages.layer(from_fn_with_state(settings.body, body::limit_forms));
     rest::router(gateway, settings.body).merge(pages).with_state(())
 }

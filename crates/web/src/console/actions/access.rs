@@ -1,0 +1,126 @@
+//! Revokes a principal or an API token, or ends a session.
+
+use reeve_proto::v1;
+use reeve_proto::v1::access_service_client::AccessServiceClient;
+use reeve_proto::v1::identity_service_client::IdentityServiceClient;
+use tonic::Status;
+
+use super::{Attempt, Change, Dialog, Outcome, arguments, reason_field};
+use crate::console::format::{path, short_name};
+use crate::console::markup::{code, text};
+use crate::console::visit::{Visit, change};
+
+pub(super) struct RevokePrincipal;
+
+#[tonic::async_trait]
+impl Change for RevokePrincipal {
+    async fn dialog(&self, visit: &Visit) -> Result<Dialog, Status> {
+        let name = short_name(visit.target());
+        Ok(Dialog {
+            title: visit.fill("Revoke {}", &[name]),
+            effect: visit.t("Its certificates and sessions stop working at once."),
+            verb: visit.t("Revoke"),
+            back: path(&["access"]),
+            fields: vec![reason_field(visit)],
+            name_to_type: Some(name.to_owned()),
+        })
+    }
+
+    async fn call(&self, visit: &Visit, attempt: Attempt) -> Result<Outcome, Status> {
+        let (id, reason) = (visit.target(), visit.field("reason"));
+        let request = v1::RevokePrincipalRequest {
+            request_id: attempt.request_id,
+            principal_id: id.to_owned(),
+            reason: reason.to_owned(),
+            confirm: id.to_owned(),
+            validate_only: attempt.validate_only,
+        };
+        let response = AccessServiceClient::new(visit.channel())
+            .revoke_principal(change(request))
+            .await?;
+        let principal = response.into_inner().principal.unwrap_or_default();
+        Ok(Outcome {
+            command: arguments(
+                &["principal", "revoke", id],
+                &[("--reason", reason), ("--confirm", id)],
+            ),
+            facts: vec![
+                (visit.t("Principal"), code(&principal.id)),
+                (visit.t("Role"), text(visit.word(principal.role().as_str_name()))),
+            ],
+            next: path(&["access"]),
+        })
+    }
+}
+
+pub(super) struct RevokeToken;
+
+#[tonic::async_trait]
+impl Change for RevokeToken {
+    async fn dialog(&self, visit: &Visit) -> Result<Dialog, Status> {
+        Ok(Dialog {
+            title: visit.fill("Revoke {}", &[visit.target()]),
+            effect: visit.t("Scripts that use this API token are refused at once."),
+            verb: visit.t("Revoke"),
+            back: path(&["access"]),
+            fields: vec![reason_field(visit)],
+            name_to_type: Some(visit.target().to_owned()),
+        })
+    }
+
+    async fn call(&self, visit: &Visit, attempt: Attempt) -> Result<Outcome, Status> {
+        let request = v1::RevokeApiTokenRequest {
+            request_id: attempt.request_id,
+            name: visit.target().to_owned(),
+            reason: visit.field("reason").to_owned(),
+            validate_only: attempt.validate_only,
+        };
+        let response = IdentityServiceClient::new(visit.channel())
+            .revoke_api_token(change(request))
+            .await?;
+        let token = response.into_inner().api_token.unwrap_or_default();
+        Ok(Outcome {
+            command: arguments(
+                &["token", "revoke", visit.target()],
+                &[("--reason", visit.field("reason"))],
+            ),
+            facts: vec![
+                (visit.t("Principal"), code(&token.principal_id)),
+                (visit.t("Role"), text(visit.word(token.role().as_str_name()))),
+            ],
+            next: path(&["access"]),
+        })
+    }
+}
+
+pub(super) struct EndSession;
+
+#[tonic::async_trait]
+impl Change for EndSession {
+    async fn dialog(&self, visit: &Visit) -> Result<Dialog, Status> {
+        Ok(Dialog {
+            title: visit.t("End a session"),
+            effect: visit.t("The person is signed out there at once, and can sign in again."),
+            verb: visit.t("End session"),
+            back: path(&["access"]),
+            ..Dialog::default()
+        })
+    }
+
+    async fn call(&self, visit: &Visit, attempt: Attempt) -> Result<Outcome, Status> {
+        let request = v1::EndSessionRequest {
+            request_id: attempt.request_id,
+            session_id: visit.target().to_owned(),
+            validate_only: attempt.validate_only,
+            ..Default::default()
+        };
+        IdentityServiceClient::new(visit.channel())
+            .end_session(change(request))
+            .await?;
+        Ok(Outcome {
+            command: arguments(&["session", "end", visit.target()], &[]),
+            facts: vec![(visit.t("Id"), code(visit.target()))],
+            next: path(&["access"]),
+        })
+    }
+}

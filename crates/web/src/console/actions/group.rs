@@ -1,0 +1,74 @@
+//! Switches a group over to one of its standbys.
+
+use reeve_proto::v1;
+use reeve_proto::v1::group_service_client::GroupServiceClient;
+use reeve_proto::v1::manage_replication_request::{self, Action};
+use tonic::Status;
+
+use super::{Attempt, Change, Dialog, Outcome, arguments, reason_field};
+use crate::console::form::Field;
+use crate::console::format::path;
+use crate::console::markup::text;
+use crate::console::pages::groups;
+use crate::console::visit::{Visit, change};
+
+pub(super) struct Switchover;
+
+#[tonic::async_trait]
+impl Change for Switchover {
+    async fn dialog(&self, visit: &Visit) -> Result<Dialog, Status> {
+        let group = groups::get(visit).await?;
+        let mut choices = vec![(String::new(), visit.t("The best standby in the primary's region"))];
+        for member in group.members.iter().filter(|member| member.name != group.primary) {
+            choices.push((member.name.clone(), member.name.clone()));
+        }
+        Ok(Dialog {
+            title: visit.fill("Switch over {}", &[&group.name]),
+            effect: visit.t("The primary shuts down cleanly and a standby takes its place. Its tenants' clients are disconnected briefly."),
+            verb: visit.t("Switch over"),
+            back: path(&["groups", &group.name]),
+            fields: vec![Field::select("to", visit.t("New primary"), visit.field("to"), choices), reason_field(visit)],
+            name_to_type: Some(group.name),
+        })
+    }
+
+    async fn call(&self, visit: &Visit, attempt: Attempt) -> Result<Outcome, Status> {
+        let (to, reason) = (visit.field("to"), visit.field("reason"));
+        let group = groups::get(visit).await?;
+        let request = v1::ManageReplicationRequest {
+            request_id: attempt.request_id,
+            group: group.name.clone(),
+            reason: reason.to_owned(),
+            validate_only: attempt.validate_only,
+            action: Some(Action::Switchover(manage_replication_request::Switchover {
+                to: to.to_owned(),
+            })),
+            ..Default::default()
+        };
+        let response = GroupServiceClient::new(visit.channel())
+            .manage_replication(change(request))
+            .await?;
+        let status = response.into_inner().status.unwrap_or_default();
+        let with_region = |name: &str| {
+            let member = status.members.iter().find(|member| member.name == name);
+            text(format!(
+                "{name} ({})",
+                member.map_or(&group.region, |member| &member.region)
+            ))
+        };
+        let options = [
+            ("--to", to),
+            ("--reason", reason),
+            ("--confirm", attempt.confirm.as_str()),
+        ];
+        Ok(Outcome {
+            command: arguments(&["group", "switchover", &group.name], &options),
+            facts: vec![
+                (visit.t("Primary"), with_region(&group.primary)),
+                (visit.t("New primary"), with_region(&status.next_primary)),
+                (visit.t("Tenants"), text(visit.count(group.databases))),
+            ],
+            next: path(&["groups", &group.name]),
+        })
+    }
+}

@@ -1,0 +1,406 @@
+//! Changes made in the console. Each takes the same steps: its form, its dry run with the same CLI command, and the
+//! change itself. A destructive one also needs a name typed.
+
+mod access;
+mod group;
+mod restore;
+mod rollout;
+mod tenant;
+mod tenant_edit;
+
+use http::StatusCode;
+use reeve_domain::policy::Action;
+use reeve_proto::v1;
+use tonic::Status;
+
+use super::form::{self, Field};
+use super::format::path;
+use super::markup::{self, Emphasis, Markup, Tone, join, nothing};
+use super::page::{self, Page};
+use super::visit::Visit;
+
+/// A change and where it is offered.
+pub(super) struct ChangeRoute {
+    pub path: &'static str,
+    pub needs: Action,
+    pub change: &'static dyn Change,
+}
+
+/// Every change. To add one, implement [`Change`], add a row here, and link to its path.
+pub(super) fn all() -> Vec<ChangeRoute> {
+    let route =
+        |path: &'static str, needs: Action, change: &'static dyn Change| ChangeRoute { path, needs, change };
+    vec![
+        route("/new-tenant", Action::CreateTenant, &tenant::Create),
+        route("/tenants/{tenant}/edit", Action::ChangeTenant, &tenant_edit::Edit),
+        route(
+            "/tenants/{tenant}/suspend",
+            Action::ChangeTenant,
+            &tenant::Suspend,
+        ),
+        route("/tenants/{tenant}/resume", Action::ChangeTenant, &tenant::Resume),
+        route("/tenants/{tenant}/back-up", Action::ChangeTenant, &tenant::BackUp),
+        route("/tenants/{tenant}/move", Action::ChangeTenant, &tenant::Move),
+        route(
+            "/tenants/{tenant}/restore",
+            Action::DeleteTenant,
+            &restore::Restore,
+        ),
+        route("/tenants/{tenant}/delete", Action::DeleteTenant, &tenant::Delete),
+        route(
+            "/groups/{group}/switchover",
+            Action::ChangeGroup,
+            &group::Switchover,
+        ),
+        route(
+            "/rollouts/{rollout}/pause",
+            Action::ChangeTenant,
+            &rollout::Manage::Pause,
+        ),
+        route(
+            "/rollouts/{rollout}/resume",
+            Action::ChangeTenant,
+            &rollout::Manage::Resume,
+        ),
+        route(
+            "/rollouts/{rollout}/rollback",
+            Action::ChangeTenant,
+            &rollout::Manage::Rollback,
+        ),
+        route(
+            "/access/principals/{principal}/revoke",
+            Action::ChangeAccess,
+            &access::RevokePrincipal,
+        ),
+        route(
+            "/access/tokens/{token}/revoke",
+            Action::ChangeAccess,
+            &access::RevokeToken,
+        ),
+        route(
+            "/access/sessions/{session}/revoke",
+            Action::ChangeAccess,
+            &access::EndSession,
+        ),
+    ]
+}
+
+/// One kind of change. Both methods read what the person entered from the visit.
+#[tonic::async_trait]
+pub trait Change: Sync {
+    /// What to ask. Changes nothing.
+    async fn dialog(&self, visit: &Visit) -> Result<Dialog, Status>;
+    /// Makes the call, or its dry run.
+    async fn call(&self, visit: &Visit, attempt: Attempt) -> Result<Outcome, Status>;
+}
+
+#[derive(Debug, Default)]
+pub struct Dialog {
+    pub title: String,
+    /// What the change does, in a sentence or two.
+    pub effect: String,
+    /// The label of the button that makes the change.
+    pub verb: String,
+    /// Where Cancel leads.
+    pub back: String,
+    /// With the values that were entered so far. Without visible fields, the dry run is shown at once.
+    pub fields: Vec<Field>,
+    /// Set for a destructive change: the name that must be typed.
+    pub name_to_type: Option<String>,
+}
+
+#[derive(Debug)]
+pub struct Attempt {
+    /// The same when a form is sent twice, so that the change is made once.
+    pub request_id: String,
+    pub validate_only: bool,
+    /// [`Dialog::name_to_type`]. Unless this is a dry run, the person has typed it.
+    pub confirm: String,
+}
+
+#[derive(Debug, Default)]
+pub struct Outcome {
+    /// The arguments of the `reeve` command that does the same.
+    pub command: Vec<String>,
+    /// What the dry run found.
+    pub facts: Vec<(String, Markup)>,
+    /// The page to show after the change.
+    pub next: String,
+}
+
+impl Outcome {
+    /// The outcome of a call that starts an operation: its steps, and then its page.
+    fn of_operation(visit: &Visit, command: Vec<String>, operation: Option<v1::Operation>) -> Outcome {
+        let operation = operation.unwrap_or_default();
+        let steps: Vec<String> = operation
+            .steps
+            .iter()
+            .map(|step| reeve_proto::step_label(&step.name))
+            .collect();
+        Outcome {
+            command,
+            facts: vec![
+                (visit.t("Tenant"), markup::text(&operation.tenant_slug)),
+                (visit.t("Steps"), markup::message(steps.join(" → "))),
+            ],
+            next: path(&["operations", &operation.id]),
+        }
+    }
+
+    fn with_fact(mut self, label: String, value: Markup) -> Outcome {
+        self.facts
+            .insert(self.facts.len().saturating_sub(1), (label, value));
+        self
+    }
+}
+
+/// The words of a command, followed by each option that has a value.
+pub fn arguments(words: &[&str], options: &[(&str, &str)]) -> Vec<String> {
+    let mut arguments: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
+    for (option, value) in options.iter().filter(|(_, value)| !value.is_empty()) {
+        match value.starts_with('-') {
+            true => arguments.push(format!("{option}={value}")),
+            false => arguments.extend([(*option).to_owned(), (*value).to_owned()]),
+        }
+    }
+    arguments
+}
+
+/// The optional reason that goes into the audit log.
+pub fn reason_field(visit: &Visit) -> Field {
+    Field::text("reason", visit.t("Reason"), visit.field("reason"))
+        .with_hint(visit.t("Optional. It goes into the audit log."))
+}
+
+pub(super) enum Reply {
+    Page(Box<Page>),
+    Redirect(String),
+}
+
+/// Takes the step that the request asks for. Only a POST can make the change.
+pub(super) async fn advance(visit: &Visit, change: &dyn Change, is_post: bool) -> Result<Reply, Status> {
+    let dialog = change.dialog(visit).await?;
+    let step = if is_post { visit.field("step") } else { "" };
+    let has_form = dialog.fields.iter().any(Field::is_visible);
+    if has_form && !matches!(step, "review" | "run") {
+        return Ok(form_page(visit, &dialog, None));
+    }
+    let is_confirmed = dialog
+        .name_to_type
+        .as_deref()
+        .is_none_or(|name| name == visit.field("confirm"));
+    let is_real = step == "run" && is_confirmed;
+    let attempt = Attempt {
+        request_id: if is_real {
+            visit.field("request_id").to_owned()
+        } else {
+            new_request_id()
+        },
+        validate_only: !is_real,
+        confirm: dialog.name_to_type.clone().unwrap_or_default(),
+    };
+    let outcome = match visit.require_leader() {
+        Ok(()) => change.call(visit, attempt).await,
+        Err(status) => Err(status),
+    };
+    Ok(match outcome {
+        Ok(outcome) if is_real => Reply::Redirect(outcome.next),
+        Ok(outcome) => review_page(visit, &dialog, outcome, step == "run"),
+        Err(status) if is_real => retry_page(visit, &dialog, &status),
+        Err(status) => form_page(visit, &dialog, Some(&status)),
+    })
+}
+
+fn new_request_id() -> String {
+    uuid::Uuid::new_v4().to_string()
+}
+
+fn page_of(dialog: &Dialog, status: StatusCode, body: Vec<Markup>) -> Reply {
+    Reply::Page(Box::new(Page {
+        title: dialog.title.clone(),
+        subtitle: markup::paragraph(&dialog.effect),
+        body,
+        is_narrow: true,
+        status,
+        ..Page::default()
+    }))
+}
+
+fn form_page(visit: &Visit, dialog: &Dialog, refused: Option<&Status>) -> Reply {
+    let buttons = join([
+        form::submit(Emphasis::Primary, "review", &visit.t("Review")),
+        markup::button(Emphasis::Plain, &dialog.back, visit.t("Cancel")),
+    ]);
+    let form = markup::block("card", form::post(&visit.address.path, &dialog.fields, buttons));
+    let status = refused.map_or(StatusCode::OK, page::http_status);
+    page_of(
+        dialog,
+        status,
+        vec![refused.map_or_else(nothing, page::refusal), form],
+    )
+}
+
+fn review_page(visit: &Visit, dialog: &Dialog, outcome: Outcome, was_mistyped: bool) -> Reply {
+    let mut body = Vec::new();
+    if was_mistyped {
+        body.push(markup::alert(markup::text(
+            visit.t("The name that you typed is not the same. Nothing was changed."),
+        )));
+    }
+    let passed = markup::badge(Tone::Good, visit.t("passed"));
+    let unchanged =
+        markup::paragraph(visit.t("The registry would accept this change. Nothing has been changed yet."));
+    body.push(markup::section(
+        visit.t("Dry run"),
+        passed,
+        join([unchanged, markup::facts(outcome.facts)]),
+    ));
+    let words: Vec<String> = std::iter::once("reeve".to_owned())
+        .chain(outcome.command)
+        .collect();
+    body.push(markup::section(
+        visit.t("The same from a terminal"),
+        nothing(),
+        markup::command(&words),
+    ));
+    body.push(confirmation(visit, dialog, &new_request_id()));
+    page_of(
+        dialog,
+        if was_mistyped {
+            StatusCode::BAD_REQUEST
+        } else {
+            StatusCode::OK
+        },
+        body,
+    )
+}
+
+/// After a timeout the change may have been made, so a second try repeats the request id. After a refusal it needs a new
+/// one, or the registry would repeat its answer.
+fn retry_page(visit: &Visit, dialog: &Dialog, failed: &Status) -> Reply {
+    let status = page::http_status(failed);
+    let request_id = match status.is_server_error() {
+        true => visit.field("request_id").to_owned(),
+        false => new_request_id(),
+    };
+    page_of(
+        dialog,
+        status,
+        vec![page::refusal(failed), confirmation(visit, dialog, &request_id)],
+    )
+}
+
+fn confirmation(visit: &Visit, dialog: &Dialog, request_id: &str) -> Markup {
+    let mut fields: Vec<Field> = dialog.fields.iter().map(Field::to_hidden).collect();
+    fields.push(Field::hidden("request_id", request_id));
+    let mut emphasis = Emphasis::Primary;
+    if let Some(name) = &dialog.name_to_type {
+        fields.push(Field::text("confirm", visit.fill("Type {} to confirm", &[name]), "").required());
+        emphasis = Emphasis::Danger;
+    }
+    let mut buttons = vec![form::submit(emphasis, "run", &dialog.verb)];
+    if dialog.fields.iter().any(Field::is_visible) {
+        buttons.push(form::submit(Emphasis::Plain, "edit", &visit.t("Back")));
+    }
+    buttons.push(markup::button(Emphasis::Plain, &dialog.back, visit.t("Cancel")));
+    markup::block("card", form::post(&visit.address.path, &fields, join(buttons)))
+}
+
+#[cfg(test)]
+mod tests {
+    use parking_lot::Mutex;
+    use reeve_domain::policy::Role;
+
+    use super::*;
+
+    /// Records its calls, and fails the real one with `failure`.
+    struct Recorded {
+        calls: Mutex<Vec<Attempt>>,
+        failure: Option<tonic::Code>,
+    }
+
+    #[tonic::async_trait]
+    impl Change for Recorded {
+        async fn dialog(&self, visit: &Visit) -> Result<Dialog, Status> {
+            Ok(Dialog {
+                fields: vec![reason_field(visit)],
+                name_to_type: Some("cho-ray".to_owned()),
+                ..Dialog::default()
+            })
+        }
+
+        async fn call(&self, _: &Visit, attempt: Attempt) -> Result<Outcome, Status> {
+            let failure = self.failure.filter(|_| !attempt.validate_only);
+            self.calls.lock().push(attempt);
+            failure.map_or_else(
+                || Ok(Outcome::default()),
+                |code| Err(Status::new(code, "refused")),
+            )
+        }
+    }
+
+    /// Returns the page, and for each call whether it was a dry run.
+    async fn send(form: &str, is_post: bool, failure: Option<tonic::Code>) -> (String, Vec<bool>) {
+        let change = Recorded {
+            calls: Mutex::default(),
+            failure,
+        };
+        let shown = match advance(&Visit::with_role(Role::Admin, form), &change, is_post)
+            .await
+            .unwrap()
+        {
+            Reply::Page(page) => join(page.body).to_string(),
+            Reply::Redirect(_) => "redirect".to_owned(),
+        };
+        let dry_runs = change
+            .calls
+            .into_inner()
+            .iter()
+            .map(|call| call.validate_only)
+            .collect();
+        (shown, dry_runs)
+    }
+
+    #[tokio::test]
+    async fn only_a_post_with_the_typed_name_makes_the_change() {
+        for (form, is_post, expected, dry_runs) in [
+            ("step=run&confirm=cho-ray", false, "Review", vec![]),
+            ("step=edit&reason=kept", true, "value=\"kept\"", vec![]),
+            (
+                "step=review&confirm=cho-ray",
+                true,
+                "Type cho-ray to confirm",
+                vec![true],
+            ),
+            ("step=run", true, "Nothing was changed", vec![true]),
+            ("step=run&confirm=cho-ra", true, "Nothing was changed", vec![true]),
+            ("step=run&confirm=cho-ray", true, "redirect", vec![false]),
+        ] {
+            let (shown, calls) = send(form, is_post, None).await;
+            assert!(shown.contains(expected), "{form}: {shown}");
+            assert_eq!(calls, dry_runs, "{form}");
+        }
+    }
+
+    #[tokio::test]
+    async fn the_request_id_is_kept_only_while_the_outcome_is_unknown() {
+        let form = "step=run&confirm=cho-ray&request_id=first-try";
+        for (code, is_kept) in [
+            (tonic::Code::Unavailable, true),
+            (tonic::Code::PermissionDenied, false),
+        ] {
+            let (shown, _) = send(form, true, Some(code)).await;
+            assert!(shown.contains("refused"), "{shown}");
+            assert_eq!(shown.contains("first-try"), is_kept, "{shown}");
+        }
+    }
+
+    #[test]
+    fn a_value_is_never_read_as_an_option() {
+        let options = [("--reason", "--force"), ("--to", ""), ("--as", "b")];
+        assert_eq!(
+            arguments(&["restore", "a"], &options),
+            ["restore", "a", "--reason=--force", "--as", "b"]
+        );
+    }
+}

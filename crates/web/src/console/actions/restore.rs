@@ -1,0 +1,162 @@
+//! Restores a tenant from a backup or to a point in time, in place or into a new tenant.
+
+use reeve_proto::convert::time;
+use reeve_proto::v1;
+use reeve_proto::v1::backup_service_client::BackupServiceClient;
+use reeve_proto::v1::restore_source::Source;
+use tonic::Status;
+
+use super::tenant::about;
+use super::{Attempt, Change, Dialog, Outcome, arguments};
+use crate::console::form::Field;
+use crate::console::format;
+use crate::console::markup::{self, code, join};
+use crate::console::pages::{backups, tenant};
+use crate::console::visit::{Visit, change};
+
+pub(super) struct Restore;
+
+#[tonic::async_trait]
+impl Change for Restore {
+    async fn dialog(&self, visit: &Visit) -> Result<Dialog, Status> {
+        let tenant = tenant::get(visit).await?;
+        let list = backups::list(visit, &tenant.id).await?;
+        let mut choices = Vec::new();
+        for backup in list
+            .backups
+            .iter()
+            .filter(|backup| backup.state() == v1::backup::State::Verified)
+        {
+            let time = format::utc(backup.data_time.unwrap_or_default());
+            choices.push((
+                backup.id.clone(),
+                format!("{time} · {}", visit.word(backup.kind().as_str_name())),
+            ));
+        }
+        let selected = visit
+            .field_or("backup", choices.first().map_or("", |(id, _)| id.as_str()))
+            .to_owned();
+        choices.push((String::new(), visit.t("None: the point in time below")));
+        let window = list
+            .summary
+            .and_then(|summary| summary.window)
+            .unwrap_or_default();
+        let time_hint = match window.ranges.last().and_then(|range| range.end_time) {
+            Some(end) => visit.fill("The latest that can be restored is {}.", &[&format::utc(end)]),
+            None => visit.t("No point in time can be restored yet."),
+        };
+        let is_in_place = visit.field("as").is_empty();
+        let effect = match is_in_place {
+            true => visit.t("Its database is replaced, so what was written since that time is no longer in it. The replaced database is kept for a while."),
+            false => visit.t("A new tenant gets the restored data. This one stays as it is."),
+        };
+        let title = visit.fill("Restore {}", &[&tenant.slug]);
+        Ok(Dialog {
+            fields: vec![
+                Field::select("backup", visit.t("Backup"), &selected, choices),
+                Field::text("time", visit.t("Point in time"), visit.field("time")).with_hint(time_hint),
+                Field::text("as", visit.t("Into a new tenant"), visit.field("as")).with_hint(
+                    visit.t("The new tenant's slug. Leave it empty to replace this tenant's database."),
+                ),
+            ],
+            name_to_type: is_in_place.then(|| tenant.slug.clone()),
+            ..about(&tenant, title, effect, visit.t("Restore"))
+        })
+    }
+
+    async fn call(&self, visit: &Visit, attempt: Attempt) -> Result<Outcome, Status> {
+        let (source, exact_time) = source(visit)?;
+        let (backup, new_slug) = (visit.field("backup"), visit.field("as"));
+        let options = [
+            ("--backup", backup),
+            ("--time", exact_time.as_str()),
+            ("--as", new_slug),
+            ("--confirm", attempt.confirm.as_str()),
+        ];
+        let command = arguments(&["restore", visit.target()], &options);
+        let mut client = BackupServiceClient::new(visit.channel());
+        let source = Some(v1::RestoreSource { source: Some(source) });
+        let operation = if new_slug.is_empty() {
+            let request = v1::RestoreTenantRequest {
+                request_id: attempt.request_id,
+                tenant: visit.target().to_owned(),
+                source,
+                confirm: attempt.confirm,
+                validate_only: attempt.validate_only,
+                ..Default::default()
+            };
+            client
+                .restore_tenant(change(request))
+                .await?
+                .into_inner()
+                .operation
+        } else {
+            let request = v1::CloneTenantRequest {
+                request_id: attempt.request_id,
+                tenant: visit.target().to_owned(),
+                source,
+                slug: new_slug.to_owned(),
+                validate_only: attempt.validate_only,
+                ..Default::default()
+            };
+            client.clone_tenant(change(request)).await?.into_inner().operation
+        };
+        let data_time = operation.as_ref().and_then(|operation| operation.data_time);
+        let restored = match backup {
+            "" => markup::text(&exact_time),
+            backup => join([
+                markup::text(data_time.map(format::utc).unwrap_or_default()),
+                code(backup),
+            ]),
+        };
+        Ok(Outcome::of_operation(visit, command, operation).with_fact(visit.t("Restores"), restored))
+    }
+}
+
+/// What the form says to restore, and for a point in time that time in RFC 3339.
+fn source(visit: &Visit) -> Result<(Source, String), Status> {
+    match (visit.field("backup"), visit.field("time")) {
+        ("", "") => Err(Status::invalid_argument(
+            visit.t("Choose a backup, or type a point in time."),
+        )),
+        (backup, "") => Ok((Source::Backup(backup.to_owned()), String::new())),
+        ("", typed) => {
+            let Ok(at) = typed.replace(" UTC", "Z").parse::<jiff::Timestamp>() else {
+                let why = visit.t("Write the time with UTC or an offset, such as 2026-11-23 22:15:00+07:00.");
+                return Err(Status::invalid_argument(why));
+            };
+            Ok((
+                Source::Time(time::from_micros(at.as_microsecond())),
+                at.to_string(),
+            ))
+        }
+        _ => Err(Status::invalid_argument(
+            visit.t("Choose a backup or a point in time, not both."),
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use reeve_domain::policy::Role;
+
+    use super::*;
+
+    #[test]
+    fn a_restore_needs_one_source_and_a_time_needs_its_offset() {
+        for (form, expected) in [
+            ("backup=b_1", Ok("")),
+            ("time=2026-11-23 22:15:00 UTC", Ok("2026-11-23T22:15:00Z")),
+            ("time=2026-11-23 22:15:00%2B07:00", Ok("2026-11-23T15:15:00Z")),
+            ("time=2026-11-23 22:15:00", Err("offset")),
+            ("backup=b_1&time=2026-11-23 22:15:00 UTC", Err("not both")),
+            ("", Err("Choose a backup")),
+        ] {
+            match (source(&Visit::with_role(Role::Admin, form)), expected) {
+                (Ok((_, time)), Ok(expected)) => assert_eq!(time, expected),
+                (Err(status), Err(expected)) => assert!(status.message().contains(expected), "{status}"),
+                (found, _) => panic!("{form}: {found:?}"),
+            }
+        }
+    }
+}

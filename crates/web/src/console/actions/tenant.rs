@@ -1,0 +1,324 @@
+//! Creates, suspends, resumes, backs up, moves and deletes a tenant.
+
+use reeve_proto::v1;
+use reeve_proto::v1::backup_service_client::BackupServiceClient;
+use reeve_proto::v1::schema_service_client::SchemaServiceClient;
+use reeve_proto::v1::tenant_service_client::TenantServiceClient;
+use tonic::Status;
+
+use super::tenant_edit::{domain_claims, domains_field};
+use super::{Attempt, Change, Dialog, Outcome, arguments, reason_field};
+use crate::console::form::Field;
+use crate::console::format::path;
+use crate::console::markup::text;
+use crate::console::pages::{groups, tenant};
+use crate::console::visit::{Visit, change, local, read};
+
+/// The default of `reeve tenant create --channel`.
+const DEFAULT_CHANNEL: &str = "ehr";
+
+/// A dialog about a tenant that leads back to its page.
+pub(super) fn about(tenant: &v1::Tenant, title: String, effect: String, verb: String) -> Dialog {
+    Dialog {
+        title,
+        effect,
+        verb,
+        back: path(&["tenants", &tenant.slug]),
+        ..Dialog::default()
+    }
+}
+
+fn new_state(visit: &Visit, command: Vec<String>, tenant: Option<v1::Tenant>) -> Outcome {
+    let tenant = tenant.unwrap_or_default();
+    Outcome {
+        command,
+        facts: vec![
+            (visit.t("Tenant"), text(&tenant.slug)),
+            (visit.t("New state"), tenant::state_badge(visit, &tenant)),
+        ],
+        next: path(&["tenants", &tenant.slug]),
+    }
+}
+
+pub(super) struct Create;
+
+#[tonic::async_trait]
+impl Change for Create {
+    async fn dialog(&self, visit: &Visit) -> Result<Dialog, Status> {
+        let regions = groups::region_choices(visit).await?;
+        let request = v1::ListSchemasRequest {
+            page_size: 1000,
+            read: local(),
+            ..Default::default()
+        };
+        let schemas = SchemaServiceClient::new(visit.channel())
+            .list_schemas(read(request))
+            .await;
+        // If they cannot be listed, the channel is typed.
+        let schemas = schemas
+            .map(|response| response.into_inner().schemas)
+            .unwrap_or_default();
+        let channels = schemas
+            .into_iter()
+            .map(|schema| (schema.name.clone(), schema.name))
+            .collect();
+        let classes = vec![
+            ("shared".to_owned(), visit.t("Shares a server with other tenants")),
+            ("dedicated".to_owned(), visit.t("Has a server to itself")),
+        ];
+        let slug_hint = visit.t("Up to 40 of a-z, 0-9 and '-'. It cannot be changed later.");
+        Ok(Dialog {
+            title: visit.t("New tenant"),
+            effect: visit.t("Reeve creates its database and roles, and applies its schema."),
+            verb: visit.t("Create tenant"),
+            back: path(&["tenants"]),
+            fields: vec![
+                Field::text("slug", visit.t("Slug"), visit.field("slug"))
+                    .required()
+                    .with_hint(slug_hint),
+                Field::text(
+                    "display_name",
+                    visit.t("Display name"),
+                    visit.field("display_name"),
+                ),
+                Field::select("region", visit.t("Region"), visit.field("region"), regions),
+                Field::select(
+                    "channel",
+                    visit.t("Schema channel"),
+                    visit.field_or("channel", DEFAULT_CHANNEL),
+                    channels,
+                ),
+                Field::select("class", visit.t("Class"), visit.field("class"), classes),
+                domains_field(visit, ""),
+            ],
+            name_to_type: None,
+        })
+    }
+
+    async fn call(&self, visit: &Visit, attempt: Attempt) -> Result<Outcome, Status> {
+        let (slug, region, channel) = (visit.field("slug"), visit.field("region"), visit.field("channel"));
+        let (class, class_option) = match visit.field("class") {
+            "dedicated" => (v1::tenant::Class::Dedicated, "dedicated"),
+            _ => (v1::tenant::Class::Shared, ""),
+        };
+        let claims = domain_claims(visit.field("domains"));
+        let mut options = vec![
+            ("--region", region),
+            ("--display-name", visit.field("display_name")),
+            ("--channel", channel),
+            ("--class", class_option),
+        ];
+        for claim in &claims {
+            options.push(("--domain", claim.key.as_str()));
+        }
+        let command = arguments(&["tenant", "create", slug], &options);
+        let request = v1::CreateTenantRequest {
+            request_id: attempt.request_id,
+            slug: slug.to_owned(),
+            display_name: visit.field("display_name").to_owned(),
+            region_policy: Some(v1::RegionPolicy {
+                home: region.to_owned(),
+                allowed: Vec::new(),
+            }),
+            class: class.into(),
+            claims,
+            schema: Some(v1::SchemaPolicy {
+                channel: channel.to_owned(),
+                ..Default::default()
+            }),
+            validate_only: attempt.validate_only,
+            ..Default::default()
+        };
+        let response = TenantServiceClient::new(visit.channel())
+            .create_tenant(change(request))
+            .await?
+            .into_inner();
+        let placement = response
+            .tenant
+            .and_then(|tenant| tenant.placement)
+            .unwrap_or_default();
+        Ok(Outcome::of_operation(visit, command, response.operation)
+            .with_fact(visit.t("Group"), text(placement.group)))
+    }
+}
+
+pub(super) struct Suspend;
+
+#[tonic::async_trait]
+impl Change for Suspend {
+    async fn dialog(&self, visit: &Visit) -> Result<Dialog, Status> {
+        let tenant = tenant::get(visit).await?;
+        let title = visit.fill("Suspend {}", &[&tenant.slug]);
+        let effect = visit.t("Its clients are disconnected and refused until it is resumed. Its data stays.");
+        Ok(Dialog {
+            fields: vec![reason_field(visit)],
+            name_to_type: Some(tenant.slug.clone()),
+            ..about(&tenant, title, effect, visit.t("Suspend"))
+        })
+    }
+
+    async fn call(&self, visit: &Visit, attempt: Attempt) -> Result<Outcome, Status> {
+        let request = v1::SuspendTenantRequest {
+            request_id: attempt.request_id,
+            tenant: visit.target().to_owned(),
+            reason: visit.field("reason").to_owned(),
+            validate_only: attempt.validate_only,
+            ..Default::default()
+        };
+        let response = TenantServiceClient::new(visit.channel())
+            .suspend_tenant(change(request))
+            .await?
+            .into_inner();
+        let command = arguments(
+            &["tenant", "suspend", visit.target()],
+            &[("--reason", visit.field("reason"))],
+        );
+        Ok(new_state(visit, command, response.tenant))
+    }
+}
+
+pub(super) struct Resume;
+
+#[tonic::async_trait]
+impl Change for Resume {
+    async fn dialog(&self, visit: &Visit) -> Result<Dialog, Status> {
+        let tenant = tenant::get(visit).await?;
+        let title = visit.fill("Resume {}", &[&tenant.slug]);
+        Ok(about(
+            &tenant,
+            title,
+            visit.t("Its clients can connect again."),
+            visit.t("Resume"),
+        ))
+    }
+
+    async fn call(&self, visit: &Visit, attempt: Attempt) -> Result<Outcome, Status> {
+        let request = v1::ResumeTenantRequest {
+            request_id: attempt.request_id,
+            tenant: visit.target().to_owned(),
+            validate_only: attempt.validate_only,
+            ..Default::default()
+        };
+        let response = TenantServiceClient::new(visit.channel())
+            .resume_tenant(change(request))
+            .await?
+            .into_inner();
+        Ok(new_state(
+            visit,
+            arguments(&["tenant", "resume", visit.target()], &[]),
+            response.tenant,
+        ))
+    }
+}
+
+pub(super) struct BackUp;
+
+#[tonic::async_trait]
+impl Change for BackUp {
+    async fn dialog(&self, visit: &Visit) -> Result<Dialog, Status> {
+        let tenant = tenant::get(visit).await?;
+        let title = visit.fill("Back up {}", &[&tenant.slug]);
+        let effect = visit.t("The backup is taken while the tenant stays in use, and is then read back.");
+        Ok(about(&tenant, title, effect, visit.t("Back up")))
+    }
+
+    async fn call(&self, visit: &Visit, attempt: Attempt) -> Result<Outcome, Status> {
+        let request = v1::CreateBackupRequest {
+            request_id: attempt.request_id,
+            tenant: visit.target().to_owned(),
+            validate_only: attempt.validate_only,
+        };
+        let response = BackupServiceClient::new(visit.channel())
+            .create_backup(change(request))
+            .await?
+            .into_inner();
+        let command = arguments(&["backup", "create", visit.target()], &[]);
+        Ok(Outcome::of_operation(visit, command, response.operation))
+    }
+}
+
+pub(super) struct Move;
+
+#[tonic::async_trait]
+impl Change for Move {
+    async fn dialog(&self, visit: &Visit) -> Result<Dialog, Status> {
+        let tenant = tenant::get(visit).await?;
+        let current = tenant.placement.clone().unwrap_or_default().group;
+        let allowed = tenant.region_policy.clone().unwrap_or_default().allowed;
+        let mut choices = Vec::new();
+        for group in groups::list_all(visit).await? {
+            if group.name != current && allowed.contains(&group.region) {
+                choices.push((group.name.clone(), format!("{} ({})", group.name, group.region)));
+            }
+        }
+        let hint = match choices.is_empty() {
+            true => visit.t("The regions that are allowed for this tenant have no other group."),
+            false => visit.t("The groups in the regions that are allowed for this tenant."),
+        };
+        let title = visit.fill("Move {}", &[&tenant.slug]);
+        let effect = visit.t("Its writes are refused while its database is copied to the other group.");
+        Ok(Dialog {
+            fields: vec![
+                Field::select("to", visit.t("New group"), visit.field("to"), choices)
+                    .required()
+                    .with_hint(hint),
+            ],
+            name_to_type: Some(tenant.slug.clone()),
+            ..about(&tenant, title, effect, visit.t("Move"))
+        })
+    }
+
+    async fn call(&self, visit: &Visit, attempt: Attempt) -> Result<Outcome, Status> {
+        let request = v1::MoveTenantRequest {
+            request_id: attempt.request_id,
+            tenant: visit.target().to_owned(),
+            to: visit.field("to").to_owned(),
+            validate_only: attempt.validate_only,
+            ..Default::default()
+        };
+        let response = BackupServiceClient::new(visit.channel())
+            .move_tenant(change(request))
+            .await?
+            .into_inner();
+        let command = arguments(
+            &["tenant", "move", visit.target()],
+            &[("--to", &response.to_group)],
+        );
+        let route = text(format!("{} → {}", response.from_group, response.to_group));
+        Ok(Outcome::of_operation(visit, command, response.operation).with_fact(visit.t("Group"), route))
+    }
+}
+
+pub(super) struct Delete;
+
+#[tonic::async_trait]
+impl Change for Delete {
+    async fn dialog(&self, visit: &Visit) -> Result<Dialog, Status> {
+        let tenant = tenant::get(visit).await?;
+        let title = visit.fill("Delete {}", &[&tenant.slug]);
+        let effect = visit.t("Its database and roles are dropped. A final backup is taken first only if one of its regions has a backup store.");
+        Ok(Dialog {
+            name_to_type: Some(tenant.slug.clone()),
+            ..about(&tenant, title, effect, visit.t("Delete"))
+        })
+    }
+
+    async fn call(&self, visit: &Visit, attempt: Attempt) -> Result<Outcome, Status> {
+        let command = arguments(
+            &["tenant", "delete", visit.target()],
+            &[("--confirm", attempt.confirm.as_str())],
+        );
+        let request = v1::DeleteTenantRequest {
+            request_id: attempt.request_id,
+            tenant: visit.target().to_owned(),
+            confirm: attempt.confirm,
+            validate_only: attempt.validate_only,
+            ..Default::default()
+        };
+        let response = TenantServiceClient::new(visit.channel())
+            .delete_tenant(change(request))
+            .await?
+            .into_inner();
+        Ok(Outcome::of_operation(visit, command, response.operation))
+    }
+}

@@ -1,0 +1,101 @@
+// Keeps a page up to date: fetches it again and again, and changes only what differs, so that focus, selection and
+// scrolling stay where they are. Everything else in the console works without a script.
+
+const TIMEOUT_MS = 15_000;
+/** The parts of a page that are updated. */
+const PARTS = ["quorum", "page"];
+
+/**
+ * Makes `current` like `next`. Forms are left alone, because the person may be typing.
+ * @param {ChildNode} current
+ * @param {ChildNode} next
+ */
+function update(current, next) {
+  if (current.isEqualNode(next)) return;
+  if (!(current instanceof Element && next instanceof Element) || current.tagName !== next.tagName) {
+    current.replaceWith(next);
+    return;
+  }
+  if (current instanceof HTMLFormElement) return;
+  // A focused link must not turn into another row's, or Enter would act on the wrong one.
+  if (current === document.activeElement && current.getAttribute("href") !== next.getAttribute("href")) {
+    current.replaceWith(next);
+    return;
+  }
+  for (const name of current.getAttributeNames()) {
+    if (!next.hasAttribute(name)) current.removeAttribute(name);
+  }
+  for (const { name, value } of next.attributes) {
+    if (current.getAttribute(name) !== value) current.setAttribute(name, value);
+  }
+  const [children, nextChildren] = [[...current.childNodes], [...next.childNodes]];
+  nextChildren.forEach((child, index) => (index < children.length ? update(children[index], child) : current.append(child)));
+  children.slice(nextChildren.length).forEach((child) => child.remove());
+}
+
+/** @param {Document} next */
+function show(next) {
+  const focusedHref = document.activeElement?.closest("#page a")?.getAttribute("href");
+  for (const id of PARTS) {
+    const [current, replacement] = [document.getElementById(id), next.getElementById(id)];
+    if (current && replacement) update(current, replacement);
+  }
+  if (focusedHref && document.activeElement === document.body) {
+    const moved = [...document.querySelectorAll("#page a")].find((link) => link.getAttribute("href") === focusedHref);
+    if (moved instanceof HTMLElement) moved.focus({ preventScroll: true });
+  }
+  document.title = next.title;
+}
+
+/**
+ * @param {Document} page
+ * @returns {number} 0 if the page is not live.
+ */
+function intervalOf(page) {
+  return Number(page.querySelector("main")?.dataset.refreshMs ?? 0);
+}
+
+/** @returns {Promise<Document | null>} The page as it is now, or null if the node did not send it. */
+async function fetchPage() {
+  try {
+    const response = await fetch(location.href, { signal: AbortSignal.timeout(TIMEOUT_MS) });
+    if (response.status === 401 || response.redirected) {
+      document.getElementById("page")?.replaceChildren();
+      location.replace("/sign-in?notice=ended");
+      return null;
+    }
+    const page = new DOMParser().parseFromString(await response.text(), "text/html");
+    return page.getElementById("page") ? page : null;
+  } catch {
+    return null;
+  }
+}
+
+/**
+ * @param {HTMLElement} pause
+ * @param {HTMLElement} offline
+ */
+async function keepUpToDate(pause, offline) {
+  const labels = [pause.textContent, pause.dataset.resume ?? ""];
+  let isPaused = false;
+  pause.hidden = false;
+  pause.addEventListener("click", () => {
+    isPaused = !isPaused;
+    pause.textContent = labels[Number(isPaused)];
+  });
+  let interval = intervalOf(document);
+  for (;;) {
+    await new Promise((resolve) => setTimeout(resolve, interval));
+    if (document.hidden) continue;
+    // A paused page is still fetched, so that it is cleared when its session ends.
+    const next = await fetchPage();
+    offline.hidden = next !== null;
+    if (next && !isPaused) {
+      interval = intervalOf(next) || interval;
+      show(next);
+    }
+  }
+}
+
+const [pause, offline] = [document.getElementById("pause"), document.getElementById("offline")];
+if (pause && offline && intervalOf(document) > 0) void keepUpToDate(pause, offline);

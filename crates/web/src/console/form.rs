@@ -1,0 +1,143 @@
+//! Forms and their fields.
+
+use askama::Template;
+
+use super::markup::{Emphasis, Markup, join};
+
+/// One input of a form.
+#[derive(Template, Clone, Debug, Default)]
+#[template(path = "console/field.html")]
+pub struct Field {
+    name: &'static str,
+    label: String,
+    hint: String,
+    value: String,
+    choices: Vec<Choice>,
+    is_hidden: bool,
+    is_multiline: bool,
+    is_required: bool,
+}
+
+#[derive(Clone, Debug)]
+struct Choice {
+    value: String,
+    label: String,
+    is_selected: bool,
+}
+
+impl Field {
+    pub fn text(name: &'static str, label: String, value: &str) -> Field {
+        Field {
+            name,
+            label,
+            value: value.to_owned(),
+            ..Field::default()
+        }
+    }
+
+    pub fn hidden(name: &'static str, value: &str) -> Field {
+        Field {
+            is_hidden: true,
+            ..Field::text(name, String::new(), value)
+        }
+    }
+
+    /// `choices` are values with their labels. Without any, it is a text field.
+    pub fn select(
+        name: &'static str,
+        label: String,
+        selected: &str,
+        choices: Vec<(String, String)>,
+    ) -> Field {
+        let choice = |(value, label): (String, String)| Choice {
+            is_selected: value == selected,
+            value,
+            label,
+        };
+        Field {
+            choices: choices.into_iter().map(choice).collect(),
+            ..Field::text(name, label, selected)
+        }
+    }
+
+    pub fn multiline(self) -> Field {
+        Field {
+            is_multiline: true,
+            ..self
+        }
+    }
+
+    pub fn required(self) -> Field {
+        Field {
+            is_required: true,
+            ..self
+        }
+    }
+
+    pub fn with_hint(self, hint: String) -> Field {
+        Field { hint, ..self }
+    }
+
+    pub(super) fn is_visible(&self) -> bool {
+        !self.is_hidden
+    }
+
+    /// Carries this field's value to the next step.
+    pub(super) fn to_hidden(&self) -> Field {
+        Field::hidden(self.name, &self.value)
+    }
+}
+
+#[derive(Template)]
+#[template(path = "console/form.html")]
+struct Form<'a> {
+    class: &'static str,
+    method: &'static str,
+    action: &'a str,
+    fields: Markup,
+    buttons: Markup,
+}
+
+#[derive(Template)]
+#[template(
+    ext = "html",
+    source = r#"<button class="{{ class }}"{% if !step.is_empty() %} name="step" value="{{ step }}"{% endif %}{% if skips_checks %} formnovalidate{% endif %}>{{ label }}</button>"#
+)]
+struct Submit<'a> {
+    class: &'static str,
+    step: &'static str,
+    skips_checks: bool,
+    label: &'a str,
+}
+
+/// A button that sends its form, with the field `step` unless that is empty. A plain one skips the browser's checks.
+pub fn submit(emphasis: Emphasis, step: &'static str, label: &str) -> Markup {
+    Markup::of(&Submit {
+        class: emphasis.class(),
+        step,
+        skips_checks: emphasis == Emphasis::Plain,
+        label,
+    })
+}
+
+/// A row of filters above a list.
+pub fn filters(action: &str, fields: &[Field], label: &str) -> Markup {
+    Markup::of(&Form {
+        class: "filters",
+        method: "get",
+        action,
+        fields: join(fields.iter().map(Markup::of)),
+        buttons: submit(Emphasis::Plain, "", label),
+    })
+}
+
+/// A form that changes something.
+pub fn post(action: &str, fields: &[Field], buttons: Markup) -> Markup {
+    Markup::of(&Form {
+        class: "stacked",
+        method: "post",
+        action,
+        fields: join(fields.iter().map(Markup::of)),
+        buttons,
+    })
+}

@@ -1,0 +1,414 @@
+//! The pieces that pages are made of. Each is rendered by a template that escapes the text it is given.
+//!
+//! [`Markup`] has no constructor from a string, so no name, label or error text can become HTML.
+
+use std::fmt;
+
+use askama::Template;
+
+/// HTML that a template of this module has rendered.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Markup(String);
+
+impl askama::filters::HtmlSafe for Markup {}
+
+impl fmt::Display for Markup {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl Markup {
+    /// Rendering into a string fails only if a `Display` does, and none of ours can.
+    pub(super) fn of(template: &impl Template) -> Markup {
+        Markup(template.render().unwrap_or_default())
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+/// The colour of a badge, notice or meter. The text always says the same as the colour.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Tone {
+    Neutral,
+    Good,
+    Busy,
+    Warning,
+    Bad,
+}
+
+impl Tone {
+    fn class(self) -> &'static str {
+        match self {
+            Tone::Neutral => "neutral",
+            Tone::Good => "good",
+            Tone::Busy => "busy",
+            Tone::Warning => "warning",
+            Tone::Bad => "bad",
+        }
+    }
+}
+
+#[derive(Template)]
+#[template(
+    ext = "html",
+    source = r#"<{{ tag }} class="{{ class }}">{{ body }}</{{ tag }}>"#
+)]
+struct Element<'a> {
+    tag: &'static str,
+    class: &'a str,
+    body: Markup,
+}
+
+fn element(tag: &'static str, class: &str, body: Markup) -> Markup {
+    Markup::of(&Element { tag, class, body })
+}
+
+#[derive(Template)]
+#[template(ext = "html", source = "{{ value }}")]
+struct Text<'a> {
+    value: &'a str,
+}
+
+pub fn text(value: impl AsRef<str>) -> Markup {
+    Markup::of(&Text {
+        value: value.as_ref(),
+    })
+}
+
+pub fn nothing() -> Markup {
+    Markup::default()
+}
+
+/// The parts that are not empty, one after the other.
+pub fn join(parts: impl IntoIterator<Item = Markup>) -> Markup {
+    let parts: Vec<String> = parts
+        .into_iter()
+        .map(|part| part.0)
+        .filter(|part| !part.is_empty())
+        .collect();
+    Markup(parts.join(" "))
+}
+
+/// The parts that are not empty, one below the other.
+pub fn lines(parts: impl IntoIterator<Item = Markup>) -> Markup {
+    join(parts.into_iter().map(|part| block("line", part)))
+}
+
+/// A `div` with a class of console.css; nothing if it would be empty.
+pub fn block(class: &'static str, body: Markup) -> Markup {
+    if body.is_empty() {
+        body
+    } else {
+        element("div", class, body)
+    }
+}
+
+fn styled(tag: &'static str, class: &str, value: &str) -> Markup {
+    if value.is_empty() {
+        nothing()
+    } else {
+        element(tag, class, text(value))
+    }
+}
+
+pub fn muted(value: impl AsRef<str>) -> Markup {
+    styled("span", "muted", value.as_ref())
+}
+
+pub fn strong(value: impl AsRef<str>) -> Markup {
+    styled("strong", "name", value.as_ref())
+}
+
+/// An id, or another value that people copy.
+pub fn code(value: impl AsRef<str>) -> Markup {
+    styled("code", "value", value.as_ref())
+}
+
+pub fn paragraph(value: impl AsRef<str>) -> Markup {
+    styled("p", "text", value.as_ref())
+}
+
+/// Stands in for a list without entries.
+pub fn empty(value: impl AsRef<str>) -> Markup {
+    styled("p", "empty", value.as_ref())
+}
+
+pub fn badge(tone: Tone, value: impl AsRef<str>) -> Markup {
+    styled("span", &format!("badge {}", tone.class()), value.as_ref())
+}
+
+pub fn subheading(body: Markup) -> Markup {
+    element("h3", "subheading", body)
+}
+
+pub fn notice(tone: Tone, body: Markup) -> Markup {
+    element("div", &format!("notice {}", tone.class()), body)
+}
+
+#[derive(Template)]
+#[template(
+    ext = "html",
+    source = r#"<div class="notice bad" role="alert">{{ body }}</div>"#
+)]
+struct Alert {
+    body: Markup,
+}
+
+/// A notice that a screen reader announces at once.
+pub fn alert(body: Markup) -> Markup {
+    Markup::of(&Alert { body })
+}
+
+/// A command line, quoted for a POSIX shell.
+pub fn command(words: &[String]) -> Markup {
+    // Quoting fails only for a NUL, which the registry accepts in no field.
+    let line = shlex::try_join(words.iter().map(String::as_str)).unwrap_or_default();
+    styled("pre", "command", &line)
+}
+
+#[derive(Template)]
+#[template(
+    ext = "html",
+    source = r#"<span class="message" lang="en">{{ value }}</span>"#
+)]
+struct Message<'a> {
+    value: &'a str,
+}
+
+/// A text from the registry or an agent, as it is. These are always in English.
+pub fn message(value: impl AsRef<str>) -> Markup {
+    match value.as_ref() {
+        "" => nothing(),
+        value => Markup::of(&Message { value }),
+    }
+}
+
+#[derive(Template)]
+#[template(
+    ext = "html",
+    source = r#"<a class="{{ class }}" href="{{ href }}">{{ label }}</a>"#
+)]
+struct Link<'a> {
+    class: &'static str,
+    href: &'a str,
+    label: &'a str,
+}
+
+fn anchor(class: &'static str, href: &str, label: &str) -> Markup {
+    // Only paths of this site: `//host` and `javascript:` are none.
+    if label.is_empty() || !href.starts_with('/') || href.starts_with("//") {
+        return text(label);
+    }
+    Markup::of(&Link { class, href, label })
+}
+
+pub fn link(href: impl AsRef<str>, label: impl AsRef<str>) -> Markup {
+    anchor("link", href.as_ref(), label.as_ref())
+}
+
+/// How prominent a button is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Emphasis {
+    Plain,
+    Primary,
+    Danger,
+}
+
+impl Emphasis {
+    pub(super) fn class(self) -> &'static str {
+        match self {
+            Emphasis::Plain => "button",
+            Emphasis::Primary => "button primary",
+            Emphasis::Danger => "button danger",
+        }
+    }
+}
+
+/// A link that looks like a button.
+pub fn button(emphasis: Emphasis, href: impl AsRef<str>, label: impl AsRef<str>) -> Markup {
+    anchor(emphasis.class(), href.as_ref(), label.as_ref())
+}
+
+#[derive(Template)]
+#[template(
+    ext = "html",
+    source = r#"<time datetime="{{ exact }}" title="{{ exact }}">{{ label }}</time>"#
+)]
+struct Time<'a> {
+    exact: &'a str,
+    label: &'a str,
+}
+
+pub fn time(exact: &str, label: &str) -> Markup {
+    Markup::of(&Time { exact, label })
+}
+
+#[derive(Template)]
+#[template(
+    ext = "html",
+    source = r#"<progress class="{{ class }}" value="{{ value }}" max="{{ max }}" aria-label="{{ label }}"></progress>"#
+)]
+struct Bar<'a> {
+    class: &'static str,
+    value: u64,
+    max: u64,
+    label: &'a str,
+}
+
+pub fn bar(tone: Tone, value: u64, max: u64, label: &str) -> Markup {
+    Markup::of(&Bar {
+        class: tone.class(),
+        value,
+        max: max.max(1),
+        label,
+    })
+}
+
+#[derive(Template)]
+#[template(path = "console/section.html")]
+struct Section<'a> {
+    width: &'static str,
+    title: &'a str,
+    aside: Markup,
+    body: Markup,
+}
+
+/// A card of the page's full width. `aside` stands to the right of its title.
+pub fn section(title: impl AsRef<str>, aside: Markup, body: Markup) -> Markup {
+    Markup::of(&Section {
+        width: "full",
+        title: title.as_ref(),
+        aside,
+        body,
+    })
+}
+
+/// A card that shares its row with the next one on a wide screen.
+pub fn half_section(title: impl AsRef<str>, aside: Markup, body: Markup) -> Markup {
+    Markup::of(&Section {
+        width: "half",
+        title: title.as_ref(),
+        aside,
+        body,
+    })
+}
+
+struct Labelled {
+    label: String,
+    value: Markup,
+}
+
+#[derive(Template)]
+#[template(path = "console/table.html")]
+struct Table {
+    headings: Vec<String>,
+    rows: Vec<Vec<Labelled>>,
+}
+
+/// A table, or `if_empty` if it has no rows. On a phone each row becomes a list of headings and values.
+pub fn table<const N: usize>(
+    headings: [String; N],
+    rows: impl IntoIterator<Item = [Markup; N]>,
+    if_empty: impl AsRef<str>,
+) -> Markup {
+    let rows: Vec<Vec<Markup>> = rows.into_iter().map(Vec::from).collect();
+    if rows.is_empty() {
+        empty(if_empty)
+    } else {
+        table_of(Vec::from(headings), rows)
+    }
+}
+
+fn table_of(headings: Vec<String>, rows: Vec<Vec<Markup>>) -> Markup {
+    let rows = rows
+        .into_iter()
+        .map(|row| labelled(headings.iter().cloned().zip(row)))
+        .collect();
+    Markup::of(&Table { headings, rows })
+}
+
+fn labelled(pairs: impl Iterator<Item = (String, Markup)>) -> Vec<Labelled> {
+    pairs.map(|(label, value)| Labelled { label, value }).collect()
+}
+
+#[derive(Template)]
+#[template(path = "console/facts.html")]
+struct Facts {
+    class: &'static str,
+    facts: Vec<Labelled>,
+}
+
+fn description_list(class: &'static str, pairs: Vec<(String, Markup)>) -> Markup {
+    let facts = labelled(pairs.into_iter().filter(|(_, value)| !value.is_empty()));
+    if facts.is_empty() {
+        nothing()
+    } else {
+        Markup::of(&Facts { class, facts })
+    }
+}
+
+/// Names and values. Those without a value are left out.
+pub fn facts(pairs: Vec<(String, Markup)>) -> Markup {
+    description_list("facts", pairs)
+}
+
+/// The same as a row of large figures.
+pub fn figures(pairs: Vec<(String, Markup)>) -> Markup {
+    description_list("figures", pairs)
+}
+
+/// Ranges and points on an axis, in percent of its length.
+#[derive(Template, Debug, PartialEq, Eq)]
+#[template(path = "console/timeline.html")]
+pub struct Timeline {
+    pub label: String,
+    /// The start and the width of each.
+    pub ranges: Vec<(i64, i64)>,
+    pub points: Vec<i64>,
+}
+
+pub fn timeline(timeline: &Timeline) -> Markup {
+    Markup::of(timeline)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn text_stays_text_in_every_component() {
+        let odd = r#""'><img src=x onerror=alert(1)>"#;
+        let all = join([
+            text(odd),
+            muted(odd),
+            code(odd),
+            message(odd),
+            badge(Tone::Bad, odd),
+            link(format!("/{odd}"), odd),
+            time(odd, odd),
+            bar(Tone::Good, 1, 0, odd),
+            command(&[odd.to_owned()]),
+            section(odd, nothing(), table([odd.to_owned()], [[text(odd)]], "")),
+            facts(vec![(odd.to_owned(), text(odd))]),
+        ])
+        .to_string();
+        assert!(!all.contains("<img") && !all.contains("\"'"), "{all}");
+        assert!(all.contains("<table>") && all.contains("&#60;img"), "{all}");
+    }
+
+    #[test]
+    fn links_lead_only_to_this_site() {
+        for href in ["javascript:alert(1)", "//example.org", "https://example.org", ""] {
+            assert_eq!(link(href, "label"), text("label"), "{href}");
+        }
+        assert!(link("/tenants", "").is_empty());
+    }
+
+    #[test]
+    fn empty_values_leave_nothing_behind() {
+        assert!(lines([muted(""), message(""), facts(vec![("name".into(), nothing())])]).is_empty());
+    }
+}

@@ -1,0 +1,174 @@
+//! The web console. Pages are rendered on the server from calls that the signed-in person makes through the gateway.
+//!
+//! ```text
+//! request ─► SignedIn ─► Visit ─► a page or a change ─► Page ─► layout ─► security headers
+//! ```
+//! `pages::all` and `actions::all` list what there is. The browser's script fetches a live page again and again, and
+//! shows what changed.
+
+mod actions;
+mod assets;
+mod form;
+mod format;
+mod headers;
+mod language;
+mod markup;
+mod page;
+mod pages;
+mod sign_in;
+mod visit;
+
+use axum::Router;
+use axum::extract::{FromRequestParts, RawPathParams, Request};
+use axum::middleware::map_response;
+use axum::response::{IntoResponse, Redirect, Response};
+use axum::routing::get;
+use http::request::Parts;
+use http::{HeaderValue, Method, header};
+use reeve_domain::policy::Action;
+use tonic::{Code, Status};
+
+use self::actions::{Change, Reply};
+use self::language::Language;
+use self::page::Page;
+use self::visit::{Address, Parameters, Visit};
+use crate::Gateway;
+use crate::session::{Notice, SIGN_IN_PAGE, Sessions, SignedIn};
+
+const FORM_BYTES_MAX: usize = 64 << 10;
+
+/// The console's routes, and the page for unknown paths. Requests must carry a `ConnectInfo<SocketAddr>`.
+pub fn router(gateway: Gateway, sessions: Sessions) -> Router {
+    let offers_sso = sessions.offers_sso();
+    let console = Console { gateway, sessions };
+    let handler = |needs: Action, work: Work| {
+        let console = console.clone();
+        move |request: Request| console.clone().serve(needs, work, request)
+    };
+    let mut router = assets::router();
+    for route in pages::all() {
+        router = router.route(route.path, get(handler(route.needs, Work::Page(route.build))));
+    }
+    for route in actions::all() {
+        let handler = handler(route.needs, Work::Change(route.change));
+        router = router.route(route.path, get(handler.clone()).post(handler));
+    }
+    router
+        .route(
+            SIGN_IN_PAGE,
+            get(move |request: Request| show_sign_in(request, offers_sso)),
+        )
+        .fallback(not_found)
+        .layer(map_response(headers::secure))
+}
+
+#[derive(Clone)]
+struct Console {
+    gateway: Gateway,
+    sessions: Sessions,
+}
+
+#[derive(Clone, Copy)]
+enum Work {
+    Page(pages::Build),
+    Change(&'static dyn Change),
+}
+
+impl Console {
+    async fn serve(self, needs: Action, work: Work, request: Request) -> Response {
+        let (mut parts, body) = request.into_parts();
+        let signed_in = match SignedIn::from_request_parts(&mut parts, &self.sessions).await {
+            Ok(signed_in) => signed_in,
+            Err(rejection) => return rejection.into_response(),
+        };
+        let mut address = address_of(&parts);
+        if let Ok(parameters) = RawPathParams::from_request_parts(&mut parts, &()).await {
+            address.target = parameters.iter().map(|(_, value)| value).collect();
+        }
+        let is_post = parts.method == Method::POST;
+        if is_post {
+            match axum::body::to_bytes(body, FORM_BYTES_MAX).await {
+                Ok(form) => address.parameters = Parameters::parse(&form),
+                Err(_) => return http::StatusCode::PAYLOAD_TOO_LARGE.into_response(),
+            }
+        }
+        let visit = match Visit::begin(address.clone(), self.gateway.channel(signed_in.caller)).await {
+            Ok(visit) => visit,
+            Err(status) => return failure(&address, None, &status),
+        };
+        let reply = match work {
+            _ if !visit.may(needs) => {
+                let why = visit.fill("Your role lacks the permission {}.", &[needs.as_str()]);
+                Err(Status::permission_denied(why))
+            }
+            Work::Page(build) => build(&visit).await.map(|page| Reply::Page(Box::new(page))),
+            Work::Change(change) => actions::advance(&visit, change, is_post).await,
+        };
+        match reply {
+            Ok(Reply::Page(page)) => respond(&address, Some(&visit), *page),
+            Ok(Reply::Redirect(path)) => Redirect::to(&path).into_response(),
+            Err(status) => failure(&address, Some(&visit), &status),
+        }
+    }
+}
+
+fn address_of(parts: &Parts) -> Address {
+    let parameters = Parameters::parse(parts.uri.query().unwrap_or_default().as_bytes());
+    Address {
+        language: Language::of(parameters.get("lang").unwrap_or_default(), &parts.headers),
+        path: parts.uri.path().to_owned(),
+        target: String::new(),
+        parameters,
+    }
+}
+
+/// Renders a page, and remembers the language if the request chose one.
+fn respond(address: &Address, visit: Option<&Visit>, page: Page) -> Response {
+    let mut response = page::render(address, visit, page);
+    if let Some(chosen) = address.parameters.get("lang").and_then(Language::from_tag) {
+        let cookie = format!(
+            "{}={}; Path=/; Max-Age=31536000; SameSite=Lax; HttpOnly",
+            language::COOKIE,
+            chosen.tag()
+        );
+        if let Ok(cookie) = HeaderValue::from_str(&cookie) {
+            response.headers_mut().append(header::SET_COOKIE, cookie);
+        }
+    }
+    response
+}
+
+fn failure(address: &Address, visit: Option<&Visit>, status: &Status) -> Response {
+    match status.code() {
+        Code::Unauthenticated => Redirect::to(&Notice::Ended.page()).into_response(),
+        _ => respond(address, visit, Page::failed(address, status)),
+    }
+}
+
+async fn show_sign_in(request: Request, offers_sso: bool) -> Response {
+    let (parts, _) = request.into_parts();
+    let address = address_of(&parts);
+    respond(
+        &address,
+        None,
+        sign_in::page(
+            address.language,
+            Notice::from_query(parts.uri.query()),
+            offers_sso,
+        ),
+    )
+}
+
+async fn not_found(request: Request) -> Response {
+    // The language link repeats the path, and this one may begin with `//`.
+    let address = Address {
+        path: "/".to_owned(),
+        ..address_of(&request.into_parts().0)
+    };
+    let status = Status::not_found(address.language.t("The console has no page at this address."));
+    let page = Page {
+        parent: markup::link("/", address.language.t("Overview")),
+        ..Page::failed(&address, &status)
+    };
+    respond(&address, None, page)
+}

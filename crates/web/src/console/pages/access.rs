@@ -1,0 +1,165 @@
+//! Who has access: principals, API tokens and sessions.
+
+use reeve_domain::policy::Action;
+use reeve_proto::v1;
+use reeve_proto::v1::access_service_client::AccessServiceClient;
+use reeve_proto::v1::identity_service_client::IdentityServiceClient;
+use tonic::Status;
+
+use crate::console::format::{path, short_name, with_query};
+use crate::console::markup::{self, Markup, Tone, badge, join, link, nothing, table, text};
+use crate::console::page::Page;
+use crate::console::visit::{Visit, local, read};
+
+const PAGE_SIZE: u32 = 50;
+
+pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
+    let shown = visit.field("show");
+    let (title, list) = match shown {
+        "tokens" => (visit.t("API tokens"), tokens(visit).await),
+        "sessions" => (visit.t("Sessions"), sessions(visit).await),
+        _ => (visit.t("Principals"), principals(visit).await),
+    };
+    let tabs = [
+        ("", visit.t("Principals")),
+        ("tokens", visit.t("API tokens")),
+        ("sessions", visit.t("Sessions")),
+    ];
+    let tabs = tabs.map(|(name, label)| match label == title {
+        true => markup::strong(label),
+        false => link(with_query("/access", &[("show", name)]), label),
+    });
+    Ok(Page {
+        refresh_ms: 5_000,
+        ..Page::live(
+            visit.t("Access"),
+            vec![
+                markup::block("tabs", join(tabs)),
+                markup::block("card", visit.checked(list)),
+            ],
+        )
+    })
+}
+
+async fn principals(visit: &Visit) -> Result<Markup, Status> {
+    let request = v1::ListPrincipalsRequest {
+        page_size: PAGE_SIZE,
+        page_token: visit.field("page").to_owned(),
+        read: local(),
+    };
+    let page = AccessServiceClient::new(visit.channel())
+        .list_principals(read(request))
+        .await?
+        .into_inner();
+    let row = |principal: &v1::Principal| {
+        [
+            markup::strong(principal.id.splitn(4, '/').last().unwrap_or_default()),
+            text(visit.word(principal.role().as_str_name())),
+            scope(visit, &principal.tenant_ids),
+            visit.relative(principal.certificate_expire_time),
+            match principal.revoked {
+                true => badge(Tone::Neutral, visit.t("revoked")),
+                // A node is removed from the cluster instead.
+                false if principal.role() == v1::Role::Node => nothing(),
+                false => revoke_link(visit, "principals", &principal.id, visit.t("Revoke")),
+            },
+        ]
+    };
+    let headings = [
+        visit.t("Name"),
+        visit.t("Role"),
+        visit.t("Tenants"),
+        visit.t("Certificate expires"),
+        visit.t("Action"),
+    ];
+    Ok(join([
+        table(headings, page.principals.iter().map(row), ""),
+        visit.pager(&page.next_page_token),
+    ]))
+}
+
+async fn tokens(visit: &Visit) -> Result<Markup, Status> {
+    let request = v1::ListApiTokensRequest {
+        page_size: PAGE_SIZE,
+        page_token: visit.field("page").to_owned(),
+        read: local(),
+    };
+    let page = IdentityServiceClient::new(visit.channel())
+        .list_api_tokens(read(request))
+        .await?
+        .into_inner();
+    let row = |token: &v1::ApiToken| {
+        [
+            markup::strong(&token.name),
+            text(visit.word(token.role().as_str_name())),
+            scope(visit, &token.tenant_ids),
+            text(short_name(&token.creator)),
+            visit.relative(token.expire_time),
+            match token.state() {
+                v1::api_token::State::Active => revoke_link(visit, "tokens", &token.name, visit.t("Revoke")),
+                state => badge(Tone::Neutral, visit.word(state.as_str_name())),
+            },
+        ]
+    };
+    let headings = [
+        visit.t("Name"),
+        visit.t("Role"),
+        visit.t("Tenants"),
+        visit.t("By"),
+        visit.t("Expires"),
+        visit.t("Action"),
+    ];
+    let none = visit.t("There is no API token. Create one with reeve token create.");
+    Ok(join([
+        table(headings, page.api_tokens.iter().map(row), none),
+        visit.pager(&page.next_page_token),
+    ]))
+}
+
+async fn sessions(visit: &Visit) -> Result<Markup, Status> {
+    let request = v1::ListSessionsRequest {
+        page_size: PAGE_SIZE,
+        page_token: visit.field("page").to_owned(),
+        read: local(),
+    };
+    let page = IdentityServiceClient::new(visit.channel())
+        .list_sessions(read(request))
+        .await?
+        .into_inner();
+    let row = |session: &v1::Session| {
+        [
+            markup::strong(short_name(&session.principal_id)),
+            text(visit.word(session.role().as_str_name())),
+            text(visit.word(session.kind().as_str_name())),
+            visit.relative(session.create_time),
+            visit.relative(session.expire_time),
+            revoke_link(visit, "sessions", &session.id, visit.t("End session")),
+        ]
+    };
+    let headings = [
+        visit.t("Name"),
+        visit.t("Role"),
+        visit.t("Kind"),
+        visit.t("Started"),
+        visit.t("Expires"),
+        visit.t("Action"),
+    ];
+    Ok(join([
+        table(headings, page.sessions.iter().map(row), ""),
+        visit.pager(&page.next_page_token),
+    ]))
+}
+
+fn scope(visit: &Visit, tenant_ids: &[String]) -> Markup {
+    match tenant_ids {
+        [] => markup::muted(visit.t("not limited")),
+        ids => join(ids.iter().map(|id| link(path(&["tenants", id]), id))),
+    }
+}
+
+fn revoke_link(visit: &Visit, kind: &str, id: &str, label: String) -> Markup {
+    match visit.may(Action::ChangeAccess) {
+        true => link(path(&["access", kind, id, "revoke"]), label),
+        false => nothing(),
+    }
+}

@@ -1,0 +1,224 @@
+//! What can be restored of one tenant: a timeline of its backups and of the times that its WAL archive covers.
+
+use reeve_domain::policy::Action;
+use reeve_proto::v1;
+use reeve_proto::v1::backup::State;
+use reeve_proto::v1::backup_service_client::BackupServiceClient;
+use tonic::Status;
+
+use crate::console::format::{self, path, with_query};
+use crate::console::markup::{
+    self, Markup, Timeline, Tone, badge, block, join, lines, message, muted, nothing, text,
+};
+use crate::console::visit::{Visit, local, read};
+
+/// The backups in the table. The timeline and the restore form have all of them.
+const ROWS_MAX: usize = 8;
+
+pub async fn list(visit: &Visit, tenant: &str) -> Result<v1::ListBackupsResponse, Status> {
+    let request = v1::ListBackupsRequest {
+        tenant: tenant.to_owned(),
+        read: local(),
+    };
+    Ok(BackupServiceClient::new(visit.channel())
+        .list_backups(read(request))
+        .await?
+        .into_inner())
+}
+
+pub(super) fn restorable(visit: &Visit, list: &v1::ListBackupsResponse) -> Markup {
+    let summary = list.summary.clone().unwrap_or_default();
+    let window = summary.window.clone().unwrap_or_default();
+    let mut parts = Vec::new();
+    if summary.store.is_empty() {
+        parts.push(markup::notice(
+            Tone::Warning,
+            text(visit.t("None of its regions has a backup store.")),
+        ));
+    }
+    if summary.overdue {
+        parts.push(markup::notice(
+            Tone::Warning,
+            text(visit.t("Its backup is overdue.")),
+        ));
+    }
+    for error in [&summary.backup_error, &summary.restore_error]
+        .into_iter()
+        .filter(|error| !error.is_empty())
+    {
+        parts.push(markup::notice(Tone::Bad, message(error)));
+    }
+    let seconds = |time: Option<prost_types::Timestamp>| time.unwrap_or_default().seconds;
+    let ranges: Vec<_> = window
+        .ranges
+        .iter()
+        .map(|range| (seconds(range.start_time), seconds(range.end_time)))
+        .collect();
+    let verified = list
+        .backups
+        .iter()
+        .filter(|backup| backup.state() == State::Verified);
+    let points: Vec<_> = verified.map(|backup| seconds(backup.data_time)).collect();
+    if let Some((start, timeline)) = timeline(
+        visit.t("Timeline of what can be restored"),
+        &ranges,
+        &points,
+        format::now(),
+    ) {
+        let start = format::date(Some(prost_types::Timestamp {
+            seconds: start,
+            nanos: 0,
+        }));
+        let legend = join([
+            block("key-point", text(visit.t("Backup"))),
+            block("key-range", text(visit.t("Point in time"))),
+        ]);
+        parts.push(markup::timeline(&timeline));
+        parts.push(block(
+            "axis",
+            join([start, block("legend", legend), muted(visit.t("now"))]),
+        ));
+    }
+    let range = |range: &v1::TimeRange| {
+        join([
+            format::date(range.start_time),
+            text("–"),
+            format::date(range.end_time),
+        ])
+    };
+    parts.push(markup::facts(vec![
+        (
+            visit.t("Point in time"),
+            lines(
+                window
+                    .ranges
+                    .iter()
+                    .map(range)
+                    .chain([message(&window.closed_reason)]),
+            ),
+        ),
+        (visit.t("Next backup"), visit.relative(summary.next_time)),
+    ]));
+    let headings = [
+        visit.t("Backup"),
+        visit.t("Kind"),
+        visit.t("State"),
+        visit.t("Size"),
+        visit.t("Action"),
+    ];
+    let rows = list
+        .backups
+        .iter()
+        .take(ROWS_MAX)
+        .map(|backup| row(visit, &summary.slug, backup));
+    parts.push(markup::table(headings, rows, visit.t("It has no backup yet.")));
+    if list.backups.len() > ROWS_MAX {
+        let command = format!("reeve backup ls {}", summary.slug);
+        parts.push(markup::empty(
+            visit.fill("There are more. {} lists all.", &[&command]),
+        ));
+    }
+    join(parts)
+}
+
+fn row(visit: &Visit, slug: &str, backup: &v1::Backup) -> [Markup; 5] {
+    let state = match backup.state() {
+        State::Verified if backup.load_failure_time.is_some() => badge(Tone::Bad, visit.t("did not load")),
+        State::Verified if backup.drill_time.is_some() => badge(Tone::Good, visit.t("restore tested")),
+        State::Verified => badge(Tone::Good, visit.t("read back")),
+        State::Damaged => badge(Tone::Bad, visit.t("damaged")),
+        state => badge(Tone::Neutral, visit.word(state.as_str_name())),
+    };
+    let restore = with_query(&path(&["tenants", slug, "restore"]), &[("backup", &backup.id)]);
+    let is_offered = backup.state() == State::Verified && visit.may(Action::DeleteTenant);
+    [
+        format::date(backup.data_time),
+        text(visit.word(backup.kind().as_str_name())),
+        state,
+        text(format::bytes(backup.size_bytes)),
+        if is_offered {
+            markup::link(restore, visit.t("Restore this backup"))
+        } else {
+            nothing()
+        },
+    ]
+}
+
+/// Lays times out from the earliest, which it also returns, to `now`. `None` if there are none.
+fn timeline(label: String, ranges: &[(i64, i64)], points: &[i64], now: i64) -> Option<(i64, Timeline)> {
+    let start = ranges
+        .iter()
+        .map(|range| range.0)
+        .chain(points.iter().copied())
+        .min()?;
+    // The margins leave room for a circle at either end.
+    let position = |time: i64| 2 + ((time - start) * 96 / (now - start).max(1)).min(96);
+    let range = |(from, to): &(i64, i64)| (position(*from), (position(*to) - position(*from)).max(1));
+    let timeline = Timeline {
+        label,
+        ranges: ranges.iter().map(range).collect(),
+        points: points.iter().copied().map(position).collect(),
+    };
+    Some((start, timeline))
+}
+
+#[cfg(test)]
+mod tests {
+    use reeve_domain::policy::Role;
+
+    use super::*;
+
+    #[test]
+    fn the_timeline_shows_gaps_and_survives_a_clock_that_is_behind() {
+        let (start, shown) =
+            timeline(String::new(), &[(100, 125), (150, 150)], &[100, 200, 900], 200).unwrap();
+        assert_eq!(
+            (start, shown.ranges, shown.points),
+            (100, vec![(2, 24), (50, 1)], vec![2, 98, 98])
+        );
+        assert_eq!(timeline(String::new(), &[], &[], 200), None);
+    }
+
+    #[test]
+    fn only_a_verified_backup_is_offered_and_only_to_who_may_restore() {
+        let backup = |state: State, drill_time, load_failure_time| v1::Backup {
+            state: state.into(),
+            drill_time,
+            load_failure_time,
+            ..Default::default()
+        };
+        let then = Some(prost_types::Timestamp::default());
+        let mut backups = vec![
+            backup(State::Verified, then, None),
+            backup(State::Verified, None, then),
+        ];
+        backups.resize(ROWS_MAX + 1, backup(State::Damaged, None, None));
+        let summary = v1::BackupSummary {
+            overdue: true,
+            backup_error: "the store is full".to_owned(),
+            ..Default::default()
+        };
+        let list = v1::ListBackupsResponse {
+            summary: Some(summary),
+            backups,
+            freshness: None,
+        };
+        let shown = restorable(&Visit::with_role(Role::Operator, ""), &list).to_string();
+        assert_eq!(shown.matches("Restore this backup").count(), 2);
+        for expected in [
+            "restore tested",
+            "did not load",
+            "damaged",
+            "overdue",
+            "the store is full",
+            "There are more",
+        ] {
+            assert!(shown.contains(expected), "{expected}");
+        }
+        assert!(
+            !restorable(&Visit::with_role(Role::Auditor, ""), &list)
+                .to_string()
+                .contains("Restore this")
+        );
+    }
+}

@@ -1,0 +1,484 @@
+//! Groups, drawn by region and zone, with each member's role, lag and disks.
+
+use std::collections::BTreeMap;
+
+use futures::future::join_all;
+use reeve_domain::plan::AGENT_SILENT_MS;
+use reeve_domain::policy::Action;
+use reeve_proto::convert::time;
+use reeve_proto::v1::group_service_client::GroupServiceClient;
+use reeve_proto::v1::usage_service_client::UsageServiceClient;
+use reeve_proto::v1::{self, MemberRole, ReplicationPhase, disk, member};
+use tonic::Status;
+
+use crate::console::form::{self, Field};
+use crate::console::format::{self, path, with_query};
+use crate::console::markup::{
+    self, Emphasis, Markup, Tone, badge, block, join, lines, link, message, muted, nothing, text,
+};
+use crate::console::page::Page;
+use crate::console::visit::{Visit, local, read};
+
+/// Each group costs two calls to the leader.
+const PAGE_SIZE: u32 = 12;
+
+/// A group with what only the leader knows of it.
+struct Observed {
+    group: v1::Group,
+    replication: Result<v1::ReplicationStatus, Status>,
+    usage: Option<v1::GetGroupUsageResponse>,
+}
+
+/// The group that the path names.
+pub async fn get(visit: &Visit) -> Result<v1::Group, Status> {
+    let request = v1::GetGroupRequest {
+        group: visit.target().to_owned(),
+        read: local(),
+    };
+    let response = GroupServiceClient::new(visit.channel())
+        .get_group(read(request))
+        .await?;
+    Ok(response.into_inner().group.unwrap_or_default())
+}
+
+async fn list(
+    visit: &Visit,
+    region: &str,
+    page_size: u32,
+    token: &str,
+) -> Result<v1::ListGroupsResponse, Status> {
+    let request = v1::ListGroupsRequest {
+        page_size,
+        page_token: token.to_owned(),
+        region: region.to_owned(),
+        read: local(),
+    };
+    Ok(GroupServiceClient::new(visit.channel())
+        .list_groups(read(request))
+        .await?
+        .into_inner())
+}
+
+pub async fn list_all(visit: &Visit) -> Result<Vec<v1::Group>, Status> {
+    let (mut groups, mut token) = (Vec::new(), String::new());
+    loop {
+        let page = list(visit, "", 1000, &token).await?;
+        groups.extend(page.groups);
+        token = page.next_page_token;
+        if token.is_empty() {
+            return Ok(groups);
+        }
+    }
+}
+
+/// The regions, for a select field.
+pub async fn region_choices(visit: &Visit) -> Result<Vec<(String, String)>, Status> {
+    let request = v1::ListRegionsRequest { read: local() };
+    let response = GroupServiceClient::new(visit.channel())
+        .list_regions(read(request))
+        .await?
+        .into_inner();
+    Ok(response
+        .regions
+        .into_iter()
+        .map(|region| (region.name.clone(), region.name))
+        .collect())
+}
+
+pub(super) async fn list_page(visit: &Visit) -> Result<Page, Status> {
+    let page = list(visit, visit.field("region"), PAGE_SIZE, visit.field("page")).await?;
+    let mut choices = region_choices(visit).await?;
+    choices.insert(0, (String::new(), visit.t("All")));
+    let mut observing = Vec::new();
+    for group in page.groups {
+        observing.push(observe(visit, group));
+    }
+    let mut regions: BTreeMap<String, Vec<Markup>> = BTreeMap::new();
+    for observed in join_all(observing).await {
+        let group = &observed.group;
+        let name = markup::subheading(link(path(&["groups", &group.name]), &group.name));
+        let title = block("group-title", join([name, summary(visit, &observed)]));
+        regions
+            .entry(group.region.clone())
+            .or_default()
+            .push(block("group", join([title, picture(visit, &observed)])));
+    }
+    let filter = Field::select("region", visit.t("Region"), visit.field("region"), choices);
+    let mut body = vec![form::filters("/groups", &[filter], &visit.t("Show"))];
+    if regions.is_empty() {
+        body.push(block("card", markup::empty(visit.t("No group was found."))));
+    }
+    for (region, groups) in regions {
+        body.push(markup::section(
+            visit.fill("Region {}", &[&region]),
+            nothing(),
+            join(groups),
+        ));
+    }
+    body.push(visit.pager(&page.next_page_token));
+    Ok(Page::live(visit.t("Groups"), body))
+}
+
+pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
+    let observed = observe(visit, get(visit).await?).await;
+    let group = &observed.group;
+    let replication = |show: fn(&Visit, &v1::ReplicationStatus) -> Markup| {
+        visit.checked(
+            observed
+                .replication
+                .as_ref()
+                .map(|status| show(visit, status))
+                .map_err(Status::clone),
+        )
+    };
+    let body = vec![
+        markup::section(visit.t("Members"), nothing(), picture(visit, &observed)),
+        markup::section(visit.t("Failover"), nothing(), replication(failover)),
+        markup::section(visit.t("Changes of primary"), nothing(), replication(history)),
+    ];
+    let tenants = with_query("/tenants", &[("group", &group.name)]);
+    let mut buttons = vec![markup::button(
+        Emphasis::Plain,
+        tenants,
+        visit.t("Show its tenants"),
+    )];
+    if visit.may(Action::ChangeGroup) && group.members.len() > 1 {
+        let switchover = path(&["groups", &group.name, "switchover"]);
+        buttons.push(markup::button(
+            Emphasis::Primary,
+            switchover,
+            visit.t("Switch over"),
+        ));
+    }
+    Ok(Page {
+        parent: link("/groups", visit.t("Groups")),
+        subtitle: summary(visit, &observed),
+        buttons: join(buttons),
+        refresh_ms: 1_000,
+        ..Page::live(group.name.clone(), body)
+    })
+}
+
+async fn observe(visit: &Visit, group: v1::Group) -> Observed {
+    if let Err(status) = visit.require_leader() {
+        return Observed {
+            group,
+            replication: Err(status),
+            usage: None,
+        };
+    }
+    let (mut groups, mut usage) = (
+        GroupServiceClient::new(visit.channel()),
+        UsageServiceClient::new(visit.channel()),
+    );
+    let (replication, usage) = tokio::join!(
+        groups.get_replication(read(v1::GetReplicationRequest {
+            group: group.name.clone()
+        })),
+        usage.get_group_usage(read(v1::GetGroupUsageRequest {
+            group: group.name.clone()
+        })),
+    );
+    Observed {
+        group,
+        replication: replication.map(|response| response.into_inner().status.unwrap_or_default()),
+        usage: usage.ok().map(tonic::Response::into_inner),
+    }
+}
+
+/// Why a group is at risk, from its members' states and the open alerts about it or them.
+pub(super) fn risks(visit: &Visit, group: &v1::Group, alerts: &[v1::Alert]) -> Vec<String> {
+    let mut risks = Vec::new();
+    if group.fenced {
+        risks.push(visit.t("The group is fenced."));
+    }
+    for member in &group.members {
+        risks.extend(problem(visit, member).map(|problem| format!("{}: {problem}", member.name)));
+    }
+    let is_about =
+        |subject: &str| subject == group.name || group.members.iter().any(|member| member.name == subject);
+    let about = alerts.iter().filter(|alert| is_about(&alert.subject));
+    risks.extend(about.map(|alert| format!("{}: {}", alert.subject, alert.summary)));
+    risks
+}
+
+fn problem(visit: &Visit, member: &v1::Member) -> Option<String> {
+    let silence = member.last_seen.as_ref().and_then(time::length);
+    if visit.has_quorum && silence.is_none_or(|silence| silence.as_millis() > u128::from(AGENT_SILENT_MS)) {
+        return Some(visit.t("agent not reporting"));
+    }
+    (member.state() != member::State::Ready).then(|| visit.word(member.state().as_str_name()))
+}
+
+fn summary(visit: &Visit, observed: &Observed) -> Markup {
+    let group = &observed.group;
+    let mut parts = vec![muted(visit.fill(
+        "Tenants: {} of {}",
+        &[&visit.count(group.databases), &visit.count(group.capacity)],
+    ))];
+    let phase = observed
+        .replication
+        .as_ref()
+        .map(|status| (status.phase(), status.can_fail_over));
+    parts.push(match phase {
+        _ if group.fenced => badge(Tone::Bad, visit.t("fenced")),
+        _ if group.members.len() < 2 => badge(Tone::Neutral, visit.t("no standby")),
+        Ok((ReplicationPhase::Switchover, _)) => badge(Tone::Busy, visit.t("switching over")),
+        Ok((ReplicationPhase::Electing | ReplicationPhase::Promoting, _)) => {
+            badge(Tone::Busy, visit.t("promoting a standby"))
+        }
+        Ok((_, true)) => badge(Tone::Good, visit.t("can fail over")),
+        Ok((_, false)) => badge(Tone::Warning, visit.t("cannot fail over")),
+        Err(_) => badge(Tone::Neutral, visit.t("not checked")),
+    });
+    if group.cordoned {
+        parts.push(badge(Tone::Neutral, visit.t("takes no new tenants")));
+    }
+    join(parts)
+}
+
+/// A box for each zone, with its members in it.
+fn picture(visit: &Visit, observed: &Observed) -> Markup {
+    let status = observed.replication.as_ref().ok();
+    let mut zones: BTreeMap<(&str, &str), Vec<Markup>> = BTreeMap::new();
+    for member in &observed.group.members {
+        let replication =
+            status.and_then(|status| status.members.iter().find(|other| other.name == member.name));
+        let region = replication.map_or(&observed.group.region, |replication| &replication.region);
+        zones
+            .entry((region.as_str(), member.zone.as_str()))
+            .or_default()
+            .push(tile(visit, observed, member, replication));
+    }
+    let boxes = zones.into_iter().map(|((region, zone), members)| {
+        let zone = if zone.is_empty() {
+            visit.t("no zone")
+        } else {
+            zone.to_owned()
+        };
+        block(
+            "zone",
+            join([
+                block("zone-name", text(format!("{region} · {zone}"))),
+                block("members", join(members)),
+            ]),
+        )
+    });
+    let shortage = observed
+        .usage
+        .as_ref()
+        .map_or("", |usage| usage.shortage.as_str());
+    let problems = [status.map_or("", |status| status.blocker.as_str()), shortage];
+    let notices = problems.into_iter().filter(|problem| !problem.is_empty());
+    join(
+        notices
+            .map(|problem| markup::notice(Tone::Warning, message(problem)))
+            .chain([block("zones", join(boxes))]),
+    )
+}
+
+fn tile(
+    visit: &Visit,
+    observed: &Observed,
+    member: &v1::Member,
+    replication: Option<&v1::MemberReplication>,
+) -> Markup {
+    let is_primary = member.name == observed.group.primary;
+    let role = match replication.map(|replication| replication.role()) {
+        Some(MemberRole::Stopped) => badge(Tone::Bad, visit.t("stopped")),
+        Some(MemberRole::Cloning | MemberRole::Rewinding) => {
+            badge(Tone::Warning, visit.t("copying the primary"))
+        }
+        _ if is_primary => badge(Tone::Busy, visit.t("primary")),
+        _ => badge(Tone::Neutral, visit.t("standby")),
+    };
+    let problem = badge(Tone::Bad, problem(visit, member).unwrap_or_default());
+    let mut facts = vec![("PostgreSQL".to_owned(), text(&member.postgres_version))];
+    if !is_primary {
+        let lag = replication.and_then(|replication| replication.lag_bytes);
+        facts.push((
+            visit.t("Lag"),
+            text(lag.map_or_else(|| visit.t("not checked"), format::bytes)),
+        ));
+    }
+    let usage = observed
+        .usage
+        .iter()
+        .flat_map(|usage| &usage.members)
+        .find(|usage| usage.member == member.name);
+    let disks = usage.map(|usage| usage.disks.as_slice()).unwrap_or_default();
+    facts.extend(disks.iter().map(|one| disk_fact(visit, one)));
+    if disks.is_empty() {
+        facts.push((visit.t("Disks"), text(visit.t("not checked"))));
+    }
+    let error = message(replication.map_or("", |replication| replication.error.as_str()));
+    let title = block(
+        "member-title",
+        join([markup::strong(&member.name), role, problem]),
+    );
+    block(
+        if is_primary { "member primary" } else { "member" },
+        join([title, markup::facts(facts), error]),
+    )
+}
+
+fn disk_fact(visit: &Visit, disk: &v1::Disk) -> (String, Markup) {
+    let label = match disk.kind() {
+        disk::Kind::Wal => visit.t("WAL disk"),
+        disk::Kind::Store => visit.fill("Store {}", &[&disk.store]),
+        disk::Kind::Data | disk::Kind::Unspecified => visit.t("Data disk"),
+    };
+    let (tone, warning) = match disk.state() {
+        disk::State::Ok => (Tone::Good, String::new()),
+        disk::State::Low => (Tone::Warning, visit.t("low")),
+        disk::State::Critical => (Tone::Bad, visit.t("critical")),
+        disk::State::NotChecked | disk::State::Unspecified => return (label, text(visit.t("not checked"))),
+    };
+    let used = markup::bar(
+        tone,
+        disk.size_bytes.saturating_sub(disk.free_bytes) >> 20,
+        disk.size_bytes >> 20,
+        &label,
+    );
+    let free = text(visit.fill("{} free", &[&format::bytes(disk.free_bytes)]));
+    (label, lines([join([free, badge(tone, warning)]), used]))
+}
+
+fn failover(visit: &Visit, status: &v1::ReplicationStatus) -> Markup {
+    let standbys = status
+        .quorum
+        .as_ref()
+        .map(|quorum| quorum.standbys.join(", "))
+        .unwrap_or_default();
+    markup::facts(vec![
+        (
+            visit.t("Durability"),
+            text(visit.word(status.durability().as_str_name())),
+        ),
+        (visit.t("Standbys in the quorum"), text(standbys)),
+        (visit.t("Epoch"), text(status.epoch.to_string())),
+        (
+            visit.t("Failover paused until"),
+            join([format::date(status.paused_until), muted(&status.pause_reason)]),
+        ),
+    ])
+}
+
+fn history(visit: &Visit, status: &v1::ReplicationStatus) -> Markup {
+    let row = |promotion: &v1::Promotion| {
+        [
+            format::date(promotion.began),
+            text(format!("{} → {}", promotion.from, promotion.to)),
+            text(visit.word(promotion.cause().as_str_name())),
+            text(format::short_name(&promotion.actor)),
+            text(&promotion.reason),
+        ]
+    };
+    let headings = [
+        visit.t("Time"),
+        visit.t("Primary"),
+        visit.t("Cause"),
+        visit.t("By"),
+        visit.t("Reason"),
+    ];
+    markup::table(
+        headings,
+        status.history.iter().map(row),
+        visit.t("The primary has never changed."),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use reeve_domain::policy::Role;
+
+    use super::*;
+
+    fn group() -> v1::Group {
+        let member = |name: &str, zone: &str, state: member::State, silent_seconds| v1::Member {
+            name: name.to_owned(),
+            zone: zone.to_owned(),
+            state: state.into(),
+            last_seen: Some(time::duration(std::time::Duration::from_secs(silent_seconds))),
+            ..Default::default()
+        };
+        v1::Group {
+            name: "g".to_owned(),
+            region: "vn".to_owned(),
+            primary: "a".to_owned(),
+            members: vec![
+                member("a", "hanoi", member::State::Ready, 1),
+                member("b", "hanoi", member::State::Down, 1),
+                member("c", "", member::State::Ready, 60),
+            ],
+            ..Default::default()
+        }
+    }
+
+    #[test]
+    fn risks_name_members_and_alerts_of_this_group_only() {
+        let alert = |subject: &str| v1::Alert {
+            subject: subject.to_owned(),
+            summary: "a disk is low".to_owned(),
+            ..Default::default()
+        };
+        let fenced = v1::Group {
+            fenced: true,
+            ..group()
+        };
+        assert_eq!(
+            risks(
+                &Visit::with_role(Role::Auditor, ""),
+                &fenced,
+                &[alert("a"), alert("other"), alert("g")]
+            ),
+            [
+                "The group is fenced.",
+                "b: down",
+                "c: agent not reporting",
+                "a: a disk is low",
+                "g: a disk is low"
+            ]
+        );
+    }
+
+    #[test]
+    fn the_picture_puts_members_in_their_region_and_zone_and_says_what_it_does_not_know() {
+        let visit = Visit::with_role(Role::Auditor, "");
+        let far = v1::MemberReplication {
+            name: "c".to_owned(),
+            region: "eu".to_owned(),
+            lag_bytes: Some(2048),
+            ..Default::default()
+        };
+        let status = v1::ReplicationStatus {
+            members: vec![far],
+            blocker: "no standby has all commits".to_owned(),
+            ..Default::default()
+        };
+        let mut observed = Observed {
+            group: v1::Group {
+                cordoned: true,
+                ..group()
+            },
+            replication: Ok(status),
+            usage: None,
+        };
+        let shown = join([picture(&visit, &observed), summary(&visit, &observed)]).to_string();
+        for expected in [
+            "vn · hanoi",
+            "eu · no zone",
+            "2.0 KiB",
+            "not checked",
+            "all commits",
+            "cannot fail over",
+            "no new",
+        ] {
+            assert!(shown.contains(expected), "{expected}: {shown}");
+        }
+        observed.replication = Err(Status::unavailable(""));
+        assert!(summary(&visit, &observed).to_string().contains("not checked"));
+        observed.group.fenced = true;
+        assert!(summary(&visit, &observed).to_string().contains("fenced"));
+    }
+}

@@ -1,0 +1,93 @@
+//! The pages that show the fleet, and the table that routes to them.
+
+mod access;
+mod audit;
+pub(super) mod backups;
+pub(super) mod groups;
+mod operations;
+mod overview;
+mod registry;
+pub(super) mod rollouts;
+pub(super) mod tenant;
+mod tenants;
+
+use futures::future::BoxFuture;
+use reeve_domain::policy::Action;
+use tonic::Status;
+
+use super::page::Page;
+use super::visit::Visit;
+
+pub(super) type Build = for<'a> fn(&'a Visit) -> BoxFuture<'a, Result<Page, Status>>;
+
+#[derive(Clone, Copy)]
+pub(super) struct PageRoute {
+    pub path: &'static str,
+    /// Without this permission the page is refused, and is not in the menu.
+    pub needs: Action,
+    pub menu_label: Option<&'static str>,
+    pub build: Build,
+}
+
+/// Every page, in the order of the menu. To add one, write an `async fn(&Visit) -> Result<Page, Status>` from the pieces
+/// in `markup`, add a row here, and add its texts to `vi.tsv`.
+pub(super) fn all() -> Vec<PageRoute> {
+    vec![
+        page("/", Action::KnowSelf, |visit| Box::pin(overview::page(visit))).in_menu("Overview"),
+        page("/tenants", Action::ReadTenant, |visit| {
+            Box::pin(tenants::page(visit))
+        })
+        .in_menu("Tenants"),
+        page("/tenants/{tenant}", Action::ReadTenant, |visit| {
+            Box::pin(tenant::page(visit))
+        }),
+        page("/groups", Action::ReadGroup, |visit| {
+            Box::pin(groups::list_page(visit))
+        })
+        .in_menu("Groups"),
+        page("/groups/{group}", Action::ReadGroup, |visit| {
+            Box::pin(groups::page(visit))
+        }),
+        page("/rollouts", Action::ReadTenant, |visit| {
+            Box::pin(rollouts::list_page(visit))
+        })
+        .in_menu("Rollouts"),
+        page("/rollouts/{rollout}", Action::ReadTenant, |visit| {
+            Box::pin(rollouts::page(visit))
+        }),
+        page("/operations", Action::ReadOperation, |visit| {
+            Box::pin(operations::list_page(visit))
+        })
+        .in_menu("Operations"),
+        page("/operations/{operation}", Action::ReadOperation, |visit| {
+            Box::pin(operations::page(visit))
+        }),
+        page("/audit", Action::ReadAudit, |visit| Box::pin(audit::page(visit))).in_menu("Audit log"),
+        page("/access", Action::ReadAccess, |visit| {
+            Box::pin(access::page(visit))
+        })
+        .in_menu("Access"),
+        page("/registry", Action::ReadCluster, |visit| {
+            Box::pin(registry::page(visit))
+        })
+        .in_menu("Registry"),
+    ]
+}
+
+fn page(path: &'static str, needs: Action, build: Build) -> PageRoute {
+    PageRoute {
+        path,
+        needs,
+        menu_label: None,
+        build,
+    }
+}
+
+impl PageRoute {
+    fn in_menu(self, label: &'static str) -> PageRoute {
+        PageRoute {
+            menu_label: Some(label),
+            ..self
+        }
+    }
+}

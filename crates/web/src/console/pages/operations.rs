@@ -1,0 +1,292 @@
+//! Operations, and the steps of one.
+
+use reeve_proto::v1;
+use reeve_proto::v1::operation::{Kind, State};
+use reeve_proto::v1::operation_service_client::OperationServiceClient;
+use tonic::Status;
+
+use crate::console::form::{self, Field};
+use crate::console::format::{self, path};
+use crate::console::markup::{
+    self, Markup, Tone, badge, code, join, lines, link, message, muted, nothing, table, text,
+};
+use crate::console::page::{self as layout, Page};
+use crate::console::visit::{Visit, local, read};
+
+const PAGE_SIZE: u32 = 50;
+const STATES: [(&str, State); 6] = [
+    ("running", State::Running),
+    ("queued", State::Queued),
+    ("stuck", State::Stuck),
+    ("undoing", State::Undoing),
+    ("done", State::Done),
+    ("undone", State::Undone),
+];
+
+pub(super) async fn list(
+    visit: &Visit,
+    tenant: &str,
+    state: State,
+    page_size: u32,
+    page_token: &str,
+) -> Result<v1::ListOperationsResponse, Status> {
+    let request = v1::ListOperationsRequest {
+        page_size,
+        page_token: page_token.to_owned(),
+        tenant: tenant.to_owned(),
+        state: state.into(),
+        read: local(),
+    };
+    Ok(OperationServiceClient::new(visit.channel())
+        .list_operations(read(request))
+        .await?
+        .into_inner())
+}
+
+pub(super) async fn list_page(visit: &Visit) -> Result<Page, Status> {
+    let state = STATES.into_iter().find(|(name, _)| *name == visit.field("state"));
+    let state = state.map_or(State::Unspecified, |(_, state)| state);
+    let found = match list(
+        visit,
+        visit.field("tenant"),
+        state,
+        PAGE_SIZE,
+        visit.field("page"),
+    )
+    .await
+    {
+        Ok(page) => join([
+            rows(visit, &page.operations, visit.t("No operation was found.")),
+            visit.pager(&page.next_page_token),
+        ]),
+        Err(status) => layout::refusal(&status),
+    };
+    let mut states = vec![(String::new(), visit.t("All"))];
+    states.extend(STATES.map(|(name, _)| (name.to_owned(), visit.t(name))));
+    let fields = [
+        Field::text("tenant", visit.t("Tenant's slug or id"), visit.field("tenant")),
+        Field::select("state", visit.t("State"), visit.field("state"), states),
+    ];
+    let filters = form::filters("/operations", &fields, &visit.t("Search"));
+    Ok(Page::live(
+        visit.t("Operations"),
+        vec![filters, markup::block("card", found)],
+    ))
+}
+
+pub(super) fn rows(visit: &Visit, operations: &[v1::Operation], if_empty: String) -> Markup {
+    let row = |operation: &v1::Operation| {
+        [
+            link(path(&["operations", &operation.id]), kind(visit, operation)),
+            text(&operation.tenant_slug),
+            state_badge(visit, operation),
+            current_step(visit, operation),
+            text(format::short_name(&operation.actor)),
+            visit.relative(operation.create_time),
+        ]
+    };
+    let headings = [
+        visit.t("Operation"),
+        visit.t("Tenant"),
+        visit.t("State"),
+        visit.t("Progress"),
+        visit.t("By"),
+        visit.t("Started"),
+    ];
+    table(headings, operations.iter().map(row), if_empty)
+}
+
+pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
+    let request = v1::GetOperationRequest {
+        operation: visit.target().to_owned(),
+        read: local(),
+    };
+    let response = OperationServiceClient::new(visit.channel())
+        .get_operation(read(request))
+        .await?;
+    Ok(describe(
+        visit,
+        &response.into_inner().operation.unwrap_or_default(),
+    ))
+}
+
+fn describe(visit: &Visit, operation: &v1::Operation) -> Page {
+    let mut body = Vec::new();
+    let why = lines([message(&operation.detail), code(&operation.reason)]);
+    if !why.is_empty() {
+        body.push(markup::notice(Tone::Bad, why));
+    }
+    if operation.state() == State::Queued {
+        body.push(markup::notice(Tone::Neutral, message(&operation.waits_for)));
+    }
+    let headings = [
+        visit.t("Step"),
+        visit.t("State"),
+        visit.t("Details"),
+        visit.t("Took"),
+    ];
+    let steps = operation
+        .steps
+        .iter()
+        .map(|step| step_row(visit, operation, step));
+    body.push(markup::section(
+        visit.t("Steps"),
+        nothing(),
+        table(headings, steps, ""),
+    ));
+    let details = markup::facts(vec![
+        (visit.t("Id"), code(&operation.id)),
+        (visit.t("By"), text(format::short_name(&operation.actor))),
+        (visit.t("Started"), format::date(operation.create_time)),
+        (visit.t("Ended"), format::date(operation.end_time)),
+        (visit.t("Backup"), code(&operation.backup_id)),
+        (visit.t("Data as of"), format::date(operation.data_time)),
+    ]);
+    body.push(markup::section(visit.t("Details"), nothing(), details));
+    let has_ended = matches!(operation.state(), State::Done | State::Undone);
+    let tenant = match (operation.kind(), operation.state()) {
+        (Kind::Offboard, State::Done) => text(&operation.tenant_slug),
+        _ => link(path(&["tenants", &operation.tenant_id]), &operation.tenant_slug),
+    };
+    Page {
+        parent: link("/operations", visit.t("Operations")),
+        subtitle: join([tenant, state_badge(visit, operation)]),
+        refresh_ms: if has_ended { 5_000 } else { 1_000 },
+        ..Page::live(kind(visit, operation), body)
+    }
+}
+
+fn kind(visit: &Visit, operation: &v1::Operation) -> String {
+    match operation.kind() {
+        Kind::Onboard => visit.t("Create tenant"),
+        Kind::Offboard => visit.t("Delete tenant"),
+        Kind::Scan => visit.t("Check isolation"),
+        Kind::Allow => visit.t("Change allowlist"),
+        Kind::Rotate => visit.t("Rotate password"),
+        Kind::Backup => visit.t("Back up"),
+        Kind::Verify => visit.t("Verify backup"),
+        Kind::Drill => visit.t("Test a restore"),
+        Kind::Expire => visit.t("Remove expired data"),
+        Kind::Restore => visit.t("Restore"),
+        Kind::Recover => visit.t("Recover"),
+        Kind::Export => visit.t("Export"),
+        Kind::Migrate => visit.t("Migrate schema"),
+        Kind::CheckDrift => visit.t("Check schema drift"),
+        Kind::Move => visit.t("Move"),
+        other => visit.word(other.as_str_name()),
+    }
+}
+
+fn state_badge(visit: &Visit, operation: &v1::Operation) -> Markup {
+    let tone = match operation.state() {
+        State::Done => Tone::Good,
+        State::Running => Tone::Busy,
+        State::Undoing | State::Undone => Tone::Warning,
+        State::Stuck => Tone::Bad,
+        State::Queued | State::Unspecified => Tone::Neutral,
+    };
+    badge(tone, visit.word(operation.state().as_str_name()))
+}
+
+fn current_step(visit: &Visit, operation: &v1::Operation) -> Markup {
+    let (done, all) = (operation.cursor as usize, operation.steps.len());
+    match (operation.state(), operation.steps.get(done)) {
+        (State::Running, Some(step)) => {
+            let label = visit.fill("Step {} of {}", &[&(done + 1).to_string(), &all.to_string()]);
+            lines([
+                message(reeve_proto::step_label(&step.name)),
+                markup::bar(Tone::Busy, done as u64, all as u64, &label),
+            ])
+        }
+        (State::Queued, _) => message(&operation.waits_for),
+        (State::Done, _) => muted(took(visit, operation.create_time, operation.end_time)),
+        _ => code(&operation.reason),
+    }
+}
+
+fn step_row(visit: &Visit, operation: &v1::Operation, step: &v1::Step) -> [Markup; 4] {
+    let state = match step.state() {
+        v1::step::State::Open => badge(Tone::Busy, visit.t("running")),
+        v1::step::State::Done => badge(Tone::Good, visit.t("done")),
+        v1::step::State::Failed => badge(Tone::Bad, visit.t("failed")),
+        state @ (v1::step::State::Undoing | v1::step::State::Undone) => {
+            badge(Tone::Warning, visit.word(state.as_str_name()))
+        }
+        v1::step::State::Waiting | v1::step::State::Unspecified => muted(visit.t("waiting")),
+    };
+    let mut details = vec![
+        message(&step.error),
+        markup::block("muted", lines(step.proof.iter().map(message))),
+    ];
+    if step.state() == v1::step::State::Open {
+        details.push(message(&operation.waits_for));
+        if let Some(progress) = operation.progress.as_ref().filter(|progress| progress.total > 0) {
+            details.push(markup::bar(
+                Tone::Busy,
+                progress.done,
+                progress.total,
+                &visit.t("Progress"),
+            ));
+        }
+    }
+    [
+        message(reeve_proto::step_label(&step.name)),
+        state,
+        lines(details),
+        muted(took(visit, step.start_time, step.end_time)),
+    ]
+}
+
+fn took(visit: &Visit, start: Option<prost_types::Timestamp>, end: Option<prost_types::Timestamp>) -> String {
+    let micros = |time: Option<prost_types::Timestamp>| reeve_proto::convert::time::micros(&time?);
+    let Some((start, end)) = micros(start).zip(micros(end)) else {
+        return String::new();
+    };
+    let length = std::time::Duration::from_micros(u64::try_from(end - start).unwrap_or(0));
+    visit.duration(reeve_proto::convert::time::duration(length))
+}
+
+#[cfg(test)]
+mod tests {
+    use reeve_domain::policy::Role;
+
+    use super::*;
+
+    #[test]
+    fn an_operation_says_what_it_waits_for_or_why_it_failed() {
+        let visit = Visit::with_role(Role::Auditor, "");
+        let step = v1::Step {
+            name: "open_doors".to_owned(),
+            state: v1::step::State::Open.into(),
+            ..Default::default()
+        };
+        let mut operation = v1::Operation {
+            steps: vec![step],
+            waits_for: "a free place".to_owned(),
+            progress: Some(v1::Progress {
+                done: 3,
+                total: 7,
+                ..Default::default()
+            }),
+            ..Default::default()
+        };
+        for (state, reason, in_list, on_page) in [
+            (State::Queued, "", "a free place", "notice neutral"),
+            (State::Running, "", "allow logins", "value=\"3\" max=\"7\""),
+            (State::Stuck, "DISK_FULL", "DISK_FULL", "notice bad"),
+        ] {
+            operation.set_state(state);
+            operation.reason = reason.to_owned();
+            assert!(
+                current_step(&visit, &operation).to_string().contains(in_list),
+                "{state:?}"
+            );
+            assert!(
+                join(describe(&visit, &operation).body)
+                    .to_string()
+                    .contains(on_page),
+                "{state:?}"
+            );
+        }
+    }
+}

@@ -1,0 +1,269 @@
+//! Rollouts: their waves, and each failed tenant with its error.
+
+use reeve_domain::policy::Action;
+use reeve_proto::v1;
+use reeve_proto::v1::migration_service_client::MigrationServiceClient;
+use reeve_proto::v1::rollout::State;
+use tonic::Status;
+
+use crate::console::format::{self, path};
+use crate::console::markup::{
+    self, Emphasis, Markup, Tone, badge, code, join, lines, link, message, nothing, table, text,
+};
+use crate::console::page::Page;
+use crate::console::visit::{Visit, local, read};
+
+/// The rollout that the path names.
+pub async fn get(visit: &Visit) -> Result<v1::Rollout, Status> {
+    let request = v1::GetRolloutRequest {
+        rollout: visit.target().to_owned(),
+        read: local(),
+    };
+    let response = MigrationServiceClient::new(visit.channel())
+        .get_rollout(read(request))
+        .await?;
+    Ok(response.into_inner().rollout.unwrap_or_default())
+}
+
+pub(super) async fn list_page(visit: &Visit) -> Result<Page, Status> {
+    let request = v1::ListRolloutsRequest {
+        channel: String::new(),
+        read: local(),
+    };
+    let list = MigrationServiceClient::new(visit.channel())
+        .list_rollouts(read(request))
+        .await?
+        .into_inner();
+    let row = |rollout: &v1::Rollout| {
+        [
+            link(path(&["rollouts", &rollout.id]), &rollout.channel),
+            versions(rollout),
+            state_badge(visit, rollout),
+            progress(visit, &rollout.waves),
+            visit.relative(rollout.create_time),
+        ]
+    };
+    let headings = [
+        visit.t("Schema channel"),
+        visit.t("Version"),
+        visit.t("State"),
+        visit.t("Progress"),
+        visit.t("Started"),
+    ];
+    let none = visit.t("There has been no rollout. Start one with reeve rollout start.");
+    let rows = table(headings, list.rollouts.iter().map(row), none);
+    Ok(Page::live(visit.t("Rollouts"), vec![markup::block("card", rows)]))
+}
+
+pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
+    Ok(describe(visit, &get(visit).await?))
+}
+
+fn describe(visit: &Visit, rollout: &v1::Rollout) -> Page {
+    let mut body = Vec::new();
+    if !rollout.detail.is_empty() {
+        let tone = if rollout.state() == State::Paused {
+            Tone::Warning
+        } else {
+            Tone::Neutral
+        };
+        body.push(markup::notice(tone, message(&rollout.detail)));
+    }
+    let (failed, running): (Vec<_>, Vec<_>) = rollout.tenants.iter().partition(|tenant| tenant.failed);
+    if !failed.is_empty() {
+        body.push(markup::section(
+            visit.t("Failed tenants"),
+            nothing(),
+            tenants(visit, &failed),
+        ));
+    }
+    body.push(markup::section(
+        visit.t("Waves"),
+        nothing(),
+        waves(visit, rollout),
+    ));
+    if !running.is_empty() {
+        body.push(markup::section(
+            visit.t("Migrating now"),
+            nothing(),
+            tenants(visit, &running),
+        ));
+    }
+    let details = markup::facts(vec![
+        (visit.t("Id"), code(&rollout.id)),
+        (visit.t("By"), text(format::short_name(&rollout.actor))),
+        (visit.t("Started"), format::date(rollout.create_time)),
+        (visit.t("Ended"), format::date(rollout.end_time)),
+        (
+            visit.t("Failures allowed"),
+            text(visit.count(rollout.max_failures)),
+        ),
+        (
+            visit.t("Pinned tenants skipped"),
+            text(visit.count(rollout.pinned_count)),
+        ),
+    ]);
+    body.push(markup::section(visit.t("Details"), nothing(), details));
+    Page {
+        parent: link("/rollouts", visit.t("Rollouts")),
+        subtitle: join([versions(rollout), state_badge(visit, rollout)]),
+        buttons: buttons(visit, rollout),
+        refresh_ms: 1_000,
+        ..Page::live(visit.fill("Rollout of {}", &[&rollout.channel]), body)
+    }
+}
+
+pub fn versions(rollout: &v1::Rollout) -> Markup {
+    let name = |name: &str, number: u32| {
+        if name.is_empty() {
+            number.to_string()
+        } else {
+            name.to_owned()
+        }
+    };
+    let from = name(&rollout.from_version_name, rollout.from_version);
+    text(format!(
+        "{from} → {}",
+        name(&rollout.to_version_name, rollout.to_version)
+    ))
+}
+
+pub fn state_badge(visit: &Visit, rollout: &v1::Rollout) -> Markup {
+    let tone = match rollout.state() {
+        State::Running if rollout.rolling_back => return badge(Tone::Busy, visit.t("rolling back")),
+        State::Running => Tone::Busy,
+        State::Paused => Tone::Warning,
+        State::Done => Tone::Good,
+        State::Aborted | State::RolledBack | State::Unspecified => Tone::Neutral,
+    };
+    badge(tone, visit.word(rollout.state().as_str_name()))
+}
+
+/// The tenants of these waves: those that are done, all of them, and those that failed.
+pub fn totals(waves: &[v1::RolloutWave]) -> (u32, u32, u32) {
+    waves.iter().fold((0, 0, 0), |(done, all, failed), wave| {
+        let size = wave.waiting_count + wave.running_count + wave.done_count + wave.failed_count;
+        (done + wave.done_count, all + size, failed + wave.failed_count)
+    })
+}
+
+fn progress(visit: &Visit, waves: &[v1::RolloutWave]) -> Markup {
+    let (done, all, failed) = totals(waves);
+    let label = visit.fill("{} of {} done", &[&visit.count(done), &visit.count(all)]);
+    let failures = match failed {
+        0 => nothing(),
+        failed => badge(Tone::Bad, visit.fill("{} failed", &[&visit.count(failed)])),
+    };
+    lines([
+        join([text(&label), failures]),
+        markup::bar(Tone::Good, done.into(), all.into(), &label),
+    ])
+}
+
+fn buttons(visit: &Visit, rollout: &v1::Rollout) -> Markup {
+    if !visit.may(Action::ChangeTenant) || !visit.sees_fleet() {
+        return nothing();
+    }
+    let button = |emphasis, verb: &str, label: String| {
+        markup::button(emphasis, path(&["rollouts", &rollout.id, verb]), label)
+    };
+    let first = match rollout.state() {
+        State::Running => button(Emphasis::Plain, "pause", visit.t("Pause")),
+        // The operator's own command resumes the other kind, and it has no down scripts.
+        State::Paused if !rollout.exec => button(Emphasis::Primary, "resume", visit.t("Resume")),
+        _ => nothing(),
+    };
+    match rollout.exec || rollout.rolling_back {
+        true => first,
+        false => join([first, button(Emphasis::Danger, "rollback", visit.t("Roll back"))]),
+    }
+}
+
+fn waves(visit: &Visit, rollout: &v1::Rollout) -> Markup {
+    let is_open = matches!(rollout.state(), State::Running | State::Paused);
+    let row = |(index, wave): (usize, &v1::RolloutWave)| {
+        let is_current = is_open && index == rollout.current_wave as usize;
+        [
+            join([
+                markup::strong(&wave.name),
+                if is_current {
+                    badge(Tone::Busy, visit.t("current"))
+                } else {
+                    nothing()
+                },
+            ]),
+            progress(visit, std::slice::from_ref(wave)),
+            text(visit.count(wave.running_count)),
+            text(visit.count(wave.waiting_count)),
+        ]
+    };
+    let headings = [
+        visit.t("Wave"),
+        visit.t("Progress"),
+        visit.t("Running"),
+        visit.t("Waiting"),
+    ];
+    table(
+        headings,
+        rollout.waves.iter().enumerate().map(row),
+        visit.t("No tenant needs this version."),
+    )
+}
+
+/// A failed tenant's `detail` begins with the migration's file and line.
+fn tenants(visit: &Visit, tenants: &[&v1::RolloutTenant]) -> Markup {
+    let rows = tenants.iter().map(|tenant| {
+        [
+            link(path(&["tenants", &tenant.slug]), &tenant.slug),
+            text(&tenant.version_name),
+            lines([message(&tenant.detail), code(&tenant.code)]),
+            link(path(&["operations", &tenant.operation_id]), &tenant.operation_id),
+        ]
+    });
+    table(
+        [
+            visit.t("Tenant"),
+            visit.t("Version"),
+            visit.t("Details"),
+            visit.t("Operation"),
+        ],
+        rows,
+        "",
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use reeve_domain::policy::Role;
+
+    use super::*;
+
+    #[test]
+    fn the_buttons_follow_the_state_and_the_role() {
+        for (role, state, exec, rolling_back, expected) in [
+            (Role::Operator, State::Running, false, false, "pause rollback"),
+            (Role::Operator, State::Running, false, true, "pause"),
+            (Role::Operator, State::Paused, false, false, "resume rollback"),
+            (Role::Operator, State::Paused, true, false, ""),
+            (Role::Operator, State::Done, false, false, "rollback"),
+            (Role::Auditor, State::Running, false, false, ""),
+        ] {
+            let rollout = v1::Rollout {
+                state: state.into(),
+                exec,
+                rolling_back,
+                waves: vec![v1::RolloutWave::default(); 2],
+                tenants: vec![v1::RolloutTenant::default()],
+                ..Default::default()
+            };
+            let shown = describe(&Visit::with_role(role, ""), &rollout)
+                .buttons
+                .to_string();
+            let offered: Vec<_> = ["pause", "resume", "rollback"]
+                .into_iter()
+                .filter(|verb| shown.contains(&format!("/{verb}\"")))
+                .collect();
+            assert_eq!(offered.join(" "), expected, "{role:?} {state:?}");
+        }
+    }
+}

@@ -1,0 +1,218 @@
+//! One request of a signed-in person: who they are, what they asked for, and clients that call the API as them.
+
+use std::ops::Deref;
+use std::time::Duration;
+
+use reeve_domain::policy::Action;
+use reeve_proto::error::{self, Reason};
+use reeve_proto::v1;
+use reeve_proto::v1::access_service_client::AccessServiceClient;
+use reeve_proto::v1::cluster_service_client::ClusterServiceClient;
+use tonic::{Request, Status};
+
+use super::format;
+use super::language::Language;
+use super::markup::{self, Markup};
+use crate::GatewayChannel;
+
+/// A section whose read takes longer is shown as not checked.
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// Long enough for the election of a new leader.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The names and values of a query string or a form.
+#[derive(Clone, Debug, Default)]
+pub struct Parameters(Vec<(String, String)>);
+
+impl Parameters {
+    pub(super) fn parse(encoded: &[u8]) -> Parameters {
+        Parameters(url::form_urlencoded::parse(encoded).into_owned().collect())
+    }
+
+    pub(super) fn get(&self, name: &str) -> Option<&str> {
+        let found = self.0.iter().find(|(known, _)| known == name);
+        found.map(|(_, value)| value.as_str())
+    }
+
+    /// `path` with these parameters, in which `changes` replace those of the same name.
+    pub(super) fn href(&self, path: &str, changes: &[(&str, &str)]) -> String {
+        let kept = self.0.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        let kept = kept.filter(|(name, _)| changes.iter().all(|(changed, _)| changed != name));
+        format::with_query(path, &kept.chain(changes.iter().copied()).collect::<Vec<_>>())
+    }
+}
+
+/// What a request asks for, before its session is checked.
+#[derive(Clone, Debug)]
+pub(super) struct Address {
+    pub language: Language,
+    pub path: String,
+    /// The value of the route's one path parameter.
+    pub target: String,
+    /// The form of a POST, or else the query.
+    pub parameters: Parameters,
+}
+
+/// Dereferences to the person's [`Language`], so that `visit.t(..)` translates.
+pub struct Visit {
+    pub(super) address: Address,
+    channel: GatewayChannel,
+    pub principal: v1::Principal,
+    actions: Vec<String>,
+    /// `None` if the role may not read it.
+    pub cluster: Option<v1::GetClusterResponse>,
+    pub has_quorum: bool,
+}
+
+impl Deref for Visit {
+    type Target = Language;
+
+    fn deref(&self) -> &Language {
+        &self.address.language
+    }
+}
+
+/// The read level of every page: whatever this node has. So pages work without a quorum, and then say so.
+pub fn local() -> Option<v1::ReadLevel> {
+    Some(v1::ReadLevel {
+        level: Some(v1::read_level::Level::Stale(v1::read_level::Stale {})),
+    })
+}
+
+/// A request that reads.
+pub fn read<T>(message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    request.set_timeout(READ_TIMEOUT);
+    request
+}
+
+/// A request that changes something, or its dry run.
+pub fn change<T>(message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    request.set_timeout(CHANGE_TIMEOUT);
+    request
+}
+
+impl Visit {
+    /// Asks the registry who the caller is. Fails if the session is not valid.
+    pub(super) async fn begin(address: Address, channel: GatewayChannel) -> Result<Visit, Status> {
+        let mut access = AccessServiceClient::new(channel.clone());
+        let who = access.who_am_i(read(v1::WhoAmIRequest {})).await?.into_inner();
+        let mut visit = Visit {
+            address,
+            channel,
+            principal: who.principal.unwrap_or_default(),
+            actions: who.actions,
+            cluster: None,
+            has_quorum: who.freshness.is_some_and(|freshness| !freshness.stale),
+        };
+        if visit.may(Action::ReadCluster) {
+            let mut cluster = ClusterServiceClient::new(visit.channel());
+            let response = cluster.get_cluster(read(v1::GetClusterRequest::default())).await;
+            visit.cluster = response.ok().map(tonic::Response::into_inner);
+        }
+        if let Some(vitals) = visit.cluster.as_ref().and_then(|cluster| cluster.vitals.as_ref()) {
+            visit.has_quorum = vitals.hears_quorum;
+        }
+        Ok(visit)
+    }
+
+    /// A transport for a generated client.
+    pub fn channel(&self) -> GatewayChannel {
+        self.channel.clone()
+    }
+
+    /// Whether the role allows the action. It decides only what is offered: the registry checks each call.
+    pub fn may(&self, action: Action) -> bool {
+        self.actions.iter().any(|allowed| allowed == action.as_str())
+    }
+
+    /// Whether the person is not limited to some tenants.
+    pub fn sees_fleet(&self) -> bool {
+        self.principal.tenant_ids.is_empty()
+    }
+
+    /// The value of the route's path parameter.
+    pub fn target(&self) -> &str {
+        &self.address.target
+    }
+
+    /// A field of the form or the query, without space around it; empty if it was not sent.
+    pub fn field(&self, name: &str) -> &str {
+        self.field_or(name, "").trim()
+    }
+
+    /// A field as it was sent, or `default` if it was not.
+    pub fn field_or<'a>(&'a self, name: &str, default: &'a str) -> &'a str {
+        self.address.parameters.get(name).unwrap_or(default)
+    }
+
+    /// This page's address with some parameters changed. An empty value removes one.
+    pub fn href_with(&self, changes: &[(&str, &str)]) -> String {
+        self.address.parameters.href(&self.address.path, changes)
+    }
+
+    /// Links to the first and the next page of a list whose token is the parameter `page`.
+    pub fn pager(&self, next_page_token: &str) -> Markup {
+        let mut links = Vec::new();
+        if !self.field("page").is_empty() {
+            let first = self.href_with(&[("page", "")]);
+            links.push(markup::button(
+                markup::Emphasis::Plain,
+                first,
+                self.t("First page"),
+            ));
+        }
+        if !next_page_token.is_empty() {
+            let next = self.href_with(&[("page", next_page_token)]);
+            links.push(markup::button(markup::Emphasis::Plain, next, self.t("Next page")));
+        }
+        markup::block("pager", markup::join(links))
+    }
+
+    /// Fails at once without a quorum, where a call that needs the leader would wait for its timeout.
+    pub fn require_leader(&self) -> Result<(), Status> {
+        match self.has_quorum {
+            true => Ok(()),
+            false => Err(error::status(Reason::NoLeader, "the registry has no quorum", &[])),
+        }
+    }
+
+    /// A section's body, or why it could not be read. The rest of the page is still shown.
+    pub fn checked(&self, body: Result<Markup, Status>) -> Markup {
+        body.unwrap_or_else(|status| {
+            let label = markup::badge(markup::Tone::Neutral, self.t("not checked"));
+            markup::block(
+                "not-checked",
+                markup::join([label, markup::message(status.message())]),
+            )
+        })
+    }
+}
+
+#[cfg(test)]
+impl Visit {
+    /// A visit in English whose calls all fail.
+    pub(super) fn with_role(role: reeve_domain::policy::Role, query: &str) -> Visit {
+        let caller = crate::WebCaller {
+            credential: crate::Credential::None,
+            address: ([127, 0, 0, 1], 1).into(),
+        };
+        let allowed = Action::ALL
+            .into_iter()
+            .filter(|action| reeve_domain::policy::allows(role, *action));
+        Visit {
+            address: Address {
+                language: Language::English,
+                path: "/list".to_owned(),
+                target: String::new(),
+                parameters: Parameters::parse(query.as_bytes()),
+            },
+            channel: crate::Gateway::new(axum::Router::new()).channel(caller),
+            principal: v1::Principal::default(),
+            actions: allowed.map(|action| action.as_str().to_owned()).collect(),
+            cluster: None,
+            has_quorum: true,
+        }
+    }
+}

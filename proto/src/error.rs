@@ -34,6 +34,8 @@ pub fn code(reason: Reason) -> Code {
         | Reason::GroupNotFound
         | Reason::OperationNotFound
         | Reason::AlertNotFound
+        | Reason::ApprovalNotFound
+        | Reason::PolicyNotFound
         | Reason::SchemaNotFound
         | Reason::StoreNotFound
         | Reason::BackupNotFound
@@ -70,6 +72,7 @@ pub fn code(reason: Reason) -> Code {
         | Reason::NodeStopping
         | Reason::Sealed
         | Reason::ArchiveIncomplete => Code::Unavailable,
+        Reason::ApprovalRequired => Code::PermissionDenied,
         Reason::NotOffered => Code::Unimplemented,
         Reason::Internal | Reason::Unspecified => Code::Internal,
     }
@@ -237,6 +240,10 @@ pub fn reason(refusal: &Refusal) -> Reason {
         Refusal::PrincipalRevoked(_) | Refusal::PolicyChanged => Reason::PrincipalRevoked,
         Refusal::PrincipalNotFound(_) => Reason::PrincipalNotFound,
         Refusal::LastAdmin(_) => Reason::LastAdmin,
+        Refusal::PolicyNotFound(_) => Reason::PolicyNotFound,
+        Refusal::ApprovalNotFound(_) => Reason::ApprovalNotFound,
+        Refusal::ApprovalState(_) => Reason::WrongState,
+        Refusal::Forbidden(_) => Reason::PermissionDenied,
         Refusal::Fenced(_) => Reason::Fenced,
         Refusal::NodeNotFound(_) => Reason::NodeNotFound,
         Refusal::DiskFull(_) => Reason::DiskFull,

@@ -77,6 +77,10 @@ enum TopCommand {
     Secret(secret::Secret),
     /// List and revoke the identities of people, services and agents
     Principal(principal::Principal),
+    /// Restrict what roles allow, with policies in Cedar
+    Policy(crate::policy::PolicyArgs),
+    /// List, approve and reject requests that need a second person
+    Approval(crate::approval::ApprovalArgs),
     #[command(name = "whoami")]
     WhoAmI(principal::WhoAmI),
     Login(crate::identity::login::Login),
@@ -140,6 +144,8 @@ const ASKING: &[&str] = &[
     "alert",
     "secret",
     "principal",
+    "policy",
+    "approval",
     "whoami",
     "login",
     "logout",
@@ -265,6 +271,8 @@ async fn lead(noun: TopCommand, session: &Session) -> Result<(), Failure> {
         TopCommand::Group(group) => group::run(group, session).await,
         TopCommand::Region(region) => region::run(region, session).await,
         TopCommand::Principal(principal) => principal::run(principal, session).await,
+        TopCommand::Policy(args) => crate::policy::run(args, session).await,
+        TopCommand::Approval(args) => crate::approval::run(args, session).await,
         TopCommand::WhoAmI(_) => principal::whoami(session).await,
         TopCommand::Login(args) => crate::identity::login::run(args, session).await,
         TopCommand::Logout(args) => crate::identity::sessions::logout(args, session).await,
@@ -437,6 +445,13 @@ mod tests {
             "principal ls",
             "principal revoke",
             "principal reinstate",
+            "policy apply",
+            "policy ls",
+            "policy rm",
+            "policy check",
+            "approval ls",
+            "approval approve",
+            "approval reject",
             "whoami",
             "login",
             "logout",

@@ -277,6 +277,9 @@ pub fn fix_of(reason: ErrorReason) -> &'static str {
         }
         R::PrincipalNotFound => "`reeve principal ls` shows the principals",
         R::NodeNotFound => "`reeve cluster members` shows the nodes",
+        R::ApprovalRequired => "have another person run `reeve approval approve`, then repeat the command",
+        R::ApprovalNotFound => "`reeve approval ls --all` lists the approvals",
+        R::PolicyNotFound => "`reeve policy ls` lists the policies",
         R::LastAdmin => "enroll another admin first",
         R::SignInRequired => "run `reeve login`",
         R::SignInFailed => "run `reeve login` again, or ask an admin",

@@ -18,6 +18,7 @@ macro_rules! say {
 
 mod alert;
 pub mod app;
+mod approval;
 mod args;
 pub mod audit;
 mod backup;
@@ -43,6 +44,7 @@ mod identity;
 mod isolation;
 mod op;
 pub mod output;
+mod policy;
 mod principal;
 #[cfg(test)]
 mod reference;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::access;
+use crate::access_policy::{self, approval, last_resort};
 use crate::alert;
 use crate::audit::{self, Record, RecordFields, object};
 use crate::command::{Answer, AuditOnly, BootstrapCluster, Command};
@@ -94,16 +95,27 @@ fn check_still_authorized(state: &State, entry: &Entry) -> Result<(), Refusal> {
         Actor::Founder if founded => Err(Refusal::AlreadyExists("the cluster".to_owned())),
         Actor::Founder => Ok(()),
         _ if !founded => Err(Refusal::Unauthenticated(entry.actor.name().to_owned())),
-        _ if entry.policy_rev != state.policy_rev => Err(Refusal::PolicyChanged),
+        _ if entry.policy_rev != state.policy_rev && depends_on_policies(state, &entry.actor) => {
+            Err(Refusal::PolicyChanged)
+        }
         Actor::Pilot | Actor::Joiner => Ok(()),
         Actor::Principal(id) => match state.principals.get(id) {
             None => Err(Refusal::Unauthenticated(id.clone())),
             Some(p) if p.revoked || p.rev != entry.principal_rev => {
                 Err(Refusal::PrincipalRevoked(id.clone()))
             }
-            Some(_) => Ok(()),
+            Some(_) => match &entry.seed.approval {
+                Some(used) => approval::check_usable(state, id, used),
+                None => Ok(()),
+            },
         },
     }
+}
+
+/// A new policy must not refuse the reports of agents or a failover. The first revision has no policies.
+fn depends_on_policies(state: &State, actor: &Actor) -> bool {
+    let role = state.principals.get(actor.name()).map(|known| known.role);
+    state.policy_rev <= 1 || role.is_some_and(|role| !matches!(role, Role::Node | Role::Agent))
 }
 
 /// Changes the state, or leaves it as it was. What checks everything before it changes anything does so in place; for
@@ -189,7 +201,11 @@ fn dispatch(state: &mut State, at: Stamp, entry: &Entry) -> Result<(Change, Answ
         }
         Command::Identity(command) => command.apply(state, at, actor),
         Command::RedeemToken(order) => {
+            let is_recovery = last_resort::is_recovery(state, &order.id);
             let (change, redeemed) = access::redeem(state, at, order)?;
+            if is_recovery {
+                state.policies.recovered.insert(redeemed.principal.clone(), at);
+            }
             Ok((change, Answer::Redeemed(Box::new(redeemed))))
         }
         Command::RevokePrincipal { principal } => {
@@ -257,6 +273,7 @@ fn dispatch(state: &mut State, at: Stamp, entry: &Entry) -> Result<(Change, Answ
         Command::Migration(order) => migration::apply(state, at, actor, order),
         Command::Usage(order) => order.apply(state, at),
         Command::Login(order) => order.apply(state, at, actor),
+        Command::Policy(order) => order.apply(state, at, actor).map(plain),
         Command::ReportStep(report) => operation::report(state, at, report).map(plain),
         Command::TimeoutStep(order) => operation::timeout(state, at, order).map(plain),
         Command::CancelOperation(order) => operation::cancel(state, at, order).map(plain),
@@ -369,6 +386,9 @@ fn commit(
     given: Answer,
 ) -> Applied {
     state.revision = state.revision.next();
+    if let Some(used) = &entry.seed.approval {
+        approval::spend(state, used);
+    }
     let turned = turned(before, state, &change);
     let record = record(before, state, at, entry, &change, &turned);
     let retired = retire(state);
@@ -402,24 +422,29 @@ fn record(
     let salt = entry.seed.salt;
     let (action, detail) = action_of(&entry.command);
     let mut head = state.heads.get(shard.as_str()).copied().unwrap_or_default();
+    let approved = approval::note(state, entry.seed.approval.as_ref());
+    let (actor, outcome) = match &entry.command {
+        Command::Policy(access_policy::Order::RecordRefusal(refused)) => (refused.caller.as_str(), "refused"),
+        _ => (entry.actor.name(), "done"),
+    };
     let shown = RecordFields {
         version: 0,
         shard: shard.clone(),
         sequence: 0,
         stamp: at,
         revision: state.revision,
-        actor: entry.actor.name().to_owned(),
+        actor: actor.to_owned(),
         certificate: entry.seed.certificate,
         action,
         resource: change.resource.clone(),
-        outcome: "done".to_owned(),
+        outcome: outcome.to_owned(),
         reason: {
             let summary = if detail.is_empty() {
                 &entry.seed.reason
             } else {
                 &detail
             };
-            let summary = format!("{summary}{}", beside(turned));
+            let summary = format!("{summary}{}{approved}", beside(turned));
             summary.trim_start_matches("; ").to_owned()
         },
         request_id: entry
@@ -466,6 +491,7 @@ fn action_of(command: &Command) -> (String, String) {
         Command::DeleteTenant(order) if order.skip_backup => ("tenant.delete", "no final backup".to_owned()),
         Command::DeleteTenant(order) if order.skip_drill => ("tenant.delete", "no drill".to_owned()),
         Command::DeleteTenant(_) => ("tenant.delete", String::new()),
+        Command::Policy(order) => order.summary(),
         Command::Backup(command) => command.summary(),
         Command::Migration(order) => order.summary(),
         Command::Usage(order) => order.summary(),

@@ -99,6 +99,7 @@ pub enum Command {
     ManageReplication(replication::commands::Manage),
     Backup(backup::Command),
     Migration(migration::Order),
+    Policy(crate::access_policy::Order),
     SetGroupPolicy(crate::group::policy::SetPolicy),
     Usage(crate::usage::Order),
     Identity(crate::identity::Command),

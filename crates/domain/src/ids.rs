@@ -213,6 +213,12 @@ hex_id!(
     12
 );
 hex_id!(
+    /// A second person's approval of one request.
+    ApprovalId,
+    "ap_",
+    12
+);
+hex_id!(
     /// A finding: of the same thing on the same instance always the same.
     FindingId,
     "f_",

@@ -7,6 +7,7 @@
 //! This crate has no clock, randomness, sockets, files or async. Time and new ids arrive inside the entry.
 
 pub mod access;
+pub mod access_policy;
 pub mod agent_record;
 pub mod alert;
 pub mod apply;

@@ -164,6 +164,18 @@ pub enum Refusal {
     /// The policy changed between asking and deciding.
     #[error("the policy has changed; retry the request")]
     PolicyChanged,
+    /// No such policy.
+    #[error("no policy {0}; `reeve policy ls` lists them")]
+    PolicyNotFound(String),
+    /// No such approval.
+    #[error("no approval {0}; `reeve approval ls --all` lists them")]
+    ApprovalNotFound(String),
+    /// The approval's state does not allow it.
+    #[error("{0}")]
+    ApprovalState(String),
+    /// A policy or a built-in safeguard forbids it.
+    #[error("{0}")]
+    Forbidden(String),
     /// No such backup store, or none where one is needed.
     #[error("{0}")]
     StoreNotFound(String),

@@ -135,7 +135,7 @@ pub fn since(command: &Command) -> u32 {
         {
             CHECKED_RESTORES
         }
-        Command::ConfirmAdmission(_) => CHECKED_RESTORES,
+        Command::ConfirmAdmission(_) | Command::Policy(_) => CHECKED_RESTORES,
         Command::AdvanceReplication(order)
             if matches!(
                 order.transition,
@@ -318,6 +318,7 @@ pub fn name(command: &Command) -> &'static str {
         Command::CordonGroup { .. } => "CordonGroup",
         Command::SetOfflineLimit(_) => "SetOfflineLimit",
         Command::RestartGroup { .. } => "RestartGroup",
+        Command::Policy(_) => "Policy",
         Command::SetGroupPolicy(_) => "SetGroupPolicy",
         Command::AdvanceReplication(_) => "AdvanceReplication",
         Command::ManageReplication(_) => "ManageReplication",

@@ -99,6 +99,20 @@ const CALLER: &[(R, &str)] = &[
         "No principal has this id. `AccessService.ListPrincipals` shows them.",
     ),
     (
+        R::ApprovalRequired,
+        "A [policy](../guides/policies.md) allows the request only with a second person's approval, and an \
+         approval is now pending. Metadata `approval` gives its id, and `policy` the policy. Have another \
+         person run `reeve approval approve ID`, then repeat the same request within an hour.",
+    ),
+    (
+        R::ApprovalNotFound,
+        "There is no such approval, or none that you may see. `reeve approval ls --all` lists them.",
+    ),
+    (
+        R::PolicyNotFound,
+        "There is no access policy of this name. `reeve policy ls` lists them.",
+    ),
+    (
         R::LastAdmin,
         "The last admin cannot be revoked. Enroll another admin first.",
     ),

@@ -18,6 +18,7 @@ use reeve_proto::v1::identity_service_client::IdentityServiceClient;
 use reeve_proto::v1::login_service_client::LoginServiceClient;
 use reeve_proto::v1::migration_service_client::MigrationServiceClient;
 use reeve_proto::v1::operation_service_client::OperationServiceClient;
+use reeve_proto::v1::policy_service_client::PolicyServiceClient;
 use reeve_proto::v1::resolver_service_client::ResolverServiceClient;
 use reeve_proto::v1::schema_service_client::SchemaServiceClient;
 use reeve_proto::v1::tenant_service_client::TenantServiceClient;
@@ -91,6 +92,7 @@ services! {
     logins: LoginServiceClient,
     migrations: MigrationServiceClient,
     operations: OperationServiceClient,
+    policies: PolicyServiceClient,
     resolver: ResolverServiceClient,
     schemas: SchemaServiceClient,
     tenants: TenantServiceClient,

@@ -28,6 +28,20 @@ pub(crate) fn object(state: &State, change: &Change) -> Hash {
     if change.resource.starts_with(crate::encryption::RESOURCE_PREFIX) {
         return digest::of(&(&change.resource, &state.encryption));
     }
+    if let Some(name) = change.resource.strip_prefix("policy/") {
+        let name = Name::parse(name).ok();
+        return digest::of(&(
+            &change.resource,
+            name.and_then(|name| state.policies.documents.get(&name)),
+        ));
+    }
+    if let Some(id) = change.resource.strip_prefix("approval/") {
+        let id = crate::ids::ApprovalId::parse(id).ok();
+        return digest::of(&(
+            &change.resource,
+            id.and_then(|id| state.policies.approvals.get(&id)),
+        ));
+    }
     if let Some(evacuation) = backup::evacuation::of_resource(state, &change.resource) {
         return digest::of(&(&change.resource, evacuation));
     }

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::audit::canonical;
 use crate::digest::{self, Hash};
-use crate::ids::{Revision, Stamp};
+use crate::ids::{ApprovalId, Revision, Stamp};
 use crate::secret::Sealed;
 
 /// What a proposer adds so that a record can be made: chance, and personal fields already encrypted.
@@ -22,6 +22,9 @@ pub struct Seed {
     /// SHA-256 of the certificate that the caller showed.
     #[serde(default, deserialize_with = "serde_bytes::deserialize")]
     pub certificate: Option<Hash>,
+    /// The approval that the command uses up.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub approval: Option<ApprovalId>,
 }
 
 /// The last record of a shard.

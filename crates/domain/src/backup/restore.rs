@@ -217,13 +217,16 @@ pub(super) fn clone_tenant(
         &order.point,
         &order.identity.operation,
     )?;
-    let profile = Profile {
+    let mut profile = Profile {
         display_name: order.slug.to_string(),
         slug: order.slug,
         claims: Vec::new(),
-        labels: Default::default(),
         ..Profile::of(state, &order.original)?
     };
+    // Policies that protect the original's data by its labels must protect the copy too.
+    if !state.policies.are_in_force() {
+        profile.labels.clear();
+    }
     let create = profile.into_create(order.identity);
     let restore = Restore::new(source, Purpose::NewTenant(Some(order.original)));
     into_new_tenant(

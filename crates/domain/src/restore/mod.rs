@@ -131,6 +131,8 @@ pub fn restore(state: &mut State, now: Stamp, order: Restore) -> Result<Restored
     state.identities.sessions.clear();
     // They may have been revoked after the copy was made.
     state.logins.clear();
+    // An approval may have been used after the copy was made.
+    state.policies.approvals.clear();
     let node = change_nodes(state, at, revision_bump, order.api_address, order.peer_address);
     access::admit(state, at, &order.admin, Role::Admin, Scope::Fleet);
 

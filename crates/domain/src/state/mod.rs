@@ -10,6 +10,7 @@ use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
 use crate::access::{JoinToken, Principal, Validity};
+use crate::access_policy::{Policies, Resource};
 use crate::alert::Alert;
 use crate::audit::Head;
 use crate::backup::{self, Catalog};
@@ -128,6 +129,9 @@ pub struct State {
     /// What each group's primary has yet to confirm before clients are sent to it. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub openings: OrdMap<Name, crate::group::opening::Opening>,
+    /// Access policies and approvals. Left out while unused.
+    #[serde(default, skip_serializing_if = "Policies::is_unused")]
+    pub policies: Policies,
     /// Where backups go. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub backup_stores: OrdMap<Name, backup::Store>,
@@ -414,6 +418,10 @@ impl State {
             return;
         };
         backup::deleted::remember(self, at, &tenant);
+        if self.policies.are_in_force() {
+            let resource = Resource::of(self, &tenant);
+            self.policies.deleted.insert(id.clone(), resource);
+        }
         self.tenants.remove(id);
         for claim in tenant.claims.iter() {
             self.claims.remove(claim);

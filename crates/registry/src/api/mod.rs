@@ -36,6 +36,7 @@ use reeve_proto::v1::identity_service_server::IdentityServiceServer;
 use reeve_proto::v1::login_service_server::LoginServiceServer;
 use reeve_proto::v1::migration_service_server::MigrationServiceServer;
 use reeve_proto::v1::operation_service_server::OperationServiceServer;
+use reeve_proto::v1::policy_service_server::PolicyServiceServer;
 use reeve_proto::v1::resolver_service_server::ResolverServiceServer;
 use reeve_proto::v1::schema_service_server::SchemaServiceServer;
 use reeve_proto::v1::tenant_service_server::TenantServiceServer;
@@ -145,6 +146,10 @@ pub fn routes(node: NodeContext, options: Options, shutdown: CancellationToken) 
         .add_service(serve!(
             AlertServiceServer,
             services::alert::AlertHandler { ctx: context_of() }
+        ))
+        .add_service(serve!(
+            PolicyServiceServer,
+            services::access_policy::PolicyHandler { ctx: context_of() }
         ))
         .add_service(serve!(
             MigrationServiceServer,

@@ -29,6 +29,9 @@ impl From<Denied> for Status {
             Denied::SignInRequired => Reason::SignInRequired,
             Denied::WrongRole { .. } => Reason::PermissionDenied,
             Denied::OutOfScope => Reason::TenantNotFound,
+            Denied::Policy { policy, message } => {
+                return error::status(Reason::PermissionDenied, message, &[("policy", &*policy)]);
+            }
         };
         error::status(reason, denied.to_string(), &[])
     }

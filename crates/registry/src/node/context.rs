@@ -35,6 +35,8 @@ pub struct NodeContext {
     pub replication: ReplicationTracker,
     /// What members last reported about disks and load.
     pub usage: UsageTracker,
+    /// Refused calls that wait for their summary.
+    pub refusals: crate::policy::RefusalLog,
     /// How old what is trusted may be.
     pub terms: AgeLimits,
     /// Signs what this node says to agents, with its own key.

@@ -272,6 +272,7 @@ async fn build(
             config.web_url(),
         )),
         replication: ReplicationTracker::new(consensus.clone()),
+        refusals: Default::default(),
         terms: AgeLimits {
             credential_ms: config.rotation.every_ms,
         },

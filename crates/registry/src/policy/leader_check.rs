@@ -6,6 +6,7 @@
 use std::net::SocketAddr;
 
 use reeve_domain::access::MintToken;
+use reeve_domain::access_policy;
 use reeve_domain::backup;
 use reeve_domain::command::AuditOnly;
 use reeve_domain::login;
@@ -17,6 +18,7 @@ use reeve_domain::{Actor, Command, NodeId, Refusal, State, TenantId};
 use reeve_pki::SpiffeId;
 use serde::{Deserialize, Serialize};
 
+use super::enforce::{self, CheckedCall};
 use crate::policy::{Caller, Denied, Permit, decide};
 use reeve_consensus::{ForwardedProposal, Unavailable};
 
@@ -37,27 +39,31 @@ struct ForwardedCaller {
     /// Left out for a caller with an enrolled certificate, for the same reason.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     sign_in: Option<std::sync::Arc<super::SignIn>>,
+    /// Left out unless policies apply, which needs nodes that know it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    call: Option<CheckedCall>,
 }
 
 /// Encodes the caller that this node authenticated. Empty for a proposal without a caller.
 pub(super) fn pack(permit: &Permit) -> Result<Vec<u8>, Unavailable> {
     match &permit.caller {
-        Some(caller) => write(caller, permit.has_root_key),
+        Some(caller) => write(caller, permit.has_root_key, permit.call.clone()),
         None => Ok(Vec::new()),
     }
 }
 
 /// Encodes the caller that this node authenticated.
 pub fn write_caller(caller: &Caller) -> Result<Vec<u8>, Unavailable> {
-    write(caller, false)
+    write(caller, false, None)
 }
 
-fn write(caller: &Caller, has_root_key: bool) -> Result<Vec<u8>, Unavailable> {
+fn write(caller: &Caller, has_root_key: bool, call: Option<CheckedCall>) -> Result<Vec<u8>, Unavailable> {
     let seen = ForwardedCaller {
         spiffe: caller.spiffe().map(ToString::to_string),
         certificate: caller.certificate,
         source: caller.address,
         sign_in: caller.sign_in.clone(),
+        call,
         has_root_key,
     };
     rmp_serde::to_vec_named(&seen).map_err(|error| Unavailable::Broken(error.to_string()))
@@ -88,6 +94,10 @@ pub(super) fn covers(permit: &Permit, command: &Command) -> bool {
         Requirement::RootKeyOr(action) => {
             permit.has_root_key || (Some(permit.action) == action && permit.tenant.is_none())
         }
+        Requirement::AnyNode => permit
+            .caller
+            .as_ref()
+            .is_some_and(|caller| caller.node().is_some()),
         Requirement::Agent(_) => permit.action == Action::ServeAsAgent,
         Requirement::Certificate => {
             matches!(
@@ -113,6 +123,8 @@ enum Requirement<'a> {
     ActionOrNode(Action, NodeId),
     /// A node that was given the root key, or a caller who may do this action.
     RootKeyOr(Option<Action>),
+    /// A node that reports what it refused.
+    AnyNode,
     /// An agent that reports about itself.
     Agent(&'a Name),
     /// The caller's own certificate. Its subject was authorized when it was signed.
@@ -124,6 +136,14 @@ enum Requirement<'a> {
 impl LeaderCheck {
     /// Accepts a proposal, or returns the refusal that the state machine would.
     pub fn admit(&self, state: &State, proposal: &ForwardedProposal) -> Result<(), Refusal> {
+        self.check_role(state, proposal)?;
+        match &proposal.entry.actor {
+            Actor::Principal(id) if state.policies.are_in_force() => check_policies(state, id, proposal),
+            _ => Ok(()),
+        }
+    }
+
+    fn check_role(&self, state: &State, proposal: &ForwardedProposal) -> Result<(), Refusal> {
         let entry = &proposal.entry;
         let needs = needs(&entry.command);
         if let (Actor::Principal(id), Command::MintToken(_) | Command::Identity(_)) =
@@ -165,6 +185,13 @@ impl LeaderCheck {
                 let caller = unpack(id, proposal)?.caller()?;
                 decided(id, decide(state, &caller, Action::KnowSelf, None))
             }
+            (Actor::Principal(id), Requirement::AnyNode) => {
+                let caller = unpack(id, proposal)?.caller()?;
+                caller
+                    .node()
+                    .ok_or_else(|| Refusal::PrincipalRevoked(id.clone()))?;
+                decided(id, decide(state, &caller, Action::KnowSelf, None))
+            }
             (Actor::Principal(id), Requirement::Agent(name)) => {
                 let caller = unpack(id, proposal)?.caller()?;
                 if caller.agent().as_ref() != Some(name) {
@@ -175,6 +202,22 @@ impl LeaderCheck {
             (actor, _) => Err(Refusal::PrincipalRevoked(actor.name().to_owned())),
         }
     }
+}
+
+fn check_policies(state: &State, id: &str, proposal: &ForwardedProposal) -> Result<(), Refusal> {
+    let tenant = match needs(&proposal.entry.command) {
+        Requirement::Action(Action::KnowSelf, _) | Requirement::Certificate => return Ok(()),
+        Requirement::Action(_, tenant) | Requirement::PilotOr(_, tenant) => tenant,
+        _ => None,
+    };
+    let seen = unpack(id, proposal)?;
+    enforce::check_again(
+        state,
+        &proposal.entry,
+        &seen.caller()?,
+        seen.call.as_ref(),
+        tenant,
+    )
 }
 
 fn is_node(caller: &Caller, node: NodeId) -> bool {
@@ -247,6 +290,14 @@ fn needs(command: &Command) -> Requirement<'_> {
             Requirement::Action(Action::ReadCredential, Some(&order.tenant))
         }
         Command::ScanTenant(order) => Requirement::Action(Action::ChangeTenant, Some(&order.tenant)),
+        Command::Policy(order) => match order {
+            access_policy::Order::Apply { .. } | access_policy::Order::Remove { .. } => {
+                Requirement::Action(Action::ChangeAccess, None)
+            }
+            access_policy::Order::RequestApproval(_) => Requirement::Action(Action::KnowSelf, None),
+            access_policy::Order::Decide(_) => Requirement::Action(Action::CancelOperation, None),
+            access_policy::Order::RecordRefusal(_) => Requirement::AnyNode,
+        },
         Command::Backup(command) => for_backup(command),
         Command::Migration(order) => for_migration(order),
         Command::Login(order) => for_login(order),
@@ -358,6 +409,7 @@ fn decided(id: &str, decision: Result<Permit, Denied>) -> Result<(), Refusal> {
         // The receiving node authorized it a moment ago, so the rights have changed since.
         Denied::Revoked(_) | Denied::WrongRole { .. } => Refusal::PrincipalRevoked(id.to_owned()),
         Denied::OutOfScope => Refusal::TenantNotFound("of this id".to_owned()),
+        Denied::Policy { message, .. } => Refusal::Forbidden(message),
     })
 }
 

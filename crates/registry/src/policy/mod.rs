@@ -1,32 +1,39 @@
 //! Authorization: decides who may do what. Every proposal passes through it.
 //!
 //! ```text
-//! rpc ─► action ─► RoleGrant (caller, role)   ─► Permit (which tenant) ─► propose ─► consensus
-//!                                                                  leader: LeaderCheck again
+//! rpc ─► action ─► RoleGrant (caller, role)   ─► Permit (which tenant) ─► Cedar policies ─► propose ─► consensus
+//!                                                                                    leader: LeaderCheck again
 //! ```
 //! Deliberately absent: another way to make a `Permit`. It has no public field and no other constructor.
 
 mod caller;
 mod credential;
+mod effects;
+mod enforce;
 mod leader_check;
 mod permit;
 mod propose;
 mod refused;
 mod rpc_actions;
+pub mod rules;
+mod visibility;
 
 #[cfg(test)]
 mod tests;
 
 pub use caller::{Caller, SignIn};
 pub use credential::{check_credential, check_escalation, check_limited_token};
+pub use effects::rollout_tenants;
+pub use enforce::Need;
 pub use leader_check::{LeaderCheck, read_caller, write_caller};
 pub use permit::{
     Denied, Permit, RoleGrant, authorize_role, decide, for_controller, for_joiner, for_node_removal,
     for_root_key, for_step,
 };
 pub use propose::{Intent, dry_run, propose, propose_with_permit};
-pub use refused::audit_refusal;
+pub use refused::{RefusalLog, audit_refusal};
 pub use rpc_actions::{action, is_change, policy_action};
+pub use visibility::{Visibility, seeing};
 
 /// Audit-only actions are recorded before they happen. This one: a credential is about to be returned.
 pub const CREDENTIAL_READ: &str = "credential.read";

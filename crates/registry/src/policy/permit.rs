@@ -1,12 +1,18 @@
 //! `Permit`, the proof that a caller was authorized for an action.
 
+use std::sync::Arc;
+
 use reeve_domain::access::Principal;
+use reeve_domain::access_policy::Resource;
+use reeve_domain::ids::ApprovalId;
 use reeve_domain::operation::{self, Report};
 use reeve_domain::policy::{self, Action, Decision, Role, Scope};
 use reeve_domain::{Actor, NodeId, State, Tenant, TenantId};
 
 use tokio::time::{Duration, Instant};
 
+use super::enforce::CheckedCall;
+use super::visibility::{self, Visibility};
 use crate::policy::Caller;
 use reeve_consensus::{Consensus, ReadConsistency, Unavailable};
 
@@ -24,6 +30,9 @@ pub struct Permit {
     pub(super) caller: Option<Caller>,
     /// The caller is this node, acting on a request that was made with the root key.
     pub(super) has_root_key: bool,
+    /// Set once policies have been evaluated for the command.
+    pub(super) call: Option<CheckedCall>,
+    pub(super) approval: Option<ApprovalId>,
 }
 
 /// Why policy denied an action.
@@ -49,6 +58,28 @@ pub enum Denied {
     /// The tenant is outside the caller's scope: to be answered as if it did not exist.
     #[error("no such tenant")]
     OutOfScope,
+    /// A policy forbids it. The message names the policy.
+    #[error("{message}")]
+    Policy { policy: Arc<str>, message: String },
+}
+
+impl Denied {
+    pub fn by_policy(policy: &Arc<str>, what: &str) -> Denied {
+        Denied::Policy {
+            policy: policy.clone(),
+            message: format!("policy {policy} forbids you {what}; ask an admin what the policy allows"),
+        }
+    }
+
+    /// For a call whose response would name a hidden tenant.
+    pub fn hidden_by(policy: &Arc<str>) -> Denied {
+        Denied::Policy {
+            policy: policy.clone(),
+            message: format!(
+                "policy {policy} hides some of the tenants that this concerns; name only tenants that you can see"
+            ),
+        }
+    }
 }
 
 /// A known caller whose role allows the action. The tenant is not checked yet.
@@ -58,9 +89,10 @@ pub struct RoleGrant<'a> {
     policy_rev: u64,
     action: Action,
     caller: &'a Caller,
+    visibility: Option<Visibility<'a>>,
 }
 
-/// Looks the caller up and checks its role. Does not check any tenant.
+/// Looks the caller up and checks its role, and for a read of the fleet the policies. Does not check any tenant.
 pub fn authorize_role<'a>(
     state: &'a State,
     caller: &'a Caller,
@@ -87,6 +119,7 @@ pub fn authorize_role<'a>(
         policy_rev: state.policy_rev,
         action,
         caller,
+        visibility: visibility::check(state, principal, caller, action)?,
     })
 }
 
@@ -97,23 +130,55 @@ impl<'a> RoleGrant<'a> {
 
     /// Whether the caller may see this tenant.
     pub fn sees(&self, state: &State, tenant: &Tenant) -> bool {
-        self.sees_placed(state, tenant) && self.in_scope(Some(&tenant.id))
+        let is_shown = |policies: &Visibility<'_>| policies.hiding(&Resource::of(state, tenant)).is_none();
+        self.sees_placed(state, tenant)
+            && self.in_scope(Some(&tenant.id))
+            && self.visibility().is_none_or(is_shown)
     }
 
     /// Whether this id is in the caller's scope. For deleted tenants.
     pub fn sees_id(&self, tenant: &TenantId) -> bool {
-        self.in_scope(Some(tenant))
+        self.in_scope(Some(tenant)) && self.hiding(tenant).is_none()
+    }
+
+    /// Whether the caller may see this operation.
+    pub fn sees_operation(&self, operation: &operation::Operation) -> bool {
+        self.principal.scope.holds(&operation.tenant) && self.hiding(&operation.tenant).is_none()
+    }
+
+    /// The policies that can hide tenants from the caller, if any can.
+    pub fn visibility(&self) -> Option<&Visibility<'a>> {
+        self.visibility.as_ref()
+    }
+
+    /// The policy that hides this tenant.
+    pub fn hiding(&self, tenant: &TenantId) -> Option<Arc<str>> {
+        self.visibility()?.hiding_id(tenant)
+    }
+
+    /// Refuses if a policy hides one of these tenants.
+    pub fn check_sees_all<'t>(&self, tenants: impl IntoIterator<Item = &'t TenantId>) -> Result<(), Denied> {
+        let hiding = tenants.into_iter().find_map(|id| self.hiding(id));
+        hiding.map_or(Ok(()), |policy| Err(Denied::hidden_by(&policy)))
+    }
+
+    /// Whether the caller's role and scope include every tenant. Policies may still hide some.
+    pub fn has_fleet_scope(&self) -> bool {
+        self.principal.scope == Scope::Fleet && self.principal.role != Role::Agent
     }
 
     /// Whether the caller may see every tenant. All such callers have the same view.
     pub fn sees_everything(&self) -> bool {
-        self.principal.scope == Scope::Fleet && self.principal.role != Role::Agent
+        self.has_fleet_scope() && self.visibility().and_then(Visibility::hiding_any).is_none()
     }
 
     /// The permit for one tenant, or for an action that concerns no tenant.
     pub fn permit(self, state: &State, tenant: Option<&TenantId>) -> Result<Permit, Denied> {
         let known = tenant.and_then(|id| state.tenants.get(id));
         if known.is_some_and(|tenant| !self.sees_placed(state, tenant)) || !self.in_scope(tenant) {
+            return Err(Denied::OutOfScope);
+        }
+        if tenant.and_then(|id| self.hiding(id)).is_some() {
             return Err(Denied::OutOfScope);
         }
         Ok(Permit {
@@ -124,6 +189,8 @@ impl<'a> RoleGrant<'a> {
             tenant: tenant.cloned(),
             caller: Some(self.caller.clone()),
             has_root_key: false,
+            call: None,
+            approval: None,
         })
     }
 
@@ -195,6 +262,8 @@ pub fn for_joiner(state: &State, caller: &Caller) -> Permit {
         tenant: None,
         caller: Some(caller.clone()),
         has_root_key: false,
+        call: None,
+        approval: None,
     }
 }
 
@@ -215,5 +284,7 @@ pub async fn for_controller(consensus: &Consensus) -> Result<Permit, Unavailable
         tenant: None,
         caller: None,
         has_root_key: false,
+        call: None,
+        approval: None,
     })
 }

@@ -44,6 +44,14 @@ impl Intent {
         self
     }
 
+    pub fn command(&self) -> &Command {
+        &self.command
+    }
+
+    pub fn key(&self) -> Option<&Key> {
+        self.request.as_ref()
+    }
+
     /// Ties the record to a trace.
     pub fn traced(mut self, trace_id: String) -> Intent {
         self.trace_id = trace_id;
@@ -145,6 +153,7 @@ fn entry(permit: Permit, intent: Intent) -> Entry {
             reason: intent.reason,
             trace_id: intent.trace_id,
             certificate: permit.caller.and_then(|caller| caller.certificate),
+            approval: permit.approval,
         },
         command: intent.command,
     }

@@ -1,17 +1,176 @@
 //! Writes refused calls and failed sign-ins to the audit log, and summarizes them under a flood.
+//!
+//! The first refusal of a kind is written at once. Its repeats within a minute are counted and written as one record.
 
+use std::collections::HashMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
 
+use parking_lot::Mutex;
+use reeve_domain::access_policy::{Order, RefusedCall};
+use reeve_domain::policy::Action;
+use reeve_domain::{Command, version};
+use reeve_pki::network;
+
+use super::{Caller, decide, propose};
 use crate::node::context::NodeContext;
+
+const WINDOW: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// Kinds of refusal that are written singly within a window, for each caller. All unauthenticated callers count as one,
+/// so that they cannot crowd out the refusals of principals.
+const KINDS_PER_CALLER_MAX: usize = 10;
+const KINDS_MAX: usize = 100;
+const WHY_CHARS_MAX: usize = 300;
+const ANONYMOUS: &str = "anonymous";
+/// Stands for several callers or actions in a summary.
+const SEVERAL: &str = "several";
+
+/// The refusals of this node whose window is open, with the number of their repeats.
+#[derive(Clone, Debug, Default)]
+pub struct RefusalLog(Arc<Mutex<HashMap<Kind, u64>>>);
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Kind {
+    caller: String,
+    action: &'static str,
+    why: String,
+    network: Option<std::net::IpAddr>,
+}
+
+impl Kind {
+    fn overflow(caller: &str) -> Kind {
+        Kind {
+            caller: caller.to_owned(),
+            action: SEVERAL,
+            why: "too many kinds of refusal to list".to_owned(),
+            network: None,
+        }
+    }
+}
+
+impl RefusalLog {
+    /// Counts a refusal. Returns its kind if that opens a window.
+    fn count(&self, mut kind: Kind) -> Option<Kind> {
+        let mut open = self.0.lock();
+        if !open.contains_key(&kind) {
+            let own = open.keys().filter(|known| known.caller == kind.caller).count();
+            if own >= KINDS_PER_CALLER_MAX {
+                kind = Kind::overflow(&kind.caller);
+            } else if open.len() >= KINDS_MAX {
+                kind = Kind::overflow(SEVERAL);
+            }
+        }
+        if let Some(repeats) = open.get_mut(&kind) {
+            *repeats += 1;
+            return None;
+        }
+        open.insert(kind.clone(), 0);
+        Some(kind)
+    }
+
+    /// Closes a window, and returns its summary if there were repeats.
+    fn close(&self, kind: &Kind) -> Option<String> {
+        let repeats = self.0.lock().remove(kind).filter(|repeats| *repeats > 0)?;
+        Some(format!(
+            "{repeats} more within {} s: {}",
+            WINDOW.as_secs(),
+            kind.why
+        ))
+    }
+}
 
 /// Records a refusal in the background. `caller` is a principal's id, or empty if the caller is not authenticated.
 /// `action` is a fixed word such as "session.sign_in". `why` is one line without secrets.
-pub fn audit_refusal(
-    _node: &NodeContext,
-    caller: &str,
-    address: SocketAddr,
-    action: &'static str,
-    why: &str,
-) {
-    tracing::info!(caller, %address, action, why, "refused");
+pub fn audit_refusal(node: &NodeContext, caller: &str, address: SocketAddr, action: &'static str, why: &str) {
+    let kind = Kind {
+        caller: if caller.is_empty() { ANONYMOUS } else { caller }.to_owned(),
+        action,
+        why: why
+            .chars()
+            .filter(|c| !c.is_control())
+            .take(WHY_CHARS_MAX)
+            .collect(),
+        network: Some(network(address.ip())),
+    };
+    let Some(kind) = node.refusals.count(kind) else {
+        return;
+    };
+    let node = node.clone();
+    tokio::spawn(async move {
+        write(&node, &kind, address, kind.why.clone()).await;
+        tokio::time::sleep(WINDOW).await;
+        if let Some(summary) = node.refusals.close(&kind) {
+            write(&node, &kind, address, summary).await;
+        }
+    });
+}
+
+/// A record that cannot be committed goes to this node's log instead.
+async fn write(node: &NodeContext, kind: &Kind, address: SocketAddr, why: String) {
+    let published = node.consensus.published();
+    // The record's encrypted address is the refused caller's.
+    let own = Caller::new(Some(node.signer.spiffe()), None, address);
+    let permit = decide(&published.state, &own, Action::KnowSelf, None).ok();
+    let permit = permit.filter(|_| published.state.cluster.version >= version::CHECKED_RESTORES);
+    drop(published);
+    if let Some(permit) = permit {
+        let command = Command::Policy(Order::RecordRefusal(RefusedCall {
+            caller: kind.caller.clone(),
+            action: kind.action.to_owned(),
+            why: why.clone(),
+        }));
+        if propose(node, permit, command, TIMEOUT)
+            .await
+            .is_ok_and(|committed| committed.outcome.is_ok())
+        {
+            return;
+        }
+    }
+    let (caller, action) = (kind.caller.as_str(), kind.action);
+    tracing::info!(caller, %address, action, why, "a refused call is not in the audit log");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn kind(caller: &str, why: usize) -> Kind {
+        Kind {
+            caller: caller.to_owned(),
+            action: "tenant.delete",
+            why: why.to_string(),
+            network: None,
+        }
+    }
+
+    #[test]
+    fn repeats_become_one_summary() {
+        let log = RefusalLog::default();
+        let opened: Vec<Kind> = (0..1_000).filter_map(|_| log.count(kind("bob", 7))).collect();
+        assert_eq!(opened, [kind("bob", 7)]);
+        assert_eq!(log.close(&opened[0]).unwrap(), "999 more within 60 s: 7");
+        assert!(log.count(kind("bob", 7)).is_some());
+        assert_eq!(log.close(&opened[0]), None);
+    }
+
+    #[test]
+    fn a_flood_is_bounded_and_hides_no_other_caller() {
+        let log = RefusalLog::default();
+        let opened = (0..1_000)
+            .filter_map(|why| log.count(kind(ANONYMOUS, why)))
+            .count();
+        assert_eq!(opened, KINDS_PER_CALLER_MAX + 1);
+        assert_eq!(log.count(kind("bob", 1)), Some(kind("bob", 1)));
+        assert!(
+            log.close(&Kind::overflow(ANONYMOUS))
+                .unwrap()
+                .starts_with("989 more")
+        );
+
+        let opened = (0..1_000).filter_map(|caller| log.count(kind(&caller.to_string(), 1)));
+        assert_eq!(opened.last(), Some(Kind::overflow(SEVERAL)));
+        assert_eq!(log.0.lock().len(), KINDS_MAX + 1);
+    }
 }

@@ -120,6 +120,12 @@ fn row(rpc: Rpc) -> (Action, &'static str) {
         | Rpc::IdentityStartBrowserSignIn
         | Rpc::IdentityFinishBrowserSignIn => (Join, "session.sign_in"),
 
+        Rpc::PolicyListPolicies => plain(ReadAccess),
+        Rpc::PolicyApplyPolicy => (ChangeAccess, "policy.apply"),
+        Rpc::PolicyRemovePolicy => (ChangeAccess, "policy.remove"),
+        Rpc::PolicyListApprovals | Rpc::PolicyGetPolicyDecision => plain(ReadOperation),
+        Rpc::PolicyDecideApproval => (CancelOperation, "approval.approve"),
+
         Rpc::AlertListAlerts => plain(ReadAlert),
         Rpc::AlertAcknowledgeAlert => (ChangeAlert, "alert.acknowledge"),
         Rpc::AlertTestAlert => (ChangeAlert, "alert.test"),

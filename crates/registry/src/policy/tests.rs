@@ -119,6 +119,12 @@ const MATRIX: &str = "\
 /reeve.v1.OperationService/RetryOperation      ---o-a
 /reeve.v1.OperationService/GetOperationLimits  ---oua
 /reeve.v1.OperationService/SetOperationLimits  -----a
+/reeve.v1.PolicyService/ApplyPolicy            -----a
+/reeve.v1.PolicyService/ListPolicies           ----ua
+/reeve.v1.PolicyService/RemovePolicy           -----a
+/reeve.v1.PolicyService/GetPolicyDecision      ---oua
+/reeve.v1.PolicyService/ListApprovals          ---oua
+/reeve.v1.PolicyService/DecideApproval         ---o-a
 /reeve.v1.ResolverService/Resolve              --so-a
 /reeve.v1.ResolverService/BatchResolve         --so-a
 /reeve.v1.ResolverService/Watch                --so-a

@@ -551,6 +551,7 @@ fn entry(command: Command) -> Entry {
             reason: "because".into(),
             trace_id: "t-1".into(),
             certificate: Some([6; 32]),
+            approval: None,
         },
         command,
     }

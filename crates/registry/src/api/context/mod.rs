@@ -1,6 +1,7 @@
 //! State and helpers that all gRPC handlers share, for admitting calls, reading and proposing.
 
 pub(super) mod operation_index;
+mod policies;
 pub(super) mod read_batch;
 pub(super) mod state_hash;
 pub(super) mod tenant_index;
@@ -14,7 +15,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use reeve_domain::plan::AgentLiveness;
 use reeve_domain::plan::operations::{OperationDecision, decide_next};
 use reeve_domain::request::Key;
-use reeve_domain::{Answer, NodeId, Operation, OperationId, Revision, Stamp, State};
+use reeve_domain::{Answer, NodeId, Operation, OperationId, Refusal, Revision, Stamp, State};
 use reeve_proto::convert::BadField;
 use reeve_proto::error::{self, Reason};
 use reeve_proto::{convert, v1};
@@ -39,12 +40,14 @@ use crate::config::Limits;
 use crate::controllers::{self, AgentHeartbeat};
 use crate::node::context::NodeContext;
 use crate::policy::{self, Denied, Intent, Permit};
-use reeve_consensus::{PublishedState, ReadConsistency, ReadView, RemovalPermit, Unavailable};
+use reeve_consensus::{Committed, PublishedState, ReadConsistency, ReadView, RemovalPermit, Unavailable};
 
 /// After this long without contact with a quorum, a node marks its responses as stale even if the caller set no bound.
 const FRESH_MAX: Duration = Duration::from_secs(10);
 /// Timeout of the one linearizable read that a node makes when it does not know a certificate's principal yet.
 const RECOGNISE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often a command is evaluated and proposed if the policies keep changing meanwhile.
+const POLICY_ATTEMPTS: usize = 3;
 /// The retry delay suggested while the archive repairs itself.
 pub(super) const ARCHIVE_PAUSE: Duration = Duration::from_secs(2);
 
@@ -275,13 +278,19 @@ impl HandlerContext {
     pub(super) async fn propose(
         &self,
         call: &AdmittedCall,
-        permit: Permit,
+        mut permit: Permit,
         intent: Intent,
     ) -> Result<ProposalOutcome, Status> {
-        let timeout = call.deadline.saturating_duration_since(Instant::now());
-        let intent = intent.traced(call.trace_id.clone());
-        let proposed = pin!(policy::propose(&self.node, permit, intent, timeout));
-        let committed = self.wait(call, proposed).await.map_err(unavailable)?;
+        let mut attempts = 1;
+        let committed = loop {
+            self.check_policies(call, &mut permit, &intent).await?;
+            let committed = self.commit(call, permit.clone(), intent.clone()).await?;
+            if !matches!(committed.outcome, Err(Refusal::PolicyChanged)) || attempts == POLICY_ATTEMPTS {
+                break committed;
+            }
+            attempts += 1;
+            self.read(call, ReadConsistency::Linearizable).await?;
+        };
         let state = self.state();
         let answer = committed
             .outcome
@@ -293,14 +302,22 @@ impl HandlerContext {
         })
     }
 
+    async fn commit(&self, call: &AdmittedCall, permit: Permit, intent: Intent) -> Result<Committed, Status> {
+        let timeout = call.deadline.saturating_duration_since(Instant::now());
+        let intent = intent.traced(call.trace_id.clone());
+        let proposed = pin!(policy::propose(&self.node, permit, intent, timeout));
+        self.wait(call, proposed).await.map_err(unavailable)
+    }
+
     /// Proposes a node's removal while the caller holds the removal permit.
     pub(super) async fn propose_with_permit(
         &self,
         call: &AdmittedCall,
-        permit: Permit,
+        mut permit: Permit,
         intent: Intent,
         removal_permit: &RemovalPermit,
     ) -> Result<(), Status> {
+        self.check_policies(call, &mut permit, &intent).await?;
         let timeout = call.deadline.saturating_duration_since(Instant::now());
         let intent = intent.traced(call.trace_id.clone());
         let committed = policy::propose_with_permit(&self.node, permit, intent, timeout, removal_permit)
@@ -321,7 +338,7 @@ impl HandlerContext {
     pub(super) async fn propose_or_dry_run(
         &self,
         call: &AdmittedCall,
-        permit: Permit,
+        mut permit: Permit,
         intent: Intent,
         validate_only: bool,
     ) -> Result<ProposalOutcome, Status> {
@@ -329,6 +346,8 @@ impl HandlerContext {
             return self.propose(call, permit, intent).await;
         }
         let reading = self.read(call, ReadConsistency::Linearizable).await?;
+        // A dry run neither needs nor requests an approval.
+        permit.check_policies(&reading.state, call.rpc, intent.command())?;
         let (state, applied) = policy::dry_run(permit, intent, &reading.state);
         let answer = applied
             .outcome

@@ -94,6 +94,8 @@ impl CallKind {
             | Rpc::LoginListLogins
             | Rpc::MigrationListRollouts
             | Rpc::OperationListOperations
+            | Rpc::PolicyListApprovals
+            | Rpc::PolicyListPolicies
             | Rpc::SchemaGetSchema
             | Rpc::SchemaGetSchemaChunks
             | Rpc::SchemaListSchemas

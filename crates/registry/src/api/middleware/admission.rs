@@ -53,6 +53,8 @@ pub(crate) struct AdmittedCall {
     pub trace_id: String,
     /// Whether another node received the call and forwarded it to this one.
     pub is_forwarded: bool,
+    /// The encoded request of a change, to which an approval is bound.
+    pub message: Option<bytes::Bytes>,
 }
 
 impl AdmittedCall {
@@ -174,6 +176,7 @@ fn call(rpc: Rpc, request: &Request) -> Result<(AdmittedCall, Credential), Denie
         deadline: Instant::now() + call_timeout(rpc, request.headers()),
         trace_id: trace_id(request.headers()),
         is_forwarded: false,
+        message: None,
     };
     Ok((call, credential))
 }

@@ -148,6 +148,7 @@ impl ForwardedCallHandler for ForwardedCallExecutor {
             deadline: Instant::now() + timeout,
             trace_id: forwarded.trace_id.clone(),
             is_forwarded: true,
+            message: Some(forwarded.message.clone().into()),
         };
         let (cluster, ctx) = (&self.cluster, &self.cluster.ctx);
         let usage = || UsageHandler { ctx: ctx.clone() };

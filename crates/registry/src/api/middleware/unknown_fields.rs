@@ -12,13 +12,18 @@ use http_body_util::BodyExt;
 use reeve_proto::{Rpc, error};
 use tonic::Status;
 
+use super::admission::AdmittedCall;
+
 /// Buffers a write request, and returns it if this node knows all its fields.
 pub(crate) async fn whole(rpc: Rpc, request: Request) -> Result<Request, Status> {
-    let (head, body) = request.into_parts();
+    let (mut head, body) = request.into_parts();
     let body = body.collect().await;
     let body = body.map_err(|error| Status::from_error(error.into()))?.to_bytes();
     if let Some(message) = message(&body) {
         check(rpc, message)?;
+        if let Some(call) = head.extensions.get_mut::<AdmittedCall>() {
+            call.message = Some(body.slice_ref(message));
+        }
     }
     Ok(Request::from_parts(head, Body::from(body)))
 }

@@ -1,6 +1,7 @@
 //! AlertService: lists and acknowledges alerts, and raises test alerts.
 
-use reeve_domain::alert::{Acknowledge, TestAlert};
+use reeve_domain::alert::{Acknowledge, Alert, Kind, TestAlert};
+use reeve_domain::group::Group;
 use reeve_domain::ids::AlertId;
 use reeve_domain::{Answer, Command, Refusal, State};
 use reeve_proto::convert::BadField;
@@ -15,7 +16,7 @@ use crate::api::request::pagination::{self, Page};
 use crate::api::request::parse;
 use crate::api::request::read_level::{self, ReadConsistency};
 use crate::api::status;
-use crate::policy::{self, Intent};
+use crate::policy::{self, Intent, RoleGrant};
 
 pub(crate) struct AlertHandler {
     pub ctx: HandlerContext,
@@ -35,16 +36,14 @@ impl AlertService for AlertHandler {
 
         let reading = self.ctx.read(&call, level).await?;
         let state = &reading.state;
-        check(state, &call)?;
+        let grant = check(state, &call)?;
         let entries = pagination::behind(&state.alerts, after.as_ref())
             .map(|(_, alert)| alert)
-            .filter(|alert| wire.include_resolved || alert.is_open());
-        let (shown, next_page_token) = page.cut(entries, |alert| alert.id.to_string());
+            .filter(|alert| wire.include_resolved || alert.is_open())
+            .filter_map(|alert| shown(state, &grant, alert));
+        let (alerts, next_page_token) = page.cut(entries, |alert| alert.id.clone());
         Ok(Response::new(v1::ListAlertsResponse {
-            alerts: shown
-                .into_iter()
-                .map(|alert| convert::alert(state, alert))
-                .collect(),
+            alerts,
             next_page_token,
             freshness: Some(reading.freshness),
         }))
@@ -57,6 +56,18 @@ impl AlertService for AlertHandler {
         let (call, wire) = self.ctx.admit(request)?;
         let key = self.ctx.key(&call, &wire)?;
         let alert = AlertId::parse(&wire.alert).map_err(|error| BadField::new("alert", error))?;
+        let state = self
+            .ctx
+            .state_with(&call, |state| state.alerts.contains_key(&alert))
+            .await?;
+        let grant = check(&state, &call)?;
+        if state
+            .alerts
+            .get(&alert)
+            .is_some_and(|known| shown(&state, &grant, known).is_none())
+        {
+            return Err(error::refusal(&Refusal::AlertNotFound(alert.to_string())));
+        }
         let order = Acknowledge {
             alert,
             note: parse::note(wire.note)?,
@@ -100,18 +111,55 @@ impl AlertHandler {
         let Answer::Alert(id) = &answered.answer else {
             return Err(status::odd_answer("an alert"));
         };
-        let found = answered.state.alerts.get(id);
-        let found = found.ok_or_else(|| error::refusal(&Refusal::AlertNotFound(id.to_string())))?;
-        Ok(convert::alert(&answered.state, found))
+        let grant = check(&answered.state, call)?;
+        let found = answered
+            .state
+            .alerts
+            .get(id)
+            .and_then(|alert| shown(&answered.state, &grant, alert));
+        found.ok_or_else(|| error::refusal(&Refusal::AlertNotFound(id.to_string())))
     }
 }
 
-/// Any alert may name tenants, so alerts need access to all tenants.
-fn check(state: &State, call: &AdmittedCall) -> Result<(), Status> {
-    if !policy::authorize_role(state, &call.caller, call.action())?.sees_everything() {
+/// An alert is hidden if policies hide every tenant that it can be about. If they hide some, its detail is.
+fn shown(state: &State, grant: &RoleGrant<'_>, alert: &Alert) -> Option<v1::Alert> {
+    let mut shown = convert::alert(state, alert);
+    let Some(policy) = grant.visibility().and_then(|policies| policies.hiding_any()) else {
+        return Some(shown);
+    };
+    let is_about = |group: &&Group| {
+        group.name.as_str() == alert.subject
+            || group
+                .members
+                .iter()
+                .any(|member| member.name.as_str() == alert.subject)
+    };
+    // These name tenants that were deleted or have moved, or that are not on the subject's group.
+    let is_local = !matches!(
+        alert.kind,
+        Kind::RestoreFailed | Kind::RolloutStuck | Kind::SchemaDrift
+    );
+    if let Some(group) = state.groups.values().find(is_about).filter(|_| is_local) {
+        let placed = state.placed.get(&group.name).into_iter().flatten();
+        let hidden = placed.filter(|id| grant.hiding(id).is_some()).count();
+        if hidden > 0 && hidden == state.databases_in(&group.name) {
+            return None;
+        }
+        if hidden == 0 && alert.is_open() {
+            return Some(shown);
+        }
+    }
+    shown.detail = format!("not shown, because it may name a tenant that policy {policy} hides");
+    Some(shown)
+}
+
+/// Any alert may name tenants, so alerts need a scope with all tenants.
+fn check<'a>(state: &'a State, call: &'a AdmittedCall) -> Result<RoleGrant<'a>, Status> {
+    let grant = policy::authorize_role(state, &call.caller, call.action())?;
+    if !grant.has_fleet_scope() {
         let why = "alerts cover the whole fleet, and your access is limited to some tenants; ask a user with \
              fleet-wide access";
         return Err(error::status(Reason::PermissionDenied, why, &[]));
     }
-    Ok(())
+    Ok(grant)
 }

@@ -20,7 +20,7 @@ use crate::api::context::HandlerContext;
 use crate::api::middleware::admission::AdmittedCall;
 use crate::api::request::read_level::{self, ReadConsistency};
 use crate::api::status;
-use crate::policy;
+use crate::policy::{self, Denied, RoleGrant};
 
 /// Records read at once.
 const CHUNK: usize = 256;
@@ -59,13 +59,14 @@ impl AuditService for AuditHandler {
         // By default the response includes everything acknowledged before the call.
         let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
         let reading = self.ctx.read(&call, level).await?;
-        policy::authorize_role(&reading.state, &call.caller, call.action())?;
+        let grant = policy::authorize_role(&reading.state, &call.caller, call.action())?;
         if tail.shard != FLEET && Slug::parse(&tail.shard).is_ok() {
             tail.shard = self
                 .tenant_by_slug(&reading.state, &tail.shard)
                 .await?
                 .to_string();
         }
+        check_shard(&grant, &tail.shard, &wire.shard)?;
         if wire.newest > 0 {
             tail.next = tail.start_of_newest(&reading.state, wire.newest);
         }
@@ -87,14 +88,19 @@ impl AuditService for AuditHandler {
         let (call, wire) = self.ctx.admit(request)?;
         let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
         let reading = self.ctx.read(&call, level).await?;
-        policy::authorize_role(&reading.state, &call.caller, call.action())?;
+        let grant = policy::authorize_role(&reading.state, &call.caller, call.action())?;
+        let heads = reading
+            .state
+            .heads
+            .iter()
+            .filter(|(name, _)| hiding(&grant, name).is_none());
         let shard = |(name, head): (&Arc<str>, &Head)| v1::list_shards_response::Shard {
             name: name.to_string(),
             last_sequence: head.sequence,
             chain_hash: head.chain.to_vec(),
         };
         Ok(Response::new(v1::ListShardsResponse {
-            shards: reading.state.heads.iter().map(shard).collect(),
+            shards: heads.map(shard).collect(),
             freshness: Some(reading.freshness),
         }))
     }
@@ -152,7 +158,8 @@ impl AuditHandler {
     async fn run(&self, call: &AdmittedCall, mut tail: TailCursor, send: &Sender) -> Result<(), Status> {
         loop {
             let reading = self.ctx.stale();
-            policy::authorize_role(&reading.state, &call.caller, call.action())?;
+            let grant = policy::authorize_role(&reading.state, &call.caller, call.action())?;
+            check_shard(&grant, &tail.shard, &tail.shard)?;
             let head = tail.head(&reading.state);
             // Stop at State's head, so that a record is never shown before its change.
             while tail.next <= head && tail.left > 0 {
@@ -167,7 +174,14 @@ impl AuditHandler {
                     .take(usize::try_from(tail.left).unwrap_or(usize::MAX))
                 {
                     // A slow reader may lose its rights during the stream.
-                    policy::authorize_role(&self.ctx.state(), &call.caller, call.action())?;
+                    let newest = self.ctx.state();
+                    let current = policy::authorize_role(&newest, &call.caller, call.action())?;
+                    // Each grant looks through all tenants once for the fleet's shard, so the earlier one is reused.
+                    let is_same = record.shard == FLEET && newest.policy_rev == reading.state.policy_rev;
+                    if hiding(if is_same { &grant } else { &current }, &record.shard).is_some() {
+                        tail.next = position + 1;
+                        continue;
+                    }
                     let message = v1::TailRecordsResponse {
                         record: Some(convert::record(record)),
                         freshness: Some(reading.freshness),
@@ -232,6 +246,24 @@ impl AuditHandler {
         };
         let found = self.ctx.archived(search).await?;
         found.ok_or_else(|| status::no_tenant(slug))
+    }
+}
+
+/// The policy that hides a shard. The fleet's records can name any tenant.
+fn hiding(grant: &RoleGrant<'_>, shard: &str) -> Option<Arc<str>> {
+    let policies = grant.visibility()?;
+    match TenantId::parse(shard) {
+        Ok(tenant) => policies.hiding_id(&tenant),
+        Err(_) => policies.hiding_any(),
+    }
+}
+
+/// Refuses a hidden shard, which the caller named as `text`. A stream of all shards omits the hidden ones.
+fn check_shard(grant: &RoleGrant<'_>, shard: &str, text: &str) -> Result<(), Status> {
+    match (shard != ALL).then(|| hiding(grant, shard)).flatten() {
+        None => Ok(()),
+        Some(policy) if shard == FLEET => Err(Denied::hidden_by(&policy).into()),
+        Some(_) => Err(status::no_tenant(text)),
     }
 }
 

@@ -1,6 +1,7 @@
 //! The gRPC handlers, one module per service.
 
 pub(super) mod access;
+pub(super) mod access_policy;
 pub(super) mod agent;
 pub(super) mod alert;
 pub(super) mod audit;

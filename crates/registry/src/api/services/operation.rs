@@ -46,8 +46,7 @@ impl OperationService for OperationHandler {
         let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
         let id = lookup::operation_id(&wire.operation)?;
         let reading = self.ctx.read(&call, level).await?;
-        policy::authorize_role(&reading.state, &call.caller, call.action())?;
-        let operation = self.found(&reading.state, &id).await?;
+        let operation = self.found(&call, &reading.state, &id).await?;
         Ok(Response::new(v1::GetOperationResponse {
             operation: Some(self.ctx.liveness().await.operation(&operation)),
             freshness: Some(reading.freshness),
@@ -72,7 +71,7 @@ impl OperationService for OperationHandler {
         let after = pagination::key(page.after.as_deref(), OperationSortKey::parse)?;
 
         let reading = self.ctx.read(&call, level).await?;
-        policy::authorize_role(&reading.state, &call.caller, call.action())?;
+        let grant = policy::authorize_role(&reading.state, &call.caller, call.action())?;
         let about = |o: &&Arc<Operation>| {
             wire.tenant.is_empty() || o.tenant.as_str() == wire.tenant || o.slug.as_str() == wire.tenant
         };
@@ -80,6 +79,7 @@ impl OperationService for OperationHandler {
         let order = self.ctx.newest.of(operations);
         let entries = operation_index::behind(operations, &order, after.as_ref())
             .filter(about)
+            .filter(|o| grant.sees_operation(o))
             .filter(|o| wanted.is_none_or(|status| o.status == status));
         let (shown, next_page_token) = page.cut(entries, |o| OperationSortKey::of(o).to_string());
         let liveness = self.ctx.liveness().await;
@@ -99,7 +99,6 @@ impl OperationService for OperationHandler {
         let timeout = parse::length("timeout", wire.timeout.as_ref(), WAIT_MAX, WAIT_MAX)?;
         let until = (Instant::now() + timeout).min(call.deadline);
         let reading = self.ctx.read(&call, ReadConsistency::Linearizable).await?;
-        policy::authorize_role(&reading.state, &call.caller, call.action())?;
         let (operation, reading) = self.ended(&call, &id, reading, until).await?;
         Ok(Response::new(v1::WaitOperationResponse {
             operation: Some(self.ctx.liveness().await.operation(&operation)),
@@ -116,8 +115,7 @@ impl OperationService for OperationHandler {
         let (call, wire) = self.ctx.admit(request)?;
         let id = lookup::operation_id(&wire.operation)?;
         let reading = self.ctx.read(&call, ReadConsistency::Linearizable).await?;
-        policy::authorize_role(&reading.state, &call.caller, call.action())?;
-        self.found(&reading.state, &id).await?;
+        self.found(&call, &reading.state, &id).await?;
         let (send, receive) = mpsc::channel(WATCH_QUEUE);
         let own = self.clone();
         tokio::spawn(async move {
@@ -231,17 +229,33 @@ impl OperationHandler {
         id: &OperationId,
         validate_only: bool,
     ) -> Result<v1::Operation, Status> {
-        let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
+        // Policies are evaluated for the operation's tenant, so this node must know the operation.
+        let state = self
+            .ctx
+            .state_with(call, |state| state.operations.contains_key(id))
+            .await?;
+        let grant = policy::authorize_role(&state, &call.caller, call.action())?;
+        if state
+            .operations
+            .get(id)
+            .is_some_and(|known| !grant.sees_operation(known))
+        {
+            return Err(error::refusal(&Refusal::OperationNotFound(id.to_string())));
+        }
+        let permit = grant.permit(&state, None)?;
         let answered = self
             .ctx
             .propose_or_dry_run(call, permit, intent, validate_only)
             .await?;
-        let operation = self.found(&answered.state, id).await?;
+        let operation = self.found(call, &answered.state, id).await?;
         Ok(self.ctx.liveness().await.operation(&operation))
     }
 
-    async fn found(&self, state: &State, id: &OperationId) -> Result<Operation, Status> {
+    /// Authorizes the caller, and returns the operation if the caller may see it.
+    async fn found(&self, call: &AdmittedCall, state: &State, id: &OperationId) -> Result<Operation, Status> {
+        let grant = policy::authorize_role(state, &call.caller, call.action())?;
         let found = self.ctx.find_operation(state, id).await?;
+        let found = found.filter(|operation| grant.sees_operation(operation));
         found.ok_or_else(|| error::refusal(&Refusal::OperationNotFound(id.to_string())))
     }
 
@@ -254,7 +268,7 @@ impl OperationHandler {
         until: Instant,
     ) -> Result<(Operation, StateRead), Status> {
         loop {
-            let operation = self.found(&reading.state, id).await?;
+            let operation = self.found(call, &reading.state, id).await?;
             if operation.has_ended() {
                 return Ok((operation, reading));
             }
@@ -268,8 +282,7 @@ impl OperationHandler {
             };
             let Ok(item) = timeout_at(until, about(&mut news, id)).await else {
                 let reading = self.ctx.stale();
-                policy::authorize_role(&reading.state, &call.caller, call.action())?;
-                return Ok((self.found(&reading.state, id).await?, reading));
+                return Ok((self.found(call, &reading.state, id).await?, reading));
             };
             reading = match item {
                 Some(revision) => self.ctx.read(call, ReadConsistency::AtLeast(revision)).await?,
@@ -283,8 +296,7 @@ impl OperationHandler {
         let mut sent = None;
         loop {
             let reading = self.ctx.stale();
-            policy::authorize_role(&reading.state, &call.caller, call.action())?;
-            let operation = self.found(&reading.state, id).await?;
+            let operation = self.found(call, &reading.state, id).await?;
             let shown = self.ctx.liveness().await.operation(&operation);
             if sent.as_ref() != Some(&shown) {
                 let message = v1::WatchOperationResponse {

@@ -51,7 +51,7 @@ impl SchemaService for SchemaHandler {
         let (call, wire) = self.ctx.admit(request)?;
         let key = self.ctx.key(&call, &wire)?;
         let push = convert::push_from_wire(&wire)?;
-        let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
+        let mut permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
         let channel = push.channel.clone();
         if !wire.validate_only {
             let intent = Intent::new(Command::PushSchema(push)).once(key);
@@ -62,6 +62,7 @@ impl SchemaService for SchemaHandler {
         let reading = self.ctx.read(&call, ReadConsistency::Linearizable).await?;
         let (assumed, missing) = assume_uploaded(&reading.state, &push);
         let intent = Intent::new(Command::PushSchema(push)).once(key);
+        permit.check_policies(&assumed, call.rpc, intent.command())?;
         let (after, applied) = policy::dry_run(permit, intent, &assumed);
         let answer = applied.outcome.map_err(|refusal| error::refusal(&refusal))?;
         Ok(Response::new(v1::PushSchemaResponse {

@@ -236,6 +236,7 @@ async fn node(folder: &TempDir, key: Arc<dyn KeyProvider>, signer: Credentials) 
             &Default::default(),
             Some("https://reeve.example".to_owned()),
         )),
+        refusals: Default::default(),
         terms: AgeLimits { credential_ms: 0 },
         metrics,
         signer,

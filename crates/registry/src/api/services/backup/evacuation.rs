@@ -139,6 +139,8 @@ pub(super) async fn get(
     let reading = ctx.read(call, level).await?;
     policy::decide(&reading.state, &call.caller, call.action(), None)?;
     let found = evacuation::get(&reading.state, &group).map_err(|refusal| error::refusal(&refusal))?;
+    let grant = policy::authorize_role(&reading.state, &call.caller, call.action())?;
+    grant.check_sees_all(found.tenants.iter().map(|entry| &entry.tenant))?;
     Ok(v1::GetEvacuationResponse {
         evacuation: Some(accepted::evacuation(&reading.state, &group, found)),
         freshness: Some(reading.freshness),

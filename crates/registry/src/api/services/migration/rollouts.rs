@@ -191,7 +191,9 @@ pub(super) async fn list(
     let state = &reading.state;
     policy::decide(state, &call.caller, call.action(), None)?;
     let is_wanted = |one: &&Rollout| channel.as_ref().is_none_or(|channel| one.channel == *channel);
-    let mut rollouts: Vec<&Rollout> = rollout::all(state).filter(is_wanted).collect();
+    let grant = policy::authorize_role(state, &call.caller, call.action())?;
+    let is_visible = |one: &&Rollout| check_visible(state, &grant, one).is_ok();
+    let mut rollouts: Vec<&Rollout> = rollout::all(state).filter(is_wanted).filter(is_visible).collect();
     rollouts.sort_by_key(|one| Reverse(one.started));
     Ok(v1::ListRolloutsResponse {
         rollouts: rollouts
@@ -200,6 +202,18 @@ pub(super) async fn list(
             .collect(),
         freshness: Some(reading.freshness),
     })
+}
+
+/// A rollout is hidden if one of its tenants is.
+fn check_visible(
+    state: &State,
+    grant: &policy::RoleGrant<'_>,
+    rollout: &Rollout,
+) -> Result<(), policy::Denied> {
+    match grant.visibility() {
+        Some(_) => grant.check_sees_all(&policy::rollout_tenants(state, rollout)),
+        None => Ok(()),
+    }
 }
 
 fn check_name(text: &str) -> Result<(), BadField> {
@@ -218,6 +232,11 @@ async fn detailed(
 ) -> Result<v1::Rollout, Status> {
     policy::decide(state, &call.caller, call.action(), None)?;
     let found = rollout::find(state, name).map_err(|refusal| error::refusal(&refusal))?;
+    check_visible(
+        state,
+        &policy::authorize_role(state, &call.caller, call.action())?,
+        found,
+    )?;
     let liveness = ctx.liveness().await.liveness;
     let mut shown = migration::rollout(state, found);
     if found.status == rollout::Status::Running

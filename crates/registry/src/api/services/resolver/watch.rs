@@ -8,13 +8,15 @@
 //!
 //! When a node restarts, all watchers list at once. A limited number of listings run, and the others wait in order.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::BoxStream;
+use parking_lot::Mutex;
 use prost::Message;
-use reeve_domain::{Event, Revision, State, resolve};
+use reeve_domain::{Event, Revision, State, TenantId, resolve};
 use reeve_proto::v1::{WatchRequest, WatchResponse, watch_response};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, Interval, MissedTickBehavior};
@@ -30,7 +32,7 @@ use crate::api::middleware::admission::AdmittedCall;
 use crate::api::request::parse;
 use crate::api::request::read_level::ReadConsistency;
 use crate::api::status;
-use crate::policy::{self, RoleGrant};
+use crate::policy::{self, RoleGrant, Visibility};
 use crate::watch::{Batch, Subscription, WatchItem};
 use reeve_consensus::mutant::Mutant;
 
@@ -58,6 +60,10 @@ pub(super) struct Watcher {
     bookmark_every: Duration,
     /// The principal's revision when the stream began. Changed rights need a new listing.
     rev: u64,
+    /// The version of the policies that can hide tenants from the watcher. Another one needs a new listing too.
+    policies: Option<(u64, Option<u64>)>,
+    /// The tenants that the watcher has, if policies can hide some.
+    sent: Mutex<HashSet<TenantId>>,
 }
 
 /// Why the stream ended.
@@ -111,14 +117,17 @@ impl Watcher {
     ) -> Result<Watcher, Status> {
         let every = wire.bookmark_interval.as_ref();
         let every = parse::length("bookmark_interval", every, BOOKMARK_DEFAULT, BOOKMARK_MAX)?;
-        let rev = policy::authorize_role(&ctx.state(), &call.caller, call.action())?
-            .principal()
-            .rev;
+        let state = ctx.state();
+        let grant = policy::authorize_role(&state, &call.caller, call.action())?;
+        let (rev, policies) = (grant.principal().rev, grant.visibility().map(Visibility::version));
+        drop(grant);
         Ok(Watcher {
             network: parse::network(wire.network)?,
             after: Revision(wire.after_revision),
             bookmark_every: every.max(BOOKMARK_MIN),
             rev,
+            policies,
+            sent: Mutex::default(),
             ctx,
             call,
         })
@@ -153,6 +162,11 @@ impl Watcher {
             after => {
                 let news = self.subscribe(after)?;
                 self.catch_up().await?;
+                // It is not known which tenants the policies let the watcher see earlier.
+                let state = self.ctx.state();
+                if self.policies.is_some() || after < state.policies.changed {
+                    return Err(StreamEnd::Again(state.revision.next()));
+                }
                 (after, news)
             }
         };
@@ -246,6 +260,9 @@ impl Watcher {
                 tokio::task::yield_now().await;
             }
             if grant.sees(&state, tenant) {
+                if self.policies.is_some() {
+                    self.sent.lock().insert(tenant.id.clone());
+                }
                 let resolution = resolve::of(&state, tenant);
                 let initial = shown(&resolution, &self.network, &state.cluster.root_ca_pem);
                 let initial = watch_response::Event::Initial(initial);
@@ -271,7 +288,7 @@ impl Watcher {
     fn delta(&self, batch: &Arc<Batch>) -> Result<Option<WatchFrame>, StreamEnd> {
         let state = self.ctx.state();
         let grant = self.authorize_role(&state)?;
-        if grant.sees_everything() {
+        if self.policies.is_none() && grant.sees_everything() {
             let encode = || Some(self.seen(batch, &state, &grant)?.encode_to_vec().into());
             return Ok(batch.wire(&self.network, encode).map(WatchFrame::Shared));
         }
@@ -287,10 +304,17 @@ impl Watcher {
         for event in &*batch.events {
             match event {
                 Event::Resolves(resolution) if grant.sees_id(&resolution.tenant) => {
+                    if self.policies.is_some() {
+                        self.sent.lock().insert(resolution.tenant.clone());
+                    }
                     let ca = &state.cluster.root_ca_pem;
                     delta.changed.push(shown(resolution, &self.network, ca));
                 }
-                Event::Gone(tenant) if grant.sees_id(tenant) => {
+                // A change of its labels or region has hidden it.
+                Event::Resolves(resolution) if self.sent.lock().remove(&resolution.tenant) => {
+                    delta.removed_tenant_ids.push(resolution.tenant.to_string());
+                }
+                Event::Gone(tenant) if self.sent.lock().remove(tenant) || grant.sees_id(tenant) => {
                     delta.removed_tenant_ids.push(tenant.to_string());
                 }
                 _ => {}
@@ -326,7 +350,7 @@ impl Watcher {
     fn authorize_role<'a>(&'a self, state: &'a State) -> Result<RoleGrant<'a>, StreamEnd> {
         let grant =
             policy::authorize_role(state, &self.call.caller, self.call.action()).map_err(Status::from)?;
-        if grant.principal().rev != self.rev {
+        if grant.principal().rev != self.rev || grant.visibility().map(Visibility::version) != self.policies {
             return Err(StreamEnd::Again(state.revision.next()));
         }
         Ok(grant)

@@ -1,0 +1,222 @@
+//! A parsed set of policies, which remembers its verdicts.
+//!
+//! Callers and tenants are first reduced to what the rules can tell apart. Most tenants then share a few verdicts, and
+//! Cedar runs once for each.
+
+use std::collections::{BTreeSet, HashMap};
+use std::net::Ipv4Addr;
+use std::sync::{Arc, PoisonError, RwLock};
+
+use reeve_domain::access_policy::Resource;
+
+use crate::rule::{self, Rule};
+use crate::{ActionSpec, Subject, Verdict, evaluate};
+
+/// Each cache is cleared at this many entries.
+const SUBJECTS_MAX: usize = 20_000;
+const VERDICTS_MAX: usize = 200_000;
+/// Stands for any slug, or for any labels, that no rule names.
+const OTHER: &str = "\0";
+
+/// A set of policies.
+#[derive(Debug)]
+pub struct Engine {
+    actions: &'static [ActionSpec],
+    positions: HashMap<&'static str, usize>,
+    rules: Vec<Rule>,
+    /// For each action, the rules whose head includes it.
+    rules_of: Vec<Vec<usize>>,
+    /// A stored policy that cannot be parsed. It forbids everything.
+    broken: Option<Arc<str>>,
+    /// Every string in the rules.
+    words: BTreeSet<String>,
+    tells_slugs_apart: bool,
+    subjects: RwLock<Subjects>,
+    verdicts: RwLock<HashMap<(u64, usize, ResourceKey), Verdict>>,
+}
+
+#[derive(Debug, Default)]
+struct Subjects {
+    known: HashMap<Subject, Arc<KnownSubject>>,
+    numbered: u64,
+}
+
+#[derive(Debug)]
+struct KnownSubject {
+    number: u64,
+    subject: Subject,
+    /// For each action, whether any rule's head includes it and this caller.
+    is_restricted: Vec<bool>,
+}
+
+/// A resource as far as the rules can tell it from others.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct ResourceKey {
+    pub(crate) slug: String,
+    pub(crate) region: String,
+    pub(crate) labels: Vec<String>,
+}
+
+/// The policies as they apply to one caller.
+#[derive(Clone, Debug)]
+pub struct Scope {
+    engine: Arc<Engine>,
+    known: Arc<KnownSubject>,
+}
+
+impl Engine {
+    /// Parses policies, given by name and text, that were validated earlier.
+    pub fn new(actions: &'static [ActionSpec], policies: &[(&str, &str)]) -> Arc<Engine> {
+        let parsed = rule::with_large_stack(|| {
+            let mut rules = Vec::new();
+            for (name, text) in policies {
+                rules.extend(rule::parse(name, text).map_err(|_| rule::Invalid((*name).to_owned()))?);
+            }
+            Ok(rules)
+        });
+        let broken = parsed
+            .as_ref()
+            .err()
+            .map(|name| format!("{name}, which cannot be read,").into());
+        let rules: Vec<Rule> = parsed.unwrap_or_default();
+        let words: BTreeSet<String> = rules.iter().flat_map(|rule| rule.words.iter().cloned()).collect();
+        let covering = |action: &ActionSpec| -> Vec<usize> {
+            (0..rules.len()).filter(|at| rules[*at].covers(action)).collect()
+        };
+        let rules_of = actions.iter().map(covering).collect();
+        let mut named = rules.iter().flat_map(|rule| rule.policy.entity_literals());
+        let tells_slugs_apart =
+            words.contains("slug") || named.any(|uid| uid.type_name().basename() == "Tenant");
+        Arc::new(Engine {
+            actions,
+            positions: actions
+                .iter()
+                .enumerate()
+                .map(|(at, action)| (action.name, at))
+                .collect(),
+            rules,
+            rules_of,
+            broken,
+            words,
+            tells_slugs_apart,
+            subjects: RwLock::default(),
+            verdicts: RwLock::default(),
+        })
+    }
+
+    /// Whether any rule mentions approval.
+    pub fn uses_approvals(&self) -> bool {
+        self.words.contains("approved")
+    }
+
+    /// Finds the rules that concern a caller, once.
+    pub fn scope(self: &Arc<Engine>, mut subject: Subject) -> Scope {
+        subject.source = match self.words.contains("source") {
+            true => subject.source.to_canonical(),
+            false => Ipv4Addr::UNSPECIFIED.into(),
+        };
+        subject.sign_in_minutes = subject
+            .sign_in_minutes
+            .filter(|_| self.words.contains("sign_in_minutes"));
+        let subjects = self.subjects.read().unwrap_or_else(PoisonError::into_inner);
+        let known = subjects.known.get(&subject).cloned();
+        drop(subjects);
+        Scope {
+            known: known.unwrap_or_else(|| self.add(subject)),
+            engine: self.clone(),
+        }
+    }
+
+    fn add(&self, subject: Subject) -> Arc<KnownSubject> {
+        let concerns: Vec<bool> = self
+            .rules
+            .iter()
+            .map(|rule| evaluate::concerns(rule, &subject))
+            .collect();
+        let is_restricted =
+            |rules: &Vec<usize>| self.broken.is_some() || rules.iter().any(|at| concerns[*at]);
+        let mut subjects = self.subjects.write().unwrap_or_else(PoisonError::into_inner);
+        if subjects.known.len() >= SUBJECTS_MAX {
+            subjects.known.clear();
+        }
+        subjects.numbered += 1;
+        let known = Arc::new(KnownSubject {
+            number: subjects.numbered,
+            subject: subject.clone(),
+            is_restricted: self.rules_of.iter().map(is_restricted).collect(),
+        });
+        subjects.known.insert(subject, known.clone());
+        known
+    }
+}
+
+impl Scope {
+    /// False if no rule can forbid this action to the caller.
+    pub fn restricts(&self, action: &str) -> bool {
+        let position = self.engine.positions.get(action);
+        position.is_none_or(|at| self.known.is_restricted[*at])
+    }
+
+    /// The age of the sign-in, if a rule uses it. Verdicts can change when it does.
+    pub fn sign_in_minutes(&self) -> Option<u64> {
+        self.known.subject.sign_in_minutes
+    }
+
+    /// Resources with the same key get the same verdicts.
+    pub fn key(&self, resource: &Resource) -> ResourceKey {
+        let engine = &self.engine;
+        // Cedar can only test a set for literals, and no other attribute contains a '='.
+        let label = |(key, value): (&String, &String)| {
+            let label = [key.as_str(), "=", value.as_str()].concat();
+            if engine.words.contains(&label) {
+                label
+            } else {
+                OTHER.to_owned()
+            }
+        };
+        let mut labels: Vec<String> = resource.labels.iter().map(label).collect();
+        labels.sort();
+        labels.dedup();
+        ResourceKey {
+            slug: match engine.tells_slugs_apart || resource.is_fleet() {
+                true => resource.slug.clone(),
+                false => OTHER.to_owned(),
+            },
+            region: resource.region.clone(),
+            labels,
+        }
+    }
+
+    pub fn decide(&self, action: &str, resource: &Resource) -> Verdict {
+        let (engine, known) = (&self.engine, &self.known);
+        let Some(&position) = engine.positions.get(action) else {
+            return Verdict::Forbidden("schema, which lacks this action,".into());
+        };
+        if let Some(broken) = &engine.broken {
+            return Verdict::Forbidden(broken.clone());
+        }
+        if !known.is_restricted[position] {
+            return Verdict::Allowed;
+        }
+        let question = (known.number, position, self.key(resource));
+        if let Some(verdict) = engine
+            .verdicts
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .get(&question)
+        {
+            return verdict.clone();
+        }
+        let rules: Vec<&Rule> = engine.rules_of[position]
+            .iter()
+            .map(|at| &engine.rules[*at])
+            .collect();
+        let verdict = evaluate::verdict(&rules, &known.subject, &engine.actions[position], &question.2);
+        let mut verdicts = engine.verdicts.write().unwrap_or_else(PoisonError::into_inner);
+        if verdicts.len() >= VERDICTS_MAX {
+            verdicts.clear();
+        }
+        verdicts.insert(question, verdict.clone());
+        verdict
+    }
+}

@@ -1,0 +1,86 @@
+//! Evaluates the policies before a call's command is proposed, and finds or requests its approval.
+
+use reeve_domain::access_policy::{Order, approval};
+use reeve_domain::ids::ApprovalId;
+use reeve_domain::policy::Action;
+use reeve_domain::{Command, State};
+use reeve_proto::error::{self, Reason};
+use tonic::Status;
+
+use super::HandlerContext;
+use crate::api::middleware::admission::AdmittedCall;
+use crate::api::request::fields;
+use crate::api::status;
+use crate::controllers;
+use crate::policy::{self, Denied, Intent, Permit};
+use reeve_consensus::ReadConsistency;
+
+impl HandlerContext {
+    /// Returns once the policies allow the command, with its approval in the permit if it needs one.
+    pub(super) async fn check_policies(
+        &self,
+        call: &AdmittedCall,
+        permit: &mut Permit,
+        intent: &Intent,
+    ) -> Result<(), Status> {
+        if matches!(
+            permit.check_policies(&self.state(), call.rpc, intent.command()),
+            Ok(None)
+        ) {
+            return Ok(());
+        }
+        // This node may not have applied a recent approval, or the removal of a policy.
+        let state = self.read(call, ReadConsistency::Linearizable).await?.state;
+        let Some(need) = permit.check_policies(&state, call.rpc, intent.command())? else {
+            return Ok(());
+        };
+        let Some(fields) = call
+            .message
+            .as_ref()
+            .and_then(|message| fields::of(call.rpc, message))
+        else {
+            let what = format!(
+                "{} without approval, and this call cannot be approved",
+                policy::policy_action(call.rpc)
+            );
+            return Err(Denied::by_policy(&need.policy, &what).into());
+        };
+        let (requester, content) = (&**call.caller.id(), need.content(&fields.hash));
+        let find = |state: &State, wanted: &dyn Fn(approval::Status) -> bool| {
+            let mut own = approval::matching(state, requester, &content);
+            let found = own.find(|known| wanted(known.status_at(state, controllers::now(state))));
+            found.map(|known| known.request.id.clone())
+        };
+        // A retry gets its first response. If that is forgotten meanwhile, the used approval is refused.
+        let is_retry = intent
+            .key()
+            .is_some_and(|key| state.requests.recall(requester, key).is_some());
+        let usable = find(&state, &|status| status == approval::Status::Approved)
+            .or_else(|| find(&state, &|status| is_retry && status == approval::Status::Used));
+        if let Some(id) = usable {
+            permit.use_approval(id, fields.hash);
+            return Ok(());
+        }
+
+        let pending = find(&state, &approval::Status::is_open);
+        let id = match pending {
+            Some(id) => id,
+            None => {
+                let order = need.request(ApprovalId::from_random(rand::random()), content, fields.shown);
+                let intent = Intent::new(Command::Policy(Order::RequestApproval(Box::new(order))));
+                let own = policy::decide(&state, &call.caller, Action::KnowSelf, None)?;
+                let committed = self.commit(call, own, intent).await?;
+                committed.outcome.map_err(|refusal| error::refusal(&refusal))?;
+                let id = find(&self.state(), &approval::Status::is_open);
+                id.ok_or_else(|| status::behind("the approval is not on this node yet; repeat the request"))?
+            }
+        };
+        let message = format!(
+            "policy {} asks for a second person's approval; have one run `reeve approval approve {id}`, \
+             then repeat this request unchanged",
+            need.policy
+        );
+        let metadata = [("approval", id.as_str()), ("policy", &*need.policy)];
+        Err(error::status(Reason::ApprovalRequired, message, &metadata))
+    }
+}

@@ -1,0 +1,134 @@
+//! Reduces a request to the fields that an approval is bound to, and that the approver reads.
+
+use std::sync::LazyLock;
+
+use prost_reflect::{DescriptorPool, DynamicMessage, SerializeOptions};
+use reeve_domain::digest::{self, Hash};
+use reeve_proto::Rpc;
+use serde_json::Value;
+
+/// These differ when a request is repeated.
+const VOLATILE: [&str; 3] = ["request_id", "validate_only", "etag"];
+const SECRETS: [&str; 4] = ["password", "token", "token_secret", "secret_key"];
+/// Maps, whose keys are the caller's and may look like the fields above.
+const MAPS: [&str; 3] = ["labels", "settings", "database_settings"];
+const SHOWN_BYTES_MAX: usize = 8 << 10;
+
+static POOL: LazyLock<Option<DescriptorPool>> =
+    LazyLock::new(|| DescriptorPool::decode(reeve_proto::DESCRIPTORS).ok());
+
+/// A request's content.
+pub(crate) struct Fields {
+    pub hash: Hash,
+    /// As JSON, without secrets.
+    pub shown: String,
+}
+
+/// `None` if the message cannot be written as JSON.
+pub(crate) fn of(rpc: Rpc, message: &[u8]) -> Option<Fields> {
+    let (service, method) = rpc.path().trim_start_matches('/').split_once('/')?;
+    let service = POOL.as_ref()?.get_service_by_name(service)?;
+    let input = service.methods().find(|known| known.name() == method)?.input();
+    let options = SerializeOptions::new().use_proto_field_name(true);
+    let message = DynamicMessage::decode(input, message).ok()?;
+    let mut value = message
+        .serialize_with_options(serde_json::value::Serializer, &options)
+        .ok()?;
+    visit(&mut value, &|fields| {
+        fields.retain(|name, _| !VOLATILE.contains(&name.as_str()))
+    });
+    value.sort_all_objects();
+    let hash = digest::of_bytes(&[rpc.path().as_bytes(), &[0], value.to_string().as_bytes()]);
+
+    visit(&mut value, &|fields| {
+        let secrets = fields
+            .iter_mut()
+            .filter(|(name, _)| SECRETS.contains(&name.as_str()));
+        secrets.for_each(|(_, secret)| *secret = "***".into());
+    });
+    let mut shown = value.to_string();
+    // A policy has a limit of its own, and its approver must read all of it.
+    if shown.len() > SHOWN_BYTES_MAX && rpc != Rpc::PolicyApplyPolicy {
+        let end = (0..=SHOWN_BYTES_MAX)
+            .rev()
+            .find(|at| shown.is_char_boundary(*at))
+            .unwrap_or(0);
+        shown = format!(
+            "{} ... ({} more bytes are not shown)",
+            &shown[..end],
+            shown.len() - end
+        );
+    }
+    Some(Fields { hash, shown })
+}
+
+/// Edits the fields of every message in a value.
+fn visit(value: &mut Value, edit: &dyn Fn(&mut serde_json::Map<String, Value>)) {
+    match value {
+        Value::Object(fields) => {
+            edit(fields);
+            let messages = fields
+                .iter_mut()
+                .filter(|(name, _)| !MAPS.contains(&name.as_str()));
+            messages.for_each(|(_, inner)| visit(inner, edit));
+        }
+        Value::Array(items) => items.iter_mut().for_each(|item| visit(item, edit)),
+        _ => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message;
+    use reeve_proto::v1;
+
+    use super::*;
+
+    fn update(request_id: &str, etag: &str, labels: &[(&str, &str)]) -> Fields {
+        let request = v1::UpdateTenantRequest {
+            request_id: request_id.into(),
+            tenant: Some(v1::Tenant {
+                etag: etag.into(),
+                labels: labels
+                    .iter()
+                    .map(|(key, value)| (key.to_string(), value.to_string()))
+                    .collect(),
+                ..Default::default()
+            }),
+            ..Default::default()
+        };
+        of(Rpc::TenantUpdateTenant, &request.encode_to_vec()).unwrap()
+    }
+
+    #[test]
+    fn only_the_content_counts() {
+        let first = update("r1", "e1", &[("token", "1"), ("etag", "2"), ("a", "3")]);
+        assert_eq!(
+            first.shown,
+            r#"{"tenant":{"labels":{"a":"3","etag":"2","token":"1"}}}"#
+        );
+        assert_eq!(
+            first.hash,
+            update("r2", "e2", &[("a", "3"), ("etag", "2"), ("token", "1")]).hash
+        );
+        assert_ne!(
+            first.hash,
+            update("r1", "e1", &[("token", "1"), ("etag", "9"), ("a", "3")]).hash
+        );
+        let long = update("r1", "", &[("a", &"é".repeat(SHOWN_BYTES_MAX))]);
+        assert!(long.shown.ends_with("more bytes are not shown)"));
+    }
+
+    #[test]
+    fn a_secret_counts_but_is_not_shown() {
+        let enroll = |secret: &str| {
+            let request = v1::EnrollRequest {
+                token_secret: secret.into(),
+                ..Default::default()
+            };
+            of(Rpc::AccessEnroll, &request.encode_to_vec()).unwrap()
+        };
+        assert_eq!(enroll("one").shown, r#"{"token_secret":"***"}"#);
+        assert_ne!(enroll("one").hash, enroll("two").hash);
+    }
+}

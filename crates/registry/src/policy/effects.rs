@@ -1,0 +1,343 @@
+//! Lists what a command does to which tenants, in the terms of policies.
+//!
+//! A bulk command is checked for each tenant that it touches, and also as the single-tenant action that it amounts to.
+
+use std::collections::BTreeSet;
+
+use reeve_domain::access_policy::{Order, Resource, approval};
+use reeve_domain::backup::evacuation::{self, Plan};
+use reeve_domain::migration::rollout::{self, Rollout};
+use reeve_domain::migration::{self, drift};
+use reeve_domain::policy::Role;
+use reeve_domain::replication::commands::Action as Replication;
+use reeve_domain::tenant::{Create, Update};
+use reeve_domain::values::Name;
+use reeve_domain::{Command, State, TenantId, backup, identity, usage};
+use reeve_proto::Rpc;
+
+use super::policy_action;
+
+/// Further actions of calls that make several kinds of change.
+pub(super) const VARIANTS: &[(&str, Rpc)] = &[
+    ("tenant.set_labels", Rpc::TenantUpdateTenant),
+    ("tenant.set_limits", Rpc::TenantUpdateTenant),
+    ("tenant.import", Rpc::TenantCreateTenant),
+    ("tenant.unhold", Rpc::BackupSetLegalHold),
+    ("group.switchover", Rpc::GroupManageReplication),
+    ("group.failover", Rpc::GroupManageReplication),
+    ("group.remove_member", Rpc::GroupManageReplication),
+    ("group.reinit", Rpc::GroupManageReplication),
+    ("rollout.resume", Rpc::MigrationManageRollout),
+    ("rollout.abort", Rpc::MigrationManageRollout),
+    ("rollout.rollback", Rpc::MigrationManageRollout),
+    ("approval.reject", Rpc::PolicyDecideApproval),
+];
+
+/// What must be allowed before a command is proposed.
+#[derive(Debug, Default)]
+pub(super) struct Effects {
+    /// The command's own action.
+    pub action: &'static str,
+    /// Other actions that it amounts to, on the same resources.
+    pub implied: Vec<&'static str>,
+    /// The existing tenants that it touches.
+    pub tenants: Vec<TenantId>,
+    /// Whether the response names those tenants, so that the caller must be able to see them.
+    pub shows_tenants: bool,
+    /// Resources that are not existing tenants, each with its action.
+    pub others: Vec<(&'static str, Resource)>,
+    /// Tenants before and after a change of their attributes.
+    pub changes: Vec<(Resource, Resource)>,
+    /// Tenants and the copies that get their data.
+    pub copies: Vec<(Resource, Resource)>,
+}
+
+/// `tenant` is the one that the caller's permit names.
+pub(super) fn of(state: &State, rpc: Rpc, command: &Command, tenant: Option<&TenantId>) -> Effects {
+    let mut effects = Effects {
+        action: policy_action(rpc),
+        tenants: tenant.into_iter().cloned().collect(),
+        shows_tenants: tenant.is_some(),
+        ..Effects::default()
+    };
+    match command {
+        Command::CreateTenant(order) => effects.create(order),
+        Command::UpdateTenant(order) => effects.update(state, order),
+        Command::Usage(usage::Order::SetLimits(order)) => {
+            effects.implied.push("tenant.set_limits");
+            effects.update(state, &order.update);
+        }
+        Command::CancelOperation(order) => effects.operation(state, &order.operation),
+        Command::RetryOperation(order) => effects.operation(state, &order.operation),
+        Command::FenceGroup { group }
+        | Command::UnfenceGroup { group }
+        | Command::RestartGroup { group }
+        | Command::CordonGroup { group, .. } => effects.group(state, group),
+        Command::UpdateGroupConfig(order) => effects.group(state, &order.group),
+        Command::SetGroupPolicy(order) => effects.group(state, &order.group),
+        Command::SetOfflineLimit(order) => effects.group(state, &order.group),
+        Command::ManageReplication(order) => {
+            effects.action = match order.action {
+                Replication::Switchover { .. } => "group.switchover",
+                Replication::Failover { .. } => "group.failover",
+                Replication::RemoveMember(_) => "group.remove_member",
+                Replication::Reinit(_) => "group.reinit",
+                _ => effects.action,
+            };
+            effects.group(state, &order.group);
+        }
+        Command::PushSchema(order) => effects.tenants = on_channel(state, &order.channel),
+        Command::MintToken(order) if order.role == Role::Agent => {
+            // A standby receives every database of its group.
+            let tenants = placed(state, order.group.as_ref().unwrap_or(&order.name));
+            effects.hand_over(state, "tenant.export", &tenants);
+        }
+        Command::MintToken(order) => effects.credential(state, order.role, &order.tenants),
+        Command::Identity(identity::Command::CreateToken(order)) => {
+            effects.credential(state, order.role, &order.tenants);
+        }
+        Command::Backup(order) => effects.backup(state, order),
+        Command::Migration(order) => effects.migration(state, order),
+        Command::Policy(Order::Decide(order)) => {
+            if !order.approve {
+                effects.action = "approval.reject";
+            }
+            let (action, known) = (effects.action, approval::get(state, &order.id));
+            let resources = known.into_iter().flat_map(|known| &known.request.resources);
+            effects
+                .others
+                .extend(resources.map(|resource| (action, resource.clone())));
+        }
+        _ => {}
+    }
+    if effects.tenants.is_empty() && effects.others.is_empty() {
+        effects.others.push((effects.action, Resource::default()));
+    }
+    effects
+}
+
+impl Effects {
+    /// A new tenant may be placed in any of its regions.
+    fn create(&mut self, order: &Create) {
+        for region in &order.regions {
+            let new = Resource {
+                slug: order.slug.to_string(),
+                region: region.to_string(),
+                labels: order.labels.clone(),
+            };
+            if self.action != "tenant.create" {
+                self.others.push((self.action, new.clone()));
+            }
+            self.others.push(("tenant.create", new));
+        }
+    }
+
+    fn update(&mut self, state: &State, order: &Update) {
+        let before = Resource::of_id(state, &order.tenant);
+        if let Some(labels) = order.labels.as_ref().filter(|labels| **labels != before.labels) {
+            let after = Resource {
+                labels: labels.clone(),
+                ..before.clone()
+            };
+            self.implied.push("tenant.set_labels");
+            self.changes.push((before, after));
+        }
+    }
+
+    fn operation(&mut self, state: &State, id: &reeve_domain::OperationId) {
+        self.tenants
+            .extend(state.operations.get(id).map(|known| known.tenant.clone()));
+        self.shows_tenants = true;
+    }
+
+    /// A group without tenants counts as the fleet, in the group's region.
+    fn group(&mut self, state: &State, name: &Name) {
+        self.tenants = placed(state, name);
+        if let Some(group) = state.groups.get(name).filter(|_| self.tenants.is_empty()) {
+            let empty = Resource {
+                region: group.region.to_string(),
+                ..Resource::default()
+            };
+            self.others.push((self.action, empty));
+        }
+    }
+
+    /// Whoever creates a service's credential can read the passwords in its scope.
+    fn credential(&mut self, state: &State, role: Role, scope: &BTreeSet<TenantId>) {
+        if role == Role::Service {
+            let is_in_scope = |id: &&TenantId| scope.is_empty() || scope.contains(*id);
+            let tenants: Vec<TenantId> = state.tenants.keys().filter(is_in_scope).cloned().collect();
+            self.hand_over(state, "credential.read", &tenants);
+        }
+    }
+
+    fn hand_over(&mut self, state: &State, action: &'static str, tenants: &[TenantId]) {
+        self.others.push((self.action, Resource::default()));
+        self.others
+            .extend(tenants.iter().map(|id| (action, Resource::of_id(state, id))));
+    }
+
+    /// The tenants go to a group, or else a region.
+    fn relocate(&mut self, state: &State, action: &'static str, to: Option<&Name>) {
+        let Some(to) = to else {
+            return;
+        };
+        let region = state.groups.get(to).map_or(to, |group| &group.region);
+        for id in &self.tenants {
+            let before = Resource::of_id(state, id);
+            if before.region != region.as_str() {
+                let after = Resource {
+                    region: region.to_string(),
+                    ..before.clone()
+                };
+                self.others.push((action, after.clone()));
+                self.changes.push((before, after));
+            }
+        }
+    }
+
+    /// A new tenant gets the data and the labels of `original`.
+    fn copy(&mut self, state: &State, original: &TenantId, slug: Option<&str>) {
+        let before = Resource::of_id(state, original);
+        let deleted = backup::deleted::get(state, original).map(|gone| &gone.profile.regions);
+        let regions = state
+            .tenants
+            .get(original)
+            .map(|tenant| &tenant.regions)
+            .or(deleted);
+        for region in regions.into_iter().flatten() {
+            let new = Resource {
+                slug: slug.unwrap_or(&before.slug).to_owned(),
+                region: region.to_string(),
+                labels: before.labels.clone(),
+            };
+            self.others.push(("tenant.create", new.clone()));
+            self.copies.push((before.clone(), new));
+        }
+        self.tenants = vec![original.clone()];
+        self.shows_tenants = true;
+    }
+
+    fn backup(&mut self, state: &State, order: &backup::Command) {
+        use backup::Command::*;
+        match order {
+            SetHold(order) if !order.hold => self.action = "tenant.unhold",
+            UpdatePolicy(order) if order.tenant.is_none() => {
+                self.others.push((self.action, Resource::default()));
+                self.tenants = state.tenants.keys().cloned().collect();
+            }
+            Clone(order) => self.copy(state, &order.original, Some(order.slug.as_str())),
+            Undelete(order) => self.copy(state, &order.tenant, None),
+            Import(order) => {
+                self.action = "tenant.import";
+                self.create(&order.create);
+            }
+            Move(order) => self.relocate(state, "tenant.move", order.to.as_ref()),
+            MoveBack(order) => {
+                let kept = state
+                    .backups
+                    .get(&order.tenant)
+                    .into_iter()
+                    .flat_map(|catalog| &catalog.kept);
+                for copy in kept {
+                    self.relocate(state, "tenant.move", Some(&copy.group));
+                }
+            }
+            Recover(order) => self.relocate(state, "tenant.recover", Some(&order.to)),
+            Evacuate(order) => {
+                let (action, to) = match &order.plan {
+                    Plan::Drain { to } => ("tenant.move", to.as_ref()),
+                    Plan::Upgrade(upgrade) => ("tenant.move", Some(&upgrade.to)),
+                    Plan::Recover(recovery) => ("tenant.recover", Some(&recovery.to)),
+                };
+                self.group(state, &order.group);
+                // A recovery may restore the whole server, whichever tenants it names.
+                if !order.tenants.is_empty() && !matches!(order.plan, Plan::Recover(_)) {
+                    self.tenants = order.tenants.clone();
+                }
+                self.implied.push(action);
+                self.shows_tenants = true;
+                self.relocate(state, action, to);
+            }
+            CancelEvacuation(order) => {
+                let entries = evacuation::get(state, &order.group)
+                    .into_iter()
+                    .flat_map(|known| &known.tenants);
+                self.tenants = entries.map(|entry| entry.tenant.clone()).collect();
+                self.shows_tenants = true;
+            }
+            _ => {}
+        }
+    }
+
+    fn migration(&mut self, state: &State, order: &migration::Order) {
+        use migration::Order::*;
+        match order {
+            RequestDriftChecks(drift::Request::Channel(channel)) => self.tenants = on_channel(state, channel),
+            StartRollout(order) => self.start_rollout(state, order),
+            ExecRollout(order) => {
+                self.start_rollout(state, &order.start);
+                self.implied.push("tenant.export");
+            }
+            ManageRollout(order) => {
+                let (action, migrates) = match order.action {
+                    rollout::Action::Pause => (self.action, false),
+                    rollout::Action::Abort => ("rollout.abort", false),
+                    rollout::Action::Resume { .. } => ("rollout.resume", true),
+                    rollout::Action::Rollback => ("rollout.rollback", true),
+                };
+                self.action = action;
+                self.implied.extend(migrates.then_some("tenant.migrate"));
+                let found = rollout::find(state, &order.rollout);
+                self.tenants = found
+                    .map(|found| rollout_tenants(state, found))
+                    .unwrap_or_default();
+                self.shows_tenants = true;
+            }
+            _ => {}
+        }
+    }
+
+    /// `rollout exec` may resume the open rollout instead.
+    fn start_rollout(&mut self, state: &State, order: &rollout::Start) {
+        let mut tenants: BTreeSet<TenantId> = selected(state, &order.channel, &order.selection).collect();
+        let open = rollout::open(state, &order.channel);
+        tenants.extend(open.into_iter().flat_map(|open| rollout_tenants(state, open)));
+        self.tenants = tenants.into_iter().collect();
+        self.implied.push("tenant.migrate");
+        self.shows_tenants = true;
+    }
+}
+
+/// The tenants that a rollout has touched or may touch.
+pub fn rollout_tenants(state: &State, rollout: &Rollout) -> Vec<TenantId> {
+    let mut tenants: BTreeSet<TenantId> = selected(state, &rollout.channel, &rollout.selection).collect();
+    tenants.extend(rollout.members.keys().chain(rollout.failures.keys()).cloned());
+    tenants.into_iter().collect()
+}
+
+fn selected<'a>(
+    state: &'a State,
+    channel: &'a Name,
+    selection: &'a rollout::Selection,
+) -> impl Iterator<Item = TenantId> {
+    let tenants = state
+        .tenants
+        .values()
+        .filter(move |tenant| tenant.schema.channel == *channel);
+    tenants
+        .filter(move |tenant| selection.holds(state, tenant))
+        .map(|tenant| tenant.id.clone())
+}
+
+fn on_channel(state: &State, channel: &Name) -> Vec<TenantId> {
+    let tenants = state
+        .tenants
+        .values()
+        .filter(|tenant| tenant.schema.channel == *channel);
+    tenants.map(|tenant| tenant.id.clone()).collect()
+}
+
+fn placed(state: &State, group: &Name) -> Vec<TenantId> {
+    state.placed.get(group).into_iter().flatten().cloned().collect()
+}

@@ -1,0 +1,292 @@
+//! Evaluates the policies for a command. The node that receives the call does so, and the leader does so again.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+
+use reeve_domain::access_policy::{Order, Resource, approval};
+use reeve_domain::digest::{self, Hash};
+use reeve_domain::ids::ApprovalId;
+use reeve_domain::policy::Action;
+use reeve_domain::{Command, Entry, Refusal, State, TenantId};
+use reeve_policy::{ResourceKey, Scope, Verdict};
+use reeve_proto::Rpc;
+use serde::{Deserialize, Serialize};
+
+use super::effects::{self, Effects};
+use super::{Caller, Denied, Permit, action, policy_action, rules, visibility};
+
+/// The most kinds of tenant in one approval.
+const RESOURCES_MAX: usize = 200;
+
+/// The call that a proposal comes from, for the leader's check.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct CheckedCall {
+    pub rpc: String,
+    /// The hash of the request's fields, if it uses an approval.
+    pub fields: Option<Hash>,
+}
+
+/// Why a command needs a second person.
+#[derive(Debug)]
+pub struct Need {
+    pub policy: Arc<str>,
+    action: &'static str,
+    permission: Action,
+    tenants: Vec<TenantId>,
+    slugs: BTreeSet<String>,
+    /// Whether the requester must not learn one of the slugs.
+    has_hidden: bool,
+    resources: HashMap<ResourceKey, Resource>,
+}
+
+impl Need {
+    /// What an approval is bound to: the request's fields, and the tenants that they stand for now.
+    pub fn content(&self, fields: &Hash) -> Hash {
+        digest::of(&(fields, self.action, &self.tenants, &self.slugs))
+    }
+
+    pub fn request(&self, id: ApprovalId, content: Hash, fields: String) -> approval::Request {
+        let named: Vec<&String> = self.slugs.iter().filter(|slug| !slug.is_empty()).collect();
+        approval::Request {
+            id,
+            content,
+            action: self.action.to_owned(),
+            permission: self.permission,
+            policy: self.policy.to_string(),
+            tenant: self.tenants.first().filter(|_| self.tenants.len() == 1).cloned(),
+            target: match named.as_slice() {
+                [] => "the fleet".to_owned(),
+                [_] if self.has_hidden => "1 tenant".to_owned(),
+                [slug] => slug.to_string(),
+                all => format!("{} tenants", all.len()),
+            },
+            resources: self.resources.values().cloned().collect(),
+            fields,
+        }
+    }
+}
+
+impl Permit {
+    /// Whether policies apply to this permit's command.
+    pub fn is_governed(&self, state: &State) -> bool {
+        let principal = self
+            .caller
+            .as_ref()
+            .and_then(|caller| state.principals.get(&**caller.id()));
+        self.action != Action::Join && principal.is_some_and(|known| rules::governs(state, known))
+    }
+
+    /// Evaluates the policies of this State for a command, and binds the permit to their revision.
+    pub fn check_policies(
+        &mut self,
+        state: &State,
+        rpc: Rpc,
+        command: &Command,
+    ) -> Result<Option<Need>, Denied> {
+        self.policy_rev = state.policy_rev;
+        (self.call, self.approval) = (None, None);
+        let Some(caller) = self.caller.as_ref().filter(|_| self.is_governed(state)) else {
+            return Ok(None);
+        };
+        let need = evaluate(state, caller, rpc, command, self.tenant.as_ref())?;
+        self.call = Some(CheckedCall {
+            rpc: rpc.path().to_owned(),
+            fields: None,
+        });
+        Ok(need)
+    }
+
+    /// Makes the proposal use up this approval. `fields` is the hash of the request's fields.
+    pub fn use_approval(&mut self, id: ApprovalId, fields: Hash) {
+        self.approval = Some(id);
+        if let Some(call) = &mut self.call {
+            call.fields = Some(fields);
+        }
+    }
+}
+
+/// The leader's check of a command. `tenant` is the one that the command names.
+pub(super) fn check_again(
+    state: &State,
+    entry: &Entry,
+    caller: &Caller,
+    call: Option<&CheckedCall>,
+    tenant: Option<&TenantId>,
+) -> Result<(), Refusal> {
+    if !state
+        .principals
+        .get(&**caller.id())
+        .is_some_and(|known| rules::governs(state, known))
+    {
+        return Ok(());
+    }
+    if entry.policy_rev != state.policy_rev {
+        return Err(Refusal::PolicyChanged);
+    }
+    let unchecked =
+        || Refusal::Forbidden("the policies were not evaluated for this call; report it".to_owned());
+    let call = call.ok_or_else(unchecked)?;
+    let rpc = Rpc::from_path(&call.rpc).filter(|rpc| !rules::is_exempt(policy_action(*rpc)));
+    let need = evaluate(state, caller, rpc.ok_or_else(unchecked)?, &entry.command, tenant);
+    let Some(need) = need.map_err(|denied| Refusal::Forbidden(denied.to_string()))? else {
+        return Ok(());
+    };
+    // The state machine checks that the approval is still unused.
+    let used = entry
+        .seed
+        .approval
+        .as_ref()
+        .and_then(|id| approval::get(state, id).ok());
+    match used.zip(call.fields) {
+        Some((used, fields)) if used.request.content == need.content(&fields) => Ok(()),
+        // A tenant has changed since the other node evaluated it, so it must do so again.
+        _ => Err(Refusal::PolicyChanged),
+    }
+}
+
+fn evaluate(
+    state: &State,
+    caller: &Caller,
+    rpc: Rpc,
+    command: &Command,
+    tenant: Option<&TenantId>,
+) -> Result<Option<Need>, Denied> {
+    let Some(principal) = state.principals.get(&**caller.id()) else {
+        return Err(Denied::Unknown(caller.id().to_string()));
+    };
+    let name = policy_action(rpc);
+    // Giving up a password must always work, or rotations would wait for it.
+    let is_free = rules::is_exempt(name)
+        || matches!(command, Command::AcknowledgeCredential(_))
+        || rules::is_safeguarded(state, &principal.id, name);
+    let Some(scope) = rules::scope(state, principal, caller).filter(|_| !is_free) else {
+        return Ok(None);
+    };
+    let effects = effects::of(state, rpc, command, tenant);
+    let mut tally = Tally {
+        scope: &scope,
+        effects: &effects,
+        permission: action(rpc),
+        seeing: visibility::seeing(principal.role),
+        need: None,
+    };
+    tally.check_all(state)?;
+    match tally.need {
+        // A decision is itself the second person's act.
+        _ if matches!(command, Command::Policy(Order::Decide(_))) => Ok(None),
+        Some(need) if need.resources.len() > RESOURCES_MAX => Err(Denied::Policy {
+            message: format!(
+                "policy {} asks for approval for more than {RESOURCES_MAX} kinds of tenant; select fewer tenants",
+                need.policy
+            ),
+            policy: need.policy,
+        }),
+        need => Ok(need),
+    }
+}
+
+/// Collects the verdicts on a command's effects.
+struct Tally<'a> {
+    scope: &'a Scope,
+    effects: &'a Effects,
+    permission: Action,
+    /// The action without which a tenant is hidden from the caller.
+    seeing: &'static str,
+    need: Option<Need>,
+}
+
+impl Tally<'_> {
+    fn check_all(&mut self, state: &State) -> Result<(), Denied> {
+        let (scope, effects, seeing) = (self.scope, self.effects, self.seeing);
+        let actions = std::iter::once(&effects.action).chain(&effects.implied);
+        let actions: Vec<&str> = actions
+            .copied()
+            .filter(|action| scope.restricts(action))
+            .collect();
+        let must_see = effects.shows_tenants && scope.restricts(seeing);
+        for id in effects.tenants.iter().filter(|_| must_see || !actions.is_empty()) {
+            let resource = Resource::of_id(state, id);
+            if must_see && let Some(policy) = visibility::refusing(scope, seeing, &resource) {
+                return Err(Denied::hidden_by(&policy));
+            }
+            for action in &actions {
+                self.count(scope.decide(action, &resource), action, &resource)?;
+            }
+        }
+        for (action, resource) in &effects.others {
+            self.count(scope.decide(action, resource), action, resource)?;
+        }
+        for (before, after) in &effects.changes {
+            self.check_escape(before, after, |_| true)?;
+        }
+        for (before, after) in &effects.copies {
+            self.check_escape(before, after, |groups| groups.contains(&rules::DATA))?;
+        }
+        Ok(())
+    }
+
+    /// A change that frees the caller from a rule is treated like the action that the rule restricts.
+    fn check_escape(
+        &mut self,
+        before: &Resource,
+        after: &Resource,
+        matters: impl Fn(&[&'static str]) -> bool,
+    ) -> Result<(), Denied> {
+        let scope = self.scope;
+        if scope.key(before) == scope.key(after) {
+            return Ok(());
+        }
+        // A rule against creating such a tenant does not protect an existing one.
+        let protects = |name: &str| name != "tenant.create" && name != "tenant.import";
+        for action in rules::actions()
+            .iter()
+            .filter(|action| protects(action.name) && matters(&action.groups))
+        {
+            let verdict = scope.decide(action.name, before);
+            if !verdict.is_stricter_than(&scope.decide(action.name, after)) {
+                continue;
+            }
+            if let Verdict::Forbidden(policy) = verdict {
+                let message = format!(
+                    "policy {policy} forbids you {} on this tenant, and the change would get around that; \
+                     ask a person whom the policy allows it",
+                    action.name
+                );
+                return Err(Denied::Policy { policy, message });
+            }
+            self.count(verdict, action.name, before)?;
+        }
+        Ok(())
+    }
+
+    fn count(&mut self, verdict: Verdict, action: &str, resource: &Resource) -> Result<(), Denied> {
+        let policy = match verdict {
+            Verdict::Allowed => return Ok(()),
+            Verdict::Forbidden(policy) if action == self.effects.action => {
+                return Err(Denied::by_policy(&policy, action));
+            }
+            Verdict::Forbidden(policy) => {
+                let what = format!("{action}, which {} includes", self.effects.action);
+                return Err(Denied::by_policy(&policy, &what));
+            }
+            Verdict::NeedsApproval(policy) => policy,
+        };
+        let (effects, permission) = (self.effects, self.permission);
+        let need = self.need.get_or_insert_with(|| Need {
+            policy,
+            action: effects.action,
+            permission,
+            tenants: effects.tenants.clone(),
+            slugs: BTreeSet::new(),
+            has_hidden: false,
+            resources: HashMap::new(),
+        });
+        need.has_hidden |= visibility::refusing(self.scope, self.seeing, resource).is_some();
+        need.slugs.insert(resource.slug.clone());
+        need.resources
+            .entry(self.scope.key(resource))
+            .or_insert_with(|| resource.clone());
+        Ok(())
+    }
+}

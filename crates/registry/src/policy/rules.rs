@@ -1,0 +1,130 @@
+//! Connects State to the Cedar engine: the list of actions, the parsed policies, and the caller as policies see it.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, LazyLock};
+
+use arc_swap::ArcSwap;
+use parking_lot::Mutex;
+use reeve_domain::State;
+use reeve_domain::access::Principal;
+use reeve_domain::access_policy::last_resort::is_last_resort;
+use reeve_domain::digest::Hash;
+use reeve_domain::policy::{Action, Role};
+use reeve_policy::{ActionSpec, Engine, Scope, Subject};
+use reeve_proto::Rpc;
+
+use super::effects::VARIANTS;
+use super::{Caller, action, is_change, policy_action};
+use crate::controllers::wall;
+
+pub const POLICY_APPLY: &str = "policy.apply";
+pub const POLICY_REMOVE: &str = "policy.remove";
+/// The group of the actions that give the caller a tenant's data.
+pub(super) const DATA: &str = "data";
+/// Older sets of policies stay parsed for the reads that still use them.
+const ENGINES_KEPT: usize = 8;
+
+/// Every action that policies can name, sorted, with the permission that roles need for it.
+static PERMISSIONS: LazyLock<BTreeMap<&'static str, Action>> = LazyLock::new(|| {
+    let calls = Rpc::ALL.iter().map(|rpc| (policy_action(*rpc), action(*rpc)));
+    let variants = VARIANTS.iter().map(|(name, rpc)| (*name, action(*rpc)));
+    calls
+        .chain(variants)
+        .filter(|(name, permission)| !is_exempt(name) && *permission != Action::Join)
+        .collect()
+});
+
+static ACTIONS: LazyLock<Vec<ActionSpec>> = LazyLock::new(|| {
+    let spec = |(name, permission): (&&'static str, &Action)| {
+        let is_data =
+            matches!(permission, Action::ExportTenant | Action::ReadCredential) || *name == "tenant.clone";
+        let mut groups = vec![if is_change(*permission) { "change" } else { "read" }];
+        groups.extend((*permission == Action::DeleteTenant).then_some("destroy"));
+        groups.extend(is_data.then_some(DATA));
+        ActionSpec { name, groups }
+    };
+    PERMISSIONS.iter().map(spec).collect()
+});
+
+type Engines = Vec<(Hash, Arc<Engine>)>;
+
+/// A cache by content, so it needs no owner: any State with the same digest has the same policies.
+static ENGINES: LazyLock<ArcSwap<Engines>> = LazyLock::new(ArcSwap::default);
+static PARSING: Mutex<()> = Mutex::new(());
+
+pub fn actions() -> &'static [ActionSpec] {
+    &ACTIONS
+}
+
+/// The permission that a role needs for an action, if policies know the action.
+pub fn permission_of(name: &str) -> Option<Action> {
+    PERMISSIONS.get(name).copied()
+}
+
+/// Policies cannot stop enrollment, renewal, signing in and out, or an agent's reports.
+pub(super) fn is_exempt(name: &str) -> bool {
+    [Action::Join, Action::KnowSelf, Action::ServeAsAgent]
+        .iter()
+        .any(|action| action.as_str() == name)
+}
+
+/// Whether the last admin's safeguard allows this action.
+pub fn is_safeguarded(state: &State, principal: &str, name: &str) -> bool {
+    (name == POLICY_APPLY || name == POLICY_REMOVE || name == Action::ReadAccess.as_str())
+        && is_last_resort(state, principal, wall().max(state.clock))
+}
+
+/// The policies of this State, parsed once.
+pub fn engine(state: &State) -> Arc<Engine> {
+    let digest = state.policies.digest;
+    let find = || {
+        ENGINES
+            .load()
+            .iter()
+            .find(|(known, _)| *known == digest)
+            .map(|(_, engine)| engine.clone())
+    };
+    if let Some(engine) = find() {
+        return engine;
+    }
+    let _parsing = PARSING.lock();
+    find().unwrap_or_else(|| {
+        let documents = state.policies.documents.iter();
+        let texts: Vec<_> = documents
+            .map(|(name, known)| (name.as_str(), known.text.as_str()))
+            .collect();
+        let engine = Engine::new(actions(), &texts);
+        let mut kept = vec![(digest, engine.clone())];
+        kept.extend(ENGINES.load().iter().take(ENGINES_KEPT - 1).cloned());
+        ENGINES.store(Arc::new(kept));
+        engine
+    })
+}
+
+/// Whether policies apply to this principal. They never do to nodes and agents.
+pub fn governs(state: &State, principal: &Principal) -> bool {
+    state.policies.are_in_force() && !matches!(principal.role, Role::Node | Role::Agent)
+}
+
+/// The policies as they apply to a caller, if any do.
+pub fn scope(state: &State, principal: &Principal, caller: &Caller) -> Option<Scope> {
+    governs(state, principal).then(|| engine(state).scope(subject(principal, caller)))
+}
+
+pub fn subject(principal: &Principal, caller: &Caller) -> Subject {
+    Subject {
+        name: name_of(&principal.id).to_owned(),
+        role: principal.role,
+        groups: caller.groups().iter().cloned().collect(),
+        source: caller.address.ip(),
+        sign_in_minutes: caller.signed_in().map(|then| wall().millis_since(then) / 60_000),
+    }
+}
+
+/// `ann` for an enrolled person or service. Other kinds keep their prefix, as in `token/ci`, so names cannot collide.
+pub fn name_of(principal: &str) -> &str {
+    let path = principal.splitn(4, '/').nth(3).unwrap_or(principal);
+    path.strip_prefix("person/")
+        .or(path.strip_prefix("svc/"))
+        .unwrap_or(path)
+}

@@ -1,0 +1,96 @@
+//! Decides which tenants policies hide from a caller. A hidden tenant is treated as if it did not exist.
+
+use std::sync::{Arc, OnceLock};
+
+use reeve_domain::access::Principal;
+use reeve_domain::access_policy::Resource;
+use reeve_domain::policy::{Action, Role};
+use reeve_domain::{State, TenantId};
+use reeve_policy::{Scope, Verdict};
+
+use super::{Caller, Denied, is_change, rules};
+
+/// The policies that can hide tenants in one call.
+#[derive(Clone, Debug)]
+pub struct Visibility<'a> {
+    state: &'a State,
+    scope: Scope,
+    /// Each must be allowed on a tenant.
+    actions: [Option<&'static str>; 2],
+    any: OnceLock<Option<Arc<str>>>,
+}
+
+/// Checks a read that concerns the whole fleet. Returns `None` if no policy can hide a tenant.
+pub(super) fn check<'a>(
+    state: &'a State,
+    principal: &Principal,
+    caller: &Caller,
+    action: Action,
+) -> Result<Option<Visibility<'a>>, Denied> {
+    let Some(scope) = rules::scope(state, principal, caller) else {
+        return Ok(None);
+    };
+    let name = action.as_str();
+    let is_read = !is_change(action) && rules::permission_of(name).is_some();
+    if is_read
+        && !action.is_scoped()
+        && let Some(policy) = refusing(&scope, name, &Resource::default())
+        && !rules::is_safeguarded(state, &principal.id, name)
+    {
+        return Err(Denied::by_policy(&policy, name));
+    }
+    // A forbidden password is refused when it is read, with the policy's name.
+    let own = (is_read && action != Action::ReadCredential).then_some(name);
+    let basic = seeing(principal.role);
+    let actions = [Some(basic), own.filter(|own| *own != basic)];
+    let actions = actions.map(|action| action.filter(|action| scope.restricts(action)));
+    Ok(actions.iter().any(Option::is_some).then(|| Visibility {
+        state,
+        scope,
+        actions,
+        any: OnceLock::new(),
+    }))
+}
+
+/// The action without which a tenant is hidden from this role.
+pub fn seeing(role: Role) -> &'static str {
+    match role {
+        Role::Service => Action::ResolveTenant.as_str(),
+        _ => Action::ReadTenant.as_str(),
+    }
+}
+
+/// Reads cannot be approved.
+pub(super) fn refusing(scope: &Scope, action: &str, resource: &Resource) -> Option<Arc<str>> {
+    match scope.decide(action, resource) {
+        Verdict::Allowed => None,
+        Verdict::NeedsApproval(policy) | Verdict::Forbidden(policy) => Some(policy),
+    }
+}
+
+impl Visibility<'_> {
+    /// The policy that hides this tenant.
+    pub fn hiding(&self, resource: &Resource) -> Option<Arc<str>> {
+        let mut actions = self.actions.iter().flatten();
+        actions.find_map(|action| refusing(&self.scope, action, resource))
+    }
+
+    /// The same for a tenant that may have been deleted.
+    pub fn hiding_id(&self, id: &TenantId) -> Option<Arc<str>> {
+        self.hiding(&Resource::of_id(self.state, id))
+    }
+
+    /// A policy that hides some tenant, existing or deleted.
+    pub fn hiding_any(&self) -> Option<Arc<str>> {
+        let find = || {
+            let mut all = self.state.tenants.keys().chain(self.state.tombstones.keys());
+            all.find_map(|id| self.hiding_id(id))
+        };
+        self.any.get_or_init(find).clone()
+    }
+
+    /// While this stays the same, only a change of a tenant changes whether it is hidden.
+    pub fn version(&self) -> (u64, Option<u64>) {
+        (self.state.policy_rev, self.scope.sign_in_minutes())
+    }
+}

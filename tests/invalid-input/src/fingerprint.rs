@@ -73,7 +73,7 @@ pub async fn hold(api: &Api, before: &Fingerprint, after: &Fingerprint) -> Resul
     changes.retain(|change| change.revision.0 <= after.revision);
     if let Some(own) = changes
         .iter()
-        .find(|change| !OTHERS.contains(&change.actor.as_str()))
+        .find(|change| !OTHERS.contains(&change.actor.as_str()) && change.outcome != "refused")
     {
         anyhow::bail!("{} by {} of {}", own.action, own.actor, own.resource);
     }

@@ -12,7 +12,7 @@ use reeve_domain::policy::Role;
 use reeve_domain::replication::commands::Action as Replication;
 use reeve_domain::tenant::{Create, Update};
 use reeve_domain::values::Name;
-use reeve_domain::{Command, State, TenantId, backup, identity, usage};
+use reeve_domain::{Command, State, TenantId, backup, encryption, identity, usage};
 use reeve_proto::Rpc;
 
 use super::policy_action;
@@ -95,6 +95,20 @@ pub(super) fn of(state: &State, rpc: Rpc, command: &Command, tenant: Option<&Ten
         Command::MintToken(order) => effects.credential(state, order.role, &order.tenants),
         Command::Identity(identity::Command::CreateToken(order)) => {
             effects.credential(state, order.role, &order.tenants);
+        }
+        Command::Encryption(encryption::Order::Require { subject, .. }) => {
+            effects.tenants = match subject {
+                encryption::Subject::Tenant(id) => vec![id.clone()],
+                encryption::Subject::Region(region) => {
+                    let groups = state.groups.values().filter(|group| group.region == *region);
+                    groups.flat_map(|group| placed(state, &group.name)).collect()
+                }
+            };
+        }
+        Command::Encryption(encryption::Order::Attest { member, .. }) => {
+            if let Some(group) = state.group_of_agent(member) {
+                effects.group(state, &group.name);
+            }
         }
         Command::Backup(order) => effects.backup(state, order),
         Command::Migration(order) => effects.migration(state, order),

@@ -114,6 +114,13 @@ pub(super) const ROUTES: &[(Rpc, &str)] = &[
     (MigrationGetRollout, "GET /v1/rollouts/{rollout}"),
     (MigrationManageRollout, "POST /v1/rollouts/{rollout}/{action}"),
 
+    (PolicyListPolicies, "GET /v1/policies"),
+    (PolicyApplyPolicy, "PUT /v1/policies/{name}"),
+    (PolicyRemovePolicy, "DELETE /v1/policies/{name}"),
+    (PolicyGetPolicyDecision, "GET /v1/policy-decision"),
+    (PolicyListApprovals, "GET /v1/approvals"),
+    (PolicyDecideApproval, "POST /v1/approvals/{approval}/decide"),
+
     (AlertListAlerts, "GET /v1/alerts"),
     (AlertTestAlert, "POST /v1/alerts/test"),
     (AlertAcknowledgeAlert, "POST /v1/alerts/{alert}/acknowledge"),

@@ -83,10 +83,17 @@ pub(crate) async fn admission_middleware(
     };
     let begun = Instant::now();
     let presented = call(rpc, &request);
+    let mut caller = presented
+        .as_ref()
+        .ok()
+        .map(|(call, _)| (call.caller.id().clone(), call.caller.address));
     let call = match presented {
         Ok((call, credential)) => authenticate::authenticate(&ctx, call, credential).await,
         Err(denied) => Err(denied.into()),
     };
+    if let Ok(call) = &call {
+        caller = Some((call.caller.id().clone(), call.caller.address));
+    }
     let (response, code) = match admit(&ctx, call).await {
         Ok((call, mut permit)) => {
             request.extensions_mut().insert(call);
@@ -107,8 +114,25 @@ pub(crate) async fn admission_middleware(
     ctx.node.metrics.call(method, code_label(code), begun.elapsed());
     if matches!(code, Code::Unauthenticated | Code::PermissionDenied) {
         ctx.node.metrics.not_allowed(reason_of(response.headers()));
+        if let Some((id, address)) = caller {
+            audit(&ctx, rpc, &id, address, response.headers());
+        }
     }
     response
+}
+
+/// Records a refused call. One that waits for approval has a record already.
+fn audit(ctx: &HandlerContext, rpc: Rpc, caller: &str, address: std::net::SocketAddr, headers: &HeaderMap) {
+    let Some(status) = Status::from_header_map(headers) else {
+        return;
+    };
+    let reason = error::info(&status).reason;
+    if reason != Reason::ApprovalRequired {
+        let method = rpc.path().rsplit('/').next().unwrap_or_default();
+        let cause = status.message().split("; ").next().unwrap_or_default();
+        let why = format!("{method}: {}: {cause}", error::reason_name(reason));
+        policy::audit_refusal(&ctx.node, caller, address, policy::policy_action(rpc), &why);
+    }
 }
 
 /// Runs an admitted call.

@@ -120,7 +120,6 @@ impl Watcher {
         let state = ctx.state();
         let grant = policy::authorize_role(&state, &call.caller, call.action())?;
         let (rev, policies) = (grant.principal().rev, grant.visibility().map(Visibility::version));
-        drop(grant);
         Ok(Watcher {
             network: parse::network(wire.network)?,
             after: Revision(wire.after_revision),

@@ -74,7 +74,8 @@ impl Permit {
             .caller
             .as_ref()
             .and_then(|caller| state.principals.get(&**caller.id()));
-        self.action != Action::Join && principal.is_some_and(|known| rules::governs(state, known))
+        !matches!(self.action, Action::Join | Action::KnowSelf)
+            && principal.is_some_and(|known| rules::governs(state, known))
     }
 
     /// Evaluates the policies of this State for a command, and binds the permit to their revision.

@@ -36,11 +36,15 @@ static PERMISSIONS: LazyLock<BTreeMap<&'static str, Action>> = LazyLock::new(|| 
 
 static ACTIONS: LazyLock<Vec<ActionSpec>> = LazyLock::new(|| {
     let spec = |(name, permission): (&&'static str, &Action)| {
-        let is_data =
-            matches!(permission, Action::ExportTenant | Action::ReadCredential) || *name == "tenant.clone";
-        let mut groups = vec![if is_change(*permission) { "change" } else { "read" }];
-        groups.extend((*permission == Action::DeleteTenant).then_some("destroy"));
-        groups.extend(is_data.then_some(DATA));
+        let groups = match permission {
+            Action::CreateReadOnlyLogin => vec![DATA],
+            Action::ReadCredential => vec!["read", DATA],
+            Action::ExportTenant | Action::CreateReadWriteLogin => vec!["change", DATA],
+            Action::DeleteTenant => vec!["change", "destroy"],
+            _ if *name == "tenant.clone" => vec!["change", DATA],
+            _ if is_change(*permission) => vec!["change"],
+            _ => vec!["read"],
+        };
         ActionSpec { name, groups }
     };
     PERMISSIONS.iter().map(spec).collect()

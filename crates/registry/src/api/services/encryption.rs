@@ -1,14 +1,15 @@
 //! EncryptionService: shows encryption at rest, and records attestations and requirements.
 
-use reeve_domain::Command;
 use reeve_domain::backup::deleted;
 use reeve_domain::encryption::{Order, Subject};
+use reeve_domain::{Command, State};
 use reeve_proto::convert::{self, BadField};
 use reeve_proto::v1;
 use reeve_proto::v1::encryption_service_server::EncryptionService;
 use tonic::{Request, Response, Status};
 
 use crate::api::context::HandlerContext;
+use crate::api::middleware::admission::AdmittedCall;
 use crate::api::request::read_level::{self, ReadConsistency};
 use crate::api::request::{lookup, parse};
 use crate::api::status;
@@ -31,7 +32,7 @@ impl EncryptionService for EncryptionHandler {
         let reading = self.ctx.read(&call, level).await?;
         policy::decide(&reading.state, &call.caller, call.action(), None)?;
         Ok(Response::new(v1::GetEncryptionResponse {
-            encryption: Some(convert::encryption::fleet(&reading.state)),
+            encryption: Some(shown(&reading.state, &call)?),
             freshness: Some(reading.freshness),
         }))
     }
@@ -55,7 +56,7 @@ impl EncryptionService for EncryptionHandler {
             .propose_or_dry_run(&call, permit, intent, wire.validate_only)
             .await?;
         Ok(Response::new(v1::AttestEncryptionResponse {
-            encryption: Some(convert::encryption::fleet(&outcome.state)),
+            encryption: Some(shown(&outcome.state, &call)?),
         }))
     }
 
@@ -89,7 +90,21 @@ impl EncryptionService for EncryptionHandler {
             .propose_or_dry_run(&call, permit, intent, wire.validate_only)
             .await?;
         Ok(Response::new(v1::RequireEncryptionResponse {
-            encryption: Some(convert::encryption::fleet(&outcome.state)),
+            encryption: Some(shown(&outcome.state, &call)?),
         }))
     }
+}
+
+/// The fleet's encryption, without the tenants that policies hide.
+fn shown(state: &State, call: &AdmittedCall) -> Result<v1::Encryption, Status> {
+    let grant = policy::authorize_role(state, &call.caller, call.action())?;
+    let mut shown = convert::encryption::fleet(state);
+    if grant.visibility().is_some() {
+        shown.tenants.retain(|slug| {
+            state
+                .find_tenant(slug)
+                .is_ok_and(|tenant| grant.sees(state, tenant))
+        });
+    }
+    Ok(shown)
 }

@@ -14,3 +14,4 @@ mypy_venv=$HOME/.cache/reeve/mypy-$mypy_version
 git ls-files -z '*.sh' .ci/run ':!scripts/bench.sh' | xargs -0 shellcheck
 "$venv/bin/ruff" check --no-cache
 "$mypy_venv/bin/mypy" --strict --cache-dir=/dev/null scripts/*.py scripts/tests/*.py
+scripts/python.sh check

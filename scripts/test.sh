@@ -148,6 +148,7 @@ phase format cargo fmt --all --check
 phase "build and lints" build
 if is_full_run; then phase "client without default features" check_minimal_client; fi
 if is_full_run; then phase "libraries of the Python and Node clients" scripts/interop.sh; fi
+if is_full_run; then phase "the Python package" scripts/python.sh install; fi
 if [ "$tier" != one ] && ! is_selection; then phase "programs of the last release" build_last_release; fi
 take_oldest
 if [ "$tier" = one ]; then keep_files_in_memory; fi

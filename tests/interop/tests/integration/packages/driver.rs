@@ -30,7 +30,10 @@ use tokio::time::timeout;
 use super::{TIMEOUT, rust_driver};
 
 /// The drivers other than Rust's: the language, and a command relative to the repository.
-pub(super) const DRIVERS: &[(&str, &[&str])] = &[("node", &["scripts/node.sh", "driver"])];
+pub(super) const DRIVERS: &[(&str, &[&str])] = &[
+    ("node", &["scripts/node.sh", "driver"]),
+    ("python", &["scripts/python.sh", "driver"]),
+];
 
 pub(super) const PROBE: &str = "SELECT current_database()::text AS database, session_user::text AS role, \
                                 inet_server_port() AS port, pg_is_in_recovery() AS standby";

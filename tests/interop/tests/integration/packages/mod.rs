@@ -2,6 +2,7 @@
 
 mod driver;
 mod load;
+mod python;
 mod rust_driver;
 
 use std::collections::HashSet;

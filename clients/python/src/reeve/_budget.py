@@ -1,0 +1,199 @@
+"""Shares a fixed number of connections among all tenants, and among threads and event loops."""
+
+import select
+import socket
+import threading
+import time
+from collections import Counter, defaultdict, deque
+from collections.abc import Callable, Hashable
+from concurrent.futures import Future
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+from psycopg.pq import TransactionStatus
+
+from ._catalog import Endpoint, Resolution
+from ._source import Login
+
+
+class Key(NamedTuple):
+    """Connections with the same key are interchangeable."""
+
+    tenant_id: str
+    read: bool
+    kind: Hashable
+
+
+@dataclass(eq=False, slots=True)
+class Opened:
+    connection: Any
+    socket: socket.socket
+    """A duplicate, with which another thread can interrupt a statement."""
+    resolution: Resolution
+    endpoint: Endpoint
+    login: Login
+
+    def is_misplaced(self, now: Resolution | None) -> bool:
+        """Whether its server may no longer serve the tenant."""
+        then = self.resolution
+        if now is None or now.state != "active" or now.write is None or now.placement != then.placement:
+            return True
+        return self.endpoint == then.write and (now.epoch, now.write) != (then.epoch, then.write)
+
+    def is_outdated(self, now: Resolution | None, read: bool) -> bool:
+        """Whether it should close once its transaction has ended."""
+        if now is None or self.is_misplaced(now) or self.login.version < now.credential_version:
+            return True
+        return read and now.read != self.resolution.read
+
+    def is_reusable(self) -> bool:
+        if self.connection.closed or self.connection.pgconn.transaction_status != TransactionStatus.IDLE:
+            return False
+        # All that a server sends unasked is its farewell, or a notification that is not the next user's.
+        poll = select.poll()
+        poll.register(self.socket, select.POLLIN)
+        return not poll.poll(0)
+
+    def interrupt(self) -> None:
+        with suppress(OSError):
+            self.socket.shutdown(socket.SHUT_RDWR)
+
+    def close(self) -> None:
+        self.connection.pgconn.finish()
+        self.socket.close()
+        self.login.release()
+
+
+@dataclass(eq=False, slots=True)
+class Slot:
+    """The right to one connection."""
+
+    key: Key
+    opened: Opened | None = None
+    idle_since: float = 0
+
+    def close(self) -> None:
+        opened, self.opened = self.opened, None
+        if opened:
+            opened.close()
+
+
+class Budget:
+    def __init__(self, total: int, per_tenant: int, resolution: Callable[[str], Resolution | None]) -> None:
+        self._total = total
+        self._per_tenant = per_tenant
+        self._resolution = resolution
+        self._lock = threading.RLock()
+        self._slots: defaultdict[str, set[Slot]] = defaultdict(set)
+        self._count = 0
+        self._busy: Counter[str] = Counter()
+        # An ordered set: the longest idle comes first.
+        self._idle: dict[Slot, None] = {}
+        self._abandoned: deque[Slot] = deque()
+        self._waiters: deque[tuple[Key, Future[Slot]]] = deque()
+
+    def request(self, key: Key) -> Future[Slot]:
+        """The slot may be empty. A caller that gives up must call `cancel`."""
+        future: Future[Slot] = Future()
+        with self._lock:
+            self._waiters.append((key, future))
+            self._serve()
+        return future
+
+    def cancel(self, future: Future[Slot]) -> None:
+        with self._lock:
+            if not future.cancel():
+                self.release(future.result())
+
+    def fill(self, slot: Slot, opened: Opened) -> None:
+        """Leaves the slot empty if the tenant has changed while the connection was being opened."""
+        with self._lock:
+            slot.opened = opened
+            if opened.is_misplaced(self._resolution(slot.key.tenant_id)):
+                slot.close()
+
+    def release(self, slot: Slot) -> None:
+        with self._lock:
+            self._busy[slot.key.tenant_id] -= 1
+            if not self._busy[slot.key.tenant_id]:
+                del self._busy[slot.key.tenant_id]
+            if self._total and self._is_current(slot):
+                slot.idle_since = time.monotonic()
+                self._idle[slot] = None
+            else:
+                self._remove(slot)
+            self._serve()
+
+    def abandon(self, slot: Slot) -> None:
+        """For the garbage collector, which may run while this thread holds a lock. `close_idle` does the rest."""
+        self._abandoned.append(slot)
+
+    def is_outdated(self, slot: Slot) -> bool:
+        return slot.opened is None or slot.opened.is_outdated(self._resolution(slot.key.tenant_id), slot.key.read)
+
+    def tenant_changed(self, tenant_id: str) -> None:
+        with self._lock:
+            now = self._resolution(tenant_id)
+            for slot in list(self._slots.get(tenant_id, ())):
+                if slot in self._idle:
+                    if not self._is_current(slot):
+                        self._remove(slot)
+                elif slot.opened and slot.opened.is_misplaced(now):
+                    slot.opened.interrupt()
+
+    def close_idle(self, seconds: float) -> None:
+        with self._lock:
+            while self._abandoned:
+                slot = self._abandoned.popleft()
+                slot.close()
+                self.release(slot)
+            limit = time.monotonic() - seconds
+            for slot in [slot for slot in self._idle if slot.idle_since <= limit]:
+                self._remove(slot)
+
+    def close(self) -> None:
+        """Connections that are in use close when they are released."""
+        with self._lock:
+            self._total = 0
+            self.close_idle(0)
+
+    def _is_current(self, slot: Slot) -> bool:
+        return slot.opened is not None and not self.is_outdated(slot) and slot.opened.is_reusable()
+
+    def _serve(self) -> None:
+        """First come, first served; but a tenant that is at its own limit holds up no other."""
+        skipped = []
+        while self._waiters and (self._idle or self._count < self._total):
+            key, future = waiter = self._waiters.popleft()
+            if self._busy[key.tenant_id] >= self._per_tenant and not future.cancelled():
+                skipped.append(waiter)
+            elif future.set_running_or_notify_cancel():
+                future.set_result(self._take(key))
+        self._waiters.extendleft(reversed(skipped))
+
+    def _take(self, key: Key) -> Slot:
+        self._busy[key.tenant_id] += 1
+        idle = [slot for slot in self._slots.get(key.tenant_id, ()) if slot in self._idle]
+        if matching := [slot for slot in idle if slot.key == key]:
+            slot = max(matching, key=lambda slot: slot.idle_since)
+            del self._idle[slot]
+            if not self._is_current(slot):
+                slot.close()
+            return slot
+        if len(self._slots.get(key.tenant_id, ())) >= self._per_tenant:
+            self._remove(idle[0])
+        elif self._count >= self._total:
+            self._remove(next(iter(self._idle)))
+        slot = Slot(key)
+        self._slots[key.tenant_id].add(slot)
+        self._count += 1
+        return slot
+
+    def _remove(self, slot: Slot) -> None:
+        slot.close()
+        self._idle.pop(slot, None)
+        self._count -= 1
+        self._slots[slot.key.tenant_id].remove(slot)
+        if not self._slots[slot.key.tenant_id]:
+            del self._slots[slot.key.tenant_id]

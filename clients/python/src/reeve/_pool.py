@@ -1,0 +1,203 @@
+"""Lends connections to tenants' databases, and opens them where the registry says."""
+
+import asyncio
+import math
+import os
+import random
+import socket
+import time
+from collections.abc import Awaitable, Callable, Hashable, Mapping
+from concurrent.futures import Future
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Any
+
+import psycopg
+from psycopg.pq import TransactionStatus
+
+from ._budget import Budget, Key, Opened, Slot
+from ._catalog import Endpoint, Resolution
+from ._claims import Claim
+from ._source import Source
+from ._waiting import Wait, blocking, suspending
+from .errors import TenantNotFound, TenantSuspended, Unavailable
+
+RETRY_PAUSE = 0.1
+CONNECT_TIMEOUT_MAX = 5
+# A host that vanishes is noticed within half a minute, also if the registry cannot report it.
+KEEPALIVES = {"keepalives_idle": 10, "keepalives_interval": 5, "keepalives_count": 3}
+
+
+@dataclass(frozen=True, slots=True)
+class Driver:
+    """How connections are opened. Only those of the same `kind` are exchanged for each other."""
+
+    kind: Hashable
+    connect: Callable[..., Awaitable[Any]]
+    wait: Wait
+    options: Mapping[str, Any] = field(default_factory=dict)
+
+    @staticmethod
+    def sync(kind: Hashable, connection: type[psycopg.Connection[Any]], **options: Any) -> "Driver":
+        async def connect(**parameters: Any) -> Any:
+            return connection.connect(**parameters)
+
+        return Driver(kind, connect, blocking, options)
+
+    @staticmethod
+    def asynchronous(kind: Hashable, connection: type[psycopg.AsyncConnection[Any]]) -> "Driver":
+        # A connection's lock belongs to one event loop.
+        return Driver((kind, asyncio.get_running_loop()), connection.connect, suspending)
+
+
+class Lease:
+    """One use of a connection. If it is collected without `release`, the connection is closed."""
+
+    def __init__(self, budget: Budget, slot: Slot, opened: Opened) -> None:
+        self.connection = opened.connection
+        self.tenant_id = slot.key.tenant_id
+        self._budget = budget
+        self._slot: Slot | None = slot
+        self._pid = os.getpid()
+
+    def is_stale(self) -> bool:
+        """Whether a long-lived holder should release it between transactions, and borrow again."""
+        return self._slot is None or self._pid != os.getpid() or self._budget.is_outdated(self._slot)
+
+    def release(self) -> None:
+        """A connection that is in a transaction is closed, which rolls that back."""
+        slot, self._slot = self._slot, None
+        if slot and self._pid == os.getpid():
+            self._budget.release(slot)
+
+    def discard(self) -> None:
+        if self._slot and self._pid == os.getpid():
+            self.connection.pgconn.finish()
+        self.release()
+
+    def rollback_and_release(self) -> None:
+        try:
+            if self._slot and self._pid == os.getpid() and self._is_in_transaction():
+                with suppress(psycopg.Error):
+                    self.connection.rollback()
+        finally:
+            self.release()
+
+    async def arollback_and_release(self) -> None:
+        try:
+            if self._slot and self._is_in_transaction():
+                with suppress(psycopg.Error):
+                    await self.connection.rollback()
+        finally:
+            self.release()
+
+    def _is_in_transaction(self) -> bool:
+        return self.connection.pgconn.transaction_status in (TransactionStatus.INTRANS, TransactionStatus.INERROR)
+
+    def __del__(self) -> None:
+        if self._slot and self._pid == os.getpid():
+            self._budget.abandon(self._slot)
+
+
+async def pause(wait: Wait, seconds: float) -> None:
+    with suppress(TimeoutError):
+        await wait(Future(), seconds)
+
+
+async def serving(source: Source, claim: Claim, deadline: float, wait: Wait) -> Resolution:
+    """The resolution of a tenant that has a primary. Waits for a failover that is under way."""
+    while True:
+        resolution = await source.find(claim, wait)
+        if resolution is None or resolution.state in ("deleting", "deleted"):
+            raise TenantNotFound(f"no tenant has {claim}")
+        slug = resolution.tenant.slug
+        if resolution.state == "suspended":
+            raise TenantSuspended(f"tenant {slug} is suspended")
+        if resolution.state != "active":
+            raise Unavailable(f"tenant {slug} is {resolution.state or 'not active'}")
+        if resolution.write:
+            return resolution
+        if not resolution.changing_primary:
+            raise Unavailable(f"tenant {slug} is fenced, is being moved, or has no address in this service's network")
+        if time.monotonic() >= deadline:
+            raise Unavailable(f"the group of tenant {slug} is changing its primary")
+        await pause(wait, 0.025)
+
+
+class Pool:
+    def __init__(self, source: Source, budget: Budget, timeout: float) -> None:
+        self._source = source
+        self._budget = budget
+        self._timeout = timeout
+
+    async def borrow(self, tenant_id: str, read: bool, driver: Driver) -> Lease:
+        deadline, claim = time.monotonic() + self._timeout, Claim("id", tenant_id)
+        while True:
+            # A tenant that is waiting for its primary holds no part of the budget.
+            await serving(self._source, claim, deadline, driver.wait)
+            slot = await self._slot(Key(tenant_id, read, driver.kind), deadline, driver.wait)
+            try:
+                problem = None if slot.opened else await self._open(slot, deadline, driver)
+            except BaseException:
+                self._budget.release(slot)
+                raise
+            if slot.opened:
+                return Lease(self._budget, slot, slot.opened)
+            self._budget.release(slot)
+            if time.monotonic() + RETRY_PAUSE >= deadline:
+                why = f"cannot connect to the database of tenant {tenant_id}: {problem or 'it keeps changing'}"
+                raise Unavailable(why, reason="DATABASE_UNAVAILABLE") from problem
+            await pause(driver.wait, RETRY_PAUSE)
+
+    async def _slot(self, key: Key, deadline: float, wait: Wait) -> Slot:
+        future = self._budget.request(key)
+        if future.done():
+            return future.result()
+        try:
+            return await wait(future, max(deadline - time.monotonic(), 0))
+        except BaseException as error:
+            self._budget.cancel(future)
+            if isinstance(error, TimeoutError):
+                why = f"no connection became free within {self._timeout:g} s; raise max_connections or its limit per tenant"
+                raise Unavailable(why, reason="POOL_TIMEOUT") from None
+            raise
+
+    async def _open(self, slot: Slot, deadline: float, driver: Driver) -> Exception | None:
+        """Tries the standbys of a read, and then the primary. Returns the last error."""
+        resolution = self._source.catalog.by_id(slot.key.tenant_id)
+        if resolution is None or resolution.write is None:
+            return None
+        standbys = random.sample(resolution.read, len(resolution.read)) if slot.key.read else []
+        problem = None
+        for endpoint in [*standbys, resolution.write]:
+            try:
+                self._budget.fill(slot, await self._connect(resolution, endpoint, deadline, driver))
+                return None
+            except psycopg.OperationalError as error:
+                problem = error
+            except Unavailable as error:
+                if error.reason != "TENANT_NOT_SERVING":
+                    raise
+                # The registry knows of a change that the watch is about to report.
+                return error
+        return problem
+
+    async def _connect(self, resolution: Resolution, endpoint: Endpoint, deadline: float, driver: Driver) -> Opened:
+        login = await self._source.login(resolution, endpoint, driver.wait)
+        parameters = {
+            "connect_timeout": max(2, min(math.ceil(deadline - time.monotonic()), CONNECT_TIMEOUT_MAX)),
+            "target_session_attrs": "primary" if endpoint == resolution.write else "any",
+            **KEEPALIVES,
+            **driver.options,
+            **login.parameters,
+        }
+        if "options" in driver.options:
+            parameters["options"] = driver.options["options"]
+        try:
+            connection = await driver.connect(**parameters)
+            return Opened(connection, socket.socket(fileno=os.dup(connection.fileno())), resolution, endpoint, login)
+        except BaseException as error:
+            if "password authentication failed" in str(error):
+                login.reject()
+            login.release()
+            raise

@@ -1,0 +1,44 @@
+"""What the client needs from a registry, so that a fake can stand in for it."""
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Any, Protocol
+
+from ._catalog import Catalog, Endpoint, Resolution
+from ._claims import Claim
+from ._waiting import Wait
+
+
+@dataclass(frozen=True, slots=True)
+class Health:
+    """`ok`: tenants can be resolved. `stale`: only from a cache that the registry has not confirmed for 10 s."""
+
+    ok: bool
+    stale: bool
+    error: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Login:
+    parameters: Mapping[str, Any] = field(repr=False)
+    version: int
+    release: Callable[[], None]
+    """Call once, when the connection is closed."""
+    reject: Callable[[], None]
+    """The server has refused the password."""
+
+
+class Source(Protocol):
+    catalog: Catalog
+
+    async def find(self, claim: Claim, wait: Wait) -> Resolution | None:
+        """The tenant with this claim, in whatever state."""
+
+    async def login(self, resolution: Resolution, endpoint: Endpoint, wait: Wait) -> Login: ...
+
+    async def ready(self, timeout: float, wait: Wait) -> None:
+        """Returns once the catalog lists every tenant."""
+
+    def health(self) -> Health: ...
+
+    def close(self) -> None: ...

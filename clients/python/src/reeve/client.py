@@ -1,0 +1,376 @@
+"""The client. Create one per process."""
+
+import asyncio
+import atexit
+import os
+import threading
+import time
+import weakref
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractContextManager, asynccontextmanager, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from types import TracebackType
+from typing import Any, Self, TypeVar
+
+import psycopg
+from psycopg.rows import TupleRow, tuple_row
+
+from . import _claims
+from ._budget import Budget
+from ._claims import Claim
+from ._context import Tenant, current_tenant, enter
+from ._identity import Folder
+from ._pool import Driver, Lease, Pool, serving
+from ._registry import parse_nodes
+from ._routing import Request, Router
+from ._session import Session
+from ._source import Health, Source
+from ._token import TokenOptions
+from ._waiting import Background, Wait, blocking, run_blocking, suspending
+from .errors import ConfigError
+
+__all__ = ["Health", "Reeve", "TenantContext"]
+
+T = TypeVar("T")
+
+_SYNC = Driver.sync("psycopg", psycopg.Connection)
+_clients: "weakref.WeakSet[Reeve]" = weakref.WeakSet()
+
+
+@dataclass(frozen=True, slots=True)
+class _Running:
+    background: Background
+    source: Source
+    budget: Budget
+    pool: Pool
+
+
+class Reeve:
+    """Resolves tenants and pools their connections, for threads and for asyncio.
+
+    It connects on first use, and again in a forked worker. Each method that waits has a twin for asyncio, with the
+    prefix `a`. Options that are not given come from REEVE_NODES, REEVE_IDENTITY, REEVE_JOIN_TOKEN (or
+    REEVE_JOIN_TOKEN_FILE) and REEVE_NETWORK. Times are in seconds.
+    """
+
+    def __init__(
+        self,
+        *,
+        nodes: str | Sequence[str] | None = None,
+        identity: str | os.PathLike[str] | None = None,
+        join_token: str | None = None,
+        network: str | None = None,
+        domain: bool | None = None,
+        header: str | None = None,
+        token: TokenOptions | None = None,
+        shared_hosts: Sequence[str] = (),
+        trusted_proxies: Sequence[str] = (),
+        max_connections: int = 50,
+        max_connections_per_tenant: int = 8,
+        idle_timeout: float = 30,
+        timeout: float = 5,
+    ) -> None:
+        if min(max_connections, max_connections_per_tenant) < 1 or min(idle_timeout, timeout) <= 0:
+            raise ConfigError("the limits on connections and the timeouts must be positive")
+        self._nodes, self._identity, self._join_token, self._network = nodes, identity, join_token, network
+        self._router = Router(domain, header, token, shared_hosts, trusted_proxies)
+        self._limits = (max_connections, max_connections_per_tenant)
+        self._idle_timeout = idle_timeout
+        self._timeout = timeout
+        self._lock = threading.Lock()
+        self._running: _Running | None = None
+        _clients.add(self)
+
+    def resolve(
+        self,
+        name: str | None = None,
+        /,
+        *,
+        domain: str | None = None,
+        slug: str | None = None,
+        header: str | None = None,
+        subject: str | None = None,
+    ) -> Tenant:
+        """Finds a tenant that is serving. `name` is its id, its slug, or one of its domains."""
+        return run_blocking(self._resolve(_claim(name, domain, slug, header, subject), blocking))
+
+    async def aresolve(
+        self,
+        name: str | None = None,
+        /,
+        *,
+        domain: str | None = None,
+        slug: str | None = None,
+        header: str | None = None,
+        subject: str | None = None,
+    ) -> Tenant:
+        return await self._resolve(_claim(name, domain, slug, header, subject), suspending)
+
+    def run_as(self, tenant: Tenant | str) -> "TenantContext":
+        """Use it in `with` or `async with`. The block, and the tasks that it starts, belong to the tenant."""
+        claim = Claim("id", tenant.id) if isinstance(tenant, Tenant) else _claims.name(tenant)
+        return TenantContext(lambda wait: self._resolve(claim, wait))
+
+    @contextmanager
+    def connection(self, *, read: bool = False) -> Iterator[psycopg.Connection[TupleRow]]:
+        """A connection to the current tenant's database. The block commits, or rolls back if it raises.
+
+        With `read`, it goes to a standby if there is one, which may lag.
+        """
+        lease = run_blocking(self._borrow(read, _SYNC))
+        try:
+            _restore_defaults(lease.connection)
+            yield lease.connection
+            if not lease.connection.closed or lease.connection.broken:
+                lease.connection.commit()
+        finally:
+            lease.rollback_and_release()
+
+    @asynccontextmanager
+    async def aconnection(self, *, read: bool = False) -> AsyncIterator[psycopg.AsyncConnection[TupleRow]]:
+        lease = await self._borrow(read, Driver.asynchronous("psycopg", psycopg.AsyncConnection))
+        try:
+            await _arestore_defaults(lease.connection)
+            yield lease.connection
+            if not lease.connection.closed or lease.connection.broken:
+                await lease.connection.commit()
+        finally:
+            await lease.arollback_and_release()
+
+    def tenants(self) -> list[Tenant]:
+        """The active tenants that this service may see, by slug."""
+        return run_blocking(self._tenants(blocking))
+
+    async def atenants(self) -> list[Tenant]:
+        return await self._tenants(suspending)
+
+    def for_each_tenant(self, job: Callable[[Tenant], T], *, concurrency: int = 1) -> dict[str, T]:
+        """Runs `job` as each active tenant, in threads, and returns its results by slug.
+
+        A failure stops no other tenant. At the end, all failures are raised as one `ExceptionGroup`.
+        """
+
+        def run(tenant: Tenant) -> T | _Failed:
+            try:
+                with self.run_as(tenant):
+                    return job(tenant)
+            except Exception as error:  # noqa: BLE001 (raised by _results)
+                return _Failed(error)
+
+        tenants = self.tenants()
+        with ThreadPoolExecutor(concurrency) as executor:
+            return _results(tenants, list(executor.map(run, tenants)))
+
+    async def afor_each_tenant(self, job: Callable[[Tenant], Awaitable[T]], *, concurrency: int = 1) -> dict[str, T]:
+        if concurrency < 1:
+            raise ValueError("concurrency must be at least 1")
+        slots = asyncio.Semaphore(concurrency)
+
+        async def run(tenant: Tenant) -> T | _Failed:
+            try:
+                async with slots, self.run_as(tenant):
+                    return await job(tenant)
+            except Exception as error:  # noqa: BLE001 (raised by _results)
+                return _Failed(error)
+
+        tenants = await self.atenants()
+        return _results(tenants, await asyncio.gather(*map(run, tenants)))
+
+    def ready(self) -> None:
+        """Waits until every tenant is cached. Call it at start-up, to fail there rather than in the first request."""
+        run_blocking(self._start().source.ready(self._timeout, blocking))
+
+    async def aready(self) -> None:
+        await self._start().source.ready(self._timeout, suspending)
+
+    def health(self) -> Health:
+        """For a readiness probe. It never waits."""
+        return self._start().source.health()
+
+    def close(self) -> None:
+        """Closes idle connections, and releases the passwords so that no rotation waits for this process."""
+        with self._lock:
+            running, self._running = self._running, None
+        if running:
+            running.budget.close()
+            running.source.close()
+            running.background.stop()
+
+    async def aclose(self) -> None:
+        await asyncio.to_thread(self.close)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.aclose()
+
+    def __deepcopy__(self, _: object) -> Self:
+        """Django copies its settings."""
+        return self
+
+    async def _resolve(self, claim: Claim, wait: Wait) -> Tenant:
+        return (await serving(self._start().source, claim, time.monotonic() + self._timeout, wait)).tenant
+
+    async def _route(self, request: Request, wait: Wait) -> Tenant:
+        source = self._start().source
+
+        async def find(claim: Claim) -> str | None:
+            resolution = await source.find(claim, wait)
+            return resolution.tenant.id if resolution else None
+
+        return await self._resolve(Claim("id", await self._router.tenant_id(request, find, wait)), wait)
+
+    async def _borrow(self, read: bool, driver: Driver) -> Lease:
+        tenant = current_tenant()
+        return await self._start().pool.borrow(tenant.id, read, driver)
+
+    async def _tenants(self, wait: Wait) -> list[Tenant]:
+        source = self._start().source
+        await source.ready(self._timeout, wait)
+        active = (resolution.tenant for resolution in source.catalog.all() if resolution.state == "active")
+        return sorted(active, key=lambda tenant: tenant.slug)
+
+    def _start(self) -> _Running:
+        if running := self._running:
+            return running
+        with self._lock:
+            if self._running is None:
+                open_source = self._source()
+                background = Background()
+                budget = Budget(*self._limits, lambda tenant_id: source.catalog.by_id(tenant_id))
+                source: Source = open_source(background, budget.tenant_changed)
+                background.submit(_close_idle(budget, self._idle_timeout))
+                self._running = _Running(background, source, budget, Pool(source, budget, self._timeout))
+            return self._running
+
+    def _source(self) -> Callable[[Background, Callable[[str], None]], Source]:
+        """The environment is read at first use, so that importing an application needs none."""
+        nodes = parse_nodes(self._nodes or _required("REEVE_NODES"))
+        folder = Folder(Path(self._identity or _required("REEVE_IDENTITY")).expanduser().absolute())
+        network = self._network or os.environ.get("REEVE_NETWORK", "")
+        passwords_max = 8 * self._limits[0]
+        return lambda background, on_change: Session(
+            background, nodes, folder, self._read_join_token, network, passwords_max, on_change
+        )
+
+    def _read_join_token(self) -> str | None:
+        token, path = self._join_token or os.environ.get("REEVE_JOIN_TOKEN"), os.environ.get("REEVE_JOIN_TOKEN_FILE")
+        try:
+            return token or (Path(path).read_text(encoding="utf-8-sig") if path else None)
+        except (OSError, ValueError) as error:
+            raise ConfigError(f"cannot read REEVE_JOIN_TOKEN_FILE: {error}") from None
+
+
+class TenantContext:
+    """The result of `Reeve.run_as`."""
+
+    def __init__(self, resolve: Callable[[Wait], Any]) -> None:
+        self._resolve = resolve
+        self._entered: AbstractContextManager[Tenant] | None = None
+
+    def __enter__(self) -> Tenant:
+        return self._enter(run_blocking(self._resolve(blocking)))
+
+    async def __aenter__(self) -> Tenant:
+        return self._enter(await self._resolve(suspending))
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        entered, self._entered = self._entered, None
+        if entered:
+            entered.__exit__(kind, error, traceback)
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        self.__exit__(kind, error, traceback)
+
+    def _enter(self, tenant: Tenant) -> Tenant:
+        if self._entered:
+            raise RuntimeError("call run_as again for each block")
+        self._entered = enter(tenant)
+        return self._entered.__enter__()
+
+
+@dataclass(frozen=True, slots=True)
+class _Failed:
+    error: Exception
+
+
+def _results(tenants: list[Tenant], outcomes: Sequence[T | _Failed]) -> dict[str, T]:
+    results, errors = {}, []
+    for tenant, outcome in zip(tenants, outcomes, strict=True):
+        if isinstance(outcome, _Failed):
+            outcome.error.add_note(f"tenant {tenant.slug}")
+            errors.append(outcome.error)
+        else:
+            results[tenant.slug] = outcome
+    if errors:
+        raise ExceptionGroup(f"{len(errors)} of {len(tenants)} tenants failed", errors)
+    return results
+
+
+def _claim(name: str | None, domain: str | None, slug: str | None, header: str | None, subject: str | None) -> Claim:
+    parsers = (_claims.name, _claims.domain, _claims.slug, _claims.header, _claims.subject)
+    given = [(parse, text) for parse, text in zip(parsers, (name, domain, slug, header, subject)) if text is not None]
+    if len(given) != 1:
+        raise TypeError("give exactly one of a name, domain, slug, header and subject")
+    parse, text = given[0]
+    return parse(text)
+
+
+def _required(variable: str) -> str:
+    value = os.environ.get(variable, "").strip()
+    if not value:
+        raise ConfigError(f"{variable} is not set; `reeve dev` prints the variables for a local fleet")
+    return value
+
+
+def _restore_defaults(connection: psycopg.Connection[Any]) -> None:
+    """Undoes what the last borrower may have set on the Python object. None of it costs a round trip."""
+    connection.row_factory, connection.autocommit = tuple_row, False
+    connection.read_only = connection.deferrable = connection.isolation_level = None
+
+
+async def _arestore_defaults(connection: psycopg.AsyncConnection[Any]) -> None:
+    connection.row_factory = tuple_row
+    await connection.set_autocommit(False)
+    await connection.set_read_only(None)
+    await connection.set_deferrable(None)
+    await connection.set_isolation_level(None)
+
+
+async def _close_idle(budget: Budget, idle_timeout: float) -> None:
+    while True:
+        await asyncio.sleep(min(idle_timeout, 1))
+        budget.close_idle(idle_timeout)
+
+
+# Kept in a forked child, where closing them would end the parent's connections.
+_inherited: list[_Running] = []
+
+
+def _forget_after_fork() -> None:
+    for client in _clients:
+        if client._running:
+            _inherited.append(client._running)
+        client._lock, client._running = threading.Lock(), None
+
+
+def _close_all() -> None:
+    for client in list(_clients):
+        client.close()
+
+
+os.register_at_fork(after_in_child=_forget_after_fork)
+atexit.register(_close_all)

@@ -1,0 +1,113 @@
+"""Django's PostgreSQL backend, with connections that are borrowed for the current tenant."""
+
+import os
+import weakref
+from collections.abc import Callable
+from typing import Any
+
+import psycopg
+from django.core.exceptions import ImproperlyConfigured
+from django.db import OperationalError
+from django.db.backends.postgresql import base
+from django.utils.asyncio import async_unsafe
+
+from .._context import call_on_exit, current_tenant
+from .._pool import Driver, Lease
+from .._waiting import run_blocking
+from ..errors import NoTenant
+from ._client import get_reeve
+
+# The registry decides these.
+FORBIDDEN = {"pool", "service", "host", "hostaddr", "port", "dbname", "user", "password", "sslmode", "sslrootcert"}
+
+
+class NoTenantError(NoTenant, ImproperlyConfigured, OperationalError):
+    """`runserver` and `makemigrations` skip their look at the database when it fails with these."""
+
+
+def _tenant_id() -> str | None:
+    """`None` under `reeve rollout exec`, which has chosen the database for this whole process."""
+    try:
+        return current_tenant().id
+    except NoTenant as error:
+        if "REEVE_EXEC_TENANT" in os.environ:
+            return None
+        raise NoTenantError(str(error)) from None
+
+
+class DatabaseWrapper(base.DatabaseWrapper):
+    def __init__(self, settings_dict: dict[str, Any], alias: str = "default") -> None:
+        options = dict(settings_dict.get("OPTIONS", {}))
+        self._read = bool(options.pop("read", False))
+        if forbidden := sorted(FORBIDDEN & options.keys()):
+            raise ImproperlyConfigured(f"reeve.django chooses {', '.join(forbidden)}; remove that from OPTIONS")
+        if settings_dict.get("CONN_MAX_AGE", 0) != 0:
+            raise ImproperlyConfigured("reeve.django pools connections itself; remove CONN_MAX_AGE")
+        super().__init__({**settings_dict, "NAME": "tenant", "OPTIONS": options}, alias)
+        self._lease: Lease | None = None
+        self._cursors: weakref.WeakSet[Any] = weakref.WeakSet()
+        self.execute_wrappers.append(self._check_cursor)
+
+    @async_unsafe
+    def get_new_connection(self, conn_params: dict[str, Any]) -> psycopg.Connection[Any]:
+        options = {name: value for name, value in conn_params.items() if name not in FORBIDDEN}
+        level = self.settings_dict["OPTIONS"].get("isolation_level")
+        self.isolation_level = psycopg.IsolationLevel(level or psycopg.IsolationLevel.READ_COMMITTED)
+        if _tenant_id() is None:
+            return psycopg.connect(os.environ["DATABASE_URL"], **options)
+        driver = Driver.sync(("django", self.alias), psycopg.Connection, **options)
+        self._lease = run_blocking(get_reeve()._borrow(self._read, driver))
+        connection: psycopg.Connection[Any] = self._lease.connection
+        connection.isolation_level = self.isolation_level if level else None
+        call_on_exit(self._close_unless_in_transaction)
+        return connection
+
+    @async_unsafe
+    def ensure_connection(self) -> None:
+        tenant_id = _tenant_id()
+        if self.connection is not None:
+            if (self._lease and self._lease.tenant_id) != tenant_id:
+                if self._is_in_transaction():
+                    raise NoTenantError("a transaction of another tenant is open; end it before run_as")
+                self.close()
+            elif self._lease and self._lease.is_stale() and not self._has_open_cursor():
+                self._close_unless_in_transaction()
+        super().ensure_connection()
+
+    def close_if_unusable_or_obsolete(self) -> None:
+        """Django calls it around each request, outside the tenant's context. Connections are never kept for the next."""
+        if not self.in_atomic_block:
+            self.close()
+
+    def _close(self) -> None:
+        lease, self._lease = self._lease, None
+        connection, self.connection = self.connection, None
+        if lease:
+            # The next borrower must not share the connection with a cursor that was left open.
+            if any(not cursor.closed and cursor.connection is connection for cursor in self._cursors):
+                lease.discard()
+            lease.rollback_and_release()
+        elif connection is not None:
+            connection.close()
+
+    def create_cursor(self, name: str | None = None) -> Any:
+        cursor = super().create_cursor(name)
+        self._cursors.add(cursor)
+        return cursor
+
+    def _has_open_cursor(self) -> bool:
+        return any(not cursor.closed and cursor.connection is self.connection for cursor in self._cursors)
+
+    def _is_in_transaction(self) -> bool:
+        return bool(self.in_atomic_block or not self.autocommit)
+
+    def _close_unless_in_transaction(self) -> None:
+        if not self._is_in_transaction():
+            self.close()
+
+    def _check_cursor(self, execute: Callable[..., Any], sql: str, params: Any, many: bool, context: Any) -> Any:
+        """A cursor can outlive the context in which it was made."""
+        is_own = context["cursor"].cursor.connection is self.connection
+        if not is_own or (self._lease and self._lease.tenant_id) != _tenant_id():
+            raise NoTenantError("this cursor was made in another tenant's context; open a new one")
+        return execute(sql, params, many, context)

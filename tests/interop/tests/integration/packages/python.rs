@@ -1,0 +1,36 @@
+//! Runs the Python package's own tests, and installs it as users do.
+
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use reeve_interop::root;
+
+fn unittest(module: &str) -> Result<()> {
+    let reeve = reeve_local::program("reeve")?;
+    let folder = reeve.parent().context("no folder")?.display();
+    let output = Command::new(root().join("scripts/python.sh"))
+        .args(["test", module])
+        .env("PATH", format!("{folder}:{}", std::env::var("PATH")?))
+        .output()?;
+    let report = String::from_utf8_lossy(&output.stderr);
+    ensure!(
+        output.status.success() && !report.contains("Ran 0 tests"),
+        "{report}"
+    );
+    Ok(())
+}
+
+#[test]
+fn requests_get_the_right_tenant_or_an_error() -> Result<()> {
+    unittest("test_routing")
+}
+
+#[test]
+fn psycopg_sqlalchemy_and_the_django_example_work_with_a_fleet() -> Result<()> {
+    unittest("test_fleet")
+}
+
+#[test]
+fn the_package_installs_from_a_wheel_and_from_a_git_url() -> Result<()> {
+    unittest("test_install")
+}

@@ -3,7 +3,7 @@ SHELL := /bin/bash
 export CARGO_TARGET_DIR ?= $(HOME)/.cache/reeve/target
 reeve := $(CARGO_TARGET_DIR)/debug/reeve
 
-.PHONY: help setup build release release-pgo demo dev test test-all chaos sim coverage bench bench-backup bench-databases bench-failover bench-rollout alerts deny buf docs package check-install
+.PHONY: help setup build release release-pgo demo dev test test-all chaos sim coverage bench bench-backup bench-console bench-databases bench-failover bench-rollout alerts deny buf docs package check-install
 .DEFAULT_GOAL := help
 
 help: ## list the targets
@@ -60,6 +60,11 @@ bench: ## compare the registry with a local etcd: ratios, plots and a CPU profil
 bench-backup: setup ## compare backup and restore with pg_dump and pg_restore at 200 MB and 2 GB, and time the database swap
 	@scripts/bench-build.sh reeve-registry reeve-agent reeve-bench-backup
 	@"$(CARGO_TARGET_DIR)/lto/reeve-bench-backup" $(ARGS)
+
+bench-console: ## time the console's list of tenants with 100 and with 100,000 of them
+	@scripts/setup.sh bench
+	@scripts/bench-build.sh reeve-registry reeve-bench-console
+	@"$(CARGO_TARGET_DIR)/lto/reeve-bench-console" $(ARGS)
 
 bench-databases: setup ## time onboarding, connecting, the isolation check and pgbench, with up to 1,000 tenants on one PostgreSQL
 	@scripts/bench-build.sh reeve reeve-registry reeve-agent

@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use http_body_util::BodyExt;
 use hyper::client::conn::http1;
 use hyper::header::HOST;
-use hyper::{Request, StatusCode};
+use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 
@@ -19,11 +19,17 @@ pub async fn get(address: &str, path: &str) -> Result<String> {
 
 /// Sends one request on a new connection, and returns the response's status and body.
 pub(crate) async fn send(address: &str, request: Request<String>) -> Result<(StatusCode, String)> {
+    let (head, body) = exchange(address, request).await?.into_parts();
+    Ok((head.status, body))
+}
+
+/// The same, with the response's headers.
+pub(crate) async fn exchange(address: &str, request: Request<String>) -> Result<Response<String>> {
     let stream = TcpStream::connect(address).await?;
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
     // The task ends when `sender` is dropped; its errors reach the response.
     tokio::spawn(connection);
     let (head, body) = sender.send_request(request).await?.into_parts();
     let body = body.collect().await?.to_bytes();
-    Ok((head.status, String::from_utf8(body.into())?))
+    Ok(Response::from_parts(head, String::from_utf8(body.into())?))
 }

@@ -11,6 +11,7 @@
 mod agent;
 mod clinic;
 mod config;
+pub mod console;
 pub mod docs;
 pub mod fake_agent;
 mod fault_proxy;

@@ -27,14 +27,13 @@ use reeve_local::{Fleet, Node, fake_agent, http, tenants, until_precisely};
 
 use crate::plan::{CONNECTIONS, NODES, Plan};
 use crate::registry::{self, REGION, wait_whole};
-use crate::{say, tenant_copies};
+use crate::say;
+use crate::tenant_copies::{self, PER_PRINCIPAL, domain, slug};
 
 /// Databases that one group may hold.
 const GROUP_MAX: usize = 2_000;
 /// Onboardings under way.
 const ONBOARDING: usize = 256;
-/// Requests of one principal are remembered and bounded; some room is left.
-pub const PER_PRINCIPAL: usize = 90_000;
 const PAGE: u32 = 1_000;
 /// Tenants that come in first, and always by the API. Resolves over all are set beside resolves over these.
 const SMALL_SET: usize = 1_000;
@@ -186,14 +185,6 @@ fn resident(fleet: &Fleet) -> Result<f64> {
         .max()
         .map(|most| most as f64)
         .context("no node is running")
-}
-
-pub fn slug(number: usize) -> String {
-    format!("clinic-{number}")
-}
-
-pub fn domain(number: usize) -> String {
-    format!("{}.example", slug(number))
 }
 
 /// Gives the first node copies; the others join, and are sent its snapshot.

@@ -20,14 +20,22 @@ use reeve_local::Fleet;
 use reeve_registry::authority::credential;
 use reeve_registry::keys::{KeyProvider, RootKey, open_or_make};
 
-use crate::scale::{PER_PRINCIPAL, domain, slug};
-
+/// Requests of one principal are remembered and bounded; some room is left.
+pub const PER_PRINCIPAL: usize = 90_000;
 /// The orders of so many copies are remembered, as if they had come in today.
 const REMEMBERED_MAX: usize = 100_000;
 /// As long as a real one.
 const PASSWORD: [u8; 43] = [b'p'; 43];
 /// What a node makes anew from what is planted.
 const REPLACED: [&str; 3] = ["snapshots", "wal", "durable.json"];
+
+pub fn slug(number: usize) -> String {
+    format!("clinic-{number}")
+}
+
+pub fn domain(number: usize) -> String {
+    format!("{}.example", slug(number))
+}
 
 /// Gives the only node of a fleet the tenants of these numbers, and starts it again.
 pub async fn add(fleet: &Fleet, from: usize, to: usize) -> Result<()> {

@@ -15,3 +15,4 @@ git ls-files -z '*.sh' .ci/run ':!scripts/bench.sh' | xargs -0 shellcheck
 "$venv/bin/ruff" check --no-cache
 "$mypy_venv/bin/mypy" --strict --cache-dir=/dev/null scripts/*.py scripts/tests/*.py
 scripts/python.sh check
+scripts/browser.sh lint

@@ -149,6 +149,7 @@ phase "build and lints" build
 if is_full_run; then phase "client without default features" check_minimal_client; fi
 if is_full_run; then phase "libraries of the Python and Node clients" scripts/interop.sh; fi
 if is_full_run; then phase "the Python package" scripts/python.sh install; fi
+if is_full_run; then phase "libraries of the browser tests" scripts/browser.sh; fi
 if [ "$tier" != one ] && ! is_selection; then phase "programs of the last release" build_last_release; fi
 take_oldest
 if [ "$tier" = one ]; then keep_files_in_memory; fi

@@ -2,6 +2,7 @@
 
 mod backups;
 mod cluster;
+mod console;
 mod credentials;
 mod fixtures;
 mod fleet;

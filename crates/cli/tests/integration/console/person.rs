@@ -1,0 +1,119 @@
+//! A person at the console, who reads pages and goes through the steps of a change.
+
+use anyhow::{Context, Result, ensure};
+use reeve_client::v1::operation::State;
+use reeve_local::console::{Console, location};
+use reeve_local::tenants;
+use regex::Regex;
+
+use crate::migrations::fixture::{Channel, TIMEOUT};
+
+pub struct Person<'a> {
+    pub console: Console,
+    pub app: &'a Channel<'a>,
+}
+
+/// The text of a page's content, with single spaces.
+pub fn text(html: &str) -> String {
+    let content = html.split_once("<main").map_or(html, |(_, content)| content);
+    let plain = Regex::new("<[^>]*>").unwrap().replace_all(content, " ");
+    unescape(&plain.split_whitespace().collect::<Vec<_>>().join(" "))
+}
+
+fn unescape(html: &str) -> String {
+    let entities = [
+        ("&#60;", "<"),
+        ("&#62;", ">"),
+        ("&#34;", "\""),
+        ("&#39;", "'"),
+        ("&#38;", "&"),
+    ];
+    entities.iter().fold(html.to_owned(), |text, (entity, plain)| {
+        text.replace(entity, plain)
+    })
+}
+
+/// What the pattern's one group matches.
+pub fn find(html: &str, pattern: &str) -> Result<String> {
+    let found = Regex::new(pattern)?.captures(html);
+    Ok(unescape(
+        &found.with_context(|| format!("no {pattern} in: {}", text(html)))?[1],
+    ))
+}
+
+pub fn expect_texts(what: &str, html: &str, expected: &[&str]) -> Result<()> {
+    let shown = text(html);
+    for text in expected {
+        ensure!(shown.contains(text), "{what} lacks {text:?}: {shown}");
+    }
+    Ok(())
+}
+
+impl Person<'_> {
+    /// Reads a page, checks its status and texts, and returns its HTML.
+    pub async fn sees(&self, path: &str, status: u16, expected: &[&str]) -> Result<String> {
+        let response = self.console.get(path).await?;
+        ensure!(
+            response.status() == status,
+            "{path}: {}: {}",
+            response.status(),
+            text(response.body())
+        );
+        expect_texts(path, response.body(), expected)?;
+        Ok(response.into_body())
+    }
+
+    /// Sends a form that must be refused with this text.
+    pub async fn is_refused(&self, path: &str, fields: &[(&str, &str)], expected: &str) -> Result<()> {
+        let response = self.console.post(path, fields).await?;
+        ensure!(response.status().is_client_error(), "{path}: {response:?}");
+        expect_texts(path, response.body(), &[expected])
+    }
+
+    /// Opens a change's page, reviews it, makes it, and waits for its operation. The CLI must accept the command that the
+    /// review shows. Returns the page that follows.
+    pub async fn changes(
+        &self,
+        path: &str,
+        fields: &[(&str, &str)],
+        confirm: &str,
+        reviewed: &[&str],
+    ) -> Result<String> {
+        self.sees(path, 200, &[]).await?;
+        let review = self
+            .console
+            .post(path, &[fields, &[("step", "review")]].concat())
+            .await?
+            .into_body();
+        expect_texts(path, &review, &[&["Dry run passed"][..], reviewed].concat())?;
+        ensure!(
+            review.contains("name=\"confirm\"") != confirm.is_empty(),
+            "{path}: {}",
+            text(&review)
+        );
+        let words = shlex::split(&find(&review, "<pre[^>]*>([^<]*)")?).context("no command")?;
+        let tried = self
+            .app
+            .admin
+            .command(&words[1])
+            .args(&words[2..])
+            .arg("--dry-run")
+            .output()?;
+        ensure!(tried.status.success(), "{words:?}: {tried:?}");
+
+        let request_id = find(&review, "name=\"request_id\" value=\"([^\"]*)")?;
+        let last = [
+            ("step", "run"),
+            ("confirm", confirm),
+            ("request_id", request_id.as_str()),
+        ];
+        let response = self.console.post(path, &[fields, &last].concat()).await?;
+        ensure!(response.status() == 303, "{path}: {}", text(response.body()));
+        let next = location(&response);
+        if let Some(id) = next.strip_prefix("/operations/") {
+            let ended = tenants::ended(self.app.fleet.api(), id, TIMEOUT).await?;
+            ensure!(ended.state() == State::Done, "{path}: {ended:?}");
+        }
+        self.sees(next, 200, &[]).await
+    }
+}

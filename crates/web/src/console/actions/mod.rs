@@ -2,6 +2,7 @@
 //! change itself. A destructive one also needs a name typed.
 
 mod access;
+mod approval;
 mod group;
 mod restore;
 mod rollout;
@@ -66,6 +67,16 @@ pub(super) fn all() -> Vec<ChangeRoute> {
             "/rollouts/{rollout}/rollback",
             Action::ChangeTenant,
             &rollout::Manage::Rollback,
+        ),
+        route(
+            "/approvals/{approval}/approve",
+            Action::CancelOperation,
+            &approval::Decide::Approve,
+        ),
+        route(
+            "/approvals/{approval}/reject",
+            Action::CancelOperation,
+            &approval::Decide::Reject,
         ),
         route(
             "/access/principals/{principal}/revoke",

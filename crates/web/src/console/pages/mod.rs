@@ -1,6 +1,7 @@
 //! The pages that show the fleet, and the table that routes to them.
 
 mod access;
+mod approvals;
 mod audit;
 pub(super) mod backups;
 pub(super) mod groups;
@@ -62,6 +63,10 @@ pub(super) fn all() -> Vec<PageRoute> {
         page("/operations/{operation}", Action::ReadOperation, |visit| {
             Box::pin(operations::page(visit))
         }),
+        page("/approvals", Action::ReadOperation, |visit| {
+            Box::pin(approvals::page(visit))
+        })
+        .in_menu("Approvals"),
         page("/audit", Action::ReadAudit, |visit| Box::pin(audit::page(visit))).in_menu("Audit log"),
         page("/access", Action::ReadAccess, |visit| {
             Box::pin(access::page(visit))

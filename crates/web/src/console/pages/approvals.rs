@@ -1,0 +1,75 @@
+//! The requests that wait for a second person, and those that were decided lately.
+
+use reeve_domain::policy::Action;
+use reeve_proto::v1;
+use reeve_proto::v1::approval::State;
+use reeve_proto::v1::policy_service_client::PolicyServiceClient;
+use tonic::Status;
+
+use crate::console::format::{path, short_name};
+use crate::console::markup::{self, Markup, Tone, badge, code, lines, link, muted, nothing, table, text};
+use crate::console::page::Page;
+use crate::console::visit::{Visit, local, read};
+
+pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
+    let request = v1::ListApprovalsRequest {
+        include_ended: true,
+        read: local(),
+    };
+    let response = PolicyServiceClient::new(visit.channel())
+        .list_approvals(read(request))
+        .await?;
+    let approvals = response.into_inner().approvals;
+    let headings = [
+        visit.t("Request"),
+        visit.t("By"),
+        visit.t("State"),
+        visit.t("Expires"),
+        visit.t("Action"),
+    ];
+    let rows = approvals.iter().map(|approval| row(visit, approval));
+    let list = table(headings, rows, visit.t("No request has needed approval."));
+    Ok(Page::live(
+        visit.t("Approvals"),
+        vec![markup::block("card", list)],
+    ))
+}
+
+fn row(visit: &Visit, approval: &v1::Approval) -> [Markup; 5] {
+    let state = approval.state();
+    let (tone, is_open) = match state {
+        State::Pending => (Tone::Warning, true),
+        State::Approved => (Tone::Good, true),
+        _ => (Tone::Neutral, false),
+    };
+    let mut links = Vec::new();
+    if is_open && visit.may(Action::CancelOperation) {
+        if state == State::Pending && approval.requester != visit.principal.id {
+            links.push(link(
+                path(&["approvals", &approval.id, "approve"]),
+                visit.t("Approve"),
+            ));
+        }
+        links.push(link(
+            path(&["approvals", &approval.id, "reject"]),
+            visit.t("Reject"),
+        ));
+    }
+    [
+        lines([
+            markup::strong(format!("{} {}", approval.action, approval.target)),
+            code(&approval.id),
+        ]),
+        text(short_name(&approval.requester)),
+        lines([
+            badge(tone, visit.word(state.as_str_name())),
+            muted(format!("{} {}", short_name(&approval.decider), approval.reason)),
+        ]),
+        if is_open {
+            visit.relative(approval.expire_time)
+        } else {
+            nothing()
+        },
+        lines(links),
+    ]
+}

@@ -21,6 +21,7 @@ mod gold;
 
 // Tests.
 mod alerts;
+mod approvals;
 mod audit;
 mod group_config;
 mod in_place;

@@ -19,7 +19,7 @@ pub mod rules;
 mod visibility;
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 pub use caller::{Caller, SignIn};
 pub use credential::{check_credential, check_escalation, check_limited_token};

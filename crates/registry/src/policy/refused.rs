@@ -170,7 +170,7 @@ mod tests {
         );
 
         let opened = (0..1_000).filter_map(|caller| log.count(kind(&caller.to_string(), 1)));
-        assert_eq!(opened.last(), Some(Kind::overflow(SEVERAL)));
+        assert_eq!(opened.collect::<Vec<_>>().pop(), Some(Kind::overflow(SEVERAL)));
         assert_eq!(log.0.lock().len(), KINDS_MAX + 1);
     }
 }

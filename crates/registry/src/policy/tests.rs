@@ -159,6 +159,33 @@ const LETTERS: [(Role, char); 6] = [
     (Role::Admin, 'a'),
 ];
 
+/// What the table says.
+pub(crate) fn may_call(role: Role, rpc: Rpc) -> bool {
+    let row = MATRIX
+        .lines()
+        .find(|line| line.split_whitespace().next() == Some(rpc.path()));
+    let letters = row.and_then(|row| row.split_whitespace().nth(1));
+    let letters = letters.unwrap_or_else(|| panic!("{} has no row", rpc.path()));
+    LETTERS
+        .iter()
+        .any(|(known, letter)| *known == role && letters.contains(*letter))
+}
+
+#[test]
+fn each_kind_of_change_is_an_action_of_its_own() {
+    let mut seen = BTreeSet::new();
+    // Revoking an API token revokes its principal.
+    for rpc in Rpc::ALL
+        .iter()
+        .filter(|rpc| is_change(action(**rpc)) && **rpc != Rpc::IdentityRevokeApiToken)
+    {
+        assert!(seen.insert(policy_action(*rpc)), "{rpc:?} shares its action");
+    }
+    for (name, _) in effects::VARIANTS {
+        assert!(seen.insert(*name), "{name} is also a call's action");
+    }
+}
+
 fn id(role: Role) -> &'static str {
     match role {
         Role::Node => "spiffe://hospital/node/1",

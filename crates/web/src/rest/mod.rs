@@ -79,6 +79,11 @@ pub fn router(gateway: Gateway, limits: BodyLimits) -> Router {
         .with_state(Arc::new(transcoder))
 }
 
+/// The call that serves a method and a path.
+pub fn call_at(method: &Method, path: &str) -> Option<Rpc> {
+    route::find(method, path).ok().map(|(route, _)| route.rpc)
+}
+
 async fn serve(
     State(transcoder): State<Arc<Transcoder>>,
     ConnectInfo(address): ConnectInfo<SocketAddr>,

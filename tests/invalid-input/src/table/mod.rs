@@ -7,6 +7,7 @@
 pub mod agents;
 mod backups;
 mod migrations;
+mod policies;
 mod registry;
 mod replication;
 mod schemas;
@@ -50,6 +51,7 @@ pub fn rpc_specs(world: &TestFleet) -> Vec<RpcSpec> {
     all.extend(schemas::rpc_specs());
     all.extend(migrations::specs());
     all.extend(backups::specs());
+    all.extend(policies::specs());
     all.extend(agents::rpc_specs());
     all.extend(replication::specs());
     all.extend(usage::specs());

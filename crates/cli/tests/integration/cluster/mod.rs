@@ -7,3 +7,4 @@ pub(crate) mod debug_bundle;
 pub(crate) mod guides;
 pub(crate) mod http_proxy;
 pub(crate) mod membership;
+pub(crate) mod policies;

@@ -470,6 +470,8 @@ async fn what_was_only_tried_changes_nothing_and_can_be_meant_under_the_same_id(
     // `services::backup` has the dry runs of its service.
     let mut all = tried();
     all.retain(|call| !call.starts_with("BackupService/"));
+    // `policies::approvals` has these.
+    all.retain(|call| !call.starts_with("PolicyService/"));
     assert_eq!(seen.len() + 2, all.len(), "{seen:?} of {all:?}");
 }
 

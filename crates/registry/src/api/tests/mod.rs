@@ -7,6 +7,7 @@ mod fixture;
 mod limits;
 mod metrics;
 mod pagination;
+mod policies;
 mod resolver;
 mod scrub_retry;
 mod services;

@@ -2,6 +2,7 @@
 # Prints the path of a tool that packaging or the deployment tests need, and installs it in ~/.cache/reeve on first use.
 #   scripts/tool.sh cargo-deb|cargo-mutants                     built from crates.io
 #   scripts/tool.sh actionlint|docker-compose|kustomize|weed    from PATH, or else from conda-forge with micromamba
+#   scripts/tool.sh vault|moto_server                           the same, for the tests of key providers
 # Exit 3: it is not available.
 set -euo pipefail
 
@@ -47,5 +48,7 @@ actionlint) from_conda actionlint=1.7.12 ;;
 docker-compose) from_conda docker-compose=5.5.1 ;;
 kustomize) from_conda kustomize=5.8.1 ;;
 weed) from_conda seaweedfs=4.18 ;;
+vault) from_conda vault=2.0.1 ;;
+moto_server) from_conda moto=5.1.22 ;;
 *) echo "tool: unknown tool $tool" >&2 && exit 2 ;;
 esac

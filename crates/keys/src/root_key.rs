@@ -1,18 +1,20 @@
-//! Reads the cluster's root key from a file, and encrypts and decrypts secrets with it.
+//! One 256-bit key, and the calls by which secrets are encrypted and decrypted.
 
-use std::os::unix::fs::PermissionsExt;
+use std::fmt;
 use std::path::Path;
+use std::sync::Arc;
 
+use reeve_domain::keys::Ring;
 use reeve_domain::secret::{Parts, Sealed};
 use reeve_storage::envelope::{self, DerivationKey, EnvelopeKey};
 use zeroize::Zeroizing;
 
-use crate::keys::Error;
+use crate::{Error, KeyFile, Secret};
 
-/// Provides the root key. Transit engines and cloud key services wrap keys instead; they come with Cargo features.
+/// Encrypts with the current root key, and decrypts with the one that an envelope names.
 pub trait KeyProvider: Send + Sync {
-    /// Identifies the root key without revealing it.
-    fn kid(&self) -> &str;
+    /// Identifies the current root key without revealing it.
+    fn kid(&self) -> String;
 
     /// Encrypts a secret, bound to `aad`.
     fn seal(&self, aad: &str, plain: &[u8]) -> Result<Sealed, Error>;
@@ -20,57 +22,78 @@ pub trait KeyProvider: Send + Sync {
     /// Decrypts a secret, if it was encrypted with the same `aad`.
     fn open(&self, sealed: &Sealed, aad: &str) -> Result<Zeroizing<Vec<u8>>, Error>;
 
-    /// A secret that is always the same for one purpose: the HMAC-SHA256 of `purpose` under the root key.
+    /// The HMAC-SHA256 of `purpose` under the current root key. A rotation changes it, so nothing may be stored under it.
     fn derive(&self, purpose: &str) -> Zeroizing<Vec<u8>>;
+
+    /// Encrypts a secret that is kept outside of the cluster. The ring must be kept with it.
+    fn seal_for_export(&self, aad: &str, plain: &[u8]) -> Result<(Sealed, Option<Arc<Ring>>), Error> {
+        Ok((self.seal(aad, plain)?, None))
+    }
+
+    /// Decrypts such a secret. If its key is not at hand, this opens its ring, which may call the provider.
+    fn open_export(&self, sealed: &Sealed, _ring: Option<&Ring>, aad: &str) -> Result<Zeroizing<Vec<u8>>, Error> {
+        self.open(sealed, aad)
+    }
 }
 
-/// A root key in this process's memory.
-#[derive(Clone, Debug)]
+/// A key in this process's memory.
+#[derive(Clone)]
 pub struct RootKey {
+    secret: Secret,
     sealer: EnvelopeKey,
-    deriver: DerivationKey,
     kid: String,
 }
 
-const NONCE_LEN: usize = 12;
-const VERSION: u32 = 1;
+pub(crate) const NONCE_LEN: usize = 12;
+pub(crate) const VERSION: u32 = 1;
 
 impl RootKey {
     /// Reads 64 hex digits from a file that only its owner may read.
     pub fn read(path: &Path) -> Result<RootKey, Error> {
-        let at = || path.to_owned();
-        let text = std::fs::read_to_string(path).map_err(|source| Error::Read { path: at(), source })?;
-        let text = Zeroizing::new(text);
-        let mode = std::fs::metadata(path)
-            .map_err(|source| Error::Read { path: at(), source })?
-            .permissions();
-        if mode.mode() & 0o077 != 0 {
-            return Err(Error::TooOpen(at()));
-        }
-        let mut key = Zeroizing::new([0; 32]);
-        hex::decode_to_slice(text.trim(), key.as_mut_slice()).map_err(|_| Error::NoKey(at()))?;
-        Ok(RootKey::new(&key))
+        let file = KeyFile::read(path)?;
+        file.plain_key().cloned().ok_or_else(|| Error::NoKey(path.to_owned()))
     }
 
-    /// Takes a 256-bit key.
+    /// Takes the key of a key file.
     pub fn new(key: &[u8; 32]) -> RootKey {
-        // The id identifies the key without revealing it.
-        let id = reeve_domain::digest::of_bytes(&[b"reeve root key id", key]);
+        RootKey::with_id(format!("file/{}", fingerprint(key)), key)
+    }
+
+    pub(crate) fn with_id(kid: String, key: &[u8; 32]) -> RootKey {
         RootKey {
+            secret: Zeroizing::new(*key),
             sealer: EnvelopeKey::new(key),
-            deriver: DerivationKey::new(key),
-            kid: format!("file/{}", hex::encode(&id[..4])),
+            kid,
         }
+    }
+
+    pub fn id(&self) -> &str {
+        &self.kid
+    }
+
+    pub(crate) fn secret(&self) -> &[u8; 32] {
+        &self.secret
+    }
+}
+
+/// Identifies a key without revealing it.
+pub(crate) fn fingerprint(key: &[u8; 32]) -> String {
+    hex::encode(&reeve_domain::digest::of_bytes(&[b"reeve root key id", key])[..4])
+}
+
+impl fmt::Debug for RootKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "RootKey({})", self.kid)
     }
 }
 
 impl KeyProvider for RootKey {
-    fn kid(&self) -> &str {
-        &self.kid
+    fn kid(&self) -> String {
+        self.kid.clone()
     }
 
     fn derive(&self, purpose: &str) -> Zeroizing<Vec<u8>> {
-        Zeroizing::new(self.deriver.derive(purpose))
+        Zeroizing::new(DerivationKey::new(&self.secret).derive(purpose))
     }
 
     fn seal(&self, aad: &str, plain: &[u8]) -> Result<Sealed, Error> {

@@ -1,0 +1,128 @@
+//! Replaces the secrets in State with the same ones under the current root key, a batch at a time.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use serde::{Deserialize, Serialize};
+
+use crate::ids::TenantId;
+use crate::operation::DesiredChange;
+use crate::secret::Sealed;
+use crate::state::State;
+use crate::tenant::Tenant;
+
+/// Tenants in one command.
+pub const TENANTS_MAX: usize = 64;
+
+/// Secrets under the current key, for some tenants' rows and for everything outside of those rows.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Rewrap {
+    /// Empty: the secrets are those outside of tenants' rows.
+    pub tenants: Vec<TenantId>,
+    pub secrets: Vec<Rewrapped>,
+}
+
+/// Replaces one envelope, unless something else has replaced it meanwhile.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Rewrapped {
+    /// Identifies the old envelope.
+    #[serde(with = "serde_bytes")]
+    pub nonce: Vec<u8>,
+    pub sealed: Sealed,
+}
+
+/// Calls `visit` for each secret outside of tenants' rows. A new place for a secret in State needs a line here.
+fn visit_others(state: &mut State, visit: &mut dyn FnMut(&mut Sealed)) {
+    state.cluster.issuing_key.iter_mut().for_each(&mut *visit);
+    state.cluster.audit_key.iter_mut().for_each(&mut *visit);
+    each(&mut state.backup_stores, |store| {
+        store.s3.iter_mut().flat_map(|s3| &mut s3.keys).for_each(&mut *visit);
+    });
+    each(&mut state.store_checks, |check| {
+        check.s3.iter_mut().flat_map(|s3| &mut s3.keys).for_each(&mut *visit);
+    });
+    each(&mut state.operations, |operation| {
+        if matches!(operation.wanted, Some(DesiredChange::Credential(_)))
+            && let Some(DesiredChange::Credential(next)) = &mut Arc::make_mut(operation).wanted
+        {
+            visit(&mut next.sealed);
+        }
+    });
+}
+
+fn each<K: Ord + Clone, V: Clone>(map: &mut OrdMap<K, V>, mut edit: impl FnMut(&mut V)) {
+    for key in map.clone().keys() {
+        map.get_mut(key).into_iter().for_each(&mut edit);
+    }
+}
+
+fn of_tenant(tenant: &Tenant) -> [&Sealed; 3] {
+    [&tenant.credential.a, &tenant.credential.b, &tenant.audit_key]
+}
+
+/// The next batch for the key `current`: of the tenants after `after`, or, if none is left, of all other secrets.
+///
+/// `reseal` returns `None` for a secret that it cannot decrypt, which is then left as it is.
+pub fn plan(
+    state: &State,
+    current: &str,
+    after: Option<&TenantId>,
+    mut reseal: impl FnMut(&Sealed) -> Option<Sealed>,
+) -> Rewrap {
+    let is_old = |sealed: &Sealed| sealed.parts().kid != current;
+    let mut secrets = Vec::new();
+    let mut add = |old: &Sealed| {
+        if let Some(sealed) = is_old(old).then(|| reseal(old)).flatten() {
+            let nonce = old.parts().nonce.to_vec();
+            secrets.push(Rewrapped { nonce, sealed });
+        }
+    };
+    let from = after.cloned().map_or(Bound::Unbounded, Bound::Excluded);
+    let rest = state.tenants.range::<_, TenantId>((from, Bound::Unbounded));
+    let due = rest.filter(|(_, tenant)| of_tenant(tenant).into_iter().any(is_old));
+    let mut tenants = Vec::new();
+    for (id, tenant) in due.take(TENANTS_MAX) {
+        of_tenant(tenant).into_iter().for_each(&mut add);
+        tenants.push(id.clone());
+    }
+    if tenants.is_empty() {
+        visit_others(&mut state.clone(), &mut |sealed| add(sealed));
+    }
+    Rewrap { tenants, secrets }
+}
+
+/// Returns whether any secret was replaced.
+pub fn apply(state: &mut State, order: &Rewrap) -> bool {
+    let by_nonce: BTreeMap<&[u8], &Sealed> = order
+        .secrets
+        .iter()
+        .map(|secret| (secret.nonce.as_slice(), &secret.sealed))
+        .collect();
+    let replace = |old: &mut Sealed| {
+        let new = by_nonce.get(old.parts().nonce).copied();
+        let new = new.filter(|new| new.parts().aad == old.parts().aad);
+        new.map(|new| old.clone_from(new)).is_some()
+    };
+    let mut happened = false;
+    if order.tenants.is_empty() {
+        visit_others(state, &mut |sealed| happened |= replace(sealed));
+    }
+    for id in &order.tenants {
+        let Some(mut tenant) = state.tenants.get(id).map(|tenant| Tenant::clone(tenant)) else {
+            continue;
+        };
+        let credential = &mut tenant.credential;
+        let replaced = [&mut credential.a, &mut credential.b, &mut tenant.audit_key].map(replace);
+        if replaced.contains(&true) {
+            // Its agent's signed record holds the passwords, and is sent again.
+            tenant.modified = state.revision.next();
+            state.tenants.insert(id.clone(), Arc::new(tenant));
+            happened = true;
+        }
+    }
+    happened
+}

@@ -1,0 +1,213 @@
+//! The key ring as it is stored: the names of its keys in plain text, and the keys encrypted.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::Stamp;
+
+const WAL_PREFIX: &str = "wal/";
+
+/// An encrypted key ring. It holds no secret, and a copy goes with everything that its keys encrypt.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Ring {
+    /// The id of the cluster's first key, also after it was retired. It tells one cluster's rings from another's.
+    pub first: String,
+    pub generation: u64,
+    pub provider: Provider,
+    /// Key files that were the provider. A node removes them.
+    pub former_files: Vec<FormerFile>,
+    /// Oldest first.
+    pub keys: Vec<KeyInfo>,
+    /// The key of `body`, encrypted by the provider.
+    pub wrapped_key: String,
+    pub recovery: Option<Recovery>,
+    /// The keys, encrypted, in base64.
+    pub body: String,
+}
+
+/// One key of a ring.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct KeyInfo {
+    pub id: String,
+    pub kind: Kind,
+    /// Of the ring that it came with; 0 for the cluster's first key.
+    pub generation: u64,
+    pub created: Stamp,
+}
+
+/// What a key is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Kind {
+    /// Encrypts secrets and other keys. The first one is also the first WAL key.
+    Root,
+    /// The passphrases of WAL archives are derived from it.
+    Wal,
+    /// Each tenant's next backup key is derived from it and the tenant's first one.
+    Backup,
+}
+
+/// The key of a ring's body, encrypted for the recovery key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Recovery {
+    pub id: String,
+    pub wrapped_key: String,
+}
+
+/// A key file that no longer protects the ring.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct FormerFile {
+    pub id: String,
+    /// Empty: `keys.path`.
+    pub path: String,
+}
+
+/// What protects a ring. It names the files that hold credentials, and holds none.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Provider {
+    pub kind: ProviderKind,
+    /// The id of the key in the file, the name of the transit key, or the id, alias or ARN of the KMS key.
+    pub key: String,
+    /// The key file, Vault's token, secret id or JWT, or AWS's secret access key. An empty key file is `keys.path`.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub secret_file: String,
+    /// Of Vault, or of KMS if it is not Amazon's.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub address: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub ca_pem: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub namespace: String,
+    /// Of the transit engine.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub mount: String,
+    pub auth: Auth,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub auth_mount: String,
+    /// AppRole's role id, or the role of the Kubernetes login.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub role: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub region: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub access_key_file: String,
+}
+
+/// The kinds of provider.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ProviderKind {
+    #[default]
+    File,
+    Vault,
+    AwsKms,
+}
+
+/// How a node logs in to a provider.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Auth {
+    /// A Vault token or AWS keys, from files or the environment.
+    #[default]
+    Token,
+    Approle,
+    Kubernetes,
+    InstanceRole,
+}
+
+/// The id of the WAL key with this number, which is when it was created, in seconds. Number 0 is the first root key.
+pub fn wal_key_id(first: &str, number: u64) -> String {
+    match number {
+        0 => first.to_owned(),
+        number => format!("{WAL_PREFIX}{number}"),
+    }
+}
+
+impl KeyInfo {
+    /// The key that a cluster was created with.
+    pub fn first(id: &str) -> KeyInfo {
+        KeyInfo {
+            id: id.to_owned(),
+            kind: Kind::Root,
+            generation: 0,
+            created: Stamp(0),
+        }
+    }
+
+    /// Its number, if passphrases are derived from it.
+    pub fn wal_number(&self) -> Option<u64> {
+        match self.generation {
+            0 => Some(0),
+            _ => self.id.strip_prefix(WAL_PREFIX)?.parse().ok(),
+        }
+    }
+}
+
+impl Ring {
+    pub fn key(&self, id: &str) -> Option<&KeyInfo> {
+        self.keys.iter().find(|key| key.id == id)
+    }
+
+    /// The newest key of a kind.
+    pub fn current(&self, kind: Kind) -> Option<&KeyInfo> {
+        self.keys.iter().rfind(|key| key.kind == kind)
+    }
+
+    /// The numbers of its WAL keys, oldest first.
+    pub fn wal_keys(&self) -> impl Iterator<Item = u64> + '_ {
+        self.keys.iter().filter_map(KeyInfo::wal_number)
+    }
+
+    /// The number of the newest WAL key.
+    pub fn wal_key(&self) -> u64 {
+        self.wal_keys().last().unwrap_or(0)
+    }
+}
+
+impl Kind {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Kind::Root => "root",
+            Kind::Wal => "wal",
+            Kind::Backup => "backup",
+        }
+    }
+}
+
+impl ProviderKind {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            ProviderKind::File => "file",
+            ProviderKind::Vault => "vault",
+            ProviderKind::AwsKms => "aws-kms",
+        }
+    }
+}
+
+impl Provider {
+    /// The file that `keys.path` names, with the cluster's first key.
+    pub fn first_file(id: &str) -> Provider {
+        Provider {
+            key: id.to_owned(),
+            ..Provider::default()
+        }
+    }
+}
+
+impl fmt::Display for Provider {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Provider { key, address, .. } = self;
+        match self.kind {
+            ProviderKind::File if self.secret_file.is_empty() => write!(f, "the file root.key ({key})"),
+            ProviderKind::File => write!(f, "the file {} ({key})", self.secret_file),
+            ProviderKind::Vault => write!(f, "Vault key {key} at {address}"),
+            ProviderKind::AwsKms => write!(f, "AWS KMS key {key} in {}", self.region),
+        }
+    }
+}

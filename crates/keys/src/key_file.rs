@@ -1,0 +1,107 @@
+//! Reads the file that `keys.path` or `--root-key` names: a root key, a recovery key, or an exported ring.
+
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use reeve_domain::keys::{Provider, Ring};
+use serde::Deserialize;
+use zeroize::Zeroizing;
+
+use crate::{Error, RecoveryKey, RootKey, secret_from_hex};
+
+const RECOVERY_HEADER: &str = "# Reeve recovery key. It opens every backup of its cluster: keep it offline.\n";
+
+/// The means to open a key ring.
+#[derive(Clone, Default)]
+pub struct KeyFile {
+    /// Keys of file providers; the cluster's first key comes first.
+    pub(crate) roots: Vec<RootKey>,
+    /// Newest first.
+    pub(crate) recovery: Vec<RecoveryKey>,
+    pub(crate) provider: Option<Provider>,
+    pub(crate) ring: Option<Ring>,
+}
+
+impl KeyFile {
+    /// Reads a file. One that holds a secret must be readable by its owner only.
+    pub fn read(path: &Path) -> Result<KeyFile, Error> {
+        let file = KeyFile::read_any_mode(path)?;
+        let metadata = std::fs::metadata(path).map_err(|source| unreadable(path, source))?;
+        match file.provider.is_none() && metadata.permissions().mode() & 0o077 != 0 {
+            true => Err(Error::TooOpen(path.to_owned())),
+            false => Ok(file),
+        }
+    }
+
+    /// Reads a file that may be on a medium without permissions.
+    pub fn read_any_mode(path: &Path) -> Result<KeyFile, Error> {
+        let text = std::fs::read_to_string(path).map_err(|source| unreadable(path, source))?;
+        KeyFile::parse(&Zeroizing::new(text)).ok_or_else(|| Error::NoKey(path.to_owned()))
+    }
+
+    pub fn parse(text: &str) -> Option<KeyFile> {
+        #[derive(Deserialize)]
+        #[serde(deny_unknown_fields)]
+        struct ProviderOnly {
+            provider: Provider,
+        }
+        let text = text.trim_start_matches('\u{feff}').trim();
+        let mut file = KeyFile::default();
+        if let Some(key) = secret_from_hex(text) {
+            file.roots.push(RootKey::new(&key));
+        } else if let Ok(ring) = serde_json::from_str::<Ring>(text) {
+            file.provider = Some(ring.provider.clone());
+            file.ring = Some(ring);
+        } else if let Ok(only) = serde_json::from_str::<ProviderOnly>(text) {
+            file.provider = Some(only.provider);
+        } else {
+            let lines = text.lines().map(str::trim);
+            for line in lines.filter(|line| !line.is_empty() && !line.starts_with('#')) {
+                let (id, key) = line.split_once(' ')?;
+                let key = secret_from_hex(key.trim())?;
+                // The id is a checksum for a key that was typed in from paper.
+                match (RootKey::new(&key), RecoveryKey::new(key)?) {
+                    (root, _) if root.id() == id => file.roots.push(root),
+                    (_, recovery) if recovery.id() == id => file.recovery.push(recovery),
+                    _ => return None,
+                }
+            }
+            file.recovery.first()?;
+        }
+        Some(file)
+    }
+
+    /// The key, if this is a file provider's file.
+    pub fn plain_key(&self) -> Option<&RootKey> {
+        self.roots.first().filter(|_| self.recovery.is_empty())
+    }
+
+    /// The ids of the recovery keys in it, newest first.
+    pub fn recovery_ids(&self) -> Vec<String> {
+        self.recovery.iter().map(RecoveryKey::id).collect()
+    }
+
+    /// The text of a file with a new recovery key, which also opens all that this file and `first` open.
+    pub(crate) fn with_recovery_key(&self, new: &RecoveryKey, first: Option<&RootKey>) -> Zeroizing<String> {
+        let mut text = Zeroizing::new(RECOVERY_HEADER.to_owned());
+        let mut add = |id: &str, key: &[u8; 32]| {
+            if !text.contains(id) {
+                text.extend([id, " ", Zeroizing::new(hex::encode(key)).as_str(), "\n"]);
+            }
+        };
+        for key in std::iter::once(new).chain(&self.recovery) {
+            add(&key.id(), &key.private);
+        }
+        for key in first.into_iter().chain(&self.roots) {
+            add(key.id(), key.secret());
+        }
+        text
+    }
+}
+
+fn unreadable(path: &Path, source: std::io::Error) -> Error {
+    Error::Read {
+        path: path.to_owned(),
+        source,
+    }
+}

@@ -1,0 +1,192 @@
+//! Has a provider encrypt and decrypt the key of a ring.
+
+mod kms;
+mod vault;
+
+use std::path::Path;
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use reeve_domain::keys::{Auth, Provider, ProviderKind};
+use reeve_storage::envelope::EnvelopeKey;
+use reeve_storage::http_client::{self, RequestError, is_loopback};
+use reeve_storage::store::error_chain;
+use serde_json::Value;
+use url::Url;
+use zeroize::Zeroizing;
+
+use crate::{Error, RootKey, Secret, secret};
+
+/// For each request. A client gives a node five seconds for a change.
+const TIMEOUT: Duration = Duration::from_secs(4);
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
+const TEXT_BYTES_MAX: usize = 1 << 10;
+const CA_BYTES_MAX: usize = 8 << 10;
+const FILE_AAD: &[u8] = b"key_ring/file";
+
+/// Checks a provider's settings without contacting it. An error names the field.
+pub fn validate(provider: &Provider) -> Result<(), (&'static str, String)> {
+    let wrong = |field, why: &str| Err((field, why.to_owned()));
+    let files = [
+        ("secret_file", &provider.secret_file),
+        ("access_key_file", &provider.access_key_file),
+    ];
+    let names = [
+        ("key", &provider.key),
+        ("namespace", &provider.namespace),
+        ("mount", &provider.mount),
+        ("auth_mount", &provider.auth_mount),
+        ("role", &provider.role),
+        ("region", &provider.region),
+    ];
+    for (field, text) in files.into_iter().chain(names).chain([("address", &provider.address)]) {
+        if text.len() > TEXT_BYTES_MAX || text.contains(char::is_control) {
+            return wrong(field, "must be one line of at most 1024 bytes");
+        }
+    }
+    for (field, path) in files {
+        if !path.is_empty() && !Path::new(path).is_absolute() {
+            return wrong(field, "must be an absolute path, the same on every node");
+        }
+    }
+    for (field, name) in names {
+        let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.:/@".contains(c);
+        if !name.chars().all(is_plain) || name.contains("..") {
+            return wrong(field, "may hold only letters, digits and - _ . : / @");
+        }
+    }
+    if provider.ca_pem.len() > CA_BYTES_MAX {
+        return wrong("ca_pem", "must be at most 8 KiB; give only the CA of the provider");
+    }
+    let required: &[(&'static str, &String)] = match (provider.kind, provider.auth) {
+        (ProviderKind::File, Auth::Token) => &[files[0]],
+        (ProviderKind::Vault, Auth::Token) => &[names[0], files[0]],
+        (ProviderKind::Vault, Auth::Approle | Auth::Kubernetes) => &[names[0], names[4], files[0]],
+        (ProviderKind::AwsKms, Auth::Token | Auth::InstanceRole) => &[names[0], names[5]],
+        _ => return wrong("auth", "is not a login of this kind of provider"),
+    };
+    if let Some((field, _)) = required.iter().find(|(_, text)| text.is_empty()) {
+        return wrong(*field, "is required");
+    }
+    if provider.kind == ProviderKind::AwsKms && files[0].1.is_empty() != files[1].1.is_empty() {
+        return wrong("access_key_file", "and secret_file must be given together");
+    }
+    if provider.kind != ProviderKind::File {
+        let url = url_of(provider).map_err(|why| ("address", why))?;
+        client(provider, &url).map_err(|why| ("ca_pem", why))?;
+    }
+    Ok(())
+}
+
+/// `files` are the keys of key files that were read already.
+pub(crate) fn wrap_key(provider: &Provider, files: &[RootKey], key: &[u8; 32]) -> Result<String, Error> {
+    let plain = Zeroizing::new(STANDARD.encode(key));
+    match provider.kind {
+        ProviderKind::File => Ok(STANDARD.encode(file_key(provider, files)?.seal(FILE_AAD, key)?)),
+        ProviderKind::Vault => block_on(provider, vault::encrypt(provider, &plain)),
+        ProviderKind::AwsKms => block_on(provider, kms::encrypt(provider, &plain)),
+    }
+}
+
+pub(crate) fn unwrap_key(provider: &Provider, files: &[RootKey], wrapped: &str) -> Result<Secret, Error> {
+    let plain = Zeroizing::new(match provider.kind {
+        ProviderKind::File => {
+            let sealed = STANDARD.decode(wrapped).unwrap_or_default();
+            let plain = file_key(provider, files)?.open(FILE_AAD, &sealed);
+            return secret(&Zeroizing::new(plain.unwrap_or_default())).ok_or(Error::DamagedRing);
+        }
+        ProviderKind::Vault => block_on(provider, vault::decrypt(provider, wrapped))?,
+        ProviderKind::AwsKms => block_on(provider, kms::decrypt(provider, wrapped))?,
+    });
+    let plain = Zeroizing::new(STANDARD.decode(plain.as_bytes()).unwrap_or_default());
+    secret(&plain).ok_or_else(|| failed(provider, "it returned something other than a key".to_owned()))
+}
+
+/// The key in a file provider's own file.
+pub(crate) fn read_file(provider: &Provider) -> Result<RootKey, Error> {
+    RootKey::read(Path::new(&provider.secret_file)).map_err(|error| Error::Locked(error_chain(&error)))
+}
+
+fn file_key(provider: &Provider, files: &[RootKey]) -> Result<EnvelopeKey, Error> {
+    let key = match files.iter().find(|key| key.id() == provider.key) {
+        Some(key) => key.clone(),
+        None if provider.secret_file.is_empty() => {
+            return Err(Error::Locked(format!("keys.path does not hold key {}", provider.key)));
+        }
+        None => read_file(provider)?,
+    };
+    match key.id() == provider.key {
+        true => Ok(EnvelopeKey::new(key.secret())),
+        false => Err(Error::Locked(format!(
+            "{} holds key {}, not {}; copy the same file to every node",
+            provider.secret_file,
+            key.id(),
+            provider.key
+        ))),
+    }
+}
+
+fn failed(provider: &Provider, why: String) -> Error {
+    Error::Provider {
+        provider: provider.to_string(),
+        why,
+    }
+}
+
+/// Runs on a thread of its own, because the caller may be on one of another runtime's.
+fn block_on(provider: &Provider, call: impl Future<Output = Result<String, String>> + Send) -> Result<String, Error> {
+    let run = || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        runtime.map_err(|error| error.to_string())?.block_on(call)
+    };
+    let result = std::thread::scope(|scope| scope.spawn(run).join());
+    let result = result.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+    result.map_err(|why| failed(provider, why))
+}
+
+fn url_of(provider: &Provider) -> Result<Url, String> {
+    let address = match (provider.kind, provider.address.as_str()) {
+        (ProviderKind::AwsKms, "") => kms::default_address(&provider.region),
+        (_, address) => address.to_owned(),
+    };
+    let url = Url::parse(&address).map_err(|_| "must be a URL such as https://vault.example:8200".to_owned())?;
+    let is_private = url.scheme() == "https" || (url.scheme() == "http" && is_loopback(url.host()));
+    let is_bare = url.username().is_empty() && url.password().is_none();
+    match is_private && is_bare && url.query().is_none() && url.fragment().is_none() {
+        true => Ok(url),
+        false => Err("must be an https URL without a user or a query; plain http works on loopback only".to_owned()),
+    }
+}
+
+fn client(provider: &Provider, url: &Url) -> Result<reqwest::Client, String> {
+    let builder = http_client::builder_with_pem(url, &provider.ca_pem, TIMEOUT)?;
+    builder.timeout(TIMEOUT).build().map_err(|error| error.to_string())
+}
+
+/// Returns the status, and the body if it is JSON.
+async fn post(provider: &Provider, url: Url, headers: http::HeaderMap, body: String) -> Result<(u16, Value), String> {
+    let unanswered = |error: reqwest::Error| RequestError::new(&url, &error).to_string();
+    let request = client(provider, &url)?.post(url.clone()).headers(headers).body(body);
+    let mut response = request.send().await.map_err(unanswered)?;
+    let mut bytes = Zeroizing::new(Vec::new());
+    while let Some(chunk) = response.chunk().await.map_err(unanswered)? {
+        bytes.extend_from_slice(&chunk);
+        if bytes.len() > RESPONSE_BYTES_MAX {
+            return Err("its response is too large; check the address".to_owned());
+        }
+    }
+    Ok((response.status().as_u16(), serde_json::from_slice(&bytes).unwrap_or_default()))
+}
+
+fn field(response: &Value, pointer: &str) -> Result<String, String> {
+    let text = response.pointer(pointer).and_then(Value::as_str);
+    text.map(str::to_owned)
+        .ok_or_else(|| format!("its response has no {pointer}; check the address"))
+}
+
+/// A server's own words, fit for one line of a log.
+fn one_line(text: &str) -> String {
+    let words: Vec<&str> = text.split_whitespace().collect();
+    words.join(" ").chars().filter(|c| !c.is_control()).take(300).collect()
+}

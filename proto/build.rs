@@ -11,7 +11,13 @@ use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorSet};
 
 /// Fields that hold a secret. The mark that protobuf has for them, `debug_redact`, is not known to every protoc that callers
 /// compile these files with: Debian 12's refuses it.
-const SECRETS: [&str; 4] = ["password", "token", "token_secret", "secret_key"];
+const SECRETS: [&str; 5] = [
+    "other_secret_keys",
+    "password",
+    "token",
+    "token_secret",
+    "secret_key",
+];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=reeve");

@@ -221,7 +221,7 @@ pub fn reason(refusal: &Refusal) -> Reason {
         Refusal::TooManyRequestsRemembered => Reason::TooManyRequestsRemembered,
         Refusal::BadField { .. } => Reason::BadField,
         Refusal::TenantNotFound(_) => Reason::TenantNotFound,
-        Refusal::WrongState { .. } => Reason::WrongState,
+        Refusal::WrongState { .. } | Refusal::Keys(_) => Reason::WrongState,
         Refusal::ClaimTaken(_) => Reason::ClaimTaken,
         Refusal::RegionUnknown(_) => Reason::RegionUnknown,
         Refusal::NoCapacity { .. } => Reason::NoCapacity,

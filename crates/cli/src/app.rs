@@ -11,8 +11,8 @@ use crate::output::format;
 use crate::session::{Colour, GlobalArgs, NodesArgs, Session};
 use crate::{
     alert, audit, backup, bench, cluster, completion, config_export, connect, context, debug, demo, dev,
-    doctor, explain, group, host, isolation, op, principal, region, resolve, rollout, schema, secret, tenant,
-    top, version,
+    doctor, explain, group, host, isolation, key, op, principal, region, resolve, rollout, schema, secret,
+    tenant, top, version,
 };
 
 const AFTER_HELP: &str = "Examples:
@@ -75,6 +75,8 @@ enum TopCommand {
     Alert(alert::AlertArgs),
     /// Rotate tenants' database passwords and show their age
     Secret(secret::Secret),
+    /// Rotate the keys that encrypt secrets and backups, and keep them in Vault or KMS
+    Key(key::Key),
     /// List and revoke the identities of people, services and agents
     Principal(principal::Principal),
     /// Restrict what roles allow, with policies in Cedar
@@ -281,6 +283,7 @@ async fn lead(noun: TopCommand, session: &Session) -> Result<(), Failure> {
         TopCommand::Token(args) => crate::identity::token::run(args, session).await,
         TopCommand::Isolation(isolation) => isolation::run(isolation, session).await,
         TopCommand::Alert(alert) => alert::run(alert, session).await,
+        TopCommand::Key(args) => key::run(args, session).await,
         TopCommand::Secret(secret) => secret::run(secret, session).await,
         TopCommand::Cluster(cluster) => cluster::run(cluster, session).await,
         TopCommand::Host(host) => host::run(host, session).await,
@@ -442,6 +445,15 @@ mod tests {
             "alert test",
             "secret rotate",
             "secret age",
+            "key ls",
+            "key rotate",
+            "key retire",
+            "key schedule",
+            "key cancel",
+            "key provider",
+            "key recovery",
+            "key check",
+            "key export",
             "principal ls",
             "principal revoke",
             "principal reinstate",
@@ -539,6 +551,9 @@ mod tests {
                 "ca bundle",
                 "alert ls",
                 "secret age",
+                "key ls",
+                "key check",
+                "key export",
                 "principal ls",
                 "whoami",
                 "session ls",

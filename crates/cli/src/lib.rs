@@ -42,6 +42,7 @@ mod group;
 mod host;
 mod identity;
 mod isolation;
+mod key;
 mod op;
 pub mod output;
 mod policy;

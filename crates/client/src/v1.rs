@@ -30,6 +30,7 @@ hidden! {
     group_service_client group_service_server
     erasure_service_client erasure_service_server
     login_service_client login_service_server
+    key_service_client key_service_server
     migration_service_client migration_service_server
     operation_service_client operation_service_server
     resolver_service_client resolver_service_server

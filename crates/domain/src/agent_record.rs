@@ -69,6 +69,9 @@ pub struct HostedGroup {
     /// Left out for a group that never had a standby.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication: Option<Replication>,
+    /// Opens the passwords in records that are newer than any backup. Left out for agents that cannot read it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key_ring: Option<std::sync::Arc<crate::keys::Ring>>,
 }
 
 /// What is needed to resolve a tenant again. Its database carries its id.
@@ -223,6 +226,8 @@ pub fn of_tenant(state: &State, group: &Name, id: &TenantId) -> Option<(Revision
 /// What an agent is to hear of its own group.
 pub fn of_group(state: &State, group: &Group) -> Option<(Revision, StatementBody)> {
     let region = state.regions.get(&group.region)?.clone();
+    let is_readable = group.members.iter().any(crate::keys::is_capable);
+    let key_ring = state.keys.ring.clone().filter(|_| is_readable);
     let mut group = group.clone();
     // An earlier release could not read a record with these fields, and the agent reports them again after a restore.
     for member in &mut group.members {
@@ -232,6 +237,7 @@ pub fn of_group(state: &State, group: &Group) -> Option<(Revision, StatementBody
         group.modified,
         StatementBody::Group(Box::new(HostedGroup {
             replication: state.replication.get(&group.name).cloned(),
+            key_ring,
             group,
             region,
         })),

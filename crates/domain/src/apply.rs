@@ -90,6 +90,7 @@ fn check_still_authorized(state: &State, entry: &Entry) -> Result<(), Refusal> {
     let founded = !state.cluster.id.is_empty();
     if founded {
         version::check(state, &entry.command)?;
+        crate::keys::check(state, &entry.command)?;
     }
     match &entry.actor {
         Actor::Founder if founded => Err(Refusal::AlreadyExists("the cluster".to_owned())),
@@ -272,6 +273,7 @@ fn dispatch(state: &mut State, at: Stamp, entry: &Entry) -> Result<(Change, Answ
         Command::Backup(command) => command.apply(state, at, actor),
         Command::Migration(order) => migration::apply(state, at, actor, order),
         Command::Usage(order) => order.apply(state, at),
+        Command::Keys(order) => order.apply(state, at).map(plain),
         Command::Login(order) => order.apply(state, at, actor),
         Command::Policy(order) => order.apply(state, at, actor).map(plain),
         Command::ReportStep(report) => operation::report(state, at, report).map(plain),
@@ -495,6 +497,7 @@ fn action_of(command: &Command) -> (String, String) {
         Command::Backup(command) => command.summary(),
         Command::Migration(order) => order.summary(),
         Command::Usage(order) => order.summary(),
+        Command::Keys(order) => order.summary(),
         Command::Login(order) => order.summary(),
         Command::ReportMember(order) => (
             "member.report",

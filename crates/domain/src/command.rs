@@ -102,6 +102,7 @@ pub enum Command {
     Policy(crate::access_policy::Order),
     SetGroupPolicy(crate::group::policy::SetPolicy),
     Usage(crate::usage::Order),
+    Keys(crate::keys::Order),
     Identity(crate::identity::Command),
     Login(crate::login::Order),
     /// What a later release might bring: a command that only rehearsals of an upgrade know.

@@ -25,6 +25,7 @@ pub mod health;
 pub mod identity;
 pub mod ids;
 pub mod isolation;
+pub mod keys;
 pub mod login;
 pub mod migration;
 pub mod operation;

@@ -107,6 +107,9 @@ pub enum Refusal {
     /// An older epoch, attempt or sequence than the one in force.
     #[error("{0}")]
     Fenced(String),
+    /// The keys cannot be changed this way now.
+    #[error("{0}")]
+    Keys(String),
     /// No such node.
     #[error("no node {0}")]
     NodeNotFound(u64),

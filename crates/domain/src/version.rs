@@ -153,6 +153,7 @@ pub fn since(command: &Command) -> u32 {
             CHECKED_RESTORES
         }
         Command::Usage(_) => CHECKED_RESTORES,
+        Command::Keys(_) => CHECKED_RESTORES,
         Command::Login(_) | Command::Backup(backup::Command::Erase(_)) => CHECKED_RESTORES,
         Command::ReportAlerts(order) if order.raised.iter().any(|a| a.kind.is_about_usage()) => {
             CHECKED_RESTORES
@@ -325,6 +326,7 @@ pub fn name(command: &Command) -> &'static str {
         Command::Backup(_) => "Backup",
         Command::Migration(_) => "Migration",
         Command::Usage(_) => "Usage",
+        Command::Keys(_) => "Keys",
         Command::Login(_) => "Login",
         #[cfg(feature = "mutants")]
         Command::Rehearse(_) => "Rehearse",

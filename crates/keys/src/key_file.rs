@@ -9,7 +9,8 @@ use zeroize::Zeroizing;
 
 use crate::{Error, RecoveryKey, RootKey, secret_from_hex};
 
-const RECOVERY_HEADER: &str = "# Reeve recovery key. It opens every backup of its cluster: keep it offline.\n";
+const RECOVERY_HEADER: &str =
+    "# Reeve recovery key. It opens every backup of its cluster: keep it offline.\n";
 
 /// The means to open a key ring.
 #[derive(Clone, Default)]

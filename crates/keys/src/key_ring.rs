@@ -49,7 +49,11 @@ pub struct Edit {
 
 impl Inner {
     fn key(&self, id: &str) -> Option<&RootKey> {
-        let bodies = self.active.iter().map(|(_, body)| body).chain(self.others.values());
+        let bodies = self
+            .active
+            .iter()
+            .map(|(_, body)| body)
+            .chain(self.others.values());
         let mut keys = bodies.flat_map(|body| &body.keys).chain(&self.file.roots);
         keys.find(|key| key.id() == id)
     }
@@ -91,42 +95,28 @@ impl KeyRing {
         }
     }
 
-    /// The one loader. `saved` are the rings in a node's folder, the active one first; offline commands may have none.
+    /// The one loader. `active` and `pending` are the rings in a node's folder; offline commands have none.
     ///
-    /// It may call the provider. One of the rings must open.
-    pub fn load(file: KeyFile, saved: Vec<Ring>) -> Result<KeyRing, Error> {
-        let rings = match saved.is_empty() {
-            true => file.ring.iter().cloned().collect(),
-            false => saved,
-        };
+    /// It may call the provider. If there are rings, one of them must open.
+    pub fn load(file: KeyFile, active: Option<Ring>, pending: Option<Ring>) -> Result<KeyRing, Error> {
+        let active = active.or_else(|| file.ring.clone());
         let keys = KeyRing::new(file);
-        let mut failure = None;
-        for ring in rings {
-            match keys.unlock(&ring, Some(&ring.provider)) {
-                Ok(body) => {
-                    let mut inner = keys.inner.write();
-                    match inner.active {
-                        // Only the first ring may encrypt: a pending one may have been cancelled.
-                        None if failure.is_none() => inner.active = Some((Arc::new(ring), body)),
-                        _ => drop(inner.others.insert(digest::of(&ring), body)),
-                    }
-                }
-                Err(error) => failure = failure.or(Some(error)),
-            }
-        }
-        let is_open = {
-            let inner = keys.inner.read();
-            inner.active.is_some() || !inner.others.is_empty()
+        let opened = active.map_or(Ok(()), |ring| keys.activate(&Arc::new(ring)));
+        // The pending ring may have become active while the node was down, and the former provider may be gone.
+        let Some(pending) = pending else {
+            return opened.map(|()| keys);
         };
-        match failure {
-            Some(error) if !is_open => Err(error),
-            _ => Ok(keys),
+        match (opened, keys.unlock(&pending, Some(&pending.provider))) {
+            (_, Ok(body)) => drop(keys.inner.write().others.insert(digest::of(&pending), body)),
+            (Ok(()), Err(_)) if !keys.kid().is_empty() => {}
+            (Err(error @ Error::Provider { .. }), Err(_)) | (_, Err(error)) => return Err(error),
         }
+        Ok(keys)
     }
 
     /// Loads the file that `--root-key` names.
     pub fn read(path: &Path) -> Result<KeyRing, Error> {
-        KeyRing::load(KeyFile::read(path)?, Vec::new())
+        KeyRing::load(KeyFile::read(path)?, None, None)
     }
 
     /// The active ring, encrypted.
@@ -156,8 +146,14 @@ impl KeyRing {
             let wrapped = STANDARD.decode(&wrap.wrapped_key).unwrap_or_default();
             return open(key.unwrap_key(&wrapped).ok_or(Error::DamagedRing)?);
         }
-        if ring.provider.kind == ProviderKind::File && file.roots.iter().any(|key| key.id() == ring.provider.key) {
-            return open(provider::unwrap_key(&ring.provider, &file.roots, &ring.wrapped_key)?);
+        if ring.provider.kind == ProviderKind::File
+            && file.roots.iter().any(|key| key.id() == ring.provider.key)
+        {
+            return open(provider::unwrap_key(
+                &ring.provider,
+                &file.roots,
+                &ring.wrapped_key,
+            )?);
         }
         let own = active.as_ref().map(|active| &active.provider);
         let mut candidates: Vec<&Provider> = file.provider.iter().chain(own).chain(trusted).collect();
@@ -226,12 +222,17 @@ impl KeyRing {
     /// Forgets every key that is not in the active ring, the pending ring or the key file.
     pub fn forget_others(&self, pending: Option<&Ring>) {
         let pending = pending.map(digest::of);
-        self.inner.write().others.retain(|digest, _| Some(*digest) == pending);
+        self.inner
+            .write()
+            .others
+            .retain(|digest, _| Some(*digest) == pending);
     }
 
-    /// Forgets the key of a file that was removed.
-    pub fn forget_file(&self, id: &str) {
-        self.inner.write().file.roots.retain(|key| key.id() != id);
+    /// Forgets the keys of a key file that was removed, except that of the provider.
+    pub fn forget_file(&self, provider_key: &str) {
+        let mut inner = self.inner.write();
+        inner.file.roots.retain(|key| key.id() == provider_key);
+        inner.file.recovery.clear();
     }
 
     /// Makes the next ring. It calls that ring's provider twice: to encrypt, and to check that it decrypts.
@@ -284,13 +285,20 @@ impl KeyRing {
     }
 
     /// The passphrase of the WAL archive in this folder. `ring` is the copy in the archive's store, if there is one.
-    pub fn wal_passphrase(&self, wal_key: u64, folder: &str, ring: Option<&Ring>) -> Result<Zeroizing<String>, Error> {
+    pub fn wal_passphrase(
+        &self,
+        wal_key: u64,
+        folder: &str,
+        ring: Option<&Ring>,
+    ) -> Result<Zeroizing<String>, Error> {
         let first = match ring {
             Some(ring) => ring.first.clone(),
             None => self.inner.read().first_id().unwrap_or("root.key").to_owned(),
         };
         let key = self.key_from(&wal_key_id(&first, wal_key), ring)?;
-        Ok(Zeroizing::new(hex::encode(&*key.derive(&passphrase_purpose(folder)))))
+        Ok(Zeroizing::new(hex::encode(
+            &*key.derive(&passphrase_purpose(folder)),
+        )))
     }
 
     fn key_from(&self, id: &str, ring: Option<&Ring>) -> Result<RootKey, Error> {
@@ -325,7 +333,11 @@ impl KeyProvider for KeyRing {
     }
 
     fn seal(&self, aad: &str, plain: &[u8]) -> Result<Sealed, Error> {
-        self.inner.read().current().ok_or_else(no_current)?.seal(aad, plain)
+        self.inner
+            .read()
+            .current()
+            .ok_or_else(no_current)?
+            .seal(aad, plain)
     }
 
     fn open(&self, sealed: &Sealed, aad: &str) -> Result<Zeroizing<Vec<u8>>, Error> {
@@ -351,7 +363,12 @@ impl KeyProvider for KeyRing {
         Ok((sealed, inner.active.as_ref().map(|(ring, _)| ring.clone())))
     }
 
-    fn open_export(&self, sealed: &Sealed, ring: Option<&Ring>, aad: &str) -> Result<Zeroizing<Vec<u8>>, Error> {
+    fn open_export(
+        &self,
+        sealed: &Sealed,
+        ring: Option<&Ring>,
+        aad: &str,
+    ) -> Result<Zeroizing<Vec<u8>>, Error> {
         match ring {
             Some(_) => self.key_from(sealed.parts().kid, ring)?.open(sealed, aad),
             None => self.open(sealed, aad),

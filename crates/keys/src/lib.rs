@@ -52,7 +52,9 @@ pub enum Error {
          node; use the original root key, or run `rejoin`", .0.display())]
     WrongRoot(PathBuf),
     /// The ring has no key with this id.
-    #[error("key {0} is not in the key ring; give the root.key or the recovery key of the cluster that used it")]
+    #[error(
+        "key {0} is not in the key ring; give the root.key or the recovery key of the cluster that used it"
+    )]
     UnknownKey(String),
     /// Nothing at hand opens a ring.
     #[error("{0}")]

@@ -31,7 +31,12 @@ pub trait KeyProvider: Send + Sync {
     }
 
     /// Decrypts such a secret. If its key is not at hand, this opens its ring, which may call the provider.
-    fn open_export(&self, sealed: &Sealed, _ring: Option<&Ring>, aad: &str) -> Result<Zeroizing<Vec<u8>>, Error> {
+    fn open_export(
+        &self,
+        sealed: &Sealed,
+        _ring: Option<&Ring>,
+        aad: &str,
+    ) -> Result<Zeroizing<Vec<u8>>, Error> {
         self.open(sealed, aad)
     }
 }
@@ -51,7 +56,9 @@ impl RootKey {
     /// Reads 64 hex digits from a file that only its owner may read.
     pub fn read(path: &Path) -> Result<RootKey, Error> {
         let file = KeyFile::read(path)?;
-        file.plain_key().cloned().ok_or_else(|| Error::NoKey(path.to_owned()))
+        file.plain_key()
+            .cloned()
+            .ok_or_else(|| Error::NoKey(path.to_owned()))
     }
 
     /// Takes the key of a key file.

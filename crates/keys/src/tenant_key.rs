@@ -65,7 +65,11 @@ pub fn open(keys: &KeyRing, tenant: &TenantId, object: &[u8]) -> Result<TenantKe
 
 /// The same object under the active ring, with a key for each of the ring's backup keys. No key is ever dropped.
 pub fn rewrap(keys: &KeyRing, tenant: &TenantId, object: &[u8]) -> Result<Vec<u8>, Error> {
-    seal(keys, tenant, with_derived(keys, stored_keys(keys, tenant, object)?)?)
+    seal(
+        keys,
+        tenant,
+        with_derived(keys, stored_keys(keys, tenant, object)?)?,
+    )
 }
 
 fn parse(object: &[u8]) -> Option<Object> {
@@ -100,7 +104,10 @@ fn with_derived(keys: &KeyRing, mut stored: Vec<Secret>) -> Result<Vec<Secret>, 
     let (Some(ring), Some(first)) = (keys.ring(), stored.first()) else {
         return Ok(stored);
     };
-    let purpose = Zeroizing::new(format!("tenant_key/{}", *Zeroizing::new(hex::encode(first.as_slice()))));
+    let purpose = Zeroizing::new(format!(
+        "tenant_key/{}",
+        *Zeroizing::new(hex::encode(first.as_slice()))
+    ));
     for info in ring.keys.iter().filter(|key| key.kind == Kind::Backup) {
         let derived = secret(&keys.key(&info.id)?.derive(&purpose)).ok_or(Error::DamagedRing)?;
         if !stored.contains(&derived) {

@@ -22,6 +22,14 @@ pub fn builder(server: &Url, ca_file: &Path, timeout: Duration) -> Result<Client
     builder_trusting(server, roots(ca_file)?, timeout)
 }
 
+/// Like [`builder`], with the CAs as PEM text.
+pub fn builder_with_pem(server: &Url, ca_pem: &str, timeout: Duration) -> Result<ClientBuilder, String> {
+    match ca_pem.is_empty() {
+        true => builder(server, Path::new(""), timeout),
+        false => builder_trusting(server, roots_in(ca_pem.as_bytes())?, timeout),
+    }
+}
+
 pub(crate) fn builder_trusting(
     server: &Url,
     roots: RootCertStore,

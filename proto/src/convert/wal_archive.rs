@@ -54,6 +54,7 @@ pub fn archive_ref(from: &ArchiveRef) -> v1::WalArchiveRef {
         group: from.group.to_string(),
         system_identifier: from.system_identifier,
         epoch: from.epoch.0,
+        wal_key: from.wal_key,
     }
 }
 
@@ -67,6 +68,7 @@ pub fn archive_ref_from_wire(field: &str, wire: Option<&v1::WalArchiveRef>) -> R
         group: name("group", &wire.group)?,
         system_identifier: wire.system_identifier,
         epoch: Epoch(wire.epoch),
+        wal_key: wire.wal_key,
     })
 }
 

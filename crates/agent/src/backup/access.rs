@@ -180,15 +180,23 @@ pub(super) async fn unlock(
     if wrapped.is_empty() {
         return Err(damaged_key(tenant));
     }
-    let secret = Zeroizing::new(key(api, tenant, wrapped).await?.secret_key);
+    let response = key(api, tenant, wrapped).await?;
+    let (secret, others) = (
+        Zeroizing::new(response.secret_key),
+        Zeroizing::new(response.other_secret_keys),
+    );
     let secret = secret.as_slice().try_into().map_err(|_| damaged_key(tenant))?;
-    Ok(Repository::new(store, tenant, secret))
+    let others = others
+        .iter()
+        .filter_map(|key| <&[u8; 32]>::try_from(key.as_slice()).ok());
+    Ok(others.fold(Repository::new(store, tenant, secret), Repository::with_other_key))
 }
 
 async fn key(api: &Api, tenant: &str, wrapped_key: Vec<u8>) -> Result<v1::GetBackupKeyResponse, StoreError> {
     let request = v1::GetBackupKeyRequest {
         tenant_id: tenant.to_owned(),
         wrapped_key,
+        uses_other_keys: true,
     };
     match api.agents().get_backup_key(request).await {
         Ok(response) => Ok(response.into_inner()),

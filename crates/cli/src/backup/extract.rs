@@ -7,13 +7,11 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use futures::{StreamExt, TryStreamExt, stream};
 use reeve_domain::TenantId;
-use reeve_domain::backup::key_aad;
+use reeve_keys::{KeyRing, tenant_key};
 use reeve_proto::convert::time::from_micros;
 use reeve_storage::backup::{self, Manifest, Repository};
-use reeve_storage::envelope::EnvelopeKey;
 use reeve_storage::store::{Location, Reason, Store, StoreError};
 use serde::Serialize;
-use zeroize::Zeroizing;
 
 use super::{LATEST, export, store, transfer};
 use crate::failure::{Exit, Failure};
@@ -32,7 +30,7 @@ pub struct Extract {
     url: String,
     /// The tenant's slug or id
     tenant: Option<String>,
-    /// The cluster's root.key
+    /// The cluster's root.key, its recovery key, or the file of `reeve key export`
     #[arg(long, value_name = "FILE")]
     root_key: PathBuf,
     /// A backup's id, or `latest`
@@ -60,10 +58,12 @@ struct Search {
     damage: Vec<String>,
     /// The root key does not open the tenant's key.
     is_locked: bool,
+    /// Why not, if the key's ring says what would.
+    needs: Option<String>,
 }
 
 pub(super) async fn run(args: Extract, session: &Session) -> Result<(), Failure> {
-    let root_key = EnvelopeKey::new(&*read_root_key(&args.root_key)?);
+    let root_key = crate::key::load(&args.root_key)?;
     let store = open(&args.url, &args.bucket)?;
     let wanted = args.tenant.map(|tenant| tenant.trim().to_ascii_lowercase());
     let backups = search(session, &store, &root_key, wanted.as_deref()).await?;
@@ -114,22 +114,11 @@ pub(super) fn open(url: &str, bucket: &store::Bucket) -> Result<Store, Failure> 
     store::open(&location, &options, keys.as_ref()).map_err(unreadable)
 }
 
-pub(super) fn read_root_key(path: &Path) -> Result<Zeroizing<[u8; 32]>, Failure> {
-    let unusable = |why: String| Failure::usage(format!("{} is not a root key", path.display()), why);
-    let text = Zeroizing::new(std::fs::read_to_string(path).map_err(|error| unusable(error.to_string()))?);
-    let mut key = Zeroizing::new([0; 32]);
-    hex::decode_to_slice(text.trim_start_matches('\u{feff}').trim(), key.as_mut_slice()).map_err(|_| {
-        unusable("it does not hold 64 hex digits".to_owned())
-            .fix("give the root.key that a registry node's configuration names, and not the CA's key")
-    })?;
-    Ok(key)
-}
-
 /// The backups of one tenant or of all, by slug and then newest first. Warns of what cannot be read.
 async fn search(
     session: &Session,
     store: &Store,
-    root_key: &EnvelopeKey,
+    root_key: &KeyRing,
     wanted: Option<&str>,
 ) -> Result<Vec<Found>, Failure> {
     let tenants = backup::tenants(store).await.map_err(unreadable)?;
@@ -140,6 +129,14 @@ async fn search(
         .try_collect()
         .await
         .map_err(unreadable)?;
+    let has_wanted = searches.iter().any(|search| !search.backups.is_empty());
+    if let Some(why) = searches
+        .iter()
+        .find_map(|search| search.needs.clone())
+        .filter(|_| !has_wanted)
+    {
+        return Err(Failure::error("the backups cannot be decrypted", why));
+    }
     if !searches.is_empty() && searches.iter().all(|search| search.is_locked) {
         let failure = Failure::error("the root key decrypts no tenant's key in this store", "");
         return Err(failure.fix("give the root.key of the cluster that wrote these backups"));
@@ -157,7 +154,7 @@ async fn search(
 
 async fn search_tenant(
     store: &Store,
-    root_key: &EnvelopeKey,
+    root_key: &KeyRing,
     tenant: &TenantId,
     wanted: Option<&str>,
 ) -> Result<Search, StoreError> {
@@ -165,17 +162,32 @@ async fn search_tenant(
         Err(error) if error.reason == Reason::Damaged => None,
         wrapped => wrapped?,
     };
-    let key = wrapped.and_then(|wrapped| root_key.open(key_aad(tenant).as_bytes(), &wrapped).ok());
-    let key = Zeroizing::new(key.unwrap_or_default());
     let mut search = Search::default();
-    let Ok(key) = key.as_slice().try_into() else {
-        search.is_locked = true;
-        search.damage.push(format!(
-            "the key of {tenant} is missing, damaged or encrypted under another root key"
-        ));
-        return Ok(search);
+    let keys = match wrapped.map(|wrapped| tenant_key::open(root_key, tenant, &wrapped)) {
+        Some(Ok(keys)) => keys,
+        failed => {
+            if let Some(Err(error @ (reeve_keys::Error::Locked(_) | reeve_keys::Error::Provider { .. }))) =
+                failed
+            {
+                search.needs = Some(error.to_string());
+            }
+            let why = search
+                .needs
+                .as_deref()
+                .unwrap_or("is missing, damaged or encrypted under another root key");
+            let separator = if search.needs.is_some() { ":" } else { "" };
+            search
+                .damage
+                .push(format!("the key of {tenant}{separator} {why}"));
+            search.is_locked = true;
+            return Ok(search);
+        }
     };
-    let repository = Repository::new(store.clone(), tenant.as_str(), key);
+    let repository = Repository::new(store.clone(), tenant.as_str(), &keys.current);
+    let repository = keys
+        .others
+        .iter()
+        .fold(repository, |repository, key| repository.with_other_key(key));
     for id in repository.backups().await? {
         match repository.find(&id).await {
             // A slug never changes, so one manifest tells whose backups these are.

@@ -7,8 +7,8 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use clap::Args;
-use reeve_domain::backup::wal_archive::passphrase_purpose;
-use reeve_storage::envelope::DerivationKey;
+use reeve_domain::backup::wal_archive::wal_key_of;
+use reeve_domain::keys::Ring;
 use reeve_storage::store::Location;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Serialize;
@@ -51,7 +51,7 @@ pub struct RestoreServer {
     url: String,
     /// The group's name, or the archive's if the group has more than one
     archive: Option<String>,
-    /// The cluster's root.key
+    /// The cluster's root.key, its recovery key, or the file of `reeve key export`
     #[arg(long, value_name = "FILE")]
     root_key: PathBuf,
     /// A folder that does not exist yet
@@ -81,7 +81,7 @@ struct Target {
 }
 
 pub(super) async fn run(args: RestoreServer, session: &Session) -> Result<(), Failure> {
-    let root_key = DerivationKey::new(&*extract::read_root_key(&args.root_key)?);
+    let root_key = crate::key::load(&args.root_key)?;
     let store = extract::open(&args.url, &args.bucket)?;
     let mut archives = reeve_storage::backup::folders(&store, ARCHIVES)
         .await
@@ -102,9 +102,14 @@ pub(super) async fn run(args: RestoreServer, session: &Session) -> Result<(), Fa
         return session.print(&Listing { archives });
     }
     let archive = only(&archives, &wanted.unwrap_or_default())?;
-    let passphrase = Zeroizing::new(hex::encode(Zeroizing::new(
-        root_key.derive(&passphrase_purpose(archive)),
-    )));
+    let wal_key = wal_key_of(archive);
+    let ring = reeve_storage::backup::read_ring(&store, wal_key)
+        .await
+        .map_err(extract::unreadable)?;
+    let ring = ring.and_then(|json| serde_json::from_slice::<Ring>(&json).ok());
+    let passphrase = root_key.wal_passphrase(wal_key, archive, ring.as_ref());
+    let passphrase =
+        passphrase.map_err(|error| Failure::error("the archive cannot be decrypted", error.to_string()))?;
     let config = config(&args, archive, &passphrase)?;
     let Some(out) = &args.out else {
         return session.out(config.trim_end());

@@ -142,12 +142,18 @@ async fn node(args: &NodeArgs, session: &Session) -> Result<Invitation, Failure>
     let root_key = read(&args.dir.join("root.key")).map_err(|error| {
         Failure::usage("the root key was not found", format!("{error:#}"))
             .fix("name the folder that `reeve cluster init` wrote with --dir")
-    })?;
+    });
     let bootstrap = args.dir.join("n1/data/bootstrap.json");
     let is_pending = bootstrap.exists();
     if is_pending && !is_running(session).await? {
-        return first_node(args, root_key, session);
+        return first_node(args, root_key?, session);
     }
+    let root_key = match crate::key::needs_first_file(session).await {
+        Ok(true) => root_key?,
+        // The new node uses the cluster's provider, and gets no key in plain text.
+        Ok(false) => String::new(),
+        Err(failure) => return Err(root_key.err().unwrap_or(failure)),
+    };
     let cluster = cluster(session).await?;
     if is_pending {
         let pending: serde_json::Value = serde_json::from_str(&read(&bootstrap)?).unwrap_or_default();

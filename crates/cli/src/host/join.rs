@@ -211,6 +211,9 @@ impl Host {
     }
 
     fn keep_root_key(&self, key: &str) -> Result<(), Failure> {
+        if key.is_empty() {
+            return Ok(());
+        }
         let path = self.path("keys.path")?;
         match read_if_exists(&path)? {
             Some(kept) if kept.trim() == key.trim() => Ok(()),

@@ -15,6 +15,7 @@ use reeve_proto::v1::encryption_service_client::EncryptionServiceClient;
 use reeve_proto::v1::erasure_service_client::ErasureServiceClient;
 use reeve_proto::v1::group_service_client::GroupServiceClient;
 use reeve_proto::v1::identity_service_client::IdentityServiceClient;
+use reeve_proto::v1::key_service_client::KeyServiceClient;
 use reeve_proto::v1::login_service_client::LoginServiceClient;
 use reeve_proto::v1::migration_service_client::MigrationServiceClient;
 use reeve_proto::v1::operation_service_client::OperationServiceClient;
@@ -90,6 +91,7 @@ services! {
     identities: IdentityServiceClient,
     erasures: ErasureServiceClient,
     logins: LoginServiceClient,
+    keys: KeyServiceClient,
     migrations: MigrationServiceClient,
     operations: OperationServiceClient,
     policies: PolicyServiceClient,

@@ -13,6 +13,9 @@ use crate::values::Name;
 
 /// Of all that a change names, as this State has it.
 pub(crate) fn object(state: &State, change: &Change) -> Hash {
+    if change.resource == crate::keys::RESOURCE {
+        return digest::of(&(&change.resource, &state.keys));
+    }
     if let Some(name) = change.resource.strip_prefix(schema::RESOURCE_PREFIX) {
         // The channel lists the hashes of its chunks, so this covers the content of every file.
         let channel = Name::parse(name).ok().and_then(|name| state.schemas.get(&name));

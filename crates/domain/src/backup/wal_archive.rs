@@ -1,7 +1,7 @@
 //! Each group's WAL archives: where its primary should write, and what it reports to be there.
 //!
-//! The primary's agent drives pgBackRest by itself. A group begins a new archive when its region gets a new store, and
-//! after a forced failover, which may use a timeline's number again.
+//! The primary's agent drives pgBackRest by itself. A group begins a new archive when its region gets a new store,
+//! when the WAL key is replaced, and after a forced failover, which may use a timeline's number again.
 
 use serde::{Deserialize, Serialize};
 
@@ -33,6 +33,13 @@ pub struct ArchiveRef {
     pub system_identifier: u64,
     /// Of the last forced failover before it began; 0 if there was none.
     pub epoch: Epoch,
+    /// The number of the key that its passphrase is derived from; 0 for the cluster's first key.
+    #[serde(default, skip_serializing_if = "is_first_key")]
+    pub wal_key: u64,
+}
+
+fn is_first_key(wal_key: &u64) -> bool {
+    *wal_key == 0
 }
 
 /// One archive, as its group's primary last reported it.
@@ -93,11 +100,21 @@ pub enum News {
 impl ArchiveRef {
     /// Its folder below `instances/` in the store.
     pub fn folder(&self) -> String {
-        format!("{}.{}.{}", self.group, self.system_identifier, self.epoch.0)
+        let name = format!("{}.{}.{}", self.group, self.system_identifier, self.epoch.0);
+        match self.wal_key {
+            0 => name,
+            wal_key => format!("{name}-{wal_key}"),
+        }
     }
 }
 
-/// The purpose for which the root key derives the passphrase of the archive in this folder.
+/// The number of the WAL key of the archive in this folder.
+pub fn wal_key_of(folder: &str) -> u64 {
+    let last = folder.rsplit('.').next().and_then(|last| last.split_once('-'));
+    last.and_then(|(_, number)| number.parse().ok()).unwrap_or(0)
+}
+
+/// The purpose for which its WAL key derives the passphrase of the archive in this folder.
 pub fn passphrase_purpose(folder: &str) -> String {
     format!("wal_archive/{folder}")
 }
@@ -141,8 +158,10 @@ pub fn wanted(state: &State, group: &Group, system_identifier: u64) -> Option<Ar
     let forced = history.filter(|p| p.cause == Cause::Forced).map(|p| p.epoch);
     // The history forgets old promotions.
     let known = of(state, &group.name).iter().map(|archive| archive.at.epoch);
+    let store = archiving_store(state, group)?;
     Some(ArchiveRef {
-        store: archiving_store(state, group)?.name.clone(),
+        store: store.name.clone(),
+        wal_key: state.keys.wal_key_of(store),
         group: group.name.clone(),
         system_identifier,
         epoch: forced.chain(known).max().unwrap_or(Epoch(0)),

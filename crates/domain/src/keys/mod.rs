@@ -17,7 +17,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::ring::{Auth, FormerFile, KeyInfo, Kind, Provider, ProviderKind, Recovery, Ring, wal_key_id};
+pub use self::ring::{
+    Auth, FormerFile, KeyInfo, Kind, Provider, ProviderKind, Recovery, Ring, wal_key_id, wal_key_number,
+};
 use crate::backup::Store;
 use crate::command::Command;
 use crate::group::{Group, Member, MemberStatus};
@@ -167,7 +169,9 @@ impl Order {
             Order::Stage { ring, .. } => stage(state, ring)?,
             Order::Activate { generation } => activate(state, at, generation),
             Order::Cancel => state.keys.pending = None,
-            Order::Rewrap(order) => return Ok(change_if(rewrap::apply(state, &order))),
+            Order::Rewrap(order) => {
+                return Ok(change_if(rewrap::apply(state, &order, state.revision.next())));
+            }
             Order::ReportNode { node, report } if state.nodes.contains_key(&node) => {
                 state.keys.nodes.retain(|id, _| state.nodes.contains_key(id));
                 state.keys.nodes.insert(node, report);
@@ -248,7 +252,8 @@ pub fn is_capable(member: &Member) -> bool {
 /// Why no new ring can be staged now, whatever it holds.
 pub fn check_idle(state: &State) -> Result<(), Refusal> {
     if state.keys.pending.is_some() {
-        let why = "another change of keys is waiting for nodes; see `reeve key ls`, or run `reeve key cancel`";
+        let why =
+            "another change of keys is waiting for nodes; see `reeve key ls`, or run `reeve key cancel`";
         return Err(Refusal::Keys(why.to_owned()));
     }
     let groups = state.groups.values().filter(|group| !group.fenced);
@@ -350,7 +355,14 @@ pub fn store_workers<'a>(state: &'a State, store: &'a Store) -> impl Iterator<It
     })
 }
 
-fn report_store(state: &mut State, agent: &Name, name: &Name, generation: u64, unreadable: u32, error: String) {
+fn report_store(
+    state: &mut State,
+    agent: &Name,
+    name: &Name,
+    generation: u64,
+    unreadable: u32,
+    error: String,
+) {
     let ring = state.keys.ring.clone();
     let ring = ring.filter(|ring| ring.generation == generation);
     let (Some(ring), Some(store)) = (ring, state.backup_stores.get(name)) else {

@@ -39,7 +39,12 @@ pub fn with_secrets(state: &State, secrets: &BTreeMap<String, u64>) -> Vec<(KeyI
     keys.iter().enumerate().map(needs).collect()
 }
 
-fn of(state: &State, key: &KeyInfo, successor: Option<&KeyInfo>, secrets: &BTreeMap<String, u64>) -> Vec<String> {
+fn of(
+    state: &State,
+    key: &KeyInfo,
+    successor: Option<&KeyInfo>,
+    secrets: &BTreeMap<String, u64>,
+) -> Vec<String> {
     let ring = state.keys.ring.as_deref();
     let mut needs = Vec::new();
     match (successor, key.kind) {
@@ -49,7 +54,11 @@ fn of(state: &State, key: &KeyInfo, successor: Option<&KeyInfo>, secrets: &BTree
         (Some(successor), kind) => {
             let active = |id| state.keys.nodes.get(id).map_or(0, |report| report.active);
             let nodes = state.nodes.keys().filter(|id| active(*id) < successor.generation);
-            needs.extend(nodes.filter(|_| kind == Kind::Root).map(|id| format!("node {id}")));
+            needs.extend(
+                nodes
+                    .filter(|_| kind == Kind::Root)
+                    .map(|id| format!("node {id}")),
+            );
             let stores = state.backup_stores.values();
             let stores = stores.filter(|store| state.keys.generation_of(store) < successor.generation);
             needs.extend(stores.map(|store| format!("tenants' keys in store {}", store.name)));
@@ -81,7 +90,8 @@ pub fn waiting_for(state: &State, secrets: &BTreeMap<String, u64>) -> Vec<String
     };
     let report = |id| state.keys.nodes.get(&id).cloned().unwrap_or_default();
     if state.keys.pending.is_some() {
-        let nodes = nodes_behind(state).map(|id| because(format!("node {id} to open the new ring"), &report(id).error));
+        let nodes = nodes_behind(state)
+            .map(|id| because(format!("node {id} to open the new ring"), &report(id).error));
         let mut waits: Vec<String> = nodes.collect();
         if waits.is_empty() {
             waits.push("the leader to activate the new ring".to_owned());
@@ -91,7 +101,10 @@ pub fn waiting_for(state: &State, secrets: &BTreeMap<String, u64>) -> Vec<String
     let Some(ring) = &state.keys.ring else {
         return Vec::new();
     };
-    let nodes = state.nodes.keys().filter(|id| report(**id).active != ring.generation);
+    let nodes = state
+        .nodes
+        .keys()
+        .filter(|id| report(**id).active != ring.generation);
     let nodes = nodes.map(|id| because(format!("node {id} to use the new ring"), &report(*id).error));
     let mut waits: Vec<String> = nodes.collect();
     let current = ring.current(Kind::Root).map(|key| &key.id);
@@ -108,7 +121,10 @@ pub fn waiting_for(state: &State, secrets: &BTreeMap<String, u64>) -> Vec<String
                 Some(_) => state.keys.report_of(store).map_or("", |report| &report.error),
                 None => "its region has no primary with a current agent",
             };
-            waits.push(because(format!("store {} to get the new ring", store.name), error));
+            waits.push(because(
+                format!("store {} to get the new ring", store.name),
+                error,
+            ));
         }
     }
     waits

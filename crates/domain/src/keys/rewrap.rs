@@ -7,7 +7,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
-use crate::ids::TenantId;
+use crate::ids::{Revision, TenantId};
 use crate::operation::DesiredChange;
 use crate::secret::Sealed;
 use crate::state::State;
@@ -40,10 +40,19 @@ fn visit_others(state: &mut State, visit: &mut dyn FnMut(&mut Sealed)) {
     state.cluster.issuing_key.iter_mut().for_each(&mut *visit);
     state.cluster.audit_key.iter_mut().for_each(&mut *visit);
     each(&mut state.backup_stores, |store| {
-        store.s3.iter_mut().flat_map(|s3| &mut s3.keys).for_each(&mut *visit);
+        store
+            .s3
+            .iter_mut()
+            .flat_map(|s3| &mut s3.keys)
+            .for_each(&mut *visit);
     });
     each(&mut state.store_checks, |check| {
-        check.s3.iter_mut().flat_map(|s3| &mut s3.keys).for_each(&mut *visit);
+        check
+            .store
+            .s3
+            .iter_mut()
+            .flat_map(|s3| &mut s3.keys)
+            .for_each(&mut *visit);
     });
     each(&mut state.operations, |operation| {
         if matches!(operation.wanted, Some(DesiredChange::Credential(_)))
@@ -95,8 +104,8 @@ pub fn plan(
     Rewrap { tenants, secrets }
 }
 
-/// Returns whether any secret was replaced.
-pub fn apply(state: &mut State, order: &Rewrap) -> bool {
+/// Returns whether any secret was replaced. `revision` is that of the change.
+pub fn apply(state: &mut State, order: &Rewrap, revision: Revision) -> bool {
     let by_nonce: BTreeMap<&[u8], &Sealed> = order
         .secrets
         .iter()
@@ -119,7 +128,7 @@ pub fn apply(state: &mut State, order: &Rewrap) -> bool {
         let replaced = [&mut credential.a, &mut credential.b, &mut tenant.audit_key].map(replace);
         if replaced.contains(&true) {
             // Its agent's signed record holds the passwords, and is sent again.
-            tenant.modified = state.revision.next();
+            tenant.modified = revision;
             state.tenants.insert(id.clone(), Arc::new(tenant));
             happened = true;
         }

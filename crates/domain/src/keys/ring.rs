@@ -129,6 +129,14 @@ pub fn wal_key_id(first: &str, number: u64) -> String {
     }
 }
 
+/// The number of the WAL key with this id.
+pub fn wal_key_number(first: &str, id: &str) -> Option<u64> {
+    match id == first {
+        true => Some(0),
+        false => id.strip_prefix(WAL_PREFIX)?.parse().ok(),
+    }
+}
+
 impl KeyInfo {
     /// The key that a cluster was created with.
     pub fn first(id: &str) -> KeyInfo {
@@ -144,7 +152,7 @@ impl KeyInfo {
     pub fn wal_number(&self) -> Option<u64> {
         match self.generation {
             0 => Some(0),
-            _ => self.id.strip_prefix(WAL_PREFIX)?.parse().ok(),
+            _ => wal_key_number("", &self.id),
         }
     }
 }

@@ -86,6 +86,7 @@ fn write_group(state: &mut State, at: Stamp, revision_bump: u64, hosting: Hosted
         mut group,
         region,
         mut replication,
+        key_ring: _,
     } = hosting;
     if !state.regions.contains_key(&region.name) {
         state.regions.insert(region.name.clone(), region);

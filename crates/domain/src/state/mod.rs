@@ -132,6 +132,9 @@ pub struct State {
     /// Access policies and approvals. Left out while unused.
     #[serde(default, skip_serializing_if = "Policies::is_unused")]
     pub policies: Policies,
+    /// The key ring. Left out until keys are first changed.
+    #[serde(default, skip_serializing_if = "crate::keys::Keys::is_empty")]
+    pub keys: crate::keys::Keys,
     /// Where backups go. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub backup_stores: OrdMap<Name, backup::Store>,

@@ -9,11 +9,17 @@ use serde_json::{Value, json};
 use super::{field, one_line, post, url_of};
 
 pub(super) async fn encrypt(provider: &Provider, plain: &str) -> Result<String, String> {
-    field(&call(provider, "Encrypt", ("Plaintext", plain)).await?, "/CiphertextBlob")
+    field(
+        &call(provider, "Encrypt", ("Plaintext", plain)).await?,
+        "/CiphertextBlob",
+    )
 }
 
 pub(super) async fn decrypt(provider: &Provider, wrapped: &str) -> Result<String, String> {
-    field(&call(provider, "Decrypt", ("CiphertextBlob", wrapped)).await?, "/Plaintext")
+    field(
+        &call(provider, "Decrypt", ("CiphertextBlob", wrapped)).await?,
+        "/Plaintext",
+    )
 }
 
 pub(super) fn default_address(region: &str) -> String {
@@ -34,10 +40,18 @@ async fn call(provider: &Provider, action: &str, (name, value): (&str, &str)) ->
     if let Ok(endpoint) = std::env::var("AWS_EC2_METADATA_SERVICE_ENDPOINT") {
         settings.metadata_endpoint = endpoint;
     }
-    let source = aws_credentials(&settings).map_err(|error| error.what.replace("in backup.s3", "on this machine"))?;
-    let credential = source.get_credential().await.map_err(|error| error_chain(&error))?;
+    let source =
+        aws_credentials(&settings).map_err(|error| error.what.replace("in backup.s3", "on this machine"))?;
+    let credential = source
+        .get_credential()
+        .await
+        .map_err(|error| error_chain(&error))?;
     let texts = [Some(&credential.key_id), credential.token.as_ref()];
-    if texts.into_iter().flatten().any(|text| !text.bytes().all(|byte| byte.is_ascii_graphic())) {
+    if texts
+        .into_iter()
+        .flatten()
+        .any(|text| !text.bytes().all(|byte| byte.is_ascii_graphic()))
+    {
         return Err("the access key or the session token holds a character that none has".to_owned());
     }
 
@@ -55,9 +69,12 @@ async fn call(provider: &Provider, action: &str, (name, value): (&str, &str)) ->
     match post(provider, url, request.headers().clone(), body).await? {
         (200, response) => Ok(response),
         (status, response) => {
-            let why = ["/__type", "/message", "/Message"].map(|name| field(&response, name).unwrap_or_default());
+            let why =
+                ["/__type", "/message", "/Message"].map(|name| field(&response, name).unwrap_or_default());
             let why = why.join(" ");
-            Err(one_line(&format!("{action} was refused with status {status}: {why}")))
+            Err(one_line(&format!(
+                "{action} was refused with status {status}: {why}"
+            )))
         }
     }
 }

@@ -40,7 +40,11 @@ pub fn validate(provider: &Provider) -> Result<(), (&'static str, String)> {
         ("role", &provider.role),
         ("region", &provider.region),
     ];
-    for (field, text) in files.into_iter().chain(names).chain([("address", &provider.address)]) {
+    for (field, text) in files
+        .into_iter()
+        .chain(names)
+        .chain([("address", &provider.address)])
+    {
         if text.len() > TEXT_BYTES_MAX || text.contains(char::is_control) {
             return wrong(field, "must be one line of at most 1024 bytes");
         }
@@ -57,7 +61,10 @@ pub fn validate(provider: &Provider) -> Result<(), (&'static str, String)> {
         }
     }
     if provider.ca_pem.len() > CA_BYTES_MAX {
-        return wrong("ca_pem", "must be at most 8 KiB; give only the CA of the provider");
+        return wrong(
+            "ca_pem",
+            "must be at most 8 KiB; give only the CA of the provider",
+        );
     }
     let required: &[(&'static str, &String)] = match (provider.kind, provider.auth) {
         (ProviderKind::File, Auth::Token) => &[files[0]],
@@ -112,7 +119,10 @@ fn file_key(provider: &Provider, files: &[RootKey]) -> Result<EnvelopeKey, Error
     let key = match files.iter().find(|key| key.id() == provider.key) {
         Some(key) => key.clone(),
         None if provider.secret_file.is_empty() => {
-            return Err(Error::Locked(format!("keys.path does not hold key {}", provider.key)));
+            return Err(Error::Locked(format!(
+                "keys.path does not hold key {}",
+                provider.key
+            )));
         }
         None => read_file(provider)?,
     };
@@ -135,7 +145,10 @@ fn failed(provider: &Provider, why: String) -> Error {
 }
 
 /// Runs on a thread of its own, because the caller may be on one of another runtime's.
-fn block_on(provider: &Provider, call: impl Future<Output = Result<String, String>> + Send) -> Result<String, Error> {
+fn block_on(
+    provider: &Provider,
+    call: impl Future<Output = Result<String, String>> + Send,
+) -> Result<String, Error> {
     let run = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         runtime.map_err(|error| error.to_string())?.block_on(call)
@@ -150,24 +163,38 @@ fn url_of(provider: &Provider) -> Result<Url, String> {
         (ProviderKind::AwsKms, "") => kms::default_address(&provider.region),
         (_, address) => address.to_owned(),
     };
-    let url = Url::parse(&address).map_err(|_| "must be a URL such as https://vault.example:8200".to_owned())?;
+    let url =
+        Url::parse(&address).map_err(|_| "must be a URL such as https://vault.example:8200".to_owned())?;
     let is_private = url.scheme() == "https" || (url.scheme() == "http" && is_loopback(url.host()));
     let is_bare = url.username().is_empty() && url.password().is_none();
     match is_private && is_bare && url.query().is_none() && url.fragment().is_none() {
         true => Ok(url),
-        false => Err("must be an https URL without a user or a query; plain http works on loopback only".to_owned()),
+        false => Err(
+            "must be an https URL without a user or a query; plain http works on loopback only".to_owned(),
+        ),
     }
 }
 
 fn client(provider: &Provider, url: &Url) -> Result<reqwest::Client, String> {
     let builder = http_client::builder_with_pem(url, &provider.ca_pem, TIMEOUT)?;
-    builder.timeout(TIMEOUT).build().map_err(|error| error.to_string())
+    builder
+        .timeout(TIMEOUT)
+        .build()
+        .map_err(|error| error.to_string())
 }
 
 /// Returns the status, and the body if it is JSON.
-async fn post(provider: &Provider, url: Url, headers: http::HeaderMap, body: String) -> Result<(u16, Value), String> {
+async fn post(
+    provider: &Provider,
+    url: Url,
+    headers: http::HeaderMap,
+    body: String,
+) -> Result<(u16, Value), String> {
     let unanswered = |error: reqwest::Error| RequestError::new(&url, &error).to_string();
-    let request = client(provider, &url)?.post(url.clone()).headers(headers).body(body);
+    let request = client(provider, &url)?
+        .post(url.clone())
+        .headers(headers)
+        .body(body);
     let mut response = request.send().await.map_err(unanswered)?;
     let mut bytes = Zeroizing::new(Vec::new());
     while let Some(chunk) = response.chunk().await.map_err(unanswered)? {
@@ -176,7 +203,10 @@ async fn post(provider: &Provider, url: Url, headers: http::HeaderMap, body: Str
             return Err("its response is too large; check the address".to_owned());
         }
     }
-    Ok((response.status().as_u16(), serde_json::from_slice(&bytes).unwrap_or_default()))
+    Ok((
+        response.status().as_u16(),
+        serde_json::from_slice(&bytes).unwrap_or_default(),
+    ))
 }
 
 fn field(response: &Value, pointer: &str) -> Result<String, String> {
@@ -188,5 +218,10 @@ fn field(response: &Value, pointer: &str) -> Result<String, String> {
 /// A server's own words, fit for one line of a log.
 fn one_line(text: &str) -> String {
     let words: Vec<&str> = text.split_whitespace().collect();
-    words.join(" ").chars().filter(|c| !c.is_control()).take(300).collect()
+    words
+        .join(" ")
+        .chars()
+        .filter(|c| !c.is_control())
+        .take(300)
+        .collect()
 }

@@ -38,7 +38,9 @@ async fn token(provider: &Provider) -> Result<Zeroizing<String>, String> {
         Ok(text) => Zeroizing::new(text),
         // An operator's machine has none of the nodes' files.
         Err(error) if error.kind() == ErrorKind::NotFound => {
-            let token = std::env::var("VAULT_TOKEN").ok().filter(|token| !token.is_empty());
+            let token = std::env::var("VAULT_TOKEN")
+                .ok()
+                .filter(|token| !token.is_empty());
             let missing = || format!("{path:?} does not exist, and VAULT_TOKEN is not set");
             return token.map(Zeroizing::new).ok_or_else(missing);
         }
@@ -70,7 +72,9 @@ async fn call(provider: &Provider, path: &str, token: Option<&str>, body: Value)
         (200, response) => Ok(response),
         (status, response) => {
             let why = field(&response, "/errors/0").unwrap_or_default();
-            Err(one_line(&format!("{path} was refused with status {status}: {why}")))
+            Err(one_line(&format!(
+                "{path} was refused with status {status}: {why}"
+            )))
         }
     }
 }

@@ -33,6 +33,7 @@ use reeve_proto::v1::encryption_service_server::EncryptionServiceServer;
 use reeve_proto::v1::erasure_service_server::ErasureServiceServer;
 use reeve_proto::v1::group_service_server::GroupServiceServer;
 use reeve_proto::v1::identity_service_server::IdentityServiceServer;
+use reeve_proto::v1::key_service_server::KeyServiceServer;
 use reeve_proto::v1::login_service_server::LoginServiceServer;
 use reeve_proto::v1::migration_service_server::MigrationServiceServer;
 use reeve_proto::v1::operation_service_server::OperationServiceServer;
@@ -166,6 +167,10 @@ pub fn routes(node: NodeContext, options: Options, shutdown: CancellationToken) 
         .add_service(serve!(
             BackupServiceServer,
             services::backup::BackupHandler { ctx: context_of() }
+        ))
+        .add_service(serve!(
+            KeyServiceServer,
+            services::key::KeyHandler { ctx: context_of() }
         ))
         .add_service(serve!(
             UsageServiceServer,

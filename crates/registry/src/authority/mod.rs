@@ -27,7 +27,7 @@ use zeroize::Zeroizing;
 pub use sign::{RequestedUsage, SigningRequest};
 
 use crate::config::Access;
-use crate::keys::{self, KeyProvider};
+use crate::keys::{self, KeyProvider, KeyRing};
 use crate::node::peer_rpc::{LeaderRequest, LeaderResponse, PeerRpcError, ask_leader};
 use reeve_consensus::Consensus;
 
@@ -41,7 +41,7 @@ pub const FLEET_AUDIT_KEY: &str = "audit_key/fleet";
 /// A cloneable handle.
 #[derive(Clone)]
 pub struct Authority {
-    root: Arc<dyn KeyProvider>,
+    root: Arc<KeyRing>,
     consensus: Consensus,
     access: Access,
 }
@@ -61,7 +61,7 @@ pub enum IssueError {
 }
 
 impl Authority {
-    pub fn new(root: Arc<dyn KeyProvider>, consensus: Consensus, access: Access) -> Authority {
+    pub fn new(root: Arc<KeyRing>, consensus: Consensus, access: Access) -> Authority {
         Authority {
             root,
             consensus,
@@ -98,6 +98,11 @@ impl Authority {
 
     /// The provider of the root key, for what is sealed as a whole.
     pub fn root(&self) -> Arc<dyn KeyProvider> {
+        self.root.clone()
+    }
+
+    /// This node's key ring.
+    pub fn ring(&self) -> Arc<KeyRing> {
         self.root.clone()
     }
 

@@ -15,7 +15,7 @@ use super::frame::{Frame, FrameKind, FrameReader};
 use super::save::{Footer, KEY_AAD, KeyFrame};
 use super::{BackupError, FORMAT, Header};
 use crate::archive::Change;
-use crate::keys::KeyProvider;
+use crate::keys::{self, KeyProvider};
 
 /// What was found to be right.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -93,12 +93,13 @@ fn key_frame(frame: &Frame) -> Result<KeyFrame, BackupError> {
 fn sealer(root: &dyn KeyProvider, frame: &KeyFrame) -> Result<EnvelopeKey, BackupError> {
     let wrong = || BackupError::WrongKey {
         sealed: frame.key.parts().kid.to_owned(),
-        given: root.kid().to_owned(),
+        given: root.kid(),
     };
-    if frame.key.parts().kid != root.kid() {
-        return Err(wrong());
-    }
-    let key = root.open(&frame.key, KEY_AAD).map_err(|_| wrong())?;
+    let key = match root.open_export(&frame.key, frame.ring.as_deref(), KEY_AAD) {
+        Ok(key) => key,
+        Err(error @ (keys::Error::Locked(_) | keys::Error::Provider { .. })) => return Err(error.into()),
+        Err(_) => return Err(wrong()),
+    };
     let key: [u8; 32] = key.as_slice().try_into().map_err(|_| wrong())?;
     Ok(EnvelopeKey::new(&Zeroizing::new(key)))
 }

@@ -11,7 +11,7 @@ use std::time::SystemTime;
 use super::save::header;
 use super::{BackupError, BackupSource, Header, save};
 use crate::archive::{Archive, Change, LIMIT_MAX};
-use crate::keys::{RootKey, open_or_make};
+use crate::keys::{KeyRing, open_or_make, saved};
 use crate::node::ArchiveCipher;
 use reeve_consensus::{MissingEntries, SurvivingNode, read_survivor};
 
@@ -26,7 +26,7 @@ pub struct ExtractReport {
 
 /// Writes a backup of everything that a survivor's folder holds, also what it does not know to be committed.
 pub fn extract(data_dir: &Path, root_key: &Path, file: &Path) -> Result<ExtractReport, BackupError> {
-    let root = RootKey::read(root_key)?;
+    let root = saved::load(root_key, data_dir)?;
     let survivor = SurvivingNode::take(data_dir)?;
     if !data_dir.join("node.key").exists() {
         return Err(BackupError::file(
@@ -48,7 +48,7 @@ pub fn extract(data_dir: &Path, root_key: &Path, file: &Path) -> Result<ExtractR
 
 fn write(
     survivor: &SurvivingNode,
-    root: &RootKey,
+    root: &KeyRing,
     folder: &Path,
     file: &Path,
 ) -> Result<(Header, Option<MissingEntries>), BackupError> {
@@ -63,6 +63,15 @@ fn write(
     if state.cluster.id.is_empty() {
         let why = "it holds no state: this node never caught up with its cluster";
         return Err(BackupError::Odd(why.to_owned()));
+    }
+    // The log may end with a change of keys that the node had yet to follow.
+    if let Some(ring) = state
+        .keys
+        .ring
+        .as_ref()
+        .filter(|ring| Some(ring.generation) > root.ring().map(|own| own.generation))
+    {
+        root.activate(ring)?;
     }
     archive.reach(&state)?;
     if let Some((from, to)) = archive.gap()? {

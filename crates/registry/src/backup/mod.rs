@@ -82,7 +82,7 @@ pub enum BackupError {
     /// Sealed under another key.
     #[error(
         "it was encrypted with root key {sealed}, but the given root key is {given}; use the root.key of \
-         the cluster it was saved from"
+         the cluster it was saved from, or its recovery key"
     )]
     WrongKey { sealed: String, given: String },
     /// All bytes are as written, and what they say does not hold together.

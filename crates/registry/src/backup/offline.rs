@@ -13,7 +13,7 @@ use super::store::BackupStoreError;
 use super::store::lookup::StoredBackup;
 use super::{BackupError, Header, RestoreOptions, VerifyReport, check, extract, open, restore};
 use crate::config;
-use crate::keys::{KeyProvider, RootKey};
+use crate::keys::{KeyProvider, KeyRing};
 
 /// Commands that work on backups without a running node.
 #[derive(Clone, Debug, Subcommand)]
@@ -22,7 +22,7 @@ pub enum OfflineCommand {
     Verify {
         #[command(flatten)]
         from: SnapshotSource,
-        /// The cluster's root key.
+        /// The cluster's root key, its recovery key, or the file of `reeve key export`.
         #[arg(long, value_name = "FILE")]
         root_key: Option<PathBuf>,
     },
@@ -30,7 +30,7 @@ pub enum OfflineCommand {
     Restore {
         #[command(flatten)]
         from: SnapshotSource,
-        /// The cluster's root key.
+        /// The cluster's root key, its recovery key, or the file of `reeve key export`.
         #[arg(long, value_name = "FILE")]
         root_key: PathBuf,
         /// The folder to create. It must not exist.
@@ -54,7 +54,7 @@ pub enum OfflineCommand {
         /// The node's data folder.
         #[arg(long, value_name = "DIR")]
         data_dir: PathBuf,
-        /// The cluster's root key.
+        /// The cluster's root key, its recovery key, or the file of `reeve key export`.
         #[arg(long, value_name = "FILE")]
         root_key: PathBuf,
         /// The snapshot file to write.
@@ -122,7 +122,7 @@ impl SnapshotSource {
 pub async fn run(verb: OfflineCommand) -> Result<Value, Error> {
     match verb {
         OfflineCommand::Verify { from, root_key } => {
-            let root = root_key.map(|path| RootKey::read(&path)).transpose()?;
+            let root = root_key.map(|path| KeyRing::read(&path)).transpose()?;
             let root = root.map(|root| Arc::new(root) as Arc<dyn KeyProvider>);
             match from.source().await? {
                 Some(source) => {

@@ -22,7 +22,7 @@ use super::store::lookup::is_meant;
 use super::{BackupError, Header, check, open};
 use crate::archive::{Archive, Change};
 use crate::authority::issue_offline;
-use crate::keys::{KeyProvider, RootKey, open_or_make};
+use crate::keys::{self, KeyProvider, KeyRing, open_or_make, saved};
 use crate::node::ArchiveCipher;
 use reeve_consensus::mutant::Mutant;
 use reeve_consensus::plant;
@@ -110,7 +110,7 @@ pub async fn restore(order: &RestoreOptions) -> Result<RestoreReport, BackupErro
         ));
     }
     let hosts = hosts(&[&order.api_address, &order.peer_address])?;
-    let root = RootKey::read(&order.root_key)?;
+    let root = KeyRing::read(&order.root_key)?;
     let (report, state) = check(open(&order.file)?, Some(&root), &mut |_| Ok(()))?;
     is_meant(order.sum.as_deref(), &report)?;
     let (Some(inside), Some(mut state)) = (report.inside, state) else {
@@ -124,12 +124,17 @@ pub async fn restore(order: &RestoreOptions) -> Result<RestoreReport, BackupErro
         Some(folder) => testimony(folder, &state)?,
         None => AgentRecords::default(),
     };
+    let ring = keys::restore::open_newest(&root, &state, &testimony.statements)?;
     let restored = restore_state(&mut state, &header, &report.sum, &admin, order, &root, &testimony)?;
+    keys::restore::finish(&root, &mut state, ring)?;
 
     let node_id = restored.node.0;
     let node_dir = order.out.join(format!("n{node_id}"));
     let data_dir = node_dir.join("data");
     std::fs::create_dir_all(&data_dir).map_err(|error| BackupError::file(&data_dir, error))?;
+    if let Some(ring) = &state.keys.ring {
+        saved::write(&data_dir, saved::ACTIVE, ring)?;
+    }
     let sealer = open_or_make(&data_dir, &header.cluster, &root)?;
     fill_archive(&data_dir, &sealer, &state, &restored, order, &root)?;
     plant(
@@ -195,7 +200,7 @@ fn restore_state(
     sum: &str,
     admin: &SpiffeId,
     order: &RestoreOptions,
-    root: &RootKey,
+    root: &KeyRing,
     testimony: &AgentRecords,
 ) -> Result<RestoredState, BackupError> {
     let (before, leaps) = (state.revision, state.leaps.clone());
@@ -237,7 +242,7 @@ fn fill_archive(
     state: &State,
     restored: &RestoredState,
     order: &RestoreOptions,
-    root: &RootKey,
+    root: &KeyRing,
 ) -> Result<(), BackupError> {
     let cipher = Arc::new(ArchiveCipher::new(sealer.clone()));
     let archive = Archive::open(data_dir.join("archive"), cipher)?;

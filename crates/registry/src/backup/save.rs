@@ -27,6 +27,9 @@ const BLOCK_BYTES: usize = 512 << 10;
 pub(super) struct KeyFrame {
     pub(super) format: u32,
     pub(super) key: Sealed,
+    /// Has the root key of `key`. Left out until the cluster's keys are first changed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) ring: Option<std::sync::Arc<reeve_domain::keys::Ring>>,
 }
 
 /// How much is in it: a file that was cut between two blocks is found out.
@@ -84,9 +87,11 @@ pub fn save(
         frames: FrameWriter::begin(to)?,
         sealer: EnvelopeKey::new(&key),
     };
+    let (sealed, ring) = root.seal_for_export(KEY_AAD, key.as_slice())?;
     let frame = KeyFrame {
         format: FORMAT,
-        key: root.seal(KEY_AAD, key.as_slice())?,
+        key: sealed,
+        ring,
     };
     out.frames.put(FrameKind::Key, &pack(&frame)?)?;
     out.put(FrameKind::Header, &pack(header)?)?;

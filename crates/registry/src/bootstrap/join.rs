@@ -126,6 +126,10 @@ pub async fn join_if(
     }
     accept(answer.node_id)?;
     Consensus::make_folder(&config.data_dir, &config.cluster, answer.node_id)?;
+    if !answer.key_ring_json.is_empty() {
+        let path = config.data_dir.join(crate::keys::saved::ACTIVE);
+        files::write(&path, answer.key_ring_json.as_bytes())?;
+    }
     files::write(&config.identity.ca, root.as_bytes())?;
     files::write(&config.identity.key, request.key_pem.as_bytes())?;
     files::write(&config.identity.cert, answer.certificate_chain_pem.as_bytes())?;

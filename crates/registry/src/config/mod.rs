@@ -120,9 +120,10 @@ pub struct Identity {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Keys {
-    /// Where the root key comes from. Only `file` is supported.
+    /// Always `file`. Vault and AWS KMS are set for the whole cluster, with `reeve key provider`.
     pub provider: KeyProvider,
-    /// The file with the root key: 64 hex digits, mode 0600, the same on every node. Required.
+    /// The file with the root key: 64 hex digits, mode 0600, the same on every node. Required. With another
+    /// provider the file need not exist; if that provider is lost, it can hold the recovery key.
     pub path: PathBuf,
 }
 

@@ -11,6 +11,7 @@ mod ca;
 mod cluster_version;
 mod database_stats;
 mod evacuations;
+mod keys;
 mod liveness;
 mod migrations;
 mod operations;
@@ -41,6 +42,7 @@ pub fn spawn(node: &NodeContext, rotation: Rotation, tasks: &TaskTracker, stop: 
     tasks.spawn(backups::run(node.clone(), stop.clone()));
     tasks.spawn(ca::run(node.clone(), stop.clone()));
     tasks.spawn(evacuations::run(node.clone(), stop.clone()));
+    tasks.spawn(keys::run(node.clone(), stop.clone()));
     tasks.spawn(migrations::run(node.clone(), stop.clone()));
     tasks.spawn(operations::run(node.clone(), stop.clone()));
     tasks.spawn(replication::run(node.clone(), stop.clone()));

@@ -9,7 +9,7 @@ use reeve_storage::envelope::{self, EnvelopeKey};
 use reeve_storage::files::AtomicWrite;
 use zeroize::Zeroizing;
 
-use crate::keys::{Error, KeyProvider};
+use crate::keys::{Error, KeyProvider, KeyRing};
 
 const FILE: &str = "node.key";
 
@@ -35,13 +35,35 @@ pub fn open_or_make(folder: &Path, cluster: &str, root: &dyn KeyProvider) -> Res
     }
     let mut key = Zeroizing::new([0; 32]);
     rand::fill(key.as_mut_slice()).map_err(|_| envelope::Error::NoRandomness)?;
-    let sealed = root.seal(&aad, key.as_slice())?;
-    let bytes = rmp_serde::to_vec_named(&sealed).map_err(|_| Error::NoKey(path.clone()))?;
-    AtomicWrite::new(&path)
-        .temporary(path.with_extension("tmp"))
-        .write(&bytes)
-        .map_err(unreadable)?;
+    write(&path, &root.seal(&aad, key.as_slice())?)?;
     Ok(EnvelopeKey::new(&key))
+}
+
+/// Wraps the data key with the current root key.
+pub(super) fn rewrap(folder: &Path, cluster: &str, keys: &KeyRing) -> Result<(), Error> {
+    let path = folder.join(FILE);
+    let wrong = || Error::WrongRoot(path.clone());
+    let bytes = fs::read(&path).map_err(|_| wrong())?;
+    let sealed: Sealed = rmp_serde::from_slice(&bytes).map_err(|_| wrong())?;
+    if sealed.parts().kid == keys.kid() {
+        return Ok(());
+    }
+    let aad = format!("node-key/{cluster}");
+    write(
+        &path,
+        &keys.seal(&aad, &keys.open(&sealed, &aad).map_err(|_| wrong())?)?,
+    )
+}
+
+fn write(path: &Path, sealed: &Sealed) -> Result<(), Error> {
+    let bytes = rmp_serde::to_vec_named(sealed).map_err(|_| Error::NoKey(path.to_owned()))?;
+    let written = AtomicWrite::new(path)
+        .temporary(path.with_extension("tmp"))
+        .write(&bytes);
+    written.map_err(|source| Error::Read {
+        path: path.to_owned(),
+        source,
+    })
 }
 
 #[cfg(test)]

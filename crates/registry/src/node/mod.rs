@@ -39,7 +39,7 @@ use crate::authority::{Authority, renew};
 use crate::bootstrap::{first_node, join, rejoin};
 use crate::config::{Config, RaftProfile};
 use crate::controllers::{self, DatabaseStatsTracker, LivenessTracker, ReplicationTracker};
-use crate::keys::{KeyProvider, RootKey, open_or_make};
+use crate::keys::{self, KeyRing, open_or_make};
 use crate::recovery::admin_token;
 use crate::telemetry::{self, Metrics};
 use crate::watch::WatchHub;
@@ -57,7 +57,7 @@ pub async fn run(config: Config, home: Handle) -> anyhow::Result<()> {
             .context("identity: the certificate files cannot be used")?;
     check_identity(&credentials, &config, node_id)?;
     renew::check_not_expired(&credentials)?;
-    let root: Arc<dyn KeyProvider> = Arc::new(RootKey::read(&config.keys.path).context("keys.path")?);
+    let root = Arc::new(keys::saved::load_or_wait(&config).await.context("keys.path")?);
 
     let bootstrap = first_node::read(&config.data_dir)?;
     if bootstrap.is_some() {
@@ -127,6 +127,7 @@ fn spawn_loops(
         config.data_dir.clone(),
         stop.clone(),
     ));
+    tasks.spawn(keys::follow::run(node.clone(), config.clone(), stop.clone()));
     controllers::spawn(node, config.rotation, tasks, stop);
     tasks.spawn(notify::run(node.clone(), config.alerts.clone(), stop.clone()));
     tasks.spawn(backup::schedule::run(
@@ -211,7 +212,7 @@ async fn build(
     config: &Config,
     node_id: u64,
     credentials: &Credentials,
-    root: Arc<dyn KeyProvider>,
+    root: Arc<KeyRing>,
 ) -> anyhow::Result<(NodeContext, Arc<PeerRpcHandler>)> {
     let disk = disk(config);
     Consensus::ensure_free_space(&config.data_dir, disk).context("data_dir")?;

@@ -305,6 +305,7 @@ fn needs(command: &Command) -> Requirement<'_> {
             Requirement::Action(Action::ChangeTenant, Some(&order.update.tenant))
         }
         Command::Usage(usage::Order::ReportShortage(_)) => Requirement::Pilot,
+        Command::Keys(order) => for_keys(order),
         Command::Witness(witness) => witnessed(witness),
         #[cfg(feature = "mutants")]
         Command::Rehearse(_) => Requirement::Action(Action::ChangeGroup, None),
@@ -368,6 +369,17 @@ fn for_login(order: &login::Order) -> Requirement<'_> {
         login::Order::Release { .. } => Requirement::Action(Action::KnowSelf, None),
         login::Order::Revoke { tenant, .. } => Requirement::Action(Action::ChangeTenant, Some(tenant)),
         login::Order::Report { agent, .. } => Requirement::Agent(agent),
+    }
+}
+
+fn for_keys(order: &reeve_domain::keys::Order) -> Requirement<'_> {
+    use reeve_domain::keys::Order::*;
+    match order {
+        Stage { .. } => Requirement::PilotOr(Action::ChangeCluster, None),
+        Cancel | SetSchedule { .. } => Requirement::Action(Action::ChangeCluster, None),
+        Activate { .. } | Rewrap(_) => Requirement::Pilot,
+        ReportNode { node, .. } => Requirement::ActionOrNode(Action::ChangeCluster, *node),
+        ReportStore { agent, .. } => Requirement::Agent(agent),
     }
 }
 

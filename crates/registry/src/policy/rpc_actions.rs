@@ -126,6 +126,16 @@ fn row(rpc: Rpc) -> (Action, &'static str) {
         Rpc::PolicyListApprovals | Rpc::PolicyGetPolicyDecision => plain(ReadOperation),
         Rpc::PolicyDecideApproval => (CancelOperation, "approval.approve"),
 
+        Rpc::KeyListKeys => plain(ReadCluster),
+        Rpc::KeyGetKeyRing => (ChangeCluster, "key.export"),
+        Rpc::KeyRotateKey => (ChangeCluster, "key.rotate"),
+        Rpc::KeyRetireKey => (ChangeCluster, "key.retire"),
+        Rpc::KeySetKeyProvider => (ChangeCluster, "key.set_provider"),
+        Rpc::KeySetRecoveryKey => (ChangeCluster, "key.set_recovery_key"),
+        Rpc::KeySetKeySchedule => (ChangeCluster, "key.schedule"),
+        Rpc::KeyCancelKeyChange => (ChangeCluster, "key.cancel"),
+        Rpc::KeySyncStoreKeys | Rpc::KeyRewrapBackupKeys => plain(ServeAsAgent),
+
         Rpc::AlertListAlerts => plain(ReadAlert),
         Rpc::AlertAcknowledgeAlert => (ChangeAlert, "alert.acknowledge"),
         Rpc::AlertTestAlert => (ChangeAlert, "alert.test"),

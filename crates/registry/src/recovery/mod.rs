@@ -10,10 +10,10 @@ use anyhow::{Context, ensure};
 use reeve_storage::envelope::EnvelopeKey;
 
 use crate::config::Config;
-use crate::keys::{RootKey, open_or_make};
+use crate::keys::{KeyRing, open_or_make, saved};
 
 /// Reads the root key and opens the node's data key with it, which fails for any other root key.
-fn unlock(config: &Config) -> anyhow::Result<(RootKey, EnvelopeKey)> {
+fn unlock(config: &Config) -> anyhow::Result<(KeyRing, EnvelopeKey)> {
     let data_dir = &config.data_dir;
     let data_key = fs::metadata(data_dir.join("node.key")).with_context(|| {
         format!(
@@ -28,7 +28,7 @@ fn unlock(config: &Config) -> anyhow::Result<(RootKey, EnvelopeKey)> {
         data_dir.display(),
         uid = data_key.uid()
     );
-    let root = RootKey::read(&config.keys.path).context("keys.path: the root key is required")?;
+    let root = saved::load(&config.keys.path, data_dir).context("keys.path: the root key is required")?;
     let sealer = open_or_make(data_dir, &config.cluster, &root).with_context(|| {
         format!(
             "keys.path: {} is not this node's root key",

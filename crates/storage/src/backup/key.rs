@@ -1,6 +1,8 @@
-//! The object that holds a tenant's key, encrypted under the root key.
+//! The objects that hold a tenant's keys, encrypted under the root key, and the encrypted key ring.
 
-use super::{ROOT, create, get, header, other, without_header};
+use object_store::ObjectStoreExt;
+
+use super::{ROOT, create, delete_object, failed, get, header, other, without_header};
 use crate::store::{Store, StoreError};
 
 const KIND: &str = "key";
@@ -19,6 +21,43 @@ pub async fn create_key(store: &Store, tenant: &str, wrapped: &[u8]) -> Result<V
     create(store, &name(tenant), [header(KIND).as_bytes(), wrapped].concat()).await?;
     let stored = read_key(store, tenant).await?;
     stored.ok_or_else(|| other("the store accepted the tenant's key, and does not return it"))
+}
+
+/// Replaces the encrypted key `old`. Does nothing if it was deleted or replaced meanwhile.
+pub async fn replace_key(store: &Store, tenant: &str, old: &[u8], new: &[u8]) -> Result<(), StoreError> {
+    if read_key(store, tenant).await?.as_deref() != Some(old) {
+        return Ok(());
+    }
+    put(store, &name(tenant), [header(KIND).as_bytes(), new].concat()).await
+}
+
+/// The encrypted ring that has this WAL key.
+pub async fn read_ring(store: &Store, wal_key: u64) -> Result<Option<bytes::Bytes>, StoreError> {
+    get(store, &ring_name(wal_key)).await
+}
+
+/// Each WAL key has an object of its own, so that a registry that was restored without the key does not overwrite it.
+pub async fn write_ring(store: &Store, wal_key: u64, ring: &[u8]) -> Result<(), StoreError> {
+    put(store, &ring_name(wal_key), ring.to_vec()).await
+}
+
+/// For a WAL key that was retired.
+pub async fn delete_ring(store: &Store, wal_key: u64) -> Result<(), StoreError> {
+    delete_object(store, store.path(&ring_name(wal_key))).await
+}
+
+async fn put(store: &Store, name: &str, bytes: Vec<u8>) -> Result<(), StoreError> {
+    let path = store.path(name);
+    store
+        .objects()
+        .put(&path, bytes.into())
+        .await
+        .map(drop)
+        .map_err(failed)
+}
+
+fn ring_name(wal_key: u64) -> String {
+    format!("keys/wal-{wal_key}")
 }
 
 fn name(tenant: &str) -> String {

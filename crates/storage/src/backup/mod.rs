@@ -1,6 +1,7 @@
 //! The format of tenants' backups in a store.
 //!
 //! ```text
+//! keys/wal-NUMBER                           the encrypted key ring, for the WAL archives of one key
 //! tenants/TENANT/key                        the tenant's key, encrypted under the root key
 //! tenants/TENANT/BACKUP/ATTEMPT/00000000    8 MiB of the dump, compressed with zstd and then encrypted
 //! tenants/TENANT/BACKUP/manifest            written last and only once: it commits the backup
@@ -19,7 +20,7 @@ use futures::{StreamExt, TryStreamExt};
 use object_store::{ObjectStoreExt, PutMode};
 
 pub use self::copy::{both_failed, holds, start_copy};
-pub use self::key::{create_key, read_key};
+pub use self::key::{create_key, delete_ring, read_key, read_ring, replace_key, write_ring};
 pub use self::manifest::{Contents, Definition, Digest, Manifest, RowSet, Table};
 pub use self::parts::Parts;
 use crate::envelope::EnvelopeKey;
@@ -36,6 +37,8 @@ pub struct Repository {
     store: Store,
     tenant: String,
     key: EnvelopeKey,
+    /// Only for reading.
+    other_keys: Vec<EnvelopeKey>,
     fallback: Option<std::sync::Arc<copy::Fallback>>,
 }
 
@@ -45,8 +48,15 @@ impl Repository {
             store,
             tenant: tenant.to_owned(),
             key: EnvelopeKey::new(key),
+            other_keys: Vec::new(),
             fallback: None,
         }
+    }
+
+    /// Also reads backups that were encrypted with this key.
+    pub fn with_other_key(mut self, key: &[u8; 32]) -> Repository {
+        self.other_keys.push(EnvelopeKey::new(key));
+        self
     }
 
     /// The ids of its backups, complete or not.
@@ -64,9 +74,9 @@ impl Repository {
 
     fn open(&self, name: &str, sealed: &[u8]) -> Result<Vec<u8>, StoreError> {
         let why = "was changed, cut or replaced, or is encrypted with another key";
-        self.key
-            .open(name.as_bytes(), sealed)
-            .map_err(|_| damaged(name, why))
+        let mut keys = std::iter::once(&self.key).chain(&self.other_keys);
+        keys.find_map(|key| key.open(name.as_bytes(), sealed).ok())
+            .ok_or_else(|| damaged(name, why))
     }
 }
 

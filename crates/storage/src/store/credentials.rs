@@ -16,6 +16,11 @@ use super::settings::{Inline, S3Settings};
 /// A key is a few dozen characters.
 const KEY_BYTES_MAX: u64 = 4 << 10;
 
+/// The keys for an AWS service other than S3.
+pub fn aws_credentials(settings: &S3Settings) -> Result<AwsCredentialProvider, StoreError> {
+    provider("none", settings, &Inline::default())
+}
+
 pub(super) fn provider(
     bucket: &str,
     settings: &S3Settings,

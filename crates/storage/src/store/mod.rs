@@ -22,6 +22,7 @@ use std::sync::Arc;
 use object_store::ObjectStore;
 use object_store::path::Path;
 
+pub use self::credentials::aws_credentials;
 pub use self::error::{Reason, StoreError, error_chain};
 pub use self::location::Location;
 use self::s3::Bucket;

@@ -5,12 +5,13 @@ use std::collections::BTreeSet;
 use crate::workspace::{closure, linked, root, toml_of};
 
 /// Each crate's folder, and the workspace crates that it may depend on outside its tests.
-const CRATES: [(&str, &str); 23] = [
+const CRATES: [(&str, &str); 24] = [
     ("crates/domain", ""),
     ("crates/schema", ""),
     ("crates/config", ""),
     ("crates/storage", ""),
     ("crates/pki", "domain"),
+    ("crates/keys", "domain storage"),
     ("crates/bootstrap", "pki"),
     ("proto", "domain pki"),
     ("crates/client", "domain pki storage proto"),
@@ -19,14 +20,14 @@ const CRATES: [(&str, &str); 23] = [
     ("crates/web", "domain proto"),
     (
         "crates/registry",
-        "domain pki storage proto config consensus policy web",
+        "domain keys pki storage proto config consensus policy web",
     ),
     ("crates/agent", "domain pki storage proto config client schema"),
     ("crates/load", "pki proto client"),
     ("crates/local", "pki storage proto client bootstrap"),
     (
         "crates/cli",
-        "domain pki storage proto client schema bootstrap load local",
+        "domain keys pki storage proto client schema bootstrap load local",
     ),
     // Not shipped. It writes copies of a tenant straight into a node's data directory.
     ("crates/bench", "domain pki client load local consensus registry"),

@@ -2,6 +2,7 @@
 
 mod check;
 mod copy;
+mod keys;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,6 +30,7 @@ struct Checks {
 
 /// Runs as long as the agent does.
 pub(crate) async fn run(name: String, host: Instance, api: Api, pitr: Pitr) {
+    tokio::spawn(keys::run(api.clone()));
     let mut request = SyncStoresRequest::default();
     let (mut checks, mut copier) = (Checks::default(), Copier::new(host, api.clone(), pitr.clone()));
     loop {

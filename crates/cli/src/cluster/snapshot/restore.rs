@@ -33,7 +33,7 @@ pub struct Restore {
 /// Where the new cluster begins.
 #[derive(Debug, Args)]
 pub struct NewClusterArgs {
-    /// The old cluster's root.key
+    /// The old cluster's root.key, its recovery key, or the file of `reeve key export`
     #[arg(long, value_name = "FILE")]
     pub root_key: PathBuf,
     /// Folder to write; must not exist yet

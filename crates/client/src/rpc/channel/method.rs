@@ -112,6 +112,7 @@ fn describe(method: &MethodDescriptorProto, request_id: Option<u32>) -> Method {
         "Get",
         "List",
         "Resolve",
+        "Rewrap",
         "Batch",
         "Watch",
         "Wait",

@@ -47,6 +47,7 @@ fn wal_report() -> Backup {
     Backup::ReportWalArchive(wal_archive::Report {
         agent: name("eu-1"),
         archive: ArchiveRef {
+            wal_key: 0,
             store: name("eu"),
             group: name("eu-1"),
             system_identifier: 1,

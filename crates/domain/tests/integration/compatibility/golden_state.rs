@@ -257,6 +257,8 @@ fn a_state_with_every_noun_in_it_is_read_as_it_was_written() {
         // Covered in `backups::golden` and `migrations::golden`.
         backup_stores: _,
         store_checks: _,
+        // Covered in `keys`.
+        keys: _,
         store_copies: _,
         backup_policy: _,
         backups: _,

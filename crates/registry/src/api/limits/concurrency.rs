@@ -92,6 +92,7 @@ impl CallKind {
             | Rpc::IdentityListApiTokens
             | Rpc::IdentityListSessions
             | Rpc::LoginListLogins
+            | Rpc::KeyListKeys
             | Rpc::MigrationListRollouts
             | Rpc::OperationListOperations
             | Rpc::PolicyListApprovals

@@ -15,6 +15,7 @@ pub(super) mod erasure;
 pub(super) mod group;
 pub(super) mod health;
 pub(super) mod identity;
+pub(super) mod key;
 pub(super) mod login;
 pub(super) mod migration;
 mod opening;

@@ -28,7 +28,7 @@ use crate::archive::{Archive, Cipher};
 use crate::authority::{Authority, FLEET_AUDIT_KEY, ISSUING_KEY, seal_new_key};
 use crate::config::{Limits, Rates};
 use crate::controllers::{DatabaseStatsTracker, LivenessTracker};
-use crate::keys::{KeyProvider, RootKey};
+use crate::keys::{KeyProvider, KeyRing, RootKey};
 use crate::node::applied_sink::ChangeSink;
 use crate::node::context::NodeContext;
 use crate::policy::LeaderCheck;
@@ -78,7 +78,7 @@ impl TestNode {
         let root = ca::root("hospital", now).unwrap();
         let issuing = ca::issuing(&root, "hospital", now).unwrap();
         let issuer = Issuer::new(&issuing.cert_pem, &issuing.key_pem, &root.cert_pem).unwrap();
-        let key: Arc<dyn KeyProvider> = Arc::new(RootKey::new(&[5; 32]));
+        let key = Arc::new(KeyRing::from(RootKey::new(&[5; 32])));
 
         let usage = Usage::Node {
             hosts: vec!["127.0.0.1".into()],
@@ -190,7 +190,7 @@ fn credentials_of(issuer: &Issuer, root_pem: &str, id: &str, usage: Usage) -> Cr
     Credentials::from_pem(&issued.chain_pem, &request.key_pem, root_pem).unwrap()
 }
 
-async fn node(folder: &TempDir, key: Arc<dyn KeyProvider>, signer: Credentials) -> NodeContext {
+async fn node(folder: &TempDir, key: Arc<KeyRing>, signer: Credentials) -> NodeContext {
     let archive = Archive::open(folder.path().join("archive"), Arc::new(NoopCipher)).unwrap();
     let hub = WatchHub::default();
     let settings = Settings {

@@ -4,10 +4,11 @@
 //! agent is answered only after the operation that assigns it the step is committed, with its audit record, or
 //! while it has one of the tenant's backups to copy.
 
-use reeve_domain::State;
 use reeve_domain::backup::{self, Store, store_copy};
-use reeve_domain::secret::{Parts, Sealed};
+use reeve_domain::secret::Sealed;
 use reeve_domain::values::Name;
+use reeve_domain::{Refusal, State, keys};
+use reeve_keys::tenant_key;
 use reeve_proto::error::{self, Reason};
 use reeve_proto::{convert, v1};
 use tonic::Status;
@@ -15,12 +16,10 @@ use tonic::Status;
 use crate::api::context::{HandlerContext, StateView};
 use crate::api::middleware::admission::AdmittedCall;
 use crate::api::request::parse;
+use crate::api::services::key::{blocking, with_object};
 use crate::api::status;
 use crate::authority::Authority;
 use crate::policy;
-
-/// A wrapped key is a nonce of this length, the ciphertext and the tag.
-const NONCE_BYTES: usize = 12;
 
 pub(crate) async fn store(
     ctx: &HandlerContext,
@@ -51,31 +50,31 @@ pub(crate) async fn key(
         is_needed && !backup::erase::is_erased(state, &tenant)
     })
     .await?;
-    let (authority, aad) = (&ctx.node.authority, backup::key_aad(&tenant));
+    let (keys, first_id) = (ctx.node.authority.ring(), keys::first_id(&state).to_owned());
     let wrapped_key = match wire.wrapped_key.is_empty() {
-        true => {
-            let sealed = authority.new_key_sealed(&aad);
-            let sealed = sealed.map_err(|error| status::internal("encrypting a backup key", &error))?;
-            [sealed.parts().nonce, sealed.parts().ciphertext].concat()
-        }
+        true => tenant_key::create(&keys, &tenant)
+            .map_err(|error| status::internal("encrypting a backup key", &error))?,
         false => wire.wrapped_key,
     };
-    let sealed = wrapped_key
-        .split_at_checked(NONCE_BYTES)
-        .and_then(|(nonce, ciphertext)| {
-            Sealed::new(Parts {
-                kid: "",
-                version: 1,
-                nonce,
-                aad: &aad,
-                ciphertext,
-            })
-        });
-    let key = sealed.and_then(|sealed| authority.open(&sealed, &aad).ok());
+    let object = wrapped_key.clone();
+    let opened =
+        blocking(move || with_object(&first_id, &object, || tenant_key::open(&keys, &tenant, &object)));
+    // Neither of these two means that a backup is damaged.
+    let later = |why: String| error::refusal(&Refusal::Keys(why));
     let why =
         "cannot be decrypted: it is damaged, belongs to another tenant, or was made with another root key";
+    let opened = opened
+        .await?
+        .map_err(later)?
+        .ok_or_else(|| error::field("wrapped_key", why))?;
+    if !opened.others.is_empty() && !wire.uses_other_keys {
+        return Err(later(
+            "the tenant's backup key was replaced; upgrade this agent".to_owned(),
+        ));
+    }
     Ok(v1::GetBackupKeyResponse {
-        secret_key: key.ok_or_else(|| error::field("wrapped_key", why))?.to_vec(),
+        secret_key: opened.current.to_vec(),
+        other_secret_keys: opened.others.iter().map(|key| key.to_vec()).collect(),
         wrapped_key,
     })
 }

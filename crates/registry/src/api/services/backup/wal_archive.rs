@@ -5,7 +5,7 @@ use reeve_domain::backup::wal_archive::{self, ArchiveRef, Report};
 use reeve_domain::backup::whole_server::ServerRestore;
 use reeve_domain::backup::{self, store};
 use reeve_domain::operation::{self, Task};
-use reeve_domain::{Command, Operation, Refusal, State, digest};
+use reeve_domain::{Command, Operation, Refusal, State};
 use reeve_proto::convert::wal_archive as convert;
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;
@@ -88,7 +88,7 @@ pub(crate) async fn get(
     })
 }
 
-/// The passphrase is derived, so that the store and the root key are enough to read the archive.
+/// The passphrase is derived, so that the store and the key ring are enough to read the archive.
 pub(super) fn repository(
     authority: &Authority,
     state: &State,
@@ -96,10 +96,12 @@ pub(super) fn repository(
 ) -> Result<v1::WalRepository, Status> {
     let store = store::get(state, &archive.store).map_err(|refusal| error::refusal(&refusal))?;
     let folder = archive.folder();
+    let password = authority.ring().wal_passphrase(archive.wal_key, &folder, None);
+    let password = password.map_err(|error| crate::api::status::internal("deriving a passphrase", &error))?;
     Ok(v1::WalRepository {
         archive: Some(convert::archive_ref(archive)),
         store: Some(store_message(authority, store)?),
-        password: digest::hex(&authority.root().derive(&wal_archive::passphrase_purpose(&folder))),
+        password: password.as_str().to_owned(),
         folder,
         keep_days: store.pitr_days,
         copy: copy_message(authority, state, store)?,

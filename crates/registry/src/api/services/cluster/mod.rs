@@ -99,6 +99,13 @@ impl ClusterService for ClusterHandler {
             node_id: node_id.0,
             cluster: joined.state.cluster.name.clone(),
             cluster_id: joined.state.cluster.id.clone(),
+            key_ring_json: joined
+                .state
+                .keys
+                .ring
+                .as_deref()
+                .map(crate::keys::saved::json)
+                .unwrap_or_default(),
             certificate_chain_pem: chain,
             nodes: self.ctx.node.consensus.status().nodes.iter().map(node).collect(),
         }))

@@ -283,6 +283,7 @@ async fn an_agent_gets_a_store_and_a_key_only_for_its_open_step() {
     let key = |slug: &str, wrapped_key: &[u8]| v1::GetBackupKeyRequest {
         tenant_id: world.state().find_tenant(slug).unwrap().id.to_string(),
         wrapped_key: wrapped_key.to_vec(),
+        uses_other_keys: true,
     };
     assert_eq!(
         reason(&agents.get_backup_store(store()).await.unwrap_err()),

@@ -1,0 +1,122 @@
+//! Activates a pending key ring, encrypts the secrets in State with the current root key, and rotates it on schedule.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use reeve_domain::keys::{self, Kind, Order, Purpose, rewrap};
+use reeve_domain::{Command, State, TenantId};
+use reeve_keys::{Edit, KeyProvider};
+use tokio_util::sync::CancellationToken;
+use tracing::{info, warn};
+
+use crate::NodeContext;
+use crate::policy::{self, Intent};
+
+/// Also the pause between two batches, which leaves the nodes time for reads.
+const EVERY: Duration = Duration::from_millis(100);
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// A request that was on its way during a rotation may add a secret under the old key.
+const RESCAN_SOON: Duration = Duration::from_secs(1);
+const RESCAN: Duration = Duration::from_secs(20);
+const SCHEDULE_RETRY: Duration = Duration::from_secs(60);
+
+/// What this leader remembers between rounds.
+#[derive(Default)]
+struct Progress {
+    generation: u64,
+    /// The last tenant of this pass.
+    after: Option<TenantId>,
+    has_changed: bool,
+    next_pass: Option<Instant>,
+    next_attempt: Option<Instant>,
+}
+
+pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
+    let mut progress = Progress::default();
+    let rounds = async {
+        loop {
+            tokio::time::sleep(EVERY).await;
+            if !node.consensus.is_leader() {
+                progress = Progress::default();
+            } else if let Err(error) = round(&node, &mut progress).await {
+                warn!(
+                    error = format!("{error:#}"),
+                    "a change of keys is delayed; retrying"
+                );
+                tokio::time::sleep(RESCAN_SOON).await;
+            }
+        }
+    };
+    stop.run_until_cancelled(rounds).await;
+}
+
+async fn round(node: &NodeContext, progress: &mut Progress) -> anyhow::Result<()> {
+    let published = node.consensus.published();
+    let state = &published.state;
+    let is_over = |wait: Option<Instant>| wait.is_none_or(|until| Instant::now() >= until);
+    if let Some(pending) = &state.keys.pending {
+        if keys::nodes_behind(state).next().is_none() {
+            let generation = pending.generation;
+            return propose(node, Order::Activate { generation }, "").await;
+        }
+    } else if keys::next_rotation(state).is_some_and(|due| due <= super::now(state))
+        && is_over(progress.next_attempt)
+    {
+        progress.next_attempt = Some(Instant::now() + SCHEDULE_RETRY);
+        return rotate(node, state).await.context("the scheduled rotation failed");
+    }
+    let Some(ring) = &state.keys.ring else {
+        return Ok(());
+    };
+    if progress.generation != ring.generation {
+        (progress.generation, progress.after, progress.next_pass) = (ring.generation, None, None);
+    }
+    let has_old_keys = ring.keys.iter().filter(|key| key.kind == Kind::Root).count() > 1;
+    let own = node.authority.ring();
+    if !has_old_keys || !is_over(progress.next_pass) || own.ring().as_ref() != Some(ring) {
+        return Ok(());
+    }
+    let order = rewrap::plan(state, &own.kid(), progress.after.as_ref(), |sealed| {
+        own.reseal(sealed).ok()
+    });
+    let after = order.tenants.last().cloned();
+    if !order.secrets.is_empty() {
+        propose(node, Order::Rewrap(order), "").await?;
+        progress.has_changed = true;
+    }
+    if after.is_none() {
+        let has_changed = std::mem::take(&mut progress.has_changed);
+        progress.next_pass = Some(Instant::now() + if has_changed { RESCAN_SOON } else { RESCAN });
+    }
+    progress.after = after;
+    Ok(())
+}
+
+async fn rotate(node: &NodeContext, state: &State) -> anyhow::Result<()> {
+    keys::check_idle(state)?;
+    let own = node.authority.ring();
+    ensure!(
+        own.ring() == state.keys.ring,
+        "this node does not use the current key ring yet"
+    );
+    let (generation, now) = (state.keys.generation + 1, super::now(state));
+    let edit = Edit {
+        add: vec![Kind::Root],
+        ..Edit::default()
+    };
+    let ring = tokio::task::spawn_blocking(move || own.next(generation, now, edit)).await??;
+    info!(generation, "rotating the root key on schedule");
+    let order = Order::Stage {
+        purpose: Purpose::Rotate,
+        ring: Arc::new(ring),
+    };
+    propose(node, order, "scheduled").await
+}
+
+async fn propose(node: &NodeContext, order: Order, reason: &str) -> anyhow::Result<()> {
+    let permit = policy::for_controller(&node.consensus).await?;
+    let intent = Intent::new(Command::Keys(order)).because(reason.to_owned());
+    policy::propose(node, permit, intent, TIMEOUT).await?.outcome?;
+    Ok(())
+}

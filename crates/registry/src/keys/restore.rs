@@ -1,0 +1,65 @@
+//! Chooses the ring of a restored cluster, and makes sure that it opens every secret in the restored State.
+
+use std::sync::Arc;
+
+use reeve_domain::State;
+use reeve_domain::agent_record::{Statement, StatementBody};
+use reeve_domain::keys::{self, Ring, needs, rewrap};
+
+use super::{Error, KeyProvider, KeyRing};
+
+/// Makes the newest ring among the backup's, the key file's and the agents' the active one, and returns it.
+///
+/// Agents' records may be from after a rotation that the backup has not seen.
+pub fn open_newest(ring: &KeyRing, state: &State, records: &[Statement]) -> Result<Option<Arc<Ring>>, Error> {
+    let recorded = records.iter().filter_map(|statement| match &statement.said {
+        StatementBody::Group(hosted) => hosted.key_ring.clone(),
+        _ => None,
+    });
+    let found = state
+        .keys
+        .ring
+        .clone()
+        .into_iter()
+        .chain(ring.ring())
+        .chain(recorded);
+    let mut found: Vec<Arc<Ring>> = found.filter(|one| one.first == keys::first_id(state)).collect();
+    found.sort_by_key(|one| one.generation);
+    found.dedup();
+    let Some(newest) = found.pop() else {
+        return Ok(None);
+    };
+    ring.learn(&newest)?;
+    ring.activate(&newest)?;
+    for older in found {
+        // Its provider may be gone. If one of its keys is needed, `finish` fails and names it.
+        let _ = ring.learn(&older);
+    }
+    Ok(Some(newest))
+}
+
+/// Encrypts every secret with the current key, because the ring may lack keys that were retired since the backup.
+pub fn finish(ring: &KeyRing, state: &mut State, newest: Option<Arc<Ring>>) -> Result<(), Error> {
+    let current = ring.kid();
+    let mut after = None;
+    loop {
+        let order = rewrap::plan(state, &current, after.as_ref(), |sealed| ring.reseal(sealed).ok());
+        rewrap::apply(state, &order, state.revision);
+        after = order.tenants.last().cloned();
+        if after.is_none() {
+            break;
+        }
+    }
+    let is_kept = |id: &String| *id == current || newest.as_ref().is_some_and(|ring| ring.key(id).is_some());
+    if let Some(id) = needs::secrets(state).into_keys().find(|id| !is_kept(id)) {
+        return Err(Error::Locked(format!(
+            "the backup or the agents' records hold secrets under key {id}, which no key ring at hand has; give \
+             the recovery key or a newer backup, or leave out the records of agents that were offline"
+        )));
+    }
+    match newest {
+        Some(newest) => keys::restore(state, newest),
+        None => state.keys.pending = None,
+    }
+    Ok(())
+}

@@ -1,0 +1,80 @@
+//! Loads a node's keys from the encrypted rings in its folder, which it needs before it can read its log.
+
+use std::io::ErrorKind;
+use std::path::Path;
+use std::time::Duration;
+
+use reeve_domain::keys::{Provider, Ring};
+use reeve_storage::files;
+use sd_notify::NotifyState;
+use tracing::warn;
+
+use super::{Error, KeyFile, KeyRing};
+use crate::config::Config;
+
+/// The active ring. There is none until the cluster's keys are first changed.
+pub const ACTIVE: &str = "keyring";
+/// The pending ring, which may become active while the node is down.
+pub const PENDING: &str = "keyring.next";
+
+const RETRY_FIRST: Duration = Duration::from_secs(1);
+const RETRY_MAX: Duration = Duration::from_secs(10);
+
+/// Loads the keys of a node's folder with the file at `key_path`. It may call the provider.
+pub fn load(key_path: &Path, data_dir: &Path) -> Result<KeyRing, Error> {
+    let (active, pending) = (read(data_dir, ACTIVE)?, read(data_dir, PENDING)?);
+    let needs_file = |ring: &Ring| ring.provider == Provider::first_file(&ring.first);
+    let file = match KeyFile::read(key_path) {
+        Err(_) if !active.iter().chain(&pending).all(needs_file) => KeyFile::default(),
+        file => file?,
+    };
+    KeyRing::load(file, active, pending)
+}
+
+/// Loads a starting node's keys, and waits for as long as their provider cannot be used.
+pub async fn load_or_wait(config: &Config) -> anyhow::Result<KeyRing> {
+    let mut pause = RETRY_FIRST;
+    loop {
+        let (key_path, data_dir) = (config.keys.path.clone(), config.data_dir.clone());
+        let error = match tokio::task::spawn_blocking(move || load(&key_path, &data_dir)).await? {
+            Err(error @ Error::Provider { .. }) => error.to_string(),
+            loaded => return Ok(loaded?),
+        };
+        warn!(
+            error,
+            "waiting for the key provider; if it is lost, set keys.path to the recovery key"
+        );
+        let status = format!("waiting for the key provider: {error}");
+        // Without systemd there is nothing to notify.
+        let _ = sd_notify::notify(&[
+            NotifyState::Status(&status),
+            NotifyState::ExtendTimeoutUsec(600_000_000),
+        ]);
+        tokio::time::sleep(pause).await;
+        pause = RETRY_MAX.min(pause * 2);
+    }
+}
+
+pub fn read(data_dir: &Path, name: &str) -> Result<Option<Ring>, Error> {
+    let path = data_dir.join(name);
+    let source = match std::fs::read(&path).map(|bytes| serde_json::from_slice(&bytes)) {
+        Ok(Ok(ring)) => return Ok(Some(ring)),
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        Err(error) => error,
+        Ok(Err(_)) => {
+            let why = "it is damaged; copy this file from another node, or run `rejoin`";
+            std::io::Error::new(ErrorKind::InvalidData, why)
+        }
+    };
+    Err(Error::Read { path, source })
+}
+
+pub fn write(data_dir: &Path, name: &str, ring: &Ring) -> std::io::Result<()> {
+    files::write(&data_dir.join(name), json(ring).as_bytes())
+}
+
+/// A ring as it is written to files and sent to other programs.
+pub fn json(ring: &Ring) -> String {
+    // It holds only text and numbers.
+    serde_json::to_string_pretty(ring).unwrap_or_default()
+}

@@ -113,6 +113,13 @@ run_quickstart() {
 check_minimal_client() {
     cargo clippy --locked -p reeve-client --no-default-features -- -D warnings || failed+=(client-without-features)
 }
+# Where they cannot be installed, their tests are listed as skipped.
+install_key_services() {
+    local tool
+    for tool in vault moto_server; do
+        scripts/tool.sh $tool >/dev/null || [ $? = 3 ] || return 1
+    done
+}
 run_newest() {
     local bin status=0 none=fail
     bin=$(scripts/postgres.sh) || status=$?
@@ -148,6 +155,7 @@ phase format cargo fmt --all --check
 phase "build and lints" build
 if is_full_run; then phase "client without default features" check_minimal_client; fi
 if is_full_run; then phase "libraries of the Python and Node clients" scripts/interop.sh; fi
+if is_full_run; then phase "Vault and moto" install_key_services; fi
 if is_full_run; then phase "the Python package" scripts/python.sh install; fi
 if is_full_run; then phase "libraries of the browser tests" scripts/browser.sh; fi
 if [ "$tier" != one ] && ! is_selection; then phase "programs of the last release" build_last_release; fi

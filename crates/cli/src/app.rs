@@ -126,6 +126,7 @@ enum TopCommand {
 
 /// `dev` has a `--nodes` of its own (how many), so this one is given to the nouns that ask a registry.
 const ASKING: &[&str] = &[
+    "key",
     "tenant",
     "schema",
     "rollout",

@@ -77,6 +77,11 @@ impl KeyFile {
         self.roots.first().filter(|_| self.recovery.is_empty())
     }
 
+    /// The newest recovery key in it.
+    pub fn recovery_key(&self) -> Option<&RecoveryKey> {
+        self.recovery.first()
+    }
+
     /// The ids of the recovery keys in it, newest first.
     pub fn recovery_ids(&self) -> Vec<String> {
         self.recovery.iter().map(RecoveryKey::id).collect()

@@ -138,7 +138,8 @@ impl KeyRing {
     ///
     /// A ring from a store is not authenticated yet, so credentials never go to the address that it names.
     fn unlock(&self, ring: &Ring, trusted: Option<&Provider>) -> Result<Body, Error> {
-        let (file, active) = (self.inner.read().file.clone(), self.ring());
+        let file = self.inner.read().file.clone();
+        let active = self.ring();
         let open = |key: Secret| Body::open(ring, &key).ok_or(Error::DamagedRing);
         if let Some(wrap) = &ring.recovery
             && let Some(key) = file.recovery.iter().find(|key| key.id() == wrap.id)
@@ -315,9 +316,9 @@ impl KeyRing {
         inner.file.with_recovery_key(new, first)
     }
 
-    /// Shows, for one request, that the caller can open the active ring.
-    pub fn proof(&self, request_id: &str) -> Vec<u8> {
-        self.derive(&format!("key_change/{request_id}")).to_vec()
+    /// Shows, for one change, that the caller can open the active ring.
+    pub fn proof(&self, subject: &str) -> Vec<u8> {
+        self.derive(&format!("key_change/{subject}")).to_vec()
     }
 
     /// The same secret under the current root key.

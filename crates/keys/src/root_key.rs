@@ -128,6 +128,8 @@ impl KeyProvider for RootKey {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
     use super::*;
 
     #[test]

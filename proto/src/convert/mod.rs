@@ -14,6 +14,7 @@ mod group;
 mod group_config;
 mod health;
 mod isolation;
+pub mod key;
 pub mod migration;
 mod operation;
 mod record;

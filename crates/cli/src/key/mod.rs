@@ -34,7 +34,7 @@ enum Verb {
     Retire(Retire),
     Schedule(Schedule),
     Cancel(Cancel),
-    Provider(provider::Provider),
+    Provider(Box<provider::Provider>),
     Recovery(recovery::Recovery),
     Check(recovery::Check),
     Export(recovery::Export),
@@ -170,7 +170,7 @@ pub async fn run(args: Key, session: &Session) -> Result<(), Failure> {
             response.map_err(refused)?;
             show(session, args.trial.dry_run).await
         }
-        Verb::Provider(args) => provider::run(args, session).await,
+        Verb::Provider(args) => provider::run(*args, session).await,
         Verb::Recovery(args) => recovery::create(args, session).await,
         Verb::Check(args) => recovery::check(args, session).await,
         Verb::Export(args) => recovery::export(args, session).await,

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 use reeve_client::v1;
+use reeve_proto::convert::key::provider_subject;
 
 use super::list::Keys;
 use super::recovery::{open_current, read_file};
@@ -16,7 +17,7 @@ const SERVICE_ACCOUNT_TOKEN: &str = "/var/run/secrets/kubernetes.io/serviceaccou
 /// Have Vault, AWS KMS or another file protect the key ring
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve key provider vault --recovery-key recovery.key --address https://vault.example:8200 \\\n    --key reeve --secret-file /etc/reeve/vault-token\n  reeve key provider aws-kms --recovery-key recovery.key --region eu-west-1 --key alias/reeve \\\n    --auth instance-role\n  reeve key provider file --recovery-key recovery.key --secret-file /etc/reeve/root-2.key\n\nIt also rotates the root key. Nothing changes until every node has used the new provider. The nodes then erase the former key file, and the recovery key takes its place in your safe."
+    after_help = "Examples:\n  reeve key provider vault --recovery-key recovery.key --address https://vault.example:8200 \\\n    --key-name reeve --secret-file /etc/reeve/vault-token\n  reeve key provider aws-kms --recovery-key recovery.key --region eu-west-1 --key-name alias/reeve \\\n    --auth instance-role\n  reeve key provider file --recovery-key recovery.key --secret-file /etc/reeve/root-2.key\n\nIt also rotates the root key. Nothing changes until every node has used the new provider. The nodes then erase the former key file, and the recovery key takes its place in your safe."
 )]
 pub(super) struct Provider {
     /// The new provider
@@ -27,7 +28,7 @@ pub(super) struct Provider {
     recovery_key: PathBuf,
     /// The name of Vault's transit key, or the id, alias or ARN of the KMS key
     #[arg(long, value_name = "NAME")]
-    key: Option<String>,
+    key_name: Option<String>,
     /// On every node: the key file, Vault's token, secret id or JWT, or AWS's secret access key
     #[arg(long, value_name = "PATH")]
     secret_file: Option<String>,
@@ -98,7 +99,7 @@ pub(super) async fn run(args: Provider, session: &Session) -> Result<(), Failure
             Kind::AwsKms => "aws-kms",
         }
         .to_owned(),
-        key: args.key.unwrap_or_default(),
+        key: args.key_name.unwrap_or_default(),
         secret_file: args.secret_file.or(default_file).unwrap_or_default(),
         address: args.address.unwrap_or_default(),
         ca_pem: args
@@ -115,10 +116,9 @@ pub(super) async fn run(args: Provider, session: &Session) -> Result<(), Failure
         region: args.region.unwrap_or_default(),
         access_key_file: args.access_key_file.unwrap_or_default(),
     };
-    let request_id = session.request_id();
     let request = v1::SetKeyProviderRequest {
-        proof: keys.proof(&request_id),
-        request_id,
+        proof: keys.proof(&provider_subject(&provider)),
+        request_id: session.request_id(),
         provider: Some(provider),
         reason: args.change.reason.clone(),
         validate_only: args.change.trial.dry_run,

@@ -8,6 +8,7 @@ use clap::Args;
 use reeve_client::v1;
 use reeve_domain::keys::Ring;
 use reeve_keys::{KeyFile, KeyProvider, KeyRing, RecoveryKey};
+use reeve_proto::convert::key::recovery_subject;
 use reeve_storage::store::error_chain;
 use serde::Serialize;
 
@@ -79,9 +80,9 @@ fn locked(error: reeve_keys::Error) -> Failure {
     Failure::error("the key ring cannot be opened", error_chain(&error))
 }
 
-async fn fetch(session: &Session) -> Result<v1::GetKeyRingResponse, Failure> {
-    let request = session.ask(v1::GetKeyRingRequest {});
-    Ok(session.api()?.keys().get_key_ring(request).await?.into_inner())
+async fn fetch(session: &Session) -> Result<v1::ExportKeyRingResponse, Failure> {
+    let request = session.ask(v1::ExportKeyRingRequest {});
+    Ok(session.api()?.keys().export_key_ring(request).await?.into_inner())
 }
 
 /// Opens the cluster's active ring on this machine.
@@ -110,12 +111,20 @@ pub(super) async fn create(args: Recovery, session: &Session) -> Result<(), Fail
     let not_written =
         |error: std::io::Error| Failure::error(format!("{out} was not written"), error.to_string());
     let keys = open_current(session, read_file(&args.root_key)?).await?;
-    let new = RecoveryKey::generate().map_err(locked)?;
+    let written = written_before(&args.out, &keys);
+    if written.is_none() && args.out.symlink_metadata().is_ok() {
+        return Err(
+            Failure::new(Exit::Conflict, format!("{out} exists already"), "").fix("name another file")
+        );
+    }
+    let new = written
+        .clone()
+        .map_or_else(RecoveryKey::generate, Ok)
+        .map_err(locked)?;
     let send = async |validate_only| {
-        let request_id = session.request_id();
         let request = v1::SetRecoveryKeyRequest {
-            proof: keys.proof(&request_id),
-            request_id,
+            proof: keys.proof(&recovery_subject(&new.public())),
+            request_id: session.request_id(),
             public_key: new.public().to_vec(),
             replace: args.replace,
             reason: args.change.reason.clone(),
@@ -127,15 +136,25 @@ pub(super) async fn create(args: Recovery, session: &Session) -> Result<(), Fail
     // A refusal must not leave a file that looks like a recovery key.
     let mut generation = send(true).await?;
     if !args.change.trial.dry_run {
-        write_new(&args.out, keys.recovery_file(&new).as_bytes()).map_err(not_written)?;
-        let hint = format!("run `reeve key check {out}`, and delete the file if that fails");
-        generation = send(false).await.map_err(|failure| failure.fix(hint))?;
+        if written.is_none() {
+            write_new(&args.out, keys.recovery_file(&new).as_bytes()).map_err(not_written)?;
+        }
+        let unconfirmed =
+            format!("{out} was written, but is not known to be the recovery key; run this again");
+        generation = send(false).await.map_err(|failure| failure.doing(unconfirmed))?;
         session.say(&format!(
             "wrote {out} ({}); put it in your safe, and remove it from this machine",
             new.id()
         ));
     }
     finish(session, &args.change, generation).await
+}
+
+/// The key that an earlier run of the same command wrote, which was interrupted or had to wait for an approval.
+fn written_before(path: &Path, keys: &KeyRing) -> Option<RecoveryKey> {
+    let text = zeroize::Zeroizing::new(std::fs::read_to_string(path).ok()?);
+    let key = KeyFile::parse(&text)?.recovery_key()?.clone();
+    (keys.recovery_file(&key) == text).then_some(key)
 }
 
 /// The key is on the disk before the cluster depends on it.

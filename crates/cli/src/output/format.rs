@@ -22,6 +22,7 @@ pub enum OutputFormat {
 
 /// What lists things that have names.
 const NAMING: &[&str] = &[
+    "key ls",
     "tenant ls",
     "schema ls",
     "rollout ls",
@@ -60,6 +61,14 @@ const LISTING: [&str; 11] = [
 
 /// What shows one thing.
 const SHOWING: &[&str] = &[
+    "key rotate",
+    "key retire",
+    "key schedule",
+    "key cancel",
+    "key provider",
+    "key recovery",
+    "key check",
+    "key export",
     "tenant create",
     "tenant get",
     "tenant status",

@@ -6,12 +6,14 @@ use std::path::{Path, PathBuf};
 use anyhow::Result;
 
 /// What programs call, and people never do by hand: each with who does.
-const OF_PROGRAMS: [(&str, &str); 20] = [
+const OF_PROGRAMS: [(&str, &str); 22] = [
     ("Join", "the agent"),
     ("Session", "the agent"),
     ("Renew", "the agent"),
     ("SyncReplication", "the agent"),
     ("GetAdmission", "the agent"),
+    ("SyncStoreKeys", "the agent"),
+    ("RewrapBackupKeys", "the agent"),
     ("SyncUsage", "the agent"),
     ("SyncLogins", "the agent"),
     ("JoinNode", "the registry"),

@@ -190,10 +190,27 @@ fn expiry(state: &State, archive: &Archive, cutoff: Stamp) -> Option<Stamp> {
     Some(since.plus_millis(u64::from(days) * DAY_MS))
 }
 
-fn keys(_state: &State, _erasure: &Erasure) -> Vec<Entry> {
-    vec![entry(
-        "saved copies of its keys",
-        Fate::Remains(None),
-        "the root key decrypts them until it is replaced",
-    )]
+/// A tenant's backup key is only in its key objects. A copy of one brings the key ring of its time.
+fn keys(state: &State, erasure: &Erasure) -> Vec<Entry> {
+    let erased = erasure.stores.values().flatten().max().copied();
+    let all = crate::keys::needs::keys(state).into_iter();
+    let old =
+        all.filter(|key| key.kind == crate::keys::Kind::Root && erased.is_none_or(|at| key.created <= at));
+    let old: Vec<String> = old.map(|key| key.id).collect();
+    let (fate, detail) = match old.is_empty() {
+        true => (
+            Fate::NotChecked,
+            "the root keys of its time are retired; a copy opens only with the key provider or the recovery key of \
+             that time, unless they were destroyed"
+                .to_owned(),
+        ),
+        false => (
+            Fate::Remains(None),
+            format!(
+                "the root key decrypts them until it is replaced: change the key provider, then retire {}",
+                old.join(", ")
+            ),
+        ),
+    };
+    vec![entry("saved copies of its keys", fate, detail)]
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{KeyInfo, Kind, ProviderKind, envelopes, first_id, nodes_behind, store_workers};
+use crate::ids::NodeId;
 use crate::state::State;
 
 /// The keys of the ring, oldest first. Before the first change there is one.
@@ -52,8 +53,8 @@ fn of(
         (None, Kind::Backup) => needs.push("new backups".to_owned()),
         (_, Kind::Wal) => {}
         (Some(successor), kind) => {
-            let active = |id| state.keys.nodes.get(id).map_or(0, |report| report.active);
-            let nodes = state.nodes.keys().filter(|id| active(*id) < successor.generation);
+            let active = |id: &NodeId| state.keys.nodes.get(id).map_or(0, |report| report.active);
+            let nodes = state.nodes.keys().filter(|id| active(id) < successor.generation);
             needs.extend(
                 nodes
                     .filter(|_| kind == Kind::Root)
@@ -88,7 +89,7 @@ pub fn waiting_for(state: &State, secrets: &BTreeMap<String, u64>) -> Vec<String
         true => what,
         false => format!("{what}: {error}"),
     };
-    let report = |id| state.keys.nodes.get(&id).cloned().unwrap_or_default();
+    let report = |id: NodeId| state.keys.nodes.get(&id).cloned().unwrap_or_default();
     if state.keys.pending.is_some() {
         let nodes = nodes_behind(state)
             .map(|id| because(format!("node {id} to open the new ring"), &report(id).error));

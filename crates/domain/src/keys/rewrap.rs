@@ -39,6 +39,11 @@ pub struct Rewrapped {
 fn visit_others(state: &mut State, visit: &mut dyn FnMut(&mut Sealed)) {
     state.cluster.issuing_key.iter_mut().for_each(&mut *visit);
     state.cluster.audit_key.iter_mut().for_each(&mut *visit);
+    state.ca.root_key.iter_mut().for_each(&mut *visit);
+    if let Some(rotation) = &mut state.ca.rotation {
+        rotation.other.root_key.iter_mut().for_each(&mut *visit);
+        visit(&mut rotation.other.issuing_key);
+    }
     each(&mut state.backup_stores, |store| {
         store
             .s3
@@ -106,14 +111,18 @@ pub fn plan(
 
 /// Returns whether any secret was replaced. `revision` is that of the change.
 pub fn apply(state: &mut State, order: &Rewrap, revision: Revision) -> bool {
-    let by_nonce: BTreeMap<&[u8], &Sealed> = order
+    let by_place: BTreeMap<(Vec<u8>, String), &Sealed> = order
         .secrets
         .iter()
-        .map(|secret| (secret.nonce.as_slice(), &secret.sealed))
+        .map(|new| {
+            (
+                (new.nonce.clone(), new.sealed.parts().aad.to_owned()),
+                &new.sealed,
+            )
+        })
         .collect();
     let replace = |old: &mut Sealed| {
-        let new = by_nonce.get(old.parts().nonce).copied();
-        let new = new.filter(|new| new.parts().aad == old.parts().aad);
+        let new = by_place.get(&(old.parts().nonce.to_vec(), old.parts().aad.to_owned()));
         new.map(|new| old.clone_from(new)).is_some()
     };
     let mut happened = false;

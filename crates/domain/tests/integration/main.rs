@@ -26,6 +26,7 @@ mod audit;
 mod group_config;
 mod in_place;
 mod isolation;
+mod keys;
 mod model;
 mod scenarios;
 mod schemas;

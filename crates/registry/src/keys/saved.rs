@@ -25,7 +25,9 @@ pub fn load(key_path: &Path, data_dir: &Path) -> Result<KeyRing, Error> {
     let (active, pending) = (read(data_dir, ACTIVE)?, read(data_dir, PENDING)?);
     let needs_file = |ring: &Ring| ring.provider == Provider::first_file(&ring.first);
     let file = match KeyFile::read(key_path) {
-        Err(_) if !active.iter().chain(&pending).all(needs_file) => KeyFile::default(),
+        Err(Error::Read { .. } | Error::NoKey(_)) if !active.iter().chain(&pending).all(needs_file) => {
+            KeyFile::default()
+        }
         file => file?,
     };
     KeyRing::load(file, active, pending)

@@ -127,7 +127,7 @@ fn row(rpc: Rpc) -> (Action, &'static str) {
         Rpc::PolicyDecideApproval => (CancelOperation, "approval.approve"),
 
         Rpc::KeyListKeys => plain(ReadCluster),
-        Rpc::KeyGetKeyRing => (ChangeCluster, "key.export"),
+        Rpc::KeyExportKeyRing => (ChangeCluster, "key.export"),
         Rpc::KeyRotateKey => (ChangeCluster, "key.rotate"),
         Rpc::KeyRetireKey => (ChangeCluster, "key.retire"),
         Rpc::KeySetKeyProvider => (ChangeCluster, "key.set_provider"),

@@ -94,6 +94,16 @@ const MATRIX: &str = "\
 /reeve.v1.GroupService/RestartGroup            ---o-a
 /reeve.v1.GroupService/GetReplication          ---oua
 /reeve.v1.GroupService/ManageReplication       ---o-a
+/reeve.v1.KeyService/ListKeys                  n--oua
+/reeve.v1.KeyService/ExportKeyRing             -----a
+/reeve.v1.KeyService/RotateKey                 -----a
+/reeve.v1.KeyService/RetireKey                 -----a
+/reeve.v1.KeyService/SetKeyProvider            -----a
+/reeve.v1.KeyService/SetRecoveryKey            -----a
+/reeve.v1.KeyService/SetKeySchedule            -----a
+/reeve.v1.KeyService/CancelKeyChange           -----a
+/reeve.v1.KeyService/SyncStoreKeys             -g----
+/reeve.v1.KeyService/RewrapBackupKeys          -g----
 /reeve.v1.LoginService/CreateReadOnlyLogin     --s--a
 /reeve.v1.LoginService/CreateReadWriteLogin    -----a
 /reeve.v1.LoginService/ListLogins              ---oua

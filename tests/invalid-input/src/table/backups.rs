@@ -298,6 +298,7 @@ fn of_agents() -> [RpcSpec; 4] {
             ("group", NEVER),
             ("system_identifier", ANY),
             ("epoch", ANY),
+            ("wal_key", ANY),
         ];
         Vec::from(fields.map(|(field, kind)| (&*format!("{prefix}.{field}").leak(), kind)))
     };
@@ -310,7 +311,11 @@ fn of_agents() -> [RpcSpec; 4] {
         denied(
             "AgentService/GetBackupKey",
             json!({"tenantId": "t_0123456789ab"}),
-            vec![("tenant_id", NEVER), ("wrapped_key", ANY)],
+            vec![
+                ("tenant_id", NEVER),
+                ("wrapped_key", ANY),
+                ("uses_other_keys", ANY),
+            ],
         ),
         denied(
             "AgentService/GetWalRepository",

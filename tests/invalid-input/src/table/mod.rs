@@ -6,6 +6,7 @@
 
 pub mod agents;
 mod backups;
+mod keys;
 mod migrations;
 mod policies;
 mod registry;
@@ -55,6 +56,7 @@ pub fn rpc_specs(world: &TestFleet) -> Vec<RpcSpec> {
     all.extend(agents::rpc_specs());
     all.extend(replication::specs());
     all.extend(usage::specs());
+    all.extend(keys::specs());
     all
 }
 

@@ -258,6 +258,7 @@ fn commands() -> Vec<Command> {
         crate::fixture::standbys::set_policy("vn-1", crate::fixture::standbys::every_edit("vn-2")),
         crate::usage::commands().remove(0).1,
         crate::approvals::commands().remove(0).1,
+        crate::keys::commands().remove(0).1,
         Command::PushSchema(Push {
             versions: vec![Migration {
                 down_file: Some(file("d")),
@@ -521,6 +522,7 @@ fn grown() -> Vec<(&'static str, Command)> {
     grown.extend(crate::migrations::golden::commands().into_iter().skip(1));
     grown.extend(crate::usage::commands().into_iter().skip(1));
     grown.extend(crate::approvals::commands().into_iter().skip(1));
+    grown.extend(crate::keys::commands().into_iter().skip(1));
     grown.extend(commands().into_iter().find_map(|command| match command {
         Command::ReportMember(mut order) => {
             order.facts.replication = true;

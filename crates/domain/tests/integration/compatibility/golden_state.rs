@@ -481,6 +481,7 @@ fn every_refusal_is_read_as_it_was_written() {
             Refusal::PrincipalNotFound(text()),
             Refusal::LastAdmin(text()),
             Refusal::Fenced(text()),
+            Refusal::Keys(text()),
             Refusal::NodeNotFound(9),
             Refusal::DiskFull(text()),
             Refusal::ClusterVersionTooLow {

@@ -32,7 +32,7 @@ const READ_VERBS: [&str; 9] = [
     "Empty",
 ];
 /// Writes that have no dry run, and why.
-const NOT_TRIED: [(&str, &str); 18] = [
+const NOT_TRIED: [(&str, &str); 21] = [
     (
         "AgentService/SyncReplication",
         "a program's: what its PostgreSQL is doing",
@@ -50,6 +50,12 @@ const NOT_TRIED: [(&str, &str); 18] = [
         "LoginService/ReleaseLogin",
         "it ends only what the caller has asked for",
     ),
+    ("KeyService/ExportKeyRing", "it changes nothing"),
+    (
+        "KeyService/SyncStoreKeys",
+        "a program's: what it wrote to a store",
+    ),
+    ("KeyService/RewrapBackupKeys", "a program's: it changes nothing"),
     ("UsageService/SyncUsage", "a program's: what it has measured"),
     (
         "UsageService/CancelSession",
@@ -472,6 +478,8 @@ async fn what_was_only_tried_changes_nothing_and_can_be_meant_under_the_same_id(
     all.retain(|call| !call.starts_with("BackupService/"));
     // `policies::approvals` has these.
     all.retain(|call| !call.starts_with("PolicyService/"));
+    // `services::keys` has its own.
+    all.retain(|call| !call.starts_with("KeyService/"));
     assert_eq!(seen.len() + 2, all.len(), "{seen:?} of {all:?}");
 }
 

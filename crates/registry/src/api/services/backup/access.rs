@@ -44,7 +44,7 @@ pub(crate) async fn key(
     wire: v1::GetBackupKeyRequest,
 ) -> Result<v1::GetBackupKeyResponse, Status> {
     let tenant = parse::tenant_id(&wire.tenant_id)?;
-    authorize(ctx, call, |state, agent| {
+    let state = authorize(ctx, call, |state, agent| {
         let is_needed = backup::open_to(state, agent).any(|backup| backup.owner == tenant)
             || store_copy::needs_key(state, agent, &tenant);
         is_needed && !backup::erase::is_erased(state, &tenant)

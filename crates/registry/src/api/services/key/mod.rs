@@ -10,6 +10,7 @@ use reeve_domain::keys::{self, Auth, Kind, Order, Provider, ProviderKind, Purpos
 use reeve_domain::request::Key;
 use reeve_domain::{Command, Refusal, State, version};
 use reeve_keys::{Edit, Error, KeyProvider, KeyRing, RecoveryKey};
+use reeve_proto::convert::key::{provider_subject, recovery_subject};
 use reeve_proto::convert::{BadField, time};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;
@@ -50,16 +51,17 @@ impl KeyService for KeyHandler {
         blocking(move || list::of(&state)).await.map(Response::new)
     }
 
-    async fn get_key_ring(
+    async fn export_key_ring(
         &self,
-        request: Request<v1::GetKeyRingRequest>,
-    ) -> Result<Response<v1::GetKeyRingResponse>, Status> {
+        request: Request<v1::ExportKeyRingRequest>,
+    ) -> Result<Response<v1::ExportKeyRingResponse>, Status> {
         let (call, _) = self.ctx.admit(request)?;
         let state = self.read(&call).await?;
+        policy::decide(&state, &call.caller, call.action(), None)?;
         let current = needs::keys(&state)
             .into_iter()
             .rfind(|key| key.kind == Kind::Root);
-        Ok(Response::new(v1::GetKeyRingResponse {
+        Ok(Response::new(v1::ExportKeyRingResponse {
             ring_json: state.keys.ring.as_deref().map(saved::json).unwrap_or_default(),
             root_key_id: current.map(|key| key.id).unwrap_or_default(),
         }))
@@ -120,6 +122,7 @@ impl KeyService for KeyHandler {
     ) -> Result<Response<v1::SetKeyProviderResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
         let common = Common::new(self.ctx.key(&call, &wire)?, wire.reason, wire.validate_only)?;
+        let subject = wire.provider.as_ref().map(provider_subject).unwrap_or_default();
         // The former provider can still open the old copies of the ring, and so every key in them.
         let edit = Edit {
             add: vec![Kind::Root],
@@ -127,7 +130,7 @@ impl KeyService for KeyHandler {
             ..Edit::default()
         };
         let state = self.read(&call).await?;
-        self.check_proof(&state, &wire.request_id, &wire.proof)?;
+        self.check_proof(&state, &subject, &wire.proof)?;
         let generation = self.stage(&call, common, &state, Purpose::Provider, edit).await?;
         Ok(Response::new(v1::SetKeyProviderResponse { generation }))
     }
@@ -144,7 +147,7 @@ impl KeyService for KeyHandler {
         let public =
             public.ok_or_else(|| error::field("public_key", "must be an X25519 public key of 32 bytes"))?;
         let state = self.read(&call).await?;
-        self.check_proof(&state, &wire.request_id, &wire.proof)?;
+        self.check_proof(&state, &recovery_subject(&public), &wire.proof)?;
         let former = state.keys.ring.as_ref().and_then(|ring| ring.recovery.as_ref());
         if let Some(former) = former.filter(|_| !wire.replace) {
             return Err(error::refusal(&Refusal::Keys(format!(
@@ -225,8 +228,8 @@ impl KeyHandler {
     }
 
     /// Whoever chooses the provider or the recovery key can read every backup. An admin's certificate is not enough.
-    fn check_proof(&self, state: &State, request_id: &str, proof: &[u8]) -> Result<(), Status> {
-        let expected = current_ring(&self.ctx, state)?.proof(request_id);
+    fn check_proof(&self, state: &State, subject: &str, proof: &[u8]) -> Result<(), Status> {
+        let expected = current_ring(&self.ctx, state)?.proof(subject);
         let why = "was not made with the current root key; if the keys changed a moment ago, try again";
         verify_slices_are_equal(&expected, proof).map_err(|_| error::field("proof", why))
     }

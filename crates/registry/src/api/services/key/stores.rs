@@ -1,6 +1,6 @@
 //! Has one agent for each backup store write the current ring there, and encrypt its tenants' key objects again.
 
-use reeve_domain::backup::Store;
+use reeve_domain::backup::{Store, erase};
 use reeve_domain::keys::{self, Order, Ring};
 use reeve_domain::{Command, State, TenantId};
 use reeve_keys::tenant_key;
@@ -69,11 +69,6 @@ fn order(
     ring: &Ring,
     store: &Store,
 ) -> Result<v1::StoreKeysOrder, Status> {
-    let mut backups = state.backups.values().flat_map(|catalog| &catalog.backups);
-    let is_started_copy = state
-        .store_copies
-        .get(&store.name)
-        .is_some_and(|copy| copy.is_started);
     let retired = state.keys.retired.keys();
     Ok(v1::StoreKeysOrder {
         store: Some(store_message(&ctx.node.authority, store)?),
@@ -84,7 +79,7 @@ fn order(
             .filter_map(|id| keys::wal_key_number(&ring.first, id))
             .collect(),
         prefix: tenant_key::prefix(ring),
-        has_backups: is_started_copy || backups.any(|backup| backup.at.store == store.name),
+        has_backups: erase::has_backups(state, &store.name),
     })
 }
 
@@ -119,11 +114,14 @@ pub(super) async fn rewrap(
     let own = current_ring(ctx, &state)?;
     let one = move |object: v1::TenantKeyObject| {
         let stored = &object.wrapped_key;
-        let done = TenantId::parse(&object.tenant_id).map_or(Ok(None), |tenant| {
-            with_object(keys::first_id(&state), stored, || {
-                tenant_key::rewrap(&own, &tenant, stored)
-            })
-        });
+        let tenant = TenantId::parse(&object.tenant_id).ok();
+        let done = tenant
+            .filter(|tenant| !erase::is_erased(&state, tenant))
+            .map_or(Ok(None), |tenant| {
+                with_object(keys::first_id(&state), stored, || {
+                    tenant_key::rewrap(&own, &tenant, stored)
+                })
+            });
         v1::TenantKeyObject {
             tenant_id: object.tenant_id,
             error: done.as_ref().err().cloned().unwrap_or_default(),

@@ -5,6 +5,7 @@ pub(super) mod agent_records;
 pub(super) mod backup;
 pub(super) mod bench;
 pub(super) mod join;
+pub(super) mod keys;
 pub(super) mod membership;
 pub(super) mod replication;
 pub(super) mod rotation;

@@ -1,0 +1,177 @@
+//! Each provider and login, their refusals, and their outages.
+
+use std::path::Path;
+
+use reeve_domain::keys::{Auth, Provider, ProviderKind};
+use reeve_keys::provider::validate;
+use reeve_keys::{Error, KeyProvider};
+use reeve_support::key_services::{Kms, Vault};
+use serde_json::json;
+
+use super::*;
+
+fn vault(address: &str, auth: Auth, secret_file: &Path) -> Provider {
+    Provider {
+        kind: ProviderKind::Vault,
+        key: "reeve".into(),
+        address: address.into(),
+        auth,
+        role: "reeve".into(),
+        secret_file: secret_file.display().to_string(),
+        ..Provider::default()
+    }
+}
+
+fn to(provider: &Provider) -> Edit {
+    Edit {
+        provider: Some(provider.clone()),
+        ..add(&[Kind::Root])
+    }
+}
+
+/// Moves a ring to a provider. A node and an offline command must then open it with that provider alone.
+fn move_to(keys: &KeyRing, provider: &Provider) -> Ring {
+    validate(provider).unwrap();
+    let ring = Ring::clone(&change(keys, to(provider)));
+    let node = KeyRing::load(KeyFile::default(), Some(ring.clone()), None).unwrap();
+    assert_eq!(node.kid(), keys.kid());
+    let exported = KeyFile::parse(&serde_json::to_string(&ring).unwrap()).unwrap();
+    let by_hand = KeyFile::parse(&json!({"provider": provider}).to_string()).unwrap();
+    change(keys, add(&[Kind::Root]));
+    let (sealed, later) = keys.seal_for_export("backup", b"data").unwrap();
+    for file in [exported, by_hand] {
+        assert_eq!(
+            *given(file)
+                .open_export(&sealed, later.as_deref(), "backup")
+                .unwrap(),
+            b"data"
+        );
+    }
+    // The address in a ring from a store is never called.
+    assert!(matches!(given(file(1)).learn(&ring), Err(Error::Locked(_))));
+    ring
+}
+
+/// While the provider is down, open keys work, nothing changes, and only the recovery key opens the ring.
+fn check_outage(keys: &KeyRing, ring: &Ring, recovery: &str, expected: &str) {
+    assert!(keys.open(&keys.seal("a", b"").unwrap(), "a").is_ok());
+    assert!(error_of(keys.next(99, Stamp(1), add(&[Kind::Root]))).contains(expected));
+    let starting = KeyRing::load(KeyFile::default(), Some(ring.clone()), None);
+    assert!(matches!(starting, Err(Error::Provider { .. })));
+    assert!(KeyRing::load(KeyFile::parse(recovery).unwrap(), Some(ring.clone()), None).is_ok());
+}
+
+#[test]
+fn vault_protects_the_ring_with_each_login() {
+    let Some(server) = Vault::start().unwrap() else {
+        return;
+    };
+    let keys = given(file(1));
+    let recovery = set_recovery_key(&keys);
+    let logins = [
+        (Auth::Kubernetes, server.jwt_file().unwrap()),
+        (Auth::Approle, server.secret_id_file().unwrap()),
+        (Auth::Token, server.token_file().unwrap()),
+    ];
+    let folder = tempfile::tempdir().unwrap();
+    let wrong = folder.path().join("wrong");
+    std::fs::write(&wrong, "wrong-secret").unwrap();
+    let mut rings = Vec::new();
+    for (auth, secret_file) in &logins {
+        rings.push(move_to(&keys, &vault(&server.address(), *auth, secret_file)));
+        let error = error_of(keys.next(99, Stamp(1), to(&vault(&server.address(), *auth, &wrong))));
+        assert!(
+            error.contains("was refused with status") && !error.contains("wrong-secret"),
+            "{error}"
+        );
+    }
+    let good = vault(&server.address(), Auth::Token, &logins[2].1);
+    let refused: [(fn(&mut Provider), &str); 3] = [
+        (|provider| provider.key = "other".into(), "permission denied"),
+        (
+            |provider| provider.mount = "/other/".into(),
+            "other/encrypt/reeve",
+        ),
+        (|provider| provider.secret_file = "/".into(), "cannot read /"),
+    ];
+    for (edit, expected) in refused {
+        let mut provider = good.clone();
+        edit(&mut provider);
+        let error = error_of(keys.next(99, Stamp(1), to(&provider)));
+        assert!(error.contains(expected), "{error}");
+    }
+
+    server.write("transit/keys/reeve/rotate", json!({})).unwrap();
+    server.seal().unwrap();
+    check_outage(&keys, &rings[2], &recovery, "Vault is sealed");
+    server.unseal().unwrap();
+    for ring in rings {
+        KeyRing::load(KeyFile::default(), Some(ring), None).unwrap();
+    }
+}
+
+#[test]
+fn kms_protects_the_ring() {
+    let Some(mut server) = Kms::start().unwrap() else {
+        return;
+    };
+    let keys = given(file(1));
+    let recovery = set_recovery_key(&keys);
+    let mut provider = Provider {
+        kind: ProviderKind::AwsKms,
+        key: server.create_key().unwrap(),
+        address: server.address(),
+        region: "us-east-1".into(),
+        access_key_file: server.access_key_file.display().to_string(),
+        secret_file: server.secret_key_file.display().to_string(),
+        ..Provider::default()
+    };
+    let ring = move_to(&keys, &provider);
+    provider.key = "alias/none".into();
+    let error = error_of(keys.next(99, Stamp(1), to(&provider)));
+    assert!(error.contains("NotFoundException"), "{error}");
+    server.stop().unwrap();
+    check_outage(&keys, &ring, &recovery, "cannot be reached");
+}
+
+#[test]
+fn wrong_settings_are_refused_by_field() {
+    let cases: [(fn(&mut Provider), &str); 17] = [
+        (|_| {}, ""),
+        (|p| p.address = "http://vault.example".into(), "address"),
+        (
+            |p| p.address = "https://user:secret@vault.example".into(),
+            "address",
+        ),
+        (|p| p.address = "https://vault.example?token=x".into(), "address"),
+        (|p| p.address = "vault".into(), "address"),
+        (|p| p.key = "../sys/seal".into(), "key"),
+        (|p| p.key.clear(), "key"),
+        (|p| p.namespace = "a\nb".into(), "namespace"),
+        (|p| p.mount = "a b".into(), "mount"),
+        (|p| p.secret_file = "token".into(), "secret_file"),
+        (|p| p.ca_pem = "no certificate".into(), "ca_pem"),
+        (|p| p.ca_pem = "x".repeat(9_000), "ca_pem"),
+        (|p| p.auth = Auth::InstanceRole, "auth"),
+        (|p| (p.auth, p.role) = (Auth::Approle, String::new()), "role"),
+        (|p| p.kind = ProviderKind::AwsKms, "region"),
+        (
+            |p| (p.kind, p.region) = (ProviderKind::AwsKms, "cn-north-1".into()),
+            "access_key_file",
+        ),
+        (|p| p.kind = ProviderKind::File, ""),
+    ];
+    for (edit, expected) in cases {
+        let mut provider = vault(
+            "https://vault.example:8200",
+            Auth::Token,
+            Path::new("/etc/reeve/token"),
+        );
+        edit(&mut provider);
+        assert_eq!(
+            validate(&provider).err().map_or("", |(field, _)| field),
+            expected,
+            "{provider:?}"
+        );
+    }
+}

@@ -1,0 +1,43 @@
+//! What the proof in a change of keys is bound to.
+
+use reeve_domain::digest;
+
+use crate::v1;
+
+/// For a new provider: its settings in the order of their field numbers, each on a line.
+pub fn provider_subject(provider: &v1::KeyProviderSettings) -> String {
+    let v1::KeyProviderSettings {
+        kind,
+        key,
+        secret_file,
+        address,
+        ca_pem,
+        namespace,
+        mount,
+        auth,
+        auth_mount,
+        role,
+        region,
+        access_key_file,
+    } = provider.clone();
+    [
+        kind,
+        key,
+        secret_file,
+        address,
+        ca_pem,
+        namespace,
+        mount,
+        auth,
+        auth_mount,
+        role,
+        region,
+        access_key_file,
+    ]
+    .join("\n")
+}
+
+/// For a new recovery key: its public half in hex.
+pub fn recovery_subject(public_key: &[u8]) -> String {
+    digest::hex(public_key)
+}

@@ -5,6 +5,7 @@
 //! ```
 //! It never reads a cookie, so another site cannot make a browser call it as the user.
 
+mod audit;
 mod call;
 mod docs;
 mod error;

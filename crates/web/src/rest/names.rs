@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
-use prost_reflect::{DescriptorPool, EnumDescriptor};
+use prost_reflect::{DescriptorPool, EnumDescriptor, FieldDescriptor};
 
 /// Plain names for those that the protos must keep. A row applies to every full name that ends with it.
 #[rustfmt::skip]
@@ -49,6 +49,10 @@ const RENAMES: &[(&str, &str)] = &[
     ("AccessService.WhoAmI", "GetCaller"),
 ];
 
+/// A request for a revision that never comes would wait, and then look like a failure of the node. A linearizable read
+/// also sees the caller's own changes.
+const NOT_OFFERED: &str = "reeve.v1.ReadLevel.at_least_revision";
+
 /// The descriptors of the protos, with their comments.
 pub(super) static POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
     DescriptorPool::decode(reeve_proto::DESCRIPTORS).expect("the build script has compiled the descriptors")
@@ -83,6 +87,11 @@ static NAMES: LazyLock<HashMap<String, String>> = LazyLock::new(|| {
 /// The REST name of what has this full name in the protos.
 pub(super) fn of(full_name: &str) -> &'static str {
     NAMES.get(full_name).map_or("", String::as_str)
+}
+
+/// Whether REST has this field of the protos.
+pub(super) fn is_offered(field: &FieldDescriptor) -> bool {
+    field.full_name() != NOT_OFFERED
 }
 
 fn renamed(full: &str) -> Option<&'static str> {

@@ -172,7 +172,7 @@ impl Route {
         if field.is_list() || target.matches('.').count() > 3 {
             return Err(format!("{target} does not fit in a query; use POST"));
         }
-        for inner in message.fields() {
+        for inner in message.fields().filter(names::is_offered) {
             let name = format!("{name}.{}", names::of(inner.full_name()));
             self.add_to_query(&name, &format!("{target}.{}", inner.name()), &inner)?;
         }

@@ -150,6 +150,14 @@ pub(super) const ROUTES: &[(Rpc, &str)] = &[
     (IdentityEndSession, "DELETE /v1/sessions/{session=session_id}"),
     (IdentityReinstatePerson, "POST /v1/principals/{principal=principal_id}/reinstate"),
 
+    (CaGetCa, "GET /v1/ca"),
+    (CaRenewCa, "POST /v1/ca/renew"),
+    (CaRotateCa, "POST /v1/ca/rotation/{step}"),
+
+    (EncryptionGetEncryption, "GET /v1/encryption"),
+    (EncryptionAttestEncryption, "PUT /v1/encryption/attestations/{member}"),
+    (EncryptionRequireEncryption, "POST /v1/encryption/requirements"),
+
     (ClusterGetCluster, "GET /v1/cluster"),
     (ClusterRemoveNode, "DELETE /v1/cluster/nodes/{node=node_id}"),
     (ClusterTransferLeader, "POST /v1/cluster/transfer-leader"),
@@ -187,6 +195,8 @@ pub(super) const INTERNAL: &[Rpc] = &[
     IdentityFinishBrowserSignIn,
     IdentityCheckSession,
     IdentitySignOut,
+    // It is about the certificate that the caller presented.
+    CaCheckCertificate,
     // It measures the overhead of gRPC.
     BenchEmpty,
 ];

@@ -7,7 +7,7 @@ use serde_json::{Map, Value as Json, json};
 
 use super::text;
 use crate::rest::json::{DURATION, STRUCT, TIMESTAMP};
-use crate::rest::names;
+use crate::rest::{audit, names};
 
 /// The named schemas that the document has referred to so far.
 #[derive(Default)]
@@ -59,10 +59,13 @@ impl Schemas {
         if !self.0.contains_key(&name) {
             // Ends the recursion if the message contains itself.
             self.0.insert(name.clone(), Json::Null);
-            let fields = message.fields();
-            let properties: Map<_, _> = fields
+            let fields = message.fields().filter(names::is_offered);
+            let mut properties: Map<_, _> = fields
                 .map(|field| (names::of(field.full_name()).to_owned(), self.described(&field)))
                 .collect();
+            if message.full_name() == audit::RECORD {
+                properties.insert(audit::ENTRY.to_owned(), audit::entry_schema());
+            }
             let description = text::comment(&message.parent_file(), message.path());
             let description = description.unwrap_or_else(|| format!("{}.", text::title(&name)));
             self.0.insert(

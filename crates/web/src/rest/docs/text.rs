@@ -79,7 +79,11 @@ pub(super) fn of_field(field: &FieldDescriptor) -> String {
     let text = comment(&field.parent_file(), field.path()).or_else(of_type);
     let mut text = text.unwrap_or_else(|| format!("{}.", title(names::of(field.full_name()))));
     if let Some(oneof) = field.containing_oneof().filter(|oneof| oneof.fields().len() > 1) {
-        let all: Vec<&str> = oneof.fields().map(|field| names::of(field.full_name())).collect();
+        let all: Vec<&str> = oneof
+            .fields()
+            .filter(names::is_offered)
+            .map(|field| names::of(field.full_name()))
+            .collect();
         text += &format!(" At most one of these is set: {}.", all.join(", "));
     }
     text

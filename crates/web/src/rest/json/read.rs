@@ -175,16 +175,11 @@ fn message(descriptor: &MessageDescriptor, json: &Json, at: &str) -> Result<Dyna
         return DynamicMessage::deserialize(descriptor.clone(), json)
             .map_err(|cause| error::field(at, cause));
     }
+    let fields = || descriptor.fields().filter(names::is_offered);
     for (key, json) in object {
         let at = format!("{at}.{}", shortened(key));
-        let Some(field) = descriptor
-            .fields()
-            .find(|field| names::of(field.full_name()) == key)
-        else {
-            let known: Vec<&str> = descriptor
-                .fields()
-                .map(|field| names::of(field.full_name()))
-                .collect();
+        let Some(field) = fields().find(|field| names::of(field.full_name()) == key) else {
+            let known: Vec<&str> = fields().map(|field| names::of(field.full_name())).collect();
             return Err(crate::rest::error::unknown_field(&at, "a field", &known));
         };
         if !json.is_null() {

@@ -11,7 +11,7 @@ use serde::{Serialize, Serializer};
 use serde_json::Value as Json;
 
 use super::{DURATION, STRUCT, TIMESTAMP};
-use crate::rest::names;
+use crate::rest::{audit, names};
 
 /// Up to this, a float holds every integer.
 const EXACT_MAX: f64 = (1u64 << 53) as f64;
@@ -40,6 +40,11 @@ impl Serialize for AsJson<'_> {
                         let value = self.0.get_field(&field);
                         map.serialize_entry(names::of(field.full_name()), &FieldValue(&field, &value))?;
                     }
+                }
+                if descriptor.full_name() == audit::RECORD
+                    && let Some(entry) = audit::entry(self.0)
+                {
+                    map.serialize_entry(audit::ENTRY, &entry)?;
                 }
                 map.end()
             }

@@ -158,6 +158,8 @@ if is_full_run; then phase "libraries of the Python and Node clients" scripts/in
 if is_full_run; then phase "Vault and moto" install_key_services; fi
 if is_full_run; then phase "the Python package" scripts/python.sh install; fi
 if is_full_run; then phase "libraries of the browser tests" scripts/browser.sh; fi
+if is_full_run; then phase "Spectral and newman" scripts/rest-tools.sh node; fi
+if [ "$tier" != one ] && ! is_selection; then phase Schemathesis scripts/rest-tools.sh python; fi
 if [ "$tier" != one ] && ! is_selection; then phase "programs of the last release" build_last_release; fi
 take_oldest
 if [ "$tier" = one ]; then keep_files_in_memory; fi

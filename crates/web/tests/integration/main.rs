@@ -1,0 +1,10 @@
+//! Tests of the REST API against a running fleet, and of its documents.
+
+#![allow(clippy::unwrap_used, reason = "a failed expectation is a failed test")]
+
+mod compatibility;
+mod documents;
+mod fixture;
+mod fuzz;
+mod listener;
+mod rest;

@@ -3,7 +3,7 @@ SHELL := /bin/bash
 export CARGO_TARGET_DIR ?= $(HOME)/.cache/reeve/target
 reeve := $(CARGO_TARGET_DIR)/debug/reeve
 
-.PHONY: help setup build release release-pgo demo dev test test-all chaos sim coverage bench bench-backup bench-console bench-databases bench-failover bench-policy bench-rollout alerts deny buf docs package check-install
+.PHONY: help setup build release release-pgo demo dev test test-all chaos sim coverage bench bench-backup bench-console bench-databases bench-failover bench-policy bench-rest bench-rollout alerts deny buf docs package check-install
 .DEFAULT_GOAL := help
 
 help: ## list the targets
@@ -77,6 +77,10 @@ bench-failover: setup ## compare write downtime with Patroni: TRIALS (10) each o
 bench-policy: setup ## compare resolves and writes under 100 policies with none; ARGS is the number of rounds and the seconds of each
 	@scripts/bench-build.sh reeve reeve-registry reeve-agent
 	@scripts/bench-policy.sh "$(CARGO_TARGET_DIR)/lto" $(ARGS)
+
+bench-rest: setup ## compare reads over REST with the same gRPC calls
+	@scripts/bench-build.sh reeve-registry reeve-agent reeve-bench-rest
+	@"$(CARGO_TARGET_DIR)/lto/reeve-bench-rest" $(ARGS)
 
 bench-rollout: setup ## compare a migration of 200 tenants with a psql loop, and time a no-op rollout over 10,000
 	@scripts/bench-build.sh reeve reeve-registry reeve-agent reeve-bench-rollout

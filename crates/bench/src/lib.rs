@@ -9,4 +9,5 @@ pub mod pairing;
 pub mod plot;
 pub mod process_stats;
 pub mod profile;
+pub mod rest;
 pub mod summary;

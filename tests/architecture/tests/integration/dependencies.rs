@@ -30,7 +30,10 @@ const CRATES: [(&str, &str); 24] = [
         "domain keys pki storage proto client schema bootstrap load local",
     ),
     // Not shipped. It writes copies of a tenant straight into a node's data directory.
-    ("crates/bench", "domain pki client load local consensus registry"),
+    (
+        "crates/bench",
+        "domain pki storage client load local consensus registry",
+    ),
     ("tests/architecture", ""),
     ("tests/deploy", ""),
     ("tests/support", ""),

@@ -3,7 +3,7 @@ SHELL := /bin/bash
 export CARGO_TARGET_DIR ?= $(HOME)/.cache/reeve/target
 reeve := $(CARGO_TARGET_DIR)/debug/reeve
 
-.PHONY: help setup build release release-pgo demo dev test test-all chaos sim coverage bench bench-backup bench-console bench-databases bench-failover bench-policy bench-rest bench-rollout alerts deny buf docs package check-install
+.PHONY: help setup build release release-pgo demo dev test test-all chaos sim coverage bench bench-backup bench-console bench-databases bench-failover bench-policy bench-rest bench-node bench-rollout alerts deny buf docs package check-install
 .DEFAULT_GOAL := help
 
 help: ## list the targets
@@ -25,7 +25,7 @@ release-pgo: ## the same with fat LTO and a profile-guided registry; an hour on 
 	@scripts/setup.sh bench
 	@scripts/release-pgo.sh
 
-package: ## Debian packages and a tarball of the optimized programs
+package: ## Debian packages and a tarball of the optimized programs, and the client packages
 	@scripts/setup.sh release
 	@scripts/package.sh
 
@@ -81,6 +81,10 @@ bench-policy: setup ## compare resolves and writes under 100 policies with none;
 bench-rest: setup ## compare reads over REST with the same gRPC calls
 	@scripts/bench-build.sh reeve-registry reeve-agent reeve-bench-rest
 	@"$(CARGO_TARGET_DIR)/lto/reeve-bench-rest" $(ARGS)
+
+bench-node: setup ## compare the NestJS example with one on a fixed DATABASE_URL, then touch 1,000 tenants
+	@scripts/bench-build.sh reeve reeve-registry reeve-agent
+	@REEVE_BIN_DIR="$(CARGO_TARGET_DIR)/lto" scripts/node.sh bench $(ARGS)
 
 bench-rollout: setup ## compare a migration of 200 tenants with a psql loop, and time a no-op rollout over 10,000
 	@scripts/bench-build.sh reeve reeve-registry reeve-agent reeve-bench-rollout

@@ -4,8 +4,8 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-buf=node_modules/@bufbuild/buf-linux-$(uname -m | sed s/x86_64/x64/)/bin/buf
-wanted=$(sed -n 's/.*"@bufbuild\/buf-linux-x64": "\(.*\)".*/\1/p' package.json)
-[ "$($buf --version 2>/dev/null)" = "$wanted" ] || npm ci --ignore-scripts --no-audit --no-fund --loglevel=error || exit 3
+buf=scripts/buf/node_modules/@bufbuild/buf-linux-$(uname -m | sed s/x86_64/x64/)/bin/buf
+wanted=$(sed -n 's/.*"@bufbuild\/buf-linux-x64": "\(.*\)".*/\1/p' scripts/buf/package.json)
+[ "$($buf --version 2>/dev/null)" = "$wanted" ] || npm ci --prefix scripts/buf --ignore-scripts --no-audit --no-fund --loglevel=error || exit 3
 [ -x "$buf" ] || exit 3
 $buf lint

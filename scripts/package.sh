@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds three Debian packages and a tarball, and prints their paths.
+# Builds three Debian packages, a tarball and the client packages, and prints their paths.
 #   scripts/package.sh [--programs DIR] [--out DIR] [--revision REVISION]
 # --programs takes ready-made programs instead of building them. The Debian revision is by default the commit's time and
 # hash, so a later commit is an upgrade. MAINTAINER names the packages' maintainer.
@@ -64,3 +64,9 @@ sed -i 's,=/usr/bin/,=/usr/local/bin/,' "$tree"/lib/systemd/system/*.service
 install -D -m 644 deploy/systemd/reeve-registry.sysusers "$tree/lib/sysusers.d/reeve-registry.conf"
 tar --create --directory "$stage" --owner=0 --group=0 --sort=name "$name" | gzip --no-name >"$out/$name.tar.gz"
 echo "$out/$name.tar.gz"
+
+# A machine that builds only the servers' packages needs no Node.
+status=0
+scripts/node.sh pack "$out" || status=$?
+[ $status != 3 ] || echo "package: the npm tarball was not built" >&2
+[ $status = 0 ] || [ $status = 3 ] || exit $status

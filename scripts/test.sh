@@ -156,6 +156,7 @@ phase "build and lints" build
 if is_full_run; then phase "client without default features" check_minimal_client; fi
 if is_full_run; then phase "libraries of the Python and Node clients" scripts/interop.sh; fi
 if is_full_run; then phase "Vault and moto" install_key_services; fi
+if is_full_run; then phase "the Node package" scripts/node.sh build; fi
 if is_full_run; then phase "the Python package" scripts/python.sh install; fi
 if is_full_run; then phase "libraries of the browser tests" scripts/browser.sh; fi
 if is_full_run; then phase "Spectral and newman" scripts/rest-tools.sh node; fi

@@ -1,0 +1,8 @@
+import { NestFactory } from "@nestjs/core";
+import { AppModule } from "./app.module.js";
+
+const app = await NestFactory.create(AppModule);
+// On SIGTERM the service releases its passwords, so that rotations do not wait for it.
+app.enableShutdownHooks();
+await app.listen(process.env.PORT ?? 3000, "127.0.0.1");
+console.log(`listening on ${await app.getUrl()}`);

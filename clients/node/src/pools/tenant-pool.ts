@@ -1,0 +1,69 @@
+// A `pg.Pool` that borrows its connections from the shared budget.
+import { AsyncResource } from "node:async_hooks";
+import { Pool, type PoolClient } from "pg";
+import { now } from "../time";
+import type { Connection } from "./connection";
+import type { Connections } from "./connections";
+
+type Callback = (error: Error | undefined, client: PoolClient | undefined, done: (discard?: unknown) => void) => void;
+
+/** It extends `Pool` because Prisma and Drizzle test for that. Of the base class it uses only `query`, which calls `connect`. */
+export class TenantPool extends Pool {
+  /** Callers that wait for a connection or hold one. */
+  borrowers = 0;
+  lastUsed = now();
+
+  constructor(
+    private readonly connections: Connections,
+    private readonly tenantId: () => string,
+    private readonly read: boolean,
+  ) {
+    super();
+    // The base class would call back in the context of the socket, which has no tenant.
+    const query = this.query.bind(this) as (...args: unknown[]) => unknown;
+    const bind = (arg: unknown) => (typeof arg === "function" ? AsyncResource.bind(arg as () => void) : arg);
+    this.query = ((...args: unknown[]) => query(...args.map(bind))) as Pool["query"];
+  }
+
+  override connect(): Promise<PoolClient>;
+  override connect(callback: Callback): void;
+  override connect(callback?: Callback): Promise<PoolClient> | undefined {
+    const borrowing = this.borrow();
+    if (!callback) return borrowing;
+    borrowing.then(
+      (client) => callback(undefined, client, (discard) => client.release(Boolean(discard))),
+      (error: unknown) => callback(error as Error, undefined, () => undefined),
+    );
+    return undefined;
+  }
+
+  /** Does nothing: the connections belong to `Reeve`, whose `close` ends them. */
+  override end(): Promise<void>;
+  override end(callback: () => void): void;
+  override end(callback?: () => void): Promise<void> {
+    return Promise.resolve().then(callback);
+  }
+
+  private async borrow(): Promise<PoolClient> {
+    const id = this.tenantId();
+    this.borrowers++;
+    try {
+      return this.lend(this.connections.takeIdle(id, this.read) ?? (await this.connections.acquire(id, this.read)));
+    } catch (error) {
+      this.borrowers--;
+      throw error;
+    }
+  }
+
+  private lend(connection: Connection): PoolClient {
+    let isLent = true;
+    const release = (discard?: Error | boolean) => {
+      if (!isLent) throw new Error("Release called on client which has already been released to the pool.");
+      isLent = false;
+      this.borrowers--;
+      this.lastUsed = now();
+      this.connections.release(connection, Boolean(discard));
+    };
+    return Object.assign(connection.client, { release });
+  }
+}

@@ -1,0 +1,128 @@
+// One object that stands for the Prisma client of whichever tenant is current.
+import { PrismaPg } from "@prisma/adapter-pg";
+import { positive } from "./config";
+import { currentTenant, withoutTenant } from "./context";
+import { ConfigError, ReeveError } from "./errors";
+import { TenantPool } from "./pools/tenant-pool";
+import { internals, type Reeve } from "./reeve";
+import { now } from "./time";
+
+export interface PrismaLike {
+  $disconnect(): Promise<void>;
+}
+
+export interface PrismaOptions {
+  /** Use a standby if there is one. It may lag behind your writes. */
+  read?: boolean;
+  /** How many tenants keep their Prisma client while it is unused. Default 100. */
+  maxClients?: number;
+  /** The PostgreSQL schema of the models. Default `public`. */
+  schema?: string;
+}
+
+const SWEEP_EVERY_MS = 1_000;
+const IDLE_MAX_MS = 10 * 60_000;
+/** NestJS calls these at start and at shutdown, when there is no tenant. */
+const LIFECYCLE_HOOK = /^(onModule|onApplication|beforeApplication)/;
+
+/**
+ * Each call on the result goes to the current tenant's own client, which `create` makes on first use.
+ *
+ * One client with a switching adapter would not do: Prisma merges the `findUnique` calls of one tick into one query.
+ */
+export function tenantPrisma<Client extends PrismaLike>(
+  reeve: Reeve,
+  create: (adapter: PrismaPg) => Client,
+  options: PrismaOptions = {},
+): Client {
+  const { connections, onClose } = internals(reeve);
+  const maxClients = positive("maxClients", options.maxClients ?? 100);
+  const clients = new Map<string, { client: Client; pool: TenantPool }>();
+
+  function open(tenantId: () => string) {
+    const pool = new TenantPool(connections, tenantId, options.read ?? false);
+    const adapter = new PrismaPg(pool, options.schema === undefined ? undefined : { schema: options.schema });
+    return { client: withoutTenant(() => create(adapter)), pool };
+  }
+
+  function current(): Client {
+    const { id } = currentTenant();
+    let entry = clients.get(id);
+    if (!entry) {
+      entry = open(() => id);
+      if (entry.client === template) throw new ConfigError("create must return a new Prisma client each time");
+      clients.set(id, entry);
+    }
+    entry.pool.lastUsed = now();
+    return entry.client;
+  }
+
+  /** Disconnecting frees a client's query compiler, whose WebAssembly memory the garbage collector does not see. */
+  async function sweep(keep: number): Promise<void> {
+    const unused = [...clients].filter(
+      ([, { pool }]) => pool.borrowers === 0 && now() - pool.lastUsed > SWEEP_EVERY_MS,
+    );
+    unused.sort(([, one], [, other]) => one.pool.lastUsed - other.pool.lastUsed);
+    const closing: Promise<void>[] = [];
+    for (const [id, { client, pool }] of unused) {
+      if (clients.size <= keep && now() - pool.lastUsed < IDLE_MAX_MS) break;
+      clients.delete(id);
+      closing.push(client.$disconnect());
+    }
+    await Promise.allSettled(closing);
+  }
+
+  // It supplies the models and methods. Whatever reaches it directly fails.
+  const template = open(() => {
+    throw new ReeveError("NO_TENANT", "this Prisma client belongs to no tenant");
+  }).client;
+  const sweeper = withoutTenant(() => setInterval(() => void sweep(maxClients), SWEEP_EVERY_MS)).unref();
+  onClose.push(async () => {
+    clearInterval(sweeper);
+    await Promise.allSettled([...clients.values()].map(({ client }) => client.$disconnect()));
+    clients.clear();
+  });
+
+  const inCreate = (name: string) => () => {
+    throw new ConfigError(
+      `call ${name} where each tenant's Prisma client is created; here it would apply to one tenant`,
+    );
+  };
+  const nothing = () => Promise.resolve();
+  return forward(template, current, {
+    $extends: inCreate("$extends"),
+    $on: inCreate("$on"),
+    $connect: nothing,
+    $disconnect: nothing,
+  });
+}
+
+type Members = Record<string | symbol, unknown>;
+
+/** Looks the target up when a method is called, so that `prisma.patient` can be kept without keeping its tenant. */
+function forward<T extends object>(template: T, target: () => T, fixed: Members = {}): T {
+  const members = new Map<string | symbol, unknown>(Object.entries(fixed));
+  function member(name: string | symbol): unknown {
+    const value = (template as Members)[name];
+    if (typeof name === "symbol" || name === "constructor") return value;
+    if (LIFECYCLE_HOOK.test(name)) return undefined;
+    if (typeof value === "function") {
+      return (...args: unknown[]) => {
+        const owner = target();
+        return Reflect.apply((owner as Members)[name] as () => unknown, owner, args) as unknown;
+      };
+    }
+    const isModel = typeof (value as Members | null | undefined)?.findMany === "function";
+    return isModel ? forward(value as object, () => (target() as Members)[name] as object) : value;
+  }
+  return new Proxy(Object.create(null) as T, {
+    get(_, name) {
+      if (!members.has(name)) members.set(name, member(name));
+      return members.get(name);
+    },
+    // For test spies.
+    set: (_, name, value) => Boolean(members.set(name, value)),
+    has: (_, name) => name in template,
+    getPrototypeOf: () => Object.prototype,
+  });
+}

@@ -1,0 +1,130 @@
+// The client: one for each process.
+import type { Pool } from "pg";
+import type { Backend, Health } from "./backend";
+import { type Key, keyOf, type Selector } from "./claims";
+import { limitsOf, positive, type ReeveOptions } from "./config";
+import { currentTenant, storage } from "./context";
+import { messageOf, ReeveError } from "./errors";
+import { Connections } from "./pools/connections";
+import { TenantPool } from "./pools/tenant-pool";
+import { RegistryBackend } from "./registry/backend";
+import type { Serving, Tenant } from "./tenant";
+import { now } from "./time";
+
+export interface PoolOptions {
+  /** Use a standby if there is one. It may lag behind your writes. */
+  read?: boolean;
+  /** Use this tenant, from `resolve`, instead of the current one. */
+  tenant?: Tenant;
+}
+
+export interface ReeveHealth extends Health {
+  connections: { open: number; idle: number; waiting: number };
+}
+
+/** `forEachTenant` failed for these tenants, and ran for all others. */
+export class TenantsFailedError extends AggregateError {
+  override readonly name = "TenantsFailedError";
+
+  constructor(readonly failures: readonly { tenant: Tenant; error: unknown }[]) {
+    const first = failures.slice(0, 3).map(({ tenant, error }) => `${tenant.slug}: ${messageOf(error)}`);
+    super(
+      failures.map(({ error }) => error),
+      `the job failed for ${failures.length} of the tenants; ${first.join("; ")}`,
+    );
+  }
+}
+
+/** What the other modules of this package need. */
+interface Internals {
+  backend: Backend;
+  connections: Connections;
+  find: (key: Key) => Promise<Serving>;
+  onClose: (() => Promise<void>)[];
+}
+
+const INTERNALS = new WeakMap<Reeve, Internals>();
+
+/** @internal */
+export function internals(reeve: Reeve): Internals {
+  const found = INTERNALS.get(reeve);
+  if (!found) throw new TypeError("expected a Reeve or a FakeReeve");
+  return found;
+}
+
+export class Reeve {
+  private closing: Promise<void> | undefined;
+  private readonly pools: { write: Pool; read: Pool };
+
+  /** Reads the environment. It connects on first use, and then keeps the process alive until `close`. */
+  constructor(options?: ReeveOptions);
+  /** @internal */
+  // eslint-disable-next-line @typescript-eslint/unified-signatures -- only the first is published
+  constructor(options: ReeveOptions, backend: Backend);
+  constructor(options: ReeveOptions = {}, given?: Backend) {
+    const limits = limitsOf(options);
+    const backend = given ?? new RegistryBackend(options, limits.timeoutMs);
+    const connections = new Connections(backend, limits);
+    const find = async (key: Key) => {
+      if (this.closing) throw new ReeveError("CLOSED", "the client is closed");
+      return backend.cached(key) ?? backend.find(key, now() + limits.timeoutMs);
+    };
+    INTERNALS.set(this, { backend, connections, find, onClose: [] });
+    const pool = (read: boolean) => new TenantPool(connections, () => currentTenant().id, read);
+    this.pools = { write: pool(false), read: pool(true) };
+  }
+
+  /** Enrolls if needed, and waits until all tenants are cached. Optional: it reports a wrong setup early. */
+  ready(): Promise<void> {
+    return internals(this).backend.ready();
+  }
+
+  /** Finds a tenant that can be served, or throws a `ReeveError`. */
+  async resolve(selector: Selector): Promise<Tenant> {
+    return (await internals(this).find(keyOf(selector))).tenant;
+  }
+
+  /** Makes this tenant the current one for `run` and everything that it starts. */
+  async runAs<T>(selector: Selector, run: (tenant: Tenant) => T): Promise<Awaited<T>> {
+    const tenant = await this.resolve(selector);
+    // Awaited inside, because a query builder runs only when it is awaited.
+    return await storage.run({ tenant }, async () => await run(tenant));
+  }
+
+  /** Runs as each active tenant. A failure does not stop the others; all are thrown at the end as a `TenantsFailedError`. */
+  async forEachTenant(run: (tenant: Tenant) => unknown, { concurrency = 4 } = {}): Promise<void> {
+    positive("concurrency", concurrency);
+    const tenants = await internals(this).backend.activeTenants();
+    const queue = tenants.values();
+    const failures: { tenant: Tenant; error: unknown }[] = [];
+    const work = async () => {
+      for (const tenant of queue)
+        await this.runAs(tenant, run).catch((error: unknown) => failures.push({ tenant, error }));
+    };
+    await Promise.all(tenants.slice(0, concurrency).map(work));
+    if (failures.length > 0) throw new TenantsFailedError(failures);
+  }
+
+  /** A `pg` pool that connects to the current tenant's database. Keep it anywhere: each query looks the tenant up. */
+  pool(options: PoolOptions = {}): Pool {
+    const { read = false, tenant } = options;
+    if (!("tenant" in options)) return read ? this.pools.read : this.pools.write;
+    if (!tenant?.id) throw new ReeveError("NO_TENANT", "the option tenant must be a tenant that resolve returned");
+    return new TenantPool(internals(this).connections, () => tenant.id, read);
+  }
+
+  health(): ReeveHealth {
+    const { backend, connections } = internals(this);
+    return { ...backend.health(), ...(this.closing && { status: "down" }), connections: connections.budget.stats() };
+  }
+
+  /** Closes the connections, and tells the registry that this process holds no passwords, so that rotations do not wait for it. */
+  close(): Promise<void> {
+    const { backend, connections, onClose } = internals(this);
+    return (this.closing ??= (async () => {
+      await connections.close();
+      await Promise.all(onClose.map((close) => close()));
+      await backend.close();
+    })());
+  }
+}

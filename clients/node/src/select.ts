@@ -1,0 +1,109 @@
+// Finds the tenant of an HTTP request. Everything in it that names a tenant must name the same one.
+import type { IncomingMessage } from "node:http";
+import { BlockList, isIP } from "node:net";
+import { hostKey, type Key, keyOf } from "./claims";
+import { ConfigError, hasReason, ReeveError } from "./errors";
+import { internals, type Reeve } from "./reeve";
+import type { Tenant } from "./tenant";
+import { type TokenOptions, tokenVerifier } from "./token";
+
+export interface SelectOptions {
+  /** Selects by the request's host. Default: on, unless `header` or `token` is set. */
+  domain?: boolean;
+  /** Selects by this header. Anyone who can set it chooses the tenant, so let only your proxy set it, or add `token`. */
+  header?: string;
+  /** Requires a bearer token, and selects by one of its claims. */
+  token?: TokenOptions;
+  /** Hosts that name no tenant, such as `api.example`. */
+  sharedHosts?: readonly string[];
+  /** Addresses or ranges from which `X-Forwarded-Host` replaces `Host`. The proxy must overwrite what clients send. */
+  trustedProxies?: readonly string[];
+}
+
+export type Request = Pick<IncomingMessage, "rawHeaders" | "url"> & { socket: { remoteAddress?: string | undefined } };
+
+/** For frameworks other than Express and NestJS: pass the result of the returned function to `reeve.runAs`. */
+export function tenantSelector(reeve: Reeve, options: SelectOptions = {}): (request: Request) => Promise<Tenant> {
+  const header = options.header?.toLowerCase();
+  if (header !== undefined && !/^[\w-]{1,64}$/.test(header)) throw new ConfigError(`"${header}" is not a header name`);
+  const verify = options.token && tokenVerifier(options.token);
+  const domain = (options.domain ?? (!header && !verify)) ? hostReader(options) : undefined;
+  if (!domain && !header && !verify) throw new ConfigError("select tenants by domain, header or token");
+  const { backend, find } = internals(reeve);
+
+  return async (request) => {
+    const inToken = verify ? await verify(bearerToken(request)) : [];
+    const value = header === undefined ? undefined : only(request, header);
+    const named = [domain?.(request), value === undefined ? undefined : keyOf({ header: `${header ?? ""}: ${value}` })];
+    const keys = named.filter((key) => key !== undefined);
+    // The token comes first, so that its holder learns nothing about other tenants.
+    const first = inToken.length === 1 ? inToken[0] : keys[0];
+    if (!first)
+      throw verify
+        ? new ReeveError("TOKEN_INVALID", "the token names several tenants, and the request selects none")
+        : new ReeveError("TENANT_UNNAMED");
+    const resolution = await find(first).catch((error: unknown) => {
+      if (inToken.length < 2 || !hasReason(error, "TENANT_NOT_FOUND", "TENANT_SUSPENDED", "TENANT_NOT_SERVING"))
+        throw error;
+      // Only a tenant that the token names may show its state.
+      throw backend.keysOf(first).some((key) => inToken.includes(key)) ? error : new ReeveError("TENANT_MISMATCH");
+    });
+    const isOwn = (key: Key) => resolution.keys.includes(key);
+    if (!keys.every(isOwn) || (verify && !inToken.some(isOwn))) throw new ReeveError("TENANT_MISMATCH");
+    return resolution.tenant;
+  };
+}
+
+function hostReader({ sharedHosts = [], trustedProxies = [] }: SelectOptions): (request: Request) => Key | undefined {
+  const shared = new Set(sharedHosts.map((domain) => keyOf({ domain })));
+  const proxies = trustedProxies.length > 0 ? addressList(trustedProxies) : undefined;
+  return (request) => {
+    const peer = proxies && request.socket.remoteAddress;
+    const isProxy = peer && proxies.check(peer, isIP(peer) === 6 ? "ipv6" : "ipv4");
+    const host = (isProxy ? only(request, "x-forwarded-host") : undefined) ?? requestedHost(request);
+    if (host === undefined) return undefined;
+    if (/^(\[|\d+(\.\d+){3}(:\d+)?$)/.test(host)) throw new ReeveError("HOST_IS_ADDRESS");
+    const key = hostKey(host);
+    return shared.has(key) ? undefined : key;
+  };
+}
+
+function requestedHost(request: Request): string | undefined {
+  const host = only(request, "host");
+  const authority = only(request, ":authority") ?? /^https?:\/\/([^/?#]*)/i.exec(request.url ?? "")?.[1];
+  if (host !== undefined && authority !== undefined && host.toLowerCase() !== authority.toLowerCase()) {
+    throw new ReeveError("TENANT_UNREADABLE", "Host differs from the host in the request's target");
+  }
+  return authority ?? host;
+}
+
+function addressList(ranges: readonly string[]): BlockList {
+  const list = new BlockList();
+  for (const range of ranges) {
+    const [, address = "", prefix] = /^([^/]+)(?:\/(\d+))?$/.exec(range) ?? [];
+    const bits = isIP(address) === 6 ? 128 : 32;
+    if (!isIP(address) || Number(prefix) > bits)
+      throw new ConfigError(`the trusted proxy "${range}" must look like 10.1.0.0/16`);
+    list.addSubnet(address, Number(prefix ?? bits), bits === 128 ? "ipv6" : "ipv4");
+  }
+  return list;
+}
+
+function bearerToken(request: Request): string {
+  const [, token] = /^bearer\b(.*)$/i.exec(only(request, "authorization") ?? "") ?? [];
+  if (token === undefined) throw new ReeveError("TOKEN_MISSING");
+  if (!/^ +\S+$/.test(token)) throw new ReeveError("TOKEN_INVALID", "the Authorization header is malformed");
+  return token.trim();
+}
+
+/** Two values are refused even if they are equal: a proxy may have read the other one. `request.headers` hides them. */
+function only({ rawHeaders }: Request, name: string): string | undefined {
+  let found: string | undefined;
+  for (let at = 0; at < rawHeaders.length; at += 2) {
+    const candidate = rawHeaders[at];
+    if (candidate?.length !== name.length || candidate.toLowerCase() !== name) continue;
+    if (found !== undefined) throw new ReeveError("TENANT_UNREADABLE", `the header ${name} is present more than once`);
+    found = rawHeaders[at + 1];
+  }
+  return found;
+}

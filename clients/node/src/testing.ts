@@ -1,0 +1,139 @@
+// A `Reeve` without a registry, for unit tests.
+import { createHash } from "node:crypto";
+import type { Backend, Health, Login } from "./backend";
+import { type Key, keyOf } from "./claims";
+import type { Limits } from "./config";
+import { ConfigError } from "./errors";
+import { internals, Reeve } from "./reeve";
+import { notFound, notServing, type Resolution, serves, type Serving, type Settings, type Tenant } from "./tenant";
+
+export interface FakeTenant {
+  slug: string;
+  domains?: readonly string[];
+  /** `x-tenant: cho-ray` */
+  headers?: readonly string[];
+  /** `issuer|subject` */
+  subjects?: readonly string[];
+  settings?: Settings;
+  /** Default `active`. */
+  state?: "active" | "suspended" | "unavailable";
+  /** Where its queries go. Without it they fail. */
+  databaseUrl?: string;
+}
+
+export class FakeReeve extends Reeve {
+  constructor({ tenants = [], ...limits }: { tenants?: readonly FakeTenant[] } & Partial<Limits> = {}) {
+    super(limits, new FakeBackend());
+    for (const tenant of tenants) this.setTenant(tenant);
+  }
+
+  /** Adds a tenant, or changes the given fields of the one with this slug. */
+  setTenant(tenant: FakeTenant): Tenant {
+    return (internals(this).backend as FakeBackend).set(tenant);
+  }
+
+  removeTenant(slug: string): void {
+    (internals(this).backend as FakeBackend).remove(slug);
+  }
+}
+
+class FakeBackend implements Backend {
+  onChange: Backend["onChange"] = () => undefined;
+  private readonly tenants = new Map<string, { given: FakeTenant; resolution: Resolution }>();
+
+  set(change: FakeTenant): Tenant {
+    const old = this.tenants.get(change.slug);
+    const given = { ...old?.given, ...change };
+    const { slug, domains = [], headers = [], subjects = [], settings = {}, state = "active" } = given;
+    const id = `t_${createHash("sha256").update(slug).digest("hex").slice(0, 12)}`;
+    const names = [
+      { id },
+      { slug },
+      ...domains.map((domain) => ({ domain })),
+      ...headers.map((header) => ({ header })),
+      ...subjects.map((subject) => ({ subject })),
+    ];
+    const keys = names.map(keyOf);
+    const taken = keys.find((key) => (this.lookUp(key)?.tenant.id ?? id) !== id);
+    if (taken) throw new ConfigError(`another tenant has the ${taken}`);
+    const resolution: Resolution = {
+      tenant: Object.freeze({ id, slug, region: "test", schemaVersion: 1, settings: Object.freeze({ ...settings }) }),
+      state: state === "suspended" ? state : "active",
+      keys,
+      revision: 1,
+      database: id,
+      placement: (old?.resolution.placement ?? 0) + Number(given.databaseUrl !== old?.given.databaseUrl),
+      epoch: 1,
+      credentialVersion: 1,
+      write: state === "unavailable" ? undefined : { host: "fake", port: 0 },
+      read: [],
+      changingPrimary: false,
+      serverCa: "",
+    };
+    this.tenants.set(slug, { given, resolution });
+    this.onChange(id, resolution);
+    return resolution.tenant;
+  }
+
+  remove(slug: string): void {
+    const id = this.tenants.get(slug)?.resolution.tenant.id;
+    this.tenants.delete(slug);
+    if (id) this.onChange(id, undefined);
+  }
+
+  ready(): Promise<void> {
+    return Promise.resolve();
+  }
+
+  cached(key: Key): Serving | undefined {
+    const found = this.lookUp(key);
+    return serves(found) ? found : undefined;
+  }
+
+  find(key: Key): Promise<Serving> {
+    const [serving, found] = [this.cached(key), this.lookUp(key)];
+    if (serving) return Promise.resolve(serving);
+    return Promise.reject(found ? notServing(found.tenant.slug, found.state) : notFound(key));
+  }
+
+  keysOf(key: Key): readonly Key[] {
+    return this.lookUp(key)?.keys ?? [];
+  }
+
+  refresh(): void {
+    // Nothing is cached.
+  }
+
+  activeTenants(): Promise<Tenant[]> {
+    return Promise.resolve(
+      this.all()
+        .filter(({ state }) => state === "active")
+        .map(({ tenant }) => tenant),
+    );
+  }
+
+  login({ tenant: { slug } }: Serving): Login {
+    const connectionString = this.tenants.get(slug)?.given.databaseUrl;
+    const missing = () => Promise.reject(new ConfigError(`the fake tenant ${slug} has no databaseUrl`));
+    return {
+      config: () => (connectionString ? Promise.resolve({ connectionString }) : missing()),
+      release: () => undefined,
+    };
+  }
+
+  health(): Health {
+    return { status: "up", tenants: this.tenants.size };
+  }
+
+  close(): Promise<void> {
+    return Promise.resolve();
+  }
+
+  private all(): Resolution[] {
+    return [...this.tenants.values()].map(({ resolution }) => resolution);
+  }
+
+  private lookUp(key: Key): Resolution | undefined {
+    return this.all().find(({ keys }) => keys.includes(key));
+  }
+}

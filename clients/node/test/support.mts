@@ -1,0 +1,129 @@
+// A development fleet, child processes and HTTP requests, for the tests and the benchmark.
+import { type ChildProcess, execFile, spawn } from "node:child_process";
+import { once } from "node:events";
+import { chmod, mkdtemp, rm } from "node:fs/promises";
+import { type Agent, type IncomingHttpHeaders, type IncomingMessage, request } from "node:http";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { createInterface } from "node:readline";
+import { text } from "node:stream/consumers";
+import { setTimeout as sleep } from "node:timers/promises";
+import { fileURLToPath } from "node:url";
+import { promisify } from "node:util";
+
+export const PACKAGE = fileURLToPath(new URL("..", import.meta.url));
+export const REPOSITORY = process.env.REEVE_REPOSITORY ?? "";
+export const run = promisify(execFile);
+
+const TIMEOUT_MS = 120_000;
+
+/** Repeats a check until it stops throwing. */
+export async function until<T>(check: () => T | Promise<T>): Promise<T> {
+  for (const end = Date.now() + TIMEOUT_MS; ; await sleep(100)) {
+    try {
+      return await check();
+    } catch (error) {
+      if (Date.now() > end) throw error;
+    }
+  }
+}
+
+export class Child {
+  output = "";
+
+  private constructor(readonly process: ChildProcess) {}
+
+  /** Resolves when the program has printed `ready`. */
+  static async start(command: string[], env: NodeJS.ProcessEnv, ready: string): Promise<Child> {
+    const [program = "", ...args] = command;
+    const started = spawn(program, args, { env: { ...process.env, ...env }, stdio: ["ignore", "pipe", "inherit"] });
+    const child = new Child(started);
+    process.once("exit", () => started.kill());
+    await new Promise<void>((resolve, reject) => {
+      createInterface({ input: started.stdout }).on("line", (line) => {
+        child.output += `${line}\n`;
+        if (line.includes(ready)) resolve();
+      });
+      started.on("error", reject).on("close", () => reject(new Error(`${program} ended early:\n${child.output}`)));
+    });
+    return child;
+  }
+
+  async stop(): Promise<void> {
+    if (this.process.exitCode !== null || this.process.signalCode !== null) return;
+    this.process.kill();
+    await once(this.process, "exit");
+  }
+}
+
+/** Starts a service that prints its URL. */
+export async function serve(script: string, env: NodeJS.ProcessEnv): Promise<{ child: Child; url: string }> {
+  const child = await Child.start([process.execPath, script], { ...env, PORT: "0" }, "listening on");
+  return { child, url: /listening on (\S+)/.exec(child.output)?.[1] ?? "" };
+}
+
+/** `reeve dev` with the example's schema as the channel `app`. */
+export class DevFleet {
+  /** The variables that it prints for a service. */
+  readonly env: Record<string, string> = {};
+
+  private constructor(
+    readonly folder: string,
+    private readonly child: Child,
+  ) {
+    for (const [, name = "", value = ""] of child.output.matchAll(/export (\w+)=(.*)/g)) this.env[name] = value;
+  }
+
+  static async start(tenants: number): Promise<DevFleet> {
+    const folder = await mkdtemp(join(tmpdir(), "reeve-node-"));
+    // Under root, PostgreSQL runs as another user.
+    await chmod(folder, 0o755);
+    const schema = join(PACKAGE, "example/prisma/migrations");
+    const command = [program(), "dev", "--nodes=1", "--regions=vn", `--tenants=${tenants}`, "--schema", schema];
+    const env = { REEVE_CONFIG: join(folder, "config.toml"), TMPDIR: folder };
+    return new DevFleet(folder, await Child.start(command, env, "Press Ctrl-C"));
+  }
+
+  async cli(...args: string[]): Promise<string> {
+    const env = { ...process.env, REEVE_CONFIG: join(this.folder, "config.toml") };
+    return (await run(program(), args, { env })).stdout.trim();
+  }
+
+  /** Runs SQL as the server's owner. */
+  async sql(statement: string): Promise<string> {
+    const [psql = "", ...args] = /^ +(.*psql -h .*)$/m.exec(this.child.output)?.[1]?.split(" ") ?? [];
+    return (await run(psql, [...args, "-XAtc", statement], { cwd: "/" })).stdout.trim();
+  }
+
+  async stop(): Promise<void> {
+    await this.child.stop();
+    await rm(this.folder, { recursive: true });
+  }
+}
+
+function program(): string {
+  return join(process.env.REEVE_BIN_DIR ?? "", "reeve");
+}
+
+export interface Reply {
+  status: number;
+  headers: IncomingHttpHeaders;
+  body: Record<string, unknown>;
+}
+
+/** `fetch` cannot set `Host`. With a body, it is a POST. */
+export async function http(
+  url: string,
+  host: string,
+  options: { body?: object; headers?: object; agent?: Agent } = {},
+): Promise<Reply> {
+  const { body, agent } = options;
+  const headers = { host, "content-type": "application/json", ...options.headers };
+  const sent = request(url, { method: body ? "POST" : "GET", headers, agent }).end(body && JSON.stringify(body));
+  const [response] = (await once(sent, "response")) as [IncomingMessage];
+  return {
+    status: response.statusCode ?? 0,
+    headers: response.headers,
+    body: JSON.parse(await text(response)) as Reply["body"],
+  };
+}

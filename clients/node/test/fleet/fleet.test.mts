@@ -1,15 +1,21 @@
 // The example, and what the contract does not cover, against `reeve dev`.
 import assert from "node:assert/strict";
 import { X509Certificate } from "node:crypto";
+import { once } from "node:events";
 import { readFile, rename, stat, writeFile } from "node:fs/promises";
-import { join } from "node:path";
+import { type AddressInfo, connect, createServer } from "node:net";
+import { join, resolve } from "node:path";
 import { after, test, type TestContext } from "node:test";
-import { newKey } from "../../dist/identity/certificates.js";
+import { createServer as createTlsServer } from "node:tls";
+import { Client } from "pg";
+import { certificates, newKey } from "../../dist/identity/certificates.js";
 import { currentTenant, Management, Reeve, type ReeveOptions } from "../../dist/index.js";
 import { tenantPrisma } from "../../dist/prisma.js";
+import { RegistryBackend } from "../../dist/registry/backend.js";
 import { PrismaClient } from "../../example/dist/generated/client.js";
 import { DevFleet, http, PACKAGE, serve, until } from "../support.mjs";
 
+process.env.REEVE_REGISTRY_ACCESS__CA_CHECK_INTERVAL_MS = "1000";
 const fleet = await DevFleet.start(0);
 Object.assign(process.env, fleet.env);
 const management = new Management();
@@ -52,12 +58,10 @@ test("the example serves hospitals by host name, from sign-up to deletion", asyn
     assert.deepEqual((await call("patients", slug)).body, []);
     assert.deepEqual((await call("patients", slug, { name: slug })).body, { id: 1, name: slug, patients: 1 });
   }
-  const slugs = Array.from({ length: 90 }, (_, i) => "abc"[i % 3] ?? "");
-  const replies = await Promise.all(slugs.map((slug) => call("patients/1", slug)));
-  assert.deepEqual(
-    replies.map(({ body }) => body.name),
-    slugs,
-  );
+  const reader = async (slug: string) => {
+    for (let i = 0; i < 30; i++) assert.equal((await call("patients/1", slug)).body.name, slug);
+  };
+  await Promise.all(["a", "b", "c"].map(reader));
   assert.deepEqual((await call("census", "any")).body, { a: 1, b: 1, c: 1 });
 
   await fleet.cli("tenant", "set", "c", "--setting", "color=red");
@@ -140,7 +144,7 @@ test("tenants share one budget, which PG variables cannot redirect, and idle con
   assert.equal((await pool.query(`SELECT FROM "Patient" WHERE id = 99`)).rowCount, 0);
   const inCallback = await reeve.runAs(
     "b",
-    () => new Promise((resolve) => pool.query("SELECT 1", () => resolve(currentTenant().slug))),
+    () => new Promise((done) => pool.query("SELECT 1", () => done(currentTenant().slug))),
   );
   assert.equal(inCallback, "b");
   await until(async () => assert.deepEqual([await fleet.sql(sessions), reeve.health().connections.open], ["0", 0]));
@@ -187,4 +191,59 @@ test("processes enroll once from a join token, and start again without it", asyn
   await fleet.cli("principal", "revoke", id, "--confirm", id);
   await until(() => assert.rejects(reeve.resolve("a"), { reason: "REGISTRY_REFUSED" }));
   assert.equal(reeve.health().status, "down");
+});
+
+test("a database under another host name, and a registry with a database's certificate, are refused", async (t) => {
+  const backend = new RegistryBackend({}, 60_000);
+  t.after(() => backend.close());
+  const resolution = await backend.find("slug:a", Infinity);
+  const detour = createServer((from) => {
+    const to = connect(resolution.write);
+    from
+      .on("error", () => to.destroy())
+      .pipe(to.on("error", () => from.destroy()))
+      .pipe(from);
+  });
+  t.after(() => detour.close());
+  await once(detour.listen(0, "127.0.0.2"), "listening");
+  const login = backend.login(resolution, Infinity);
+  const config = await login.config({ host: "127.0.0.2", port: (detour.address() as AddressInfo).port });
+  await assert.rejects(new Client(config).connect(), { code: "ERR_TLS_CERT_ALTNAME_INVALID" });
+  login.release();
+
+  const data = await fleet.sql("SHOW data_directory");
+  const file = async (setting: string) => readFile(resolve(data, await fleet.sql(`SHOW ${setting}`)));
+  const impostor = createTlsServer(
+    { key: await file("ssl_key_file"), cert: await file("ssl_cert_file"), ALPNProtocols: ["h2"] },
+    (socket) => socket.on("error", () => undefined).resume(),
+  );
+  t.after(() => impostor.close());
+  await once(impostor.listen(0, "127.0.0.1"), "listening");
+  const misled = client(t, {
+    nodes: `127.0.0.1:${(impostor.address() as AddressInfo).port}`,
+    logger: { warn: () => undefined },
+  });
+  await until(() => assert.match(misled.health().problem ?? "", /not a registry node/));
+});
+
+test("a service follows a rotation of the CA", async (t) => {
+  const [file, identity] = [join(fleet.folder, "lab.token"), join(fleet.folder, "lab")];
+  await fleet.cli("cluster", "join-token", "--role=service", "--name=lab", "--out", file);
+  const reeve = client(t, { identity, joinToken: await readFile(file, "utf8"), idleTimeoutMs: 1 });
+  await reeve.ready();
+  const roots = async () =>
+    certificates(await readFile(join(identity, "root.crt"), "utf8")).map((root) => root.fingerprint256);
+  const [old] = await roots();
+  // A step is refused until every principal has caught up with the one before it.
+  for (const step of ["start", "switch", "finish"]) {
+    await until(() => fleet.cli("ca", "rotate", step));
+    assert.equal(await reeve.runAs("a", () => database(reeve)), a.id);
+  }
+  await until(async () =>
+    assert.deepEqual(
+      (await roots()).map((root) => root === old),
+      [false],
+    ),
+  );
+  assert.equal(await reeve.runAs("b", () => database(reeve)), b.id);
 });

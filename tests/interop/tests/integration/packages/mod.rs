@@ -7,7 +7,7 @@ mod rust_driver;
 
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result, bail, ensure};
 use reeve_client::v1::operation::State;
@@ -34,13 +34,10 @@ async fn clients_resolve_alike_and_follow_a_rotation_and_a_killed_leader() -> Re
     let world =
         TestFleet::start_with(|fleet| fleet.schema("visits", root().join("tests/interop/visits"))).await?;
     let mut contract = Contract::start(world, &["vn"; 3]).await?;
-    contract.resolve_table().await.context("the resolve table")?;
-    contract
-        .interleaved_requests(60)
-        .await
-        .context("interleaved requests")?;
-    contract.rotation().await.context("a rotation")?;
-    contract.killed_leader().await.context("a killed leader")?;
+    step("the resolve table", contract.resolve_table()).await?;
+    step("interleaved requests", contract.interleaved_requests(60)).await?;
+    step("a rotation", contract.rotation()).await?;
+    step("a killed leader", contract.killed_leader()).await?;
     contract.finish().await
 }
 
@@ -61,17 +58,14 @@ async fn fifty_tenants_through_a_move_a_failover_renewal_and_an_outage() -> Resu
     regions[1] = "us";
     let mut contract = Contract::start(world, &regions).await?;
     let first_expiry = contract.certificate_expiry()?;
-    contract.resolve_table().await.context("the resolve table")?;
-    contract
-        .interleaved_requests(1_000)
-        .await
-        .context("interleaved requests")?;
-    contract.rotation().await.context("a rotation")?;
-    contract.killed_leader().await.context("a killed leader")?;
-    contract.move_tenant().await.context("a move")?;
-    contract.failover().await.context("a failover")?;
-    contract.renewal(&first_expiry).await.context("renewal")?;
-    contract.outage().await.context("a registry outage")?;
+    step("the resolve table", contract.resolve_table()).await?;
+    step("interleaved requests", contract.interleaved_requests(1_000)).await?;
+    step("a rotation", contract.rotation()).await?;
+    step("a killed leader", contract.killed_leader()).await?;
+    step("a move", contract.move_tenant()).await?;
+    step("a failover", contract.failover()).await?;
+    step("renewal", contract.renewal(&first_expiry)).await?;
+    step("a registry outage", contract.outage()).await?;
     contract.finish().await
 }
 
@@ -181,7 +175,7 @@ impl Contract {
 
     /// The grace period is longer than the test waits, so a rotation ends only if every client acknowledges it.
     async fn rotation(&mut self) -> Result<()> {
-        let mut load = Load::start(&self.drivers, &self.tenants[..1], 50);
+        let mut load = Load::start(&self.drivers, &self.tenants[..1], 100);
         load.advance(10).await?;
         let (busy, idle) = (&self.tenants[0], &self.tenants[2]);
         tokio::try_join!(self.rotate(busy), self.rotate(idle))?;
@@ -214,7 +208,7 @@ impl Contract {
 
     /// No write fails, and changes still reach the clients afterwards.
     async fn killed_leader(&mut self) -> Result<()> {
-        let mut load = Load::start(&self.drivers, &self.tenants[..2], 20);
+        let mut load = Load::start(&self.drivers, &self.tenants[..2], 100);
         load.advance(10).await?;
         let killed = self.world.fleet.leader().await?;
         killed.kill9()?;
@@ -260,7 +254,7 @@ impl Contract {
     async fn move_tenant(&mut self) -> Result<()> {
         let tenant = self.tenants[1].clone();
         self.writes_reach(&tenant, "us-1").await?;
-        let mut load = Load::start(&self.drivers, &self.tenants[..2], 20);
+        let mut load = Load::start(&self.drivers, &self.tenants[..2], 100);
         load.advance(10).await?;
         let request = MoveTenantRequest {
             request_id: request_id(),
@@ -288,7 +282,7 @@ impl Contract {
         let fleet = &self.world.fleet;
         let (tenant, old) = (&self.tenants[0], fleet.wait_replicated("vn-1").await?.name());
         self.reads_reach(tenant, true).await?;
-        let mut load = Load::start(&self.drivers, &self.tenants[..5], 20);
+        let mut load = Load::start(&self.drivers, &self.tenants[..5], 100);
         load.advance(10).await?;
         fleet.lose_host(old)?;
         until("another primary", TIMEOUT, async || {
@@ -326,7 +320,7 @@ impl Contract {
 
     /// Restarting the nodes also makes every client present its renewed certificate.
     async fn outage(&mut self) -> Result<()> {
-        let mut load = Load::start(&self.drivers, &self.tenants[..2], 50);
+        let mut load = Load::start(&self.drivers, &self.tenants[..2], 100);
         load.advance(20).await?;
         for node in self.world.fleet.nodes() {
             node.kill9()?;
@@ -456,6 +450,13 @@ impl Contract {
         }
         Ok(())
     }
+}
+
+async fn step(name: &'static str, run: impl Future<Output = Result<()>>) -> Result<()> {
+    let start = Instant::now();
+    run.await.context(name)?;
+    println!("{name}: {:.1?}", start.elapsed());
+    Ok(())
 }
 
 fn is_error(reply: &Value, (status, reason): (u16, &str)) -> bool {

@@ -228,7 +228,7 @@ function prismaProvider(prisma: PrismaClass | PrismaProvider): FactoryProvider {
 }
 
 /** A subclass that makes its own adapter would send every tenant to one database. */
-function construct(Client: PrismaClass, adapter: unknown): InstanceType<PrismaClass> {
+function construct(Client: PrismaClass, adapter: unknown): ReturnType<PrismaProvider["create"]> {
   const options = { reads: 0 };
   const argument = {
     get adapter() {

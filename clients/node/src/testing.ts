@@ -4,7 +4,7 @@ import type { Backend, Health, Login } from "./backend";
 import { type Key, keyOf } from "./claims";
 import type { Limits } from "./config";
 import { ConfigError } from "./errors";
-import { internals, Reeve } from "./reeve";
+import { Reeve } from "./reeve";
 import { notFound, notServing, type Resolution, serves, type Serving, type Settings, type Tenant } from "./tenant";
 
 export interface FakeTenant {
@@ -22,18 +22,22 @@ export interface FakeTenant {
 }
 
 export class FakeReeve extends Reeve {
+  private readonly backend: FakeBackend;
+
   constructor({ tenants = [], ...limits }: { tenants?: readonly FakeTenant[] } & Partial<Limits> = {}) {
-    super(limits, new FakeBackend());
+    const backend = new FakeBackend();
+    super(limits, backend);
+    this.backend = backend;
     for (const tenant of tenants) this.setTenant(tenant);
   }
 
   /** Adds a tenant, or changes the given fields of the one with this slug. */
   setTenant(tenant: FakeTenant): Tenant {
-    return (internals(this).backend as FakeBackend).set(tenant);
+    return this.backend.set(tenant);
   }
 
   removeTenant(slug: string): void {
-    (internals(this).backend as FakeBackend).remove(slug);
+    this.backend.remove(slug);
   }
 }
 

@@ -19,11 +19,12 @@ const TIMEOUT_MS = 120_000;
 
 /** Repeats a check until it stops throwing. */
 export async function until<T>(check: () => T | Promise<T>): Promise<T> {
-  for (const end = Date.now() + TIMEOUT_MS; ; await sleep(100)) {
+  for (const end = Date.now() + TIMEOUT_MS; ; ) {
     try {
       return await check();
     } catch (error) {
       if (Date.now() > end) throw error;
+      await sleep(100);
     }
   }
 }

@@ -6,6 +6,9 @@ import { now } from "../time";
 /** Reusing a connection is much cheaper than replacing one, so a later caller may get it first, but only for so long. */
 const OVERTAKE_MS = 250;
 
+/** Connections being opened to one server get only this much of the budget, so that a silent server cannot take it all. */
+const OPENING_SHARE = 0.25;
+
 export interface Pooled {
   readonly tenantId: string;
   /** Connections with the same route are interchangeable. */
@@ -20,9 +23,13 @@ interface Share<Connection> {
   idle: Connection[];
 }
 
-interface Waiter<Connection> {
+interface Wanted {
   tenantId: string;
   route: string;
+  server: string;
+}
+
+interface Waiter<Connection> extends Wanted {
   since: number;
   timer: NodeJS.Timeout;
   resolve(grant: Connection | Promise<undefined>): void;
@@ -36,6 +43,7 @@ export class Budget<Connection extends Pooled> {
   /** When each became idle, oldest first. */
   private readonly idle = new Map<Connection, number>();
   private readonly waiters = new Set<Waiter<Connection>>();
+  private readonly opening = new Map<string, number>();
   private onEmpty: (() => void) | undefined;
 
   constructor(private readonly limits: Limits) {}
@@ -50,13 +58,13 @@ export class Budget<Connection extends Pooled> {
     return connection;
   }
 
-  /** Gives an idle connection, or `undefined` as the right to open one. End that with `park`, `discard` or `cancel`. */
-  reserve(tenantId: string, route: string, deadline: number): Promise<Connection | undefined> {
+  /** Gives an idle connection, or `undefined` as the right to open one, after which `finishOpening` must be called. */
+  reserve({ tenantId, route, server }: Wanted, deadline: number): Promise<Connection | undefined> {
     return new Promise((resolve, reject) => {
       const expire = () => {
         this.waiters.delete(waiter);
         const { maxConnections, maxConnectionsPerTenant, timeoutMs } = this.limits;
-        const limits = `maxConnections is ${maxConnections}, maxConnectionsPerTenant ${maxConnectionsPerTenant}`;
+        const limits = `${server} is slow, or maxConnections (${maxConnections}) or maxConnectionsPerTenant (${maxConnectionsPerTenant}) is too low`;
         reject(
           new ReeveError("POOL_TIMEOUT", `no connection for ${tenantId} became free in ${timeoutMs} ms; ${limits}`),
         );
@@ -64,6 +72,7 @@ export class Budget<Connection extends Pooled> {
       const waiter = {
         tenantId,
         route,
+        server,
         since: now(),
         timer: setTimeout(expire, Math.max(deadline - now(), 0)),
         resolve,
@@ -72,6 +81,11 @@ export class Budget<Connection extends Pooled> {
       this.waiters.add(waiter);
       this.dispatch();
     });
+  }
+
+  finishOpening(server: string): void {
+    this.opening.set(server, (this.opening.get(server) ?? 1) - 1);
+    this.dispatch();
   }
 
   park(connection: Connection): void {
@@ -86,14 +100,7 @@ export class Budget<Connection extends Pooled> {
 
   discard(connection: Connection): void {
     if (this.isIdle(connection)) this.unpark(connection);
-    void connection.close().then(() => this.cancel(connection.tenantId));
-  }
-
-  /** Gives back the right to a connection. */
-  cancel(tenantId: string): void {
-    this.count(tenantId, -1);
-    if (--this.total === 0) this.onEmpty?.();
-    this.dispatch();
+    void connection.close().then(() => this.free(connection.tenantId));
   }
 
   discardIdleSince(time: number): void {
@@ -114,12 +121,18 @@ export class Budget<Connection extends Pooled> {
     return this.total === 0 ? Promise.resolve() : new Promise((resolve) => (this.onEmpty = resolve));
   }
 
+  private free(tenantId: string): void {
+    this.count(tenantId, -1);
+    if (--this.total === 0) this.onEmpty?.();
+    this.dispatch();
+  }
+
   private dispatch(): void {
     const [oldest] = this.waiters;
     if (!oldest) return;
     const reuse = ({ tenantId, route }: Waiter<Connection>) => this.takeIdle(tenantId, route);
     if (now() - oldest.since < OVERTAKE_MS) this.grant(reuse);
-    this.grant((waiter) => reuse(waiter) ?? this.makeRoom(waiter.tenantId));
+    this.grant((waiter) => reuse(waiter) ?? this.makeRoom(waiter));
   }
 
   private grant(find: (waiter: Waiter<Connection>) => Connection | Promise<undefined> | undefined): void {
@@ -134,16 +147,20 @@ export class Budget<Connection extends Pooled> {
   }
 
   /** Takes a free place, or that of an idle connection once it has closed. */
-  private makeRoom(tenantId: string): Promise<undefined> | undefined {
+  private makeRoom({ tenantId, server }: Wanted): Promise<undefined> | undefined {
+    const opening = this.opening.get(server) ?? 0;
+    if (opening >= this.limits.maxConnections * OPENING_SHARE) return undefined;
     const share = this.shares.get(tenantId);
     const hasItsShare = share !== undefined && share.count >= this.limits.maxConnectionsPerTenant;
     if (!hasItsShare && this.total < this.limits.maxConnections) {
       this.total++;
+      this.opening.set(server, opening + 1);
       this.count(tenantId, 1);
       return Promise.resolve(undefined);
     }
     const [victim] = hasItsShare ? share.idle : this.idle.keys();
     if (!victim) return undefined;
+    this.opening.set(server, opening + 1);
     this.unpark(victim);
     this.count(tenantId, 1);
     this.count(victim.tenantId, -1);

@@ -1,5 +1,5 @@
 // One PostgreSQL session, and the resolution that it was opened for.
-import { Client } from "pg";
+import { Client, type ClientConfig } from "pg";
 import type { Login } from "../backend";
 import { type Address, formatAddress } from "../config";
 import { withoutTenant } from "../context";
@@ -39,9 +39,7 @@ export class Connection implements Pooled {
     return this.pgClient;
   }
 
-  async open(timeoutMs: number): Promise<void> {
-    const config = await this.login.config(this.address);
-    this.throwIfAborted();
+  async open(config: ClientConfig, timeoutMs: number): Promise<void> {
     const client = new Client({
       ...config,
       keepAlive: true,
@@ -61,7 +59,7 @@ export class Connection implements Pooled {
     client.on("error", () => this.events.onBroken(this));
     client.on("end", () => this.events.onBroken(this));
     await withoutTenant(() => client.connect());
-    this.throwIfAborted();
+    if (this.abortReason) throw this.abortReason;
     if (this.address === this.resolution.write && parameters.get("in_hot_standby") === "on") {
       throw new Error(`${formatAddress(this.address)} is a standby`);
     }
@@ -98,9 +96,5 @@ export class Connection implements Pooled {
     }
     this.login.release();
     this.events.onClosed(this);
-  }
-
-  private throwIfAborted(): void {
-    if (this.abortReason) throw this.abortReason;
   }
 }

@@ -1,4 +1,5 @@
 // Lends connections to tenants' databases, and follows failovers, moves and rotations.
+import type { ClientConfig } from "pg";
 import type { Backend } from "../backend";
 import { type Address, formatAddress, type Limits } from "../config";
 import { withoutTenant } from "../context";
@@ -9,6 +10,7 @@ import { Budget } from "./budget";
 import { Connection, routeOf } from "./connection";
 
 const RETRY_MS = 200;
+const ATTEMPT_MIN_MS = 50;
 const SWEEP_EVERY_MS = 1_000;
 const STANDBY_CONNECT_MS = 2_000;
 /** A standby that did not accept a connection gets no other for so long. */
@@ -54,20 +56,27 @@ export class Connections {
     const deadline = now() + this.limits.timeoutMs;
     for (;;) {
       const resolution = await this.find(tenantId, deadline);
-      const idle = await this.budget.reserve(tenantId, routeOf(resolution, this.address(resolution, read)), deadline);
-      if (idle && !idle.retired) return idle;
-      if (idle) {
-        this.budget.discard(idle);
-        continue;
+      const address = this.address(resolution, read);
+      let problem: unknown = "it changed while a connection was being opened";
+      try {
+        const connection = await this.attempt(resolution, address, deadline);
+        if (connection) return connection;
+      } catch (error) {
+        if (error instanceof ReeveError || error instanceof ConfigError) throw error;
+        if (error instanceof RegistryError && !OUTDATED.includes(error.reason)) {
+          throw new ReeveError("REGISTRY_REFUSED", `the password of ${tenantId} was refused: ${error.message}`, error);
+        }
+        problem = error;
+        this.backend.refresh(tenantId);
+        const standbyFailed = address !== resolution.write && !(error instanceof RegistryError);
+        if (standbyFailed) this.restingUntil.set(formatAddress(address), now() + STANDBY_REST_MS);
+        else await sleep(Math.min(jittered(RETRY_MS), deadline - now()));
       }
-      const opened = await this.open(tenantId, read, deadline);
-      if (opened instanceof Connection) return opened;
-      const pause = opened.wasStandby ? 0 : jittered(RETRY_MS);
-      if (now() + pause >= deadline) {
-        const message = `tenant ${resolution.tenant.slug} accepts no connection: ${messageOf(opened.error)}`;
-        throw new ReeveError("TENANT_NOT_SERVING", message, opened.error);
+      // An attempt without time would only replace the real problem with a timeout.
+      if (now() + ATTEMPT_MIN_MS >= deadline) {
+        const message = `tenant ${resolution.tenant.slug} accepts no connection: ${messageOf(problem)}`;
+        throw new ReeveError("TENANT_NOT_SERVING", message, problem);
       }
-      await sleep(pause);
     }
   }
 
@@ -93,40 +102,42 @@ export class Connections {
     return resolution;
   }
 
-  /** Uses a place that was reserved in the budget. Returns a failure that another attempt may not have. */
-  private async open(
-    tenantId: string,
-    read: boolean,
-    deadline: number,
-  ): Promise<Connection | { error: unknown; wasStandby: boolean }> {
-    // The tenant may have changed during the wait for the place.
-    const found = await this.find(tenantId, deadline).catch((error: unknown) => {
-      this.budget.cancel(tenantId);
-      throw error;
-    });
-    const resolution = this.backend.cached(`id:${tenantId}`) ?? found;
-    const address = this.address(resolution, read);
-    const isStandby = address !== resolution.write;
-    const connection = new Connection(resolution, address, this.backend.login(resolution, deadline), this.events);
-    this.byTenant.set(tenantId, (this.byTenant.get(tenantId) ?? new Set()).add(connection));
+  /** `undefined` if the tenant has changed meanwhile. */
+  private async attempt(resolution: Serving, address: Address, deadline: number): Promise<Connection | undefined> {
+    const tenantId = resolution.tenant.id;
+    const server = formatAddress(address);
+    const login = this.backend.login(resolution, deadline);
+    let config: ClientConfig;
+    let idle: Connection | undefined;
     try {
-      const left = Math.max(deadline - now(), 1);
-      await connection.open(isStandby ? Math.min(STANDBY_CONNECT_MS, left / 2) : left);
-      return connection;
+      // The password comes first, so that callers who wait for the registry take no places from the others.
+      config = await login.config(address);
+      if (this.closed) throw this.closed;
+      idle = await this.budget.reserve({ tenantId, route: routeOf(resolution, address), server }, deadline);
     } catch (error) {
-      this.budget.discard(connection);
-      if (error instanceof ReeveError || error instanceof ConfigError) throw error;
-      if (error instanceof RegistryError && !OUTDATED.includes(error.reason)) {
-        throw new ReeveError(
-          "REGISTRY_REFUSED",
-          `the registry refused the password of ${tenantId}: ${error.message}`,
-          error,
-        );
-      }
-      const wasStandby = isStandby && !(error instanceof RegistryError);
-      if (wasStandby) this.restingUntil.set(formatAddress(address), now() + STANDBY_REST_MS);
-      this.backend.refresh(tenantId);
-      return { error, wasStandby };
+      login.release();
+      throw error;
+    }
+    if (idle) {
+      login.release();
+      if (!idle.retired) return idle;
+      this.budget.discard(idle);
+      return undefined;
+    }
+    const connection = new Connection(resolution, address, login, this.events);
+    this.byTenant.set(tenantId, (this.byTenant.get(tenantId) ?? new Set()).add(connection));
+    let isOpen = false;
+    try {
+      // The tenant may have changed during the wait.
+      connection.follow(await this.find(tenantId, deadline));
+      if (connection.retired) return undefined;
+      const left = Math.max(deadline - now(), 1);
+      await connection.open(config, address === resolution.write ? left : Math.min(STANDBY_CONNECT_MS, left / 2));
+      isOpen = true;
+      return connection;
+    } finally {
+      if (!isOpen) this.budget.discard(connection);
+      this.budget.finishOpening(server);
     }
   }
 

@@ -8,11 +8,12 @@ function server(maxConnections: number, maxConnectionsPerTenant: number) {
   const open = new Set<Pooled>();
   const counts = { opened: 0 };
   async function borrow(tenantId: string, route = "primary", waitMs = 600_000): Promise<Pooled> {
-    const idle = await budget.reserve(tenantId, route, performance.now() + waitMs);
+    const idle = await budget.reserve({ tenantId, route, server: route }, performance.now() + waitMs);
     if (idle) return idle;
     const connection: Pooled = { tenantId, route, close: () => tick().then(() => void open.delete(connection)) };
     open.add(connection);
     counts.opened++;
+    budget.finishOpening(route);
     assert.ok(open.size <= maxConnections);
     return connection;
   }
@@ -68,4 +69,15 @@ test("a busy tenant cannot keep the only connection from another", async () => {
     }
     await tick();
   }
+});
+
+test("a server that does not answer leaves most of the budget to the others", async () => {
+  const { budget, borrow } = server(8, 8);
+  const stuck = Array.from({ length: 20 }, (_, i) =>
+    budget.reserve({ tenantId: `t${i}`, route: "silent", server: "silent" }, performance.now() + 600_000),
+  );
+  await Promise.all(Array.from({ length: 6 }, () => borrow("healthy")));
+  assert.deepEqual(budget.stats(), { open: 8, idle: 0, waiting: 18 });
+  void budget.drain(new Error("closed"));
+  await Promise.allSettled(stuck);
 });

@@ -144,7 +144,8 @@ test("NestJS takes its options from a factory, and the application's guards know
     .overrideProvider(Reeve)
     .useValue(fake())
     .compile();
-  const app = module.createNestApplication({ logger: false }).setGlobalPrefix("api");
+  module.useLogger(false);
+  const app = module.createNestApplication().setGlobalPrefix("api");
   t.after(() => app.close());
   await app.listen(0, "127.0.0.1");
   const call = async (path: string, host: string, headers = {}) => {

@@ -269,10 +269,12 @@ impl ConfigWriter<'_> {
                     .complain(&format!("{} is left out: {odd}", resolution.slug)),
             }
         }
-        if self.text.as_ref() != Some(&text) {
+        let authorities = authorities(&serving);
+        let has_new_roots =
+            !authorities.is_empty() && fs::read(&self.ca).is_ok_and(|pem| pem != authorities.as_bytes());
+        if self.text.as_ref() != Some(&text) || has_new_roots {
             // It may have been edited since the start.
             refuse_foreign(self.shape, &self.plan.file, self.users.is_some())?;
-            let authorities = authorities(&serving);
             // An empty one would verify nobody, and pgbouncer would not start with it.
             if !authorities.is_empty() {
                 // The CA may change, so a certificate next to a file of ours is taken for ours.

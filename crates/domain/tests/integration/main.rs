@@ -5,7 +5,9 @@
 #![allow(clippy::unwrap_used, reason = "a failed expectation is a failed test")]
 
 mod backups;
+mod ca;
 mod compatibility;
+mod encryption;
 mod migrations;
 mod offline;
 mod operations;

@@ -74,6 +74,13 @@ const MATRIX: &str = "\
 /reeve.v1.ClusterService/TransferLeader        -----a
 /reeve.v1.ClusterService/SaveSnapshot          -----a
 /reeve.v1.ClusterService/RenewNode             ngsoua
+/reeve.v1.CaService/GetCa                      n--oua
+/reeve.v1.CaService/CheckCertificate           ngsoua
+/reeve.v1.CaService/RenewCa                    -----a
+/reeve.v1.CaService/RotateCa                   -----a
+/reeve.v1.EncryptionService/GetEncryption      ---oua
+/reeve.v1.EncryptionService/AttestEncryption   ---o-a
+/reeve.v1.EncryptionService/RequireEncryption  -----a
 /reeve.v1.DatabaseService/ListFindings         ---oua
 /reeve.v1.DatabaseService/ScanIsolation        ---o-a
 /reeve.v1.DatabaseService/RotateCredential     ---o-a

@@ -101,6 +101,96 @@ fn a_rolling_upgrade_from_the_last_release_fails_no_call_and_loses_no_write() ->
         .map(drop)
 }
 
+#[test]
+fn a_cluster_of_the_last_release_renews_its_ca_and_the_old_programs_outlive_it() -> Result<()> {
+    let Some(old) = from_script(&mut Command::new(repo("scripts/last-release.sh")))? else {
+        return Ok(());
+    };
+    let dir = tempfile::Builder::new().prefix("reeve-ca-").tempdir()?;
+    fs::set_permissions(dir.path(), Permissions::from_mode(0o755))?;
+    let site = Site {
+        dir: dir.path(),
+        old: &old,
+        ports: free_ports(11)?,
+    };
+    let mut nodes = site.start_nodes()?;
+    for (id, node) in (1..).zip(&mut nodes) {
+        node.end(Signal::TERM)?;
+        site.install(&format!("n{id}"), &program("reeve-registry")?)?;
+        let config = dir.path().join(format!("n{id}/registry.toml"));
+        let short = "\n[access]\nissuing_ca_lifetime_ms = 90000\nca_check_interval_ms = 1000\n";
+        fs::write(&config, fs::read_to_string(&config)? + short)?;
+        node.respawn()?;
+        wait("the node to vote", || {
+            three_voters(&site.old_json("cluster status")?)
+        })?;
+    }
+    let refusal = format!("{:?}", site.current("ca renew"));
+    ensure!(refusal.contains("does not hold the root CA's key"), "{refusal}");
+    wait("the cluster version to rise", || {
+        site.current("ca renew --root-key ca/root.key --keep-key")
+    })?;
+    let first = site.current_json("ca status")?["issuing"]["sha256"].clone();
+
+    let load = Load::default();
+    let outlive = || {
+        let _agent = site.start_agent()?;
+        site.create_tenant("before")?;
+        site.old("cluster join-token --role service --name app --out app.token")?;
+        let enroll = format!(
+            "cluster enroll --token-file app.token --name app --dir app --nodes {}",
+            site.nodes()
+        );
+        let service = |words: &str| site.command(&old.join("reeve"), "service", words);
+        run(&mut service(&enroll))?;
+        run(&mut service("service-file services.conf"))?;
+        let mut client = Client(
+            service("bench connect before.example --rounds 1000000000")
+                .stderr(Stdio::null())
+                .spawn()?,
+        );
+        // The benchmark renews only in memory. This renews the files, with which the last command connects anew.
+        let _renewer = Client(
+            service("service-file watched.conf --watch")
+                .stderr(Stdio::null())
+                .spawn()?,
+        );
+        // The CA that signed their first certificates has expired by the time that its third successor appears.
+        let mut seen = vec![site.current_json("ca status")?["issuing"]["sha256"].clone()];
+        std::thread::scope(|scope| {
+            let writer = scope.spawn(|| load.run(&site));
+            let mut watch = || {
+                while seen.len() < 4 {
+                    load.wait_progress()?;
+                    seen.push(site.current_json("ca status")?["issuing"]["sha256"].clone());
+                    seen.dedup();
+                }
+                load.wait_progress()
+            };
+            let watched = watch();
+            load.should_stop.store(true, Ordering::SeqCst);
+            writer.join().unwrap().and(watched)
+        })?;
+        ensure!(client.0.try_wait()?.is_none(), "the old client has failed");
+        run(&mut service("resolve before.example"))?;
+        ensure!(seen[3] != first);
+        site.create_tenant("after")
+    };
+    // A person's certificate is renewed once an hour, which these CAs do not last.
+    let is_over = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_over.load(Ordering::SeqCst) {
+                let _ = site.current("ca sync");
+                std::thread::sleep(std::time::Duration::from_secs(2));
+            }
+        });
+        let outlived = outlive();
+        is_over.store(true, Ordering::SeqCst);
+        outlived.map(drop)
+    })
+}
+
 fn holds_version(ages: &Value, version: u64) -> bool {
     list(&ages["credentials"])
         .any(|tenant| list(&tenant["clients"]).any(|client| client["newest_version"] == version))

@@ -41,6 +41,7 @@ fn facts(part: &str) -> Fields {
         (path("facts.config.*"), ANY),
         (path("facts.icu_locales"), ANY),
         (path("facts.software.*"), ANY),
+        (path("facts.encryption.*"), ANY),
         (path("facts.replication"), ANY),
         (path("facts.steps.*"), ANY),
     ]

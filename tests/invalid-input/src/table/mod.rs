@@ -12,6 +12,7 @@ mod policies;
 mod registry;
 mod replication;
 mod schemas;
+mod security;
 mod tenants;
 mod usage;
 
@@ -57,6 +58,7 @@ pub fn rpc_specs(world: &TestFleet) -> Vec<RpcSpec> {
     all.extend(replication::specs());
     all.extend(usage::specs());
     all.extend(keys::specs());
+    all.extend(security::specs());
     all
 }
 

@@ -32,6 +32,7 @@ fn lifecycle() -> Vec<RpcSpec> {
                     ("slug", NEVER),
                     ("import.*", ANY),
                     ("zone", EMPTY_OR_NOT),
+                    ("require_encryption", ANY),
                     // It has the form of a language, and only the agent knows those with three letters.
                     (
                         "locale",

@@ -2,6 +2,7 @@
 
 // Tests.
 pub(crate) mod alerts;
+pub(crate) mod ca;
 pub(crate) mod certificate_expiry;
 pub(crate) mod debug_bundle;
 pub(crate) mod guides;

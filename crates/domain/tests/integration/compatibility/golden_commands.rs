@@ -146,6 +146,8 @@ fn commands() -> Vec<Command> {
         }),
         Command::FenceGroup { group: name("vn-1") },
         Command::UnfenceGroup { group: name("vn-1") },
+        crate::ca::commands().remove(0).1,
+        crate::encryption::commands().remove(0).1,
         Command::CordonGroup {
             group: name("vn-1"),
             cordoned: true,
@@ -513,6 +515,15 @@ fn grown() -> Vec<(&'static str, Command)> {
         Command::CreateTenant(mut order) => {
             order.zone = Some(name("hanoi-a"));
             Some(("CreateTenant.zone", Command::CreateTenant(order)))
+        }
+        _ => None,
+    }));
+    grown.extend(crate::ca::commands().into_iter().skip(1));
+    grown.extend(crate::encryption::commands().into_iter().skip(1));
+    grown.extend(commands().into_iter().find_map(|command| match command {
+        Command::Found(mut order) => {
+            (order.root_ca_key, order.version) = (Some(sealed("root")), 10);
+            Some(("Found.root_ca_key", Command::Found(order)))
         }
         _ => None,
     }));

@@ -506,6 +506,7 @@ fn every_refusal_is_read_as_it_was_written() {
                 agent: name("vn-1"),
                 step: text(),
             },
+            Refusal::CaState(text()),
             Refusal::RolloutNotFound(text()),
             Refusal::RolloutState {
                 rollout: RolloutId::from_random(1),

@@ -443,6 +443,10 @@ fn ends(world: &mut TestCluster) {
             cordoned,
         });
     }
+    let encryption = crate::encryption::commands().into_iter().take(3);
+    for (_, command) in crate::ca::commands().into_iter().chain(encryption) {
+        world.say(command);
+    }
     world.say(crate::offline::set("eu-1", 60_000, &[]));
     let delete = |confirm: &str, serial| {
         Command::DeleteTenant(Delete {

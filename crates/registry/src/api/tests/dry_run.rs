@@ -32,7 +32,7 @@ const READ_VERBS: [&str; 9] = [
     "Empty",
 ];
 /// Writes that have no dry run, and why.
-const NOT_TRIED: [(&str, &str); 21] = [
+const NOT_TRIED: [(&str, &str); 22] = [
     (
         "AgentService/SyncReplication",
         "a program's: what its PostgreSQL is doing",
@@ -56,6 +56,7 @@ const NOT_TRIED: [(&str, &str); 21] = [
         "a program's: what it wrote to a store",
     ),
     ("KeyService/RewrapBackupKeys", "a program's: it changes nothing"),
+    ("CaService/CheckCertificate", "a program's: which roots it trusts"),
     ("UsageService/SyncUsage", "a program's: what it has measured"),
     (
         "UsageService/CancelSession",
@@ -311,6 +312,29 @@ async fn what_was_only_tried_changes_nothing_and_can_be_meant_under_the_same_id(
         let (would, _) = try_and_mean!(world, seen, groups.cordon_group(cordon));
         assert_eq!(would.group.unwrap().cordoned, cordoned);
     }
+    let mut encryption = v1::encryption_service_client::EncryptionServiceClient::new(world.channel_as(ADMIN));
+    let attest = v1::AttestEncryptionRequest {
+        member: "vn-1".into(),
+        evidence: "vol-1".into(),
+        ..Default::default()
+    };
+    try_and_mean!(world, seen, encryption.attest_encryption(attest));
+    let require = v1::RequireEncryptionRequest {
+        tenant: "scanned".into(),
+        ..Default::default()
+    };
+    try_and_mean!(world, seen, encryption.require_encryption(require));
+    let mut ca = v1::ca_service_client::CaServiceClient::new(world.channel_as(ADMIN));
+    let renew = v1::RenewCaRequest {
+        keep_key: true,
+        ..Default::default()
+    };
+    try_and_mean!(world, seen, ca.renew_ca(renew));
+    let start = v1::RotateCaRequest {
+        step: v1::rotate_ca_request::Step::Start as i32,
+        ..Default::default()
+    };
+    try_and_mean!(world, seen, ca.rotate_ca(start));
     let offline = v1::SetOfflineLimitRequest {
         group: "vn-1".into(),
         limit: Some(prost_types::Duration {

@@ -91,7 +91,10 @@ impl TestNode {
             cluster_id: "c1".into(),
             root_ca_pem: root.cert_pem.clone(),
             issuing_chain_pem: format!("{}{}", issuing.cert_pem, root.cert_pem),
-            root_ca_key: None,
+            root_ca_key: Some(
+                key.seal(crate::authority::ROOT_CA_KEY, root.key_pem.as_bytes())
+                    .unwrap(),
+            ),
             issuing_key: key.seal(ISSUING_KEY, issuing.key_pem.as_bytes()).unwrap(),
             audit_key: seal_new_key(key.as_ref(), FLEET_AUDIT_KEY).unwrap(),
             regions: vec![Region {

@@ -1,0 +1,68 @@
+//! Table rows for the RPCs of `CaService` and `EncryptionService`.
+
+use serde_json::json;
+
+use super::*;
+
+pub(super) fn specs() -> Vec<RpcSpec> {
+    let change = |more: Fields| all([vec![("request_id", REQUEST_ID), ("validate_only", ANY)], more]);
+    let get = |call| RpcSpec {
+        call,
+        who: Caller::Admin,
+        base: json!({}),
+        ends: BaselineOutcome::Done,
+        fields: read(),
+    };
+    vec![
+        get("CaService/GetCa"),
+        get("EncryptionService/GetEncryption"),
+        RpcSpec {
+            call: "CaService/CheckCertificate",
+            who: Caller::Admin,
+            base: json!({}),
+            ends: BaselineOutcome::Done,
+            // What cannot be read is out of date.
+            fields: vec![
+                ("certificate_chain_pem", FieldKind::Text(|_| true)),
+                ("trusted_roots_pem", FieldKind::Text(|_| true)),
+            ],
+        },
+        RpcSpec {
+            call: "CaService/RenewCa",
+            who: Caller::Admin,
+            base: json!({"requestId": "bad-1", "validateOnly": true}),
+            ends: BaselineOutcome::Done,
+            fields: change(vec![("secret_key", EMPTY_OR_NOT), ("keep_key", ANY)]),
+        },
+        RpcSpec {
+            call: "CaService/RotateCa",
+            who: Caller::Admin,
+            base: json!({"requestId": "bad-1", "step": "STEP_FINISH"}),
+            ends: BaselineOutcome::Refused(Reason::WrongState),
+            fields: change(vec![("step", FieldKind::Enum(false)), ("force", ANY)]),
+        },
+        RpcSpec {
+            call: "EncryptionService/AttestEncryption",
+            who: Caller::Admin,
+            base: json!({"requestId": "bad-1", "member": "vn-1", "withdraw": true}),
+            ends: BaselineOutcome::Done,
+            fields: change(vec![
+                ("member", NEVER),
+                ("evidence", FieldKind::OnlyBad(&REASON)),
+                ("withdraw", ANY),
+            ]),
+        },
+        RpcSpec {
+            call: "EncryptionService/RequireEncryption",
+            who: Caller::Admin,
+            base: json!({"requestId": "bad-1", "tenant": "nobody"}),
+            ends: BaselineOutcome::Refused(Reason::TenantNotFound),
+            fields: change(vec![
+                ("region", EMPTY_OR_NOT),
+                ("tenant", NEVER),
+                ("waive", ANY),
+                ("force", ANY),
+            ]),
+        },
+    ]
+}

@@ -320,6 +320,16 @@ groups:
           description: Its tenants cannot write. `reeve group get {{ $labels.group }}` shows what the failover waits for.
           runbook_url: docs/runbooks/GroupWithoutPrimary.md
 
+      - alert: EncryptionMissing
+        expr: max by (job, group) (reeve_group_encryption_missing) == 1
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: Group {{ $labels.group }} of {{ $labels.job }} lacks the encryption at rest that is required of it
+          description: "A member is neither encrypted nor attested. `reeve encryption status` shows which."
+          runbook_url: docs/runbooks/EncryptionMissing.md
+
       - alert: CollationVersionsDiffer
         expr: max by (job, group) (reeve_group_collations_differ) == 1
         for: 2m

@@ -16,3 +16,4 @@ git ls-files -z '*.sh' .ci/run ':!scripts/bench.sh' | xargs -0 shellcheck
 "$mypy_venv/bin/mypy" --strict --cache-dir=/dev/null scripts/*.py scripts/tests/*.py
 scripts/python.sh check
 scripts/browser.sh lint
+scripts/oidc-provider.sh lint

@@ -161,6 +161,7 @@ if is_full_run; then phase "the Python package" scripts/python.sh install; fi
 if is_full_run; then phase "libraries of the browser tests" scripts/browser.sh; fi
 if is_full_run; then phase "Spectral and newman" scripts/rest-tools.sh node; fi
 if [ "$tier" != one ] && ! is_selection; then phase Schemathesis scripts/rest-tools.sh python; fi
+if is_full_run; then phase "OpenID provider" scripts/oidc-provider.sh; fi
 if [ "$tier" != one ] && ! is_selection; then phase "programs of the last release" build_last_release; fi
 take_oldest
 if [ "$tier" = one ]; then keep_files_in_memory; fi

@@ -594,8 +594,8 @@ mod tests {
             &["psql", "url", "service-file", "pgbouncer-ini"],
         ),
         (
-            "use up a join token or a provider's code; `cluster join-token` has a dry run",
-            &["cluster enroll", "host join", "login"],
+            "start or end the caller's own access; `cluster join-token` has a dry run",
+            &["cluster enroll", "host join", "login", "logout", "console"],
         ),
         (
             "scan and look; `isolation scan` can be tried",

@@ -8,7 +8,6 @@ use reeve_client::v1;
 use reeve_proto::convert::time::duration as wire_duration;
 use serde::Serialize;
 
-use crate::args::dry_run::{self, DryRunArgs};
 use crate::failure::Failure;
 use crate::output::{Page, Show, time, to_the_second};
 use crate::session::{Session, duration};
@@ -25,8 +24,6 @@ pub struct Console {
     /// How long the link can be opened; at most 15m
     #[arg(long, value_parser = duration, default_value = "2m", value_name = "TIME")]
     ttl: Duration,
-    #[command(flatten)]
-    trial: DryRunArgs,
 }
 
 #[derive(Serialize)]
@@ -44,7 +41,6 @@ impl Show for Link {
 pub async fn run(args: Console, session: &Session) -> Result<(), Failure> {
     let request = session.ask(v1::CreateSignInLinkRequest {
         ttl: Some(wire_duration(args.ttl)),
-        validate_only: args.trial.dry_run,
     });
     let created = session
         .api()?
@@ -57,10 +53,6 @@ pub async fn run(args: Console, session: &Session) -> Result<(), Failure> {
         expire_time: time(created.expire_time),
     };
     let until = to_the_second(&link.expire_time);
-    if args.trial.dry_run {
-        let would = format!("a sign-in link would be created, usable once until {until}");
-        return dry_run::tell(session, would, link);
-    }
     session.say(&format!("this link signs you in once, until {until}"));
     session.print(&link)?;
     if !args.no_browser {

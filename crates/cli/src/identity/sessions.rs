@@ -48,8 +48,6 @@ pub struct Logout {
     /// End all of your sessions, in every browser and on every machine. An enrolled certificate keeps working
     #[arg(long)]
     all: bool,
-    #[command(flatten)]
-    trial: DryRunArgs,
 }
 
 pub async fn run(args: SessionArgs, session: &Session) -> Result<(), Failure> {
@@ -92,7 +90,11 @@ async fn end(args: End, session: &Session) -> Result<(), Failure> {
         validate_only: args.trial.dry_run,
     });
     session.api()?.identities().end_session(request).await?;
-    report(session, args.trial, format!("session {id}"))
+    let ended = format!("session {id}");
+    match args.trial.dry_run {
+        true => dry_run::tell(session, format!("{ended} would end immediately"), Ended { ended }),
+        false => session.print(&Ended { ended }),
+    }
 }
 
 pub async fn logout(args: Logout, session: &Session) -> Result<(), Failure> {
@@ -104,23 +106,15 @@ pub async fn logout(args: Logout, session: &Session) -> Result<(), Failure> {
         );
         return Err(failure.fix("`reeve logout --all` ends your browser sessions"));
     }
-    let request = session.ask(v1::SignOutRequest {
-        all: args.all,
-        validate_only: args.trial.dry_run,
-    });
+    let request = session.ask(v1::SignOutRequest { all: args.all });
     session.api()?.identities().sign_out(request).await?;
     let ended = match args.all {
         true => "every session of yours",
         false => "your session",
     };
-    report(session, args.trial, ended.to_owned())
-}
-
-fn report(session: &Session, trial: DryRunArgs, ended: String) -> Result<(), Failure> {
-    match trial.dry_run {
-        true => dry_run::tell(session, format!("{ended} would end immediately"), Ended { ended }),
-        false => session.print(&Ended { ended }),
-    }
+    session.print(&Ended {
+        ended: ended.to_owned(),
+    })
 }
 
 #[derive(Serialize)]

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Result;
 
 /// What programs call, and people never do by hand: each with who does.
-const OF_PROGRAMS: [(&str, &str); 22] = [
+const OF_PROGRAMS: &[(&str, &str)] = &[
     ("Join", "the agent"),
     ("Session", "the agent"),
     ("Renew", "the agent"),
@@ -26,6 +26,10 @@ const OF_PROGRAMS: [(&str, &str); 22] = [
     ("BatchResolve", "the client, when it warms up"),
     ("WaitOperation", "clients that cannot read a stream"),
     ("Empty", "`reeve bench`"),
+    ("CheckSession", "the web listener"),
+    ("RedeemSignInLink", "the web listener"),
+    ("StartBrowserSignIn", "the web listener"),
+    ("FinishBrowserSignIn", "the web listener"),
     ("RecoverTenant", "`reeve group recover` of release 0.1"),
     ("GetBackupStore", "the agent"),
     ("GetBackupKey", "the agent"),
@@ -84,7 +88,7 @@ fn every_call_has_a_verb_or_a_program() -> Result<()> {
         .filter(|call| !has_verb(call) && !is_of_program(call))
         .collect();
     assert!(without.is_empty(), "no verb calls {without:?}");
-    for (name, who) in OF_PROGRAMS {
+    for &(name, who) in OF_PROGRAMS {
         assert!(
             calls.iter().any(|call| call == name),
             "{who} calls {name}, which is none"

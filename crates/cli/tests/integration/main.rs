@@ -11,6 +11,7 @@ mod recovery;
 #[path = "../../../agent/tests/integration/violations/mod.rs"]
 #[allow(dead_code, reason = "these tests do not revert what they seed")]
 mod seeds;
+mod sign_in;
 
 mod api_coverage;
 mod completion;

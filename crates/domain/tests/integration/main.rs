@@ -26,6 +26,7 @@ mod alerts;
 mod approvals;
 mod audit;
 mod group_config;
+mod identity;
 mod in_place;
 mod isolation;
 mod keys;

@@ -27,6 +27,20 @@ const MATRIX: &str = "\
 /reeve.v1.AccessService/ListPrincipals         ----ua
 /reeve.v1.AccessService/RevokePrincipal        -----a
 /reeve.v1.AccessService/WhoAmI                 ngsoua
+/reeve.v1.IdentityService/CreateApiToken       -----a
+/reeve.v1.IdentityService/ListApiTokens        ----ua
+/reeve.v1.IdentityService/RevokeApiToken       -----a
+/reeve.v1.IdentityService/ListSessions         ----ua
+/reeve.v1.IdentityService/EndSession           -----a
+/reeve.v1.IdentityService/ReinstatePerson      -----a
+/reeve.v1.IdentityService/SignOut              ngsoua
+/reeve.v1.IdentityService/CheckSession         ngsoua
+/reeve.v1.IdentityService/CreateSignInLink     ngsoua
+/reeve.v1.IdentityService/RedeemSignInLink     ------
+/reeve.v1.IdentityService/StartDeviceSignIn    ------
+/reeve.v1.IdentityService/FinishDeviceSignIn   ------
+/reeve.v1.IdentityService/StartBrowserSignIn   ------
+/reeve.v1.IdentityService/FinishBrowserSignIn  ------
 /reeve.v1.AgentService/Join                    ------
 /reeve.v1.AgentService/Session                 -g----
 /reeve.v1.AgentService/Renew                   -g----
@@ -551,6 +565,7 @@ fn the_api_page_lists_who_may_make_each_call() {
         let roles = Role::ALL.into_iter().filter(|role| allows(*role, action));
         let roles: Vec<_> = roles.map(Role::as_str).collect();
         let who = match action {
+            Action::Join if service == "IdentityService" => "anyone".to_owned(),
             Action::Join => "anyone with a join token".to_owned(),
             _ if roles.len() == Role::ALL.len() => "every role".to_owned(),
             _ => roles.join(", "),

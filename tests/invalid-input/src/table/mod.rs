@@ -7,6 +7,7 @@
 pub mod agents;
 mod backups;
 mod keys;
+mod identity;
 mod migrations;
 mod policies;
 mod registry;
@@ -59,6 +60,7 @@ pub fn rpc_specs(world: &TestFleet) -> Vec<RpcSpec> {
     all.extend(usage::specs());
     all.extend(keys::specs());
     all.extend(security::specs());
+    all.extend(identity::specs(world));
     all
 }
 

@@ -270,6 +270,9 @@ fn a_state_with_every_noun_in_it_is_read_as_it_was_written() {
         shortages: _,
         logins: _,
         erasures: _,
+        // Covered by the replayed log.
+        policies: _,
+        identities: _,
     } = &state;
     let counts = [
         nodes.len(),

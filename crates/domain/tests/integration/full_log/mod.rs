@@ -46,6 +46,7 @@ pub fn entries() -> Vec<Entry> {
     migrations::rollout(&mut world);
     migrations::code(&mut world);
     crate::usage::add_to_log(&mut world);
+    crate::identity::add_to_log(&mut world);
     for (_, command) in crate::backups::database_settings::commands() {
         world.say(command);
     }

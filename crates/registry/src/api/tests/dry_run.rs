@@ -32,7 +32,7 @@ const READ_VERBS: [&str; 9] = [
     "Empty",
 ];
 /// Writes that have no dry run, and why.
-const NOT_TRIED: [(&str, &str); 22] = [
+const NOT_TRIED: &[(&str, &str)] = &[
     (
         "AgentService/SyncReplication",
         "a program's: what its PostgreSQL is doing",
@@ -75,6 +75,14 @@ const NOT_TRIED: [(&str, &str); 22] = [
         "a program's: nothing but a certificate comes of it",
     ),
     ("AccessService/Enroll", "a token is good for one certificate"),
+    ("IdentityService/SignOut", "the caller's own session"),
+    ("IdentityService/CheckSession", "the caller's own session"),
+    ("IdentityService/CreateSignInLink", "the caller's own session"),
+    ("IdentityService/RedeemSignInLink", "the caller's own session"),
+    ("IdentityService/StartDeviceSignIn", "the caller's own session"),
+    ("IdentityService/FinishDeviceSignIn", "the caller's own session"),
+    ("IdentityService/StartBrowserSignIn", "the caller's own session"),
+    ("IdentityService/FinishBrowserSignIn", "the caller's own session"),
     (
         "AccessService/RenewCertificate",
         "nothing but a certificate comes of it",
@@ -153,7 +161,7 @@ fn every_change_can_be_tried_or_says_why_not() {
     }
     for (call, why) in NOT_TRIED {
         assert!(
-            Rpc::ALL.iter().any(|rpc| name(*rpc) == call),
+            Rpc::ALL.iter().any(|rpc| name(*rpc) == *call),
             "{call} ({why}) is no call"
         );
     }
@@ -479,6 +487,50 @@ async fn what_was_only_tried_changes_nothing_and_can_be_meant_under_the_same_id(
     };
     let (would, did) = try_and_mean!(world, seen, access.revoke_principal(revoke));
     assert!(would.principal.unwrap().revoked && did.principal.unwrap().revoked);
+
+    let mut identity = v1::identity_service_client::IdentityServiceClient::new(world.channel_as(ADMIN));
+    for validate_only in [true, false] {
+        let create = v1::CreateApiTokenRequest {
+            name: "portal".into(),
+            role: v1::Role::Auditor.into(),
+            validate_only,
+            ..Default::default()
+        };
+        let created = identity.create_api_token(create).await.unwrap().into_inner();
+        assert_eq!(created.token.is_empty(), validate_only);
+        assert_eq!(world.state().identities.tokens.is_empty(), validate_only);
+    }
+    let revoke = v1::RevokeApiTokenRequest {
+        name: "portal".into(),
+        ..Default::default()
+    };
+    try_and_mean!(world, seen, identity.revoke_api_token(revoke));
+    identity
+        .create_sign_in_link(v1::CreateSignInLinkRequest::default())
+        .await
+        .unwrap();
+    let end = v1::EndSessionRequest {
+        session_id: world
+            .state()
+            .identities
+            .sessions
+            .keys()
+            .next()
+            .unwrap()
+            .to_string(),
+        ..Default::default()
+    };
+    try_and_mean!(world, seen, identity.end_session(end));
+    // No person uses single sign-on here. A dry run reports that too.
+    let reinstate = v1::ReinstatePersonRequest {
+        request_id: id(),
+        principal_id: service.into(),
+        validate_only: true,
+        ..Default::default()
+    };
+    let refused = identity.reinstate_person(reinstate).await.unwrap_err();
+    assert_eq!(reason(&refused), "BAD_FIELD");
+    seen.extend(["create_api_token", "reinstate_person"]);
 
     // The only node can neither be removed nor transfer leadership. A dry run reports that too.
     let mut cluster = ClusterServiceClient::new(world.channel_as(ADMIN));

@@ -84,14 +84,6 @@ fn new_secret(ctx: &HandlerContext, prefix: &str) -> Result<(Zeroizing<String>, 
     Ok((secret, hash))
 }
 
-/// A dry run's secret is not stored and cannot be used, so none is returned.
-fn shown(secret: &str, validate_only: bool) -> String {
-    match validate_only {
-        true => String::new(),
-        false => secret.to_owned(),
-    }
-}
-
 /// The state machine checks the range: a lifetime is never shortened silently.
 fn ttl_ms(wire: Option<&prost_types::Duration>, default_ms: u64) -> Result<u64, BadField> {
     let ttl = parse::length("ttl", wire, Duration::from_millis(default_ms), Duration::MAX)?;

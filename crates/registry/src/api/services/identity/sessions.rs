@@ -101,7 +101,7 @@ pub(super) async fn sign_out(
             return Err(BadField::new("all", why).into());
         }
     };
-    super::propose(ctx, call, identity::Command::SignOut(only), wire.validate_only).await?;
+    super::propose(ctx, call, identity::Command::SignOut(only), false).await?;
     Ok(v1::SignOutResponse {})
 }
 

@@ -35,7 +35,7 @@ pub(super) async fn create_link(
         ttl_ms: super::ttl_ms(wire.ttl.as_ref(), LINK_TTL_MS_DEFAULT)?,
     });
     let url = format!("{}{LINK_PATH}?code=", web_url(ctx)?);
-    let answered = super::propose(ctx, call, command, wire.validate_only).await?;
+    let answered = super::propose(ctx, call, command, false).await?;
     let link = answered
         .state
         .identities
@@ -43,7 +43,7 @@ pub(super) async fn create_link(
         .get(&session::id_of(&secret_hash));
     Ok(v1::CreateSignInLinkResponse {
         url,
-        token: super::shown(&secret, wire.validate_only),
+        token: secret.to_string(),
         expire_time: link.map(|link| time::timestamp(link.expires)),
     })
 }

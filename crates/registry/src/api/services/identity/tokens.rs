@@ -53,7 +53,11 @@ pub(super) async fn create(
     });
     let answered = super::propose(ctx, call, command, wire.validate_only).await?;
     Ok(v1::CreateApiTokenResponse {
-        token: super::shown(&secret, wire.validate_only),
+        // A dry run's secret is not stored and cannot be used.
+        token: match wire.validate_only {
+            true => String::new(),
+            false => secret.to_string(),
+        },
         api_token: view(&answered.state, &id),
     })
 }

@@ -1,0 +1,104 @@
+// A real OpenID provider on loopback. It prints its issuer, and runs until its standard input closes.
+// `POST /test` with a `Settings` object decides who signs in next, and what is wrong with the ID token.
+import { createHmac, generateKeyPairSync, randomUUID, sign } from "node:crypto";
+import { once } from "node:events";
+import { createServer } from "node:http";
+import { json } from "node:stream/consumers";
+
+import Provider from "oidc-provider";
+
+/**
+ * @typedef {object} Settings
+ * @property {string} [subject] Who signs in. Without one, the person declines.
+ * @property {string} [name]
+ * @property {string[]} [groups]
+ * @property {Record<string, unknown>} [claims] Claims to replace in the ID token, which is then signed again.
+ * @property {"unpublished" | "forged" | "hmac"} [signer] Signs the ID token with something other than the current key.
+ * @property {boolean} [small] Lists the groups only at the userinfo endpoint.
+ * @property {boolean} [rotate] Replaces the signing key.
+ * @property {boolean} [down] Answers everything with 503.
+ * @property {string[]} [redirects] Registers the client's redirect URIs. They stay registered.
+ */
+
+const SECRET = "a secret: with+odd/characters";
+const newKey = () => ({ id: randomUUID(), ...generateKeyPairSync("rsa", { modulusLength: 2048 }) });
+const encode = (/** @type {object} */ value) => Buffer.from(JSON.stringify(value)).toString("base64url");
+
+/** @type {Settings} */
+let settings = {};
+let redirects = ["http://127.0.0.1/unset"];
+let key = newKey();
+const otherKey = newKey();
+
+/** @param {string} token */
+function alter(token) {
+  const claims = { ...JSON.parse(Buffer.from(token.split(".")[1], "base64url").toString()), ...settings.claims };
+  const { signer } = settings;
+  const header = { alg: signer === "hmac" ? "HS256" : "RS256", kid: signer === "unpublished" ? otherKey.id : key.id };
+  const signed = `${encode(header)}.${encode(claims)}`;
+  const signature =
+    signer === "hmac"
+      ? createHmac("sha256", SECRET).update(signed).digest()
+      : sign("sha256", Buffer.from(signed), (signer ? otherKey : key).privateKey);
+  return `${signed}.${signature.toString("base64url")}`;
+}
+
+function newProvider() {
+  const provider = new Provider(issuer, {
+    clients: [
+      {
+        client_id: "reeve",
+        client_secret: SECRET,
+        grant_types: ["authorization_code", "urn:ietf:params:oauth:grant-type:device_code"],
+        redirect_uris: redirects,
+      },
+    ],
+    jwks: { keys: [{ ...key.privateKey.export({ format: "jwk" }), kid: key.id }] },
+    cookies: { keys: [SECRET] },
+    claims: { openid: ["sub"], profile: ["preferred_username", "groups"], email: ["email"] },
+    conformIdTokenClaims: settings.small === true,
+    pkce: { required: () => true },
+    features: { deviceFlow: { enabled: true }, devInteractions: { enabled: false } },
+    findAccount: (_, sub) => ({
+      accountId: sub,
+      claims: () => ({ sub, preferred_username: settings.name ?? sub, groups: settings.groups }),
+    }),
+  });
+  provider.use(async (ctx, next) => {
+    await next();
+    const body = /** @type {{id_token?: string, device_code?: string, interval?: number} | undefined} */ (ctx.body);
+    if (body?.id_token && (settings.claims || settings.signer)) body.id_token = alter(body.id_token);
+    if (body?.device_code) body.interval = 1;
+  });
+  return provider;
+}
+
+/** @type {(...args: Parameters<import("node:http").RequestListener>) => Promise<unknown>} */
+async function handle(request, response) {
+  if (request.url === "/test") {
+    settings = /** @type {Settings} */ (await json(request));
+    redirects = settings.redirects ?? redirects;
+    if (settings.rotate) key = newKey();
+    provider = newProvider();
+    return response.end();
+  }
+  if (settings.down) return response.writeHead(503).end();
+  if (!request.url?.startsWith("/interaction/")) return provider.callback()(request, response);
+  const accountId = settings.subject;
+  if (!accountId) return provider.interactionFinished(request, response, { error: "access_denied" });
+  const grant = new provider.Grant({ accountId, clientId: "reeve" });
+  grant.addOIDCScope("openid profile email");
+  const result = { login: { accountId }, consent: { grantId: await grant.save() } };
+  return provider.interactionFinished(request, response, result);
+}
+
+const server = createServer((request, response) => {
+  handle(request, response).catch((error) => response.writeHead(500).end(String(error)));
+});
+await once(server.listen(0, "127.0.0.1"), "listening");
+const issuer = `http://127.0.0.1:${/** @type {import("node:net").AddressInfo} */ (server.address()).port}`;
+let provider = newProvider();
+// The library's notices would mix with the one line that the test reads.
+console.info = console.warn;
+console.log(issuer);
+process.stdin.resume().on("end", () => process.exit());

@@ -103,7 +103,7 @@ pub struct Rates {
     pub write: Rate,
     /// Credential and access calls, per identity.
     pub secret: Rate,
-    /// Calls with a join token, per address.
+    /// Calls with a join token, sign-in calls, and calls with an unknown API token or session, per address.
     pub join: Rate,
 }
 

@@ -50,9 +50,20 @@ pub fn check_escalation(caller: &Caller, command: &Command) -> Result<(), &'stat
     Err(refusal)
 }
 
+/// Returns why the holder of a token or a session may not make this call.
+pub fn check_temporary(state: &State, caller: &Caller, rpc: Rpc) -> Result<(), &'static str> {
+    // Whoever chooses what protects the key ring can open a snapshot, and with it the CA's key.
+    if matches!(rpc, Rpc::KeySetKeyProvider | Rpc::KeySetRecoveryKey) {
+        return Err(
+            "a session or an API token cannot choose what protects the keys; use an enrolled admin's certificate",
+        );
+    }
+    check_limited_token(state, caller, rpc)
+}
+
 /// Keeps an API token that is limited to tenants from every call that may show or change more. A new read is refused
-/// until it is listed here. Returns why the call is refused.
-pub fn check_limited_token(state: &State, caller: &Caller, rpc: Rpc) -> Result<(), &'static str> {
+/// until it is listed here.
+fn check_limited_token(state: &State, caller: &Caller, rpc: Rpc) -> Result<(), &'static str> {
     let principal = caller
         .secret_hash()
         .and_then(|_| state.principals.get(&**caller.id()));
@@ -71,6 +82,7 @@ pub fn check_limited_token(state: &State, caller: &Caller, rpc: Rpc) -> Result<(
                 | Rpc::BackupListBackups
                 | Rpc::DatabaseGetHealth
                 | Rpc::OperationGetOperation
+                | Rpc::OperationListOperations
                 | Rpc::OperationWaitOperation
                 | Rpc::OperationWatchOperation
         ),

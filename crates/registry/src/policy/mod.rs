@@ -22,7 +22,7 @@ mod visibility;
 pub(crate) mod tests;
 
 pub use caller::{Caller, SignIn};
-pub use credential::{check_credential, check_escalation, check_limited_token};
+pub use credential::{check_credential, check_escalation, check_temporary};
 pub use effects::rollout_tenants;
 pub use enforce::Need;
 pub use leader_check::{LeaderCheck, read_caller, write_caller};

@@ -6,8 +6,8 @@
 
 pub mod agents;
 mod backups;
-mod keys;
 mod identity;
+mod keys;
 mod migrations;
 mod policies;
 mod registry;

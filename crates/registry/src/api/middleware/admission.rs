@@ -228,7 +228,7 @@ async fn admit(
     let permit = ctx.counted(class, ctx.concurrency.admit(kind, call.caller.id()))?;
     ctx.recognise(&call).await?;
     if call.caller.is_temporary() {
-        let checked = policy::check_limited_token(&ctx.state(), &call.caller, call.rpc);
+        let checked = policy::check_temporary(&ctx.state(), &call.caller, call.rpc);
         checked.map_err(|why| error::status(Reason::PermissionDenied, why, &[]))?;
     }
     Ok((call, permit))

@@ -269,7 +269,10 @@ async fn an_admins_token_or_session_cannot_become_lasting_access() {
         let renew = v1::RenewCertificateRequest {
             csr_pem: request().csr_pem,
         };
+        let mut keys = v1::key_service_client::KeyServiceClient::new(web.channel(&credential));
         let refused = [
+            outcome(keys.set_key_provider(v1::SetKeyProviderRequest::default()).await),
+            outcome(keys.set_recovery_key(v1::SetRecoveryKeyRequest::default()).await),
             outcome(access.renew_certificate(renew).await),
             outcome(
                 identity
@@ -282,7 +285,7 @@ async fn an_admins_token_or_session_cannot_become_lasting_access() {
                     .await,
             ),
         ];
-        assert_eq!(refused, ["PERMISSION_DENIED"; 3], "{credential:?}");
+        assert_eq!(refused, ["PERMISSION_DENIED"; 5], "{credential:?}");
         let created = identity
             .create_api_token(token_request("less", v1::Role::Operator, &[]))
             .await;
@@ -324,6 +327,10 @@ async fn a_limited_token_reaches_only_its_tenants() {
     assert_eq!(slugs, ["own"]);
 
     let mut operations = OperationServiceClient::new(channel.clone());
+    let listed = operations
+        .list_operations(v1::ListOperationsRequest::default())
+        .await;
+    assert_eq!(listed.unwrap().into_inner().operations.len(), 1);
     let mut backups = v1::backup_service_client::BackupServiceClient::new(channel.clone());
     let mut databases = v1::database_service_client::DatabaseServiceClient::new(channel.clone());
     for (slug, created, is_visible) in [("own", own, true), ("other", other, false)] {

@@ -30,6 +30,7 @@ mod identity;
 mod in_place;
 mod isolation;
 mod keys;
+mod logins;
 mod model;
 mod scenarios;
 mod schemas;

@@ -8,6 +8,7 @@ pub mod agents;
 mod backups;
 mod identity;
 mod keys;
+mod logins;
 mod migrations;
 mod policies;
 mod registry;
@@ -61,6 +62,7 @@ pub fn rpc_specs(world: &TestFleet) -> Vec<RpcSpec> {
     all.extend(keys::specs());
     all.extend(security::specs());
     all.extend(identity::specs(world));
+    all.extend(logins::specs());
     all
 }
 

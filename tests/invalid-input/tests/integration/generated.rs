@@ -108,8 +108,12 @@ impl RpcRunner<'_> {
         const WHAT: &str = "with a field that nobody knows";
         let (bytes, field) = (base.encode_to_vec(), text_field(UNKNOWN_FIELD, b"x"));
         let more = [&bytes[..], &field].concat();
-        // Cancelling a session is the one change that has no dry run.
-        if !self.is_change() && self.spec.call != "UsageService/CancelSession" {
+        // These changes have no dry run.
+        let call = self.spec.call;
+        if !self.is_change()
+            && call != "UsageService/CancelSession"
+            && !call.starts_with("LoginService/Create")
+        {
             return match self.spec.ends {
                 BaselineOutcome::Changes => Ok(()),
                 _ => self.row(WHAT, more, Expect::Legal, false).await,

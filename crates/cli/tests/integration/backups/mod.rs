@@ -2,8 +2,9 @@
 
 mod damage;
 mod disk_full;
+mod erase;
 mod exact;
-mod fixture;
+pub(crate) mod fixture;
 mod import;
 mod kills;
 mod point_in_time;

@@ -152,6 +152,14 @@ pub fn commands() -> Vec<(&'static str, Command)> {
             }),
         ),
         (
+            "Backup.Erase",
+            Backup::Erase(reeve_domain::backup::erase::Start {
+                tenant: tenant(),
+                operation: operation(),
+                confirm: confirm(),
+            }),
+        ),
+        (
             "Backup.Restore",
             Backup::Restore(Replace {
                 tenant: tenant(),

@@ -4,6 +4,7 @@ pub mod database_settings;
 mod deletion;
 pub mod differences;
 mod early;
+pub mod erase;
 pub mod evacuation;
 pub mod fixture;
 mod former;

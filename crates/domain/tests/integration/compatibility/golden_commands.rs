@@ -262,6 +262,7 @@ fn commands() -> Vec<Command> {
         crate::approvals::commands().remove(0).1,
         crate::keys::commands().remove(0).1,
         crate::identity::commands().remove(0).1,
+        crate::logins::commands().remove(0).1,
         Command::PushSchema(Push {
             versions: vec![Migration {
                 down_file: Some(file("d")),
@@ -536,6 +537,7 @@ fn grown() -> Vec<(&'static str, Command)> {
     grown.extend(crate::approvals::commands().into_iter().skip(1));
     grown.extend(crate::keys::commands().into_iter().skip(1));
     grown.extend(crate::identity::commands().into_iter().skip(1));
+    grown.extend(crate::logins::commands().into_iter().skip(1));
     grown.extend(commands().into_iter().find_map(|command| match command {
         Command::ReportMember(mut order) => {
             order.facts.replication = true;

@@ -24,6 +24,12 @@ pub fn life_cycle(world: &mut TestCluster) {
     let backup = world.back_up(90);
     let removal = world.start_remove(90, &removed, false).unwrap();
     world.finish(&removal);
+    world.create(89, "nice", "eu", None);
+    super::done(world, 89);
+    let delete = world.start_delete(89, false).unwrap();
+    world.finish(&delete);
+    let erasure = crate::backups::erase::start(world, 89).unwrap();
+    world.finish(&erasure);
     let failed = world.start_restore(90, Point::Latest).unwrap();
     world.fail_at(&failed, Goal::LoadDatabase, "LOAD_FAILED");
     world

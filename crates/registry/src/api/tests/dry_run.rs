@@ -549,6 +549,29 @@ async fn what_was_only_tried_changes_nothing_and_can_be_meant_under_the_same_id(
     };
     let refused = cluster.transfer_leader(transfer).await.unwrap_err();
     assert_eq!(reason(&refused), "WRONG_STATE");
+    let erase = v1::EraseTenantRequest {
+        request_id: id(),
+        tenant: "nobody".into(),
+        validate_only: true,
+        ..Default::default()
+    };
+    let mut erasures = v1::erasure_service_client::ErasureServiceClient::new(world.channel_as(ADMIN));
+    assert_eq!(
+        reason(&erasures.erase_tenant(erase).await.unwrap_err()),
+        "TENANT_NOT_FOUND"
+    );
+    let revoke = v1::RevokeLoginRequest {
+        request_id: id(),
+        tenant: "nobody".into(),
+        login: "l_0123456789ab".into(),
+        validate_only: true,
+    };
+    let mut logins = v1::login_service_client::LoginServiceClient::new(world.channel_as(ADMIN));
+    assert_eq!(
+        reason(&logins.revoke_login(revoke).await.unwrap_err()),
+        "TENANT_NOT_FOUND"
+    );
+    seen.extend(["erase_tenant", "revoke_login"]);
     // `services::backup` has the dry runs of its service.
     let mut all = tried();
     all.retain(|call| !call.starts_with("BackupService/"));

@@ -1,0 +1,135 @@
+//! A tenant's logins follow it through a restore and a move, and an erasure removes the copies that those leave.
+
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use reeve_local::until;
+use serde_json::Value;
+
+use super::fixture::{GROUP, Hospitals, TIMEOUT, files_below, small_fleet};
+use crate::credentials::logins::{Login, ask};
+
+const TARGET: &str = "eu-1";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn logins_follow_a_tenant_and_an_erasure_leaves_nothing_of_it() -> Result<()> {
+    let fleet = small_fleet().regions(["vn", "eu"]).start().await?;
+    fleet.add_backup_stores(0).await?;
+    let app = Hospitals::new(&fleet, &["vinh"]).await?;
+    app.onboard_movable("hue").await?;
+    let id = app.sql("hue", "SELECT current_database()").await?;
+    logins_follow(&app).await.context("logins")?;
+    erases(&app, &id).await.context("erasure")?;
+    drop(app);
+    fleet.shutdown().await
+}
+
+async fn logins_follow(app: &Hospitals<'_>) -> Result<()> {
+    let fleet = app.fleet;
+    let (reader, writer) = (
+        Login::reader(fleet.api(), "hue").await?,
+        Login::writer(fleet.api(), "hue").await?,
+    );
+    let works_on = async |group| {
+        let postgres = fleet.postgres(group)?;
+        let (mut reading, mut writing) = (reader.session(postgres).await?, writer.session(postgres).await?);
+        ensure!(ask(&mut reading, "SELECT count(*) FROM ward.visit").await == "100");
+        ensure!(ask(&mut reading, "DELETE FROM ward.visit").await == "42501");
+        ensure!(ask(&mut writing, "UPDATE patient SET sex = sex").await == "ok");
+        Ok(())
+    };
+    app.back_up("hue").await?;
+    // The backup has the reader's privileges, which must not reach another tenant.
+    app.expect("restore hue --backup latest --as copy", 0, &[])?;
+    app.expect("isolation scan copy", 0, &[])?;
+    app.done(app.start_restore("hue", "latest").await?).await?;
+    works_on(GROUP).await.context("after a restore")?;
+    app.expect("tenant move hue --to eu", 0, &[])?;
+    works_on(TARGET).await.context("after a move")
+}
+
+async fn erases(app: &Hospitals<'_>, id: &str) -> Result<()> {
+    let (fleet, copy) = (app.fleet, app.file("far"));
+    std::fs::create_dir(&copy)?;
+    app.expect(
+        &format!("backup store add {copy} --region vn --name far --copy-of vn"),
+        0,
+        &[],
+    )?;
+    let neighbour = app.back_up("vinh").await?;
+    app.expect("tenant erase hue --confirm hue", 4, &["only a deleted tenant"])?;
+    app.expect("tenant erasure hue", 3, &[])?;
+    app.expect("tenant delete hue --confirm hue --no-drill", 0, &[])?;
+
+    let stores = [fleet.backup_dir("vn"), fleet.backup_dir("eu"), copy.into()];
+    let folders = stores.each_ref().map(|store| store.join("tenants").join(id));
+    until("the copy", TIMEOUT, async || {
+        let files = files_below(&folders[2])?;
+        Ok(files.iter().any(|file| file.ends_with("manifest")).then_some(()))
+    })
+    .await?;
+    let saved = app.file("saved");
+    ensure!(
+        Command::new("cp")
+            .arg("-r")
+            .arg(&stores[1])
+            .arg(&saved)
+            .status()?
+            .success()
+    );
+    let left = format!(
+        "SELECT (SELECT count(*) FROM pg_database WHERE datname ~ '{id}'), (SELECT count(*) FROM pg_roles WHERE rolname ~ '{id}')"
+    );
+    ensure!(
+        fleet.postgres(GROUP)?.ask("postgres", &left).await? == "2|0",
+        "the copies of a restore and a move"
+    );
+
+    app.expect("tenant hold hue", 0, &[])?;
+    app.expect("tenant erase hue --confirm hue", 4, &["legal hold"])?;
+    app.expect("tenant unhold hue", 0, &[])?;
+    app.expect("tenant erase hue", 2, &["--confirm hue"])?;
+    app.expect("tenant erase hue --confirm vinh", 2, &[])?;
+    app.expect(
+        "tenant erase hue --dry-run",
+        0,
+        &["hue would be erased", "store far"],
+    )?;
+    ensure!(folders.iter().all(|folder| folder.join("key").exists()));
+
+    let receipt = app
+        .admin
+        .json("tenant erase hue --confirm hue --timeout 120s", 0)?;
+    for subject in [
+        "databases on group vn-1",
+        "databases on group eu-1",
+        "backups and key in store vn",
+        "backups and key in store eu",
+        "backups and key in store far",
+    ] {
+        ensure!(state_of(&receipt, subject) == "gone", "{subject}: {receipt:#}");
+    }
+    ensure!(state_of(&receipt, "disks of hosts") == "not checked");
+    ensure!(!folders.iter().any(|folder| folder.exists()));
+    for group in [GROUP, TARGET] {
+        ensure!(fleet.postgres(group)?.ask("postgres", &left).await? == "0|0");
+    }
+    app.expect("tenant undelete hue", 3, &[])?;
+    app.expect(&format!("backup verify vinh {}", neighbour.id), 0, &[])?;
+    app.expect("tenant erase hue --confirm hue", 0, &["gone"])?;
+    no_key_opens(app, &saved).await
+}
+
+async fn no_key_opens(app: &Hospitals<'_>, _saved: &str) -> Result<()> {
+    let receipt = app.admin.json("tenant erasure hue", 0)?;
+    ensure!(state_of(&receipt, "saved copies of its keys") == "remains");
+    Ok(())
+}
+
+fn state_of<'a>(receipt: &'a Value, subject: &str) -> &'a str {
+    let mut entries = receipt["entries"].as_array().into_iter().flatten();
+    let entry = entries.find(|entry| entry["subject"] == subject);
+    entry
+        .and_then(|entry| entry["state"].as_str())
+        .unwrap_or("missing")
+}

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{BackupRef, Catalog, Status, Store, deleted, policy};
 use crate::group::Group;
 use crate::ids::{BackupId, OperationId, Stamp, TenantId};
+use crate::keys::{self, Provider};
 use crate::operation::task::{self, NewTask, Workflow};
 use crate::operation::{self, Executor, Goal, Kind, Operation, StepResult, Task};
 use crate::refusal::Refusal;
@@ -39,6 +40,10 @@ pub struct Erasure {
     pub groups: BTreeMap<Name, Option<Stamp>>,
     /// The stores that may hold it, and when each was first verified not to.
     pub stores: BTreeMap<Name, Option<Stamp>>,
+    /// The ids of the root keys that may have encrypted its keys.
+    pub root_keys: BTreeSet<String>,
+    /// The providers' keys that have protected a key ring with one of those. A copy of that ring may exist.
+    pub providers: BTreeSet<String>,
 }
 
 /// The inputs of the operation.
@@ -96,6 +101,40 @@ fn known_slug<'a>(state: &'a State, tenant: &TenantId) -> Option<&'a Slug> {
 pub(crate) fn operation_slug(state: &State, tenant: &TenantId) -> Option<Slug> {
     let slug = state.erasures.get(tenant)?.slug.clone();
     slug.or_else(|| Slug::parse(&format!("erased-{}", tenant.digits())).ok())
+}
+
+/// The ids of the root keys in the ring, and in the one that is pending.
+pub(super) fn root_keys(state: &State) -> BTreeSet<String> {
+    let pending = state.keys.pending.iter().flat_map(|ring| ring.keys.clone());
+    let all = keys::needs::keys(state).into_iter().chain(pending);
+    all.filter(|key| key.kind == keys::Kind::Root)
+        .map(|key| key.id)
+        .collect()
+}
+
+/// The providers' keys that protect those rings.
+pub(super) fn providers(state: &State) -> BTreeSet<String> {
+    let first = Provider::first_file(keys::first_id(state));
+    let active = state.keys.ring.as_ref().map_or(&first, |ring| &ring.provider);
+    let all = state
+        .keys
+        .pending
+        .iter()
+        .map(|ring| &ring.provider)
+        .chain([active]);
+    all.map(|provider| format!("{} {}", provider.kind.as_str(), provider.key))
+        .collect()
+}
+
+/// Called when a ring is staged. Its provider can open every root key that is still in use.
+pub(crate) fn note_providers(state: &mut State) {
+    let (root_keys, providers) = (root_keys(state), providers(state));
+    for (id, mut erasure) in state.erasures.clone() {
+        if !erasure.root_keys.is_disjoint(&root_keys) && !providers.is_subset(&erasure.providers) {
+            erasure.providers.extend(providers.iter().cloned());
+            state.erasures.insert(id, erasure);
+        }
+    }
 }
 
 /// Whether a store is known to hold backups, so that an empty folder in its place is one that is not mounted.
@@ -173,6 +212,8 @@ fn survey(state: &State, at: Stamp, actor: &str, tenant: &TenantId, operation: &
         operation: operation.clone(),
         groups: BTreeMap::new(),
         stores: BTreeMap::new(),
+        root_keys: root_keys(state),
+        providers: providers(state),
     });
     erasure.operation = operation.clone();
     if let Some(catalog) = state.backups.get(tenant) {

@@ -2,7 +2,7 @@
 //!
 //! It is computed from the present State, so an entry changes to "gone" only when that has been reported.
 
-use super::erase::Erasure;
+use super::erase::{self, Erasure};
 use super::wal_archive::{self, Archive};
 use super::{DAY_MS, store_copy};
 use crate::ids::Stamp;
@@ -38,11 +38,12 @@ fn entry(subject: impl Into<String>, fate: Fate, detail: impl Into<String>) -> E
     }
 }
 
-/// The entries of a receipt.
-pub fn of(state: &State, erasure: &Erasure) -> Vec<Entry> {
+/// The entries of a receipt. `keep_ms` is for how long a scheduled backup of the registry is kept, if any are taken.
+pub fn of(state: &State, erasure: &Erasure, keep_ms: Option<u64>, now: Stamp) -> Vec<Entry> {
     let mut entries = databases(state, erasure);
     entries.extend(stores(state, erasure));
     entries.extend(wal_archives(state, erasure));
+    entries.push(registry_backups(erasure, keep_ms, now));
     entries.extend(keys(state, erasure));
     entries.extend([
         entry(
@@ -191,26 +192,49 @@ fn expiry(state: &State, archive: &Archive, cutoff: Stamp) -> Option<Stamp> {
 }
 
 /// A tenant's backup key is only in its key objects. A copy of one brings the key ring of its time.
-fn keys(state: &State, erasure: &Erasure) -> Vec<Entry> {
-    let erased = erasure.stores.values().flatten().max().copied();
-    let all = crate::keys::needs::keys(state).into_iter();
-    let old =
-        all.filter(|key| key.kind == crate::keys::Kind::Root && erased.is_none_or(|at| key.created <= at));
-    let old: Vec<String> = old.map(|key| key.id).collect();
-    let (fate, detail) = match old.is_empty() {
-        true => (
-            Fate::NotChecked,
-            "the root keys of its time are retired; a copy opens only with the key provider or the recovery key of \
-             that time, unless they were destroyed"
-                .to_owned(),
+fn registry_backups(erasure: &Erasure, keep_ms: Option<u64>, now: Stamp) -> Entry {
+    let (fate, why) = match keep_ms.map(|keep_ms| erasure.requested.plus_millis(keep_ms)) {
+        Some(until) if now < until => (
+            Fate::Remains(Some(until)),
+            "the date assumes that new ones keep succeeding",
         ),
-        false => (
-            Fate::Remains(None),
-            format!(
-                "the root key decrypts them until it is replaced: change the key provider, then retire {}",
-                old.join(", ")
-            ),
-        ),
+        Some(_) => (Fate::NotChecked, "the scheduled ones should have expired"),
+        None => (Fate::NotChecked, "this node schedules none"),
     };
-    vec![entry("saved copies of its keys", fate, detail)]
+    let what = "those from before the erasure hold its names, and its encrypted passwords and audit key";
+    entry("registry backups", fate, format!("{what}; {why}"))
+}
+
+/// Deleting a key does not reach its copies, which the cluster's keys of that time decrypt.
+fn keys(state: &State, erasure: &Erasure) -> [Entry; 2] {
+    let in_use = erase::root_keys(state);
+    let left: Vec<&str> = erasure
+        .root_keys
+        .intersection(&in_use)
+        .map(String::as_str)
+        .collect();
+    let copies = "in copies of a store, the Raft log, snapshots, the archive and registry backups";
+    let (fate, why) = if !left.is_empty() {
+        let next = "rotate and retire, then give the provider a new key";
+        (
+            Fate::Remains(None),
+            format!("root key {} decrypts them; {next}", left.join(", ")),
+        )
+    } else if !erasure.providers.is_disjoint(&erase::providers(state)) {
+        let why = "the provider's key still opens earlier key rings; replace it with `reeve key provider`";
+        (Fate::Remains(None), why.to_owned())
+    } else {
+        (
+            Fate::Gone(None),
+            "no key that the cluster uses decrypts them".to_owned(),
+        )
+    };
+    [
+        entry("saved copies of its keys", fate, format!("{copies}; {why}")),
+        entry(
+            "former keys",
+            Fate::NotChecked,
+            "earlier key files, keys in Vault or KMS, and recovery keys decrypt those copies until you destroy them",
+        ),
+    ]
 }

@@ -302,6 +302,7 @@ fn stage(state: &mut State, ring: Arc<Ring>) -> Result<(), Refusal> {
     }
     state.keys.generation = ring.generation;
     state.keys.pending = Some(ring);
+    crate::backup::erase::note_providers(state);
     Ok(())
 }
 

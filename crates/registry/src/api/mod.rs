@@ -59,6 +59,8 @@ pub struct Options {
     pub limits: Limits,
     /// Whether to serve the empty call, which only benchmarks need.
     pub empty: bool,
+    /// For how long a scheduled backup of the registry is kept, if any are taken.
+    pub backups_kept_ms: Option<u64>,
 }
 
 /// Why the routes could not be built.
@@ -158,7 +160,10 @@ pub fn routes(node: NodeContext, options: Options, shutdown: CancellationToken) 
         ))
         .add_service(serve!(
             ErasureServiceServer,
-            services::erasure::ErasureHandler { ctx: context_of() }
+            services::erasure::ErasureHandler {
+                ctx: context_of(),
+                backups_kept_ms: options.backups_kept_ms,
+            }
         ))
         .add_service(serve!(
             LoginServiceServer,

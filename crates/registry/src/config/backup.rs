@@ -38,6 +38,18 @@ impl Default for Backup {
 }
 
 impl Backup {
+    /// For how long a backup is kept while later ones succeed. `None` if none are taken.
+    pub fn kept_ms(&self) -> Option<u64> {
+        let by_count = self.every_ms.saturating_mul(self.keep as u64);
+        let kept = if self.keep_ms == 0 {
+            by_count
+        } else {
+            by_count.min(self.keep_ms)
+        };
+        // It is deleted when the next one has been taken.
+        (self.every_ms > 0).then(|| kept.saturating_add(self.every_ms))
+    }
+
     pub(super) fn validate(&self) -> Result<(), Error> {
         if self.every_ms == 0 {
             return Ok(());

@@ -332,6 +332,7 @@ async fn serve_api(
     let connections = incoming(listener, tls, credentials, bounds);
     let options = api::Options {
         empty: config.bench.empty,
+        backups_kept_ms: config.backup.kept_ms(),
         limits: config.limits,
     };
     let routes = api::routes(node.clone(), options, part.stop.clone())?;

@@ -1,5 +1,8 @@
 //! A tenant's logins follow it through a restore and a move, and an erasure removes the copies that those leave.
 
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
@@ -50,7 +53,7 @@ async fn logins_follow(app: &Hospitals<'_>) -> Result<()> {
 
 async fn erases(app: &Hospitals<'_>, id: &str) -> Result<()> {
     let (fleet, copy) = (app.fleet, app.file("far"));
-    std::fs::create_dir(&copy)?;
+    fs::create_dir(&copy)?;
     app.expect(
         &format!("backup store add {copy} --region vn --name far --copy-of vn"),
         0,
@@ -68,15 +71,9 @@ async fn erases(app: &Hospitals<'_>, id: &str) -> Result<()> {
         Ok(files.iter().any(|file| file.ends_with("manifest")).then_some(()))
     })
     .await?;
-    let saved = app.file("saved");
-    ensure!(
-        Command::new("cp")
-            .arg("-r")
-            .arg(&stores[1])
-            .arg(&saved)
-            .status()?
-            .success()
-    );
+    let without_ring = save(app, &stores[1], "saved-1")?;
+    app.expect("key rotate", 0, &[])?;
+    let saved = [without_ring, save(app, &stores[1], "saved-2")?];
     let left = format!(
         "SELECT (SELECT count(*) FROM pg_database WHERE datname ~ '{id}'), (SELECT count(*) FROM pg_roles WHERE rolname ~ '{id}')"
     );
@@ -120,9 +117,87 @@ async fn erases(app: &Hospitals<'_>, id: &str) -> Result<()> {
     no_key_opens(app, &saved).await
 }
 
-async fn no_key_opens(app: &Hospitals<'_>, _saved: &str) -> Result<()> {
-    let receipt = app.admin.json("tenant erasure hue", 0)?;
-    ensure!(state_of(&receipt, "saved copies of its keys") == "remains");
+fn save(app: &Hospitals<'_>, store: &Path, name: &str) -> Result<String> {
+    let saved = app.file(name);
+    ensure!(
+        Command::new("cp")
+            .arg("-r")
+            .arg(store)
+            .arg(&saved)
+            .status()?
+            .success()
+    );
+    Ok(saved)
+}
+
+/// The copies of the store were saved before the erasure: one before the cluster had a key ring, and one after.
+async fn no_key_opens(app: &Hospitals<'_>, saved: &[String]) -> Result<()> {
+    let expect_keys = |state: &str, why: &str| {
+        let receipt = app.admin.json("tenant erasure hue", 0)?;
+        let is_explained = receipt.to_string().contains(why);
+        ensure!(
+            state_of(&receipt, "saved copies of its keys") == state && is_explained,
+            "{receipt:#}"
+        );
+        Ok(())
+    };
+    let opens = |store: &str, slug: &str, key: &str| {
+        let extract = format!("backup extract {store} {slug} --root-key {key} --out -");
+        let ran = app.admin.run(&extract)?;
+        println!("$ reeve {extract}\n{}", String::from_utf8_lossy(&ran.stderr));
+        anyhow::Ok(ran.status.success() && ran.stdout.starts_with(b"PGDMP"))
+    };
+    let (first, recovery) = (app.file("first.key"), app.file("recovery.key"));
+    fs::copy(app.fleet.dir().join("root.key"), &first)?;
+    for store in saved {
+        ensure!(
+            opens(store, "hue", &first)?,
+            "deleting the key does not reach {store}"
+        );
+    }
+    expect_keys("remains", "rotate and retire")?;
+    let keys = app.admin.json("key ls", 0)?;
+    let keys = keys["keys"].as_array().context("no keys")?;
+    let replace_provider = |digits: &str| {
+        let file = app.file(&format!("{digits}.key"));
+        fs::write(&file, digits.repeat(32))?;
+        fs::set_permissions(&file, fs::Permissions::from_mode(0o600))?;
+        app.expect(
+            &format!("key provider file --recovery-key {recovery} --secret-file {file}"),
+            0,
+            &[],
+        )?;
+        anyhow::Ok(file)
+    };
+    app.expect(
+        &format!("key recovery --root-key {first} --out {recovery}"),
+        0,
+        &[],
+    )?;
+    replace_provider("5a")?;
+    app.expect("key rotate --wal", 0, &[])?;
+    for key in keys.iter().filter(|key| key["kind"] == "root") {
+        app.expect(
+            &format!("key retire {}", key["id"].as_str().context("no id")?),
+            0,
+            &[],
+        )?;
+    }
+    expect_keys("remains", "still opens earlier key rings")?;
+    let (provider, ring) = (replace_provider("6b")?, app.file("ring.json"));
+    expect_keys("gone", "no key that the cluster uses")?;
+
+    app.expect(&format!("key export --out {ring}"), 0, &[])?;
+    let live = app.fleet.backup_dir("vn").display().to_string();
+    for key in [provider, ring] {
+        ensure!(
+            opens(&live, "vinh", &key)?,
+            "{key} must still open the neighbour's backup"
+        );
+        for store in saved {
+            ensure!(!opens(store, "hue", &key)?, "{key} opens {store}");
+        }
+    }
     Ok(())
 }
 

@@ -32,7 +32,12 @@ fn run(world: &mut TestCluster, number: u64) {
 
 #[track_caller]
 fn fate(world: &TestCluster, number: u64, subject: &str) -> Fate {
-    let entries = receipt::of(&world.state, &world.state.erasures[&tenant(number)]);
+    let entries = receipt::of(
+        &world.state,
+        &world.state.erasures[&tenant(number)],
+        Some(DAY),
+        Stamp(world.now),
+    );
     let entry = entries.iter().find(|entry| entry.subject.starts_with(subject));
     entry
         .unwrap_or_else(|| panic!("no {subject} in {entries:#?}"))
@@ -165,7 +170,12 @@ fn the_wal_archive_remains_until_its_primary_reports_that_it_has_moved_on() {
     let until = erased.plus_millis(16 * DAY);
     assert_eq!(fate(&world, 1, "WAL archive vn-1"), Fate::Remains(Some(until)));
 
+    assert!(matches!(
+        fate(&world, 1, "registry backups"),
+        Fate::Remains(Some(_))
+    ));
     world.now = until.0 + DAY;
+    assert_eq!(fate(&world, 1, "registry backups"), Fate::NotChecked);
     let stale = report(&world, "vn-1", &[(erased.0, world.now)]);
     send(&mut world, stale);
     assert_eq!(fate(&world, 1, "WAL archive vn-1"), Fate::Remains(Some(until)));

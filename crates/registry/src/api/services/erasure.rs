@@ -13,10 +13,12 @@ use crate::api::context::HandlerContext;
 use crate::api::request::lookup;
 use crate::api::request::read_level::ReadConsistency;
 use crate::api::status;
+use crate::controllers;
 use crate::policy::{self, Intent, RoleGrant};
 
 pub(crate) struct ErasureHandler {
     pub ctx: HandlerContext,
+    pub backups_kept_ms: Option<u64>,
 }
 
 #[tonic::async_trait]
@@ -53,7 +55,7 @@ impl ErasureService for ErasureHandler {
         let liveness = self.ctx.liveness().await;
         Ok(Response::new(v1::EraseTenantResponse {
             operation: found.map(|operation| liveness.operation(&operation)),
-            erasure: shown(&outcome.state, tenant),
+            erasure: shown(&outcome.state, tenant, self.backups_kept_ms),
         }))
     }
 
@@ -73,7 +75,7 @@ impl ErasureService for ErasureHandler {
             return Err(error::status(Reason::TenantNotFound, why, &[]));
         };
         Ok(Response::new(v1::GetErasureResponse {
-            erasure: shown(&state, tenant),
+            erasure: shown(&state, tenant, self.backups_kept_ms),
         }))
     }
 }
@@ -102,21 +104,23 @@ fn only_tenant(state: &State, grant: &RoleGrant<'_>, text: &str) -> Result<Tenan
     }
 }
 
-fn shown(state: &State, tenant: &TenantId) -> Option<v1::Erasure> {
+fn shown(state: &State, tenant: &TenantId, backups_kept_ms: Option<u64>) -> Option<v1::Erasure> {
     let erasure = state.erasures.get(tenant)?;
-    let entries = receipt::of(state, erasure).into_iter().map(|entry| {
-        let (fate, at) = match entry.fate {
-            Fate::Gone(since) => (v1::erasure_entry::State::Gone, since),
-            Fate::Remains(until) => (v1::erasure_entry::State::Remains, until),
-            Fate::NotChecked => (v1::erasure_entry::State::NotChecked, None),
-        };
-        v1::ErasureEntry {
-            subject: entry.subject,
-            state: fate.into(),
-            time: at.map(time::timestamp),
-            detail: entry.detail,
-        }
-    });
+    let entries = receipt::of(state, erasure, backups_kept_ms, controllers::now(state))
+        .into_iter()
+        .map(|entry| {
+            let (fate, at) = match entry.fate {
+                Fate::Gone(since) => (v1::erasure_entry::State::Gone, since),
+                Fate::Remains(until) => (v1::erasure_entry::State::Remains, until),
+                Fate::NotChecked => (v1::erasure_entry::State::NotChecked, None),
+            };
+            v1::ErasureEntry {
+                subject: entry.subject,
+                state: fate.into(),
+                time: at.map(time::timestamp),
+                detail: entry.detail,
+            }
+        });
     Some(v1::Erasure {
         tenant_id: tenant.to_string(),
         slug: erasure.slug.as_ref().map(ToString::to_string).unwrap_or_default(),

@@ -70,3 +70,8 @@ status=0
 scripts/node.sh pack "$out" || status=$?
 [ $status != 3 ] || echo "package: the npm tarball was not built" >&2
 [ $status = 0 ] || [ $status = 3 ] || exit $status
+if python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then
+    scripts/python.sh wheel "$out"
+else
+    echo "package: the wheel was not built; it needs Python 3.11 with python3-venv" >&2
+fi

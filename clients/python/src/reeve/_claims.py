@@ -50,12 +50,10 @@ def host(text: str) -> Claim:
 
 def domain(text: str) -> Claim:
     """A host name, or an http(s) URL."""
-    if re.match(r"https?://", text, re.IGNORECASE):
-        try:
-            return host(urlsplit(text).netloc)
-        except ValueError:
-            raise _unreadable(text, "a URL") from None
-    return host(text)
+    try:
+        return host(urlsplit(text).netloc if re.match(r"https?://", text, re.IGNORECASE) else text)
+    except (BadRequest, ValueError):
+        raise _unreadable(text, "a domain") from None
 
 
 def slug(text: str) -> Claim:

@@ -26,6 +26,7 @@ const PAGES = [
   "/access",
   "/access?show=tokens",
   "/access?show=sessions",
+  "/approvals",
   "/registry",
   "/tenants/unknown",
 ];
@@ -67,7 +68,7 @@ async function createByKeyboard(page) {
 /** @param {Page} page */
 async function backUpAndRestore(page) {
   await ask(`sql INSERT INTO patient (name) VALUES ('${ROW}'), ('${ROW}') RETURNING 'ok'`);
-  await control(page, "link", "Back up").click();
+  await control(page, "link", "Back up").first().click();
   await control(page, "button", "Back up").click();
   await page.waitForURL("/operations/*");
   await operationIsDone(page);
@@ -155,7 +156,7 @@ async function loseLeaderAndQuorum(page) {
     await notice.waitFor();
   }
   await check(page, "no-quorum");
-  await control(page, "link", "Back up").click();
+  await control(page, "link", "Back up").first().click();
   await page.getByRole("alert").getByText("NO_LEADER").waitFor();
 
   await page.goto("/tenants");

@@ -45,6 +45,11 @@ pub fn short_name(principal: &str) -> &str {
     principal.rsplit('/').next().unwrap_or(principal)
 }
 
+/// A principal's id without its cluster, where a person must not be taken for a token of the same name.
+pub fn kind_and_name(principal: &str) -> &str {
+    principal.splitn(4, '/').nth(3).unwrap_or(principal)
+}
+
 /// A path of these segments, each percent-encoded.
 pub fn path(segments: &[&str]) -> String {
     let encode =

@@ -260,7 +260,7 @@ fn review_page(visit: &Visit, dialog: &Dialog, outcome: Outcome, was_mistyped: b
     }
     let passed = markup::badge(Tone::Good, visit.t("passed"));
     let unchanged =
-        markup::paragraph(visit.t("The registry would accept this change. Nothing has been changed yet."));
+        markup::paragraph(visit.t("The registry has checked this change. Nothing has been changed yet."));
     body.push(markup::section(
         visit.t("Dry run"),
         passed,

@@ -6,7 +6,7 @@ use reeve_proto::v1::access_service_client::AccessServiceClient;
 use reeve_proto::v1::identity_service_client::IdentityServiceClient;
 use tonic::Status;
 
-use crate::console::format::{path, short_name, with_query};
+use crate::console::format::{kind_and_name, path, short_name, with_query};
 use crate::console::markup::{self, Markup, Tone, badge, join, link, nothing, table, text};
 use crate::console::page::Page;
 use crate::console::visit::{Visit, local, read};
@@ -53,7 +53,7 @@ async fn principals(visit: &Visit) -> Result<Markup, Status> {
         .into_inner();
     let row = |principal: &v1::Principal| {
         [
-            markup::strong(principal.id.splitn(4, '/').last().unwrap_or_default()),
+            markup::strong(kind_and_name(&principal.id)),
             text(visit.word(principal.role().as_str_name())),
             scope(visit, &principal.tenant_ids),
             visit.relative(principal.certificate_expire_time),

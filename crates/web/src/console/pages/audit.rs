@@ -39,9 +39,16 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
     })
 }
 
-/// A table of a tenant's newest records.
-pub(super) async fn newest(visit: &Visit, tenant: &str, count: u32) -> Result<Markup, Status> {
-    Ok(rows(visit, &records(visit, tenant, 0, count).await?))
+/// A table of a tenant's newest records. Programs' routine ones would crowd out the changes, so they are shown only
+/// if there are no others.
+pub(super) async fn newest(visit: &Visit, tenant: &str, count: usize) -> Result<Markup, Status> {
+    let records = records(visit, tenant, 0, TENANT_WINDOW).await?;
+    let is_routine =
+        |record: &RecordFields| matches!(record.action.as_str(), "step.report" | "credential.read");
+    let (routine, changes): (Vec<_>, Vec<_>) = records.into_iter().partition(is_routine);
+    let mut shown = if changes.is_empty() { routine } else { changes };
+    shown.truncate(count);
+    Ok(rows(visit, &shown))
 }
 
 /// The `count` records before the newest `skip`, newest first. At the log's start the window slides forwards.
@@ -167,15 +174,19 @@ fn select(records: Vec<RecordFields>, query: &str, before: u64) -> Selection {
 
 fn rows(visit: &Visit, records: &[RecordFields]) -> Markup {
     let row = |record: &RecordFields| {
+        let resource = match record.resource.strip_prefix("tenant/") {
+            Some(id) => markup::link(format::path(&["tenants", id]), &record.resource),
+            None => text(&record.resource),
+        };
         let outcome = match record.outcome.as_str() {
             "done" => markup::nothing(),
             other => badge(Tone::Warning, other),
         };
         [
             format::date(Some(time::timestamp(record.stamp))),
-            text(format::short_name(&record.actor)),
+            text(format::kind_and_name(&record.actor)),
             join([code(&record.action), outcome]),
-            lines([text(&record.resource), muted(&record.reason)]),
+            lines([resource, muted(&record.reason)]),
         ]
     };
     let headings = [

@@ -151,8 +151,7 @@ fn timeline(label: String, ranges: &[(i64, i64)], points: &[i64], now: i64) -> O
         .map(|range| range.0)
         .chain(points.iter().copied())
         .min()?;
-    // The margins leave room for a circle at either end.
-    let position = |time: i64| 2 + ((time - start) * 96 / (now - start).max(1)).min(96);
+    let position = |time: i64| ((time - start) * 100 / (now - start).max(1)).min(100);
     let range = |(from, to): &(i64, i64)| (position(*from), (position(*to) - position(*from)).max(1));
     let timeline = Timeline {
         label,
@@ -174,7 +173,7 @@ mod tests {
             timeline(String::new(), &[(100, 125), (150, 150)], &[100, 200, 900], 200).unwrap();
         assert_eq!(
             (start, shown.ranges, shown.points),
-            (100, vec![(2, 24), (50, 1)], vec![2, 98, 98])
+            (100, vec![(0, 25), (50, 1)], vec![0, 100, 100])
         );
         assert_eq!(timeline(String::new(), &[], &[], 200), None);
     }

@@ -294,13 +294,6 @@ fn tile(
     };
     let problem = badge(Tone::Bad, problem(visit, member).unwrap_or_default());
     let mut facts = vec![("PostgreSQL".to_owned(), text(&member.postgres_version))];
-    if !is_primary {
-        let lag = replication.and_then(|replication| replication.lag_bytes);
-        facts.push((
-            visit.t("Lag"),
-            text(lag.map_or_else(|| visit.t("not checked"), format::bytes)),
-        ));
-    }
     let usage = observed
         .usage
         .iter()
@@ -310,6 +303,13 @@ fn tile(
     facts.extend(disks.iter().map(|one| disk_fact(visit, one)));
     if disks.is_empty() {
         facts.push((visit.t("Disks"), text(visit.t("not checked"))));
+    }
+    if !is_primary {
+        let lag = replication.and_then(|replication| replication.lag_bytes);
+        facts.push((
+            visit.t("Lag"),
+            text(lag.map_or_else(|| visit.t("not checked"), format::bytes)),
+        ));
     }
     let error = message(replication.map_or("", |replication| replication.error.as_str()));
     let title = block(

@@ -199,8 +199,11 @@ fn current_step(visit: &Visit, operation: &v1::Operation) -> Markup {
             ])
         }
         (State::Queued, _) => message(&operation.waits_for),
-        (State::Done, _) => muted(took(visit, operation.create_time, operation.end_time)),
-        _ => code(&operation.reason),
+        (State::Done, _) => muted(visit.fill(
+            "took {}",
+            &[&took(visit, operation.create_time, operation.end_time)],
+        )),
+        _ => join([muted(visit.t("Reason")), code(&operation.reason)]),
     }
 }
 

@@ -42,7 +42,12 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
             .as_deref()
             .map(|alerts| alert_rows(visit, alerts))
             .map_err(Status::clone);
-        sections.push((visit.t("Open alerts"), Tone::Bad, found));
+        let is_critical = alerts
+            .iter()
+            .flatten()
+            .any(|alert| alert.severity() == Severity::Critical);
+        let tone = if is_critical { Tone::Bad } else { Tone::Warning };
+        sections.push((visit.t("Open alerts"), tone, found));
     }
     if visit.may(Action::ReadGroup) {
         let found = groups_at_risk(visit, alerts.as_deref().unwrap_or_default()).await;

@@ -64,7 +64,7 @@ fn node_row(visit: &Visit, node: &v1::Node, own: u64) -> [Markup; 4] {
         _ if node.role() == Role::Leader => nothing(),
         Some(age) if age.seconds >= 5 => badge(Tone::Bad, visit.fill("{} ago", &[&visit.duration(age)])),
         Some(age) => text(visit.fill("{} ago", &[&visit.duration(age)])),
-        None => muted(visit.t("not checked")),
+        None => muted(visit.t("shown only by the leader")),
     };
     let this_node = if node.id == own {
         muted(visit.t("serves this page"))

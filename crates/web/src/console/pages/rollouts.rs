@@ -216,7 +216,14 @@ fn tenants(visit: &Visit, tenants: &[&v1::RolloutTenant]) -> Markup {
         [
             link(path(&["tenants", &tenant.slug]), &tenant.slug),
             text(&tenant.version_name),
-            lines([message(&tenant.detail), code(&tenant.code)]),
+            lines([
+                message(&tenant.detail),
+                if tenant.detail.contains(&tenant.code) {
+                    nothing()
+                } else {
+                    code(&tenant.code)
+                },
+            ]),
             link(path(&["operations", &tenant.operation_id]), &tenant.operation_id),
         ]
     });

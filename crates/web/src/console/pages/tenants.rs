@@ -28,7 +28,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
     let list = list(visit).await.unwrap_or_else(|status| page::refusal(&status));
     let mut page = Page::live(
         visit.t("Tenants"),
-        vec![filters(visit, regions), markup::block("card", list)],
+        vec![filters(visit, regions), markup::block("card tenants", list)],
     );
     page.refresh_ms = 5_000;
     if visit.may(Action::CreateTenant) && visit.sees_fleet() {

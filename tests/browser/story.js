@@ -67,12 +67,12 @@ async function createByKeyboard(page) {
 
 /** @param {Page} page */
 async function backUpAndRestore(page) {
-  await ask(`sql INSERT INTO patient (name) VALUES ('${ROW}'), ('${ROW}') RETURNING 'ok'`);
+  await ask(`sql INSERT INTO patient (name) VALUES ('${ROW}'), ('${ROW}')`);
   await control(page, "link", "Back up").first().click();
   await control(page, "button", "Back up").click();
   await page.waitForURL("/operations/*");
   await operationIsDone(page);
-  await ask("sql DELETE FROM patient RETURNING 'ok'");
+  await ask("sql DELETE FROM patient");
 
   await page.goto("/tenants/cho-ray");
   await control(page, "link", "Restore this backup").first().click();

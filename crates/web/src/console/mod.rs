@@ -94,7 +94,7 @@ impl Console {
         }
         let visit = match Visit::begin(address.clone(), self.gateway.channel(signed_in.caller)).await {
             Ok(visit) => visit,
-            Err(status) => return failure(&address, None, &status),
+            Err(status) => return failure(&address, None, work, &status),
         };
         let reply = match work {
             _ if !visit.may(needs) => {
@@ -107,7 +107,7 @@ impl Console {
         match reply {
             Ok(Reply::Page(page)) => respond(&address, Some(&visit), *page),
             Ok(Reply::Redirect(path)) => Redirect::to(&path).into_response(),
-            Err(status) => failure(&address, Some(&visit), &status),
+            Err(status) => failure(&address, Some(&visit), work, &status),
         }
     }
 }
@@ -138,11 +138,16 @@ fn respond(address: &Address, visit: Option<&Visit>, page: Page) -> Response {
     response
 }
 
-fn failure(address: &Address, visit: Option<&Visit>, status: &Status) -> Response {
-    match status.code() {
-        Code::Unauthenticated => Redirect::to(&Notice::Ended.page()).into_response(),
-        _ => respond(address, visit, Page::failed(address, status)),
+fn failure(address: &Address, visit: Option<&Visit>, work: Work, status: &Status) -> Response {
+    if status.code() == Code::Unauthenticated {
+        return Redirect::to(&Notice::Ended.page()).into_response();
     }
+    let mut page = Page::failed(address, status);
+    // The cause may pass, as when this node has yet to learn of a new operation. A refusal is not asked for again.
+    if matches!(work, Work::Page(_)) && status.code() != Code::PermissionDenied {
+        page.refresh_ms = 5_000;
+    }
+    respond(address, visit, page)
 }
 
 async fn show_sign_in(request: Request, offers_sso: bool) -> Response {

@@ -38,7 +38,7 @@ impl Page {
         }
     }
 
-    /// Shows why the page could not be read. It keeps trying, since the cause may pass.
+    /// Shows why the page could not be read.
     pub(super) fn failed(address: &Address, status: &Status) -> Page {
         let language = address.language;
         let title = match status.code() {
@@ -48,11 +48,7 @@ impl Page {
         };
         Page {
             status: http_status(status),
-            refresh_ms: if http_status(status).is_server_error() {
-                2_000
-            } else {
-                0
-            },
+            refresh_ms: 0,
             ..Page::live(title, vec![refusal(status)])
         }
     }

@@ -290,7 +290,7 @@ async fn roles_limit_what_is_shown(admin: &Person<'_>) -> Result<()> {
         (
             &auditor,
             "/tenants/cho-ray",
-            "tenant.suspend",
+            "/audit?tenant=cho-ray",
             "/tenants/cho-ray/edit",
         ),
         (&auditor, "/groups/vn-1", "standby", "/switchover"),

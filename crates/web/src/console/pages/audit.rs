@@ -15,6 +15,8 @@ use crate::console::visit::{Visit, local, read};
 const PAGE_SIZE: usize = 50;
 /// The records that one page of a search looks at. The log has no index by text.
 const SEARCH_WINDOW: u32 = 2_000;
+/// The records that a tenant's page looks at.
+const TENANT_WINDOW: u32 = 200;
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
     let found = search(visit)

@@ -25,4 +25,9 @@ await run(async (page) => {
   await page.getByRole("link", { name: "Khách hàng", exact: true }).click();
   await heading(page, "Khách hàng");
   await check(page, "tenants-phone");
+
+  await page.getByRole("button", { name: "Đăng xuất" }).click();
+  await heading(page, "Đăng nhập");
+  await page.goBack();
+  await heading(page, "Đăng nhập");
 });

@@ -155,6 +155,8 @@ fn facts() -> MemberFacts {
         postgres_version: "16.4".to_owned(),
         postgres_up: true,
         system_identifier: "1".to_owned(),
+        // Otherwise the registry refuses to rotate its keys.
+        steps: vec!["keys".to_owned()],
         ..Default::default()
     }
 }

@@ -5,6 +5,7 @@
 //! their own.
 
 mod etcd;
+mod key_rotation;
 mod leader_kills;
 mod perf;
 mod pgo_training;
@@ -63,6 +64,9 @@ pub struct Args {
     /// Measure nothing; run every workload on an instrumented registry, for profile-guided optimization
     #[arg(long, conflicts_with_all = ["part", "plot", "out"])]
     train: bool,
+    /// Measure only resolves during a rotation of the root key, with --tenants (10,000) and --rounds (2)
+    #[arg(long, conflicts_with_all = ["part", "plot", "out", "train"])]
+    key_rotation: bool,
     /// The etcd binary
     #[arg(long, default_value = "etcd", value_name = "FILE")]
     etcd: PathBuf,
@@ -73,7 +77,7 @@ pub struct Args {
     #[arg(long, default_value = "unknown", value_name = "TEXT")]
     commit: String,
     /// The summary file; the other results go to the same folder
-    #[arg(long, value_name = "FILE", required_unless_present_any = ["plot", "train"])]
+    #[arg(long, value_name = "FILE", required_unless_present_any = ["plot", "train", "key_rotation"])]
     out: Option<PathBuf>,
     /// How perf walks a stack: `fp` is cheaper, and needs nodes built with frame pointers
     #[arg(long, default_value = "dwarf,65528", value_name = "MODE")]
@@ -147,6 +151,10 @@ async fn run(args: &Args) -> Result<()> {
     }
     let bin_dir = args.bin_dir.as_ref().context("--bin-dir is missing")?;
     let program = bin_dir.join("reeve-registry");
+    if args.key_rotation {
+        let (tenants, rounds) = (args.tenants.unwrap_or(10_000), args.rounds.unwrap_or(2));
+        return key_rotation::run(&program, tenants.max(1), rounds.max(1)).await;
+    }
     if args.train {
         return pgo_training::run(&Plan::of(args, String::new()), &program).await;
     }

@@ -31,7 +31,7 @@ use crate::say;
 use crate::tenant_copies::{self, PER_PRINCIPAL, domain, slug};
 
 /// Databases that one group may hold.
-const GROUP_MAX: usize = 2_000;
+pub const GROUP_MAX: usize = 2_000;
 /// Onboardings under way.
 const ONBOARDING: usize = 256;
 const PAGE: u32 = 1_000;
@@ -205,7 +205,7 @@ async fn copy(fleet: &mut Fleet, from: usize, to: usize) -> Result<()> {
 
 /// Onboardings that came to their end.
 #[derive(Default)]
-struct OnboardingTimes {
+pub struct OnboardingTimes {
     spent: Duration,
     /// How long each waited for its turn.
     waited: Tally,
@@ -218,7 +218,7 @@ impl OnboardingTimes {
 }
 
 /// Brings the tenants of these numbers in, each to its end.
-async fn load(fleet: &Fleet, from: usize, to: usize, onboarded: &mut OnboardingTimes) -> Result<()> {
+pub async fn load(fleet: &Fleet, from: usize, to: usize, onboarded: &mut OnboardingTimes) -> Result<()> {
     for begin in (from..to).step_by(PER_PRINCIPAL) {
         let loader = fleet
             .enroll(Role::Operator, &format!("loader-{begin}"), &[])

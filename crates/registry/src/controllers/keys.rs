@@ -84,6 +84,7 @@ async fn round(node: &NodeContext, progress: &mut Progress) -> anyhow::Result<()
     if !order.secrets.is_empty() {
         propose(node, Order::Rewrap(order), "").await?;
         progress.has_changed = true;
+        crate::keys::failpoint::at("keys rewrapped");
     }
     if after.is_none() {
         let has_changed = std::mem::take(&mut progress.has_changed);

@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
 use super::saved::{self, ACTIVE, PENDING};
-use super::{KeyFile, KeyRing, node_key};
+use super::{KeyFile, KeyRing, failpoint, node_key};
 use crate::NodeContext;
 use crate::config::Config;
 use crate::policy::{self, Caller};
@@ -122,8 +122,11 @@ impl Follower {
         if let Some(ring) = &keys.ring {
             if self.report.active != ring.generation {
                 self.keys.activate(ring)?;
+                failpoint::at("keys activated");
                 saved::write(&self.data_dir, ACTIVE, ring).context("cannot save the key ring")?;
+                failpoint::at("keys active_saved");
                 node_key::rewrap(&self.data_dir, &self.cluster, &self.keys)?;
+                failpoint::at("keys node_key_wrapped");
                 self.keys.forget_others(keys.pending.as_deref());
                 self.report.active = ring.generation;
                 info!(generation = ring.generation, provider = %ring.provider, "using the key ring");
@@ -132,8 +135,10 @@ impl Follower {
         }
         match &keys.pending {
             Some(ring) if self.report.staged != ring.generation => {
+                failpoint::at("keys staged");
                 self.keys.stage(ring)?;
                 saved::write(&self.data_dir, PENDING, ring).context("cannot save the key ring")?;
+                failpoint::at("keys pending_saved");
                 self.report.staged = ring.generation;
             }
             None if has_saved_pending => std::fs::remove_file(self.data_dir.join(PENDING))?,

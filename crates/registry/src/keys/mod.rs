@@ -5,6 +5,7 @@
 //!                            └─wraps─► node.key ──data key──► log payloads, snapshot blocks, archive values
 //! ```
 
+pub mod failpoint;
 pub mod follow;
 mod node_key;
 pub mod restore;

@@ -14,11 +14,13 @@ use tonic::Code;
 use tracing::{debug, info, warn};
 
 use crate::backup::access;
+use crate::failpoint::{self, Failpoint};
 
 const SYNC_EVERY: Duration = Duration::from_secs(2);
 /// After a failure, and with a registry that has no key ring.
 const PAUSE: Duration = Duration::from_secs(10);
 const BATCH: usize = 16;
+const FAILPOINT: &str = "sync_store_keys";
 
 /// Runs as long as the agent does.
 pub(super) async fn run(api: Api) {
@@ -70,6 +72,7 @@ async fn update(
     if order.has_backups {
         check_mounted(&store)?;
     }
+    failpoint::at(FAILPOINT, false, Failpoint::Before).await;
     for wal_key in &order.wal_keys {
         write_ring(&store, *wal_key, order.ring_json.as_bytes()).await?;
     }
@@ -106,8 +109,10 @@ async fn update(
                 (true, false) => report.error = format!("tenants/{}/key: {}", old.tenant_id, new.error),
             }
         }
+        failpoint::at(FAILPOINT, false, Failpoint::Midway).await;
         try_join_all(writes).await?;
     }
+    failpoint::at(FAILPOINT, false, Failpoint::After).await;
     Ok(())
 }
 

@@ -6,6 +6,7 @@ mod erase;
 mod exact;
 pub(crate) mod fixture;
 mod import;
+mod keys;
 mod kills;
 mod point_in_time;
 mod relocate;

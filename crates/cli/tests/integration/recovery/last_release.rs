@@ -190,6 +190,44 @@ fn the_backups_of_release_0_1_are_read_without_its_registry() -> Result<()> {
     Ok(())
 }
 
+#[tokio::test]
+async fn the_data_of_release_0_1_is_read_after_its_cluster_has_rotated_its_keys() -> Result<()> {
+    let stored = ReleaseData::unpack(&RELEASE_0_1)?;
+    let node = stored.start_node().await?;
+    let refused = stored
+        .ask("key rotate")
+        .err()
+        .context("old agents were accepted")?;
+    ensure!(refused.to_string().contains("upgrade it first"), "{refused}");
+    stored.ask("group fence vn-1 --confirm vn-1")?;
+    // No agent runs, so the store stays as release 0.1 wrote it.
+    for change in [
+        "key rotate",
+        "key recovery --root-key root.key --out recovery.key",
+    ] {
+        let before = stored.ask("key ls")?["generation"].clone();
+        stored.ask(&format!("{change} --no-wait"))?;
+        until("the change of keys", TIMEOUT, async || {
+            let listed = stored.ask("key ls")?;
+            let waits = listed["waiting_for"].as_array().context("not a listing")?;
+            let is_store = |wait: &Value| wait.as_str().is_some_and(|wait| wait.starts_with("store "));
+            Ok((listed["generation"] != before && waits.iter().all(is_store)).then_some(()))
+        })
+        .await?;
+    }
+    drop(node);
+    let _node = stored.start_node().await?;
+    let restored = stored.reeve(
+        "cluster snapshot restore backup.snapshot --root-key recovery.key \
+         --dir restored --api 127.0.0.1:7400 --peer 127.0.0.1:7401 --no-context",
+    )?;
+    assert_eq!(restored["tenants"], 3);
+    let listing = stored.reeve("backup extract store --root-key recovery.key")?;
+    assert_eq!(listing, stored.reeve("backup extract store --root-key root.key")?);
+    assert!(listing.to_string().contains("b_8158fd5d238acb6d"));
+    Ok(())
+}
+
 impl ReleaseData {
     fn unpack(release: &Release) -> Result<ReleaseData> {
         // `reeve` starts the registry's program for work on backups, so that one must be up to date too.

@@ -1,0 +1,21 @@
+//! Points at which a test can pause a change of keys, in order to kill the node at that moment.
+//!
+//! Only with the feature `mutants`, and `REEVE_HOLD=FOLDER`. The file `at` there names the moment, and the node writes
+//! `here` when it has reached it.
+
+#[cfg(not(feature = "mutants"))]
+pub fn at(_moment: &str) {}
+
+/// Blocks the thread.
+#[cfg(feature = "mutants")]
+pub fn at(moment: &str) {
+    let Some(folder) = std::env::var_os("REEVE_HOLD").map(std::path::PathBuf::from) else {
+        return;
+    };
+    let is_wanted = || std::fs::read_to_string(folder.join("at")).is_ok_and(|at| at == moment);
+    if is_wanted() && std::fs::write(folder.join("here"), moment).is_ok() {
+        while is_wanted() {
+            std::thread::sleep(std::time::Duration::from_millis(5));
+        }
+    }
+}

@@ -154,6 +154,14 @@ pub fn since(command: &Command) -> u32 {
         }
         Command::Usage(_) => CHECKED_RESTORES,
         Command::Keys(_) => CHECKED_RESTORES,
+        Command::ReportAlerts(order)
+            if order
+                .raised
+                .iter()
+                .any(|a| a.kind == alert::Kind::KeyChangeStalled) =>
+        {
+            CHECKED_RESTORES
+        }
         Command::Login(_) | Command::Backup(backup::Command::Erase(_)) => CHECKED_RESTORES,
         Command::ReportAlerts(order) if order.raised.iter().any(|a| a.kind.is_about_usage()) => {
             CHECKED_RESTORES

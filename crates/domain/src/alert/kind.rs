@@ -71,11 +71,13 @@ pub enum Kind {
     BackupCopyBehind,
     /// PostgreSQL's programs were replaced, and it has not been restarted.
     RestartPending,
+    /// A change of keys does not complete, or a scheduled one does not begin.
+    KeyChangeStalled,
 }
 
 impl Kind {
     /// All of them; the worst are the first.
-    pub const ALL: [Kind; 32] = [
+    pub const ALL: [Kind; 33] = [
         Kind::GroupWithoutPrimary,
         Kind::AgentSilent,
         Kind::PostgresDown,
@@ -107,6 +109,7 @@ impl Kind {
         Kind::RolloutStuck,
         Kind::SchemaDrift,
         Kind::CredentialOverdue,
+        Kind::KeyChangeStalled,
         Kind::Test,
     ];
 
@@ -123,6 +126,7 @@ impl Kind {
             Kind::TransactionIdsAging => "TransactionIdsAging",
             Kind::OperationStuck => "OperationStuck",
             Kind::CredentialOverdue => "CredentialOverdue",
+            Kind::KeyChangeStalled => "KeyChangeStalled",
             Kind::Test => "Test",
             Kind::DiskSpaceLow => "DiskSpaceLow",
             Kind::DiskAlmostFull => "DiskAlmostFull",
@@ -225,6 +229,7 @@ impl Kind {
             | Kind::BackupStoreMissing
             | Kind::BackupCopyBehind
             | Kind::WalSegmentMissing
+            | Kind::KeyChangeStalled
             | Kind::Test => Severity::Warning,
         }
     }
@@ -260,6 +265,7 @@ impl Kind {
             Kind::CollationVersionsDiffer => {
                 "a group's members may sort text differently: a standby may give wrong results"
             }
+            Kind::KeyChangeStalled => "a change of keys is overdue or incomplete",
             Kind::Test => "this is a test of alert delivery",
             Kind::GroupWithoutPrimary => "a group has no primary: its tenants cannot write",
             Kind::NoSafeStandby => "a group cannot fail over automatically if it loses its primary",

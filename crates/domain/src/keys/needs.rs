@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::{KeyInfo, Kind, ProviderKind, envelopes, first_id, nodes_behind, store_workers};
-use crate::ids::NodeId;
+use super::{KeyInfo, Kind, ProviderKind, envelopes, first_id, next_rotation, nodes_behind, store_workers};
+use crate::ids::{NodeId, Stamp};
 use crate::state::State;
 
 /// The keys of the ring, oldest first. Before the first change there is one.
@@ -129,4 +129,23 @@ pub fn waiting_for(state: &State, secrets: &BTreeMap<String, u64>) -> Vec<String
         }
     }
     waits
+}
+
+/// The files with keys in plain text that an operator must remove from nodes.
+pub fn key_files(state: &State) -> Vec<String> {
+    let reports = state.keys.nodes.iter();
+    let left = reports.filter(|(id, report)| state.nodes.contains_key(*id) && !report.key_file.is_empty());
+    left.map(|(id, report)| format!("node {id}: {}", report.key_file))
+        .collect()
+}
+
+/// What is cause for an alert if it lasts. It leaves out the secrets, which take long to count.
+pub fn overdue(state: &State, now: Stamp) -> Vec<String> {
+    let waits = waiting_for(state, &BTreeMap::new()).into_iter();
+    let due = next_rotation(state).filter(|due| *due <= now);
+    waits
+        .map(|what| format!("waiting for {what}"))
+        .chain(due.map(|due| format!("the root key was to be rotated at {}", due.rfc3339())))
+        .chain(key_files(state))
+        .collect()
 }

@@ -32,6 +32,7 @@ const XID_STEP: u64 = 50_000_000;
 const NOT_READY_MS: u64 = 60_000;
 /// An automatic restart after an update normally takes less.
 const RESTART_MS: u64 = 30_000;
+const KEY_CHANGE_MS: u64 = 3_600_000;
 /// A pool may use all its connections during a burst.
 const CROWDED_MS: u64 = 60_000;
 /// A test is open so long.
@@ -75,6 +76,10 @@ pub fn evaluate(state: &State, seen: AlertInputs<'_>, terms: AgeLimits, now: Sta
     explained.extend(replication(&mut evaluation, state, seen, now));
     for (group, detail) in crate::group::updates::alerts(state, now) {
         evaluation.say(Kind::RestartPending, group.as_str(), detail);
+    }
+    let stalled = crate::keys::needs::overdue(state, now);
+    if !stalled.is_empty() {
+        evaluation.say_all(Kind::KeyChangeStalled, crate::keys::RESOURCE, &stalled);
     }
     findings(&mut evaluation, state);
     not_ready(&mut evaluation, seen.census, &explained, now);
@@ -371,6 +376,7 @@ pub fn delta(
         let delay = match wrong.kind {
             Kind::AgentSilent | Kind::StandbyDown | Kind::NoSafeStandby => SILENT_MS,
             Kind::RestartPending => RESTART_MS,
+            Kind::KeyChangeStalled => KEY_CHANGE_MS,
             Kind::PostgresDown | Kind::GroupWithoutPrimary => DOWN_MS,
             Kind::ConnectionsNearLimit => CROWDED_MS,
             Kind::IsolationAuditStale => FIRST_ROUND_MS,

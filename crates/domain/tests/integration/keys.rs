@@ -499,6 +499,10 @@ fn the_schedule_counts_from_the_last_rotation() {
     world.now += 1_000;
     say(&mut world, Order::SetSchedule { every_ms: 60_000 }).unwrap();
     assert_eq!(keys::next_rotation(&world.state), Some(due));
+    assert_eq!(
+        [Stamp(0), due].map(|now| needs::overdue(&world.state, now).len()),
+        [0, 1]
+    );
     rotate(&mut world, &[("k2", Kind::Root)]);
     assert_eq!(keys::next_rotation(&world.state), Some(Stamp(65_000)));
     say(&mut world, Order::SetSchedule { every_ms: 0 }).unwrap();

@@ -45,9 +45,6 @@ pub(super) fn of(state: &State) -> v1::ListKeysResponse {
             store.name
         ))
     });
-    let reports = state.keys.nodes.iter();
-    let key_files =
-        reports.filter(|(id, report)| state.nodes.contains_key(*id) && !report.key_file.is_empty());
     let first_file = Provider::first_file(keys::first_id(state));
     let provider = ring.map_or(&first_file, |ring| &ring.provider);
     let recovery = ring.and_then(|ring| ring.recovery.as_ref());
@@ -59,9 +56,7 @@ pub(super) fn of(state: &State) -> v1::ListKeysResponse {
         generation: ring.map_or(0, |ring| ring.generation),
         pending_generation: state.keys.pending.as_ref().map_or(0, |ring| ring.generation),
         waiting_for: needs::waiting_for(state, &secrets),
-        key_files: key_files
-            .map(|(id, report)| format!("node {id}: {}", report.key_file))
-            .collect(),
+        key_files: needs::key_files(state),
         warnings: unknown.chain(unreadable).collect(),
         rotate_every: state
             .keys

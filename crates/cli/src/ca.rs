@@ -170,7 +170,7 @@ async fn print(ca: Option<v1::Ca>, would: &str, trial: DryRunArgs, session: &Ses
     }
     if let Err(failure) = session.follow_ca().await {
         session.say(&format!(
-            "warning: your own certificate was not updated; run `reeve ca sync`: {}",
+            "warning: your own certificate was not updated, which `reeve ca sync` retries: {}",
             failure.why
         ));
     }

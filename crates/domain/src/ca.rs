@@ -162,7 +162,7 @@ pub fn root_pem(state: &State) -> &str {
 }
 
 /// Those that have not caught up with the present stage. A principal whose certificate has expired needs a join token
-/// in any case, and is left out.
+/// in any case, and is left out. So are API tokens and people who use single sign-on, which have nothing to renew.
 pub fn behind(state: &State, now: Stamp) -> Vec<Behind> {
     let Some(rotation) = &state.ca.rotation else {
         return Vec::new();

@@ -24,7 +24,7 @@ use tonic::{
 };
 
 use super::certificate::SpkiPin;
-use super::credentials::Credentials;
+use super::credentials::{self, Credentials};
 use super::provider;
 use super::verify::{NodeVerifier, Trust};
 
@@ -80,7 +80,16 @@ pub fn connector(credentials: &Credentials, expect: ExpectedNode) -> Result<Conn
 /// Dials a cluster that we do not belong to yet: no certificate of our own, and the answerer's chain must
 /// hold a self-signed root with the pinned key that really signed it.
 pub fn pinned(pin: SpkiPin) -> Result<Connector, rustls::Error> {
-    let verifier = NodeVerifier::new(Trust::Pin(pin), ExpectedNode::AnyNode);
+    anonymous(Trust::Pin(pin))
+}
+
+/// Dials with no certificate of our own; the node must chain to one of these roots.
+pub fn trusting(roots_pem: &str) -> Result<Connector, credentials::Error> {
+    Ok(anonymous(Trust::Roots(credentials::read_roots(roots_pem)?))?)
+}
+
+fn anonymous(trust: Trust) -> Result<Connector, rustls::Error> {
+    let verifier = NodeVerifier::new(trust, ExpectedNode::AnyNode);
     let builder = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()?
         .dangerous()

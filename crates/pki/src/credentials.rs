@@ -213,7 +213,7 @@ impl Held {
     }
 }
 
-fn read_roots(pem: &str) -> Result<Arc<RootCertStore>, Error> {
+pub(crate) fn read_roots(pem: &str) -> Result<Arc<RootCertStore>, Error> {
     let mut store = RootCertStore::empty();
     for root in certificates(pem, "roots")? {
         store.add(root)?;

@@ -95,6 +95,7 @@ impl ClientCertVerifier for ClientVerifier {
 pub(crate) enum Trust {
     Root(Credentials),
     Pin(SpkiPin),
+    Roots(std::sync::Arc<RootCertStore>),
 }
 
 /// Judges the certificates of those who answer.
@@ -141,6 +142,7 @@ impl NodeVerifier {
                 }
                 Ok(cert.answerer(Some(held.spiffe.cluster()))?)
             }
+            Trust::Roots(roots) => Ok(self.verify_chain(leaf, path, roots, now)?.answerer(None)?),
             Trust::Pin(pin) => {
                 let mut roots = RootCertStore::empty();
                 roots.add(pinned_root(path, pin)?.clone().into_owned())?;

@@ -73,7 +73,10 @@ fn sql_session(session: &Session) -> Option<Session> {
         .ok()?
         .contexts
         .remove(&name)?;
-    if fs::read_to_string(own.ca).ok()?.trim() != fs::read_to_string(sql.ca).ok()?.trim() {
+    // During a rotation, one of the two may not have both roots yet.
+    let (own, theirs) = (fs::read_to_string(own.ca).ok()?, fs::read_to_string(sql.ca).ok()?);
+    let is_shared = |root: &reeve_pki::Certificate| reeve_pki::bundle::has_pin(&theirs, &root.spki);
+    if own.trim() != theirs.trim() && !reeve_pki::bundle::certificates(&own).iter().any(is_shared) {
         return None;
     }
     let globals = GlobalArgs {

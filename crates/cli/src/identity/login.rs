@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::Args;
 use reeve_client::grpc::Api;
 use reeve_client::{Credentials, KeyRequest, v1};
-use reeve_pki::{Certificate, Kind, Tuning, bundle, pinned};
+use reeve_pki::{Certificate, Kind, Tuning, bundle};
 use reeve_proto::convert::time;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -47,7 +47,7 @@ struct Target {
 
 pub async fn run(args: Login, session: &Session) -> Result<(), Failure> {
     let target = target(args.name, session)?;
-    let connector = pinned(reeve_client::join::pin_of(&target.root_pem)?);
+    let connector = reeve_pki::connector::trusting(&target.root_pem);
     let connector =
         connector.map_err(|error| Failure::error("TLS could not be set up", error.to_string()))?;
     let api = Api::over(&target.nodes, &connector, &Tuning::default())?;

@@ -46,6 +46,10 @@ pub async fn follow_ca(api: &Api, credentials: &Credentials, files: &IdentityFil
         if !is_outdated(api, credentials).await? {
             return Ok(());
         }
+        if matches!(credentials.spiffe().kind(), Kind::Sso(_)) {
+            let why = "the CA has changed, and a session cannot be renewed; sign in again with `reeve login`";
+            return Err(Failure::error("your certificate is not up to date", why));
+        }
         files.renew(api, credentials).await?;
     }
     let why = "another process is renewing it, or the CA keeps changing";

@@ -54,6 +54,8 @@ pub async fn run(
             Ok(()) => {
                 (is_requested, retry) = (false, RETRY_MIN);
                 info!("this node's certificate was renewed");
+                stop.run_until_cancelled(check_after(Duration::ZERO, &credentials, node, &api))
+                    .await;
             }
             Err(error) => {
                 warn!(

@@ -10,6 +10,7 @@ use std::time::Duration;
 use clap::{ArgGroup, Args};
 use futures::{StreamExt, stream};
 use reeve_client::v1::{self, tenant};
+use reeve_domain::usage::redact::redact;
 use reeve_proto::convert::time;
 
 use self::execute::Rows;
@@ -160,7 +161,8 @@ async fn query(args: &Query, session: &Session, tenant: &v1::Tenant) -> Result<R
         reason: args.reason.clone(),
         duration: Some(time::duration(args.statement_timeout + LOGIN_MARGIN)),
         network: args.network.clone(),
-        statement: args.statement.clone(),
+        // A request that needs approval is stored, and constants may identify a patient.
+        statement: redact(&args.statement),
     };
     let personal = personal::read_only(session, request).await;
     let personal = personal

@@ -17,6 +17,8 @@ x-registry: &registry
   depends_on:
     s3-keys: { condition: service_completed_successfully }
   environment:
+    REEVE_REGISTRY_WEB__LISTEN: 0.0.0.0:7402
+    REEVE_REGISTRY_WEB__URL: https://localhost:7402
     REEVE_REGISTRY_BACKUP__EVERY: 1h
     REEVE_REGISTRY_BACKUP__URL: s3://backups/registry
     REEVE_REGISTRY_BACKUP__S3__ENDPOINT: https://s3:8443
@@ -68,6 +70,7 @@ services:
   registry-1:
     <<: *registry
     hostname: registry-1
+    ports: ["127.0.0.1:7402:7402"]
     volumes: ["registry-1:/var/lib/reeve", "registry-invitations:/invitations:ro", "s3-keys:/s3:ro"]
   registry-2:
     <<: *registry

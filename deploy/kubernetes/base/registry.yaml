@@ -16,6 +16,7 @@ spec:
   ports:
     - { name: api, port: 7400 }
     - { name: peer, port: 7401 }
+    - { name: web, port: 7402 }
     - { name: http, port: 7403 }
 ---
 apiVersion: policy/v1
@@ -69,6 +70,8 @@ spec:
           ports:
             - { name: api, containerPort: 7400 }
             - { name: peer, containerPort: 7401 }
+            # Served once an overlay sets REEVE_REGISTRY_WEB__LISTEN.
+            - { name: web, containerPort: 7402 }
             - { name: http, containerPort: 7403 }
           # A new pod waits for its invitation.
           startupProbe:

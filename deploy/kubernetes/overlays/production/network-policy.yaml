@@ -14,7 +14,7 @@ spec:
     - from:
         - namespaceSelector:
             matchLabels: { reeve-access: client }
-      ports: [{ port: 7400 }, { port: 5432 }]
+      ports: [{ port: 7400 }, { port: 7402 }, { port: 5432 }]
     - from:
         - namespaceSelector:
             matchLabels: { reeve-access: metrics }

@@ -98,6 +98,17 @@ impl Permit {
         Ok(need)
     }
 
+    /// Evaluates the policies for a call about the fleet that has an action of its own but proposes nothing.
+    pub fn check_read(&self, state: &State, rpc: Rpc) -> Result<(), Denied> {
+        let scope = self
+            .caller
+            .as_ref()
+            .and_then(|caller| rules::scope(state, state.principals.get(&**caller.id())?, caller));
+        let name = policy_action(rpc);
+        let refusing = scope.and_then(|scope| visibility::refusing(&scope, name, &Resource::default()));
+        refusing.map_or(Ok(()), |policy| Err(Denied::by_policy(&policy, name)))
+    }
+
     /// Makes the proposal use up this approval. `fields` is the hash of the request's fields.
     pub fn use_approval(&mut self, id: ApprovalId, fields: Hash) {
         self.approval = Some(id);

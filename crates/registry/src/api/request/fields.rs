@@ -9,7 +9,14 @@ use serde_json::Value;
 
 /// These differ when a request is repeated.
 const VOLATILE: [&str; 3] = ["request_id", "validate_only", "etag"];
-const SECRETS: [&str; 4] = ["password", "token", "token_secret", "secret_key"];
+const SECRETS: [&str; 6] = [
+    "password",
+    "token",
+    "token_secret",
+    "secret_key",
+    "other_secret_keys",
+    "proof",
+];
 /// Maps, whose keys are the caller's and may look like the fields above.
 const MAPS: [&str; 3] = ["labels", "settings", "database_settings"];
 const SHOWN_BYTES_MAX: usize = 8 << 10;

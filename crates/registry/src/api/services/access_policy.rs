@@ -368,11 +368,12 @@ fn explain(
     }
 }
 
-/// A request that changes access may contain a policy, which operators cannot read.
+/// Operators do not see the requests that only admins can make, such as one that contains a policy.
 fn sees(grant: &RoleGrant<'_>, approval: &Approval) -> bool {
     let (principal, request) = (grant.principal(), &approval.request);
-    let is_readable =
-        request.permission != Action::ChangeAccess || roles::allows(principal.role, Action::ReadAccess);
+    let is_readable = [request.permission, Action::ReadAccess]
+        .into_iter()
+        .any(|action| roles::allows(principal.role, action));
     let is_in_scope = match &request.tenant {
         Some(tenant) => principal.scope.holds(tenant),
         None => principal.scope == roles::Scope::Fleet,

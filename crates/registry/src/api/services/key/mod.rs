@@ -57,7 +57,7 @@ impl KeyService for KeyHandler {
     ) -> Result<Response<v1::ExportKeyRingResponse>, Status> {
         let (call, _) = self.ctx.admit(request)?;
         let state = self.read(&call).await?;
-        policy::decide(&state, &call.caller, call.action(), None)?;
+        policy::decide(&state, &call.caller, call.action(), None)?.check_read(&state, call.rpc)?;
         let current = needs::keys(&state)
             .into_iter()
             .rfind(|key| key.kind == Kind::Root);

@@ -142,6 +142,11 @@ async fn a_call_is_refused_for_each_action_that_it_amounts_to() {
     }
     assert!(allowed.is_empty(), "{allowed:#?}");
 
+    fleet
+        .apply("p", &forbid_on_prod("key.export").replace(IS_PROD, "true"))
+        .await;
+    assert_refused(send(&fleet.admin, Rpc::KeyExportKeyRing, ()).await, "p");
+
     // What does not touch the protected tenant, or does not free it, still works.
     fleet.apply("p", &forbid_on_prod("credential.read")).await;
     enrol(&fleet.world, v1::Role::Service, "of-dev", &["dev"]).await;

@@ -5,6 +5,7 @@ use reeve_client::v1::{self, ErrorReason};
 use serde::Serialize;
 
 use super::personal;
+use crate::args::dry_run::{self, DryRunArgs};
 use crate::failure::{Exit, Failure};
 use crate::output::{self, Page, Show, col, cut, table, time, to_the_second, wide};
 use crate::session::Session;
@@ -30,6 +31,8 @@ enum Verb {
     Revoke {
         /// The login's id
         login: String,
+        #[command(flatten)]
+        trial: DryRunArgs,
     },
 }
 
@@ -135,10 +138,17 @@ pub async fn run(args: DbLogin, session: &Session) -> Result<(), Failure> {
             logins.sort_by(|a, b| (&a.slug, &a.create_time).cmp(&(&b.slug, &b.create_time)));
             session.print(&Logins { logins })
         }
-        Verb::Revoke { login } => {
+        Verb::Revoke { login, trial } => {
             let revoked = login.trim().to_ascii_lowercase();
-            revoke(session, &revoked).await?;
-            session.print(&Revoked { revoked })
+            revoke(session, &revoked, trial.dry_run).await?;
+            match trial.dry_run {
+                true => dry_run::tell(
+                    session,
+                    format!("login {revoked} would be revoked"),
+                    Revoked { revoked },
+                ),
+                false => session.print(&Revoked { revoked }),
+            }
         }
     }
 }
@@ -160,10 +170,13 @@ async fn list(session: &Session, tenant: String) -> Result<Vec<Login>, Failure> 
     }
 }
 
-async fn revoke(session: &Session, id: &str) -> Result<(), Failure> {
-    match personal::release(session, id).await {
-        Err(failure) if failure.reason == Some(ErrorReason::BadField) => {}
-        released => return released,
+/// Ending one's own login needs no permission, so that is tried first.
+async fn revoke(session: &Session, id: &str, validate_only: bool) -> Result<(), Failure> {
+    if !validate_only {
+        match personal::release(session, id).await {
+            Err(failure) if failure.reason == Some(ErrorReason::BadField) => {}
+            released => return released,
+        }
     }
     let all = list(session, String::new()).await?;
     let Some(login) = all.into_iter().find(|login| login.id == id) else {
@@ -174,7 +187,7 @@ async fn revoke(session: &Session, id: &str) -> Result<(), Failure> {
         request_id: session.request_id(),
         tenant: login.tenant_id,
         login: login.id,
-        validate_only: false,
+        validate_only,
     });
     session.api()?.logins().revoke_login(request).await?;
     Ok(())

@@ -401,6 +401,11 @@ async fn ends(app: &Hospitals<'_>) -> Result<()> {
 
     let service = Login::reader(&reports, "vinh").await?;
     let mut session = service.session(postgres).await?;
+    app.expect(
+        &format!("db-login revoke {} --dry-run", service.record.id),
+        0,
+        &["would be revoked"],
+    )?;
     app.expect("db-login ls vinh -o wide", 0, &["svc/reports read-only ready"])?;
     app.expect(&format!("db-login revoke {}", service.record.id), 0, &[])?;
     is_ended(&mut session).await?;

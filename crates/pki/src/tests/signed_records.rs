@@ -54,6 +54,20 @@ fn what_a_node_signed_is_believed_also_after_its_certificate_ended() {
 }
 
 #[test]
+fn a_retired_root_verifies_only_stored_records_from_before_its_retirement() {
+    let (old, new) = (Cluster::new("hospital"), Cluster::new("hospital"));
+    let record = signed(&old, &old.node(1), now());
+    let after = |last_revision| {
+        let verifier = RecordVerifier::following(&new.credentials(&new.node(1)));
+        verifier.with_retired(&old.root.cert_pem, last_revision).unwrap()
+    };
+    assert!(after(7).open_stored(&record).is_ok());
+    assert!(after(7).open_stored(&signed(&new, &new.node(1), now())).is_ok());
+    assert!(matches!(after(7).open(&record), Err(Error::Chain(_))));
+    assert!(matches!(after(6).open_stored(&record), Err(Error::Chain(_))));
+}
+
+#[test]
 fn no_byte_of_a_record_can_be_changed() {
     let cluster = Cluster::new("hospital");
     let verifier = verifier(&cluster);

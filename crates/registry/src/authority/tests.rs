@@ -62,6 +62,36 @@ fn hosts() -> Vec<String> {
 }
 
 #[test]
+fn the_roots_key_bridges_an_issuing_ca_that_expired_while_the_cluster_was_down() {
+    let mut cluster = founded();
+    let then = SystemTime::now() - 2 * ca::ISSUING_TTL;
+    let root = ca::root("hospital", then).unwrap();
+    let issuing = ca::issuing(&root, "hospital", then).unwrap();
+    cluster.state.cluster.issuing_key = Some(
+        cluster
+            .root
+            .seal(ISSUING_KEY, issuing.key_pem.as_bytes())
+            .unwrap(),
+    );
+    cluster.state.cluster.issuing_chain_pem = format!("{}{}", issuing.cert_pem, root.cert_pem);
+    cluster.state.cluster.root_ca_pem.clone_from(&root.cert_pem);
+    let node =
+        |cluster: &TestCluster| cluster.issue("spiffe://hospital/node/1", Usage::Node { hosts: hosts() });
+    assert!(node(&cluster).is_err() && super::ca::renewal_time(&cluster.state).is_none());
+
+    cluster.state.ca.root_key = Some(
+        cluster
+            .root
+            .seal(super::ROOT_CA_KEY, root.key_pem.as_bytes())
+            .unwrap(),
+    );
+    let (chain, request) = node(&cluster).unwrap();
+    let credentials = Credentials::from_pem(&chain, &request.key_pem, &root.cert_pem).unwrap();
+    assert!(credentials.not_after() > SystemTime::now());
+    assert!(super::ca::renewal_time(&cluster.state).is_some_and(|due| due < SystemTime::now()));
+}
+
+#[test]
 fn each_kind_gets_its_own_certificates_and_no_other() {
     let founded = founded();
     let (chain, request) = founded

@@ -1,5 +1,6 @@
 //! The web console against a real fleet: most of it over plain HTTP, and what needs a browser in Chromium.
 
+mod approvals;
 mod chromium;
 mod person;
 mod story;

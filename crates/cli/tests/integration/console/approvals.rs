@@ -1,0 +1,52 @@
+//! One person asks for a change in the console, and another approves it there.
+
+use anyhow::{Result, ensure};
+use reeve_client::v1::Role;
+use reeve_local::Fleet;
+use reeve_local::console::Console;
+
+use super::person::{Person, find};
+use crate::migrations::fixture::{Channel, PATIENT};
+
+const RULE: &str =
+    r#"forbid (principal, action == Action::"tenant.suspend", resource) unless { context.approved };"#;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_change_waits_for_a_second_person() -> Result<()> {
+    let fleet = Fleet::builder().nodes(1).regions(["vn"]).direct().start().await?;
+    let app = Channel::new(&fleet, "clinic", &[("1_init.sql", PATIENT)]).await?;
+    app.expect("tenant create cho-ray --region vn --channel clinic", 0, &[])?;
+    let file = fleet.dir().join("two.cedar");
+    std::fs::write(&file, RULE)?;
+    app.expect(&format!("policy apply {}", file.display()), 0, &[])?;
+    let admin = Person {
+        console: Console::sign_in(fleet.node(1)?, fleet.admin()).await?,
+        app: &app,
+    };
+    let bob = Person {
+        console: Console::sign_in(fleet.node(1)?, &fleet.enroll(Role::Operator, "bob", &[]).await?).await?,
+        app: &app,
+    };
+    let (path, fields) = (
+        "/tenants/cho-ray/suspend",
+        [("step", "run"), ("confirm", "cho-ray"), ("request_id", "r1")],
+    );
+    for (verb, state) in [("reject", "rejected"), ("approve", "approved")] {
+        bob.is_refused(path, &fields, "APPROVAL_REQUIRED").await?;
+        let own = bob
+            .sees("/approvals", 200, &["tenant.suspend cho-ray", "pending"])
+            .await?;
+        ensure!(!own.contains("/approve\""), "{own}");
+        let list = admin.sees("/approvals", 200, &["bob"]).await?;
+        let link = find(&list, &format!("href=\"(/approvals/[^\"]*/{verb})\""))?;
+        admin
+            .changes(&link, &[], "", &[r#"{"tenant":"cho-ray"}"#])
+            .await?;
+        bob.sees("/approvals", 200, &[state]).await?;
+    }
+    bob.changes(path, &[], "cho-ray", &[]).await?;
+    admin.sees("/approvals", 200, &["used"]).await?;
+    drop((admin, bob));
+    drop(app);
+    fleet.shutdown().await
+}

@@ -44,16 +44,13 @@ async fn clients_resolve_alike_and_follow_a_rotation_and_a_killed_leader() -> Re
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn fifty_tenants_through_a_move_a_failover_renewal_and_an_outage() -> Result<()> {
     let short_certificates: toml::Table = toml::from_str("[access]\ncertificate_lifetime_ms = 150000\n")?;
-    let mut world = TestFleet::start_with(|fleet| {
+    let world = TestFleet::start_with(|fleet| {
         let fleet = fleet.schema("visits", root().join("tests/interop/visits"));
         fleet
             .regions(["vn", "eu", "us"])
             .node_settings(short_certificates)
     })
     .await?;
-    world.fleet.add_member("vn-1", "vn").await?;
-    world.fleet.add_backup_stores(0).await?;
-    world.fleet.wait_replicated("vn-1").await?;
     let mut regions = ["vn"; 50];
     regions[1] = "us";
     let mut contract = Contract::start(world, &regions).await?;
@@ -252,6 +249,8 @@ impl Contract {
     }
 
     async fn move_tenant(&mut self) -> Result<()> {
+        // Only now, because a store gives every tenant a backup.
+        self.world.fleet.add_backup_stores(0).await?;
         let tenant = self.tenants[1].clone();
         self.writes_reach(&tenant, "us-1").await?;
         let mut load = Load::start(&self.drivers, &self.tenants[..2], 100);
@@ -279,6 +278,8 @@ impl Contract {
 
     /// Reads go to the standby while there is one. Then the primary's host is lost.
     async fn failover(&mut self) -> Result<()> {
+        // Only now, because a standby slows down onboarding.
+        self.world.fleet.add_member("vn-1", "vn").await?;
         let fleet = &self.world.fleet;
         let (tenant, old) = (&self.tenants[0], fleet.wait_replicated("vn-1").await?.name());
         self.reads_reach(tenant, true).await?;

@@ -12,7 +12,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
         RpcSpec {
             call: "AgentService/SyncReplication",
             who: Caller::Agent,
-            base: json!({"report": {"role": "MEMBER_ROLE_STOPPED", "standbys": [{"name": "vn-9"}]}}),
+            base: json!({"report": {"role": "MEMBER_ROLE_STOPPED", "standbys": [{"name": "vn-9"}], "peers": ["vn-9"]}}),
             ends: BaselineOutcome::Done,
             fields: vec![
                 ("report", FieldKind::Part(Some("report"))),

@@ -147,6 +147,7 @@ impl From<reeve_client::Error> for Failure {
             | Error::Busy {
                 source: rpc_error, ..
             } => rpc_error.message().to_owned(),
+            Error::Denied(by) if reason == Some(ErrorReason::SignInFailed) => by.message().to_owned(),
             _ => String::new(),
         };
         let fix = match (reason, exit) {
@@ -162,7 +163,12 @@ impl From<reeve_client::Error> for Failure {
             Error::Busy { pause, .. } => Some(*pause),
             _ => None,
         };
-        let rpc_error = error.to_string();
+        let rpc_error = match reason {
+            Some(ErrorReason::SignInFailed | ErrorReason::SsoUnavailable) => {
+                "you are not signed in".to_owned()
+            }
+            _ => error.to_string(),
+        };
         let field = match &error {
             Error::Conflict(by) | Error::Denied(by) | Error::Refused(by) => {
                 info(by.status()).metadata.remove("field")

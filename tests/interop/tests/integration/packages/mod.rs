@@ -26,6 +26,7 @@ use self::load::{Load, Tenant, Write};
 const TIMEOUT: Duration = Duration::from_secs(180);
 /// Longer than a client trusts its cache without contact to the registry.
 const OUTAGE: Duration = Duration::from_secs(12);
+const ONBOARDING_AT_ONCE: usize = 3;
 /// The tenants of the resolve table that the drivers may see.
 const VISIBLE: [&str; 4] = ["cho-ray", "hue", "da-nang", "charite"];
 
@@ -92,6 +93,10 @@ impl Contract {
                 fields: [("beds".to_owned(), prost_types::Value { kind: Some(beds) })].into(),
             });
             operations.push((slug, tenants::create(api, order).await?));
+            // With all of them under way at once, the first could take as long as the last.
+            if let Some(earlier) = number.checked_sub(ONBOARDING_AT_ONCE) {
+                done(&world, Some(operations[earlier].1.clone())).await?;
+            }
         }
         let mut created = Vec::new();
         for (slug, operation) in operations {

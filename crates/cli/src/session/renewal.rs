@@ -28,7 +28,7 @@ pub async fn renew_if_due(api: &Api, credentials: &Credentials, files: &Identity
     let why = match tokio::time::timeout(TIMEOUT, files.renew(api, credentials)).await {
         Ok(Ok(())) => {
             // During a rotation this records that the user has caught up. If it fails, they stay listed as behind.
-            let _ = is_outdated(api, credentials).await;
+            let _ = is_outdated(api, credentials, TIMEOUT).await;
             return Ok(());
         }
         Ok(Err(error)) => error.to_string(),
@@ -43,7 +43,7 @@ pub async fn renew_if_due(api: &Api, credentials: &Credentials, files: &Identity
 /// Renews until the registry finds the certificate and the roots current.
 pub async fn follow_ca(api: &Api, credentials: &Credentials, files: &IdentityFiles) -> Result<(), Failure> {
     for _ in 0..TRIES {
-        if !is_outdated(api, credentials).await? {
+        if !is_outdated(api, credentials, super::CALL_TIMEOUT).await? {
             return Ok(());
         }
         if matches!(credentials.spiffe().kind(), Kind::Sso(_)) {
@@ -56,12 +56,12 @@ pub async fn follow_ca(api: &Api, credentials: &Credentials, files: &IdentityFil
     Err(Failure::error("your certificate is not up to date", why).fix("run `reeve ca sync` again"))
 }
 
-async fn is_outdated(api: &Api, credentials: &Credentials) -> Result<bool, Failure> {
+async fn is_outdated(api: &Api, credentials: &Credentials, timeout: Duration) -> Result<bool, Failure> {
     let mut request = tonic::Request::new(v1::CheckCertificateRequest {
         certificate_chain_pem: credentials.chain_pem(),
         trusted_roots_pem: credentials.roots_pem(),
     });
-    request.set_timeout(TIMEOUT);
+    request.set_timeout(timeout);
     Ok(api.ca().check_certificate(request).await?.into_inner().renew)
 }
 

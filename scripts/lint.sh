@@ -15,5 +15,7 @@ git ls-files -z '*.sh' .ci/run ':!scripts/bench.sh' | xargs -0 shellcheck
 "$venv/bin/ruff" check --no-cache
 "$mypy_venv/bin/mypy" --strict --cache-dir=/dev/null scripts/*.py scripts/tests/*.py
 scripts/python.sh check
+node=$(scripts/tool.sh node)
+PATH=${node%/*}:$PATH
 scripts/browser.sh lint
 scripts/oidc-provider.sh lint

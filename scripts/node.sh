@@ -59,10 +59,9 @@ compile() {
 }
 
 # Prisma, NestJS and ESLint need this version; the package itself runs on any Node 20.
-if ! command -v npm >/dev/null || ! printf '%s\n' v20.19 "$(node --version)" | sort --version-sort --check=quiet; then
-    echo "node: clients/node needs npm, and Node 20.19 or later, on PATH" >&2
-    exit 3
-fi
+node=$("$repository/scripts/tool.sh" node)
+PATH=${node%/*}:$PATH
+command -v npm >/dev/null || { echo "node: npm is missing" >&2 && exit 3; }
 command=${1:-}
 [[ $command =~ ^(build|lint|format|test|pack|driver|bench)$ ]] || fail "usage: build, lint, format, test SUITE, pack DIR, driver or bench"
 mkdir -p "$cache"

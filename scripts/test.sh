@@ -14,6 +14,7 @@ export CARGO_TARGET_DIR
 # with other features. `mutants` adds the injected bugs, which shipped programs are built without.
 packages=(--workspace --features "reeve-registry/mutants,reeve-agent/mutants")
 
+needs_node='kind(test) & test(/^(console|node_package|rest|sign_in)::|^packages::(clients|fifty)_|::spectral_/)'
 tier=one
 selected_packages=
 filter="all()"
@@ -92,6 +93,7 @@ nextest() {
     shift 3
     junit=target/nextest/$profile/junit.xml
     rm -f "$junit"
+    $has_node || filterset="($filterset) - ($needs_node)"
     instrument cargo nextest run --locked "${packages[@]}" --profile "$profile" -E "$filterset" "$@" "${nextest_args[@]}" ||
         failed+=("$report")
     [ ! -e "$junit" ] || mv "$junit" "$reports/$report.xml"
@@ -112,6 +114,20 @@ run_quickstart() {
 # The workspace build turns on every feature of the client, so it misses code that only compiles with one of them.
 check_minimal_client() {
     cargo clippy --locked -p reeve-client --no-default-features -- -D warnings || failed+=(client-without-features)
+}
+# Without Node 20.19 its tests are listed as skipped, and coverage is not gated.
+has_node=true
+choose_node() {
+    local node
+    if node=$(scripts/tool.sh node); then
+        [ "$node" = "$(command -v node)" ] || PATH=${node%/*}:$PATH
+        return
+    fi
+    has_node=false
+    echo "the tests of the Node package, the console, REST and sign-in: install Node 20.19, or micromamba" >>"$REEVE_NOT_PLAYED"
+}
+install_node_libraries() {
+    scripts/node.sh build && scripts/browser.sh && scripts/rest-tools.sh node && scripts/oidc-provider.sh
 }
 # Where they cannot be installed, their tests are listed as skipped.
 install_key_services() {
@@ -144,7 +160,7 @@ judge_leaks() {
 }
 report_coverage() {
     local gate=(--no-gate)
-    if is_full_run; then gate=(); fi
+    if is_full_run && $has_node; then gate=(); fi
     scripts/coverage.sh "$profiles" "$objects" "${gate[@]}" || failed+=(coverage)
 }
 check_leaks() { judge_leaks || failed+=(secrets); }
@@ -156,12 +172,10 @@ phase "build and lints" build
 if is_full_run; then phase "client without default features" check_minimal_client; fi
 if is_full_run; then phase "libraries of the Python and Node clients" scripts/interop.sh; fi
 if is_full_run; then phase "Vault and moto" install_key_services; fi
-if is_full_run; then phase "the Node package" scripts/node.sh build; fi
+choose_node
+if is_full_run && $has_node; then phase "the Node package, and the web tests' libraries" install_node_libraries; fi
 if is_full_run; then phase "the Python package" scripts/python.sh install; fi
-if is_full_run; then phase "libraries of the browser tests" scripts/browser.sh; fi
-if is_full_run; then phase "Spectral and newman" scripts/rest-tools.sh node; fi
 if [ "$tier" != one ] && ! is_selection; then phase Schemathesis scripts/rest-tools.sh python; fi
-if is_full_run; then phase "OpenID provider" scripts/oidc-provider.sh; fi
 if [ "$tier" != one ] && ! is_selection; then phase "programs of the last release" build_last_release; fi
 take_oldest
 if [ "$tier" = one ]; then keep_files_in_memory; fi

@@ -3,6 +3,7 @@
 #   scripts/tool.sh cargo-deb|cargo-mutants                     built from crates.io
 #   scripts/tool.sh actionlint|docker-compose|kustomize|weed    from PATH, or else from conda-forge with micromamba
 #   scripts/tool.sh vault|moto_server                           the same, for the tests of key providers
+#   scripts/tool.sh node                                        the same, for Node 20.19 or later; Debian 12 has 18
 # Exit 3: it is not available.
 set -euo pipefail
 
@@ -10,7 +11,7 @@ tool=${1:?usage: tool.sh NAME}
 cache=$HOME/.cache/reeve
 
 unavailable() {
-    echo "tool: $tool is not installed, and $1" >&2
+    echo "tool: $tool is missing or too old, and $1" >&2
     exit 3
 }
 
@@ -24,9 +25,13 @@ from_crates() {
     echo "$path"
 }
 
+is_new_enough() {
+    [ "$tool" != node ] || printf '%s\n' v20.19 "$(node --version 2>/dev/null)" | sort --version-sort --check=quiet
+}
+
 from_conda() {
     local prefix=$cache/tools/${1/=/-}
-    command -v "$tool" && return
+    is_new_enough && command -v "$tool" && return
     mkdir -p "$cache/tools"
     # Tests ask at the same time.
     exec 9>"$prefix.lock"
@@ -48,6 +53,7 @@ actionlint) from_conda actionlint=1.7.12 ;;
 docker-compose) from_conda docker-compose=5.5.1 ;;
 kustomize) from_conda kustomize=5.8.1 ;;
 weed) from_conda seaweedfs=4.18 ;;
+node) from_conda nodejs=20.20.2 ;;
 vault) from_conda vault=2.0.1 ;;
 moto_server) from_conda moto=5.1.22 ;;
 *) echo "tool: unknown tool $tool" >&2 && exit 2 ;;

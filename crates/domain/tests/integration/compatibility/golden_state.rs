@@ -195,6 +195,8 @@ fn busy() -> State {
     };
     world.say_as(Actor::Pilot, Command::ReportAlerts(over));
     world.state.cluster.holders_since = Some(Stamp(1_000));
+    // The golden files predate the record of who invited whom, which the replayed log covers.
+    world.state.identities = Default::default();
     world.state.leaps.push(RevisionBump {
         from: Revision(2),
         to: Revision(3),

@@ -8,13 +8,13 @@ import unittest
 import django
 from django.conf import settings
 from django.core.handlers.asgi import ASGIHandler
-from django.core.management import call_command
+from django.core.management import CommandError, call_command
 from django.db import connection, transaction
 
 from reeve import NoTenant, Reeve
 
 os.environ["DJANGO_SETTINGS_MODULE"] = "settings"
-settings.REEVE = reeve = Reeve(max_connections=1, timeout=120)
+settings.REEVE = reeve = Reeve(max_connections=2, timeout=120)
 django.setup()
 Visit = django.apps.apps.get_model("visits", "Visit")
 check = unittest.TestCase()
@@ -40,6 +40,25 @@ with reeve.run_as("a"):
         with reeve.run_as("b"):
             check.assertRaises(NoTenant, database)
 check.assertRaises(NoTenant, database)
+
+ContentType = django.apps.apps.get_model("contenttypes", "ContentType")
+with reeve.run_as("c"):
+    ContentType.objects.filter(model="visit").delete()
+    own_type = ContentType.objects.create(app_label="visits", model="visit")
+    for number in range(3):
+        Visit.objects.create(mrn=f"job-{number}")
+    copied = 0
+    for visit in Visit.objects.filter(mrn__startswith="job").iterator(chunk_size=1):
+        with reeve.run_as("b"):
+            check.assertNotEqual(ContentType.objects.get_for_model(Visit).pk, own_type.pk)
+            check.assertEqual(database(), ids["b"])
+            for method in (visit.save, visit.delete, visit.refresh_from_db):
+                check.assertRaises(NoTenant, method)
+        copied += 1
+    check.assertEqual(copied, 3)
+    visit.save()
+    check.assertEqual(ContentType.objects.get_for_model(Visit).pk, own_type.pk)
+check.assertRaisesRegex(CommandError, "reeve psql", call_command, "dbshell")
 
 
 async def get(host):

@@ -224,6 +224,12 @@ class SqlAlchemy(unittest.TestCase):
                     self.assertRaises(NoTenant, session.scalars, select(Visit))
                     with Session() as other:
                         self.assertIsNone(other.scalar(select(Visit).where(Visit.mrn == "orm")))
+            with reeve.run_as("b"), Session() as other:
+                self.assertRaises(NoTenant, other.add, visit)
+                self.assertRaises(NoTenant, other.merge, visit)
+            with reeve.run_as("c"), Session() as again:
+                again.add(visit)
+                self.assertEqual(visit.mrn, "orm")
 
     def test_an_engine_reuses_connections_and_gets_back_forgotten_ones(self):
         with Reeve(max_connections=1, timeout=120) as reeve, reeve.run_as("a"):
@@ -288,3 +294,5 @@ class Django(unittest.TestCase):
         script = (Path(__file__).parent / "django_jobs.py").read_text()
         ran = subprocess.run([sys.executable, "-c", script], cwd=EXAMPLE, capture_output=True, text=True, check=False)
         self.assertEqual(ran.returncode, 0, ran.stderr)
+        command = [sys.executable, "manage.py", "as_tenant", "c", "dumpdata", "visits", "--format", "jsonl"]
+        self.assertIn('"job-0"', subprocess.check_output(command, cwd=EXAMPLE, text=True))

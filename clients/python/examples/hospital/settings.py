@@ -6,7 +6,7 @@ import secrets
 SECRET_KEY = os.environ.get("SECRET_KEY") or secrets.token_hex()
 # Reeve answers 404 for a host that is no tenant's.
 ALLOWED_HOSTS = ["*"]
-INSTALLED_APPS = ["visits"]
+INSTALLED_APPS = ["django.contrib.contenttypes", "reeve.django", "visits"]
 ROOT_URLCONF = "visits.views"
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 

@@ -36,6 +36,11 @@ def current_tenant() -> Tenant:
     return scope.tenant
 
 
+def tenant_id_or_none() -> str | None:
+    scope = _scope.get()
+    return scope.tenant.id if scope else None
+
+
 def check_tenant(tenant_id: str, what: str) -> None:
     if current_tenant().id != tenant_id:
         raise NoTenant(f"{what} belongs to another tenant than {current_tenant().slug}; open a new one")

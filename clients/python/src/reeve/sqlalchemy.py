@@ -5,7 +5,7 @@ from typing import Any
 
 import psycopg
 from psycopg.errors import Diagnostic
-from sqlalchemy import Connection, Engine, NullPool, event, orm
+from sqlalchemy import Connection, Engine, NullPool, event, inspect, orm
 from sqlalchemy import create_engine as _create_engine
 from sqlalchemy.ext import asyncio as orm_asyncio
 
@@ -13,6 +13,7 @@ from ._context import check_tenant, current_tenant
 from ._pool import Driver, Lease
 from ._waiting import run_blocking
 from .client import Reeve
+from .errors import NoTenant
 
 __all__ = ["TenantSession", "async_sessionmaker", "create_async_engine", "create_engine", "sessionmaker"]
 
@@ -108,6 +109,24 @@ class TenantSession(orm.Session):
     def get(self, *args: Any, **options: Any) -> Any:
         check_tenant(self._tenant_id, "this session")
         return super().get(*args, **options)
+
+    def merge(self, instance: Any, *args: Any, **options: Any) -> Any:
+        _check_owner(self, instance)
+        return super().merge(instance, *args, **options)
+
+
+@event.listens_for(TenantSession, "loaded_as_persistent")
+@event.listens_for(TenantSession, "pending_to_persistent")
+def _mark(session: TenantSession, instance: Any) -> None:
+    inspect(instance).info["reeve_tenant"] = session._tenant_id
+
+
+@event.listens_for(TenantSession, "before_attach")
+def _check_owner(session: TenantSession, instance: Any) -> None:
+    """Its primary key would name an unrelated row here."""
+    state = inspect(instance)
+    if state.has_identity and state.info.get("reeve_tenant", session._tenant_id) != session._tenant_id:
+        raise NoTenant(f"this {type(instance).__name__} was loaded as another tenant; create a new one to copy it")
 
 
 def sessionmaker(reeve: Reeve, *, read: bool = False, **options: Any) -> "orm.sessionmaker[TenantSession]":

@@ -7,14 +7,16 @@ from typing import Any
 
 import psycopg
 from django.core.exceptions import ImproperlyConfigured
+from django.core.management import CommandError
 from django.db import OperationalError
-from django.db.backends.postgresql import base
+from django.db.backends.postgresql import base, client
 from django.utils.asyncio import async_unsafe
 
 from .._context import call_on_exit, current_tenant
 from .._pool import Driver, Lease
 from .._waiting import run_blocking
 from ..errors import NoTenant
+from . import _guards
 from ._client import get_reeve
 
 # The registry decides these.
@@ -35,7 +37,14 @@ def _tenant_id() -> str | None:
         raise NoTenantError(str(error)) from None
 
 
+class DatabaseClient(client.DatabaseClient):
+    def runshell(self, parameters: Any) -> None:
+        raise CommandError("dbshell cannot open a tenant's database; run `reeve psql TENANT`")
+
+
 class DatabaseWrapper(base.DatabaseWrapper):
+    client_class = DatabaseClient
+
     def __init__(self, settings_dict: dict[str, Any], alias: str = "default") -> None:
         options = dict(settings_dict.get("OPTIONS", {}))
         self._read = bool(options.pop("read", False))
@@ -45,6 +54,8 @@ class DatabaseWrapper(base.DatabaseWrapper):
             raise ImproperlyConfigured("reeve.django pools connections itself; remove CONN_MAX_AGE")
         super().__init__({**settings_dict, "NAME": "tenant", "OPTIONS": options}, alias)
         self._lease: Lease | None = None
+        # Connections of outer `run_as` blocks, from which a `QuerySet.iterator()` still reads.
+        self._parked: list[Lease] = []
         self._cursors: weakref.WeakSet[Any] = weakref.WeakSet()
         self.execute_wrappers.append(self._check_cursor)
 
@@ -55,11 +66,12 @@ class DatabaseWrapper(base.DatabaseWrapper):
         self.isolation_level = psycopg.IsolationLevel(level or psycopg.IsolationLevel.READ_COMMITTED)
         if _tenant_id() is None:
             return psycopg.connect(os.environ["DATABASE_URL"], **options)
+        _guards.install()
         driver = Driver.sync(("django", self.alias), psycopg.Connection, **options)
         self._lease = run_blocking(get_reeve()._borrow(self._read, driver))
         connection: psycopg.Connection[Any] = self._lease.connection
         connection.isolation_level = self.isolation_level if level else None
-        call_on_exit(self._close_unless_in_transaction)
+        call_on_exit(self._leave_tenant)
         return connection
 
     @async_unsafe
@@ -69,7 +81,7 @@ class DatabaseWrapper(base.DatabaseWrapper):
             if (self._lease and self._lease.tenant_id) != tenant_id:
                 if self._is_in_transaction():
                     raise NoTenantError("a transaction of another tenant is open; end it before run_as")
-                self.close()
+                self._park_or_close()
             elif self._lease and self._lease.is_stale() and not self._has_open_cursor():
                 self._close_unless_in_transaction()
         super().ensure_connection()
@@ -78,6 +90,25 @@ class DatabaseWrapper(base.DatabaseWrapper):
         """Django calls it around each request, outside the tenant's context. Connections are never kept for the next."""
         if not self.in_atomic_block:
             self.close()
+        while self._parked:
+            self._parked.pop().discard()
+
+    def _park_or_close(self) -> None:
+        if self._lease and self._is_iterated(self._lease):
+            self._parked.append(self._lease)
+            self._lease = self.connection = None
+        self.close()
+
+    def _leave_tenant(self) -> None:
+        if not self._is_in_transaction():
+            self._park_or_close()
+        for lease in [lease for lease in self._parked if not self._is_iterated(lease)]:
+            self._parked.remove(lease)
+            lease.release()
+
+    def _is_iterated(self, lease: Lease) -> bool:
+        named = (cursor for cursor in self._cursors if getattr(cursor, "name", None))
+        return any(not cursor.closed and cursor.connection is lease.connection for cursor in named)
 
     def _close(self) -> None:
         lease, self._lease = self._lease, None

@@ -13,7 +13,7 @@ mod tests {
 
     fn sounds_secret(field: &FieldDescriptorProto) -> bool {
         let name = field.name();
-        name == "token" || name.contains("password") || name.contains("secret")
+        (name == "token" || name.contains("password") || name.contains("secret")) && !name.ends_with("_file")
     }
 
     /// Messages with such a field, and those inside of messages.
@@ -59,6 +59,20 @@ mod tests {
                 "{:?}",
                 v1::CreateSignInLinkResponse {
                     token: secret(),
+                    ..Default::default()
+                }
+            ),
+            format!(
+                "{:?}",
+                v1::CreateReadOnlyLoginResponse {
+                    password: secret(),
+                    ..Default::default()
+                }
+            ),
+            format!(
+                "{:?}",
+                v1::CreateReadWriteLoginResponse {
+                    password: secret(),
                     ..Default::default()
                 }
             ),

@@ -9,8 +9,7 @@ use zeroize::Zeroizing;
 
 use crate::{Error, RecoveryKey, RootKey, secret_from_hex};
 
-const RECOVERY_HEADER: &str =
-    "# Reeve recovery key. It opens every backup of its cluster: keep it offline.\n";
+const RECOVERY_HEADER: &str = "# Reeve recovery key. It opens its cluster's backups: keep it offline.\n";
 
 /// The means to open a key ring.
 #[derive(Clone, Default)]
@@ -87,6 +86,20 @@ impl KeyFile {
         self.recovery.iter().map(RecoveryKey::id).collect()
     }
 
+    /// The ids of the keys that a recovery key's file has taken over. They open copies from before that key.
+    pub fn older_ids(&self) -> Vec<String> {
+        let Some((_, older)) = self.recovery.split_first() else {
+            return Vec::new();
+        };
+        let roots = self.roots.iter().map(|key| key.id().to_owned());
+        older.iter().map(RecoveryKey::id).chain(roots).collect()
+    }
+
+    /// The text of a file with only this recovery key, which opens no key ring from before it.
+    pub fn with_only(key: &RecoveryKey) -> Zeroizing<String> {
+        KeyFile::default().with_recovery_key(key, None)
+    }
+
     /// The text of a file with a new recovery key, which also opens all that this file and `first` open.
     pub(crate) fn with_recovery_key(&self, new: &RecoveryKey, first: Option<&RootKey>) -> Zeroizing<String> {
         let mut text = Zeroizing::new(RECOVERY_HEADER.to_owned());
@@ -109,5 +122,23 @@ fn unreadable(path: &Path, source: std::io::Error) -> Error {
     Error::Read {
         path: path.to_owned(),
         source,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_recovery_file_holds_the_older_keys_unless_they_are_dropped() {
+        let root = RootKey::new(&[1; 32]);
+        let [old, new] = [(); 2].map(|()| RecoveryKey::generate().unwrap());
+        let first = KeyFile::parse(&KeyFile::default().with_recovery_key(&old, Some(&root))).unwrap();
+        let chained = KeyFile::parse(&first.with_recovery_key(&new, None)).unwrap();
+        assert_eq!(chained.older_ids(), [old.id(), root.id().to_owned()]);
+
+        let alone = KeyFile::parse(&KeyFile::with_only(&new)).unwrap();
+        assert_eq!(alone.recovery_ids(), [new.id()]);
+        assert!(alone.older_ids().is_empty());
     }
 }

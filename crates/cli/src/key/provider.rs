@@ -4,10 +4,11 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 use reeve_client::v1;
+use reeve_keys::KeyFile;
 use reeve_proto::convert::key::provider_subject;
 
 use super::list::Keys;
-use super::recovery::{open_current, read_file};
+use super::recovery::{newer_than_cluster, open_current, read_file};
 use super::{Change, NOT_CHANGED, list, refused, show, wait};
 use crate::failure::{Exit, Failure};
 use crate::session::Session;
@@ -74,6 +75,10 @@ pub(super) async fn run(args: Provider, session: &Session) -> Result<(), Failure
     let file = read_file(&args.recovery_key);
     let wanted = list(session).await?.recovery_key_id;
     if wanted.is_empty() {
+        let ids = file.as_ref().map(KeyFile::recovery_ids).unwrap_or_default();
+        if let Some((why, fix)) = newer_than_cluster(&args.recovery_key, &ids, &wanted) {
+            return Err(Failure::new(Exit::Conflict, NOT_CHANGED, why).fix(fix));
+        }
         let why = "the root.key in your safe will not open what is written with another provider";
         let failure = Failure::new(Exit::Conflict, NOT_CHANGED, why);
         return Err(failure.fix("first run `reeve key recovery --root-key root.key --out recovery.key`"));

@@ -11,6 +11,7 @@ use reeve_keys::{KeyFile, KeyProvider, KeyRing, RecoveryKey};
 use reeve_proto::convert::key::recovery_subject;
 use reeve_storage::store::error_chain;
 use serde::Serialize;
+use zeroize::Zeroizing;
 
 use super::{Change, finish, list, refused};
 use crate::failure::{Exit, Failure};
@@ -33,6 +34,9 @@ pub(super) struct Recovery {
     /// Replace the cluster's recovery key, and rotate the root key
     #[arg(long)]
     replace: bool,
+    /// Leave the older keys out of the new file; it then opens no registry backup or saved copy from before
+    #[arg(long, requires = "replace")]
+    drop_old_keys: bool,
     #[command(flatten)]
     change: Change,
 }
@@ -111,7 +115,11 @@ pub(super) async fn create(args: Recovery, session: &Session) -> Result<(), Fail
     let not_written =
         |error: std::io::Error| Failure::error(format!("{out} was not written"), error.to_string());
     let keys = open_current(session, read_file(&args.root_key)?).await?;
-    let written = written_before(&args.out, &keys);
+    let text_of = |key: &RecoveryKey| match args.drop_old_keys {
+        true => KeyFile::with_only(key),
+        false => keys.recovery_file(key),
+    };
+    let written = written_before(&args.out, text_of);
     if written.is_none() && args.out.symlink_metadata().is_ok() {
         return Err(
             Failure::new(Exit::Conflict, format!("{out} exists already"), "").fix("name another file")
@@ -137,7 +145,7 @@ pub(super) async fn create(args: Recovery, session: &Session) -> Result<(), Fail
     let mut generation = send(true).await?;
     if !args.change.trial.dry_run {
         if written.is_none() {
-            write_new(&args.out, keys.recovery_file(&new).as_bytes()).map_err(not_written)?;
+            write_new(&args.out, text_of(&new).as_bytes()).map_err(not_written)?;
         }
         let unconfirmed =
             format!("{out} was written, but is not known to be the recovery key; run this again");
@@ -146,15 +154,18 @@ pub(super) async fn create(args: Recovery, session: &Session) -> Result<(), Fail
             "wrote {out} ({}); put it in your safe, and remove it from this machine",
             new.id()
         ));
+        if args.drop_old_keys {
+            session.say("it opens no earlier registry backup: take a new one before you destroy the old key");
+        }
     }
     finish(session, &args.change, generation).await
 }
 
 /// The key that an earlier run of the same command wrote, which was interrupted or had to wait for an approval.
-fn written_before(path: &Path, keys: &KeyRing) -> Option<RecoveryKey> {
-    let text = zeroize::Zeroizing::new(std::fs::read_to_string(path).ok()?);
+fn written_before(path: &Path, text_of: impl Fn(&RecoveryKey) -> Zeroizing<String>) -> Option<RecoveryKey> {
+    let text = Zeroizing::new(std::fs::read_to_string(path).ok()?);
     let key = KeyFile::parse(&text)?.recovery_key()?.clone();
-    (keys.recovery_file(&key) == text).then_some(key)
+    (text_of(&key) == text).then_some(key)
 }
 
 /// The key is on the disk before the cluster depends on it.
@@ -172,19 +183,44 @@ fn write_new(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
 
 pub(super) async fn check(args: Check, session: &Session) -> Result<(), Failure> {
     let file = read_file(&args.file)?;
-    let recovery_ids = file.recovery_ids();
+    let (recovery_ids, older_ids) = (file.recovery_ids(), file.older_ids());
     let keys = open_current(session, file).await?;
     // It also holds root.key, and would stop working with the next provider.
     let wanted = list(session).await?.recovery_key_id;
+    if let Some((why, fix)) = newer_than_cluster(&args.file, &recovery_ids, &wanted) {
+        let what = "this file opens the keys, but is not the cluster's recovery key";
+        return Err(Failure::new(Exit::Found, what, why).fix(fix));
+    }
     if !recovery_ids.is_empty() && !recovery_ids.contains(&wanted) {
         let failure = Failure::new(Exit::Found, "this file is not the cluster's recovery key", "");
         return Err(failure.fix("`reeve key ls` shows what to keep in your safe"));
+    }
+    if !older_ids.is_empty() {
+        session.say(&format!(
+            "it also holds {}, and so opens backups and saved copies from before it was made",
+            older_ids.join(", ")
+        ));
     }
     session.print(&Done {
         file: args.file.display().to_string(),
         root_key: keys.kid(),
         verb: "opens",
     })
+}
+
+/// The reason and the fix, if a file's recovery key is newer than the cluster's. `ids` are the file's, newest first.
+pub(super) fn newer_than_cluster(path: &Path, ids: &[String], wanted: &str) -> Option<(String, String)> {
+    let (_, older) = ids.split_first()?;
+    let file = path.display();
+    let has = match wanted {
+        "" => "no recovery key".to_owned(),
+        id if older.iter().any(|one| one == id) => format!("the recovery key {id}, which {file} replaced"),
+        _ => return None,
+    };
+    let why = format!("the cluster has {has}, as after a restore from a backup that is older than that file");
+    let fix =
+        format!("run `reeve key recovery --root-key {file} --out NEW.key --replace`, and use the new file");
+    Some((why, fix))
 }
 
 pub(super) async fn export(args: Export, session: &Session) -> Result<(), Failure> {

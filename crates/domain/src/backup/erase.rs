@@ -40,9 +40,9 @@ pub struct Erasure {
     pub groups: BTreeMap<Name, Option<Stamp>>,
     /// The stores that may hold it, and when each was first verified not to.
     pub stores: BTreeMap<Name, Option<Stamp>>,
-    /// The ids of the root keys that may have encrypted its keys.
+    /// The ids of the root keys that may have encrypted its keys, and of the WAL keys that may have encrypted its rows.
     pub root_keys: BTreeSet<String>,
-    /// The providers' keys that have protected a key ring with one of those. A copy of that ring may exist.
+    /// The providers' keys and recovery keys that open a key ring with one of those. A copy of that ring may exist.
     pub providers: BTreeSet<String>,
 }
 
@@ -103,11 +103,11 @@ pub(crate) fn operation_slug(state: &State, tenant: &TenantId) -> Option<Slug> {
     slug.or_else(|| Slug::parse(&format!("erased-{}", tenant.digits())).ok())
 }
 
-/// The ids of the root keys in the ring, and in the one that is pending.
+/// The ids of the root keys and WAL keys in the ring, and in the one that is pending.
 pub(super) fn root_keys(state: &State) -> BTreeSet<String> {
     let pending = state.keys.pending.iter().flat_map(|ring| ring.keys.clone());
     let all = keys::needs::keys(state).into_iter().chain(pending);
-    all.filter(|key| key.kind == keys::Kind::Root)
+    all.filter(|key| key.kind != keys::Kind::Backup)
         .map(|key| key.id)
         .collect()
 }
@@ -126,9 +126,23 @@ pub(super) fn providers(state: &State) -> BTreeSet<String> {
         .collect()
 }
 
-/// Called when a ring is staged. Its provider can open every root key that is still in use.
+/// The ids of the recovery keys that open those rings.
+pub(super) fn recovery_keys(state: &State) -> BTreeSet<String> {
+    let rings = state.keys.ring.iter().chain(&state.keys.pending);
+    rings
+        .filter_map(|ring| ring.recovery.as_ref())
+        .map(|recovery| recovery.id.clone())
+        .collect()
+}
+
+/// Everything that opens those rings.
+fn ring_keys(state: &State) -> BTreeSet<String> {
+    providers(state).into_iter().chain(recovery_keys(state)).collect()
+}
+
+/// Called when a ring is staged. Its provider and its recovery key can open every key that is still in use.
 pub(crate) fn note_providers(state: &mut State) {
-    let (root_keys, providers) = (root_keys(state), providers(state));
+    let (root_keys, providers) = (root_keys(state), ring_keys(state));
     for (id, mut erasure) in state.erasures.clone() {
         if !erasure.root_keys.is_disjoint(&root_keys) && !providers.is_subset(&erasure.providers) {
             erasure.providers.extend(providers.iter().cloned());
@@ -213,7 +227,7 @@ fn survey(state: &State, at: Stamp, actor: &str, tenant: &TenantId, operation: &
         groups: BTreeMap::new(),
         stores: BTreeMap::new(),
         root_keys: root_keys(state),
-        providers: providers(state),
+        providers: ring_keys(state),
     });
     erasure.operation = operation.clone();
     if let Some(catalog) = state.backups.get(tenant) {

@@ -43,6 +43,15 @@ pub fn of(state: &State, erasure: &Erasure, keep_ms: Option<u64>, now: Stamp) ->
     let mut entries = databases(state, erasure);
     entries.extend(stores(state, erasure));
     entries.extend(wal_archives(state, erasure));
+    if state.was_restored() {
+        entries.push(entry(
+            "what a restore has forgotten",
+            Fate::NotChecked,
+            "the registry was restored from a backup, and does not know the WAL archives, backups, stores, moves \
+             and keys from after that backup; such an archive holds the tenant's rows and does not expire; \
+             `reeve backup restore-server STORE --root-key FILE` lists the archives that a store really has",
+        ));
+    }
     entries.push(registry_backups(erasure, keep_ms, now));
     entries.extend(keys(state, erasure));
     entries.extend([
@@ -150,11 +159,11 @@ fn wal_archives(state: &State, erasure: &Erasure) -> Vec<Entry> {
         let holding: Vec<&Archive> = archives.filter(reaches_back).collect();
         if holding.is_empty() {
             let why = "the registry lists no archive of the group that reaches back to the tenant";
-            entries.push(entry(
-                format!("WAL archive of group {group}"),
-                Fate::Gone(None),
-                why,
-            ));
+            let fate = match state.was_restored() {
+                true => Fate::NotChecked,
+                false => Fate::Gone(None),
+            };
+            entries.push(entry(format!("WAL archive of group {group}"), fate, why));
         }
         for archive in holding {
             let (folder, store) = (archive.at.folder(), &archive.at.store);
@@ -215,19 +224,23 @@ fn keys(state: &State, erasure: &Erasure) -> [Entry; 2] {
         .collect();
     let copies = "in copies of a store, the Raft log, snapshots, the archive and registry backups";
     let (fate, why) = if !left.is_empty() {
-        let next = "rotate and retire, then give the provider a new key";
+        let next = "rotate and retire, then replace the provider's key and the recovery key";
         (
             Fate::Remains(None),
-            format!("root key {} decrypts them; {next}", left.join(", ")),
+            format!("key {} decrypts them or saved WAL; {next}", left.join(", ")),
         )
     } else if !erasure.providers.is_disjoint(&erase::providers(state)) {
         let why = "the provider's key still opens earlier key rings; replace it with `reeve key provider`";
         (Fate::Remains(None), why.to_owned())
+    } else if !erasure.providers.is_disjoint(&erase::recovery_keys(state)) {
+        let why = "the recovery key still opens earlier key rings; replace it with \
+                   `reeve key recovery --replace --drop-old-keys`";
+        (Fate::Remains(None), why.to_owned())
     } else {
-        (
-            Fate::Gone(None),
-            "no key that the cluster uses decrypts them".to_owned(),
-        )
+        // The registry never sees the file, only the public half of its newest key.
+        let why = "the key ring and the provider no longer decrypt them; the recovery key's file does if it holds \
+                   older keys, which `reeve key check FILE` shows and `--drop-old-keys` leaves out";
+        (Fate::NotChecked, why.to_owned())
     };
     [
         entry("saved copies of its keys", fate, format!("{copies}; {why}")),

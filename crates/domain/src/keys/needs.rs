@@ -6,6 +6,10 @@ use super::{KeyInfo, Kind, ProviderKind, envelopes, first_id, next_rotation, nod
 use crate::ids::{NodeId, Stamp};
 use crate::state::State;
 
+/// Ends a node's report of a key file that must not be removed yet.
+pub const STILL_NEEDED: &str =
+    "the node cannot start without it, so keep it until you have changed the provider";
+
 /// The keys of the ring, oldest first. Before the first change there is one.
 pub fn keys(state: &State) -> Vec<KeyInfo> {
     match &state.keys.ring {
@@ -133,10 +137,22 @@ pub fn waiting_for(state: &State, secrets: &BTreeMap<String, u64>) -> Vec<String
 
 /// The files with keys in plain text that an operator must remove from nodes.
 pub fn key_files(state: &State) -> Vec<String> {
+    reported_files(state)
+        .filter(|file| !file.ends_with(STILL_NEEDED))
+        .collect()
+}
+
+/// The recovery keys on nodes that have no other way to open the ring.
+pub fn needed_files(state: &State) -> Vec<String> {
+    reported_files(state)
+        .filter(|file| file.ends_with(STILL_NEEDED))
+        .collect()
+}
+
+fn reported_files(state: &State) -> impl Iterator<Item = String> + '_ {
     let reports = state.keys.nodes.iter();
     let left = reports.filter(|(id, report)| state.nodes.contains_key(*id) && !report.key_file.is_empty());
     left.map(|(id, report)| format!("node {id}: {}", report.key_file))
-        .collect()
 }
 
 /// What is cause for an alert if it lasts. It leaves out the secrets, which take long to count.
@@ -146,6 +162,6 @@ pub fn overdue(state: &State, now: Stamp) -> Vec<String> {
     waits
         .map(|what| format!("waiting for {what}"))
         .chain(due.map(|due| format!("the root key was to be rotated at {}", due.rfc3339())))
-        .chain(key_files(state))
+        .chain(reported_files(state))
         .collect()
 }

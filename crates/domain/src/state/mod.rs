@@ -263,6 +263,11 @@ impl Change {
 }
 
 impl State {
+    /// Whether the registry was ever restored from a backup, and so may have forgotten what happened after it.
+    pub fn was_restored(&self) -> bool {
+        !self.leaps.is_empty()
+    }
+
     /// The same on every node that has applied the same log.
     pub fn hash(&self) -> Hash {
         self.hash_in_pieces(|| {})

@@ -508,3 +508,23 @@ fn the_schedule_counts_from_the_last_rotation() {
     say(&mut world, Order::SetSchedule { every_ms: 0 }).unwrap();
     assert_eq!(keys::next_rotation(&world.state), None);
 }
+
+#[test]
+fn a_key_file_that_a_node_needs_is_not_listed_for_removal() {
+    let mut state = TestCluster::hospital().state;
+    let node = *state.nodes.keys().next().unwrap();
+    let spare = "root.key holds a recovery key".to_owned();
+    let needed = format!("{spare}; {}", needs::STILL_NEEDED);
+    for (key_file, expected) in [(spare, (1, 0)), (needed, (0, 1))] {
+        let report = NodeReport {
+            key_file,
+            ..NodeReport::default()
+        };
+        state.keys.nodes.insert(node, report);
+        assert_eq!(
+            (needs::key_files(&state).len(), needs::needed_files(&state).len()),
+            expected
+        );
+        assert_eq!(needs::overdue(&state, state.clock).len(), 1);
+    }
+}

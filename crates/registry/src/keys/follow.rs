@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use reeve_domain::Command;
-use reeve_domain::keys::{Keys, NodeReport, Order, Ring};
+use reeve_domain::keys::{Keys, NodeReport, Order, Ring, needs};
 use reeve_domain::policy::Action;
 use reeve_storage::files;
 use tokio_util::sync::CancellationToken;
@@ -33,6 +33,8 @@ struct Follower {
     data_dir: PathBuf,
     key_path: PathBuf,
     report: NodeReport,
+    /// The last generation that opened without the file at `key_path`.
+    opened_by_provider: u64,
 }
 
 pub async fn run(node: NodeContext, config: Config, stop: CancellationToken) {
@@ -42,6 +44,7 @@ pub async fn run(node: NodeContext, config: Config, stop: CancellationToken) {
         data_dir: config.data_dir,
         key_path: config.keys.path,
         report: NodeReport::default(),
+        opened_by_provider: 0,
     };
     let (mut seen, mut due) = (None, Instant::now());
     while stop
@@ -148,10 +151,11 @@ impl Follower {
     }
 
     /// Wipes the files of former providers. Describes a file with plain keys that is left, if there is one.
-    fn remove_key_files(&self, ring: &Ring) -> String {
+    fn remove_key_files(&mut self, ring: &Ring) -> String {
         let former = ring.former_files.iter().map(|file| Path::new(&file.path));
         let mut left = String::new();
-        for path in former.chain([self.key_path.as_path()]) {
+        let key_path = self.key_path.clone();
+        for path in former.chain([key_path.as_path()]) {
             let Ok(file) = KeyFile::read_any_mode(path) else {
                 continue;
             };
@@ -170,11 +174,24 @@ impl Follower {
             } else if !file.recovery_ids().is_empty() {
                 // It may be the only copy.
                 left = format!("{} holds a recovery key", path.display());
+                if path == key_path.as_path() && !self.starts_without_key_file(ring) {
+                    left = format!("{left}; {}", needs::STILL_NEEDED);
+                }
             }
         }
         if left.is_empty() && !self.key_path.exists() {
             self.keys.forget_file(&ring.provider.key);
         }
         left
+    }
+
+    /// It calls the provider, until that has succeeded once for this ring.
+    fn starts_without_key_file(&mut self, ring: &Ring) -> bool {
+        if self.opened_by_provider != ring.generation
+            && KeyRing::load(KeyFile::default(), Some(ring.clone()), None).is_ok()
+        {
+            self.opened_by_provider = ring.generation;
+        }
+        self.opened_by_provider == ring.generation
     }
 }

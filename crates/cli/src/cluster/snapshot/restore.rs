@@ -139,6 +139,10 @@ pub(super) fn from(
         context_file::write(&name, &[new_cluster.api], &ca, &cert, &key)?;
         session.say(&format!("{name} is the current context"));
     }
+    session.say(
+        "a later change of the key provider or the recovery key may be undone; once the node runs, \
+         test the key in your safe with `reeve key check FILE`",
+    );
     session.say(&format!(
         "start it with: reeve-registry --config {}",
         config.display()

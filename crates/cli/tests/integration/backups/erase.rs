@@ -185,11 +185,27 @@ async fn no_key_opens(app: &Hospitals<'_>, saved: &[String]) -> Result<()> {
     }
     expect_keys("remains", "still opens earlier key rings")?;
     let (provider, ring) = (replace_provider("6b")?, app.file("ring.json"));
-    expect_keys("gone", "no key that the cluster uses")?;
+    expect_keys("remains", "the recovery key still opens")?;
+    let (chained, alone) = (app.file("chained.key"), app.file("alone.key"));
+    app.expect(
+        &format!("key recovery --root-key {recovery} --out {chained} --replace"),
+        0,
+        &[],
+    )?;
+    app.expect(&format!("key check {chained}"), 0, &["it also holds recovery/"])?;
+    for store in saved {
+        ensure!(opens(store, "hue", &chained)?, "{chained} holds the older keys");
+    }
+    expect_keys("not checked", "if it holds older keys")?;
+    app.expect(
+        &format!("key recovery --root-key {chained} --out {alone} --replace --drop-old-keys"),
+        0,
+        &[],
+    )?;
 
     app.expect(&format!("key export --out {ring}"), 0, &[])?;
     let live = app.fleet.backup_dir("vn").display().to_string();
-    for key in [provider, ring] {
+    for key in [provider, ring, alone] {
         ensure!(
             opens(&live, "vinh", &key)?,
             "{key} must still open the neighbour's backup"

@@ -3,6 +3,7 @@
 use reeve_domain::backup::receipt::{self, Fate};
 use reeve_domain::backup::{self, erase, give_up, store};
 use reeve_domain::operation::{Goal, Status};
+use reeve_domain::restore::RevisionBump;
 use reeve_domain::{Command, OperationId, Refusal, Stamp, version};
 
 use super::fixture::*;
@@ -183,4 +184,14 @@ fn the_wal_archive_remains_until_its_primary_reports_that_it_has_moved_on() {
     let expired = report(&world, "vn-1", &[(from, world.now)]);
     send(&mut world, expired);
     assert_eq!(fate(&world, 1, "WAL archive of group vn-1"), Fate::Gone(None));
+
+    // A restored registry does not know the archives that began after its backup.
+    let revision = world.state.revision;
+    world.state.leaps.push(RevisionBump {
+        from: revision,
+        to: revision,
+    });
+    for subject in ["WAL archive of group vn-1", "what a restore has forgotten"] {
+        assert_eq!(fate(&world, 1, subject), Fate::NotChecked);
+    }
 }

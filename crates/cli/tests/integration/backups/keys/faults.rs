@@ -258,7 +258,9 @@ async fn a_cluster_on_kms_is_restored_with_the_recovery_key_when_both_are_lost()
     let restored = ashes.start_restored(&made)?;
     ensure!(password(&fleet, &late).await? == expected);
     app.eventually("key ls", |listed| {
-        is_complete(listed) && listed["key_files"][0].is_string()
+        // KMS is gone, so the node needs the recovery key.
+        let is_kept = listed["warnings"].to_string().contains("cannot start without it");
+        is_complete(listed) && is_kept && listed["key_files"][0].is_null()
     })
     .await?;
     app.done(app.start_restore("hue", &backup.id).await?).await?;

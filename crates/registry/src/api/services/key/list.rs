@@ -45,6 +45,11 @@ pub(super) fn of(state: &State) -> v1::ListKeysResponse {
             store.name
         ))
     });
+    let restored = state.was_restored().then(|| {
+        "the registry was restored: WAL archives and keys from after its backup are not checked, and the provider \
+         and the recovery key may be older than those in your safe; test that with `reeve key check FILE`"
+            .to_owned()
+    });
     let first_file = Provider::first_file(keys::first_id(state));
     let provider = ring.map_or(&first_file, |ring| &ring.provider);
     let recovery = ring.and_then(|ring| ring.recovery.as_ref());
@@ -57,7 +62,11 @@ pub(super) fn of(state: &State) -> v1::ListKeysResponse {
         pending_generation: state.keys.pending.as_ref().map_or(0, |ring| ring.generation),
         waiting_for: needs::waiting_for(state, &secrets),
         key_files: needs::key_files(state),
-        warnings: unknown.chain(unreadable).collect(),
+        warnings: unknown
+            .chain(unreadable)
+            .chain(needs::needed_files(state))
+            .chain(restored)
+            .collect(),
         rotate_every: state
             .keys
             .schedule

@@ -35,7 +35,7 @@ use self::visit::{Address, Parameters, Visit};
 use crate::Gateway;
 use crate::session::{Notice, SIGN_IN_PAGE, Sessions, SignedIn};
 
-const FORM_BYTES_MAX: usize = 64 << 10;
+const FORM_BYTES_MAX: usize = 128 << 10;
 
 /// The console's routes, and the page for unknown paths. Requests must carry a `ConnectInfo<SocketAddr>`.
 pub fn router(gateway: Gateway, sessions: Sessions) -> Router {

@@ -40,7 +40,7 @@ async fn a_change_waits_for_a_second_person() -> Result<()> {
         let list = admin.sees("/approvals", 200, &["bob"]).await?;
         let link = find(&list, &format!("href=\"(/approvals/[^\"]*/{verb})\""))?;
         admin
-            .changes(&link, &[], "", &[r#"{"tenant":"cho-ray"}"#])
+            .changes(&link, &[], "", &["tenant.suspend cho-ray", r#"{"tenant":"t_"#])
             .await?;
         bob.sees("/approvals", 200, &[state]).await?;
     }

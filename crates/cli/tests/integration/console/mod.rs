@@ -123,15 +123,22 @@ async fn creates_and_edits(admin: &Person<'_>) -> Result<()> {
         "{}",
         text(&page)
     );
-    admin
+    let conflict = admin
         .is_refused(
             edit,
             &[&fields[..], &[("step", "review")]].concat(),
             "ETAG_MISMATCH",
         )
         .await?;
+    ensure!(find(&conflict, "name=\"etag\" value=\"([^\"]*)")? != etag);
 
     let suspend = "/tenants/cho-ray/suspend";
+    let of_another = [
+        ("step", "run"),
+        ("confirm", "cho-ray"),
+        ("subject", "t_0123456789ab"),
+    ];
+    admin.is_refused(suspend, &of_another, "out of date").await?;
     admin
         .is_refused(
             suspend,

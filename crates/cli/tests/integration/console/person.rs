@@ -41,6 +41,22 @@ pub fn find(html: &str, pattern: &str) -> Result<String> {
     ))
 }
 
+/// The names and values of a page's hidden fields.
+fn hidden_fields(html: &str) -> Vec<(String, String)> {
+    let input = Regex::new("type=\"hidden\" name=\"([^\"]*)\" value=\"([^\"]*)").unwrap();
+    input
+        .captures_iter(html)
+        .map(|found| (found[1].to_owned(), unescape(&found[2])))
+        .collect()
+}
+
+/// `fields`, and then the hidden ones that they do not replace.
+fn with_hidden<'a>(fields: &[(&'a str, &'a str)], hidden: &'a [(String, String)]) -> Vec<(&'a str, &'a str)> {
+    let hidden = hidden.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+    let kept = hidden.filter(|(name, _)| fields.iter().all(|(given, _)| given != name));
+    fields.iter().copied().chain(kept).collect()
+}
+
 pub fn expect_texts(what: &str, html: &str, expected: &[&str]) -> Result<()> {
     let shown = text(html);
     for text in expected {
@@ -63,11 +79,13 @@ impl Person<'_> {
         Ok(response.into_body())
     }
 
-    /// Sends a form that must be refused with this text.
-    pub async fn is_refused(&self, path: &str, fields: &[(&str, &str)], expected: &str) -> Result<()> {
-        let response = self.console.post(path, fields).await?;
+    /// Opens a form and sends it. It must be refused with this text. Returns the page that says so.
+    pub async fn is_refused(&self, path: &str, fields: &[(&str, &str)], expected: &str) -> Result<String> {
+        let hidden = hidden_fields(self.console.get(path).await?.body());
+        let response = self.console.post(path, &with_hidden(fields, &hidden)).await?;
         ensure!(response.status().is_client_error(), "{path}: {response:?}");
-        expect_texts(path, response.body(), &[expected])
+        expect_texts(path, response.body(), &[expected])?;
+        Ok(response.into_body())
     }
 
     /// Opens a change's page, reviews it, makes it, and waits for its operation. The CLI must accept the command that the
@@ -79,10 +97,13 @@ impl Person<'_> {
         confirm: &str,
         reviewed: &[&str],
     ) -> Result<String> {
-        self.sees(path, 200, &[]).await?;
+        let hidden = hidden_fields(&self.sees(path, 200, &[]).await?);
         let review = self
             .console
-            .post(path, &[fields, &[("step", "review")]].concat())
+            .post(
+                path,
+                &with_hidden(&[fields, &[("step", "review")]].concat(), &hidden),
+            )
             .await?
             .into_body();
         expect_texts(path, &review, &[&["Dry run passed"][..], reviewed].concat())?;
@@ -101,13 +122,9 @@ impl Person<'_> {
             .output()?;
         ensure!(tried.status.success(), "{words:?}: {tried:?}");
 
-        let request_id = find(&review, "name=\"request_id\" value=\"([^\"]*)")?;
-        let last = [
-            ("step", "run"),
-            ("confirm", confirm),
-            ("request_id", request_id.as_str()),
-        ];
-        let response = self.console.post(path, &[fields, &last].concat()).await?;
+        let last = [("step", "run"), ("confirm", confirm)];
+        let hidden = hidden_fields(&review);
+        let response = self.console.post(path, &with_hidden(&last, &hidden)).await?;
         ensure!(response.status() == 303, "{path}: {}", text(response.body()));
         let next = location(&response);
         if let Some(id) = next.strip_prefix("/operations/") {

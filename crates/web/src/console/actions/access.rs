@@ -8,7 +8,7 @@ use tonic::Status;
 use super::{Attempt, Change, Dialog, Outcome, arguments, reason_field};
 use crate::console::format::{path, short_name};
 use crate::console::markup::{code, text};
-use crate::console::visit::{Visit, change};
+use crate::console::visit::{Visit, change, local, read};
 
 pub(super) struct RevokePrincipal;
 
@@ -23,6 +23,7 @@ impl Change for RevokePrincipal {
             back: path(&["access"]),
             fields: vec![reason_field(visit)],
             name_to_type: Some(name.to_owned()),
+            ..Dialog::default()
         })
     }
 
@@ -65,6 +66,7 @@ impl Change for RevokeToken {
             back: path(&["access"]),
             fields: vec![reason_field(visit)],
             name_to_type: Some(visit.target().to_owned()),
+            subject: token_expiry(visit).await?,
         })
     }
 
@@ -90,6 +92,26 @@ impl Change for RevokeToken {
             ],
             next: path(&["access"]),
         })
+    }
+}
+
+/// Tells the named token from an earlier one of that name, since tokens have no id. Empty if there is none.
+async fn token_expiry(visit: &Visit) -> Result<String, Status> {
+    let mut client = IdentityServiceClient::new(visit.channel());
+    let mut page_token = String::new();
+    loop {
+        let request = v1::ListApiTokensRequest {
+            page_size: 1000,
+            page_token,
+            read: local(),
+        };
+        let page = client.list_api_tokens(read(request)).await?.into_inner();
+        let found = page.api_tokens.iter().find(|token| token.name == visit.target());
+        if found.is_some() || page.next_page_token.is_empty() {
+            let expiry = found.and_then(|token| token.expire_time);
+            return Ok(expiry.map(|time| time.to_string()).unwrap_or_default());
+        }
+        page_token = page.next_page_token;
     }
 }
 

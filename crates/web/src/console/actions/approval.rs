@@ -30,7 +30,7 @@ impl Change for Decide {
             verb,
             back: path(&["approvals"]),
             fields: vec![reason_field(visit)],
-            name_to_type: None,
+            ..Dialog::default()
         })
     }
 

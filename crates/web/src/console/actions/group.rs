@@ -29,6 +29,8 @@ impl Change for Switchover {
             back: path(&["groups", &group.name]),
             fields: vec![Field::select("to", visit.t("New primary"), visit.field("to"), choices), reason_field(visit)],
             name_to_type: Some(group.name),
+            // A group keeps its name, but after a change of primary the same form would switch it back.
+            subject: group.primary,
         })
     }
 

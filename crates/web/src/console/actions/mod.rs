@@ -11,6 +11,7 @@ mod tenant_edit;
 
 use http::StatusCode;
 use reeve_domain::policy::Action;
+use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;
 use tonic::Status;
 
@@ -96,11 +97,15 @@ pub(super) fn all() -> Vec<ChangeRoute> {
     ]
 }
 
-/// One kind of change. Both methods read what the person entered from the visit.
+/// One kind of change. Its methods read what the person entered from the visit.
 #[tonic::async_trait]
 pub trait Change: Sync {
     /// What to ask. Changes nothing.
     async fn dialog(&self, visit: &Visit) -> Result<Dialog, Status>;
+    /// What to ask after the registry has refused the form's etag.
+    async fn dialog_after_conflict(&self, visit: &Visit) -> Result<Dialog, Status> {
+        self.dialog(visit).await
+    }
     /// Makes the call, or its dry run.
     async fn call(&self, visit: &Visit, attempt: Attempt) -> Result<Outcome, Status>;
 }
@@ -118,6 +123,15 @@ pub struct Dialog {
     pub fields: Vec<Field>,
     /// Set for a destructive change: the name that must be typed.
     pub name_to_type: Option<String>,
+    /// Identifies what the path names now, such as the id of the tenant that has a slug. Each form carries it, and is
+    /// refused once it differs. Empty if the path always names the same thing.
+    pub subject: String,
+}
+
+impl Dialog {
+    fn subject_field(&self) -> Field {
+        Field::hidden("subject", &self.subject)
+    }
 }
 
 #[derive(Debug)]
@@ -127,6 +141,8 @@ pub struct Attempt {
     pub validate_only: bool,
     /// [`Dialog::name_to_type`]. Unless this is a dry run, the person has typed it.
     pub confirm: String,
+    /// [`Dialog::subject`]. A call that takes an id must use it, because this node may not know yet that a name was reused.
+    pub subject: String,
 }
 
 #[derive(Debug, Default)]
@@ -191,6 +207,12 @@ pub(super) enum Reply {
 /// Takes the step that the request asks for. Only a POST can make the change.
 pub(super) async fn advance(visit: &Visit, change: &dyn Change, is_post: bool) -> Result<Reply, Status> {
     let dialog = change.dialog(visit).await?;
+    let shown = visit.field("subject");
+    if shown != dialog.subject && (is_post || !shown.is_empty()) {
+        return Err(Status::aborted(visit.t(
+            "The page was out of date: what it showed has been replaced. This request changed nothing.",
+        )));
+    }
     let step = if is_post { visit.field("step") } else { "" };
     let has_form = dialog.fields.iter().any(Field::is_visible);
     if has_form && !matches!(step, "review" | "run") {
@@ -209,6 +231,7 @@ pub(super) async fn advance(visit: &Visit, change: &dyn Change, is_post: bool) -
         },
         validate_only: !is_real,
         confirm: dialog.name_to_type.clone().unwrap_or_default(),
+        subject: dialog.subject.clone(),
     };
     let outcome = match visit.require_leader() {
         Ok(()) => change.call(visit, attempt).await,
@@ -217,6 +240,9 @@ pub(super) async fn advance(visit: &Visit, change: &dyn Change, is_post: bool) -
     Ok(match outcome {
         Ok(outcome) if is_real => Reply::Redirect(outcome.next),
         Ok(outcome) => review_page(visit, &dialog, outcome, step == "run"),
+        Err(status) if error::info(&status).reason == Reason::EtagMismatch => {
+            form_page(visit, &change.dialog_after_conflict(visit).await?, Some(&status))
+        }
         Err(status) if is_real => retry_page(visit, &dialog, &status),
         Err(status) => form_page(visit, &dialog, Some(&status)),
     })
@@ -242,7 +268,9 @@ fn form_page(visit: &Visit, dialog: &Dialog, refused: Option<&Status>) -> Reply 
         form::submit(Emphasis::Primary, "review", &visit.t("Review")),
         markup::button(Emphasis::Plain, &dialog.back, visit.t("Cancel")),
     ]);
-    let form = markup::block("card", form::post(&visit.address.path, &dialog.fields, buttons));
+    let mut fields = dialog.fields.clone();
+    fields.push(dialog.subject_field());
+    let form = markup::block("card", form::post(&visit.address.path, &fields, buttons));
     let status = refused.map_or(StatusCode::OK, page::http_status);
     page_of(
         dialog,
@@ -303,6 +331,7 @@ fn retry_page(visit: &Visit, dialog: &Dialog, failed: &Status) -> Reply {
 
 fn confirmation(visit: &Visit, dialog: &Dialog, request_id: &str) -> Markup {
     let mut fields: Vec<Field> = dialog.fields.iter().map(Field::to_hidden).collect();
+    fields.push(dialog.subject_field());
     fields.push(Field::hidden("request_id", request_id));
     let mut emphasis = Emphasis::Primary;
     if let Some(name) = &dialog.name_to_type {
@@ -336,6 +365,7 @@ mod tests {
             Ok(Dialog {
                 fields: vec![reason_field(visit)],
                 name_to_type: Some("cho-ray".to_owned()),
+                subject: "t_new".to_owned(),
                 ..Dialog::default()
             })
         }
@@ -356,7 +386,8 @@ mod tests {
             calls: Mutex::default(),
             failure,
         };
-        let shown = match advance(&Visit::with_role(Role::Admin, form), &change, is_post)
+        let form = format!("{form}&subject=t_new");
+        let shown = match advance(&Visit::with_role(Role::Admin, &form), &change, is_post)
             .await
             .unwrap()
         {
@@ -390,6 +421,28 @@ mod tests {
             let (shown, calls) = send(form, is_post, None).await;
             assert!(shown.contains(expected), "{form}: {shown}");
             assert_eq!(calls, dry_runs, "{form}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_page_that_showed_another_subject_makes_no_call() {
+        for (form, is_post) in [
+            ("step=run&confirm=cho-ray&subject=t_old", true),
+            ("step=run&confirm=cho-ray", true),
+            ("step=review&subject=t_old", true),
+            ("subject=t_old", false),
+        ] {
+            let change = Recorded {
+                calls: Mutex::default(),
+                failure: None,
+            };
+            let reply = advance(&Visit::with_role(Role::Admin, form), &change, is_post).await;
+            assert_eq!(
+                reply.err().map(|status| status.code()),
+                Some(tonic::Code::Aborted),
+                "{form}"
+            );
+            assert!(change.calls.lock().is_empty(), "{form}");
         }
     }
 

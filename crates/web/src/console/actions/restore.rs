@@ -79,7 +79,7 @@ impl Change for Restore {
         let operation = if new_slug.is_empty() {
             let request = v1::RestoreTenantRequest {
                 request_id: attempt.request_id,
-                tenant: visit.target().to_owned(),
+                tenant: attempt.subject,
                 source,
                 confirm: attempt.confirm,
                 validate_only: attempt.validate_only,
@@ -93,7 +93,7 @@ impl Change for Restore {
         } else {
             let request = v1::CloneTenantRequest {
                 request_id: attempt.request_id,
-                tenant: visit.target().to_owned(),
+                tenant: attempt.subject,
                 source,
                 slug: new_slug.to_owned(),
                 validate_only: attempt.validate_only,

@@ -45,6 +45,7 @@ impl Change for Manage {
             back: path(&["rollouts", &rollout.id]),
             fields: Vec::new(),
             name_to_type: matches!(self, Manage::Rollback).then_some(rollout.channel),
+            subject: rollout.id,
         })
     }
 
@@ -56,7 +57,7 @@ impl Change for Manage {
         };
         let request = v1::ManageRolloutRequest {
             request_id: attempt.request_id,
-            rollout: visit.target().to_owned(),
+            rollout: attempt.subject,
             action: action.into(),
             validate_only: attempt.validate_only,
             ..Default::default()

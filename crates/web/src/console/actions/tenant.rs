@@ -24,6 +24,7 @@ pub(super) fn about(tenant: &v1::Tenant, title: String, effect: String, verb: St
         effect,
         verb,
         back: path(&["tenants", &tenant.slug]),
+        subject: tenant.id.clone(),
         ..Dialog::default()
     }
 }
@@ -89,9 +90,9 @@ impl Change for Create {
                     channels,
                 ),
                 Field::select("class", visit.t("Class"), visit.field("class"), classes),
-                domains_field(visit, ""),
+                domains_field(visit, visit.field_or("domains", "")),
             ],
-            name_to_type: None,
+            ..Dialog::default()
         })
     }
 
@@ -160,7 +161,7 @@ impl Change for Suspend {
     async fn call(&self, visit: &Visit, attempt: Attempt) -> Result<Outcome, Status> {
         let request = v1::SuspendTenantRequest {
             request_id: attempt.request_id,
-            tenant: visit.target().to_owned(),
+            tenant: attempt.subject,
             reason: visit.field("reason").to_owned(),
             validate_only: attempt.validate_only,
             ..Default::default()
@@ -195,7 +196,7 @@ impl Change for Resume {
     async fn call(&self, visit: &Visit, attempt: Attempt) -> Result<Outcome, Status> {
         let request = v1::ResumeTenantRequest {
             request_id: attempt.request_id,
-            tenant: visit.target().to_owned(),
+            tenant: attempt.subject,
             validate_only: attempt.validate_only,
             ..Default::default()
         };
@@ -225,7 +226,7 @@ impl Change for BackUp {
     async fn call(&self, visit: &Visit, attempt: Attempt) -> Result<Outcome, Status> {
         let request = v1::CreateBackupRequest {
             request_id: attempt.request_id,
-            tenant: visit.target().to_owned(),
+            tenant: attempt.subject,
             validate_only: attempt.validate_only,
         };
         let response = BackupServiceClient::new(visit.channel())
@@ -271,7 +272,7 @@ impl Change for Move {
     async fn call(&self, visit: &Visit, attempt: Attempt) -> Result<Outcome, Status> {
         let request = v1::MoveTenantRequest {
             request_id: attempt.request_id,
-            tenant: visit.target().to_owned(),
+            tenant: attempt.subject,
             to: visit.field("to").to_owned(),
             validate_only: attempt.validate_only,
             ..Default::default()
@@ -310,7 +311,7 @@ impl Change for Delete {
         );
         let request = v1::DeleteTenantRequest {
             request_id: attempt.request_id,
-            tenant: visit.target().to_owned(),
+            tenant: attempt.subject,
             confirm: attempt.confirm,
             validate_only: attempt.validate_only,
             ..Default::default()

@@ -21,38 +21,32 @@ pub(super) struct Edit;
 impl Change for Edit {
     async fn dialog(&self, visit: &Visit) -> Result<Dialog, Status> {
         let tenant = tenant::get(visit).await?;
-        let title = visit.fill("Edit {}", &[&tenant.slug]);
-        let effect = visit.t("Requests to a domain that you remove no longer reach this tenant.");
-        let current_labels = labels(&tenant).join("\n");
-        let name = visit.field_or("display_name", &tenant.display_name);
+        let etag = visit.field_or("etag", &tenant.etag);
+        Ok(dialog(visit, &tenant, etag, Entry::all(visit, &tenant)))
+    }
+
+    async fn dialog_after_conflict(&self, visit: &Visit) -> Result<Dialog, Status> {
+        let tenant = tenant::get(visit).await?;
+        let entries = Entry::all(visit, &tenant).map(Entry::refreshed);
         Ok(Dialog {
-            fields: vec![
-                // The registry refuses the edit if the tenant has changed since the form was opened.
-                Field::hidden("etag", visit.field_or("etag", &tenant.etag)),
-                Field::text("display_name", visit.t("Display name"), name).required(),
-                domains_field(visit, &domains(&tenant).join("\n")),
-                Field::text(
-                    "labels",
-                    visit.t("Labels"),
-                    visit.field_or("labels", &current_labels),
-                )
-                .multiline()
-                .with_hint(visit.t("One name=value on each line.")),
-            ],
-            ..about(&tenant, title, effect, visit.t("Save"))
+            subject: visit.field("subject").to_owned(),
+            ..dialog(visit, &tenant, &tenant.etag, entries)
         })
     }
 
     async fn call(&self, visit: &Visit, attempt: Attempt) -> Result<Outcome, Status> {
         let current = tenant::get(visit).await?;
+        let (mut tenant, update_mask) = edited(visit, &current)?;
+        if update_mask.is_empty() {
+            return Err(Status::invalid_argument(
+                visit.t("You have not changed anything."),
+            ));
+        }
+        tenant.id = attempt.subject;
         let request = v1::UpdateTenantRequest {
             request_id: attempt.request_id,
-            tenant: Some(edited(visit, &current)?),
-            update_mask: vec![
-                "display_name".to_owned(),
-                "claims".to_owned(),
-                "labels".to_owned(),
-            ],
+            tenant: Some(tenant),
+            update_mask,
             validate_only: attempt.validate_only,
             ..Default::default()
         };
@@ -80,8 +74,79 @@ impl Change for Edit {
     }
 }
 
-pub(super) fn domains_field(visit: &Visit, current: &str) -> Field {
-    let field = Field::text("domains", visit.t("Domains"), visit.field_or("domains", current));
+/// The texts of one field of the form.
+struct Entry {
+    /// What the tenant has now.
+    current: String,
+    /// What it had when the form was opened.
+    shown: String,
+    typed: String,
+}
+
+impl Entry {
+    /// The display name, the domains and the labels.
+    fn all(visit: &Visit, tenant: &v1::Tenant) -> [Entry; 3] {
+        let entry = |name: &str, current: String| {
+            let shown = visit.field_or(&format!("shown_{name}"), &current).to_owned();
+            let typed = visit.field_or(name, &shown).to_owned();
+            Entry {
+                current,
+                shown,
+                typed,
+            }
+        };
+        [
+            entry("display_name", tenant.display_name.clone()),
+            entry("domains", domains(tenant).join("\n")),
+            entry("labels", labels(tenant).join("\n")),
+        ]
+    }
+
+    fn is_changed(&self) -> bool {
+        !filled_lines(&self.typed).eq(filled_lines(&self.shown))
+    }
+
+    /// Keeps what the person changed, and otherwise takes what someone else did.
+    fn refreshed(self) -> Entry {
+        Entry {
+            typed: if self.is_changed() {
+                self.typed
+            } else {
+                self.current.clone()
+            },
+            shown: self.current.clone(),
+            current: self.current,
+        }
+    }
+}
+
+fn filled_lines(text: &str) -> impl Iterator<Item = &str> {
+    text.lines().filter(|line| !line.trim().is_empty())
+}
+
+fn dialog(visit: &Visit, tenant: &v1::Tenant, etag: &str, entries: [Entry; 3]) -> Dialog {
+    let [name, domains, labels] = entries;
+    let title = visit.fill("Edit {}", &[&tenant.slug]);
+    let effect = visit.t("Requests to a domain that you remove no longer reach this tenant.");
+    Dialog {
+        fields: vec![
+            // The registry refuses the edit if the tenant has changed since the form was opened.
+            Field::hidden("etag", etag),
+            Field::hidden("shown_display_name", &name.shown),
+            Field::hidden("shown_domains", &domains.shown),
+            Field::hidden("shown_labels", &labels.shown),
+            Field::text("display_name", visit.t("Display name"), &name.typed).required(),
+            domains_field(visit, &domains.typed),
+            Field::text("labels", visit.t("Labels"), &labels.typed)
+                .multiline()
+                .with_hint(visit.t("One name=value on each line.")),
+        ],
+        ..about(tenant, title, effect, visit.t("Save"))
+    }
+}
+
+pub(super) fn domains_field(visit: &Visit, typed: &str) -> Field {
+    let field = Field::text("domains", visit.t("Domains"), typed);
     field
         .multiline()
         .with_hint(visit.t("One on each line, such as hospital.example."))
@@ -95,36 +160,51 @@ pub(super) fn domain_claims(typed: &str) -> Vec<v1::Claim> {
     typed.replace(',', " ").split_whitespace().map(claim).collect()
 }
 
-/// The tenant as the form has it. Its header and subject claims, which the form does not show, are kept.
-fn edited(visit: &Visit, current: &v1::Tenant) -> Result<v1::Tenant, Status> {
-    let mut claims = domain_claims(visit.field("domains"));
-    claims.extend(
-        current
-            .claims
-            .iter()
-            .filter(|claim| matches!(claim.kind(), Kind::Header | Kind::Subject))
-            .cloned(),
-    );
+/// The fields that the person changed, and their update mask.
+fn edited(visit: &Visit, current: &v1::Tenant) -> Result<(v1::Tenant, Vec<String>), Status> {
+    let [name, domains, labels] = Entry::all(visit, current);
     let mut tenant = v1::Tenant {
-        id: current.id.clone(),
         etag: visit.field("etag").to_owned(),
-        display_name: visit.field("display_name").to_owned(),
-        claims,
         ..Default::default()
     };
-    for line in visit
-        .field_or("labels", "")
-        .lines()
-        .filter(|line| !line.trim().is_empty())
-    {
+    let mut mask = Vec::new();
+    if name.is_changed() {
+        mask.push("display_name".to_owned());
+        tenant.display_name = name.typed.trim().to_owned();
+    }
+    if domains.is_changed() {
+        mask.push("claims".to_owned());
+        tenant.claims = domain_claims(&domains.typed);
+        // The form does not show header and subject claims.
+        let is_hidden = |claim: &&v1::Claim| matches!(claim.kind(), Kind::Header | Kind::Subject);
+        tenant
+            .claims
+            .extend(current.claims.iter().filter(is_hidden).cloned());
+    }
+    if labels.is_changed() {
+        mask.push("labels".to_owned());
+        tenant.labels.extend(read_labels(visit, &labels.typed, current)?);
+    }
+    Ok((tenant, mask))
+}
+
+/// A line that the person left alone stays the label that it was, even if its name has `=` or spaces.
+fn read_labels(visit: &Visit, typed: &str, current: &v1::Tenant) -> Result<Vec<(String, String)>, Status> {
+    let mut labels = Vec::new();
+    for line in filled_lines(typed) {
+        let mut known = current.labels.iter();
+        if let Some((name, value)) = known.find(|(name, value)| format!("{name}={value}") == line) {
+            labels.push((name.clone(), value.clone()));
+            continue;
+        }
         let Some((name, value)) = line.split_once('=') else {
             return Err(Status::invalid_argument(
                 visit.fill("Write the label {} as name=value.", &[line]),
             ));
         };
-        tenant.labels.insert(name.trim().to_owned(), value.to_owned());
+        labels.push((name.trim().to_owned(), value.to_owned()));
     }
-    Ok(tenant)
+    Ok(labels)
 }
 
 /// The `reeve tenant set` command that turns one into the other.
@@ -176,7 +256,9 @@ mod tests {
         };
         old.claims.push(header.clone());
         let form = "display_name=Chợ Rẫy&domains=b.example\r\nc.example&labels=plan=gold\r\n\r\n tier =a=b";
-        let new = edited(&Visit::with_role(Role::Admin, form), &old).unwrap();
+        let (mut new, mask) = edited(&Visit::with_role(Role::Admin, form), &old).unwrap();
+        assert_eq!(mask, ["claims", "labels"]);
+        new.display_name.clone_from(&old.display_name);
         assert!(new.claims.contains(&header));
         assert_eq!(
             command(&old, &new).join(" "),
@@ -184,5 +266,23 @@ mod tests {
         );
         let refused = edited(&Visit::with_role(Role::Admin, "labels=plan"), &old).unwrap_err();
         assert_eq!(refused.message(), "Write the label plan as name=value.");
+    }
+
+    #[test]
+    fn what_the_person_left_alone_stays_as_it_is() {
+        let old = v1::Tenant {
+            labels: [("a=b".to_owned(), "c".to_owned())].into(),
+            ..Default::default()
+        };
+        let edit = |form: &str| edited(&Visit::with_role(Role::Admin, form), &old).unwrap();
+        assert_eq!(
+            edit("display_name=New&domains=&labels=a=b=c\r\n").1,
+            ["display_name"]
+        );
+        assert_eq!(edit("labels=a=b=c\r\nx=y").0.labels["a=b"], "c");
+
+        let stale = Visit::with_role(Role::Admin, "display_name=New&shown_labels=x=y&labels=x=y");
+        let typed = Entry::all(&stale, &old).map(|entry| entry.refreshed().typed);
+        assert_eq!(typed, ["New", "", "a=b=c"]);
     }
 }

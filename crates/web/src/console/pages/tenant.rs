@@ -145,7 +145,12 @@ fn buttons(visit: &Visit, tenant: &v1::Tenant) -> Markup {
         } else {
             Emphasis::Plain
         };
-        markup::button(emphasis, path(&["tenants", &tenant.slug, verb]), label)
+        let action = path(&["tenants", &tenant.slug, verb]);
+        markup::button(
+            emphasis,
+            with_query(&action, &[("subject", tenant.id.as_str())]),
+            label,
+        )
     }))
 }
 

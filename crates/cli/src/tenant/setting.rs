@@ -8,7 +8,18 @@ use reeve_proto::convert;
 /// Reads `NAME=VALUE`.
 pub fn pair(text: &str) -> Result<(String, Setting), String> {
     let (name, text) = super::create::label(text)?;
-    Ok((name, value(&text)))
+    Ok((name, exact(value(&text))?))
+}
+
+/// Refuses a number that the API, which sends numbers as doubles, could round.
+pub fn exact(setting: Setting) -> Result<Setting, String> {
+    const EXACT_MAX: u64 = 1 << 53;
+    match setting {
+        Setting::Int(number) if number.unsigned_abs() > EXACT_MAX => Err(format!(
+            "{number} is not from -{EXACT_MAX} to {EXACT_MAX}; put double quotes around it to make it text"
+        )),
+        setting => Ok(setting),
+    }
 }
 
 /// `true` and `false` are booleans and `900` is a number. Anything else is text, and so is anything in double quotes.
@@ -58,6 +69,14 @@ pub fn json(setting: &Setting) -> serde_json::Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_number_that_could_be_rounded_is_refused() {
+        assert_eq!(pair("a=9007199254740992").unwrap().1, Setting::Int(1 << 53));
+        for typed in ["a=9007199254740993", "a=-9007199254740993"] {
+            assert!(pair(typed).unwrap_err().contains("double quotes"), "{typed}");
+        }
+    }
 
     #[test]
     fn the_type_of_a_setting_follows_from_how_it_is_written() {

@@ -159,10 +159,12 @@ impl Entry {
                 }
             }
             (Column::Label(key), Cell::Text(text)) => self.labels.extend([(key.clone(), text)]),
-            (Column::Setting(key), Cell::Text(text)) => {
-                self.settings.extend([(key.clone(), setting::value(&text))])
+            (Column::Setting(key), Cell::Text(text)) => self
+                .settings
+                .extend([(key.clone(), setting::exact(setting::value(&text))?)]),
+            (Column::Setting(key), Cell::Typed(value)) => {
+                self.settings.extend([(key.clone(), setting::exact(value)?)])
             }
-            (Column::Setting(key), Cell::Typed(value)) => self.settings.extend([(key.clone(), value)]),
             _ => return Err("takes a single value".to_owned()),
         }
         Ok(())

@@ -101,6 +101,14 @@ impl<'a> Builder<'a> {
                 mask.push(parameter.field.name());
             }
         }
+        for parameter in self.route.parameters.iter().filter(|known| known.is_required) {
+            let why = match (object.get(&parameter.name), parameter.is_nullable()) {
+                (None, true) => "is required; send a duration, or null to turn it off",
+                (None | Some(Json::Null), false) => "is required; send its value in the body",
+                _ => continue,
+            };
+            return Err(error::field(&parameter.name, why));
+        }
         if self.route.has_mask {
             if mask.is_empty() {
                 return Err(error::field("body", "must have at least one field to change"));
@@ -141,6 +149,13 @@ impl<'a> Builder<'a> {
         } = parameter;
         if value.is_null() {
             return Ok(());
+        }
+        // The registry reads an empty etag as no condition.
+        if field.name() == "etag" && value.as_str() == Some("") {
+            return Err(error::field(
+                name,
+                "is empty; send the tenant's etag, or leave it out",
+            ));
         }
         if self
             .filled

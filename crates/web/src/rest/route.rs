@@ -6,7 +6,7 @@ use http::Method;
 use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor, MethodDescriptor};
 use reeve_proto::Rpc;
 
-use super::json::is_well_known;
+use super::json::{DURATION, is_well_known};
 use super::names::{self, POOL};
 use super::table;
 
@@ -42,6 +42,8 @@ pub(super) struct Parameter {
     /// The message fields that lead from the request to `field`.
     pub parents: Vec<FieldDescriptor>,
     pub field: FieldDescriptor,
+    /// Whether the body must have it.
+    pub is_required: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,7 +88,8 @@ impl Route {
         let (method, path) = method.zip(words.next()).ok_or("a row is METHOD PATH")?;
         let option = words.next().unwrap_or_default();
         let mask = option.strip_prefix("mask=");
-        if mask.is_none() && !["", "public", "download"].contains(&option) {
+        let required = option.strip_prefix("required=");
+        if mask.is_none() && required.is_none() && !["", "public", "download"].contains(&option) {
             return Err(format!("{option} is not an option"));
         }
         let call = descriptor(rpc).ok_or("the call has no descriptor")?;
@@ -108,6 +111,13 @@ impl Route {
             route.add_resource(mask)?;
         }
         route.add_other_fields()?;
+        for name in required.into_iter().flat_map(|names| names.split(',')) {
+            let mut parameters = route.parameters.iter_mut();
+            let found = parameters.find(|known| known.place == Place::Body && known.name == name);
+            found
+                .ok_or_else(|| format!("the body has no field {name}"))?
+                .is_required = true;
+        }
         Ok(route)
     }
 
@@ -196,6 +206,7 @@ impl Route {
             place,
             parents,
             field,
+            is_required: false,
         });
         Ok(())
     }
@@ -249,6 +260,16 @@ impl Route {
 }
 
 impl Parameter {
+    /// Whether it is a required duration, which null turns off.
+    pub(super) fn is_nullable(&self) -> bool {
+        self.is_required
+            && self
+                .field
+                .kind()
+                .as_message()
+                .is_some_and(|message| message.full_name() == DURATION)
+    }
+
     /// The path of proto field names that it fills.
     pub(super) fn target(&self) -> String {
         let steps = self.parents.iter().chain([&self.field]);
@@ -295,12 +316,27 @@ mod tests {
     }
 
     #[test]
+    fn a_put_requires_what_it_replaces() {
+        // These are undone only by a field of their own: `unpin` and `withdraw`.
+        let exempt = [Rpc::MigrationPinTenant, Rpc::EncryptionAttestEncryption];
+        for route in ROUTES.iter().filter(|route| route.method == Method::PUT) {
+            let requires = route.parameters.iter().any(|known| known.is_required);
+            assert_ne!(requires, exempt.contains(&route.rpc), "{}", route.path);
+        }
+    }
+
+    #[test]
     fn wrong_rows_are_refused() {
         for (rpc, row, why) in [
             (Rpc::TenantGetTenant, "GET", "METHOD PATH"),
             (Rpc::TenantGetTenant, "GET /v1/x/{nothing}", "no field nothing"),
             (Rpc::TenantGetTenant, "GET /v1/x fast", "not an option"),
             (Rpc::TenantGetTenant, "GET /v1/x mask=a", "must name a field"),
+            (
+                Rpc::TenantGetTenant,
+                "GET /v1/x required=tenant",
+                "the body has no field",
+            ),
             (Rpc::ResolverBatchResolve, "GET /v1/x", "use POST"),
             (Rpc::AgentSession, "POST /v1/x", "streams from the client"),
         ] {

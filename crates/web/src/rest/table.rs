@@ -6,6 +6,7 @@
 //! - `public`: the call needs no bearer token.
 //! - `download`: the response is the stream's `data` fields, joined.
 //! - `mask=a,b`: the body has these fields of the resource, and its keys become the `update_mask`.
+//! - `required=a,b`: the body must have these fields. List each whose default would lift a protection or reset a value.
 
 use reeve_proto::Rpc::{self, *};
 
@@ -18,7 +19,7 @@ pub(super) const ROUTES: &[(Rpc, &str)] = &[
     (TenantDeleteTenant, "DELETE /v1/tenants/{tenant}"),
     (TenantSuspendTenant, "POST /v1/tenants/{tenant}/suspend"),
     (TenantResumeTenant, "POST /v1/tenants/{tenant}/resume"),
-    (TenantSetAllowlist, "PUT /v1/tenants/{tenant}/allowlist"),
+    (TenantSetAllowlist, "PUT /v1/tenants/{tenant}/allowlist required=allowlist_cidrs"),
 
     (DatabaseGetHealth, "GET /v1/tenants/{tenant}/health"),
     (DatabaseScanIsolation, "POST /v1/tenants/{tenant}/isolation-checks"),
@@ -39,7 +40,7 @@ pub(super) const ROUTES: &[(Rpc, &str)] = &[
     (OperationCancelOperation, "POST /v1/operations/{operation}/cancel"),
     (OperationRetryOperation, "POST /v1/operations/{operation}/retry"),
     (OperationGetOperationLimits, "GET /v1/operation-limits"),
-    (OperationSetOperationLimits, "PUT /v1/operation-limits"),
+    (OperationSetOperationLimits, "PUT /v1/operation-limits required=limits"),
 
     (BackupListBackups, "GET /v1/tenants/{tenant}/backups"),
     (BackupCreateBackup, "POST /v1/tenants/{tenant}/backups"),
@@ -48,7 +49,7 @@ pub(super) const ROUTES: &[(Rpc, &str)] = &[
     (BackupListSummaries, "GET /v1/backup-summaries"),
     (BackupUpdatePolicy, "PATCH /v1/backup-policy"),
     (BackupUpdatePolicy, "PATCH /v1/tenants/{tenant}/backup-policy"),
-    (BackupSetLegalHold, "PUT /v1/tenants/{tenant}/legal-hold"),
+    (BackupSetLegalHold, "PUT /v1/tenants/{tenant}/legal-hold required=hold"),
     (BackupRestoreTenant, "POST /v1/tenants/{tenant}/restore"),
     (BackupUndoRestore, "POST /v1/tenants/{tenant}/undo-restore"),
     (BackupDiscardReplaced, "DELETE /v1/tenants/{tenant}/replaced-databases"),
@@ -74,8 +75,8 @@ pub(super) const ROUTES: &[(Rpc, &str)] = &[
     (GroupGetGroup, "GET /v1/groups/{group}"),
     (GroupFenceGroup, "POST /v1/groups/{group}/fence"),
     (GroupUnfenceGroup, "POST /v1/groups/{group}/unfence"),
-    (GroupCordonGroup, "PUT /v1/groups/{group}/cordon"),
-    (GroupSetOfflineLimit, "PUT /v1/groups/{group}/offline-limit"),
+    (GroupCordonGroup, "PUT /v1/groups/{group}/cordon required=cordoned"),
+    (GroupSetOfflineLimit, "PUT /v1/groups/{group}/offline-limit required=limit,services"),
     (GroupGetGroupConfig, "GET /v1/groups/{group}/config"),
     (GroupUpdateGroupConfig, "PATCH /v1/groups/{group}/config"),
     (GroupRestartGroup, "POST /v1/groups/{group}/restart"),
@@ -96,9 +97,9 @@ pub(super) const ROUTES: &[(Rpc, &str)] = &[
     (KeyRetireKey, "POST /v1/keys/retire"),
     (KeyCancelKeyChange, "POST /v1/keys/cancel"),
     (KeyExportKeyRing, "POST /v1/keys/export"),
-    (KeySetKeyProvider, "PUT /v1/key-provider"),
-    (KeySetRecoveryKey, "PUT /v1/recovery-key"),
-    (KeySetKeySchedule, "PUT /v1/key-schedule"),
+    (KeySetKeyProvider, "PUT /v1/key-provider required=provider"),
+    (KeySetRecoveryKey, "PUT /v1/recovery-key required=public_key"),
+    (KeySetKeySchedule, "PUT /v1/key-schedule required=rotate_every"),
 
     (UsageGetGroupUsage, "GET /v1/groups/{group}/usage"),
     (UsageListTenantLoad, "GET /v1/tenant-load"),
@@ -107,7 +108,7 @@ pub(super) const ROUTES: &[(Rpc, &str)] = &[
 
     (SchemaListSchemas, "GET /v1/schemas"),
     (SchemaGetSchema, "GET /v1/schemas/{channel}"),
-    (SchemaPushSchema, "PUT /v1/schemas/{channel}"),
+    (SchemaPushSchema, "PUT /v1/schemas/{channel} required=versions,repeatables"),
     (SchemaUploadSchemaChunks, "POST /v1/schema-chunks"),
     (SchemaGetSchemaChunks, "POST /v1/schema-chunks/read"),
 
@@ -116,7 +117,7 @@ pub(super) const ROUTES: &[(Rpc, &str)] = &[
     (MigrationBuildTemplate, "POST /v1/schemas/{channel}/templates"),
     (MigrationMigrateTenant, "POST /v1/tenants/{tenant}/migrate"),
     (MigrationPinTenant, "PUT /v1/tenants/{tenant}/pin"),
-    (MigrationSetTenantChannel, "PUT /v1/tenants/{tenant}/channel"),
+    (MigrationSetTenantChannel, "PUT /v1/tenants/{tenant}/channel required=channel"),
     (MigrationListRollouts, "GET /v1/rollouts"),
     (MigrationStartRollout, "POST /v1/rollouts"),
     (MigrationExecRollout, "POST /v1/command-rollouts"),
@@ -124,11 +125,11 @@ pub(super) const ROUTES: &[(Rpc, &str)] = &[
     (MigrationManageRollout, "POST /v1/rollouts/{rollout}/{action}"),
 
     (PolicyListPolicies, "GET /v1/policies"),
-    (PolicyApplyPolicy, "PUT /v1/policies/{name}"),
+    (PolicyApplyPolicy, "PUT /v1/policies/{name} required=text"),
     (PolicyRemovePolicy, "DELETE /v1/policies/{name}"),
     (PolicyGetPolicyDecision, "GET /v1/policy-decision"),
     (PolicyListApprovals, "GET /v1/approvals"),
-    (PolicyDecideApproval, "POST /v1/approvals/{approval}/decide"),
+    (PolicyDecideApproval, "POST /v1/approvals/{approval}/decide required=approve"),
 
     (AlertListAlerts, "GET /v1/alerts"),
     (AlertTestAlert, "POST /v1/alerts/test"),

@@ -150,7 +150,7 @@ fn request(line: &str, headers: &[(&'static str, &str)], body: Body) -> Request 
 async fn the_body_query_and_headers_fill_the_request() {
     let body = json!({
         "slug": "cho-ray", "class": "DEDICATED", "claims": [{"kind": "domain", "key": "a.example"}], "labels": {"a": "b"},
-        "settings": {"beds": 5}, "scheduling": {"priority": "urgent", "on_conflict": null}, "limits": {"connections": 7}, "zone": null,
+        "settings": {"beds": 1_i64 << 53}, "scheduling": {"priority": "urgent", "on_conflict": null}, "limits": {"connections": 7}, "zone": null,
     });
     let key = [("idempotency-key", "\"k1\"")];
     let create: v1::CreateTenantRequest =
@@ -185,6 +185,10 @@ async fn the_body_query_and_headers_fill_the_request() {
     let body = r#"{"time": "2026-01-31T15:00:00.5+07:00"}"#;
     let recover: v1::RecoverGroupRequest = Registry::received("POST /v1/groups/g/recover", &[], body).await;
     assert_eq!(recover.time.unwrap().to_string(), "2026-01-31T08:00:00.500Z");
+
+    let off: v1::SetKeyScheduleRequest =
+        Registry::received("PUT /v1/key-schedule", &[], r#"{"rotate_every": null}"#).await;
+    assert_eq!(off.rotate_every, None);
 
     let body = r#"{"hashes": ["-_8", "+/8="]}"#;
     let chunks: v1::GetSchemaChunksRequest =
@@ -234,6 +238,13 @@ async fn bad_requests_name_the_field_and_reach_no_handler() {
         ("DELETE /v1/tenants/a", r#"{"dry_run": true}"#, "dry_run: belongs in the request's query"),
         ("PATCH /v1/tenants/a", "{}", "body: must have at least one field"),
         ("PATCH /v1/tenants/a", r#"{"slug": "b"}"#, "slug: is not a field"),
+        ("PATCH /v1/tenants/a", r#"{"etag": "", "labels": {}}"#, "etag: is empty"),
+        ("PATCH /v1/tenants/a", r#"{"settings": {"n": 9007199254740993}}"#, "settings.n: must be from"),
+        ("POST /v1/tenants", r#"{"settings": {"n": -9007199254740993.0}}"#, "settings.n: must be from"),
+        ("PUT /v1/tenants/a/legal-hold", r#"{"reason": "x"}"#, "hold: is required"),
+        ("PUT /v1/tenants/a/legal-hold", r#"{"hold": null}"#, "hold: is required"),
+        ("PUT /v1/tenants/a/allowlist", "", "allowlist_cidrs: is required"),
+        ("PUT /v1/key-schedule", "{}", "rotate_every: is required"),
         ("GET /v1/tenants?page_size=-1", "", "page_size: must be an integer"),
         ("GET /v1/tenants?read.stale=yes", "", "read.stale: must be true or false"),
         ("GET /v1/tenants?read.bounded=5", "", "read.bounded: must be a duration"),
@@ -263,6 +274,12 @@ async fn bad_requests_name_the_field_and_reach_no_handler() {
             .await;
         assert_eq!(answer.status, status, "{header}: {}", answer.text);
         assert_eq!(answer.headers.contains_key("www-authenticate"), status == 401);
+    }
+    for empty in ["", "\"\""] {
+        let answer = registry
+            .send_with("POST /v1/tenants/a/suspend", &[("if-match", empty)], "")
+            .await;
+        assert_eq!(answer.json()["error"]["metadata"]["field"], "If-Match");
     }
     assert_eq!(registry.send("GET /v1/nothing", "").await.status, 404);
     let wrong_method = registry.send("PUT /v1/tenants", "").await;
@@ -476,7 +493,7 @@ async fn a_large_body_needs_a_valid_token_and_an_endless_one_is_cut_off() {
             .status,
         413
     );
-    let large = " ".repeat(LIMITS.bytes + 1);
+    let large = " ".repeat(LIMITS.bytes) + r#"{"versions": [], "repeatables": []}"#;
     assert_eq!(registry.send("POST /v1/tenants", &large).await.status, 413);
     assert_eq!(registry.send("PUT /v1/schemas/ehr", &large).await.status, 200);
 

@@ -5,7 +5,7 @@ use serde_json::{Map, Value as Json, json};
 
 use crate::rest::json::{DURATION, STRUCT, TIMESTAMP};
 use crate::rest::names;
-use crate::rest::route::{Place, Route};
+use crate::rest::route::{Parameter, Place, Route};
 
 /// Messages below this depth are left out.
 const DEPTH_MAX: usize = 3;
@@ -31,6 +31,7 @@ const SAMPLES: &[(&[&str], &str)] = &[
     (&["allowlist_cidrs"], "10.0.0.0/8"),
     (&["principal_id", "Principal.id", "actor"], "spiffe://hospital/svc/portal"),
     (&["CreateJoinTokenRequest.name", "CreateApiTokenRequest.name"], "portal"),
+    (&["ApplyPolicyRequest.text"], "forbid (principal, action, resource) when { false };"),
     (&["PostgresSetting.name"], "work_mem"),
     (&["PostgresSetting.value"], "16MB"),
 ];
@@ -56,7 +57,7 @@ pub(super) fn variable(field: &FieldDescriptor) -> Json {
     }
 }
 
-/// A small body: only the fields that have a sample.
+/// A small body: only the fields that are required or have a sample.
 pub(super) fn request(route: &Route) -> Json {
     let mut body = Map::new();
     for parameter in route.parameters_in(Place::Body) {
@@ -67,6 +68,7 @@ pub(super) fn request(route: &Route) -> Json {
                 .map(|first| variable(&first.field))
                 .filter(Json::is_string),
             "role" => Some(single(&parameter.field, 0)),
+            _ if parameter.is_required => Some(required(parameter)),
             _ => sampled(&parameter.field, 0),
         };
         if let Some(value) = value.filter(|_| is_first_alternative(&parameter.field)) {
@@ -74,6 +76,16 @@ pub(super) fn request(route: &Route) -> Json {
         }
     }
     Json::Object(body)
+}
+
+fn required(parameter: &Parameter) -> Json {
+    let field = &parameter.field;
+    sampled(field, 0).unwrap_or_else(|| match field.kind() {
+        _ if field.is_list() => json!([]),
+        _ if parameter.is_nullable() => "30d".into(),
+        Kind::Bool => true.into(),
+        _ => single(field, 0),
+    })
 }
 
 fn sampled(field: &FieldDescriptor, depth: usize) -> Option<Json> {

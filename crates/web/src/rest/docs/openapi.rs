@@ -1,5 +1,6 @@
 //! Generates the OpenAPI document.
 
+use reeve_proto::Rpc;
 use reeve_proto::error::{Reason, reason_name};
 use serde_json::{Map, Value as Json, json};
 
@@ -13,7 +14,7 @@ pub(super) const INTRODUCTION: &str = "\
 Manages a fleet of PostgreSQL servers with one database per tenant. Any registry node serves every route.
 
 - **Authentication.** Send `Authorization: Bearer TOKEN`, with a token from `reeve token create`.
-- **Changes.** Add `?dry_run=true` to check a change without making it. Send an `Idempotency-Key` to make retries safe.
+- **Changes.** Add `?dry_run=true` to check a change without making it. Send an `Idempotency-Key` to make retries safe. A call that returns a new secret, such as a join token, never repeats its response.
 - **Operations.** A change that takes time returns 202 and an operation, which you can poll, wait for or watch.
 - **Lists.** Send `next_page_token` as `page_token` until it is empty.
 - **Compatibility.** Later releases add routes, fields and enum values. Ignore those that you do not know.";
@@ -46,7 +47,7 @@ const FAILURES: &[Failure] = &[
         description: "The body is too large.", message: "body: is larger than 2097152 bytes; send less at once" },
     Failure { status: 415, name: "NotJson", applies: has_body, reason: Reason::BadField,
         description: "The body is not declared as JSON.", message: "Content-Type: must be application/json" },
-    Failure { status: 422, name: "KeyReused", applies: |route| has_header(route, IDEMPOTENCY_KEY), reason: Reason::RequestIdReused,
+    Failure { status: 422, name: "KeyReused", applies: repeats_response, reason: Reason::RequestIdReused,
         description: "The `Idempotency-Key` was used for another request.", message: "the Idempotency-Key was used for another request" },
     Failure { status: 429, name: "TooManyRequests", applies: |_| true, reason: Reason::RateLimited,
         description: "A limit is reached. Retry after the seconds in `Retry-After`.", message: "too many calls" },
@@ -95,7 +96,9 @@ pub fn openapi() -> Json {
 
 fn operation(route: &Route, schemas: &mut Schemas) -> Json {
     let outside_body = route.parameters.iter().filter(|known| known.place != Place::Body);
-    let parameters: Vec<Json> = outside_body.map(|known| parameter(known, schemas)).collect();
+    let parameters: Vec<Json> = outside_body
+        .map(|known| parameter(route, known, schemas))
+        .collect();
     let mut operation = json!({
         "operationId": operation_id(route),
         "tags": [text::tag(route.call.parent_service())],
@@ -104,20 +107,43 @@ fn operation(route: &Route, schemas: &mut Schemas) -> Json {
         "parameters": parameters,
     });
     if has_body(route) {
-        let fields = route.parameters_in(Place::Body);
-        let properties: Map<_, _> = fields
-            .map(|known| (known.name.clone(), schemas.described(&known.field)))
-            .collect();
-        operation["requestBody"] = json!({"content": {JSON: {
-            "schema": {"type": "object", "additionalProperties": false, "properties": properties},
-            "example": example::request(route),
-        }}});
+        operation["requestBody"] = request_body(route, schemas);
     }
     if route.is_public {
         operation["security"] = json!([]);
     }
     operation["responses"] = responses(route, schemas);
     operation
+}
+
+fn request_body(route: &Route, schemas: &mut Schemas) -> Json {
+    let (mut properties, mut required) = (Map::new(), Vec::new());
+    for parameter in route.parameters_in(Place::Body) {
+        let mut schema = schemas.described(&parameter.field);
+        if parameter.is_nullable() {
+            schema["type"] = json!(["string", "null"]);
+            schema["description"] =
+                format!("{} Send null to unset it.", text::of_field(&parameter.field)).into();
+        }
+        if parameter.is_required {
+            required.push(parameter.name.as_str());
+        }
+        properties.insert(parameter.name.clone(), schema);
+    }
+    let mut body = json!({"content": {JSON: {
+        "schema": {"type": "object", "additionalProperties": false, "properties": properties},
+        "example": example::request(route),
+    }}});
+    if !required.is_empty() {
+        body["required"] = true.into();
+        body["content"][JSON]["schema"]["required"] = json!(required);
+    }
+    body
+}
+
+/// Whether a repeated `Idempotency-Key` gets the first response. A join token's secret is not stored, so it cannot.
+fn repeats_response(route: &Route) -> bool {
+    has_header(route, IDEMPOTENCY_KEY) && route.rpc != Rpc::AccessCreateJoinToken
 }
 
 /// The call's name. Its further routes add their variables, as in `UpdateBackupPolicyByTenant`.
@@ -135,13 +161,17 @@ fn operation_id(route: &Route) -> String {
     id
 }
 
-fn parameter(parameter: &Parameter, schemas: &mut Schemas) -> Json {
+fn parameter(route: &Route, parameter: &Parameter, schemas: &mut Schemas) -> Json {
     let Parameter { name, field, .. } = parameter;
     let mut description = text::of_field(field);
     let mut schema = json!({"type": "string"});
     match name.as_str() {
         IDEMPOTENCY_KEY => {
-            description = "For 24 hours, a request with the same key gets the first response and changes nothing more. Use a UUID.".to_owned();
+            description = match repeats_response(route) {
+                true => "For 24 hours, a request with the same key gets the first response and changes nothing more. Use a UUID.",
+                false => "It does not prevent a repeat here: each request creates another token, because the secret is shown only once.",
+            }
+            .to_owned();
             schema["pattern"] = "^[!-~]{1,64}$".into();
         }
         IF_MATCH => {

@@ -23,6 +23,8 @@ const NAME_CHARS_MAX: usize = 64;
 /// The longest duration that protobuf allows.
 const DURATION_SECONDS_MAX: i128 = 315_576_000_000;
 const NANOS: i128 = 1_000_000_000;
+/// A double holds every integer up to this one.
+const EXACT_MAX: u64 = 1 << 53;
 
 /// Parses a body, after checking that it is cheap to parse.
 pub(in crate::rest) fn parse(body: &[u8]) -> Result<Json, Status> {
@@ -172,6 +174,10 @@ fn message(descriptor: &MessageDescriptor, json: &Json, at: &str) -> Result<Dyna
         .as_object()
         .ok_or_else(|| error::field(at, "must be an object"))?;
     if descriptor.full_name() == STRUCT {
+        if let Some((key, _)) = object.iter().find(|(_, value)| may_be_rounded(value)) {
+            let why = format!("must be from -{EXACT_MAX} to {EXACT_MAX}; send a larger number as a string");
+            return Err(error::field(&format!("{at}.{}", shortened(key)), why));
+        }
         return DynamicMessage::deserialize(descriptor.clone(), json)
             .map_err(|cause| error::field(at, cause));
     }
@@ -187,6 +193,17 @@ fn message(descriptor: &MessageDescriptor, json: &Json, at: &str) -> Result<Dyna
         }
     }
     Ok(message)
+}
+
+/// Whether it is a number that a `Struct`, which has only doubles, may not hold exactly.
+fn may_be_rounded(json: &Json) -> bool {
+    match json.as_i64() {
+        Some(integer) => integer.unsigned_abs() > EXACT_MAX,
+        // With a point or an exponent, the parser has rounded it already.
+        None => json
+            .as_f64()
+            .is_some_and(|number| number.abs() >= EXACT_MAX as f64),
+    }
 }
 
 /// Nanoseconds since 1970, from RFC 3339.

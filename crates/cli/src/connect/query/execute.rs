@@ -80,6 +80,8 @@ pub(super) async fn run(
         .options([
             ("statement_timeout", limit.as_millis().to_string().as_str()),
             ("default_transaction_read_only", "on"),
+            // The declared statement was masked by these rules.
+            ("standard_conforming_strings", "on"),
             ("client_connection_check_interval", "1s"),
         ])
         .disable_statement_logging();

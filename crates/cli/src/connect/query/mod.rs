@@ -2,6 +2,7 @@
 //!
 //! Rows go from PostgreSQL to this process, and never through the registry or an agent.
 
+mod declared;
 mod execute;
 mod results;
 
@@ -10,7 +11,6 @@ use std::time::Duration;
 use clap::{ArgGroup, Args};
 use futures::{StreamExt, stream};
 use reeve_client::v1::{self, tenant};
-use reeve_domain::usage::redact::redact;
 use reeve_proto::convert::time;
 
 use self::execute::Rows;
@@ -161,8 +161,7 @@ async fn query(args: &Query, session: &Session, tenant: &v1::Tenant) -> Result<R
         reason: args.reason.clone(),
         duration: Some(time::duration(args.statement_timeout + LOGIN_MARGIN)),
         network: args.network.clone(),
-        // A request that needs approval is stored, and constants may identify a patient.
-        statement: redact(&args.statement),
+        statement: declared::text(&args.statement),
     };
     let personal = personal::read_only(session, request).await;
     let personal = personal

@@ -387,7 +387,11 @@ fn audited_reason(reason: String, statement: &str) -> Result<String, BadField> {
             format!("may have at most {STATEMENT_BYTES_MAX} bytes"),
         ));
     }
-    let statement: String = redact(statement).chars().take(STATEMENT_CHARS_SHOWN).collect();
+    let masked = redact(statement);
+    let mut statement: String = masked.chars().take(STATEMENT_CHARS_SHOWN).collect();
+    if statement.len() < masked.len() || masked.ends_with('…') {
+        statement = format!("{}… (shortened)", statement.trim_end_matches('…'));
+    }
     match (reason.trim(), statement.as_str()) {
         ("", "") => Err(BadField::new(
             "reason",
@@ -431,6 +435,9 @@ mod tests {
         assert_eq!(audited("ticket 7", "").as_deref(), Some("ticket 7"));
         assert_eq!(audited("", statement).as_deref(), Some(shape));
         assert_eq!(audited("ticket 7", statement), Some(format!("ticket 7; {shape}")));
+        for cut in ["a, ".repeat(STATEMENT_CHARS_SHOWN), "SELECT 'An".to_owned()] {
+            assert!(audited("", &cut).unwrap().ends_with("… (shortened)"));
+        }
         assert_eq!(audited(" ", "-- only a comment"), None);
         assert_eq!(audited("a", &"x".repeat(STATEMENT_BYTES_MAX + 1)), None);
     }

@@ -1,0 +1,86 @@
+//! The text that a query declares to the registry, for approvers and the audit log.
+
+use reeve_domain::digest;
+use reeve_schema::lexer::{Class, Lexer};
+
+/// The registry accepts 32 KiB, and a character has up to four bytes.
+const CHARS_MAX: usize = 7_000;
+
+/// The statement without its constants, which may identify a patient, and the SHA-256 of all of it. The digest binds an
+/// approval to this statement. It is a comment, so the audit log leaves it out.
+pub(super) fn text(statement: &str) -> String {
+    let masked = mask(statement);
+    let mut shown: String = masked.chars().take(CHARS_MAX).collect();
+    if shown.len() < masked.len() {
+        let omitted = masked.chars().count() - CHARS_MAX;
+        shown += &format!("… (shortened: {omitted} more characters are not shown)");
+    }
+    let sum = digest::hex(&digest::of_bytes(&[statement.as_bytes()]));
+    format!("{shown} /* sha256:{sum} */")
+}
+
+/// One line, with `?` for each constant and without comments.
+fn mask(statement: &str) -> String {
+    let mut masked = String::new();
+    let (mut end, mut previous) = (0, Class::Comment);
+    for token in Lexer::new(statement).filter(|token| token.class != Class::Comment) {
+        let is_adjacent = token.start == end;
+        end = token.end();
+        // The lexer ends a number at the first letter of `0xFF`, `1e5` or `1_000`.
+        if is_adjacent && previous == Class::Number && token.class == Class::Word {
+            continue;
+        }
+        previous = token.class;
+        if !is_adjacent && !masked.is_empty() {
+            masked.push(' ');
+        }
+        match token.class {
+            Class::String | Class::DollarString | Class::Number => masked.push('?'),
+            Class::Unterminated => masked.push_str("… (shortened: a quote or comment has no end)"),
+            _ => masked.extend(token.text.chars().map(visible)),
+        }
+    }
+    masked
+}
+
+/// Replaces what could move a terminal's cursor or reorder its text.
+fn visible(c: char) -> char {
+    match c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
+        true => char::REPLACEMENT_CHARACTER,
+        false => c,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_constants_and_comments_are_masked() {
+        for (statement, expected) in [
+            (
+                r"select E'O\'Brien' x, body from note",
+                "select ? x, body from note",
+            ),
+            (r"select 'a\', 'O''Neil' from t", "select ?, ? from t"),
+            ("select $$it's$$, $a$ $$ $a$, a$b", "select ?, ?, a$b"),
+            ("/* a /* b */ c */ select-- it's\n\tt1.a", "select t1.a"),
+            ("select 0xFF, 1_000, 1.5e3 n", "select ?, ?, ? n"),
+            ("select \"it's\u{1b}\u{202e}\"", "select \"it's\u{fffd}\u{fffd}\""),
+            (
+                "select 'An",
+                "select … (shortened: a quote or comment has no end)",
+            ),
+        ] {
+            assert_eq!(mask(statement), expected);
+        }
+    }
+
+    #[test]
+    fn different_statements_declare_different_texts() {
+        assert_ne!(text("select 1 limit 0"), text("select 1 limit 10000"));
+        let long = |table: &str| text(&format!("select {} from {table}", "a".repeat(CHARS_MAX)));
+        assert_ne!(long("a"), long("b"));
+        assert!(long("a").contains("(shortened: 14 more characters are not shown) /* sha256:"));
+    }
+}

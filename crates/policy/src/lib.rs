@@ -21,7 +21,7 @@ use reeve_domain::policy::Role;
 
 pub use engine::{Engine, ResourceKey, Scope};
 pub use rule::Invalid;
-pub use schema::{schema, validate};
+pub use schema::{entities, schema, validate};
 
 /// An action that policies can name.
 #[derive(Clone, Debug, PartialEq, Eq)]

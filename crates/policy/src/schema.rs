@@ -65,6 +65,22 @@ pub fn validate(actions: &[ActionSpec], text: &str) -> Result<(), Invalid> {
     })
 }
 
+/// The type and the id of each entity that a policy names.
+pub fn entities(text: &str) -> Result<BTreeSet<(String, String)>, Invalid> {
+    rule::with_large_stack(|| {
+        let mut named = BTreeSet::new();
+        for rule in rule::parse("", text)? {
+            for uid in rule.policy.entity_literals() {
+                named.insert((
+                    uid.type_name().basename().to_owned(),
+                    uid.id().unescaped().to_owned(),
+                ));
+            }
+        }
+        Ok(named)
+    })
+}
+
 /// A misspelled name would make a rule that forbids nothing.
 fn check_names(actions: &[ActionSpec], rule: &Rule) -> Result<(), Invalid> {
     let groups = groups(actions);

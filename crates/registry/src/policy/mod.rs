@@ -11,6 +11,7 @@ mod credential;
 mod effects;
 mod enforce;
 mod leader_check;
+pub mod names;
 mod permit;
 mod propose;
 mod refused;

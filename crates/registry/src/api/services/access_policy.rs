@@ -22,7 +22,7 @@ use crate::api::request::read_level::{self, ReadConsistency};
 use crate::api::request::{lookup, parse};
 use crate::api::status;
 use crate::controllers;
-use crate::policy::{self, Intent, RoleGrant, rules};
+use crate::policy::{self, Intent, RoleGrant, names, rules};
 
 const GROUPS_MAX: usize = 200;
 const NAME_BYTES_MAX: usize = 256;
@@ -52,9 +52,11 @@ impl PolicyService for PolicyHandler {
         let state = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
         let grant = policy::authorize_role(&state, &call.caller, call.action())?;
         let author = rules::subject(grant.principal(), &call.caller);
+        let known = names::known(&state, &grant);
         let permit = grant.permit(&state, None)?;
         let (before, named, text) = (state.clone(), name.clone(), wire.text.clone());
-        let warnings = tokio::task::spawn_blocking(move || review(&before, &named, &text, author)).await;
+        let warnings =
+            tokio::task::spawn_blocking(move || review(&before, &named, &text, author, &known)).await;
         let warnings = warnings.map_err(|error| status::internal("validating a policy", &error))??;
         let order = Order::Apply {
             name: name.clone(),
@@ -255,7 +257,13 @@ fn check_text(text: &str) -> Result<(), BadField> {
 }
 
 /// Validates a policy, refuses one that would lock its author out, and returns warnings.
-fn review(state: &State, name: &Name, text: &str, author: Subject) -> Result<Vec<String>, BadField> {
+fn review(
+    state: &State,
+    name: &Name,
+    text: &str,
+    author: Subject,
+    existing: &[(&str, String)],
+) -> Result<Vec<String>, BadField> {
     reeve_policy::validate(rules::actions(), text).map_err(|error| BadField::new("text", error))?;
     let others = state
         .policies
@@ -279,13 +287,17 @@ fn review(state: &State, name: &Name, text: &str, author: Subject) -> Result<Vec
         .into_iter()
         .filter(|action| scope.decide(action, &fleet) == Verdict::Allowed);
     let unguarded: Vec<&str> = unguarded.collect();
-    if !engine.uses_approvals() || unguarded.is_empty() {
-        return Ok(Vec::new());
+    let mut warnings = Vec::new();
+    if engine.uses_approvals() && !unguarded.is_empty() {
+        warnings.push(format!(
+            "an admin can avoid approvals alone with {}; docs/guides/policies.md shows how to prevent that",
+            unguarded.join(", ")
+        ));
     }
-    Ok(vec![format!(
-        "an admin can avoid approvals alone with {}; docs/guides/policies.md shows how to prevent that",
-        unguarded.join(", ")
-    )])
+    for (kind, id) in reeve_policy::entities(text).map_err(|error| BadField::new("text", error))? {
+        warnings.extend(names::warning(existing, &kind, &id));
+    }
+    Ok(warnings)
 }
 
 fn find_principal<'a>(state: &'a State, text: &str) -> Result<&'a Principal, Status> {

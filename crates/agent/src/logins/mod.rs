@@ -26,7 +26,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tracing::debug;
 
-pub(crate) use self::reader::grant_statement;
+pub(crate) use self::reader::{disable_unsafe_readers, grant_statement};
 pub(crate) use self::roles::{disable_writers, of_tenant};
 use crate::executor::StepExecutor;
 use crate::postgres::identifiers::Ident;

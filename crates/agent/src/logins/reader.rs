@@ -3,12 +3,14 @@
 //! `pg_read_all_data` would be simpler, but it can read every tenant's password verifiers in `pg_authid`.
 
 use reeve_domain::TenantId;
+use reeve_domain::login::Access;
 use sqlx::PgConnection;
 
+use super::roles;
 use crate::backup::roles::create_if_missing;
 use crate::executor::StepExecutor;
-use crate::postgres::Error;
 use crate::postgres::identifiers::Ident;
+use crate::postgres::{Error, Instance};
 
 const GRANTS: &str = include_str!("reader_grants.sql");
 const CAN_WRITE: &str = include_str!("reader_can_write.sql");
@@ -62,9 +64,30 @@ pub(super) async fn prepare(
         let granting = host.in_one_transaction(tenant.as_str(), &statements);
         executor.with_tenant_lock_read_only(tenant, granting).await?;
     }
-    let privilege = sqlx::query_scalar(CAN_WRITE).bind(reader.as_str());
-    let privilege: Option<String> = privilege.fetch_optional(&mut session).await?;
+    let privilege = write_privilege(&mut session, &reader).await?;
     Ok(privilege.map_or(Readiness::Ready, Readiness::CanWrite))
+}
+
+/// Disables the tenant's read-only logins and ends their sessions, if they could change data.
+pub(crate) async fn disable_unsafe_readers(host: &Instance, tenant: &TenantId) -> Result<(), Error> {
+    let mut readers = roles::all(host).await?;
+    readers.retain(|role| role.tenant == *tenant && role.access == Access::ReadOnly);
+    if readers.is_empty() {
+        return Ok(());
+    }
+    let mut session = host.control(tenant.as_str()).await?;
+    let privilege = write_privilege(&mut session, &Ident::reader(tenant)).await?;
+    if privilege.is_some() {
+        for role in &readers {
+            roles::disable(host, &role.name).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn write_privilege(session: &mut PgConnection, reader: &Ident) -> Result<Option<String>, Error> {
+    let privilege = sqlx::query_scalar(CAN_WRITE).bind(reader.as_str());
+    Ok(privilege.fetch_optional(session).await?)
 }
 
 async fn lacks_grants(session: &mut PgConnection) -> Result<bool, Error> {

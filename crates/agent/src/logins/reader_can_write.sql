@@ -15,8 +15,8 @@ FROM (
     SELECT format('function %s, which runs as its owner', f.oid::regprocedure), coalesce(f.proacl, acldefault('f', f.proowner)), ''
     FROM pg_proc f
     WHERE f.oid >= 16384 AND f.prorettype NOT IN ('trigger'::regtype, 'event_trigger'::regtype)
-        AND (f.prosecdef OR f.prokind = 'a' AND EXISTS (
-            SELECT FROM pg_depend d JOIN pg_proc called ON called.oid = d.refobjid AND called.prosecdef
+        AND (f.prosecdef AND f.provolatile = 'v' OR f.prokind = 'a' AND EXISTS (
+            SELECT FROM pg_depend d JOIN pg_proc called ON called.oid = d.refobjid AND called.prosecdef AND called.provolatile = 'v'
             WHERE d.classid = 'pg_proc'::regclass AND d.objid = f.oid AND d.refclassid = 'pg_proc'::regclass))
 ) AS o (name, acl, harmless), aclexplode(o.acl) AS a
 WHERE a.privilege_type <> o.harmless AND (a.grantee = 0 OR a.grantee = to_regrole($1))

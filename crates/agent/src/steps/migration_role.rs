@@ -20,7 +20,8 @@ pub(super) async fn open(host: &Instance, tenant: &TenantId) -> Result<PgConnect
     session
 }
 
-/// Ends the session and disables the role, then returns the result of the work done in it.
+/// Ends the session and disables the role, then returns the result of the work done in it. Read-only logins that the
+/// work has let change data are disabled too.
 pub(super) async fn close<T>(
     host: &Instance,
     tenant: &TenantId,
@@ -29,11 +30,16 @@ pub(super) async fn close<T>(
 ) -> Result<T, Error> {
     // A session that does not close is terminated below.
     let _ = session.close().await;
+    let readers = crate::logins::disable_unsafe_readers(host, tenant).await;
     if result.is_ok() {
         let closed = close_role(host, tenant).await;
         closed.map_err(|error| error.of("the migration role could not be disabled"))?;
+        readers.map_err(|error| error.of("read-only logins could not be checked"))?;
     } else {
         close_after_error(host, tenant).await;
+        if let Err(error) = readers {
+            warn!(%error, "read-only logins could not be checked; the agent keeps trying");
+        }
     }
     result
 }

@@ -19,6 +19,11 @@ CREATE TABLE lab.result (id serial PRIMARY KEY, note text);
 INSERT INTO lab.result (note) VALUES ('=1+1');
 CREATE FUNCTION twice(int) RETURNS int LANGUAGE sql AS 'SELECT $1 * 2';
 CREATE FUNCTION purge() RETURNS void LANGUAGE sql SECURITY DEFINER AS 'DELETE FROM lab.result';
+CREATE FUNCTION visible(int) RETURNS boolean LANGUAGE sql STABLE SECURITY DEFINER AS 'SELECT $1 > 1';
+CREATE TABLE chart AS SELECT generate_series(1, 3) AS id;
+ALTER TABLE chart ENABLE ROW LEVEL SECURITY;
+CREATE POLICY some_rows ON chart USING (visible(id));
+CREATE VIEW checked AS SELECT visible(2);
 CREATE VIEW purging AS SELECT purge()::text;
 CREATE OR REPLACE FUNCTION admitted() RETURNS bigint LANGUAGE sql SECURITY DEFINER AS 'SELECT count(*) FROM public.patient';";
 
@@ -207,6 +212,8 @@ async fn only_reads(app: &Hospitals<'_>) -> Result<()> {
         ("SELECT count(*) FROM census", "1"),
         // Row security hides one of two.
         (r#"SELECT count(*) FROM "Ghi chú; ""x""""#, "1"),
+        ("SELECT count(*) FROM chart", "2"),
+        ("SELECT * FROM checked", "t"),
         ("INSERT INTO lab.result (id) VALUES (7)", DENIED),
         ("UPDATE patient SET name = ''", DENIED),
         ("DELETE FROM ward.visit", DENIED),
@@ -275,6 +282,14 @@ async fn only_reads(app: &Hospitals<'_>) -> Result<()> {
     is_ended(&mut reading).await?;
     app.sql("hue", "REVOKE EXECUTE ON FUNCTION purge() FROM PUBLIC")
         .await?;
+
+    let mut reading = reader.session(postgres).await?;
+    app.push(&[("4_public.sql", "GRANT INSERT ON chart TO PUBLIC;")])?;
+    app.expect("tenant migrate hue", 0, &[])?;
+    let inserted = ask(&mut reading, "INSERT INTO chart VALUES (4)").await;
+    ensure!(matches!(inserted.as_str(), "57P01" | "closed"), "{inserted}");
+    app.push(&[("5_private.sql", "REVOKE INSERT ON chart FROM PUBLIC;")])?;
+    app.expect("tenant migrate hue", 0, &[])?;
 
     app.add_scans("hue", 3).await?;
     app.expect("tenant set hue --quota 9MB --on-quota block --force", 0, &[])?;

@@ -150,7 +150,10 @@ impl From<reeve_client::Error> for Failure {
             Error::Denied(by) if reason == Some(ErrorReason::SignInFailed) => by.message().to_owned(),
             _ => String::new(),
         };
+        let needs_another_person =
+            matches!(&error, Error::Denied(by) if by.message().ends_with("; ask another person"));
         let fix = match (reason, exit) {
+            _ if needs_another_person => "have another person run `reeve approval approve`",
             (Some(reason), _) => fix_of(reason),
             (None, Exit::Unavailable) => {
                 "check that --nodes is correct and reachable, and run `reeve cluster status`"

@@ -50,7 +50,7 @@ class Opened:
     def is_reusable(self) -> bool:
         if self.connection.closed or self.connection.pgconn.transaction_status != TransactionStatus.IDLE:
             return False
-        # All that a server sends unasked is its farewell, or a notification that is not the next user's.
+        # An idle connection has input only if the server is closing it, or has sent the last borrower a notification.
         poll = select.poll()
         poll.register(self.socket, select.POLLIN)
         return not poll.poll(0)

@@ -23,3 +23,28 @@ export function currentTenant(): Tenant {
 export function withoutTenant<T>(run: () => T): T {
   return storage.run(undefined, run);
 }
+
+/** Makes a listener or callback run as the tenant that is current now, whoever calls it. Throws if there is none. */
+export function bindTenant<This, Args extends unknown[], Result>(
+  run: (this: This, ...args: Args) => Result,
+): (this: This, ...args: Args) => Result {
+  return bindContext(run, { tenant: currentTenant() });
+}
+
+/** @internal */
+export function bindContext<This, Args extends unknown[], Result>(
+  run: (this: This, ...args: Args) => Result,
+  context: Context | undefined,
+): (this: This, ...args: Args) => Result {
+  return function (...args) {
+    return storage.run(context, () => run.apply(this, args));
+  };
+}
+
+/** The error for using something of one tenant while another is current. Code without a tenant may use it. */
+export function wrongTenant(what: string, ownerId: string): ReeveError | undefined {
+  const current = storage.getStore()?.tenant;
+  if (!current || current.id === ownerId) return undefined;
+  const message = `this ${what} belongs to another tenant than the current one; make a new one inside runAs`;
+  return new ReeveError("WRONG_TENANT", message);
+}

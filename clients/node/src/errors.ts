@@ -13,6 +13,7 @@ const REASONS = {
   TENANT_NOT_FOUND: [404, "there is no such tenant"],
   HOST_IS_ADDRESS: [421, "use a domain name, not an IP address"],
   NO_TENANT: [500, "the service ran a query outside a tenant's context"],
+  WRONG_TENANT: [500, "the service used something that may belong to another tenant"],
   TENANT_NOT_SERVING: [503, "the tenant is unavailable"],
   REGISTRY_UNAVAILABLE: [503, "the tenant cannot be looked up"],
   REGISTRY_REFUSED: [503, "the service may not look up tenants"],

@@ -2,6 +2,7 @@
 import type { IncomingMessage, ServerResponse } from "node:http";
 import { storage } from "./context";
 import { ReeveError } from "./errors";
+import { bindListeners } from "./listeners";
 import type { Reeve } from "./reeve";
 import { type SelectOptions, tenantSelector } from "./select";
 
@@ -11,6 +12,8 @@ type Next = (error?: unknown) => void;
 export function tenantMiddleware(reeve: Reeve, options?: SelectOptions) {
   const select = tenantSelector(reeve, options);
   return (request: IncomingMessage, response: ServerResponse, next: Next): void => {
+    bindListeners(request);
+    bindListeners(response);
     select(request).then(
       (tenant) => storage.run({ tenant }, next),
       (error: unknown) => tenantErrors(error, request, response, next),

@@ -1,7 +1,8 @@
 // The NestJS module.
-import type { IncomingMessage } from "node:http";
+import type { IncomingMessage, ServerResponse } from "node:http";
 import {
   type ArgumentsHost,
+  type CallHandler,
   type CanActivate,
   Catch,
   createParamDecorator,
@@ -16,6 +17,7 @@ import {
   Logger,
   Module,
   type ModuleMetadata,
+  type NestInterceptor,
   type NestModule,
   type OnApplicationShutdown,
   type OnModuleInit,
@@ -23,15 +25,19 @@ import {
   type Provider,
   SetMetadata,
 } from "@nestjs/common";
-import { APP_FILTER, APP_GUARD, HttpAdapterHost, Reflector } from "@nestjs/core";
+import { APP_FILTER, APP_GUARD, APP_INTERCEPTOR, HttpAdapterHost, Reflector } from "@nestjs/core";
+import type { Observable } from "rxjs";
 import type { ReeveOptions } from "./config";
 import { currentTenant, storage } from "./context";
 import { ConfigError, hasReason, ReeveError } from "./errors";
+import { bindListeners } from "./listeners";
 import { Management } from "./management";
+import { refuseOtherTenants } from "./observables";
 import type * as prismaModule from "./prisma";
 import { Reeve, type ReeveHealth } from "./reeve";
 import { type SelectOptions, tenantSelector } from "./select";
 
+export { asSubscriber, sameTenant } from "./observables";
 export type { Tenant } from "./tenant";
 
 export interface ReeveModuleOptions extends ReeveOptions, SelectOptions {}
@@ -104,6 +110,26 @@ export class TenantGuard implements CanActivate {
   }
 }
 
+/** Ends a response whose Observable emits as another tenant than the request's, or as none. */
+@Injectable()
+class TenantInterceptor implements NestInterceptor {
+  intercept(execution: ExecutionContext, next: CallHandler<unknown>): Observable<unknown> {
+    // Handlers of messages and sockets have no tenant to compare with.
+    if (!storage.getStore()) return next.handle();
+    return refuseOtherTenants(next.handle(), (cause) => {
+      const emitter = storage.getStore()?.tenant;
+      logger.error(
+        `${execution.getClass().name}.${execution.getHandler().name} emitted as ` +
+          `${emitter ? `tenant ${emitter.slug}` : "no tenant"}, which is not its request's; ` +
+          "put sameTenant() or asSubscriber() directly after the shared source",
+        ...(cause instanceof Error ? [cause.stack] : []),
+      );
+      // NestJS may send this message to the client of an event stream, so it names no tenant.
+      return new ReeveError("WRONG_TENANT");
+    });
+  }
+}
+
 /** Answers for a `ReeveError` from a handler, such as a query that found no connection. */
 @Catch(ReeveError)
 class ReeveErrorFilter implements ExceptionFilter {
@@ -172,6 +198,7 @@ export class ReeveModule implements NestModule, OnModuleInit, OnApplicationShutd
     const own = [
       { provide: OPTIONS, inject, useFactory },
       { provide: APP_GUARD, useClass: TenantGuard },
+      { provide: APP_INTERCEPTOR, useClass: TenantInterceptor },
       { provide: APP_FILTER, useClass: ReeveErrorFilter },
     ];
     return { module: ReeveModule, global: true, imports, providers: [...own, ...shared], exports: shared };
@@ -187,7 +214,9 @@ export class ReeveModule implements NestModule, OnModuleInit, OnApplicationShutd
   /** The tenant is selected before any guard, so that an application's guards can query its database. */
   configure(): void {
     const select = tenantSelector(this.reeve, this.options);
-    this.http.httpAdapter.use((request: IncomingMessage, _response: unknown, next: () => void) => {
+    this.http.httpAdapter.use((request: IncomingMessage, response: ServerResponse, next: () => void) => {
+      bindListeners(request);
+      bindListeners(response);
       select(request).then(
         (tenant) => storage.run({ tenant }, next),
         (refusal: unknown) => storage.run({ refusal: refusal as Error }, next),

@@ -4,6 +4,7 @@ import { positive } from "./config";
 import { currentTenant, withoutTenant } from "./context";
 import { ConfigError, ReeveError } from "./errors";
 import { TenantPool } from "./pools/tenant-pool";
+import { callOwned, isModel, type Members } from "./prisma-owner";
 import { internals, type Reeve } from "./reeve";
 import { now } from "./time";
 
@@ -97,8 +98,6 @@ export function tenantPrisma<Client extends PrismaLike>(
   });
 }
 
-type Members = Record<string | symbol, unknown>;
-
 /** Looks the target up when a method is called, so that `prisma.patient` can be kept without keeping its tenant. */
 function forward<T extends object>(template: T, target: () => T, fixed: Members = {}): T {
   const members = new Map<string | symbol, unknown>(Object.entries(fixed));
@@ -107,13 +106,9 @@ function forward<T extends object>(template: T, target: () => T, fixed: Members 
     if (typeof name === "symbol" || name === "constructor") return value;
     if (LIFECYCLE_HOOK.test(name)) return undefined;
     if (typeof value === "function") {
-      return (...args: unknown[]) => {
-        const owner = target();
-        return Reflect.apply((owner as Members)[name] as () => unknown, owner, args) as unknown;
-      };
+      return (...args: unknown[]) => callOwned(currentTenant().id, target(), name, args);
     }
-    const isModel = typeof (value as Members | null | undefined)?.findMany === "function";
-    return isModel ? forward(value as object, () => (target() as Members)[name] as object) : value;
+    return isModel(value) ? forward(value, () => (target() as Members)[name] as object) : value;
   }
   return new Proxy(Object.create(null) as T, {
     get(_, name) {

@@ -70,7 +70,7 @@ export class Reeve {
       return backend.cached(key) ?? backend.find(key, now() + limits.timeoutMs);
     };
     INTERNALS.set(this, { backend, connections, find, onClose: [] });
-    const pool = (read: boolean) => new TenantPool(connections, () => currentTenant().id, read);
+    const pool = (read: boolean) => new TenantPool(connections, () => currentTenant().id, read, true);
     this.pools = { write: pool(false), read: pool(true) };
   }
 

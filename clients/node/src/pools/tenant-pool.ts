@@ -1,7 +1,7 @@
 // A `pg.Pool` that borrows its connections from the shared budget.
-import { AsyncResource } from "node:async_hooks";
 import { Pool, type PoolClient } from "pg";
 import { now } from "../time";
+import { bindCallback, clientQuery } from "./client-query";
 import type { Connection } from "./connection";
 import type { Connections } from "./connections";
 
@@ -17,12 +17,13 @@ export class TenantPool extends Pool {
     private readonly connections: Connections,
     private readonly tenantId: () => string,
     private readonly read: boolean,
+    /** `tenantId` is the current tenant, so a client must not be used after that has changed. */
+    private readonly followsContext = false,
   ) {
     super();
     // The base class would call back in the context of the socket, which has no tenant.
     const query = this.query.bind(this) as (...args: unknown[]) => unknown;
-    const bind = (arg: unknown) => (typeof arg === "function" ? AsyncResource.bind(arg as () => void) : arg);
-    this.query = ((...args: unknown[]) => query(...args.map(bind))) as Pool["query"];
+    this.query = ((...args: unknown[]) => query(...args.map(bindCallback))) as Pool["query"];
   }
 
   override connect(): Promise<PoolClient>;
@@ -64,6 +65,7 @@ export class TenantPool extends Pool {
       this.lastUsed = now();
       this.connections.release(connection, Boolean(discard));
     };
-    return Object.assign(connection.client, { release });
+    const query = clientQuery(connection.client, this.followsContext ? connection.tenantId : undefined);
+    return Object.assign(connection.client, { release, query });
   }
 }

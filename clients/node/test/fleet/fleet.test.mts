@@ -99,6 +99,17 @@ test("Prisma does not merge the queries of two tenants, and its transaction outl
     "1",
   );
 
+  await reeve.runAs("a", () =>
+    prisma.$transaction(
+      async (transaction) => {
+        const find = () => transaction.patient.findUnique({ where: { id: 7 } });
+        await assert.rejects(reeve.runAs("b", find), { reason: "WRONG_TENANT" });
+        assert.equal((await find())?.name, "a");
+      },
+      { maxWait: 60_000, timeout: 60_000 },
+    ),
+  );
+
   const role = async (on: Pick<PrismaClient, "$queryRaw">) =>
     (await on.$queryRaw<{ name: string }[]>`SELECT session_user::text AS name`)[0]?.name;
   let rotation: Promise<string> | undefined;

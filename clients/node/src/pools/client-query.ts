@@ -1,0 +1,39 @@
+// The `query` method of a client that is checked out.
+import { AsyncResource } from "node:async_hooks";
+import { EventEmitter } from "node:events";
+import type { Client } from "pg";
+import { wrongTenant } from "../context";
+import { bindListeners } from "../listeners";
+
+type Callback = (error: Error) => void;
+type Config = { submit?: unknown; callback?: unknown } | null | undefined;
+
+const isCallback = (value: unknown): value is Callback => typeof value === "function";
+
+/** `pg` would call back in the context of the socket, which has no tenant. */
+export function bindCallback(value: unknown): unknown {
+  return isCallback(value) ? AsyncResource.bind(value) : value;
+}
+
+/** Keeps the caller's tenant in callbacks. With an `ownerId`, it refuses to run for another tenant. */
+export function clientQuery(client: Client, ownerId: string | undefined) {
+  return (config: Config, ...rest: unknown[]): unknown => {
+    const isQueryObject = typeof config?.submit === "function";
+    const error = ownerId === undefined ? undefined : wrongTenant("pg client", ownerId);
+    if (error) {
+      if (isQueryObject) throw error;
+      const callback = [config?.callback, ...rest].findLast(isCallback);
+      if (!callback) return Promise.reject(error);
+      process.nextTick(callback, error);
+      return undefined;
+    }
+    if (config instanceof EventEmitter) bindListeners(config);
+    if (config && isCallback(config.callback)) {
+      // The caller may use a plain configuration again, as another tenant.
+      if (!isQueryObject) config = Object.create(config) as NonNullable<Config>;
+      Object.defineProperty(config, "callback", { value: bindCallback(config.callback), writable: true });
+    }
+    const { query } = Object.getPrototypeOf(client) as { query: (...args: unknown[]) => unknown };
+    return query.call(client, config, ...rest.map(bindCallback));
+  };
+}

@@ -5,7 +5,7 @@ use std::time::Duration;
 use reeve_domain::group::Group;
 use reeve_domain::group::policy::SetPolicy;
 use reeve_domain::replication::commands::{Action, Manage, switchover_target};
-use reeve_domain::replication::{data_loss, members_to_await};
+use reeve_domain::replication::{Blocker, Decision, data_loss, members_to_await, plan};
 use reeve_domain::values::Name;
 use reeve_domain::{Command, Refusal, State, version};
 use reeve_proto::convert::replication::{self as convert, LeaderView, RequestedAction};
@@ -212,7 +212,12 @@ async fn complete_view(
 
 fn shown(state: &State, name: &Name, view: &LeaderView) -> Result<v1::ReplicationStatus, Status> {
     let group = state.group(name).map_err(|refusal| error::refusal(&refusal))?;
-    let mut status = convert::status(group, &state.replication_of(group), view, controllers::now(state));
+    let (replication, now) = (state.replication_of(group), controllers::now(state));
+    let mut status = convert::status(group, &replication, view, now);
+    // Otherwise a group of one shows no blocker.
+    if let Decision::Wait(blocker @ Blocker::Forgotten(_)) = plan(group, &replication, &view.seen, now) {
+        status.blocker = blocker.to_string();
+    }
     super::opening::show(state, group, &mut status);
     Ok(status)
 }

@@ -55,8 +55,12 @@ pub(super) async fn show(name: &str, session: &Session) -> Result<(), Failure> {
         Ok(answer.into_inner().group.unwrap_or_default().into())
     };
     let (group, replication) = match read(Level::Linearizable(Default::default())).await {
-        // An older registry has only such groups, and does not know the call.
-        Ok(group) if group.members.len() < 2 => (group, None),
+        // After a restore it may wait for a forgotten standby. An older registry does not know the call.
+        Ok(group) if group.members.len() < 2 => {
+            let status = replication_now(session, name).await.ok();
+            let waiting = status.filter(|status| !status.blocker.is_empty());
+            (group, waiting.as_ref().map(Replication::from))
+        }
         Ok(group) => match replication_now(session, name).await {
             Ok(status) => (group, Some(Replication::from(&status))),
             Err(failure) => {

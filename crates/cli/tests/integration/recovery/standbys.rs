@@ -108,6 +108,8 @@ async fn a_restored_registry_waits_for_a_member_that_joined_after_its_backup() -
         Ok(Some(()))
     })
     .await?;
+    let (_, shown) = Admin::of(&fleet)?.code_and_output("group get vn-1")?;
+    ensure!(shown.contains("must join again"), "{shown}");
     let stale = fleet
         .agent("vn-1")?
         .postgres()

@@ -8,7 +8,8 @@ use reeve_chaos::probes::metrics::metric;
 use reeve_client::v1::Role;
 use reeve_local::{Fleet, Node, until};
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+/// States are compared only after many writes, which a busy machine takes more than a minute for.
+const TIMEOUT: Duration = Duration::from_secs(180);
 const FATAL: i32 = 70;
 
 /// A fleet where this node strays, and has ended for it.

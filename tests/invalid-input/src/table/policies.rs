@@ -40,7 +40,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
         RpcSpec {
             call: "PolicyService/GetPolicyDecision",
             who: Caller::Admin,
-            base: json!({"action": "tenant.delete"}),
+            base: json!({"action": "tenant.delete", "groups": ["dba"]}),
             ends: BaselineOutcome::Done,
             fields: vec![
                 ("action", NEVER),

@@ -43,7 +43,7 @@ pub async fn play(world: &TestFleet, watch: &mut ChangeDetector, tally: &mut Tal
             is_left_out || missing.is_none(),
             "{name}: {missing:?} is in no part of the table"
         );
-        for spec in own {
+        for spec in own.into_iter().filter(|spec| crate::is_selected(spec.call)) {
             if let Err(error) = spec.hold(&spec.own(&paths)) {
                 tally.faults.push(error.to_string());
                 continue;
@@ -55,7 +55,9 @@ pub async fn play(world: &TestFleet, watch: &mut ChangeDetector, tally: &mut Tal
                 watch: &mut *watch,
                 tally: &mut *tally,
             };
-            asking.play(&spec.own(&paths)).await?;
+            if let Err(error) = asking.play(&spec.own(&paths)).await {
+                tally.faults.push(format!("{}: {error:#}", spec.call));
+            }
         }
     }
     Ok(())

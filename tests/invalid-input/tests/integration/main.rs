@@ -102,7 +102,15 @@ async fn what_is_bad_is_refused_by_name_and_changes_nothing() -> Result<()> {
     Ok(())
 }
 
+/// `REEVE_TEST_ONLY=PolicyService,headers` runs only the calls and parts whose names contain one of those words.
+fn is_selected(name: &str) -> bool {
+    std::env::var("REEVE_TEST_ONLY").map_or(true, |only| only.split(',').any(|word| name.contains(word)))
+}
+
 async fn part(name: &str, plays: impl Future<Output = Result<()>>) -> Result<()> {
+    if name != "fields" && !is_selected(name) {
+        return Ok(());
+    }
     let began = Instant::now();
     plays.await?;
     eprintln!("{name}: {:.1} s", began.elapsed().as_secs_f32());

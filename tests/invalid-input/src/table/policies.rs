@@ -45,7 +45,10 @@ pub(super) fn specs() -> Vec<RpcSpec> {
             fields: vec![
                 ("action", NEVER),
                 ("tenant", EMPTY_OR_NOT),
-                ("principal", EMPTY_OR_NOT),
+                (
+                    "principal",
+                    FieldKind::OnlyBad(&FieldKind::Text(|text| text.is_empty() || is_line(text, 256))),
+                ),
                 ("groups", FieldKind::Many(200)),
                 ("groups[]", FieldKind::Text(|text| is_line(text, 256))),
                 ("source", EMPTY_OR_NOT),

@@ -114,6 +114,7 @@ impl RpcRunner<'_> {
         let call = self.spec.call;
         if !self.is_change()
             && call != "UsageService/CancelSession"
+            && call != "KeyService/ExportKeyRing"
             && !call.starts_with("LoginService/Create")
         {
             return match self.spec.ends {

@@ -118,7 +118,10 @@ fn a_member_is_as_good_as_its_worst_folder_or_its_attestation() {
     let record = world.say(attest("vn-1", Some("vol-1"))).record.unwrap();
     assert_eq!(status(&world, "vn-1"), Status::Attested);
     let audited = String::from_utf8_lossy(&record.canonical);
-    assert!(audited.contains("encryption.attest") && audited.contains("vol-1"), "{audited}");
+    assert!(
+        audited.contains("encryption.attest") && audited.contains("vol-1"),
+        "{audited}"
+    );
     // It may have joined from another host.
     world.enrol("vn-1", "vn").outcome.unwrap();
     assert_eq!(status(&world, "vn-1"), Status::NotEncrypted);

@@ -84,6 +84,26 @@ fn routes() -> Vec<(String, String, Rpc)> {
     routes
 }
 
+/// The fields without which REST refuses a request before it reaches the registry.
+fn body_of(method: &str, rpc: Rpc) -> &'static str {
+    match (method, rpc) {
+        ("PATCH", Rpc::TenantUpdateTenant) => r#"{"labels":{}}"#,
+        ("PUT", Rpc::TenantSetAllowlist) => r#"{"allowlist_cidrs":[]}"#,
+        ("PUT", Rpc::OperationSetOperationLimits) => r#"{"limits":{}}"#,
+        ("PUT", Rpc::BackupSetLegalHold) => r#"{"hold":true}"#,
+        ("PUT", Rpc::GroupCordonGroup) => r#"{"cordoned":true}"#,
+        ("PUT", Rpc::GroupSetOfflineLimit) => r#"{"limit":null,"services":[]}"#,
+        ("PUT", Rpc::KeySetKeyProvider) => r#"{"provider":{}}"#,
+        ("PUT", Rpc::KeySetRecoveryKey) => r#"{"public_key":"AAAA"}"#,
+        ("PUT", Rpc::KeySetKeySchedule) => r#"{"rotate_every":null}"#,
+        ("PUT", Rpc::SchemaPushSchema) => r#"{"versions":[],"repeatables":[]}"#,
+        ("PUT", Rpc::MigrationSetTenantChannel) => r#"{"channel":"x"}"#,
+        ("PUT", Rpc::PolicyApplyPolicy) => r#"{"text":"x"}"#,
+        ("POST", Rpc::PolicyDecideApproval) => r#"{"approve":true}"#,
+        _ => "",
+    }
+}
+
 #[tokio::test]
 async fn rest_follows_the_table() {
     let world = TestNode::founded().await;
@@ -107,18 +127,13 @@ async fn rest_follows_the_table() {
             .await;
         let token = created.unwrap().into_inner().token;
         for (method, path, rpc) in routes.iter().filter(|(.., rpc)| !is_public(*rpc)) {
-            let body = if method == "PATCH" && *rpc == Rpc::TenantUpdateTenant {
-                r#"{"labels":{}}"#
-            } else {
-                ""
-            };
             let request = axum::http::Request::builder()
                 .method(method.as_str())
                 .uri(path)
                 .header("authorization", format!("Bearer {token}"))
                 .header("content-type", "application/json")
                 .extension(ConnectInfo(world.address))
-                .body(Body::from(body));
+                .body(Body::from(body_of(method, *rpc)));
             let response = rest.call(request.unwrap()).await.unwrap();
             let status = response.status();
             // A stream that has begun may never end.

@@ -27,12 +27,14 @@ hidden! {
     cluster_service_client cluster_service_server
     database_service_client database_service_server
     encryption_service_client encryption_service_server
-    group_service_client group_service_server
     erasure_service_client erasure_service_server
-    login_service_client login_service_server
+    group_service_client group_service_server
+    identity_service_client identity_service_server
     key_service_client key_service_server
+    login_service_client login_service_server
     migration_service_client migration_service_server
     operation_service_client operation_service_server
+    policy_service_client policy_service_server
     resolver_service_client resolver_service_server
     schema_service_client schema_service_server
     tenant_service_client tenant_service_server

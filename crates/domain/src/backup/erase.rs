@@ -274,15 +274,15 @@ fn ids_in(catalog: &Catalog) -> impl Iterator<Item = &TenantId> {
 
 fn check(state: &State, tenant: &TenantId, ids: &BTreeSet<TenantId>) -> Result<(), Refusal> {
     let mut others = state.backups.iter().filter(|(id, _)| !ids.contains(*id));
-    let heir = others.find(|(_, catalog)| ids_in(catalog).any(|id| ids.contains(id)));
+    let successor = others.find(|(_, catalog)| ids_in(catalog).any(|id| ids.contains(id)));
     let mut open = state.open_operations();
     let user = open.find(|o| ids.contains(&o.tenant) || o.backups().iter().any(|b| ids.contains(&b.owner)));
     let next = if ids.iter().any(|id| policy::is_held(state, id)) {
         "it is under a legal hold; lift that first".to_owned()
     } else if let Some(live) = ids.iter().find(|id| state.tenants.contains_key(*id)) {
         format!("it shares backups with {live}, which exists; delete that one first")
-    } else if let Some((heir, _)) = heir {
-        format!("it was undeleted as {heir}, which has its backups; erase that one")
+    } else if let Some((successor, _)) = successor {
+        format!("it was undeleted as {successor}, which has its backups; erase that one")
     } else if let Some(user) = user {
         format!("operation {} is using it; wait for that, or cancel it", user.id)
     } else {

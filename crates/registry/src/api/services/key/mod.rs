@@ -309,7 +309,8 @@ pub(super) fn with_object<T>(
 }
 
 fn denied() -> Status {
-    let message = "this agent is not a primary in the region of a store that lacks this key ring";
+    let message = "this agent is not a primary in the region of a store that lacks this key ring; \
+                   ask again for the stores that need it";
     error::status(Reason::PermissionDenied, message, &[])
 }
 

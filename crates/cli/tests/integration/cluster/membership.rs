@@ -102,6 +102,7 @@ async fn leadership_moves_and_a_dead_node_leaves_but_a_needed_one_stays() -> Res
     let dead = 6 - leader - transfer_target;
     let process = fleet.nodes().iter().find(|node| node.id() == dead);
     process.context("no such node")?.kill9()?;
+    let killed = std::time::Instant::now();
     let ill = admin.json("check", 10)?;
     ensure!(ill["passed"] == false, "{ill}");
     let status = admin.json("status", 0)?;
@@ -121,7 +122,9 @@ async fn leadership_moves_and_a_dead_node_leaves_but_a_needed_one_stays() -> Res
         async || {
             let status = admin.json("status", 0)?;
             let silent = node(&status, dead)?["last_heard_ms"].as_u64();
-            Ok(silent.is_some_and(|ms| ms > 10_000).then_some(()))
+            // A leader that was elected after the kill has never had an answer from it.
+            let silent = silent.map_or(killed.elapsed(), std::time::Duration::from_millis);
+            Ok((silent.as_secs() > 10).then_some(()))
         },
     )
     .await?;

@@ -169,7 +169,7 @@ fn errors_name_what_was_typed(admin: &Admin) -> Result<()> {
         (
             &format!("{create} vn --setting n=9007199254740999"),
             2,
-            "why: --setting n: ",
+            "put double quotes around it",
         ),
         (
             &format!("{create} VN --domain b.example,\tc.example, --dry-run"),

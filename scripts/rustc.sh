@@ -16,11 +16,11 @@ case " $* " in
     ;;
 esac
 # Branches are counted behind an unstable option: for these crates alone the stable compiler is told to allow it. Not for the
-# registry and consensus: llvm-cov (22.1) crashes on the branches inside their async service traits. Elsewhere
+# registry, consensus and web: llvm-cov (22.1) crashes on their branches, such as those in async service traits. Elsewhere
 # the bodies of async traits only delegate, and scripts/coverage.sh names the binary when one does not.
 branches=(-Zcoverage-options=branch)
 case " $* " in
-*" --crate-name reeve_registry "* | *" --crate-name reeve_consensus "*) branches=() ;;
+*" --crate-name reeve_registry "* | *" --crate-name reeve_consensus "* | *" --crate-name reeve_web "*) branches=() ;;
 esac
 # The driver of clippy is the compiler with more eyes.
 counting=(-Cinstrument-coverage "${branches[@]}" -Cllvm-args=-runtime-counter-relocation)

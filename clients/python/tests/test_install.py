@@ -25,7 +25,7 @@ class Install(unittest.TestCase):
             run(sys.executable, "-m", "venv", "venv")
             python = (f"{folder}/venv/bin/python", "-I")
             wheel = run(ROOT / "scripts/python.sh", "wheel", folder)
-            for source in (f"file://{wheel}", f"git+file://{ROOT}#subdirectory=clients/python"):
+            for source in (f"file://{wheel}", f"git+file://localhost{ROOT}#subdirectory=clients/python"):
                 run(*python, "-m", "pip", "install", "-q", f"reeve-client[binary,django,sqlalchemy] @ {source}")
                 self.assertTrue(run(*python, "-c", USE).startswith(f"a {folder}/venv/"))
                 run(*python, "-m", "pip", "uninstall", "-qy", "reeve-client")

@@ -6,6 +6,7 @@
 //! ```
 //! Not in this crate: encryption of the issuing key (it arrives decrypted), the list of join tokens, and authorization.
 
+pub mod agent_signature;
 pub mod bundle;
 pub mod ca;
 pub mod certificate;

@@ -121,7 +121,7 @@ enum Roots {
     Following(Credentials),
 }
 
-fn chain_verifier(roots_pem: &str) -> Result<Arc<dyn ClientCertVerifier>, Error> {
+pub(crate) fn chain_verifier(roots_pem: &str) -> Result<Arc<dyn ClientCertVerifier>, Error> {
     let mut store = RootCertStore::empty();
     for root in certificates(roots_pem, "roots")? {
         store.add(root).map_err(Error::Chain)?;

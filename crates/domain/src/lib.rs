@@ -10,6 +10,7 @@ pub mod access;
 pub mod access_policy;
 pub mod agent_record;
 pub mod alert;
+pub mod allowed_hosts;
 pub mod apply;
 pub mod audit;
 pub mod backup;

@@ -1,6 +1,6 @@
 //! Atomic file writes, encryption envelopes, and the object store (a folder or S3).
 //!
-//! `store` and `http_client` need the feature `object-store`, so that the client does not link an HTTP client.
+//! `store`, `http_client` and `webhook` need the feature `object-store`, so that the client does not link an HTTP client.
 //! `backup`, the format of tenants' backups, needs the feature of that name.
 
 #[cfg(feature = "backup")]
@@ -11,3 +11,5 @@ pub mod files;
 pub mod http_client;
 #[cfg(feature = "object-store")]
 pub mod store;
+#[cfg(feature = "object-store")]
+pub mod webhook;

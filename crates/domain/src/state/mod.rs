@@ -132,6 +132,9 @@ pub struct State {
     /// Access policies and approvals. Left out while unused.
     #[serde(default, skip_serializing_if = "Policies::is_unused")]
     pub policies: Policies,
+    /// The hosts that webhooks and sinks may use. Left out while empty.
+    #[serde(default, skip_serializing_if = "crate::allowed_hosts::AllowedHosts::is_empty")]
+    pub allowed_hosts: crate::allowed_hosts::AllowedHosts,
     /// The key ring. Left out until keys are first changed.
     #[serde(default, skip_serializing_if = "crate::keys::Keys::is_empty")]
     pub keys: crate::keys::Keys,

@@ -1,0 +1,350 @@
+//! The hosts that webhooks and the sinks of change streams may use, and the check of a URL against them.
+//!
+//! URL parsers disagree on unusual input. So this one accepts only plain forms, and callers connect to
+//! [`Destination::url`], which it writes itself.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use serde::{Deserialize, Serialize};
+
+/// The rule for `localhost` and every loopback address, on any port.
+pub const LOOPBACK: &str = "loopback";
+/// The most rules.
+pub const RULES_MAX: usize = 200;
+/// The longest URL.
+pub const URL_BYTES_MAX: usize = 2_000;
+
+/// Each scheme with its default port.
+const SCHEMES: [(&str, u16); 4] = [("https", 443), ("http", 80), ("nats", 4222), ("tls", 4222)];
+
+/// The list that admins keep. It is empty by default, which allows nothing.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct AllowedHosts(BTreeSet<String>);
+
+/// A URL in its normal form.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Destination {
+    /// `https`, `http`, `nats` or `tls`.
+    pub scheme: &'static str,
+    /// A name in lower case, an IPv4 address, or an IPv6 address in brackets.
+    pub host: String,
+    pub port: u16,
+    /// The path and the query as they were written. They may hold a key.
+    pub path: String,
+}
+
+impl AllowedHosts {
+    /// From the rules as [`AllowedHosts::rules`] lists them. One that cannot be parsed allows nothing.
+    pub fn from_rules<S: AsRef<str>>(rules: impl IntoIterator<Item = S>) -> AllowedHosts {
+        let parsed = rules
+            .into_iter()
+            .filter_map(|rule| parse_rule(rule.as_ref()).ok());
+        AllowedHosts(parsed.collect())
+    }
+
+    pub fn rules(&self) -> Vec<String> {
+        self.0.iter().cloned().collect()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Parses a URL, and refuses it unless a rule allows its host and port. The error never repeats the path.
+    pub fn check(&self, url: &str) -> Result<Destination, String> {
+        let to = Destination::parse(url)?;
+        match self.0.iter().any(|rule| allows(rule, &to)) {
+            true => Ok(to),
+            false => Err(format!(
+                "{0}:{1} is not an allowed host; an admin can allow it with: reeve allowed-host add {0}:{1}",
+                to.host, to.port
+            )),
+        }
+    }
+
+    /// Adds and removes rules that [`parse_rule`] returned. Returns whether the list changed.
+    pub(crate) fn change(
+        &mut self,
+        add: &[String],
+        remove: &[String],
+    ) -> Result<bool, (&'static str, String)> {
+        if let Some(unknown) = remove.iter().find(|rule| !self.0.contains(*rule)) {
+            let why = format!("{unknown} is not in the list; `reeve allowed-host ls` shows the list");
+            return Err(("remove", why));
+        }
+        let kept = self.0.iter().filter(|rule| !remove.contains(rule));
+        let rules: BTreeSet<String> = kept.chain(add).cloned().collect();
+        if rules.len() > RULES_MAX {
+            return Err((
+                "add",
+                format!("at most {RULES_MAX} hosts can be allowed; remove some first"),
+            ));
+        }
+        let has_changed = rules != self.0;
+        self.0 = rules;
+        Ok(has_changed)
+    }
+}
+
+/// Normalises a rule: `HOST` (on the scheme's default port), `HOST:PORT`, `HOST:*` or `loopback`. `HOST` may be `*.DOMAIN`.
+pub fn parse_rule(text: &str) -> Result<String, String> {
+    let text = text.trim();
+    if text.eq_ignore_ascii_case(LOOPBACK) {
+        return Ok(LOOPBACK.to_owned());
+    }
+    if text.contains(['/', '@']) {
+        return Err(
+            "a rule is a host and an optional port, such as billing.example.com:8443, not a URL".to_owned(),
+        );
+    }
+    let (host, port) = match text.parse::<Ipv6Addr>() {
+        Ok(address) => (address_text(address), None),
+        Err(_) => match split_port(text) {
+            (host, port) if host.starts_with("*.") => (parse_wildcard(&host[2..])?, port),
+            (host, port) => (parse_host(host)?, port),
+        },
+    };
+    Ok(match port {
+        None => host,
+        Some("*") => format!("{host}:*"),
+        Some(port) => format!("{host}:{}", parse_port(port)?),
+    })
+}
+
+fn allows(rule: &str, to: &Destination) -> bool {
+    if rule == LOOPBACK {
+        return to.is_loopback();
+    }
+    let (host, port) = split_port(rule);
+    let has_host = match host.strip_prefix('*') {
+        Some(suffix) => to.host.ends_with(suffix),
+        None => to.host == host,
+    };
+    has_host
+        && match port {
+            None => SCHEMES.contains(&(to.scheme, to.port)),
+            Some(port) => port == "*" || port == to.port.to_string(),
+        }
+}
+
+impl Destination {
+    /// Parses a URL without checking it against a list. Plain `http` is accepted on loopback only.
+    pub fn parse(url: &str) -> Result<Destination, String> {
+        let url = url.trim();
+        if url.len() > URL_BYTES_MAX {
+            return Err(format!("a URL has at most {URL_BYTES_MAX} characters"));
+        }
+        if !url.bytes().all(|byte| byte.is_ascii_graphic()) || url.contains(['\\', '#']) {
+            return Err(
+                "a URL has no spaces, backslashes or #, and only ASCII; use percent-encoding and Punycode"
+                    .to_owned(),
+            );
+        }
+        let (scheme, rest) = url.split_once("://").unwrap_or_default();
+        let known = SCHEMES
+            .into_iter()
+            .find(|(name, _)| name.eq_ignore_ascii_case(scheme));
+        let (scheme, default_port) =
+            known.ok_or("expected a URL such as https://billing.example.com/events")?;
+        let (authority, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
+        if authority.contains('@') {
+            return Err("a URL must not contain a user name or password".to_owned());
+        }
+        let (host, port) = split_port(authority);
+        let to = Destination {
+            scheme,
+            host: parse_host(host)?,
+            port: port.map_or(Ok(default_port), parse_port)?,
+            path: path.to_owned(),
+        };
+        if scheme == "http" && !to.is_loopback() {
+            return Err("plain http is allowed on loopback only; use https".to_owned());
+        }
+        Ok(to)
+    }
+
+    pub fn is_http(&self) -> bool {
+        self.scheme.starts_with("http")
+    }
+
+    pub fn is_loopback(&self) -> bool {
+        let address = self.host.trim_matches(['[', ']']).parse::<IpAddr>();
+        self.host == "localhost" || address.is_ok_and(|address| address.is_loopback())
+    }
+
+    /// The URL to connect to.
+    pub fn url(&self) -> String {
+        format!("{self}{}", self.path)
+    }
+}
+
+/// Without the path, so that it can be shown and logged.
+impl fmt::Display for Destination {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}://{}", self.scheme, self.host)?;
+        match SCHEMES.contains(&(self.scheme, self.port)) {
+            true => Ok(()),
+            false => write!(f, ":{}", self.port),
+        }
+    }
+}
+
+fn split_port(text: &str) -> (&str, Option<&str>) {
+    match text.rsplit_once(':') {
+        Some((host, port)) if !text.ends_with(']') => (host, Some(port)),
+        _ => (text, None),
+    }
+}
+
+fn parse_port(text: &str) -> Result<u16, String> {
+    let port = text
+        .parse()
+        .ok()
+        .filter(|port| *port != 0 && !text.starts_with('+'));
+    port.ok_or_else(|| "a port is a number from 1 to 65535".to_owned())
+}
+
+fn parse_wildcard(domain: &str) -> Result<String, String> {
+    let domain = parse_host(domain)?;
+    match domain.contains('.') && !domain.starts_with('[') && domain.parse::<Ipv4Addr>().is_err() {
+        true => Ok(format!("*.{domain}")),
+        false => Err("a wildcard needs a domain with a dot, such as *.example.com".to_owned()),
+    }
+}
+
+fn parse_host(text: &str) -> Result<String, String> {
+    if let Some(inner) = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
+        let address = inner.parse().map_err(|_| "the brackets hold no IPv6 address")?;
+        return Ok(address_text(address));
+    }
+    let host = text.strip_suffix('.').unwrap_or(text).to_ascii_lowercase();
+    let is_label = |label: &str| {
+        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
+        (1..=63).contains(&label.len()) && label.bytes().all(is_plain)
+    };
+    if host.len() > 253 || !host.split('.').all(is_label) {
+        return Err(
+            "the host must be a DNS name, an IPv4 address, or an IPv6 address in brackets".to_owned(),
+        );
+    }
+    // Resolvers read 2130706433, 0x7f.1 and 0177.0.0.1 as addresses.
+    let last = host.rsplit('.').next().unwrap_or_default();
+    let is_numeric = last.starts_with("0x") || last.bytes().all(|byte| byte.is_ascii_digit());
+    if is_numeric && host.parse::<Ipv4Addr>().is_err() {
+        return Err("write an IPv4 address as four decimal numbers without leading zeros".to_owned());
+    }
+    Ok(host)
+}
+
+/// An IPv4-mapped address counts as the IPv4 address.
+fn address_text(address: Ipv6Addr) -> String {
+    match address.to_ipv4_mapped() {
+        Some(mapped) => mapped.to_string(),
+        None => format!("[{address}]"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rules_are_normalised_or_refused() {
+        for (text, rule) in [
+            (" Billing.Example.COM. ", Some("billing.example.com")),
+            ("billing.example.com:08443", Some("billing.example.com:8443")),
+            ("*.Example.com:*", Some("*.example.com:*")),
+            ("2001:DB8:0::1", Some("[2001:db8::1]")),
+            ("[::ffff:192.0.2.1]:443", Some("192.0.2.1:443")),
+            ("LOOPBACK", Some("loopback")),
+            ("", None),
+            ("*", None),
+            ("*.com", None),
+            ("*.192.0.2.1", None),
+            ("*.[::1]", None),
+            ("https://example.com", None),
+            ("example.com:0", None),
+            ("example.com:+1", None),
+            ("example.com:", None),
+        ] {
+            assert_eq!(parse_rule(text).ok().as_deref(), rule, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_url_is_allowed_only_by_its_real_host_and_port() {
+        let hosts = AllowedHosts::from_rules([
+            "billing.example.com",
+            "erp.example.com:8443",
+            "*.apps.example.org:*",
+            "192.0.2.1",
+            "[2001:db8::1]",
+        ]);
+        for (url, normal) in [
+            (
+                "HTTPS://Billing.Example.com.:443/A?b=@c",
+                "https://billing.example.com/A?b=@c",
+            ),
+            ("https://erp.example.com:8443?x", "https://erp.example.com:8443?x"),
+            ("tls://a.b.apps.example.org:7", "tls://a.b.apps.example.org:7"),
+            ("nats://billing.example.com", "nats://billing.example.com"),
+            ("https://[::ffff:c000:201]/", "https://192.0.2.1/"),
+            ("https://[2001:DB8:0:0::1]", "https://[2001:db8::1]"),
+        ] {
+            assert_eq!(hosts.check(url).map(|to| to.url()).as_deref(), Ok(normal));
+            assert!(AllowedHosts::default().check(url).is_err(), "{url}");
+        }
+        let long = format!("https://billing.example.com/{}", "a".repeat(URL_BYTES_MAX));
+        for (url, why) in [
+            ("https://billing.example.com:8443/", "not an allowed host"),
+            ("https://erp.example.com/", "not an allowed host"),
+            (
+                "https://billing.example.com.other.example/",
+                "not an allowed host",
+            ),
+            ("https://apps.example.org/", "not an allowed host"),
+            ("https://xapps.example.org/", "not an allowed host"),
+            ("https://other.example/billing.example.com", "not an allowed host"),
+            ("http://localhost/", "not an allowed host"),
+            ("https://billing.example.com@other.example/", "user name"),
+            ("https://other.example\\.apps.example.org/", "backslashes"),
+            ("https://other.example#.apps.example.org/", "backslashes"),
+            ("https://billing.exa\tmple.com/", "spaces"),
+            ("https://billing\u{3002}example.com/", "ASCII"),
+            ("https://billing%2eexample.com/", "DNS name"),
+            ("https://billing.example.com../", "DNS name"),
+            ("https:///billing.example.com", "DNS name"),
+            ("https://3221225985/", "four decimal"),
+            ("https://0xc0000201/", "four decimal"),
+            ("https://0300.0.2.1/", "four decimal"),
+            ("https://192.0.513/", "four decimal"),
+            ("https://[2001:db8::1%25eth0]/", "brackets"),
+            ("https://billing.example.com:65979/", "port"),
+            ("http://billing.example.com/", "use https"),
+            ("ftp://billing.example.com/", "expected a URL"),
+            ("billing.example.com", "expected a URL"),
+            (long.as_str(), "at most"),
+        ] {
+            let error = hosts.check(url).unwrap_err();
+            assert!(error.contains(why), "{url}: {error}");
+        }
+    }
+
+    #[test]
+    fn loopback_allows_this_machine_on_any_port() {
+        let hosts = AllowedHosts::from_rules([LOOPBACK]);
+        for url in ["http://localhost:9", "http://127.1.2.3:8080/x", "nats://[::1]"] {
+            assert!(hosts.check(url).is_ok(), "{url}");
+        }
+        for url in [
+            "https://loopback/",
+            "https://localhost.example.com/",
+            "https://0.0.0.0/",
+        ] {
+            assert!(hosts.check(url).is_err(), "{url}");
+        }
+    }
+}

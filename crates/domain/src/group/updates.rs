@@ -1,6 +1,7 @@
-//! Restarts the members whose PostgreSQL programs were replaced by a minor update: the standbys, then the primary.
+//! Restarts the members whose PostgreSQL programs were replaced by a minor update, or that change streams wait for: the
+//! standbys, then the primary.
 
-use super::config::{is_restart_requested, next_due};
+use super::config::{SettingState, is_restart_requested, next_due};
 use super::{Group, Member};
 use crate::ids::Stamp;
 use crate::replication::Observation;
@@ -22,6 +23,16 @@ pub fn is_outdated(member: &Member) -> bool {
         .config
         .as_ref()
         .is_some_and(|status| status.programs_replaced)
+}
+
+/// Whether a member is restarted automatically for `wal_level = logical`. That needs a maintenance window, so that
+/// creating a stream causes no outage by surprise.
+pub fn is_due_for_streams(state: &State, group: &Group, member: &Member) -> bool {
+    let config = state.group_configs.get(&group.name);
+    let status = member.facts.config.as_ref();
+    let wal_level = status.and_then(|status| status.settings.get("wal_level"));
+    config.is_some_and(|config| config.maintenance.window.is_some())
+        && wal_level.is_some_and(|it| it.state == SettingState::PendingRestart && it.running == "replica")
 }
 
 /// Why a group is not restarted automatically now. `None` if it is.
@@ -48,18 +59,19 @@ pub fn next<'a>(state: &State, group: &'a Group, seen: &Observation, now: Stamp)
             .iter()
             .filter(|m| seen.reports.contains_key(&m.name))
     };
-    if !present().any(is_outdated)
+    let is_due = |member: &Member| is_outdated(member) || is_due_for_streams(state, group, member);
+    if !present().any(is_due)
         || present().any(|member| is_restart_requested(state, group, member))
         || hindrance(state, group, now).is_some()
     {
         return None;
     }
-    let name = next_due(state, group, seen, is_outdated)?;
+    let name = next_due(state, group, seen, is_due)?;
     let replication = state.replication_of(group);
     let can_take_over =
         |other: &&Name| *other != name && group.is_promotable(other) && replication.share_region(other, name);
     let successors: Vec<&Name> = present().map(|m| &m.name).filter(can_take_over).collect();
-    if *name != group.primary || successors.is_empty() {
+    if *name != group.primary || successors.is_empty() || !group.primary_member().is_some_and(is_outdated) {
         return Some(Step::Restart(name));
     }
     let is_caught_up = |target: &&Name| switchover_target(group, &replication, seen, Some(*target)).is_ok();

@@ -297,6 +297,12 @@ impl Replication {
             .collect()
     }
 
+    /// The epoch of the last promotion that may have lost commits which the quorum had flushed.
+    pub fn forced_epoch(&self) -> Option<Epoch> {
+        let mut history = self.history.iter();
+        Some(history.rfind(|promotion| promotion.cause == Cause::Forced)?.epoch)
+    }
+
     /// Makes a quorum the wanted one.
     fn want_quorum(&mut self, wanted: Quorum, revision: Revision) {
         self.quorum_revision = revision;

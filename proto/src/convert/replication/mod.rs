@@ -186,11 +186,13 @@ pub fn topology(group: &Group, replication: &Replication, caller: &Name) -> v1::
             .iter()
             .map(|epoch| epoch.0)
             .collect(),
+        forced_epoch: replication.forced_epoch().map_or(0, |epoch| epoch.0),
         reinit_revision: replication.reinit.get(caller).map_or(0, |revision| revision.0),
         system_identifier: primary
             .map(|m| m.facts.system_identifier.clone())
             .unwrap_or_default(),
         lease_ms: replication.lease.wanted_ms,
+        has_streams: false,
         switchover_target: match &replication.phase {
             Phase::Switchover { target } => target.to_string(),
             _ => String::new(),

@@ -1,6 +1,6 @@
 //! Zones in placement, maintenance windows, restarts after an update, and the requester in a group's history.
 
-use reeve_domain::group::config::{Status, next_to_restart};
+use reeve_domain::group::config::{SettingState, SettingStatus, Status, next_to_restart};
 use reeve_domain::group::policy::{Edit, only_zone};
 use reeve_domain::group::updates;
 use reeve_domain::group::window::Window;
@@ -169,6 +169,39 @@ fn after_an_update_the_standbys_restart_and_then_the_primary_switches_over() {
     }
     world.say(Command::RestartGroup { group: name("vn-1") });
     assert_eq!(next(&world), "", "a requested restart does it");
+}
+
+#[test]
+fn streams_cause_a_restart_only_in_a_maintenance_window() {
+    let mut world = TestCluster::with_regions(&["vn"]).with_standbys();
+    let next = |world: &TestCluster| {
+        let group = &world.state.groups[&name("vn-1")];
+        match updates::next(&world.state, group, &healthy(), Stamp(0)) {
+            Some(updates::Step::Restart(member)) => member.to_string(),
+            Some(other) => format!("{other:?}"),
+            None => String::new(),
+        }
+    };
+    let pending = |running: &str| SettingStatus {
+        state: SettingState::PendingRestart,
+        running: running.to_owned(),
+        message: String::new(),
+    };
+    let mut wait = |member: &str, running: &str| {
+        report(&mut world, member, |status| {
+            status.settings.insert("wal_level".to_owned(), pending(running));
+        });
+    };
+    wait("vn-1", "replica");
+    wait("vn-2", "logical");
+    wait("vn-3", "replica");
+    assert_eq!(next(&world), "");
+    for (window, expected) in [("fri 00:00-01:00", ""), ("thu 00:00-01:00", "vn-3")] {
+        world.say(set_policy("vn-1", vec![Edit::Window(Window::parse(window).ok())]));
+        assert_eq!(next(&world), expected);
+    }
+    report(&mut world, "vn-3", |_| {});
+    assert_eq!(next(&world), "vn-1");
 }
 
 #[test]

@@ -277,8 +277,9 @@ impl Session {
         let group = state.group_of_agent(&self.agent)?;
         let mut config = convert::group_config(&state, &group.name);
         let is_requested = config.restart_revision > status.restart_revision;
+        let is_due = |m: &Member| m.name == self.agent && updates::is_due_for_streams(&state, group, m);
         let is_update_due = !is_requested
-            && status.programs_replaced
+            && (status.programs_replaced || group.members.iter().any(is_due))
             && updates::hindrance(&state, group, controllers::now(&state)).is_none();
         let must_wait = (is_requested || is_update_due)
             && group.members.len() > 1

@@ -11,6 +11,7 @@ pub mod admission;
 pub mod agent;
 mod backoff;
 pub mod backup;
+pub mod cdc;
 pub mod checks;
 pub mod config;
 pub mod credentials;

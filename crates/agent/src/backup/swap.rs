@@ -31,6 +31,7 @@ pub(super) async fn swap(context: &Context<'_>, order: &SwapDatabase) -> StepRes
         // The tenant's database was lost. An empty one takes its place, so that a repeated swap sees that it is done.
         database::create(context).await?;
     }
+    crate::cdc::leftovers::drop_slots(host, Some(tenant.as_str())).await?;
     let outgoing = oid(host, tenant.as_str()).await?;
 
     let (live, incoming, kept) = (

@@ -160,6 +160,7 @@ struct Inner {
     tuning: config::tuning::Tuning,
     members: Mutex<members::MemberSettings>,
     heartbeats: heartbeats::Heartbeats,
+    streams: crate::cdc::continuity::Shared,
     /// Starting and stopping, one at a time.
     lifecycle_lock: tokio::sync::Mutex<()>,
     stopping: std::sync::atomic::AtomicBool,
@@ -221,6 +222,7 @@ impl Instance {
                 tuning,
                 members: Mutex::default(),
                 heartbeats: Default::default(),
+                streams: Default::default(),
                 lifecycle_lock: tokio::sync::Mutex::new(()),
                 stopping: std::sync::atomic::AtomicBool::new(false),
                 starts: std::sync::atomic::AtomicU32::new(0),
@@ -249,6 +251,11 @@ impl Instance {
 
     pub(crate) fn heartbeats(&self) -> &heartbeats::Heartbeats {
         &self.inner.heartbeats
+    }
+
+    /// What change streams and replication share.
+    pub fn streams(&self) -> &crate::cdc::continuity::Shared {
+        &self.inner.streams
     }
 
     /// Whether it answers.

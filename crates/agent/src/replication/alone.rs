@@ -18,6 +18,7 @@ impl Member {
     pub(super) async fn run_standalone(&self) -> Infallible {
         self.status.send_modify(|status| status.is_open = true);
         self.edit_report(|report| report.standbys.clear());
+        self.host.streams().safe_lsn.send_replace(u64::MAX);
         let mut has_slots = self.store.get().has_had_standbys;
         loop {
             self.note("settings", self.shed_standbys(&mut has_slots).await);

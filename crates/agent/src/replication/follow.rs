@@ -29,6 +29,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(300);
 impl Member {
     pub(super) async fn follow(&self) -> Infallible {
         self.yield_to_standbys().await;
+        self.persist("streams", async || self.drop_stream_slots().await)
+            .await;
         let mut backoff = Backoff::between(PAUSE_MIN, PAUSE_MAX);
         loop {
             if self.note("follow", self.follow_step().await).is_none() {

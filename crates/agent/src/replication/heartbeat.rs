@@ -122,6 +122,8 @@ impl Heartbeat {
                 let is_waiting = self.poll(&mut session).await?;
                 let next = match is_waiting {
                     true => Instant::now() + (began.elapsed() / 8).clamp(POLL_MIN, POLL_MAX),
+                    // Change streams send only what a poll has shown the quorum to have.
+                    false if self.member.host.wants_logical_wal() => Instant::now() + POLL_MAX,
                     false => began + period,
                 };
                 // A new quorum is polled for at once.
@@ -186,6 +188,8 @@ impl Heartbeat {
         }
 
         let acknowledged = self.acknowledged(&quorum);
+        // Before any barrier: the registry relies on a new quorum once that has flushed it.
+        self.member.host.streams().safe_lsn.send_replace(acknowledged);
         let renewal = self.beats.iter().rev().find(|beat| beat.lsn <= acknowledged);
         if let Some(beat) = renewal.filter(|_| !quorum.standbys.is_empty()) {
             self.member.lease.renew(beat.began);

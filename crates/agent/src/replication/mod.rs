@@ -26,6 +26,7 @@ mod saved;
 mod slots;
 mod standby;
 mod startup;
+mod streams;
 mod sync;
 mod timeline;
 mod topology;
@@ -89,10 +90,13 @@ pub struct Status {
 impl Status {
     /// Whether it is the primary, admits tenants, and has a lease if it needs one.
     pub fn is_open_primary(&self) -> bool {
-        let has_lease = self
-            .lease_remaining()
-            .is_none_or(|left| left > guard::QUIT_BEFORE);
-        self.role == Role::Primary && self.is_open && has_lease
+        self.role == Role::Primary && self.is_open && self.has_lease()
+    }
+
+    /// Also true if it needs none.
+    pub fn has_lease(&self) -> bool {
+        self.lease_remaining()
+            .is_none_or(|left| left > guard::QUIT_BEFORE)
     }
 
     /// `None` if it needs no lease.
@@ -134,6 +138,10 @@ impl Replicator {
             false => Instance::open_dir(settings, true).await,
         };
         let host = host.context("PostgreSQL did not start")?;
+        // A new standby starts with it, so that it needs no restart.
+        if saved.topology.has_streams && !host.has_data() {
+            host.want_logical_wal(true).await?;
+        }
         let member = Arc::new(Member {
             name: config.name.clone(),
             agent_dir: config.data_dir.clone(),
@@ -166,6 +174,7 @@ impl Replicator {
         tokio::spawn(member.clone().run());
         tokio::spawn(member.clone().check_health());
         tokio::spawn(member.clone().undo_overrides());
+        tokio::spawn(member.clone().follow_wal_level());
         Ok(Replicator { member })
     }
 
@@ -182,7 +191,9 @@ impl Replicator {
         let member = &self.member;
         let hands_over = member.host.has_standbys() && member.may_be_primary();
         if hands_over && member.host.is_ready() {
+            let streams = member.catch_up_streams().await;
             member.prepare_shutdown("").await;
+            member.drain_streams(streams).await;
         }
         let quorum = member.topology().quorum;
         let limit = match quorum.synchronous || quorum.standbys.is_empty() {

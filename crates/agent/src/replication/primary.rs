@@ -85,6 +85,7 @@ impl Member {
         }
         // Sessions that were reading would be able to write.
         self.host.set_mode(Mode::Closed).await?;
+        self.host.streams().safe_lsn.send_replace(0);
         let topology = self.topology();
         self.host.set_member_settings(primary_settings(&topology)).await?;
         let mut session = self.host.control("postgres").await?;
@@ -124,6 +125,7 @@ impl Member {
             why = self.wait_for_end(last_beat) => why,
             never = self.apply_quorums(applied, is_new) => match never {},
             never = duties => match never {},
+            never = self.drain_on_request() => match never {},
         }
     }
 
@@ -261,6 +263,10 @@ impl Member {
                 () = self.admission.wait_for(version.unwrap_or_default()) => {}
                 never = log_wait("the registry's list of tenants to admit") => match never {},
             }
+            tokio::select! {
+                () = self.persist("streams", async || self.take_over_streams().await) => {}
+                never = log_wait("the change streams' slots") => match never {},
+            }
             self.persist("open", async || {
                 self.apply_lease(&self.topology()).await?;
                 if self.lease.has_run_out() {
@@ -301,11 +307,17 @@ impl Member {
             let is_current =
                 |saved: &Arc<Saved>| is_requested(saved) && saved.topology.switchover_target == target;
             let cancelled = async { changes.wait_for(|saved| !is_current(saved)).await.is_ok() };
-            tokio::select! {
-                () = self.prepare_shutdown(&target) => {}
+            let prepared = async {
+                let streams = self.catch_up_streams().await;
+                self.prepare_shutdown(&target).await;
+                streams
+            };
+            let streams = tokio::select! {
+                streams = prepared => streams,
                 _ = cancelled => continue,
-            }
+            };
             if is_current(&self.store.get()) {
+                self.drain_streams(streams).await;
                 info!("shutting down for a switchover");
                 // The shutdown would wait for the store. The next primary archives the last segment.
                 crate::pitr::stop_archiving(&self.host);

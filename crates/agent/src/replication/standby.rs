@@ -299,7 +299,9 @@ impl<'a> Supervisor<'a> {
         if self.follows {
             // A former primary's slots would keep its WAL for ever.
             slots::maintain(&mut session, &[]).await?;
-            let raised = host.limits_to_raise(&host.control_file().await?);
+            let mut raised = host.limits_to_raise(&host.control_file().await?);
+            // The agent lowers it after the group's last stream, and the primary's next restart follows.
+            raised.retain(|limit| limit.name != "max_wal_senders");
             let errors = raised.iter().map(|limit| {
                 let why = format!(
                     "{} is set to {}, but a standby needs its primary's {}, and runs with that. Set it to {2} or more",

@@ -29,6 +29,12 @@ pub(super) struct Topology {
     /// Empty outside a switchover, and from a registry of release 0.1.
     #[serde(default)]
     pub switchover_target: String,
+    /// A tenant of the group has a change stream.
+    #[serde(default)]
+    pub has_streams: bool,
+    /// The epoch of the last forced failover; 0 if there was none.
+    #[serde(default)]
+    pub forced_epoch: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -97,6 +103,8 @@ impl Topology {
             system_identifier: wire.system_identifier,
             lease_ms: wire.lease_ms,
             switchover_target: wire.switchover_target,
+            has_streams: wire.has_streams,
+            forced_epoch: wire.forced_epoch,
         })
     }
 

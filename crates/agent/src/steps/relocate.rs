@@ -190,6 +190,7 @@ pub(super) async fn retire(context: &Context<'_>) -> StepResult {
     };
     let kept = SideDatabase::new(host, tenant, &order.keep_as)?;
     if database::exists(host, tenant).await? {
+        crate::cdc::leftovers::drop_slots(host, Some(tenant.as_str())).await?;
         let end =
             sqlx::query("SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE datname = $1");
         end.bind(tenant.as_str()).execute(host).await?;

@@ -3,11 +3,13 @@
 use reeve_domain::TenantId;
 use reeve_domain::isolation::{ObservedFinding, Rule, inside};
 
+use super::streams::Registered;
 use super::{AllowedObjects, found};
+use crate::cdc::continuity::PREFIX;
 use crate::postgres::identifiers::Ident;
 use crate::postgres::{Error, Instance, Statement};
 
-/// `$1`: extensions that may be there. Objects below 16384 came with PostgreSQL.
+/// `$1`: extensions that may be there. `$2`: how streams' publications are named. Objects below 16384 came with PostgreSQL.
 const CHECK_QUERY: &str = "
     SELECT format('extension %s', extname) FROM pg_extension WHERE extname <> ALL ($1)
     UNION ALL SELECT format('event trigger %s', evtname) FROM pg_event_trigger
@@ -15,7 +17,8 @@ const CHECK_QUERY: &str = "
         WHERE evtfoid IS DISTINCT FROM to_regproc('pg_catalog.reeve_refuse_ddl')
     UNION ALL SELECT format('foreign data wrapper %s', fdwname) FROM pg_foreign_data_wrapper
     UNION ALL SELECT format('foreign server %s', srvname) FROM pg_foreign_server
-    UNION ALL SELECT format('publication %s', pubname) FROM pg_publication
+    UNION ALL SELECT format('publication %s%s', pubname, CASE WHEN starts_with(pubname, $2)
+        AND pg_get_userbyid(pubowner) NOT IN ('ctl_agent', 'ctl_owner') THEN ' is owned by ' || pubowner::regrole::text END) FROM pg_publication
     UNION ALL SELECT format('language %s is not trusted', lanname) FROM pg_language
         WHERE NOT lanpltrusted AND lanname NOT IN ('internal', 'c')
     UNION ALL SELECT format('language %s is usable by PUBLIC', l.lanname) FROM pg_language l
@@ -117,10 +120,14 @@ pub(super) async fn check_database(
     sqlx::raw_sql("SET statement_timeout = '5s'; SET lock_timeout = '2s'")
         .execute(&mut session)
         .await?;
-    let objects: Vec<String> = sqlx::query_scalar(CHECK_QUERY)
+    let registered = Registered::now(host);
+    let mut objects: Vec<String> = sqlx::query_scalar(CHECK_QUERY)
         .bind(&allowed.extensions)
+        .bind(PREFIX)
         .fetch_all(&mut session)
         .await?;
+    let registered = registered.or_since(host);
+    objects.retain(|what| !registered.has_object(what, database));
     let system: Vec<String> = sqlx::query_scalar(SYSTEM).fetch_all(&mut session).await?;
     let named = |rule, what: &String| found(rule, Some(tenant.clone()), inside(tenant, what), "");
     let objects = objects.iter().map(|what| named(Rule::Object, what));

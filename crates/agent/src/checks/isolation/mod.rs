@@ -14,6 +14,7 @@ mod hba;
 mod logins;
 mod settings;
 mod shared_catalogs;
+mod streams;
 
 use std::collections::BTreeSet;
 
@@ -119,7 +120,10 @@ pub async fn check(
     whom: CheckTarget<'_>,
 ) -> Result<Vec<ObservedFinding>, Error> {
     let mut session = begin(host).await?;
+    let registered = streams::Registered::now(host);
     let mut found = shared_catalogs::check(&mut session, allowed, whom).await?;
+    let registered = registered.or_since(host);
+    found.retain(|found| !registered.has_slot(&found.subject));
     found.extend(logins::check(host, &mut session, whom).await?);
     found.extend(settings::check(host, &mut session).await?);
     found.extend(hba::check(host, &mut session, whom).await?);

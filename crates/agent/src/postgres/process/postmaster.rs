@@ -147,6 +147,7 @@ impl Instance {
         let log = self.open_startup_log()?;
         let mut command = self.command("postgres");
         command.arg("-D").arg(data).args(options);
+        command.args(self.options_for_logical_slots());
         command.stdout(log.try_clone()?).stderr(log);
         // A separate process group, so that a signal to the agent's group does not stop the database.
         command.process_group(0);

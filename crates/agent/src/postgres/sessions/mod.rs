@@ -1,6 +1,7 @@
 //! Opens sessions: admin sessions over the Unix socket, and logins as a tenant's roles.
 
 pub(super) mod admin_pool;
+mod clients;
 pub(super) mod lock_watchdog;
 pub(super) mod process_title;
 pub(super) mod stale_backends;

@@ -6,6 +6,7 @@
 //! ```
 
 mod fallback;
+mod logical;
 mod memory;
 mod restart;
 mod status;
@@ -42,6 +43,7 @@ const TRY_IN_SESSION: &str =
 pub(crate) struct Tuning {
     defaults: Values,
     stored: Mutex<StoredSettings>,
+    logical: logical::LogicalWal,
     /// `stored` has changed and PostgreSQL has not reloaded yet.
     is_reload_due: AtomicBool,
     /// Where the output of the latest postmaster begins in the startup log.
@@ -60,6 +62,7 @@ impl Tuning {
         Ok(Tuning {
             defaults: memory::defaults(memory_mb, settings.max_connections),
             stored: Mutex::new(StoredSettings::read(&settings.state_dir)?),
+            logical: logical::LogicalWal::open(&settings.state_dir),
             is_reload_due: AtomicBool::new(false),
             output_offset: AtomicU64::new(0),
             programs: Mutex::default(),
@@ -71,6 +74,7 @@ impl Tuning {
     pub(crate) fn values(&self) -> Values {
         let mut values = self.defaults.clone();
         values.extend(self.stored.lock().values().clone());
+        values.extend(self.logical.settings());
         values
     }
 }

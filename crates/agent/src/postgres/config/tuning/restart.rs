@@ -13,13 +13,19 @@ const HANDOFF_MAX: Duration = Duration::from_secs(120);
 const LIMITS_WAIT_MAX: Duration = Duration::from_secs(10);
 
 impl Instance {
-    /// Restarts PostgreSQL if it still runs from replaced files. Safe to repeat.
+    /// Restarts PostgreSQL if it still runs from replaced files, or with too low a `wal_level` for streams. Safe to repeat.
     pub(super) async fn restart_for_update(&self) -> Result<(), Error> {
         let _guard = self.inner.lifecycle_lock.lock().await;
-        if self.is_stopping() || self.mode() == Mode::Closed || !self.has_new_programs().await {
+        if self.is_stopping() || self.mode() == Mode::Closed {
             return Ok(());
         }
-        info!("restarting PostgreSQL, because its programs were replaced");
+        if self.has_new_programs().await {
+            info!("restarting PostgreSQL, because its programs were replaced");
+        } else if self.awaits_logical_wal().await? {
+            info!("restarting PostgreSQL, because change streams need wal_level = logical");
+        } else {
+            return Ok(());
+        }
         // The registry switches over instead, if a standby can take over.
         self.end_postmaster(self.leads_standbys()).await?;
         self.bring_up().await
@@ -53,6 +59,7 @@ impl Instance {
         // Clients wait for the shutdown's checkpoint, and this leaves it little to write. It is only an optimisation.
         let _ = sqlx::raw_sql("CHECKPOINT").execute(self).await;
         if !in_place {
+            self.drain_streams().await;
             return self.shut_down().await;
         }
         // Replication does it, which would otherwise take the shutdown for the primary's end.
@@ -66,6 +73,18 @@ impl Instance {
         let ended = timeout(HANDOFF_MAX, ended).await;
         request.send_replace(false);
         ended.map_err(|_| Error::retry("STOP", "PostgreSQL did not stop in time"))
+    }
+
+    /// Has replication drain the change streams, if another member will take over.
+    async fn drain_streams(&self) {
+        if self.leads_standbys() && !self.logical_slots_on_disk().is_empty() {
+            let request = &self.streams().drain_request;
+            request.send_replace(true);
+            let mut answer = request.subscribe();
+            // Without the drain, they have a gap.
+            let _ = timeout(HANDOFF_MAX, answer.wait_for(|is_requested| !*is_requested)).await;
+            request.send_replace(false);
+        }
     }
 
     /// Returns when the primary is to restart and stay the primary.

@@ -1,5 +1,6 @@
 //! The task that applies settings as the registry sends them, and keeps their status for heartbeats.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use reeve_domain::Revision;
@@ -44,7 +45,8 @@ impl Tuner {
 }
 
 async fn run(host: Instance, mut inbox: mpsc::Receiver<GroupConfig>, publish: watch::Sender<Status>) {
-    let mut last_read = Some((Instant::now(), (host.starts(), host.mode())));
+    let reloads = || host.inner.tuning.logical.reloads.load(Ordering::SeqCst);
+    let mut last_read = Some((Instant::now(), (host.starts(), host.mode(), 0)));
     let mut unfinished = None;
     loop {
         let received = match tokio::time::timeout(TICK, inbox.recv()).await {
@@ -75,7 +77,7 @@ async fn run(host: Instance, mut inbox: mpsc::Receiver<GroupConfig>, publish: wa
                 continue;
             }
         }
-        let life = (host.starts(), host.mode());
+        let life = (host.starts(), host.mode(), reloads());
         if last_read.is_some_and(|(at, seen)| seen == life && at.elapsed() < REFRESH) {
             continue;
         }

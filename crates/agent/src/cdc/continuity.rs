@@ -1,0 +1,153 @@
+//! Decides when streams may send, which changes no failover can undo, and whether a stream can continue.
+//!
+//! One rule carries streams across a change of primary: **a stream's slot exists only if it has missed no change.**
+//! `replication/streams.rs` keeps it true. Before a switchover it closes the server to tenants, waits until each slot's
+//! `confirmed_flush_lsn` has passed their last commit, and records those slots in the WAL. The next primary creates them
+//! again before it admits tenants. So the stream loop needs no drain of its own and reports none. It only has to
+//!
+//! - run inside [`Continuity::while_sending`], which unlike `Instance::while_primary` lasts through a drain,
+//! - call [`Continuity::wait_until_safe`] before each request to a sink, also for a snapshot's consistent point,
+//! - confirm at once what the sink has stored, and a keepalive's position when nothing is waiting to be sent.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use sqlx::PgConnection;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use crate::postgres::{Error, Instance, Mode};
+use crate::replication::Status;
+
+/// How the names of streams' slots begin.
+pub const PREFIX: &str = "reeve_cdc_";
+/// The most streams that run on one server. PostgreSQL has more slots and WAL senders, for standbys and backups.
+pub const STREAMS_MAX: usize = 100;
+
+const POLL: Duration = Duration::from_millis(100);
+
+/// Whether the slot is in the database `$2` and complete, and whether it has lost WAL.
+const SLOT: &str = "SELECT coalesce(database = $2 AND confirmed_flush_lsn IS NOT NULL, false), \
+    coalesce(wal_status = 'lost', false), (pg_current_wal_flush_lsn() - '0/0')::int8 \
+    FROM pg_replication_slots WHERE slot_name = $1";
+
+/// What replication, the isolation check and the streams of one instance share.
+#[derive(Default)]
+pub struct Shared {
+    /// Every election that is not forced chooses a member that has the WAL up to here. It can fall: do not keep a copy.
+    pub safe_lsn: watch::Sender<u64>,
+    /// Tenants are rejected for a switchover, and the streams send what is left.
+    pub is_draining: AtomicBool,
+    /// Set before a restart that hands the group to another member, and cleared once the streams are drained.
+    pub drain_request: watch::Sender<bool>,
+    /// The database of each stream, by the name of its slot. `None` until the registry has listed them.
+    pub registered: Mutex<Option<BTreeMap<String, String>>>,
+}
+
+/// The stream loop's view of replication. Cheap to clone.
+#[derive(Clone)]
+pub struct Continuity {
+    host: Instance,
+    status: watch::Receiver<Status>,
+}
+
+impl Continuity {
+    pub fn new(host: Instance, status: watch::Receiver<Status>) -> Continuity {
+        Continuity { host, status }
+    }
+
+    /// The epoch in which this member is the primary.
+    pub fn epoch(&self) -> u64 {
+        self.status.borrow().epoch
+    }
+
+    /// Waits until this member may send, and runs `work` for as long as it may. `None`: `work` was cancelled.
+    ///
+    /// Cancelling must close every replication connection, because PostgreSQL's shutdown waits for their clients.
+    pub async fn while_sending<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        let is_sending = || self.may_send() && self.host.is_ready();
+        while !is_sending() {
+            sleep(POLL).await;
+        }
+        let starts = self.host.starts();
+        let ended = async {
+            while is_sending() && self.host.starts() == starts {
+                sleep(POLL).await;
+            }
+        };
+        tokio::select! {
+            done = work => Some(done),
+            () = ended => None,
+        }
+    }
+
+    /// Returns once no failover can undo the WAL up to `lsn`, at a moment when no other member can be the primary.
+    pub async fn wait_until_safe(&self, lsn: u64) {
+        let mut safe_lsn = self.host.streams().safe_lsn.subscribe();
+        loop {
+            // The sender lives as long as the instance.
+            let _ = safe_lsn.wait_for(|safe| *safe >= lsn).await;
+            if self.may_send() {
+                return;
+            }
+            sleep(POLL).await;
+        }
+    }
+
+    /// Names the slots that the isolation check accepts, each with the database in which it also accepts publications and
+    /// event triggers. Add a stream before any of those is created, and remove it after the last is dropped.
+    pub fn register(&self, databases: BTreeMap<String, String>) {
+        *self.host.streams().registered.lock() = Some(databases);
+    }
+
+    fn may_send(&self) -> bool {
+        let is_draining = self.host.streams().is_draining.load(Ordering::SeqCst);
+        (is_draining || self.host.mode() == Mode::Primary) && self.status.borrow().has_lease()
+    }
+}
+
+/// Why a stream whose snapshot is complete cannot continue from `position`. `None`: it can, with this slot.
+pub async fn gap(
+    session: &mut PgConnection,
+    slot: &str,
+    database: &str,
+    position: u64,
+) -> Result<Option<&'static str>, Error> {
+    let query = sqlx::query_as(SLOT).bind(slot).bind(database);
+    Ok(reason(query.fetch_optional(session).await?, position))
+}
+
+fn reason(slot: Option<(bool, bool, i64)>, position: u64) -> Option<&'static str> {
+    match slot {
+        None => Some("a failover, move or restore left the stream without its replication slot"),
+        Some((_, true, _)) => Some("the stream fell behind by more WAL than the server keeps"),
+        Some((false, ..)) => Some("the tenant's database was replaced"),
+        Some((.., end)) if position > end.cast_unsigned() => {
+            Some("the server has lost changes that were sent")
+        }
+        Some(_) => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_intact_slot_in_the_tenants_database_continues() {
+        for (slot, expected) in [
+            (None, "without its replication slot"),
+            (Some((true, true, 9)), "fell behind"),
+            (Some((false, false, 9)), "was replaced"),
+            (Some((true, false, 4)), "has lost changes"),
+        ] {
+            assert!(
+                reason(slot, 5).is_some_and(|why| why.contains(expected)),
+                "{slot:?}"
+            );
+        }
+        assert_eq!(reason(Some((true, false, 5)), 5), None);
+    }
+}

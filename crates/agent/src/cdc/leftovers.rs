@@ -1,0 +1,23 @@
+//! Drops the slots of streams that cannot continue.
+
+use super::continuity::PREFIX;
+use crate::postgres::{Error, Instance};
+
+/// `$2`: the database, or NULL for all.
+const END_SENDERS: &str = "SELECT pg_terminate_backend(active_pid, 5000) FROM pg_replication_slots \
+    WHERE starts_with(slot_name, $1) AND database = coalesce($2, database) AND active_pid IS NOT NULL";
+const DROP_SLOTS: &str = "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots \
+    WHERE starts_with(slot_name, $1) AND database = coalesce($2, database)";
+
+/// Of one database, or of all. Their streams go on with a gap event and a new snapshot.
+pub(crate) async fn drop_slots(host: &Instance, database: Option<&str>) -> Result<(), Error> {
+    if host.logical_slots_on_disk().is_empty() {
+        return Ok(());
+    }
+    let mut session = host.control("postgres").await?;
+    for statement in [END_SENDERS, DROP_SLOTS] {
+        let query = sqlx::query(statement).bind(PREFIX).bind(database);
+        query.execute(&mut session).await?;
+    }
+    Ok(())
+}

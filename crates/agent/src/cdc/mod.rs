@@ -1,0 +1,4 @@
+//! Change data capture.
+
+pub mod continuity;
+pub(crate) mod leftovers;

@@ -1,0 +1,139 @@
+//! Raises `wal_level` while the group has change streams, and keeps PostgreSQL able to start after it is lowered.
+
+use std::fs;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+
+use tracing::info;
+
+use crate::cdc::continuity::STREAMS_MAX;
+use crate::disk;
+use crate::postgres::{Error, Instance};
+
+/// In the agent's state directory. It exists while the group has streams, for a start without the registry.
+const FILE: &str = "logical-wal";
+/// Slots and WAL senders that streams leave free. Twice PostgreSQL's default, since a stream's old sender may linger.
+const RESERVED: usize = 20;
+/// In a slot's `state` file: the OID of its database, which is 0 for a physical slot.
+const DATABASE_BYTES: std::ops::Range<usize> = 80..84;
+
+/// Whether postgresql.conf has the settings for logical decoding.
+pub(super) struct LogicalWal {
+    is_wanted: AtomicBool,
+    /// Counts the reloads that changed this.
+    pub reloads: AtomicU32,
+}
+
+impl LogicalWal {
+    pub(super) fn open(state_dir: &Path) -> LogicalWal {
+        LogicalWal {
+            is_wanted: AtomicBool::new(state_dir.join(FILE).exists()),
+            reloads: AtomicU32::new(0),
+        }
+    }
+
+    pub(super) fn settings(&self) -> Vec<(String, String)> {
+        match self.is_wanted.load(Ordering::SeqCst) {
+            true => settings(),
+            false => Vec::new(),
+        }
+    }
+}
+
+impl Instance {
+    /// Whether the group has streams. PostgreSQL may not have restarted since.
+    pub(crate) fn wants_logical_wal(&self) -> bool {
+        self.inner.tuning.logical.is_wanted.load(Ordering::SeqCst)
+    }
+
+    /// Changes postgresql.conf, and restarts nothing: the settings then show as pending. Repeat it after an error.
+    pub(crate) async fn want_logical_wal(&self, is_wanted: bool) -> Result<(), Error> {
+        if self.wants_logical_wal() == is_wanted {
+            return Ok(());
+        }
+        let _files = self.lock_files().await;
+        let (logical, path) = (&self.inner.tuning.logical, self.settings().state_dir.join(FILE));
+        if is_wanted {
+            disk::write_durably(&path, b"")?;
+        } else if path.exists() {
+            fs::remove_file(&path)?;
+        }
+        logical.is_wanted.store(is_wanted, Ordering::SeqCst);
+        if self.has_data()
+            && let Err(error) = self.write_conf()
+        {
+            logical.is_wanted.store(!is_wanted, Ordering::SeqCst);
+            return Err(error);
+        }
+        // A server that is down reads the file when it starts.
+        let _ = self.signal_reload();
+        logical.reloads.fetch_add(1, Ordering::SeqCst);
+        info!(
+            is_wanted,
+            "wal_level = logical changes with PostgreSQL's next start"
+        );
+        Ok(())
+    }
+
+    /// Whether streams wait for a restart of this server.
+    pub(super) async fn awaits_logical_wal(&self) -> Result<bool, Error> {
+        let is_lower = sqlx::query_scalar("SELECT current_setting('wal_level') <> 'logical'");
+        Ok(self.wants_logical_wal() && is_lower.fetch_one(self).await?)
+    }
+
+    /// Options for a start. PostgreSQL refuses to start with a lower `wal_level` while any logical slot exists.
+    pub(crate) fn options_for_logical_slots(&self) -> Vec<String> {
+        if self.wants_logical_wal() || self.logical_slots_on_disk().is_empty() {
+            return Vec::new();
+        }
+        info!("wal_level stays logical until a start without logical replication slots");
+        let slots = STREAMS_MAX + RESERVED;
+        vec![
+            "--wal_level=logical".to_owned(),
+            format!("--max_replication_slots={slots}"),
+        ]
+    }
+
+    /// Their names. Needs no running server.
+    pub(crate) fn logical_slots_on_disk(&self) -> Vec<String> {
+        logical_slots(&self.settings().data_dir.join("pg_replslot"))
+    }
+}
+
+fn settings() -> Vec<(String, String)> {
+    let count = (STREAMS_MAX + RESERVED).to_string();
+    vec![
+        ("wal_level".to_owned(), "logical".to_owned()),
+        ("max_replication_slots".to_owned(), count.clone()),
+        ("max_wal_senders".to_owned(), count),
+    ]
+}
+
+fn logical_slots(folder: &Path) -> Vec<String> {
+    let is_logical = |name: &String| {
+        let state = fs::read(folder.join(name).join("state")).unwrap_or_default();
+        // PostgreSQL deletes a folder with that ending when it starts.
+        !name.ends_with(".tmp") && state.get(DATABASE_BYTES).is_some_and(|oid| oid != [0; 4])
+    };
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
+    names.filter(is_logical).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_complete_slots_with_a_database_are_logical() {
+        let folder = tempfile::tempdir().unwrap();
+        for (name, length, oid) in [("a", 200, 5), ("b", 200, 0), ("c.tmp", 200, 5), ("d", 81, 5)] {
+            let mut state = vec![0_u8; length];
+            state[80] = oid;
+            fs::create_dir(folder.path().join(name)).unwrap();
+            fs::write(folder.path().join(name).join("state"), state).unwrap();
+        }
+        assert_eq!(logical_slots(folder.path()), ["a"]);
+        assert!(logical_slots(&folder.path().join("missing")).is_empty());
+    }
+}

@@ -35,6 +35,7 @@ pub fn code(reason: Reason) -> Code {
         | Reason::OperationNotFound
         | Reason::AlertNotFound
         | Reason::ApprovalNotFound
+        | Reason::WebhookNotFound
         | Reason::PolicyNotFound
         | Reason::SchemaNotFound
         | Reason::StoreNotFound
@@ -242,6 +243,7 @@ pub fn reason(refusal: &Refusal) -> Reason {
         Refusal::LastAdmin(_) => Reason::LastAdmin,
         Refusal::PolicyNotFound(_) => Reason::PolicyNotFound,
         Refusal::ApprovalNotFound(_) => Reason::ApprovalNotFound,
+        Refusal::WebhookNotFound(_) => Reason::WebhookNotFound,
         Refusal::ApprovalState(_) => Reason::WrongState,
         Refusal::Forbidden(_) => Reason::PermissionDenied,
         Refusal::Fenced(_) => Reason::Fenced,

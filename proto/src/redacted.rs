@@ -80,6 +80,13 @@ mod tests {
             format!("{:?}", v1::RedeemSignInLinkResponse { token: secret() }),
             format!(
                 "{:?}",
+                v1::CreateWebhookResponse {
+                    secret_key: secret(),
+                    ..Default::default()
+                }
+            ),
+            format!(
+                "{:?}",
                 v1::StartDeviceSignInResponse {
                     token: secret(),
                     ..Default::default()

@@ -73,6 +73,10 @@ enum TopCommand {
     Ca(crate::ca::Ca),
     /// List and acknowledge alerts
     Alert(alert::AlertArgs),
+    /// Send lifecycle events to other systems
+    Webhook(crate::webhook::WebhookArgs),
+    /// Choose the hosts that webhooks and change streams may send to
+    AllowedHost(crate::allowed_host::AllowedHostArgs),
     /// Rotate tenants' database passwords and show their age
     Secret(secret::Secret),
     /// Rotate the keys that encrypt secrets and backups, and keep them in Vault or KMS
@@ -145,6 +149,8 @@ const ASKING: &[&str] = &[
     "encryption",
     "ca",
     "alert",
+    "webhook",
+    "allowed-host",
     "secret",
     "principal",
     "policy",
@@ -284,6 +290,8 @@ async fn lead(noun: TopCommand, session: &Session) -> Result<(), Failure> {
         TopCommand::Token(args) => crate::identity::token::run(args, session).await,
         TopCommand::Isolation(isolation) => isolation::run(isolation, session).await,
         TopCommand::Alert(alert) => alert::run(alert, session).await,
+        TopCommand::Webhook(args) => crate::webhook::run(args, session).await,
+        TopCommand::AllowedHost(args) => crate::allowed_host::run(args, session).await,
         TopCommand::Key(args) => key::run(args, session).await,
         TopCommand::Secret(secret) => secret::run(secret, session).await,
         TopCommand::Cluster(cluster) => cluster::run(cluster, session).await,
@@ -444,6 +452,14 @@ mod tests {
             "alert ls",
             "alert ack",
             "alert test",
+            "webhook add",
+            "webhook ls",
+            "webhook rm",
+            "webhook test",
+            "webhook replay",
+            "allowed-host add",
+            "allowed-host ls",
+            "allowed-host rm",
             "secret rotate",
             "secret age",
             "key ls",

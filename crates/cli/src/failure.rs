@@ -288,6 +288,7 @@ pub fn fix_of(reason: ErrorReason) -> &'static str {
         R::NodeNotFound => "`reeve cluster members` shows the nodes",
         R::ApprovalRequired => "have another person run `reeve approval approve`, then repeat the command",
         R::ApprovalNotFound => "`reeve approval ls --all` lists the approvals",
+        R::WebhookNotFound => "`reeve webhook ls` lists the webhooks",
         R::PolicyNotFound => "`reeve policy ls` lists the policies",
         R::LastAdmin => "enroll another admin first",
         R::SignInRequired => "run `reeve login`",

@@ -17,6 +17,7 @@ macro_rules! say {
 }
 
 mod alert;
+mod allowed_host;
 pub mod app;
 mod approval;
 mod args;
@@ -59,3 +60,4 @@ mod tenant;
 mod top;
 mod version;
 mod wait;
+mod webhook;

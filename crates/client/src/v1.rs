@@ -39,4 +39,5 @@ hidden! {
     schema_service_client schema_service_server
     tenant_service_client tenant_service_server
     usage_service_client usage_service_server
+    webhook_service_client webhook_service_server
 }

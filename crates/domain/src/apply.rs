@@ -64,8 +64,14 @@ pub fn apply(state: &mut State, entry: &Entry) -> Applied {
         return answer(state.revision, Err(refusal));
     }
 
+    let watched = (!state.webhooks.is_empty()).then(|| state.clone());
     let applied = match carry_out(state, at, entry) {
-        Ok((before, change, given)) if change.happened => commit(&before, state, at, entry, change, given),
+        Ok((before, change, given)) if change.happened => {
+            if let Some(earlier) = &watched {
+                crate::webhook::detect::record(earlier, state, at);
+            }
+            commit(&before, state, at, entry, change, given)
+        }
         Ok((_, _, given)) => answer(state.revision, Ok(given)),
         Err(refusal) => answer(state.revision, Err(refusal)),
     };
@@ -270,6 +276,7 @@ fn dispatch(state: &mut State, at: Stamp, entry: &Entry) -> Result<(Change, Answ
             let answer = Answer::Group(order.group.clone());
             Ok((group::failover::manage(state, at, actor, order)?, answer))
         }
+        Command::Webhook(order) => order.apply(state, at, actor).map(plain),
         Command::Backup(command) => command.apply(state, at, actor),
         Command::Migration(order) => migration::apply(state, at, actor, order),
         Command::Usage(order) => order.apply(state, at),
@@ -494,6 +501,7 @@ fn action_of(command: &Command) -> (String, String) {
         Command::DeleteTenant(order) if order.skip_drill => ("tenant.delete", "no drill".to_owned()),
         Command::DeleteTenant(_) => ("tenant.delete", String::new()),
         Command::Policy(order) => order.summary(),
+        Command::Webhook(order) => order.summary(),
         Command::Backup(command) => command.summary(),
         Command::Migration(order) => order.summary(),
         Command::Usage(order) => order.summary(),

@@ -98,6 +98,7 @@ pub enum Command {
     AdvanceReplication(replication::Advance),
     ManageReplication(replication::commands::Manage),
     Backup(backup::Command),
+    Webhook(crate::webhook::Order),
     Migration(migration::Order),
     Policy(crate::access_policy::Order),
     SetGroupPolicy(crate::group::policy::SetPolicy),

@@ -45,6 +45,7 @@ pub mod tenant;
 pub mod usage;
 pub mod values;
 pub mod version;
+pub mod webhook;
 
 pub use apply::{Applied, apply};
 pub use command::{Answer, Command};

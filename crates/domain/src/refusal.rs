@@ -170,6 +170,9 @@ pub enum Refusal {
     /// No such policy.
     #[error("no policy {0}; `reeve policy ls` lists them")]
     PolicyNotFound(String),
+    /// No such webhook.
+    #[error("no webhook {0}; `reeve webhook ls` lists them")]
+    WebhookNotFound(String),
     /// No such approval.
     #[error("no approval {0}; `reeve approval ls --all` lists them")]
     ApprovalNotFound(String),

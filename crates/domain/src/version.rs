@@ -152,6 +152,12 @@ pub fn since(command: &Command) -> u32 {
         {
             CHECKED_RESTORES
         }
+        Command::Webhook(_) => CHECKED_RESTORES,
+        Command::ReportAlerts(order)
+            if order.raised.iter().any(|a| a.kind == alert::Kind::WebhookFailing) =>
+        {
+            CHECKED_RESTORES
+        }
         Command::Usage(_) => CHECKED_RESTORES,
         Command::Keys(_) => CHECKED_RESTORES,
         Command::ReportAlerts(order)
@@ -331,6 +337,7 @@ pub fn name(command: &Command) -> &'static str {
         Command::SetGroupPolicy(_) => "SetGroupPolicy",
         Command::AdvanceReplication(_) => "AdvanceReplication",
         Command::ManageReplication(_) => "ManageReplication",
+        Command::Webhook(_) => "Webhook",
         Command::Backup(_) => "Backup",
         Command::Migration(_) => "Migration",
         Command::Usage(_) => "Usage",

@@ -24,6 +24,7 @@ pub mod policy;
 pub mod recovery;
 pub mod sign_in;
 pub mod watch;
+pub mod webhooks;
 
 pub mod keys;
 pub mod telemetry;

@@ -191,6 +191,10 @@ const TENANTS: &[(R, &str)] = &[
          `require_ready`.",
     ),
     (
+        R::WebhookNotFound,
+        "There is no webhook of this name. `reeve webhook ls` lists them.",
+    ),
+    (
         R::AlertNotFound,
         "No open alert has this id, nor any of the last 500 resolved ones. `reeve alert ls --all` lists \
          them.",

@@ -24,6 +24,7 @@ use reeve_proto::v1::resolver_service_client::ResolverServiceClient;
 use reeve_proto::v1::schema_service_client::SchemaServiceClient;
 use reeve_proto::v1::tenant_service_client::TenantServiceClient;
 use reeve_proto::v1::usage_service_client::UsageServiceClient;
+use reeve_proto::v1::webhook_service_client::WebhookServiceClient;
 
 use super::Failover;
 use crate::Error;
@@ -98,5 +99,6 @@ services! {
     resolver: ResolverServiceClient,
     schemas: SchemaServiceClient,
     tenants: TenantServiceClient,
+    webhooks: WebhookServiceClient,
     usage: UsageServiceClient,
 }

@@ -73,11 +73,13 @@ pub enum Kind {
     RestartPending,
     /// A change of keys does not complete, or a scheduled one does not begin.
     KeyChangeStalled,
+    /// A webhook keeps failing, or has missed events.
+    WebhookFailing,
 }
 
 impl Kind {
     /// All of them; the worst are the first.
-    pub const ALL: [Kind; 33] = [
+    pub const ALL: [Kind; 34] = [
         Kind::GroupWithoutPrimary,
         Kind::AgentSilent,
         Kind::PostgresDown,
@@ -107,6 +109,7 @@ impl Kind {
         Kind::LongTransaction,
         Kind::OperationStuck,
         Kind::RolloutStuck,
+        Kind::WebhookFailing,
         Kind::SchemaDrift,
         Kind::CredentialOverdue,
         Kind::KeyChangeStalled,
@@ -135,6 +138,7 @@ impl Kind {
             Kind::ConnectionsNearLimit => "ConnectionsNearLimit",
             Kind::LongTransaction => "LongTransaction",
             Kind::RolloutStuck => "RolloutStuck",
+            Kind::WebhookFailing => "WebhookFailing",
             Kind::EncryptionMissing => "EncryptionMissing",
             Kind::CollationVersionsDiffer => "CollationVersionsDiffer",
             Kind::SchemaDrift => "SchemaDrift",
@@ -222,6 +226,7 @@ impl Kind {
             | Kind::ConnectionsNearLimit
             | Kind::LongTransaction
             | Kind::RolloutStuck
+            | Kind::WebhookFailing
             | Kind::SchemaDrift
             | Kind::CollationVersionsDiffer
             | Kind::EncryptionMissing
@@ -259,6 +264,7 @@ impl Kind {
             Kind::QuotaReached => "tenants' databases have reached their size quotas",
             Kind::ConnectionsNearLimit => "a server or a tenant is running out of connections",
             Kind::LongTransaction => "a long transaction holds locks and keeps vacuum from removing rows",
+            Kind::WebhookFailing => "lifecycle events do not reach a webhook",
             Kind::RolloutStuck => "a rollout was paused by failures, or makes no progress",
             Kind::SchemaDrift => "tenants' schemas differ from what their migrations build",
             Kind::EncryptionMissing => "a group does not have the encryption at rest that is required of it",

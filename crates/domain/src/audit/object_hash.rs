@@ -31,6 +31,11 @@ pub(crate) fn object(state: &State, change: &Change) -> Hash {
     if change.resource.starts_with(crate::encryption::RESOURCE_PREFIX) {
         return digest::of(&(&change.resource, &state.encryption));
     }
+    if let Some(rest) = change.resource.strip_prefix(crate::webhook::RESOURCE_PREFIX) {
+        let name = rest.strip_prefix("hook/").and_then(|name| Name::parse(name).ok());
+        let hook = name.and_then(|name| state.webhooks.hooks.get(&name));
+        return digest::of(&(&change.resource, hook, &state.allowed_hosts));
+    }
     if let Some(name) = change.resource.strip_prefix("policy/") {
         let name = Name::parse(name).ok();
         return digest::of(&(

@@ -51,6 +51,10 @@ fn visit_others(state: &mut State, visit: &mut dyn FnMut(&mut Sealed)) {
             .flat_map(|s3| &mut s3.keys)
             .for_each(&mut *visit);
     });
+    each(&mut state.webhooks.hooks, |hook| {
+        visit(&mut hook.spec.url);
+        visit(&mut hook.spec.secret);
+    });
     each(&mut state.store_checks, |check| {
         check
             .store

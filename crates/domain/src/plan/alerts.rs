@@ -81,6 +81,9 @@ pub fn evaluate(state: &State, seen: AlertInputs<'_>, terms: AgeLimits, now: Sta
     if !stalled.is_empty() {
         evaluation.say_all(Kind::KeyChangeStalled, crate::keys::RESOURCE, &stalled);
     }
+    for (webhook, detail) in crate::webhook::alerts(state, now) {
+        evaluation.say(Kind::WebhookFailing, webhook.as_str(), detail);
+    }
     findings(&mut evaluation, state);
     not_ready(&mut evaluation, seen.census, &explained, now);
     transaction_ids(&mut evaluation, state, seen, now);

@@ -135,6 +135,9 @@ pub struct State {
     /// The hosts that webhooks and sinks may use. Left out while empty.
     #[serde(default, skip_serializing_if = "crate::allowed_hosts::AllowedHosts::is_empty")]
     pub allowed_hosts: crate::allowed_hosts::AllowedHosts,
+    /// Webhooks and their events. Left out while there is no webhook.
+    #[serde(default, skip_serializing_if = "crate::webhook::Webhooks::is_empty")]
+    pub webhooks: crate::webhook::Webhooks,
     /// The key ring. Left out until keys are first changed.
     #[serde(default, skip_serializing_if = "crate::keys::Keys::is_empty")]
     pub keys: crate::keys::Keys,

@@ -34,6 +34,7 @@ mod logins;
 mod model;
 mod scenarios;
 mod schemas;
+mod webhooks;
 
 /// Where `gold` finds its files, relative to this crate.
 const GOLDEN_DIR: &str = "tests/golden";

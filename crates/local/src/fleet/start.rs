@@ -7,7 +7,10 @@ use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
 use reeve_bootstrap::{InitOptions, Region, cluster_init};
 use reeve_client::v1::read_level::Level;
-use reeve_client::v1::{GetClusterRequest, ListGroupsRequest, ReadLevel, Role, member, node};
+use reeve_client::v1::{
+    ChangeAllowedHostsRequest, ErrorReason, GetClusterRequest, ListGroupsRequest, ReadLevel, Role, member,
+    node,
+};
 
 use super::node_template::{NodeTemplate, dial, listen_addresses, peers};
 use super::{Builder, Fleet};
@@ -54,6 +57,7 @@ impl Fleet {
         self.wait_leader(first).await?;
         (builder.on_stage)("leader elected", begun.elapsed());
         self.plan.save(&self.dir)?;
+        self.allow_loopback().await?;
         let agents = try_join_all(self.agents.iter().map(|agent| self.admit_agent(agent)));
         tokio::try_join!(self.admit_nodes(), agents)?;
         self.rise(builder, begun).await
@@ -79,6 +83,26 @@ impl Fleet {
             }
         }
         self.rise(builder, begun).await
+    }
+
+    /// Lets webhooks and sinks use this machine. The programs of release 0.1 have neither.
+    async fn allow_loopback(&self) -> Result<()> {
+        let request = ChangeAllowedHostsRequest {
+            request_id: "allow-loopback".to_owned(),
+            add: vec!["loopback".to_owned()],
+            ..Default::default()
+        };
+        let Err(status) = self.api().webhooks().change_allowed_hosts(request).await else {
+            return Ok(());
+        };
+        let reason = reeve_proto::error::info(&status).reason;
+        let is_too_old =
+            status.code() == tonic::Code::Unimplemented || reason == ErrorReason::ClusterVersionTooLow;
+        ensure!(
+            is_too_old,
+            "cannot allow loopback for webhooks and sinks: {status}"
+        );
+        Ok(())
     }
 
     pub(super) fn has_standbys(&self) -> bool {

@@ -42,6 +42,7 @@ use reeve_proto::v1::resolver_service_server::ResolverServiceServer;
 use reeve_proto::v1::schema_service_server::SchemaServiceServer;
 use reeve_proto::v1::tenant_service_server::TenantServiceServer;
 use reeve_proto::v1::usage_service_server::UsageServiceServer;
+use reeve_proto::v1::webhook_service_server::WebhookServiceServer;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
@@ -125,6 +126,10 @@ pub fn routes(node: NodeContext, options: Options, shutdown: CancellationToken) 
         .add_service(serve!(
             EncryptionServiceServer,
             services::encryption::EncryptionHandler { ctx: context_of() }
+        ))
+        .add_service(serve!(
+            WebhookServiceServer,
+            services::webhook::WebhookHandler { ctx: context_of() }
         ))
         .add_service(serve!(
             GroupServiceServer,

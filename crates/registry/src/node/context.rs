@@ -35,6 +35,8 @@ pub struct NodeContext {
     pub replication: ReplicationTracker,
     /// What members last reported about disks and load.
     pub usage: UsageTracker,
+    /// How far the deliveries to each webhook are.
+    pub webhooks: crate::webhooks::WebhookTracker,
     /// Refused calls that wait for their summary.
     pub refusals: crate::policy::RefusalLog,
     /// How old what is trusted may be.

@@ -129,6 +129,7 @@ fn spawn_loops(
     ));
     tasks.spawn(keys::follow::run(node.clone(), config.clone(), stop.clone()));
     controllers::spawn(node, config.rotation, tasks, stop);
+    tasks.spawn(crate::webhooks::run(node.clone(), stop.clone()));
     tasks.spawn(notify::run(node.clone(), config.alerts.clone(), stop.clone()));
     tasks.spawn(backup::schedule::run(
         node.clone(),
@@ -267,6 +268,7 @@ async fn build(
         liveness: LivenessTracker::new(consensus.clone()),
         database_stats: DatabaseStatsTracker::new(consensus.clone()),
         usage: Default::default(),
+        webhooks: Default::default(),
         sign_ins: Arc::new(crate::sign_in::SignIns::new(
             config.sso.clone(),
             &config.access,

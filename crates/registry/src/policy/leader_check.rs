@@ -14,6 +14,7 @@ use reeve_domain::migration::{self, drift};
 use reeve_domain::policy::{Action, Role};
 use reeve_domain::usage;
 use reeve_domain::values::Name;
+use reeve_domain::webhook;
 use reeve_domain::{Actor, Command, NodeId, Refusal, State, TenantId};
 use reeve_pki::SpiffeId;
 use serde::{Deserialize, Serialize};
@@ -298,6 +299,11 @@ fn needs(command: &Command) -> Requirement<'_> {
             access_policy::Order::Decide(_) => Requirement::Action(Action::CancelOperation, None),
             access_policy::Order::RecordRefusal(_) => Requirement::AnyNode,
         },
+        Command::Webhook(webhook::Order::Report(_)) => Requirement::Pilot,
+        Command::Webhook(webhook::Order::ChangeAllowedHosts { .. }) => {
+            Requirement::Action(Action::ChangeCluster, None)
+        }
+        Command::Webhook(_) => Requirement::Action(Action::ChangeAlert, None),
         Command::Backup(command) => for_backup(command),
         Command::Migration(order) => for_migration(order),
         Command::Login(order) => for_login(order),

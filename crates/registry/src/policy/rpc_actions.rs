@@ -140,6 +140,13 @@ fn row(rpc: Rpc) -> (Action, &'static str) {
         Rpc::AlertAcknowledgeAlert => (ChangeAlert, "alert.acknowledge"),
         Rpc::AlertTestAlert => (ChangeAlert, "alert.test"),
 
+        Rpc::WebhookListWebhooks | Rpc::WebhookGetAllowedHosts => plain(ReadAlert),
+        Rpc::WebhookCreateWebhook => (ChangeAlert, "webhook.create"),
+        Rpc::WebhookRemoveWebhook => (ChangeAlert, "webhook.remove"),
+        Rpc::WebhookTestWebhook => (ChangeAlert, "webhook.test"),
+        Rpc::WebhookReplayWebhook => (ChangeAlert, "webhook.replay"),
+        Rpc::WebhookChangeAllowedHosts => (ChangeCluster, "allowed_host.change"),
+
         Rpc::SchemaListSchemas | Rpc::SchemaGetSchema | Rpc::SchemaGetSchemaChunks => plain(ReadSchema),
         Rpc::SchemaUploadSchemaChunks => (PushSchema, "schema.upload"),
         Rpc::SchemaPushSchema => (PushSchema, "schema.push"),

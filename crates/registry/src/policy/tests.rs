@@ -54,6 +54,13 @@ const MATRIX: &str = "\
 /reeve.v1.AlertService/ListAlerts              ---oua
 /reeve.v1.AlertService/AcknowledgeAlert        ---o-a
 /reeve.v1.AlertService/TestAlert               ---o-a
+/reeve.v1.WebhookService/CreateWebhook         ---o-a
+/reeve.v1.WebhookService/ListWebhooks          ---oua
+/reeve.v1.WebhookService/RemoveWebhook         ---o-a
+/reeve.v1.WebhookService/TestWebhook           ---o-a
+/reeve.v1.WebhookService/ReplayWebhook         ---o-a
+/reeve.v1.WebhookService/GetAllowedHosts       ---oua
+/reeve.v1.WebhookService/ChangeAllowedHosts    -----a
 /reeve.v1.AuditService/TailRecords             ----ua
 /reeve.v1.AuditService/ListShards              ----ua
 /reeve.v1.BackupService/AddStore               -----a

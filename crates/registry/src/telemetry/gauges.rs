@@ -223,6 +223,9 @@ fn count(node: &NodeContext, state: &State, now: Stamp, leads_since: Option<Stam
     });
     metrics.encryption_missing.show(unencrypted.collect());
     metrics.alerts.show(alerts(state));
+    metrics
+        .webhooks
+        .update(state, &node.webhooks, leads_since.is_some(), now);
     let undelivered_count = state.alerts_told.map_or(0, |_| alert::undelivered(state).len());
     metrics.alerts_untold.set(undelivered_count as i64);
     let (operations, oldest) = operations(state, now);

@@ -15,6 +15,7 @@ use crate::telemetry::backups::BackupMetrics;
 use crate::telemetry::flush_latency::RecentFlushes;
 use crate::telemetry::gauge_table::{GaugeTable, Labels};
 use crate::telemetry::replication::ReplicationMetrics;
+use crate::telemetry::webhooks::WebhookMetrics;
 use reeve_consensus::{Committed, TimedEvent, Unavailable};
 
 /// From 0.1 ms to 10 s; an alert's limit is an edge, so that a quantile beyond it is told from one before it.
@@ -115,6 +116,7 @@ pub struct Metrics {
     pub encryption_missing: GaugeTable<1>,
     pub alerts: GaugeTable<2>,
     pub alerts_untold: Gauge,
+    pub webhooks: WebhookMetrics,
     alert_deliveries: Family<SingleLabel, Counter>,
     pub backup_every_seconds: Gauge,
     pub backup_last_success: Gauge,
@@ -350,6 +352,7 @@ impl Metrics {
                 "alerts_untold",
                 "Alert state changes not yet delivered to the webhook; 0 if there have been none",
             ),
+            webhooks: WebhookMetrics::new(to),
             alert_deliveries: each(
                 to,
                 "alert_deliveries",

@@ -214,6 +214,10 @@ fn page() -> String {
     metrics.operation_ended("onboard", "done", Duration::from_secs(2));
     metrics.alerts.show(two("severity", "acknowledged"));
     metrics.alert_delivery("ok");
+    let webhooks = &metrics.webhooks;
+    for gauge in [&webhooks.pending, &webhooks.missed, &webhooks.failing_seconds] {
+        gauge.show(one("webhook", "billing"));
+    }
     metrics
         .operation_oldest_running_seconds
         .show(one("kind", "onboard"));

@@ -135,6 +135,14 @@ pub(super) const ROUTES: &[(Rpc, &str)] = &[
     (AlertTestAlert, "POST /v1/alerts/test"),
     (AlertAcknowledgeAlert, "POST /v1/alerts/{alert}/acknowledge"),
 
+    (WebhookListWebhooks, "GET /v1/webhooks"),
+    (WebhookCreateWebhook, "POST /v1/webhooks"),
+    (WebhookRemoveWebhook, "DELETE /v1/webhooks/{name}"),
+    (WebhookTestWebhook, "POST /v1/webhooks/{name}/test"),
+    (WebhookReplayWebhook, "POST /v1/webhooks/{name}/replay"),
+    (WebhookGetAllowedHosts, "GET /v1/allowed-hosts"),
+    (WebhookChangeAllowedHosts, "POST /v1/allowed-hosts/change"),
+
     (AuditListShards, "GET /v1/audit/shards"),
     (AuditTailRecords, "GET /v1/audit/records"),
 

@@ -17,6 +17,7 @@ mod schemas;
 mod security;
 mod tenants;
 mod usage;
+mod webhooks;
 
 use anyhow::{Result, ensure};
 use reeve_proto::error::Reason;
@@ -59,6 +60,7 @@ pub fn rpc_specs(world: &TestFleet) -> Vec<RpcSpec> {
     all.extend(agents::rpc_specs());
     all.extend(replication::specs());
     all.extend(usage::specs());
+    all.extend(webhooks::specs());
     all.extend(keys::specs());
     all.extend(security::specs());
     all.extend(identity::specs(world));

@@ -45,6 +45,7 @@ pub fn entries() -> Vec<Entry> {
     backups::life_cycle(&mut world);
     migrations::rollout(&mut world);
     migrations::code(&mut world);
+    crate::webhooks::add_to_log(&mut world);
     crate::usage::add_to_log(&mut world);
     crate::identity::add_to_log(&mut world);
     crate::logins::add_to_log(&mut world);

@@ -101,6 +101,7 @@ impl CallKind {
             | Rpc::SchemaGetSchemaChunks
             | Rpc::SchemaListSchemas
             | Rpc::TenantListTenants
+            | Rpc::WebhookListWebhooks
             | Rpc::UsageListTenantLoad => CallKind::Page,
             Rpc::SchemaPushSchema => CallKind::Push,
             _ => CallKind::Call,

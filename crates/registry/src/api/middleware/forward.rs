@@ -12,6 +12,7 @@ use reeve_proto::error::{self, Reason};
 use reeve_proto::v1::cluster_service_server::ClusterService;
 use reeve_proto::v1::tenant_service_server::TenantService;
 use reeve_proto::v1::usage_service_server::UsageService;
+use reeve_proto::v1::webhook_service_server::WebhookService;
 use reeve_proto::{Rpc, v1};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -24,6 +25,7 @@ use crate::api::services::cluster::ClusterHandler;
 use crate::api::services::replication;
 use crate::api::services::tenant::TenantHandler;
 use crate::api::services::usage::UsageHandler;
+use crate::api::services::webhook::WebhookHandler;
 use crate::api::status;
 use crate::config::Limits;
 use crate::node::context::NodeContext;
@@ -179,6 +181,10 @@ impl ForwardedCallHandler for ForwardedCallExecutor {
                 .map(written),
             Rpc::UsageSyncUsage => usage()
                 .sync_usage(request(call, decode(&forwarded)?))
+                .await
+                .map(written),
+            Rpc::WebhookListWebhooks => WebhookHandler { ctx: ctx.clone() }
+                .list_webhooks(request(call, decode(&forwarded)?))
                 .await
                 .map(written),
             Rpc::TenantUpdateTenant => {

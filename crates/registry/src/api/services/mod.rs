@@ -26,3 +26,4 @@ pub(super) mod schema;
 pub(super) mod tenant;
 mod tenant_search;
 pub(super) mod usage;
+pub(super) mod webhook;

@@ -332,6 +332,37 @@ async fn what_was_only_tried_changes_nothing_and_can_be_meant_under_the_same_id(
         ..Default::default()
     };
     try_and_mean!(world, seen, encryption.require_encryption(require));
+    let mut webhooks = v1::webhook_service_client::WebhookServiceClient::new(world.channel_as(ADMIN));
+    let allow = v1::ChangeAllowedHostsRequest {
+        add: vec!["loopback".into()],
+        ..Default::default()
+    };
+    try_and_mean!(world, seen, webhooks.change_allowed_hosts(allow));
+    let endpoint = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let create = v1::CreateWebhookRequest {
+        name: "billing".into(),
+        url: format!("http://{}/", endpoint.local_addr().unwrap()),
+        ..Default::default()
+    };
+    std::thread::spawn(move || drop(endpoint.accept()));
+    let (would, _) = try_and_mean!(world, seen, webhooks.create_webhook(create));
+    assert_eq!(would.secret_key, "");
+    let test = v1::TestWebhookRequest {
+        name: "billing".into(),
+        ..Default::default()
+    };
+    try_and_mean!(world, seen, webhooks.test_webhook(test));
+    let replay = v1::ReplayWebhookRequest {
+        name: "billing".into(),
+        since: Some(Default::default()),
+        ..Default::default()
+    };
+    try_and_mean!(world, seen, webhooks.replay_webhook(replay));
+    let remove = v1::RemoveWebhookRequest {
+        name: "billing".into(),
+        ..Default::default()
+    };
+    try_and_mean!(world, seen, webhooks.remove_webhook(remove));
     let mut ca = v1::ca_service_client::CaServiceClient::new(world.channel_as(ADMIN));
     let renew = v1::RenewCaRequest {
         keep_key: true,

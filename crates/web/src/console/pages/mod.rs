@@ -11,6 +11,7 @@ mod registry;
 pub(super) mod rollouts;
 pub(super) mod tenant;
 mod tenants;
+mod webhooks;
 
 use futures::future::BoxFuture;
 use reeve_domain::policy::Action;
@@ -72,6 +73,10 @@ pub(super) fn all() -> Vec<PageRoute> {
             Box::pin(access::page(visit))
         })
         .in_menu("Access"),
+        page("/webhooks", Action::ReadAlert, |visit| {
+            Box::pin(webhooks::page(visit))
+        })
+        .in_menu("Webhooks"),
         page("/registry", Action::ReadCluster, |visit| {
             Box::pin(registry::page(visit))
         })

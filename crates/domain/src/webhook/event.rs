@@ -1,0 +1,166 @@
+//! Lifecycle events, and the log that keeps the newest of them.
+
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{OperationId, Revision, Stamp, TenantId};
+use crate::values::{Name, Slug};
+
+/// The most events that the log keeps.
+pub const EVENTS_MAX: usize = 10_000;
+
+/// What happened.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum EventType {
+    TenantCreated,
+    TenantChanged,
+    TenantSuspended,
+    TenantResumed,
+    TenantMoved,
+    TenantRestored,
+    TenantMigrated,
+    TenantDeleted,
+    TenantErased,
+    BackupFailed,
+    GroupFailover,
+    GroupSwitchover,
+}
+
+impl EventType {
+    pub const ALL: [EventType; 12] = [
+        EventType::TenantCreated,
+        EventType::TenantChanged,
+        EventType::TenantSuspended,
+        EventType::TenantResumed,
+        EventType::TenantMoved,
+        EventType::TenantRestored,
+        EventType::TenantMigrated,
+        EventType::TenantDeleted,
+        EventType::TenantErased,
+        EventType::BackupFailed,
+        EventType::GroupFailover,
+        EventType::GroupSwitchover,
+    ];
+
+    /// Its CloudEvents type, without `reeve.` in front.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            EventType::TenantCreated => "tenant.created",
+            EventType::TenantChanged => "tenant.changed",
+            EventType::TenantSuspended => "tenant.suspended",
+            EventType::TenantResumed => "tenant.resumed",
+            EventType::TenantMoved => "tenant.moved",
+            EventType::TenantRestored => "tenant.restored",
+            EventType::TenantMigrated => "tenant.migrated",
+            EventType::TenantDeleted => "tenant.deleted",
+            EventType::TenantErased => "tenant.erased",
+            EventType::BackupFailed => "backup.failed",
+            EventType::GroupFailover => "group.failover",
+            EventType::GroupSwitchover => "group.switchover",
+        }
+    }
+
+    /// Accepts the name with or without `reeve.` in front.
+    pub fn parse(text: &str) -> Result<EventType, String> {
+        let name = text.strip_prefix("reeve.").unwrap_or(text);
+        let found = EventType::ALL.into_iter().find(|known| known.as_str() == name);
+        found.ok_or_else(|| {
+            format!(
+                "must be one of {}",
+                EventType::ALL.map(EventType::as_str).join(", ")
+            )
+        })
+    }
+}
+
+/// One event.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Event {
+    pub event_type: EventType,
+    pub revision: Revision,
+    pub at: Stamp,
+    pub data: Data,
+}
+
+/// An event's `data`, which is public API. It has only names and numbers: no setting's value, and no error's text.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Data {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tenant_id: Option<TenantId>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub slug: Option<Slug>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub group: Option<Name>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub region: Option<Name>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub operation_id: Option<OperationId>,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub cause: String,
+    /// The id that an undeleted tenant had before.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub previous_tenant_id: Option<TenantId>,
+    /// The names of the attributes that changed.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub changed: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub previous_group: Option<Name>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub schema_version: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub previous_schema_version: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub primary: Option<Name>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub previous_primary: Option<Name>,
+}
+
+impl Event {
+    /// The tenant's id, or else the group's name. Events of one subject are delivered in order.
+    pub fn subject(&self) -> &str {
+        let tenant = self.data.tenant_id.as_ref().map(TenantId::as_str);
+        tenant
+            .or(self.data.group.as_ref().map(Name::as_str))
+            .unwrap_or_default()
+    }
+}
+
+/// The newest events, by their positions, which count from 1 without gaps.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct EventLog(OrdMap<u64, Arc<Event>>);
+
+impl EventLog {
+    pub fn push(&mut self, event: Event) {
+        self.0.insert(self.last() + 1, Arc::new(event));
+        if self.0.len() > EVENTS_MAX {
+            self.0.remove(&(self.dropped() + 1));
+        }
+    }
+
+    /// The position of the newest event.
+    pub fn last(&self) -> u64 {
+        self.0.get_max().map_or(0, |(position, _)| *position)
+    }
+
+    /// The position of the newest event that has left the log.
+    pub fn dropped(&self) -> u64 {
+        self.0.get_min().map_or(0, |(position, _)| position - 1)
+    }
+
+    /// The events after a position.
+    pub fn after(&self, position: u64) -> impl Iterator<Item = (u64, &Arc<Event>)> {
+        let rest = self.0.range::<_, u64>(position + 1..);
+        rest.map(|(position, event)| (*position, event))
+    }
+
+    /// The position after which come the events from this time on.
+    pub fn position_before(&self, since: Stamp) -> u64 {
+        let first = self.after(0).find(|(_, event)| event.at >= since);
+        first.map_or(self.last(), |(position, _)| position - 1)
+    }
+}

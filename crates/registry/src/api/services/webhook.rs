@@ -1,0 +1,281 @@
+//! WebhookService: manages webhooks and the allowed hosts.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use reeve_domain::allowed_hosts::{self, Destination};
+use reeve_domain::request::Key;
+use reeve_domain::values::Name;
+use reeve_domain::webhook::delivery::Progress;
+use reeve_domain::webhook::event::EventType;
+use reeve_domain::webhook::{self, Order, Spec, Webhook};
+use reeve_domain::{Command, Refusal, Stamp, State, version};
+use reeve_proto::convert::{BadField, time};
+use reeve_proto::error::{self, Reason};
+use reeve_proto::v1;
+use reeve_proto::v1::webhook_service_server::WebhookService;
+use reeve_storage::webhook::{Endpoint, secret_text};
+use tonic::{Request, Response, Status};
+
+use crate::api::context::{HandlerContext, ProposalOutcome};
+use crate::api::middleware::admission::AdmittedCall;
+use crate::api::request::pagination::{self, Page};
+use crate::api::request::parse;
+use crate::api::request::read_level::{self, ReadConsistency};
+use crate::policy::{self, Intent};
+use crate::webhooks;
+
+const CA_BYTES_MAX: usize = 16 << 10;
+
+pub(crate) struct WebhookHandler {
+    pub ctx: HandlerContext,
+}
+
+#[tonic::async_trait]
+impl WebhookService for WebhookHandler {
+    async fn create_webhook(
+        &self,
+        request: Request<v1::CreateWebhookRequest>,
+    ) -> Result<Response<v1::CreateWebhookResponse>, Status> {
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
+        let spec = self.spec(&call, &wire)?;
+        let name = spec.name.clone();
+        let order = Order::Create(Box::new(spec));
+        let outcome = self.propose(&call, key, order, wire.validate_only).await?;
+        // A retry gets the stored secret, but not that of a later webhook of the same name.
+        let hook = find(&outcome.state, &name)?;
+        if hook.revision != outcome.revision {
+            return Err(error::refusal(&Refusal::AlreadyExists(format!("webhook {name}"))));
+        }
+        let aad = webhook::aad(&name, "secret");
+        let secret = self
+            .ctx
+            .node
+            .authority
+            .open(&hook.spec.secret, &aad)
+            .map_err(sealed)?;
+        Ok(Response::new(v1::CreateWebhookResponse {
+            webhook: Some(shown(&outcome.state, hook, &hook.progress)),
+            secret_key: match wire.validate_only {
+                true => String::new(),
+                false => secret_text(&secret).to_string(),
+            },
+        }))
+    }
+
+    async fn list_webhooks(
+        &self,
+        request: Request<v1::ListWebhooksRequest>,
+    ) -> Result<Response<v1::ListWebhooksResponse>, Status> {
+        let (call, wire) = self.ctx.admit(request)?;
+        let page = Page::parse(wire.page_size, &wire.page_token, "webhooks".to_owned())?;
+        let after = pagination::key(page.after.as_deref(), Name::parse)?;
+        let reading = self.ctx.read(&call, ReadConsistency::Linearizable).await?;
+        let state = &reading.state;
+        policy::authorize_role(state, &call.caller, call.action())?;
+        // The leader of an older cluster may not know this call, and has no webhooks.
+        if state.cluster.version >= version::CHECKED_RESTORES && !self.ctx.node.consensus.is_leader() {
+            return self
+                .ctx
+                .at_leader(&call, &wire, |_| false)
+                .await
+                .map(Response::new);
+        }
+        let entries = pagination::behind(&state.webhooks.hooks, after.as_ref())
+            .map(|(_, hook)| shown(state, hook, &self.ctx.node.webhooks.progress(hook)));
+        let (webhooks, next_page_token) = page.cut(entries, |hook| hook.name.clone());
+        Ok(Response::new(v1::ListWebhooksResponse {
+            webhooks,
+            next_page_token,
+            freshness: Some(reading.freshness),
+        }))
+    }
+
+    async fn remove_webhook(
+        &self,
+        request: Request<v1::RemoveWebhookRequest>,
+    ) -> Result<Response<v1::RemoveWebhookResponse>, Status> {
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
+        let order = Order::Remove(parse::name("name", &wire.name)?);
+        self.propose(&call, key, order, wire.validate_only).await?;
+        Ok(Response::new(v1::RemoveWebhookResponse {}))
+    }
+
+    async fn test_webhook(
+        &self,
+        request: Request<v1::TestWebhookRequest>,
+    ) -> Result<Response<v1::TestWebhookResponse>, Status> {
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
+        let name = parse::name("name", &wire.name)?;
+        let outcome = self
+            .propose(&call, key, Order::Test(name.clone()), wire.validate_only)
+            .await?;
+        if wire.validate_only {
+            return Ok(Response::new(v1::TestWebhookResponse::default()));
+        }
+        let hook = find(&outcome.state, &name)?;
+        // A repeated request id must not reach a later webhook of the same name.
+        if hook.revision > outcome.revision {
+            return Err(error::refusal(&Refusal::RequestIdReused));
+        }
+        let (event_id, error) =
+            webhooks::send_test(&self.ctx.node, &outcome.state, hook, outcome.revision).await;
+        Ok(Response::new(v1::TestWebhookResponse {
+            delivered: error.is_none(),
+            error: error.unwrap_or_default(),
+            event_id,
+        }))
+    }
+
+    async fn replay_webhook(
+        &self,
+        request: Request<v1::ReplayWebhookRequest>,
+    ) -> Result<Response<v1::ReplayWebhookResponse>, Status> {
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
+        let name = parse::name("name", &wire.name)?;
+        let micros = wire.since.as_ref().and_then(time::micros);
+        let micros = micros.ok_or_else(|| BadField::new("since", "must be a time from 1970 to 9999"))?;
+        let since = Stamp(micros.unsigned_abs() / 1_000);
+        let order = Order::Replay {
+            name: name.clone(),
+            since,
+        };
+        let outcome = self.propose(&call, key, order, wire.validate_only).await?;
+        let (state, log) = (&outcome.state, &outcome.state.webhooks.log);
+        let replayed = Progress {
+            scanned: log.position_before(since),
+            ..Progress::default()
+        };
+        let oldest = log.after(0).next().map(|(_, event)| event.at);
+        Ok(Response::new(v1::ReplayWebhookResponse {
+            events: webhooks::pending(state, find(state, &name)?, &replayed),
+            oldest_event_time: oldest.filter(|oldest| since < *oldest).map(time::timestamp),
+        }))
+    }
+
+    async fn get_allowed_hosts(
+        &self,
+        request: Request<v1::GetAllowedHostsRequest>,
+    ) -> Result<Response<v1::GetAllowedHostsResponse>, Status> {
+        let (call, wire) = self.ctx.admit(request)?;
+        let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
+        let reading = self.ctx.read(&call, level).await?;
+        policy::decide(&reading.state, &call.caller, call.action(), None)?;
+        Ok(Response::new(v1::GetAllowedHostsResponse {
+            hosts: reading.state.allowed_hosts.rules(),
+            freshness: Some(reading.freshness),
+        }))
+    }
+
+    async fn change_allowed_hosts(
+        &self,
+        request: Request<v1::ChangeAllowedHostsRequest>,
+    ) -> Result<Response<v1::ChangeAllowedHostsResponse>, Status> {
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
+        let order = Order::ChangeAllowedHosts {
+            add: each("add", &wire.add, allowed_hosts::parse_rule)?,
+            remove: each("remove", &wire.remove, allowed_hosts::parse_rule)?,
+        };
+        let outcome = self.propose(&call, key, order, wire.validate_only).await?;
+        Ok(Response::new(v1::ChangeAllowedHostsResponse {
+            hosts: outcome.state.allowed_hosts.rules(),
+        }))
+    }
+}
+
+impl WebhookHandler {
+    async fn propose(
+        &self,
+        call: &AdmittedCall,
+        key: Key,
+        order: Order,
+        validate_only: bool,
+    ) -> Result<ProposalOutcome, Status> {
+        let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
+        let intent = Intent::new(Command::Webhook(order)).once(key);
+        self.ctx
+            .propose_or_dry_run(call, permit, intent, validate_only)
+            .await
+    }
+
+    fn spec(&self, call: &AdmittedCall, wire: &v1::CreateWebhookRequest) -> Result<Spec, Status> {
+        let name = parse::name("name", &wire.name)?;
+        let to = Destination::parse(&wire.url).map_err(|why| BadField::new("url", why))?;
+        if !to.is_http() {
+            return Err(BadField::new("url", "a webhook needs an https URL").into());
+        }
+        let types = each("event_types", &wire.event_types, EventType::parse)?;
+        if wire.ca_pem.len() > CA_BYTES_MAX {
+            return Err(BadField::new("ca_pem", format!("at most {CA_BYTES_MAX} bytes are allowed")).into());
+        }
+        if wire.ca_pem.contains("PRIVATE KEY") {
+            return Err(BadField::new("ca_pem", "contains a private key; give only certificates").into());
+        }
+        let field = if wire.ca_pem.is_empty() { "url" } else { "ca_pem" };
+        Endpoint::new(&to.url(), &wire.ca_pem, Duration::ZERO).map_err(|why| BadField::new(field, why))?;
+        let authority = &self.ctx.node.authority;
+        let url = authority.seal(&webhook::aad(&name, "url"), to.url().as_bytes());
+        let secret = authority.new_key_sealed(&webhook::aad(&name, "secret"));
+        Ok(Spec {
+            name,
+            origin: to.to_string(),
+            url: url.map_err(sealed)?,
+            secret: secret.map_err(sealed)?,
+            ca_pem: wire.ca_pem.clone(),
+            types: BTreeSet::from_iter(types),
+            source: call.caller.address.ip().to_string(),
+            groups: call.caller.groups().to_vec(),
+            single_sign_on: call.caller.signed_in().is_some(),
+        })
+    }
+}
+
+/// Parses the items of a repeated field.
+fn each<T>(field: &str, items: &[String], parse: fn(&str) -> Result<T, String>) -> Result<Vec<T>, BadField> {
+    if items.len() > allowed_hosts::RULES_MAX {
+        let why = format!("at most {} are allowed", allowed_hosts::RULES_MAX);
+        return Err(BadField::new(field, why));
+    }
+    let parsed = items.iter().enumerate();
+    parsed
+        .map(|(i, text)| parse(text).map_err(|why| BadField::new(&format!("{field}[{i}]"), why)))
+        .collect()
+}
+
+fn find<'a>(state: &'a State, name: &Name) -> Result<&'a Webhook, Status> {
+    state
+        .webhooks
+        .get(name)
+        .map_err(|refusal| error::refusal(&refusal))
+}
+
+fn sealed(cause: crate::keys::Error) -> Status {
+    let message = format!("this node cannot use the root key now ({cause}); retry on another node");
+    error::status(Reason::Sealed, message, &[])
+}
+
+fn shown(state: &State, hook: &Webhook, progress: &Progress) -> v1::Webhook {
+    let failing = progress.failing.as_ref();
+    v1::Webhook {
+        name: hook.spec.name.to_string(),
+        origin: hook.spec.origin.clone(),
+        event_types: hook
+            .spec
+            .types
+            .iter()
+            .map(|known| known.as_str().to_owned())
+            .collect(),
+        creator: hook.creator.clone(),
+        create_time: Some(time::timestamp(hook.created)),
+        delivered: progress.delivered,
+        pending: webhooks::pending(state, hook, progress),
+        missed: progress.missed,
+        failing_since: failing.map(|failing| time::timestamp(failing.since)),
+        error: failing.map(|failing| failing.error.clone()).unwrap_or_default(),
+    }
+}

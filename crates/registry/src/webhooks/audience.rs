@@ -1,0 +1,70 @@
+//! Decides which events a webhook gets: those that it subscribes to and that its creator may see now.
+
+use std::net::Ipv4Addr;
+
+use reeve_domain::access::Principal;
+use reeve_domain::access_policy::Resource;
+use reeve_domain::policy::{self, Action};
+use reeve_domain::webhook::Webhook;
+use reeve_domain::webhook::delivery::Progress;
+use reeve_domain::webhook::event::Event;
+use reeve_domain::{State, TenantId};
+use reeve_policy::{Scope, Subject, Verdict};
+
+use crate::controllers;
+use crate::policy::rules;
+
+/// How many retained events a webhook has yet to get.
+pub fn pending(state: &State, hook: &Webhook, progress: &Progress) -> u64 {
+    let log = &state.webhooks.log;
+    let count = match Audience::of(state, hook) {
+        Ok(audience) => progress.pending(log, |event| audience.wants(event)),
+        Err(_) => progress.pending(log, |event| hook.subscribes_to(event.event_type)),
+    };
+    count as u64
+}
+
+/// A webhook's view of one State.
+pub(super) struct Audience<'a> {
+    state: &'a State,
+    hook: &'a Webhook,
+    creator: &'a Principal,
+    policies: Option<Scope>,
+}
+
+impl<'a> Audience<'a> {
+    /// Fails if the creator's access has ended.
+    pub fn of(state: &'a State, hook: &'a Webhook) -> Result<Audience<'a>, String> {
+        let creator = hook.principal(state, controllers::now(state))?;
+        let subject = || Subject {
+            name: rules::name_of(&creator.id).to_owned(),
+            role: creator.role,
+            groups: hook.spec.groups.iter().cloned().collect(),
+            source: hook.spec.source.parse().unwrap_or(Ipv4Addr::UNSPECIFIED.into()),
+            sign_in_minutes: hook.spec.single_sign_on.then_some(0),
+        };
+        Ok(Audience {
+            state,
+            hook,
+            creator,
+            policies: rules::governs(state, creator).then(|| rules::engine(state).scope(subject())),
+        })
+    }
+
+    pub fn wants(&self, event: &Event) -> bool {
+        self.hook.subscribes_to(event.event_type)
+            && match &event.data.tenant_id {
+                Some(tenant) => self.sees(tenant),
+                None => self.may(Action::ReadGroup, &Resource::default()),
+            }
+    }
+
+    fn sees(&self, tenant: &TenantId) -> bool {
+        self.creator.scope.holds(tenant) && self.may(Action::ReadTenant, &Resource::of_id(self.state, tenant))
+    }
+
+    fn may(&self, action: Action, resource: &Resource) -> bool {
+        let allows = |scope: &Scope| matches!(scope.decide(action.as_str(), resource), Verdict::Allowed);
+        policy::allows(self.creator.role, action) && self.policies.as_ref().is_none_or(allows)
+    }
+}

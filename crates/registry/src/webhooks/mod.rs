@@ -1,0 +1,185 @@
+//! Delivers lifecycle events to webhooks, from the leader. Each webhook has a task of its own, so a dead endpoint delays
+//! no other.
+//!
+//! Progress is kept in memory and committed about once a minute. A new leader repeats what was sent since then.
+
+mod audience;
+mod send;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use reeve_domain::values::Name;
+use reeve_domain::webhook::delivery::{Delivery, Outcome, Progress};
+use reeve_domain::webhook::{Order, Report, Webhook};
+use reeve_domain::{Command, Revision, State};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+pub use audience::pending;
+pub use send::send_test;
+
+use crate::controllers::wall;
+use crate::{NodeContext, policy};
+use audience::Audience;
+use send::Sender;
+
+const POLL_EVERY: Duration = Duration::from_millis(250);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+const COMMIT_EVERY: Duration = Duration::from_secs(60);
+/// A busy webhook commits earlier, so that a new leader's starting point is still in the event log.
+const COMMIT_AFTER_EVENTS: u64 = 1_000;
+const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The progress of each webhook on this node, which is ahead of State's. Empty unless the node leads.
+#[derive(Clone, Default)]
+pub struct WebhookTracker(Arc<Mutex<BTreeMap<Name, Report>>>);
+
+impl WebhookTracker {
+    /// The newest progress that this node knows.
+    pub fn progress(&self, hook: &Webhook) -> Progress {
+        let all = self.0.lock();
+        let is_current =
+            |report: &&Report| (report.revision, report.replays) == (hook.revision, hook.replays);
+        let report = all.get(&hook.spec.name).filter(is_current);
+        report.map_or(&hook.progress, |report| &report.progress).clone()
+    }
+}
+
+/// Keeps one task running for each webhook while this node leads.
+pub async fn run(node: NodeContext, stop: CancellationToken) {
+    let mut tasks: BTreeMap<Revision, JoinHandle<()>> = BTreeMap::new();
+    while stop.run_until_cancelled(sleep(POLL_EVERY)).await.is_some() {
+        tasks.retain(|_, task| !task.is_finished());
+        let published = node.consensus.published();
+        let leads = node.consensus.is_leader();
+        let hooks = &published.state.webhooks.hooks;
+        node.webhooks
+            .0
+            .lock()
+            .retain(|name, _| leads && hooks.contains_key(name));
+        for hook in hooks.values().filter(|_| leads) {
+            let start = || tokio::spawn(deliver(node.clone(), hook.spec.name.clone(), hook.revision));
+            tasks.entry(hook.revision).or_insert_with(start);
+        }
+    }
+    for task in tasks.into_values() {
+        task.abort();
+        let _ = task.await;
+    }
+}
+
+/// Delivers to one webhook until it is removed or this term ends.
+async fn deliver(node: NodeContext, name: Name, revision: Revision) {
+    let term = node.consensus.term();
+    // State then has all that an earlier leader committed.
+    if policy::for_controller(&node.consensus).await.is_err() {
+        return;
+    }
+    let mut worker: Option<Worker> = None;
+    while node.consensus.is_leader() && node.consensus.term() == term {
+        let published = node.consensus.published();
+        let state = &published.state;
+        let Some(hook) = state
+            .webhooks
+            .hooks
+            .get(&name)
+            .filter(|hook| hook.revision == revision)
+        else {
+            return;
+        };
+        let worker = worker.get_or_insert_with(|| Worker::new(hook));
+        let has_sent = worker.step(&node, state, hook).await;
+        let report = Report {
+            name: name.clone(),
+            revision,
+            replays: hook.replays,
+            progress: worker.delivery.progress.clone(),
+        };
+        let is_due = worker.is_commit_due(hook).then(|| report.clone());
+        node.webhooks.0.lock().insert(name.clone(), report);
+        if let Some(report) = is_due {
+            worker.committed = Instant::now();
+            commit(&node, report).await;
+        }
+        if !has_sent {
+            sleep(POLL_EVERY).await;
+        }
+    }
+}
+
+struct Worker {
+    delivery: Delivery,
+    replays: u64,
+    sender: Option<Sender>,
+    committed: Instant,
+}
+
+impl Worker {
+    fn new(hook: &Webhook) -> Worker {
+        Worker {
+            delivery: Delivery::new(hook.progress.clone()),
+            replays: hook.replays,
+            sender: None,
+            committed: Instant::now(),
+        }
+    }
+
+    /// Sends the next event, if one is due. Returns whether it did.
+    async fn step(&mut self, node: &NodeContext, state: &State, hook: &Webhook) -> bool {
+        match hook.replays - self.replays {
+            0 => {}
+            1 => self.delivery.rewind(hook.replay_after),
+            _ => self.delivery = Delivery::new(hook.progress.clone()),
+        }
+        self.replays = hook.replays;
+        let log = &state.webhooks.log;
+        let next = send::check_host(state, hook)
+            .and_then(|()| Audience::of(state, hook))
+            .and_then(|audience| {
+                if self.sender.is_none() {
+                    self.sender = Some(Sender::open(node, state, hook, REQUEST_TIMEOUT)?);
+                }
+                Ok(self.delivery.next(log, wall(), |event| audience.wants(event)))
+            });
+        let next = next.unwrap_or_else(|error| {
+            self.delivery.hold(log, &error, wall());
+            None
+        });
+        let (Some((position, event)), Some(sender)) = (next, &self.sender) else {
+            return false;
+        };
+        let outcome = sender.send(state, position, &event).await;
+        node.metrics.webhooks.count(outcome == Outcome::Delivered);
+        if let Outcome::Rejected(error) | Outcome::Unavailable { error, .. } = &outcome {
+            let (webhook, subject) = (hook.spec.name.as_str(), event.subject());
+            warn!(webhook, subject, %error, "cannot deliver an event to a webhook; it will be retried");
+        }
+        self.delivery.record(log, position, &event, outcome, wall());
+        true
+    }
+
+    fn is_commit_due(&self, hook: &Webhook) -> bool {
+        let (own, stored) = (&self.delivery.progress, &hook.progress);
+        let is_far_ahead = own.scanned.saturating_sub(stored.scanned) >= COMMIT_AFTER_EVENTS;
+        let wait = if is_far_ahead { POLL_EVERY } else { COMMIT_EVERY };
+        self.committed.elapsed() >= wait && own != stored
+    }
+}
+
+async fn commit(node: &NodeContext, report: Report) {
+    let command = Command::Webhook(Order::Report(report));
+    let committed = match policy::for_controller(&node.consensus).await {
+        Ok(permit) => policy::propose(node, permit, command, PROPOSAL_TIMEOUT).await,
+        Err(error) => Err(error),
+    };
+    match committed.map(|committed| committed.outcome) {
+        Ok(Ok(_)) => {}
+        Ok(Err(error)) => warn!(%error, "a webhook's progress was refused; it will be reported again"),
+        Err(error) => warn!(%error, "a webhook's progress was not committed; it will be reported again"),
+    }
+}

@@ -1,0 +1,148 @@
+//! Writes an event as a CloudEvent in structured JSON, and posts it.
+
+use std::time::Duration;
+
+use reeve_domain::webhook::delivery::Outcome;
+use reeve_domain::webhook::event::{Data, Event};
+use reeve_domain::webhook::{self, Webhook};
+use reeve_domain::{Revision, Stamp, State};
+use reeve_proto::convert::time;
+use reeve_storage::webhook::{Endpoint, PostError};
+use serde::Serialize;
+use zeroize::Zeroizing;
+
+use crate::NodeContext;
+use crate::controllers::wall;
+
+const CONTENT_TYPE: &str = "application/cloudevents+json";
+/// Shorter than the time for which a client waits for one node.
+const TEST_TIMEOUT: Duration = Duration::from_secs(3);
+
+#[derive(Serialize)]
+struct CloudEvent<'a> {
+    specversion: &'static str,
+    id: String,
+    source: String,
+    #[serde(rename = "type")]
+    event_type: String,
+    subject: &'a str,
+    time: String,
+    /// The extension of this name: it sorts as text in the order of the events.
+    sequence: String,
+    datacontenttype: &'static str,
+    data: &'a Data,
+}
+
+impl<'a> CloudEvent<'a> {
+    /// A revision is never used twice, even after a restore of the registry, so neither is an id.
+    fn new(
+        state: &State,
+        name: &str,
+        (revision, position): (Revision, u64),
+        at: Stamp,
+        subject: &'a str,
+        data: &'a Data,
+    ) -> Self {
+        CloudEvent {
+            specversion: "1.0",
+            id: format!("evt_{}_{position}", revision.0),
+            source: format!("/reeve/{}", state.cluster.name),
+            event_type: format!("reeve.{name}"),
+            subject,
+            time: time::timestamp(at).to_string(),
+            sequence: format!("{:020}-{position:020}", revision.0),
+            datacontenttype: "application/json",
+            data,
+        }
+    }
+}
+
+/// A webhook's endpoint and signing key.
+pub(super) struct Sender {
+    endpoint: Endpoint,
+    key: Zeroizing<Vec<u8>>,
+}
+
+/// Must pass before every request, since an admin may have removed the host.
+pub(super) fn check_host(state: &State, hook: &Webhook) -> Result<(), String> {
+    state.allowed_hosts.check(&hook.spec.origin).map(drop)
+}
+
+impl Sender {
+    pub(super) fn open(
+        node: &NodeContext,
+        state: &State,
+        hook: &Webhook,
+        timeout: Duration,
+    ) -> Result<Sender, String> {
+        let open = |sealed, part| {
+            let opened = node.authority.open(sealed, &webhook::aad(&hook.spec.name, part));
+            opened.map_err(|error| format!("its {part} cannot be decrypted: {error}"))
+        };
+        let url = open(&hook.spec.url, "url")?;
+        let to = state.allowed_hosts.check(&String::from_utf8_lossy(&url))?;
+        Ok(Sender {
+            endpoint: Endpoint::new(&to.url(), &hook.spec.ca_pem, timeout)?,
+            key: open(&hook.spec.secret, "secret")?,
+        })
+    }
+
+    pub(super) async fn send(&self, state: &State, position: u64, event: &Event) -> Outcome {
+        let (name, place) = (event.event_type.as_str(), (event.revision, position));
+        let message = CloudEvent::new(state, name, place, event.at, event.subject(), &event.data);
+        self.post(&message).await
+    }
+
+    async fn post(&self, message: &CloudEvent<'_>) -> Outcome {
+        // Names and numbers cannot fail to be written.
+        let body = serde_json::to_vec(message).unwrap_or_default();
+        let Err(failure) = self
+            .endpoint
+            .post(&self.key, &message.id, CONTENT_TYPE, body.into())
+            .await
+        else {
+            return Outcome::Delivered;
+        };
+        let error = failure.to_string();
+        let retry_after = match failure {
+            PostError::Status { status, retry_after } if matches!(status.as_u16(), 429 | 502..=504) => {
+                retry_after
+            }
+            PostError::Status { .. } => return Outcome::Rejected(error),
+            PostError::Request(_) => None,
+        };
+        Outcome::Unavailable {
+            error,
+            retry_after_ms: retry_after.map_or(0, |after| after.as_secs().saturating_mul(1_000)),
+        }
+    }
+}
+
+/// Sends the test event of the audit record at this revision, once. Returns its id, and the error if it failed.
+pub async fn send_test(
+    node: &NodeContext,
+    state: &State,
+    hook: &Webhook,
+    revision: Revision,
+) -> (String, Option<String>) {
+    let data = Data::default();
+    let message = CloudEvent::new(
+        state,
+        "webhook.test",
+        (revision, 0),
+        wall(),
+        hook.spec.name.as_str(),
+        &data,
+    );
+    let opened = hook
+        .principal(state, wall())
+        .and_then(|_| Sender::open(node, state, hook, TEST_TIMEOUT));
+    let outcome = match opened {
+        Ok(sender) => sender.post(&message).await,
+        Err(error) => Outcome::Rejected(error),
+    };
+    match outcome {
+        Outcome::Delivered => (message.id, None),
+        Outcome::Rejected(error) | Outcome::Unavailable { error, .. } => (message.id, Some(error)),
+    }
+}

@@ -280,6 +280,7 @@ fn dispatch(state: &mut State, at: Stamp, entry: &Entry) -> Result<(Change, Answ
         Command::Backup(command) => command.apply(state, at, actor),
         Command::Migration(order) => migration::apply(state, at, actor, order),
         Command::Usage(order) => order.apply(state, at),
+        Command::AuditStore(order) => Ok(plain(order.apply(state, at))),
         Command::Keys(order) => order.apply(state, at).map(plain),
         Command::Login(order) => order.apply(state, at, actor),
         Command::Policy(order) => order.apply(state, at, actor).map(plain),
@@ -505,6 +506,7 @@ fn action_of(command: &Command) -> (String, String) {
         Command::Backup(command) => command.summary(),
         Command::Migration(order) => order.summary(),
         Command::Usage(order) => order.summary(),
+        Command::AuditStore(order) => order.summary(),
         Command::Keys(order) => order.summary(),
         Command::Login(order) => order.summary(),
         Command::ReportMember(order) => (

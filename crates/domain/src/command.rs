@@ -103,6 +103,7 @@ pub enum Command {
     Policy(crate::access_policy::Order),
     SetGroupPolicy(crate::group::policy::SetPolicy),
     Usage(crate::usage::Order),
+    AuditStore(crate::audit_store::Order),
     Keys(crate::keys::Order),
     Identity(crate::identity::Command),
     Login(crate::login::Order),

@@ -13,6 +13,7 @@ pub mod alert;
 pub mod allowed_hosts;
 pub mod apply;
 pub mod audit;
+pub mod audit_store;
 pub mod backup;
 pub mod ca;
 pub mod command;

@@ -159,6 +159,10 @@ pub fn since(command: &Command) -> u32 {
             CHECKED_RESTORES
         }
         Command::Usage(_) => CHECKED_RESTORES,
+        Command::AuditStore(_) => CHECKED_RESTORES,
+        Command::ReportAlerts(order) if order.raised.iter().any(|a| a.kind.is_about_auditing()) => {
+            CHECKED_RESTORES
+        }
         Command::Keys(_) => CHECKED_RESTORES,
         Command::ReportAlerts(order)
             if order
@@ -341,6 +345,7 @@ pub fn name(command: &Command) -> &'static str {
         Command::Backup(_) => "Backup",
         Command::Migration(_) => "Migration",
         Command::Usage(_) => "Usage",
+        Command::AuditStore(_) => "AuditStore",
         Command::Keys(_) => "Keys",
         Command::Login(_) => "Login",
         #[cfg(feature = "mutants")]

@@ -10,6 +10,7 @@
 
 pub mod api;
 pub mod archive;
+pub mod audit_log;
 pub mod authority;
 pub mod backup;
 pub mod bootstrap;

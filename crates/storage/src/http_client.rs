@@ -117,7 +117,8 @@ fn cause_of<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a (dyn Error + 'st
     }
 }
 
-pub(crate) fn roots(ca_file: &Path) -> Result<RootCertStore, String> {
+/// The CAs in a PEM file, or the public ones if the path is empty.
+pub fn roots(ca_file: &Path) -> Result<RootCertStore, String> {
     if ca_file.as_os_str().is_empty() {
         return Ok(webpki_roots::TLS_SERVER_ROOTS.iter().cloned().collect());
     }

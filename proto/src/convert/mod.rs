@@ -4,6 +4,7 @@ mod access;
 mod agent;
 mod alert;
 mod audit;
+pub mod audit_event;
 pub mod backup;
 pub mod backup_store;
 mod claim;

@@ -2,6 +2,7 @@
 
 pub mod export;
 mod line;
+mod search;
 mod tail;
 #[cfg(test)]
 mod tests;
@@ -34,6 +35,7 @@ pub struct Audit {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
+    Search(search::Args),
     Tail(tail::Args),
     Export(ExportArgs),
     Verify(VerifyArgs),
@@ -61,6 +63,7 @@ struct VerifyArgs {
 
 pub async fn run(audit: Audit, session: &Session) -> Result<(), Failure> {
     match audit.verb {
+        Verb::Search(args) => search::run(args, session).await,
         Verb::Tail(args) => tail::run(args, session).await,
         Verb::Export(args) => {
             let summary = export::file(session.api()?, &args.file).await?;

@@ -47,7 +47,7 @@ const NAMING: &[&str] = &[
 ];
 
 /// What lists without names, or goes on and on.
-const LISTING: [&str; 11] = [
+const LISTING: [&str; 12] = [
     "group history",
     "tenant apply",
     "schema show",
@@ -55,6 +55,7 @@ const LISTING: [&str; 11] = [
     "top",
     "query",
     "secret age",
+    "audit search",
     "audit tail",
     "cluster status",
     "op watch",
@@ -209,9 +210,10 @@ const SILENT: [&str; 13] = [
 
 /// What has a table whose columns can be chosen, beside what has names. None of these changes anything: an unknown column
 /// is found only when the table is there.
-const TABULAR: [&str; 7] = [
+const TABULAR: [&str; 8] = [
     "group history",
     "secret age",
+    "audit search",
     "audit tail",
     "audit verify",
     "cluster status",

@@ -14,6 +14,7 @@ mod seeds;
 mod sign_in;
 
 mod api_coverage;
+mod audit_search;
 mod completion;
 mod documented_commands;
 mod explain;

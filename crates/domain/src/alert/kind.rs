@@ -67,6 +67,16 @@ pub enum Kind {
     EncryptionMissing,
     /// A restore, an undelete or a recovery failed.
     RestoreFailed,
+    /// PostgreSQL's logging was changed on a member, or a change was not logged.
+    AuditLoggingChanged,
+    /// Some of a member's audit records were lost.
+    AuditLogGap,
+    /// A member's agent runs, and sends no audit reports.
+    AuditLogSilent,
+    /// A member's audit records do not reach the audit store.
+    AuditRecordsNotStored,
+    /// Audit records do not reach the SIEM.
+    AuditForwardingStalled,
     /// A store's copy is not up to date.
     BackupCopyBehind,
     /// PostgreSQL's programs were replaced, and it has not been restarted.
@@ -79,13 +89,15 @@ pub enum Kind {
 
 impl Kind {
     /// All of them; the worst are the first.
-    pub const ALL: [Kind; 34] = [
+    pub const ALL: [Kind; 39] = [
         Kind::GroupWithoutPrimary,
         Kind::AgentSilent,
         Kind::PostgresDown,
         Kind::TenantsNotReady,
         Kind::IsolationFindingCritical,
         Kind::IsolationAuditStale,
+        Kind::AuditLoggingChanged,
+        Kind::AuditLogGap,
         Kind::TransactionIdsEnding,
         Kind::DiskAlmostFull,
         Kind::QuotaReached,
@@ -100,6 +112,9 @@ impl Kind {
         Kind::StandbyDown,
         Kind::RestartPending,
         Kind::IsolationFindingWarning,
+        Kind::AuditLogSilent,
+        Kind::AuditRecordsNotStored,
+        Kind::AuditForwardingStalled,
         Kind::EncryptionMissing,
         Kind::CollationVersionsDiffer,
         Kind::TransactionIdsAging,
@@ -137,6 +152,11 @@ impl Kind {
             Kind::QuotaReached => "QuotaReached",
             Kind::ConnectionsNearLimit => "ConnectionsNearLimit",
             Kind::LongTransaction => "LongTransaction",
+            Kind::AuditLoggingChanged => "AuditLoggingChanged",
+            Kind::AuditLogGap => "AuditLogGap",
+            Kind::AuditLogSilent => "AuditLogSilent",
+            Kind::AuditRecordsNotStored => "AuditRecordsNotStored",
+            Kind::AuditForwardingStalled => "AuditForwardingStalled",
             Kind::RolloutStuck => "RolloutStuck",
             Kind::WebhookFailing => "WebhookFailing",
             Kind::EncryptionMissing => "EncryptionMissing",
@@ -194,6 +214,11 @@ impl Kind {
         )
     }
 
+    /// Whether it is about the audit logs.
+    pub(crate) fn is_about_auditing(self) -> bool {
+        matches!(self, Kind::AuditLoggingChanged | Kind::AuditLogGap | Kind::AuditLogSilent | Kind::AuditRecordsNotStored | Kind::AuditForwardingStalled)
+    }
+
     /// Whether it is about migrations.
     pub(crate) fn is_about_schemas(self) -> bool {
         matches!(self, Kind::RolloutStuck | Kind::SchemaDrift)
@@ -208,6 +233,8 @@ impl Kind {
             | Kind::TenantsNotReady
             | Kind::IsolationFindingCritical
             | Kind::IsolationAuditStale
+            | Kind::AuditLoggingChanged
+            | Kind::AuditLogGap
             | Kind::BackupOverdue
             | Kind::RestoreDrillFailed
             | Kind::DiskAlmostFull
@@ -220,6 +247,9 @@ impl Kind {
             | Kind::NoSafeStandby
             | Kind::StandbyDown
             | Kind::RestartPending
+            | Kind::AuditLogSilent
+            | Kind::AuditRecordsNotStored
+            | Kind::AuditForwardingStalled
             | Kind::OperationStuck
             | Kind::DiskSpaceLow
             | Kind::QuotaNearLimit
@@ -256,6 +286,11 @@ impl Kind {
                 "PostgreSQL will soon refuse writes to prevent transaction ID wraparound"
             }
             Kind::TransactionIdsAging => "vacuum is not freezing old rows fast enough",
+            Kind::AuditLoggingChanged => "PostgreSQL's audit logging was changed or bypassed",
+            Kind::AuditLogGap => "some of PostgreSQL's audit records were lost",
+            Kind::AuditLogSilent => "a member has stopped reporting PostgreSQL's audit records",
+            Kind::AuditRecordsNotStored => "PostgreSQL's audit records cannot be stored",
+            Kind::AuditForwardingStalled => "audit records cannot be forwarded to the SIEM",
             Kind::OperationStuck => "operations are stuck and need an operator",
             Kind::CredentialOverdue => "credentials are overdue for rotation",
             Kind::DiskSpaceLow => "a disk is running out of space",

@@ -21,6 +21,9 @@ pub(crate) fn object(state: &State, change: &Change) -> Hash {
         let channel = Name::parse(name).ok().and_then(|name| state.schemas.get(&name));
         return digest::of(&(&change.resource, channel));
     }
+    if change.resource == crate::audit_store::RESOURCE {
+        return digest::of(&(&change.resource, &state.audit_store));
+    }
     if change.resource == crate::ca::RESOURCE {
         return digest::of(&(
             &change.resource,

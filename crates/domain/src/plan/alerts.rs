@@ -378,6 +378,7 @@ pub fn delta(
         let since = *memory.wrong_since.entry(id.clone()).or_insert(now);
         let delay = match wrong.kind {
             Kind::AgentSilent | Kind::StandbyDown | Kind::NoSafeStandby => SILENT_MS,
+            Kind::AuditLogSilent | Kind::AuditForwardingStalled => SILENT_MS,
             Kind::RestartPending => RESTART_MS,
             Kind::KeyChangeStalled => KEY_CHANGE_MS,
             Kind::PostgresDown | Kind::GroupWithoutPrimary => DOWN_MS,

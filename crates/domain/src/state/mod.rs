@@ -117,6 +117,9 @@ pub struct State {
     /// The groups that get no new databases for lack of disk space or connections. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub shortages: OrdMap<Name, crate::usage::shortage::Shortage>,
+    /// The audit store, and the heads of members' chains. Left out while empty.
+    #[serde(default, skip_serializing_if = "crate::audit_store::AuditStore::is_empty")]
+    pub audit_store: crate::audit_store::AuditStore,
     /// Personal and read-only database logins. Some may have ended. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub logins: OrdMap<crate::ids::LoginId, crate::login::Login>,

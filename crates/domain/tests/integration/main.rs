@@ -25,6 +25,7 @@ mod gold;
 mod alerts;
 mod approvals;
 mod audit;
+mod audit_store;
 mod group_config;
 mod identity;
 mod in_place;

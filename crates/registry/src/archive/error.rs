@@ -123,7 +123,7 @@ impl ArchiveError {
         ArchiveError::Later(io::Error::new(io::ErrorKind::Unsupported, why))
     }
 
-    pub(super) fn damaged(what: impl Into<String>) -> ArchiveError {
+    pub(crate) fn damaged(what: impl Into<String>) -> ArchiveError {
         ArchiveError::Damaged {
             what: what.into(),
             offset: None,

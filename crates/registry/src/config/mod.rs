@@ -6,6 +6,7 @@
 
 mod access;
 mod alerts;
+mod audit;
 mod backup;
 mod layers;
 mod limits;
@@ -24,6 +25,7 @@ use serde::{Deserialize, Serialize};
 
 pub use access::Access;
 pub use alerts::Alerts;
+pub use audit::{Audit, Forward, ForwardFormat, Receiver};
 pub use backup::Backup;
 pub use layers::{load, load_backup};
 pub use limits::{Limits, Rate, Rates};
@@ -78,6 +80,8 @@ pub struct Config {
     pub sso: Sso,
     /// Delivery of alerts to a webhook.
     pub alerts: Alerts,
+    /// The audit store, and forwarding to a SIEM.
+    pub audit: Audit,
     /// Benchmark support.
     pub bench: Bench,
 }
@@ -351,6 +355,7 @@ impl Config {
         self.access.validate()?;
         self.sso.validate()?;
         self.alerts.validate()?;
+        self.audit.validate()?;
         self.limits.validate()?;
         self.web.validate()?;
         for seed in &self.seeds.api {

@@ -37,6 +37,8 @@ pub struct NodeContext {
     pub usage: UsageTracker,
     /// How far the deliveries to each webhook are.
     pub webhooks: crate::webhooks::WebhookTracker,
+    /// The audit settings, and the audit records that wait for the store.
+    pub audit_log: crate::audit_log::AuditLog,
     /// Refused calls that wait for their summary.
     pub refusals: crate::policy::RefusalLog,
     /// How old what is trusted may be.

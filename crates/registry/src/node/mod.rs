@@ -35,6 +35,7 @@ use self::peer_rpc::{LeaderServices, PeerRpcHandler};
 use self::shutdown::{NodeTasks, TaskGroup};
 use crate::archive::backfill;
 use crate::archive::{Archive, ArchiveError, Cipher};
+use crate::audit_log::{self, AuditLog};
 use crate::authority::{Authority, renew};
 use crate::bootstrap::{first_node, join, rejoin};
 use crate::config::{Config, RaftProfile};
@@ -66,7 +67,8 @@ pub async fn run(config: Config, home: Handle) -> anyhow::Result<()> {
     Consensus::check_folder(&config.data_dir, &config.cluster, node_id).context("data_dir")?;
     let (ctx, answers) = {
         let (config, credentials, root) = (config.clone(), credentials.clone(), root.clone());
-        let built = home.spawn(async move { build(&config, node_id, &credentials, root).await });
+        let audit_log = AuditLog::new(config.audit.clone());
+        let built = home.spawn(async move { build(&config, node_id, &credentials, root, audit_log).await });
         built.await.context("cannot initialize the node")??
     };
     let parts = NodeTasks::default();
@@ -127,6 +129,8 @@ fn spawn_loops(
         config.data_dir.clone(),
         stop.clone(),
     ));
+    tasks.spawn(audit_log::run(node.clone(), stop.clone()));
+    tasks.spawn(audit_log::forward::run(node.clone(), stop.clone()));
     tasks.spawn(keys::follow::run(node.clone(), config.clone(), stop.clone()));
     controllers::spawn(node, config.rotation, tasks, stop);
     tasks.spawn(crate::webhooks::run(node.clone(), stop.clone()));
@@ -214,6 +218,7 @@ async fn build(
     node_id: u64,
     credentials: &Credentials,
     root: Arc<KeyRing>,
+    audit_log: AuditLog,
 ) -> anyhow::Result<(NodeContext, Arc<PeerRpcHandler>)> {
     let disk = disk(config);
     Consensus::ensure_free_space(&config.data_dir, disk).context("data_dir")?;
@@ -275,6 +280,7 @@ async fn build(
             config.web_url(),
         )),
         replication: ReplicationTracker::new(consensus.clone()),
+        audit_log,
         refusals: Default::default(),
         terms: AgeLimits {
             credential_ms: config.rotation.every_ms,

@@ -233,6 +233,7 @@ fn needs(command: &Command) -> Requirement<'_> {
         | Command::BeginOperation(_)
         | Command::AdvanceReplication(_)
         | Command::ConfirmAdmission(_)
+        | Command::AuditStore(_)
         | Command::ReportAlerts(_)
         | Command::NoteTold(_) => Requirement::Pilot,
         Command::Ca(reeve_domain::ca::Order::Confirm(_)) => Requirement::Action(Action::KnowSelf, None),

@@ -199,13 +199,14 @@ fn row(rpc: Rpc) -> (Action, &'static str) {
         Rpc::UsageListTenantLoad | Rpc::UsageGetActivity => plain(ReadTenant),
         Rpc::UsageCancelSession => (ChangeTenant, "session.cancel"),
 
-        Rpc::AuditTailRecords | Rpc::AuditListShards => plain(ReadAudit),
+        Rpc::AuditTailRecords | Rpc::AuditListShards | Rpc::AuditListAuditEvents => plain(ReadAudit),
 
         // It measures the fixed overhead of Resolve, so it is authorized in the same way.
         Rpc::BenchEmpty => plain(ResolveTenant),
 
         Rpc::AgentSession
         | Rpc::AgentRenew
+        | Rpc::AgentSyncAuditLog
         | Rpc::AgentSyncReplication
         | Rpc::AgentGetAdmission
         | Rpc::AgentGetBackupStore

@@ -63,6 +63,7 @@ const MATRIX: &str = "\
 /reeve.v1.WebhookService/ChangeAllowedHosts    -----a
 /reeve.v1.AuditService/TailRecords             ----ua
 /reeve.v1.AuditService/ListShards              ----ua
+/reeve.v1.AuditService/ListAuditEvents         ----ua
 /reeve.v1.BackupService/AddStore               -----a
 /reeve.v1.BackupService/GetStoreCheck          ---oua
 /reeve.v1.BackupService/ListStores             ---oua

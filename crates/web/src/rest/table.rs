@@ -144,6 +144,7 @@ pub(super) const ROUTES: &[(Rpc, &str)] = &[
     (WebhookChangeAllowedHosts, "POST /v1/allowed-hosts/change"),
 
     (AuditListShards, "GET /v1/audit/shards"),
+    (AuditListAuditEvents, "GET /v1/audit/events"),
     (AuditTailRecords, "GET /v1/audit/records"),
 
     (AccessWhoAmI, "GET /v1/me"),

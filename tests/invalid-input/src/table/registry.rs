@@ -73,6 +73,25 @@ fn nodes(csr: &str) -> Vec<RpcSpec> {
             ]),
         },
         RpcSpec {
+            call: "AuditService/ListAuditEvents",
+            who: Caller::Admin,
+            base: json!({}),
+            ends: BaselineOutcome::Done,
+            fields: all([
+                vec![
+                    ("tenant", EMPTY_OR_NOT),
+                    ("person", FieldKind::Text(|text| text.len() <= 500)),
+                    ("action", FieldKind::Text(|text| text.len() <= 500)),
+                    ("text", FieldKind::Text(|text| text.len() <= 500)),
+                    ("since", EMPTY_OR_NOT),
+                    ("until", EMPTY_OR_NOT),
+                    ("log", EMPTY_OR_NOT),
+                ],
+                page(),
+                read(),
+            ]),
+        },
+        RpcSpec {
             call: "AuditService/ListShards",
             who: Caller::Admin,
             base: json!({}),

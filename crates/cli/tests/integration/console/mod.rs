@@ -445,7 +445,7 @@ async fn reads_the_audit_log(admin: &Person<'_>) -> Result<()> {
         anyhow::Ok(cluster.freshness.context("no freshness")?.revision as usize)
     };
     let least = revision().await?;
-    let (mut next, mut rows) = (Some("/audit".to_owned()), 0);
+    let (mut next, mut rows) = (Some("/audit?log=registry".to_owned()), 0);
     while let Some(path) = next {
         let page = admin.sees(&path, 200, &[]).await?;
         rows += page.matches("data-label=\"Time\"").count();

@@ -270,6 +270,7 @@ fn a_state_with_every_noun_in_it_is_read_as_it_was_written() {
         // Covered in `usage`.
         tenant_limits: _,
         shortages: _,
+        audit_store: _,
         logins: _,
         erasures: _,
         // Covered by the replayed log.

@@ -47,6 +47,7 @@ pub fn entries() -> Vec<Entry> {
     migrations::code(&mut world);
     crate::webhooks::add_to_log(&mut world);
     crate::usage::add_to_log(&mut world);
+    crate::audit_store::add_to_log(&mut world);
     crate::identity::add_to_log(&mut world);
     crate::logins::add_to_log(&mut world);
     for (_, command) in crate::backups::database_settings::commands() {

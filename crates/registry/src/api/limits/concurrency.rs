@@ -81,6 +81,7 @@ impl CallKind {
             Rpc::ResolverBatchResolve
             | Rpc::AccessListPrincipals
             | Rpc::AlertListAlerts
+            | Rpc::AuditListAuditEvents
             | Rpc::AuditListShards
             | Rpc::BackupListBackups
             | Rpc::BackupListStores

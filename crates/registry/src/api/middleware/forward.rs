@@ -21,6 +21,7 @@ use tonic::{Request, Response, Status};
 use super::admission::AdmittedCall;
 use super::unknown_fields;
 use crate::api::context::HandlerContext;
+use crate::api::services::audit_search;
 use crate::api::services::cluster::ClusterHandler;
 use crate::api::services::replication;
 use crate::api::services::tenant::TenantHandler;
@@ -196,6 +197,14 @@ impl ForwardedCallHandler for ForwardedCallExecutor {
             }
             Rpc::AgentSyncReplication => {
                 let answer = replication::sync(ctx, &call, &decode(&forwarded)?).await;
+                answer.map(|answer| answer.encode_to_vec())
+            }
+            Rpc::AgentSyncAuditLog => {
+                let answer = audit_search::sync(ctx, &call, decode(&forwarded)?).await;
+                answer.map(|answer| answer.encode_to_vec())
+            }
+            Rpc::AuditListAuditEvents => {
+                let answer = audit_search::list(ctx, &call, decode(&forwarded)?).await;
                 answer.map(|answer| answer.encode_to_vec())
             }
             Rpc::GroupGetReplication => {

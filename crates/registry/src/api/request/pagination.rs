@@ -44,6 +44,11 @@ impl Page {
         Ok(Page { size, after, query })
     }
 
+    /// The token of the page after this key.
+    pub(crate) fn token(&self, key: &str) -> String {
+        seal(key, &self.query)
+    }
+
     /// Cuts the page out of entries that come in key order, and says where the next one begins.
     pub(crate) fn cut<T>(
         &self,

@@ -81,6 +81,14 @@ impl AuditService for AuditHandler {
         Ok(Response::new(Box::pin(ReceiverStream::new(receive))))
     }
 
+    async fn list_audit_events(
+        &self,
+        request: Request<v1::ListAuditEventsRequest>,
+    ) -> Result<Response<v1::ListAuditEventsResponse>, Status> {
+        let (call, wire) = self.ctx.admit(request)?;
+        super::audit_search::list(&self.ctx, &call, wire).await.map(Response::new)
+    }
+
     async fn list_shards(
         &self,
         request: Request<v1::ListShardsRequest>,

@@ -5,6 +5,7 @@ pub(super) mod access_policy;
 pub(super) mod agent;
 pub(super) mod alert;
 pub(super) mod audit;
+pub(super) mod audit_search;
 pub(super) mod backup;
 pub(super) mod bench;
 pub(super) mod ca;

@@ -133,7 +133,7 @@ impl TestNode {
         world
     }
 
-    fn credentials(&self, id: &str, usage: Usage) -> Credentials {
+    pub(super) fn credentials(&self, id: &str, usage: Usage) -> Credentials {
         credentials_of(&self.issuer, &self.root_pem, id, usage)
     }
 
@@ -240,6 +240,7 @@ async fn node(folder: &TempDir, key: Arc<KeyRing>, signer: Credentials) -> NodeC
             &Default::default(),
             Some("https://reeve.example".to_owned()),
         )),
+        audit_log: crate::audit_log::AuditLog::new(Default::default()),
         refusals: Default::default(),
         terms: AgeLimits { credential_ms: 0 },
         metrics,

@@ -1,6 +1,8 @@
-//! The audit log, newest first, with a search.
+//! Both audit logs, newest first, with a search.
 
-use reeve_domain::audit::{self, RecordFields};
+use reeve_domain::audit;
+use reeve_domain::audit_store::search::Event;
+use reeve_proto::convert::audit_event::event_from_wire;
 use reeve_proto::convert::time;
 use reeve_proto::v1;
 use reeve_proto::v1::audit_service_client::AuditServiceClient;
@@ -12,9 +14,7 @@ use crate::console::markup::{self, Emphasis, Markup, Tone, badge, code, join, li
 use crate::console::page::{self as layout, Page};
 use crate::console::visit::{Visit, local, read};
 
-const PAGE_SIZE: usize = 50;
-/// The records that one page of a search looks at. The log has no index by text.
-const SEARCH_WINDOW: u32 = 2_000;
+const PAGE_SIZE: u32 = 50;
 /// The records that a tenant's page looks at.
 const TENANT_WINDOW: u32 = 200;
 
@@ -22,43 +22,29 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
     let found = search(visit)
         .await
         .unwrap_or_else(|status| layout::refusal(&status));
+    let field = |name: &'static str, label: String| Field::text(name, label, visit.field(name));
     let fields = [
-        Field::text(
-            "q",
-            visit.t("Search actors, actions and reasons"),
-            visit.field("q"),
-        ),
-        Field::text("tenant", visit.t("Tenant's slug or id"), visit.field("tenant")),
+        field("tenant", visit.t("Tenant's slug or id")),
+        field("person", visit.t("Person or role")),
+        field("action", visit.t("Action")),
+        field("since", visit.t("Since (such as 2h or 2026-03-01)")),
+        field("until", visit.t("Until")),
+        field("q", visit.t("Words")),
     ];
     let filters = form::filters("/audit", &fields, &visit.t("Search"));
     Ok(Page {
-        refresh_ms: if visit.field("q").is_empty() {
-            5_000
-        } else {
-            15_000
-        },
+        refresh_ms: 15_000,
         ..Page::live(visit.t("Audit log"), vec![filters, markup::block("card", found)])
     })
 }
 
-/// A table of a tenant's newest records. Programs' routine ones would crowd out the changes, so they are shown only
-/// if there are no others.
+/// A table of a tenant's newest records in the registry's log. Programs' routine ones would crowd out the changes, so
+/// they are shown only if there are no others.
 pub(super) async fn newest(visit: &Visit, tenant: &str, count: usize) -> Result<Markup, Status> {
-    let records = records(visit, tenant, 0, TENANT_WINDOW).await?;
-    let is_routine =
-        |record: &RecordFields| matches!(record.action.as_str(), "step.report" | "credential.read");
-    let (routine, changes): (Vec<_>, Vec<_>) = records.into_iter().partition(is_routine);
-    let mut shown = if changes.is_empty() { routine } else { changes };
-    shown.truncate(count);
-    Ok(rows(visit, &shown))
-}
-
-/// The `count` records before the newest `skip`, newest first. At the log's start the window slides forwards.
-async fn records(visit: &Visit, shard: &str, skip: u64, count: u32) -> Result<Vec<RecordFields>, Status> {
     let request = v1::TailRecordsRequest {
-        shard: shard.to_owned(),
-        newest: skip.saturating_add(count.into()),
-        limit: count,
+        shard: tenant.to_owned(),
+        newest: TENANT_WINDOW.into(),
+        limit: TENANT_WINDOW,
         read: local(),
         ..Default::default()
     };
@@ -66,129 +52,75 @@ async fn records(visit: &Visit, shard: &str, skip: u64, count: u32) -> Result<Ve
         .tail_records(read(request))
         .await?
         .into_inner();
-    let mut records = Vec::new();
+    let mut events = Vec::new();
     while let Some(response) = stream.message().await? {
         let decoded = audit::decode(&response.record.unwrap_or_default().canonical);
-        records.push(
-            decoded.map_err(|_| Status::data_loss("an audit record is damaged; run `reeve audit verify`"))?,
-        );
+        let record = decoded.map_err(|_| Status::data_loss("an audit record is damaged; run `reeve audit verify`"))?;
+        events.push(Event::of_registry(record));
     }
-    records.reverse();
-    Ok(records)
+    let is_routine = |event: &Event| matches!(event.action.as_str(), "step.report" | "credential.read");
+    let (routine, changes): (Vec<_>, Vec<_>) = events.into_iter().rev().partition(is_routine);
+    let mut shown = if changes.is_empty() { routine } else { changes };
+    shown.truncate(count);
+    Ok(rows(visit, &shown))
 }
 
-/// The parameter `skip` counts the newer records, and `before` drops those that were shown although more have arrived.
 async fn search(visit: &Visit) -> Result<Markup, Status> {
-    let shard = match visit.field("tenant") {
-        "" => "*",
-        tenant => tenant,
+    let field = |name: &str| visit.field(name).to_owned();
+    let request = v1::ListAuditEventsRequest {
+        tenant: field("tenant"),
+        person: field("person"),
+        action: field("action"),
+        since: field("since"),
+        until: field("until"),
+        text: field("q"),
+        log: field("log"),
+        page_size: PAGE_SIZE,
+        page_token: field("page"),
+        read: local(),
     };
-    let skip: u64 = visit.field("skip").parse().unwrap_or(0);
-    let before: u64 = visit.field("before").parse().unwrap_or(u64::MAX);
-    let window = if visit.field("q").is_empty() {
-        PAGE_SIZE as u32 + 1
-    } else {
-        SEARCH_WINDOW
-    };
-    let records = records(visit, shard, skip, window).await?;
-    let is_at_start =
-        records.len() < window as usize || records.last().is_some_and(|oldest| position(oldest, shard) <= 1);
-    let selection = select(records, &visit.field("q").to_lowercase(), before);
-
+    let found = AuditServiceClient::new(visit.channel())
+        .list_audit_events(read(request))
+        .await?
+        .into_inner();
+    let events: Vec<Event> = found.events.into_iter().map(event_from_wire).collect();
+    let mut parts = Vec::new();
+    for missing in &found.not_searched {
+        parts.push(markup::notice(Tone::Warning, text(visit.fill("Not searched: {}", &[missing]))));
+    }
+    parts.push(rows(visit, &events));
     let mut links = Vec::new();
-    if skip > 0 {
-        let first = visit.href_with(&[("skip", ""), ("before", "")]);
+    if !visit.field("page").is_empty() {
+        let first = visit.href_with(&[("page", "")]);
         links.push(markup::button(Emphasis::Plain, first, visit.t("Newest records")));
     }
-    let has_older = !is_at_start || selection.is_cut;
-    if has_older {
-        let (skip, before) = (
-            skip.saturating_add(selection.read).to_string(),
-            selection.before.to_string(),
-        );
-        let older = visit.href_with(&[("skip", &skip), ("before", &before)]);
+    if !found.next_page_token.is_empty() {
+        let older = visit.href_with(&[("page", &found.next_page_token)]);
         links.push(markup::button(Emphasis::Plain, older, visit.t("Older records")));
-    }
-    let searched = match has_older && !visit.field("q").is_empty() {
-        true => visit.fill(
-            "This page searched {} records. Older ones were not checked.",
-            &[&visit.count(selection.read)],
-        ),
-        false => String::new(),
-    };
-    Ok(join([
-        rows(visit, &selection.shown),
-        markup::empty(searched),
-        markup::block("pager", join(links)),
-    ]))
-}
-
-fn position(record: &RecordFields, shard: &str) -> u64 {
-    if shard == "*" {
-        record.revision.0
-    } else {
-        record.sequence
-    }
-}
-
-struct Selection {
-    shown: Vec<RecordFields>,
-    /// How many records were looked at, and the revision of the oldest.
-    read: u64,
-    before: u64,
-    /// The page was full before the last record.
-    is_cut: bool,
-}
-
-/// One page of the records before a revision that contain each word of `query`, which is in lower case.
-fn select(records: Vec<RecordFields>, query: &str, before: u64) -> Selection {
-    let mut selection = Selection {
-        shown: Vec::new(),
-        read: 0,
-        before,
-        is_cut: false,
-    };
-    for record in records {
-        if selection.shown.len() == PAGE_SIZE {
-            selection.is_cut = true;
-            break;
-        }
-        selection.read += 1;
-        if record.revision.0 >= before {
-            continue;
-        }
-        selection.before = record.revision.0;
-        let fields = [
-            &record.actor,
-            &record.action,
-            &record.resource,
-            &record.outcome,
-            &record.reason,
-            &record.request_id,
-        ];
-        let searched = fields.map(String::as_str).join("\n").to_lowercase();
-        if query.split_whitespace().all(|word| searched.contains(word)) {
-            selection.shown.push(record);
+        if events.len() < PAGE_SIZE as usize {
+            parts.push(markup::empty(visit.t("Older records have not been searched yet.")));
         }
     }
-    selection
+    parts.push(markup::block("pager", join(links)));
+    Ok(join(parts))
 }
 
-fn rows(visit: &Visit, records: &[RecordFields]) -> Markup {
-    let row = |record: &RecordFields| {
-        let resource = match record.resource.strip_prefix("tenant/") {
-            Some(id) => markup::link(format::path(&["tenants", id]), &record.resource),
-            None => text(&record.resource),
+fn rows(visit: &Visit, events: &[Event]) -> Markup {
+    let row = |event: &Event| {
+        let tenant = match (event.tenant_id.as_str(), event.tenant.as_str()) {
+            ("", _) => markup::nothing(),
+            (id, "") => markup::link(format::path(&["tenants", id]), id),
+            (id, slug) => markup::link(format::path(&["tenants", id]), slug),
         };
-        let outcome = match record.outcome.as_str() {
-            "done" => markup::nothing(),
+        let outcome = match event.outcome.as_str() {
+            "" | "done" => markup::nothing(),
             other => badge(Tone::Warning, other),
         };
         [
-            format::date(Some(time::timestamp(record.stamp))),
-            text(format::kind_and_name(&record.actor)),
-            join([code(&record.action), outcome]),
-            lines([resource, muted(&record.reason)]),
+            format::date(Some(time::timestamp(event.time))),
+            lines([text(event.by()), muted(&event.member)]),
+            join([code(&event.action), outcome]),
+            lines([tenant, muted(event.details())]),
         ]
     };
     let headings = [
@@ -197,5 +129,5 @@ fn rows(visit: &Visit, records: &[RecordFields]) -> Markup {
         visit.t("Action"),
         visit.t("Details"),
     ];
-    table(headings, records.iter().map(row), visit.t("No record was found."))
+    table(headings, events.iter().map(row), visit.t("No record was found."))
 }

@@ -85,6 +85,14 @@ impl AgentService for AgentHandler {
             .map(Response::new)
     }
 
+    async fn sync_audit_log(
+        &self,
+        request: Request<v1::SyncAuditLogRequest>,
+    ) -> Result<Response<v1::SyncAuditLogResponse>, Status> {
+        let (call, wire) = self.ctx.admit(request)?;
+        super::audit_search::sync(&self.ctx, &call, wire).await.map(Response::new)
+    }
+
     async fn get_admission(
         &self,
         request: Request<v1::GetAdmissionRequest>,

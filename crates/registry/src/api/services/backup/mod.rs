@@ -1,7 +1,7 @@
 //! BackupService: stores, policies, the catalog, and the operations that back up, restore and export a tenant.
 
 mod accepted;
-pub(super) mod access;
+pub(crate) mod access;
 mod evacuation;
 mod new_store;
 mod overdue;

@@ -1,6 +1,7 @@
 //! Policies, approvals and the audit of refusals, through the API of one node.
 
 mod approvals;
+mod audit_search;
 mod bypass;
 mod examples;
 mod roles;

@@ -1,0 +1,130 @@
+//! `reeve audit search`: searches the registry's audit log and PostgreSQL's records together.
+
+use reeve_client::v1;
+use reeve_domain::audit_store::search::Event;
+use reeve_proto::convert::audit_event::event_from_wire;
+use serde::Serialize;
+
+use crate::failure::Failure;
+use crate::output::{Page, Show, col, cut, lines, table, to_the_second, wide};
+use crate::session::Session;
+
+/// Search who changed what, in the registry and in PostgreSQL
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "Examples:\n  reeve audit search --tenant cho-ray --action drop --since 2h\n  reeve audit search --person ann --since 2026-03-01 --until 2026-03-31 --limit 0 -o jsonl\n\nThe newest records come first. Times without an offset are in UTC. A warning names whatever could not be searched."
+)]
+pub struct Args {
+    /// Words that must all occur in a record, such as a table's name
+    words: Vec<String>,
+    /// The id or slug of a tenant, even a deleted one
+    #[arg(long)]
+    tenant: Option<String>,
+    /// A principal's name, os:USER, or a PostgreSQL role
+    #[arg(long, visible_alias = "actor")]
+    person: Option<String>,
+    /// An action or its first word (drop, grant, tenant.create), or a kind (ddl, role, refused, login, statement)
+    #[arg(long)]
+    action: Option<String>,
+    /// The earliest time: a date, an RFC 3339 time, today, yesterday, or an age such as 2h or 7d
+    #[arg(long, value_name = "TIME")]
+    since: Option<String>,
+    /// The time to end before; a date includes its whole day
+    #[arg(long, value_name = "TIME")]
+    until: Option<String>,
+    /// Only this log
+    #[arg(long, value_parser = ["registry", "postgres"])]
+    log: Option<String>,
+    /// Number of records to show; 0 shows all
+    #[arg(long, default_value_t = 50, value_name = "N")]
+    limit: u32,
+    /// Continue the same search where an earlier one stopped
+    #[arg(long, value_name = "TOKEN")]
+    page_token: Option<String>,
+}
+
+pub async fn run(args: Args, session: &Session) -> Result<(), Failure> {
+    let mut request = v1::ListAuditEventsRequest {
+        tenant: args.tenant.unwrap_or_default(),
+        person: args.person.unwrap_or_default(),
+        action: args.action.unwrap_or_default(),
+        since: args.since.unwrap_or_default(),
+        until: args.until.unwrap_or_default(),
+        text: args.words.join(" "),
+        log: args.log.unwrap_or_default(),
+        page_token: args.page_token.unwrap_or_default(),
+        ..Default::default()
+    };
+    let limit = if args.limit == 0 { u32::MAX } else { args.limit };
+    let mut found = Found::default();
+    loop {
+        request.page_size = limit - found.events.len() as u32;
+        let mut client = session.api()?.audit();
+        let page = client.list_audit_events(session.ask(request.clone())).await?.into_inner();
+        found.events.extend(page.events.into_iter().map(event_from_wire));
+        for missing in page.not_searched {
+            if !found.not_searched.contains(&missing) {
+                session.complain(&format!("warning: not searched: {missing}"));
+                found.not_searched.push(missing);
+            }
+        }
+        request.page_token = page.next_page_token;
+        if request.page_token.is_empty() || found.events.len() >= limit as usize {
+            break;
+        }
+    }
+    found.next_page_token = request.page_token;
+    session.print(&found)?;
+    if !found.next_page_token.is_empty() {
+        session.say("older records may match too; raise --limit, or use --limit 0");
+    }
+    Ok(())
+}
+
+#[derive(Default, Serialize)]
+struct Found {
+    events: Vec<Event>,
+    not_searched: Vec<String>,
+    next_page_token: String,
+}
+
+impl Show for Found {
+    fn lines(&self) -> Vec<String> {
+        lines(&self.events)
+    }
+
+    fn page(&self) -> Page {
+        let head = [
+            col("TIME"),
+            col("TENANT"),
+            cut("BY"),
+            col("ACTION"),
+            cut("DETAILS"),
+            wide("LOG"),
+            wide("MEMBER"),
+            wide("ROLE"),
+            wide("CLIENT"),
+        ];
+        table(head, self.events.iter().map(cells)).or("No record matches.")
+    }
+}
+
+fn cells(event: &Event) -> Vec<String> {
+    let tenant = if event.tenant.is_empty() { &event.tenant_id } else { &event.tenant };
+    let cells = [
+        to_the_second(&event.time.rfc3339()),
+        tenant.clone(),
+        event.by().to_owned(),
+        match event.outcome.as_str() {
+            "refused" => format!("{} (refused)", event.action),
+            _ => event.action.clone(),
+        },
+        event.details(),
+        event.log.clone(),
+        event.member.clone(),
+        event.role.clone(),
+        event.client.clone(),
+    ];
+    // A tenant chooses the names of its tables, which must not control the terminal.
+    cells.map(|cell| cell.replace(char::is_control, " ")).into()
+}

@@ -1,0 +1,206 @@
+//! What happens in PostgreSQL, found by `reeve audit search` and received by a SIEM, through faults.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::sync::{Arc, Mutex};
+
+use anyhow::{Context, Result, ensure};
+use reeve_client::v1;
+use reeve_local::console::Console;
+use reeve_local::{Fleet, until};
+use serde_json::Value;
+use tokio::io::AsyncReadExt;
+use tokio::net::TcpListener;
+
+use crate::backups::fixture::{GROUP, TIMEOUT, small_fleet};
+use crate::migrations::fixture::{Channel, PATIENT};
+
+const FORWARD_URL: &str = "REEVE_REGISTRY_AUDIT__FORWARD__URL";
+
+async fn hospitals(fleet: &Fleet) -> Result<Channel<'_>> {
+    let app = Channel::new(fleet, "app", &[("1_init.sql", PATIENT)]).await?;
+    fleet.add_backup_stores(0).await?;
+    app.expect("backup policy --every off", 0, &[])?;
+    app.onboard("vn", &["hue", "vinh"]).await?;
+    Ok(app)
+}
+
+async fn drop_table(app: &Channel<'_>, table: &str) -> Result<()> {
+    app.sql("hue", &format!("CREATE TABLE {table} ()")).await?;
+    app.sql("hue", &format!("DROP TABLE {table}")).await.map(drop)
+}
+
+/// Waits until a search shows exactly one DROP of this table.
+async fn finds(app: &Channel<'_>, table: &str, is_waiting: bool) -> Result<()> {
+    let search = format!("audit search --tenant hue --action drop --since 1h {table}");
+    app.eventually(&search, |found| {
+        let events = found["events"].as_array();
+        events.is_some_and(|events| events.len() == 1 && events[0]["waiting"] == is_waiting)
+    })
+    .await
+}
+
+/// Waits until the SIEM's JSON records include everything that a search finds now.
+async fn has_everything(app: &Channel<'_>, received: impl Fn() -> Result<Vec<String>>) -> Result<()> {
+    let found = app.admin.json("audit search --limit 0", 0)?;
+    let events = found["events"].as_array().context("no events")?;
+    let id = |event: &Value| event["id"].to_string();
+    let wanted: BTreeSet<String> = events.iter().map(id).collect();
+    ensure!(wanted.len() == events.len() && events.len() > 20, "{found}");
+    until("the SIEM", TIMEOUT, async || {
+        let mut missing = wanted.clone();
+        for record in received()? {
+            missing.remove(&id(&serde_json::from_str(&record)?));
+        }
+        ensure!(missing.is_empty(), "{missing:?}");
+        Ok(Some(()))
+    })
+    .await
+}
+
+/// Takes the store away, as a mount that is lost, or puts it back.
+fn set_store(fleet: &Fleet, is_there: bool) -> Result<()> {
+    let (usual, aside) = (fleet.backup_dir("vn"), fleet.dir().join("unmounted"));
+    let (from, to) = if is_there { (aside, usual) } else { (usual, aside) };
+    Ok(fs::rename(from, to)?)
+}
+
+fn expect_no_gap(app: &Channel<'_>) -> Result<()> {
+    for action in ["gap", "audit.gap", "tampering"] {
+        app.expect(&format!("audit search --action {action}"), 0, &["No record matches"])?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_drop_is_found_through_an_outage_of_the_store_and_a_crash_of_the_agent() -> Result<()> {
+    let siem = tempfile::tempdir()?;
+    let file = siem.path().join("mounted-later/audit.jsonl");
+    let url = format!("file://{}", file.display());
+    let fleet = small_fleet().node_env(FORWARD_URL, &url).start().await?;
+    let app = hospitals(&fleet).await?;
+
+    drop_table(&app, "first_table").await?;
+    finds(&app, "first_table", false).await?;
+    app.expect("audit search --tenant vinh first_table", 0, &["No record matches"])?;
+    let console = Console::sign_in(fleet.node(1)?, fleet.admin()).await?;
+    let page = console.get("/audit?tenant=hue&action=drop&since=1h").await?;
+    ensure!(page.body().contains("DROP TABLE first_table"), "{}", page.body());
+    let request = v1::CreateApiTokenRequest {
+        name: "siem".into(),
+        role: v1::Role::Auditor.into(),
+        ..Default::default()
+    };
+    let token = fleet.api().identities().create_api_token(request).await?.into_inner().token;
+    let url = format!("{}/v1/audit/events?tenant=hue&action=drop", fleet.node(1)?.web_url());
+    let rest = reeve_storage::http_client::builder(&url.parse()?, "".as_ref(), TIMEOUT).map_err(anyhow::Error::msg)?;
+    let body = rest.build()?.get(url).bearer_auth(token).send().await?.text().await?;
+    ensure!(body.contains("DROP TABLE first_table"), "{body}");
+
+    let psql = "psql hue --read-only --reason ticket-7 -- -XAtc";
+    let output = app.admin.command(psql).arg("SELECT 'Lan' FROM patient").output()?;
+    ensure!(output.status.success(), "{output:?}");
+    let me = app.admin.json("whoami", 0)?;
+    let me = me["principal"].as_str().with_context(|| me.to_string())?;
+    let read = format!("audit search --person {me} --log postgres --action select patient");
+    app.eventually(&read, |found| found["events"][0]["tenant"] == "hue").await?;
+
+    set_store(&fleet, false)?;
+    drop_table(&app, "during_outage").await?;
+    finds(&app, "during_outage", true).await?;
+    app.expect("audit search", 0, &["not searched: PostgreSQL's records in store"])?;
+    let agent = fleet.agent(GROUP)?;
+    agent.kill9_and_keep_down()?;
+    drop_table(&app, "without_agent").await?;
+    agent.start()?;
+    finds(&app, "without_agent", true).await?;
+    set_store(&fleet, true)?;
+    for table in ["first_table", "during_outage", "without_agent"] {
+        finds(&app, table, false).await?;
+    }
+    expect_no_gap(&app)?;
+
+    app.expect("tenant delete hue --confirm hue --skip-backup", 0, &[])?;
+    finds(&app, "first_table", false).await?;
+    app.expect("audit search --tenant hue --action tenant", 0, &["tenant.create", "tenant.delete"])?;
+
+    fs::create_dir(file.parent().context("no folder")?)?;
+    has_everything(&app, || Ok(fs::read_to_string(&file)?.lines().map(str::to_owned).collect())).await?;
+    ensure!(!fs::read_to_string(&file)?.contains("'Lan'"));
+    drop(app);
+    fleet.shutdown().await
+}
+
+/// Keeps the JSON of each octet-counted syslog message.
+async fn receive_syslog(listener: TcpListener, records: Arc<Mutex<Vec<String>>>) -> Result<()> {
+    loop {
+        let (mut socket, mut bytes) = (listener.accept().await?.0, Vec::new());
+        // A leader that is killed may reset its connection.
+        let _ = socket.read_to_end(&mut bytes).await;
+        let text = String::from_utf8_lossy(&bytes);
+        let mut rest = text.as_ref();
+        while let Some((length, after)) = rest.split_once(' ')
+            && let Some((message, after)) = after.split_at_checked(length.parse()?)
+        {
+            let json = message.splitn(8, ' ').nth(7).context("no message")?;
+            records.lock().unwrap().push(json.to_owned());
+            rest = after;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn records_survive_a_failover_and_a_new_leader_and_faults_raise_alerts() -> Result<()> {
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let fleet = Fleet::builder()
+        .members(3)
+        .node_env(FORWARD_URL, &format!("tcp://{}", listener.local_addr()?))
+        .node_env("REEVE_REGISTRY_AUDIT__FORWARD__FORMAT", "syslog")
+        .start()
+        .await?;
+    let app = hospitals(&fleet).await?;
+    let primary = fleet.wait_replicated(GROUP).await?;
+    let alerts = async |kind: &str| app.eventually("alert ls", |all| all.to_string().contains(kind)).await;
+
+    // The receiver does not read yet, and the store is away.
+    drop_table(&app, "stored_early").await?;
+    finds(&app, "stored_early", false).await?;
+    set_store(&fleet, false)?;
+    drop_table(&app, "before_failover").await?;
+    finds(&app, "before_failover", true).await?;
+    alerts("AuditRecordsNotStored").await?;
+    alerts("AuditForwardingStalled").await?;
+    drop_table(&app, "last_on_old_primary").await?;
+    fleet.lose_host(primary.name())?;
+    let promoted = until("a failover", TIMEOUT, async || {
+        Ok(Some(fleet.primary(GROUP).await?).filter(|now| now.name() != primary.name()))
+    })
+    .await?;
+    set_store(&fleet, true)?;
+    let records = Arc::new(Mutex::new(Vec::new()));
+    let siem = tokio::spawn(receive_syslog(listener, records.clone()));
+    until("the lost host to be named", TIMEOUT, async || {
+        app.expect("audit search --tenant hue", 0, &["has not reported lately"]).map(Some)
+    })
+    .await?;
+    fleet.restore_host(primary.name())?;
+    fleet.wait_replicated(GROUP).await?;
+    drop_table(&app, "after_failover").await?;
+    fleet.leader().await?.kill9()?;
+    drop_table(&app, "new_leader").await?;
+    for table in ["stored_early", "before_failover", "last_on_old_primary", "after_failover", "new_leader"] {
+        finds(&app, table, false).await?;
+    }
+    expect_no_gap(&app)?;
+    has_everything(&app, || Ok(records.lock().unwrap().clone())).await?;
+
+    let postgres = promoted.postgres();
+    postgres.ask("postgres", "ALTER SYSTEM SET log_destination = 'stderr'").await?;
+    postgres.ask("postgres", "SELECT pg_reload_conf()").await?;
+    alerts("AuditLoggingChanged").await?;
+    app.eventually("audit search --action tampering", |found| found["events"][0]["member"] == promoted.name())
+        .await?;
+    siem.abort();
+    drop(app);
+    fleet.shutdown().await
+}

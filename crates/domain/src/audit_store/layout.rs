@@ -1,0 +1,75 @@
+//! The names of the objects in the audit store. They are the index of a search.
+//!
+//! ```text
+//! audit/marker                                                           tells a mounted folder from an empty one
+//! audit/postgres/2026-12-29/t_0123456789ab/LAST_FIRST_MEMBER_SEQUENCE_PART_HASH.v1   a segment with one of its parts
+//! audit/postgres/2026-12-29/server/…                                     the same for a part of no tenant
+//! audit/members/MEMBER/ENTRY.v1                                          a segment without parts, written last
+//! ```
+//! A segment's object is an encoded `AuditSegment`, followed by [`TAG_BYTES`] bytes that only the registry can check.
+
+use crate::digest::Hash;
+use crate::ids::{Stamp, TenantId};
+use crate::values::Name;
+
+pub const MARKER: &str = "audit/marker";
+/// Has a folder for each day in UTC.
+pub const DAYS: &str = "audit/postgres";
+/// Has a folder for each member.
+pub const MEMBERS: &str = "audit/members";
+/// Takes the place of a tenant's id.
+pub const SERVER: &str = "server";
+/// The registry's HMAC-SHA-256 of an object's name and content.
+pub const TAG_BYTES: usize = 32;
+
+/// The folder of a day below [`DAYS`]. Such names sort by time.
+pub fn day(at: Stamp) -> String {
+    let (year, month, day) = at.date();
+    format!("{year:04}-{month:02}-{day:02}")
+}
+
+/// The object that lists a member's stored segment with this number.
+pub fn entry(member: &Name, entry: u64) -> String {
+    format!("{MEMBERS}/{member}/{entry:012}.v1")
+}
+
+/// The name of one part's object.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct PartName {
+    /// The time of its latest record, and of its earliest.
+    pub last: Stamp,
+    pub first: Stamp,
+    /// Identifies the part. One member's ids sort in the order of its chain.
+    pub id: String,
+    /// `None`: the server, or a tenant that the member may not report on.
+    pub tenant: Option<TenantId>,
+}
+
+impl PartName {
+    /// The id of the part at `index` in the header of the segment with this hash.
+    pub fn id(member: &Name, sequence: u64, index: usize, hash: &Hash) -> String {
+        let short: String = hash[..8].iter().map(|byte| format!("{byte:02x}")).collect();
+        format!("{member}_{sequence:012}_{index:04}_{short}")
+    }
+
+    pub fn object(&self) -> String {
+        let owner = self.tenant.as_ref().map_or(SERVER, TenantId::as_str);
+        let (day, last, first, id) = (day(self.last), self.last.0, self.first.0, &self.id);
+        format!("{DAYS}/{day}/{owner}/{last:013}_{first:013}_{id}.v1")
+    }
+
+    /// Accepts only what [`PartName::object`] returns.
+    pub fn parse(object: &str) -> Option<PartName> {
+        let mut folders = object.rsplit('/');
+        let mut fields = folders.next()?.strip_suffix(".v1")?.splitn(3, '_');
+        let mut time = || fields.next().filter(|text| text.len() == 13)?.parse().ok().map(Stamp);
+        let (last, first) = (time()?, time()?);
+        let name = PartName {
+            last,
+            first,
+            id: fields.next()?.to_owned(),
+            tenant: TenantId::parse(folders.next()?).ok(),
+        };
+        (name.object() == object).then_some(name)
+    }
+}

@@ -1,0 +1,256 @@
+//! Answers a search of both audit logs, and takes members' audit records.
+
+use std::time::Duration;
+
+use reeve_domain::audit_store::search::{Filter, Hits, Key, POSTGRES, REGISTRY, start_of};
+use reeve_domain::audit_store::tenants::{self, Origin};
+use reeve_domain::audit_store::{self, alerts};
+use reeve_domain::{Refusal, Stamp, State, TenantId, version};
+use reeve_proto::convert::BadField;
+use reeve_proto::convert::audit_event::{event, event_from_wire};
+use reeve_proto::error::{self, Reason};
+use reeve_proto::v1;
+use tokio::time::{Instant, timeout};
+use tonic::Status;
+
+use crate::api::context::{HandlerContext, StateView};
+use crate::api::middleware::admission::AdmittedCall;
+use crate::api::request::lookup;
+use crate::api::request::pagination::Page;
+use crate::api::request::read_level::{self, ReadConsistency};
+use crate::api::status;
+use crate::archive::{Archive, ArchiveError};
+use crate::audit_log::search::{self, Chain};
+use crate::audit_log::{self, intake, time_range};
+use crate::controllers;
+use crate::policy::{self, RoleGrant};
+
+const FILTER_BYTES_MAX: usize = 500;
+const LEADER_TIME: Duration = Duration::from_secs(2);
+/// The most time for the store, and the time that is left for the registry's own records. Clients wait ten seconds.
+const STORE_TIME: Duration = Duration::from_secs(6);
+const MARGIN: Duration = Duration::from_millis(1_500);
+
+pub(crate) async fn sync(
+    ctx: &HandlerContext,
+    call: &AdmittedCall,
+    wire: v1::SyncAuditLogRequest,
+) -> Result<v1::SyncAuditLogResponse, Status> {
+    let denied = || error::status(Reason::PermissionDenied, "only an agent makes this call", &[]);
+    let state = ctx.state();
+    policy::authorize_role(&state, &call.caller, call.action())?;
+    let member = call.caller.agent().ok_or_else(denied)?;
+    if state.cluster.version < version::CHECKED_RESTORES {
+        return Err(error::refusal(&Refusal::ClusterVersionTooLow {
+            command: "SyncAuditLog".to_owned(),
+            needs: version::CHECKED_RESTORES,
+            is: state.cluster.version,
+            behind: String::new(),
+        }));
+    }
+    if !ctx.node.consensus.is_leader() {
+        return ctx.at_leader_once(call, &wire).await;
+    }
+    if !wire.segments.is_empty() {
+        // A former leader must not write, and a new one must know every tenant.
+        let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
+        let removed = || error::refusal(&Refusal::GroupNotFound(format!("of agent {member}")));
+        state.group_of_agent(&member).ok_or_else(removed)?;
+    }
+    let stored = intake::receive(&ctx.node, member, wire).await;
+    Ok(v1::SyncAuditLogResponse {
+        stored_sequence: stored.map_err(|why| BadField::new("segments", why))?,
+    })
+}
+
+/// Runs on the node that received the call. Forwarded to the leader, it returns only what waits there for the store.
+pub(crate) async fn list(
+    ctx: &HandlerContext,
+    call: &AdmittedCall,
+    wire: v1::ListAuditEventsRequest,
+) -> Result<v1::ListAuditEventsResponse, Status> {
+    let (page, mut hits) = parse(&wire)?;
+    let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
+    let reading = ctx.read(call, level).await?;
+    let state = &reading.state;
+    let grant = policy::authorize_role(state, &call.caller, call.action())?;
+    let ids = tenant_ids(ctx, state, &grant, &wire.tenant).await?;
+    let is_visible = |tenant: Option<&TenantId>| sees(&grant, tenant);
+    let mut not_searched = Vec::new();
+    if wire.log != REGISTRY {
+        // A record that is stored meanwhile is found in the store, which is read second.
+        if ctx.node.consensus.is_leader() {
+            let offered = search::waiting(&ctx.node, &ids, &is_visible, hits).await;
+            hits = offered.ok_or_else(status::stopping)?;
+            let reports = audit_log::reports(&ctx.node);
+            not_searched = alerts::not_searched(state, &reports, &ids, controllers::wall());
+        } else if call.is_forwarded {
+            return Err(status::no_leader());
+        } else {
+            not_searched = ask_leader(ctx, call, &wire, &mut hits).await;
+        }
+    }
+    if wire.log != REGISTRY && !call.is_forwarded {
+        if let Err(why) = audit_store::choose(state, &ctx.node.audit_log.settings.store) {
+            not_searched.push(format!("all but the newest of PostgreSQL's records that wait on members: {why}"));
+        }
+        let deadline = (Instant::now() + STORE_TIME).min(call.deadline - MARGIN);
+        let newest = ctx.state();
+        not_searched.extend(search::stored(&ctx.node, &newest, &ids, &is_visible, &mut hits, deadline).await);
+    }
+    let since = hits.since();
+    if wire.log != POSTGRES && !call.is_forwarded {
+        hits = search_archive(ctx, call, state, ids, hits).await?;
+    }
+    let (mut events, next) = hits.finish();
+    for event in &mut events {
+        let tenant = TenantId::parse(&event.tenant_id).ok();
+        let slug = tenant.and_then(|id| tenants::slug(state, &id));
+        event.tenant = slug.unwrap_or_default().to_owned();
+    }
+    let token = |(time, id): Key| page.token(&format!("{} {} {id}", since.0, time.0));
+    Ok(v1::ListAuditEventsResponse {
+        events: events.into_iter().map(event).collect(),
+        next_page_token: next.map(token).unwrap_or_default(),
+        not_searched,
+        freshness: Some(reading.freshness),
+    })
+}
+
+fn parse(wire: &v1::ListAuditEventsRequest) -> Result<(Page, Hits), BadField> {
+    if !wire.tenant.is_empty() {
+        lookup::check_short_text("tenant", &wire.tenant)?;
+    }
+    if !["", REGISTRY, POSTGRES].contains(&wire.log.as_str()) {
+        return Err(BadField::new("log", "must be \"registry\", \"postgres\", or empty for both"));
+    }
+    for (field, text) in [("person", &wire.person), ("action", &wire.action), ("text", &wire.text)] {
+        if text.len() > FILTER_BYTES_MAX {
+            return Err(BadField::new(field, format!("must be at most {FILTER_BYTES_MAX} bytes")));
+        }
+    }
+    let now = controllers::wall();
+    let time = |field: &str, text: &str| match text {
+        "" => Ok((Stamp(0), Stamp(u64::MAX))),
+        text => time_range::parse(text, now).map_err(|why| BadField::new(field, why)),
+    };
+    let (mut since, until) = (time("since", &wire.since)?.0, time("until", &wire.until)?.1);
+    if since > until {
+        return Err(BadField::new("since", "is after `until`; swap them"));
+    }
+    let filters = [&wire.tenant, &wire.person, &wire.action, &wire.since, &wire.until, &wire.text, &wire.log];
+    let page = Page::parse(wire.page_size, &wire.page_token, format!("audit {filters:?}"))?;
+    let mut before = start_of(until);
+    if let Some(after) = &page.after {
+        // It keeps the first page's meaning of an age such as "2h".
+        (since, before) = read_token(after).ok_or_else(|| BadField::new("page_token", "is not a token of a search"))?;
+    }
+    let filter = Filter::new(&wire.person, &wire.action, &wire.text);
+    let hits = Hits::new(filter, since, before, page.size);
+    Ok((page, hits))
+}
+
+fn read_token(text: &str) -> Option<(Stamp, Key)> {
+    let (since, rest) = text.split_once(' ')?;
+    let (time, id) = rest.split_once(' ')?;
+    Some((Stamp(since.parse().ok()?), (Stamp(time.parse().ok()?), id.to_owned())))
+}
+
+/// The records of the fleet and of a server can name any tenant.
+fn sees(grant: &RoleGrant<'_>, tenant: Option<&TenantId>) -> bool {
+    match tenant {
+        Some(id) => grant.principal().scope.holds(id) && grant.sees_id(id),
+        None => grant.sees_everything(),
+    }
+}
+
+/// Offers what waits in the leader's memory, and returns what the leader knows to be missing.
+async fn ask_leader(
+    ctx: &HandlerContext,
+    call: &AdmittedCall,
+    wire: &v1::ListAuditEventsRequest,
+    hits: &mut Hits,
+) -> Vec<String> {
+    let answer = ctx.at_leader_once::<_, v1::ListAuditEventsResponse>(call, wire);
+    let Ok(Ok(answer)) = timeout(LEADER_TIME, answer).await else {
+        return vec!["PostgreSQL's records that are not stored yet: the leader did not answer".to_owned()];
+    };
+    let events: Vec<_> = answer.events.into_iter().map(event_from_wire).collect();
+    if let Some(last) = events.last().filter(|_| !answer.next_page_token.is_empty()) {
+        hits.stop_at(last.key());
+    }
+    events.into_iter().for_each(|event| hits.offer(event));
+    answer.not_searched
+}
+
+async fn search_archive(
+    ctx: &HandlerContext,
+    call: &AdmittedCall,
+    state: &StateView,
+    ids: Vec<TenantId>,
+    mut hits: Hits,
+) -> Result<Hits, Status> {
+    let (archive, state) = (ctx.node.archive.clone(), state.clone());
+    let (caller, action) = (call.caller.clone(), call.action());
+    let search = move || {
+        let grant = policy::authorize_role(&state, &caller, action).ok();
+        let is_visible = |tenant: Option<&TenantId>| grant.as_ref().is_some_and(|grant| sees(grant, tenant));
+        for shard in ids.iter().map(Some).chain(ids.is_empty().then_some(None)) {
+            Chain::new(&archive, &state, shard).search(&is_visible, &mut hits)?;
+        }
+        Ok(hits)
+    };
+    ctx.archived(search).await
+}
+
+/// The visible ids of the tenant that a text names. An empty text gives none, which stands for all.
+async fn tenant_ids(
+    ctx: &HandlerContext,
+    state: &StateView,
+    grant: &RoleGrant<'_>,
+    text: &str,
+) -> Result<Vec<TenantId>, Status> {
+    if text.is_empty() {
+        return Ok(Vec::new());
+    }
+    let (archive, view, wanted) = (ctx.node.archive.clone(), state.clone(), text.to_owned());
+    let mut ids = ctx.archived(move || find_tenant(&archive, &view, &wanted)).await?;
+    if !ids.first().is_some_and(|id| sees(grant, Some(id))) {
+        return Err(status::no_tenant(text));
+    }
+    ids.retain(|id| sees(grant, Some(id)));
+    Ok(ids)
+}
+
+/// The tenant with this id or slug, or else the last deleted one that had the slug, followed by its former ids.
+fn find_tenant(archive: &Archive, state: &State, text: &str) -> Result<Vec<TenantId>, ArchiveError> {
+    let by_id = TenantId::parse(text).ok().filter(|id| state.heads.contains_key(id.as_str()));
+    if let Some(id) = by_id.or_else(|| state.find_tenant(text).ok().map(|tenant| tenant.id.clone())) {
+        return Ok(history(archive, state, id)?.0);
+    }
+    let mut deleted: Vec<_> = state.tombstones.iter().map(|(id, at)| (at, id)).collect();
+    deleted.sort();
+    for (_, id) in deleted.into_iter().rev() {
+        let known = tenants::slug(state, id);
+        if known.is_none_or(|slug| slug == text) {
+            let (ids, first_slug) = history(archive, state, id.clone())?;
+            if known.is_some() || first_slug.as_deref() == Some(text) {
+                return Ok(ids);
+            }
+        }
+    }
+    Ok(Vec::new())
+}
+
+/// A tenant's ids, newest first, and the slug that it was created with.
+fn history(archive: &Archive, state: &State, id: TenantId) -> Result<(Vec<TenantId>, Option<String>), ArchiveError> {
+    let mut ids = vec![id];
+    loop {
+        let first = Chain::new(archive, state, ids.last()).read(1, 1)?.pop();
+        match first.and_then(|(_, record)| tenants::origin(&record)) {
+            Some(Origin::Undeleted(former)) if !ids.contains(&former) => ids.push(former),
+            Some(Origin::Named(slug)) => return Ok((ids, Some(slug))),
+            _ => return Ok((ids, None)),
+        }
+    }
+}

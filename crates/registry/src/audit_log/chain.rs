@@ -1,0 +1,232 @@
+//! Appends members' segments to the audit store, and commits their heads. It runs on the leader.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::{StreamExt, TryStreamExt, stream};
+use imbl::OrdMap;
+use reeve_domain::audit_store::{MemberHead, Order, layout};
+use reeve_domain::values::Name;
+use reeve_proto::v1;
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+use tracing::{debug, warn};
+
+use super::segment::{self, Segment};
+use super::store::{self, AuditStore, Found};
+use super::{memory, propose};
+use crate::NodeContext;
+
+const EVERY: Duration = Duration::from_secs(2);
+/// Each commit of heads is a record in the registry's own log.
+const COMMIT_EVERY: Duration = Duration::from_secs(60);
+const PARALLEL_WRITES: usize = 16;
+/// How many entries that the registry did not write are skipped in the search for a head.
+const FOREIGN_MAX: usize = 64;
+
+/// The stores that hold entries.
+pub(super) struct Stores {
+    pub current: AuditStore,
+    former: Vec<AuditStore>,
+}
+
+impl Stores {
+    pub(super) async fn open(node: &NodeContext) -> Result<Stores, String> {
+        let current = store::current(node).await?;
+        let all = store::all(node, &node.consensus.published().state);
+        let former = all.into_iter().skip(1).flatten().collect();
+        Ok(Stores { current, former })
+    }
+
+    /// Reads an object. A former store that is lost must not stop new records.
+    pub(super) async fn get(&self, name: &str) -> Result<Found, String> {
+        let mut found = self.current.get(name).await?;
+        for store in &self.former {
+            if matches!(found, Found::Missing) {
+                found = store.get(name).await.unwrap_or(Found::Missing);
+            }
+        }
+        Ok(found)
+    }
+
+    async fn has_entry(&self, member: &Name, entry: u64) -> Result<bool, String> {
+        let found = self.get(&layout::entry(member, entry)).await?;
+        Ok(!matches!(found, Found::Missing))
+    }
+
+    async fn head_at(&self, member: &Name, entry: u64) -> Result<Option<MemberHead>, String> {
+        Ok(match self.get(&layout::entry(member, entry)).await? {
+            Found::Intact(segment) => segment::head_of(entry, &segment).map(|(head, _)| head),
+            Found::Missing | Found::Altered => None,
+        })
+    }
+}
+
+/// Stores segments in order. Repeating it stores nothing twice. The caller holds the member's `writing` lock.
+pub(super) async fn append(node: &NodeContext, member: &Name, segments: &[Arc<Segment>]) -> Result<(), String> {
+    let stores = Stores::open(node).await?;
+    let mut head = head(node, &stores, member).await?;
+    for segment in segments {
+        let is_recent = memory(node).member(member).is_stored(segment);
+        if is_recent {
+            continue;
+        }
+        if !is_stored(&stores, &head, segment).await? {
+            if let Some(detail) = segment.break_after(&head) {
+                warn!(%member, detail, "a member's chain of audit records is broken");
+                let member = member.clone();
+                propose(node, Order::Break { member, detail }).await?;
+            }
+            let written = write(&stores.current, head.entry + 1, segment).await;
+            // The entry may have been written all the same, also by a former leader.
+            head = written.inspect_err(|_| memory(node).member(member).head = None)?;
+        }
+        memory(node).member(member).note_stored(segment, head.clone());
+    }
+    Ok(())
+}
+
+/// Whether the store has it already, because an acknowledgement was lost.
+async fn is_stored(stores: &Stores, head: &MemberHead, segment: &Segment) -> Result<bool, String> {
+    let behind = head.sequence.checked_sub(segment.header.sequence);
+    match behind.filter(|behind| *behind < head.entry && head.chain_id == segment.header.chain_id) {
+        Some(behind) => {
+            let stored = stores.head_at(&segment.member, head.entry - behind).await?;
+            Ok(stored.is_some_and(|stored| stored.hash == segment.hash))
+        }
+        None => Ok(false),
+    }
+}
+
+/// Writes the entry last, so that an entry proves that its parts were written.
+async fn write(store: &AuditStore, entry: u64, segment: &Segment) -> Result<MemberHead, String> {
+    let mut writes = Vec::new();
+    for (name, part) in &segment.parts {
+        let object = v1::AuditSegment {
+            parts: vec![part.clone()],
+            ..segment.signed.clone()
+        };
+        writes.push(write_once(store, name.object(), object));
+    }
+    let writes = stream::iter(writes).buffer_unordered(PARALLEL_WRITES);
+    writes.try_collect::<Vec<()>>().await?;
+    write_once(store, layout::entry(&segment.member, entry), segment.signed.clone()).await?;
+    Ok(MemberHead {
+        entry,
+        chain_id: segment.header.chain_id.clone(),
+        sequence: segment.header.sequence,
+        hash: segment.hash,
+    })
+}
+
+async fn write_once(store: &AuditStore, name: String, object: v1::AuditSegment) -> Result<(), String> {
+    if store.put(&name, &object).await? {
+        return Ok(());
+    }
+    match store.get(&name).await? {
+        Found::Intact(stored) if stored.header == object.header => Ok(()),
+        _ => Err(format!("store {}: {name} exists with other content", store.name)),
+    }
+}
+
+/// A member's last entry. State lags behind the store: by a minute, or by much more after the registry was restored.
+async fn head(node: &NodeContext, stores: &Stores, member: &Name) -> Result<MemberHead, String> {
+    let known = memory(node).member(member).head.clone();
+    if let Some(head) = known {
+        return Ok(head);
+    }
+    let published = node.consensus.published();
+    let committed = published.state.audit_store.members.get(member);
+    let mut head = committed.cloned().unwrap_or_default();
+    let (mut last, mut step) = (head.entry, 1);
+    while step < 1 << 40 && stores.has_entry(member, last + step).await? {
+        last += step;
+        step *= 2;
+    }
+    while step > 1 {
+        step /= 2;
+        if stores.has_entry(member, last + step).await? {
+            last += step;
+        }
+    }
+    let newest_first: Vec<u64> = (head.entry + 1..=last).rev().take(FOREIGN_MAX).collect();
+    for entry in newest_first {
+        if let Some(found) = stores.head_at(member, entry).await? {
+            head = found;
+            break;
+        }
+    }
+    head.entry = last;
+    memory(node).member(member).head = Some(head.clone());
+    Ok(head)
+}
+
+/// Each member's last entry, as far as this node knows.
+pub(super) fn heads(node: &NodeContext) -> OrdMap<Name, MemberHead> {
+    let mut heads = node.consensus.published().state.audit_store.members.clone();
+    for (name, member) in &memory(node).members {
+        let committed = heads.get(name).map_or(0, |head| head.entry);
+        if let Some(head) = member.head.as_ref().filter(|head| head.entry > committed) {
+            heads.insert(name.clone(), head.clone());
+        }
+    }
+    heads
+}
+
+/// Commits the heads that have advanced, if any have.
+pub(crate) async fn commit_heads(node: &NodeContext) -> Result<(), String> {
+    let committed = node.consensus.published().state.audit_store.members.clone();
+    let all = heads(node).into_iter();
+    let advanced: OrdMap<Name, MemberHead> = all.filter(|(name, head)| committed.get(name) != Some(head)).collect();
+    match advanced.is_empty() {
+        true => Ok(()),
+        false => propose(node, Order::Heads(advanced)).await,
+    }
+}
+
+/// Finds what a former leader stored for members that send nothing now, and commits the heads.
+pub(crate) async fn run(node: NodeContext, stop: CancellationToken) {
+    let work = async {
+        let mut committed = Instant::now();
+        loop {
+            sleep(EVERY).await;
+            if !node.consensus.is_leader() {
+                // Frees the memory of an earlier term.
+                drop(memory(&node));
+                continue;
+            }
+            if let Err(error) = find_heads(&node).await {
+                debug!(error, "the members' last audit segments are not known yet");
+            }
+            if committed.elapsed() >= COMMIT_EVERY {
+                committed = Instant::now();
+                if let Err(error) = commit_heads(&node).await {
+                    warn!(error, "the heads of members' audit records were not committed; retrying");
+                }
+            }
+        }
+    };
+    stop.run_until_cancelled(work).await;
+}
+
+async fn find_heads(node: &NodeContext) -> Result<(), String> {
+    let published = node.consensus.published();
+    let state = &published.state;
+    let mut unknown: BTreeSet<Name> = state.audit_store.members.keys().cloned().collect();
+    for group in state.groups.values() {
+        unknown.extend(group.members.iter().map(|member| member.name.clone()));
+    }
+    unknown.retain(|name| memory(node).member(name).head.is_none());
+    if unknown.is_empty() || state.audit_store.used.is_empty() {
+        return Ok(());
+    }
+    let stores = Stores::open(node).await?;
+    for name in unknown {
+        let writing = memory(node).member(&name).writing.clone();
+        if let Ok(_held) = writing.try_lock_owned() {
+            head(node, &stores, &name).await?;
+        }
+    }
+    Ok(())
+}

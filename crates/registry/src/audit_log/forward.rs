@@ -1,0 +1,185 @@
+//! Forwards both audit logs to a SIEM, from the leader, at least once.
+//!
+//! The position is committed about once a minute, so a new leader repeats up to that much.
+
+use std::time::Duration;
+
+use reeve_domain::audit_store::layout::{self, PartName};
+use reeve_domain::audit_store::search::{Event, POSTGRES};
+use reeve_domain::audit_store::{Order, Position, tenants};
+use reeve_domain::values::Name;
+use reeve_domain::{Revision, TenantId, version};
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use tracing::{info, warn};
+
+use super::chain::{self, Stores};
+use super::search::Chain;
+use super::store::Found;
+use super::{memory, propose, receiver, segment};
+use crate::config::Receiver;
+use crate::{NodeContext, controllers};
+
+const EVERY: Duration = Duration::from_secs(1);
+const COMMIT_EVERY: Duration = Duration::from_secs(60);
+/// The events of one log in a batch. A segment is never split, so there can be more.
+const BATCH: usize = 1_000;
+/// How long a batch waits for the store, which must not hold up the registry's own records.
+const STORE_TIME: Duration = Duration::from_secs(10);
+
+/// What this node has sent while it has been running.
+struct Progress {
+    position: Position,
+    committed: Instant,
+    /// It has sent more than the records of its own bookkeeping, which would otherwise never end.
+    is_dirty: bool,
+    /// The member that the last batch ended with. The next one starts after it, so that none is starved.
+    last_member: Option<Name>,
+}
+
+/// Runs until stopped. Without a receiver it only lets an open alert resolve.
+pub(crate) async fn run(node: NodeContext, stop: CancellationToken) {
+    let receiver = node.audit_log.settings.forward.receiver().ok().flatten();
+    let mut progress = Progress {
+        position: Position::default(),
+        committed: Instant::now(),
+        is_dirty: false,
+        last_member: None,
+    };
+    let work = async {
+        loop {
+            let version = node.consensus.published().state.cluster.version;
+            let mut sent = 0;
+            if node.consensus.is_leader() && version >= version::CHECKED_RESTORES {
+                let result = match &receiver {
+                    Some(receiver) => round(&node, receiver, &mut progress).await,
+                    None => Ok(0),
+                };
+                sent = *result.as_ref().unwrap_or(&0);
+                note(&node, result.map(drop));
+            }
+            if sent < BATCH {
+                sleep(EVERY).await;
+            }
+        }
+    };
+    stop.run_until_cancelled(work).await;
+}
+
+fn note(node: &NodeContext, result: Result<(), String>) {
+    let before = memory(node).reports.forwarding.replace(result.clone());
+    match (before, result) {
+        (Some(Err(_)), Ok(())) => info!("audit records are forwarded again"),
+        (None | Some(Ok(())), Err(why)) => warn!(why, "cannot forward audit records; retrying"),
+        _ => {}
+    }
+}
+
+/// Sends one batch, and returns its size.
+async fn round(node: &NodeContext, receiver: &Receiver, progress: &mut Progress) -> Result<usize, String> {
+    let published = node.consensus.published();
+    let state = &published.state;
+    progress.position.advance(&state.audit_store.forwarded);
+    let (mut next, mut events) = (progress.position.clone(), Vec::new());
+    let read = read_members(node, &mut next, &mut progress.last_member, &mut events);
+    let read = timeout(STORE_TIME, read).await;
+    // A slow store is no failure while it delivers.
+    let read = read.unwrap_or_else(|_| match events.is_empty() {
+        true => Err("the audit store does not answer".to_owned()),
+        false => Ok(()),
+    });
+    if next.revision < state.revision {
+        let (chain, from) = (Chain::new(&node.archive, state, None), next.revision.next().0);
+        let records = tokio::task::spawn_blocking(move || chain.read(from, BATCH as u64)).await;
+        let records = records.map_err(|error| error.to_string())?;
+        for (revision, record) in records.map_err(|error| error.to_string())? {
+            next.revision = Revision(revision);
+            events.push(Event::of_registry(record));
+        }
+    }
+    for event in &mut events {
+        let tenant = TenantId::parse(&event.tenant_id).ok();
+        let slug = tenant.and_then(|id| tenants::slug(state, &id));
+        event.tenant = slug.unwrap_or_default().to_owned();
+    }
+    if !events.is_empty() {
+        receiver::send(&node.audit_log.settings.forward, receiver, &node.cluster, &events).await?;
+    }
+    progress.position = next;
+    progress.is_dirty |= events.iter().any(|event| !event.action.starts_with("audit."));
+    if progress.is_dirty && progress.committed.elapsed() >= COMMIT_EVERY {
+        propose(node, Order::Forwarded(progress.position.clone())).await?;
+        (progress.committed, progress.is_dirty) = (Instant::now(), false);
+    }
+    read.map(|()| events.len())
+}
+
+/// Adds the events of members' entries after `next`, and advances it. It can be cancelled between two entries.
+async fn read_members(
+    node: &NodeContext,
+    next: &mut Position,
+    last_member: &mut Option<Name>,
+    events: &mut Vec<Event>,
+) -> Result<(), String> {
+    let mut due = Vec::new();
+    for (member, head) in chain::heads(node) {
+        let sent = next.entries.get(&member).copied().unwrap_or(0);
+        if sent < head.entry {
+            due.push((member, sent + 1..=head.entry));
+        }
+    }
+    if due.is_empty() {
+        return Ok(());
+    }
+    let after_last = due.partition_point(|(member, _)| Some(member) <= last_member.as_ref());
+    due.rotate_left(after_last);
+    let stores = Stores::open(node).await?;
+    for (member, entries) in due {
+        *last_member = Some(member.clone());
+        for entry in entries {
+            events.extend(read_entry(&stores, &member, entry).await?);
+            next.entries.insert(member.clone(), entry);
+            if events.len() >= BATCH {
+                return Ok(());
+            }
+        }
+    }
+    Ok(())
+}
+
+/// An object that is gone or altered becomes an event that says so.
+async fn read_entry(stores: &Stores, member: &Name, entry: u64) -> Result<Vec<Event>, String> {
+    let unreadable = |object: String| Event {
+        time: controllers::wall(),
+        log: POSTGRES.to_owned(),
+        kind: "gap".to_owned(),
+        action: "OBJECT_UNREADABLE".to_owned(),
+        member: member.to_string(),
+        detail: "this object of the audit store has expired, or was removed or altered".to_owned(),
+        resource: object.clone(),
+        id: object,
+        ..Event::default()
+    };
+    let object = layout::entry(member, entry);
+    let stored = match stores.get(&object).await? {
+        Found::Intact(segment) => segment::head_of(entry, &segment),
+        Found::Missing | Found::Altered => None,
+    };
+    let Some((head, header)) = stored else {
+        return Ok(vec![unreadable(object)]);
+    };
+    let mut events = Vec::new();
+    for mut name in segment::part_names(member, &header, &head.hash) {
+        let object = name.object();
+        let mut found = stores.get(&object).await?;
+        if matches!(found, Found::Missing) && name.tenant.is_some() {
+            name = PartName { tenant: None, ..name };
+            found = stores.get(&name.object()).await?;
+        }
+        match found {
+            Found::Intact(stored) => events.extend(stored.parts.iter().flat_map(|part| segment::events(&name, part))),
+            Found::Missing | Found::Altered => events.push(unreadable(object)),
+        }
+    }
+    Ok(events)
+}

@@ -1,0 +1,76 @@
+//! What the leader holds for one term: members' reports, their heads, and the segments that wait for the store.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use reeve_domain::audit_store::MemberHead;
+use reeve_domain::audit_store::alerts::Reports;
+use reeve_domain::digest::Hash;
+use reeve_domain::values::Name;
+
+use super::segment::Segment;
+
+/// The size of all waiting segments. Each member gets an equal share, and keeps its newest.
+const WAITING_BYTES_MAX: usize = 32 << 20;
+/// More than one request has.
+const RECENT_MAX: usize = 128;
+
+#[derive(Default)]
+pub(super) struct Memory {
+    pub term: u64,
+    pub reports: Reports,
+    pub members: BTreeMap<Name, Member>,
+}
+
+#[derive(Default)]
+pub(super) struct Member {
+    /// Held while its segments are written, or its head is looked for.
+    pub writing: Arc<tokio::sync::Mutex<()>>,
+    /// `None` until it has been read from the store.
+    pub head: Option<MemberHead>,
+    /// The hashes of the segments that were last found or put in the store.
+    recent: VecDeque<Hash>,
+    /// By sequence, of one chain.
+    pub waiting: BTreeMap<u64, Arc<Segment>>,
+}
+
+impl Memory {
+    pub(super) fn member(&mut self, name: &Name) -> &mut Member {
+        self.members.entry(name.clone()).or_default()
+    }
+
+    /// Keeps a member's segments for searches until they are stored.
+    pub(super) fn hold(&mut self, name: &Name, segments: impl Iterator<Item = Arc<Segment>>) {
+        self.member(name);
+        let share = WAITING_BYTES_MAX / self.members.len();
+        let member = self.member(name);
+        for segment in segments {
+            let mut held = member.waiting.values();
+            if held.next().is_some_and(|held| held.header.chain_id != segment.header.chain_id) {
+                member.waiting.clear();
+            }
+            if !member.is_stored(&segment) {
+                member.waiting.insert(segment.header.sequence, segment);
+            }
+        }
+        let mut bytes: usize = member.waiting.values().map(|segment| segment.bytes).sum();
+        while bytes > share
+            && let Some((_, oldest)) = member.waiting.pop_first()
+        {
+            bytes -= oldest.bytes;
+        }
+    }
+}
+
+impl Member {
+    pub(super) fn is_stored(&self, segment: &Segment) -> bool {
+        self.recent.contains(&segment.hash)
+    }
+
+    pub(super) fn note_stored(&mut self, segment: &Segment, head: MemberHead) {
+        self.head = Some(head);
+        self.waiting = self.waiting.split_off(&segment.header.sequence.saturating_add(1));
+        self.recent.push_front(segment.hash);
+        self.recent.truncate(RECENT_MAX);
+    }
+}

@@ -1,0 +1,78 @@
+//! Stores the audit records that members send, searches them together with the registry's own, and forwards both.
+//!
+//! ```text
+//! agent ─► intake (verify) ─► memory (waiting) ─► chain (append) ─► store ─► forward ─► SIEM
+//!                               └──────────────► search ◄──────────────┘        ▲
+//!                                                   ▲───────── archive ─────────┘
+//! ```
+//! Only the leader writes and forwards. Any node searches.
+
+pub(crate) mod chain;
+pub(crate) mod forward;
+pub(crate) mod intake;
+mod memory;
+mod receiver;
+pub(crate) mod search;
+mod segment;
+pub(crate) mod store;
+pub(crate) mod time_range;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
+use reeve_domain::Command;
+use reeve_domain::audit_store::Order;
+use reeve_domain::audit_store::alerts::Reports;
+use tokio::runtime::Handle;
+
+pub(crate) use self::chain::run;
+use self::memory::Memory;
+use crate::config::Audit;
+use crate::{NodeContext, policy};
+
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The settings, and what the leader keeps in memory. A cloneable handle.
+#[derive(Clone)]
+pub struct AuditLog {
+    pub settings: Arc<Audit>,
+    /// Forwarded calls arrive on the consensus thread, which must not do this work.
+    runtime: Handle,
+    memory: Arc<Mutex<Memory>>,
+}
+
+impl AuditLog {
+    /// Its work runs on the caller's runtime.
+    pub fn new(settings: Audit) -> AuditLog {
+        AuditLog {
+            settings: Arc::new(settings),
+            runtime: Handle::current(),
+            memory: Arc::default(),
+        }
+    }
+}
+
+/// This term's memory. Another leader may have stored segments since an earlier term.
+fn memory(node: &NodeContext) -> MutexGuard<'_, Memory> {
+    let term = node.consensus.term();
+    let mut memory = node.audit_log.memory.lock();
+    if memory.term < term {
+        *memory = Memory::default();
+        memory.term = term;
+    }
+    memory
+}
+
+/// What members have reported to this node, and how forwarding goes.
+pub(crate) fn reports(node: &NodeContext) -> Reports {
+    memory(node).reports.clone()
+}
+
+async fn propose(node: &NodeContext, order: Order) -> Result<(), String> {
+    let permit = policy::for_controller(&node.consensus).await;
+    let permit = permit.map_err(|error| error.to_string())?;
+    let committed = policy::propose(node, permit, Command::AuditStore(order), PROPOSE_TIMEOUT).await;
+    let outcome = committed.map_err(|error| error.to_string())?.outcome;
+    outcome.map(drop).map_err(|refusal| refusal.to_string())
+}

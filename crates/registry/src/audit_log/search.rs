@@ -1,0 +1,262 @@
+//! Reads the three sources of a search: the leader's waiting segments, the audit store and the registry's archive.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures::future::try_join_all;
+use reeve_domain::audit::{self, RecordFields};
+use reeve_domain::audit_store::layout::{self, PartName};
+use reeve_domain::audit_store::search::{Event, Hits, registry_id, start_of};
+use reeve_domain::{Revision, Stamp, State, TenantId};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::store::{self, AuditStore, Found};
+use super::{memory, segment};
+use crate::NodeContext;
+use crate::archive::{Archive, ArchiveError};
+
+/// After this long a source ends the page where it is, and the next page continues.
+const SOURCE_TIME: Duration = Duration::from_secs(1);
+/// A store that does not list its days in this time counts as down.
+const FIRST_ANSWER: Duration = Duration::from_secs(3);
+const PARALLEL_READS: usize = 32;
+/// The registry's records that are read at once.
+const CHUNK: u64 = 256;
+
+/// Whether the caller may see a tenant's records, or those of no tenant.
+pub(crate) type Sees<'a> = &'a (dyn Fn(Option<&TenantId>) -> bool + Sync);
+
+/// The tenants to search. None: all.
+fn is_wanted(tenants: &[TenantId], name: &PartName) -> bool {
+    tenants.is_empty() || name.tenant.as_ref().is_some_and(|tenant| tenants.contains(tenant))
+}
+
+fn is_in_range(hits: &Hits, name: &PartName) -> bool {
+    name.last >= hits.since() && start_of(name.first) < *hits.before()
+}
+
+/// Offers the records that members have sent to this node and that are not stored yet.
+pub(crate) async fn waiting(node: &NodeContext, tenants: &[TenantId], sees: Sees<'_>, mut hits: Hits) -> Option<Hits> {
+    let mut held = Vec::new();
+    for member in memory(node).members.values() {
+        held.extend(member.waiting.values().cloned());
+    }
+    let mut parts = Vec::new();
+    for segment in held {
+        for (index, (name, _)) in segment.parts.iter().enumerate() {
+            if is_wanted(tenants, name) && is_in_range(&hits, name) && sees(name.tenant.as_ref()) {
+                parts.push((segment.clone(), index));
+            }
+        }
+    }
+    let offer = move || {
+        for (segment, index) in parts {
+            let (name, part) = &segment.parts[index];
+            for event in segment::events(name, part) {
+                hits.offer(Event { waiting: true, ..event });
+            }
+        }
+        hits
+    };
+    tokio::task::spawn_blocking(offer).await.ok()
+}
+
+/// Offers the stored records, and returns what it could not search.
+pub(crate) async fn stored(
+    node: &NodeContext,
+    state: &State,
+    tenants: &[TenantId],
+    sees: Sees<'_>,
+    hits: &mut Hits,
+    deadline: Instant,
+) -> Vec<String> {
+    let mut missing = Vec::new();
+    for opened in store::all(node, state) {
+        let searched = match opened {
+            Ok(store) => one_store(&store, tenants, sees, hits, deadline).await,
+            Err(why) => Err(why),
+        };
+        missing.extend(searched.unwrap_or_else(|why| vec![format!("PostgreSQL's records in {why}")]));
+    }
+    missing
+}
+
+async fn one_store(
+    store: &AuditStore,
+    tenants: &[TenantId],
+    sees: Sees<'_>,
+    hits: &mut Hits,
+    deadline: Instant,
+) -> Result<Vec<String>, String> {
+    let mut scan = Scan {
+        store,
+        tenants,
+        sees,
+        pause: Instant::now() + SOURCE_TIME,
+        altered: Vec::new(),
+    };
+    let scanned = timeout_at(deadline, scan.days(hits)).await;
+    scanned.map_err(|_| format!("store {}: it did not answer in time; retry, or name a tenant", store.name))??;
+    let sentence = |first: &String| {
+        let (count, name) = (scan.altered.len(), &store.name);
+        format!("objects in store {name} that were altered or that this registry did not write: {count}, such as {first}")
+    };
+    Ok(scan.altered.first().map(sentence).into_iter().collect())
+}
+
+struct Scan<'a> {
+    store: &'a AuditStore,
+    tenants: &'a [TenantId],
+    sees: Sees<'a>,
+    pause: Instant,
+    altered: Vec<String>,
+}
+
+impl Scan<'_> {
+    /// Lists only the folders of the wanted days and tenants, so the rest of the log costs nothing.
+    async fn days(&mut self, hits: &mut Hits) -> Result<(), String> {
+        let days = timeout(FIRST_ANSWER, self.store.folders(layout::DAYS)).await;
+        let days = days.map_err(|_| format!("store {}: it does not answer", self.store.name))??;
+        let starts = days.iter().filter_map(|day| super::time_range::parse(day, Stamp(0)).ok());
+        let days: BTreeSet<(Stamp, Stamp)> = starts.filter(|(start, end)| start < end).collect();
+        let mut is_first = true;
+        for (start, end) in days.into_iter().rev() {
+            if start_of(start) >= *hits.before() {
+                continue;
+            }
+            if self.is_done(hits, end, std::mem::take(&mut is_first)) {
+                break;
+            }
+            let names = self.list(start, hits).await?;
+            for (index, batch) in names.chunks(PARALLEL_READS).enumerate() {
+                if self.is_done(hits, batch[0].last.plus_millis(1), index == 0) {
+                    return Ok(());
+                }
+                self.read(batch, hits).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether to stop, with everything from `time` on offered. The first step of a page is always made.
+    fn is_done(&self, hits: &mut Hits, time: Stamp, is_first: bool) -> bool {
+        let key = start_of(time);
+        !hits.wants_below(&key) || (!is_first && Instant::now() >= self.pause && hits.stop_at(key))
+    }
+
+    /// The parts of a day that may have events for the page, newest first.
+    async fn list(&self, day: Stamp, hits: &Hits) -> Result<Vec<PartName>, String> {
+        let day = format!("{}/{}", layout::DAYS, layout::day(day));
+        let mut folders: Vec<String> = self.tenants.iter().map(|tenant| format!("{day}/{tenant}")).collect();
+        if folders.is_empty() {
+            folders.push(day);
+        }
+        let mut names = Vec::new();
+        for folder in folders {
+            let objects = self.store.list(&folder).await?;
+            names.extend(objects.iter().filter_map(|object| PartName::parse(object)));
+        }
+        names.retain(|name| is_in_range(hits, name) && (self.sees)(name.tenant.as_ref()));
+        names.sort_by(|a, b| b.cmp(a));
+        Ok(names)
+    }
+
+    async fn read(&mut self, names: &[PartName], hits: &mut Hits) -> Result<(), String> {
+        let objects: Vec<String> = names.iter().map(PartName::object).collect();
+        let mut reads = Vec::new();
+        for object in &objects {
+            reads.push(self.store.get(object));
+        }
+        let found = try_join_all(reads).await?;
+        for (name, found) in names.iter().zip(found) {
+            match found {
+                Found::Intact(segment) => {
+                    let events = segment.parts.iter().flat_map(|part| segment::events(name, part));
+                    events.for_each(|event| hits.offer(event));
+                }
+                Found::Altered => self.altered.push(name.object()),
+                // It has expired since the listing.
+                Found::Missing => {}
+            }
+        }
+        Ok(())
+    }
+}
+
+/// One of the registry's chains, or all of them by revision. Times never decrease in either.
+#[derive(Clone)]
+pub(crate) struct Chain {
+    archive: Archive,
+    shard: Option<TenantId>,
+    /// The last position, and the ranges of positions that a restore skipped.
+    head: u64,
+    skipped: Vec<(u64, u64)>,
+}
+
+impl Chain {
+    pub(crate) fn new(archive: &Archive, state: &State, shard: Option<&TenantId>) -> Chain {
+        let leaps = state.leaps.iter().filter(|_| shard.is_none());
+        Chain {
+            archive: archive.clone(),
+            shard: shard.cloned(),
+            head: match shard {
+                Some(id) => state.heads.get(id.as_str()).map_or(0, |head| head.sequence),
+                None => state.revision.0,
+            },
+            skipped: leaps.map(|leap| (leap.from.0, leap.to.0)).collect(),
+        }
+    }
+
+    /// The records from a position on, each with its position. It blocks.
+    pub(crate) fn read(&self, from: u64, count: u64) -> Result<Vec<(u64, RecordFields)>, ArchiveError> {
+        let decode = |record: &audit::Record| -> Result<(u64, RecordFields), ArchiveError> {
+            let damaged = |_| ArchiveError::damaged(format!("record {} of shard {}", record.sequence, record.shard));
+            let fields = audit::decode(&record.canonical).map_err(damaged)?;
+            Ok((if self.shard.is_some() { fields.sequence } else { fields.revision.0 }, fields))
+        };
+        match &self.shard {
+            Some(id) => self.archive.records(id.as_str(), from, count as usize)?.iter().map(decode).collect(),
+            None => {
+                let changes = self.archive.changes(Revision(from), count as usize)?;
+                changes.iter().filter_map(|change| change.record.as_deref()).map(decode).collect()
+            }
+        }
+    }
+
+    /// Offers its records, but those of shards that are not visible. It blocks.
+    pub(crate) fn search(&self, sees: Sees<'_>, hits: &mut Hits) -> Result<(), ArchiveError> {
+        let pause = Instant::now() + SOURCE_TIME;
+        let key = |record: &RecordFields| (record.stamp, registry_id(record.revision));
+        // The last position whose record is below the page's start.
+        let (mut last, mut above) = (0, self.head + 1);
+        while last + 1 < above {
+            let middle = last.midpoint(above);
+            match self.read(middle, 1)?.first() {
+                Some((_, record)) if key(record) < *hits.before() => last = middle,
+                _ => above = middle,
+            }
+        }
+        while last > 0 {
+            if let Some((from, _)) = self.skipped.iter().find(|(from, to)| (*from..=*to).contains(&last)) {
+                last = from.saturating_sub(1);
+                continue;
+            }
+            let from = last.saturating_sub(CHUNK) + 1;
+            let mut records = self.read(from, last - from + 1)?;
+            records.retain(|(position, _)| *position <= last);
+            let oldest = records.first().map(|(_, record)| key(record));
+            for (_, record) in records {
+                if sees(TenantId::parse(&record.shard).ok().as_ref()) {
+                    hits.offer(Event::of_registry(record));
+                }
+            }
+            last = from - 1;
+            if let Some(oldest) = oldest.filter(|_| last > 0)
+                && (!hits.wants_below(&oldest) || (Instant::now() >= pause && hits.stop_at(oldest)))
+            {
+                break;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,133 @@
+//! A verified segment, the objects that it is stored as, and the events in them.
+
+use prost::Message;
+use reeve_domain::audit_store::layout::PartName;
+use reeve_domain::audit_store::search::{Event, POSTGRES};
+use reeve_domain::audit_store::{MemberHead, tenants};
+use reeve_domain::digest::{self, Hash};
+use reeve_domain::values::Name;
+use reeve_domain::{Stamp, State, TenantId};
+use reeve_proto::convert::audit_event::stamp;
+use reeve_proto::v1;
+
+/// The latest time that fits in an object's name.
+const TIME_MAX: Stamp = Stamp(9_999_999_999_999);
+
+/// A segment whose signature and hashes were checked, and which has all its parts.
+#[derive(Debug)]
+pub(super) struct Segment {
+    pub member: Name,
+    pub header: v1::AuditSegmentHeader,
+    pub hash: Hash,
+    /// Without its parts.
+    pub signed: v1::AuditSegment,
+    pub parts: Vec<(PartName, v1::AuditPart)>,
+    pub bytes: usize,
+}
+
+impl Segment {
+    /// A part of a tenant that the member may not report on is filed under the server. Refusing it would lose it, and
+    /// hold up all later segments.
+    pub(super) fn new(
+        state: &State,
+        member: &Name,
+        header: v1::AuditSegmentHeader,
+        mut signed: v1::AuditSegment,
+    ) -> Result<Segment, String> {
+        let (hash, bytes) = (hash_of(&signed), signed.encoded_len());
+        let mut parts = Vec::new();
+        for (mut name, summary) in part_names(member, &header, &hash).into_iter().zip(&header.parts) {
+            let at = signed.parts.iter().position(|part| part.tenant_id == summary.tenant_id);
+            let part = signed.parts.swap_remove(at.ok_or("a segment lacks one of its parts")?);
+            name.tenant = name.tenant.filter(|tenant| tenants::may_report(state, member, tenant));
+            parts.push((name, part));
+        }
+        signed.parts.clear();
+        Ok(Segment {
+            member: member.clone(),
+            header,
+            hash,
+            signed,
+            parts,
+            bytes,
+        })
+    }
+
+    /// What is wrong if it is appended after this head.
+    pub(super) fn break_after(&self, head: &MemberHead) -> Option<String> {
+        let (chain, sequence, last) = (&self.header.chain_id, self.header.sequence, head.sequence);
+        if head.entry == 0 {
+            return (sequence != 1).then(|| format!("its chain {chain} starts at segment {sequence}"));
+        }
+        if *chain != head.chain_id {
+            return Some(format!("it started the new chain {chain} after segment {last}"));
+        }
+        if sequence > last.saturating_add(1) {
+            return Some(format!("segments {} to {} of chain {chain} are missing", last + 1, sequence - 1));
+        }
+        let follows = sequence > last && self.header.previous_hash == head.hash;
+        (!follows).then(|| format!("segment {sequence} of chain {chain} does not follow the stored segment {last}"))
+    }
+}
+
+fn hash_of(segment: &v1::AuditSegment) -> Hash {
+    digest::of_bytes(&[&segment.header])
+}
+
+/// The head that a stored entry is, with its header.
+pub(super) fn head_of(entry: u64, segment: &v1::AuditSegment) -> Option<(MemberHead, v1::AuditSegmentHeader)> {
+    let header = v1::AuditSegmentHeader::decode(segment.header.as_slice()).ok()?;
+    let head = MemberHead {
+        entry,
+        chain_id: header.chain_id.clone(),
+        sequence: header.sequence,
+        hash: hash_of(segment),
+    };
+    Some((head, header))
+}
+
+/// The names of a segment's parts, if the member may report on all their tenants.
+pub(super) fn part_names(member: &Name, header: &v1::AuditSegmentHeader, hash: &Hash) -> Vec<PartName> {
+    let name = |(index, part): (usize, &v1::AuditPartSummary)| {
+        let last = stamp(part.last_time).min(TIME_MAX);
+        PartName {
+            last,
+            first: stamp(part.first_time).min(last),
+            id: PartName::id(member, header.sequence, index, hash),
+            tenant: TenantId::parse(&part.tenant_id).ok(),
+        }
+    };
+    header.parts.iter().enumerate().map(name).collect()
+}
+
+/// The events of one part. Their tenant and the bounds of their times are those of the name.
+pub(super) fn events(name: &PartName, part: &v1::AuditPart) -> Vec<Event> {
+    let all = v1::DatabaseAuditRecords::decode(part.records.as_slice()).unwrap_or_default();
+    let member = name.id.split('_').next().unwrap_or_default();
+    let event = |(index, record): (usize, v1::DatabaseAuditRecord)| Event {
+        time: stamp(record.time).max(name.first).min(name.last),
+        id: format!("{}_{index:06}", name.id),
+        log: POSTGRES.to_owned(),
+        tenant_id: name.tenant.as_ref().map(ToString::to_string).unwrap_or_default(),
+        actor: record.person,
+        action: record.action,
+        outcome: if record.kind == "refused" { "refused" } else { "" }.to_owned(),
+        kind: record.kind,
+        resource: record.object,
+        statement: record.statement,
+        detail: match name.tenant.is_none() && !part.tenant_id.is_empty() {
+            true => format!("claims tenant {}, which is not known on its group. {}", part.tenant_id, record.detail),
+            false => record.detail,
+        },
+        member: member.to_owned(),
+        database: record.database,
+        role: record.role,
+        client: record.client,
+        session: record.session,
+        sqlstate: record.sqlstate,
+        login_id: record.login_id,
+        operation_id: record.operation_id,
+        ..Event::default()
+    };
+    all.records.into_iter().enumerate().map(event).collect()
+}

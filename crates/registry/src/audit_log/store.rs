@@ -1,0 +1,176 @@
+//! Opens the audit store, and reads and writes its objects. Their names are in `reeve_domain::audit_store::layout`.
+
+use aws_lc_rs::hmac;
+use bytes::Bytes;
+use futures::TryStreamExt;
+use object_store::{ObjectStoreExt, PutMode};
+use prost::Message;
+use reeve_domain::audit_store::{self, Order, UsedStore, layout};
+use reeve_domain::{State, backup};
+use reeve_proto::v1;
+use reeve_storage::store::{Inline, Location, S3Settings, Store, StoreError};
+
+use crate::NodeContext;
+use crate::api::store_message;
+use crate::authority::FLEET_AUDIT_KEY;
+
+/// No agent seals so large a segment. Whoever else can write to the store must not exhaust the registry's memory.
+const OBJECT_BYTES_MAX: u64 = 8 << 20;
+const MARKER_TEXT: &str = "Reeve keeps audit records in this folder.\n";
+
+/// An open store. Errors are sentences that name it.
+#[derive(Clone)]
+pub(crate) struct AuditStore {
+    pub name: String,
+    pub store: Store,
+    key: hmac::Key,
+}
+
+/// What is under the name of a segment's object.
+#[derive(Debug)]
+pub(crate) enum Found {
+    Missing,
+    /// The registry did not write these bytes under this name.
+    Altered,
+    Intact(v1::AuditSegment),
+}
+
+/// Opens the store to write to, on the leader. Its first use is recorded in State.
+pub(crate) async fn current(node: &NodeContext) -> Result<AuditStore, String> {
+    let published = node.consensus.published();
+    let state = &published.state;
+    let chosen = audit_store::choose(state, &node.audit_log.settings.store)?;
+    let (store, used) = (open(node, state, chosen)?, UsedStore::of(chosen));
+    match state.audit_store.used.iter().any(|known| known.url == used.url) {
+        true => store.check_mounted()?,
+        false => drop(store.create(layout::MARKER, MARKER_TEXT.into()).await?),
+    }
+    if state.audit_store.used.last() != Some(&used) {
+        super::propose(node, Order::Use(used)).await?;
+    }
+    Ok(store)
+}
+
+/// Opens every store that has been written to, the current one first.
+pub(crate) fn all(node: &NodeContext, state: &State) -> Vec<Result<AuditStore, String>> {
+    let one = |used: &UsedStore| {
+        let removed = || format!("store {} was removed; add {} again", used.name, used.url);
+        let store = open(node, state, used.find(state).ok_or_else(removed)?)?;
+        store.check_mounted().map(|()| store)
+    };
+    state.audit_store.used.iter().rev().map(one).collect()
+}
+
+fn open(node: &NodeContext, state: &State, store: &backup::Store) -> Result<AuditStore, String> {
+    let failed = |why: String| format!("store {}: {why}", store.name);
+    let location = Location::parse(&store.url).map_err(failed)?;
+    if let Location::Folder(path) = &location
+        && !path.is_dir()
+    {
+        let (path, id) = (path.display(), node.node_id);
+        return Err(failed(format!("{path} is not a folder on node {id}; mount it there")));
+    }
+    let access = store_message(&node.authority, store).map_err(|status| failed(status.message().to_owned()))?;
+    let options = access.s3.unwrap_or_default();
+    let mut settings = S3Settings {
+        endpoint: options.endpoint,
+        path_style: !options.virtual_hosted,
+        instance_role: options.instance_role,
+        checksum: !options.skip_checksum,
+        allow_plain_http: options.allow_plain_http,
+        ..S3Settings::default()
+    };
+    if !options.region.is_empty() {
+        settings.region = options.region;
+    }
+    let inline = Inline {
+        keys: access.keys.map(|keys| (keys.access_key.into(), keys.secret_key.into())),
+        ca_pem: options.ca_pem,
+    };
+    let objects = Store::open_with(&location, &settings, &inline).map_err(|error| failed(error.to_string()))?;
+    let sealed = state.cluster.audit_key.as_ref();
+    let secret = sealed.and_then(|sealed| node.authority.open(sealed, FLEET_AUDIT_KEY).ok());
+    let secret = secret.ok_or_else(|| failed("the fleet's audit key cannot be decrypted".to_owned()))?;
+    Ok(AuditStore::new(store.name.to_string(), objects, &secret))
+}
+
+impl AuditStore {
+    pub(crate) fn new(name: String, store: Store, audit_key: &[u8]) -> AuditStore {
+        let derived = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, audit_key), b"reeve audit store 1");
+        let key = hmac::Key::new(hmac::HMAC_SHA256, derived.as_ref());
+        AuditStore { name, store, key }
+    }
+
+    /// Writing to an empty mount point would leave the records on this node's own disk.
+    fn check_mounted(&self) -> Result<(), String> {
+        match self.store.folder() {
+            Some(folder) if !folder.join(layout::MARKER).is_file() => Err(format!(
+                "store {}: {} has no {} on this node; mount the same folder on every registry node",
+                self.name,
+                folder.display(),
+                layout::MARKER
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// Writes a segment's object. Returns false if the name is taken, and then changes nothing.
+    ///
+    /// Agents can write to the store and sign segments. The tag proves that the registry accepted this one.
+    pub(crate) async fn put(&self, name: &str, segment: &v1::AuditSegment) -> Result<bool, String> {
+        let mut bytes = segment.encode_to_vec();
+        let tag = hmac::sign(&self.key, &tagged(name, &bytes));
+        bytes.extend(tag.as_ref());
+        self.create(name, bytes.into()).await
+    }
+
+    async fn create(&self, name: &str, bytes: Bytes) -> Result<bool, String> {
+        let (objects, path) = (self.store.objects(), self.store.path(name));
+        match objects.put_opts(&path, bytes.into(), PutMode::Create.into()).await {
+            Ok(_) => Ok(true),
+            Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
+            Err(error) => Err(self.failed(&error)),
+        }
+    }
+
+    pub(crate) async fn get(&self, name: &str) -> Result<Found, String> {
+        let object = match self.store.objects().get(&self.store.path(name)).await {
+            Ok(object) if object.meta.size > OBJECT_BYTES_MAX => return Ok(Found::Altered),
+            Ok(object) => object,
+            Err(object_store::Error::NotFound { .. }) => return Ok(Found::Missing),
+            Err(error) => return Err(self.failed(&error)),
+        };
+        let bytes = object.bytes().await.map_err(|error| self.failed(&error))?;
+        let (content, tag) = bytes.split_at(bytes.len().saturating_sub(layout::TAG_BYTES));
+        let verified = hmac::verify(&self.key, &tagged(name, content), tag).ok();
+        let segment = verified.and_then(|()| v1::AuditSegment::decode(content).ok());
+        Ok(segment.map_or(Found::Altered, Found::Intact))
+    }
+
+    /// The full names of all objects below a folder.
+    pub(crate) async fn list(&self, folder: &str) -> Result<Vec<String>, String> {
+        let path = self.store.path(folder);
+        let (mut listing, mut names) = (self.store.objects().list(Some(&path)), Vec::new());
+        while let Some(object) = listing.try_next().await.map_err(|error| self.failed(&error))? {
+            let below = object.location.as_ref().strip_prefix(path.as_ref());
+            names.extend(below.map(|below| format!("{folder}{below}")));
+        }
+        Ok(names)
+    }
+
+    /// The names of the folders in a folder.
+    pub(crate) async fn folders(&self, folder: &str) -> Result<Vec<String>, String> {
+        let path = self.store.path(folder);
+        let listing = self.store.objects().list_with_delimiter(Some(&path)).await;
+        let folders = listing.map_err(|error| self.failed(&error))?.common_prefixes;
+        Ok(folders.iter().filter_map(|path| path.filename()).map(str::to_owned).collect())
+    }
+
+    fn failed(&self, error: &object_store::Error) -> String {
+        format!("store {}: {}", self.name, StoreError::of_store(error))
+    }
+}
+
+fn tagged(name: &str, content: &[u8]) -> Vec<u8> {
+    [name.as_bytes(), b"\0", content].concat()
+}

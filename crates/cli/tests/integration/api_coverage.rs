@@ -10,6 +10,7 @@ const OF_PROGRAMS: &[(&str, &str)] = &[
     ("Join", "the agent"),
     ("Session", "the agent"),
     ("Renew", "the agent"),
+    ("SyncAuditLog", "the agent"),
     ("SyncReplication", "the agent"),
     ("GetAdmission", "the agent"),
     ("SyncStoreKeys", "the agent"),

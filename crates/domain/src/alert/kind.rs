@@ -216,7 +216,14 @@ impl Kind {
 
     /// Whether it is about the audit logs.
     pub(crate) fn is_about_auditing(self) -> bool {
-        matches!(self, Kind::AuditLoggingChanged | Kind::AuditLogGap | Kind::AuditLogSilent | Kind::AuditRecordsNotStored | Kind::AuditForwardingStalled)
+        matches!(
+            self,
+            Kind::AuditLoggingChanged
+                | Kind::AuditLogGap
+                | Kind::AuditLogSilent
+                | Kind::AuditRecordsNotStored
+                | Kind::AuditForwardingStalled
+        )
     }
 
     /// Whether it is about migrations.

@@ -78,11 +78,19 @@ pub fn evaluate(
             evaluation.say_all(Kind::AuditLogGap, name, &gaps);
         }
         let Some(report) = report else {
-            for kind in [Kind::AuditLoggingChanged, Kind::AuditLogGap, Kind::AuditRecordsNotStored] {
+            for kind in [
+                Kind::AuditLoggingChanged,
+                Kind::AuditLogGap,
+                Kind::AuditRecordsNotStored,
+            ] {
                 evaluation.cannot_tell(kind, name);
             }
             match liveness.hears(&member.name, now) {
-                true => evaluation.say(Kind::AuditLogSilent, name, "its agent sends heartbeats".to_owned()),
+                true => evaluation.say(
+                    Kind::AuditLogSilent,
+                    name,
+                    "its agent sends heartbeats".to_owned(),
+                ),
                 false => evaluation.cannot_tell(Kind::AuditLogSilent, name),
             }
             continue;

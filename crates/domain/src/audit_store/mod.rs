@@ -122,7 +122,11 @@ impl Order {
             }
             Order::Heads(heads) => {
                 for (member, head) in heads {
-                    if known.members.get(&member).is_none_or(|old| old.entry < head.entry) {
+                    if known
+                        .members
+                        .get(&member)
+                        .is_none_or(|old| old.entry < head.entry)
+                    {
                         known.members.insert(member, head);
                     }
                 }
@@ -145,11 +149,15 @@ impl Order {
         match self {
             Order::Use(store) => ("audit.use_store", store.name.to_string()),
             Order::Heads(heads) => {
-                let heads = heads.iter().map(|(member, head)| format!("{member} {}", head.entry));
+                let heads = heads
+                    .iter()
+                    .map(|(member, head)| format!("{member} {}", head.entry));
                 ("audit.heads", crate::audit::summarize(heads))
             }
             Order::Break { member, detail } => ("audit.gap", format!("{member}: {detail}")),
-            Order::Forwarded(position) => ("audit.forward", format!("through revision {}", position.revision)),
+            Order::Forwarded(position) => {
+                ("audit.forward", format!("through revision {}", position.revision))
+            }
         }
     }
 }

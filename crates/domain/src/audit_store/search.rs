@@ -83,14 +83,23 @@ impl Event {
     /// For people: the person without the cluster's name, or else the operation, the role or the member.
     pub fn by(&self) -> &str {
         let id = self.actor.strip_prefix("spiffe://");
-        let person = id.and_then(|id| id.split_once('/')).map_or(self.actor.as_str(), |(_, own)| own);
+        let person = id
+            .and_then(|id| id.split_once('/'))
+            .map_or(self.actor.as_str(), |(_, own)| own);
         let known = [person, &self.operation_id, &self.role, &self.member];
-        known.into_iter().find(|name| !name.is_empty()).unwrap_or_default()
+        known
+            .into_iter()
+            .find(|name| !name.is_empty())
+            .unwrap_or_default()
     }
 
     /// For people: the statement or else the resource, and the detail.
     pub fn details(&self) -> String {
-        let subject = if self.statement.is_empty() { &self.resource } else { &self.statement };
+        let subject = if self.statement.is_empty() {
+            &self.resource
+        } else {
+            &self.statement
+        };
         let is_tenant = subject.strip_prefix("tenant/") == Some(self.tenant_id.as_str());
         let parts = [if is_tenant { "" } else { subject.as_str() }, &self.detail];
         let parts: Vec<&str> = parts.into_iter().filter(|part| !part.is_empty()).collect();
@@ -130,7 +139,12 @@ pub struct Filter {
 
 impl Filter {
     pub fn new(person: &str, action: &str, text: &str) -> Filter {
-        let plain = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ").to_lowercase();
+        let plain = |text: &str| {
+            text.split_whitespace()
+                .collect::<Vec<_>>()
+                .join(" ")
+                .to_lowercase()
+        };
         Filter {
             person: plain(person),
             action: plain(action),
@@ -217,7 +231,11 @@ impl Hits {
 
     /// Whether an event below this key could still be on the page.
     pub fn wants_below(&self, key: &Key) -> bool {
-        let oldest = self.events.keys().next().filter(|_| self.events.len() > self.size);
+        let oldest = self
+            .events
+            .keys()
+            .next()
+            .filter(|_| self.events.len() > self.size);
         *key > start_of(self.since) && self.floor.iter().chain(oldest).all(|bound| key > bound)
     }
 

@@ -68,7 +68,10 @@ fn heads_and_positions_only_advance() {
     world.say(forwarded(2, 6));
     let known = &world.state.audit_store;
     assert_eq!(known.members[&name("vn-1")].entry, 6);
-    assert_eq!((known.forwarded.revision.0, known.forwarded.entries[&name("vn-1")]), (3, 6));
+    assert_eq!(
+        (known.forwarded.revision.0, known.forwarded.entries[&name("vn-1")]),
+        (3, 6)
+    );
 }
 
 #[test]
@@ -77,17 +80,23 @@ fn the_store_is_the_named_one_then_the_one_in_use_then_the_oldest() {
     assert!(none.contains("backup store add"), "{none}");
     let mut world = cluster();
     world.backup(add_store("eu", "eu")).unwrap();
-    let chosen = |world: &TestCluster, setting| choose(&world.state, setting).map(|store| store.name.to_string());
+    let chosen =
+        |world: &TestCluster, setting| choose(&world.state, setting).map(|store| store.name.to_string());
     assert_eq!(chosen(&world, "").unwrap(), "vn");
     assert!(chosen(&world, "us").unwrap_err().contains("audit.store"));
     world.say(use_store("eu"));
-    assert_eq!([chosen(&world, "").unwrap(), chosen(&world, "vn").unwrap()], ["eu", "vn"]);
+    assert_eq!(
+        [chosen(&world, "").unwrap(), chosen(&world, "vn").unwrap()],
+        ["eu", "vn"]
+    );
 }
 
 #[test]
 fn a_member_reports_only_on_tenants_that_its_group_has_or_had() {
     let mut world = cluster();
-    let may = |world: &TestCluster, member, number| tenants::may_report(&world.state, &name(member), &tenant(number));
+    let may = |world: &TestCluster, member, number| {
+        tenants::may_report(&world.state, &name(member), &tenant(number))
+    };
     assert!(may(&world, "vn-1", 1) && !may(&world, "vn-1", 3) && !may(&world, "vn-9", 1));
     let deletion = world.start_delete(1, false).unwrap();
     world.finish(&deletion);
@@ -97,7 +106,9 @@ fn a_member_reports_only_on_tenants_that_its_group_has_or_had() {
     world.start_undelete(1, 50).unwrap();
     let origin = |number| {
         let mut records = world.applied.iter().filter_map(|applied| applied.record.as_ref());
-        let first = records.find(|record| record.shard == tenant(number).as_str()).unwrap();
+        let first = records
+            .find(|record| record.shard == tenant(number).as_str())
+            .unwrap();
         tenants::origin(&audit::decode(&first.canonical).unwrap())
     };
     assert_eq!(origin(1), Some(Origin::Named("cho-ray".into())));
@@ -115,7 +126,12 @@ fn each_fault_has_its_alert_and_its_caveat() {
     let raised = |world: &TestCluster, reports: &Reports, agents: &[&str]| {
         let mut found = AlertEvaluation::default();
         alerts::evaluate(&mut found, &world.state, reports, &world.liveness_of(agents), now);
-        found.wrong.values().map(|alert| alert.kind.name()).collect::<Vec<_>>().join(" ")
+        found
+            .wrong
+            .values()
+            .map(|alert| alert.kind.name())
+            .collect::<Vec<_>>()
+            .join(" ")
     };
     let with = |change: &dyn Fn(&mut Report)| {
         let mut report = Report {
@@ -137,17 +153,25 @@ fn each_fault_has_its_alert_and_its_caveat() {
         (with(&|r| r.tampering.push("off".into())), "AuditLoggingChanged"),
         (with(&|r| r.gaps.push("lost".into())), "AuditLogGap"),
         (with(&|r| r.stalled_since = Some(now)), ""),
-        (with(&|r| r.stalled_since = Some(Stamp(0))), "AuditRecordsNotStored"),
+        (
+            with(&|r| r.stalled_since = Some(Stamp(0))),
+            "AuditRecordsNotStored",
+        ),
         (with(&|r| r.received = Stamp(0)), "AuditLogSilent"),
         (stalled, "AuditForwardingStalled"),
     ] {
         assert_eq!(raised(&world, &reports, &["vn-1"]), expected);
     }
-    assert_eq!(raised(&world, &Reports::default(), &[]), "", "AgentSilent covers it");
+    assert_eq!(
+        raised(&world, &Reports::default(), &[]),
+        "",
+        "AgentSilent covers it"
+    );
     world.say(broken());
     assert_eq!(raised(&world, &with(&|_| ()), &["vn-1"]), "AuditLogGap");
 
-    let caveats = |reports: &Reports, ids: &[_]| alerts::not_searched(&world.state, reports, ids, now).join("\n");
+    let caveats =
+        |reports: &Reports, ids: &[_]| alerts::not_searched(&world.state, reports, ids, now).join("\n");
     assert_eq!(caveats(&with(&|_| ()), &[tenant(1)]), "");
     assert!(caveats(&with(&|_| ()), &[]).contains("of eu-1, whose agent is too old"));
     assert!(caveats(&with(&|r| r.has_backlog = true), &[tenant(1)]).contains("of vn-1, which has more"));
@@ -201,7 +225,10 @@ fn filters_match_whole_names_and_first_words() {
         let matches = Filter::new(person, action, text).matches(&event(1));
         assert_eq!(matches, expected, "{person}, {action}, {text}");
     }
-    assert_eq!((event(1).by(), event(1).details().as_str()), ("person/ann", "DROP TABLE Patient"));
+    assert_eq!(
+        (event(1).by(), event(1).details().as_str()),
+        ("person/ann", "DROP TABLE Patient")
+    );
 }
 
 #[test]
@@ -212,7 +239,12 @@ fn pages_show_each_event_once_wherever_a_source_stops() {
             let mut hits = Hits::new(Filter::default(), Stamp(3), key.clone(), size);
             // Two sources, which overlap.
             for step in [2, 1] {
-                let all = (0..20).step_by(step).collect::<Vec<u64>>().into_iter().rev().map(event);
+                let all = (0..20)
+                    .step_by(step)
+                    .collect::<Vec<u64>>()
+                    .into_iter()
+                    .rev()
+                    .map(event);
                 for (read, event) in all.filter(|event| event.key() < key).enumerate() {
                     let at = event.key();
                     hits.offer(event);

@@ -64,7 +64,11 @@ impl Stores {
 }
 
 /// Stores segments in order. Repeating it stores nothing twice. The caller holds the member's `writing` lock.
-pub(super) async fn append(node: &NodeContext, member: &Name, segments: &[Arc<Segment>]) -> Result<(), String> {
+pub(super) async fn append(
+    node: &NodeContext,
+    member: &Name,
+    segments: &[Arc<Segment>],
+) -> Result<(), String> {
     let stores = Stores::open(node).await?;
     let mut head = head(node, &stores, member).await?;
     for segment in segments {
@@ -111,7 +115,12 @@ async fn write(store: &AuditStore, entry: u64, segment: &Segment) -> Result<Memb
     }
     let writes = stream::iter(writes).buffer_unordered(PARALLEL_WRITES);
     writes.try_collect::<Vec<()>>().await?;
-    write_once(store, layout::entry(&segment.member, entry), segment.signed.clone()).await?;
+    write_once(
+        store,
+        layout::entry(&segment.member, entry),
+        segment.signed.clone(),
+    )
+    .await?;
     Ok(MemberHead {
         entry,
         chain_id: segment.header.chain_id.clone(),
@@ -178,7 +187,9 @@ pub(super) fn heads(node: &NodeContext) -> OrdMap<Name, MemberHead> {
 pub(crate) async fn commit_heads(node: &NodeContext) -> Result<(), String> {
     let committed = node.consensus.published().state.audit_store.members.clone();
     let all = heads(node).into_iter();
-    let advanced: OrdMap<Name, MemberHead> = all.filter(|(name, head)| committed.get(name) != Some(head)).collect();
+    let advanced: OrdMap<Name, MemberHead> = all
+        .filter(|(name, head)| committed.get(name) != Some(head))
+        .collect();
     match advanced.is_empty() {
         true => Ok(()),
         false => propose(node, Order::Heads(advanced)).await,
@@ -202,7 +213,10 @@ pub(crate) async fn run(node: NodeContext, stop: CancellationToken) {
             if committed.elapsed() >= COMMIT_EVERY {
                 committed = Instant::now();
                 if let Err(error) = commit_heads(&node).await {
-                    warn!(error, "the heads of members' audit records were not committed; retrying");
+                    warn!(
+                        error,
+                        "the heads of members' audit records were not committed; retrying"
+                    );
                 }
             }
         }

@@ -177,7 +177,9 @@ async fn read_entry(stores: &Stores, member: &Name, entry: u64) -> Result<Vec<Ev
             found = stores.get(&name.object()).await?;
         }
         match found {
-            Found::Intact(stored) => events.extend(stored.parts.iter().flat_map(|part| segment::events(&name, part))),
+            Found::Intact(stored) => {
+                events.extend(stored.parts.iter().flat_map(|part| segment::events(&name, part)))
+            }
             Found::Missing | Found::Altered => events.push(unreadable(object)),
         }
     }

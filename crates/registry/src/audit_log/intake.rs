@@ -20,8 +20,15 @@ const PROBLEMS_MAX: usize = 8;
 const DETAIL_CHARS_MAX: usize = 200;
 
 /// Returns the sequence up to which the request's segments are stored, or why they are refused.
-pub(crate) async fn receive(node: &NodeContext, member: Name, wire: v1::SyncAuditLogRequest) -> Result<u64, String> {
-    let task = node.audit_log.runtime.spawn(receive_here(node.clone(), member, wire));
+pub(crate) async fn receive(
+    node: &NodeContext,
+    member: Name,
+    wire: v1::SyncAuditLogRequest,
+) -> Result<u64, String> {
+    let task = node
+        .audit_log
+        .runtime
+        .spawn(receive_here(node.clone(), member, wire));
     task.await.map_err(|error| error.to_string())?
 }
 
@@ -67,7 +74,9 @@ fn verify(
     let mut verified: Vec<Arc<Segment>> = Vec::new();
     for segment in segments {
         let checked = audit_segment::check(&segment, Some(state.cluster.root_ca_pem.as_str()));
-        let header = checked.map_err(|why| format!("a segment is refused: {why}"))?.header;
+        let header = checked
+            .map_err(|why| format!("a segment is refused: {why}"))?
+            .header;
         if header.member != member.as_str() {
             return Err("a segment is of another member".to_owned());
         }
@@ -88,9 +97,13 @@ fn note_report(node: &NodeContext, member: &Name, wire: &v1::SyncAuditLogRequest
         let problems = wire.problems.iter().take(PROBLEMS_MAX);
         let text = |problem: &v1::AuditLogProblem| -> String {
             let text = format!("{}: {}", problem.kind, problem.detail);
-            text.chars().filter(|c| !c.is_control()).take(DETAIL_CHARS_MAX).collect()
+            text.chars()
+                .filter(|c| !c.is_control())
+                .take(DETAIL_CHARS_MAX)
+                .collect()
         };
-        let wanted = problems.filter(|problem| matches!(problem.kind.as_str(), "LOG_LOST" | "SPOOL_FULL") == is_gap);
+        let wanted =
+            problems.filter(|problem| matches!(problem.kind.as_str(), "LOG_LOST" | "SPOOL_FULL") == is_gap);
         wanted.map(text).collect::<Vec<String>>()
     };
     let mut memory = memory(node);

@@ -28,7 +28,11 @@ pub(crate) type Sees<'a> = &'a (dyn Fn(Option<&TenantId>) -> bool + Sync);
 
 /// The tenants to search. None: all.
 fn is_wanted(tenants: &[TenantId], name: &PartName) -> bool {
-    tenants.is_empty() || name.tenant.as_ref().is_some_and(|tenant| tenants.contains(tenant))
+    tenants.is_empty()
+        || name
+            .tenant
+            .as_ref()
+            .is_some_and(|tenant| tenants.contains(tenant))
 }
 
 fn is_in_range(hits: &Hits, name: &PartName) -> bool {
@@ -36,7 +40,12 @@ fn is_in_range(hits: &Hits, name: &PartName) -> bool {
 }
 
 /// Offers the records that members have sent to this node and that are not stored yet.
-pub(crate) async fn waiting(node: &NodeContext, tenants: &[TenantId], sees: Sees<'_>, mut hits: Hits) -> Option<Hits> {
+pub(crate) async fn waiting(
+    node: &NodeContext,
+    tenants: &[TenantId],
+    sees: Sees<'_>,
+    mut hits: Hits,
+) -> Option<Hits> {
     let mut held = Vec::new();
     for member in memory(node).members.values() {
         held.extend(member.waiting.values().cloned());
@@ -53,7 +62,10 @@ pub(crate) async fn waiting(node: &NodeContext, tenants: &[TenantId], sees: Sees
         for (segment, index) in parts {
             let (name, part) = &segment.parts[index];
             for event in segment::events(name, part) {
-                hits.offer(Event { waiting: true, ..event });
+                hits.offer(Event {
+                    waiting: true,
+                    ..event
+                });
             }
         }
         hits
@@ -96,10 +108,17 @@ async fn one_store(
         altered: Vec::new(),
     };
     let scanned = timeout_at(deadline, scan.days(hits)).await;
-    scanned.map_err(|_| format!("store {}: it did not answer in time; retry, or name a tenant", store.name))??;
+    scanned.map_err(|_| {
+        format!(
+            "store {}: it did not answer in time; retry, or name a tenant",
+            store.name
+        )
+    })??;
     let sentence = |first: &String| {
         let (count, name) = (scan.altered.len(), &store.name);
-        format!("objects in store {name} that were altered or that this registry did not write: {count}, such as {first}")
+        format!(
+            "objects in store {name} that were altered or that this registry did not write: {count}, such as {first}"
+        )
     };
     Ok(scan.altered.first().map(sentence).into_iter().collect())
 }
@@ -117,7 +136,9 @@ impl Scan<'_> {
     async fn days(&mut self, hits: &mut Hits) -> Result<(), String> {
         let days = timeout(FIRST_ANSWER, self.store.folders(layout::DAYS)).await;
         let days = days.map_err(|_| format!("store {}: it does not answer", self.store.name))??;
-        let starts = days.iter().filter_map(|day| super::time_range::parse(day, Stamp(0)).ok());
+        let starts = days
+            .iter()
+            .filter_map(|day| super::time_range::parse(day, Stamp(0)).ok());
         let days: BTreeSet<(Stamp, Stamp)> = starts.filter(|(start, end)| start < end).collect();
         let mut is_first = true;
         for (start, end) in days.into_iter().rev() {
@@ -147,7 +168,11 @@ impl Scan<'_> {
     /// The parts of a day that may have events for the page, newest first.
     async fn list(&self, day: Stamp, hits: &Hits) -> Result<Vec<PartName>, String> {
         let day = format!("{}/{}", layout::DAYS, layout::day(day));
-        let mut folders: Vec<String> = self.tenants.iter().map(|tenant| format!("{day}/{tenant}")).collect();
+        let mut folders: Vec<String> = self
+            .tenants
+            .iter()
+            .map(|tenant| format!("{day}/{tenant}"))
+            .collect();
         if folders.is_empty() {
             folders.push(day);
         }
@@ -210,15 +235,32 @@ impl Chain {
     /// The records from a position on, each with its position. It blocks.
     pub(crate) fn read(&self, from: u64, count: u64) -> Result<Vec<(u64, RecordFields)>, ArchiveError> {
         let decode = |record: &audit::Record| -> Result<(u64, RecordFields), ArchiveError> {
-            let damaged = |_| ArchiveError::damaged(format!("record {} of shard {}", record.sequence, record.shard));
+            let damaged =
+                |_| ArchiveError::damaged(format!("record {} of shard {}", record.sequence, record.shard));
             let fields = audit::decode(&record.canonical).map_err(damaged)?;
-            Ok((if self.shard.is_some() { fields.sequence } else { fields.revision.0 }, fields))
+            Ok((
+                if self.shard.is_some() {
+                    fields.sequence
+                } else {
+                    fields.revision.0
+                },
+                fields,
+            ))
         };
         match &self.shard {
-            Some(id) => self.archive.records(id.as_str(), from, count as usize)?.iter().map(decode).collect(),
+            Some(id) => self
+                .archive
+                .records(id.as_str(), from, count as usize)?
+                .iter()
+                .map(decode)
+                .collect(),
             None => {
                 let changes = self.archive.changes(Revision(from), count as usize)?;
-                changes.iter().filter_map(|change| change.record.as_deref()).map(decode).collect()
+                changes
+                    .iter()
+                    .filter_map(|change| change.record.as_deref())
+                    .map(decode)
+                    .collect()
             }
         }
     }
@@ -237,7 +279,11 @@ impl Chain {
             }
         }
         while last > 0 {
-            if let Some((from, _)) = self.skipped.iter().find(|(from, to)| (*from..=*to).contains(&last)) {
+            if let Some((from, _)) = self
+                .skipped
+                .iter()
+                .find(|(from, to)| (*from..=*to).contains(&last))
+            {
                 last = from.saturating_sub(1);
                 continue;
             }

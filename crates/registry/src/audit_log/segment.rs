@@ -37,9 +37,16 @@ impl Segment {
         let (hash, bytes) = (hash_of(&signed), signed.encoded_len());
         let mut parts = Vec::new();
         for (mut name, summary) in part_names(member, &header, &hash).into_iter().zip(&header.parts) {
-            let at = signed.parts.iter().position(|part| part.tenant_id == summary.tenant_id);
-            let part = signed.parts.swap_remove(at.ok_or("a segment lacks one of its parts")?);
-            name.tenant = name.tenant.filter(|tenant| tenants::may_report(state, member, tenant));
+            let at = signed
+                .parts
+                .iter()
+                .position(|part| part.tenant_id == summary.tenant_id);
+            let part = signed
+                .parts
+                .swap_remove(at.ok_or("a segment lacks one of its parts")?);
+            name.tenant = name
+                .tenant
+                .filter(|tenant| tenants::may_report(state, member, tenant));
             parts.push((name, part));
         }
         signed.parts.clear();
@@ -63,10 +70,15 @@ impl Segment {
             return Some(format!("it started the new chain {chain} after segment {last}"));
         }
         if sequence > last.saturating_add(1) {
-            return Some(format!("segments {} to {} of chain {chain} are missing", last + 1, sequence - 1));
+            return Some(format!(
+                "segments {} to {} of chain {chain} are missing",
+                last + 1,
+                sequence - 1
+            ));
         }
         let follows = sequence > last && self.header.previous_hash == head.hash;
-        (!follows).then(|| format!("segment {sequence} of chain {chain} does not follow the stored segment {last}"))
+        (!follows)
+            .then(|| format!("segment {sequence} of chain {chain} does not follow the stored segment {last}"))
     }
 }
 
@@ -75,7 +87,10 @@ fn hash_of(segment: &v1::AuditSegment) -> Hash {
 }
 
 /// The head that a stored entry is, with its header.
-pub(super) fn head_of(entry: u64, segment: &v1::AuditSegment) -> Option<(MemberHead, v1::AuditSegmentHeader)> {
+pub(super) fn head_of(
+    entry: u64,
+    segment: &v1::AuditSegment,
+) -> Option<(MemberHead, v1::AuditSegmentHeader)> {
     let header = v1::AuditSegmentHeader::decode(segment.header.as_slice()).ok()?;
     let head = MemberHead {
         entry,
@@ -116,7 +131,10 @@ pub(super) fn events(name: &PartName, part: &v1::AuditPart) -> Vec<Event> {
         resource: record.object,
         statement: record.statement,
         detail: match name.tenant.is_none() && !part.tenant_id.is_empty() {
-            true => format!("claims tenant {}, which is not known on its group. {}", part.tenant_id, record.detail),
+            true => format!(
+                "claims tenant {}, which is not known on its group. {}",
+                part.tenant_id, record.detail
+            ),
             false => record.detail,
         },
         member: member.to_owned(),

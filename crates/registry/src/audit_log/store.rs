@@ -68,9 +68,12 @@ fn open(node: &NodeContext, state: &State, store: &backup::Store) -> Result<Audi
         && !path.is_dir()
     {
         let (path, id) = (path.display(), node.node_id);
-        return Err(failed(format!("{path} is not a folder on node {id}; mount it there")));
+        return Err(failed(format!(
+            "{path} is not a folder on node {id}; mount it there"
+        )));
     }
-    let access = store_message(&node.authority, store).map_err(|status| failed(status.message().to_owned()))?;
+    let access =
+        store_message(&node.authority, store).map_err(|status| failed(status.message().to_owned()))?;
     let options = access.s3.unwrap_or_default();
     let mut settings = S3Settings {
         endpoint: options.endpoint,
@@ -84,10 +87,13 @@ fn open(node: &NodeContext, state: &State, store: &backup::Store) -> Result<Audi
         settings.region = options.region;
     }
     let inline = Inline {
-        keys: access.keys.map(|keys| (keys.access_key.into(), keys.secret_key.into())),
+        keys: access
+            .keys
+            .map(|keys| (keys.access_key.into(), keys.secret_key.into())),
         ca_pem: options.ca_pem,
     };
-    let objects = Store::open_with(&location, &settings, &inline).map_err(|error| failed(error.to_string()))?;
+    let objects =
+        Store::open_with(&location, &settings, &inline).map_err(|error| failed(error.to_string()))?;
     let sealed = state.cluster.audit_key.as_ref();
     let secret = sealed.and_then(|sealed| node.authority.open(sealed, FLEET_AUDIT_KEY).ok());
     let secret = secret.ok_or_else(|| failed("the fleet's audit key cannot be decrypted".to_owned()))?;
@@ -96,7 +102,10 @@ fn open(node: &NodeContext, state: &State, store: &backup::Store) -> Result<Audi
 
 impl AuditStore {
     pub(crate) fn new(name: String, store: Store, audit_key: &[u8]) -> AuditStore {
-        let derived = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, audit_key), b"reeve audit store 1");
+        let derived = hmac::sign(
+            &hmac::Key::new(hmac::HMAC_SHA256, audit_key),
+            b"reeve audit store 1",
+        );
         let key = hmac::Key::new(hmac::HMAC_SHA256, derived.as_ref());
         AuditStore { name, store, key }
     }
@@ -126,7 +135,10 @@ impl AuditStore {
 
     async fn create(&self, name: &str, bytes: Bytes) -> Result<bool, String> {
         let (objects, path) = (self.store.objects(), self.store.path(name));
-        match objects.put_opts(&path, bytes.into(), PutMode::Create.into()).await {
+        match objects
+            .put_opts(&path, bytes.into(), PutMode::Create.into())
+            .await
+        {
             Ok(_) => Ok(true),
             Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
             Err(error) => Err(self.failed(&error)),
@@ -163,7 +175,11 @@ impl AuditStore {
         let path = self.store.path(folder);
         let listing = self.store.objects().list_with_delimiter(Some(&path)).await;
         let folders = listing.map_err(|error| self.failed(&error))?.common_prefixes;
-        Ok(folders.iter().filter_map(|path| path.filename()).map(str::to_owned).collect())
+        Ok(folders
+            .iter()
+            .filter_map(|path| path.filename())
+            .map(str::to_owned)
+            .collect())
     }
 
     fn failed(&self, error: &object_store::Error) -> String {

@@ -1,12 +1,13 @@
 //! Parses the times that people type for a search.
 
+use jiff::Timestamp;
 use jiff::civil::{Date, DateTime};
 use jiff::tz::TimeZone;
-use jiff::Timestamp;
 use reeve_domain::Stamp;
 
 const DAY_MS: u64 = 86_400_000;
-const FORMS: &str = "must be a time such as 2026-03-01, 2026-03-01T09:30:00+07:00, yesterday, or an age such as 2h or 7d";
+const FORMS: &str =
+    "must be a time such as 2026-03-01, 2026-03-01T09:30:00+07:00, yesterday, or an age such as 2h or 7d";
 
 /// The start and the end of what a text names. They differ only for a day.
 pub(crate) fn parse(text: &str, now: Stamp) -> Result<(Stamp, Stamp), &'static str> {
@@ -25,7 +26,10 @@ pub(crate) fn parse(text: &str, now: Stamp) -> Result<(Stamp, Stamp), &'static s
         }
         // A zone in brackets without an offset would be ignored.
         time if time.contains(':') && !time.contains('[') => {
-            let (date, clock) = time.trim_end_matches(" utc").split_once(['t', ' ']).ok_or(FORMS)?;
+            let (date, clock) = time
+                .trim_end_matches(" utc")
+                .split_once(['t', ' '])
+                .ok_or(FORMS)?;
             // In a URL, the plus sign of an offset arrives as a space.
             let clock = clock.replace(" +", "+").replace(" -", "-").replace(' ', "+");
             let time = format!("{date}T{}", clock.to_uppercase());
@@ -34,7 +38,9 @@ pub(crate) fn parse(text: &str, now: Stamp) -> Result<(Stamp, Stamp), &'static s
                 Err(_) => in_utc(time.parse().map_err(|_| FORMS)?)?,
             }
         }
-        age => now.0.saturating_sub(age_ms(age.trim_end_matches("ago")).ok_or(FORMS)?),
+        age => now
+            .0
+            .saturating_sub(age_ms(age.trim_end_matches("ago")).ok_or(FORMS)?),
     };
     Ok((Stamp(exact), Stamp(exact)))
 }
@@ -89,7 +95,18 @@ mod tests {
             let shown = [from, to].map(|time| time.rfc3339()[5..16].to_owned());
             assert_eq!(shown, [start, end], "{text}");
         }
-        for text in ["ago", "2", "h", "-2h", "2x", "2026-02-30", "01/11/2026", "09:30", "é:", "2026-11-01T09:30[CET]"] {
+        for text in [
+            "ago",
+            "2",
+            "h",
+            "-2h",
+            "2x",
+            "2026-02-30",
+            "01/11/2026",
+            "09:30",
+            "é:",
+            "2026-11-01T09:30[CET]",
+        ] {
             assert!(parse(text, now).is_err(), "{text}");
         }
     }

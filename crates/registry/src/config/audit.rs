@@ -63,8 +63,8 @@ impl Audit {
         let forward = &self.forward;
         let receiver = forward.receiver();
         let receiver = receiver.map_err(|why| Error::field("audit.forward.url", why))?;
-        let [has_ca, has_cert, has_key] =
-            [&forward.ca_file, &forward.cert_file, &forward.key_file].map(|file| !file.as_os_str().is_empty());
+        let [has_ca, has_cert, has_key] = [&forward.ca_file, &forward.cert_file, &forward.key_file]
+            .map(|file| !file.as_os_str().is_empty());
         if has_cert != has_key {
             let why = "name both cert_file and key_file, or neither";
             return Err(Error::field("audit.forward.key_file", why));
@@ -127,7 +127,12 @@ mod tests {
             tls: false,
         };
         assert_eq!(with_url("tcp://[::1]:80/").forward.receiver(), Ok(Some(socket)));
-        for url in ["", "file:///var/log/a.jsonl", "tls://siem.example:6514", "tcp://127.0.0.1:514"] {
+        for url in [
+            "",
+            "file:///var/log/a.jsonl",
+            "tls://siem.example:6514",
+            "tcp://127.0.0.1:514",
+        ] {
             assert!(with_url(url).validate().is_ok(), "{url}");
         }
         for url in [
@@ -141,7 +146,10 @@ mod tests {
             "file:///var/log/",
         ] {
             let error = with_url(url).validate().unwrap_err().to_string();
-            assert!(error.contains("audit.forward.url") && !error.contains("hush"), "{error}");
+            assert!(
+                error.contains("audit.forward.url") && !error.contains("hush"),
+                "{error}"
+            );
         }
     }
 }

@@ -51,6 +51,7 @@ const MATRIX: &str = "\
 /reeve.v1.AgentService/SyncStores              -g----
 /reeve.v1.AgentService/SyncWalArchive          -g----
 /reeve.v1.AgentService/GetWalRepository        -g----
+/reeve.v1.AgentService/SyncAuditLog            -g----
 /reeve.v1.AlertService/ListAlerts              ---oua
 /reeve.v1.AlertService/AcknowledgeAlert        ---o-a
 /reeve.v1.AlertService/TestAlert               ---o-a

@@ -181,6 +181,7 @@ pub(super) const INTERNAL: &[Rpc] = &[
     AgentJoin,
     AgentSession,
     AgentRenew,
+    AgentSyncAuditLog,
     AgentSyncReplication,
     AgentGetAdmission,
     AgentGetBackupStore,

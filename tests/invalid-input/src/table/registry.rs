@@ -73,6 +73,21 @@ fn nodes(csr: &str) -> Vec<RpcSpec> {
             ]),
         },
         RpcSpec {
+            call: "AgentService/SyncAuditLog",
+            who: Caller::Agent,
+            base: json!({}),
+            ends: BaselineOutcome::Done,
+            // Segments are signed, and the registry's own tests send forged ones.
+            fields: vec![
+                ("segments.*", ANY),
+                ("newest_segments.*", ANY),
+                ("problems.*", ANY),
+                ("mode", ANY),
+                ("spooled_segments", ANY),
+                ("oldest_seal_time.*", ANY),
+            ],
+        },
+        RpcSpec {
             call: "AuditService/ListAuditEvents",
             who: Caller::Admin,
             base: json!({}),

@@ -86,7 +86,9 @@ impl AuditService for AuditHandler {
         request: Request<v1::ListAuditEventsRequest>,
     ) -> Result<Response<v1::ListAuditEventsResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
-        super::audit_search::list(&self.ctx, &call, wire).await.map(Response::new)
+        super::audit_search::list(&self.ctx, &call, wire)
+            .await
+            .map(Response::new)
     }
 
     async fn list_shards(

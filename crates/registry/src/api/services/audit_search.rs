@@ -92,7 +92,9 @@ pub(crate) async fn list(
     }
     if wire.log != REGISTRY && !call.is_forwarded {
         if let Err(why) = audit_store::choose(state, &ctx.node.audit_log.settings.store) {
-            not_searched.push(format!("all but the newest of PostgreSQL's records that wait on members: {why}"));
+            not_searched.push(format!(
+                "all but the newest of PostgreSQL's records that wait on members: {why}"
+            ));
         }
         let deadline = (Instant::now() + STORE_TIME).min(call.deadline - MARGIN);
         let newest = ctx.state();
@@ -122,11 +124,21 @@ fn parse(wire: &v1::ListAuditEventsRequest) -> Result<(Page, Hits), BadField> {
         lookup::check_short_text("tenant", &wire.tenant)?;
     }
     if !["", REGISTRY, POSTGRES].contains(&wire.log.as_str()) {
-        return Err(BadField::new("log", "must be \"registry\", \"postgres\", or empty for both"));
+        return Err(BadField::new(
+            "log",
+            "must be \"registry\", \"postgres\", or empty for both",
+        ));
     }
-    for (field, text) in [("person", &wire.person), ("action", &wire.action), ("text", &wire.text)] {
+    for (field, text) in [
+        ("person", &wire.person),
+        ("action", &wire.action),
+        ("text", &wire.text),
+    ] {
         if text.len() > FILTER_BYTES_MAX {
-            return Err(BadField::new(field, format!("must be at most {FILTER_BYTES_MAX} bytes")));
+            return Err(BadField::new(
+                field,
+                format!("must be at most {FILTER_BYTES_MAX} bytes"),
+            ));
         }
     }
     let now = controllers::wall();
@@ -138,12 +150,21 @@ fn parse(wire: &v1::ListAuditEventsRequest) -> Result<(Page, Hits), BadField> {
     if since > until {
         return Err(BadField::new("since", "is after `until`; swap them"));
     }
-    let filters = [&wire.tenant, &wire.person, &wire.action, &wire.since, &wire.until, &wire.text, &wire.log];
+    let filters = [
+        &wire.tenant,
+        &wire.person,
+        &wire.action,
+        &wire.since,
+        &wire.until,
+        &wire.text,
+        &wire.log,
+    ];
     let page = Page::parse(wire.page_size, &wire.page_token, format!("audit {filters:?}"))?;
     let mut before = start_of(until);
     if let Some(after) = &page.after {
         // It keeps the first page's meaning of an age such as "2h".
-        (since, before) = read_token(after).ok_or_else(|| BadField::new("page_token", "is not a token of a search"))?;
+        (since, before) =
+            read_token(after).ok_or_else(|| BadField::new("page_token", "is not a token of a search"))?;
     }
     let filter = Filter::new(&wire.person, &wire.action, &wire.text);
     let hits = Hits::new(filter, since, before, page.size);
@@ -153,7 +174,10 @@ fn parse(wire: &v1::ListAuditEventsRequest) -> Result<(Page, Hits), BadField> {
 fn read_token(text: &str) -> Option<(Stamp, Key)> {
     let (since, rest) = text.split_once(' ')?;
     let (time, id) = rest.split_once(' ')?;
-    Some((Stamp(since.parse().ok()?), (Stamp(time.parse().ok()?), id.to_owned())))
+    Some((
+        Stamp(since.parse().ok()?),
+        (Stamp(time.parse().ok()?), id.to_owned()),
+    ))
 }
 
 /// The records of the fleet and of a server can name any tenant.
@@ -214,7 +238,9 @@ async fn tenant_ids(
         return Ok(Vec::new());
     }
     let (archive, view, wanted) = (ctx.node.archive.clone(), state.clone(), text.to_owned());
-    let mut ids = ctx.archived(move || find_tenant(&archive, &view, &wanted)).await?;
+    let mut ids = ctx
+        .archived(move || find_tenant(&archive, &view, &wanted))
+        .await?;
     if !ids.first().is_some_and(|id| sees(grant, Some(id))) {
         return Err(status::no_tenant(text));
     }
@@ -224,7 +250,9 @@ async fn tenant_ids(
 
 /// The tenant with this id or slug, or else the last deleted one that had the slug, followed by its former ids.
 fn find_tenant(archive: &Archive, state: &State, text: &str) -> Result<Vec<TenantId>, ArchiveError> {
-    let by_id = TenantId::parse(text).ok().filter(|id| state.heads.contains_key(id.as_str()));
+    let by_id = TenantId::parse(text)
+        .ok()
+        .filter(|id| state.heads.contains_key(id.as_str()));
     if let Some(id) = by_id.or_else(|| state.find_tenant(text).ok().map(|tenant| tenant.id.clone())) {
         return Ok(history(archive, state, id)?.0);
     }
@@ -243,7 +271,11 @@ fn find_tenant(archive: &Archive, state: &State, text: &str) -> Result<Vec<Tenan
 }
 
 /// A tenant's ids, newest first, and the slug that it was created with.
-fn history(archive: &Archive, state: &State, id: TenantId) -> Result<(Vec<TenantId>, Option<String>), ArchiveError> {
+fn history(
+    archive: &Archive,
+    state: &State,
+    id: TenantId,
+) -> Result<(Vec<TenantId>, Option<String>), ArchiveError> {
     let mut ids = vec![id];
     loop {
         let first = Chain::new(archive, state, ids.last()).read(1, 1)?.pop();

@@ -37,6 +37,10 @@ const NOT_TRIED: &[(&str, &str)] = &[
         "AgentService/SyncReplication",
         "a program's: what its PostgreSQL is doing",
     ),
+    (
+        "AgentService/SyncAuditLog",
+        "a program's: what happened in its PostgreSQL",
+    ),
     ("LoginService/SyncLogins", "a program's: which logins work"),
     (
         "LoginService/CreateReadOnlyLogin",

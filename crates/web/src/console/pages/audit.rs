@@ -55,7 +55,8 @@ pub(super) async fn newest(visit: &Visit, tenant: &str, count: usize) -> Result<
     let mut events = Vec::new();
     while let Some(response) = stream.message().await? {
         let decoded = audit::decode(&response.record.unwrap_or_default().canonical);
-        let record = decoded.map_err(|_| Status::data_loss("an audit record is damaged; run `reeve audit verify`"))?;
+        let record =
+            decoded.map_err(|_| Status::data_loss("an audit record is damaged; run `reeve audit verify`"))?;
         events.push(Event::of_registry(record));
     }
     let is_routine = |event: &Event| matches!(event.action.as_str(), "step.report" | "credential.read");
@@ -86,7 +87,10 @@ async fn search(visit: &Visit) -> Result<Markup, Status> {
     let events: Vec<Event> = found.events.into_iter().map(event_from_wire).collect();
     let mut parts = Vec::new();
     for missing in &found.not_searched {
-        parts.push(markup::notice(Tone::Warning, text(visit.fill("Not searched: {}", &[missing]))));
+        parts.push(markup::notice(
+            Tone::Warning,
+            text(visit.fill("Not searched: {}", &[missing])),
+        ));
     }
     parts.push(rows(visit, &events));
     let mut links = Vec::new();
@@ -98,7 +102,9 @@ async fn search(visit: &Visit) -> Result<Markup, Status> {
         let older = visit.href_with(&[("page", &found.next_page_token)]);
         links.push(markup::button(Emphasis::Plain, older, visit.t("Older records")));
         if events.len() < PAGE_SIZE as usize {
-            parts.push(markup::empty(visit.t("Older records have not been searched yet.")));
+            parts.push(markup::empty(
+                visit.t("Older records have not been searched yet."),
+            ));
         }
     }
     parts.push(markup::block("pager", join(links)));

@@ -90,7 +90,9 @@ impl AgentService for AgentHandler {
         request: Request<v1::SyncAuditLogRequest>,
     ) -> Result<Response<v1::SyncAuditLogResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
-        super::audit_search::sync(&self.ctx, &call, wire).await.map(Response::new)
+        super::audit_search::sync(&self.ctx, &call, wire)
+            .await
+            .map(Response::new)
     }
 
     async fn get_admission(

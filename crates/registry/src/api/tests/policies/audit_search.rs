@@ -70,9 +70,16 @@ fn batch(segments: &[v1::AuditSegment]) -> v1::SyncAuditLogRequest {
 
 /// Sends segments until they are acknowledged, as an agent does.
 async fn store(node: &NodeContext, member: &str, segments: &[v1::AuditSegment]) {
-    let last = audit_segment::check(segments.last().unwrap(), None).unwrap().header.sequence;
+    let last = audit_segment::check(segments.last().unwrap(), None)
+        .unwrap()
+        .header
+        .sequence;
     let acknowledged = async {
-        while intake::receive(node, Name::parse(member).unwrap(), batch(segments)).await.unwrap() != last {}
+        while intake::receive(node, Name::parse(member).unwrap(), batch(segments))
+            .await
+            .unwrap()
+            != last
+        {}
     };
     let stored = tokio::time::timeout(TIMEOUT, acknowledged).await;
     assert!(stored.is_ok(), "{:?}", crate::audit_log::reports(node));
@@ -87,7 +94,10 @@ async fn add_store(fleet: &Fleet) -> TempDir {
         pitr_days: Some(0),
         ..Default::default()
     };
-    BackupServiceClient::new(fleet.admin.clone()).add_store(request).await.unwrap();
+    BackupServiceClient::new(fleet.admin.clone())
+        .add_store(request)
+        .await
+        .unwrap();
     folder
 }
 
@@ -100,10 +110,16 @@ fn drops(tenant: &str) -> v1::ListAuditEventsRequest {
 }
 
 /// All pages of a search, and what they did not search.
-async fn search(who: &Channel, mut request: v1::ListAuditEventsRequest) -> Result<(Vec<v1::AuditEvent>, String), Status> {
+async fn search(
+    who: &Channel,
+    mut request: v1::ListAuditEventsRequest,
+) -> Result<(Vec<v1::AuditEvent>, String), Status> {
     let (mut events, mut missing) = (Vec::new(), String::new());
     loop {
-        let page = AuditServiceClient::new(who.clone()).list_audit_events(request.clone()).await?.into_inner();
+        let page = AuditServiceClient::new(who.clone())
+            .list_audit_events(request.clone())
+            .await?
+            .into_inner();
         events.extend(page.events);
         missing.push_str(&page.not_searched.join("\n"));
         if page.next_page_token.is_empty() {
@@ -116,13 +132,16 @@ async fn search(who: &Channel, mut request: v1::ListAuditEventsRequest) -> Resul
 /// The tables that a search finds, with `?` after those that wait.
 async fn tables(who: &Channel, request: v1::ListAuditEventsRequest) -> (String, String) {
     let (events, missing) = search(who, request).await.unwrap();
-    let table = |event: &v1::AuditEvent| format!("{}{}", event.resource, if event.waiting { "?" } else { "" });
+    let table =
+        |event: &v1::AuditEvent| format!("{}{}", event.resource, if event.waiting { "?" } else { "" });
     (events.iter().map(table).collect::<Vec<_>>().join(" "), missing)
 }
 
 fn files(folder: PathBuf) -> Vec<PathBuf> {
     let paths = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
-    let mut all: Vec<PathBuf> = paths.flat_map(|path| if path.is_dir() { files(path) } else { vec![path] }).collect();
+    let mut all: Vec<PathBuf> = paths
+        .flat_map(|path| if path.is_dir() { files(path) } else { vec![path] })
+        .collect();
     all.sort();
     all
 }
@@ -131,7 +150,9 @@ fn files(folder: PathBuf) -> Vec<PathBuf> {
 async fn only_stored_segments_are_acknowledged_and_a_new_leader_stores_none_twice() {
     let fleet = Fleet::start().await;
     let (mut member, node) = (Member::new(&fleet, "vn-1"), &fleet.world.node);
-    let all: Vec<_> = (1..=9).map(|n| member.seal("prod", &format!("t{n}"), 10 - n)).collect();
+    let all: Vec<_> = (1..=9)
+        .map(|n| member.seal("prod", &format!("t{n}"), 10 - n))
+        .collect();
 
     let backlog = v1::SyncAuditLogRequest {
         newest_segments: all[8..].to_vec(),
@@ -150,7 +171,10 @@ async fn only_stored_segments_are_acknowledged_and_a_new_leader_stores_none_twic
     };
     store(&successor, "vn-1", &all[2..6]).await;
     assert_eq!(files(folder.path().join("audit/members")).len(), 6);
-    assert_eq!(tables(&fleet.admin, drops("prod")).await.0, "t9? t6 t5 t4 t3 t2 t1");
+    assert_eq!(
+        tables(&fleet.admin, drops("prod")).await.0,
+        "t9? t6 t5 t4 t3 t2 t1"
+    );
     assert!(fleet.world.state().audit_store.breaks.is_empty());
 
     // An empty mount point is not the store.
@@ -158,14 +182,23 @@ async fn only_stored_segments_are_acknowledged_and_a_new_leader_stores_none_twic
     fs::rename(&audit, &aside).unwrap();
     assert_eq!(member.send(batch(&all[6..7])).await.unwrap(), 0);
     let (found, missing) = tables(&fleet.admin, drops("prod")).await;
-    assert!(found == "t9? t7?" && missing.contains("mount the same folder"), "{found}: {missing}");
+    assert!(
+        found == "t9? t7?" && missing.contains("mount the same folder"),
+        "{found}: {missing}"
+    );
     fs::rename(&aside, &audit).unwrap();
 
     store(&successor, "vn-1", &all[8..]).await;
     chain::commit_heads(&successor).await.unwrap();
     let (known, name) = (fleet.world.state().audit_store, Name::parse("vn-1").unwrap());
-    assert!(known.breaks[&name].detail.starts_with("segments 7 to 8 "), "{known:?}");
-    assert_eq!((known.members[&name].entry, known.members[&name].sequence), (7, 9));
+    assert!(
+        known.breaks[&name].detail.starts_with("segments 7 to 8 "),
+        "{known:?}"
+    );
+    assert_eq!(
+        (known.members[&name].entry, known.members[&name].sequence),
+        (7, 9)
+    );
 
     // The agent's folder is restored from a copy, and then lost.
     for (sequence, chain_id, expected) in [(8, "a", "does not follow"), (0, "b", "new chain")] {
@@ -182,7 +215,8 @@ async fn forged_altered_and_hidden_records_are_not_shown() {
     let (folder, node) = (add_store(&fleet).await, &fleet.world.node);
     join_agent(&fleet.world, "vn-2").await;
     let (mut member, mut stranger) = (Member::new(&fleet, "vn-1"), Member::new(&fleet, "vn-2"));
-    let all = [("prod", "old", 3), ("prod", "new", 0), ("dev", "test", 0)].map(|(a, b, c)| member.seal(a, b, c));
+    let all =
+        [("prod", "old", 3), ("prod", "new", 0), ("dev", "test", 0)].map(|(a, b, c)| member.seal(a, b, c));
 
     let (mut altered, mut partial) = (all[0].clone(), all[0].clone());
     *altered.parts[0].records.last_mut().unwrap() ^= 1;
@@ -193,14 +227,20 @@ async fn forged_altered_and_hidden_records_are_not_shown() {
         (&member, vec![all[1].clone(), all[0].clone()]),
         (&stranger, vec![all[0].clone()]),
     ] {
-        assert_eq!(reason(&sender.send(batch(&segments)).await.unwrap_err()), "BAD_FIELD");
+        assert_eq!(
+            reason(&sender.send(batch(&segments)).await.unwrap_err()),
+            "BAD_FIELD"
+        );
     }
     store(node, "vn-1", &all).await;
     store(node, "vn-2", &[stranger.seal("prod", "forged", 0)]).await;
     assert_eq!(tables(&fleet.admin, drops("prod")).await.0, "new old");
     let (events, _) = search(&fleet.admin, drops("")).await.unwrap();
     let forged = events.iter().find(|event| event.resource == "forged").unwrap();
-    assert!(forged.tenant_id.is_empty() && forged.detail.contains("claims tenant"), "{forged:?}");
+    assert!(
+        forged.tenant_id.is_empty() && forged.detail.contains("claims tenant"),
+        "{forged:?}"
+    );
 
     for (since, until, expected) in [("2d", "", "new"), ("", "yesterday", "old"), ("2d", "1d", "")] {
         let request = v1::ListAuditEventsRequest {
@@ -208,7 +248,11 @@ async fn forged_altered_and_hidden_records_are_not_shown() {
             until: until.into(),
             ..drops("prod")
         };
-        assert_eq!(tables(&fleet.admin, request).await.0, expected, "{since} to {until}");
+        assert_eq!(
+            tables(&fleet.admin, request).await.0,
+            expected,
+            "{since} to {until}"
+        );
     }
     let in_pages = |page_size| v1::ListAuditEventsRequest {
         page_size,
@@ -222,17 +266,35 @@ async fn forged_altered_and_hidden_records_are_not_shown() {
     let hide = format!(r#"forbid (principal == Person::"bob", action, resource) when {{ {IS_PROD} }};"#);
     fleet.apply("hide", &hide).await;
     let (seen, _) = search(&bob, in_pages(0)).await.unwrap();
-    assert!(seen.len() > 1 && seen.iter().all(|event| event.tenant == "dev"), "{seen:?}");
-    assert_eq!(reason(&search(&bob, drops("prod")).await.unwrap_err()), "TENANT_NOT_FOUND");
+    assert!(
+        seen.len() > 1 && seen.iter().all(|event| event.tenant == "dev"),
+        "{seen:?}"
+    );
+    assert_eq!(
+        reason(&search(&bob, drops("prod")).await.unwrap_err()),
+        "TENANT_NOT_FOUND"
+    );
 
     // One object is edited, and another is copied to a second tenant.
     let objects = files(folder.path().join("audit/postgres"));
-    let of = |slug| objects.iter().rfind(|path| path.parent().unwrap().ends_with(fleet.id_of(slug))).unwrap();
-    fs::copy(of("dev"), of("prod").with_file_name(of("dev").file_name().unwrap())).unwrap();
+    let of = |slug| {
+        objects
+            .iter()
+            .rfind(|path| path.parent().unwrap().ends_with(fleet.id_of(slug)))
+            .unwrap()
+    };
+    fs::copy(
+        of("dev"),
+        of("prod").with_file_name(of("dev").file_name().unwrap()),
+    )
+    .unwrap();
     let mut bytes = fs::read(of("prod")).unwrap();
     let at = bytes.windows(3).rposition(|text| text == b"new").unwrap();
     bytes[at] = b'f';
     fs::write(of("prod"), bytes).unwrap();
     let (found, missing) = tables(&fleet.admin, drops("prod")).await;
-    assert!(found == "old" && missing.contains("did not write: 2,"), "{found}: {missing}");
+    assert!(
+        found == "old" && missing.contains("did not write: 2,"),
+        "{found}: {missing}"
+    );
 }

@@ -11,6 +11,7 @@ mod instance_role;
 mod location;
 #[cfg(feature = "backup")]
 mod objects;
+mod retained;
 mod s3;
 mod settings;
 mod transport;
@@ -25,6 +26,7 @@ use object_store::path::Path;
 pub use self::credentials::aws_credentials;
 pub use self::error::{Reason, StoreError, error_chain};
 pub use self::location::Location;
+pub use self::retained::{ObjectLock, Put};
 use self::s3::Bucket;
 pub use self::settings::{Inline, S3Settings};
 pub use self::upload::Upload;

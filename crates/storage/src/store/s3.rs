@@ -1,19 +1,21 @@
 //! Opens an S3 bucket, and lists and aborts its unfinished multipart uploads.
 
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use http::Method;
+use http::{HeaderMap, Method};
 use http_body_util::BodyExt;
 use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum, S3ConditionalPut};
 use object_store::client::{HttpRequest, HttpRequestBody};
 use object_store::multipart::MultipartStore;
 use object_store::path::Path;
 use object_store::signer::{SignedUrlOptions, Signer};
-use object_store::{BackoffConfig, RetryConfig};
+use object_store::{BackoffConfig, ClientOptions, RetryConfig};
 use url::Url;
 
 use super::credentials;
 use super::error::{Reason, StoreError};
+use super::retained::ObjectLock;
 use super::settings::{Inline, S3Settings};
 use super::transport::Transport;
 use crate::http_client;
@@ -29,7 +31,9 @@ const UPLOADS_MAX: &str = "1000";
 #[derive(Clone, Debug)]
 pub(super) struct Bucket {
     pub(super) s3: AmazonS3,
+    builder: Arc<AmazonS3Builder>,
     transport: Transport,
+    pub(super) object_lock: Arc<OnceLock<ObjectLock>>,
 }
 
 /// A multipart upload that was started and neither completed nor aborted.
@@ -71,18 +75,37 @@ impl Bucket {
         if settings.checksum {
             builder = builder.with_checksum_algorithm(Checksum::SHA256);
         }
-        let s3 = builder.build().map_err(|error| StoreError::of_store(&error))?;
-        Ok(Bucket { s3, transport })
+        let s3 = builder.clone().build();
+        Ok(Bucket {
+            s3: s3.map_err(|error| StoreError::of_store(&error))?,
+            builder: Arc::new(builder),
+            transport,
+            object_lock: Arc::default(),
+        })
+    }
+
+    /// A client that signs and sends these headers with each request. It shares the connections.
+    pub(super) fn with_headers(&self, headers: HeaderMap) -> Result<AmazonS3, StoreError> {
+        let options = ClientOptions::new().with_allow_http(true).with_default_headers(headers);
+        let builder = AmazonS3Builder::clone(&self.builder).with_client_options(options);
+        builder.build().map_err(|error| StoreError::of_store(&error))
     }
 
     /// Lists the unfinished uploads below a prefix.
     pub(super) async fn uploads(&self, prefix: &str) -> Result<Vec<UnfinishedUpload>, StoreError> {
-        let odd = |error: &dyn std::error::Error| StoreError::new(Reason::Other, error.to_string());
         let query = [("uploads", ""), ("prefix", prefix), ("max-uploads", UPLOADS_MAX)];
-        let options = SignedUrlOptions::new().with_query(query);
+        match self.get_page(&SignedUrlOptions::new().with_query(query)).await? {
+            (200..300, page) => Ok(read_uploads(&page)),
+            (status, page) => Err(StoreError::of_page(status, &page)),
+        }
+    }
+
+    /// Sends a GET request about the bucket itself, and returns the status and the body.
+    pub(super) async fn get_page(&self, options: &SignedUrlOptions) -> Result<(u16, String), StoreError> {
+        let odd = |error: &dyn std::error::Error| StoreError::new(Reason::Other, error.to_string());
         let signed = self
             .s3
-            .signed_url_opts(Method::GET, &Path::default(), SIGNED_FOR, &options)
+            .signed_url_opts(Method::GET, &Path::default(), SIGNED_FOR, options)
             .await
             .map_err(|error| StoreError::of_store(&error))?;
         let mut request = HttpRequest::new(HttpRequestBody::empty());
@@ -96,11 +119,7 @@ impl Bucket {
         let answer = self.transport.client().execute(request).await.map_err(lost)?;
         let status = answer.status();
         let page = answer.into_body().collect().await.map_err(lost)?.to_bytes();
-        let page = String::from_utf8_lossy(&page);
-        match status.is_success() {
-            true => Ok(read_uploads(&page)),
-            false => Err(StoreError::of_page(status.as_u16(), &page)),
-        }
+        Ok((status.as_u16(), String::from_utf8_lossy(&page).into_owned()))
     }
 
     /// Aborts an upload, which deletes its parts.

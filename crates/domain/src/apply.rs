@@ -264,6 +264,7 @@ fn dispatch(state: &mut State, at: Stamp, entry: &Entry) -> Result<(Change, Answ
         }
         Command::Ca(order) => crate::ca::apply(state, at, actor, order).map(plain),
         Command::Encryption(order) => crate::encryption::apply(state, at, actor, order).map(plain),
+        Command::Checkpoint(order) => order.apply(state).map(plain),
         Command::CordonGroup { group, cordoned } => {
             Ok((group::cordon::set(state, &group, cordoned)?, Answer::Group(group)))
         }
@@ -519,6 +520,7 @@ fn action_of(command: &Command) -> (String, String) {
         Command::UpdateGroupConfig(order) => ("group.configure", order.summary()),
         Command::Ca(order) => order.summary(),
         Command::Encryption(order) => order.summary(),
+        Command::Checkpoint(order) => order.summary(),
         Command::CordonGroup { cordoned: true, .. } => ("group.cordon", String::new()),
         Command::CordonGroup { .. } => ("group.uncordon", String::new()),
         Command::SetOfflineLimit(order) => ("group.offline", order.summary()),

@@ -95,6 +95,7 @@ pub enum Command {
     SetOfflineLimit(crate::group::offline::Set),
     Ca(crate::ca::Order),
     Encryption(crate::encryption::Order),
+    Checkpoint(crate::checkpoint::Order),
     AdvanceReplication(replication::Advance),
     ManageReplication(replication::commands::Manage),
     Backup(backup::Command),

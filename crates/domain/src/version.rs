@@ -104,6 +104,15 @@ pub fn since(command: &Command) -> u32 {
         Command::Ca(_) | Command::Encryption(_) | Command::CreateTenant(Create { encrypted: true, .. }) => {
             CHECKED_RESTORES
         }
+        Command::Checkpoint(_) => CHECKED_RESTORES,
+        Command::ReportAlerts(order)
+            if order
+                .raised
+                .iter()
+                .any(|a| a.kind == alert::Kind::AuditCheckpointOverdue) =>
+        {
+            CHECKED_RESTORES
+        }
         Command::Backup(backup::Command::Import(order)) if order.create.encrypted => CHECKED_RESTORES,
         Command::ReportMember(order) if order.facts.encryption.is_some() => CHECKED_RESTORES,
         Command::ReportAlerts(order)
@@ -334,6 +343,7 @@ pub fn name(command: &Command) -> &'static str {
         Command::UpdateGroupConfig(_) => "UpdateGroupConfig",
         Command::Ca(_) => "Ca",
         Command::Encryption(_) => "Encryption",
+        Command::Checkpoint(_) => "Checkpoint",
         Command::CordonGroup { .. } => "CordonGroup",
         Command::SetOfflineLimit(_) => "SetOfflineLimit",
         Command::RestartGroup { .. } => "RestartGroup",

@@ -254,6 +254,19 @@ impl Kms {
         format!("http://127.0.0.1:{}", self.process.port)
     }
 
+    /// Sends a request to moto's S3, and returns the response with its headers.
+    pub fn s3(&self, method: &str, path: &str, headers: &str) -> Result<String> {
+        let port = self.process.port;
+        let mut stream = TcpStream::connect(("127.0.0.1", port))?;
+        let authorization = "Authorization: AWS4-HMAC-SHA256 Credential=testing/20250101/us-east-1/s3/aws4_request, \
+            SignedHeaders=host, Signature=0";
+        let head = format!("Host: 127.0.0.1:{port}\r\n{authorization}\r\n{headers}Content-Length: 0");
+        stream.write_all(format!("{method} {path} HTTP/1.0\r\n{head}\r\n\r\n").as_bytes())?;
+        let mut response = String::new();
+        stream.read_to_string(&mut response)?;
+        Ok(response)
+    }
+
     /// Returns the new key's id.
     pub fn create_key(&self) -> Result<String> {
         let headers = "X-Amz-Target: TrentService.CreateKey\r\nContent-Type: application/x-amz-json-1.1\r\n\

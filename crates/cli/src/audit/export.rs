@@ -5,11 +5,11 @@ use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use reeve_audit::line::Line;
 use reeve_client::{grpc::Api, v1};
 use reeve_domain::audit::{Head, Record};
 
 use super::Summary;
-use super::line::Line;
 use crate::files;
 
 /// A node with a hole in its archive, or one that died: another is asked from where the last one ended.

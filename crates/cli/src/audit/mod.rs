@@ -1,12 +1,13 @@
 //! `reeve audit`: follows, exports and verifies the audit log.
 
+mod checkpoint;
 pub mod export;
-mod line;
 mod search;
 mod tail;
 #[cfg(test)]
 mod tests;
 pub mod verify;
+mod verify_command;
 
 use std::path::PathBuf;
 
@@ -34,11 +35,21 @@ pub struct Audit {
 }
 
 #[derive(Debug, Subcommand)]
+#[allow(clippy::large_enum_variant, reason = "there is one for each run")]
 enum Verb {
     Search(search::Args),
     Tail(tail::Args),
     Export(ExportArgs),
-    Verify(VerifyArgs),
+    Verify(verify_command::Args),
+    /// Show the last signed checkpoint, Object Lock and the retention
+    #[command(after_help = "Examples:\n  reeve audit status")]
+    Status,
+    /// Print the public key that verifies checkpoints
+    #[command(after_help = "Examples:\n  reeve audit key")]
+    Key,
+    Checkpoint(checkpoint::Create),
+    SaveCheckpoint(checkpoint::Save),
+    Set(checkpoint::Set),
 }
 
 /// Export the complete audit log to a file
@@ -51,16 +62,6 @@ struct ExportArgs {
     file: PathBuf,
 }
 
-/// Verify the records and hash chains of an export, offline
-#[derive(Debug, Args)]
-#[command(
-    after_help = "Examples:\n  reeve audit verify audit.jsonl\n  reeve audit verify audit.jsonl -o json\n\nNeeds no registry. Compare each shard's head (its last hash) with a copy that you keep elsewhere."
-)]
-struct VerifyArgs {
-    /// A file that `reeve audit export` wrote
-    file: PathBuf,
-}
-
 pub async fn run(audit: Audit, session: &Session) -> Result<(), Failure> {
     match audit.verb {
         Verb::Search(args) => search::run(args, session).await,
@@ -70,17 +71,12 @@ pub async fn run(audit: Audit, session: &Session) -> Result<(), Failure> {
             session.say(&format!("wrote {}", args.file.display()));
             session.print(&SummaryOutput::from(&summary))
         }
-        Verb::Verify(args) => {
-            let summary = verify::file(&args.file).map_err(|e| {
-                Failure::error(
-                    format!("{} failed verification", args.file.display()),
-                    e.to_string(),
-                )
-                .fix("keep the file as evidence, export again from another node, and compare")
-            })?;
-            session.say(&format!("{} is intact", args.file.display()));
-            session.print(&SummaryOutput::from(&summary))
-        }
+        Verb::Verify(args) => verify_command::run(args, session).await,
+        Verb::Status => checkpoint::status(session).await,
+        Verb::Key => checkpoint::key(session).await,
+        Verb::Checkpoint(args) => checkpoint::create(args, session).await,
+        Verb::SaveCheckpoint(args) => checkpoint::save(args, session).await,
+        Verb::Set(args) => checkpoint::set(args, session).await,
     }
 }
 

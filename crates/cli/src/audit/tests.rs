@@ -2,15 +2,16 @@
 
 use std::path::Path;
 
+use reeve_audit::checkpoint::{Checkpoint, Hex, ShardHead};
+use reeve_audit::line::Line;
 use reeve_domain::audit::{Head, RecordFields, Seed, append};
 use reeve_domain::{Revision, Stamp};
 
 use super::Summary;
-use super::line::Line;
 use super::verify::{self, VerifyError};
 
 fn check(bytes: &[u8]) -> Result<Summary, VerifyError> {
-    verify::lines(bytes, Path::new("audit.jsonl"))
+    verify::lines(bytes, Path::new("audit.jsonl"), None)
 }
 
 fn shown(shard: &str, n: u64) -> RecordFields {
@@ -66,10 +67,10 @@ fn an_untouched_export_is_whole() {
 fn a_file_is_read_and_a_missing_one_is_named() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("audit.jsonl");
-    let error = verify::file(&path).unwrap_err().to_string();
+    let error = verify::file(&path, None).unwrap_err().to_string();
     assert!(error.contains("audit.jsonl"), "{error}");
     std::fs::write(&path, export()).unwrap();
-    assert_eq!(verify::file(&path).unwrap(), check(&export()).unwrap());
+    assert_eq!(verify::file(&path, None).unwrap(), check(&export()).unwrap());
 }
 
 #[test]
@@ -116,4 +117,41 @@ fn a_line_left_out_doubled_or_cut_off_is_found() {
     }
     let error = check(&whole[..whole.len() - 1]).unwrap_err();
     assert!(error.to_string().starts_with("line 8"), "{error}");
+}
+
+#[test]
+fn an_export_must_continue_the_auditors_checkpoint() {
+    let mut second = Head::default();
+    for n in 1..3 {
+        append(&mut second, shown("fleet", n));
+    }
+    let last = check(&export()).unwrap().heads[0].1;
+    for (shard, sequence, chain, problem) in [
+        ("fleet", 2, second.chain, None),
+        ("fleet", 3, last.chain, None),
+        (
+            "fleet",
+            2,
+            last.chain,
+            Some("record 2 differs from the checkpoint"),
+        ),
+        ("fleet", 4, last.chain, Some("ends at record 3, before record 4")),
+        (
+            "t_000000000002",
+            1,
+            last.chain,
+            Some("shard t_000000000002 is missing"),
+        ),
+    ] {
+        let chain = Hex(chain);
+        let own = Checkpoint {
+            shards: [(shard.to_owned(), ShardHead { sequence, chain })].into(),
+            ..Checkpoint::default()
+        };
+        let result = verify::lines(export().as_slice(), Path::new("audit.jsonl"), Some(&own));
+        match (result, problem) {
+            (Err(error), Some(text)) => assert!(error.to_string().contains(text), "{error}"),
+            (result, problem) => assert!(result.is_ok() && problem.is_none(), "{result:?} {problem:?}"),
+        }
+    }
 }

@@ -1,19 +1,19 @@
-//! `reeve audit verify`: verifies an export offline.
+//! Verifies an export offline.
 //!
 //! ```text
 //! shard a: 1, 2, …   shard b: 1, 2, …   then head a, head b     each shard once, in order, nothing left over
 //! ```
-//! Deliberately absent: whether the heads are the true ones. Compare them with heads kept elsewhere.
 
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader};
 use std::path::{Path, PathBuf};
 
+use reeve_audit::checkpoint::Checkpoint;
+use reeve_audit::line::Line;
 use reeve_domain::audit::{ChainBreak, Head, Verifier};
 
 use super::Summary;
-use super::line::Line;
 
 /// What is wrong with an export, and where.
 #[derive(Debug, thiserror::Error)]
@@ -32,16 +32,26 @@ pub enum VerifyError {
     /// The chain is broken.
     #[error("line {line}: {broken}")]
     Chain { line: u64, broken: ChainBreak },
+    /// The export does not continue the auditor's checkpoint.
+    #[error("shard {shard} {why}")]
+    Checkpoint { shard: String, why: String },
 }
 
-/// Checks every byte of an export.
-pub fn file(path: &Path) -> Result<Summary, VerifyError> {
+/// Checks every byte of an export, and that it holds the heads of the checkpoint.
+pub fn file(path: &Path, own: Option<&Checkpoint>) -> Result<Summary, VerifyError> {
     let opened = File::open(path).map_err(|source| unread(path, source))?;
-    lines(BufReader::new(opened), path)
+    lines(BufReader::new(opened), path, own)
 }
 
-pub(super) fn lines(mut reader: impl BufRead, path: &Path) -> Result<Summary, VerifyError> {
-    let mut check = ExportVerifier::default();
+pub(super) fn lines(
+    mut reader: impl BufRead,
+    path: &Path,
+    own: Option<&Checkpoint>,
+) -> Result<Summary, VerifyError> {
+    let mut check = ExportVerifier {
+        own,
+        ..ExportVerifier::default()
+    };
     let mut bytes = Vec::new();
     while reader
         .read_until(b'\n', &mut bytes)
@@ -63,7 +73,8 @@ fn unread(path: &Path, source: io::Error) -> VerifyError {
 }
 
 #[derive(Default)]
-struct ExportVerifier {
+struct ExportVerifier<'a> {
+    own: Option<&'a Checkpoint>,
     line: u64,
     records: u64,
     /// The shard that is being read.
@@ -73,7 +84,7 @@ struct ExportVerifier {
     heads: Vec<(String, Head)>,
 }
 
-impl ExportVerifier {
+impl ExportVerifier<'_> {
     fn take(&mut self, bytes: &[u8]) -> Result<(), VerifyError> {
         let Some((b'\n', text)) = bytes.split_last() else {
             return Err(self.odd("the line is truncated"));
@@ -90,7 +101,19 @@ impl ExportVerifier {
                     .check(&record)
                     .map_err(|broken| VerifyError::Chain { line, broken })?;
                 self.records += 1;
-                Ok(())
+                match self.own.and_then(|own| own.shards.get(&record.shard)) {
+                    Some(signed) if signed.sequence == record.sequence && signed.chain.0 != record.chain => {
+                        let why = format!(
+                            "was rewritten or forked: record {} differs from the checkpoint",
+                            signed.sequence
+                        );
+                        Err(VerifyError::Checkpoint {
+                            shard: record.shard,
+                            why,
+                        })
+                    }
+                    _ => Ok(()),
+                }
             }
             Line::Record(_) => Err(self.odd("a record follows the shard heads")),
             Line::Head { shard, head } => self.compare(shard, head),
@@ -139,6 +162,21 @@ impl ExportVerifier {
         }
         if self.heads.is_empty() {
             return Err(self.odd("the file is empty"));
+        }
+        for (shard, signed) in self.own.iter().flat_map(|own| &own.shards) {
+            let why = match self.heads.binary_search_by(|(name, _)| name.cmp(shard)) {
+                Ok(at) if self.heads[at].1.sequence >= signed.sequence => continue,
+                Ok(at) => format!(
+                    "ends at record {}, before record {}",
+                    self.heads[at].1.sequence, signed.sequence
+                ),
+                Err(_) => "is missing".to_owned(),
+            };
+            let why = format!("{why}: it was cut off, or the export is older than the checkpoint");
+            return Err(VerifyError::Checkpoint {
+                shard: shard.clone(),
+                why,
+            });
         }
         Ok(Summary {
             shards: self.heads.len(),

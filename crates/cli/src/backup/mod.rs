@@ -13,7 +13,7 @@ pub(crate) mod relocate;
 mod remove;
 pub(crate) mod restore;
 mod restore_server;
-mod store;
+pub(crate) mod store;
 mod store_check;
 pub(crate) mod transfer;
 pub(crate) mod upgrade;

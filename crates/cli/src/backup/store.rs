@@ -54,7 +54,7 @@ pub struct Add {
 
 #[derive(Debug, Default, PartialEq, Args)]
 #[command(next_help_heading = "Bucket options")]
-pub(super) struct Bucket {
+pub(crate) struct Bucket {
     /// The S3 server, as https://host:port; Amazon S3 by default
     #[arg(long, value_name = "URL")]
     endpoint: Option<String>,
@@ -212,7 +212,7 @@ async fn send(session: &Session, request: &v1::AddStoreRequest) -> Result<v1::St
 }
 
 /// A text without a scheme is a folder.
-pub(super) fn url_of(text: &str) -> Result<String, Failure> {
+pub(crate) fn url_of(text: &str) -> Result<String, Failure> {
     if text.contains("://") {
         return Ok(text.to_owned());
     }
@@ -224,7 +224,7 @@ pub(super) fn url_of(text: &str) -> Result<String, Failure> {
 
 impl Bucket {
     /// Reads the files and variables that the flags name.
-    pub(super) fn to_wire(&self) -> Result<(v1::S3Options, Option<v1::S3Keys>), Failure> {
+    pub(crate) fn to_wire(&self) -> Result<(v1::S3Options, Option<v1::S3Keys>), Failure> {
         Ok((self.options()?, self.keys()?))
     }
 
@@ -275,7 +275,7 @@ fn read(path: &Path) -> Result<String, Failure> {
 }
 
 /// Opens a store from this machine, without sending a request.
-pub(super) fn open(
+pub(crate) fn open(
     location: &Location,
     options: &v1::S3Options,
     keys: Option<&v1::S3Keys>,

@@ -14,12 +14,12 @@ impl Demo {
             .stage("The audit log: export it, verify it offline, and detect a changed byte");
         let file = self.fleet.dir().join("audit.jsonl");
         export::file(self.fleet.api(), &file).await.context("exporting")?;
-        let summary = verify::file(&file).context("verifying the export")?;
+        let summary = verify::file(&file, None).context("verifying the export")?;
         let message = format!("{} in {} chains, intact", summary.records, summary.shards);
         self.show.row("audit records verified offline", message);
 
         flip_one_byte(&file)?;
-        match verify::file(&file) {
+        match verify::file(&file, None) {
             Ok(_) => bail!("a flipped byte was not noticed"),
             Err(found) => say(format!("{found:#}")),
         }

@@ -9,6 +9,7 @@ use reeve_proto::v1::alert_service_client::AlertServiceClient;
 use reeve_proto::v1::audit_service_client::AuditServiceClient;
 use reeve_proto::v1::backup_service_client::BackupServiceClient;
 use reeve_proto::v1::ca_service_client::CaServiceClient;
+use reeve_proto::v1::checkpoint_service_client::CheckpointServiceClient;
 use reeve_proto::v1::cluster_service_client::ClusterServiceClient;
 use reeve_proto::v1::database_service_client::DatabaseServiceClient;
 use reeve_proto::v1::encryption_service_client::EncryptionServiceClient;
@@ -85,6 +86,7 @@ services! {
     audit: AuditServiceClient,
     backups: BackupServiceClient,
     ca: CaServiceClient,
+    checkpoints: CheckpointServiceClient,
     cluster: ClusterServiceClient,
     databases: DatabaseServiceClient,
     encryption: EncryptionServiceClient,

@@ -61,6 +61,8 @@ pub enum Kind {
     WalArchiveStalled,
     /// A WAL archive has a gap.
     WalSegmentMissing,
+    /// Audit records have not been signed for two intervals.
+    AuditCheckpointOverdue,
     /// A group's members have different versions of ICU or libc.
     CollationVersionsDiffer,
     /// A group that must be encrypted at rest has a member that is neither encrypted nor attested.
@@ -89,7 +91,7 @@ pub enum Kind {
 
 impl Kind {
     /// All of them; the worst are the first.
-    pub const ALL: [Kind; 39] = [
+    pub const ALL: [Kind; 40] = [
         Kind::GroupWithoutPrimary,
         Kind::AgentSilent,
         Kind::PostgresDown,
@@ -127,6 +129,7 @@ impl Kind {
         Kind::WebhookFailing,
         Kind::SchemaDrift,
         Kind::CredentialOverdue,
+        Kind::AuditCheckpointOverdue,
         Kind::KeyChangeStalled,
         Kind::Test,
     ];
@@ -161,6 +164,7 @@ impl Kind {
             Kind::WebhookFailing => "WebhookFailing",
             Kind::EncryptionMissing => "EncryptionMissing",
             Kind::CollationVersionsDiffer => "CollationVersionsDiffer",
+            Kind::AuditCheckpointOverdue => "AuditCheckpointOverdue",
             Kind::SchemaDrift => "SchemaDrift",
             Kind::GroupWithoutPrimary => "GroupWithoutPrimary",
             Kind::NoSafeStandby => "NoSafeStandby",
@@ -268,6 +272,7 @@ impl Kind {
             | Kind::CollationVersionsDiffer
             | Kind::EncryptionMissing
             | Kind::CredentialOverdue
+            | Kind::AuditCheckpointOverdue
             | Kind::BackupStoreMissing
             | Kind::BackupCopyBehind
             | Kind::WalSegmentMissing
@@ -314,6 +319,7 @@ impl Kind {
                 "a group's members may sort text differently: a standby may give wrong results"
             }
             Kind::KeyChangeStalled => "a change of keys is overdue or incomplete",
+            Kind::AuditCheckpointOverdue => "the audit logs have not been signed on schedule",
             Kind::Test => "this is a test of alert delivery",
             Kind::GroupWithoutPrimary => "a group has no primary: its tenants cannot write",
             Kind::NoSafeStandby => "a group cannot fail over automatically if it loses its primary",

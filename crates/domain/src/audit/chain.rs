@@ -69,10 +69,18 @@ impl Verifier {
         }
     }
 
+    /// Begins after a head, which is taken as it is.
+    pub fn after(shard: &str, head: Head) -> Verifier {
+        Verifier {
+            head,
+            ..Verifier::new(shard)
+        }
+    }
+
     /// Checks the next record and gives back what it says.
     pub fn check(&mut self, record: &Record) -> Result<RecordFields, ChainBreak> {
         let shard = self.shard.clone();
-        let expected = self.head.sequence + 1;
+        let expected = self.head.sequence.saturating_add(1);
         if record.sequence != expected || record.shard != shard {
             return Err(ChainBreak::Gap {
                 shard,

@@ -31,6 +31,9 @@ pub(crate) fn object(state: &State, change: &Change) -> Hash {
             &state.cluster.issuing_chain_pem,
         ));
     }
+    if change.resource == crate::checkpoint::RESOURCE {
+        return digest::of(&(&change.resource, &state.checkpoints));
+    }
     if change.resource.starts_with(crate::encryption::RESOURCE_PREFIX) {
         return digest::of(&(&change.resource, &state.encryption));
     }

@@ -39,6 +39,11 @@ pub struct Rewrapped {
 fn visit_others(state: &mut State, visit: &mut dyn FnMut(&mut Sealed)) {
     state.cluster.issuing_key.iter_mut().for_each(&mut *visit);
     state.cluster.audit_key.iter_mut().for_each(&mut *visit);
+    state
+        .checkpoints
+        .key
+        .iter_mut()
+        .for_each(|key| visit(&mut key.seed));
     state.ca.root_key.iter_mut().for_each(&mut *visit);
     if let Some(rotation) = &mut state.ca.rotation {
         rotation.other.root_key.iter_mut().for_each(&mut *visit);

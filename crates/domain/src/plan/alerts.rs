@@ -33,6 +33,8 @@ const NOT_READY_MS: u64 = 60_000;
 /// An automatic restart after an update normally takes less.
 const RESTART_MS: u64 = 30_000;
 const KEY_CHANGE_MS: u64 = 3_600_000;
+/// The first change after a quiet time is overdue at once, and is normally signed within seconds.
+const CHECKPOINT_MS: u64 = 60_000;
 /// A pool may use all its connections during a burst.
 const CROWDED_MS: u64 = 60_000;
 /// A test is open so long.
@@ -83,6 +85,9 @@ pub fn evaluate(state: &State, seen: AlertInputs<'_>, terms: AgeLimits, now: Sta
     }
     for (webhook, detail) in crate::webhook::alerts(state, now) {
         evaluation.say(Kind::WebhookFailing, webhook.as_str(), detail);
+    }
+    if let Some(detail) = crate::checkpoint::overdue(state, now) {
+        evaluation.say(Kind::AuditCheckpointOverdue, crate::checkpoint::RESOURCE, detail);
     }
     findings(&mut evaluation, state);
     not_ready(&mut evaluation, seen.census, &explained, now);
@@ -383,6 +388,7 @@ pub fn delta(
             Kind::KeyChangeStalled => KEY_CHANGE_MS,
             Kind::PostgresDown | Kind::GroupWithoutPrimary => DOWN_MS,
             Kind::ConnectionsNearLimit => CROWDED_MS,
+            Kind::AuditCheckpointOverdue => CHECKPOINT_MS,
             Kind::IsolationAuditStale => FIRST_ROUND_MS,
             Kind::BackupStoreMissing => FIRST_STORE_MS,
             _ => 0,

@@ -99,6 +99,9 @@ pub struct State {
     /// Requirements and attestations of encryption at rest. Left out while empty.
     #[serde(default, skip_serializing_if = "crate::encryption::Encryption::is_empty")]
     pub encryption: crate::encryption::Encryption,
+    /// Signed checkpoints of the audit logs, and the retention of records. Left out while empty.
+    #[serde(default, skip_serializing_if = "crate::checkpoint::Checkpoints::is_empty")]
+    pub checkpoints: crate::checkpoint::Checkpoints,
     /// The groups that take no new tenants. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdSet::is_empty")]
     pub cordoned: OrdSet<Name>,

@@ -6,6 +6,7 @@
 
 mod backups;
 mod ca;
+mod checkpoints;
 mod compatibility;
 mod encryption;
 mod migrations;

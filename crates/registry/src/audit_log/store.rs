@@ -1,14 +1,16 @@
 //! Opens the audit store, and reads and writes its objects. Their names are in `reeve_domain::audit_store::layout`.
 
+use std::time::{Duration, SystemTime};
+
 use aws_lc_rs::hmac;
 use bytes::Bytes;
 use futures::TryStreamExt;
-use object_store::{ObjectStoreExt, PutMode};
+use object_store::ObjectStoreExt;
 use prost::Message;
 use reeve_domain::audit_store::{self, Order, UsedStore, layout};
 use reeve_domain::{State, backup};
 use reeve_proto::v1;
-use reeve_storage::store::{Inline, Location, S3Settings, Store, StoreError};
+use reeve_storage::store::{Inline, Location, Put, S3Settings, Store, StoreError};
 
 use crate::NodeContext;
 use crate::api::store_message;
@@ -24,6 +26,8 @@ pub(crate) struct AuditStore {
     pub name: String,
     pub store: Store,
     key: hmac::Key,
+    /// For how long Object Lock keeps a new object.
+    retention: Duration,
 }
 
 /// What is under the name of a segment's object.
@@ -97,17 +101,28 @@ fn open(node: &NodeContext, state: &State, store: &backup::Store) -> Result<Audi
     let sealed = state.cluster.audit_key.as_ref();
     let secret = sealed.and_then(|sealed| node.authority.open(sealed, FLEET_AUDIT_KEY).ok());
     let secret = secret.ok_or_else(|| failed("the fleet's audit key cannot be decrypted".to_owned()))?;
-    Ok(AuditStore::new(store.name.to_string(), objects, &secret))
+    let retention = Duration::from_millis(state.checkpoints.retention_ms());
+    Ok(AuditStore::new(
+        store.name.to_string(),
+        objects,
+        &secret,
+        retention,
+    ))
 }
 
 impl AuditStore {
-    pub(crate) fn new(name: String, store: Store, audit_key: &[u8]) -> AuditStore {
+    pub(crate) fn new(name: String, store: Store, audit_key: &[u8], retention: Duration) -> AuditStore {
         let derived = hmac::sign(
             &hmac::Key::new(hmac::HMAC_SHA256, audit_key),
             b"reeve audit store 1",
         );
         let key = hmac::Key::new(hmac::HMAC_SHA256, derived.as_ref());
-        AuditStore { name, store, key }
+        AuditStore {
+            name,
+            store,
+            key,
+            retention,
+        }
     }
 
     /// Writing to an empty mount point would leave the records on this node's own disk.
@@ -123,7 +138,7 @@ impl AuditStore {
         }
     }
 
-    /// Writes a segment's object. Returns false if the name is taken, and then changes nothing.
+    /// Writes a segment's object. Returns false if other bytes have the name, and then changes nothing.
     ///
     /// Agents can write to the store and sign segments. The tag proves that the registry accepted this one.
     pub(crate) async fn put(&self, name: &str, segment: &v1::AuditSegment) -> Result<bool, String> {
@@ -134,15 +149,12 @@ impl AuditStore {
     }
 
     async fn create(&self, name: &str, bytes: Bytes) -> Result<bool, String> {
-        let (objects, path) = (self.store.objects(), self.store.path(name));
-        match objects
-            .put_opts(&path, bytes.into(), PutMode::Create.into())
-            .await
-        {
-            Ok(_) => Ok(true),
-            Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
-            Err(error) => Err(self.failed(&error)),
-        }
+        let put = self
+            .store
+            .put_retained(name, bytes, SystemTime::now() + self.retention)
+            .await;
+        let put = put.map_err(|error| format!("store {}: {error}", self.name))?;
+        Ok(put == Put::Stored)
     }
 
     pub(crate) async fn get(&self, name: &str) -> Result<Found, String> {

@@ -3,11 +3,12 @@
 //! ```text
 //! State + heartbeats + now ──► plan ──► leadership confirmed? ──► propose
 //! ```
-//! A controller has no side effects of its own: it only proposes. Audit records name it as the actor `pilot`.
+//! A controller only proposes, except that `checkpoints` also writes to the store. Audit records name it as the actor `pilot`.
 
 mod alerts;
 mod backups;
 mod ca;
+mod checkpoints;
 mod cluster_version;
 mod database_stats;
 mod evacuations;
@@ -41,6 +42,7 @@ pub fn spawn(node: &NodeContext, rotation: Rotation, tasks: &TaskTracker, stop: 
     tasks.spawn(alerts::run(node.clone(), stop.clone()));
     tasks.spawn(backups::run(node.clone(), stop.clone()));
     tasks.spawn(ca::run(node.clone(), stop.clone()));
+    tasks.spawn(checkpoints::run(node.clone(), stop.clone()));
     tasks.spawn(evacuations::run(node.clone(), stop.clone()));
     tasks.spawn(keys::run(node.clone(), stop.clone()));
     tasks.spawn(migrations::run(node.clone(), stop.clone()));

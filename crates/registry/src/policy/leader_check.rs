@@ -242,6 +242,10 @@ fn needs(command: &Command) -> Requirement<'_> {
             Requirement::Action(Action::ChangeGroup, None)
         }
         Command::Ca(_) | Command::Encryption(_) => Requirement::Action(Action::ChangeCluster, None),
+        Command::Checkpoint(
+            reeve_domain::checkpoint::Order::Configure { .. } | reeve_domain::checkpoint::Order::Request,
+        ) => Requirement::Action(Action::ChangeCluster, None),
+        Command::Checkpoint(_) => Requirement::Pilot,
         Command::CordonGroup { .. } => Requirement::Action(Action::ChangeGroup, None),
         Command::SetOfflineLimit(_) => Requirement::Action(Action::ChangeCluster, None),
         Command::RedeemToken(_) => Requirement::Token,

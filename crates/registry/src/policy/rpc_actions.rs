@@ -72,6 +72,10 @@ fn row(rpc: Rpc) -> (Action, &'static str) {
         Rpc::CaRenewCa => (ChangeCluster, "ca.renew"),
         Rpc::CaRotateCa => (ChangeCluster, "ca.rotate"),
 
+        Rpc::CheckpointGetCheckpointStatus | Rpc::CheckpointGetSignedCheckpoint => plain(ReadAudit),
+        Rpc::CheckpointCreateCheckpoint => (ChangeCluster, "audit.request_checkpoint"),
+        Rpc::CheckpointUpdateCheckpointSettings => (ChangeCluster, "audit.configure"),
+
         Rpc::EncryptionGetEncryption => plain(ReadGroup),
         Rpc::EncryptionAttestEncryption => (ChangeGroup, "encryption.attest"),
         Rpc::EncryptionRequireEncryption => (ChangeCluster, "encryption.require"),

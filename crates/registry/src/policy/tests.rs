@@ -91,6 +91,10 @@ const MATRIX: &str = "\
 /reeve.v1.BackupService/CancelEvacuation       ---o-a
 /reeve.v1.BackupService/ExportTenant           -----a
 /reeve.v1.BenchService/Empty                   --so-a
+/reeve.v1.CheckpointService/GetCheckpointStatus ----ua
+/reeve.v1.CheckpointService/GetSignedCheckpoint ----ua
+/reeve.v1.CheckpointService/CreateCheckpoint   -----a
+/reeve.v1.CheckpointService/UpdateCheckpointSettings -----a
 /reeve.v1.ClusterService/GetCluster            n--oua
 /reeve.v1.ClusterService/JoinNode              ------
 /reeve.v1.ClusterService/RemoveNode            -----a

@@ -86,7 +86,9 @@ impl Bucket {
 
     /// A client that signs and sends these headers with each request. It shares the connections.
     pub(super) fn with_headers(&self, headers: HeaderMap) -> Result<AmazonS3, StoreError> {
-        let options = ClientOptions::new().with_allow_http(true).with_default_headers(headers);
+        let options = ClientOptions::new()
+            .with_allow_http(true)
+            .with_default_headers(headers);
         let builder = AmazonS3Builder::clone(&self.builder).with_client_options(options);
         builder.build().map_err(|error| StoreError::of_store(&error))
     }

@@ -164,6 +164,11 @@ pub(super) const ROUTES: &[(Rpc, &str)] = &[
     (CaRenewCa, "POST /v1/ca/renew"),
     (CaRotateCa, "POST /v1/ca/rotation/{step}"),
 
+    (CheckpointGetCheckpointStatus, "GET /v1/audit/status"),
+    (CheckpointGetSignedCheckpoint, "GET /v1/audit/checkpoints/last"),
+    (CheckpointCreateCheckpoint, "POST /v1/audit/checkpoints"),
+    (CheckpointUpdateCheckpointSettings, "PATCH /v1/audit/settings"),
+
     (EncryptionGetEncryption, "GET /v1/encryption"),
     (EncryptionAttestEncryption, "PUT /v1/encryption/attestations/{member}"),
     (EncryptionRequireEncryption, "POST /v1/encryption/requirements"),

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::workspace::{closure, linked, root, toml_of};
 
 /// Each crate's folder, and the workspace crates that it may depend on outside its tests.
-const CRATES: [(&str, &str); 24] = [
+const CRATES: [(&str, &str); 25] = [
     ("crates/domain", ""),
     ("crates/schema", ""),
     ("crates/config", ""),
@@ -14,20 +14,21 @@ const CRATES: [(&str, &str); 24] = [
     ("crates/keys", "domain storage"),
     ("crates/bootstrap", "pki"),
     ("proto", "domain pki"),
+    ("crates/audit", "domain storage proto"),
     ("crates/client", "domain pki storage proto"),
     ("crates/consensus", "domain pki storage proto"),
     ("crates/policy", "domain"),
     ("crates/web", "domain proto"),
     (
         "crates/registry",
-        "domain keys pki storage proto config consensus policy web",
+        "domain keys pki storage proto audit config consensus policy web",
     ),
     ("crates/agent", "domain pki storage proto config client schema"),
     ("crates/load", "pki proto client"),
     ("crates/local", "pki storage proto client bootstrap"),
     (
         "crates/cli",
-        "domain keys pki storage proto client schema bootstrap load local",
+        "domain keys pki storage proto audit client schema bootstrap load local",
     ),
     // Not shipped. It writes copies of a tenant straight into a node's data directory.
     (

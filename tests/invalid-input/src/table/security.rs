@@ -1,4 +1,4 @@
-//! Table rows for the RPCs of `CaService` and `EncryptionService`.
+//! Table rows for the RPCs of `CaService`, `CheckpointService` and `EncryptionService`.
 
 use serde_json::json;
 
@@ -16,6 +16,32 @@ pub(super) fn specs() -> Vec<RpcSpec> {
     vec![
         get("CaService/GetCa"),
         get("EncryptionService/GetEncryption"),
+        get("CheckpointService/GetCheckpointStatus"),
+        RpcSpec {
+            ends: BaselineOutcome::Refused(Reason::WrongState),
+            fields: Vec::new(),
+            ..get("CheckpointService/GetSignedCheckpoint")
+        },
+        RpcSpec {
+            call: "CheckpointService/CreateCheckpoint",
+            who: Caller::Admin,
+            base: json!({"requestId": "bad-1", "validateOnly": true}),
+            ends: BaselineOutcome::Refused(Reason::StoreNotFound),
+            fields: change(Vec::new()),
+        },
+        RpcSpec {
+            call: "CheckpointService/UpdateCheckpointSettings",
+            who: Caller::Admin,
+            base: json!({"requestId": "bad-1", "validateOnly": true}),
+            ends: BaselineOutcome::Done,
+            fields: change(vec![
+                ("retention_days", FieldKind::Number(|days| days <= 36_525)),
+                (
+                    "checkpoint_every",
+                    FieldKind::Length(|seconds, nanos| (1..=86_400).contains(&seconds) && nanos == 0),
+                ),
+            ]),
+        },
         RpcSpec {
             call: "CaService/CheckCertificate",
             who: Caller::Admin,

@@ -100,6 +100,12 @@ fn a_stored_audit_export_verifies() -> Result<()> {
         report["shards"][0]["head"],
         "814bc5acf6fa27147bb2dd6bd9a9f78803f14cb25e0069b991a6ed4a9a1b00c6"
     );
+    let report = ReleaseData::unpack(&RELEASE_0_1)?.reeve("audit verify audit.jsonl")?;
+    assert!(report["records"].as_u64() > Some(0), "{report}");
+    assert!(
+        report["not_checked"].to_string().contains("no --checkpoint"),
+        "{report}"
+    );
     Ok(())
 }
 

@@ -141,6 +141,8 @@ fn describe(method: &MethodDescriptorProto, request_id: Option<u32>) -> Method {
         false if name.ends_with("SignIn") => None,
         // The registry waits for an agent.
         false if begins(&["GetActivity", "CancelSession"]) => Some(TRANSFER_TIMEOUT),
+        // The registry reads it from the store.
+        false if name == "GetSignedCheckpoint" => Some(TRANSFER_TIMEOUT),
         // It waits for an agent until the caller's deadline, and cannot be repeated.
         false if begins(&["CreateReadOnlyLogin", "CreateReadWriteLogin"]) => None,
         false if is_read => Some(READ_TIMEOUT),

@@ -148,6 +148,7 @@ fn commands() -> Vec<Command> {
         Command::UnfenceGroup { group: name("vn-1") },
         crate::ca::commands().remove(0).1,
         crate::encryption::commands().remove(0).1,
+        crate::checkpoints::commands().remove(0).1,
         Command::CordonGroup {
             group: name("vn-1"),
             cordoned: true,
@@ -524,6 +525,7 @@ fn grown() -> Vec<(&'static str, Command)> {
     }));
     grown.extend(crate::ca::commands().into_iter().skip(1));
     grown.extend(crate::encryption::commands().into_iter().skip(1));
+    grown.extend(crate::checkpoints::commands().into_iter().skip(1));
     grown.extend(commands().into_iter().find_map(|command| match command {
         Command::Found(mut order) => {
             (order.root_ca_key, order.version) = (Some(sealed("root")), 10);

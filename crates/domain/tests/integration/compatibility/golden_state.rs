@@ -251,6 +251,7 @@ fn a_state_with_every_noun_in_it_is_read_as_it_was_written() {
         cordoned: _,
         ca: _,
         encryption: _,
+        checkpoints: _,
         offline_sites: _,
         locales: _,
         database_settings: _,

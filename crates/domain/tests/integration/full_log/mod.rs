@@ -57,6 +57,9 @@ pub fn entries() -> Vec<Entry> {
     for (_, command) in crate::migrations::histories::commands() {
         world.say(command);
     }
+    for (_, command) in crate::checkpoints::commands() {
+        world.say(command);
+    }
     crate::keys::add_to_log(&mut world);
     for (number, entry) in world.log.iter_mut().enumerate() {
         entry.request.get_or_insert_with(|| Key {

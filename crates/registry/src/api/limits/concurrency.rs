@@ -86,6 +86,7 @@ impl CallKind {
             | Rpc::BackupListBackups
             | Rpc::BackupListStores
             | Rpc::BackupListSummaries
+            | Rpc::CheckpointGetSignedCheckpoint
             | Rpc::DatabaseListCredentials
             | Rpc::DatabaseListFindings
             | Rpc::GroupListGroups

@@ -140,6 +140,8 @@ canonical!(
     RotateCaRequest,
     AttestEncryptionRequest,
     RequireEncryptionRequest,
+    CreateCheckpointRequest,
+    UpdateCheckpointSettingsRequest,
     CordonGroupRequest,
     SetOfflineLimitRequest,
     RecoverGroupRequest,

@@ -367,6 +367,20 @@ async fn what_was_only_tried_changes_nothing_and_can_be_meant_under_the_same_id(
         ..Default::default()
     };
     try_and_mean!(world, seen, webhooks.remove_webhook(remove));
+    let mut checkpoints =
+        v1::checkpoint_service_client::CheckpointServiceClient::new(world.channel_as(ADMIN));
+    let settings = v1::UpdateCheckpointSettingsRequest {
+        retention_days: 3_653,
+        ..Default::default()
+    };
+    try_and_mean!(world, seen, checkpoints.update_checkpoint_settings(settings));
+    let create = v1::CreateCheckpointRequest {
+        request_id: id(),
+        validate_only: true,
+    };
+    let refused = checkpoints.create_checkpoint(create).await.unwrap_err();
+    assert_eq!(reason(&refused), "STORE_NOT_FOUND");
+    seen.insert("create_checkpoint");
     let mut ca = v1::ca_service_client::CaServiceClient::new(world.channel_as(ADMIN));
     let renew = v1::RenewCaRequest {
         keep_key: true,

@@ -1,4 +1,4 @@
-//! The canonical format of one line of an audit export.
+//! The canonical format of one line of an audit export, and of the registry's records in the store.
 //!
 //! ```text
 //! {"shard":"fleet","sequence":1,"canonical":"…","leaf":"…","previous":"…","chain":"…"}     a record

@@ -1,0 +1,188 @@
+//! The format of a checkpoint: a line of JSON, and a line with its Ed25519 signature.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
+use reeve_domain::audit::Head;
+use reeve_domain::digest::{self, Hash};
+use serde::{Deserialize, Serialize};
+
+pub(crate) const VERSION: u32 = 1;
+/// The shard of the records that belong to no tenant.
+pub(crate) const FLEET: &str = "fleet";
+/// Precedes the JSON in what is signed.
+const CONTEXT: &[u8] = b"reeve audit checkpoint\n";
+
+/// A hash or a public key, written as 64 hex digits.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct Hex(pub Hash);
+
+/// What is signed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Checkpoint {
+    pub version: u32,
+    /// From 1, without gaps, also across restores of the registry.
+    pub number: u64,
+    /// The hash of the checkpoint before it. Zeros in the first.
+    pub previous: Hex,
+    pub cluster: String,
+    pub cluster_id: String,
+    pub time_ms: u64,
+    pub revision: u64,
+    /// The public key that verifies it.
+    pub key: Hex,
+    pub retention_days: u32,
+    pub expiry: Expiry,
+    pub shards: BTreeMap<String, ShardHead>,
+    pub members: BTreeMap<String, MemberHead>,
+}
+
+/// Which records the registry may have removed from the store.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Expiry {
+    /// Those that the checkpoints up to this number cover.
+    pub through: u64,
+    /// The lower numbers of the shards that a legal hold protects.
+    pub held: BTreeMap<String, u64>,
+}
+
+/// A shard's last record.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ShardHead {
+    pub sequence: u64,
+    pub chain: Hex,
+}
+
+/// A member's last segment.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct MemberHead {
+    pub entry: u64,
+    pub chain_id: String,
+    pub sequence: u64,
+    pub hash: Hex,
+}
+
+/// A checkpoint with a valid signature by the key that it names. Whose key that is has not been checked.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Signed {
+    pub checkpoint: Checkpoint,
+    /// The object.
+    pub bytes: Vec<u8>,
+    /// Its SHA-256.
+    pub hash: Hash,
+}
+
+/// The private key.
+pub struct Signer(Ed25519KeyPair);
+
+impl Signer {
+    /// From 32 random bytes.
+    pub fn from_seed(seed: &[u8]) -> Result<Signer, String> {
+        let pair = Ed25519KeyPair::from_seed_unchecked(seed);
+        pair.map(Signer)
+            .map_err(|error| format!("the signing key is invalid: {error}"))
+    }
+
+    pub fn public(&self) -> Hex {
+        Hex(self.0.public_key().as_ref().try_into().unwrap_or_default())
+    }
+
+    /// Also sets the checkpoint's `key`.
+    pub fn sign(&self, mut checkpoint: Checkpoint) -> Signed {
+        checkpoint.key = self.public();
+        // It holds only strings and numbers, which JSON cannot refuse.
+        let json = serde_json::to_string(&checkpoint).unwrap_or_default();
+        let signature = self.0.sign(&[CONTEXT, json.as_bytes()].concat());
+        let bytes = format!("{json}\n{}\n", hex::encode(signature.as_ref())).into_bytes();
+        Signed {
+            checkpoint,
+            hash: digest::of_bytes(&[&bytes]),
+            bytes,
+        }
+    }
+}
+
+impl Signed {
+    /// Checks every byte.
+    pub fn parse(bytes: &[u8]) -> Result<Signed, String> {
+        #[derive(Deserialize)]
+        struct Versioned {
+            version: u32,
+        }
+        const MALFORMED: &str = "it is not a checkpoint";
+        let text = std::str::from_utf8(bytes).map_err(|_| MALFORMED)?;
+        let lines = text.strip_suffix('\n').and_then(|text| text.split_once('\n'));
+        let (json, written) = lines.ok_or(MALFORMED)?;
+        let Versioned { version } = serde_json::from_str(json).map_err(|_| MALFORMED)?;
+        if version != VERSION {
+            return Err(format!(
+                "it is of version {version}; this program reads version {VERSION}"
+            ));
+        }
+        let checkpoint: Checkpoint = serde_json::from_str(json).map_err(|_| MALFORMED)?;
+        let signature = hex::decode(written).unwrap_or_default();
+        let key = UnparsedPublicKey::new(&ED25519, checkpoint.key.0);
+        let verified = key.verify(&[CONTEXT, json.as_bytes()].concat(), &signature);
+        if verified.is_err() || hex::encode(&signature) != written {
+            return Err("its signature does not match its content".to_owned());
+        }
+        Ok(Signed {
+            checkpoint,
+            bytes: bytes.to_vec(),
+            hash: digest::of_bytes(&[bytes]),
+        })
+    }
+}
+
+impl Expiry {
+    /// The last checkpoint whose records of this shard may be gone. `""` is a server's records, which count as the fleet's.
+    pub fn of(&self, shard: &str) -> u64 {
+        let shard = if shard.is_empty() { FLEET } else { shard };
+        self.held.get(shard).copied().unwrap_or(self.through)
+    }
+
+    /// Adds what another checkpoint allows.
+    pub(crate) fn merge(&mut self, other: &Expiry) {
+        let shards = self.held.keys().chain(other.held.keys());
+        let held = shards.map(|shard| (shard.clone(), self.of(shard).max(other.of(shard))));
+        self.held = held.collect();
+        self.through = self.through.max(other.through);
+    }
+}
+
+impl From<ShardHead> for Head {
+    fn from(head: ShardHead) -> Head {
+        Head {
+            sequence: head.sequence,
+            chain: head.chain.0,
+        }
+    }
+}
+
+impl TryFrom<String> for Hex {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<Hex, &'static str> {
+        let mut bytes = [0; 32];
+        hex::decode_to_slice(text, &mut bytes).map_err(|_| "expected 64 hex digits")?;
+        Ok(Hex(bytes))
+    }
+}
+
+impl From<Hex> for String {
+    fn from(value: Hex) -> String {
+        hex::encode(value.0)
+    }
+}
+
+impl fmt::Display for Hex {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&hex::encode(self.0))
+    }
+}

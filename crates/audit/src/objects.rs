@@ -1,0 +1,114 @@
+//! Names, lists and reads the objects of checkpoints and of the registry's records.
+//!
+//! ```text
+//! audit/checkpoints/NUMBER.v1
+//! audit/registry/NUMBER/SHARD.FIRST.HASH.jsonl     records that were written for this checkpoint
+//! ```
+//! `HASH` is the last record's, so an attempt that is repeated with more records never needs the same name.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use futures::TryStreamExt;
+use object_store::ObjectStoreExt;
+use prost::Message;
+use reeve_domain::Stamp;
+use reeve_domain::audit::Record;
+use reeve_domain::audit_store::layout::{self, PartName};
+use reeve_domain::values::Name;
+use reeve_proto::audit_segment::{self, Checked};
+use reeve_proto::convert::audit_event::stamp;
+use reeve_proto::v1::{AuditPartSummary, AuditSegment};
+use reeve_storage::store::{Store, StoreError};
+
+pub const CHECKPOINTS: &str = "audit/checkpoints";
+pub const RECORDS: &str = "audit/registry";
+/// Requests under way at once.
+pub(crate) const PARALLEL: usize = 16;
+/// Reeve writes none so large. A larger one is read as empty, so that it counts as altered and cannot exhaust memory.
+const OBJECT_BYTES_MAX: u64 = 64 << 20;
+/// Names with larger numbers do not sort by them.
+const NUMBER_MAX: u64 = 999_999_999_999;
+/// The latest time that fits in a part's name.
+const TIME_MAX: Stamp = Stamp(9_999_999_999_999);
+
+/// The name of a checkpoint's object.
+pub fn checkpoint(number: u64) -> String {
+    format!("{CHECKPOINTS}/{number:012}.v1")
+}
+
+pub(crate) fn parse_checkpoint(name: &str) -> Option<u64> {
+    let number = name.rsplit('/').next()?.strip_suffix(".v1")?.parse().ok()?;
+    (number <= NUMBER_MAX && checkpoint(number) == name).then_some(number)
+}
+
+pub(crate) fn records(number: u64, first: &Record, last: &Record) -> String {
+    let (shard, sequence, hash) = (&first.shard, first.sequence, hex::encode(&last.chain[..8]));
+    format!("{RECORDS}/{number:012}/{shard}.{sequence:012}.{hash}.jsonl")
+}
+
+/// The checkpoint's number and the shard.
+pub(crate) fn parse_records(name: &str) -> Option<(u64, &str)> {
+    let (number, file) = name.strip_prefix(RECORDS)?.strip_prefix('/')?.split_once('/')?;
+    Some((
+        number.parse().ok()?,
+        file.strip_suffix(".jsonl")?.split_once('.')?.0,
+    ))
+}
+
+/// The member and the entry's number.
+pub(crate) fn parse_entry(name: &str) -> Option<(Name, u64)> {
+    let mut parts = name.strip_suffix(".v1")?.rsplit('/');
+    let (entry, member) = (parts.next()?.parse().ok()?, Name::parse(parts.next()?).ok()?);
+    (entry <= NUMBER_MAX && layout::entry(&member, entry) == name).then_some((member, entry))
+}
+
+/// Checks the object of an entry or a part, except for the tag at its end, which needs the registry's key.
+pub(crate) fn parse_segment(bytes: &[u8]) -> Result<Checked, String> {
+    let content = &bytes[..bytes.len().saturating_sub(layout::TAG_BYTES)];
+    let segment = AuditSegment::decode(content).map_err(|_| "it is not a segment")?;
+    audit_segment::check(&segment, None).map_err(|error| error.to_string())
+}
+
+/// Whether the registry files this part under this name. It files one that its member may not report on under the server.
+pub(crate) fn is_name_of(name: &PartName, part: &AuditPartSummary) -> bool {
+    let last = stamp(part.last_time).min(TIME_MAX);
+    (name.first, name.last) == (stamp(part.first_time).min(last), last)
+        && name
+            .tenant
+            .as_ref()
+            .is_none_or(|tenant| tenant.as_str() == part.tenant_id)
+}
+
+/// The full names of all objects below a folder.
+pub(crate) async fn list(store: &Store, folder: &str) -> Result<BTreeSet<String>, StoreError> {
+    let path = store.path(folder);
+    let prefix = path.to_string();
+    let (mut listing, mut names) = (store.objects().list(Some(&path)), BTreeSet::new());
+    while let Some(object) = listing.try_next().await.map_err(failed)? {
+        let name = object.location.to_string();
+        names.extend(name.strip_prefix(&prefix).map(|below| format!("{folder}{below}")));
+    }
+    Ok(names)
+}
+
+/// An object, if it exists.
+pub async fn read(store: &Store, name: &str) -> Result<Option<Bytes>, StoreError> {
+    match store.objects().get(&store.path(name)).await {
+        Ok(object) if object.meta.size > OBJECT_BYTES_MAX => Ok(Some(Bytes::new())),
+        Ok(object) => object.bytes().await.map(Some).map_err(failed),
+        Err(object_store::Error::NotFound { .. }) => Ok(None),
+        Err(error) => Err(failed(error)),
+    }
+}
+
+pub(crate) async fn delete(store: &Store, name: &str) -> Result<(), StoreError> {
+    match store.objects().delete(&store.path(name)).await {
+        Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
+        Err(error) => Err(failed(error)),
+    }
+}
+
+fn failed(error: object_store::Error) -> StoreError {
+    StoreError::of_store(&error)
+}

@@ -1,0 +1,92 @@
+//! Records leave the store only after the retention, never under a legal hold, and what remains verifies.
+
+use std::fs;
+
+use reeve_audit::expire;
+use reeve_audit::verify::Kind;
+use reeve_domain::TenantId;
+use reeve_domain::checkpoint::Settings;
+
+use crate::fixture::{A, B, DAY, Registry, kinds};
+
+/// Writes a checkpoint, and returns how many objects expire with it.
+async fn expire(registry: &mut Registry, held_since: &[&str]) -> u64 {
+    let newest = registry.checkpoint().await.checkpoint;
+    let stores = std::slice::from_ref(&registry.store);
+    let is_held = |shard: &str| held_since.contains(&shard);
+    expire::run(stores, &newest, &is_held).await.unwrap()
+}
+
+#[tokio::test]
+async fn records_expire_after_six_years_unless_they_are_held() {
+    let mut registry = Registry::new();
+    let began = registry.now;
+    let own = registry.day("ann").await;
+    registry.day("ann").await;
+    let trust = registry.trust(Some(&own));
+    registry.now = began.plus_millis(2_192 * DAY);
+    assert_eq!(expire(&mut registry, &[]).await, 0);
+
+    registry.held.insert(TenantId::parse(A).unwrap());
+    registry.now = registry.now.plus_millis(1);
+    // The first day of the other tenant: one object of records, and two parts.
+    assert_eq!(expire(&mut registry, &[]).await, 3);
+    assert_eq!((registry.files(&[A]).len(), registry.files(&[B]).len()), (6, 3));
+    let report = registry.verify(&trust).await;
+    assert_eq!(
+        (kinds(&report), report.records, report.database_records),
+        (Vec::new(), 10, 10)
+    );
+    assert!(report.notes[0].contains("up to checkpoint 1"));
+
+    // An expiry is no excuse for a held record, or for a younger one.
+    for file in [
+        ["registry/", A],
+        ["postgres/", A],
+        ["registry/", B],
+        ["postgres/", B],
+        ["members/", ""],
+    ] {
+        let file = registry.files(&file).remove(0);
+        let content = fs::read(&file).unwrap();
+        fs::remove_file(&file).unwrap();
+        assert_eq!(
+            kinds(&registry.verify(&trust).await),
+            [Kind::Missing],
+            "{}",
+            file.display()
+        );
+        fs::write(&file, content).unwrap();
+    }
+
+    // A hold that is newer than the checkpoint counts too.
+    registry.held.clear();
+    assert_eq!(expire(&mut registry, &[A, "fleet"]).await, 0);
+    assert_eq!(expire(&mut registry, &[]).await, 3 + 3 + 2);
+    assert_eq!(kinds(&registry.verify(&trust).await), []);
+
+    registry.now = registry.now.plus_millis(DAY);
+    assert_eq!(expire(&mut registry, &[]).await, 3 + 6 + 2);
+    registry.day("ann").await;
+    let report = registry.verify(&trust).await;
+    assert_eq!(
+        (kinds(&report), report.records, report.segments),
+        (Vec::new(), 6, 2)
+    );
+}
+
+#[tokio::test]
+async fn a_retention_shorter_than_the_auditors_is_reported() {
+    let mut registry = Registry::new();
+    let own = registry.day("ann").await;
+    registry.day("ann").await;
+    registry.state.checkpoints.settings = Some(Settings {
+        retention_days: 1,
+        every_ms: 1_000,
+    });
+    assert_eq!(expire(&mut registry, &[]).await, 11);
+    let mut trust = registry.trust(Some(&own));
+    assert_eq!(kinds(&registry.verify(&trust).await), [Kind::ExpiredEarly]);
+    trust.retention_days = 1;
+    assert_eq!(kinds(&registry.verify(&trust).await), []);
+}

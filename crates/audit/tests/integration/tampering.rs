@@ -1,0 +1,195 @@
+//! Verification finds each kind of change to a store.
+
+use std::fs;
+
+use reeve_audit::checkpoint::Signed;
+use reeve_audit::verify::{Kind, Trust};
+
+use crate::fixture::{A, Registry, kinds};
+
+/// Also returns the checkpoints.
+async fn three_days(actor: &str, seed: u8) -> (Registry, Vec<Signed>) {
+    let (mut registry, mut checkpoints) = (Registry::new(), Vec::new());
+    registry.seed = seed;
+    for _ in 0..3 {
+        checkpoints.push(registry.day(actor).await);
+    }
+    (registry, checkpoints)
+}
+
+#[tokio::test]
+async fn an_untouched_store_verifies_and_says_what_was_not_checked() {
+    let (mut registry, checkpoints) = three_days("ann", 1).await;
+    let report = registry.verify(&registry.trust(Some(&checkpoints[1]))).await;
+    assert_eq!(kinds(&report), []);
+    let counts = (
+        report.checkpoints,
+        report.records,
+        report.segments,
+        report.database_records,
+    );
+    assert_eq!(counts, (3, 18, 6, 18));
+    assert_eq!(report.not_checked.len(), 1);
+
+    registry.segment().await;
+    let report = registry.verify(&Trust::default()).await;
+    assert_eq!(kinds(&report), []);
+    let not_checked = report.not_checked.join("\n");
+    for text in ["no --public-key", "no --checkpoint", "1 segments that are newer"] {
+        assert!(not_checked.contains(text), "{not_checked}");
+    }
+    assert_eq!(
+        kinds(&Registry::new().verify(&Trust::default()).await),
+        [Kind::Missing]
+    );
+}
+
+#[tokio::test]
+async fn every_object_that_is_removed_emptied_changed_or_swapped_is_found() {
+    let (registry, checkpoints) = three_days("ann", 1).await;
+    let (trust, files) = (registry.trust(checkpoints.last()), registry.files(&[]));
+    assert_eq!(files.len(), 3 + 9 + 6 + 18);
+    for (at, file) in files.iter().enumerate() {
+        let original = fs::read(file).unwrap();
+        let mut flipped = original.clone();
+        flipped[20] ^= 1;
+        let neighbour = fs::read(&files[(at + 1) % files.len()]).unwrap();
+        for (what, content) in [
+            ("removed", None),
+            ("emptied", Some(Vec::new())),
+            ("changed", Some(flipped)),
+            ("swapped", Some(neighbour)),
+        ] {
+            match content {
+                None => fs::remove_file(file).unwrap(),
+                Some(content) => fs::write(file, content).unwrap(),
+            }
+            let report = registry.verify(&trust).await;
+            assert!(!report.problems.is_empty(), "{} was {what}", file.display());
+        }
+        fs::write(file, original).unwrap();
+    }
+    assert_eq!(kinds(&registry.verify(&trust).await), []);
+}
+
+#[tokio::test]
+async fn a_removed_shard_member_or_end_is_named() {
+    for (texts, kind, detail) in [
+        (
+            &["registry/", A][..],
+            Kind::Missing,
+            "shard t_00000000000a lacks record 2",
+        ),
+        (
+            &["members/"],
+            Kind::Missing,
+            "lacks segments 1 to 6 of member vn-1",
+        ),
+        (
+            &["postgres/", A],
+            Kind::Missing,
+            "lacks the records of t_00000000000a",
+        ),
+        (&["checkpoints/000000000002"], Kind::Missing, "lacks checkpoint 2"),
+        (
+            &["checkpoints/000000000003"],
+            Kind::CutOff,
+            "ends at checkpoint 2",
+        ),
+    ] {
+        let (registry, checkpoints) = three_days("ann", 1).await;
+        registry
+            .files(texts)
+            .iter()
+            .try_for_each(fs::remove_file)
+            .unwrap();
+        let report = registry.verify(&registry.trust(checkpoints.last())).await;
+        assert_eq!(kinds(&report), [kind]);
+        assert!(report.problems[0].detail.contains(detail), "{detail}");
+    }
+}
+
+#[tokio::test]
+async fn a_history_that_was_written_and_signed_again_is_found() {
+    let (honest, checkpoints) = three_days("ann", 1).await;
+    let (other_key, _) = three_days("bob", 2).await;
+    assert_eq!(
+        kinds(&other_key.verify(&honest.trust(None)).await),
+        [Kind::UnknownKey]
+    );
+
+    // Whoever controls the registry has its key. Only the auditor's own checkpoint helps then.
+    let (same_key, _) = three_days("bob", 1).await;
+    assert_eq!(kinds(&same_key.verify(&honest.trust(None)).await), []);
+    assert_eq!(
+        kinds(&same_key.verify(&honest.trust(checkpoints.first())).await),
+        [Kind::Rewritten]
+    );
+}
+
+#[tokio::test]
+async fn a_shard_that_is_rewritten_or_dropped_in_a_later_checkpoint_is_a_fork() {
+    for records in [0, 1, 7] {
+        let (mut registry, checkpoints) = three_days("ann", 1).await;
+        registry.state.heads.remove(A);
+        registry.records.remove(A);
+        (0..records).for_each(|_| registry.record(A, "bob"));
+        registry.checkpoint().await;
+        let report = registry.verify(&registry.trust(checkpoints.first())).await;
+        assert_eq!(kinds(&report), [Kind::Fork]);
+        assert!(report.problems[0].detail.contains("records 1 to 6"));
+    }
+}
+
+#[tokio::test]
+async fn a_part_that_is_moved_out_of_sight_of_a_search_is_found() {
+    let (registry, _) = three_days("ann", 1).await;
+    let part = registry.files(&["postgres/", A]).remove(0);
+    fs::rename(&part, part.to_string_lossy().replace(A, crate::fixture::B)).unwrap();
+    assert_eq!(
+        kinds(&registry.verify(&registry.trust(None)).await),
+        [Kind::Altered]
+    );
+}
+
+#[tokio::test]
+async fn a_members_lost_segments_are_a_gap_and_its_new_chain_is_noted() {
+    let (mut registry, _) = three_days("ann", 1).await;
+    registry.segment().await;
+    registry.member_head = reeve_proto::audit_segment::Head {
+        chain_id: "b".repeat(32),
+        ..Default::default()
+    };
+    registry.day("ann").await;
+    let mut trust = registry.trust(None);
+    let report = registry.verify(&trust).await;
+    assert_eq!(kinds(&report), []);
+    assert_eq!(report.notes, ["member vn-1 started a new chain with segment 8"]);
+    assert!(
+        report
+            .not_checked
+            .iter()
+            .any(|text| text.starts_with("segment 7 of member vn-1"))
+    );
+
+    registry.member_head.sequence += 3;
+    registry.day("ann").await;
+    assert_eq!(kinds(&registry.verify(&trust).await), [Kind::Gap]);
+    trust.accepted.insert(5);
+    let report = registry.verify(&trust).await;
+    assert_eq!((kinds(&report), report.accepted.len()), (Vec::new(), 1));
+}
+
+#[tokio::test]
+async fn no_byte_of_a_checkpoint_can_change() {
+    let signed = Registry::new().day("ann").await;
+    assert_eq!(Signed::parse(&signed.bytes).as_ref(), Ok(&signed));
+    for at in 0..signed.bytes.len() {
+        for flip in [1, 0x20, 0x80] {
+            let mut bytes = signed.bytes.clone();
+            bytes[at] ^= flip;
+            assert!(Signed::parse(&bytes).is_err(), "byte {at} flipped by {flip:#x}");
+        }
+        assert!(Signed::parse(&signed.bytes[..at]).is_err(), "cut at {at}");
+    }
+}

@@ -1,0 +1,152 @@
+//! CheckpointService: shows and requests signed checkpoints, and sets the retention of audit records.
+
+use std::time::Duration;
+
+use reeve_audit::objects;
+use reeve_domain::checkpoint::{self, Lock, Order, Written};
+use reeve_domain::{Command, State, digest};
+use reeve_proto::convert::time;
+use reeve_proto::error::{self, Reason};
+use reeve_proto::v1;
+use reeve_proto::v1::checkpoint_service_server::CheckpointService;
+use tonic::{Request, Response, Status};
+
+use crate::api::context::HandlerContext;
+use crate::api::request::read_level::{self, ReadConsistency};
+use crate::policy::{self, Denied, Intent};
+use crate::{audit_log, controllers};
+
+pub(crate) struct CheckpointHandler {
+    pub ctx: HandlerContext,
+}
+
+#[tonic::async_trait]
+impl CheckpointService for CheckpointHandler {
+    async fn get_checkpoint_status(
+        &self,
+        request: Request<v1::GetCheckpointStatusRequest>,
+    ) -> Result<Response<v1::GetCheckpointStatusResponse>, Status> {
+        let (call, wire) = self.ctx.admit(request)?;
+        let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
+        let reading = self.ctx.read(&call, level).await?;
+        policy::decide(&reading.state, &call.caller, call.action(), None)?;
+        Ok(Response::new(v1::GetCheckpointStatusResponse {
+            status: Some(status_of(&reading.state)),
+            freshness: Some(reading.freshness),
+        }))
+    }
+
+    async fn get_signed_checkpoint(
+        &self,
+        request: Request<v1::GetSignedCheckpointRequest>,
+    ) -> Result<Response<v1::GetSignedCheckpointResponse>, Status> {
+        let (call, _) = self.ctx.admit(request)?;
+        let state = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
+        // It names every tenant.
+        let grant = policy::authorize_role(&state, &call.caller, call.action())?;
+        if let Some(policy) = grant.visibility().and_then(|policies| policies.hiding_any()) {
+            return Err(Denied::hidden_by(&policy).into());
+        }
+        let checkpoint = self.read_last(&state).await;
+        let checkpoint = checkpoint.map_err(|why| error::status(Reason::WrongState, why, &[]))?;
+        Ok(Response::new(v1::GetSignedCheckpointResponse { checkpoint }))
+    }
+
+    async fn create_checkpoint(
+        &self,
+        request: Request<v1::CreateCheckpointRequest>,
+    ) -> Result<Response<v1::CreateCheckpointResponse>, Status> {
+        let (call, wire) = self.ctx.admit(request)?;
+        let intent = Intent::new(Command::Checkpoint(Order::Request)).once(self.ctx.key(&call, &wire)?);
+        let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
+        let outcome = self
+            .ctx
+            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
+            .await?;
+        Ok(Response::new(v1::CreateCheckpointResponse {
+            status: Some(status_of(&outcome.state)),
+        }))
+    }
+
+    async fn update_checkpoint_settings(
+        &self,
+        request: Request<v1::UpdateCheckpointSettingsRequest>,
+    ) -> Result<Response<v1::UpdateCheckpointSettingsResponse>, Status> {
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
+        // What is no length of time is refused as too short.
+        let millis =
+            |every| time::length(every).map_or(0, |every| u64::try_from(every.as_millis()).unwrap_or(0));
+        let order = Order::Configure {
+            retention_days: Some(wire.retention_days).filter(|days| *days > 0),
+            every_ms: wire.checkpoint_every.as_ref().map(millis),
+        };
+        let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
+        order
+            .validate()
+            .map_err(|(field, why)| error::field(field, why))?;
+        let intent = Intent::new(Command::Checkpoint(order)).once(key);
+        let outcome = self
+            .ctx
+            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
+            .await?;
+        Ok(Response::new(v1::UpdateCheckpointSettingsResponse {
+            status: Some(status_of(&outcome.state)),
+        }))
+    }
+}
+
+impl CheckpointHandler {
+    async fn read_last(&self, state: &State) -> Result<String, String> {
+        let last = state.checkpoints.last.as_ref();
+        let last = last.ok_or("there is no checkpoint yet; an admin can run `reeve audit checkpoint`")?;
+        let name = objects::checkpoint(last.number);
+        let mut why = format!("{name} is missing from the audit store, or was altered");
+        for store in audit_log::store::all(&self.ctx.node, state) {
+            let read = match store {
+                Ok(opened) => objects::read(&opened.store, &name)
+                    .await
+                    .map_err(|error| error.to_string()),
+                Err(error) => Err(error),
+            };
+            match read {
+                Ok(Some(bytes)) if digest::of_bytes(&[&bytes]) == last.hash => {
+                    return Ok(String::from_utf8_lossy(&bytes).into_owned());
+                }
+                Ok(_) => {}
+                Err(error) => why = error,
+            }
+        }
+        Err(format!("{why}; check the store with `reeve audit verify`"))
+    }
+}
+
+fn status_of(state: &State) -> v1::CheckpointStatus {
+    let (known, settings) = (&state.checkpoints, state.checkpoints.settings());
+    let written = |last: &Written| v1::checkpoint_status::Written {
+        number: last.number,
+        create_time: Some(time::timestamp(last.at)),
+        revision: last.revision.0,
+        sha256: digest::hex(&last.hash),
+        store: last.store.to_string(),
+    };
+    let lock = match known.lock() {
+        Lock::Locked => v1::ObjectLockStatus::Locked,
+        Lock::NotLocked => v1::ObjectLockStatus::NotLocked,
+        Lock::NotChecked => v1::ObjectLockStatus::NotChecked,
+    };
+    v1::CheckpointStatus {
+        public_key: known
+            .key
+            .as_ref()
+            .map(|key| digest::hex(&key.public))
+            .unwrap_or_default(),
+        retention_days: settings.retention_days,
+        checkpoint_every: Some(time::duration(Duration::from_millis(settings.every_ms))),
+        last: known.last.as_ref().map(written),
+        object_lock: lock as i32,
+        requested_revision: known.requested.map_or(0, |revision| revision.0),
+        error: known.failure.clone().unwrap_or_default(),
+        overdue: checkpoint::overdue(state, controllers::now(state)).is_some(),
+    }
+}

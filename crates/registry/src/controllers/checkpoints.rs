@@ -1,0 +1,172 @@
+//! Writes signed checkpoints to the audit store when they are due or requested, and then removes expired records.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, anyhow};
+use parking_lot::Mutex;
+use reeve_audit::checkpoint::{Checkpoint, Signer};
+use reeve_audit::write::{self, Writer};
+use reeve_domain::checkpoint::{self, KEY_AAD, Lock, Order, SigningKey, Written};
+use reeve_domain::values::Name;
+use reeve_domain::{Command, Revision, Stamp};
+use reeve_storage::store::ObjectLock;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use tracing::{info, warn};
+
+use crate::policy;
+use crate::{NodeContext, audit_log};
+
+const EVERY: Duration = Duration::from_millis(250);
+const TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_MIN: Duration = Duration::from_secs(1);
+const RETRY_MAX: Duration = Duration::from_secs(120);
+/// Expiry lists the whole store.
+const EXPIRE_EVERY: Duration = Duration::from_secs(24 * 3_600);
+
+pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
+    let (send, receive) = watch::channel(Checkpoint::default());
+    let both = futures::future::join(write_when_due(&node, send), expire_after_each(&node, receive));
+    stop.run_until_cancelled(both).await;
+}
+
+async fn write_when_due(node: &NodeContext, written: watch::Sender<Checkpoint>) {
+    let (mut pause, mut next_attempt, mut requested) = (RETRY_MIN, Instant::now(), None);
+    loop {
+        tokio::time::sleep(EVERY).await;
+        let state = node.consensus.published().state.clone();
+        let is_new_request =
+            state.checkpoints.requested.is_some() && state.checkpoints.requested != requested;
+        let is_due = node.consensus.is_leader() && checkpoint::is_due(&state, super::now(&state));
+        if !is_due || (Instant::now() < next_attempt && !is_new_request) {
+            continue;
+        }
+        requested = state.checkpoints.requested;
+        drop(state);
+        match write_one(node).await {
+            Ok(checkpoint) => {
+                pause = RETRY_MIN;
+                written.send_replace(checkpoint);
+            }
+            Err(error) => {
+                let error = format!("{error:#}");
+                warn!(error, "the audit checkpoint was not written; retrying");
+                if node.consensus.published().state.checkpoints.failure.is_none() {
+                    // If this fails too, the next attempt records its own error.
+                    let _ = propose(node, Order::Fail { error }).await;
+                }
+                (next_attempt, pause) = (Instant::now() + pause, (pause * 2).min(RETRY_MAX));
+            }
+        }
+    }
+}
+
+async fn write_one(node: &NodeContext) -> anyhow::Result<Checkpoint> {
+    let signer = signer(node).await?;
+    let opened = audit_log::store::current(node)
+        .await
+        .map_err(|why| anyhow!(why))?;
+    let in_store = || format!("store {}", opened.name);
+    let writer = Writer::open(&opened.store, &signer)
+        .await
+        .with_context(in_store)?;
+    audit_log::chain::commit_heads(node)
+        .await
+        .map_err(|why| anyhow!(why))?;
+    // A leader that was replaced would sign an older State after a newer one.
+    policy::for_controller(&node.consensus).await?;
+    let state = node.consensus.published().state.clone();
+    let archive = node.archive.clone();
+    let archive: write::Archive = Arc::new(move |shard: &str, from: u64, count: usize| {
+        archive
+            .records(shard, from, count)
+            .map_err(|error| error.to_string())
+    });
+    let held = checkpoint::held(&state);
+    let signed = writer.write(&state, &held, archive, super::now(&state)).await;
+    let signed = signed.with_context(in_store)?;
+    let written = Written {
+        number: signed.checkpoint.number,
+        at: Stamp(signed.checkpoint.time_ms),
+        revision: state.revision,
+        hash: signed.hash,
+        store: Name::parse(&opened.name)?,
+        lock: match opened.store.object_lock().await? {
+            ObjectLock::Locked => Lock::Locked,
+            ObjectLock::NotLocked => Lock::NotLocked,
+            ObjectLock::NotChecked => Lock::NotChecked,
+        },
+    };
+    info!(
+        number = written.number,
+        lock = written.lock.as_str(),
+        "an audit checkpoint was written"
+    );
+    propose(node, Order::Record(written)).await?;
+    Ok(signed.checkpoint)
+}
+
+/// Creates the key if there is none.
+async fn signer(node: &NodeContext) -> anyhow::Result<Signer> {
+    if node.consensus.published().state.checkpoints.key.is_none() {
+        let seed = node.authority.new_key_sealed(KEY_AAD)?;
+        let signer = Signer::from_seed(&node.authority.open(&seed, KEY_AAD)?);
+        let public = signer.map_err(|why| anyhow!(why))?.public().0;
+        propose(node, Order::CreateKey(SigningKey { public, seed })).await?;
+    }
+    let key = node.consensus.published().state.checkpoints.key.clone();
+    let seed = key.context("the signing key is not recorded yet")?.seed;
+    Signer::from_seed(&node.authority.open(&seed, KEY_AAD)?).map_err(|why| anyhow!(why))
+}
+
+/// Runs apart from the writing, so that a long expiry delays no checkpoint.
+async fn expire_after_each(node: &NodeContext, mut written: watch::Receiver<Checkpoint>) {
+    let mut next = Instant::now();
+    while written.changed().await.is_ok() {
+        let checkpoint = written.borrow_and_update().clone();
+        if checkpoint.expiry.through == 0 || Instant::now() < next {
+            continue;
+        }
+        match expire(node, &checkpoint).await {
+            Ok(removed) => {
+                info!(removed, "expired audit records were removed");
+                next = Instant::now() + EXPIRE_EVERY;
+            }
+            Err(error) => warn!(
+                error,
+                "expired audit records were not removed; retrying after the next checkpoint"
+            ),
+        }
+    }
+}
+
+async fn expire(node: &NodeContext, newest: &Checkpoint) -> Result<u64, String> {
+    let state = node.consensus.published().state.clone();
+    // A store that was removed from the registry is left as it is.
+    let stores = audit_log::store::all(node, &state).into_iter().flatten();
+    let stores: Vec<_> = stores.map(|opened| opened.store).collect();
+    let known = Mutex::new((Revision(0), BTreeSet::new()));
+    let is_held = |shard: &str| {
+        let (published, mut known) = (node.consensus.published(), known.lock());
+        if known.0 != published.state.revision {
+            *known = (
+                published.state.revision,
+                write::held_shards(&checkpoint::held(&published.state)),
+            );
+        }
+        // Only the leader is sure to know the newest holds.
+        !node.consensus.is_leader() || known.1.contains(shard)
+    };
+    let removed = reeve_audit::expire::run(&stores, newest, &is_held).await;
+    removed.map_err(|error| error.to_string())
+}
+
+async fn propose(node: &NodeContext, order: Order) -> anyhow::Result<()> {
+    let permit = policy::for_controller(&node.consensus).await?;
+    policy::propose(node, permit, Command::Checkpoint(order), TIMEOUT)
+        .await?
+        .outcome?;
+    Ok(())
+}

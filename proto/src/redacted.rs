@@ -76,6 +76,26 @@ mod tests {
                     ..Default::default()
                 }
             ),
+            format!(
+                "{:?}",
+                v1::CloneMaskedRequest {
+                    secret_key: secret(),
+                    ..Default::default()
+                }
+            ),
+            format!(
+                "{:?}",
+                v1::ExportMaskedRequest {
+                    secret_key: secret(),
+                    ..Default::default()
+                }
+            ),
+            format!(
+                "{:?}",
+                v1::GetMaskKeyResponse {
+                    secret_key: secret().into()
+                }
+            ),
             format!("{:?}", v1::RedeemSignInLinkRequest { token: secret() }),
             format!("{:?}", v1::RedeemSignInLinkResponse { token: secret() }),
             format!(

@@ -25,6 +25,7 @@ pub mod identity;
 pub mod isolation_loop;
 pub mod link;
 pub mod logins;
+pub mod mask;
 mod mutant;
 mod panics;
 pub mod pitr;

@@ -50,6 +50,8 @@ enum TopCommand {
     /// Back up tenants, and manage stores, schedules and retention
     Backup(backup::Backup),
     Restore(backup::restore::Restore),
+    /// Draft and check the rules that mask a copy or an export
+    Mask(crate::mask::Mask),
     Top(top::Top),
     Resolve(resolve::Resolve),
     Psql(connect::Psql),
@@ -169,6 +171,7 @@ const ASKING: &[&str] = &[
     "doctor",
     "backup",
     "restore",
+    "mask",
 ];
 
 /// The whole command line.
@@ -266,6 +269,7 @@ async fn lead(noun: TopCommand, session: &Session) -> Result<(), Failure> {
         TopCommand::Rollout(rollout) => rollout::run(rollout, session).await,
         TopCommand::Backup(args) => backup::run(args, session).await,
         TopCommand::Restore(args) => backup::restore::run(args, session).await,
+        TopCommand::Mask(args) => crate::mask::run(args, session).await,
         TopCommand::Encryption(args) => crate::encryption::run(args, session).await,
         TopCommand::Ca(args) => crate::ca::run(args, session).await,
         TopCommand::Top(args) => top::run(args, session).await,
@@ -361,6 +365,8 @@ mod tests {
             "tenant unhold",
             "tenant export",
             "tenant import",
+            "tenant copies",
+            "tenant expire",
             "schema push",
             "schema ls",
             "schema show",
@@ -388,6 +394,8 @@ mod tests {
             "restore",
             "restore undo",
             "restore discard",
+            "mask init",
+            "mask check",
             "top",
             "resolve",
             "psql",

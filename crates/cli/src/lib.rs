@@ -44,6 +44,7 @@ mod host;
 mod identity;
 mod isolation;
 mod key;
+mod mask;
 mod op;
 pub mod output;
 mod policy;

@@ -33,6 +33,7 @@ hidden! {
     identity_service_client identity_service_server
     key_service_client key_service_server
     login_service_client login_service_server
+    mask_service_client mask_service_server
     migration_service_client migration_service_server
     operation_service_client operation_service_server
     policy_service_client policy_service_server

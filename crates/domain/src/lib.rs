@@ -30,6 +30,7 @@ pub mod ids;
 pub mod isolation;
 pub mod keys;
 pub mod login;
+pub mod mask;
 pub mod migration;
 pub mod operation;
 pub mod plan;

@@ -196,6 +196,7 @@ pub fn since(command: &Command) -> u32 {
         }
         Command::Backup(backup::Command::Remove(_)) => CHECKED_RESTORES,
         Command::Backup(backup::Command::MoveBack(_)) => CHECKED_RESTORES,
+        Command::Backup(order) if crate::mask::is_used_by(order) => CHECKED_RESTORES,
         Command::CordonGroup { .. } | Command::SetOfflineLimit(_) => CHECKED_RESTORES,
         Command::ReportMember(order) if order.facts.software.is_some() => CHECKED_RESTORES,
         Command::ReportAlerts(order)

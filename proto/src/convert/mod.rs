@@ -16,6 +16,7 @@ mod group_config;
 mod health;
 mod isolation;
 pub mod key;
+pub mod mask;
 pub mod migration;
 mod operation;
 mod record;

@@ -1,5 +1,6 @@
 //! Builds the input of a step from its operation's task, and reads the step's result.
 
+use reeve_domain::backup::export::Export;
 use reeve_domain::backup::relocate::Move;
 use reeve_domain::backup::restore::{Loaded, Restore, Source};
 use reeve_domain::backup::take::{Take, Taken};
@@ -9,7 +10,7 @@ use reeve_domain::operation::{Goal, StepResult, Task};
 use reeve_domain::{Operation, Stamp, State};
 
 use crate::convert::text::plain;
-use crate::convert::{BadField, line, migration, time, wal_archive};
+use crate::convert::{BadField, line, mask, migration, time, wal_archive};
 use crate::v1;
 use crate::v1::step_order::Input;
 
@@ -48,7 +49,7 @@ pub(super) fn input(state: &State, operation: &Operation, goal: Goal) -> Option<
                 stores: stores.collect(),
             })
         }
-        (Task::Export(_), Goal::ExportDatabase) => Input::ExportDatabase(transfer(operation)),
+        (Task::Export(export), Goal::ExportDatabase) => export_input(operation, export),
         (Task::Migrate(task), Goal::RunCommand) => Input::RunCommand(v1::RunCommand {
             client: operation.actor.clone(),
             target_version: task.target,
@@ -79,6 +80,21 @@ pub(super) fn input(state: &State, operation: &Operation, goal: Goal) -> Option<
         (Task::Restore(restore), _) => restore_input(state, operation, restore, goal)?,
         _ => return None,
     })
+}
+
+fn export_input(operation: &Operation, export: &Export) -> Input {
+    let masked = v1::MaskedExport {
+        transfer: Some(transfer(operation)),
+        masking: export
+            .masking
+            .as_ref()
+            .map(|masking| mask::masking(masking, &operation.id)),
+    };
+    match (export.is_draft, &export.masking) {
+        (true, _) => Input::DraftMaskRules(masked),
+        (false, Some(_)) => Input::ExportMasked(masked),
+        (false, None) => Input::ExportDatabase(transfer(operation)),
+    }
 }
 
 fn restore_input(state: &State, operation: &Operation, restore: &Restore, goal: Goal) -> Option<Input> {
@@ -114,6 +130,18 @@ fn restore_input(state: &State, operation: &Operation, restore: &Restore, goal: 
             schema_version: *schema_version,
             allow_gaps: state.cluster.version >= reeve_domain::version::CHECKED_RESTORES,
             accept_differences: restore.accept_differences,
+        }),
+        (_, Goal::LoadDatabase) if restore.masking.is_some() => Input::LoadDatabase(v1::LoadDatabase {
+            database: staged,
+            source: Some(v1::load_database::Source::Masked(v1::MaskedBackup {
+                backup: Some(backup_ref(operation.backups().first()?)),
+                masking: restore
+                    .masking
+                    .as_ref()
+                    .map(|masking| mask::masking(masking, &operation.id)),
+            })),
+            accept_differences: restore.accept_differences,
+            ..Default::default()
         }),
         (_, Goal::LoadDatabase) => Input::LoadDatabase(v1::LoadDatabase {
             accept_differences: restore.accept_differences,

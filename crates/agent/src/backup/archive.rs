@@ -42,6 +42,8 @@ pub(super) struct Entry {
     pub(super) drop: String,
     /// `COPY ... FROM stdin`. Empty if the rows are `INSERT` statements.
     pub(super) copy: String,
+    /// Where it is in the stream.
+    pub(super) bytes: std::ops::Range<usize>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,7 +97,9 @@ impl<'a> Archive<'a> {
         };
         let version = archive.read_header().await?;
         for _ in 0..archive.int().await? {
-            let entry = archive.read_entry(version).await?;
+            let start = archive.position() as usize;
+            let mut entry = archive.read_entry(version).await?;
+            entry.bytes = start..archive.position() as usize;
             if entry.kind == "ENCODING" {
                 // SQL_ASCII says nothing about the bytes. Those that are not UTF-8 are refused.
                 let name = entry.create.split('\'').nth(1);
@@ -284,6 +288,7 @@ impl<'a> Archive<'a> {
             copy: self.text().await?,
             schema: self.text().await?,
             owner: String::new(),
+            bytes: 0..0,
         };
         let _tablespace = self.raw_text().await?;
         if version >= (1, 14) {
@@ -372,6 +377,15 @@ fn int_bytes(value: u32) -> [u8; 5] {
     [0, a, b, c, d]
 }
 
+/// Changes the bytes before the first entry of an uncompressed archive, to announce gzip and this many entries.
+pub(super) fn header_with_gzip(header: &[u8], entries: u32) -> Vec<u8> {
+    let mut header = [&header[..header.len() - 5], &int_bytes(entries)[..]].concat();
+    // The method is a byte of its own, or in earlier versions the level, after its sign.
+    let at = if (header[5], header[6]) >= (1, 15) { 11 } else { 12 };
+    header[at] = 1;
+    header
+}
+
 /// How a block of rows starts. Its pieces follow, and then an empty one.
 pub(super) fn block_start(id: u32) -> Vec<u8> {
     [&[ROWS_BLOCK][..], &int_bytes(id)].concat()
@@ -417,7 +431,7 @@ pub(super) fn copy_target(statement: &str) -> Option<(&str, Vec<String>)> {
     Some((table, columns.map(unquote).collect()))
 }
 
-fn cut() -> Error {
+pub(super) fn cut() -> Error {
     unreadable("it ends before its last table does")
 }
 

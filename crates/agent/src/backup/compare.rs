@@ -16,6 +16,7 @@ use crate::executor::progress::Progress;
 use crate::postgres::{Error, connect};
 use crate::steps::Context;
 
+const MASKED: &str = "the rows are masked, so they were not compared";
 const LARGE_OBJECT_PIECE_BYTES: i32 = 1 << 20;
 const NEXT_LARGE_OBJECTS: &str = "SELECT oid::bigint FROM pg_largeobject_metadata WHERE oid > $1::bigint::oid ORDER BY pg_largeobject_metadata.oid LIMIT 10000";
 
@@ -23,6 +24,8 @@ const NEXT_LARGE_OBJECTS: &str = "SELECT oid::bigint FROM pg_largeobject_metadat
 pub(super) struct Source<'a> {
     pub(super) manifest: Option<&'a Manifest>,
     pub(super) recorded: Option<&'a Contents>,
+    /// Set if the rows were masked, and so cannot be compared. The load itself names rows that it lost.
+    pub(super) masked_rows: Option<u64>,
 }
 
 impl Source<'_> {
@@ -35,11 +38,12 @@ impl Source<'_> {
     ) -> Result<DatabaseLoaded, Error> {
         let mut snapshot = Snapshot::open(&Server::live(context.host), database).await?;
         let relations = relations::list(&mut snapshot.session).await?;
-        let rows = match self.recorded {
-            Some(recorded) => {
+        let rows = match (self.masked_rows, self.recorded) {
+            (Some(rows), _) => rows,
+            (None, Some(recorded)) => {
                 compare_hashes(&mut snapshot, recorded, &relations, context.progress, differences).await?
             }
-            None => {
+            (None, None) => {
                 let expected = self.manifest.map_or(&[][..], |manifest| &manifest.tables);
                 let has_hashes = expected.iter().any(|table| table.hash.is_some());
                 let found = snapshot.tables(has_hashes, context.progress).await?;
@@ -90,6 +94,12 @@ impl Source<'_> {
     ) -> Result<String, Error> {
         let (manifest, recorded) = match (self.manifest, self.recorded) {
             (Some(manifest), Some(recorded)) => (manifest, recorded),
+            (Some(_), None) if self.masked_rows.is_some() => {
+                differences
+                    .unchecked
+                    .push("definitions, which a backup of release 0.1 did not record".to_owned());
+                return Ok(MASKED.to_owned());
+            }
             (Some(_), None) => return Ok("the row counts are the backup's".to_owned()),
             (None, _) => return Ok("every statement of the dump succeeded".to_owned()),
         };
@@ -110,6 +120,9 @@ impl Source<'_> {
             differences.unchecked.push(why);
         }
         definitions::compare(&recorded.definitions, &found, compares_text, differences);
+        if self.masked_rows.is_some() {
+            return Ok(format!("{} definitions are the backup's; {MASKED}", found.len()));
+        }
         Ok(format!(
             "{} definitions and {} row hashes are the backup's",
             found.len(),

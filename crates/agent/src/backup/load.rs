@@ -15,7 +15,7 @@ use super::archive::{Archive, Chunks};
 use super::differences::{self, Differences};
 use super::restore::session::attempt;
 use super::restore::{Restore, Restored};
-use super::{Services, SideDatabase, access, bad_order, compare, contents, transfer, verify};
+use super::{Services, SideDatabase, access, bad_order, compare, contents, masked, transfer, verify};
 use crate::failpoint::{self, Failpoint};
 use crate::postgres::Error;
 use crate::postgres::identifiers::tenants_own;
@@ -58,6 +58,10 @@ async fn load_into(
     order: &LoadDatabase,
     side: &SideDatabase<'_>,
 ) -> Result<Proof, Error> {
+    let masker = match &order.source {
+        Some(Source::Masked(source)) => Some(masked::masker(services, source.masking.as_ref()).await?),
+        _ => None,
+    };
     let (chunks, backup) = open_source(services, context, order).await?;
     let (manifest, repository) = backup.unzip();
     let total = manifest.as_ref().map_or(0, |manifest| manifest.parts.dump_bytes);
@@ -73,11 +77,14 @@ async fn load_into(
         loader: &loader,
         is_backup: manifest.is_some(),
         order,
-        row_sets: recorded.map_or(&[], |recorded| &recorded.rows),
+        // The backup's own rows of generated columns and materialized views are computed from unmasked values.
+        row_sets: recorded
+            .filter(|_| masker.is_none())
+            .map_or(&[], |recorded| &recorded.rows),
         accepts_differences: order.accept_differences,
     };
     let mut differences = Differences::default();
-    let restored = restore.run(archive, &mut differences).await?;
+    let restored = restore.run(archive, masker, &mut differences).await?;
     let mut session = loader.session().await?;
     prepare_for_use(context, order, &mut session, &mut differences).await?;
     failpoint::at("load_database", false, Failpoint::Midway).await;
@@ -86,6 +93,7 @@ async fn load_into(
     let source = compare::Source {
         manifest: manifest.as_ref(),
         recorded,
+        masked_rows: restored.masked_rows,
     };
     let mut about_indexes = Differences::default();
     let (mut loaded, indexes) = tokio::try_join!(
@@ -123,7 +131,7 @@ async fn prepare_for_use(
     differences: &mut Differences,
 ) -> Result<(), Error> {
     let tenant = &context.tenant.id;
-    if let Some(Source::Backup(_)) = order.source {
+    if let Some(Source::Backup(_) | Source::Masked(_)) = order.source {
         // A restore does not depend on the channel's files. Without them, the tool's history table stays writable.
         let setup = channel(context)
             .await
@@ -230,14 +238,19 @@ async fn open_source(
     order: &LoadDatabase,
 ) -> Result<(Chunks<'static>, Option<(Manifest, Repository)>), Error> {
     match &order.source {
-        Some(Source::Backup(backup)) => {
+        Some(
+            Source::Backup(backup)
+            | Source::Masked(v1::MaskedBackup {
+                backup: Some(backup), ..
+            }),
+        ) => {
             let repository = access::existing(&services.api, backup).await?;
             let manifest = repository.manifest(&backup.backup_id).await?;
             let parts = repository.read(&backup.backup_id, &manifest.parts);
             Ok((parts.err_into().boxed(), Some((manifest, repository))))
         }
         Some(Source::Upload(upload)) => Ok((transfer::receive(services, context, upload).await?, None)),
-        None => Err(bad_order("it names no source")),
+        Some(Source::Masked(_)) | None => Err(bad_order("it names no source")),
     }
 }
 

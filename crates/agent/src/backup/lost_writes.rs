@@ -14,6 +14,7 @@ pub(super) async fn list(services: &Services, context: &Context<'_>, backup: &Ba
     let repository = access::existing(&services.api, backup).await?;
     let manifest = repository.manifest(&backup.backup_id).await?;
     let source = compare::Source {
+        masked_rows: None,
         manifest: Some(&manifest),
         recorded: manifest
             .contents

@@ -16,6 +16,7 @@ pub(crate) mod dump;
 pub(crate) mod erase;
 mod load;
 mod lost_writes;
+mod masked;
 mod program;
 mod restore;
 pub(crate) mod roles;
@@ -57,6 +58,8 @@ pub(crate) async fn forward(context: &Context<'_>) -> StepResult {
         Some(Input::SwapDatabase(order)) => swap::swap(context, order).await,
         Some(Input::DropSideDatabase(order)) => drop_side(context, &order.databases).await,
         Some(Input::ExportDatabase(order)) => transfer::export(services, context, order).await,
+        Some(Input::ExportMasked(order)) => masked::export::dump(services, context, order).await,
+        Some(Input::DraftMaskRules(order)) => masked::export::draft(services, context, order).await,
         Some(Input::RestoreServer(order)) => services.pitr.restore_server(order, context.progress).await,
         Some(Input::ReplaceServer(order)) => services.pitr.replace_server(order, context.progress).await,
         _ => Err(bad_order("it lacks the step's input")),

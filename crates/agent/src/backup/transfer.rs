@@ -24,6 +24,7 @@ use tokio_rustls::server::TlsStream;
 use super::archive::Chunks;
 use super::dump::{QUOTE_ALL, Server, dump_failed};
 use super::{Services, roles};
+use crate::executor::progress::Progress;
 use crate::postgres::config::listen;
 use crate::postgres::{Error, TlsFiles};
 use crate::steps::{Context, Outcome, Proof, StepResult};
@@ -45,21 +46,50 @@ pub(super) async fn export(services: &Services, context: &Context<'_>, order: &T
 async fn send(services: &Services, context: &Context<'_>, order: &Transfer) -> Result<u64, Error> {
     let (host, database) = (context.host, context.tenant.id.as_str());
     roles::admit_dump(&mut host.control("postgres").await?, database).await?;
-    let mut client = accept(services, context, order).await?;
-    context.progress.begin("sending", 0, "bytes");
+    let mut client = Sender::new(accept(services, context, order).await?, context.progress);
     // Privileges name Reeve's roles, which another server lacks.
     let (pg_dump, mut archive) = Server::live(host).dump(host, database, &["--no-privileges", QUOTE_ALL])?;
-    let (mut frame, mut sent) = (vec![0; FRAME_BYTES_MAX], 0);
+    let mut frame = vec![0; FRAME_BYTES_MAX];
     while let length @ 1.. = archive.read(&mut frame).await? {
-        client.write_u32(length as u32).await.map_err(cut)?;
-        client.write_all(&frame[..length]).await.map_err(cut)?;
-        context.progress.advance(length as u64);
-        sent += length as u64;
+        client.send(&frame[..length]).await?;
     }
     pg_dump.wait().await.map_err(dump_failed)?;
-    client.write_u32(0).await.map_err(cut)?;
-    client.shutdown().await.map_err(cut)?;
-    Ok(sent)
+    client.finish().await
+}
+
+/// Sends bytes to the client in frames.
+pub(super) struct Sender<'a> {
+    client: TlsStream<TcpStream>,
+    progress: &'a Progress,
+    sent: u64,
+}
+
+impl<'a> Sender<'a> {
+    pub(super) fn new(client: TlsStream<TcpStream>, progress: &'a Progress) -> Sender<'a> {
+        progress.begin("sending", 0, "bytes");
+        Sender {
+            client,
+            progress,
+            sent: 0,
+        }
+    }
+
+    pub(super) async fn send(&mut self, bytes: &[u8]) -> Result<(), Error> {
+        for frame in bytes.chunks(FRAME_BYTES_MAX) {
+            self.client.write_u32(frame.len() as u32).await.map_err(cut)?;
+            self.client.write_all(frame).await.map_err(cut)?;
+            self.progress.advance(frame.len() as u64);
+            self.sent += frame.len() as u64;
+        }
+        Ok(())
+    }
+
+    /// Tells the client that it has everything. Returns how many bytes that is.
+    pub(super) async fn finish(mut self) -> Result<u64, Error> {
+        self.client.write_u32(0).await.map_err(cut)?;
+        self.client.shutdown().await.map_err(cut)?;
+        Ok(self.sent)
+    }
 }
 
 /// Waits for the client, and yields what it uploads.

@@ -81,6 +81,7 @@ impl StepKind {
             differences::CAPABILITY,
             database_settings::CAPABILITY,
             reeve_domain::schema::CAPABILITY,
+            reeve_domain::mask::CAPABILITY,
         ];
         let names = kinds.map(StepKind::name).chain(capabilities);
         names.map(str::to_owned).collect()

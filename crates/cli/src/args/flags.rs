@@ -34,7 +34,10 @@ const LOWER_CASE: [&str; 20] = [
 const LOWER_CASE_NAME: [&str; 3] = ["create", "init", "join-token"];
 
 /// Fields of the API, and the arguments that fill them. Other fields are matched by the last part of their name.
-const ARGUMENTS: [(&str, &[&str]); 22] = [
+const ARGUMENTS: [(&str, &[&str]); 25] = [
+    ("rules", &["mask", "rules"]),
+    ("secret_key", &["mask_key_file", "secret_key"]),
+    ("expire_after", &["expire_after", "after"]),
     ("region_policy", &["region", "allow_region"]),
     ("region_policy.home", &["region"]),
     ("region_policy.allowed", &["allow_region"]),

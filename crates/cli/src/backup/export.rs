@@ -12,19 +12,22 @@ use super::refused;
 use super::transfer::{self, Connection, FRAME_BYTES_MAX, Stopped};
 use crate::args::dry_run::{self, DryRunArgs};
 use crate::failure::{Exit, Failure};
+use crate::mask::{self, MaskArgs};
 use crate::output::{Page, Show, bytes};
 use crate::session::Session;
 
 /// Write a dump of a tenant's database that pg_restore reads
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve tenant export cho-ray cho-ray.dump\n  reeve tenant export cho-ray - | pg_restore --no-owner --dbname scratch\n\nThe dump is in pg_dump's custom format, and is NOT encrypted. It comes directly from the tenant's database host. Only admins may export, and the audit log records it."
+    after_help = "Examples:\n  reeve tenant export cho-ray cho-ray.dump\n  reeve tenant export cho-ray - | pg_restore --no-owner --dbname scratch\n  reeve tenant export cho-ray test.dump --mask mask.toml\n\nThe dump is in pg_dump's custom format, and is NOT encrypted. It comes directly from the tenant's database host. Only admins may export, and the audit log records it."
 )]
 pub struct Export {
     /// The tenant's id or slug
     tenant: String,
     /// A file that does not exist yet, or - for standard output
     file: PathBuf,
+    #[command(flatten)]
+    masking: MaskArgs,
     #[command(flatten)]
     trial: DryRunArgs,
 }
@@ -35,6 +38,7 @@ struct Exported {
     file: String,
     size_bytes: u64,
     operation: String,
+    masked: bool,
 }
 
 impl Show for Exported {
@@ -60,24 +64,15 @@ pub async fn run(args: Export, session: &Session) -> Result<(), Failure> {
     }
     let partial = (!to_stdout).then(|| create(&args.file)).transpose();
     let partial = partial.map_err(|failure| failure.doing(&not_exported))?;
-    let request = v1::ExportTenantRequest {
-        request_id: session.request_id(),
-        tenant: args.tenant.clone(),
-        validate_only: args.trial.dry_run,
-    };
-    let response = session.api()?.backups().export_tenant(session.ask(request)).await;
-    let operation = response
-        .map_err(refused(&not_exported))?
-        .into_inner()
-        .operation
-        .unwrap_or_default();
+    let operation = start(&args, session, &not_exported).await?.unwrap_or_default();
     if args.trial.dry_run {
         let would = format!("{} would be exported to {}", args.tenant, args.file.display());
         return dry_run::tell(session, would, dry_run::unborn(operation));
     }
     let Some(partial) = partial else {
         let to_stdout = async |agent| receive(session, agent, tokio::io::stdout()).await.map(drop);
-        return transfer::run(session, &operation.id, to_stdout).await;
+        transfer::run(session, &operation.id, to_stdout).await?;
+        return say_how_it_was_masked(&args, session, &operation.id).await;
     };
     let file = partial.as_file().try_clone().map_err(cannot_write)?;
     let mut size_bytes = 0;
@@ -90,16 +85,58 @@ pub async fn run(args: Export, session: &Session) -> Result<(), Failure> {
     partial
         .persist_noclobber(&args.file)
         .map_err(|error| cannot_write(error.error))?;
+    say_how_it_was_masked(&args, session, &operation.id).await?;
     session.print(&Exported {
         tenant: operation.tenant_slug,
         file: args.file.display().to_string(),
         size_bytes,
         operation: operation.id,
+        masked: args.masking.mask.is_some(),
     })
 }
 
+async fn start(
+    args: &Export,
+    session: &Session,
+    not_exported: &str,
+) -> Result<Option<v1::Operation>, Failure> {
+    let (request_id, tenant, validate_only) = (session.request_id(), args.tenant.clone(), args.trial.dry_run);
+    let Some((rules, secret_key)) = args.masking.read()? else {
+        let request = v1::ExportTenantRequest {
+            request_id,
+            tenant,
+            validate_only,
+        };
+        let response = session.api()?.backups().export_tenant(session.ask(request)).await;
+        return Ok(response.map_err(refused(not_exported))?.into_inner().operation);
+    };
+    let request = v1::ExportMaskedRequest {
+        request_id,
+        tenant,
+        rules: Some(rules),
+        secret_key,
+        validate_only,
+    };
+    let response = session.api()?.masks().export_masked(session.ask(request)).await;
+    Ok(response
+        .map_err(mask::refused(not_exported))?
+        .into_inner()
+        .operation)
+}
+
+/// The agent's proof names the constraints that it could not check.
+async fn say_how_it_was_masked(args: &Export, session: &Session, operation: &str) -> Result<(), Failure> {
+    if args.masking.mask.is_some() {
+        let ended = crate::wait::quietly(session, operation).await?;
+        for line in ended.steps.iter().flat_map(|step| &step.proof) {
+            session.say(line);
+        }
+    }
+    Ok(())
+}
+
 /// A private file next to `path`, which is removed unless it is persisted.
-pub(super) fn create(path: &Path) -> Result<tempfile::NamedTempFile, Failure> {
+pub(crate) fn create(path: &Path) -> Result<tempfile::NamedTempFile, Failure> {
     if path.symlink_metadata().is_ok() {
         let failure = Failure::new(Exit::Conflict, format!("{} exists", path.display()), "");
         return Err(failure.fix("name another file, or move it away"));
@@ -113,7 +150,7 @@ pub(super) fn create(path: &Path) -> Result<tempfile::NamedTempFile, Failure> {
 }
 
 /// Returns the dump's size. Only the frame of length 0 proves that it is complete.
-async fn receive(
+pub(crate) async fn receive(
     session: &Session,
     mut agent: Connection,
     mut to: impl AsyncWrite + Unpin,

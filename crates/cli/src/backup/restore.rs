@@ -1,7 +1,10 @@
 //! `reeve restore` and `reeve tenant undelete`: bring a tenant's data back from a backup or a point in time.
 
+use std::time::Duration;
+
 use clap::{ArgGroup, Args, Subcommand};
 use reeve_client::v1::{self, restore_source::Source};
+use reeve_proto::convert::time::duration;
 
 use super::{LATEST, find, finish, list, refused};
 use crate::args::confirm::{Confirmation, confirmed};
@@ -10,6 +13,7 @@ use crate::args::dry_run::DryRunArgs;
 use crate::args::scheduling::SchedulingArgs;
 use crate::args::timestamp::TimeArg;
 use crate::failure::{Exit, Failure};
+use crate::mask::{self, MaskArgs};
 use crate::output::{time, to_the_second};
 use crate::session::Session;
 use crate::wait::WaitArgs;
@@ -18,14 +22,15 @@ use crate::wait::WaitArgs;
 #[derive(Debug, Args)]
 #[command(
     subcommand_negates_reqs = true,
-    group = ArgGroup::new("source").required(true).args(["backup", "time"]),
-    after_help = "Examples:\n  reeve restore cho-ray --backup latest\n  reeve restore cho-ray --time 2026-03-14T09:26:53+07:00 --confirm cho-ray\n  reeve restore cho-ray --time '10 minutes ago' --as cho-ray-copy\n  reeve restore cho-ray --backup b_0123456789abcdef --as cho-ray-march\n  reeve restore undo cho-ray\n\nThe data is loaded under another name and verified while the tenant stays in use. Then its sessions are ended and the databases are swapped. The replaced database is kept, for 7 days by default."
+    group = ArgGroup::new("source").args(["backup", "time"]),
+    group = ArgGroup::new("what").required(true).multiple(true).args(["backup", "time", "mask"]),
+    after_help = "Examples:\n  reeve restore cho-ray --backup latest\n  reeve restore cho-ray --time 2026-03-14T09:26:53+07:00 --confirm cho-ray\n  reeve restore cho-ray --time '10 minutes ago' --as cho-ray-copy\n  reeve restore cho-ray --backup b_0123456789abcdef --as cho-ray-march\n  reeve restore cho-ray --as cho-ray-test --mask mask.toml --expire-after 7d\n  reeve restore undo cho-ray\n\nThe data is loaded under another name and verified while the tenant stays in use. Then its sessions are ended and the databases are swapped. The replaced database is kept, for 7 days by default."
 )]
 pub struct Restore {
     /// The tenant's id or slug
     #[arg(required = true)]
     tenant: Option<String>,
-    /// A backup's id, or `latest`
+    /// A backup's id, or `latest`, which is the default with --mask
     #[arg(long, value_name = "ID")]
     backup: Option<String>,
     /// A time with an offset or a zone, a time ago such as '10m ago', or `latest`; `reeve backup ls TENANT` shows which times can be restored
@@ -34,6 +39,11 @@ pub struct Restore {
     /// Restore into a new tenant with this slug, and leave the original as it is
     #[arg(long = "as", value_name = "NEW_TENANT")]
     slug: Option<String>,
+    #[command(flatten)]
+    masking: MaskArgs,
+    /// Delete the new tenant after this long, such as 12h or 7d
+    #[arg(long, value_name = "DURATION", requires = "slug", value_parser = crate::session::duration)]
+    expire_after: Option<Duration>,
     /// The tenant's slug, to confirm; prompted for on a terminal. Not needed with --as
     #[arg(long, value_name = "SLUG")]
     confirm: Option<String>,
@@ -105,6 +115,7 @@ pub async fn run(mut args: Restore, session: &Session) -> Result<(), Failure> {
         .any(|given| given.is_some());
     if has_own
         || args.time.is_some()
+        || args.masking.mask.is_some()
         || args.differences.accept_differences
         || args.trial.dry_run
         || args.wait.no_wait
@@ -123,6 +134,14 @@ pub async fn run(mut args: Restore, session: &Session) -> Result<(), Failure> {
 }
 
 async fn restore(args: Restore, session: &Session) -> Result<(), Failure> {
+    if args.masking.mask.is_some() && args.slug.is_none() {
+        let failure = Failure::usage(
+            "nothing was restored",
+            "--mask never replaces a tenant's own data",
+        );
+        return Err(failure.fix("name the copy with --as NEW_TENANT"));
+    }
+    let masking = args.masking.read()?;
     let listed = list(session, &args.tenant.unwrap_or_default()).await?;
     let summary = listed.summary.clone().unwrap_or_default();
     let (id, slug) = (summary.tenant_id, summary.slug);
@@ -147,7 +166,8 @@ async fn restore(args: Restore, session: &Session) -> Result<(), Failure> {
     let source = Some(v1::RestoreSource { source: Some(source) });
     let not_restored = format!("{slug} was not restored");
     let (operation, plan) = if let Some(new) = args.slug {
-        let plan = format!("{slug} as of {point} into the new tenant {new}");
+        let masked = if masking.is_some() { ", masked" } else { "" };
+        let plan = format!("{slug} as of {point} into the new tenant {new}{masked}");
         let request = v1::CloneTenantRequest {
             request_id: session.request_id(),
             tenant: id,
@@ -155,12 +175,9 @@ async fn restore(args: Restore, session: &Session) -> Result<(), Failure> {
             slug: new,
             validate_only: args.trial.dry_run,
             accept_differences: args.differences.accept_differences,
+            expire_after: args.expire_after.map(duration),
         };
-        let response = session.api()?.backups().clone_tenant(session.ask(request)).await;
-        (
-            response.map_err(refused(not_restored))?.into_inner().operation,
-            plan,
-        )
+        (copy(session, request, masking, &not_restored).await?, plan)
     } else if summary.delete_time.is_some() {
         let fix = format!("run `reeve tenant undelete {slug}`, or restore it with --as NEW_TENANT");
         return Err(Failure::new(Exit::Conflict, not_restored, "it has been deleted").fix(fix));
@@ -198,6 +215,37 @@ async fn restore(args: Restore, session: &Session) -> Result<(), Failure> {
         &args.wait,
     )
     .await
+}
+
+async fn copy(
+    session: &Session,
+    plain: v1::CloneTenantRequest,
+    masking: Option<(v1::MaskRules, String)>,
+    not_restored: &str,
+) -> Result<Option<v1::Operation>, Failure> {
+    let Some((rules, secret_key)) = masking else {
+        if plain.expire_after.is_some() {
+            mask::copies::check_can_expire(session, not_restored).await?;
+        }
+        let response = session.api()?.backups().clone_tenant(session.ask(plain)).await;
+        return Ok(response.map_err(refused(not_restored))?.into_inner().operation);
+    };
+    let request = v1::CloneMaskedRequest {
+        request_id: plain.request_id,
+        tenant: plain.tenant,
+        source: plain.source,
+        slug: plain.slug,
+        rules: Some(rules),
+        secret_key,
+        expire_after: plain.expire_after,
+        accept_differences: plain.accept_differences,
+        validate_only: plain.validate_only,
+    };
+    let response = session.api()?.masks().clone_masked(session.ask(request)).await;
+    Ok(response
+        .map_err(mask::refused(not_restored))?
+        .into_inner()
+        .operation)
 }
 
 fn no_window(slug: &str, window: &v1::RestoreWindow) -> Failure {

@@ -30,14 +30,14 @@ const UNDO_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) type Connection = TlsStream<TcpStream>;
 
 /// Why a transfer stopped.
-pub(super) enum Stopped {
+pub(crate) enum Stopped {
     /// The connection ended. The operation probably says why.
     Agent(io::Error),
     Here(Failure),
 }
 
 /// Connects, and lets `transfer` send or receive. If that fails here or is interrupted, the operation is cancelled.
-pub(super) async fn run(
+pub(crate) async fn run(
     session: &Session,
     operation: &str,
     transfer: impl AsyncFnOnce(Connection) -> Result<(), Stopped>,

@@ -155,6 +155,13 @@ pub(super) const CODES: &[Row] = &[
          source, or repeat the command with `--accept-differences` to get everything else.",
     ),
     (
+        "MASK_RULES",
+        "The masking rules do not fit the data: a column has no rule, a rule names a column that does not exist, or \
+         it cannot give values that the column's type or keys allow. No copy or dump was made.",
+        "Correct the rules that the message names. `reeve mask check TENANT RULES` lists every problem, and \
+         `reeve mask init TENANT -` suggests a rule for each column.",
+    ),
+    (
         "VERIFY_FAILED",
         "The loaded database breaks an isolation rule, and was dropped. \
          No database was replaced.",

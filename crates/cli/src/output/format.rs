@@ -44,6 +44,7 @@ const NAMING: &[&str] = &[
     "backup ls",
     "backup store ls",
     "db-login ls",
+    "tenant copies",
 ];
 
 /// What lists without names, or goes on and on.
@@ -187,6 +188,9 @@ const SHOWING: &[&str] = &[
     "tenant hold",
     "tenant unhold",
     "tenant export",
+    "tenant expire",
+    "mask init",
+    "mask check",
     "tenant import",
     "tenant move",
 ];

@@ -72,6 +72,10 @@ enum Verb {
     Unhold(backup::hold::Hold),
     Export(backup::export::Export),
     Import(backup::import::Import),
+    /// List the tenants that are copies of others, whether they are masked, and when they expire
+    #[command(after_help = "Examples:\n  reeve tenant copies")]
+    Copies,
+    Expire(crate::mask::copies::Expire),
 }
 
 #[derive(Debug, Args)]
@@ -140,6 +144,8 @@ pub async fn run(tenant: Tenant, session: &Session) -> Result<(), Failure> {
         Verb::Unhold(args) => backup::hold::run(args, false, session).await,
         Verb::Export(args) => backup::export::run(args, session).await,
         Verb::Import(args) => backup::import::run(args, session).await,
+        Verb::Copies => crate::mask::copies::list(session).await,
+        Verb::Expire(args) => crate::mask::copies::expire(args, session).await,
     }
 }
 

@@ -34,6 +34,7 @@ const OF_PROGRAMS: &[(&str, &str)] = &[
     ("RecoverTenant", "`reeve group recover` of release 0.1"),
     ("GetBackupStore", "the agent"),
     ("GetBackupKey", "the agent"),
+    ("GetMaskKey", "the agent"),
     ("SyncStores", "the agent"),
     ("SyncWalArchive", "the agent"),
     ("GetWalRepository", "the agent"),

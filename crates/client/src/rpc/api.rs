@@ -18,6 +18,7 @@ use reeve_proto::v1::group_service_client::GroupServiceClient;
 use reeve_proto::v1::identity_service_client::IdentityServiceClient;
 use reeve_proto::v1::key_service_client::KeyServiceClient;
 use reeve_proto::v1::login_service_client::LoginServiceClient;
+use reeve_proto::v1::mask_service_client::MaskServiceClient;
 use reeve_proto::v1::migration_service_client::MigrationServiceClient;
 use reeve_proto::v1::operation_service_client::OperationServiceClient;
 use reeve_proto::v1::policy_service_client::PolicyServiceClient;
@@ -95,6 +96,7 @@ services! {
     erasures: ErasureServiceClient,
     logins: LoginServiceClient,
     keys: KeyServiceClient,
+    masks: MaskServiceClient,
     migrations: MigrationServiceClient,
     operations: OperationServiceClient,
     policies: PolicyServiceClient,

@@ -8,6 +8,7 @@ use super::{
 };
 use crate::command::Answer;
 use crate::ids::Stamp;
+use crate::mask::copy;
 use crate::refusal::Refusal;
 use crate::state::{Change, State};
 
@@ -42,6 +43,11 @@ pub enum Command {
     ReportWalArchive(wal_archive::Report),
     Remove(remove::Start),
     Erase(erase::Start),
+    MakeCopy(Box<copy::MakeCopy>),
+    ExportMasked(Box<export::StartMasked>),
+    DraftMaskRules(export::StartDraft),
+    SetCopyExpiry(copy::SetExpiry),
+    ExpireCopy(copy::ExpireCopy),
 }
 
 impl Command {
@@ -67,7 +73,12 @@ impl Command {
             Command::Erase(order) => erase::start(state, at, actor, order),
             Command::Restore(order) => restore::replace(state, at, actor, order),
             Command::UndoRestore(order) => restore::undo(state, at, actor, order),
-            Command::Clone(order) => restore::clone_tenant(state, at, actor, *order),
+            Command::Clone(order) => copy::make(state, at, actor, copy::MakeCopy::plain(*order)),
+            Command::MakeCopy(order) => copy::make(state, at, actor, *order),
+            Command::SetCopyExpiry(order) => copy::set_expiry(state, at, &order),
+            Command::ExpireCopy(order) => copy::expire(state, at, actor, order),
+            Command::ExportMasked(order) => export::start_masked(state, at, actor, *order),
+            Command::DraftMaskRules(order) => export::start_draft(state, at, actor, order),
             Command::Undelete(order) => deleted::undelete(state, at, actor, *order),
             Command::Import(order) => restore::import(state, at, actor, *order),
             Command::Recover(order) => restore::recover(state, at, actor, order, None),
@@ -99,7 +110,7 @@ impl Command {
     }
 
     /// The action and the reason of its audit record.
-    pub(crate) fn summary(&self) -> (&'static str, String) {
+    pub fn summary(&self) -> (&'static str, String) {
         let none = String::new;
         match self {
             Command::AddStore(store::Add {
@@ -138,6 +149,19 @@ impl Command {
             Command::CancelEvacuation(order) => ("evacuation.cancel", order.group.to_string()),
             Command::GiveUp(_) => ("tenant.delete", "given up with its lost group".to_owned()),
             Command::Export(order) => ("tenant.export", order.operation.to_string()),
+            Command::MakeCopy(order) => order.summary(),
+            Command::ExportMasked(order) => (
+                "tenant.export_masked",
+                format!("{}; {}", order.start.operation, order.mask.rules.summary()),
+            ),
+            Command::DraftMaskRules(order) => ("mask.draft", order.start.operation.to_string()),
+            Command::SetCopyExpiry(order) => (
+                "tenant.set_expiry",
+                order
+                    .lifetime_ms
+                    .map_or("never".to_owned(), |ms| format!("in {} s", ms / 1_000)),
+            ),
+            Command::ExpireCopy(_) => ("tenant.delete", "the copy expired".to_owned()),
             Command::Move(order) => ("tenant.move", order.operation.to_string()),
             Command::MoveBack(order) if order.compare_only => ("backup.compare", order.operation.to_string()),
             Command::MoveBack(order) => ("tenant.move_back", order.operation.to_string()),

@@ -1,11 +1,14 @@
-//! The operation that sends a dump of a tenant's database from its agent to the person who asked for it.
+//! The operation that sends a dump of a tenant's database, or a draft of its masking rules, from its agent to the person
+//! who asked for it.
 
 use serde::{Deserialize, Serialize};
 
 use super::take;
 use crate::ids::{OperationId, Stamp, TenantId};
+use crate::mask::rules::Rules;
+use crate::mask::{self, Masking};
 use crate::operation::task::{self, NewTask, Workflow};
-use crate::operation::{Executor, Goal, Kind, Task};
+use crate::operation::{Executor, Goal, Kind, Operation, Task};
 use crate::refusal::Refusal;
 use crate::state::{Change, State};
 
@@ -17,19 +20,82 @@ pub struct Start {
     pub operation: OperationId,
 }
 
-/// An export in progress. Only the operation's actor may receive the dump.
+/// Starts a masked export.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Export {}
+pub struct StartMasked {
+    pub start: Start,
+    pub mask: mask::Request,
+}
 
-impl Workflow for Export {}
+/// Starts a draft of masking rules, or a check of these.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct StartDraft {
+    pub start: Start,
+    pub rules: Option<Rules>,
+}
+
+/// An export in progress. Only the operation's actor may receive the dump.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Export {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub masking: Option<Box<Masking>>,
+    /// It sends no rows, but a draft of rules, or the problems of those in `masking`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_draft: bool,
+}
+
+impl Workflow for Export {
+    fn ended(&self, state: &mut State, _at: Stamp, operation: &Operation) {
+        state.masks.keys.remove(&operation.id);
+    }
+}
 
 pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Change, Refusal> {
+    open(state, at, actor, order, Export::default())
+}
+
+pub(super) fn start_masked(
+    state: &mut State,
+    at: Stamp,
+    actor: &str,
+    order: StartMasked,
+) -> Result<Change, Refusal> {
+    mask::check_supported(state, &order.start.tenant)?;
+    let export = Export {
+        masking: Some(order.mask.accept(state, &order.start.operation)),
+        is_draft: false,
+    };
+    open(state, at, actor, order.start, export)
+}
+
+pub(super) fn start_draft(
+    state: &mut State,
+    at: Stamp,
+    actor: &str,
+    order: StartDraft,
+) -> Result<Change, Refusal> {
+    mask::check_supported(state, &order.start.tenant)?;
+    let export = Export {
+        masking: order.rules.map(|rules| {
+            Box::new(Masking {
+                rules,
+                has_key: false,
+            })
+        }),
+        is_draft: true,
+    };
+    open(state, at, actor, order.start, export)
+}
+
+fn open(state: &mut State, at: Stamp, actor: &str, order: Start, export: Export) -> Result<Change, Refusal> {
     let new = NewTask {
         id: order.operation,
         kind: Kind::Export,
         tenant: order.tenant,
-        task: Task::Export(Export {}),
+        task: Task::Export(export),
         steps: vec![(Goal::ExportDatabase, Executor::Primary)],
         turn: take::scheduling(false),
     };

@@ -19,6 +19,7 @@ use super::{Backup, BackupRef, DAMAGED, KeptDatabase, differences, former, polic
 use crate::encryption;
 use crate::group;
 use crate::ids::{BackupId, OperationId, Stamp, TenantId};
+use crate::mask::{self, Masking};
 use crate::operation::task::{self, NewTask, Workflow};
 use crate::operation::{self, Executor, Goal, Kind, Operation, SchedulingOptions, Status, StepResult, Task};
 use crate::refusal::Refusal;
@@ -97,6 +98,8 @@ pub struct Restore {
     /// Goes on although the loaded database differs from its source.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub accept_differences: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub masking: Option<Box<Masking>>,
 }
 
 /// The result of the step `load_database`.
@@ -204,11 +207,12 @@ fn last_kept<'a>(state: &'a State, tenant: &Tenant) -> Result<&'a KeptDatabase, 
         })
 }
 
-pub(super) fn clone_tenant(
+pub(crate) fn clone_tenant(
     state: &mut State,
     at: Stamp,
     actor: &str,
     order: CloneTenant,
+    masking: Option<Box<Masking>>,
 ) -> Result<Change, Refusal> {
     let source = Source::at(
         state,
@@ -228,7 +232,10 @@ pub(super) fn clone_tenant(
         profile.labels.clear();
     }
     let create = profile.into_create(order.identity);
-    let restore = Restore::new(source, Purpose::NewTenant(Some(order.original)));
+    let restore = Restore {
+        masking,
+        ..Restore::new(source, Purpose::NewTenant(Some(order.original)))
+    };
     into_new_tenant(
         state,
         at,
@@ -391,6 +398,7 @@ impl Restore {
             purpose,
             loaded: None,
             accept_differences: false,
+            masking: None,
         }
     }
 
@@ -430,6 +438,9 @@ impl Restore {
         if self.accept_differences {
             differences::check_supported(state, &state.tenant(&tenant)?.placement.group)?;
         }
+        if self.masking.is_some() {
+            self.check_can_mask(state, &tenant)?;
+        }
         let new = NewTask {
             id,
             kind,
@@ -442,6 +453,18 @@ impl Restore {
             turn: scheduling,
         };
         task::start(state, at, actor, new)
+    }
+
+    /// An archive whose own group is lost would be replayed on the copy's host, unmasked.
+    fn check_can_mask(&self, state: &State, copy: &TenantId) -> Result<(), Refusal> {
+        if matches!(self.source, Source::Archive { .. })
+            && self.executor(state, Goal::TakeBackup) == Executor::Primary
+        {
+            let why = "the group that wrote this WAL is fenced, and replaying it on the copy's host would put unmasked \
+                       rows there; copy a backup instead";
+            return Err(Refusal::field("source.time", why));
+        }
+        mask::check_supported(state, copy)
     }
 
     /// Checks the groups that get a new copy of the data. One that replays an archive gets every tenant in it.
@@ -601,6 +624,7 @@ impl Workflow for Restore {
     }
 
     fn ended(&self, state: &mut State, at: Stamp, operation: &Operation) {
+        state.masks.keys.remove(&operation.id);
         if let Source::Archive { take, .. } = &self.source {
             take.ended(state, at, operation);
         }
@@ -613,7 +637,8 @@ impl Workflow for Restore {
                 catalog.set_verified(backup, false, at)
             });
         }
-        if !matches!(self.source, Source::Upload { .. } | Source::Kept(_)) {
+        // A masked load is not compared with its backup, and may fail by its rules: it says nothing about the backup.
+        if self.masking.is_none() && !matches!(self.source, Source::Upload { .. } | Source::Kept(_)) {
             // After an undelete, the backups have passed to the new tenant.
             let is_undeleted = matches!(
                 (&self.purpose, operation.status),

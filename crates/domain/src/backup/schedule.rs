@@ -91,7 +91,8 @@ pub fn is_overdue(state: &State, tenant: &Tenant, now: Stamp) -> bool {
 /// The time of a tenant's last backup, or from which it could have had one, and its interval. `None` if it has no schedule.
 pub(super) fn unprotected_since(state: &State, tenant: &Tenant) -> Option<(Stamp, u64)> {
     let every_ms = policy::of(state, &tenant.id).every_ms;
-    let store = store::for_tenant(state, tenant).filter(|_| every_ms > 0 && tenant.has_database())?;
+    let has_schedule = every_ms > 0 && !crate::mask::copy::expires(state, &tenant.id);
+    let store = store::for_tenant(state, tenant).filter(|_| has_schedule && tenant.has_database())?;
     let latest = state.backups.get(&tenant.id).and_then(|catalog| catalog.latest());
     let since = latest.map_or(tenant.created.max(store.added), |backup| backup.data_time);
     Some((since, every_ms))

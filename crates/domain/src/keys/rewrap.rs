@@ -60,6 +60,7 @@ fn visit_others(state: &mut State, visit: &mut dyn FnMut(&mut Sealed)) {
         visit(&mut hook.spec.url);
         visit(&mut hook.spec.secret);
     });
+    each(&mut state.masks.keys, &mut *visit);
     each(&mut state.store_checks, |check| {
         check
             .store

@@ -126,6 +126,9 @@ pub struct State {
     /// Personal and read-only database logins. Some may have ended. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub logins: OrdMap<crate::ids::LoginId, crate::login::Login>,
+    /// Copies of tenants, and the keys of masked copies and exports in progress. Left out while empty.
+    #[serde(default, skip_serializing_if = "crate::mask::Masks::is_empty")]
+    pub masks: crate::mask::Masks,
     /// The tenants that were erased. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub erasures: OrdMap<TenantId, backup::erase::Erasure>,
@@ -455,6 +458,7 @@ impl State {
         let logins = std::mem::take(&mut self.logins).into_iter();
         self.logins = logins.filter(|(_, login)| login.tenant != *id).collect();
         self.locales.remove(id);
+        self.masks.copies.remove(id);
         self.database_settings.remove(id);
         self.migrations.remove_tenant(id);
         self.tombstones.insert(id.clone(), at);

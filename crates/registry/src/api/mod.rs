@@ -36,6 +36,7 @@ use reeve_proto::v1::group_service_server::GroupServiceServer;
 use reeve_proto::v1::identity_service_server::IdentityServiceServer;
 use reeve_proto::v1::key_service_server::KeyServiceServer;
 use reeve_proto::v1::login_service_server::LoginServiceServer;
+use reeve_proto::v1::mask_service_server::MaskServiceServer;
 use reeve_proto::v1::migration_service_server::MigrationServiceServer;
 use reeve_proto::v1::operation_service_server::OperationServiceServer;
 use reeve_proto::v1::policy_service_server::PolicyServiceServer;
@@ -175,6 +176,10 @@ pub fn routes(node: NodeContext, options: Options, shutdown: CancellationToken) 
                 ctx: context_of(),
                 backups_kept_ms: options.backups_kept_ms,
             }
+        ))
+        .add_service(serve!(
+            MaskServiceServer,
+            services::backup::BackupHandler { ctx: context_of() }
         ))
         .add_service(serve!(
             LoginServiceServer,

@@ -88,7 +88,7 @@ fn field_of(rpc: Rpc, refusal: &Refusal) -> Option<&'static str> {
             Refusal::RegionUnknown(_),
         ) => "region",
         (Rpc::EncryptionRequireEncryption, Refusal::RegionUnknown(_)) => "region",
-        (Rpc::BackupCloneTenant, Refusal::ClaimTaken(_)) => "slug",
+        (Rpc::BackupCloneTenant | Rpc::MaskCloneMasked, Refusal::ClaimTaken(_)) => "slug",
         (Rpc::TenantUpdateTenant, Refusal::ClaimTaken(_)) => "tenant.claims",
         (Rpc::TenantUpdateTenant, Refusal::EtagMismatch(_)) => "tenant.etag",
         (Rpc::OperationSetOperationLimits, Refusal::EtagMismatch(_)) => "instead_of",

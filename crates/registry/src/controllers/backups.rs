@@ -1,10 +1,11 @@
-//! Starts scheduled backups, drills and expiry, on the leader only.
+//! Starts scheduled backups, drills and expiry, and deletes expired copies, on the leader only.
 
 use std::time::Duration;
 
 use reeve_consensus::threads;
-use reeve_domain::backup::schedule;
-use reeve_domain::{Command, OperationId};
+use reeve_domain::backup::{self, schedule};
+use reeve_domain::mask::copy::{self, ExpireCopy};
+use reeve_domain::{Command, OperationId, TenantId};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
@@ -15,6 +16,7 @@ const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// Planning reads every tenant's backups. The pause after it is this many times as long, so it uses 2 % of a core.
 const PAUSE_FACTOR: u32 = 50;
+const COPIES_PER_ROUND: usize = 16;
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
@@ -29,7 +31,18 @@ pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
         }
         let (published, agents, began) = (node.consensus.published(), node.liveness.own(), Instant::now());
         let due = threads::in_background(move || {
-            schedule::plan(&published.state, &agents, controllers::now(&published.state))
+            let (state, now) = (&published.state, controllers::now(&published.state));
+            let operation = || OperationId::from_random(rand::random());
+            let expired = copy::due(state, now).take(COPIES_PER_ROUND).map(|tenant| {
+                let order = ExpireCopy {
+                    tenant: tenant.clone(),
+                    operation: operation(),
+                };
+                (tenant.clone(), backup::Command::ExpireCopy(order))
+            });
+            let scheduled = schedule::plan(state, &agents, now).into_iter();
+            let scheduled = scheduled.map(|due| (due.tenant.clone(), due.command(operation())));
+            expired.chain(scheduled).collect::<Vec<_>>()
         });
         let due = due.await.unwrap_or_default();
         pause = (began.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
@@ -39,21 +52,21 @@ pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
     }
 }
 
-async fn start(node: &NodeContext, due: Vec<schedule::Due>) {
+async fn start(node: &NodeContext, due: Vec<(TenantId, backup::Command)>) {
     let permit = match policy::for_controller(&node.consensus).await {
         Ok(permit) => permit,
         Err(error) => return warn!(%error, "leadership is not confirmed; no scheduled backup is started"),
     };
-    for due in due {
-        let (tenant, kind) = (due.tenant.clone(), due.kind);
-        let command = Command::Backup(due.command(OperationId::from_random(rand::random())));
+    for (tenant, command) in due {
+        let (kind, _) = command.summary();
+        let command = Command::Backup(command);
         match policy::propose(node, permit.clone(), command, PROPOSE_TIMEOUT).await {
             Ok(committed) => {
                 if let Err(refusal) = committed.outcome {
-                    warn!(%tenant, ?kind, %refusal, "a scheduled operation was refused");
+                    warn!(%tenant, kind, %refusal, "a scheduled operation was refused");
                 }
             }
-            Err(error) => return warn!(%tenant, ?kind, %error, "a scheduled operation was not started"),
+            Err(error) => return warn!(%tenant, kind, %error, "a scheduled operation was not started"),
         }
     }
 }

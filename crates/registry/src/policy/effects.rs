@@ -241,6 +241,16 @@ impl Effects {
                 self.tenants = state.tenants.keys().cloned().collect();
             }
             Clone(order) => self.copy(state, &order.original, Some(order.slug.as_str())),
+            MakeCopy(order) => {
+                let masks_nothing = order
+                    .mask
+                    .as_ref()
+                    .is_some_and(|mask| mask.rules.keep_everything());
+                self.implied.extend(masks_nothing.then_some("tenant.clone"));
+                self.copy(state, &order.clone.original, Some(order.clone.slug.as_str()));
+            }
+            ExportMasked(order) if order.mask.rules.keep_everything() => self.implied.push("tenant.export"),
+            SetCopyExpiry(order) if order.lifetime_ms.is_some() => self.implied.push("tenant.delete"),
             Undelete(order) => self.copy(state, &order.tenant, None),
             Import(order) => {
                 self.action = "tenant.import";

@@ -178,6 +178,13 @@ fn row(rpc: Rpc) -> (Action, &'static str) {
         Rpc::BackupRecoverGroup => (DeleteTenant, "group.recover"),
         Rpc::BackupCancelEvacuation => (ChangeTenant, "group.cancel_evacuation"),
 
+        Rpc::MaskCloneMasked => (CreateTenant, "tenant.clone_masked"),
+        Rpc::MaskExportMasked => (ExportTenant, "tenant.export_masked"),
+        Rpc::MaskDraftMaskRules => (ChangeTenant, "mask.draft"),
+        Rpc::MaskSetCopyExpiry => (DeleteTenant, "tenant.set_expiry"),
+        Rpc::MaskListCopies => plain(ReadTenant),
+        Rpc::MaskGetMaskKey => plain(ServeAsAgent),
+
         Rpc::MigrationGetSchemaStatus | Rpc::MigrationGetRollout | Rpc::MigrationListRollouts => {
             plain(ReadTenant)
         }

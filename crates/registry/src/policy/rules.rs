@@ -41,7 +41,7 @@ static ACTIONS: LazyLock<Vec<ActionSpec>> = LazyLock::new(|| {
             Action::ReadCredential => vec!["read", DATA],
             Action::ExportTenant | Action::CreateReadWriteLogin => vec!["change", DATA],
             Action::DeleteTenant => vec!["change", "destroy"],
-            _ if *name == "tenant.clone" => vec!["change", DATA],
+            _ if name.starts_with("tenant.clone") => vec!["change", DATA],
             _ if *name == "key.export" => vec!["read"],
             _ if is_change(*permission) => vec!["change"],
             _ => vec!["read"],

@@ -144,6 +144,12 @@ const MATRIX: &str = "\
 /reeve.v1.LoginService/ReleaseLogin            ngsoua
 /reeve.v1.LoginService/RevokeLogin             ---o-a
 /reeve.v1.LoginService/SyncLogins              -g----
+/reeve.v1.MaskService/CloneMasked              ---o-a
+/reeve.v1.MaskService/ExportMasked             -----a
+/reeve.v1.MaskService/DraftMaskRules           ---o-a
+/reeve.v1.MaskService/ListCopies               ---oua
+/reeve.v1.MaskService/SetCopyExpiry            ---o-a
+/reeve.v1.MaskService/GetMaskKey               -g----
 /reeve.v1.MigrationService/MigrateTenant       ---o-a
 /reeve.v1.MigrationService/PinTenant           ---o-a
 /reeve.v1.MigrationService/SetTenantChannel    ---o-a

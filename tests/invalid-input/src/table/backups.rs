@@ -221,7 +221,7 @@ fn of_a_tenant() -> Vec<RpcSpec> {
         unknown(
             "BackupService/CloneTenant",
             json!({"source": latest, "slug": "copy"}),
-            all([source(), vec![("slug", NEVER)]]),
+            all([source(), vec![("slug", NEVER), masks::EXPIRE_AFTER]]),
         ),
         unknown(
             "BackupService/RecoverTenant",
@@ -278,7 +278,7 @@ fn of_a_tenant() -> Vec<RpcSpec> {
 }
 
 /// From 1970 to 9999.
-fn is_time(seconds: i64, nanos: i32) -> bool {
+pub(super) fn is_time(seconds: i64, nanos: i32) -> bool {
     is_length(seconds, nanos) && seconds < 253_402_300_800
 }
 

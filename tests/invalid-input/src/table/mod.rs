@@ -9,6 +9,7 @@ mod backups;
 mod identity;
 mod keys;
 mod logins;
+mod masks;
 mod migrations;
 mod policies;
 mod registry;
@@ -65,6 +66,7 @@ pub fn rpc_specs(world: &TestFleet) -> Vec<RpcSpec> {
     all.extend(security::specs());
     all.extend(identity::specs(world));
     all.extend(logins::specs());
+    all.extend(masks::specs());
     all
 }
 

@@ -28,7 +28,9 @@ use super::SideDatabase;
 use super::archive::{self, Archive, Entry};
 use super::contents::relations::label;
 use super::differences::Differences;
+use super::masked::{self, Plan};
 use super::side::Loader;
+use crate::mask::Masker;
 use crate::postgres::Error;
 use crate::schema::{baseline, extensions};
 use crate::steps::Context;
@@ -62,6 +64,8 @@ pub(super) struct Restored {
     pub(super) set_path: String,
     /// To be run afterwards.
     pub(super) cleanup: Vec<String>,
+    /// How many rows were loaded, if they were masked.
+    pub(super) masked_rows: Option<u64>,
 }
 
 /// A dump's table of contents, and how to run it.
@@ -70,21 +74,25 @@ struct Script {
     path: SearchPath,
     /// The entries whose rows come from the backup's own blocks.
     replaced: BTreeSet<i64>,
+    /// Set if rows are masked.
+    masking: Option<Plan>,
 }
 
 impl Restore<'_> {
     pub(super) async fn run(
         &self,
         mut archive: Archive<'_>,
+        masker: Option<Masker>,
         differences: &mut Differences,
     ) -> Result<Restored, Error> {
         let (tenant, progress) = (&self.context.tenant.id, self.context.progress);
-        let entries = std::mem::take(&mut archive.entries);
+        let mut entries = std::mem::take(&mut archive.entries);
+        entries.retain(|entry| masker.is_none() || !masked::is_left_out(entry));
         let (first, second) = tokio::try_join!(self.session(&entries), self.session(&entries))?;
         let sessions = &mut [first, second];
         self.create_extensions(&mut sessions[0], &entries, differences)
             .await?;
-        let script = Script {
+        let mut script = Script {
             path: SearchPath::read(&mut sessions[0], &entries).await?,
             replaced: self
                 .row_sets
@@ -92,8 +100,13 @@ impl Restore<'_> {
                 .flat_map(|set| set.replaces.clone())
                 .collect(),
             entries,
+            masking: None,
         };
         let mut failed = script.create_definitions(&mut sessions[0]).await?;
+        if let Some(masker) = masker {
+            attempt(&mut sessions[0], SET_CATALOG_ONLY.to_owned()).await?;
+            script.masking = Some(Plan::new(masker, &mut sessions[0], &mut script.entries).await?);
+        }
         let cleanup = script.path.lend_to_functions(&mut sessions[0]).await?;
         let checks = Checks::drop_all(&mut sessions[0], &script.path).await?;
         let mut about_rows = Differences::default();
@@ -149,6 +162,7 @@ impl Restore<'_> {
         Ok(Restored {
             set_path: script.path.set_for(""),
             cleanup,
+            masked_rows: script.masking.as_ref().map(Plan::rows),
         })
     }
 
@@ -215,7 +229,8 @@ impl Restore<'_> {
         has_all_tables: bool,
         differences: &mut Differences,
     ) -> Result<(), Error> {
-        let allows_large_objects = large_objects::are_allowed(&mut sessions[0]).await?;
+        let allows_large_objects =
+            script.masking.is_none() && large_objects::are_allowed(&mut sessions[0]).await?;
         if !allows_large_objects && script.entries.iter().any(|entry| entry.kind.starts_with("BLOB")) {
             let why = "the dump has large objects, which the tenant's channel does not allow; push it with \
                        --large-objects";
@@ -230,6 +245,7 @@ impl Restore<'_> {
         }
         let rows = Rows {
             targets,
+            masking: script.masking.as_ref(),
             checks,
             large_objects: allows_large_objects.then_some(self.loader),
             encoding: archive.encoding.clone(),

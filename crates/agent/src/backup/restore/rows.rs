@@ -13,6 +13,7 @@ use super::session::{Rejection, attempt};
 use crate::backup::archive::{self, Archive, Block};
 use crate::backup::contents::relations::column_list;
 use crate::backup::differences::Differences;
+use crate::backup::masked::Plan;
 use crate::backup::side::Loader;
 use crate::executor::progress::Progress;
 use crate::postgres::Error;
@@ -44,6 +45,8 @@ type Batch<'a> = (&'a Target, Vec<u8>);
 pub(super) struct Rows<'a> {
     /// By the id of the block. Other blocks are skipped.
     pub(super) targets: BTreeMap<i64, Target>,
+    /// Set: rows reach PostgreSQL only through it.
+    pub(super) masking: Option<&'a Plan>,
     pub(super) checks: &'a Checks,
     /// `None`: large objects are skipped.
     pub(super) large_objects: Option<&'a Loader<'a>>,
@@ -114,7 +117,8 @@ impl Rows<'_> {
             if let Some(awaited) = &mut until {
                 awaited.remove(&id);
             }
-            let Some(target) = self.targets.get(&id) else {
+            let passes = self.masking.is_none_or(|plan| plan.passes(id));
+            let Some(target) = self.targets.get(&id).filter(|_| passes) else {
                 archive.skip().await?;
                 continue;
             };
@@ -135,8 +139,12 @@ impl Rows<'_> {
                 };
                 if length > 0 {
                     let rest = data.split_off(length);
+                    let mut rows = std::mem::replace(&mut data, rest);
+                    if let Some(plan) = self.masking {
+                        rows = plan.mask(id, rows).await?;
+                    }
                     // It fails only after a worker has, whose error ends the load.
-                    let _ = batches.send((target, std::mem::replace(&mut data, rest))).await;
+                    let _ = batches.send((target, rows)).await;
                 }
                 let reported = self.reported.swap(archive.position(), Ordering::Relaxed);
                 self.progress.advance(archive.position() - reported);

@@ -243,6 +243,14 @@ pub fn commands() -> Vec<(&'static str, Command)> {
                 accept_differences: false,
             }),
         ),
+        ("Backup.MakeCopy", super::mask::make_copy(1, 7, Point::Latest)),
+        ("Backup.ExportMasked", super::mask::export_masked(1, operation())),
+        ("Backup.DraftMaskRules", super::mask::draft(1, operation())),
+        (
+            "Backup.SetCopyExpiry",
+            super::mask::set_expiry(7, Some(DAY), "copy"),
+        ),
+        ("Backup.ExpireCopy", super::mask::expire(7, operation())),
         ("Backup.ReportWalArchive", wal_report()),
         (
             "Backup.Evacuate",

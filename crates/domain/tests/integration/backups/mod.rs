@@ -10,6 +10,7 @@ pub mod fixture;
 mod former;
 pub mod golden;
 mod locks;
+pub mod mask;
 mod relocate;
 mod remove;
 mod restore;

@@ -275,6 +275,7 @@ fn a_state_with_every_noun_in_it_is_read_as_it_was_written() {
         logins: _,
         erasures: _,
         // Covered by the replayed log.
+        masks: _,
         policies: _,
         identities: _,
     } = &state;

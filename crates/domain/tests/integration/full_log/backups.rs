@@ -4,9 +4,9 @@ use reeve_domain::backup::restore::Point;
 use reeve_domain::backup::{Command, evacuation};
 use reeve_domain::operation::Goal;
 
-use crate::backups::differences;
 use crate::backups::fixture::{DAY, add_store, announce};
 use crate::backups::store_copies::{answer, copied, copy};
+use crate::backups::{differences, mask};
 use crate::fixture::{TestCluster, name};
 
 pub fn life_cycle(world: &mut TestCluster) {
@@ -53,7 +53,17 @@ pub fn life_cycle(world: &mut TestCluster) {
         .outcome
         .unwrap();
     world.finish(&accepting);
+    mask::announce_capability(world, "eu-1");
+    world.backup(mask::make_copy(90, 88, Point::Latest)).unwrap();
+    world.finish(&world.operation(88));
+    world.backup(mask::set_expiry(88, Some(DAY), "copy")).unwrap();
+    for command in [mask::export_masked, mask::draft] {
+        let export = world.start(|operation| command(90, operation)).unwrap();
+        world.finish(&export);
+    }
     world.now += 400 * DAY;
+    let expiry = world.start(|operation| mask::expire(88, operation)).unwrap();
+    world.finish(&expiry);
     for _ in 0..4 {
         world.run_schedule();
     }

@@ -87,6 +87,7 @@ impl CallKind {
             | Rpc::BackupListStores
             | Rpc::BackupListSummaries
             | Rpc::CheckpointGetSignedCheckpoint
+            | Rpc::MaskListCopies
             | Rpc::DatabaseListCredentials
             | Rpc::DatabaseListFindings
             | Rpc::GroupListGroups

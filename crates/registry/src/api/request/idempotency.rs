@@ -147,6 +147,10 @@ canonical!(
     RecoverGroupRequest,
     CancelEvacuationRequest,
     ExportTenantRequest,
+    CloneMaskedRequest,
+    ExportMaskedRequest,
+    DraftMaskRulesRequest,
+    SetCopyExpiryRequest,
     RemoveNodeRequest,
     RevokePrincipalRequest
 );

@@ -19,6 +19,7 @@ pub(super) mod health;
 pub(super) mod identity;
 pub(super) mod key;
 pub(super) mod login;
+mod mask;
 pub(super) mod migration;
 mod opening;
 pub(super) mod operation;

@@ -621,9 +621,10 @@ async fn what_was_only_tried_changes_nothing_and_can_be_meant_under_the_same_id(
         "TENANT_NOT_FOUND"
     );
     seen.extend(["erase_tenant", "revoke_login"]);
-    // `services::backup` has the dry runs of its service.
+    // `services::backup` has the dry runs of its service, and of MaskService.
     let mut all = tried();
     all.retain(|call| !call.starts_with("BackupService/"));
+    all.retain(|call| !call.starts_with("MaskService/"));
     // `policies::approvals` has these.
     all.retain(|call| !call.starts_with("PolicyService/"));
     // `services::keys` has its own.

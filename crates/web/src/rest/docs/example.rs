@@ -13,7 +13,10 @@ const DEPTH_MAX: usize = 3;
 /// The text of each string field whose full name ends like this. The first row that applies counts.
 #[rustfmt::skip]
 const SAMPLES: &[(&[&str], &str)] = &[
-    (&["CloneTenantRequest.slug"], "cho-ray-copy"),
+    (&["CloneTenantRequest.slug", "CloneMaskedRequest.slug"], "cho-ray-copy"),
+    (&["MaskTable.table"], "public.patients"),
+    (&["MaskColumn.column"], "id"),
+    (&["MaskColumn.rule"], "hash"),
     (&["tenant", "slug", "tenant_slug"], "cho-ray"),
     (&["tenant_id", "Tenant.id", "database"], "t_0123456789ab"),
     (&["display_name"], "Cho Ray Hospital"),

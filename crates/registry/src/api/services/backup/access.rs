@@ -80,7 +80,7 @@ pub(crate) async fn key(
 }
 
 /// A State in which the calling agent has work that needs what it asks for.
-async fn authorize(
+pub(crate) async fn authorize(
     ctx: &HandlerContext,
     call: &AdmittedCall,
     needs_it: impl Fn(&State, &Name) -> bool + Sync,

@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 use reeve_domain::backup::{
     Command, deleted, expire, export, move_back, relocate, remove, restore, store, take, verify,
 };
+use reeve_domain::mask::copy::MakeCopy;
 use reeve_domain::operation::Task;
 use reeve_domain::request::Key;
 use reeve_domain::values::Slug;
@@ -344,14 +345,23 @@ impl BackupService for BackupHandler {
         let key = self.ctx.key(&call, &wire)?;
         let point = convert::backup::point_from_wire(wire.source.as_ref())?;
         let slug = Slug::parse(&wire.slug).map_err(|error| BadField::new("slug", error))?;
+        let lifetime_ms = convert::mask::lifetime_from_wire(wire.expire_after.as_ref())?;
         let permit = self.fleet_permit(&call)?;
-        let command = Command::Clone(Box::new(restore::CloneTenant {
+        let clone = restore::CloneTenant {
             original: self.known_tenant(&call, &wire.tenant).await?,
             point,
             slug,
             identity: generate::identity(&self.ctx.node.authority)?,
             accept_differences: wire.accept_differences,
-        }));
+        };
+        let command = match lifetime_ms {
+            None => Command::Clone(Box::new(clone)),
+            Some(_) => Command::MakeCopy(Box::new(MakeCopy {
+                clone,
+                mask: None,
+                lifetime_ms,
+            })),
+        };
         let operation = self
             .start(&call, permit, key, command, wire.validate_only)
             .await?;
@@ -542,7 +552,7 @@ impl BackupService for BackupHandler {
 
 impl BackupHandler {
     /// Proposes a command that opens an operation, and returns that operation.
-    async fn start(
+    pub(super) async fn start(
         &self,
         call: &AdmittedCall,
         permit: Permit,
@@ -560,7 +570,7 @@ impl BackupHandler {
         Ok(operation.map(|operation| liveness.operation(&operation)))
     }
 
-    fn fleet_permit(&self, call: &AdmittedCall) -> Result<Permit, Status> {
+    pub(super) fn fleet_permit(&self, call: &AdmittedCall) -> Result<Permit, Status> {
         Ok(policy::decide(
             &self.ctx.state(),
             &call.caller,
@@ -570,7 +580,7 @@ impl BackupHandler {
     }
 
     /// The tenant, existing or deleted, that an id or a slug names.
-    async fn known_tenant(&self, call: &AdmittedCall, text: &str) -> Result<TenantId, Status> {
+    pub(super) async fn known_tenant(&self, call: &AdmittedCall, text: &str) -> Result<TenantId, Status> {
         lookup::check_short_text("tenant", text)?;
         let state = self
             .ctx
@@ -598,10 +608,10 @@ fn visible(
         .ok_or_else(|| status::no_tenant(text))
 }
 
-fn intent(command: Command, key: Key) -> Intent {
+pub(super) fn intent(command: Command, key: Key) -> Intent {
     Intent::new(reeve_domain::Command::Backup(command)).once(key)
 }
 
-fn new_operation() -> OperationId {
+pub(super) fn new_operation() -> OperationId {
     OperationId::from_random(rand::random())
 }

@@ -65,6 +65,9 @@ async fn a_call_is_refused_for_each_action_that_it_amounts_to() {
     let exec = json!({"channel": "ehr", "version": "v9"});
     let service = json!({"role": "ROLE_SERVICE", "name": "mine"});
     let standby = json!({"role": "ROLE_AGENT", "name": "vn-2", "region": "vn", "group": "vn-1"});
+    let unmasked = json!({"tenant": "prod", "rules": {}});
+    let mut unmasked_clone = clone.clone();
+    unmasked_clone["rules"] = json!({});
     let recover = json!({"group": "vn-1", "toGroup": "vn-9", "confirm": "vn-1"});
     let cases = [
         ("tenant.suspend", Rpc::TenantSuspendTenant, prod.clone()),
@@ -79,6 +82,19 @@ async fn a_call_is_refused_for_each_action_that_it_amounts_to() {
         ("tenant.create", Rpc::TenantCreateTenant, new),
         ("tenant.create", Rpc::TenantCreateTenant, import.clone()),
         ("tenant.import", Rpc::TenantCreateTenant, import),
+        (
+            "tenant.clone_masked",
+            Rpc::MaskCloneMasked,
+            unmasked_clone.clone(),
+        ),
+        ("tenant.clone", Rpc::MaskCloneMasked, unmasked_clone),
+        ("tenant.export_masked", Rpc::MaskExportMasked, unmasked.clone()),
+        ("tenant.export", Rpc::MaskExportMasked, unmasked),
+        (
+            "tenant.delete",
+            Rpc::MaskSetCopyExpiry,
+            json!({"tenant": "prod", "expireAfter": "9s"}),
+        ),
         ("tenant.clone", Rpc::BackupCloneTenant, clone.clone()),
         ("tenant.create", Rpc::BackupCloneTenant, clone),
         (

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use reeve_domain::operation::Goal;
 use reeve_proto::v1::backup_service_client::BackupServiceClient;
 use reeve_proto::v1::group_service_client::GroupServiceClient;
+use reeve_proto::v1::mask_service_client::MaskServiceClient;
 use reeve_proto::v1::step_report::{Outcome, Result as StepResult};
 use reeve_proto::v1::tenant_service_client::TenantServiceClient;
 
@@ -22,7 +23,11 @@ async fn start() -> (TestNode, FakeAgent, Channel) {
     let steps = Goal::ALL.into_iter().filter(|goal| goal.must_be_announced());
     let mut agent = FakeAgent::dial_with(
         channel.clone(),
-        steps.map(|goal| goal.as_str().to_owned()).collect(),
+        steps
+            .map(Goal::as_str)
+            .chain([reeve_domain::mask::CAPABILITY])
+            .map(str::to_owned)
+            .collect(),
     )
     .await;
     wait_for(&world, |state| {
@@ -257,6 +262,65 @@ async fn every_change_has_a_dry_run() {
     let all = tried()
         .into_iter()
         .filter(|call| call.starts_with("BackupService/"));
+    assert_eq!(seen.len(), all.count(), "{seen:?}");
+}
+
+#[tokio::test]
+async fn masking_has_dry_runs_and_its_key_goes_only_to_the_open_step() {
+    let (world, mut agent, channel) = start().await;
+    let mut seen = BTreeSet::new();
+    let mut backups = BackupServiceClient::new(world.channel_as(ADMIN));
+    backups.add_store(bucket()).await.unwrap();
+    let no_schedule = v1::BackupPolicy {
+        every: Some(Default::default()),
+        ..Default::default()
+    };
+    let policy = request!(UpdatePolicyRequest, "", request_id: id(), policy: no_schedule);
+    backups.update_policy(policy).await.unwrap();
+    backups
+        .create_backup(request!(CreateBackupRequest, "hue", request_id: id()))
+        .await
+        .unwrap();
+    succeed(&mut agent, 1).await;
+
+    let mut masks = MaskServiceClient::new(world.channel_as(ADMIN));
+    let export = request!(ExportMaskedRequest, "hue", rules: v1::MaskRules::default(), secret_key: SECRET);
+    let (_, did) = try_and_mean!(world, seen, masks.export_masked(export));
+    let state = rmp_serde::to_vec_named(&world.state()).unwrap();
+    assert!(!String::from_utf8_lossy(&state).contains(SECRET));
+    let (mut agents, operation) = (MaskServiceClient::new(channel), did.operation.unwrap().id);
+    let request = v1::GetMaskKeyRequest { operation };
+    let key = agents.get_mask_key(request.clone()).await.unwrap().into_inner();
+    assert_eq!(key.secret_key, SECRET.as_bytes());
+    succeed(&mut agent, 1).await;
+    assert_eq!(
+        reason(&agents.get_mask_key(request).await.unwrap_err()),
+        "PERMISSION_DENIED"
+    );
+
+    try_and_mean!(
+        world,
+        seen,
+        masks.draft_mask_rules(request!(DraftMaskRulesRequest, "hue"))
+    );
+    succeed(&mut agent, 1).await;
+    let source = v1::RestoreSource {
+        source: Some(v1::restore_source::Source::Backup("latest".into())),
+    };
+    let copy =
+        request!(CloneMaskedRequest, "hue", slug: "copy", source: source, rules: v1::MaskRules::default());
+    try_and_mean!(world, seen, masks.clone_masked(copy));
+    succeed(&mut agent, NEW_TENANT_STEPS).await;
+    let day = reeve_proto::convert::time::duration(std::time::Duration::from_secs(86_400));
+    let expiry = request!(SetCopyExpiryRequest, "copy", confirm: "copy", expire_after: day);
+    let copy = try_and_mean!(world, seen, masks.set_copy_expiry(expiry))
+        .1
+        .copy
+        .unwrap();
+    assert!(copy.masked && copy.original_slug == "hue" && copy.expire_time.is_some());
+    let all = tried()
+        .into_iter()
+        .filter(|call| call.starts_with("MaskService/"));
     assert_eq!(seen.len(), all.count(), "{seen:?}");
 }
 

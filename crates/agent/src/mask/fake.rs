@@ -1,0 +1,85 @@
+//! Invents a plausible value from the keyed hash of the real one.
+
+use reeve_domain::mask::rules::Fake;
+
+use super::keyed::Key;
+
+/// The longest first name, a dot, the letters and the domain.
+pub(super) const EMAIL_CHARS_MAX: usize = 6 + 1 + EMAIL_LETTERS + EMAIL_DOMAIN.len();
+/// 75 bits, so that a billion addresses are unlikely to have two alike.
+const EMAIL_LETTERS: usize = 16;
+/// Reserved, so no mail to it is delivered.
+const EMAIL_DOMAIN: &str = "@example.com";
+
+#[rustfmt::skip]
+const FIRST_NAMES: [&str; 40] = [
+    "Ada", "Amir", "Anh", "Bao", "Bruno", "Carla", "Chen", "Dara", "Diego", "Elena", "Emil", "Farah", "Felix", "Grace",
+    "Hana", "Hugo", "Ines", "Ivan", "Jonas", "Julia", "Kenji", "Khanh", "Lena", "Linh", "Marco", "Maya", "Nadia", "Noah",
+    "Olga", "Omar", "Paula", "Priya", "Quang", "Rosa", "Samuel", "Sofia", "Tariq", "Thu", "Victor", "Yara",
+];
+#[rustfmt::skip]
+const LAST_NAMES: [&str; 40] = [
+    "Adler", "Alvarez", "Baker", "Berg", "Bui", "Castro", "Costa", "Dang", "Dubois", "Evans", "Fischer", "Garcia", "Haddad",
+    "Hoang", "Ito", "Jensen", "Kaya", "Kim", "Kovac", "Larsen", "Lopez", "Meyer", "Moreau", "Nair", "Novak", "Okafor",
+    "Park", "Petrov", "Phan", "Quinn", "Rossi", "Santos", "Sato", "Silva", "Tanaka", "Torres", "Vega", "Vu", "Weber", "Young",
+];
+#[rustfmt::skip]
+const PLACES: [&str; 16] = [
+    "Alder", "Birch", "Cedar", "Clover", "Elm", "Fern", "Hazel", "Heron", "Lake", "Lotus", "Maple", "Mill", "Oak", "Pine",
+    "River", "Willow",
+];
+const ROADS: [&str; 4] = [" Street", " Road", " Avenue", " Lane"];
+const TOWNS: [&str; 6] = ["field", "ford", "haven", "port", "ton", "ville"];
+#[rustfmt::skip]
+const WORDS: [&str; 16] = [
+    "lorem", "ipsum", "dolor", "sit", "amet", "elit", "sed", "tempor", "labore", "magna", "aliqua", "enim", "minim",
+    "veniam", "quis", "nisi",
+];
+
+/// Values that differ only in case or in trailing spaces get the same fake. It is cut to `length` characters.
+pub(super) fn write(key: &Key, kind: Fake, value: &str, length: Option<usize>, out: &mut String) {
+    let (value, start) = (value.trim_end_matches(' '), out.len());
+    let lower = value.to_lowercase();
+    let mut draws = key.draws(b'k', &lower);
+    match kind {
+        Fake::Name => out.extend([draws.pick(&FIRST_NAMES), " ", draws.pick(&LAST_NAMES)]),
+        Fake::FirstName => out.push_str(draws.pick(&FIRST_NAMES)),
+        Fake::LastName => out.push_str(draws.pick(&LAST_NAMES)),
+        Fake::City => out.extend([draws.pick(&PLACES), draws.pick(&TOWNS)]),
+        Fake::Address => {
+            let number = (1 + draws.below(999)).to_string();
+            out.extend([number.as_str(), " ", draws.pick(&PLACES), draws.pick(&ROADS)]);
+        }
+        Fake::Email => {
+            out.extend(draws.pick(&FIRST_NAMES).chars().map(|c| c.to_ascii_lowercase()));
+            out.push('.');
+            // Addresses that differ only in case do so afterwards too, as a unique index on `text` needs.
+            let mut cases = (lower != value).then(|| key.draws(b'c', value));
+            for _ in 0..EMAIL_LETTERS {
+                let is_upper = cases.as_mut().is_some_and(|cases| cases.below(2) == 1);
+                let first = if is_upper { b'A' } else { b'a' };
+                out.push(char::from(first + draws.below(26) as u8));
+            }
+            out.push_str(EMAIL_DOMAIN);
+        }
+        Fake::Text | Fake::Phone => {
+            out.push_str(draws.pick(&WORDS));
+            for _ in 0..3 + draws.below(9) {
+                out.extend([" ", draws.pick(&WORDS)]);
+            }
+        }
+    }
+    // Every fake is ASCII.
+    out.truncate(length.map_or(usize::MAX, |length| start + length));
+}
+
+/// Keeps the layout and a prefix such as `+8` or `0`, and permutes the rest.
+pub(super) fn phone(key: &Key, value: &str, out: &mut String) {
+    let prefix = match value.as_bytes() {
+        [b'+', b'0'..=b'9', ..] => 2,
+        [b'0'..=b'9', ..] => 1,
+        _ => 0,
+    };
+    out.push_str(&value[..prefix]);
+    key.text(&value[prefix..], out);
+}

@@ -1,0 +1,95 @@
+//! Masked copies and exports, and copies that expire.
+//!
+//! Only an agent sees rows, so only it can compare rules with columns. The registry passes them on.
+
+pub mod copy;
+pub mod rules;
+
+use imbl::OrdMap;
+use serde::{Deserialize, Serialize};
+
+use self::rules::Rules;
+use crate::backup;
+use crate::ids::{OperationId, TenantId};
+use crate::refusal::Refusal;
+use crate::secret::Sealed;
+use crate::state::State;
+
+/// What an agent lists with its steps if it can mask.
+pub const CAPABILITY: &str = "mask";
+
+/// What the registry keeps about copies and their keys.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Masks {
+    /// The tenants that were made as copies of others.
+    pub copies: OrdMap<TenantId, copy::TenantCopy>,
+    /// The keys that callers supplied, until their operations end. An operation itself is archived, beyond rotation.
+    pub keys: OrdMap<OperationId, Sealed>,
+}
+
+/// How a caller wants rows to be masked.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Request {
+    pub rules: Rules,
+    /// `None`: the agent makes a random one.
+    pub key: Option<Sealed>,
+}
+
+/// How an operation masks rows.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Masking {
+    pub rules: Rules,
+    /// Its key is in [`Masks::keys`].
+    pub has_key: bool,
+}
+
+impl Masks {
+    pub fn is_empty(&self) -> bool {
+        self.copies.is_empty() && self.keys.is_empty()
+    }
+}
+
+impl Request {
+    /// Stores the key for an operation that is about to be opened.
+    pub(crate) fn accept(self, state: &mut State, operation: &OperationId) -> Box<Masking> {
+        let has_key = self.key.is_some();
+        state
+            .masks
+            .keys
+            .extend(self.key.map(|key| (operation.clone(), key)));
+        Box::new(Masking {
+            rules: self.rules,
+            has_key,
+        })
+    }
+}
+
+/// The associated data with which the root key encrypts a caller's key.
+pub fn key_aad(operation: &OperationId) -> String {
+    format!("mask_key/{operation}")
+}
+
+/// Refuses a tenant whose primary's agent cannot mask.
+pub(crate) fn check_supported(state: &State, tenant: &TenantId) -> Result<(), Refusal> {
+    let group = state.group(&state.tenant(tenant)?.placement.group)?;
+    let primary = group.primary_member();
+    match primary.is_some_and(|member| member.facts.steps.contains(CAPABILITY)) {
+        true => Ok(()),
+        false => Err(Refusal::AgentTooOld {
+            agent: group.primary.clone(),
+            step: CAPABILITY.to_owned(),
+        }),
+    }
+}
+
+/// Whether a command is one of this module's, which need cluster version 10.
+pub(crate) fn is_used_by(command: &backup::Command) -> bool {
+    use backup::Command::*;
+    matches!(
+        command,
+        MakeCopy(_) | ExportMasked(_) | DraftMaskRules(_) | SetCopyExpiry(_) | ExpireCopy(_)
+    )
+}

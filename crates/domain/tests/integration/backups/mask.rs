@@ -1,0 +1,207 @@
+//! Masked copies and exports, and copies that expire.
+
+use reeve_domain::backup::restore::{CloneTenant, Point};
+use reeve_domain::backup::{Command as Backup, export, schedule};
+use reeve_domain::group::ReportMember;
+use reeve_domain::keys::{envelopes, rewrap};
+use reeve_domain::mask::copy::{self, ExpireCopy, MakeCopy, SetExpiry};
+use reeve_domain::mask::rules::{Fake, Rule, Rules, TableRule};
+use reeve_domain::operation::{Goal, Status};
+use reeve_domain::secret::{Parts, Sealed};
+use reeve_domain::values::Slug;
+use reeve_domain::{Command, OperationId, Refusal, Stamp, mask};
+
+use super::fixture::*;
+use super::wal_archive;
+use crate::fixture::{TestCluster, name, sealed};
+
+pub fn announce_capability(world: &mut TestCluster, agent: &str) {
+    let agent = name(agent);
+    let members = &world.state.group_of_agent(&agent).unwrap().members;
+    let mut facts = members.iter().find(|m| m.name == agent).unwrap().facts.clone();
+    facts.steps.insert(mask::CAPABILITY.to_owned());
+    world
+        .say(Command::ReportMember(ReportMember { agent, facts }))
+        .outcome
+        .unwrap();
+}
+
+/// With every kind of rule.
+fn request() -> mask::Request {
+    let shift = Rule::Shift {
+        days: 30,
+        by: Some("id".to_owned()),
+    };
+    let rules = [
+        Rule::Keep,
+        Rule::Null,
+        Rule::Constant("x".to_owned()),
+        Rule::Hash,
+        shift,
+    ];
+    let rules = rules.into_iter().chain(Fake::ALL.map(Rule::Fake));
+    let columns = rules
+        .enumerate()
+        .map(|(number, rule)| (format!("c{number}"), rule));
+    let tables = [
+        ("public.log".to_owned(), TableRule::Empty),
+        ("public.patient".to_owned(), TableRule::Columns(columns.collect())),
+    ];
+    mask::Request {
+        rules: Rules {
+            tables: tables.into(),
+        },
+        key: Some(sealed("mask_key")),
+    }
+}
+
+/// A masked copy that expires after a day.
+pub fn make_copy(original: u64, number: u64, point: Point) -> Backup {
+    Backup::MakeCopy(Box::new(MakeCopy {
+        clone: CloneTenant {
+            original: tenant(original),
+            point,
+            slug: Slug::parse("copy").unwrap(),
+            identity: identity(number),
+            accept_differences: false,
+        },
+        mask: Some(request()),
+        lifetime_ms: Some(DAY),
+    }))
+}
+
+pub fn export_masked(number: u64, operation: OperationId) -> Backup {
+    let tenant = tenant(number);
+    Backup::ExportMasked(Box::new(export::StartMasked {
+        start: export::Start { tenant, operation },
+        mask: request(),
+    }))
+}
+
+pub fn draft(number: u64, operation: OperationId) -> Backup {
+    let tenant = tenant(number);
+    Backup::DraftMaskRules(export::StartDraft {
+        start: export::Start { tenant, operation },
+        rules: Some(request().rules),
+    })
+}
+
+pub fn set_expiry(number: u64, lifetime_ms: Option<u64>, confirm: &str) -> Backup {
+    Backup::SetCopyExpiry(SetExpiry {
+        tenant: tenant(number),
+        lifetime_ms,
+        confirm: confirm.to_owned(),
+    })
+}
+
+pub fn expire(number: u64, operation: OperationId) -> Backup {
+    let tenant = tenant(number);
+    Backup::ExpireCopy(ExpireCopy { tenant, operation })
+}
+
+fn able_to_mask() -> TestCluster {
+    let mut world = cluster();
+    world.back_up(1);
+    announce_capability(&mut world, "vn-1");
+    world
+}
+
+#[test]
+fn an_agent_that_cannot_mask_is_refused() {
+    let mut world = cluster();
+    world.back_up(1);
+    let operation = world.next_operation();
+    for command in [
+        make_copy(1, 7, Point::Latest),
+        export_masked(1, operation.clone()),
+        draft(1, operation),
+    ] {
+        assert!(matches!(world.backup(command), Err(Refusal::AgentTooOld { .. })));
+    }
+    assert!(world.state.masks.is_empty() && world.state.find_tenant("copy").is_err());
+}
+
+#[test]
+fn a_key_is_rotated_while_it_is_needed_and_then_forgotten() {
+    let mut world = able_to_mask();
+    world.backup(make_copy(1, 7, Point::Latest)).unwrap();
+    let export = world.start(|operation| export_masked(2, operation)).unwrap();
+    let mut rotated = world.state.clone();
+    let reseal = |old: &Sealed| {
+        Sealed::new(Parts {
+            kid: "k2",
+            ..old.parts()
+        })
+    };
+    let order = rewrap::plan(&rotated, "k2", Some(&tenant(u64::from(u32::MAX))), reseal);
+    rewrap::apply(&mut rotated, &order, world.state.revision);
+    assert_eq!(
+        Vec::from_iter(envelopes::count(&rotated.masks)),
+        [("k2".to_owned(), 2)]
+    );
+
+    world.finish(&export);
+    world.fail_at(&world.operation(7), Goal::LoadDatabase, "MASK_RULES");
+    assert!(world.state.masks.is_empty() && envelopes::count(&world.state.operations).is_empty());
+    assert_eq!(
+        world.catalog(1).restore_failure,
+        None,
+        "the rules failed, not the backup"
+    );
+}
+
+#[test]
+fn only_a_copy_expires_and_a_legal_hold_wins() {
+    let mut world = able_to_mask();
+    assert_refused(
+        world.backup(set_expiry(1, Some(DAY), "cho-ray")),
+        "only a copy can expire",
+    );
+    world.backup(make_copy(1, 7, Point::Latest)).unwrap();
+    let is_due =
+        |world: &TestCluster, days| copy::due(&world.state, Stamp(world.now + days * DAY)).count() == 1;
+    assert!(!is_due(&world, 2), "it is still being made");
+    assert_eq!(world.finish(&world.operation(7)), Status::Done);
+    assert!(!is_due(&world, 0) && is_due(&world, 2));
+    let is_backed_up =
+        |world: &TestCluster| schedule::next_backup(&world.state, &world.state.tenants[&tenant(7)]).is_some();
+    assert!(!is_backed_up(&world));
+
+    world.backup(set_expiry(7, None, "")).unwrap();
+    assert!(!is_due(&world, 9) && is_backed_up(&world));
+    assert!(matches!(
+        world.backup(set_expiry(7, Some(HOUR), "")),
+        Err(Refusal::ConfirmationMissing(_))
+    ));
+    world.backup(set_expiry(7, Some(HOUR), "copy")).unwrap();
+    world.now += DAY;
+    world.hold(7, true);
+    for number in [1, 7] {
+        let ignored = world.start(|operation| expire(number, operation)).unwrap();
+        assert!(!world.state.operations.contains_key(&ignored));
+    }
+    world.hold(7, false);
+    let deletion = world.start(|operation| expire(7, operation)).unwrap();
+    assert_eq!(world.finish(&deletion), Status::Done);
+    assert!(world.state.find_tenant("copy").is_err() && world.state.masks.is_empty());
+    assert!(!world.state.backups.contains_key(&tenant(7)));
+}
+
+#[test]
+fn wal_is_never_replayed_on_the_host_of_a_masked_copy() {
+    let mut world = wal_archive::archiving();
+    world.now += 60_000;
+    let time = world.now - 1_000;
+    let report = wal_archive::report(&world, "vn-1", &[(time - 1_000, world.now)]);
+    wal_archive::send(&mut world, report);
+    for agent in ["vn-1", "vn-2"] {
+        announce_capability(&mut world, agent);
+    }
+    world.backup(make_copy(1, 7, wal_archive::at(time))).unwrap();
+    world.fail_at(&world.operation(7), Goal::LoadDatabase, "MASK_RULES");
+    world.say(Command::FenceGroup { group: name("vn-1") });
+    assert_refused(
+        world.backup(make_copy(1, 8, wal_archive::at(time))),
+        "unmasked rows",
+    );
+}

@@ -1,0 +1,82 @@
+//! Table rows for the RPCs of `MaskService`.
+
+use reeve_domain::mask::copy::LIFETIME_MS_MAX;
+use serde_json::json;
+
+use super::*;
+
+pub(super) const EXPIRE_AFTER: (&str, FieldKind) = (
+    "expire_after",
+    FieldKind::Length(|seconds, nanos| {
+        is_length(seconds, nanos) && (1..=LIFETIME_MS_MAX as i64 / 1_000).contains(&seconds)
+    }),
+);
+const KEY: (&str, FieldKind) = (
+    "secret_key",
+    FieldKind::Text(|text| text.is_empty() || (16..=1_024).contains(&text.len())),
+);
+
+pub(super) fn specs() -> Vec<RpcSpec> {
+    let unknown = |call, mut base: Value, fields| {
+        (base["tenant"], base["requestId"]) = (json!("nobody"), json!("bad-1"));
+        let common = vec![
+            ("tenant", NEVER),
+            ("request_id", REQUEST_ID),
+            ("validate_only", ANY),
+        ];
+        RpcSpec {
+            call,
+            who: Caller::Admin,
+            base,
+            ends: BaselineOutcome::Refused(Reason::TenantNotFound),
+            fields: all([common, fields]),
+        }
+    };
+    // A refusal of a rule names `rules` as a whole. The tests of `convert::mask` have those cases.
+    let rules = |required| vec![("rules", FieldKind::Part(required)), ("rules.tables.*", ANY)];
+    let source = vec![
+        ("source", FieldKind::Part(Some("source"))),
+        ("source.backup", NEVER),
+        (
+            "source.time",
+            FieldKind::OnlyBad(&FieldKind::Length(backups::is_time)),
+        ),
+        ("accept_differences", ANY),
+    ];
+    vec![
+        unknown(
+            "MaskService/CloneMasked",
+            json!({"source": {"backup": "latest"}, "slug": "copy", "rules": {}}),
+            all([
+                source,
+                rules(Some("rules")),
+                vec![("slug", NEVER), KEY, EXPIRE_AFTER],
+            ]),
+        ),
+        unknown(
+            "MaskService/ExportMasked",
+            json!({"rules": {}}),
+            all([rules(Some("rules")), vec![KEY]]),
+        ),
+        unknown("MaskService/DraftMaskRules", json!({}), rules(None)),
+        unknown(
+            "MaskService/SetCopyExpiry",
+            json!({}),
+            vec![EXPIRE_AFTER, ("confirm", FieldKind::Text(|_| true))],
+        ),
+        RpcSpec {
+            call: "MaskService/ListCopies",
+            who: Caller::Admin,
+            base: json!({}),
+            ends: BaselineOutcome::Done,
+            fields: all([page(), read()]),
+        },
+        RpcSpec {
+            call: "MaskService/GetMaskKey",
+            who: Caller::Agent,
+            base: json!({"operation": "op_0123456789abcdef"}),
+            ends: BaselineOutcome::Refused(Reason::PermissionDenied),
+            fields: vec![("operation", NEVER)],
+        },
+    ]
+}

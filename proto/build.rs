@@ -11,7 +11,10 @@ use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorSet};
 
 /// Fields that hold a secret. The mark that protobuf has for them, `debug_redact`, is not known to every protoc that callers
 /// compile these files with: Debian 12's refuses it.
-const SECRETS: [&str; 5] = [
+const SECRETS: [&str; 8] = [
+    "mask_key",
+    "signing_secret",
+    "sink_url",
     "other_secret_keys",
     "password",
     "token",

@@ -41,6 +41,7 @@ pub fn code(reason: Reason) -> Code {
         | Reason::StoreNotFound
         | Reason::BackupNotFound
         | Reason::RolloutNotFound
+        | Reason::StreamNotFound
         | Reason::NodeNotFound
         | Reason::PrincipalNotFound => Code::NotFound,
         Reason::ClaimTaken | Reason::AlreadyExists => Code::AlreadyExists,
@@ -256,6 +257,7 @@ pub fn reason(refusal: &Refusal) -> Reason {
         Refusal::StoreNotFound(_) => Reason::StoreNotFound,
         Refusal::BackupNotFound(_) => Reason::BackupNotFound,
         Refusal::RolloutNotFound(_) => Reason::RolloutNotFound,
+        Refusal::StreamNotFound(_) => Reason::StreamNotFound,
         Refusal::CaState(_) => Reason::WrongState,
         Refusal::RolloutState { .. } => Reason::WrongState,
         Refusal::AgentTooOld { .. } => Reason::AgentTooOld,

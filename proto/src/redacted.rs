@@ -96,6 +96,21 @@ mod tests {
                     secret_key: secret().into()
                 }
             ),
+            format!(
+                "{:?}",
+                v1::CreateStreamResponse {
+                    signing_secret: secret(),
+                    ..Default::default()
+                }
+            ),
+            format!(
+                "{:?}",
+                v1::StreamOrder {
+                    sink_url: secret(),
+                    signing_secret: secret(),
+                    ..Default::default()
+                }
+            ),
             format!("{:?}", v1::RedeemSignInLinkRequest { token: secret() }),
             format!("{:?}", v1::RedeemSignInLinkResponse { token: secret() }),
             format!(

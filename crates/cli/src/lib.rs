@@ -25,6 +25,7 @@ pub mod audit;
 mod backup;
 mod bench;
 mod ca;
+mod cdc;
 mod cluster;
 mod completion;
 mod config_export;

@@ -25,6 +25,7 @@ hidden! {
     bench_service_client bench_service_server
     ca_service_client ca_service_server
     checkpoint_service_client checkpoint_service_server
+    cdc_service_client cdc_service_server
     cluster_service_client cluster_service_server
     database_service_client database_service_server
     encryption_service_client encryption_service_server

@@ -262,6 +262,7 @@ fn dispatch(state: &mut State, at: Stamp, entry: &Entry) -> Result<(Change, Answ
             let answer = Answer::Group(order.group.clone());
             Ok((group::policy::set(state, order)?, answer))
         }
+        Command::Cdc(order) => order.apply(state, at, actor).map(plain),
         Command::Ca(order) => crate::ca::apply(state, at, actor, order).map(plain),
         Command::Encryption(order) => crate::encryption::apply(state, at, actor, order).map(plain),
         Command::Checkpoint(order) => order.apply(state).map(plain),
@@ -518,6 +519,7 @@ fn action_of(command: &Command) -> (String, String) {
         Command::UnfenceGroup { .. } => ("group.unfence", String::new()),
         Command::ConfirmAdmission(order) => ("group.confirm_admission", order.agent.to_string()),
         Command::UpdateGroupConfig(order) => ("group.configure", order.summary()),
+        Command::Cdc(order) => order.summary(),
         Command::Ca(order) => order.summary(),
         Command::Encryption(order) => order.summary(),
         Command::Checkpoint(order) => order.summary(),

@@ -96,6 +96,7 @@ pub enum Command {
     Ca(crate::ca::Order),
     Encryption(crate::encryption::Order),
     Checkpoint(crate::checkpoint::Order),
+    Cdc(crate::cdc::Order),
     AdvanceReplication(replication::Advance),
     ManageReplication(replication::commands::Manage),
     Backup(backup::Command),

@@ -189,6 +189,12 @@ impl<T, E: fmt::Display, P: FnOnce(&str) -> Result<T, E>> Visitor<'_> for Text<P
 }
 
 hex_id!(
+    /// A change stream.
+    StreamId,
+    "cdc_",
+    12
+);
+hex_id!(
     /// A database login that belongs to one principal.
     LoginId,
     "l_",

@@ -16,6 +16,7 @@ pub mod audit;
 pub mod audit_store;
 pub mod backup;
 pub mod ca;
+pub mod cdc;
 pub mod checkpoint;
 pub mod command;
 pub mod credential;

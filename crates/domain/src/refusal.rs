@@ -199,6 +199,9 @@ pub enum Refusal {
     /// The CA is not in a state that allows it.
     #[error("{0}")]
     CaState(String),
+    /// No such change stream.
+    #[error("no stream {0}; `reeve cdc ls` lists them")]
+    StreamNotFound(String),
     /// No such rollout.
     #[error("no rollout {0}; `reeve rollout ls` lists them")]
     RolloutNotFound(String),

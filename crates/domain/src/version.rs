@@ -167,6 +167,10 @@ pub fn since(command: &Command) -> u32 {
         {
             CHECKED_RESTORES
         }
+        Command::Cdc(_) => CHECKED_RESTORES,
+        Command::ReportAlerts(order) if order.raised.iter().any(|a| a.kind.is_about_streams()) => {
+            CHECKED_RESTORES
+        }
         Command::Usage(_) => CHECKED_RESTORES,
         Command::AuditStore(_) => CHECKED_RESTORES,
         Command::ReportAlerts(order) if order.raised.iter().any(|a| a.kind.is_about_auditing()) => {
@@ -342,6 +346,7 @@ pub fn name(command: &Command) -> &'static str {
         Command::UploadSchemaChunks(_) => "UploadSchemaChunks",
         Command::PushSchema(_) => "PushSchema",
         Command::UpdateGroupConfig(_) => "UpdateGroupConfig",
+        Command::Cdc(_) => "Cdc",
         Command::Ca(_) => "Ca",
         Command::Encryption(_) => "Encryption",
         Command::Checkpoint(_) => "Checkpoint",

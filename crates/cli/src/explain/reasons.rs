@@ -206,6 +206,11 @@ const TENANTS: &[(R, &str)] = &[
          stores one.",
     ),
     (
+        R::StreamNotFound,
+        "No change stream has this id. A stream is removed with its tenant, and when an agent refuses its \
+         tables at creation. `reeve cdc ls` lists them.",
+    ),
+    (
         R::RolloutNotFound,
         "No rollout has this id, or the channel has had none. The registry keeps the open rollouts and the \
          last 100 that ended; `reeve rollout ls` lists them.",

@@ -36,6 +36,7 @@ const OF_PROGRAMS: &[(&str, &str)] = &[
     ("GetBackupKey", "the agent"),
     ("GetMaskKey", "the agent"),
     ("SyncStores", "the agent"),
+    ("SyncStreams", "the agent"),
     ("SyncWalArchive", "the agent"),
     ("GetWalRepository", "the agent"),
 ];

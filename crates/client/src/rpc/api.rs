@@ -9,6 +9,7 @@ use reeve_proto::v1::alert_service_client::AlertServiceClient;
 use reeve_proto::v1::audit_service_client::AuditServiceClient;
 use reeve_proto::v1::backup_service_client::BackupServiceClient;
 use reeve_proto::v1::ca_service_client::CaServiceClient;
+use reeve_proto::v1::cdc_service_client::CdcServiceClient;
 use reeve_proto::v1::checkpoint_service_client::CheckpointServiceClient;
 use reeve_proto::v1::cluster_service_client::ClusterServiceClient;
 use reeve_proto::v1::database_service_client::DatabaseServiceClient;
@@ -88,6 +89,7 @@ services! {
     backups: BackupServiceClient,
     ca: CaServiceClient,
     checkpoints: CheckpointServiceClient,
+    cdc: CdcServiceClient,
     cluster: ClusterServiceClient,
     databases: DatabaseServiceClient,
     encryption: EncryptionServiceClient,

@@ -57,6 +57,10 @@ pub enum Kind {
     LongTransaction,
     /// Tenants' schemas differ from their versions'.
     SchemaDrift,
+    /// Change streams are far behind their databases.
+    StreamLagging,
+    /// Change streams that should send do not.
+    StreamDown,
     /// A group cannot archive its WAL or take a base backup.
     WalArchiveStalled,
     /// A WAL archive has a gap.
@@ -91,7 +95,7 @@ pub enum Kind {
 
 impl Kind {
     /// All of them; the worst are the first.
-    pub const ALL: [Kind; 40] = [
+    pub const ALL: [Kind; 42] = [
         Kind::GroupWithoutPrimary,
         Kind::AgentSilent,
         Kind::PostgresDown,
@@ -125,6 +129,8 @@ impl Kind {
         Kind::ConnectionsNearLimit,
         Kind::LongTransaction,
         Kind::OperationStuck,
+        Kind::StreamDown,
+        Kind::StreamLagging,
         Kind::RolloutStuck,
         Kind::WebhookFailing,
         Kind::SchemaDrift,
@@ -160,6 +166,8 @@ impl Kind {
             Kind::AuditLogSilent => "AuditLogSilent",
             Kind::AuditRecordsNotStored => "AuditRecordsNotStored",
             Kind::AuditForwardingStalled => "AuditForwardingStalled",
+            Kind::StreamDown => "StreamDown",
+            Kind::StreamLagging => "StreamLagging",
             Kind::RolloutStuck => "RolloutStuck",
             Kind::WebhookFailing => "WebhookFailing",
             Kind::EncryptionMissing => "EncryptionMissing",
@@ -230,6 +238,11 @@ impl Kind {
         )
     }
 
+    /// Whether it is about change streams.
+    pub(crate) fn is_about_streams(self) -> bool {
+        matches!(self, Kind::StreamDown | Kind::StreamLagging)
+    }
+
     /// Whether it is about migrations.
     pub(crate) fn is_about_schemas(self) -> bool {
         matches!(self, Kind::RolloutStuck | Kind::SchemaDrift)
@@ -266,6 +279,8 @@ impl Kind {
             | Kind::QuotaNearLimit
             | Kind::ConnectionsNearLimit
             | Kind::LongTransaction
+            | Kind::StreamDown
+            | Kind::StreamLagging
             | Kind::RolloutStuck
             | Kind::WebhookFailing
             | Kind::SchemaDrift
@@ -312,6 +327,8 @@ impl Kind {
             Kind::ConnectionsNearLimit => "a server or a tenant is running out of connections",
             Kind::LongTransaction => "a long transaction holds locks and keeps vacuum from removing rows",
             Kind::WebhookFailing => "lifecycle events do not reach a webhook",
+            Kind::StreamDown => "change streams have failed or stopped: their sinks get no changes",
+            Kind::StreamLagging => "change streams are far behind their databases",
             Kind::RolloutStuck => "a rollout was paused by failures, or makes no progress",
             Kind::SchemaDrift => "tenants' schemas differ from what their migrations build",
             Kind::EncryptionMissing => "a group does not have the encryption at rest that is required of it",

@@ -24,6 +24,9 @@ pub(crate) fn object(state: &State, change: &Change) -> Hash {
     if change.resource == crate::audit_store::RESOURCE {
         return digest::of(&(&change.resource, &state.audit_store));
     }
+    if change.resource.starts_with(crate::cdc::RESOURCE_PREFIX) {
+        return digest::of(&(&change.resource, &state.cdc));
+    }
     if change.resource == crate::ca::RESOURCE {
         return digest::of(&(
             &change.resource,

@@ -272,6 +272,13 @@ pub(super) fn into_new_tenant(
     }
     let (tenant, operation, scheduling) = (create.id.clone(), create.operation.clone(), create.turn);
     tenant::reserve(state, at, create)?;
+    match &restore.purpose {
+        Purpose::NewTenant(Some(_)) => crate::cdc::mark_copy(state, &tenant),
+        Purpose::Undelete(original) if state.cdc.copies.contains(original) => {
+            crate::cdc::mark_copy(state, &tenant)
+        }
+        _ => crate::cdc::follow_channel(state, &tenant),
+    }
     restore.start(state, at, actor, operation, tenant, scheduling)
 }
 

@@ -111,6 +111,9 @@ pub fn check_fits(state: &State, tenant: &Tenant, name: &Name) -> Result<(), Str
     if let Some(why) = encryption::obstacle(state, group, encryption::is_required_by(state, tenant)) {
         return Err(why);
     }
+    if let Some(why) = crate::cdc::status::obstacle(state, tenant, group) {
+        return Err(why);
+    }
     let has_quota = crate::usage::limits::quota_of(state, &tenant.id).is_some();
     if let Some(why) = crate::usage::limits::old_agent(group).filter(|_| has_quota) {
         return Err(why);

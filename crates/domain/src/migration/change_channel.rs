@@ -69,6 +69,7 @@ pub(super) fn request(state: &mut State, at: Stamp, actor: &str, order: Request)
         tenant.schema.channel = order.channel.clone();
         Ok(())
     })?;
+    crate::cdc::follow_channel(&mut after, &order.tenant);
     let task = Migrate::new(version, version, LockLimits::default());
     let at_once = SchedulingOptions {
         queue: false,

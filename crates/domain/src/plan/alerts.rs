@@ -35,6 +35,8 @@ const RESTART_MS: u64 = 30_000;
 const KEY_CHANGE_MS: u64 = 3_600_000;
 /// The first change after a quiet time is overdue at once, and is normally signed within seconds.
 const CHECKPOINT_MS: u64 = 60_000;
+/// A stream pauses briefly for a switchover, or while its sink restarts.
+const STREAM_MS: u64 = 60_000;
 /// A pool may use all its connections during a burst.
 const CROWDED_MS: u64 = 60_000;
 /// A test is open so long.
@@ -384,6 +386,7 @@ pub fn delta(
         let delay = match wrong.kind {
             Kind::AgentSilent | Kind::StandbyDown | Kind::NoSafeStandby => SILENT_MS,
             Kind::AuditLogSilent | Kind::AuditForwardingStalled => SILENT_MS,
+            Kind::StreamDown => STREAM_MS,
             Kind::RestartPending => RESTART_MS,
             Kind::KeyChangeStalled => KEY_CHANGE_MS,
             Kind::PostgresDown | Kind::GroupWithoutPrimary => DOWN_MS,

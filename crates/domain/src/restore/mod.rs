@@ -155,6 +155,7 @@ pub fn restore(state: &mut State, now: Stamp, order: Restore) -> Result<Restored
         seed: order.seed,
     };
     let verdicts = merge::write(state, at, revision_bump, drafts, &drawn);
+    crate::cdc::registry_restored(state, revision_bump);
     Ok(RestoredState {
         node,
         applied,

@@ -102,6 +102,9 @@ pub struct State {
     /// Signed checkpoints of the audit logs, and the retention of records. Left out while empty.
     #[serde(default, skip_serializing_if = "crate::checkpoint::Checkpoints::is_empty")]
     pub checkpoints: crate::checkpoint::Checkpoints,
+    /// Change streams. Left out while empty.
+    #[serde(default, skip_serializing_if = "crate::cdc::Cdc::is_empty")]
+    pub cdc: crate::cdc::Cdc,
     /// The groups that take no new tenants. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdSet::is_empty")]
     pub cordoned: OrdSet<Name>,
@@ -454,6 +457,7 @@ impl State {
             self.placed.insert(tenant.placement.group.clone(), placed);
         }
         self.holders.remove(id);
+        self.cdc.remove_tenant(id);
         self.tenant_limits.remove(id);
         let logins = std::mem::take(&mut self.logins).into_iter();
         self.logins = logins.filter(|(_, login)| login.tenant != *id).collect();
@@ -489,6 +493,7 @@ impl State {
     /// Records that a tenant's database was swapped or moved: it is on this group, under the next placement number.
     pub(crate) fn set_placement(&mut self, id: &TenantId, at: Stamp, group: &Name) -> Result<(), Refusal> {
         let before = self.tenant(id)?.placement.group.clone();
+        crate::cdc::database_replaced(self, id, before != *group);
         self.placed.entry(before).or_default().remove(id);
         self.placed.entry(group.clone()).or_default().insert(id.clone());
         self.edit_tenant(id, at, |tenant| {

@@ -262,6 +262,7 @@ pub fn create(state: &mut State, at: Stamp, actor: &str, order: Create) -> Resul
         priority: order.turn.priority,
     };
     reserve(state, at, order)?;
+    crate::cdc::follow_channel(state, &opening.tenant);
     operation::open(state, at, actor, opening)
 }
 

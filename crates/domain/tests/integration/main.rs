@@ -27,6 +27,7 @@ mod alerts;
 mod approvals;
 mod audit;
 mod audit_store;
+mod cdc;
 mod group_config;
 mod identity;
 mod in_place;

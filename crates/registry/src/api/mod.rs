@@ -27,6 +27,7 @@ use reeve_proto::v1::alert_service_server::AlertServiceServer;
 use reeve_proto::v1::audit_service_server::AuditServiceServer;
 use reeve_proto::v1::backup_service_server::BackupServiceServer;
 use reeve_proto::v1::ca_service_server::CaServiceServer;
+use reeve_proto::v1::cdc_service_server::CdcServiceServer;
 use reeve_proto::v1::checkpoint_service_server::CheckpointServiceServer;
 use reeve_proto::v1::cluster_service_server::ClusterServiceServer;
 use reeve_proto::v1::database_service_server::DatabaseServiceServer;
@@ -180,6 +181,10 @@ pub fn routes(node: NodeContext, options: Options, shutdown: CancellationToken) 
         .add_service(serve!(
             MaskServiceServer,
             services::backup::BackupHandler { ctx: context_of() }
+        ))
+        .add_service(serve!(
+            CdcServiceServer,
+            services::cdc::CdcHandler { ctx: context_of() }
         ))
         .add_service(serve!(
             LoginServiceServer,

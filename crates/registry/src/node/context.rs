@@ -39,6 +39,8 @@ pub struct NodeContext {
     pub webhooks: crate::webhooks::WebhookTracker,
     /// The audit settings, and the audit records that wait for the store.
     pub audit_log: crate::audit_log::AuditLog,
+    /// What primaries last reported about change streams.
+    pub streams: Arc<parking_lot::Mutex<reeve_domain::cdc::report::Observations>>,
     /// Refused calls that wait for their summary.
     pub refusals: crate::policy::RefusalLog,
     /// How old what is trusted may be.

@@ -274,6 +274,7 @@ async fn build(
         database_stats: DatabaseStatsTracker::new(consensus.clone()),
         usage: Default::default(),
         webhooks: Default::default(),
+        streams: Default::default(),
         sign_ins: Arc::new(crate::sign_in::SignIns::new(
             config.sso.clone(),
             &config.access,

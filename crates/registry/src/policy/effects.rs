@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 
 use reeve_domain::access_policy::{Order, Resource, approval};
 use reeve_domain::backup::evacuation::{self, Plan};
+use reeve_domain::cdc;
 use reeve_domain::migration::rollout::{self, Rollout};
 use reeve_domain::migration::{self, drift};
 use reeve_domain::policy::Role;
@@ -110,6 +111,7 @@ pub(super) fn of(state: &State, rpc: Rpc, command: &Command, tenant: Option<&Ten
                 effects.group(state, &group.name);
             }
         }
+        Command::Cdc(order) => effects.stream(state, order),
         Command::Backup(order) => effects.backup(state, order),
         Command::Migration(order) => effects.migration(state, order),
         Command::Policy(Order::Decide(order)) => {
@@ -189,6 +191,27 @@ impl Effects {
         self.others.push((self.action, Resource::default()));
         self.others
             .extend(tenants.iter().map(|id| (action, Resource::of_id(state, id))));
+    }
+
+    fn stream(&mut self, state: &State, order: &cdc::Order) {
+        match order {
+            cdc::Order::Create(spec) => {
+                let tenants = cdc::command::tenants_of(state, &spec.source);
+                self.tenants = tenants.iter().map(|tenant| tenant.id.clone()).collect();
+                self.implied.push("tenant.export");
+                if spec.source.channel().is_some() {
+                    // It stands for the channel's later tenants.
+                    self.others
+                        .extend([self.action, "tenant.export"].map(|action| (action, Resource::default())));
+                }
+            }
+            cdc::Order::Manage(order) => {
+                let streams = state.cdc.named(&order.stream);
+                self.tenants = streams.map(|stream| stream.tenant.clone()).collect();
+            }
+            cdc::Order::Report(_) => {}
+        }
+        self.shows_tenants = true;
     }
 
     /// The tenants go to a group, or else a region.

@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use reeve_domain::access::MintToken;
 use reeve_domain::access_policy;
 use reeve_domain::backup;
+use reeve_domain::cdc;
 use reeve_domain::command::AuditOnly;
 use reeve_domain::login;
 use reeve_domain::migration::{self, drift};
@@ -246,6 +247,13 @@ fn needs(command: &Command) -> Requirement<'_> {
             reeve_domain::checkpoint::Order::Configure { .. } | reeve_domain::checkpoint::Order::Request,
         ) => Requirement::Action(Action::ChangeCluster, None),
         Command::Checkpoint(_) => Requirement::Pilot,
+        Command::Cdc(cdc::Order::Create(spec)) => {
+            Requirement::Action(Action::ExportTenant, spec.source.tenant())
+        }
+        Command::Cdc(cdc::Order::Manage(order)) => {
+            Requirement::Action(Action::ChangeTenant, order.tenant.as_ref())
+        }
+        Command::Cdc(cdc::Order::Report(report)) => Requirement::Agent(&report.agent),
         Command::CordonGroup { .. } => Requirement::Action(Action::ChangeGroup, None),
         Command::SetOfflineLimit(_) => Requirement::Action(Action::ChangeCluster, None),
         Command::RedeemToken(_) => Requirement::Token,

@@ -67,6 +67,14 @@ fn row(rpc: Rpc) -> (Action, &'static str) {
         Rpc::DatabaseScanIsolation => (ChangeTenant, "isolation.scan"),
         Rpc::DatabaseRotateCredential => (ChangeTenant, "credential.rotate"),
 
+        Rpc::CdcGetStream | Rpc::CdcListStreams => plain(ReadTenant),
+        // A stream hands over every row, as an export does. The others only act on a sink that was allowed so.
+        Rpc::CdcCreateStream => (ExportTenant, "cdc.create"),
+        Rpc::CdcPauseStream => (ChangeTenant, "cdc.pause"),
+        Rpc::CdcResumeStream => (ChangeTenant, "cdc.resume"),
+        Rpc::CdcResnapshotStream => (ChangeTenant, "cdc.resnapshot"),
+        Rpc::CdcDeleteStream => (ChangeTenant, "cdc.delete"),
+
         Rpc::CaGetCa => plain(ReadCluster),
         Rpc::CaCheckCertificate => plain(KnowSelf),
         Rpc::CaRenewCa => (ChangeCluster, "ca.renew"),
@@ -223,6 +231,7 @@ fn row(rpc: Rpc) -> (Action, &'static str) {
         | Rpc::AgentGetBackupStore
         | Rpc::AgentGetBackupKey
         | Rpc::AgentSyncStores
+        | Rpc::AgentSyncStreams
         | Rpc::AgentSyncWalArchive
         | Rpc::AgentGetWalRepository
         | Rpc::UsageSyncUsage => plain(ServeAsAgent),

@@ -49,6 +49,7 @@ const MATRIX: &str = "\
 /reeve.v1.AgentService/GetBackupStore          -g----
 /reeve.v1.AgentService/GetBackupKey            -g----
 /reeve.v1.AgentService/SyncStores              -g----
+/reeve.v1.AgentService/SyncStreams             -g----
 /reeve.v1.AgentService/SyncWalArchive          -g----
 /reeve.v1.AgentService/GetWalRepository        -g----
 /reeve.v1.AgentService/SyncAuditLog            -g----
@@ -105,6 +106,13 @@ const MATRIX: &str = "\
 /reeve.v1.CaService/CheckCertificate           ngsoua
 /reeve.v1.CaService/RenewCa                    -----a
 /reeve.v1.CaService/RotateCa                   -----a
+/reeve.v1.CdcService/CreateStream              -----a
+/reeve.v1.CdcService/GetStream                 ---oua
+/reeve.v1.CdcService/ListStreams               ---oua
+/reeve.v1.CdcService/PauseStream               ---o-a
+/reeve.v1.CdcService/ResumeStream              ---o-a
+/reeve.v1.CdcService/ResnapshotStream          ---o-a
+/reeve.v1.CdcService/DeleteStream              ---o-a
 /reeve.v1.EncryptionService/GetEncryption      ---oua
 /reeve.v1.EncryptionService/AttestEncryption   ---o-a
 /reeve.v1.EncryptionService/RequireEncryption  -----a

@@ -216,6 +216,7 @@ fn count(node: &NodeContext, state: &State, now: Stamp, leads_since: Option<Stam
     let metrics = &node.metrics;
     metrics.agents.show(agents(state));
     metrics.replication.update(state, &node.replication, now);
+    metrics.streams.update(node, state);
     metrics.isolation_findings.show(findings(state));
     let unencrypted = state.groups.values().map(|group| {
         let is_missing = reeve_domain::encryption::violation(state, group).is_some();

@@ -15,6 +15,7 @@ use crate::telemetry::backups::BackupMetrics;
 use crate::telemetry::flush_latency::RecentFlushes;
 use crate::telemetry::gauge_table::{GaugeTable, Labels};
 use crate::telemetry::replication::ReplicationMetrics;
+use crate::telemetry::streams::StreamMetrics;
 use crate::telemetry::webhooks::WebhookMetrics;
 use reeve_consensus::{Committed, TimedEvent, Unavailable};
 
@@ -102,6 +103,7 @@ pub struct Metrics {
     pub rotation_every_seconds: Gauge,
     pub agent_last_heartbeat: GaugeTable<1>,
     pub replication: ReplicationMetrics,
+    pub streams: StreamMetrics,
     pub tenant_backups: BackupMetrics,
     pub operations: GaugeTable<2>,
     operation_seconds: Family<[(&'static str, &'static str); 2], Histogram>,
@@ -288,6 +290,7 @@ impl Metrics {
                 "When an agent last sent a heartbeat, or the leader was elected if that is later; leader only",
             ),
             replication: ReplicationMetrics::new(to),
+            streams: StreamMetrics::new(to),
             tenant_backups: BackupMetrics::new(to),
             operations: add(
                 to,

@@ -16,6 +16,7 @@ mod logs;
 mod metrics;
 mod replication;
 mod state_checksum;
+mod streams;
 mod webhooks;
 
 #[cfg(test)]

@@ -195,6 +195,10 @@ fn page() -> String {
     ] {
         gauge.show(two("group", "agent"));
     }
+    let streams = &metrics.streams;
+    for gauge in [&streams.down, &streams.lag_bytes, &streams.lag_seconds] {
+        gauge.show(two("group", "stream"));
+    }
     let backups = &metrics.tenant_backups;
     for gauge in [
         &backups.missing,

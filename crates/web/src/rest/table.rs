@@ -165,6 +165,14 @@ pub(super) const ROUTES: &[(Rpc, &str)] = &[
     (IdentityEndSession, "DELETE /v1/sessions/{session=session_id}"),
     (IdentityReinstatePerson, "POST /v1/principals/{principal=principal_id}/reinstate"),
 
+    (CdcListStreams, "GET /v1/streams"),
+    (CdcCreateStream, "POST /v1/streams"),
+    (CdcGetStream, "GET /v1/streams/{stream}"),
+    (CdcDeleteStream, "DELETE /v1/streams/{stream}"),
+    (CdcPauseStream, "POST /v1/streams/{stream}/pause"),
+    (CdcResumeStream, "POST /v1/streams/{stream}/resume"),
+    (CdcResnapshotStream, "POST /v1/streams/{stream}/resnapshot"),
+
     (CaGetCa, "GET /v1/ca"),
     (CaRenewCa, "POST /v1/ca/renew"),
     (CaRotateCa, "POST /v1/ca/rotation/{step}"),
@@ -198,6 +206,7 @@ pub(super) const INTERNAL: &[Rpc] = &[
     AgentGetBackupKey,
     MaskGetMaskKey,
     AgentSyncStores,
+    AgentSyncStreams,
     AgentSyncWalArchive,
     AgentGetWalRepository,
     KeySyncStoreKeys,

@@ -193,6 +193,7 @@ pub fn topology(group: &Group, replication: &Replication, caller: &Name) -> v1::
             .unwrap_or_default(),
         lease_ms: replication.lease.wanted_ms,
         has_streams: false,
+        has_new_streams: false,
         switchover_target: match &replication.phase {
             Phase::Switchover { target } => target.to_string(),
             _ => String::new(),

@@ -6,6 +6,7 @@
 
 pub mod agents;
 mod backups;
+mod cdc;
 mod identity;
 mod keys;
 mod logins;
@@ -57,6 +58,7 @@ pub fn rpc_specs(world: &TestFleet) -> Vec<RpcSpec> {
     all.extend(schemas::rpc_specs());
     all.extend(migrations::specs());
     all.extend(backups::specs());
+    all.extend(cdc::specs());
     all.extend(policies::specs());
     all.extend(agents::rpc_specs());
     all.extend(replication::specs());

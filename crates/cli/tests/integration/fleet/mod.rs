@@ -1,5 +1,6 @@
 //! Tests of the commands that manage tenants, groups, schemas and operations.
 
+pub(crate) mod cdc;
 mod checkpoints;
 pub(crate) mod encryption;
 pub(crate) mod group_config;

@@ -262,6 +262,7 @@ fn commands() -> Vec<Command> {
         crate::usage::commands().remove(0).1,
         crate::webhooks::commands().remove(0).1,
         crate::audit_store::commands().remove(0).1,
+        crate::cdc::commands().remove(0).1,
         crate::approvals::commands().remove(0).1,
         crate::keys::commands().remove(0).1,
         crate::identity::commands().remove(0).1,
@@ -540,6 +541,7 @@ fn grown() -> Vec<(&'static str, Command)> {
     grown.extend(crate::usage::commands().into_iter().skip(1));
     grown.extend(crate::webhooks::commands().into_iter().skip(1));
     grown.extend(crate::audit_store::commands().into_iter().skip(1));
+    grown.extend(crate::cdc::commands().into_iter().skip(1));
     grown.extend(crate::approvals::commands().into_iter().skip(1));
     grown.extend(crate::keys::commands().into_iter().skip(1));
     grown.extend(crate::identity::commands().into_iter().skip(1));

@@ -516,6 +516,7 @@ fn every_refusal_is_read_as_it_was_written() {
                 step: text(),
             },
             Refusal::CaState(text()),
+            Refusal::StreamNotFound(text()),
             Refusal::RolloutNotFound(text()),
             Refusal::RolloutState {
                 rollout: RolloutId::from_random(1),

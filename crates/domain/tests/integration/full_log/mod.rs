@@ -53,6 +53,7 @@ pub fn entries() -> Vec<Entry> {
     for (_, command) in crate::backups::database_settings::commands() {
         world.say(command);
     }
+    crate::cdc::add_to_log(&mut world);
     crate::approvals::add_to_log(&mut world);
     for (_, command) in crate::migrations::histories::commands() {
         world.say(command);

@@ -88,6 +88,7 @@ impl CallKind {
             | Rpc::BackupListSummaries
             | Rpc::CheckpointGetSignedCheckpoint
             | Rpc::MaskListCopies
+            | Rpc::CdcListStreams
             | Rpc::DatabaseListCredentials
             | Rpc::DatabaseListFindings
             | Rpc::GroupListGroups

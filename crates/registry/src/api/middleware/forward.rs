@@ -22,6 +22,7 @@ use super::admission::AdmittedCall;
 use super::unknown_fields;
 use crate::api::context::HandlerContext;
 use crate::api::services::audit_search;
+use crate::api::services::cdc;
 use crate::api::services::cluster::ClusterHandler;
 use crate::api::services::replication;
 use crate::api::services::tenant::TenantHandler;
@@ -188,6 +189,26 @@ impl ForwardedCallHandler for ForwardedCallExecutor {
                 .list_webhooks(request(call, decode(&forwarded)?))
                 .await
                 .map(written),
+            Rpc::AgentSyncStreams => {
+                let answer = cdc::sync::sync(ctx, &call, &decode(&forwarded)?).await;
+                answer.map(|answer| answer.encode_to_vec())
+            }
+            Rpc::CdcGetStream => {
+                let answer = cdc::read::get(ctx, &call, &decode(&forwarded)?).await;
+                answer.map(|answer| answer.encode_to_vec())
+            }
+            Rpc::CdcListStreams => {
+                let answer = cdc::read::list(ctx, &call, &decode(&forwarded)?).await;
+                answer.map(|answer| answer.encode_to_vec())
+            }
+            Rpc::CdcCreateStream => {
+                let answer = cdc::change::create(ctx, &call, &read(rpc, &forwarded)?).await;
+                answer.map(|answer| answer.encode_to_vec())
+            }
+            Rpc::CdcPauseStream | Rpc::CdcResumeStream | Rpc::CdcResnapshotStream | Rpc::CdcDeleteStream => {
+                let answer = cdc::change::manage(ctx, &call, &read(rpc, &forwarded)?).await;
+                answer.map(|answer| answer.encode_to_vec())
+            }
             Rpc::TenantUpdateTenant => {
                 let tenants = TenantHandler { ctx: ctx.clone() };
                 tenants

@@ -53,6 +53,11 @@ pub(crate) fn of(rpc: Rpc, message: &[u8]) -> Option<Fields> {
             .filter(|(name, _)| SECRETS.contains(&name.as_str()));
         secrets.for_each(|(_, secret)| *secret = "***".into());
     });
+    // The approver must see where the rows go, and not the sink's credentials.
+    if let Some(url) = value.get_mut("sink_url") {
+        let sink = super::sink::parse(url.as_str().unwrap_or_default());
+        *url = sink.map_or_else(|_| "***".to_owned(), |sink| sink.shown).into();
+    }
     let mut shown = value.to_string();
     // A policy has a limit of its own, and its approver must read all of it.
     if shown.len() > SHOWN_BYTES_MAX && rpc != Rpc::PolicyApplyPolicy {

@@ -126,6 +126,8 @@ canonical!(
     RemoveBackupRequest,
     EraseTenantRequest,
     RevokeLoginRequest,
+    CreateStreamRequest,
+    PauseStreamRequest,
     RestoreTenantRequest,
     UndoRestoreRequest,
     DiscardReplacedRequest,

@@ -6,3 +6,4 @@ pub(super) mod lookup;
 pub(super) mod pagination;
 pub(super) mod parse;
 pub(super) mod read_level;
+pub(super) mod sink;

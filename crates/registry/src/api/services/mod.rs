@@ -9,6 +9,7 @@ pub(super) mod audit_search;
 pub(super) mod backup;
 pub(super) mod bench;
 pub(super) mod ca;
+pub(super) mod cdc;
 pub(super) mod checkpoint;
 pub(super) mod cluster;
 pub(super) mod database;

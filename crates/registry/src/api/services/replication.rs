@@ -62,6 +62,8 @@ pub(crate) async fn sync(
         }
     }
     let mut topology = convert::topology(group, &state.replication_of(group), &agent);
+    topology.has_streams = reeve_domain::cdc::has_streams(&state, &group.name, true);
+    topology.has_new_streams = reeve_domain::cdc::has_streams(&state, &group.name, false);
     // A member accepts replication only from those in its list.
     let others = group.standbys().filter(|member| member.name != agent);
     for held in others.filter(|member| reeve_domain::encryption::is_held_back(&state, group, &member.name)) {

@@ -54,6 +54,10 @@ const NOT_TRIED: &[(&str, &str)] = &[
         "LoginService/ReleaseLogin",
         "it ends only what the caller has asked for",
     ),
+    (
+        "AgentService/SyncStreams",
+        "a program's: what its streams have sent",
+    ),
     ("KeyService/ExportKeyRing", "it changes nothing"),
     (
         "KeyService/SyncStoreKeys",
@@ -627,6 +631,8 @@ async fn what_was_only_tried_changes_nothing_and_can_be_meant_under_the_same_id(
     all.retain(|call| !call.starts_with("MaskService/"));
     // `policies::approvals` has these.
     all.retain(|call| !call.starts_with("PolicyService/"));
+    // `policies::streams` has these.
+    all.retain(|call| !call.starts_with("CdcService/"));
     // `services::keys` has its own.
     all.retain(|call| !call.starts_with("KeyService/"));
     assert_eq!(seen.len() + 2, all.len(), "{seen:?} of {all:?}");

@@ -235,6 +235,7 @@ async fn node(folder: &TempDir, key: Arc<KeyRing>, signer: Credentials) -> NodeC
         database_stats: DatabaseStatsTracker::new(consensus.clone()),
         usage: Default::default(),
         webhooks: Default::default(),
+        streams: Default::default(),
         sign_ins: Arc::new(crate::sign_in::SignIns::new(
             Default::default(),
             &Default::default(),

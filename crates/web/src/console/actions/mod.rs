@@ -6,6 +6,7 @@ mod approval;
 mod group;
 mod restore;
 mod rollout;
+mod stream;
 mod tenant;
 mod tenant_edit;
 
@@ -68,6 +69,26 @@ pub(super) fn all() -> Vec<ChangeRoute> {
             "/rollouts/{rollout}/rollback",
             Action::ChangeTenant,
             &rollout::Manage::Rollback,
+        ),
+        route(
+            "/streams/{stream}/pause",
+            Action::ChangeTenant,
+            &stream::Manage::Pause,
+        ),
+        route(
+            "/streams/{stream}/resume",
+            Action::ChangeTenant,
+            &stream::Manage::Resume,
+        ),
+        route(
+            "/streams/{stream}/resnapshot",
+            Action::ChangeTenant,
+            &stream::Manage::Resnapshot,
+        ),
+        route(
+            "/streams/{stream}/rm",
+            Action::ChangeTenant,
+            &stream::Manage::Delete,
         ),
         route(
             "/approvals/{approval}/approve",

@@ -9,6 +9,7 @@ mod operations;
 mod overview;
 mod registry;
 pub(super) mod rollouts;
+pub(super) mod streams;
 pub(super) mod tenant;
 mod tenants;
 mod webhooks;
@@ -56,6 +57,13 @@ pub(super) fn all() -> Vec<PageRoute> {
         .in_menu("Rollouts"),
         page("/rollouts/{rollout}", Action::ReadTenant, |visit| {
             Box::pin(rollouts::page(visit))
+        }),
+        page("/streams", Action::ReadTenant, |visit| {
+            Box::pin(streams::list_page(visit))
+        })
+        .in_menu("Change streams"),
+        page("/streams/{stream}", Action::ReadTenant, |visit| {
+            Box::pin(streams::page(visit))
         }),
         page("/operations", Action::ReadOperation, |visit| {
             Box::pin(operations::list_page(visit))

@@ -48,6 +48,12 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
             visit.checked(backups.map(|list| backups::restorable(visit, &list))),
         ),
     ]);
+    let streams = super::streams::list(visit, &tenant.id, "").await;
+    body.push(markup::section(
+        visit.t("Change streams"),
+        nothing(),
+        visit.checked(streams),
+    ));
     let all = |page: &str| link(with_query(page, &[("tenant", &tenant.slug)]), visit.t("Show all"));
     if visit.may(Action::ReadOperation) {
         let recent = operations::list(visit, &tenant.id, v1::operation::State::Unspecified, 5, "").await;

@@ -133,6 +133,16 @@ impl AgentService for AgentHandler {
             .map(Response::new)
     }
 
+    async fn sync_streams(
+        &self,
+        request: Request<v1::SyncStreamsRequest>,
+    ) -> Result<Response<v1::SyncStreamsResponse>, Status> {
+        let (call, wire) = self.ctx.admit(request)?;
+        super::cdc::sync::sync(&self.ctx, &call, &wire)
+            .await
+            .map(Response::new)
+    }
+
     async fn sync_wal_archive(
         &self,
         request: Request<v1::SyncWalArchiveRequest>,

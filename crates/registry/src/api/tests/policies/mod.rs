@@ -6,6 +6,7 @@ mod bypass;
 mod examples;
 mod roles;
 mod safeguards;
+mod streams;
 mod visibility;
 
 use std::collections::HashMap;
@@ -32,7 +33,10 @@ impl Fleet {
     async fn start() -> Fleet {
         let world = TestNode::founded().await;
         let steps = Goal::ALL.into_iter().filter(|goal| goal.must_be_announced());
-        let steps = steps.map(|goal| goal.as_str().to_owned()).collect();
+        let steps = steps
+            .map(|goal| goal.as_str())
+            .chain([reeve_domain::cdc::CAPABILITY]);
+        let steps = steps.map(str::to_owned).collect();
         let mut agent = FakeAgent::dial_with(join_agent(&world, "vn-1").await, steps).await;
         wait_for(&world, |state| {
             state

@@ -1,0 +1,205 @@
+//! `reeve cdc`: change streams, which send tenants' changed rows to other systems.
+
+mod create;
+mod view;
+
+use clap::{Args, Subcommand};
+use reeve_client::v1;
+
+use self::view::{Removed, Status, Stream, Streams};
+use crate::args::dry_run::{self, DryRunArgs};
+use crate::failure::{Exit, Failure};
+use crate::session::Session;
+
+#[derive(Debug, Args)]
+pub struct Cdc {
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(Debug, Subcommand)]
+enum Verb {
+    Create(create::Create),
+    /// List the streams
+    #[command(after_help = "Examples:\n  reeve cdc ls\n  reeve cdc ls cho-ray -o wide")]
+    Ls {
+        /// Only those of this tenant
+        tenant: Option<String>,
+    },
+    /// Show a stream's state, position and lag
+    #[command(
+        after_help = "Examples:\n  reeve cdc status cdc_0123456789ab\n  reeve cdc status cho-ray\n\nExits with 10 if the stream is failing, refused, stopped or not reported."
+    )]
+    Status {
+        /// The stream's id, or a tenant that has one stream
+        stream: String,
+    },
+    /// Stop sending, and keep the changes for later
+    #[command(
+        after_help = "Examples:\n  reeve cdc pause cdc_0123456789ab\n\nThe server keeps only so much WAL. After that, the stream continues with a gap event and a new snapshot."
+    )]
+    Pause(Target),
+    /// Continue a paused stream
+    #[command(after_help = "Examples:\n  reeve cdc resume cdc_0123456789ab")]
+    Resume(Target),
+    /// Send a gap event, and then all rows again
+    #[command(after_help = "Examples:\n  reeve cdc resnapshot cdc_0123456789ab")]
+    Resnapshot(Target),
+    /// Remove a stream, with its replication slot and its secrets
+    #[command(after_help = "Examples:\n  reeve cdc rm cdc_0123456789ab")]
+    Rm(Target),
+}
+
+#[derive(Debug, Args)]
+struct Target {
+    /// The stream's id, or a tenant that has one stream
+    stream: String,
+    #[command(flatten)]
+    trial: DryRunArgs,
+}
+
+pub async fn run(args: Cdc, session: &Session) -> Result<(), Failure> {
+    match args.verb {
+        Verb::Create(args) => create::run(args, session).await,
+        Verb::Ls { tenant } => {
+            let streams = list(session, &tenant.unwrap_or_default(), "").await?;
+            session.print(&Streams::of(streams))
+        }
+        Verb::Status { stream } => status(session, &find(session, &stream).await?).await,
+        Verb::Pause(target) => {
+            let request = session.ask(v1::PauseStreamRequest {
+                stream: find(session, &target.stream).await?,
+                request_id: session.request_id(),
+                validate_only: target.trial.dry_run,
+            });
+            let response = session.api()?.cdc().pause_stream(request).await?;
+            target.print(session, "be paused", response.into_inner().stream)
+        }
+        Verb::Resume(target) => {
+            let request = session.ask(v1::ResumeStreamRequest {
+                stream: find(session, &target.stream).await?,
+                request_id: session.request_id(),
+                validate_only: target.trial.dry_run,
+            });
+            let response = session.api()?.cdc().resume_stream(request).await?;
+            target.print(session, "be resumed", response.into_inner().stream)
+        }
+        Verb::Resnapshot(target) => {
+            let request = session.ask(v1::ResnapshotStreamRequest {
+                stream: find(session, &target.stream).await?,
+                request_id: session.request_id(),
+                validate_only: target.trial.dry_run,
+            });
+            let response = session.api()?.cdc().resnapshot_stream(request).await?;
+            target.print(session, "send a new snapshot", response.into_inner().stream)
+        }
+        Verb::Rm(target) => {
+            let removed = find(session, &target.stream).await?;
+            remove(session, &removed, session.request_id(), target.trial.dry_run).await?;
+            match target.trial.dry_run {
+                true => dry_run::tell(
+                    session,
+                    format!("stream {removed} would be removed"),
+                    Removed { removed },
+                ),
+                false => session.print(&Removed { removed }),
+            }
+        }
+    }
+}
+
+impl Target {
+    fn print(&self, session: &Session, would: &str, stream: Option<v1::Stream>) -> Result<(), Failure> {
+        let stream = Stream::from(stream.unwrap_or_default());
+        self.trial
+            .print(session, format!("stream {} would {would}", stream.id), stream)
+    }
+}
+
+async fn status(session: &Session, id: &str) -> Result<(), Failure> {
+    use v1::StreamState::{Failing, Refused, Stopped, Unknown};
+    let wire = get(session, id).await?;
+    let is_down = matches!(wire.state(), Failing | Refused | Stopped | Unknown);
+    let members = match wire.tenant_id.is_empty() {
+        true => list(session, "", id).await?,
+        false => Vec::new(),
+    };
+    let status = Status {
+        stream: Stream::from(wire),
+        members: Streams::of(members),
+    };
+    session.print(&status)?;
+    match is_down {
+        true => {
+            let what = format!("the state of stream {id} is {}", status.stream.state);
+            Err(Failure::new(Exit::Found, what, status.stream.detail))
+        }
+        false => Ok(()),
+    }
+}
+
+/// The id of the stream that `text` names. No tenant's id or slug begins like a stream's id.
+async fn find(session: &Session, text: &str) -> Result<String, Failure> {
+    let text = text.trim().to_ascii_lowercase();
+    if text.starts_with("cdc_") {
+        return Ok(text);
+    }
+    if text.is_empty() {
+        return Err(Failure::usage(
+            "no stream was named",
+            "name a stream's id or a tenant",
+        ));
+    }
+    let ids: Vec<String> = list(session, &text, "")
+        .await?
+        .into_iter()
+        .map(|stream| stream.id)
+        .collect();
+    match ids.as_slice() {
+        [only] => Ok(only.clone()),
+        [] => Err(
+            Failure::new(Exit::NotFound, format!("tenant {text} has no stream"), "")
+                .fix("`reeve cdc create` creates one"),
+        ),
+        _ => Err(
+            Failure::usage(format!("tenant {text} has several streams"), ids.join(", "))
+                .fix("name one by its id"),
+        ),
+    }
+}
+
+async fn get(session: &Session, id: &str) -> Result<v1::Stream, Failure> {
+    let request = session.ask(v1::GetStreamRequest {
+        stream: id.to_owned(),
+    });
+    let response = session.api()?.cdc().get_stream(request).await?;
+    Ok(response.into_inner().stream.unwrap_or_default())
+}
+
+async fn list(session: &Session, tenant: &str, parent: &str) -> Result<Vec<v1::Stream>, Failure> {
+    let (mut streams, mut page_token) = (Vec::new(), String::new());
+    loop {
+        let request = session.ask(v1::ListStreamsRequest {
+            tenant: tenant.to_owned(),
+            parent: parent.to_owned(),
+            page_size: 100,
+            page_token,
+        });
+        let page = session.api()?.cdc().list_streams(request).await?.into_inner();
+        streams.extend(page.streams);
+        page_token = page.next_page_token;
+        if page_token.is_empty() {
+            return Ok(streams);
+        }
+    }
+}
+
+async fn remove(session: &Session, id: &str, request_id: String, validate_only: bool) -> Result<(), Failure> {
+    let request = session.ask(v1::DeleteStreamRequest {
+        request_id,
+        stream: id.to_owned(),
+        validate_only,
+    });
+    session.api()?.cdc().delete_stream(request).await?;
+    Ok(())
+}

@@ -1,0 +1,217 @@
+//! How streams are printed.
+
+use reeve_client::v1;
+use serde::Serialize;
+
+use crate::output::{self, Page, Show, bytes, col, cut, pairs, plain, table, time, to_the_second, wide};
+
+#[derive(Serialize)]
+pub(super) struct Stream {
+    pub id: String,
+    tenant_id: String,
+    tenant: String,
+    channel: String,
+    parent_id: String,
+    group: String,
+    sink: String,
+    region: String,
+    tables: Vec<String>,
+    masked: bool,
+    pub state: String,
+    pub detail: String,
+    generation: u64,
+    gap: String,
+    position: String,
+    lag_bytes: Option<u64>,
+    lag_seconds: Option<u64>,
+    create_time: String,
+    created_by: String,
+}
+
+#[derive(Serialize)]
+pub(super) struct Streams {
+    streams: Vec<Stream>,
+}
+
+#[derive(Serialize)]
+pub(super) struct Status {
+    #[serde(flatten)]
+    pub stream: Stream,
+    /// Of a channel's stream.
+    #[serde(flatten)]
+    pub members: Streams,
+}
+
+#[derive(Serialize)]
+pub(super) struct Created {
+    #[serde(flatten)]
+    pub stream: Stream,
+    pub signing_secret: String,
+}
+
+#[derive(Serialize)]
+pub(super) struct Removed {
+    pub removed: String,
+}
+
+impl From<v1::Stream> for Stream {
+    fn from(wire: v1::Stream) -> Stream {
+        Stream {
+            state: plain(wire.state().as_str_name(), "STREAM_STATE_"),
+            id: wire.id,
+            tenant_id: wire.tenant_id,
+            tenant: wire.tenant,
+            channel: wire.channel,
+            parent_id: wire.parent_id,
+            group: wire.group,
+            sink: wire.sink,
+            region: wire.region,
+            tables: wire.tables,
+            masked: wire.masked,
+            detail: wire.detail,
+            generation: wire.generation,
+            gap: wire.gap,
+            position: wire.position,
+            lag_bytes: wire.lag_bytes,
+            lag_seconds: wire.lag_seconds,
+            create_time: time(wire.create_time),
+            created_by: wire.created_by,
+        }
+    }
+}
+
+impl Stream {
+    fn lag(&self) -> String {
+        let lag = self.lag_seconds.zip(self.lag_bytes);
+        lag.map(|(seconds, size)| format!("{seconds} s, {}", bytes(size)))
+            .unwrap_or_default()
+    }
+
+    fn content(&self) -> String {
+        let tables = match self.tables.is_empty() {
+            true => "all".to_owned(),
+            false => self.tables.join(", "),
+        };
+        format!("{tables} ({})", if self.masked { "masked" } else { "not masked" })
+    }
+
+    fn generation(&self) -> String {
+        match (self.generation, self.gap.as_str()) {
+            (0, _) => String::new(),
+            (number, "") => number.to_string(),
+            (number, gap) => format!("{number}, because {gap}"),
+        }
+    }
+}
+
+impl Streams {
+    /// Puts a channel's stream before the streams of its tenants.
+    pub(super) fn of(wire: Vec<v1::Stream>) -> Streams {
+        let mut streams: Vec<Stream> = wire.into_iter().map(Stream::from).collect();
+        streams.sort_by_cached_key(|stream| {
+            (
+                stream.channel.clone(),
+                stream.create_time.clone(),
+                stream.tenant.clone(),
+            )
+        });
+        Streams { streams }
+    }
+}
+
+impl Show for Stream {
+    fn page(&self) -> Page {
+        // Of a refused stream, only the reason is left.
+        let has_sink = !self.sink.is_empty();
+        let of_sink = |text: String| if has_sink { text } else { String::new() };
+        pairs([
+            ("stream", self.id.clone()),
+            ("tenant", self.tenant.clone()),
+            ("channel", self.channel.clone()),
+            ("part of", self.parent_id.clone()),
+            (
+                "sink",
+                of_sink(format!("{} in region {}", self.sink, self.region)),
+            ),
+            ("tables", of_sink(self.content())),
+            ("state", self.state.clone()),
+            ("detail", self.detail.clone()),
+            ("generation", self.generation()),
+            ("position", self.position.clone()),
+            ("lag", self.lag()),
+            ("created", to_the_second(&self.create_time)),
+            ("by", self.created_by.clone()),
+        ])
+    }
+}
+
+impl Show for Streams {
+    fn page(&self) -> Page {
+        let rows = self.streams.iter().map(|stream| {
+            let tenant = if stream.tenant.is_empty() {
+                "(all)"
+            } else {
+                &stream.tenant
+            };
+            vec![
+                stream.id.clone(),
+                tenant.to_owned(),
+                stream.channel.clone(),
+                stream.sink.clone(),
+                stream.region.clone(),
+                stream.state.clone(),
+                stream.lag(),
+                stream.detail.clone(),
+                stream.content(),
+                stream.generation(),
+                stream.position.clone(),
+            ]
+        });
+        let head = ["ID", "TENANT", "CHANNEL", "SINK", "REGION", "STATE", "LAG"].map(col);
+        let more = [
+            cut("DETAIL"),
+            wide("TABLES"),
+            wide("GENERATION"),
+            wide("POSITION"),
+        ];
+        table(head.into_iter().chain(more), rows).or("no streams")
+    }
+
+    fn lines(&self) -> Vec<String> {
+        output::lines(&self.streams)
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.streams.iter().map(|stream| stream.id.clone()).collect()
+    }
+}
+
+impl Show for Status {
+    fn page(&self) -> Page {
+        match self.members.streams.is_empty() {
+            true => self.stream.page(),
+            false => self.stream.page().and(self.members.page()),
+        }
+    }
+}
+
+impl Show for Created {
+    fn page(&self) -> Page {
+        match self.signing_secret.as_str() {
+            "" => self.stream.page(),
+            secret => self
+                .stream
+                .page()
+                .and(format!("signing secret, shown only once: {secret}")),
+        }
+    }
+}
+
+impl Show for Removed {
+    fn page(&self) -> Page {
+        Page::from(format!(
+            "stream {} is removed; its agent stops it and drops its slot when it learns of that",
+            self.removed
+        ))
+    }
+}

@@ -1,0 +1,268 @@
+//! Derives whether each stream may run, what state it is in, and its alerts.
+
+use std::collections::BTreeMap;
+
+use super::report::{Observations, Observed};
+use super::{CAPABILITY, Definition, PER_GROUP_MAX, Sink, Stream};
+use crate::alert::Kind;
+use crate::group::{Group, MemberStatus};
+use crate::ids::Stamp;
+use crate::plan::alerts::AlertEvaluation;
+use crate::state::State;
+use crate::tenant::{self, Tenant};
+use crate::values::Name;
+
+/// An older report says nothing about a stream.
+const REPORT_MS: u64 = 15_000;
+const LAG_SECONDS: u64 = 300;
+const LAG_BYTES: u64 = 512 << 20;
+
+/// What a stream is doing, from best to worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Phase {
+    Streaming,
+    Snapshot,
+    Paused,
+    AwaitingRestart,
+    Pending,
+    Unknown,
+    Failing,
+    Stopped,
+    Refused,
+}
+
+/// Why the registry does not let a stream send.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Hold {
+    /// The agent keeps its slot.
+    Paused(String),
+    /// The tenant's database is being created or removed. The agent is not told of the stream.
+    NoDatabase,
+    /// It breaks a rule. The agent is not told of the stream, and so drops its slot.
+    Stopped(String),
+}
+
+/// A stream with everything that decides about it.
+#[derive(Clone, Debug)]
+pub struct View<'a> {
+    pub stream: &'a Stream,
+    pub definition: &'a Definition,
+    pub tenant: &'a Tenant,
+    pub group: &'a Group,
+    pub hold: Option<Hold>,
+}
+
+/// What is known of a stream now.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Status<'a> {
+    pub phase: Phase,
+    pub detail: String,
+    /// The primary's report on this generation, if it is recent.
+    pub observed: Option<&'a Observed>,
+}
+
+impl Phase {
+    /// The word operators read.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Phase::Streaming => "streaming",
+            Phase::Snapshot => "sending its snapshot",
+            Phase::Paused => "paused",
+            Phase::AwaitingRestart => "waiting for a restart of PostgreSQL",
+            Phase::Pending => "not started",
+            Phase::Unknown => "not reported by its agent",
+            Phase::Failing => "failing",
+            Phase::Stopped => "stopped",
+            Phase::Refused => "refused",
+        }
+    }
+}
+
+/// The streams of one group or of all, sorted by id.
+pub fn views<'a>(state: &'a State, only: Option<&Name>) -> Vec<View<'a>> {
+    let view = |stream: &'a Stream| {
+        let tenant = state.tenant(&stream.tenant).ok();
+        let tenant = tenant.filter(|tenant| only.is_none_or(|group| tenant.placement.group == *group))?;
+        Some(View {
+            stream,
+            definition: state.cdc.definitions.get(&stream.definition)?,
+            tenant,
+            group: state.groups.get(&tenant.placement.group)?,
+            hold: None,
+        })
+    };
+    let mut views: Vec<View<'a>> = state.cdc.streams.values().filter_map(view).collect();
+    views.sort_by_key(|view| view.stream.arrived);
+    let mut counts: BTreeMap<&Name, usize> = BTreeMap::new();
+    for view in &mut views {
+        let group: &'a Group = view.group;
+        let count = counts.entry(&group.name).or_default();
+        *count += 1;
+        view.hold = hold(state, view, *count > PER_GROUP_MAX);
+    }
+    views.sort_by(|a, b| a.stream.id.cmp(&b.stream.id));
+    views
+}
+
+fn hold(state: &State, view: &View<'_>, is_over_limit: bool) -> Option<Hold> {
+    let sink = &view.definition.spec.sink;
+    if !view.tenant.has_database() {
+        return Some(Hold::NoDatabase);
+    }
+    if let Err(why) = check_region(view.tenant, sink).and_then(|()| check_host(state, sink)) {
+        return Some(Hold::Stopped(why));
+    }
+    let primary = view.group.primary_member();
+    if let Some(old) = primary.filter(|member| !member.facts.steps.contains(CAPABILITY)) {
+        return Some(Hold::Stopped(format!(
+            "agent {} cannot run streams; upgrade it",
+            old.name
+        )));
+    }
+    if is_over_limit {
+        return Some(Hold::Stopped(group_is_full(&view.group.name)));
+    }
+    let by_user = match (view.definition.paused, view.stream.paused) {
+        (true, _) => Some(&view.stream.definition),
+        (false, true) => Some(&view.stream.id),
+        (false, false) => None,
+    };
+    let by_user = by_user.map(|id| format!("`reeve cdc resume {id}` continues it"));
+    by_user
+        .or_else(|| paused_by(state, view.tenant).map(str::to_owned))
+        .map(Hold::Paused)
+}
+
+/// No rows leave a tenant that its own services may not read.
+pub(super) fn paused_by(state: &State, tenant: &Tenant) -> Option<&'static str> {
+    if tenant.status == tenant::Status::Suspended || tenant.dispute.is_some() {
+        return Some("the tenant is suspended; it continues when the tenant is resumed");
+    }
+    let group = state.groups.get(&tenant.placement.group);
+    let is_fenced = group.is_some_and(|group| group.fenced);
+    is_fenced.then_some("the tenant's group is fenced; it continues when the group is unfenced")
+}
+
+pub(super) fn check_region(tenant: &Tenant, sink: &Sink) -> Result<(), String> {
+    match tenant.regions.contains(&sink.region) {
+        true => Ok(()),
+        false => Err(format!(
+            "tenant {} does not allow its data in region {}; use a sink in one of its regions, or allow that one",
+            tenant.slug, sink.region
+        )),
+    }
+}
+
+pub(super) fn check_host(state: &State, sink: &Sink) -> Result<(), String> {
+    state.allowed_hosts.check(&sink.url).map(drop)
+}
+
+/// A member whose agent could not continue the group's streams as its primary.
+pub(super) fn old_agent(group: &Group) -> Option<&Name> {
+    let mut joined = group
+        .members
+        .iter()
+        .filter(|member| member.status != MemberStatus::Joining);
+    let old = joined.find(|member| !member.facts.steps.contains(CAPABILITY));
+    old.map(|member| &member.name)
+}
+
+pub(super) fn group_is_full(group: &Name) -> String {
+    format!(
+        "group {group} runs at most {PER_GROUP_MAX} streams; remove some, or move tenants to another group"
+    )
+}
+
+/// Why a tenant's streams could not run in a group that it would move to.
+pub(crate) fn obstacle(state: &State, tenant: &Tenant, group: &Group) -> Option<String> {
+    let own = super::sinks_of(state, &tenant.id).count();
+    if own == 0 {
+        return None;
+    }
+    if let Some(agent) = old_agent(group) {
+        return Some(format!(
+            "agent {agent} cannot run the tenant's change streams; upgrade it"
+        ));
+    }
+    (views(state, Some(&group.name)).len() + own > PER_GROUP_MAX).then(|| group_is_full(&group.name))
+}
+
+impl View<'_> {
+    /// Whether the primary gets an order for it.
+    pub fn is_ordered(&self) -> bool {
+        matches!(self.hold, None | Some(Hold::Paused(_)))
+    }
+
+    pub fn status<'o>(&self, observations: &'o Observations, now: Stamp) -> Status<'o> {
+        let (stream, primary) = (self.stream, &self.group.primary);
+        let recent = observations.get(&stream.id).filter(|seen| {
+            self.is_ordered() && seen.agent == *primary && now.millis_since(seen.received) <= REPORT_MS
+        });
+        let observed = recent.filter(|seen| seen.generation == stream.generation);
+        let (phase, detail) = match (&self.hold, observed) {
+            (Some(Hold::Stopped(why)), _) => (Phase::Stopped, why.clone()),
+            (Some(Hold::Paused(why)), _) => (Phase::Paused, why.clone()),
+            (Some(Hold::NoDatabase), _) => (
+                Phase::Paused,
+                format!("the tenant is {}", self.tenant.status.as_str()),
+            ),
+            (None, Some(seen)) if seen.phase == Phase::AwaitingRestart && seen.error.is_empty() => (
+                seen.phase,
+                format!(
+                    "PostgreSQL must restart once with wal_level = logical; run `reeve group restart {}`",
+                    self.group.name
+                ),
+            ),
+            // The agent has yet to learn that the pause is over.
+            (None, Some(seen)) if seen.phase == Phase::Paused => (Phase::Pending, String::new()),
+            (None, Some(seen)) => (seen.phase, seen.error.clone()),
+            (None, None) if !stream.accepted || recent.is_some() => {
+                (Phase::Pending, format!("agent {primary} has not started it yet"))
+            }
+            (None, None) => (
+                Phase::Unknown,
+                format!("agent {primary} has not reported on it lately; see `reeve group ls`"),
+            ),
+        };
+        Status {
+            phase,
+            detail,
+            observed,
+        }
+    }
+}
+
+impl Status<'_> {
+    /// Whether it should send and does not.
+    pub fn is_down(&self) -> bool {
+        self.phase > Phase::Paused
+    }
+}
+
+/// Adds the alerts about streams to an evaluation: one of each kind for a group.
+pub fn alerts(evaluation: &mut AlertEvaluation, state: &State, observations: &Observations, now: Stamp) {
+    let mut details: BTreeMap<(Kind, &Name), Vec<String>> = BTreeMap::new();
+    for view in views(state, None) {
+        let (status, group) = (view.status(observations, now), &view.group.name);
+        let mut add = |kind: Kind, what: &str| {
+            let detail = format!("{} of {} is {what}", view.stream.id, view.tenant.id);
+            details.entry((kind, group)).or_default().push(detail);
+        };
+        if status.is_down() {
+            add(Kind::StreamDown, status.phase.as_str());
+        }
+        match status.observed {
+            Some(seen) if seen.lag_seconds >= LAG_SECONDS => {
+                add(Kind::StreamLagging, "over 5 minutes behind")
+            }
+            Some(seen) if seen.lag_bytes >= LAG_BYTES => {
+                add(Kind::StreamLagging, "over 512 MiB of WAL behind")
+            }
+            None if view.is_ordered() => evaluation.cannot_tell(Kind::StreamLagging, group.as_str()),
+            _ => {}
+        }
+    }
+    for ((kind, group), details) in details {
+        evaluation.say_all(kind, group.as_str(), &details);
+    }
+}

@@ -1,0 +1,136 @@
+//! Creates, pauses, resumes and removes streams.
+
+use prost::Message;
+use reeve_domain::Command;
+use reeve_domain::cdc::command::{self, Action, Manage};
+use reeve_domain::cdc::{self, Order, Sink, Source, Spec};
+use reeve_proto::convert::{self, BadField};
+use reeve_proto::{Rpc, error, v1};
+use tonic::Status;
+
+use super::secrets::Secrets;
+use super::{is_for_leader, not_found, read, stream_id};
+use crate::api::context::HandlerContext;
+use crate::api::middleware::admission::AdmittedCall;
+use crate::api::request::read_level::ReadConsistency;
+use crate::api::request::{lookup, parse, sink};
+use crate::policy::{self, Intent};
+
+/// Of a stream's table names and masking rules together. A primary gets all its streams in one message.
+const RULES_BYTES_MAX: usize = 32 << 10;
+
+pub(crate) async fn create(
+    ctx: &HandlerContext,
+    call: &AdmittedCall,
+    wire: &v1::CreateStreamRequest,
+) -> Result<v1::CreateStreamResponse, Status> {
+    if is_for_leader(ctx, call)? {
+        return ctx.at_leader(call, wire, |_| false).await;
+    }
+    let key = ctx.key(call, wire)?;
+    let channel = parse::name_or_none("channel", &wire.channel)?;
+    let url = sink::parse(&wire.sink_url)?;
+    let region = parse::name_or_none("region", &wire.region)?;
+    let tables = command::parse_tables(&wire.tables).map_err(|refusal| error::refusal(&refusal))?;
+    let mask = encoded_rules(wire.mask.as_ref(), &tables)?;
+
+    let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
+    let grant = policy::authorize_role(&state, &call.caller, call.action())?;
+    let source = match channel {
+        None => Source::Tenant(lookup::tenant(&state, &grant, "tenant", &wire.tenant)?.id.clone()),
+        Some(channel) if wire.tenant.is_empty() => Source::Channel(channel),
+        Some(_) => {
+            return Err(BadField::new("channel", "cannot be given with a tenant; name one of them").into());
+        }
+    };
+    let tenants = command::tenants_of(&state, &source);
+    grant.check_sees_all(tenants.iter().map(|tenant| &tenant.id))?;
+    let permit = grant.permit(&state, source.tenant())?;
+    let region = region.map_or_else(|| command::default_region(&state, &source), Ok);
+    // A repeated request has the same id, and so finds its stream and its secret again.
+    let id = cdc::id_from(&(&**call.caller.id(), &wire.request_id));
+    let spec = Spec {
+        secrets: Secrets::seal_new(&ctx.node.authority, &id, &url)?,
+        id: id.clone(),
+        source,
+        sink: Sink {
+            url: url.shown,
+            host: url.host,
+            region: region.map_err(|refusal| error::refusal(&refusal))?,
+        },
+        tables,
+        mask,
+    };
+    let intent = Intent::new(Command::Cdc(Order::Create(Box::new(spec)))).once(key);
+    let outcome = ctx.propose_or_dry_run(call, permit, intent, wire.validate_only);
+    let state = outcome.await?.state;
+    let created = state.cdc.definitions.get(&id).filter(|_| !wire.validate_only);
+    let secrets = created.map(|created| Secrets::open(&ctx.node.authority, &created.spec));
+    Ok(v1::CreateStreamResponse {
+        signing_secret: secrets
+            .transpose()?
+            .map(|secrets| secrets.signing_secret)
+            .unwrap_or_default(),
+        stream: Some(read::one(ctx, &state, &id).ok_or_else(|| not_found(&id))?),
+    })
+}
+
+/// The rules as they are stored: only those of the named tables, if any are named.
+fn encoded_rules(rules: Option<&v1::MaskRules>, tables: &[String]) -> Result<Option<Vec<u8>>, BadField> {
+    let mut encoded = None;
+    if let Some(rules) = rules {
+        convert::mask::rules_from_wire("mask", rules)?;
+        let mut used = rules.clone();
+        used.tables
+            .retain(|rule| tables.is_empty() || tables.contains(&rule.table));
+        encoded = Some(used.encode_to_vec());
+    }
+    let bytes = encoded.iter().map(Vec::len).chain(tables.iter().map(String::len));
+    if bytes.sum::<usize>() > RULES_BYTES_MAX {
+        let why =
+            "may have at most 32 KiB, with the tables' names; stream fewer tables, or use several streams";
+        return Err(BadField::new("mask", why));
+    }
+    Ok(encoded)
+}
+
+/// Serves PauseStream and the three other calls whose requests have the same fields.
+pub(crate) async fn manage(
+    ctx: &HandlerContext,
+    call: &AdmittedCall,
+    wire: &v1::PauseStreamRequest,
+) -> Result<v1::PauseStreamResponse, Status> {
+    if is_for_leader(ctx, call)? {
+        return ctx.at_leader(call, wire, |_| false).await;
+    }
+    let key = ctx.key(call, wire)?;
+    let id = stream_id("stream", &wire.stream)?;
+    let action = match call.rpc {
+        Rpc::CdcResumeStream => Action::Resume,
+        Rpc::CdcResnapshotStream => Action::Resnapshot,
+        Rpc::CdcDeleteStream => Action::Delete,
+        _ => Action::Pause,
+    };
+    let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
+    let grant = policy::authorize_role(&state, &call.caller, call.action())?;
+    if !read::may_see(&state, &grant, &id) {
+        let first = state.requests.recall(call.caller.id(), &key).and_then(Result::ok);
+        return match first.is_some_and(|first| first.outcome.is_ok()) {
+            true => Ok(v1::PauseStreamResponse::default()),
+            false => Err(not_found(&id)),
+        };
+    }
+    let tenant = state.cdc.tenant_of(&id).cloned();
+    let permit = grant.permit(&state, tenant.as_ref())?;
+    let order = Order::Manage(Manage {
+        stream: id.clone(),
+        tenant,
+        action,
+    });
+    let intent = Intent::new(Command::Cdc(order)).once(key);
+    let outcome = ctx.propose_or_dry_run(call, permit, intent, wire.validate_only);
+    let state = outcome.await?.state;
+    Ok(v1::PauseStreamResponse {
+        stream: read::one(ctx, &state, &id),
+    })
+}

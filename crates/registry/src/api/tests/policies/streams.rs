@@ -1,0 +1,216 @@
+//! Change streams through the API: who may create them, who gets their secrets, and what agents are told.
+
+use reeve_proto::Rpc;
+use reeve_proto::v1::StreamState;
+use reeve_proto::v1::cdc_service_client::CdcServiceClient;
+use serde_json::json;
+
+use super::bypass::call;
+use super::*;
+use crate::api::tests::dry_run::try_and_mean;
+
+/// No test connects to it: the agent is a fake.
+const URL: &str = "http://billing:s3cr3t@localhost:9/s3cr3t?key=s3cr3t";
+
+async fn start() -> Fleet {
+    let fleet = Fleet::start().await;
+    let hosts = json!({"add": ["loopback"]});
+    call(&fleet.admin, Rpc::WebhookChangeAllowedHosts, hosts)
+        .await
+        .unwrap();
+    fleet
+}
+
+fn creation(tenant: &str, channel: &str) -> v1::CreateStreamRequest {
+    v1::CreateStreamRequest {
+        request_id: id(),
+        tenant: tenant.into(),
+        channel: channel.into(),
+        sink_url: URL.into(),
+        ..Default::default()
+    }
+}
+
+async fn create(who: &Channel, request: v1::CreateStreamRequest) -> Result<v1::Stream, Status> {
+    let response = CdcServiceClient::new(who.clone()).create_stream(request).await?;
+    Ok(response.into_inner().stream.unwrap())
+}
+
+async fn get(who: &Channel, stream: &str) -> Result<v1::Stream, Status> {
+    let request = v1::GetStreamRequest {
+        stream: stream.into(),
+    };
+    let response = CdcServiceClient::new(who.clone()).get_stream(request).await?;
+    Ok(response.into_inner().stream.unwrap())
+}
+
+async fn list(who: &Channel) -> Vec<v1::Stream> {
+    let mut client = CdcServiceClient::new(who.clone());
+    let response = client.list_streams(v1::ListStreamsRequest::default()).await;
+    response.unwrap().into_inner().streams
+}
+
+async fn sync(agent: &Channel, report: Option<(&str, StreamState)>) -> Vec<v1::StreamOrder> {
+    let report = report.map(|(stream, state)| v1::StreamReport {
+        stream_id: stream.into(),
+        generation: 1,
+        state: state.into(),
+        error: "no table visit".into(),
+        ..Default::default()
+    });
+    let request = v1::SyncStreamsRequest {
+        reports: Vec::from_iter(report),
+        epoch: 1,
+    };
+    let response = AgentServiceClient::new(agent.clone()).sync_streams(request).await;
+    response.unwrap().into_inner().streams
+}
+
+#[tokio::test]
+async fn secrets_reach_only_the_creator_and_the_tenants_primary() {
+    let fleet = start().await;
+    let mut client = CdcServiceClient::new(fleet.admin.clone());
+    let request = creation("prod", "");
+    let created = client.create_stream(request.clone()).await.unwrap().into_inner();
+    let again = client.create_stream(request).await.unwrap().into_inner();
+    assert!(created.signing_secret.starts_with("whsec_") && created == again);
+    let stream = created.stream.unwrap();
+    assert_eq!(
+        (stream.sink.as_str(), stream.region.as_str()),
+        ("http://localhost:9", "vn")
+    );
+
+    let primary = fleet.world.channel_as("spiffe://hospital/agent/vn-1");
+    let other = join_agent(&fleet.world, "vn-2").await;
+    assert!(
+        sync(&other, Some((&stream.id, StreamState::Refused)))
+            .await
+            .is_empty()
+    );
+    let orders = sync(&primary, Some((&stream.id, StreamState::Streaming))).await;
+    assert_eq!(orders.len(), 1);
+    assert!(
+        orders[0].accepted && orders[0].sink_url == URL && orders[0].signing_secret == created.signing_secret
+    );
+    assert_eq!(
+        get(&fleet.admin, &stream.id).await.unwrap().state(),
+        StreamState::Streaming
+    );
+
+    let audit = records(&fleet.admin, &fleet.id_of("prod")).await.unwrap();
+    assert!(audit.iter().any(|record| record.action == "cdc.create"));
+    let state = fleet.world.state();
+    let visible = format!(
+        "{:?} {audit:?} {:?} {orders:?}",
+        list(&fleet.admin).await,
+        state.cdc
+    );
+    assert!(
+        !visible.contains("s3cr3t") && !visible.contains("whsec_"),
+        "{visible}"
+    );
+
+    let refused = create(&fleet.admin, creation("", "ehr")).await.unwrap();
+    let orders = sync(&primary, None).await;
+    let keys: std::collections::BTreeSet<_> = orders.iter().map(|order| &order.mask_key).collect();
+    assert_eq!(keys.len(), 3, "each stream has its own masking key");
+    let member = orders.iter().find(|order| !order.accepted).unwrap();
+    assert_eq!(
+        sync(&primary, Some((&member.stream_id, StreamState::Refused)))
+            .await
+            .len(),
+        1
+    );
+    let refused = get(&fleet.admin, &refused.id).await.unwrap();
+    assert_eq!(
+        (refused.state(), refused.detail.as_str()),
+        (StreamState::Refused, "no table visit")
+    );
+    assert_eq!(list(&fleet.admin).await.len(), 1);
+}
+
+#[tokio::test]
+async fn every_change_has_a_dry_run() {
+    let fleet = start().await;
+    let mut client = CdcServiceClient::new(fleet.admin.clone());
+    let mut seen = std::collections::BTreeSet::new();
+    let (would, did) = try_and_mean!(fleet.world, seen, client.create_stream(creation("dev", "")));
+    assert!(would.signing_secret.is_empty());
+    let stream = did.stream.unwrap().id;
+    macro_rules! request {
+        ($name:ident) => {
+            v1::$name {
+                stream: stream.clone(),
+                ..Default::default()
+            }
+        };
+    }
+    let (_, paused) = try_and_mean!(
+        fleet.world,
+        seen,
+        client.pause_stream(request!(PauseStreamRequest))
+    );
+    assert_eq!(paused.stream.unwrap().state(), StreamState::Paused);
+    let (_, resumed) = try_and_mean!(
+        fleet.world,
+        seen,
+        client.resume_stream(request!(ResumeStreamRequest))
+    );
+    assert_eq!(resumed.stream.unwrap().state(), StreamState::Pending);
+    let (_, anew) = try_and_mean!(
+        fleet.world,
+        seen,
+        client.resnapshot_stream(request!(ResnapshotStreamRequest))
+    );
+    assert_eq!(anew.stream.unwrap().generation, 2);
+    let _ = try_and_mean!(
+        fleet.world,
+        seen,
+        client.delete_stream(request!(DeleteStreamRequest))
+    );
+    assert_eq!(
+        reason(&get(&fleet.admin, &stream).await.unwrap_err()),
+        "STREAM_NOT_FOUND"
+    );
+    assert_eq!(seen.len(), 5);
+}
+
+#[tokio::test]
+async fn policies_scopes_and_approvals_cover_every_tenant_of_a_stream() {
+    let fleet = start().await;
+    for action in ["cdc.create", "tenant.export"] {
+        fleet.apply("p", &forbid_on_prod(action)).await;
+        assert_refused(create(&fleet.admin, creation("prod", "")).await, "p");
+        assert_refused(create(&fleet.admin, creation("", "ehr")).await, "p");
+    }
+    let own = create(&fleet.admin, creation("dev", "")).await.unwrap();
+
+    let with_approval = forbid_on_prod("cdc.create").replace(';', " unless { context.approved };");
+    fleet.apply("p", &with_approval).await;
+    let waiting = create(&fleet.admin, creation("", "ehr")).await.unwrap_err();
+    let state = fleet.world.state();
+    let fields = &state.policies.approvals.values().next().unwrap().request.fields;
+    assert!(
+        fields.contains("http://localhost:9") && !fields.contains("s3cr3t"),
+        "{fields}"
+    );
+    let decision = json!({"approval": metadata(&waiting, "approval"), "approve": true});
+    let second = fleet.person(v1::Role::Admin, "cam").await;
+    call(&second, Rpc::PolicyDecideApproval, decision).await.unwrap();
+    let shared = create(&fleet.admin, creation("", "ehr")).await.unwrap();
+    assert_eq!((shared.tenants, list(&fleet.admin).await.len()), (2, 4));
+
+    fleet.apply("p", &forbid_on_prod("cdc.pause")).await;
+    let pause = |stream: &v1::Stream| json!({"stream": stream.id});
+    assert_refused(call(&fleet.admin, Rpc::CdcPauseStream, pause(&shared)).await, "p");
+    fleet.apply("p", &forbid_on_prod("tenant.read")).await;
+    let bob = fleet.person(v1::Role::Operator, "bob").await;
+    let visible = list(&bob).await;
+    assert!(
+        visible.len() == 2 && visible.iter().all(|stream| stream.tenant == "dev"),
+        "{visible:?}"
+    );
+    let hidden = call(&bob, Rpc::CdcPauseStream, pause(&shared)).await.unwrap_err();
+    assert_eq!(reason(&hidden), "STREAM_NOT_FOUND");
+    call(&bob, Rpc::CdcPauseStream, pause(&own)).await.unwrap();
+}

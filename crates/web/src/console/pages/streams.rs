@@ -1,0 +1,209 @@
+//! Change streams: their list, and one stream.
+
+use reeve_domain::policy::Action;
+use reeve_proto::v1::cdc_service_client::CdcServiceClient;
+use reeve_proto::v1::{self, StreamState};
+use tonic::Status;
+
+use crate::console::format::{self, path};
+use crate::console::markup::{
+    self, Emphasis, Markup, Tone, badge, code, join, lines, link, message, nothing, table, text,
+};
+use crate::console::page::Page;
+use crate::console::visit::{Visit, read};
+
+/// The stream that the path names.
+pub async fn get(visit: &Visit) -> Result<v1::Stream, Status> {
+    visit.require_leader()?;
+    let request = v1::GetStreamRequest {
+        stream: visit.target().to_owned(),
+    };
+    let response = CdcServiceClient::new(visit.channel())
+        .get_stream(read(request))
+        .await?;
+    Ok(response.into_inner().stream.unwrap_or_default())
+}
+
+/// One page of the streams of a tenant, of a channel's stream, or of the fleet.
+pub(super) async fn list(visit: &Visit, tenant: &str, parent: &str) -> Result<Markup, Status> {
+    visit.require_leader()?;
+    let request = v1::ListStreamsRequest {
+        tenant: tenant.to_owned(),
+        parent: parent.to_owned(),
+        page_size: 100,
+        page_token: visit.field("page").to_owned(),
+    };
+    let response = CdcServiceClient::new(visit.channel())
+        .list_streams(read(request))
+        .await?;
+    let page = response.into_inner();
+    Ok(join([
+        rows(visit, &page.streams),
+        visit.pager(&page.next_page_token),
+    ]))
+}
+
+pub(super) async fn list_page(visit: &Visit) -> Result<Page, Status> {
+    let found = visit.checked(list(visit, "", "").await);
+    Ok(Page::live(
+        visit.t("Change streams"),
+        vec![markup::block("card", found)],
+    ))
+}
+
+pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
+    let stream = get(visit).await?;
+    let mut body = vec![markup::section(
+        visit.t("Details"),
+        nothing(),
+        details(visit, &stream),
+    )];
+    if stream.tenant_id.is_empty() {
+        let members = visit.checked(list(visit, "", &stream.id).await);
+        body.push(markup::section(visit.t("Tenants"), nothing(), members));
+    }
+    Ok(Page {
+        parent: link("/streams", visit.t("Change streams")),
+        subtitle: state_badge(visit, &stream),
+        buttons: buttons(visit, &stream),
+        ..Page::live(stream.id.clone(), body)
+    })
+}
+
+fn rows(visit: &Visit, streams: &[v1::Stream]) -> Markup {
+    let headings = [
+        visit.t("Id"),
+        visit.t("Tenant"),
+        visit.t("Sink"),
+        visit.t("Region"),
+        visit.t("State"),
+        visit.t("Lag"),
+    ];
+    let row = |stream: &v1::Stream| {
+        [
+            link(path(&["streams", &stream.id]), &stream.id),
+            source(visit, stream),
+            code(&stream.sink),
+            text(&stream.region),
+            state_badge(visit, stream),
+            lag(visit, stream),
+        ]
+    };
+    table(
+        headings,
+        streams.iter().map(row),
+        visit.t("There is no change stream."),
+    )
+}
+
+fn details(visit: &Visit, stream: &v1::Stream) -> Markup {
+    let tables = match stream.tables.is_empty() {
+        true => text(visit.t("All")),
+        false => lines(stream.tables.iter().map(code)),
+    };
+    let masking = match stream.masked {
+        true => visit.t("masked"),
+        false => visit.t("not masked"),
+    };
+    let english = |value: &str| {
+        if value.is_empty() {
+            nothing()
+        } else {
+            message(value)
+        }
+    };
+    markup::facts(vec![
+        (
+            visit.t("State"),
+            join([state_badge(visit, stream), english(&stream.detail)]),
+        ),
+        (visit.t("Tenant"), source(visit, stream)),
+        (visit.t("Sink"), code(&stream.sink)),
+        (visit.t("Region"), text(&stream.region)),
+        (visit.t("Tables"), tables),
+        (visit.t("Rows"), text(masking)),
+        (visit.t("Lag"), lag(visit, stream)),
+        (visit.t("Last gap"), english(&stream.gap)),
+        (visit.t("Created"), format::date(stream.create_time)),
+    ])
+}
+
+fn source(visit: &Visit, stream: &v1::Stream) -> Markup {
+    match stream.tenant.as_str() {
+        "" => text(visit.fill("All tenants of {}", &[&stream.channel])),
+        slug => link(path(&["tenants", slug]), slug),
+    }
+}
+
+fn lag(visit: &Visit, stream: &v1::Stream) -> Markup {
+    match stream.lag_seconds.zip(stream.lag_bytes) {
+        Some((seconds, size)) => text(format!("{seconds} s, {}", format::bytes(size))),
+        None => markup::muted(visit.t("unknown")),
+    }
+}
+
+pub fn state_badge(visit: &Visit, stream: &v1::Stream) -> Markup {
+    let (tone, label) = match stream.state() {
+        StreamState::Streaming => (Tone::Good, visit.t("sending changes")),
+        StreamState::Snapshot => (Tone::Busy, visit.t("sending a snapshot")),
+        StreamState::Pending => (Tone::Busy, visit.t("pending")),
+        StreamState::AwaitingRestart => (Tone::Warning, visit.t("waiting for a restart")),
+        StreamState::Paused => (Tone::Warning, visit.t("paused")),
+        StreamState::Failing | StreamState::Refused => (Tone::Bad, visit.t("failed")),
+        StreamState::Stopped => (Tone::Bad, visit.t("stopped")),
+        StreamState::Unknown | StreamState::Unspecified => (Tone::Bad, visit.t("unknown")),
+    };
+    badge(tone, label)
+}
+
+fn buttons(visit: &Visit, stream: &v1::Stream) -> Markup {
+    if !visit.may(Action::ChangeTenant) {
+        return nothing();
+    }
+    let button = |emphasis, verb: &str, label: String| {
+        markup::button(emphasis, path(&["streams", &stream.id, verb]), label)
+    };
+    join([
+        button(Emphasis::Plain, "pause", visit.t("Pause")),
+        button(Emphasis::Plain, "resume", visit.t("Resume")),
+        button(Emphasis::Plain, "resnapshot", visit.t("Send a new snapshot")),
+        match stream.parent_id.is_empty() {
+            true => button(Emphasis::Danger, "rm", visit.t("Delete")),
+            false => nothing(),
+        },
+    ])
+}
+
+#[cfg(test)]
+mod tests {
+    use reeve_domain::policy::Role;
+
+    use super::*;
+
+    #[test]
+    fn a_stream_without_a_report_is_not_shown_as_healthy() {
+        let visit = Visit::with_role(Role::Operator, "");
+        let stream = v1::Stream {
+            id: "cdc_0123456789ab".to_owned(),
+            channel: "ehr".to_owned(),
+            state: StreamState::Unknown.into(),
+            ..Default::default()
+        };
+        assert_eq!(state_badge(&visit, &stream), badge(Tone::Bad, "unknown"));
+        let shown = join([
+            rows(&visit, std::slice::from_ref(&stream)),
+            details(&visit, &stream),
+        ])
+        .to_string();
+        assert!(
+            shown.contains("All tenants of ehr") && shown.contains("not masked"),
+            "{shown}"
+        );
+        assert!(
+            buttons(&visit, &stream)
+                .to_string()
+                .contains("/streams/cdc_0123456789ab/rm")
+        );
+        assert!(buttons(&Visit::with_role(Role::Auditor, ""), &stream).is_empty());
+    }
+}

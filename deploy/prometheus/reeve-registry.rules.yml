@@ -382,6 +382,29 @@ groups:
           description: The primary has removed WAL that it needs, so it must be cloned again.
           runbook_url: docs/runbooks/ReplicationSlotLost.md
 
+      # --- Change streams
+      - alert: StreamDown
+        expr: max by (job, group, stream) (reeve_cdc_stream_down) == 1
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: Change stream {{ $labels.stream }} of group {{ $labels.group }} has failed or stopped
+          description: Its sink gets no changes.
+          runbook_url: docs/runbooks/StreamDown.md
+
+      - alert: StreamLagging
+        expr: >-
+          max by (job, group, stream) (reeve_cdc_lag_seconds) >= 300
+          or max by (job, group, stream) (reeve_cdc_lag_bytes) >= 512 * 1024 * 1024
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: Change stream {{ $labels.stream }} of group {{ $labels.group }} is far behind
+          description: Its sink's rows are out of date, and the primary keeps WAL for it.
+          runbook_url: docs/runbooks/StreamLagging.md
+
       # --- Tenants' backups
       - alert: BackupOverdue
         expr: max by (job, group) (reeve_backups_overdue) > 0

@@ -23,6 +23,7 @@ const PAGES = [
   "/rollouts/clinic",
   "/operations",
   "/audit",
+  "/compliance",
   "/access",
   "/access?show=tokens",
   "/access?show=sessions",

@@ -73,6 +73,8 @@ enum TopCommand {
     Isolation(isolation::Isolation),
     /// Show, attest and require encryption at rest
     Encryption(crate::encryption::Encryption),
+    /// Gather evidence for auditors from the live fleet
+    Compliance(crate::compliance::Compliance),
     /// Show, renew and replace the certificate authority
     Ca(crate::ca::Ca),
     /// List and acknowledge alerts
@@ -152,6 +154,7 @@ const ASKING: &[&str] = &[
     "region",
     "isolation",
     "encryption",
+    "compliance",
     "ca",
     "alert",
     "webhook",
@@ -273,6 +276,7 @@ async fn lead(noun: TopCommand, session: &Session) -> Result<(), Failure> {
         TopCommand::Backup(args) => backup::run(args, session).await,
         TopCommand::Restore(args) => backup::restore::run(args, session).await,
         TopCommand::Mask(args) => crate::mask::run(args, session).await,
+        TopCommand::Compliance(args) => crate::compliance::run(args, session).await,
         TopCommand::Encryption(args) => crate::encryption::run(args, session).await,
         TopCommand::Ca(args) => crate::ca::run(args, session).await,
         TopCommand::Cdc(args) => crate::cdc::run(args, session).await,
@@ -460,6 +464,7 @@ mod tests {
             "encryption attest",
             "encryption require",
             "encryption waive",
+            "compliance report",
             "ca status",
             "ca bundle",
             "ca sync",
@@ -594,6 +599,7 @@ mod tests {
                 "region ls",
                 "isolation report",
                 "encryption status",
+                "compliance report",
                 "ca status",
                 "ca bundle",
                 "alert ls",

@@ -28,6 +28,7 @@ mod ca;
 mod cdc;
 mod cluster;
 mod completion;
+mod compliance;
 mod config_export;
 mod connect;
 mod context;

@@ -28,6 +28,7 @@ hidden! {
     cdc_service_client cdc_service_server
     cluster_service_client cluster_service_server
     database_service_client database_service_server
+    compliance_service_client compliance_service_server
     encryption_service_client encryption_service_server
     erasure_service_client erasure_service_server
     group_service_client group_service_server

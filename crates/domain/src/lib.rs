@@ -19,6 +19,7 @@ pub mod ca;
 pub mod cdc;
 pub mod checkpoint;
 pub mod command;
+pub mod compliance;
 pub mod credential;
 pub mod digest;
 pub mod encryption;

@@ -8,6 +8,7 @@ pub mod audit_event;
 pub mod backup;
 pub mod backup_store;
 mod claim;
+pub mod compliance;
 mod credential;
 pub mod encryption;
 mod evacuation;

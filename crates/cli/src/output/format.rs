@@ -116,6 +116,7 @@ const SHOWING: &[&str] = &[
     "encryption attest",
     "encryption require",
     "encryption waive",
+    "compliance report",
     "ca status",
     "ca bundle",
     "ca renew",

@@ -12,6 +12,7 @@ use reeve_proto::v1::ca_service_client::CaServiceClient;
 use reeve_proto::v1::cdc_service_client::CdcServiceClient;
 use reeve_proto::v1::checkpoint_service_client::CheckpointServiceClient;
 use reeve_proto::v1::cluster_service_client::ClusterServiceClient;
+use reeve_proto::v1::compliance_service_client::ComplianceServiceClient;
 use reeve_proto::v1::database_service_client::DatabaseServiceClient;
 use reeve_proto::v1::encryption_service_client::EncryptionServiceClient;
 use reeve_proto::v1::erasure_service_client::ErasureServiceClient;
@@ -92,6 +93,7 @@ services! {
     cdc: CdcServiceClient,
     cluster: ClusterServiceClient,
     databases: DatabaseServiceClient,
+    compliance: ComplianceServiceClient,
     encryption: EncryptionServiceClient,
     groups: GroupServiceClient,
     identities: IdentityServiceClient,

@@ -16,7 +16,7 @@ use crate::version;
 /// Stays that are remembered of one tenant, however often it was moved, deleted and undeleted.
 const STAYS_MAX: usize = 16;
 
-pub(super) fn stays<'a>(state: &'a State, tenant: &TenantId) -> &'a [Stay] {
+pub(crate) fn stays<'a>(state: &'a State, tenant: &TenantId) -> &'a [Stay] {
     state.backups.get(tenant).map_or(&[], |catalog| &catalog.former)
 }
 

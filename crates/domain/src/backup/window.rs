@@ -68,7 +68,7 @@ pub fn including_former<'a>(state: &'a State, id: &TenantId, now: Stamp) -> Vec<
 }
 
 /// Each group that a tenant has been on, with when it arrived and when it left.
-pub(super) fn stays<'a>(
+pub(crate) fn stays<'a>(
     state: &'a State,
     tenant: &'a Tenant,
 ) -> impl Iterator<Item = (&'a Name, Stamp, Option<Stamp>)> {

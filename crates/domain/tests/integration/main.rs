@@ -8,6 +8,7 @@ mod backups;
 mod ca;
 mod checkpoints;
 mod compatibility;
+mod compliance;
 mod encryption;
 mod migrations;
 mod offline;

@@ -30,6 +30,7 @@ use reeve_proto::v1::ca_service_server::CaServiceServer;
 use reeve_proto::v1::cdc_service_server::CdcServiceServer;
 use reeve_proto::v1::checkpoint_service_server::CheckpointServiceServer;
 use reeve_proto::v1::cluster_service_server::ClusterServiceServer;
+use reeve_proto::v1::compliance_service_server::ComplianceServiceServer;
 use reeve_proto::v1::database_service_server::DatabaseServiceServer;
 use reeve_proto::v1::encryption_service_server::EncryptionServiceServer;
 use reeve_proto::v1::erasure_service_server::ErasureServiceServer;
@@ -130,6 +131,10 @@ pub fn routes(node: NodeContext, options: Options, shutdown: CancellationToken) 
         .add_service(serve!(
             CaServiceServer,
             services::ca::CaHandler { ctx: context_of() }
+        ))
+        .add_service(serve!(
+            ComplianceServiceServer,
+            services::compliance::ComplianceHandler { ctx: context_of() }
         ))
         .add_service(serve!(
             EncryptionServiceServer,

@@ -84,6 +84,7 @@ fn row(rpc: Rpc) -> (Action, &'static str) {
         Rpc::CheckpointCreateCheckpoint => (ChangeCluster, "audit.request_checkpoint"),
         Rpc::CheckpointUpdateCheckpointSettings => (ChangeCluster, "audit.configure"),
 
+        Rpc::ComplianceGetComplianceReport => plain(ReadAudit),
         Rpc::EncryptionGetEncryption => plain(ReadGroup),
         Rpc::EncryptionAttestEncryption => (ChangeGroup, "encryption.attest"),
         Rpc::EncryptionRequireEncryption => (ChangeCluster, "encryption.require"),

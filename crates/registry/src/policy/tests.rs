@@ -116,6 +116,7 @@ const MATRIX: &str = "\
 /reeve.v1.EncryptionService/GetEncryption      ---oua
 /reeve.v1.EncryptionService/AttestEncryption   ---o-a
 /reeve.v1.EncryptionService/RequireEncryption  -----a
+/reeve.v1.ComplianceService/GetComplianceReport ----ua
 /reeve.v1.DatabaseService/ListFindings         ---oua
 /reeve.v1.DatabaseService/ScanIsolation        ---o-a
 /reeve.v1.DatabaseService/RotateCredential     ---o-a

@@ -182,6 +182,8 @@ pub(super) const ROUTES: &[(Rpc, &str)] = &[
     (CheckpointCreateCheckpoint, "POST /v1/audit/checkpoints"),
     (CheckpointUpdateCheckpointSettings, "PATCH /v1/audit/settings"),
 
+    (ComplianceGetComplianceReport, "GET /v1/compliance/report"),
+
     (EncryptionGetEncryption, "GET /v1/encryption"),
     (EncryptionAttestEncryption, "PUT /v1/encryption/attestations/{member}"),
     (EncryptionRequireEncryption, "POST /v1/encryption/requirements"),

@@ -269,6 +269,20 @@ fn databases() -> Vec<RpcSpec> {
             fields: all([vec![("tenant", NEVER)], read()]),
         },
         RpcSpec {
+            call: "ComplianceService/GetComplianceReport",
+            who: Caller::Admin,
+            base: json!({}),
+            ends: BaselineOutcome::Done,
+            fields: all([
+                page(),
+                vec![
+                    ("tenant", EMPTY_OR_NOT),
+                    ("access_days", FieldKind::Number(|days| days <= 3_660)),
+                ],
+                read(),
+            ]),
+        },
+        RpcSpec {
             call: "DatabaseService/ListCredentials",
             who: Caller::Admin,
             base: json!({}),

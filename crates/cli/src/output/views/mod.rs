@@ -5,6 +5,7 @@ pub mod alert;
 pub mod audit;
 pub mod ca;
 pub mod cluster;
+pub mod compliance;
 pub mod disks;
 pub mod encryption;
 pub mod group;

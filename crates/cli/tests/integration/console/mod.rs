@@ -435,6 +435,13 @@ async fn reads_the_audit_log(admin: &Person<'_>) -> Result<()> {
     admin
         .sees("/audit?tenant=unknown", 200, &["TENANT_NOT_FOUND"])
         .await?;
+    admin
+        .sees(
+            "/compliance?tenant=cho-ray",
+            200,
+            &["key_age", "Where its data is", "vn-1"],
+        )
+        .await?;
     // The pages show each record once. Each revision has one, and more may arrive meanwhile.
     let revision = async || {
         let mut client = admin.app.fleet.api().cluster();

@@ -2,6 +2,7 @@
 
 pub(crate) mod cdc;
 mod checkpoints;
+mod compliance;
 pub(crate) mod encryption;
 pub(crate) mod group_config;
 pub(crate) mod isolation;

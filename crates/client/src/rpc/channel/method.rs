@@ -137,6 +137,8 @@ fn describe(method: &MethodDescriptorProto, request_id: Option<u32>) -> Method {
         false if begins(&["GetSchema", "PushSchema", "UploadSchema"]) => Some(TRANSFER_TIMEOUT),
         // The registry waits for the audit store.
         false if name == "ListAuditEvents" => Some(TRANSFER_TIMEOUT),
+        // The registry reads the audit log.
+        false if name == "GetComplianceReport" => Some(TRANSFER_TIMEOUT),
         // The registry waits for the identity provider.
         false if name.ends_with("SignIn") => None,
         // The registry waits for an agent.

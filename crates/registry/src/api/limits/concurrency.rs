@@ -89,6 +89,7 @@ impl CallKind {
             | Rpc::CheckpointGetSignedCheckpoint
             | Rpc::MaskListCopies
             | Rpc::CdcListStreams
+            | Rpc::ComplianceGetComplianceReport
             | Rpc::DatabaseListCredentials
             | Rpc::DatabaseListFindings
             | Rpc::GroupListGroups
@@ -389,6 +390,7 @@ mod tests {
         let is_page = |rpc: Rpc| CallKind::of(rpc) == CallKind::Page;
         for &rpc in Rpc::ALL {
             let large = [
+                Rpc::ComplianceGetComplianceReport,
                 Rpc::ResolverBatchResolve,
                 Rpc::SchemaGetSchema,
                 Rpc::SchemaGetSchemaChunks,

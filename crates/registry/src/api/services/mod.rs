@@ -12,6 +12,7 @@ pub(super) mod ca;
 pub(super) mod cdc;
 pub(super) mod checkpoint;
 pub(super) mod cluster;
+pub(super) mod compliance;
 pub(super) mod database;
 pub(super) mod encryption;
 pub(super) mod erasure;

@@ -4,6 +4,7 @@ mod access;
 mod approvals;
 mod audit;
 pub(super) mod backups;
+mod compliance;
 pub(super) mod groups;
 mod operations;
 mod overview;
@@ -77,6 +78,10 @@ pub(super) fn all() -> Vec<PageRoute> {
         })
         .in_menu("Approvals"),
         page("/audit", Action::ReadAudit, |visit| Box::pin(audit::page(visit))).in_menu("Audit log"),
+        page("/compliance", Action::ReadAudit, |visit| {
+            Box::pin(compliance::page(visit))
+        })
+        .in_menu("Compliance"),
         page("/access", Action::ReadAccess, |visit| {
             Box::pin(access::page(visit))
         })

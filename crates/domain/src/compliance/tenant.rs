@@ -1,0 +1,316 @@
+//! The checks of one tenant.
+
+use super::access::{self, Access, AccessLog};
+use super::{AGE_MAX_MS, Check, Location, Observation, Outcome, age, limit_of, locations, passed_if, span};
+use crate::access::Principal;
+use crate::alert::{self, Kind};
+use crate::backup::verify::Load;
+use crate::backup::{self, schedule};
+use crate::group::Member;
+use crate::health::{self, AgeLimits, Condition, DatabaseMeasurements, Grade};
+use crate::ids::{Stamp, TenantId};
+use crate::isolation::{Finding, Rule};
+use crate::plan::AgentLiveness;
+use crate::state::State;
+use crate::stored_text;
+use crate::tenant::Tenant;
+use crate::{audit_store, cdc, encryption};
+
+/// What is known of a tenant besides State.
+#[derive(Clone, Copy, Debug)]
+pub struct Observed<'a> {
+    pub liveness: &'a AgentLiveness,
+    pub measurements: Option<&'a DatabaseMeasurements>,
+    pub limits: AgeLimits,
+    pub access: &'a AccessLog,
+    /// The tenants that were cloned from it. `None`: they could not be looked for.
+    pub clones: Option<&'a [TenantId]>,
+    pub now: Stamp,
+}
+
+/// The report on one tenant.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TenantReport<'a> {
+    pub checks: Vec<Check>,
+    pub locations: Vec<Location>,
+    pub accesses: Vec<Access>,
+    pub authorized: Vec<&'a Principal>,
+}
+
+/// Checks a tenant.
+pub fn tenant<'a>(state: &'a State, tenant: &Tenant, seen: Observed<'_>) -> TenantReport<'a> {
+    let now = seen.now;
+    let conditions = health::conditions(state, tenant, seen.liveness, seen.measurements, seen.limits, now);
+    let locations = locations::of(state, tenant, seen.clones.unwrap_or_default());
+    let accesses = seen.access.accesses();
+    let password = age(
+        "the password",
+        tenant.credential_published(),
+        limit_of(seen.limits.credential_ms),
+        now,
+    );
+    let members = locations::members(state, tenant);
+    let checks = vec![
+        Check::of("tls", tls(state, tenant, &conditions)),
+        Check::of(
+            "encryption_at_rest",
+            members.map(|member| disks(state, member, seen)),
+        ),
+        Check::of("isolation", isolation(state, tenant, &conditions)),
+        Check::of("backup_age", [backup_age(state, tenant, now)]),
+        Check::of("restore_drill", [drill(state, tenant, now)]),
+        Check::of("password_age", [password]),
+        Check::of("residency", residency(tenant, &locations, &accesses, seen)),
+        Check::of("database_audit", database_audit(state, tenant, seen)),
+        Check::of("access", [access_record(seen.access, &accesses)]),
+    ];
+    TenantReport {
+        checks,
+        locations,
+        accesses,
+        authorized: access::authorized(state, &tenant.id, now),
+    }
+}
+
+/// What a condition of the tenant's health says, if it is good. `otherwise` is the outcome of a bad one.
+fn from_health(conditions: &[Condition], name: &str, otherwise: Outcome) -> Option<Observation> {
+    let condition = conditions.iter().find(|condition| condition.name == name)?;
+    let outcome = match condition.grade {
+        Grade::Good => Outcome::Passed,
+        Grade::Unknown => Outcome::NotChecked,
+        Grade::Warning | Grade::Bad => otherwise,
+    };
+    Some((outcome, condition.message.clone()))
+}
+
+/// The open findings of the tenant, and those of its whole server.
+fn findings<'a>(state: &'a State, tenant: &'a Tenant) -> impl Iterator<Item = &'a Finding> {
+    state.findings.values().filter(|finding| {
+        let concerns_it = match &finding.tenant {
+            Some(id) => *id == tenant.id,
+            None => finding.group == tenant.placement.group,
+        };
+        finding.is_open() && concerns_it
+    })
+}
+
+fn failure(finding: &Finding) -> Observation {
+    // The subject of a server's finding may name another tenant.
+    let subject = match finding.tenant {
+        Some(_) => stored_text::finding_subject(&finding.subject),
+        None => format!("on server {}", finding.agent),
+    };
+    (
+        Outcome::Failed,
+        format!("finding {} ({}) {subject}", finding.id, finding.rule),
+    )
+}
+
+/// The isolation check reads the HBA rules, the TLS settings and the sessions, and the login probe uses TLS.
+fn tls(state: &State, tenant: &Tenant, conditions: &[Condition]) -> Vec<Observation> {
+    let rules = [Rule::Clear, Rule::Hba, Rule::Setting, Rule::Leak];
+    let broken = findings(state, tenant).filter(|finding| rules.contains(&finding.rule));
+    let mut all: Vec<_> = broken.map(failure).collect();
+    if all.is_empty() {
+        all.push(match from_health(conditions, "isolated", Outcome::NotChecked) {
+            Some((Outcome::Passed, _)) => (
+                Outcome::Passed,
+                "the primary admits TLS only, and has no session without it".to_owned(),
+            ),
+            _ => (
+                Outcome::NotChecked,
+                "no recent isolation check without findings".to_owned(),
+            ),
+        });
+    }
+    all.extend(from_health(conditions, "ready", Outcome::NotChecked));
+    let plain = locations::stores(state, tenant).filter(|store| {
+        store
+            .s3
+            .as_ref()
+            .is_some_and(|s3| s3.endpoint.starts_with("http://"))
+    });
+    all.extend(plain.map(|store| {
+        (
+            Outcome::Failed,
+            format!("store {} is reached without TLS", store.name),
+        )
+    }));
+    let plain = cdc::sinks_of(state, &tenant.id).filter(|(_, sink)| {
+        !["https://", "tls://"]
+            .iter()
+            .any(|scheme| sink.url.starts_with(scheme))
+    });
+    all.extend(plain.map(|(id, _)| (Outcome::Failed, format!("stream {id} does not require TLS"))));
+    all
+}
+
+fn disks(state: &State, member: &Member, seen: Observed<'_>) -> Observation {
+    let name = &member.name;
+    match (
+        encryption::status(state, member),
+        state.encryption.attestations.get(name),
+    ) {
+        (encryption::Status::Encrypted, _) if seen.liveness.hears(name, seen.now) => {
+            (Outcome::Passed, format!("{name} keeps its data on dm-crypt"))
+        }
+        (encryption::Status::Encrypted, _) => (Outcome::NotChecked, format!("the agent of {name} is silent")),
+        (encryption::Status::NotEncrypted, _) => (Outcome::Failed, format!("{name} is not encrypted")),
+        (_, Some(attested)) => (
+            Outcome::NotChecked,
+            format!(
+                "{name} was attested by {} at {}: {}",
+                attested.actor,
+                attested.at.rfc3339(),
+                attested.evidence
+            ),
+        ),
+        (_, None) => (Outcome::NotChecked, format!("the agent of {name} cannot tell")),
+    }
+}
+
+fn isolation(state: &State, tenant: &Tenant, conditions: &[Condition]) -> Vec<Observation> {
+    let open: Vec<_> = findings(state, tenant).map(failure).collect();
+    match open.is_empty() {
+        true => Vec::from_iter(from_health(conditions, "isolated", Outcome::Failed)),
+        false => open,
+    }
+}
+
+fn backup_age(state: &State, tenant: &Tenant, now: Stamp) -> Observation {
+    let catalog = state.backups.get(&tenant.id);
+    let Some((catalog, latest)) = catalog.and_then(|catalog| Some((catalog, catalog.latest()?))) else {
+        return (Outcome::Failed, "it has no verified backup".to_owned());
+    };
+    let last = format!(
+        "the last backup is {} old",
+        span(now.millis_since(latest.data_time))
+    );
+    let every_ms = backup::policy::of(state, &tenant.id).every_ms;
+    let problem = if matches!(catalog.last_load(latest), Some(Load::Failed(_))) {
+        "failed to load"
+    } else if catalog.replaced.is_some() {
+        "is from before a restore replaced the database"
+    } else if every_ms == 0 || backup::store::for_tenant(state, tenant).is_none() {
+        "no more are scheduled"
+    } else {
+        let evidence = format!("{last}, and one is due every {}", span(every_ms));
+        return passed_if(!schedule::is_overdue(state, tenant, now), evidence);
+    };
+    (Outcome::Failed, format!("{last}, and {problem}"))
+}
+
+fn drill(state: &State, tenant: &Tenant, now: Stamp) -> Observation {
+    let Some(drill) = state
+        .backups
+        .get(&tenant.id)
+        .and_then(|catalog| catalog.drill.as_ref())
+    else {
+        return (
+            Outcome::NotChecked,
+            "no backup has been restored in a drill".to_owned(),
+        );
+    };
+    if drill.error.is_some() {
+        let evidence = format!(
+            "the drill at {} failed; see `reeve backup ls {}`",
+            drill.at.rfc3339(),
+            tenant.slug
+        );
+        return (Outcome::Failed, evidence);
+    }
+    let limit_ms = match backup::policy::of(state, &tenant.id).drill_every_ms {
+        0 => AGE_MAX_MS,
+        every_ms => AGE_MAX_MS.min(2 * every_ms),
+    };
+    age("the last drill passed. It", drill.at, limit_ms, now)
+}
+
+fn residency(
+    tenant: &Tenant,
+    locations: &[Location],
+    accesses: &[Access],
+    seen: Observed<'_>,
+) -> Vec<Observation> {
+    let problem = |place: &Location| match &place.region {
+        Some(region) if tenant.regions.contains(region) => None,
+        Some(region) => Some((
+            Outcome::Failed,
+            format!(
+                "{} {} is in region {region}, which is not allowed",
+                place.kind, place.name
+            ),
+        )),
+        None => Some((
+            Outcome::NotChecked,
+            format!("the region of {} {} is not known", place.kind, place.name),
+        )),
+    };
+    let mut all: Vec<_> = locations.iter().filter_map(problem).collect();
+    if all.is_empty() {
+        let evidence = format!("all {} locations are in allowed regions", locations.len());
+        all.push((Outcome::Passed, evidence));
+    }
+    if accesses.iter().any(|access| access.action == access::EXPORT) {
+        let evidence = "it was exported in the period, and Reeve cannot see where the files are";
+        all.push((Outcome::NotChecked, evidence.to_owned()));
+    }
+    if seen.clones.is_none() || seen.access.incomplete.is_some() {
+        let evidence = "the audit log was not searched in full for clones and exports";
+        all.push((Outcome::NotChecked, evidence.to_owned()));
+    }
+    all
+}
+
+fn database_audit(state: &State, tenant: &Tenant, seen: Observed<'_>) -> Vec<Observation> {
+    let kinds = [
+        Kind::AuditLoggingChanged,
+        Kind::AuditLogGap,
+        Kind::AuditLogSilent,
+        Kind::AuditRecordsNotStored,
+    ];
+    let one = |member: &Member| {
+        let name = &member.name;
+        let mut alerts = kinds
+            .iter()
+            .filter_map(|kind| state.alerts.get(&alert::id(*kind, name.as_str())));
+        if !member.facts.steps.contains(audit_store::alerts::CAPABILITY) {
+            (
+                Outcome::Failed,
+                format!("the agent of {name} is too old to record anything"),
+            )
+        } else if let Some(open) = alerts.find(|alert| alert.is_open()) {
+            (
+                Outcome::Failed,
+                format!("{name} has the alert {}", open.kind.name()),
+            )
+        } else if !seen.liveness.hears(name, seen.now) {
+            (Outcome::NotChecked, format!("the agent of {name} is silent"))
+        } else if !state.audit_store.members.contains_key(name) {
+            (
+                Outcome::NotChecked,
+                format!("no record of {name} is known to be in the audit store yet"),
+            )
+        } else {
+            (
+                Outcome::Passed,
+                format!("{name} sends its records, and has no alert about them"),
+            )
+        }
+    };
+    let group = state.groups.get(&tenant.placement.group);
+    group.iter().flat_map(|group| &group.members).map(one).collect()
+}
+
+/// Reeve can say who had access. Whether they should have is for the auditor to judge.
+fn access_record(log: &AccessLog, accesses: &[Access]) -> Observation {
+    if let Some(why) = &log.incomplete {
+        return (Outcome::NotChecked, why.clone());
+    }
+    let actors: std::collections::BTreeSet<_> = accesses.iter().map(|access| &access.actor).collect();
+    let evidence = format!(
+        "the audit log covers the period; principals that had access: {}",
+        actors.len()
+    );
+    (Outcome::Passed, evidence)
+}

@@ -156,6 +156,8 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
 
     crate::logins::start(executor.clone(), api.clone());
     let usage = crate::usage::start(executor.clone(), api.clone(), config.health.min_free_disk_mb);
+    let continuity = crate::cdc::continuity::Continuity::new(host.clone(), replicator.status());
+    let streams = crate::cdc::start(host.clone(), api.clone(), continuity);
     let http = http::serve(
         config.http.listen,
         host.clone(),
@@ -165,6 +167,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         usage,
         hosted.clone(),
         replicator.status(),
+        streams,
     );
     tokio::spawn(async move {
         if let Err(error) = http.await {

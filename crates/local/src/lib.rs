@@ -12,6 +12,7 @@ mod agent;
 mod clinic;
 mod config;
 pub mod console;
+pub mod consumer;
 pub mod docs;
 pub mod fake_agent;
 mod fault_proxy;

@@ -37,7 +37,7 @@ const FACTS: &str = "SELECT pg_export_snapshot(), split_part(current_setting('se
     pg_database_size(current_database()), EXISTS (SELECT FROM pg_class WHERE relpersistence = 'u')";
 
 /// Since PostgreSQL 17, a group's settings may limit how long a transaction lasts.
-pub(super) const NO_TRANSACTION_TIMEOUT: &str =
+pub(crate) const NO_TRANSACTION_TIMEOUT: &str =
     "SELECT set_config(name, '0', false) FROM pg_settings WHERE name = 'transaction_timeout'";
 
 /// A server on this host: the agent's own, or one that was recovered to a point in time.
@@ -103,6 +103,8 @@ impl Server {
             .args([
                 "--format=custom",
                 "--encoding=UTF8",
+                // Only those of change streams can exist.
+                "--no-publications",
                 "--lock-wait-timeout",
                 LOCK_TIMEOUT,
             ])

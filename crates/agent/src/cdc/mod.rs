@@ -1,4 +1,114 @@
-//! Change data capture.
+//! Change data capture: sends a tenant's rows, and then their changes, to an HTTP endpoint or NATS JetStream.
+//!
+//! ```text
+//! registry ◄─ SyncStreams ─► Runner ─► one task for each stream:
+//!
+//! snapshot (COPY, as ctl_dump) ─┐
+//!                               ├─► envelope ─► batches ─► wait until safe ─► sink ─► position ─► slot, registry
+//! slot ─► pgoutput ─► changes ──┘
+//! ```
+//! `continuity` decides what is safe to send, and whether a stream can continue where it stopped. Each generation of a
+//! stream has a slot. All streams of a tenant share two publications and three event triggers; see `objects`.
 
+mod changes;
+mod connection;
 pub mod continuity;
+mod delivery;
+mod envelope;
 pub(crate) mod leftovers;
+mod objects;
+mod pgoutput;
+mod runner;
+mod sink;
+mod slots;
+mod snapshot;
+mod stream;
+mod table;
+mod value;
+
+use std::time::Duration;
+
+use reeve_client::grpc::Api;
+use reeve_proto::v1::SyncStreamsRequest;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+use tracing::debug;
+
+use self::continuity::Continuity;
+pub use self::runner::Runner;
+use crate::postgres::{Error, Instance};
+
+/// The `application_name` of a stream's sessions.
+const APPLICATION_NAME: &str = "reeve-cdc";
+
+const SYNC_EVERY: Duration = Duration::from_secs(1);
+/// In a group without streams.
+const IDLE_SYNC_EVERY: Duration = Duration::from_secs(60);
+const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How far one stream is behind, for metrics.
+#[derive(Clone, Debug)]
+pub struct Lag {
+    pub stream: String,
+    pub tenant: String,
+    pub bytes: u64,
+    pub seconds: u64,
+    pub is_failing: bool,
+}
+
+/// Why a stream has stopped reading.
+#[derive(Debug)]
+enum Stop {
+    /// It cannot continue from its position. The registry orders the next generation.
+    Gap(String),
+    /// A new stream cannot send these tables with these rules.
+    Refused(Error),
+    /// `wal_level` is too low.
+    AwaitingRestart,
+    Failed(Error),
+}
+
+impl<E: Into<Error>> From<E> for Stop {
+    fn from(error: E) -> Stop {
+        Stop::Failed(error.into())
+    }
+}
+
+/// Starts the task that runs the registry's streams whenever this member may send.
+pub fn start(host: Instance, api: Api, continuity: Continuity) -> watch::Receiver<Vec<Lag>> {
+    let (publish, lags) = watch::channel(Vec::new());
+    tokio::spawn(async move {
+        loop {
+            let work = sync(&host, &api, &continuity, &publish);
+            continuity.while_sending(work).await;
+            publish.send_replace(Vec::new());
+        }
+    });
+    lags
+}
+
+/// Never returns. Cancelling it stops the streams.
+async fn sync(host: &Instance, api: &Api, continuity: &Continuity, publish: &watch::Sender<Vec<Lag>>) {
+    let mut runner = Runner::new(host.clone(), continuity.clone());
+    let mut synced = None::<Instant>;
+    loop {
+        let is_due = synced.is_none_or(|at| at.elapsed() >= IDLE_SYNC_EVERY);
+        if is_due || host.wants_logical_wal() || !runner.is_idle() {
+            synced = Some(Instant::now());
+            let request = SyncStreamsRequest {
+                reports: runner.reports().await,
+                epoch: continuity.epoch(),
+            };
+            publish.send_replace(runner.lags());
+            let mut agents = api.agents();
+            match timeout(SYNC_TIMEOUT, agents.sync_streams(request)).await {
+                Ok(Ok(response)) => runner.apply(response.into_inner()).await,
+                failed => debug!(error = ?failed.map(Result::err), "SyncStreams failed"),
+            }
+        }
+        tokio::select! {
+            () = sleep(SYNC_EVERY) => {}
+            () = runner.has_news() => {}
+        }
+    }
+}

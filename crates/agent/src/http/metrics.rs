@@ -12,6 +12,7 @@ use prometheus_client::registry::Registry;
 
 use super::member_metrics::MemberMetrics;
 use super::standby_metrics::StandbyMetrics;
+use super::stream_metrics::StreamMetrics;
 use super::tenant_metrics::TenantMetrics;
 use super::usage_metrics::UsageMetrics;
 use crate::checks::isolation::RoundResult;
@@ -39,6 +40,7 @@ pub(super) struct Metrics {
     audit_took: Gauge<f64, AtomicU64>,
     lags: StandbyMetrics,
     pub(super) member: MemberMetrics,
+    pub(super) streams: StreamMetrics,
     pub(super) tenants: TenantMetrics,
     pub(super) usage: UsageMetrics,
 }
@@ -117,6 +119,7 @@ impl Metrics {
         Metrics {
             lags,
             member: MemberMetrics::new(&mut registry),
+            streams: StreamMetrics::new(&mut registry),
             usage: UsageMetrics::new(&mut registry),
             tenants,
             registry,
@@ -303,6 +306,13 @@ mod tests {
         metrics
             .usage
             .show(&crate::http::usage_metrics::tests::sample(1), true);
+        metrics.streams.show(&[crate::cdc::Lag {
+            stream: "cdc_000000000001".to_owned(),
+            tenant: "t_000000000001".to_owned(),
+            bytes: 1,
+            seconds: 1,
+            is_failing: false,
+        }]);
         let page = metrics.page().unwrap();
         let words = |mark: &str| -> BTreeMap<String, String> {
             let marked = page
@@ -317,6 +327,9 @@ mod tests {
             "info" => format!("| `{name}_info` | info | `version` | {what} |"),
             "counter" if name.starts_with("reeve_tenant_") => {
                 format!("| `{name}_total` | counter | `tenant` | {what} |")
+            }
+            kind if name.starts_with("reeve_agent_cdc_") => {
+                format!("| `{name}` | {kind} | `stream`, `tenant` | {what} |")
             }
             kind if name.starts_with("reeve_agent_disk_") => {
                 format!("| `{name}` | {kind} | `disk`, `store` | {what} |")

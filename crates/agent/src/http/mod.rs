@@ -4,6 +4,7 @@ mod member_metrics;
 mod metrics;
 mod roles;
 mod standby_metrics;
+mod stream_metrics;
 mod tenant_metrics;
 mod usage_metrics;
 
@@ -31,6 +32,7 @@ use tenant_metrics::TenantFactsSource;
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// Serves until the process ends.
+#[allow(clippy::too_many_arguments, reason = "one for each source of metrics")]
 pub async fn serve(
     listen: SocketAddr,
     host: Instance,
@@ -40,6 +42,7 @@ pub async fn serve(
     usage: watch::Receiver<Arc<Sample>>,
     hosted: Arc<HostedTenants>,
     replication: watch::Receiver<Status>,
+    streams: watch::Receiver<Vec<crate::cdc::Lag>>,
 ) -> io::Result<()> {
     let metrics = Arc::new(Metrics::new());
     let (ready_host, ready_link) = (host.clone(), link.clone());
@@ -57,6 +60,7 @@ pub async fn serve(
                 let last = isolation.last();
                 metrics.member.show(&replication.borrow());
                 metrics.usage.show(&usage.borrow(), checker.is_some());
+                metrics.streams.show(&streams.borrow());
                 if let Some(checker) = &checker {
                     let book = TenantFactsSource::open(&hosted);
                     metrics

@@ -68,6 +68,7 @@ pub fn capabilities() -> Vec<String> {
     vec![
         lease.to_owned(),
         reeve_domain::group::opening::CAPABILITY.to_owned(),
+        reeve_domain::cdc::CAPABILITY.to_owned(),
     ]
 }
 

@@ -105,6 +105,8 @@ pub(super) async fn drop(context: &Context<'_>) -> StepResult {
     if !exists(host, &tenant.id).await? {
         return Ok(Outcome::AlreadyTrue(Proof::of("database: does not exist")));
     }
+    // A slot that is in use would stop even FORCE.
+    crate::cdc::leftovers::drop_slots(host, Some(tenant.id.as_str())).await?;
     // FORCE ends who is connected to it, once nobody else has it locked.
     host.execute_outside_transaction_ending_blockers(format!(
         "DROP DATABASE IF EXISTS {} WITH (FORCE)",

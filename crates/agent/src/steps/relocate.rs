@@ -24,7 +24,8 @@ const ADD_TRIGGERS: [&str; 3] = [
     "CREATE FUNCTION pg_catalog.reeve_refuse_write() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN \
      RAISE read_only_sql_transaction USING MESSAGE = 'the database is read-only while it moves to another server'; END $$",
     "DO $$ DECLARE one regclass; BEGIN \
-     FOR one IN SELECT oid FROM pg_class WHERE relkind IN ('r', 'p') AND relpersistence <> 't' AND oid >= 16384 LOOP \
+     FOR one IN SELECT oid FROM pg_class WHERE relkind IN ('r', 'p') AND relpersistence <> 't' AND oid >= 16384 \
+     AND relnamespace <> 'pg_catalog'::regnamespace LOOP \
      EXECUTE format('CREATE TRIGGER reeve_refuse_write BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON %s \
      FOR EACH STATEMENT EXECUTE FUNCTION pg_catalog.reeve_refuse_write()', one); END LOOP; END $$",
     "UPDATE pg_trigger SET tgisinternal = true WHERE tgfoid = 'pg_catalog.reeve_refuse_write'::regproc",

@@ -10,6 +10,7 @@ mod admin_pool;
 mod admission;
 mod allowlist;
 mod binaries;
+mod cdc;
 mod guard;
 mod health;
 mod instance;

@@ -1,0 +1,194 @@
+//! A logical replication connection over the Unix socket, as the agent's superuser. It evaluates no tenant's code.
+
+use std::io;
+
+use bytes::{Buf, Bytes, BytesMut};
+use postgres_protocol::message::frontend;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::UnixStream;
+
+use super::APPLICATION_NAME;
+use super::objects::PUBLICATIONS;
+use super::pgoutput::{Input, Malformed};
+use super::value::SETTINGS;
+use crate::postgres::{Error, Instance};
+
+/// The largest row, as text. It bounds the agent's memory.
+pub(super) const ROW_BYTES_MAX: usize = 64 << 20;
+const READ_BYTES: usize = 128 << 10;
+
+/// A group's timeouts are for tenants. A slow sink must not end the session either.
+const NO_TIMEOUTS: [(&str, &str); 5] = [
+    ("statement_timeout", "0"),
+    ("lock_timeout", "0"),
+    ("idle_session_timeout", "0"),
+    ("idle_in_transaction_session_timeout", "0"),
+    ("wal_sender_timeout", "0"),
+];
+
+pub(super) struct Connection {
+    socket: UnixStream,
+    buffer: BytesMut,
+}
+
+pub(super) enum Received {
+    /// A message of `pgoutput`.
+    Data(Bytes),
+    /// Every transaction that committed before this LSN has been sent.
+    Keepalive(u64),
+}
+
+impl Connection {
+    pub(super) async fn open(host: &Instance, database: &str) -> Result<Connection, Error> {
+        let settings = host.settings();
+        let path = settings.socket_dir.join(format!(".s.PGSQL.{}", settings.port));
+        let mut connection = Connection {
+            socket: UnixStream::connect(path).await.map_err(lost)?,
+            buffer: BytesMut::new(),
+        };
+        let login = [
+            ("user", "ctl_agent"),
+            ("database", database),
+            ("replication", "database"),
+            ("application_name", APPLICATION_NAME),
+            ("client_connection_check_interval", "1s"),
+        ];
+        let mut startup = BytesMut::new();
+        let parameters = login.into_iter().chain(NO_TIMEOUTS).chain(SETTINGS);
+        frontend::startup_message(parameters, &mut startup).map_err(lost)?;
+        connection.request(&startup, b'Z').await?;
+        connection
+            .query(crate::backup::dump::NO_TRANSACTION_TIMEOUT, b'Z')
+            .await?;
+        Ok(connection)
+    }
+
+    /// Returns where the slot begins, and the name of a snapshot as of then. The name is valid while `self` is idle.
+    /// PostgreSQL first waits for all transactions that have written.
+    pub(super) async fn create_slot(&mut self, slot: &str) -> Result<(u64, String), Error> {
+        let create = format!("CREATE_REPLICATION_SLOT \"{slot}\" LOGICAL pgoutput (SNAPSHOT 'export')");
+        let row = self.query(&create, b'Z').await?;
+        match Input(&row).row()?[..] {
+            [_, Some(lsn), Some(snapshot), _] => Ok((parse_lsn(lsn).ok_or(Malformed)?, snapshot.to_owned())),
+            _ => Err(Malformed.into()),
+        }
+    }
+
+    /// Asks for the transactions that commit at or after `lsn`.
+    pub(super) async fn start(&mut self, slot: &str, lsn: u64) -> Result<(), Error> {
+        let start = format!(
+            "START_REPLICATION SLOT \"{slot}\" LOGICAL {:X}/{:X} (proto_version '1', publication_names '{}')",
+            lsn >> 32,
+            lsn & 0xffff_ffff,
+            PUBLICATIONS.join(",")
+        );
+        self.query(&start, b'W').await.map(drop)
+    }
+
+    /// The next message among those that [`Connection::read`] has read.
+    pub(super) fn buffered(&mut self) -> Result<Option<Received>, Error> {
+        while let Some((tag, body)) = self.frame()? {
+            match (tag, body.first()) {
+                // After two LSNs and a time.
+                (b'd', Some(b'w')) if body.len() > 25 => return Ok(Some(Received::Data(body.slice(25..)))),
+                (b'd', Some(b'k')) => return Ok(Some(Received::Keepalive(Input(&body[1..]).u64()?))),
+                // A notice, or a setting's new value.
+                (b'N' | b'S', _) => {}
+                (b'c' | b'C', _) => return Err(lost(io::ErrorKind::UnexpectedEof.into())),
+                _ => return Err(Malformed.into()),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Waits for more bytes. Cancelling it loses none.
+    pub(super) async fn read(&mut self) -> Result<(), Error> {
+        self.buffer.reserve(READ_BYTES);
+        match self.socket.read_buf(&mut self.buffer).await.map_err(lost)? {
+            0 => Err(lost(io::ErrorKind::UnexpectedEof.into())),
+            _ => Ok(()),
+        }
+    }
+
+    /// Lets the slot release the WAL before `lsn`.
+    pub(super) async fn confirm(&mut self, lsn: u64) -> Result<(), Error> {
+        let lsn = lsn.to_be_bytes();
+        // Written, flushed and applied; no time, and no reply is wanted.
+        let parts: [&[u8]; 5] = [b"d\0\0\0\x26r", &lsn, &lsn, &lsn, &[0; 9]];
+        self.socket.write_all(&parts.concat()).await.map_err(lost)
+    }
+
+    async fn query(&mut self, sql: &str, until: u8) -> Result<Bytes, Error> {
+        let mut query = BytesMut::new();
+        frontend::query(sql, &mut query).map_err(lost)?;
+        self.request(&query, until).await
+    }
+
+    /// Reads up to the message with the tag `until`, and returns the last row before it.
+    async fn request(&mut self, request: &[u8], until: u8) -> Result<Bytes, Error> {
+        self.socket.write_all(request).await.map_err(lost)?;
+        let mut row = Bytes::new();
+        loop {
+            match self.frame()? {
+                Some((tag, _)) if tag == until => return Ok(row),
+                Some((b'D', body)) => row = body,
+                Some(_) => {}
+                None => self.read().await?,
+            }
+        }
+    }
+
+    fn frame(&mut self) -> Result<Option<(u8, Bytes)>, Error> {
+        let Some(&[tag, a, b, c, d]) = self.buffer.first_chunk::<5>() else {
+            return Ok(None);
+        };
+        let length = (u32::from_be_bytes([a, b, c, d]) as usize).saturating_sub(4);
+        if length > ROW_BYTES_MAX {
+            return Err(row_too_large());
+        }
+        if self.buffer.len() < 5 + length {
+            return Ok(None);
+        }
+        self.buffer.advance(5);
+        let body = self.buffer.split_to(length).freeze();
+        match tag {
+            b'E' => Err(refusal(&body)),
+            _ => Ok(Some((tag, body))),
+        }
+    }
+}
+
+pub(super) fn row_too_large() -> Error {
+    let why = format!(
+        "a row is larger than {} MiB as text; shorten it and run `reeve cdc resnapshot`",
+        ROW_BYTES_MAX >> 20
+    );
+    Error::permanent("ROW_TOO_LARGE", why)
+}
+
+/// Only the SQLSTATE: the message may quote a value.
+fn refusal(fields: &[u8]) -> Error {
+    let mut fields = fields.split(|byte| *byte == 0);
+    let code = fields.find_map(|field| field.strip_prefix(b"C"));
+    let code = String::from_utf8_lossy(code.unwrap_or_default());
+    let why = format!("PostgreSQL ended the replication session with SQLSTATE {code}: see its log");
+    Error::retry(&code, why)
+}
+
+fn lost(error: io::Error) -> Error {
+    Error::retry(
+        "CONNECTION",
+        format!("the replication connection to PostgreSQL failed: {error}"),
+    )
+}
+
+fn parse_lsn(text: &str) -> Option<u64> {
+    let (high, low) = text.split_once('/')?;
+    Some((u64::from_str_radix(high, 16).ok()? << 32) | u64::from_str_radix(low, 16).ok()?)
+}
+
+impl From<Malformed> for Error {
+    fn from(malformed: Malformed) -> Error {
+        Error::permanent("PROTOCOL", malformed)
+    }
+}

@@ -1,0 +1,205 @@
+//! Publishes each event as one message to NATS JetStream, in order, and waits for the stream's acknowledgements.
+//!
+//! Several messages are in flight at once. Each but the first names its predecessor in `Nats-Expected-Last-Msg-Id`, so
+//! the stream rejects all that follow one that it did not store.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use async_nats::{Client, ConnectOptions, HeaderMap, Message, StatusCode, Subscriber};
+use futures::StreamExt;
+use reeve_domain::allowed_hosts::Destination;
+use reeve_storage::webhook::resolve;
+use serde::Deserialize;
+use tokio::time::timeout;
+
+use super::Payload;
+use crate::cdc::APPLICATION_NAME;
+use crate::cdc::envelope::{EventId, Origin};
+
+const IN_FLIGHT_MAX: usize = 256;
+/// To connect, and to store the messages that are in flight.
+const TIMEOUT: Duration = Duration::from_secs(15);
+/// `max_payload` includes the headers.
+const HEADER_BYTES: usize = 256;
+/// JetStream's error for `Nats-Expected-Last-Msg-Id`.
+const WRONG_LAST_ID: u32 = 10_070;
+
+pub(in crate::cdc) struct Nats {
+    to: Destination,
+    /// Without a password, it is a token.
+    user: String,
+    password: Option<String>,
+    session: Option<Session>,
+    /// The last event that the stream acknowledged.
+    stored: Option<EventId>,
+    in_flight: usize,
+}
+
+struct Session {
+    client: Client,
+    inbox: String,
+    replies: Subscriber,
+    /// Numbers the messages, in the subject of their replies.
+    published: usize,
+    in_flight_max: usize,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Acknowledgement {
+    stream: String,
+    seq: u64,
+    error: Option<Rejection>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Rejection {
+    err_code: u32,
+    description: String,
+}
+
+impl Nats {
+    pub(super) fn new(to: Destination, user: String, password: Option<String>) -> Nats {
+        Nats {
+            to,
+            user,
+            password,
+            session: None,
+            stored: None,
+            in_flight: 1,
+        }
+    }
+
+    pub(super) async fn store(&mut self, origin: &Origin, payload: &Payload) -> Result<(), String> {
+        loop {
+            let done = payload.events.partition_point(|(id, _)| Some(*id) <= self.stored);
+            if done == payload.events.len() {
+                return Ok(());
+            }
+            let published = timeout(TIMEOUT, self.publish(origin, payload, done)).await;
+            let published = published.unwrap_or_else(|_| Err("it did not acknowledge in time".to_owned()));
+            published.map_err(|why| format!("{}: {why}", self.to))?;
+        }
+    }
+
+    /// Publishes some events from `first` on. After an error the connection is closed.
+    async fn publish(&mut self, origin: &Origin, payload: &Payload, first: usize) -> Result<(), String> {
+        let mut session = match self.session.take() {
+            Some(session) => session,
+            None => self.connect().await?,
+        };
+        let limit = session.client.max_payload();
+        let rest = &payload.events[first..];
+        let candidates = &rest[..rest.len().min(self.in_flight).min(session.in_flight_max)];
+        let too_large = candidates
+            .iter()
+            .position(|(_, range)| range.len() + HEADER_BYTES > limit);
+        let events: &[(EventId, Range<usize>)] = &candidates[..too_large.unwrap_or(candidates.len())];
+        if events.is_empty() {
+            let bytes = rest[0].1.len() + HEADER_BYTES;
+            return Err(format!(
+                "an event needs {bytes} bytes, and max_payload is {limit}; raise it there"
+            ));
+        }
+
+        let (subject, base) = (self.to.path.trim_start_matches('/').to_owned(), session.published);
+        let mut previous = None::<String>;
+        for (id, range) in events {
+            let (id, mut headers) = (origin.id(*id), HeaderMap::new());
+            headers.insert("Nats-Msg-Id", id.as_str());
+            if let Some(previous) = previous.replace(id) {
+                headers.insert("Nats-Expected-Last-Msg-Id", previous);
+            }
+            let reply = format!("{}.{}", session.inbox, session.published);
+            session.published += 1;
+            let body = payload.body.slice(range.clone());
+            let queued = session
+                .client
+                .publish_with_reply_and_headers(subject.clone(), reply, headers, body);
+            queued.await.map_err(|error| error.to_string())?;
+        }
+
+        let mut outcomes: Vec<Option<Result<(), Rejection>>> = events.iter().map(|_| None).collect();
+        while outcomes.iter().any(Option::is_none) {
+            let reply = session.replies.next().await.ok_or("the connection was closed")?;
+            let number = reply
+                .subject
+                .rsplit('.')
+                .next()
+                .and_then(|text| text.parse::<usize>().ok());
+            let position = number.and_then(|number| number.checked_sub(base));
+            if let Some(outcome) = position.and_then(|position| outcomes.get_mut(position)) {
+                *outcome = outcome.take().or(outcome_of(&reply, &subject));
+            }
+        }
+
+        self.in_flight = (events.len() * 2).max(self.in_flight).min(IN_FLIGHT_MAX);
+        for (position, outcome) in outcomes.into_iter().flatten().enumerate() {
+            match outcome {
+                Ok(()) => self.stored = Some(events[position].0),
+                // Another publisher came in between, or the predecessor was a duplicate.
+                Err(rejection) if rejection.err_code == WRONG_LAST_ID && position > 0 => {
+                    self.in_flight = position;
+                    break;
+                }
+                Err(rejection) => return Err(rejection.description),
+            }
+        }
+        self.session = Some(session);
+        Ok(())
+    }
+
+    /// Connects to the addresses that were checked, and to none that the server advertises.
+    async fn connect(&self) -> Result<Session, String> {
+        let addresses = resolve(&self.to.host, self.to.port).await;
+        let addresses = addresses.map_err(|error| error.to_string())?;
+        let servers: Vec<String> = addresses
+            .iter()
+            .map(|address| format!("nats://{address}"))
+            .collect();
+        let mut options = ConnectOptions::new()
+            .name(APPLICATION_NAME)
+            .ignore_discovered_servers()
+            .max_reconnects(1_usize);
+        if self.to.scheme == "tls" {
+            options = options
+                .require_tls(true)
+                .tls_server_name(self.to.host.trim_matches(['[', ']']));
+        }
+        options = match &self.password {
+            Some(password) => options.user_and_password(self.user.clone(), password.clone()),
+            None if self.user.is_empty() => options,
+            None => options.token(self.user.clone()),
+        };
+        let client = options.connect(servers).await;
+        let client = client.map_err(|error| format!("cannot connect: {error}"))?;
+        let inbox = client.new_inbox();
+        let replies = client.subscribe(format!("{inbox}.*")).await;
+        // A cluster may remember the ID of a message that it rejected, and take the retry for a duplicate.
+        let is_cluster = client.server_info().cluster.is_some();
+        Ok(Session {
+            replies: replies.map_err(|error| error.to_string())?,
+            in_flight_max: if is_cluster { 1 } else { IN_FLIGHT_MAX },
+            client,
+            inbox,
+            published: 0,
+        })
+    }
+}
+
+/// `None`: the reply is not from JetStream, but from an ordinary subscriber.
+fn outcome_of(reply: &Message, subject: &str) -> Option<Result<(), Rejection>> {
+    if reply.status == Some(StatusCode::NO_RESPONDERS) {
+        return Some(Err(Rejection {
+            err_code: 0,
+            description: format!("no JetStream stream has the subject {subject}; create one"),
+        }));
+    }
+    let acknowledgement: Acknowledgement = serde_json::from_slice(&reply.payload).ok()?;
+    match acknowledgement.error {
+        Some(rejection) => Some(Err(rejection)),
+        None => (!acknowledgement.stream.is_empty() && acknowledgement.seq > 0).then_some(Ok(())),
+    }
+}

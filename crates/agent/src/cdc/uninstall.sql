@@ -1,0 +1,16 @@
+-- Removes what install.sql added, if it is there. Never with CASCADE, which would drop the extension.
+DO $$ BEGIN
+    IF EXISTS (SELECT FROM pg_publication WHERE pubname = 'reeve_cdc_updates') THEN
+        -- Gives up before a waiting migration would check for a deadlock.
+        SET LOCAL lock_timeout = '200ms';
+        LOCK TABLE pg_catalog.reeve_cdc_schema_changes;
+        ALTER EXTENSION plpgsql DROP EVENT TRIGGER reeve_cdc_start;
+        ALTER EXTENSION plpgsql DROP EVENT TRIGGER reeve_cdc_rewrite;
+        ALTER EXTENSION plpgsql DROP EVENT TRIGGER reeve_cdc_end;
+        ALTER EXTENSION plpgsql DROP TABLE pg_catalog.reeve_cdc_schema_changes;
+        DROP EVENT TRIGGER reeve_cdc_start, reeve_cdc_rewrite, reeve_cdc_end;
+        DROP PUBLICATION reeve_cdc_inserts, reeve_cdc_updates;
+        DROP FUNCTION pg_catalog.reeve_cdc_follow_ddl(), pg_catalog.reeve_cdc_publish(oid), pg_catalog.reeve_cdc_tables();
+        DROP TABLE pg_catalog.reeve_cdc_schema_changes;
+    END IF;
+END $$

@@ -1,0 +1,55 @@
+//! Lag metrics of the change streams that this primary runs.
+
+use std::sync::atomic::AtomicI64;
+
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+
+use crate::cdc::Lag;
+
+type ByStream = Family<[(&'static str, String); 2], Gauge<i64, AtomicI64>>;
+
+#[derive(Default)]
+pub(super) struct StreamMetrics {
+    bytes: ByStream,
+    seconds: ByStream,
+    failing: ByStream,
+}
+
+impl StreamMetrics {
+    pub(super) fn new(registry: &mut Registry) -> StreamMetrics {
+        let metrics = StreamMetrics::default();
+        registry.register(
+            "agent_cdc_lag_bytes",
+            "WAL between what a change stream's sink has stored and the end of the WAL",
+            metrics.bytes.clone(),
+        );
+        registry.register(
+            "agent_cdc_lag_seconds",
+            "How long the oldest change that a stream's sink lacks has waited",
+            metrics.seconds.clone(),
+        );
+        registry.register(
+            "agent_cdc_failing",
+            "1 while a change stream is stopped by an error",
+            metrics.failing.clone(),
+        );
+        metrics
+    }
+
+    /// Shows these and no others.
+    pub(super) fn show(&self, lags: &[Lag]) {
+        let families = [&self.bytes, &self.seconds, &self.failing];
+        for family in families {
+            family.clear();
+        }
+        for lag in lags {
+            let labels = [("stream", lag.stream.clone()), ("tenant", lag.tenant.clone())];
+            let values = [lag.bytes, lag.seconds, u64::from(lag.is_failing)];
+            for (family, value) in families.into_iter().zip(values) {
+                family.get_or_create(&labels).set(value.cast_signed());
+            }
+        }
+    }
+}

@@ -1,0 +1,204 @@
+//! Change streams from a real PostgreSQL to real sinks. The tests play the registry.
+
+mod delivery;
+mod nats;
+mod schema;
+
+use std::time::Duration;
+
+use reeve_agent::cdc::Runner;
+use reeve_agent::cdc::continuity::Continuity;
+use reeve_agent::postgres::Instance;
+use reeve_agent::replication::Status;
+use reeve_local::consumer::{Consumer, Replica};
+use reeve_proto::v1::{StreamOrder, StreamReport, StreamState, SyncStreamsResponse};
+use serde_json::Value;
+use sqlx::{AssertSqlSafe, PgConnection};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use crate::fixture::{TestInstance, TestTenant};
+
+const TIMEOUT: Duration = Duration::from_secs(120);
+const SIGNING_KEY: &[u8] = b"a key for tests";
+
+/// One tenant with one stream.
+struct Rig {
+    runner: Runner,
+    order: StreamOrder,
+    /// The registry lists the stream.
+    is_ordered: bool,
+    /// The standbys have all WAL.
+    is_replicating: bool,
+    consumer: Consumer,
+    /// As the role that runs migrations.
+    session: PgConnection,
+    tenant: TestTenant,
+    bench: TestInstance,
+}
+
+impl Rig {
+    async fn new(schema: &str) -> Rig {
+        let bench = TestInstance::set(|settings| {
+            std::fs::create_dir_all(&settings.state_dir).unwrap();
+            std::fs::write(settings.state_dir.join("logical-wal"), "").unwrap();
+        })
+        .await;
+        let tenant = TestTenant::new(&bench, "ehr");
+        tenant.forward("create_roles").await.unwrap();
+        tenant.forward("create_database").await.unwrap();
+        let consumer = Consumer::start().await.unwrap();
+        let mut rig = Rig {
+            runner: runner(&bench.host),
+            order: StreamOrder {
+                stream_id: "cdc_000000000001".into(),
+                tenant_id: tenant.tenant.id.to_string(),
+                tenant_slug: "cho-ray".into(),
+                sink_url: consumer.url().into(),
+                signing_secret: reeve_storage::webhook::secret_text(SIGNING_KEY).to_string(),
+                generation: 1,
+                ..StreamOrder::default()
+            },
+            is_ordered: true,
+            is_replicating: true,
+            consumer,
+            session: bench.host.control(tenant.tenant.id.as_str()).await.unwrap(),
+            tenant,
+            bench,
+        };
+        let id = rig.order.tenant_id.clone();
+        rig.sql(&format!("SET ROLE {id}_ddl; SET search_path = public; {schema}"))
+            .await;
+        rig
+    }
+
+    async fn sql(&mut self, sql: &str) {
+        let done = sqlx::raw_sql(AssertSqlSafe(sql.to_owned()))
+            .execute(&mut self.session)
+            .await;
+        done.unwrap_or_else(|error| panic!("{sql}: {error}"));
+    }
+
+    /// As the superuser, in the database `postgres`.
+    async fn number(&self, sql: &str) -> u64 {
+        let query = sqlx::query_scalar(AssertSqlSafe(format!("SELECT ({sql})::bigint")));
+        let number: i64 = query.fetch_one(&self.bench.host).await.unwrap();
+        number.unsigned_abs()
+    }
+
+    async fn end_of_wal(&self) -> u64 {
+        self.number("pg_current_wal_flush_lsn() - '0/0'").await
+    }
+
+    /// One exchange with the registry.
+    async fn sync(&mut self) -> StreamReport {
+        if self.is_replicating {
+            let end = self.end_of_wal().await;
+            self.bench.host.streams().safe_lsn.send_replace(end);
+        }
+        let mut report = self.runner.reports().await.pop().unwrap_or_default();
+        if report.generation != self.order.generation {
+            report = StreamReport::default();
+        } else if !report.gap.is_empty() {
+            self.order.generation += 1;
+            (self.order.gap, self.order.position) = (std::mem::take(&mut report).gap, 0);
+        } else if self.order.position == 0 && report.position > 0 {
+            (self.order.position, self.order.accepted) = (report.position, true);
+        }
+        let response = SyncStreamsResponse {
+            streams: self.is_ordered.then(|| self.order.clone()).into_iter().collect(),
+            allowed_hosts: vec!["loopback".into()],
+        };
+        self.runner.apply(response).await;
+        report
+    }
+
+    async fn until(&mut self, what: &str, is_reached: impl Fn(&Rig, &StreamReport) -> bool) -> StreamReport {
+        let deadline = Instant::now() + TIMEOUT;
+        loop {
+            let report = self.sync().await;
+            if is_reached(self, &report) {
+                return report;
+            }
+            assert!(Instant::now() < deadline, "waited for {what}: {report:?}");
+            sleep(Duration::from_millis(20)).await;
+        }
+    }
+
+    async fn until_error(&mut self, state: StreamState, text: &str) -> StreamReport {
+        self.until(text, |_, report| {
+            report.state() == state && report.error.contains(text)
+        })
+        .await
+    }
+
+    /// Waits until the sink has all that is committed now.
+    async fn catch_up(&mut self) {
+        let end = self.end_of_wal().await;
+        let is_there = |_: &Rig, report: &StreamReport| {
+            report.state() == StreamState::Streaming && report.position >= end
+        };
+        self.until("the stream to catch up", is_there).await;
+    }
+
+    fn replica(&self) -> Replica {
+        self.consumer.replica(&self.order.tenant_id)
+    }
+
+    /// Asserts that the HTTP sink ends with the database's rows.
+    async fn converge(&mut self, what: &str) -> Replica {
+        self.catch_up().await;
+        let replica = self.replica();
+        self.compare(&replica, what).await;
+        replica
+    }
+
+    /// Only for columns whose JSON is PostgreSQL's. Columns named `derived` are generated.
+    async fn compare(&self, replica: &Replica, what: &str) {
+        assert!(
+            replica.is_complete && replica.errors.is_empty(),
+            "{what}: {:?}",
+            replica.errors.first()
+        );
+        let mut session = self.bench.host.control(&self.order.tenant_id).await.unwrap();
+        for table in replica.tables() {
+            let query = format!("SELECT (to_jsonb(t) - 'derived')::text FROM ONLY {table} t");
+            let rows: Vec<String> = sqlx::query_scalar(AssertSqlSafe(query))
+                .fetch_all(&mut session)
+                .await
+                .unwrap();
+            let rows = sorted(
+                rows.iter()
+                    .map(|row| serde_json::from_str(row).unwrap())
+                    .collect(),
+            );
+            let streamed = sorted(replica.rows(&table));
+            let difference = rows.iter().zip(&streamed).find(|(row, other)| row != other);
+            assert_eq!(
+                (streamed.len(), difference),
+                (rows.len(), None),
+                "{what}: {table}"
+            );
+        }
+    }
+
+    /// As after a crash of the agent.
+    fn restart_agent(&mut self) {
+        self.runner = runner(&self.bench.host);
+    }
+}
+
+fn runner(host: &Instance) -> Runner {
+    let continuity = Continuity::new(host.clone(), watch::channel(Status::default()).1);
+    Runner::new(host.clone(), continuity)
+}
+
+fn sorted(rows: Vec<Value>) -> Vec<String> {
+    let text = |mut row: Value| {
+        row.sort_all_objects();
+        row.to_string()
+    };
+    let mut rows: Vec<String> = rows.into_iter().map(text).collect();
+    rows.sort();
+    rows
+}

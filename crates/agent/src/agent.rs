@@ -154,6 +154,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         replicator.status(),
     );
 
+    crate::audit_log::start(&config.name, executor.clone(), api.clone(), credentials.clone());
     crate::logins::start(executor.clone(), api.clone());
     let usage = crate::usage::start(executor.clone(), api.clone(), config.health.min_free_disk_mb);
     let continuity = crate::cdc::continuity::Continuity::new(host.clone(), replicator.status());
@@ -188,7 +189,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
 
 /// Removes what was being written when the last life was cut off.
 fn sweep(data_dir: &Path) -> io::Result<()> {
-    for folder in ["", "identity", "doors", "journal", "records"] {
+    for folder in ["", "audit", "identity", "doors", "journal", "records"] {
         match disk::sweep(&data_dir.join(folder)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
@@ -242,5 +243,7 @@ fn settings(config: &Config, files: &IdentityFiles) -> postgres::InstanceSetting
         default_cidrs: config.default_cidrs(),
         standbys: postgres.standbys,
         logs: postgres.logs,
+        audit: postgres.audit,
+        audit_dir: Some(config.data_dir.join("audit")),
     }
 }

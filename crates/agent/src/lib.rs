@@ -9,6 +9,7 @@
 
 pub mod admission;
 pub mod agent;
+pub mod audit_log;
 mod backoff;
 pub mod backup;
 pub mod cdc;

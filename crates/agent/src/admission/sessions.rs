@@ -18,7 +18,7 @@ const SESSIONS: &str = "SELECT a.pid, left(r.rolname, 14), host(a.client_addr), 
     FROM pg_stat_activity a LEFT JOIN pg_authid r ON r.oid = a.usesysid LEFT JOIN pg_stat_ssl s ON s.pid = a.pid \
     WHERE a.backend_type = 'client backend' AND a.client_addr IS NOT NULL AND a.usesysid IS NOT NULL \
       AND (r.oid IS NULL OR r.rolname ~ '^t_[0-9a-f]{12}_(a|b|r[ow][0-9a-f]{12})$') \
-      AND NOT coalesce(a.application_name = $1 AND s.client_dn !~ '/CN=(?!agent )', false)";
+      AND NOT coalesce(split_part(a.application_name, ' ', 1) = $1 AND s.client_dn !~ '/CN=(?!agent )', false)";
 
 /// The process, its tenant, the client's address, and the checksum of the password with which its role can log in now.
 type Session = (i32, Option<String>, String, Option<Vec<u8>>);

@@ -48,7 +48,7 @@ pub(super) fn command(host: &Instance, program: &str) -> Command {
     }
     command
         .env_remove("LANGUAGE")
-        .env("PGAPPNAME", "reeve-backup")
+        .env("PGAPPNAME", crate::audit_log::own::marked("reeve-backup"))
         .kill_on_drop(true);
     command
 }

@@ -3,4 +3,4 @@
 pub mod health;
 pub mod isolation;
 pub mod prober;
-mod round_robin;
+pub(crate) mod round_robin;

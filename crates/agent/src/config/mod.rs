@@ -13,6 +13,7 @@ use reeve_domain::values::Cidr;
 use serde::{Deserialize, Serialize};
 
 pub use self::endpoints::{AdvertisedEndpoint, NetworkAddress};
+use crate::audit_log::AuditSettings;
 use crate::checks::health;
 use crate::checks::isolation::{AllowedObjects, IsolationPlan};
 use crate::postgres::{LogRetention, STANDBY, StandbyConfig};
@@ -90,6 +91,8 @@ pub struct Postgres {
     pub standbys: StandbyConfig,
     /// Retention of PostgreSQL's log files.
     pub logs: LogRetention,
+    /// The audit of what is done in PostgreSQL itself.
+    pub audit: AuditSettings,
 }
 
 /// Who runs the PostgreSQL server.
@@ -287,6 +290,7 @@ impl Default for Postgres {
                 .collect(),
             standbys: StandbyConfig::default(),
             logs: LogRetention::default(),
+            audit: AuditSettings::default(),
         }
     }
 }
@@ -360,6 +364,12 @@ impl Config {
             if !(1..=86_400).contains(&seconds) {
                 return wrong(field, "must be 1s to 1d");
             }
+        }
+        if !(1..=86_400).contains(&self.postgres.audit.compare_every_s) {
+            return wrong("postgres.audit.compare_every_s", "must be 1s to 1d");
+        }
+        if self.postgres.audit.max_spool_mb == 0 {
+            return wrong("postgres.audit.max_spool_mb", "must be at least 1MB");
         }
         // PostgreSQL fills a file up to 10 MB, and the current file is never deleted.
         if (1..20).contains(&self.postgres.logs.max_size_mb) {

@@ -31,6 +31,7 @@ use self::attempts::LatestAttempts;
 use self::fence::{EpochCheck, Fence};
 use self::journal::Journal;
 use self::progress::{Progress, ProgressBoard};
+use crate::audit_log::own;
 use crate::backup;
 use crate::checks::isolation::AllowedObjects;
 use crate::credentials::{CredentialSelector, CredentialSource, Login, Slot};
@@ -427,8 +428,9 @@ impl StepExecutor {
         if key.step == 0 && key.attempt == 1 {
             mutant::panic_if_active(mutant::PANIC_IN_STEP);
         }
+        let work = self.run_with_retries(kind, order, &tenant, undo, limit, &progress);
         let result = tokio::select! {
-            result = self.run_with_retries(kind, order, &tenant, undo, limit, &progress) => result,
+            result = own::for_operation(&key.operation_id, work) => result,
             () = self.latest.superseded(key, order.epoch), if kind.spec().lock != Lock::Tenant => {
                 Err(StepFailure::superseded())
             }

@@ -29,6 +29,7 @@ use tracing::debug;
 pub(crate) use self::reader::{disable_unsafe_readers, grant_statement};
 pub(crate) use self::roles::{disable_writers, of_tenant};
 use crate::executor::StepExecutor;
+use crate::postgres::Instance;
 use crate::postgres::identifiers::Ident;
 
 const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
@@ -37,6 +38,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// A login that the registry lists.
 struct Wanted {
     id: LoginId,
+    owner: String,
     tenant: TenantId,
     access: Access,
     role: Ident,
@@ -54,12 +56,12 @@ type Latest = watch::Receiver<Option<Arc<Logins>>>;
 /// Starts the tasks, which run as long as the agent does.
 pub fn start(executor: Arc<StepExecutor>, api: Api) {
     let (publish, latest) = watch::channel(None);
-    tokio::spawn(follow(api.clone(), publish));
+    tokio::spawn(follow(executor.host.clone(), api.clone(), publish));
     tokio::spawn(sessions::run(executor.host.clone(), latest.clone()));
     tokio::spawn(reconcile::run(executor, api, latest));
 }
 
-async fn follow(api: Api, publish: watch::Sender<Option<Arc<Logins>>>) {
+async fn follow(host: Instance, api: Api, publish: watch::Sender<Option<Arc<Logins>>>) {
     let mut known_version = 0;
     loop {
         let request = v1::SyncLoginsRequest {
@@ -78,7 +80,12 @@ async fn follow(api: Api, publish: watch::Sender<Option<Arc<Logins>>>) {
         if std::mem::replace(&mut known_version, response.version) != response.version {
             let wanted = response.logins.into_iter().filter_map(parse);
             let wanted = wanted.map(|login| (login.role.as_str().to_owned(), login));
-            publish.send_replace(Some(Arc::new(wanted.collect())));
+            let wanted: Logins = wanted.collect();
+            let owners = wanted
+                .iter()
+                .map(|(role, login)| (role.clone(), (login.owner.clone(), login.expires)));
+            host.auditing().set_owners(owners.collect());
+            publish.send_replace(Some(Arc::new(wanted)));
         }
     }
 }
@@ -98,6 +105,7 @@ fn parse(wire: v1::WantedLogin) -> Option<Wanted> {
         id,
         tenant,
         access,
+        owner: wire.owner,
         verifier: wire.verifier,
         expires: Stamp(u64::try_from(expires / 1_000).ok()?),
         connection_limit: wire.connection_limit,

@@ -4,6 +4,7 @@ use reeve_domain::TenantId;
 use reeve_domain::login::Access;
 
 use super::Wanted;
+use crate::audit_log::settings::log_every_statement;
 use crate::backup::roles::create_if_missing;
 use crate::postgres::identifiers::Ident;
 use crate::postgres::{Error, Instance, expiring};
@@ -88,6 +89,7 @@ pub(super) async fn enable(host: &Instance, wanted: &Wanted) -> Result<(), Error
         format!("ALTER ROLE {name} CONNECTION LIMIT {}", wanted.connection_limit),
         expiring::enable(role, &wanted.verifier, &wanted.expires.rfc3339()),
     ];
+    statements.extend(log_every_statement(role.as_str()));
     if wanted.access == Access::ReadOnly {
         // Where a channel allows large objects, the database turns their privilege checks off.
         statements.push(format!("ALTER ROLE {name} SET lo_compat_privileges = off"));

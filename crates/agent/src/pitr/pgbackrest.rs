@@ -10,6 +10,7 @@ use tokio::process::Command;
 
 use super::config::{self, STANZA};
 use super::{archive_error, unsupported};
+use crate::audit_log::own;
 use crate::postgres::{Error, Instance};
 
 pub(super) const CONFIG_FILE: &str = "pgbackrest.conf";
@@ -197,6 +198,8 @@ fn program(host: &Instance) -> Command {
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"PG")) {
         command.env_remove(name);
     }
+    command.env("PGAPPNAME", own::marked("reeve-backup"));
+    command.env("PGOPTIONS", own::OPTIONS);
     command.arg("pgbackrest").kill_on_drop(true);
     command
 }

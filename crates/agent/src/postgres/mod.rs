@@ -35,6 +35,7 @@ pub(crate) use process::activity::Activity;
 pub(crate) use process::health::Fault;
 pub use process::liveness::{CheckResult, Liveness};
 pub use process::logs::LogRetention;
+pub(crate) use process::logs::is_log_name;
 pub use process::orphan::stop_orphan;
 pub use scram::{quick_verifier, random_password, verifier};
 pub(crate) use sessions::connect;
@@ -42,6 +43,7 @@ pub use sessions::{PROBE, Statement};
 pub use standby::{STANDBY, StandbyConfig, StandbyLag};
 
 use self::process::os_user::OsUser;
+use crate::audit_log::{self, AuditSettings, Auditing};
 
 /// An unused database that no tenant may connect to.
 pub const CANARY: &str = "ctl_canary";
@@ -71,6 +73,9 @@ pub struct InstanceSettings {
     pub default_cidrs: Vec<Cidr>,
     pub standbys: StandbyConfig,
     pub logs: LogRetention,
+    pub audit: AuditSettings,
+    /// Where audit records are spooled. Unset: the log is not read.
+    pub audit_dir: Option<PathBuf>,
 }
 
 impl InstanceSettings {
@@ -160,6 +165,7 @@ struct Inner {
     tuning: config::tuning::Tuning,
     members: Mutex<members::MemberSettings>,
     heartbeats: heartbeats::Heartbeats,
+    auditing: Auditing,
     streams: crate::cdc::continuity::Shared,
     /// Starting and stopping, one at a time.
     lifecycle_lock: tokio::sync::Mutex<()>,
@@ -208,6 +214,8 @@ impl Instance {
         let logins = logins::DesiredLogins::open(&settings.state_dir)?;
         let tuning = config::tuning::Tuning::open(&settings)?;
         let own_ranges = settings.own_ranges().await?;
+        let auditing = Auditing::new(&settings.audit, &bin_dir);
+        audit_log::prepare(&settings);
         let host = Instance {
             inner: Arc::new(Inner {
                 settings,
@@ -222,6 +230,7 @@ impl Instance {
                 tuning,
                 members: Mutex::default(),
                 heartbeats: Default::default(),
+                auditing,
                 streams: Default::default(),
                 lifecycle_lock: tokio::sync::Mutex::new(()),
                 stopping: std::sync::atomic::AtomicBool::new(false),
@@ -256,6 +265,10 @@ impl Instance {
     /// What change streams and replication share.
     pub fn streams(&self) -> &crate::cdc::continuity::Shared {
         &self.inner.streams
+    }
+
+    pub(crate) fn auditing(&self) -> &Auditing {
+        &self.inner.auditing
     }
 
     /// Whether it answers.

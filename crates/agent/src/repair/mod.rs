@@ -12,6 +12,8 @@ use std::collections::BTreeSet;
 use reeve_domain::TenantId;
 use reeve_domain::isolation::Rule;
 
+use crate::audit_log::own;
+use crate::audit_log::settings::log_every_statement;
 use crate::checks::isolation::AllowedObjects;
 use crate::credentials::Login;
 use crate::postgres::identifiers::{Ident, RoleSuffix, quoted};
@@ -37,7 +39,8 @@ const COMMON: [&str; 5] = ["postgres", "template0", "template1", CANARY, "ctl_ag
 const STICKING: &str = "SELECT r.rolname::text, d.datname::text FROM pg_db_role_setting s \
     LEFT JOIN pg_database d ON d.oid = s.setdatabase LEFT JOIN pg_roles r ON r.oid = s.setrole \
     WHERE (r.rolname = ANY ($1) OR d.datname = ANY ($1) OR $2 AND s.setrole = 0 AND s.setdatabase = 0) \
-    AND (r.rolname IS NULL OR r.rolname <> ALL ($3) OR r.rolname = 'ctl_agent')";
+    AND (r.rolname IS NULL OR r.rolname <> ALL ($3) OR r.rolname = 'ctl_agent') \
+    AND NOT (s.setdatabase = 0 AND coalesce(r.rolsuper, false) AND s.setconfig = '{log_statement=all}')";
 /// Sessions of the tenant's roles where they are not at home, of others in its database, without TLS, and from where nobody
 /// may come. `$1`: the tenant, `$2`: roles that may be anywhere, `$3`: from where its services may come.
 const END: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_stat_activity a LEFT JOIN pg_stat_ssl s ON s.pid = a.pid \
@@ -156,11 +159,19 @@ async fn resets(
         .fetch_all(host)
         .await?;
     let reset = |(role, database): (Option<String>, Option<String>)| {
+        let kept = role
+            .as_deref()
+            .filter(|role| *role == own::SUPERUSER && database.is_none());
+        let kept = kept.map(log_every_statement).unwrap_or_default();
         let role = role.map_or_else(|| "ALL".to_owned(), |role| quoted(&role));
         let within = database.map(|database| format!(" IN DATABASE {}", quoted(&database)));
-        format!("ALTER ROLE {role}{} RESET ALL", within.unwrap_or_default())
+        std::iter::once(format!(
+            "ALTER ROLE {role}{} RESET ALL",
+            within.unwrap_or_default()
+        ))
+        .chain(kept)
     };
-    Ok(sticking.into_iter().map(reset).collect())
+    Ok(sticking.into_iter().flat_map(reset).collect())
 }
 
 /// Alters roles of a tenant's, whoever of them holds their own rows.

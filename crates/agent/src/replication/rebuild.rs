@@ -4,7 +4,7 @@
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
 
@@ -51,6 +51,8 @@ impl Member {
         failpoint::at("clone", false, Failpoint::After).await;
 
         remove_folder(&replaced).await?;
+        // The audit would take the primary's log for this member's.
+        remove_folder(&clone.join("log")).await?;
         // It may have changed during the clone, and only what the agent created is replaced.
         self.host.inspect_data_dir()?;
         let own_settings = self.set_own_files_aside()?;
@@ -113,14 +115,10 @@ impl Member {
     /// Both tools copy the primary's log and settings. Moves this member's log away, and returns its `ALTER SYSTEM` file.
     fn set_own_files_aside(&self) -> io::Result<Vec<u8>> {
         let data_dir = &self.host.settings().data_dir;
-        if data_dir.join("log").exists() && !self.own_log().exists() {
-            fs::rename(data_dir.join("log"), self.own_log())?;
+        if data_dir.join("log").exists() && !self.host.logs_aside().exists() {
+            fs::rename(data_dir.join("log"), self.host.logs_aside())?;
         }
         Ok(read_if_there(&data_dir.join(AUTO_CONF))?.unwrap_or_default())
-    }
-
-    fn own_log(&self) -> PathBuf {
-        self.host.work_folder().join("log")
     }
 
     /// Replaces the primary's files with this member's own.
@@ -129,8 +127,8 @@ impl Member {
         host.write_standby_signal()?;
         host.write_owned(&data_dir.join(AUTO_CONF), own_settings)?;
         remove_folder(&data_dir.join("log")).await?;
-        if self.own_log().exists() {
-            fs::rename(self.own_log(), data_dir.join("log"))?;
+        if self.host.logs_aside().exists() {
+            fs::rename(self.host.logs_aside(), data_dir.join("log"))?;
         }
         {
             let _files = host.lock_files().await;

@@ -56,7 +56,7 @@ type SessionsByNetwork = (bool, String, i64);
 const INSIDE: &str = "SELECT client_addr <<= ANY ($2::text[]::inet[]), \
     network(set_masklen(client_addr, CASE family(client_addr) WHEN 4 THEN 24 ELSE 64 END))::text, count(*) \
     FROM pg_stat_activity WHERE usename::text = ANY ($1) AND client_addr IS NOT NULL \
-    AND application_name IS DISTINCT FROM $3 GROUP BY 1, 2 ORDER BY 3 DESC, 2";
+    AND split_part(application_name, ' ', 1) IS DISTINCT FROM $3 GROUP BY 1, 2 ORDER BY 3 DESC, 2";
 
 /// Who of the tenant's services is inside, most of them first.
 async fn inside(host: &Instance, tenant: &TenantSpec) -> Result<Vec<SessionsByNetwork>, Error> {

@@ -9,6 +9,7 @@ mod violations;
 mod admin_pool;
 mod admission;
 mod allowlist;
+mod audit_log;
 mod binaries;
 mod cdc;
 mod guard;

@@ -21,7 +21,8 @@ struct Group {
 impl Group {
     async fn new() -> Group {
         Group {
-            bench: TestInstance::new().await,
+            // The list of libraries is then the same on every machine.
+            bench: TestInstance::set(|settings| settings.audit.pgaudit = false).await,
             config: Config::default(),
             revision: Revision(0),
         }

@@ -8,6 +8,7 @@ use reeve_domain::isolation::{ObservedFinding, Rule};
 use sqlx::PgConnection;
 
 use super::found;
+use crate::audit_log::settings::other_libraries;
 use crate::postgres::{Error, Instance};
 
 /// What `ALTER SYSTEM` left: the file that beats the one that was written.
@@ -51,7 +52,7 @@ async fn compare(host: &Instance, session: &mut PgConnection) -> Result<Vec<Obse
         }
     }
     let libraries = is.get(PRELOADED).cloned().flatten().unwrap_or_default();
-    if let Some(why) = protection(PRELOADED, &libraries) {
+    if let Some(why) = protection(PRELOADED, &other_libraries(&libraries)) {
         let detail = format!("it is {libraries:?}, and {why}");
         all.push(found(Rule::Setting, None, format!("setting {PRELOADED}"), detail));
     }

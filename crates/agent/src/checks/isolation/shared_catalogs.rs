@@ -178,6 +178,8 @@ const CHECK_QUERIES: [(Rule, &str); 11] = [
              CROSS JOIN LATERAL unnest(s.setconfig) v
              WHERE NOT (s.setdatabase = 0 AND coalesce(r.rolname ~ '^t_[0-9a-f]{12}_mig$', false)
                         AND v = 'role=' || left(r.rolname, 14) || '_ddl')
+               -- The audit logs every statement of a superuser.
+               AND NOT (s.setdatabase = 0 AND coalesce(r.rolsuper, false) AND v = 'log_statement=all')
                -- These reach only one person's sessions, until the login ends.
                AND NOT coalesce(r.rolname ~ '^t_[0-9a-f]{12}_(read|login|r[ow][0-9a-f]{12})$', false)
                AND NOT (coalesce(r.rolname ~ '_new_[0-9a-f]{16}$', false) AND v = 'temp_file_limit=-1')

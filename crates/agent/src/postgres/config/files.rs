@@ -2,10 +2,12 @@
 
 use std::path::Path;
 
+use crate::audit_log;
 use crate::backup::roles::DUMP_ROLE;
 use crate::postgres::{Error, Instance};
 
 const SUPERUSER: &str = "ctl_agent";
+const STATISTICS: &str = "pg_stat_statements";
 
 /// The settings that `conf` writes or leaves at their defaults, as `pg_settings` shows them.
 const SHOWN: [(&str, &str); 21] = [
@@ -21,7 +23,7 @@ const SHOWN: [(&str, &str); 21] = [
     ("log_error_verbosity", "verbose"),
     ("log_connections", "on"),
     ("log_disconnections", "on"),
-    ("log_statement", "none"),
+    ("log_statement", "ddl"),
     ("log_parameter_max_length", "0"),
     ("log_parameter_max_length_on_error", "0"),
     ("log_min_error_statement", "panic"),
@@ -100,22 +102,17 @@ impl Instance {
         for (name, value) in crate::pitr::archive_settings(self) {
             conf += &format!("{name} = {}\n", quote_setting(&value));
         }
-        if self.has_statement_statistics() {
-            conf += "shared_preload_libraries = 'pg_stat_statements'\n";
-        }
+        conf += &audit_log::settings::conf();
+        let mut values = self.inner.tuning.values();
+        let usual = has_library(&self.inner.bin_dir, STATISTICS).then(|| STATISTICS.to_owned());
+        let libraries = values.remove("shared_preload_libraries").or(usual);
+        let libraries = self.auditing().libraries(&libraries.unwrap_or_default());
+        conf += &format!("shared_preload_libraries = {}\n", quote_setting(&libraries));
         conf += "# Sized from memory, or set with `reeve group config set`.\n";
-        for (name, value) in self.inner.tuning.values() {
+        for (name, value) in values {
             conf += &format!("{name} = {}\n", quote_setting(&value));
         }
         conf
-    }
-
-    /// Some distributions package the library separately, and PostgreSQL does not start if one is missing.
-    fn has_statement_statistics(&self) -> bool {
-        let folders = ["../lib", "../lib/postgresql"].map(|folder| self.inner.bin_dir.join(folder));
-        folders
-            .iter()
-            .any(|folder| folder.join("pg_stat_statements.so").exists())
     }
 
     fn base_conf(&self) -> String {
@@ -141,19 +138,10 @@ impl Instance {
              idle_in_transaction_session_timeout = '10min'\n\
              temp_file_limit = '4GB'\n\
              max_slot_wal_keep_size = '4GB'\n\
-             logging_collector = on\n\
-             log_directory = 'log'\n\
-             log_filename = 'postgresql-%Y-%m-%d_%H%M%S.log'\n\
-             log_rotation_age = '1d'\n\
+             log_rotation_age = '1h'\n\
              log_rotation_size = '10MB'\n\
-             log_destination = 'jsonlog'\n\
-             log_error_verbosity = verbose\n\
-             log_connections = on\n\
-             log_disconnections = on\n\
              log_parameter_max_length = 0\n\
              log_parameter_max_length_on_error = 0\n\
-             log_min_error_statement = panic\n\
-             log_timezone = 'UTC'\n\
              timezone = 'UTC'\n",
             listen = quote_setting(&super::listen::addresses(&settings.listen)),
             port = settings.port,
@@ -161,6 +149,12 @@ impl Instance {
             sockets = path(&settings.socket_dir),
         )
     }
+}
+
+/// Some distributions package a library separately, and PostgreSQL does not start if one is missing.
+pub(crate) fn has_library(bin_dir: &Path, name: &str) -> bool {
+    let is_in = |folder: &&str| bin_dir.join(folder).join(format!("{name}.so")).exists();
+    ["../lib", "../lib/postgresql"].iter().any(is_in)
 }
 
 pub(in crate::postgres) fn read_pem(path: &Path) -> Result<Vec<u8>, Error> {

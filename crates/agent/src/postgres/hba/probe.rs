@@ -71,6 +71,7 @@ impl HbaProbe {
 
     async fn knock(&self) -> Result<HbaProbeResult, Error> {
         let mut socket = TcpStream::connect((self.host.as_str(), self.port)).await?;
+        crate::audit_log::own::note_probe(socket.local_addr()?);
         // The messages are tiny, and Nagle's algorithm would add 40 ms to each probe.
         socket.set_nodelay(true)?;
         if !self.tls {

@@ -1,6 +1,6 @@
 //! PostgreSQL's log files: retention, and the reason for a failed start.
 //!
-//! The server writes JSON to `log/` in its data directory and starts a new file every day or 10 MB. What it prints
+//! The server writes JSON to `log/` in its data directory and starts a new file every hour or 10 MB. What it prints
 //! before that log is open goes to the startup log in the agent's directory.
 
 use std::fs::{self, File, OpenOptions};
@@ -11,12 +11,14 @@ use std::time::{Duration, SystemTime};
 use serde::{Deserialize, Serialize};
 use tracing::{debug, warn};
 
+use crate::audit_log;
 use crate::postgres::Instance;
 
 const STARTUP_LOG_BYTES_MAX: u64 = 1 << 20;
 const TAIL_BYTES: u64 = 32 << 10;
 
-/// How much of PostgreSQL's log is kept: `[postgres.logs]`. The oldest files are deleted first, the current one never.
+/// How much of PostgreSQL's log is kept: `[postgres.logs]`. The oldest files are deleted first. The current one is kept,
+/// and so is any that the audit has not read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct LogRetention {
@@ -30,7 +32,7 @@ impl Default for LogRetention {
     fn default() -> LogRetention {
         LogRetention {
             max_size_mb: 1_024,
-            max_age_s: 30 * 86_400,
+            max_age_s: 86_400,
         }
     }
 }
@@ -61,13 +63,16 @@ impl Instance {
             let mut names = current.lines().filter_map(|line| line.split_once(' '));
             names.any(|(_, name)| path.ends_with(name))
         };
+        let is_unread = audit_log::unread_files(settings.audit_dir.as_deref());
         let mut total = 0;
         for (rank, file) in self.log_files()?.iter().enumerate() {
             total += file.bytes;
             let is_beyond_size = max_size_mb > 0 && total > max_size_mb.saturating_mul(1 << 20);
             let age = file.modified.elapsed().unwrap_or_default();
             let is_too_old = max_age_s > 0 && age > Duration::from_secs(max_age_s);
-            if (is_beyond_size || is_too_old) && rank > 0 && !is_current(&file.path) {
+            let name = file.path.file_name().unwrap_or_default().to_string_lossy();
+            let is_needed = rank == 0 || is_current(&file.path) || is_unread(&name, file.bytes);
+            if (is_beyond_size || is_too_old) && !is_needed {
                 fs::remove_file(&file.path)?;
                 debug!(file = %file.path.display(), "deleted an old log file of PostgreSQL");
             }
@@ -97,6 +102,17 @@ impl Instance {
         }
         files.sort_by(|a, b| (b.modified, &b.path).cmp(&(a.modified, &a.path)));
         Ok(files)
+    }
+
+    /// Where this member's log files wait while a rebuild copies the primary's.
+    pub(crate) fn logs_aside(&self) -> PathBuf {
+        self.work_folder().join("log")
+    }
+
+    /// Where this member's log files are now.
+    pub(crate) fn own_log_folder(&self) -> PathBuf {
+        let aside = Some(self.logs_aside()).filter(|folder| folder.exists());
+        aside.unwrap_or_else(|| self.inner.settings.data_dir.join("log"))
     }
 
     pub(crate) fn startup_log(&self) -> PathBuf {
@@ -161,7 +177,7 @@ impl Instance {
 }
 
 /// Whether a name has the form of `log_filename`. Copies that someone made or compressed are not the agent's to delete.
-fn is_log_name(name: &str) -> bool {
+pub(crate) fn is_log_name(name: &str) -> bool {
     let shape = name.replace(|c: char| c.is_ascii_digit(), "0");
     matches!(
         shape.strip_prefix("postgresql-0000-00-00_000000."),

@@ -329,8 +329,13 @@ impl Instance {
                 // The logging collector writes the postmaster's last lines a moment after it has exited.
                 tokio::time::sleep(POLL_INTERVAL).await;
                 let reason = self.start_failure(pid);
-                // A full disk is not the fault of a setting.
-                if self.check_space().is_ok() {
+                if self.auditing().give_up_pgaudit(&reason) {
+                    let _files = self.lock_files().await;
+                    if let Err(error) = self.write_conf() {
+                        warn!(%error, "postgresql.conf could not be written");
+                    }
+                } else if self.check_space().is_ok() {
+                    // A full disk is not the fault of a setting.
                     self.take_back_settings().await;
                 }
                 let mut restarts = self.inner.restarts.lock();

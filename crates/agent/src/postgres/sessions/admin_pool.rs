@@ -17,6 +17,7 @@ use sqlx::postgres::{PgQueryResult, PgRow, PgStatement, PgTypeInfo};
 use sqlx::{Connection, Either, Execute, Executor, PgConnection, Postgres, SqlStr};
 use tokio::time::Instant;
 
+use crate::audit_log::own;
 use crate::postgres::Instance;
 
 /// The database that belongs to no tenant.
@@ -73,7 +74,11 @@ impl Instance {
             // PostgreSQL has restarted, so the other idle sessions are dead too.
             self.inner.admin_pool.close_all();
         }
-        self.open(database).await
+        match database {
+            // The session outlives the operation that opens it.
+            SHARED => own::for_operation("", self.open(database)).await,
+            _ => self.open(database).await,
+        }
     }
 
     /// Returns a session to the pool. Its last statement must have succeeded, and no transaction may be open.

@@ -17,6 +17,7 @@ use sqlx::{ConnectOptions, PgConnection};
 
 use super::identifiers::{self, Ident, RoleSuffix};
 use super::{Error, Instance, sqlstate_of};
+use crate::audit_log::own;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval between checks for blocking sessions. An incidental blocker is gone by then.
@@ -31,7 +32,7 @@ const CLEAR: &str = "SELECT pg_terminate_backend(b.pid) FROM unnest(pg_blocking_
     LEFT JOIN pg_stat_activity a ON a.pid = b.pid WHERE b.pid > 0 AND a.usename IS DISTINCT FROM 'ctl_agent' \
     AND coalesce(a.backend_type, 'client backend') = 'client backend'";
 
-/// The `application_name` of the agent's sessions as a tenant.
+/// The first word of the `application_name` of the agent's sessions as a tenant.
 pub const PROBE: &str = "reeve-probe";
 
 /// A statement made of quoted parts.
@@ -149,7 +150,7 @@ impl Instance {
         }
     }
 
-    /// Runs the agent's statements in one transaction, with short locks, and keeps them out of PostgreSQL's log.
+    /// Runs the agent's statements in one transaction, with short locks, and keeps passwords out of PostgreSQL's log.
     pub async fn in_one_transaction(&self, database: &str, statements: &[Statement]) -> Result<(), Error> {
         self.run(database, transaction(statements)).await
     }
@@ -219,12 +220,20 @@ fn transaction(statements: &[Statement]) -> String {
 }
 
 async fn say(session: &mut PgConnection, script: String) -> Result<(), Error> {
-    sqlx::raw_sql(identifiers::ours(script)).execute(session).await?;
+    // In a message of its own, since PostgreSQL logs a message before it runs any of it.
+    if let Some(announcement) = own::announcement(&script) {
+        sqlx::raw_sql(identifiers::ours(announcement))
+            .execute(&mut *session)
+            .await?;
+    }
+    sqlx::raw_sql(identifiers::ours(own::with_operation(script)))
+        .execute(session)
+        .await?;
     Ok(())
 }
 
 pub(crate) async fn connect(options: &PgConnectOptions) -> sqlx::Result<PgConnection> {
-    let options = options.clone().disable_statement_logging();
+    let options = own::mark(options.clone()).disable_statement_logging();
     match tokio::time::timeout(TIMEOUT, options.connect()).await {
         Ok(session) => session,
         Err(_) => Err(io::Error::from(io::ErrorKind::TimedOut).into()),

@@ -207,7 +207,7 @@ async fn an_agent_that_starts_beside_a_locked_instance_comes_in() {
     let mut control = bench.host.control("postgres").await.unwrap();
     bench.host = other.host.clone();
     drop(case);
-    let left = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'reeve-agent'";
+    let left = "SELECT count(*) FROM pg_stat_activity WHERE application_name LIKE 'reeve-agent %'";
     while sqlx::query_scalar::<_, i64>(left)
         .fetch_one(&mut control)
         .await

@@ -256,6 +256,7 @@ impl LoginHandler {
             id: login.id.to_string(),
             tenant_id: login.tenant.to_string(),
             read_write: login.access == Access::ReadWrite,
+            owner: login.owner.clone(),
             verifier: login.verifier.clone(),
             expire_time: Some(time::timestamp(login.expires)),
             connection_limit,

@@ -19,7 +19,7 @@ use reeve_local::tenants;
 use super::fixture::{AGENT, Case, PausableFleet, TIMEOUT, Victim};
 
 /// Of the agent's folder: what was done, what the registry said of it, and what PostgreSQL had to say may name who is gone.
-const HISTORY_PATHS: [&str; 3] = ["journal", "records", "postgres.log"];
+const HISTORY_PATHS: [&str; 4] = ["audit", "journal", "records", "postgres.log"];
 
 impl PausableFleet {
     /// Files of the agent and the instance that name a tenant while it is there.

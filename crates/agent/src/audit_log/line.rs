@@ -1,0 +1,196 @@
+//! Parses a line of PostgreSQL's JSON log, and decides by the function that wrote it what it means.
+//!
+//! `RAISE` can choose a line's message, severity and SQLSTATE. It cannot choose the function, the session or the role.
+
+use jiff::civil::DateTime;
+use jiff::tz::TimeZone;
+use serde::Deserialize;
+
+/// The source files that raise errors on behalf of a function's code, or of another server.
+const RELAYS: [&str; 9] = [
+    "pl_",
+    "plperl",
+    "plpy_",
+    "pltcl",
+    "plv8",
+    "SPI.",
+    "Util.",
+    "dblink.",
+    "connection.",
+];
+/// A statement that begins with one of these has a command tag that begins otherwise.
+const OTHER_TAGS: [&str; 6] = ["with", "values", "table", "end", "abort", "analyse"];
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Line {
+    timestamp: String,
+    #[serde(skip)]
+    pub time_ms: i64,
+    /// The role that logged in, or that the client asks for.
+    pub user: String,
+    pub dbname: String,
+    pub remote_host: String,
+    pub remote_port: u16,
+    pub session_id: String,
+    /// Counts the lines of its session, from 1.
+    pub line_num: u64,
+    /// The tag of the running command, or the phase of the login.
+    pub ps: String,
+    error_severity: String,
+    pub state_code: String,
+    pub message: String,
+    /// The statement that failed, for roles that log it.
+    pub statement: String,
+    func_name: String,
+    file_name: String,
+    backend_type: String,
+}
+
+pub(super) enum Event<'a> {
+    /// The client has proved who it is. With peer authentication, it is this OS user.
+    Authenticated(Option<&'a str>),
+    /// The login is complete, with this `application_name` and whatever follows it.
+    Authorized(&'a str),
+    Statement(&'a str),
+    /// A statement whose text cannot be separated from the name that the client gave it.
+    Ambiguous,
+    FunctionCall,
+    Pgaudit(PgauditEntry),
+    Refused,
+    /// A statement failed before it ran, and so was not logged.
+    Failed,
+    /// From `RAISE LOG`.
+    Raised,
+    /// All sessions have ended.
+    Started,
+    /// A reload gave this setting this value, or its default.
+    Reloaded(&'a str, Option<&'a str>),
+    Other,
+}
+
+pub(super) struct PgauditEntry {
+    pub statement_id: String,
+    pub object: String,
+    pub text: String,
+}
+
+impl Line {
+    pub(super) fn parse(bytes: &[u8]) -> Option<Line> {
+        // A client can get bytes into the log that are not UTF-8.
+        let mut line: Line = serde_json::from_str(&String::from_utf8_lossy(bytes)).ok()?;
+        let time: DateTime = line.timestamp.get(..23)?.parse().ok()?;
+        line.time_ms = TimeZone::UTC.to_timestamp(time).ok()?.as_millisecond();
+        Some(line)
+    }
+
+    pub(super) fn ends_session(&self) -> bool {
+        self.error_severity == "FATAL" || self.func_name == "log_disconnections"
+    }
+
+    pub(super) fn is_logging_in(&self) -> bool {
+        matches!(self.ps.as_str(), "authentication" | "startup")
+    }
+
+    pub(super) fn session_start_ms(&self) -> i64 {
+        let seconds = self.session_id.split('.').next().unwrap_or_default();
+        u32::from_str_radix(seconds, 16).map_or(0, |seconds| i64::from(seconds) * 1_000)
+    }
+
+    pub(super) fn event(&self) -> Event<'_> {
+        let event = match self.error_severity.as_str() {
+            "ERROR" | "FATAL" => self.error(),
+            _ => self.notice(),
+        };
+        event.unwrap_or(Event::Other)
+    }
+
+    fn error(&self) -> Option<Event<'_>> {
+        let is_relayed =
+            self.file_name.is_empty() || RELAYS.iter().any(|file| self.file_name.starts_with(file));
+        let is_unlogged = matches!(self.ps.as_str(), "PARSE" | "BIND") && !self.statement.is_empty();
+        match self.state_code.as_str() {
+            "42501" | "28000" | "28P01" if !is_relayed => Some(Event::Refused),
+            // What is not SQL may be anything, such as a pasted password.
+            "42601" => None,
+            _ => is_unlogged.then_some(Event::Failed),
+        }
+    }
+
+    fn notice(&self) -> Option<Event<'_>> {
+        let message = self.message.as_str();
+        Some(match (self.file_name.as_str(), self.func_name.as_str()) {
+            ("auth.c", "set_authn_id") => {
+                let (_, identity) = message.split_once("identity=\"")?;
+                Event::Authenticated(identity.split_once("\" method=peer ").map(|(user, _)| user))
+            }
+            ("postinit.c", "PerformAuthentication") => {
+                Event::Authorized(message.split_once(" application_name=").unwrap_or_default().1)
+            }
+            ("postgres.c", "exec_simple_query") => Event::Statement(message.strip_prefix("statement: ")?),
+            ("postgres.c", "exec_execute_message") => self.executed(message.strip_prefix("execute ")?),
+            ("fastpath.c", "HandleFunctionRequest") => Event::FunctionCall,
+            ("pgaudit.c", "log_audit_event") => {
+                let [_, statement_id, _, _, _, _, object, text] = csv(message).first_chunk::<8>()?.clone();
+                Event::Pgaudit(PgauditEntry {
+                    statement_id,
+                    object,
+                    text,
+                })
+            }
+            ("pl_exec.c", "exec_stmt_raise") => Event::Raised,
+            ("xlog.c", "StartupXLOG") if message.starts_with("database system was ") => Event::Started,
+            // Not by its function, which the line lacks once `log_error_verbosity` is lowered.
+            _ if self.backend_type == "postmaster" => {
+                let (name, change) = message.strip_prefix("parameter \"")?.split_once("\" ")?;
+                match change.strip_prefix("changed to \"") {
+                    Some(value) => Event::Reloaded(name, value.strip_suffix('"')),
+                    None if change.starts_with("removed from") => Event::Reloaded(name, None),
+                    None => return None,
+                }
+            }
+            _ => return None,
+        })
+    }
+
+    /// `text` is "NAME: STATEMENT", and the client chooses the name. The statement begins after the one ": " that is
+    /// followed by something that fits the server's command tag.
+    fn executed<'a>(&self, text: &'a str) -> Event<'a> {
+        let tag = self.ps.split(' ').next().unwrap_or_default();
+        let fits = |rest: &&str| {
+            let code = rest.trim_start_matches(|c: char| c.is_whitespace() || c == '(' || c == ';');
+            let word = code
+                .split(|c: char| !c.is_ascii_alphabetic())
+                .next()
+                .unwrap_or_default();
+            let is_verb = |verb: &&str| !verb.is_empty() && verb.eq_ignore_ascii_case(word);
+            code.starts_with("--")
+                || code.starts_with("/*")
+                || is_verb(&tag)
+                || OTHER_TAGS.iter().any(is_verb)
+        };
+        let mut candidates = text
+            .match_indices(": ")
+            .map(|(at, _)| &text[at + 2..])
+            .filter(fits);
+        match (candidates.next(), candidates.next()) {
+            (Some(statement), None) => Event::Statement(statement),
+            _ => Event::Ambiguous,
+        }
+    }
+}
+
+fn csv(text: &str) -> Vec<String> {
+    let (mut fields, mut field, mut is_quoted) = (Vec::new(), String::new(), false);
+    let mut chars = text.chars().peekable();
+    while let Some(c) = chars.next() {
+        match c {
+            '"' if is_quoted && chars.next_if_eq(&'"').is_some() => field.push('"'),
+            '"' => is_quoted = !is_quoted,
+            ',' if !is_quoted => fields.push(std::mem::take(&mut field)),
+            c => field.push(c),
+        }
+    }
+    fields.push(field);
+    fields
+}

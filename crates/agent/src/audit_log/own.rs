@@ -1,0 +1,172 @@
+//! Lets the reader of the log recognise the agent's own sessions, and the operation that each acts for.
+//!
+//! A person on the socket has the agent's role, and a tenant has the role of its probes. So the agent ends its
+//! `application_name` with a mark: a serial number and its MAC. Other sessions can see a mark only after its login was
+//! logged, and each counts once.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use aws_lc_rs::hmac;
+use parking_lot::Mutex;
+use reeve_domain::ids::OperationId;
+use serde::{Deserialize, Serialize};
+use sqlx::postgres::PgConnectOptions;
+use tracing::warn;
+
+use super::command::Kind;
+use super::{now_ms, sql};
+use crate::disk;
+
+pub(crate) const SUPERUSER: &str = "ctl_agent";
+/// For the agent's superuser sessions. The role's own setting would log each of their queries.
+pub(crate) const OPTIONS: &str = "-c log_statement=ddl";
+/// Begins the line that stands in for a script with a password.
+pub(super) const ANNOUNCED: &str = "reeve-agent runs: ";
+
+const KEY_FILE: &str = "session-marks";
+/// PostgreSQL keeps 63 bytes of an `application_name`.
+const NAME_CHARS_MAX: usize = 12;
+/// How many later logins may overtake one.
+const SEEN_MAX: usize = 256;
+const PROBES_MAX: usize = 16_384;
+const PROBE_MS: i64 = 6_000;
+
+static KEY: OnceLock<hmac::Key> = OnceLock::new();
+static SERIAL: AtomicU64 = AtomicU64::new(0);
+/// The address and the time of each recent connection probe, which PostgreSQL refuses before it logs a mark.
+static PROBES: Mutex<VecDeque<(SocketAddr, i64)>> = Mutex::new(VecDeque::new());
+
+tokio::task_local! {
+    static OPERATION: String;
+}
+
+/// Runs `work` for an operation, or for none if `id` is empty.
+pub(crate) fn for_operation<F: Future>(id: &str, work: F) -> impl Future<Output = F::Output> + use<F> {
+    let id = OperationId::parse(id).map(|id| id.to_string());
+    OPERATION.scope(id.unwrap_or_default(), work)
+}
+
+fn operation() -> Option<String> {
+    OPERATION.try_with(String::clone).ok().filter(|id| !id.is_empty())
+}
+
+/// Loads the key of the marks, so that those of an earlier run are recognised.
+pub(super) fn load_key(folder: &Path, seen: &Seen) {
+    KEY.get_or_init(|| {
+        let path = folder.join(KEY_FILE);
+        let stored = std::fs::read(&path).ok().filter(|bytes| bytes.len() == 32);
+        let secret = stored.unwrap_or_else(|| {
+            let secret = rand::random::<[u8; 32]>().to_vec();
+            if let Err(error) = disk::write_durably(&path, &secret) {
+                warn!(%error, "the key that marks the agent's sessions could not be saved");
+            }
+            secret
+        });
+        hmac::Key::new(hmac::HMAC_SHA256, &secret)
+    });
+    // The clock may have been set back.
+    let used = seen.0.last().copied().unwrap_or_default();
+    SERIAL.fetch_max(used + 1, Ordering::Relaxed);
+}
+
+/// An `application_name` for one connection.
+pub(crate) fn marked(name: &str) -> String {
+    SERIAL.fetch_max(now_ms().unsigned_abs() * 1_000, Ordering::Relaxed);
+    let serial = SERIAL.fetch_add(1, Ordering::Relaxed);
+    let name: String = name.chars().filter(|c| *c != ' ').take(NAME_CHARS_MAX).collect();
+    let operation = operation().unwrap_or_else(|| "-".to_owned());
+    format!("{name} {serial:x}.{} {operation}", mac(serial, &operation))
+}
+
+/// The options for one connection. A migration's session is not marked, since it runs the tenant's SQL.
+pub(crate) fn mark(options: PgConnectOptions) -> PgConnectOptions {
+    let name = options.get_application_name().unwrap_or("reeve-agent").to_owned();
+    match (options.get_username() == SUPERUSER, name.as_str()) {
+        (true, _) => options
+            .application_name(&marked(&name))
+            .options([("log_statement", "ddl")]),
+        (false, "reeve-probe" | "reeve-backup") => options.application_name(&marked(&name)),
+        _ => options,
+    }
+}
+
+fn mac(serial: u64, operation: &str) -> String {
+    let key = KEY.get_or_init(|| hmac::Key::new(hmac::HMAC_SHA256, &rand::random::<[u8; 32]>()));
+    let tag = hmac::sign(key, format!("{serial} {operation}").as_bytes());
+    hex::encode(&tag.as_ref()[..8])
+}
+
+/// The serial numbers of the latest marks in the log.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Seen(BTreeSet<u64>);
+
+impl Seen {
+    /// If the name has a mark that is genuine and unused: its operation, which may be empty.
+    pub(super) fn accept(&mut self, application_name: &str) -> Option<String> {
+        let mut words = application_name.split(' ').skip(1);
+        let (serial, tag) = words.next()?.split_once('.')?;
+        let (serial, operation) = (u64::from_str_radix(serial, 16).ok()?, words.next()?);
+        let is_forgotten = self.0.len() >= SEEN_MAX && self.0.first() > Some(&serial);
+        if tag != mac(serial, operation) || is_forgotten || !self.0.insert(serial) {
+            return None;
+        }
+        if self.0.len() > SEEN_MAX {
+            self.0.pop_first();
+        }
+        Some(operation.trim_matches('-').to_owned())
+    }
+}
+
+/// The script with its operation in a comment. Pooled sessions serve many operations.
+pub(crate) fn with_operation(script: String) -> String {
+    match operation() {
+        Some(id) => format!("{script}\n/* {id} */"),
+        None => script,
+    }
+}
+
+/// The operation that `with_operation` added.
+pub(super) fn operation_of(script: &str) -> Option<String> {
+    let (_, id) = script.strip_suffix(" */")?.rsplit_once("\n/* ")?;
+    Some(OperationId::parse(id).ok()?.to_string())
+}
+
+/// What to run before a script that sets a password. It stops the session's logging, and logs the script's changes
+/// without their literals instead.
+pub(crate) fn announcement(script: &str) -> Option<String> {
+    if !script.contains("PASSWORD '") {
+        return None;
+    }
+    let statements = sql::statements(script, true);
+    let changes = statements
+        .iter()
+        .filter(|one| one.command.kind != Kind::Statement);
+    let changes: Vec<&str> = changes.map(|one| one.text.as_str()).collect();
+    let text = with_operation(changes.join("; ").replace(['\'', '\\', '$'], "?"));
+    Some(format!(
+        "SET log_statement = 'none'; SET pgaudit.log = 'none'; \
+         DO $$ BEGIN RAISE LOG '{ANNOUNCED}%', '{text}'; END $$"
+    ))
+}
+
+/// Notes that the agent probes the HBA rules from this address.
+pub(crate) fn note_probe(from: SocketAddr) {
+    let mut probes = PROBES.lock();
+    if probes.len() >= PROBES_MAX {
+        probes.pop_front();
+    }
+    probes.push_back((from, now_ms()));
+}
+
+pub(super) fn is_probe(host: &str, port: u16, at_ms: i64) -> bool {
+    let Ok(ip) = host.parse() else {
+        return false;
+    };
+    let (from, probes) = (SocketAddr::new(ip, port), PROBES.lock());
+    let mut recent = probes.iter().rev().take_while(|(_, at)| at_ms - at < PROBE_MS);
+    recent.any(|(own, at)| *own == from && *at <= at_ms)
+}

@@ -1,0 +1,485 @@
+//! What is done in a real PostgreSQL becomes audit records, with pgaudit and without it.
+
+use std::fs;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use prost::Message;
+use reeve_agent::audit_log::{Collector, Watcher};
+use reeve_agent::credentials::{Login, Slot};
+use reeve_agent::executor::StepExecutor;
+use reeve_agent::executor::fence::Fence;
+use reeve_agent::executor::journal::Journal;
+use reeve_agent::postgres::Instance;
+use reeve_proto::v1::{DatabaseAuditRecord as Record, DatabaseAuditRecords};
+use sqlx::postgres::PgConnectOptions;
+use sqlx::{AssertSqlSafe, ConnectOptions, PgConnection};
+use tempfile::TempDir;
+
+use crate::fixture::{
+    FORWARD, FixedCredential, TestInstance, TestTenant, allowed, not_played, order, perform,
+};
+
+const OPERATION: &str = "op_00000000000000aa";
+const SCHEMA: &str = "CREATE TABLE patient (name text DEFAULT 'Hidden default');
+    DO $$ BEGIN CREATE TABLE nested (id int); END $$;
+    CREATE FUNCTION forge(text) RETURNS void LANGUAGE plpgsql AS $$ BEGIN
+        RAISE LOG '%', $1;
+        RAISE EXCEPTION 'permission denied for table forged' USING errcode = '42501';
+    END $$;";
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// An instance with one tenant, and the reader of its log.
+struct Audited {
+    bench: TestInstance,
+    tenant: TestTenant,
+    collector: Collector,
+    watcher: Watcher,
+    folder: TempDir,
+}
+
+impl Audited {
+    async fn new(pgaudit: bool) -> Audited {
+        let folder = tempfile::tempdir().unwrap();
+        let bench = TestInstance::set(|settings| {
+            settings.audit.pgaudit = pgaudit;
+            settings.audit_dir = Some(folder.path().join("audit"));
+        })
+        .await;
+        let tenant = TestTenant::new(&bench, "ehr").with_files(&bench, "ehr", &[("V001__a.sql", SCHEMA)]);
+        let login = Login {
+            slot: Slot::A,
+            password: tenant.login.password.clone(),
+        };
+        let executor = Arc::new(StepExecutor::new(
+            bench.host.clone(),
+            Journal::open(folder.path()).unwrap(),
+            Fence::open(folder.path()).unwrap(),
+            tenant.schemas.clone(),
+            Arc::new(FixedCredential(login)),
+            allowed(),
+        ));
+        let mut watcher = Watcher::new(executor.clone());
+        watcher.check_settings().await.unwrap();
+        watcher.compare_catalogs().await.unwrap();
+        for (number, step) in (0..).zip(FORWARD) {
+            let report = perform(&executor, &order(&tenant, (number, step), 1, TIMEOUT)).await;
+            assert_eq!(report.unwrap().error, "", "{step}");
+        }
+        Audited {
+            collector: Collector::open("a", &bench.host).unwrap(),
+            bench,
+            tenant,
+            watcher,
+            folder,
+        }
+    }
+
+    /// As a person on the server's socket, who imitates the agent.
+    async fn superuser(&self, database: &str, options: &[(&str, &str)]) -> PgConnection {
+        let name = sqlx::query_scalar("SELECT current_setting('application_name')");
+        let name: String = name.fetch_one(&self.bench.host).await.unwrap();
+        let options = PgConnectOptions::new_without_pgpass()
+            .socket(&self.bench.settings.socket_dir)
+            .port(self.bench.settings.port)
+            .username("ctl_agent")
+            .database(database)
+            .application_name(&name)
+            .options(options.iter().copied());
+        options.connect().await.unwrap()
+    }
+
+    async fn log_in(&self, role: &str, password: &str) -> sqlx::Result<PgConnection> {
+        let options = PgConnectOptions::new_without_pgpass()
+            .host("127.0.0.1")
+            .port(self.bench.settings.port)
+            .username(role)
+            .password(password)
+            .database(self.tenant.tenant.id.as_str())
+            .application_name("reeve-probe");
+        options.connect().await
+    }
+
+    /// The records since the last call.
+    async fn records(&mut self) -> Vec<Record> {
+        // PostgreSQL logs in order, so all earlier records come before this one.
+        let last = format!("DROP VIEW IF EXISTS last_{}", rand::random::<u32>());
+        let host = &self.bench.host;
+        host.execute_outside_transaction(last.clone()).await.unwrap();
+        let (spool, began, mut records) = (self.collector.spool(), Instant::now(), Vec::<Record>::new());
+        while !records.iter().any(|record| record.statement == last) {
+            assert!(began.elapsed() < TIMEOUT, "{records:#?}");
+            tokio::time::sleep(Duration::from_millis(20)).await;
+            self.collector.round(host);
+            for sequence in spool.oldest(usize::MAX) {
+                for part in spool.read(sequence).unwrap().unwrap().parts {
+                    records.extend(
+                        DatabaseAuditRecords::decode(part.records.as_slice())
+                            .unwrap()
+                            .records,
+                    );
+                }
+                spool.remove(sequence);
+            }
+        }
+        records.retain(|record| record.statement != last);
+        records.sort_by_key(|record| record.time.map(|time| (time.seconds, time.nanos)));
+        let text = format!("{records:#?}");
+        assert!(!text.contains("Hidden") && !text.contains("SCRAM"), "{text}");
+        records
+    }
+
+    /// The same, as "kind|action|statement".
+    async fn summary(&mut self) -> Vec<String> {
+        let records = self.records().await.into_iter();
+        records
+            .map(|one| format!("{}|{}|{}", one.kind, one.action, one.statement))
+            .collect()
+    }
+
+    /// The details of the problems that a check and a comparison find, or that the log shows.
+    async fn problems(&mut self) -> Vec<String> {
+        self.watcher.check_settings().await.unwrap();
+        self.watcher.compare_catalogs().await.unwrap();
+        let mut records = self.records().await;
+        assert_eq!(self.watcher.report_unlogged_changes(), 0);
+        records.extend(self.records().await);
+        records.retain(|one| ["tampering", "gap"].contains(&one.kind.as_str()));
+        records
+            .iter()
+            .map(|one| format!("{}: {}", one.action, one.detail))
+            .collect()
+    }
+
+    fn log_files(&self) -> Vec<PathBuf> {
+        let entries = fs::read_dir(self.bench.settings.data_dir.join("log")).unwrap();
+        entries.map(|entry| entry.unwrap().path()).collect()
+    }
+}
+
+async fn run(session: &mut PgConnection, sql: &str) -> sqlx::Result<()> {
+    sqlx::raw_sql(AssertSqlSafe(sql.to_owned()))
+        .execute(session)
+        .await
+        .map(drop)
+}
+
+async fn has_pgaudit(host: &Instance) -> bool {
+    let query = sqlx::query_scalar("SELECT current_setting('shared_preload_libraries') ~ 'pgaudit'");
+    query.fetch_one(host).await.unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn postgresql_alone_records_changes_people_and_tampering() {
+    let mut audited = Audited::new(false).await;
+    assert!(!has_pgaudit(&audited.bench.host).await);
+    operations_are_named(&mut audited, false).await;
+    an_application_cannot_forge(&mut audited).await;
+    people_are_recorded(&mut audited, false).await;
+    tampering_is_recorded(&mut audited).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pgaudit_adds_nested_ddl_and_never_keeps_postgresql_from_starting() {
+    let mut audited = Audited::new(true).await;
+    if !has_pgaudit(&audited.bench.host).await {
+        return not_played("pgaudit", "it is not installed for this version of PostgreSQL");
+    }
+    operations_are_named(&mut audited, true).await;
+    an_application_cannot_forge(&mut audited).await;
+    people_are_recorded(&mut audited, true).await;
+
+    // PostgreSQL finds a damaged copy of the library first.
+    let libraries = audited.bench.settings.socket_dir.clone();
+    fs::write(libraries.join("pgaudit.so"), "damaged").unwrap();
+    let path = format!(
+        "ALTER SYSTEM SET dynamic_library_path = '{}:$libdir'",
+        libraries.display()
+    );
+    audited
+        .bench
+        .host
+        .execute_outside_transaction(path)
+        .await
+        .unwrap();
+    audited.bench.host.stop().await.unwrap();
+    audited.bench.host = Instance::start(audited.bench.settings.clone()).await.unwrap();
+    assert!(!has_pgaudit(&audited.bench.host).await);
+    audited.collector = Collector::open("a", &audited.bench.host).unwrap();
+    let mut records = audited.records().await;
+    records.retain(|one| one.kind == "tampering" || one.kind == "gap");
+    assert!(
+        matches!(&records[..], [one] if one.detail.contains("cannot load pgaudit")),
+        "{records:#?}"
+    );
+}
+
+async fn operations_are_named(audited: &mut Audited, pgaudit: bool) {
+    let (id, records) = (audited.tenant.tenant.id.to_string(), audited.records().await);
+    let of = |role: &str, start: &str| -> Vec<&Record> {
+        let matching = records
+            .iter()
+            .filter(|one| one.role == role && one.statement.starts_with(start));
+        matching.collect()
+    };
+    let migrator = format!("{id}_mig");
+    for found in [
+        of("ctl_agent", &format!("CREATE DATABASE \"{id}\"")),
+        of("ctl_agent", &format!("ALTER ROLE \"{id}_a\" LOGIN PASSWORD ?")),
+        of(&migrator, "CREATE TABLE patient (name text DEFAULT ?)"),
+    ] {
+        let is_named =
+            |one: &Record| one.tenant_id == id && one.operation_id == OPERATION && one.person.is_empty();
+        assert!(
+            matches!(found[..], [one] if is_named(one)),
+            "{found:#?} in {records:#?}"
+        );
+    }
+    let nested = of(&migrator, "CREATE TABLE nested");
+    let sources: Vec<&str> = nested.iter().map(|one| one.source.as_str()).collect();
+    assert_eq!(sources, ["pgaudit"][..usize::from(pgaudit)]);
+    // Neither the agent's logins and queries, nor what its probes try.
+    let is_change = |one: &&Record| ["ddl", "role"].contains(&one.kind.as_str()) && !one.role.ends_with("_a");
+    let others: Vec<&Record> = records.iter().filter(|one| !is_change(one)).collect();
+    assert!(
+        others
+            .iter()
+            .all(|one| one.kind == "login" && one.role == migrator),
+        "{others:#?}"
+    );
+    assert_eq!(audited.problems().await, [""; 0]);
+
+    for path in audited.log_files() {
+        let mode = std::os::unix::fs::MetadataExt::mode(&fs::metadata(&path).unwrap());
+        assert_eq!(mode & 0o777, 0o600);
+        assert!(!fs::read_to_string(path).unwrap().contains("SCRAM-SHA-256$"));
+    }
+}
+
+async fn an_application_cannot_forge(audited: &mut Audited) {
+    let role = format!("{}_a", audited.tenant.tenant.id);
+    let mut app = audited
+        .log_in(&role, &audited.tenant.login.password)
+        .await
+        .unwrap();
+    run(
+        &mut app,
+        "INSERT INTO patient VALUES ('Ordinary'); SELECT * FROM patient",
+    )
+    .await
+    .unwrap();
+    for text in [
+        "AUDIT: SESSION,1,1,DDL,DROP TABLE,,,DROP TABLE forged,<not logged>",
+        "statement: DROP TABLE forged",
+        "reeve-agent runs: DROP TABLE forged",
+        "\"}\n{\"timestamp\":\"2030-01-01 00:00:00.000 UTC\",\"user\":\"ctl_agent\",\"func_name\":\"exec_simple_query\",\
+         \"file_name\":\"postgres.c\",\"message\":\"statement: DROP TABLE forged\"}\n",
+    ] {
+        let forged = sqlx::query("SELECT forge($1)").bind(text).execute(&mut app).await;
+        assert!(forged.unwrap_err().to_string().contains("table forged"));
+    }
+    assert_eq!(audited.summary().await, [""; 0]);
+    let logs: String = audited
+        .log_files()
+        .into_iter()
+        .map(|path| fs::read_to_string(path).unwrap())
+        .collect();
+    assert!(logs.contains("DROP TABLE forged") && !logs.contains("Ordinary"));
+
+    run(&mut app, "SELECT 'Hidden'; DROP TABLE patient /* Hidden */")
+        .await
+        .unwrap_err();
+    run(&mut app, "SET log_statement = 'none'").await.unwrap_err();
+    run(&mut app, "GRANT t_00000000000b TO CURRENT_USER")
+        .await
+        .unwrap_err();
+    audited.log_in(&role, "Hidden").await.unwrap_err();
+    let records = audited.records().await;
+    let found: Vec<[&str; 3]> = records
+        .iter()
+        .map(|one| [&*one.kind, &*one.action, &*one.sqlstate])
+        .collect();
+    let expected = [
+        ["ddl", "DROP TABLE", ""],
+        ["refused", "DROP TABLE", "42501"],
+        ["refused", "SET", "42501"],
+        ["role", "GRANT", ""],
+        ["refused", "LOGIN", "28P01"],
+    ];
+    assert_eq!(found, expected);
+    assert!(
+        records
+            .iter()
+            .all(|one| one.role == role && role.starts_with(&one.tenant_id) && one.client == "127.0.0.1")
+    );
+}
+
+async fn people_are_recorded(audited: &mut Audited, pgaudit: bool) {
+    let id = audited.tenant.tenant.id.to_string();
+    let role = format!("{id}_rw0123456789ab");
+    let mut admin = audited.superuser(&id, &[]).await;
+    let create = format!("CREATE ROLE {role} LOGIN PASSWORD 'Hidden' IN ROLE {id}, {id}_login");
+    run(&mut admin, &format!("CREATE ROLE {id}_login; {create}"))
+        .await
+        .unwrap();
+    run(&mut admin, "SELECT count(*) FROM patient WHERE name = 'Hidden'")
+        .await
+        .unwrap();
+    run(
+        &mut admin,
+        "DO $$ BEGIN EXECUTE 'COMMENT ON TABLE nested IS ''Hidden'''; END $$",
+    )
+    .await
+    .unwrap();
+    let records = audited.records().await;
+    assert!(
+        records
+            .iter()
+            .all(|one| one.tenant_id == id && one.person.starts_with("os:")),
+        "{records:#?}"
+    );
+    let actions: Vec<&str> = records.iter().map(|one| one.action.as_str()).collect();
+    let expected = ["LOGIN", "CREATE ROLE", "CREATE ROLE", "SELECT", "DO", "COMMENT"];
+    assert_eq!(actions, expected[..5 + usize::from(pgaudit)]);
+    assert_eq!(audited.problems().await, [""; 0]);
+
+    let mut person = audited.log_in(&role, "Hidden").await.unwrap();
+    run(&mut person, "RESET ALL; SET standard_conforming_strings = off")
+        .await
+        .unwrap();
+    run(&mut person, r"SELECT 'a\' Hidden \'b' FROM patient")
+        .await
+        .unwrap();
+    let update = sqlx::query("UPDATE patient SET name = $1 WHERE name = 'Hidden'").bind("Hidden");
+    update.execute(&mut person).await.unwrap();
+    sqlx::query("SELECT 7 FROM pg_authid")
+        .execute(&mut person)
+        .await
+        .unwrap_err();
+    sqlx::query("SELECT 7 FROM nowhere")
+        .execute(&mut person)
+        .await
+        .unwrap_err();
+    run(&mut person, "Hidden password").await.unwrap_err();
+    let expected = [
+        "login|LOGIN|",
+        "statement|RESET|RESET ALL",
+        "statement|SET|SET standard_conforming_strings = ?",
+        "statement|SELECT|SELECT ? FROM patient",
+        "statement|UPDATE|UPDATE patient SET name = $1 WHERE name = ?",
+        "refused|SELECT|SELECT ? FROM pg_authid",
+        "statement|SELECT|SELECT ? FROM nowhere",
+    ];
+    assert_eq!(audited.summary().await, expected);
+}
+
+async fn tampering_is_recorded(audited: &mut Audited) {
+    let id = audited.tenant.tenant.id.to_string();
+    let by_statement = "LOGGING_CHANGED: a statement of ctl_agent changes log_statement";
+    let unlogged = "UNLOGGED_CHANGE: no statement in the log explains a change to";
+    let in_files = "LOGGING_CHANGED: the configuration files do not set log_statement to ddl";
+    let cases: [(&[&str], &[&str]); 8] = [
+        (
+            &["CREATE TABLE honest (log_statement text)", "CREATE ROLE honest"],
+            &[],
+        ),
+        (
+            &["SELECT set_config('log_statement', 'none', false)"],
+            &[by_statement],
+        ),
+        (
+            &[
+                "SET log_statement = none",
+                "CREATE ROLE sneaky",
+                "GRANT SELECT ON patient TO PUBLIC",
+            ],
+            &[
+                by_statement,
+                &format!("{unlogged} role sneaky"),
+                &format!("{unlogged} the schema or the privileges in database {id}"),
+            ],
+        ),
+        (
+            &["ALTER DATABASE ctl_canary SET log_statement = none"],
+            &[
+                by_statement,
+                "LOGGING_CHANGED: database ctl_canary has its own value of log_statement",
+            ],
+        ),
+        (&["ALTER DATABASE ctl_canary RESET ALL"], &[]),
+        (
+            &["ALTER ROLE ctl_agent RESET ALL"],
+            &["LOGGING_CHANGED: role ctl_agent lost its settings for logging"],
+        ),
+        (
+            &["ALTER SYSTEM SET log_statement = none"],
+            &[by_statement, in_files],
+        ),
+        (&["ALTER SYSTEM RESET ALL"], &[]),
+    ];
+    for (statements, expected) in cases {
+        let mut admin = audited.superuser(&id, &[]).await;
+        for statement in statements {
+            run(&mut admin, statement).await.unwrap();
+        }
+        let (mut found, mut expected) = (audited.problems().await, expected.to_vec());
+        found.sort();
+        expected.sort();
+        assert_eq!(found, expected, "{statements:?}");
+        // A logged statement explains changes until the next comparison has begun.
+        assert_eq!(audited.problems().await, [""; 0], "{statements:?}");
+    }
+
+    let mut silent = audited.superuser("postgres", &[("log_statement", "none")]).await;
+    run(&mut silent, "ALTER ROLE sneaky SUPERUSER").await.unwrap();
+    assert_eq!(audited.problems().await, [format!("{unlogged} role sneaky")]);
+
+    let path = audited.bench.settings.data_dir.join("postgresql.conf");
+    fs::write(
+        &path,
+        fs::read_to_string(&path).unwrap() + "log_statement = none\n",
+    )
+    .unwrap();
+    audited.bench.reload().await;
+    let expected = [
+        "LOGGING_CHANGED: a reload of the configuration changed log_statement",
+        in_files,
+    ];
+    assert_eq!(audited.problems().await, expected);
+
+    let removed = audited.log_files();
+    removed.iter().for_each(|path| fs::remove_file(path).unwrap());
+    audited.collector.round(&audited.bench.host);
+    audited.watcher.check_settings().await.unwrap();
+    while !audited
+        .log_files()
+        .iter()
+        .any(|path| path.extension().unwrap() == "json")
+    {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    let found = audited.problems().await;
+    assert!(
+        found
+            .iter()
+            .any(|one| one.contains("was removed before all of it was read")),
+        "{found:?}"
+    );
+
+    // Old and not the current file, but not read either.
+    let unread = audited
+        .bench
+        .settings
+        .data_dir
+        .join("log/postgresql-2020-01-01_000000.json");
+    fs::File::create(&unread)
+        .unwrap()
+        .set_modified(std::time::UNIX_EPOCH)
+        .unwrap();
+    audited.bench.host.prune_logs();
+    assert!(unread.exists());
+    audited.records().await;
+    audited.bench.host.prune_logs();
+    assert!(!unread.exists() && audited.folder.path().join("audit").exists());
+}

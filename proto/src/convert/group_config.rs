@@ -31,6 +31,7 @@ pub fn group_config(state: &State, group: &Name) -> v1::GroupConfig {
         restart_revision: config.restart_revision.0,
         read_revision: state.revision.0,
         restart_for_update: false,
+        logical_wal: reeve_domain::cdc::has_streams(state, group, true),
     }
 }
 

@@ -31,7 +31,10 @@ pub(super) async fn swap(context: &Context<'_>, order: &SwapDatabase) -> StepRes
         // The tenant's database was lost. An empty one takes its place, so that a repeated swap sees that it is done.
         database::create(context).await?;
     }
-    crate::cdc::leftovers::drop_slots(host, Some(tenant.as_str())).await?;
+    // The database may be damaged, which must not keep it from being replaced.
+    if let Err(error) = crate::cdc::leftovers::remove(host, tenant).await {
+        tracing::warn!(%error, "the replaced database keeps what its change streams installed");
+    }
     let outgoing = oid(host, tenant.as_str()).await?;
 
     let (live, incoming, kept) = (

@@ -40,6 +40,8 @@ pub struct Shared {
     pub safe_lsn: watch::Sender<u64>,
     /// Tenants are rejected for a switchover, and the streams send what is left.
     pub is_draining: AtomicBool,
+    /// The registry has a stream whose tables are not checked yet, and for which `wal_level` is not raised.
+    pub has_new_streams: AtomicBool,
     /// Set before a restart that hands the group to another member, and cleared once the streams are drained.
     pub drain_request: watch::Sender<bool>,
     /// The database of each stream, by the name of its slot. `None` until the registry has listed them.

@@ -82,6 +82,7 @@ impl<'a> Delivery<'a> {
         };
         while self.store(&payload).await.is_err() {
             sleep(RETRY_LONGEST).await;
+            self.stream.context.continuity.wait_until_safe(0).await;
         }
         true
     }

@@ -26,6 +26,7 @@ mod stream;
 mod table;
 mod value;
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use reeve_client::grpc::Api;
@@ -93,7 +94,8 @@ async fn sync(host: &Instance, api: &Api, continuity: &Continuity, publish: &wat
     let mut synced = None::<Instant>;
     loop {
         let is_due = synced.is_none_or(|at| at.elapsed() >= IDLE_SYNC_EVERY);
-        if is_due || host.wants_logical_wal() || !runner.is_idle() {
+        let has_new_streams = host.streams().has_new_streams.load(Ordering::SeqCst);
+        if is_due || has_new_streams || host.wants_logical_wal() || !runner.is_idle() {
             synced = Some(Instant::now());
             let request = SyncStreamsRequest {
                 reports: runner.reports().await,

@@ -74,16 +74,18 @@ impl Drop for Draining<'_> {
 }
 
 impl Member {
-    /// Keeps `wal_level` in postgresql.conf in line with the registry's answers.
+    /// Passes on from the registry's answers whether the group has streams.
     pub(super) async fn follow_wal_level(self: Arc<Member>) {
         let mut answers = self.answers.subscribe();
         loop {
-            let has_streams = answers
-                .borrow_and_update()
-                .as_ref()
-                .map(|a| a.topology.has_streams);
-            if let Some(has_streams) = has_streams {
-                self.note("wal_level", self.host.want_logical_wal(has_streams).await);
+            let answer = answers.borrow_and_update().clone();
+            if let Some(topology) = answer.map(|answer| answer.topology) {
+                let has_new_streams = &self.host.streams().has_new_streams;
+                has_new_streams.store(topology.has_new_streams, Ordering::SeqCst);
+                self.note(
+                    "wal_level",
+                    self.host.want_logical_wal(topology.has_streams).await,
+                );
             }
             // The sender lives as long as `self`.
             let _ = answers.changed().await;

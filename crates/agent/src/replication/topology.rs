@@ -32,6 +32,9 @@ pub(super) struct Topology {
     /// A tenant of the group has a change stream.
     #[serde(default)]
     pub has_streams: bool,
+    /// The same for a stream whose tables are not checked yet.
+    #[serde(default)]
+    pub has_new_streams: bool,
     /// The epoch of the last forced failover; 0 if there was none.
     #[serde(default)]
     pub forced_epoch: u64,
@@ -104,6 +107,7 @@ impl Topology {
             lease_ms: wire.lease_ms,
             switchover_target: wire.switchover_target,
             has_streams: wire.has_streams,
+            has_new_streams: wire.has_new_streams,
             forced_epoch: wire.forced_epoch,
         })
     }

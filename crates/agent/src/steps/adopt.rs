@@ -55,6 +55,7 @@ pub(super) async fn adopt(context: &Context<'_>) -> StepResult {
     // A move or a migration may have been under way.
     relocate::unfreeze(context).await?;
     close_role(host, tenant).await?;
+    crate::cdc::leftovers::remove(host, tenant).await?;
     let (ending, verifier) = (login.slot.ending(), verifier(&login.password));
     host.want_login(tenant, ending, &verifier)?;
     let role = Ident::role(tenant, ending).quoted();

@@ -55,6 +55,12 @@ async fn run(host: Instance, mut inbox: mpsc::Receiver<GroupConfig>, publish: wa
             Err(_) => None,
         };
         let is_retry = unfinished.is_some();
+        // A restart that was requested right after the first stream may arrive before the topology that has it.
+        if received.as_ref().is_some_and(|wire| wire.logical_wal)
+            && let Err(error) = host.want_logical_wal(true).await
+        {
+            warn!(%error, "wal_level was not raised");
+        }
         // Never retried: the registry permits it again, if it is still this member's turn.
         if received.as_ref().is_some_and(|wire| wire.restart_for_update)
             && let Err(error) = host.restart_for_update().await

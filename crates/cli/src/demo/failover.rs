@@ -15,8 +15,8 @@ use sqlx::PgPool;
 use super::report::say;
 use super::{Demo, Hospital, patients};
 
-const REGION: &str = "vn";
-const GROUP: &str = "vn-1";
+pub(super) const REGION: &str = "vn";
+pub(super) const GROUP: &str = "vn-1";
 /// Rows that each writer gets acknowledged before and after the loss.
 const ROWS_AROUND: usize = 50;
 const PAUSE: Duration = Duration::from_millis(10);
@@ -33,12 +33,8 @@ struct Writer<'a> {
 impl Demo {
     pub(super) async fn failover(&mut self) -> Result<()> {
         self.show
-            .stage("Two standbys for one group, then the loss of its primary's host while rows are written");
-        for _ in 0..2 {
-            self.fleet.add_member(GROUP, REGION).await?;
-        }
-        self.fleet.wait_replicated(GROUP).await?;
-        self.show.row("standbys cloned and streaming", "2");
+            .stage("A group with two standbys loses its primary's host while rows are written");
+        self.add_standbys().await?;
 
         let hospitals = self.hospitals.iter().filter(|hospital| hospital.region == REGION);
         let mut writers = Vec::new();
@@ -67,6 +63,21 @@ impl Demo {
         ensure!(lost == 0, "{verdict}, of {acked}");
         self.show
             .row_of(&format!("{acked} rows acknowledged"), verdict, begun.elapsed());
+        Ok(())
+    }
+
+    /// Unless an earlier stage has added them.
+    pub(super) async fn add_standbys(&mut self) -> Result<()> {
+        if self.fleet.members(GROUP).len() > 1 {
+            return self.fleet.wait_replicated(GROUP).await.map(drop);
+        }
+        let begun = Instant::now();
+        for _ in 0..2 {
+            self.fleet.add_member(GROUP, REGION).await?;
+        }
+        self.fleet.wait_replicated(GROUP).await?;
+        self.show
+            .row_of("standbys cloned and streaming", "2", begun.elapsed());
         Ok(())
     }
 

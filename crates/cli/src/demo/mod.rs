@@ -2,12 +2,13 @@
 //!
 //! ```text
 //! fleet ─► hospitals ─► patients ─► clinic ─► leader_kill ─► onboarding_faults ─► isolation
-//!       ─► rollout ─► restore ─► failover ─► audit_log
+//!       ─► rollout ─► restore ─► billing ─► failover ─► audit_log
 //! ```
-//! With `--schema`, a list of its tables replaces patients and clinic, and there is no rollout.
+//! With `--schema`, a list of its tables replaces patients and clinic, and there is no rollout, restore or billing.
 //! The demo needs no input. Each stage checks one property and fails with a message; no process is left running.
 
 mod audit_log;
+mod billing;
 mod clinic;
 mod failover;
 pub mod hospitals;
@@ -145,6 +146,7 @@ impl Demo {
         if self.schema.is_none() {
             self.rollout().await.context("rolling out a migration")?;
             self.restore().await.context("restoring a hospital")?;
+            self.billing().await.context("streaming visits to billing")?;
         }
         self.failover().await.context("the loss of a primary's host")?;
         self.chain().await.context("the audit chain")

@@ -57,6 +57,7 @@ fn the_demonstration_ends_by_itself_and_well() -> Result<()> {
     ensure!(text.trim_end().ends_with("demo: ok"), "{text}");
     ensure!(text.contains("visits through the web service"), "{text}");
     ensure!(text.contains("patients are back"), "{text}");
+    ensure!(text.contains("new visits, 0 missing, 0 gaps"), "{text}");
     ensure!(text.contains("paused, 0 hospitals changed"), "{text}");
     ensure!(text.contains(" migrated, 0 failed"), "{text}");
     ensure!(

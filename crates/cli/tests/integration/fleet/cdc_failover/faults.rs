@@ -1,0 +1,231 @@
+//! Kills of the sink, the agent and the primary, and whatever else takes a stream's slot away.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use reeve_local::consumer::Behaviour;
+use reeve_local::{Fleet, ProxyMode, until};
+
+use super::{SLOTS, Streamed};
+use crate::backups::fixture::{GROUP, small_fleet};
+use crate::migrations::fixture::TIMEOUT;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_consumer_ends_with_the_databases_rows_whatever_is_killed() -> Result<()> {
+    let fleet = Fleet::builder()
+        .nodes(1)
+        .regions(["vn"])
+        .members(3)
+        .start()
+        .await?;
+    let it = Streamed::new(&fleet, &["vn"]).await?;
+    it.restart("logical").await?;
+    it.converge().await?;
+
+    kill_sink(&it).await?;
+    nothing_is_sent_before_a_standby_has_it(&it).await?;
+    hand_over(&it).await?;
+    kill_agent_and_primary(&it).await?;
+    drop(it);
+    fleet.shutdown().await
+}
+
+async fn kill_sink(it: &Streamed<'_>) -> Result<()> {
+    let crash = async {
+        it.consumer.set(Behaviour::StoreAndCrash);
+        until("a repeated request", TIMEOUT, async || {
+            Ok((it.consumer.replica(&it.tenant).duplicates > 0).then_some(()))
+        })
+        .await?;
+        it.consumer.set(Behaviour::Store);
+        Ok(())
+    };
+    ensure!(
+        it.under_load(crash).await? == 0,
+        "a crash of the sink caused a gap"
+    );
+    Ok(())
+}
+
+async fn nothing_is_sent_before_a_standby_has_it(it: &Streamed<'_>) -> Result<()> {
+    let fleet = it.app.fleet;
+    fleet.set_replication_links(ProxyMode::Freeze);
+    let insert = "SET synchronous_commit = local; INSERT INTO visit (note) VALUES ('unreplicated')";
+    it.app.sql("hue", insert).await?;
+    let lsn = it.app.sql("hue", "SELECT pg_current_wal_flush_lsn()").await?;
+    let decoded =
+        format!("SELECT sent_lsn >= '{lsn}' FROM pg_stat_replication WHERE application_name = 'reeve-cdc'");
+    until("the agent to receive the row", TIMEOUT, async || {
+        it.app.expect_sql("hue", &decoded, "t").await.map(Some)
+    })
+    .await?;
+    // Time in which an agent that did not wait would send it.
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    let rows = it.consumer.replica(&it.tenant).rows("public.visit");
+    ensure!(
+        rows.iter().all(|row| row["note"] != "unreplicated"),
+        "it was sent early"
+    );
+    fleet.set_replication_links(ProxyMode::Pass);
+    it.converge().await
+}
+
+async fn hand_over(it: &Streamed<'_>) -> Result<()> {
+    let fleet = it.app.fleet;
+    for command in ["group switchover vn-1", "group restart vn-1"] {
+        fleet.wait_replicated(GROUP).await?;
+        let gaps = it.under_load(async { it.app.expect(command, 0, &[]).map(drop) });
+        ensure!(gaps.await? == 0, "{command} caused a gap");
+    }
+    let old = fleet.wait_replicated(GROUP).await?;
+    ensure!(
+        it.under_load(old.stop()).await? == 0,
+        "stopping the agent caused a gap"
+    );
+    fleet.restore_host(old.name())?;
+
+    fleet.wait_replicated(GROUP).await?;
+    let with_dead_sink = async {
+        it.consumer.set(Behaviour::Refuse);
+        let failing = it
+            .app
+            .eventually("cdc status hue", |found| found["state"] == "failing");
+        failing.await?;
+        it.app.expect("group switchover vn-1", 0, &[])?;
+        it.consumer.set(Behaviour::Store);
+        Ok(())
+    };
+    ensure!(
+        it.under_load(with_dead_sink).await? > 0,
+        "changes were dropped without a gap"
+    );
+    Ok(())
+}
+
+async fn kill_agent_and_primary(it: &Streamed<'_>) -> Result<()> {
+    let fleet = it.app.fleet;
+    let old = fleet.wait_replicated(GROUP).await?;
+    let gaps = it
+        .under_load(async { old.kill9().and_then(|()| old.start()) })
+        .await?;
+    // An agent that takes longer to start than its lease lasts causes a failover.
+    let has_failed_over = fleet.wait_replicated(GROUP).await?.name() != old.name();
+    ensure!(
+        (gaps > 0) == has_failed_over,
+        "{gaps} gaps after a kill of the agent"
+    );
+
+    let old = fleet.wait_replicated(GROUP).await?;
+    let gaps = it.under_load(async { old.postgres().kill9() }).await?;
+    let has_failed_over = fleet.wait_replicated(GROUP).await?.name() != old.name();
+    ensure!(
+        (gaps > 0) == has_failed_over,
+        "{gaps} gaps after a kill of PostgreSQL"
+    );
+
+    // A frozen agent still has events in memory when it thaws. The consumer would find them out of order.
+    let old = fleet.wait_replicated(GROUP).await?;
+    let gaps = it.under_load(async { fleet.freeze_host(old.name()) }).await?;
+    ensure!(gaps > 0, "a failover caused no gap");
+    let thaw = async {
+        fleet.restore_host(old.name())?;
+        fleet.wait_replicated(GROUP).await.map(drop)
+    };
+    ensure!(
+        it.under_load(thaw).await? == 0,
+        "the old primary's return caused a gap"
+    );
+    ensure!(old.postgres().ask("postgres", SLOTS).await? == "0");
+
+    it.app.expect("cdc rm hue", 0, &[])?;
+    wait_until_lowered(it).await?;
+    it.restart("replica").await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lost_slot_a_restore_and_a_move_each_make_a_gap() -> Result<()> {
+    let fleet = small_fleet().regions(["vn", "eu"]).start().await?;
+    fleet.add_backup_stores(0).await?;
+    let it = Streamed::new(&fleet, &["vn", "eu"]).await?;
+    let (app, postgres) = (&it.app, fleet.postgres(GROUP)?);
+    app.expect("group maintenance vn-1 --window 00:00-24:00", 0, &[])?;
+    it.converge().await?;
+    let other = fleet.postgres("eu-1")?.ask("postgres", "SHOW wal_level").await?;
+    ensure!(
+        other == "replica",
+        "a group without streams has wal_level {other}"
+    );
+
+    // A dead sink holds up no shutdown, and its stream continues afterwards.
+    let restart = async {
+        it.consumer.set(Behaviour::Refuse);
+        let large = "INSERT INTO visit (note) SELECT repeat('x', 1000) FROM generate_series(1, 5000)";
+        app.sql("hue", large).await?;
+        it.restart("logical").await?;
+        it.consumer.set(Behaviour::Store);
+        Ok(())
+    };
+    ensure!(it.under_load(restart).await? == 0, "a restart caused a gap");
+    app.sql("hue", "TRUNCATE visit").await?;
+
+    app.expect("cdc pause hue", 0, &[])?;
+    postgres
+        .ask("postgres", "ALTER SYSTEM SET max_slot_wal_keep_size = '16MB'")
+        .await?;
+    postgres.ask("postgres", "SELECT pg_reload_conf()").await?;
+    until("the slot to lose WAL", TIMEOUT, async || {
+        let switch = "SELECT pg_logical_emit_message(true, 'test', ''); SELECT pg_switch_wal(); CHECKPOINT";
+        postgres.ask("postgres", switch).await?;
+        let status = postgres.ask("postgres", "SELECT wal_status FROM pg_replication_slots");
+        Ok((status.await? == "lost").then_some(()))
+    })
+    .await?;
+    postgres
+        .ask("postgres", "ALTER SYSTEM RESET max_slot_wal_keep_size")
+        .await?;
+    postgres.ask("postgres", "SELECT pg_reload_conf()").await?;
+    expect_gap(&it, "cdc resume hue", "fell behind").await?;
+
+    app.expect("backup create hue", 0, &[])?;
+    expect_gap(&it, "restore hue --backup latest --confirm hue", "restore").await?;
+    app.expect("isolation scan hue", 0, &[])?;
+    app.expect("group maintenance eu-1 --window 00:00-24:00", 0, &[])?;
+    expect_gap(&it, "tenant move hue --to eu", "move").await?;
+    ensure!(postgres.ask("postgres", SLOTS).await? == "0");
+
+    // PostgreSQL would refuse to start with this slot and a lower wal_level.
+    let create = "SELECT pg_create_logical_replication_slot('by_hand', 'pgoutput')";
+    postgres.ask("postgres", create).await?;
+    wait_until_lowered(&it).await?;
+    it.restart("logical").await?;
+    postgres
+        .ask("postgres", "SELECT pg_drop_replication_slot('by_hand')")
+        .await?;
+    it.restart("replica").await?;
+    drop(it);
+    fleet.shutdown().await
+}
+
+async fn expect_gap(it: &Streamed<'_>, command: &str, reason: &str) -> Result<()> {
+    let before = it.gaps().len();
+    it.under_load(async { it.app.expect(command, 0, &[]).map(drop) })
+        .await?;
+    let gaps = it.gaps().split_off(before);
+    ensure!(gaps.iter().any(|gap| gap.contains(reason)), "{command}: {gaps:?}");
+    Ok(())
+}
+
+/// Until every member of the group shows that its next restart lowers `wal_level`.
+async fn wait_until_lowered(it: &Streamed<'_>) -> Result<()> {
+    let count = it.app.fleet.members(GROUP).len();
+    until("a pending wal_level", TIMEOUT, async || {
+        let (_, shown) = it.app.admin.code_and_output("group config get vn-1 -o json")?;
+        ensure!(shown.matches("\"wal_level\"").count() == count, "{shown}");
+        let file = "SELECT count(*) FROM pg_file_settings WHERE name = 'wal_level' AND setting = 'logical'";
+        for member in it.app.fleet.members(GROUP) {
+            ensure!(member.postgres().ask("postgres", file).await? == "0");
+        }
+        Ok(Some(()))
+    })
+    .await
+}

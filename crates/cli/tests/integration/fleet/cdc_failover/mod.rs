@@ -1,0 +1,174 @@
+//! Change streams where they meet replication: a consumer that applies one ends with the database's rows.
+
+mod faults;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use reeve_client::v1::operation::State;
+use reeve_local::consumer::Consumer;
+use reeve_local::{Fleet, tenants, until};
+use serde_json::Value;
+use tokio::task::JoinSet;
+
+use crate::backups::fixture::{GROUP, small_fleet};
+use crate::migrations::fixture::{Channel, TIMEOUT, pool};
+
+const SCHEMA: &str = "CREATE TABLE visit (id serial PRIMARY KEY, edits int NOT NULL DEFAULT 0, note text);";
+/// One transaction. Every tenth note is stored out of line, and an update leaves it unchanged.
+const WRITE: &str = "INSERT INTO visit (note) SELECT string_agg(md5(random()::text), '') \
+        FROM generate_series(1, CASE WHEN random() < 0.1 THEN 200 ELSE 1 END); \
+    UPDATE visit SET edits = edits + 1 WHERE id = currval('visit_id_seq') - 5; \
+    DELETE FROM visit WHERE id = currval('visit_id_seq') - 20 AND id % 3 = 0";
+const ROWS: &str = "SELECT coalesce(json_agg(visit ORDER BY id), '[]') FROM visit";
+const SLOTS: &str = "SELECT count(*) FROM pg_replication_slots WHERE slot_type = 'logical'";
+const WRITERS: usize = 2;
+/// Commits before a fault, and again after it.
+const COMMITS_AROUND: u64 = 30;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_switchover_under_load_loses_nothing_and_causes_no_gap() -> Result<()> {
+    let fleet = small_fleet().regions(["vn"]).members(2).start().await?;
+    let it = Streamed::new(&fleet, &["vn"]).await?;
+    it.restart("logical").await?;
+    it.converge().await?;
+
+    let old = fleet.wait_replicated(GROUP).await?;
+    let switchover = async { it.app.expect("group switchover vn-1", 0, &[]).map(drop) };
+    ensure!(
+        it.under_load(switchover).await? == 0,
+        "the switchover caused a gap"
+    );
+    ensure!(fleet.wait_replicated(GROUP).await?.name() != old.name());
+    ensure!(old.postgres().ask("postgres", SLOTS).await? == "0");
+
+    it.app.expect("isolation scan hue", 0, &[])?;
+    let strays = "SELECT pg_create_logical_replication_slot('debezium', 'pgoutput')";
+    it.app.sql("hue", strays).await?;
+    it.app.sql("hue", "CREATE PUBLICATION reeve_cdc_other").await?;
+    // These two, and nothing of the stream's.
+    let found = ["F13: replication slot debezium", ", and 1 more"];
+    it.app.expect("isolation scan hue", 10, &found)?;
+    drop(it);
+    fleet.shutdown().await
+}
+
+/// The tenant `hue`, with a stream of all its tables.
+struct Streamed<'a> {
+    app: Channel<'a>,
+    consumer: Consumer,
+    tenant: String,
+}
+
+impl<'a> Streamed<'a> {
+    /// The stream still waits for a restart.
+    async fn new(fleet: &'a Fleet, regions: &[&str]) -> Result<Streamed<'a>> {
+        let app = Channel::new(fleet, "app", &[("1_init.sql", SCHEMA)]).await?;
+        let mut order = tenants::order("hue", "hue.example", "vn", "app");
+        order.region_policy.get_or_insert_default().allowed =
+            regions.iter().map(ToString::to_string).collect();
+        let operation = tenants::create(fleet.api(), order).await?;
+        let ended = tenants::ended(fleet.api(), &operation.id, TIMEOUT).await?;
+        ensure!(ended.state() == State::Done, "{ended:?}");
+        let tenant = app.admin.json("tenant get hue", 0)?;
+        let tenant = tenant["id"].as_str().context("no id")?.to_owned();
+        app.sql("hue", "INSERT INTO visit (note) VALUES ('before')")
+            .await?;
+
+        let consumer = Consumer::start().await?;
+        let create = format!("cdc create hue --region vn --to {}", consumer.url());
+        app.expect(&create, 0, &[])?;
+        Ok(Streamed {
+            app,
+            consumer,
+            tenant,
+        })
+    }
+
+    /// Restarts the group, and checks every member's `wal_level`.
+    async fn restart(&self, wal_level: &str) -> Result<()> {
+        self.app.expect("group restart vn-1", 0, &[])?;
+        self.app.fleet.wait_replicated(GROUP).await?;
+        for member in self.app.fleet.members(GROUP) {
+            let found = member.postgres().ask("postgres", "SHOW wal_level").await?;
+            ensure!(found == wal_level, "{} has wal_level {found}", member.name());
+        }
+        Ok(())
+    }
+
+    /// Runs `fault` while the tenant's service writes, and waits for the consumer. Returns the number of new gaps.
+    async fn under_load(&self, fault: impl Future<Output = Result<()>>) -> Result<usize> {
+        let (before, commits) = (self.gaps().len(), Arc::new(AtomicU64::new(0)));
+        let mut writers = JoinSet::new();
+        for _ in 0..WRITERS {
+            writers.spawn(write(self.app.service.clone(), commits.clone()));
+        }
+        wait_for_commits(&commits).await?;
+        fault.await?;
+        wait_for_commits(&commits).await?;
+        writers.shutdown().await;
+        self.converge().await?;
+        Ok(self.gaps().len() - before)
+    }
+
+    /// Waits until the consumer has exactly the database's rows, and the registry knows that the snapshot is complete.
+    async fn converge(&self) -> Result<()> {
+        let count = until("the database's rows at the consumer", TIMEOUT, async || {
+            let expected: Vec<Value> = serde_json::from_str(&self.app.sql("hue", ROWS).await?)?;
+            let replica = self.consumer.replica(&self.tenant);
+            let mut rows = replica.rows("public.visit");
+            rows.sort_by_key(|row| row["id"].as_i64());
+            ensure!(
+                replica.is_complete && rows == expected,
+                "the consumer has {} rows and the database {}; {}",
+                rows.len(),
+                expected.len(),
+                self.app.admin.code_and_output("cdc status hue")?.1
+            );
+            Ok(Some(rows.len()))
+        })
+        .await?;
+        let replica = self.consumer.replica(&self.tenant);
+        println!(
+            "{count} rows, {} duplicates, gaps: {:?}",
+            replica.duplicates,
+            self.gaps()
+        );
+        ensure!(replica.errors.is_empty(), "{:?}", replica.errors);
+        let is_streaming = |found: &Value| found["state"] == "streaming" && found["position"] != "";
+        self.app.eventually("cdc status hue", is_streaming).await
+    }
+
+    /// The reason of each gap event so far.
+    fn gaps(&self) -> Vec<String> {
+        let replica = self.consumer.replica(&self.tenant);
+        let gaps = replica.announced("gap");
+        gaps.iter().map(|gap| gap["reason"].to_string()).collect()
+    }
+}
+
+async fn write(service: reeve_client::Fleet, commits: Arc<AtomicU64>) {
+    loop {
+        // A lost host sends no error.
+        let written = tokio::time::timeout(Duration::from_secs(3), write_once(&service)).await;
+        let is_committed = matches!(written, Ok(Ok(())));
+        commits.fetch_add(u64::from(is_committed), Ordering::SeqCst);
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
+async fn write_once(service: &reeve_client::Fleet) -> Result<()> {
+    let pool = pool(service, "hue").await?;
+    sqlx::raw_sql(WRITE).execute(&pool).await?;
+    Ok(())
+}
+
+async fn wait_for_commits(commits: &AtomicU64) -> Result<()> {
+    let wanted = commits.load(Ordering::SeqCst) + COMMITS_AROUND;
+    until("commits", TIMEOUT, async || {
+        Ok((commits.load(Ordering::SeqCst) >= wanted).then_some(()))
+    })
+    .await
+}

@@ -247,8 +247,6 @@ impl Runner {
 fn is_same_work(running: &StreamOrder, latest: &StreamOrder) -> bool {
     let without_progress = |order: &StreamOrder| StreamOrder {
         position: 0,
-        position_epoch: 0,
-        drained: false,
         accepted: false,
         ..order.clone()
     };

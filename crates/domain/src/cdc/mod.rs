@@ -121,8 +121,6 @@ pub struct Position {
     pub lsn: u64,
     /// That of the primary which reported it.
     pub epoch: Epoch,
-    /// That primary took no more writes.
-    pub drained: bool,
 }
 
 /// A stream that was removed because an agent refused it.

@@ -114,18 +114,13 @@ fn news(state: &State, stream: &Stream, seen: &Observed, now: Stamp) -> Option<(
         return (has_passed && !stream.accepted).then_some((News::Accepted, true));
     };
     let is_urgent = stream.position.is_none_or(|stored| {
-        position.drained
-            || stored.drained
-            || position.epoch != stored.epoch
-            || now.millis_since(stream.position_time) >= POSITION_EVERY_MS
+        position.epoch != stored.epoch || now.millis_since(stream.position_time) >= POSITION_EVERY_MS
     });
     Some((News::Position(position), is_urgent))
 }
 
 fn advances(stream: &Stream, position: Position) -> bool {
-    stream.position.is_none_or(|stored| {
-        position.lsn > stored.lsn || (position.lsn == stored.lsn && position.drained && position != stored)
-    })
+    stream.position.is_none_or(|stored| position.lsn > stored.lsn)
 }
 
 impl Report {

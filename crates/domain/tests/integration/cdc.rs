@@ -67,11 +67,10 @@ fn news(stream: &StreamId, generation: u64, news: News) -> Command {
     }))
 }
 
-fn at(lsn: u64, epoch: u64, drained: bool) -> Position {
+fn at(lsn: u64, epoch: u64) -> Position {
     Position {
         lsn,
         epoch: Epoch(epoch),
-        drained,
     }
 }
 
@@ -182,7 +181,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         ("Cdc", create(own(1))),
         ("Cdc.channel", create(masked)),
         ("Cdc.accepted", news(&id(1), 1, News::Accepted)),
-        ("Cdc.position", news(&id(1), 1, News::Position(at(7, 1, true)))),
+        ("Cdc.position", news(&id(1), 1, News::Position(at(7, 1)))),
         ("Cdc.gap", news(&id(1), 1, News::Gap("why".to_owned()))),
         ("Cdc.refused", news(&id(1), 2, News::Refused("why".to_owned()))),
         ("Cdc.pause", of_own(Action::Pause)),
@@ -200,7 +199,7 @@ pub fn add_to_log(world: &mut TestCluster) {
     for (number, tenant) in (10..).step_by(2).zip(tenants) {
         let agent = world.state.groups[&tenant.placement.group].primary.clone();
         for (number, news) in [
-            (number, News::Position(at(7, 1, true))),
+            (number, News::Position(at(7, 1))),
             (number + 1, News::Refused("why".to_owned())),
         ] {
             let mut spec = spec(number, Source::Tenant(tenant.id.clone()));
@@ -333,14 +332,13 @@ fn little_of_a_report_is_committed_and_only_the_primarys() {
         ("vn-1", seen(Phase::AwaitingRestart), 0, true),
         ("vn-1", seen(Phase::Snapshot), 0, false),
         ("vn-1", seen(Phase::Refused), 0, false),
-        ("vn-1", moved(at(10, 1, false)), 0, true),
-        ("vn-1", moved(at(20, 1, false)), 1_000, false),
-        ("vn-1", moved(at(20, 1, false)), 3_600_000, true),
-        ("vn-1", moved(at(15, 1, true)), 0, false),
-        ("vn-1", moved(at(20, 1, true)), 0, true),
-        ("vn-1", moved(at(20, 1, true)), 0, false),
-        ("vn-1", moved(at(21, 1, false)), 0, true),
-        ("vn-1", moved(at(22, 2, false)), 0, true),
+        ("vn-1", moved(at(10, 1)), 0, true),
+        ("vn-1", moved(at(20, 1)), 1_000, false),
+        ("vn-1", moved(at(20, 1)), 3_600_000, true),
+        ("vn-1", moved(at(15, 1)), 0, false),
+        ("vn-1", moved(at(20, 1)), 0, false),
+        ("vn-1", moved(at(21, 1)), 0, false),
+        ("vn-1", moved(at(22, 2)), 0, true),
         ("vn-1", gap(), 0, true),
         ("vn-1", gap(), 0, false),
     ] {
@@ -353,7 +351,7 @@ fn little_of_a_report_is_committed_and_only_the_primarys() {
     }
     assert!(
         world
-            .say(news(&id(1), 1, News::Position(at(99, 2, false))))
+            .say(news(&id(1), 1, News::Position(at(99, 2))))
             .record
             .is_none()
     );
@@ -496,7 +494,7 @@ fn only_a_recent_report_of_the_primary_shows_a_stream_as_healthy() {
 fn a_restore_and_a_move_begin_a_generation_and_a_deletion_removes_the_secrets() {
     let mut world = world();
     done(&mut world, create(own(1)));
-    done(&mut world, news(&id(1), 1, News::Position(at(7, 1, false))));
+    done(&mut world, news(&id(1), 1, News::Position(at(7, 1))));
     let generation = |world: &TestCluster| {
         let stream = streams_of(world, 1).remove(0);
         assert_eq!(stream.position, None);

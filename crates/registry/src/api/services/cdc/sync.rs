@@ -90,7 +90,6 @@ fn observed(agent: &Name, epoch: Epoch, wire: &v1::StreamReport) -> Observed {
         position: (wire.position != 0).then_some(Position {
             lsn: wire.position,
             epoch,
-            drained: wire.drained,
         }),
         accepted: wire.accepted,
         lag_bytes: wire.lag_bytes,
@@ -116,8 +115,6 @@ fn order(authority: &Authority, view: &View<'_>) -> Result<v1::StreamOrder, Stat
         generation: stream.generation,
         gap: stream.gap.clone(),
         position: stream.position.map_or(0, |position| position.lsn),
-        position_epoch: stream.position.map_or(0, |position| position.epoch.0),
-        drained: stream.position.is_some_and(|position| position.drained),
         paused: view.hold.is_some(),
         accepted: stream.accepted,
     })

@@ -320,6 +320,16 @@ groups:
           description: Its tenants cannot write. `reeve group get {{ $labels.group }}` shows what the failover waits for.
           runbook_url: docs/runbooks/GroupWithoutPrimary.md
 
+      - alert: WebhookFailing
+        expr: max by (job, webhook) (reeve_webhook_failing_seconds) >= 300 or max by (job, webhook) (reeve_webhook_missed_events) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: Lifecycle events of {{ $labels.job }} do not reach webhook {{ $labels.webhook }}
+          description: "It has been failing for 5 minutes, or has missed events. `reeve webhook ls` shows why."
+          runbook_url: docs/runbooks/WebhookFailing.md
+
       - alert: EncryptionMissing
         expr: max by (job, group) (reeve_group_encryption_missing) == 1
         for: 2m

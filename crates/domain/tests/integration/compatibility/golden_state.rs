@@ -278,6 +278,8 @@ fn a_state_with_every_noun_in_it_is_read_as_it_was_written() {
         masks: _,
         policies: _,
         identities: _,
+        allowed_hosts: _,
+        webhooks: _,
     } = &state;
     let counts = [
         nodes.len(),

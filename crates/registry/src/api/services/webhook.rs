@@ -243,7 +243,7 @@ fn each<T>(field: &str, items: &[String], parse: fn(&str) -> Result<T, String>) 
     }
     let parsed = items.iter().enumerate();
     parsed
-        .map(|(i, text)| parse(text).map_err(|why| BadField::new(&format!("{field}[{i}]"), why)))
+        .map(|(i, text)| parse(text).map_err(|why| BadField::new(format!("{field}[{i}]"), why)))
         .collect()
 }
 

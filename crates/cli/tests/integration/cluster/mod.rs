@@ -9,3 +9,4 @@ pub(crate) mod guides;
 pub(crate) mod http_proxy;
 pub(crate) mod membership;
 pub(crate) mod policies;
+pub(crate) mod webhooks;

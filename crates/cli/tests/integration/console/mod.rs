@@ -305,6 +305,7 @@ async fn roles_limit_what_is_shown(admin: &Person<'_>) -> Result<()> {
         (&auditor, "/access", "person/operating", "/revoke"),
         (&operator, "/tenants/cho-ray", "/tenants/cho-ray/delete", "/audit"),
         (&operator, "/registry", "serves this page", "/access"),
+        (&auditor, "/webhooks", "loopback", "not checked"),
     ] {
         let page = person.sees(path, 200, &[]).await?;
         ensure!(page.contains(shown) && !page.contains(hidden), "{path}: {page}");

@@ -8,6 +8,7 @@ mod roles;
 mod safeguards;
 mod streams;
 mod visibility;
+mod webhooks;
 
 use std::collections::HashMap;
 

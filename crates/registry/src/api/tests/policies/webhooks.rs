@@ -1,0 +1,62 @@
+//! A webhook gets only what its creator may see.
+
+use reeve_proto::Rpc;
+use reeve_proto::v1::webhook_service_client::WebhookServiceClient;
+use serde_json::json;
+
+use super::bypass::call;
+use super::*;
+
+#[tokio::test]
+async fn a_webhook_gets_no_event_of_a_tenant_that_is_hidden_from_its_creator() {
+    let fleet = Fleet::start().await;
+    let (admin, bob) = (&fleet.admin, fleet.person(v1::Role::Operator, "bob").await);
+    // This node runs no deliveries, so the events stay pending.
+    let create = |name: &str| v1::CreateWebhookRequest {
+        request_id: format!("create-{name}"),
+        name: name.into(),
+        url: "https://billing.example/events".into(),
+        ..Default::default()
+    };
+    let (mut as_admin, mut as_bob) = (
+        WebhookServiceClient::new(admin.clone()),
+        WebhookServiceClient::new(bob.clone()),
+    );
+    let allow = json!({"add": ["billing.example"]});
+    let refused = call(&bob, Rpc::WebhookChangeAllowedHosts, allow.clone()).await;
+    assert_eq!(reason(&refused.unwrap_err()), "PERMISSION_DENIED");
+    assert_eq!(
+        reason(&as_bob.create_webhook(create("early")).await.unwrap_err()),
+        "BAD_FIELD"
+    );
+    call(admin, Rpc::WebhookChangeAllowedHosts, allow).await.unwrap();
+    as_admin.create_webhook(create("ann")).await.unwrap();
+    let first = as_bob.create_webhook(create("bob")).await.unwrap().into_inner();
+    let retried = as_bob.create_webhook(create("bob")).await.unwrap().into_inner();
+    assert_eq!(first.secret_key, retried.secret_key);
+
+    for slug in ["prod", "dev"] {
+        call(admin, Rpc::TenantSuspendTenant, json!({"tenant": slug}))
+            .await
+            .unwrap();
+    }
+    let hide = format!(r#"forbid (principal == Person::"bob", action, resource) when {{ {IS_PROD} }};"#);
+    fleet.apply("hide", &hide).await;
+    let listed = as_admin.list_webhooks(v1::ListWebhooksRequest::default()).await;
+    let listed = listed.unwrap().into_inner().webhooks;
+    let pending: Vec<_> = listed
+        .iter()
+        .map(|hook| (hook.name.as_str(), hook.pending))
+        .collect();
+    assert_eq!(pending, [("ann", 2), ("bob", 1)]);
+
+    // The stored response must not reveal the secret of a later webhook of that name.
+    call(admin, Rpc::WebhookRemoveWebhook, json!({"name": "bob"}))
+        .await
+        .unwrap();
+    as_admin.create_webhook(create("bob")).await.unwrap();
+    assert_eq!(
+        reason(&as_bob.create_webhook(create("bob")).await.unwrap_err()),
+        "ALREADY_EXISTS"
+    );
+}

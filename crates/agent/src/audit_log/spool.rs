@@ -54,6 +54,11 @@ impl Spool {
         self.sizes.lock().keys().take(count).copied().collect()
     }
 
+    /// The newest sequences, newest first, at most `count`.
+    pub(super) fn latest(&self, count: usize) -> Vec<u64> {
+        self.sizes.lock().keys().rev().take(count).copied().collect()
+    }
+
     pub(super) fn newest(&self) -> Option<u64> {
         self.sizes.lock().keys().next_back().copied()
     }

@@ -8,7 +8,7 @@ use prost::Message;
 use reeve_client::grpc::Api;
 use reeve_pki::Credentials;
 use reeve_proto::audit_segment;
-use reeve_proto::v1::SyncAuditLogRequest;
+use reeve_proto::v1::{AuditSegment, SyncAuditLogRequest};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::debug;
@@ -25,12 +25,21 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(30);
 const SEGMENTS_MAX: usize = 64;
 /// The last segment may exceed it.
 const REQUEST_BYTES: usize = 256 << 10;
+/// Keeps a request below the registry's default limit of 1 MiB.
+const NEWEST_BYTES: usize = 384 << 10;
 
 pub(super) async fn run(host: Instance, spool: Spool, api: Api, credentials: Credentials) {
+    let mut is_stalled = false;
     loop {
         let (host, from, credentials) = (host.clone(), spool.clone(), credentials.clone());
-        let Ok((request, sent)) = spawn_blocking(move || request(host.auditing(), &from, &credentials)).await
-        else {
+        let next = move || {
+            let (mut request, sent) = request(host.auditing(), &from, &credentials);
+            if let Some(last) = sent.last().filter(|_| is_stalled) {
+                request.newest_segments = newest_after(*last, &from, &credentials);
+            }
+            (request, sent)
+        };
+        let Ok((request, sent)) = spawn_blocking(next).await else {
             return;
         };
         let mut agents = api.agents();
@@ -44,7 +53,8 @@ pub(super) async fn run(host: Instance, spool: Spool, api: Api, credentials: Cre
         for sequence in sent.iter().filter(|sequence| **sequence <= stored) {
             spool.remove(*sequence);
         }
-        if sent.first().is_some_and(|first| *first > stored) {
+        is_stalled = sent.first().is_some_and(|first| *first > stored);
+        if is_stalled {
             sleep(RETRY_PAUSE).await;
         }
         let began = Instant::now();
@@ -75,6 +85,28 @@ pub(super) fn request(
     request.problems = auditing.problems();
     request.spooled_segments = spool.count();
     (request, sent)
+}
+
+/// The newest segments, oldest first, which searches show while the older ones cannot be stored.
+pub(super) fn newest_after(sent: u64, spool: &Spool, agent: &Credentials) -> Vec<AuditSegment> {
+    let signed = |sequence: u64| {
+        let mut segment = spool.read(sequence).ok()??;
+        audit_segment::sign(&mut segment, agent, now()).ok()?;
+        let checked = audit_segment::check(&segment, None).ok()?;
+        (checked.is_complete() && checked.header.sequence == sequence).then_some(segment)
+    };
+    let unsent = spool
+        .latest(SEGMENTS_MAX)
+        .into_iter()
+        .filter(|sequence| *sequence > sent);
+    let mut bytes = 0;
+    let fits = |segment: &AuditSegment| {
+        bytes += segment.encoded_len();
+        bytes <= NEWEST_BYTES
+    };
+    let mut newest: Vec<AuditSegment> = unsent.filter_map(signed).take_while(fits).collect();
+    newest.reverse();
+    newest
 }
 
 fn add_segments(

@@ -286,6 +286,19 @@ fn every_loss_is_recorded_and_reported() {
 }
 
 #[test]
+fn the_newest_segments_can_be_sent_ahead_of_a_backlog() {
+    let mut member = Member::new();
+    let mut app = member.log_in(APP, "x");
+    for table in ["a", "b", "c"] {
+        member.run(&mut app, &format!("DROP TABLE {table}"));
+        member.collect();
+    }
+    let newest = sync::newest_after(1, &member.collector.spool(), &member.agent);
+    let sequence = |segment| audit_segment::check(segment, None).unwrap().header.sequence;
+    assert_eq!(newest.iter().map(sequence).collect::<Vec<_>>(), [2, 3]);
+}
+
+#[test]
 fn a_full_or_unwritable_spool_is_reported_and_loses_nothing() {
     let mut member = Member::new();
     member.spool_bytes_max = 1;

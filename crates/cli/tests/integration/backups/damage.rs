@@ -62,8 +62,10 @@ pub async fn spares_extract_of_intact_backups(app: &Hospitals<'_>) -> Result<()>
     let store = app.fleet.backup_dir("vn");
     for file in files_below(&store)? {
         let text = String::from_utf8_lossy(&fs::read(&file)?).into_owned();
+        // Audit records name tables, and hold no values.
+        let names_tables = text.contains("patient") && !file.starts_with(store.join("audit"));
         ensure!(
-            !text.contains("patient") && !text.contains("Nguy"),
+            !names_tables && !text.contains("Nguy"),
             "{file:?} is not encrypted"
         );
     }

@@ -3,7 +3,7 @@ SHELL := /bin/bash
 export CARGO_TARGET_DIR ?= $(HOME)/.cache/reeve/target
 reeve := $(CARGO_TARGET_DIR)/debug/reeve
 
-.PHONY: help setup build release release-pgo demo dev test test-all chaos sim coverage bench bench-backup bench-console bench-databases bench-failover bench-keys bench-policy bench-rest bench-node bench-rollout alerts deny buf docs package check-install
+.PHONY: help setup build release release-pgo demo dev test test-all chaos sim coverage bench bench-audit-search bench-backup bench-console bench-databases bench-failover bench-keys bench-policy bench-rest bench-node bench-rollout alerts deny buf docs package check-install
 .DEFAULT_GOAL := help
 
 help: ## list the targets
@@ -56,6 +56,10 @@ coverage: test ## `make test`, then write line coverage as HTML
 bench: ## compare the registry with a local etcd: ratios, plots and a CPU profile; ARGS=--quick is a smoke test
 	@scripts/setup.sh bench
 	@scripts/bench.sh $(ARGS)
+
+bench-audit-search: setup ## time the search of one tenant's day among 100,000 audit records and among a million
+	@scripts/bench-build.sh reeve reeve-registry reeve-agent
+	@scripts/bench-audit-search.sh "$(CARGO_TARGET_DIR)/lto" $(ARGS)
 
 bench-backup: setup ## compare backup and restore with pg_dump and pg_restore at 200 MB and 2 GB, and time the database swap
 	@scripts/bench-build.sh reeve-registry reeve-agent reeve-bench-backup

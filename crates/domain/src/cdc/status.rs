@@ -193,6 +193,11 @@ impl View<'_> {
         matches!(self.hold, None | Some(Hold::Paused(_)))
     }
 
+    /// Whether it should send and does not. Pausing a stopped stream says that this is intended.
+    pub fn is_down(&self, status: &Status<'_>) -> bool {
+        status.phase > Phase::Paused && !self.stream.paused && !self.definition.paused
+    }
+
     pub fn status<'o>(&self, observations: &'o Observations, now: Stamp) -> Status<'o> {
         let (stream, primary) = (self.stream, &self.group.primary);
         let recent = observations.get(&stream.id).filter(|seen| {
@@ -232,13 +237,6 @@ impl View<'_> {
     }
 }
 
-impl Status<'_> {
-    /// Whether it should send and does not.
-    pub fn is_down(&self) -> bool {
-        self.phase > Phase::Paused
-    }
-}
-
 /// Adds the alerts about streams to an evaluation: one of each kind for a group.
 pub fn alerts(evaluation: &mut AlertEvaluation, state: &State, observations: &Observations, now: Stamp) {
     let mut details: BTreeMap<(Kind, &Name), Vec<String>> = BTreeMap::new();
@@ -248,7 +246,7 @@ pub fn alerts(evaluation: &mut AlertEvaluation, state: &State, observations: &Ob
             let detail = format!("{} of {} is {what}", view.stream.id, view.tenant.id);
             details.entry((kind, group)).or_default().push(detail);
         };
-        if status.is_down() {
+        if view.is_down(&status) {
             add(Kind::StreamDown, status.phase.as_str());
         }
         match status.observed {

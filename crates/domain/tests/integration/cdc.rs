@@ -417,6 +417,12 @@ fn a_stream_stops_visibly_when_it_may_no_longer_send() {
     assert_held(&world, 1, Phase::Stopped, "upgrade it", false);
 
     done(&mut world, manage(&id(1), None, Action::Pause));
+    let mut evaluation = AlertEvaluation::default();
+    status::alerts(&mut evaluation, &world.state, &Observations::new(), Stamp(0));
+    assert!(
+        evaluation.wrong.is_empty(),
+        "a pause ends the alert of a stopped stream"
+    );
     assert!(world.say(manage(&id(1), None, Action::Pause)).record.is_none());
     assert_refused(
         world.say(manage(&third, Some(3), Action::Resume)).outcome,

@@ -55,7 +55,7 @@ impl StreamMetrics {
                         i64::try_from(seen.lag_seconds).unwrap_or(i64::MAX),
                     );
                 }
-                down.insert(labels, i64::from(status.is_down()));
+                down.insert(labels, i64::from(view.is_down(&status)));
             }
         }
         self.down.show(down);

@@ -280,6 +280,7 @@ fn a_state_with_every_noun_in_it_is_read_as_it_was_written() {
         identities: _,
         allowed_hosts: _,
         webhooks: _,
+        cdc: _,
     } = &state;
     let counts = [
         nodes.len(),

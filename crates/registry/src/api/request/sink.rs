@@ -62,7 +62,7 @@ mod tests {
             ),
             ("tls://u:s3@cr3t@bus.example/ehr", "tls://bus.example/ehr"),
         ] {
-            let sink = parse(url).ok().expect(url);
+            let sink = parse(url).expect(url);
             assert_eq!((sink.whole.as_str(), sink.shown.as_str()), (url, shown));
         }
         let long = format!("https://{}@a.example/", "s3cr3t".repeat(400));

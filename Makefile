@@ -3,7 +3,7 @@ SHELL := /bin/bash
 export CARGO_TARGET_DIR ?= $(HOME)/.cache/reeve/target
 reeve := $(CARGO_TARGET_DIR)/debug/reeve
 
-.PHONY: help setup build release release-pgo demo dev test test-all chaos sim coverage bench bench-audit-search bench-backup bench-console bench-databases bench-failover bench-keys bench-policy bench-rest bench-node bench-rollout alerts deny buf docs package check-install
+.PHONY: help setup build release release-pgo demo dev test test-all chaos sim coverage bench bench-audit-search bench-backup bench-cdc bench-console bench-databases bench-failover bench-keys bench-policy bench-rest bench-node bench-rollout alerts deny buf docs package check-install
 .DEFAULT_GOAL := help
 
 help: ## list the targets
@@ -64,6 +64,10 @@ bench-audit-search: setup ## time the search of one tenant's day among 100,000 a
 bench-backup: setup ## compare backup and restore with pg_dump and pg_restore at 200 MB and 2 GB, and time the database swap
 	@scripts/bench-build.sh reeve-registry reeve-agent reeve-bench-backup
 	@"$(CARGO_TARGET_DIR)/lto/reeve-bench-backup" $(ARGS)
+
+bench-cdc: setup ## compare a change stream with pg_recvlogical, and measure the agent's memory; ARGS is the number of rows
+	@scripts/bench-build.sh reeve reeve-registry reeve-agent
+	@scripts/bench_cdc.py "$(CARGO_TARGET_DIR)/lto" $(ARGS)
 
 bench-console: ## time the console's list of tenants with 100 and with 100,000 of them
 	@scripts/setup.sh bench

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use tracing::warn;
 
-use super::follow::Cursor;
+use super::follow::{Batch, Cursor};
 use super::interpret::{Found, Interpreter};
 use super::spool::Spool;
 use super::{Auditing, Problem, Record, now, now_ms, own};
@@ -196,31 +196,30 @@ impl Collector {
         auditing: &Auditing,
     ) -> io::Result<bool> {
         let (began, mut next, mut found) = (Instant::now(), self.state.clone(), Found::default());
-        let (has_new_owner, reported) = {
-            let shared = auditing.shared.lock();
-            let owners = shared.owners.as_ref();
-            let is_new = owners.is_some_and(|owners| next.interpreter.learn_owners(owners));
-            (is_new, shared.reported.clone())
-        };
-        if std::mem::take(&mut next.was_lost) {
-            let detail = "the agent lost its position in PostgreSQL's log, and goes on at its end";
-            found.records.push(Problem::LogLost.record(detail));
-        }
-        let mut has_more = false;
+        let mut batch = Batch::default();
         if !is_full {
             let folder = logs();
-            let batch = next.cursor.advance(&folder, current);
+            let read = next.cursor.advance(&folder, current);
             // A rebuild of this member has moved the files meanwhile.
             if logs() != folder {
                 return Ok(true);
             }
-            let batch = batch?;
-            has_more = batch.has_more;
-            for line in batch.lines {
-                match line {
-                    Ok(line) => next.interpreter.read(&line, &mut found),
-                    Err(why) => found.push_counted(Problem::LogLost.record(why)),
-                }
+            batch = read?;
+        }
+        // After the lines, since a login's owner is known before its first line is written.
+        let (owners, reported) = {
+            let shared = auditing.shared.lock();
+            (shared.owners.clone().unwrap_or_default(), shared.reported.clone())
+        };
+        let (has_new_owner, has_more) = (next.interpreter.learn_owners(&owners), batch.has_more);
+        if std::mem::take(&mut next.was_lost) {
+            let detail = "the agent lost its position in PostgreSQL's log, and goes on at its end";
+            found.records.push(Problem::LogLost.record(detail));
+        }
+        for line in batch.lines {
+            match line {
+                Ok(line) => next.interpreter.read(&line, &mut found),
+                Err(why) => found.push_counted(Problem::LogLost.record(why)),
             }
         }
         found.records.iter().for_each(|record| auditing.note(record));
@@ -239,6 +238,9 @@ impl Collector {
         }
         let mut shared = auditing.shared.lock();
         shared.reported.drain(..taken);
+        if let Some(unsaved) = &mut shared.owners {
+            unsaved.retain(|role, _| !owners.contains_key(role));
+        }
         shared.changed.extend(found.changed);
         shared.read_until_ms = next.interpreter.last_ms;
         if !is_full && !has_more {

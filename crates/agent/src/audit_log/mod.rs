@@ -176,7 +176,7 @@ struct Shared {
     reported: Vec<Record>,
     /// The latest detail and time of each kind of problem.
     problems: BTreeMap<String, (String, i64)>,
-    /// `None` until the registry has answered.
+    /// Those that are not saved yet. `None` until the registry has answered.
     owners: Option<Owners>,
     /// When a logged statement last concerned each scope.
     changed: HashMap<Scope, i64>,
@@ -187,8 +187,9 @@ struct Shared {
 }
 
 impl Auditing {
-    pub(crate) fn set_owners(&self, owners: Owners) {
-        self.shared.lock().owners = Some(owners);
+    /// A login may begin and end between two rounds.
+    pub(crate) fn add_owners(&self, owners: Owners) {
+        self.shared.lock().owners.get_or_insert_default().extend(owners);
     }
 
     /// Records a problem, and reports it to the registry.

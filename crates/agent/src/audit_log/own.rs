@@ -89,7 +89,7 @@ pub(crate) fn mark(options: PgConnectOptions) -> PgConnectOptions {
         (true, _) => options
             .application_name(&marked(&name))
             .options([("log_statement", "ddl")]),
-        (false, "reeve-probe" | "reeve-backup") => options.application_name(&marked(&name)),
+        (false, "reeve-probe" | "reeve-backup" | "reeve-cdc") => options.application_name(&marked(&name)),
         _ => options,
     }
 }

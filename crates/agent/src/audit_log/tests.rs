@@ -395,7 +395,7 @@ fn a_mark_counts_once_and_only_for_its_own_operation() {
 fn the_name_of_a_prepared_statement_cannot_pass_for_its_text() {
     let mut member = Member::new();
     let owner = ("person/lan".to_owned(), Stamp(u64::MAX));
-    member.auditing.set_owners([(PERSON.to_owned(), owner)].into());
+    member.auditing.add_owners([(PERSON.to_owned(), owner)].into());
     let mut person = member.log_in(PERSON, "x");
     member.collect();
     member.restart();
@@ -441,7 +441,7 @@ fn the_name_of_a_prepared_statement_cannot_pass_for_its_text() {
 fn a_failed_login_names_no_person_and_repeats_are_counted() {
     let mut member = Member::new();
     let owner = ("person/lan".to_owned(), Stamp(u64::MAX));
-    member.auditing.set_owners([(PERSON.to_owned(), owner)].into());
+    member.auditing.add_owners([(PERSON.to_owned(), owner)].into());
     for (role, code) in [(PERSON, "28P01"), (PERSON, "28P01"), ("typed-password", "28000")] {
         let more = json!({"ps": "authentication", "error_severity": "FATAL", "state_code": code});
         member.write(&mut session(role, TENANT), "auth.c:auth_failed", role, more);

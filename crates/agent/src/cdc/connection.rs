@@ -46,11 +46,13 @@ impl Connection {
             socket: UnixStream::connect(path).await.map_err(lost)?,
             buffer: BytesMut::new(),
         };
+        let name = crate::audit_log::own::marked(APPLICATION_NAME);
         let login = [
             ("user", "ctl_agent"),
             ("database", database),
             ("replication", "database"),
-            ("application_name", APPLICATION_NAME),
+            ("application_name", name.as_str()),
+            ("log_statement", "ddl"),
             ("client_connection_check_interval", "1s"),
         ];
         let mut startup = BytesMut::new();

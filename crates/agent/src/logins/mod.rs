@@ -84,7 +84,7 @@ async fn follow(host: Instance, api: Api, publish: watch::Sender<Option<Arc<Logi
             let owners = wanted
                 .iter()
                 .map(|(role, login)| (role.clone(), (login.owner.clone(), login.expires)));
-            host.auditing().set_owners(owners.collect());
+            host.auditing().add_owners(owners.collect());
             publish.send_replace(Some(Arc::new(wanted)));
         }
     }

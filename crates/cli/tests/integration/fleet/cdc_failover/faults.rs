@@ -53,8 +53,9 @@ async fn nothing_is_sent_before_a_standby_has_it(it: &Streamed<'_>) -> Result<()
     let insert = "SET synchronous_commit = local; INSERT INTO visit (note) VALUES ('unreplicated')";
     it.app.sql("hue", insert).await?;
     let lsn = it.app.sql("hue", "SELECT pg_current_wal_flush_lsn()").await?;
-    let decoded =
-        format!("SELECT sent_lsn >= '{lsn}' FROM pg_stat_replication WHERE application_name = 'reeve-cdc'");
+    let decoded = format!(
+        "SELECT sent_lsn >= '{lsn}' FROM pg_stat_replication WHERE application_name LIKE 'reeve-cdc %'"
+    );
     until("the agent to receive the row", TIMEOUT, async || {
         it.app.expect_sql("hue", &decoded, "t").await.map(Some)
     })

@@ -61,6 +61,10 @@ bench-audit-search: setup ## time the search of one tenant's day among 100,000 a
 	@scripts/bench-build.sh reeve reeve-registry reeve-agent
 	@scripts/bench-audit-search.sh "$(CARGO_TARGET_DIR)/lto" $(ARGS)
 
+bench-audit: setup ## compare pgbench with PostgreSQL's audit on and off; ARGS is the number of rounds and the seconds of each
+	@scripts/bench-build.sh reeve reeve-registry reeve-agent
+	@scripts/bench-audit.sh "$(CARGO_TARGET_DIR)/lto" $(ARGS)
+
 bench-backup: setup ## compare backup and restore with pg_dump and pg_restore at 200 MB and 2 GB, and time the database swap
 	@scripts/bench-build.sh reeve-registry reeve-agent reeve-bench-backup
 	@"$(CARGO_TARGET_DIR)/lto/reeve-bench-backup" $(ARGS)

@@ -61,6 +61,12 @@ if [ "$purpose" = bench ]; then
     command -v perf >/dev/null || wanted+=(linux-perf)
 elif [ "$purpose" != release ]; then
     postgres_found || missing+=(postgresql-15 postgresql-client-15)
+    # PostgreSQL's own logging does without it. It is packaged for each major version.
+    for bin in /usr/lib/postgresql/{18,17,16,15}/bin; do
+        [ -x "$bin/postgres" ] || [[ $bin = */15/bin && " ${missing[*]} " = *" postgresql-15 "* ]] || continue
+        [ -e "$bin/../lib/pgaudit.so" ] || wanted+=("postgresql-$(basename "${bin%/bin}")-pgaudit")
+        break
+    done
     command -v pgbackrest >/dev/null || missing+=(pgbackrest)
     [ -d /usr/share/zoneinfo/Asia ] || missing+=(tzdata)
 fi

@@ -17,6 +17,7 @@ COPY deploy/debian/createcluster.conf /etc/postgresql-common/createcluster.d/ree
 RUN apt-get update \
     && DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends \
         ca-certificates curl jq openssl pgbackrest postgresql \
+    && apt-get install --yes --no-install-recommends "postgresql-$(ls /usr/lib/postgresql)-pgaudit" \
     && rm -rf /var/lib/apt/lists/*
 COPY --from=build /out/ /usr/local/bin/
 COPY deploy/container/ /usr/local/lib/reeve/

@@ -3,7 +3,7 @@ SHELL := /bin/bash
 export CARGO_TARGET_DIR ?= $(HOME)/.cache/reeve/target
 reeve := $(CARGO_TARGET_DIR)/debug/reeve
 
-.PHONY: help setup build release release-pgo demo dev test test-all chaos sim coverage bench bench-audit-search bench-backup bench-cdc bench-console bench-databases bench-failover bench-keys bench-policy bench-rest bench-node bench-rollout alerts deny buf docs package check-install
+.PHONY: help setup build release release-pgo demo dev test test-all chaos sim coverage bench bench-audit-search bench-backup bench-cdc bench-console bench-databases bench-failover bench-keys bench-mask bench-policy bench-rest bench-node bench-rollout alerts deny buf docs package check-install
 .DEFAULT_GOAL := help
 
 help: ## list the targets
@@ -89,6 +89,10 @@ bench-failover: setup ## compare write downtime with Patroni: TRIALS (10) each o
 bench-keys: setup ## compare resolve latency during a rotation of the root key with 10,000 tenants, and without
 	@scripts/bench-build.sh reeve-registry reeve-bench
 	@"$(CARGO_TARGET_DIR)/lto/reeve-bench" --bin-dir "$(CARGO_TARGET_DIR)/lto" --key-rotation $(ARGS)
+
+bench-mask: setup ## compare the time of a masked copy with a plain one; ARGS is the number of patients and of rounds
+	@scripts/bench-build.sh reeve reeve-registry reeve-agent
+	@scripts/bench-mask.sh "$(CARGO_TARGET_DIR)/lto" $(ARGS)
 
 bench-policy: setup ## compare resolves and writes under 100 policies with none; ARGS is the number of rounds and the seconds of each
 	@scripts/bench-build.sh reeve reeve-registry reeve-agent

@@ -3,7 +3,7 @@ SHELL := /bin/bash
 export CARGO_TARGET_DIR ?= $(HOME)/.cache/reeve/target
 reeve := $(CARGO_TARGET_DIR)/debug/reeve
 
-.PHONY: help setup build release release-pgo demo dev test test-all chaos sim coverage bench bench-audit-search bench-backup bench-cdc bench-console bench-databases bench-failover bench-keys bench-mask bench-policy bench-rest bench-node bench-rollout alerts deny buf docs package check-install
+.PHONY: help setup build release release-pgo demo dev test test-all chaos sim coverage bench bench-audit bench-audit-search bench-backup bench-cdc bench-console bench-databases bench-failover bench-keys bench-mask bench-policy bench-rest bench-node bench-rollout alerts deny buf docs package check-install
 .DEFAULT_GOAL := help
 
 help: ## list the targets

@@ -110,6 +110,21 @@ pub(crate) fn set_expiry(state: &mut State, at: Stamp, order: &SetExpiry) -> Res
     Ok(Change::tenant(&tenant.id))
 }
 
+/// For a restored registry: a person may have decided to keep a copy after the registry's backup was made.
+pub(crate) fn keep_all(state: &mut State) {
+    let copies = std::mem::take(&mut state.masks.copies).into_iter();
+    let kept = copies.map(|(id, copy)| {
+        (
+            id,
+            TenantCopy {
+                expires: None,
+                ..copy
+            },
+        )
+    });
+    state.masks.copies = kept.collect();
+}
+
 /// Whether a tenant is a copy that will be deleted. It then gets no scheduled backups, which would outlive it.
 pub fn expires(state: &State, tenant: &TenantId) -> bool {
     state

@@ -9,7 +9,7 @@ use reeve_domain::mask::rules::{Fake, Rule, Rules, TableRule};
 use reeve_domain::operation::{Goal, Status};
 use reeve_domain::secret::{Parts, Sealed};
 use reeve_domain::values::Slug;
-use reeve_domain::{Command, OperationId, Refusal, Stamp, mask};
+use reeve_domain::{Command, OperationId, Refusal, Stamp, mask, restore};
 
 use super::fixture::*;
 use super::wal_archive;
@@ -185,6 +185,26 @@ fn only_a_copy_expires_and_a_legal_hold_wins() {
     assert_eq!(world.finish(&deletion), Status::Done);
     assert!(world.state.find_tenant("copy").is_err() && world.state.masks.is_empty());
     assert!(!world.state.backups.contains_key(&tenant(7)));
+}
+
+#[test]
+fn a_restored_registry_deletes_no_copy() {
+    let mut world = able_to_mask();
+    world.backup(make_copy(1, 7, Point::Latest)).unwrap();
+    world.finish(&world.operation(7));
+    let order = restore::Restore {
+        cluster_id: "c-2".into(),
+        api_address: "127.0.0.1:8400".into(),
+        peer_address: "127.0.0.1:8401".into(),
+        admin: crate::fixture::ADMIN.into(),
+        salt: [7; 16],
+        reason: String::new(),
+        heard: Vec::new(),
+        audit_keys: Default::default(),
+        seed: [9; 16],
+    };
+    restore::restore(&mut world.state, Stamp(world.now), order).unwrap();
+    assert_eq!(world.state.masks.copies[&tenant(7)].expires, None);
 }
 
 #[test]

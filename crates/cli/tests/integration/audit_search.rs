@@ -122,11 +122,11 @@ async fn a_drop_is_found_through_an_outage_of_the_store_and_a_crash_of_the_agent
         .await?;
     ensure!(body.contains("DROP TABLE first_table"), "{body}");
 
-    let psql = "psql hue --read-only --reason ticket-7 -- -XAtc";
+    let psql = "psql hue --read-only --reason ticket-7";
     let output = app
         .admin
         .command(psql)
-        .arg("SELECT 'Lan' FROM patient")
+        .args(["--", "-XAtc", "SELECT 'Lan' FROM patient"])
         .output()?;
     ensure!(output.status.success(), "{output:?}");
     let read = "audit search --person admin --log postgres --action select patient";

@@ -99,6 +99,8 @@ fn lock_headers(until: SystemTime) -> Result<HeaderMap, StoreError> {
     let mut headers = HeaderMap::new();
     headers.insert("x-amz-object-lock-mode", HeaderValue::from_static("COMPLIANCE"));
     headers.insert("x-amz-object-lock-retain-until-date", date);
+    // S3 takes a lock only with a checksum, which the client adds.
+    headers.insert("x-amz-sdk-checksum-algorithm", HeaderValue::from_static("SHA256"));
     Ok(headers)
 }
 

@@ -84,12 +84,14 @@ impl Bucket {
         })
     }
 
-    /// A client that signs and sends these headers with each request. It shares the connections.
+    /// A client that signs and sends these headers, and a checksum, with each upload. It shares the connections.
     pub(super) fn with_headers(&self, headers: HeaderMap) -> Result<AmazonS3, StoreError> {
         let options = ClientOptions::new()
             .with_allow_http(true)
             .with_default_headers(headers);
-        let builder = AmazonS3Builder::clone(&self.builder).with_client_options(options);
+        let builder = AmazonS3Builder::clone(&self.builder)
+            .with_client_options(options)
+            .with_checksum_algorithm(Checksum::SHA256);
         builder.build().map_err(|error| StoreError::of_store(&error))
     }
 

@@ -37,14 +37,14 @@ async fn write_when_due(node: &NodeContext, written: watch::Sender<Checkpoint>) 
     loop {
         tokio::time::sleep(EVERY).await;
         let state = node.consensus.published().state.clone();
-        let is_new_request =
-            state.checkpoints.requested.is_some() && state.checkpoints.requested != requested;
         let is_due = node.consensus.is_leader() && checkpoint::is_due(&state, super::now(&state));
-        if !is_due || (Instant::now() < next_attempt && !is_new_request) {
+        if !is_due || state.checkpoints.requested != requested {
+            (pause, next_attempt, requested) = (RETRY_MIN, Instant::now(), state.checkpoints.requested);
+        }
+        drop(state);
+        if !is_due || Instant::now() < next_attempt {
             continue;
         }
-        requested = state.checkpoints.requested;
-        drop(state);
         match write_one(node).await {
             Ok(checkpoint) => {
                 pause = RETRY_MIN;
@@ -53,7 +53,8 @@ async fn write_when_due(node: &NodeContext, written: watch::Sender<Checkpoint>) 
             Err(error) => {
                 let error = format!("{error:#}");
                 warn!(error, "the audit checkpoint was not written; retrying");
-                if node.consensus.published().state.checkpoints.failure.is_none() {
+                // One failure is normal for a new leader, whose archive may still be opening.
+                if pause > RETRY_MIN && node.consensus.published().state.checkpoints.failure.is_none() {
                     // If this fails too, the next attempt records its own error.
                     let _ = propose(node, Order::Fail { error }).await;
                 }

@@ -477,7 +477,7 @@ fn clock(seconds: u64) -> Vec<(&'static str, String)> {
     ]
 }
 
-fn libfaketime() -> PathBuf {
+pub(crate) fn libfaketime() -> PathBuf {
     Path::new("/usr/lib").join(format!(
         "{}-linux-gnu/faketime/libfaketimeMT.so.1",
         std::env::consts::ARCH

@@ -60,9 +60,9 @@ def measure(folder: Path, fleet_pid: int, rows: int) -> None:
     server = ThreadingHTTPServer(("127.0.0.1", 0), Sink)
     threading.Thread(target=server.serve_forever, daemon=True).start()
     run("reeve", "cdc", "create", tenant, "--to", f"http://127.0.0.1:{server.server_port}/", "--tables", "bench")
-    run("reeve", "group", "restart", "vn-1", "--yes")
+    run("reeve", "group", "restart", "vn-1")
     wait("the snapshot", lambda: Sink.has_snapshot)
-    senders = "FROM pg_stat_replication WHERE application_name = 'reeve-cdc'"
+    senders = "FROM pg_stat_replication WHERE application_name ~ '^reeve-cdc'"
     wait("the stream", lambda: sql(f"SELECT count(flush_lsn) {senders}") == "1")
     run("reeve", "cdc", "pause", tenant)
     wait("the pause", lambda: sql(f"SELECT count(*) {senders}") == "0")

@@ -49,6 +49,7 @@ pub(super) async fn swap(context: &Context<'_>, order: &SwapDatabase) -> StepRes
         format!("ALTER DATABASE {kept} ALLOW_CONNECTIONS false"),
         format!("ALTER DATABASE {live} ALLOW_CONNECTIONS true"),
     ];
+    crate::cdc::leftovers::expect_in(host, tenant.as_str());
     let began = Instant::now();
     tokio::select! {
         swapped = host.execute_ending_blockers("postgres", &statements) => swapped?,

@@ -33,3 +33,11 @@ pub(crate) async fn drop_slots(host: &Instance, database: Option<&str>) -> Resul
     }
     Ok(())
 }
+
+/// A database that comes back can have the publications of a stream that is gone. They are no finding of the isolation
+/// check until the streams' next sweep, which removes them.
+pub(crate) fn expect_in(host: &Instance, database: &str) {
+    if let Some(registered) = host.streams().registered.lock().as_mut() {
+        registered.insert(database.to_owned(), database.to_owned());
+    }
+}

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use reeve_client::v1::ListBackupsRequest;
 use reeve_local::consumer::Behaviour;
 use reeve_local::{Fleet, ProxyMode, until};
 
@@ -203,6 +204,61 @@ async fn a_lost_slot_a_restore_and_a_move_each_make_a_gap() -> Result<()> {
         .ask("postgres", "SELECT pg_drop_replication_slot('by_hand')")
         .await?;
     it.restart("replica").await?;
+    drop(it);
+    fleet.shutdown().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_async_group_has_a_gap_only_when_a_failover_is_forced() -> Result<()> {
+    let fleet = small_fleet().regions(["vn"]).members(2).start().await?;
+    let it = Streamed::new(&fleet, &["vn"]).await?;
+    it.app.expect("group durability vn-1 async", 0, &[])?;
+    it.restart("logical").await?;
+    it.converge().await?;
+    let switchover = async { it.app.expect("group switchover vn-1", 0, &[]).map(drop) };
+    ensure!(
+        it.under_load(switchover).await? == 0,
+        "the switchover caused a gap"
+    );
+    fleet.wait_replicated(GROUP).await?;
+    let forced = "group failover vn-1 --accept-data-loss --confirm vn-1";
+    expect_gap(&it, forced, "failover").await?;
+    drop(it);
+    fleet.shutdown().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_recovery_of_a_lost_group_makes_a_gap() -> Result<()> {
+    let fleet = small_fleet().regions(["vn", "eu"]).start().await?;
+    let it = Streamed::new(&fleet, &["vn", "eu"]).await?;
+    it.restart("logical").await?;
+    it.converge().await?;
+    // The base backup then has the stream's publications.
+    fleet.add_backup_stores(7).await?;
+    until("a restore window", TIMEOUT, async || {
+        let request = ListBackupsRequest {
+            tenant: "hue".to_owned(),
+            ..Default::default()
+        };
+        let list = fleet.api().backups().list_backups(request).await?.into_inner();
+        let window = list.summary.and_then(|summary| summary.window);
+        Ok(window.filter(|window| window.closed_reason.is_empty() && !window.ranges.is_empty()))
+    })
+    .await?;
+    // The consumer gets rows that the archive probably lacks.
+    it.under_load(async { Ok(()) }).await?;
+
+    fleet.lose_host(GROUP)?;
+    for command in [
+        "group maintenance eu-1 --window 00:00-24:00",
+        "group fence vn-1 --confirm vn-1",
+        "group recover vn-1 --to eu-1 --confirm vn-1",
+    ] {
+        it.app.expect(command, 0, &[])?;
+    }
+    it.under_load(async { Ok(()) }).await?;
+    ensure!(!it.gaps().is_empty(), "the recovery caused no gap");
+    it.app.expect("isolation scan hue", 0, &[])?;
     drop(it);
     fleet.shutdown().await
 }

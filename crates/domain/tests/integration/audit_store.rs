@@ -122,6 +122,7 @@ fn each_fault_has_its_alert_and_its_caveat() {
     let mut facts = world.state.groups[&agent].members[0].facts.clone();
     facts.steps.insert(alerts::CAPABILITY.to_owned());
     world.say(Command::ReportMember(ReportMember { agent, facts }));
+    world.now += 100_000;
     let now = Stamp(world.now);
     let raised = |world: &TestCluster, reports: &Reports, agents: &[&str]| {
         let mut found = AlertEvaluation::default();

@@ -484,4 +484,35 @@ pub(super) const CODES: &[Row] = &[
         "The agent could not start the guard process, which stops a primary whose lease has expired.",
         "Check the permissions of the agent's `data_dir`, and the host's limit on processes.",
     ),
+    (
+        "TABLES",
+        "A change stream's tables cannot be streamed: one is missing, has no replica identity, or has a column \
+         without a masking rule.",
+        "The message names them. Correct the tables, or create the stream with other tables or rules.",
+    ),
+    (
+        "SINK",
+        "A change stream's sink could not be reached, or did not store a batch. The agent tries again.",
+        "Check the sink, and `reeve cdc status`.",
+    ),
+    (
+        "SNAPSHOT",
+        "A change stream's snapshot was interrupted, as when a migration needed one of its tables.",
+        "Nothing: the snapshot begins again.",
+    ),
+    (
+        "STREAMS",
+        "The server already runs as many change streams as it can.",
+        "Remove a stream with `reeve cdc rm`, or move the tenant to another group.",
+    ),
+    (
+        "ROW_TOO_LARGE",
+        "A row is too large for a change stream to send.",
+        "Shorten the row, and run `reeve cdc resnapshot`.",
+    ),
+    (
+        "PROTOCOL",
+        "PostgreSQL sent a change stream a message that the agent cannot read.",
+        "Run `reeve cdc resnapshot`. If it happens again, report it with `reeve debug bundle`.",
+    ),
 ];

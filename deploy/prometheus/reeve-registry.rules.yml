@@ -400,7 +400,7 @@ groups:
           severity: warning
         annotations:
           summary: Change stream {{ $labels.stream }} of group {{ $labels.group }} has failed or stopped
-          description: Its sink gets no changes.
+          description: Its sink gets no changes, or none of some tables.
           runbook_url: docs/runbooks/StreamDown.md
 
       - alert: StreamLagging

@@ -28,7 +28,7 @@ tests:
               stream: cdc_1
             exp_annotations:
               summary: Change stream cdc_1 of group vn-1 has failed or stopped
-              description: Its sink gets no changes.
+              description: Its sink gets no changes, or none of some tables.
               runbook_url: docs/runbooks/StreamDown.md
       - eval_time: 15m
         alertname: StreamLagging

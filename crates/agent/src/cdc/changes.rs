@@ -32,6 +32,10 @@ pub(super) struct Changes<'a> {
     transaction: Option<Commit>,
     /// Advances alike whatever is selected or sent, so that an event keeps its ID.
     number: u64,
+    /// A table has changed since `not_streamed` was derived.
+    has_new_schema: bool,
+    /// See [`Selection::not_streamed`]. As of the last commit.
+    pub not_streamed: Option<String>,
     pub batch: Batch,
 }
 
@@ -52,6 +56,8 @@ impl<'a> Changes<'a> {
         Changes {
             origin,
             selection,
+            has_new_schema: false,
+            not_streamed: selection.not_streamed(catalog.tables.values()),
             catalog,
             stored,
             relations: HashMap::new(),
@@ -84,6 +90,9 @@ impl<'a> Changes<'a> {
                 self.transaction = None;
                 self.batch.position = end_lsn;
                 self.batch.unfinished = None;
+                if std::mem::take(&mut self.has_new_schema) {
+                    self.not_streamed = self.selection.not_streamed(self.catalog.tables.values());
+                }
             }
             Message::Relation(relation) => {
                 self.targets.remove(&relation.id);
@@ -187,6 +196,7 @@ impl<'a> Changes<'a> {
             }
             Effect::Announce | Effect::None => {}
         }
+        self.has_new_schema = true;
         self.targets.remove(&id);
         let Some(table) = change.after else {
             self.relations.remove(&id);

@@ -56,6 +56,20 @@ pub(super) struct Achieved {
     pub report: StreamReport,
     /// Since when the sink lacks something, in microseconds since 1970.
     pub waiting_since: Option<i64>,
+    /// The tables that were asked for and are left out, with the reasons.
+    pub not_streamed: Option<String>,
+}
+
+impl Achieved {
+    /// The report, whose error also names the tables that are left out.
+    fn full_report(&self) -> StreamReport {
+        let mut report = self.report.clone();
+        if let Some(tables) = &self.not_streamed {
+            let separator = if report.error.is_empty() { "" } else { "; " };
+            report.error += &format!("{separator}not streamed: {tables}");
+        }
+        report
+    }
 }
 
 impl Progress {
@@ -156,7 +170,7 @@ impl Runner {
             if let Some(end) = end.filter(|_| achieved.report.position > 0) {
                 achieved.report.lag_bytes = end.saturating_sub(achieved.report.position);
             }
-            achieved.report.clone()
+            achieved.full_report()
         };
         self.streams.values().map(report).collect()
     }

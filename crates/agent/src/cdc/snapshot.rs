@@ -124,7 +124,10 @@ impl Reader<'_> {
             let gap = stream.origin.commit(0, envelope::now(), None);
             self.batch.announce(&gap, 0, "gap", &json!({"reason": order.gap}));
         }
-        self.announce("snapshot_begin", &json!({"missing": selection.missing(&tables)}));
+        self.announce(
+            "snapshot_begin",
+            &json!({"missing": selection.missing(tables.iter())}),
+        );
         for table in &tables {
             self.announce("table", &json!({"table": table.to_json()}));
             if self.batch.is_full() {

@@ -153,7 +153,9 @@ impl Stream {
         let mut session = host.control(self.database()).await?;
         admit_dump(&mut session, self.database()).await?;
         objects::install(&mut session).await?;
+        let tables = describe(&mut session).await?;
         drop(session);
+        self.progress.lock().not_streamed = self.selection.not_streamed(tables.iter());
 
         let (batches, queue) = mpsc::channel(1);
         delivery.pump(queue, snapshot::read(self, batches)).await?;
@@ -191,7 +193,7 @@ impl Stream {
         let (batches, queue) = mpsc::channel(1);
         let stored = delivery.watch_position();
         let read = async move {
-            let Err(stop) = decode(&mut connection, &mut changes, &batches, stored).await;
+            let Err(stop) = decode(&mut connection, &mut changes, &batches, stored, &self.progress).await;
             drop(connection);
             // What came before the error is sent.
             let _ = batches.send(changes.batch).await;
@@ -212,6 +214,7 @@ async fn decode(
     changes: &mut Changes<'_>,
     batches: &mpsc::Sender<Batch>,
     mut stored: watch::Receiver<u64>,
+    progress: &Progress,
 ) -> Result<Infallible, Stop> {
     let mut idle_due = Instant::now();
     loop {
@@ -222,6 +225,7 @@ async fn decode(
                 None => break,
             }
         }
+        progress.lock().not_streamed.clone_from(&changes.not_streamed);
         let has_position = changes.batch.position > 0;
         let is_due = !changes.batch.events.is_empty() || (has_position && Instant::now() >= idle_due);
         tokio::select! {

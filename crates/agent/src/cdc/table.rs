@@ -20,6 +20,9 @@ pub(super) struct Table {
     pub name: Name,
     /// The partitioned table at the top.
     pub partition_of: Option<Name>,
+    /// The tables that it inherits from, directly or not. Empty for a partition.
+    #[serde(default)]
+    pub inherits: Vec<Name>,
     /// Empty: rows are identified by all their columns.
     pub key: Vec<String>,
     /// Without the generated ones, which are never sent.
@@ -101,6 +104,7 @@ impl Table {
             "schema": self.name.schema,
             "table": self.name.table,
             "partition_of": self.partition_of.as_ref().map(Name::to_string),
+            "inherits": self.inherits.iter().map(Name::to_string).collect::<Vec<_>>(),
             "key": self.key,
             "columns": self.columns.iter().map(column).collect::<Vec<_>>(),
             "generated": self.generated,
@@ -109,7 +113,7 @@ impl Table {
     }
 
     fn is_named(&self, name: &str) -> bool {
-        let mut names = self.partition_of.iter().chain([&self.name]);
+        let mut names = self.partition_of.iter().chain(&self.inherits).chain([&self.name]);
         names.any(|own| own.to_string() == name)
     }
 
@@ -160,34 +164,39 @@ impl Selection {
     }
 
     /// The names that match no table.
-    pub(super) fn missing(&self, tables: &[Table]) -> Vec<&str> {
+    pub(super) fn missing<'t>(&self, tables: impl Iterator<Item = &'t Table> + Clone) -> Vec<&str> {
         let names = self.names.iter().map(String::as_str);
         names
-            .filter(|name| !tables.iter().any(|table| table.is_named(name)))
+            .filter(|name| !tables.clone().any(|table| table.is_named(name)))
             .collect()
     }
 
-    /// Whether a new stream can send all that it was asked for.
-    pub(super) fn check(&self, tables: &[Table]) -> Result<(), Error> {
-        let missing = self.missing(tables).into_iter();
+    /// The first few tables that were asked for and cannot be sent, each with the reason.
+    pub(super) fn not_streamed<'t>(&self, tables: impl Iterator<Item = &'t Table> + Clone) -> Option<String> {
+        let missing = self.missing(tables.clone()).into_iter();
         let mut problems: Vec<String> = missing
             .map(|name| format!("{name} (there is no such table)"))
             .collect();
-        let included: Vec<&Table> = tables.iter().filter(|table| self.includes(table)).collect();
-        for table in &included {
+        for table in tables.filter(|table| table.problem.is_some() && self.includes(table)) {
             problems.extend(table.problem.iter().map(|why| format!("{} ({why})", table.name)));
         }
-        if problems.is_empty() {
-            return included.iter().try_for_each(|table| self.masker(table).map(drop));
-        }
+        problems.sort();
         if problems.len() > NAMED_MAX {
             let more = problems.split_off(NAMED_MAX).len();
             problems.push(format!("and {more} more"));
         }
+        (!problems.is_empty()).then(|| problems.join(", "))
+    }
+
+    /// Whether a new stream can send all that it was asked for.
+    pub(super) fn check(&self, tables: &[Table]) -> Result<(), Error> {
+        let Some(problems) = self.not_streamed(tables.iter()) else {
+            let mut included = tables.iter().filter(|table| self.includes(table));
+            return included.try_for_each(|table| self.masker(table).map(drop));
+        };
         let why = format!(
-            "cannot stream {}; a table must be logged and have a primary key or REPLICA IDENTITY FULL: \
-             alter it in a migration, or name the others with --tables",
-            problems.join(", ")
+            "cannot stream {problems}; a table must be logged and have a primary key or REPLICA IDENTITY FULL: \
+             alter it in a migration, or name the others with --tables"
         );
         Err(Error::permanent("TABLES", why))
     }

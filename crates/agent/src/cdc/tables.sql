@@ -3,6 +3,13 @@ WITH RECURSIVE roots (id, root) AS (
     SELECT oid, oid FROM pg_class WHERE relkind = 'p' AND NOT relispartition
     UNION ALL
     SELECT i.inhrelid, r.root FROM roots r JOIN pg_inherits i ON i.inhparent = r.id
+), ancestors (id, ancestor) AS (
+    SELECT i.inhrelid, i.inhparent FROM pg_inherits i JOIN pg_class p ON p.oid = i.inhparent WHERE p.relkind IN ('r', 'f')
+    UNION
+    SELECT a.id, i.inhparent FROM ancestors a JOIN pg_inherits i ON i.inhrelid = a.ancestor
+), inherited AS (
+    SELECT a.id, jsonb_agg(jsonb_build_object('schema', n.nspname, 'table', p.relname) ORDER BY p.oid) AS inherits
+    FROM ancestors a JOIN pg_class p ON p.oid = a.ancestor JOIN pg_namespace n ON n.oid = p.relnamespace GROUP BY a.id
 ), bases (id, base, modifier) AS (
     SELECT oid, typbasetype, typtypmod FROM pg_type WHERE typtype = 'd'
     UNION ALL
@@ -25,7 +32,7 @@ WITH RECURSIVE roots (id, root) AS (
             WHEN k.is_generated THEN 'its key has a generated column'
             -- DROP INDEX CONCURRENTLY would remove the identity long before an event trigger could react.
             WHEN NOT EXISTS (SELECT FROM pg_constraint WHERE conrelid = c.oid AND conindid = k.indexrelid AND contype IN ('p', 'u'))
-                THEN 'its replica identity is an index without a constraint'
+                THEN 'its replica identity is a plain unique index; the index of a UNIQUE constraint works'
         END AS problem
     FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
         CROSS JOIN LATERAL (
@@ -49,6 +56,6 @@ SELECT id, problem,
     id IN (SELECT prrelid FROM pg_publication_rel r JOIN pg_publication p ON p.oid = r.prpubid
         WHERE pubname = 'reeve_cdc_updates') AS is_published,
     jsonb_build_object('id', id::bigint, 'schema', nspname, 'table', relname, 'partition_of', root,
-        'key', coalesce(key, '[]'), 'columns', coalesce(stored, '[]'), 'generated', coalesce(generated, '[]'),
-        'problem', problem) AS description
-FROM tables
+        'inherits', coalesce(inherits, '[]'), 'key', coalesce(key, '[]'), 'columns', coalesce(stored, '[]'),
+        'generated', coalesce(generated, '[]'), 'problem', problem) AS description
+FROM tables LEFT JOIN inherited USING (id)

@@ -108,6 +108,7 @@ async fn news(
     let (reports, liveness) = (crate::audit_log::reports(node), node.liveness.own());
     audit_store::alerts::evaluate(&mut found, state, &reports, &liveness, controllers::wall());
     reeve_domain::cdc::status::alerts(&mut found, state, &node.streams.lock(), controllers::wall());
+    super::partial_streams::alerts(&mut found, state, &node.streams.lock(), controllers::wall());
     *census = counted;
     delta(state, &found, memory, now)
 }

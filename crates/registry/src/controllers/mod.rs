@@ -16,6 +16,7 @@ mod keys;
 mod liveness;
 mod migrations;
 mod operations;
+pub(crate) mod partial_streams;
 mod replication;
 mod replication_reports;
 mod rotation;

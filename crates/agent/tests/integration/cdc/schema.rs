@@ -170,6 +170,58 @@ async fn migrations_and_writes_never_fail_and_the_consumer_follows_them() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn children_are_selected_and_the_report_names_the_tables_that_are_not_streamed() {
+    let mut rig = Rig::new(
+        "CREATE TABLE a (id int PRIMARY KEY); CREATE TABLE other (id int);
+         CREATE TABLE early (PRIMARY KEY (id)) INHERITS (a); INSERT INTO early VALUES (1);
+         CREATE TABLE b (id int NOT NULL); INSERT INTO b VALUES (1);
+         CREATE UNIQUE INDEX by_id ON b (id); ALTER TABLE b REPLICA IDENTITY USING INDEX by_id",
+    )
+    .await;
+    rig.order.tables = vec!["public.a".into(), "public.b".into()];
+    rig.until_error(StreamState::Refused, "the index of a UNIQUE constraint works")
+        .await;
+    rig.sql("ALTER TABLE b ADD UNIQUE USING INDEX by_id").await;
+    let replica = rig.converge("the snapshot").await;
+    assert_eq!(replica.tables(), ["public.a", "public.b", "public.early"]);
+
+    // Each with the report's error, and how many tables are streamed afterwards.
+    let gone = "not streamed: public.b (there is no such table)";
+    for (sql, error, tables) in [
+        (
+            "CREATE TABLE kid () INHERITS (early); INSERT INTO kid VALUES (2); UPDATE a SET id = id + 10",
+            "not streamed: public.kid (it has no primary key)",
+            3,
+        ),
+        (
+            "ALTER TABLE kid ADD PRIMARY KEY (id); UPDATE a SET id = id + 10",
+            "",
+            4,
+        ),
+        (
+            "ALTER TABLE kid SET UNLOGGED",
+            "not streamed: public.kid (it is unlogged)",
+            3,
+        ),
+        ("ALTER TABLE kid NO INHERIT early", "", 3),
+        ("ALTER TABLE b RENAME TO c", gone, 2),
+        ("ALTER TABLE c RENAME TO b", "", 3),
+        ("DROP TABLE b", gone, 2),
+    ] {
+        rig.sql(sql).await;
+        let replica = rig.converge(sql).await;
+        assert_eq!(replica.tables().len(), tables, "{sql}: {:?}", replica.tables());
+        assert_eq!(rig.sync().await.error, error, "{sql}");
+    }
+    let is_kid = |event: &&Value| event["table"]["inherits"] == json!(["public.a", "public.early"]);
+    assert!(rig.replica().announced("schema_change").iter().any(is_kid));
+
+    rig.restart_agent();
+    rig.catch_up().await;
+    assert_eq!(rig.sync().await.error, gone);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_and_a_change_encode_alike_and_masking_covers_keys_and_before_images() {
     let mut rig = Rig::new(
         "CREATE DOMAIN amount AS numeric(40, 20);

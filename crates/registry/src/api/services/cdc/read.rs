@@ -153,7 +153,10 @@ fn of_tenant(view: &View<'_>, status: &status::Status<'_>) -> v1::Stream {
 /// Has the worst state and the greatest lag of its members.
 fn of_channel(definition: &Definition, members: &[&(&View<'_>, status::Status<'_>)]) -> v1::Stream {
     let observed = || members.iter().filter_map(|(_, status)| status.observed);
-    let (phase, detail) = match members.iter().max_by_key(|(_, status)| status.phase) {
+    let worst = members
+        .iter()
+        .max_by_key(|(_, status)| (status.phase, !status.detail.is_empty()));
+    let (phase, detail) = match worst {
         None if definition.paused => (Phase::Paused, String::new()),
         None => (Phase::Pending, "the channel has no tenants yet".to_owned()),
         Some((_, status)) if status.detail.is_empty() => (status.phase, String::new()),

@@ -17,6 +17,8 @@ pub(super) struct Differences {
     objects: Vec<String>,
     named: BTreeSet<String>,
     pub(super) unchecked: Vec<String>,
+    /// The rows were masked, so the rules are the likely cause.
+    pub(super) is_masked: bool,
 }
 
 impl Differences {
@@ -54,10 +56,19 @@ impl Differences {
         if are_accepted || self.lines.is_empty() {
             return Ok(self.lines.iter().take(KEPT_MAX).cloned().collect());
         }
+        let advice = match self.is_masked {
+            true => {
+                "Masked values may break a constraint or fit no partition: change the masking rules of the \
+                     columns that `reeve mask check TENANT RULES` names as not checked. With --accept-differences, \
+                     what could not be loaded is left out"
+            }
+            false => {
+                "To get everything else, restore, undelete, move or import with --accept-differences; tables \
+                      and rows that could not be loaded are then left out, so correct those in the source if you can"
+            }
+        };
         let message = format!(
-            "the loaded database differs from its source, and was discarded: {}. To get everything else, restore, \
-             undelete, move or import with --accept-differences; tables and rows that could not be loaded are then \
-             left out, so correct those in the source if you can",
+            "the loaded database differs from its source, and was discarded: {}. {advice}",
             list(&self.lines, LISTED_BYTES_MAX)
         );
         Err(Error::permanent(RESTORE_DIFFERS, message))
@@ -104,6 +115,12 @@ mod tests {
         assert_eq!(error.code(), RESTORE_DIFFERS);
         assert!(
             message.len() < 2_000 && message.contains(" more. To get"),
+            "{message}"
+        );
+        differences.is_masked = true;
+        let message = differences.check(false).unwrap_err().to_string();
+        assert!(
+            message.len() < 2_000 && message.contains("change the masking rules"),
             "{message}"
         );
     }

@@ -84,6 +84,7 @@ async fn load_into(
         accepts_differences: order.accept_differences,
     };
     let mut differences = Differences::default();
+    differences.is_masked = masker.is_some();
     let restored = restore.run(archive, masker, &mut differences).await?;
     let mut session = loader.session().await?;
     prepare_for_use(context, order, &mut session, &mut differences).await?;

@@ -169,7 +169,7 @@ impl Masker {
                 }
                 Some(known) if known.not_null && *rule == Rule::Null => "it is NOT NULL; use a constant",
                 Some(known) => {
-                    if known.has_check && *rule != Rule::Keep {
+                    if (known.has_check || known.is_input) && *rule != Rule::Keep {
                         checked.unchecked.insert(format!("{name}.{column}"));
                     }
                     continue;
@@ -198,10 +198,17 @@ impl Masker {
                     "{label}: it is in a unique key, and its rule can give two rows the same value; use hash, a fake \
                      email or phone, or a shift without `by`"
                 )),
-                None if schema.attribute(table, column).is_some_and(|known| known.is_generated) => {
-                    checked.unchecked.insert(label);
-                }
                 None => {}
+            }
+        }
+        for source in schema.sources_of(key) {
+            match rule_of(source) {
+                Some(Rule::Fake(Fake::Email | Fake::Phone)) => {}
+                Some(Rule::Constant(_) | Rule::Fake(_)) => checked.problems.unfit.push(format!(
+                    "{table}.{source}: a column of a unique key is generated from it, and its rule can give two \
+                     rows the same value; use hash, or a fake email or phone"
+                )),
+                _ => {}
             }
         }
         let masked = key
@@ -216,7 +223,16 @@ impl Masker {
     fn check_reference(&self, schema: &Schema, key: &ForeignKey, checked: &mut Checked) {
         let (table, parent) = (&key.table, &key.parent);
         let is_null = |(column, _): &(String, String)| self.rule(table, column) == Some(&Rule::Null);
-        if self.is_empty(table) || key.columns.iter().any(is_null) {
+        if self.is_empty(table) {
+            return;
+        }
+        if let Some((column, _)) = key.columns.iter().find(|pair| is_null(pair)) {
+            if key.is_full && !key.columns.iter().all(is_null) {
+                checked.problems.unfit.push(format!(
+                    "{table}.{column}: its foreign key to {parent} is MATCH FULL, so use null for all of the key's \
+                     columns or for none"
+                ));
+            }
             return;
         }
         for (column, referenced) in &key.columns {
@@ -262,6 +278,6 @@ fn keeps_joining(key: &ForeignKey, own: &Rule, other: &Rule) -> bool {
 pub(crate) fn raise_sequence(statement: &str, highest: i64) -> Option<String> {
     let (name, value) = statement.rsplit_once(", ")?.0.rsplit_once(", ")?;
     let value: u64 = value.parse().ok()?;
-    let raised = keyed::band(value).1.min(u64::try_from(highest).ok()?);
+    let raised = keyed::band(value, false).1.min(u64::try_from(highest).ok()?);
     Some(format!("{name}, {raised}, true);\n"))
 }

@@ -19,6 +19,21 @@ WITH RECURSIVE tables AS (
     WHERE t.typtype = 'd' OR (t.typcategory = 'A' AND t.typelem <> 0 AND t.typstorage <> 'p' AND NOT s.is_array)
 ), bases AS (
     SELECT DISTINCT ON (attrelid, attnum) * FROM steps ORDER BY attrelid, attnum, depth DESC
+), viewed (id, attnum) AS (
+    -- What materialized views read, also through other views. 0 stands for the whole row.
+    SELECT oid, 0 FROM pg_class WHERE relkind = 'm'
+    UNION SELECT d.refobjid, d.refobjsubid FROM viewed v JOIN pg_rewrite w ON w.ev_class = v.id AND w.ev_type = '1'
+        JOIN pg_depend d ON d.classid = 'pg_rewrite'::regclass AND d.objid = w.oid AND d.refclassid = 'pg_class'::regclass
+), sources AS (
+    SELECT f.adrelid, f.adnum, s.attnum, s.attname::text AS name
+    FROM pg_attrdef f JOIN pg_depend d ON d.classid = 'pg_attrdef'::regclass AND d.objid = f.oid
+        AND d.refclassid = 'pg_class'::regclass AND d.refobjid = f.adrelid AND d.refobjsubid <> f.adnum
+    JOIN pg_attribute s ON s.attrelid = f.adrelid AND s.attnum = d.refobjsubid
+), inputs (id, attnum) AS (
+    TABLE viewed
+    UNION SELECT adrelid, attnum FROM sources
+    UNION SELECT d.refobjid, d.refobjsubid FROM pg_index i JOIN pg_depend d ON d.classid = 'pg_class'::regclass
+        AND d.objid = i.indexrelid AND d.refclassid = 'pg_class'::regclass AND d.refobjsubid > 0 WHERE i.indexprs IS NOT NULL
 )
 SELECT t.schema, t.name, r.schema, r.name, a.attname::text,
     coalesce(format_type(b.type, b.modifier) || CASE WHEN b.is_array THEN '[]' ELSE '' END, ''),
@@ -33,7 +48,10 @@ SELECT t.schema, t.name, r.schema, r.name, a.attname::text,
                 AND refobjid = t.oid AND refobjsubid = a.attnum
             UNION SELECT d.refobjid FROM pg_attrdef f JOIN pg_depend d ON d.classid = 'pg_attrdef'::regclass AND d.objid = f.oid
                 WHERE f.adrelid = t.oid AND f.adnum = a.attnum AND d.refclassid = 'pg_class'::regclass) AS used (id)
-        JOIN pg_class s ON s.oid = used.id AND s.relkind = 'S' JOIN pg_namespace n ON n.oid = s.relnamespace)
+        JOIN pg_class s ON s.oid = used.id AND s.relkind = 'S' JOIN pg_namespace n ON n.oid = s.relnamespace),
+    coalesce((t.oid, a.attnum::int) IN (TABLE inputs) OR (t.oid, 0) IN (TABLE inputs), false),
+    CASE WHEN a.attgenerated <> '' THEN ARRAY(SELECT s.name FROM sources s WHERE (s.adrelid, s.adnum) = (t.oid, a.attnum))
+        ELSE '{}' END
 FROM tables t JOIN tables r ON r.oid = t.root
 LEFT JOIN bases b ON b.attrelid = t.oid
 LEFT JOIN pg_attribute a ON (a.attrelid, a.attnum) = (b.attrelid, b.attnum)

@@ -42,6 +42,7 @@ const FAKES: [(&[&str], Fake); 7] = [
 
 pub(crate) fn write(schema: &Schema) -> String {
     let mut text = HEADER.to_owned();
+    let has_subjects = schema.tables.values().any(|table| subject(table).is_some());
     for (name, table) in schema.tables.iter().filter(|(_, table)| !table.is_ledger()) {
         // Writing to a string cannot fail.
         let _ = writeln!(text, "\n[tables.{}]", quoted(name));
@@ -57,6 +58,12 @@ pub(crate) fn write(schema: &Schema) -> String {
                         Rule::Keep if is_history(table) => "; migration history",
                         Rule::Keep => "; REVIEW: it is kept, and may say something about a person",
                         Rule::Null => "",
+                        Rule::Shift { by: None, .. } if has_subjects => match attribute.has_check {
+                            true => {
+                                "; REVIEW: it does not move with a patient's other dates, and a constraint limits its values"
+                            }
+                            false => "; REVIEW: it does not move with a patient's other dates",
+                        },
                         _ if attribute.has_check => "; REVIEW: a constraint limits its values",
                         _ => "",
                     };
@@ -82,7 +89,10 @@ fn suggest(schema: &Schema, name: &str, table: &Table, attribute: &Attribute) ->
         })
     });
     let mut unique_keys = schema.unique_keys.iter();
-    let is_key = is_joined || unique_keys.any(|key| key.table == name && key.columns.contains(column));
+    let is_key = is_joined
+        || unique_keys.any(|key| {
+            key.table == name && (key.columns.contains(column) || schema.sources_of(key).contains(&column))
+        });
     let plain = plain(column);
     let is_id = plain == "id" || column.ends_with("_id") || column.ends_with("Id");
     let fake = FAKES

@@ -83,7 +83,7 @@ impl Key {
     pub(super) fn integer(&self, text: &str, out: &mut String) -> Option<()> {
         let number: i64 = text.parse().ok()?;
         let magnitude = number.unsigned_abs();
-        let (low, high) = band(magnitude);
+        let (low, high) = band(magnitude, number < 0);
         let bits = u64::BITS - (high - low).leading_zeros();
         let (mut offset, mut is_inside) = (magnitude - low, false);
         // The network permutes a power of two, and is repeated until the result is in the band again.
@@ -216,7 +216,7 @@ impl Draws {
 
 /// The numbers among which a magnitude is permuted: those up to 9,999, or else those with as many digits that fit the same
 /// integer types.
-pub(super) fn band(magnitude: u64) -> (u64, u64) {
+pub(super) fn band(magnitude: u64, is_negative: bool) -> (u64, u64) {
     let (mut low, mut high) = match magnitude {
         0 => (0, 0),
         1..=9_999 => (1, 9_999),
@@ -225,12 +225,12 @@ pub(super) fn band(magnitude: u64) -> (u64, u64) {
             (power, power.saturating_mul(10) - 1)
         }
     };
-    // The lowest value of each type has no positive counterpart.
-    for limit in [1 << 15, 1 << 31, 1 << 63] {
-        match magnitude.cmp(&limit) {
-            std::cmp::Ordering::Less => high = high.min(limit - 1),
-            std::cmp::Ordering::Equal => return (limit, limit),
-            std::cmp::Ordering::Greater => low = low.max(limit + 1),
+    for bits in [15, 31, 63] {
+        // Each type has one more negative value than positive ones.
+        let largest = ones(bits) + u64::from(is_negative);
+        match magnitude <= largest {
+            true => high = high.min(largest),
+            false => low = low.max(largest + 1),
         }
     }
     (low, high)

@@ -44,6 +44,10 @@ pub(super) struct Attribute {
     /// A `CHECK` or exclusion constraint, or the bounds of partitions, limit its values.
     pub(super) has_check: bool,
     pub(super) sequences: Vec<String>,
+    /// A generated column, an index on an expression or a materialized view is computed from it.
+    pub(super) is_input: bool,
+    /// The columns from which it is generated.
+    pub(super) sources: Vec<String>,
 }
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -62,6 +66,8 @@ pub(super) struct ForeignKey {
     pub(super) parent: String,
     /// Each column with the one that it references.
     pub(super) columns: Vec<(String, String)>,
+    /// `MATCH FULL`: all of its columns are NULL, or none.
+    pub(super) is_full: bool,
 }
 
 type Row = (
@@ -77,6 +83,8 @@ type Row = (
     bool,
     bool,
     Vec<String>,
+    bool,
+    Vec<String>,
 );
 
 impl Schema {
@@ -90,7 +98,8 @@ impl Schema {
         };
         for row in rows {
             let (schema, name, root_schema, root_name, column, type_name, ..) = row;
-            let (.., not_null, is_generated, is_enum, is_built_in, has_check, sequences) = row;
+            let (.., not_null, is_generated, is_enum, is_built_in, has_check, _, _, _) = row;
+            let (.., sequences, is_input, sources) = row;
             let (own, root) = (format!("{schema}.{name}"), format!("{root_schema}.{root_name}"));
             let table = found.tables.entry(root.clone()).or_default();
             if own != root {
@@ -102,6 +111,7 @@ impl Schema {
                 {
                     known.not_null |= not_null;
                     known.has_check |= has_check;
+                    known.is_input |= is_input;
                 }
                 found.roots.insert(own, root);
                 continue;
@@ -115,6 +125,8 @@ impl Schema {
                 is_built_in,
                 has_check,
                 sequences,
+                is_input,
+                sources,
             }));
         }
         Ok(found)
@@ -138,6 +150,7 @@ impl Schema {
                     table,
                     parent,
                     columns,
+                    is_full: position("FULL").is_some(),
                 });
             }
         } else if position("UNIQUE").or(position("PRIMARY")).is_some() {
@@ -180,6 +193,15 @@ impl Schema {
             .filter_map(|at| tokens[at].name());
         let columns = names.filter(|name| self.attribute(table, name).is_some());
         columns.map(str::to_owned).collect()
+    }
+
+    /// The columns from which those of a unique key are generated.
+    pub(super) fn sources_of(&self, key: &UniqueKey) -> Vec<&String> {
+        let columns = key
+            .columns
+            .iter()
+            .filter_map(|column| self.attribute(&key.table, column));
+        columns.flat_map(|known| &known.sources).collect()
     }
 
     pub(super) fn root_of<'a>(&'a self, table: &'a str) -> &'a str {

@@ -77,10 +77,8 @@ fn integers_are_permuted_alike_in_every_width() {
             let masked: i64 = big(&number.to_string()).parse().unwrap();
             assert_eq!(small(&number.to_string()), masked.to_string());
             let widths = |n: i64| (n.signum(), i16::try_from(n).is_ok(), i32::try_from(n).is_ok());
-            assert!(
-                number == 32_768 || number == 1 << 31 || widths(masked) == widths(number),
-                "{number}"
-            );
+            assert_eq!(widths(masked), widths(number), "{number}");
+            assert!(number == 0 || masked != number, "{number}");
         }
     }
 }
@@ -356,6 +354,47 @@ fn rules_are_checked_against_columns_and_keys() {
 }
 
 #[test]
+fn generated_columns_and_full_matches_are_checked() {
+    let mut schema = clinic();
+    schema.unique_keys.clear();
+    schema.foreign_keys.clear();
+    let columns = &mut schema.tables.get_mut("s.patient").unwrap().columns;
+    (columns[1].has_check, columns[1].is_input) = (false, true);
+    columns[2].sources = vec!["code".to_owned()];
+    schema.add_key("ALTER TABLE ONLY s.patient ADD CONSTRAINT a UNIQUE (initial)");
+    let generated = "s.patient.code: a column of a unique key is generated from it";
+    for (rule, expected, is_checked) in [
+        ("keep", "", true),
+        ("hash", "", false),
+        ("null", "", false),
+        ("constant:x", generated, false),
+        ("fake:name", generated, false),
+    ] {
+        let patient = format!("patient id=keep code={rule}");
+        let checked = masker(&[&patient, "visit empty"], "key").check(&schema);
+        let found = checked.problems.to_string();
+        assert!(
+            found.contains(expected) && found.is_empty() == expected.is_empty(),
+            "{rule}: {found}"
+        );
+        assert_eq!(checked.unchecked.is_empty(), is_checked, "{rule}");
+    }
+    assert!(draft::write(&schema).contains("code = \"hash\""));
+
+    schema.tables.get_mut("s.visit").unwrap().columns[1].not_null = false;
+    schema.add_key("ALTER TABLE s.visit ADD CONSTRAINT f FOREIGN KEY (patient_id, day) REFERENCES s.patient(id, code) MATCH FULL");
+    for (day, is_refused) in [("keep", true), ("null", false)] {
+        let visit = format!("visit patient_id=null day={day}");
+        let checked = masker(&["patient id=keep code=keep", &visit], "key").check(&schema);
+        assert_eq!(
+            checked.problems.to_string().contains("MATCH FULL"),
+            is_refused,
+            "{day}"
+        );
+    }
+}
+
+#[test]
 fn a_draft_keeps_nothing_unmarked() {
     let mut schema = clinic();
     let cases = [
@@ -384,11 +423,10 @@ fn a_draft_keeps_nothing_unmarked() {
         ..Attribute::default()
     }));
     let draft = draft::write(&schema);
-    for expected in cases
-        .map(|(.., line)| line)
-        .into_iter()
-        .chain(["day = { shift = 180 }", "code = \"hash\""])
-    {
+    for expected in cases.map(|(.., line)| line).into_iter().chain([
+        "day = { shift = 180 }  # date; REVIEW: it does not move",
+        "code = \"hash\"",
+    ]) {
         assert!(draft.contains(&format!("\n{expected}")), "{expected}: {draft}");
     }
     assert!(

@@ -128,8 +128,9 @@ async fn start(
 async fn say_how_it_was_masked(args: &Export, session: &Session, operation: &str) -> Result<(), Failure> {
     if args.masking.mask.is_some() {
         let ended = crate::wait::quietly(session, operation).await?;
-        for line in ended.steps.iter().flat_map(|step| &step.proof) {
-            session.say(line);
+        let proof = ended.steps.iter().flat_map(|step| &step.proof);
+        for line in mask::warn_of_unchecked(session, proof.map(String::as_str)).1 {
+            session.say(&line);
         }
     }
     Ok(())

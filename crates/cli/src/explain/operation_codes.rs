@@ -152,7 +152,8 @@ pub(super) const CODES: &[Row] = &[
          constraint no longer holds, or a definition or a row hash differs. It was dropped, and no \
          database was replaced.",
         "The message names the differences, and PostgreSQL's log has the details. Correct them in the \
-         source, or repeat the command with `--accept-differences` to get everything else.",
+         source, or for a masked copy in the rules. Or repeat the command with `--accept-differences` to get \
+         everything else.",
     ),
     (
         "MASK_RULES",

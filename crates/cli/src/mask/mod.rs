@@ -15,6 +15,9 @@ use crate::failure::{Exit, Failure};
 use crate::output::{Page, Show};
 use crate::session::Session;
 
+/// Starts a line in which the agent names a column that only a load can check.
+const NOT_CHECKED: &str = "not checked: ";
+
 #[derive(Debug, Args)]
 pub struct Mask {
     #[command(subcommand)]
@@ -73,11 +76,35 @@ fn read_key(path: &Path) -> Result<String, Failure> {
             .fix("make one with `openssl rand -hex 32`")
     };
     let text = std::fs::read_to_string(path).map_err(|error| unusable(error.to_string()))?;
-    match text.trim() {
+    match text.trim_start_matches('\u{feff}').trim() {
         // An empty key in a request would mean a random one.
         "" => Err(unusable("the file is empty".to_owned())),
         key => Ok(key.to_owned()),
     }
+}
+
+/// Warns of what the agent's lines call not checked, even with --quiet. Returns that, and the other lines.
+pub fn warn_of_unchecked<'a>(
+    session: &Session,
+    lines: impl Iterator<Item = &'a str>,
+) -> (Vec<String>, Vec<String>) {
+    let (mut unchecked, mut others) = (Vec::new(), Vec::new());
+    for line in lines.map(|line| line.replace(char::is_control, "?")) {
+        match line.strip_prefix(NOT_CHECKED) {
+            Some(what) => unchecked.push(what.to_owned()),
+            None => others.push(line),
+        }
+    }
+    if !unchecked.is_empty() {
+        session.complain(
+            "warning: a whole table, index or materialized view may fail to load if one masked value breaks a \
+             constraint or an expression, or fits no partition; try `pg_restore --exit-on-error` on a masked export",
+        );
+    }
+    for what in &unchecked {
+        session.complain(&format!("  {NOT_CHECKED}{what}"));
+    }
+    (unchecked, others)
 }
 
 /// Like any refusal, but says what it means that the registry lacks the call.
@@ -118,12 +145,13 @@ impl Show for Drafted {
 #[derive(Serialize)]
 struct Checked {
     problems: Vec<String>,
+    not_checked: Vec<String>,
 }
 
 impl Show for Checked {
     fn page(&self) -> Page {
         match self.problems.is_empty() {
-            true => "every column has a rule that fits its type and keys; CHECK constraints were not checked"
+            true => "every column has a rule, and the tables' definitions show no problem; no row was read or loaded"
                 .to_owned(),
             false => self.problems.join("\n"),
         }
@@ -163,12 +191,13 @@ async fn init(tenant: &str, path: &Path, session: &Session) -> Result<(), Failur
 async fn check(tenant: &str, path: &Path, session: &Session) -> Result<(), Failure> {
     let rules = rules_file::read(path)?;
     let text = ask_agent(session, tenant, Some(rules), "the rules were not checked").await?;
-    let problems = text
-        .lines()
-        .map(|line| line.replace(char::is_control, "?"))
-        .collect();
-    session.print(&Checked { problems })?;
-    if text.is_empty() {
+    let (not_checked, problems) = warn_of_unchecked(session, text.lines());
+    let checked = Checked {
+        problems,
+        not_checked,
+    };
+    session.print(&checked)?;
+    if checked.problems.is_empty() {
         return Ok(());
     }
     let failure = Failure::new(

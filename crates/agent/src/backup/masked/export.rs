@@ -16,14 +16,14 @@ use super::{Plan, is_left_out};
 use crate::backup::archive::{self, Archive, Block, Chunks, END_OF_ROWS, Entry};
 use crate::backup::dump::{QUOTE_ALL, Server, dump_failed};
 use crate::backup::transfer::{self, Sender};
-use crate::backup::{Services, bad_order, differences, dump_session};
+use crate::backup::{Services, bad_order, dump_session};
 use crate::mask::draft;
 use crate::postgres::Error;
 use crate::steps::{Context, Outcome, Proof, StepResult};
 
 const PIECE_BYTES: usize = 1 << 20;
-/// An operation cuts a line of a proof at 400 bytes.
-const LIST_BYTES_MAX: usize = 250;
+/// An operation keeps 64 lines of a proof.
+const LISTED_MAX: usize = 60;
 /// `-B` leaves out large objects. A masked row may belong in another partition than its original.
 const ARGS: [&str; 5] = [
     "--no-privileges",
@@ -98,11 +98,34 @@ async fn send_dump(services: &Services, context: &Context<'_>, order: &MaskedExp
     pg_dump.wait().await.map_err(dump_failed)?;
     let bytes = client.finish().await?;
     let mut summary = format!("sent a dump of {bytes} bytes with {} masked rows", plan.rows());
-    if !plan.unchecked.is_empty() {
-        let columns = differences::list(&Vec::from_iter(plan.unchecked), LIST_BYTES_MAX);
-        summary += &format!("; not checked: the constraints on {columns}");
+    let mut lines: Vec<String> = plan
+        .unchecked
+        .iter()
+        .take(LISTED_MAX)
+        .map(|column| not_checked(column))
+        .collect();
+    if let more @ 1.. = plan.unchecked.len() - lines.len() {
+        lines.push(not_checked(&format!(
+            "{more} more, which `reeve mask check` names"
+        )));
     }
-    Ok(Proof::of(summary))
+    if !lines.is_empty() {
+        summary += "; some constraints were not checked";
+    }
+    lines.push(summary);
+    Ok(Proof {
+        lines,
+        schema: None,
+        result: None,
+    })
+}
+
+/// The CLI knows these lines by their first two words.
+fn not_checked(column: &str) -> String {
+    format!(
+        "not checked: the constraints on {}",
+        column.replace(char::is_control, "?")
+    )
 }
 
 async fn send_block(
@@ -183,10 +206,9 @@ async fn send_draft(
         None => (draft::write(&schema), "sent a draft of masking rules"),
         Some(masking) => {
             let mut masker = super::masker(services, Some(masking)).await?;
-            let lines = super::check(&mut masker, &schema, &mut session)
-                .await?
-                .problems
-                .lines();
+            let checked = super::check(&mut masker, &schema, &mut session).await?;
+            let mut lines = checked.problems.lines();
+            lines.extend(checked.unchecked.iter().map(|column| not_checked(column)));
             (lines.join("\n"), "sent the problems of masking rules")
         }
     };

@@ -135,7 +135,11 @@ impl Plan {
         Ok(rows)
     }
 
-    /// How many have been masked.
+    pub(super) fn subtract_rejected(&self, rows: u64) {
+        self.rows.fetch_sub(rows, Ordering::Relaxed);
+    }
+
+    /// How many have been masked, and not rejected by a load.
     pub(super) fn rows(&self) -> u64 {
         self.rows.load(Ordering::Relaxed)
     }

@@ -188,11 +188,18 @@ impl Clinic<'_> {
         self.app.expect_versions("hue=1 test=1")?;
 
         let dump = self.path("masked.dump");
-        let export = format!("tenant export hue {dump} {mask}");
+        // A byte-order mark is not a part of the key.
+        self.file("key", &format!("\u{feff}{KEY}\r\n"))?;
+        let warning = [
+            "a whole table",
+            "not checked: the constraints on public.patient.mrn",
+            "not checked: the constraints on public.patient.name",
+        ];
+        self.expect(&format!("-q tenant export hue {dump} {mask}"), 0, &warning)?;
         self.expect(
-            &export,
+            &format!("mask check hue {}", self.path("rules.toml")),
             0,
-            &["not checked: the constraints on public.patient.mrn"],
+            &warning,
         )?;
         let target = self.app.fleet.postgres(TARGET)?;
         target.ask("postgres", "CREATE DATABASE plain").await?;

@@ -70,6 +70,53 @@ impl Command {
     }
 }
 
+/// Finds the commands that change rows inside another statement, such as the DELETE in a WITH.
+#[derive(Default)]
+pub(super) struct Changes {
+    found: Vec<&'static str>,
+    /// The last token, if it may begin such a command.
+    verb: Option<&'static str>,
+    /// After the last token, such a word is a name or part of a clause.
+    is_in_clause: bool,
+}
+
+impl Changes {
+    pub(super) fn read(&mut self, token: &str, is_name: bool) {
+        let is = |word: &str| token.eq_ignore_ascii_case(word);
+        let begins = |verb: &&str| match *verb {
+            "DELETE" => is("from"),
+            "UPDATE" => is_name && !is("from"),
+            _ => is("into"),
+        };
+        let new = self.verb.filter(begins).filter(|verb| !self.found.contains(verb));
+        self.found.extend(new);
+        let verb = ["DELETE", "UPDATE", "INSERT", "MERGE"]
+            .into_iter()
+            .find(|verb| is(verb));
+        self.verb = verb.filter(|_| !self.is_in_clause);
+        self.is_in_clause = ["select", "as", "for", "do", "key", "on", "then", ",", "."]
+            .into_iter()
+            .any(is);
+    }
+
+    /// Names a WITH or an EXPLAIN ANALYZE after the first change that it makes. Returns the other changes.
+    pub(super) fn apply(self, command: &mut Command, words: &[String]) -> Vec<String> {
+        let is_analyzed = words.iter().any(|word| word == "analyze" || word == "analyse");
+        let runs_them = match words.first().map_or("", String::as_str) {
+            "with" | "copy" => true,
+            "explain" => is_analyzed,
+            _ => command.action == "CREATE TABLE",
+        };
+        let mut found = self.found.into_iter().filter(|_| runs_them).map(str::to_owned);
+        if matches!(command.action.as_str(), "WITH" | "EXPLAIN")
+            && let Some(first) = found.next()
+        {
+            command.action = first;
+        }
+        found.collect()
+    }
+}
+
 fn object(words: &[String]) -> &'static str {
     let is_modifier = |word: &&String| MODIFIERS.split(' ').any(|known| known == word.as_str());
     let words = &words[words.iter().take_while(is_modifier).count()..];
@@ -112,7 +159,16 @@ mod tests {
             ),
             ("(SELECT a INTO b FROM c)", Ddl, "SELECT INTO"),
             ("EXPLAIN ANALYZE CREATE TABLE t AS SELECT 1", Ddl, "SELECT INTO"),
-            ("WITH a AS (SELECT 1) INSERT INTO b TABLE a", Statement, "WITH"),
+            ("WITH a AS (SELECT 1) INSERT INTO b TABLE a", Statement, "INSERT"),
+            ("WITH a AS (SELECT 1) DELETE FROM b", Statement, "DELETE"),
+            ("WITH a AS (UPDATE b SET c = 1) SELECT 1", Statement, "UPDATE"),
+            (
+                "WITH a AS (TABLE b FOR UPDATE OF b) SELECT delete FROM a",
+                Statement,
+                "WITH",
+            ),
+            ("EXPLAIN (ANALYZE) DELETE FROM b", Statement, "DELETE"),
+            ("EXPLAIN DELETE FROM b", Statement, "EXPLAIN"),
             ("select 1", Statement, "SELECT"),
             ("alice", Statement, "OTHER"),
             ("1", Statement, "OTHER"),

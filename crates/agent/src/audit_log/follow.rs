@@ -14,6 +14,8 @@ use crate::postgres::is_log_name;
 /// How much one call reads, rounded up to a line.
 const ROUND_BYTES: u64 = 2 << 20;
 pub(super) const LINE_BYTES_MAX: u64 = 16 << 20;
+/// What is kept of a longer line.
+const START_BYTES: usize = 4_096;
 const TAIL_BYTES: u64 = 256;
 
 /// How far each file has been read. A new file need not have the last name, since the clock can be set back.
@@ -113,15 +115,14 @@ impl Position {
             if length == 0 || !is_complete && !is_closed {
                 break;
             }
-            match Line::parse(&bytes) {
+            let why = || format!("{name} has a line that is damaged or too long");
+            match Line::parse(&bytes).or_else(|| Line::parse_start(&bytes, why())) {
                 Some(line) if line.time_ms <= self.skip_until_ms => {}
                 Some(line) => {
                     (self.last_ms, self.skip_until_ms) = (line.time_ms, 0);
                     batch.lines.push(Ok(line));
                 }
-                None => batch
-                    .lines
-                    .push(Err(format!("{name} has a line that is damaged or too long"))),
+                None => batch.lines.push(Err(why())),
             }
             self.offset += length;
             batch.bytes += length;
@@ -133,9 +134,9 @@ impl Position {
     }
 }
 
-/// The next line, which is empty if it is too long; its length; and whether it has its newline.
+/// The next line, or its start if it is too long; its length; and whether it has its newline.
 fn next_line(reader: &mut impl BufRead) -> io::Result<(Vec<u8>, u64, bool)> {
-    let (mut bytes, mut length) = (Vec::new(), 0);
+    let (mut bytes, mut start, mut length) = (Vec::new(), None, 0);
     loop {
         bytes.clear();
         let read = reader
@@ -146,9 +147,9 @@ fn next_line(reader: &mut impl BufRead) -> io::Result<(Vec<u8>, u64, bool)> {
         let is_complete = bytes.ends_with(b"\n");
         if is_complete || read < LINE_BYTES_MAX {
             // The end of a long line is a client's text, which could pass for a line.
-            bytes.truncate(if length == read { bytes.len() } else { 0 });
-            return Ok((bytes, length, is_complete));
+            return Ok((start.unwrap_or(bytes), length, is_complete));
         }
+        start.get_or_insert_with(|| bytes[..START_BYTES].to_vec());
     }
 }
 

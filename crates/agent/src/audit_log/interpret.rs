@@ -108,7 +108,19 @@ impl Interpreter {
 
     pub(super) fn read(&mut self, line: &Line, found: &mut Found) {
         self.last_ms = line.time_ms;
-        let event = line.event();
+        let event = match &line.lost {
+            Some(why) => {
+                let unknown = Session::default();
+                let session = self.sessions.get(&line.session_id).unwrap_or(&unknown);
+                // Before it has logged in, a client may claim any name.
+                found.push_counted(match line.is_logging_in() {
+                    true => Problem::LogLost.record(why),
+                    false => Problem::LogLost.record_from(self.base(line, session), why.clone()),
+                });
+                Event::Other
+            }
+            None => line.event(),
+        };
         if line.user.is_empty() {
             return self.read_servers(event, found);
         }
@@ -400,11 +412,14 @@ fn record_all(base: &Record, session: &Session, text: &str, statements: &[Statem
             let detail = format!("a statement of {} changes {name}", base.role);
             Problem::LoggingChanged.record_from(record.clone(), detail)
         });
-        found.records.extend(tenants.iter().map(|tenant| Record {
-            tenant_id: tenant.to_string(),
-            ..record.clone()
-        }));
-        found.records.extend(tenants.is_empty().then_some(record));
+        for action in std::iter::once(action).chain(&statement.other_actions) {
+            record.action.clone_from(action);
+            found.records.extend(tenants.iter().map(|tenant| Record {
+                tenant_id: tenant.to_string(),
+                ..record.clone()
+            }));
+            found.records.extend(tenants.is_empty().then(|| record.clone()));
+        }
         found.records.extend(tampering);
     }
 }

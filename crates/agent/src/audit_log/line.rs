@@ -45,6 +45,9 @@ pub(super) struct Line {
     func_name: String,
     file_name: String,
     backend_type: String,
+    /// Why only the fields before its message could be read.
+    #[serde(skip)]
+    pub lost: Option<String>,
 }
 
 pub(super) enum Event<'a> {
@@ -81,6 +84,14 @@ impl Line {
         let mut line: Line = serde_json::from_str(&String::from_utf8_lossy(bytes)).ok()?;
         let time: DateTime = line.timestamp.get(..23)?.parse().ok()?;
         line.time_ms = TimeZone::UTC.to_timestamp(time).ok()?.as_millisecond();
+        Some(line)
+    }
+
+    /// Reads whose line it is from its start. PostgreSQL writes that before the message.
+    pub(super) fn parse_start(bytes: &[u8], why: String) -> Option<Line> {
+        let end = memchr::memmem::find(bytes, b",\"message\":")?;
+        let mut line = Line::parse(&[&bytes[..end], b"}".as_slice()].concat())?;
+        line.lost = Some(why);
         Some(line)
     }
 

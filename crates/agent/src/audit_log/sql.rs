@@ -6,12 +6,16 @@
 use std::collections::HashSet;
 use std::ops::Range;
 
-use super::command::Command;
+use super::command::{Changes, Command};
 
 /// In one text. Further statements are left out.
 pub(super) const STATEMENTS_MAX: usize = 20_000;
 pub(super) const WORDS_MAX: usize = 64;
 const TEXT_BYTES_MAX: usize = 8_000;
+/// How much of that is the end of a longer text.
+const END_BYTES: usize = 2_000;
+/// The values, or tuples of values, that are shown of a list.
+const VALUES_MAX: usize = 10;
 
 /// One statement.
 #[derive(Debug, Default)]
@@ -19,6 +23,8 @@ pub(super) struct Statement {
     /// On one line, without literals and comments.
     pub text: String,
     pub command: Command,
+    /// The other commands in it that change rows, such as "DELETE".
+    pub other_actions: Vec<String>,
     /// Its first keywords and names, as PostgreSQL folds them. They are not for a record.
     pub words: Vec<String>,
     /// Where it is in the original text.
@@ -86,11 +92,26 @@ fn split(text: &str, escapes: bool, hidden: &[bool]) -> Vec<Statement> {
     all
 }
 
+/// The list that is being written at one depth of brackets.
+#[derive(Default)]
+struct List {
+    /// The length of the text, and the count of names, before the current item and its comma.
+    start: usize,
+    names: usize,
+    /// How many items in a row had only values.
+    run: usize,
+}
+
 #[derive(Default)]
 struct Builder {
     statement: Statement,
     depth: usize,
-    is_cut: bool,
+    /// Deeper lists are not shortened.
+    lists: [List; 8],
+    brackets: usize,
+    /// The names and keywords so far, except those that are part of a value.
+    names: usize,
+    changes: Changes,
     /// The last word was INSERT or MERGE.
     expects_into: bool,
     creates_table: bool,
@@ -108,7 +129,16 @@ impl Builder {
             true => "?",
             false => token,
         };
+        let is_part_of_value =
+            shown == "?" || is_word("null") || is_word("default") || self.statement.text.ends_with("::");
+        let is_name = matches!(class, Class::Word | Class::QuotedName);
+        self.names += usize::from(is_name && !is_part_of_value);
+        if matches!(shown, "," | ")" | "]") {
+            self.end_item();
+        }
         self.write(shown, range);
+        self.follow_brackets(shown);
+        self.changes.read(token, is_name);
 
         self.creates_table |= is_word("create") || is_word("into") && !self.expects_into;
         self.expects_into = is_word("insert") || is_word("merge");
@@ -125,6 +155,32 @@ impl Builder {
         }
     }
 
+    /// Leaves out the item that has just been written if it is one of many values.
+    fn end_item(&mut self) {
+        let (Some(list), text) = (self.lists.get_mut(self.brackets), &mut self.statement.text) else {
+            return;
+        };
+        list.run = if list.names == self.names { list.run + 1 } else { 0 };
+        if list.run > VALUES_MAX {
+            text.truncate(list.start);
+        }
+        if list.run == VALUES_MAX + 1 {
+            text.push_str(", …");
+        }
+        (list.start, list.names) = (text.len(), self.names);
+    }
+
+    fn follow_brackets(&mut self, shown: &str) {
+        if matches!(shown, ")" | "]") {
+            self.brackets = self.brackets.saturating_sub(1);
+        } else if matches!(shown, "(" | "[") {
+            self.brackets += 1;
+            if let Some(list) = self.lists.get_mut(self.brackets) {
+                (list.start, list.names, list.run) = (self.statement.text.len(), self.names, 0);
+            }
+        }
+    }
+
     fn write(&mut self, shown: &str, range: Range<usize>) {
         let Statement {
             text, range: whole, ..
@@ -132,17 +188,13 @@ impl Builder {
         let is_first = whole.end == 0;
         let is_spaced = !is_first && whole.end < range.start;
         *whole = if is_first { range } else { whole.start..range.end };
-        if self.is_cut || shown == "?" && text.ends_with('?') {
+        if shown == "?" && text.ends_with('?') {
             return;
         }
-        self.is_cut = text.len() + shown.len() > TEXT_BYTES_MAX;
         if is_spaced {
             text.push(' ');
         }
-        match self.is_cut {
-            true => text.push('…'),
-            false => text.extend(shown.chars().map(visible)),
-        }
+        text.extend(shown.chars().map(visible));
     }
 
     fn names_setting(&self) -> bool {
@@ -158,8 +210,25 @@ impl Builder {
 
     fn finish(mut self) -> Option<Statement> {
         self.statement.command = Command::of(&self.statement.words, self.creates_table);
+        self.statement.other_actions = self
+            .changes
+            .apply(&mut self.statement.command, &self.statement.words);
+        self.statement.text = without_middle(self.statement.text);
         (!self.statement.text.is_empty()).then_some(self.statement)
     }
+}
+
+/// Keeps the start and the end of a text that is too long.
+fn without_middle(text: String) -> String {
+    if text.len() <= TEXT_BYTES_MAX {
+        return text;
+    }
+    let boundary = |at: usize| (0..=at).rfind(|at| text.is_char_boundary(*at)).unwrap_or(0);
+    let (start, end) = (
+        boundary(TEXT_BYTES_MAX - END_BYTES),
+        boundary(text.len() - END_BYTES),
+    );
+    format!("{} … {}", &text[..start], &text[end..])
 }
 
 /// Replaces what could move a terminal's cursor or reorder its text.
@@ -384,8 +453,23 @@ mod tests {
 
     #[test]
     fn long_texts_are_bounded() {
-        let long = statements(&format!("SELECT {} INTO t", "a, ".repeat(5_000)), true);
-        assert!(long[0].text.ends_with('…') && long[0].text.len() < TEXT_BYTES_MAX + 5);
+        let long = statements(&format!("SELECT {} INTO t", "ệ, ".repeat(5_000)), true);
+        let text = &long[0].text;
+        assert!(text.contains('…') && text.ends_with("INTO t") && text.len() < TEXT_BYTES_MAX + 10);
+        for (item, shown) in [
+            ("1,", "?,"),
+            ("(-1,NULL,'a'::date),", "(-?,NULL,?::date),"),
+            ("$1,", "$1,"),
+        ] {
+            assert_eq!(
+                redacted(&format!(
+                    "SELECT ({}a,{}2) FROM t",
+                    item.repeat(5_000),
+                    item.repeat(50)
+                )),
+                format!("SELECT ({0} …,a,{0} …) FROM t", shown.repeat(VALUES_MAX))
+            );
+        }
         assert_eq!(
             (long[0].words.len(), long[0].command.action.as_str()),
             (WORDS_MAX, "SELECT INTO")

@@ -103,11 +103,10 @@ impl Member {
             "timestamp": time.strftime("%Y-%m-%d %H:%M:%S%.3f UTC").to_string(),
             "line_num": session.line_num,
             "error_severity": "LOG",
-            "message": message,
             "file_name": file,
             "func_name": function,
         });
-        for fields in [session.fields.clone(), more] {
+        for fields in [session.fields.clone(), json!({"message": message}), more] {
             let fields = fields.as_object().unwrap().clone();
             line.as_object_mut().unwrap().extend(fields);
         }
@@ -282,6 +281,9 @@ fn every_loss_is_recorded_and_reported() {
             "{records:?}"
         );
         assert_eq!(member.problems(), ["LOG_LOST"], "{detail}");
+        if detail == "too long" {
+            assert_eq!([&*records[1].tenant_id, &*records[1].role], [TENANT, APP]);
+        }
     }
 }
 
@@ -404,6 +406,10 @@ fn the_name_of_a_prepared_statement_cannot_pass_for_its_text() {
         ("DELETE", "execute x: DROP TABLE b; --: (DELETE FROM c)"),
         ("DELETE", "execute x: DELETE FROM d --: DELETE FROM e"),
         ("SELECT", "execute <unnamed>: /* */ TABLE f"),
+        (
+            "INSERT",
+            "execute S_2: WITH g AS (DELETE FROM h) INSERT INTO i TABLE j",
+        ),
     ] {
         member.write(
             &mut person,
@@ -426,6 +432,8 @@ fn the_name_of_a_prepared_statement_cannot_pass_for_its_text() {
         ("DELETE", "(DELETE FROM c)"),
         ("DELETE", ""),
         ("TABLE", "TABLE f"),
+        ("DELETE", "WITH g AS (DELETE FROM h) INSERT INTO i TABLE j"),
+        ("INSERT", "WITH g AS (DELETE FROM h) INSERT INTO i TABLE j"),
         ("FUNCTION CALL", ""),
     ];
     assert_eq!(found, expected);

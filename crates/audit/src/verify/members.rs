@@ -47,6 +47,15 @@ pub(super) async fn verify(
         chain.verify(stored, report).await?;
     }
     unsigned += entries.values().map(BTreeMap::len).sum::<usize>();
+    if report.segments > 0 {
+        report.not_checked.push(format!(
+            "the last {} bytes of each object in {} and {}, which only the registry can check; \
+             `reeve audit search` leaves out an object whose end was altered, and warns",
+            layout::TAG_BYTES,
+            layout::DAYS,
+            layout::MEMBERS
+        ));
+    }
     if unsigned > 0 {
         let text = format!("{unsigned} segments that are newer than the last checkpoint");
         report.not_checked.push(text);

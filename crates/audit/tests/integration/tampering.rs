@@ -29,7 +29,8 @@ async fn an_untouched_store_verifies_and_says_what_was_not_checked() {
         report.database_records,
     );
     assert_eq!(counts, (3, 18, 6, 18));
-    assert_eq!(report.not_checked.len(), 1);
+    assert_eq!(report.not_checked.len(), 2);
+    assert!(report.not_checked[1].starts_with("the last 32 bytes"));
 
     registry.segment().await;
     let report = registry.verify(&Trust::default()).await;

@@ -11,6 +11,7 @@ pub(crate) mod chain;
 pub(crate) mod forward;
 pub(crate) mod intake;
 mod memory;
+pub(crate) mod presence;
 mod receiver;
 pub(crate) mod search;
 mod segment;

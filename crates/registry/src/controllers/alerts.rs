@@ -107,6 +107,7 @@ async fn news(
         .with_reports(|reports| usage::alerts::evaluate(&mut found, state, reports, controllers::wall()));
     let (reports, liveness) = (crate::audit_log::reports(node), node.liveness.own());
     audit_store::alerts::evaluate(&mut found, state, &reports, &liveness, controllers::wall());
+    crate::audit_log::presence::alerts(&mut found, state, controllers::wall());
     reeve_domain::cdc::status::alerts(&mut found, state, &node.streams.lock(), controllers::wall());
     super::partial_streams::alerts(&mut found, state, &node.streams.lock(), controllers::wall());
     *census = counted;

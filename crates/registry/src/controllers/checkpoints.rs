@@ -73,6 +73,9 @@ async fn write_one(node: &NodeContext) -> anyhow::Result<Checkpoint> {
     let writer = Writer::open(&opened.store, &signer)
         .await
         .with_context(in_store)?;
+    audit_log::presence::record_lost_checkpoint(node)
+        .await
+        .map_err(|why| anyhow!(why))?;
     audit_log::chain::commit_heads(node)
         .await
         .map_err(|why| anyhow!(why))?;

@@ -73,6 +73,33 @@ async fn the_report_shows_what_holds_and_who_had_access() -> Result<()> {
             "{accesses}"
         );
 
+        // The report looks at the store itself.
+        let passed = ["audit checkpoints passed", "database audit passed"];
+        until("the audit lines to pass", TIMEOUT, async || {
+            app.expect("audit checkpoint", 0, &[])?;
+            Ok(app.expect("compliance report hue", 10, &passed).ok().map(drop))
+        })
+        .await?;
+        let (away, marker) = (folder.path().join("away"), store.join("audit/marker"));
+        fs::rename(&marker, &away)?;
+        let unknown = ["audit checkpoints not checked", "database audit not checked"];
+        app.expect("compliance report hue", 10, &unknown)?;
+        fs::rename(&away, &marker)?;
+        fs::rename(store.join("audit/checkpoints"), &away)?;
+        fs::rename(store.join("audit/postgres"), folder.path().join("parts"))?;
+        let failed = [
+            "audit checkpoints failed audit/checkpoints/",
+            "database audit failed audit/postgres/",
+        ];
+        app.expect("compliance report hue", 10, &failed)?;
+        app.expect("audit checkpoint", 0, &["is missing from the audit store"])?;
+        app.expect("compliance report hue", 10, &failed[..1])?;
+        app.expect("audit search --action audit.gap", 0, &["audit-checkpoints"])?;
+        app.eventually("alert ls", |alerts| {
+            alerts.to_string().contains("audit-checkpoints")
+        })
+        .await?;
+
         let page = folder.path().join("report.html");
         let write = format!("compliance report hue --html {}", page.display());
         for _ in ["a new file", "an earlier report"] {

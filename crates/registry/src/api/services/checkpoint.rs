@@ -135,6 +135,9 @@ fn status_of(state: &State) -> v1::CheckpointStatus {
         Lock::NotLocked => v1::ObjectLockStatus::NotLocked,
         Lock::NotChecked => v1::ObjectLockStatus::NotChecked,
     };
+    // A caller that waits for a checkpoint would take it for the failure of that one.
+    let loss = audit_log::presence::recent_loss(state, controllers::now(state))
+        .filter(|_| known.requested.is_none());
     v1::CheckpointStatus {
         public_key: known
             .key
@@ -146,7 +149,7 @@ fn status_of(state: &State) -> v1::CheckpointStatus {
         last: known.last.as_ref().map(written),
         object_lock: lock as i32,
         requested_revision: known.requested.map_or(0, |revision| revision.0),
-        error: known.failure.clone().unwrap_or_default(),
+        error: known.failure.clone().or(loss).unwrap_or_default(),
         overdue: checkpoint::overdue(state, controllers::now(state)).is_some(),
     }
 }

@@ -1,6 +1,7 @@
 //! ComplianceService: gathers what the leader and the audit log know, and has `domain` judge it.
 
 mod history;
+mod live_store;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -78,6 +79,8 @@ impl ComplianceHandler {
             .archived(move || history::origins(&archive, &all, since))
             .await?;
 
+        let faults = live_store::Faults::find(&self.ctx.node, state, &candidates).await;
+
         let (began, mut bytes, mut tenants) = (Instant::now(), 0, Vec::new());
         for tenant in candidates.iter().take(page.size) {
             let (archive, all, id) = (self.ctx.node.archive.clone(), state.clone(), tenant.id.clone());
@@ -95,7 +98,9 @@ impl ComplianceHandler {
                 clones: clones.as_deref(),
                 now,
             };
-            let shown = convert::compliance::tenant(tenant, compliance::tenant(state, tenant, seen));
+            let mut report = compliance::tenant(state, tenant, seen);
+            faults.amend_tenant(state, tenant, &mut report.checks);
+            let shown = convert::compliance::tenant(tenant, report);
             bytes += prost::Message::encoded_len(&shown);
             tenants.push(shown);
             if began.elapsed() > PAGE_TIME || bytes > PAGE_BYTES {
@@ -104,12 +109,13 @@ impl ComplianceHandler {
         }
         page.size = tenants.len();
         let (_, next_page_token) = page.cut(candidates.iter(), |tenant| tenant.id.to_string());
-        let fleet_checks = compliance::fleet(state, origins.founded, now).into_iter();
+        let mut fleet_checks = compliance::fleet(state, origins.founded, now);
+        faults.amend_fleet(&mut fleet_checks);
         Ok(v1::GetComplianceReportResponse {
             cluster: state.cluster.name.clone(),
             check_time: Some(convert::time::timestamp(now)),
             access_start_time: Some(convert::time::timestamp(since)),
-            fleet_checks: fleet_checks.map(convert::compliance::check).collect(),
+            fleet_checks: fleet_checks.into_iter().map(convert::compliance::check).collect(),
             tenants,
             next_page_token,
             freshness: Some(reading.freshness),

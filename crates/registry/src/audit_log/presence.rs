@@ -1,0 +1,192 @@
+//! Looks whether the audit store still has what State says was written to it last.
+
+use reeve_audit::checkpoint::Signed;
+use reeve_audit::objects;
+use reeve_domain::alert::{Kind, RaisedAlert};
+use reeve_domain::audit_store::{Break, MemberHead, Order, layout};
+use reeve_domain::plan::alerts::AlertEvaluation;
+use reeve_domain::values::Name;
+use reeve_domain::{Stamp, State};
+
+use super::segment;
+use super::store::{self, AuditStore, Found};
+use crate::NodeContext;
+
+/// Takes the place of a member's name in the record and the alert of a lost checkpoint.
+const CHECKPOINTS: &str = "audit-checkpoints";
+/// As long as a break in a member's chain is reported.
+const REPORT_FOR_MS: u64 = 3_600_000;
+/// A segment can have a part for each tenant.
+const PARTS_MAX: usize = 4;
+
+/// Why an object was not found intact.
+#[derive(Clone, Debug)]
+pub(crate) enum Fault {
+    /// It is missing or altered. The text begins with its name.
+    Lost(String),
+    NotChecked(String),
+}
+
+/// The stores that have been the audit store.
+pub(crate) struct Probe {
+    state: State,
+    stores: Vec<AuditStore>,
+    /// Why one of them could not be opened.
+    unopened: Option<String>,
+}
+
+impl Probe {
+    pub(crate) async fn open(node: &NodeContext, state: &State) -> Probe {
+        let (node, all) = (node.clone(), state.clone());
+        // Opening a folder blocks while its mount hangs.
+        let opened = tokio::task::spawn_blocking(move || store::all(&node, &all)).await;
+        let opened = opened.unwrap_or_else(|error| vec![Err(error.to_string())]);
+        Probe {
+            state: state.clone(),
+            unopened: opened.iter().find_map(|store| store.as_ref().err().cloned()),
+            stores: opened.into_iter().flatten().collect(),
+        }
+    }
+
+    pub(crate) async fn last_checkpoint(&self) -> Result<(), Fault> {
+        let Some(last) = &self.state.checkpoints.last else {
+            return Ok(());
+        };
+        let name = objects::checkpoint(last.number);
+        match self.checkpoint(&name).await? {
+            Some(signed) if signed.hash == last.hash => Ok(()),
+            None if !self.stores.iter().any(|store| store.name == last.store.as_str()) => {
+                Err(self.absent(&name))
+            }
+            _ => Err(lost(&name)),
+        }
+    }
+
+    /// Whether the last checkpoint that was found lost has been put back.
+    pub(crate) async fn lost_checkpoint(&self) -> Result<(), Fault> {
+        let Some((name, _)) = last_loss(&self.state).and_then(|loss| loss.detail.split_once(' ')) else {
+            return Ok(());
+        };
+        match self.checkpoint(name).await? {
+            Some(signed) if objects::checkpoint(signed.checkpoint.number) == name => Ok(()),
+            _ => Err(self.absent(name)),
+        }
+    }
+
+    /// Reads a member's last committed entry, and its first parts.
+    pub(crate) async fn last_segment(&self, member: &Name, head: &MemberHead) -> Result<(), Fault> {
+        let found = self.entry_and_parts(member, head).await;
+        if matches!(found, Err(Fault::Lost(_))) && self.has_expired(member, head).await? {
+            return Err(Fault::NotChecked(format!(
+                "the last records of {member} have expired"
+            )));
+        }
+        found
+    }
+
+    async fn entry_and_parts(&self, member: &Name, head: &MemberHead) -> Result<(), Fault> {
+        let entry = layout::entry(member, head.entry);
+        let stored = match self.get(&entry).await? {
+            Found::Intact(stored) => segment::head_of(head.entry, &stored),
+            Found::Altered => None,
+            Found::Missing => return Err(self.absent(&entry)),
+        };
+        let stored = stored.filter(|(stored, _)| stored.hash == head.hash);
+        let (_, header) = stored.ok_or_else(|| lost(&entry))?;
+        for mut name in segment::part_names(member, &header, &head.hash)
+            .into_iter()
+            .take(PARTS_MAX)
+        {
+            let object = name.object();
+            let mut found = self.get(&object).await?;
+            // It is filed under the server if the member could not report on its tenant.
+            if matches!(found, Found::Missing) && name.tenant.take().is_some() {
+                found = self.get(&name.object()).await?;
+            }
+            match found {
+                Found::Intact(_) => {}
+                Found::Altered => return Err(lost(&object)),
+                Found::Missing => return Err(self.absent(&object)),
+            }
+        }
+        Ok(())
+    }
+
+    async fn has_expired(&self, member: &Name, head: &MemberHead) -> Result<bool, Fault> {
+        let number = self.state.checkpoints.last.as_ref().map_or(0, |last| last.number);
+        let last = self.checkpoint(&objects::checkpoint(number)).await?;
+        let through = last.map_or(0, |last| last.checkpoint.expiry.through);
+        let expired = self.checkpoint(&objects::checkpoint(through)).await?;
+        let expired = expired.and_then(|mut old| old.checkpoint.members.remove(member.as_str()));
+        Ok(expired.is_some_and(|expired| expired.entry >= head.entry))
+    }
+
+    /// `None` unless a store has it with the fleet's signature.
+    async fn checkpoint(&self, name: &str) -> Result<Option<Signed>, Fault> {
+        let key = self.state.checkpoints.key.as_ref().map(|key| key.public);
+        for opened in &self.stores {
+            let read = objects::read(&opened.store, name).await;
+            let bytes = read.map_err(|error| Fault::NotChecked(format!("store {}: {error}", opened.name)))?;
+            if let Ok(signed) = Signed::parse(&bytes.unwrap_or_default())
+                && Some(signed.checkpoint.key.0) == key
+            {
+                return Ok(Some(signed));
+            }
+        }
+        Ok(None)
+    }
+
+    async fn get(&self, name: &str) -> Result<Found, Fault> {
+        for store in &self.stores {
+            let found = store.get(name).await.map_err(Fault::NotChecked)?;
+            if !matches!(found, Found::Missing) {
+                return Ok(found);
+            }
+        }
+        Ok(Found::Missing)
+    }
+
+    /// It may be in a store that could not be opened.
+    fn absent(&self, name: &str) -> Fault {
+        self.unopened
+            .clone()
+            .map_or_else(|| lost(name), Fault::NotChecked)
+    }
+}
+
+fn lost(name: &str) -> Fault {
+    Fault::Lost(format!("{name} is missing from the audit store, or was altered"))
+}
+
+fn last_loss(state: &State) -> Option<&Break> {
+    state.audit_store.breaks.get(&Name::parse(CHECKPOINTS).ok()?)
+}
+
+/// Records it as a gap if the last checkpoint is lost. The next one is written all the same.
+pub(crate) async fn record_lost_checkpoint(node: &NodeContext) -> Result<(), String> {
+    let state = node.consensus.published().state.clone();
+    let Err(Fault::Lost(detail)) = Probe::open(node, &state).await.last_checkpoint().await else {
+        return Ok(());
+    };
+    let member = Name::parse(CHECKPOINTS).map_err(|error| error.to_string())?;
+    super::propose(node, Order::Break { member, detail }).await
+}
+
+/// The checkpoint that was found lost within the last hour.
+pub(crate) fn recent_loss(state: &State, now: Stamp) -> Option<String> {
+    let recent = last_loss(state).filter(|loss| now.millis_since(loss.at) < REPORT_FOR_MS);
+    recent.map(|loss| loss.detail.clone())
+}
+
+/// Adds the alert about a lost checkpoint to an evaluation.
+pub(crate) fn alerts(evaluation: &mut AlertEvaluation, state: &State, now: Stamp) {
+    if let Some(detail) = recent_loss(state, now) {
+        let alert = RaisedAlert {
+            kind: Kind::AuditLogGap,
+            subject: CHECKPOINTS.to_owned(),
+            count: 1,
+            detail,
+        };
+        evaluation.wrong.insert(alert.id(), alert);
+    }
+}

@@ -574,6 +574,8 @@ mod tests {
                 "tenant copies",
                 "mask init",
                 "mask check",
+                "webhook ls",
+                "allowed-host ls",
                 "query",
                 "db-login ls",
                 "schema ls",

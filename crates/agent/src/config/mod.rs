@@ -467,7 +467,7 @@ mod tests {
 
     #[test]
     fn the_configuration_reference_lists_every_key() {
-        let sources = ["agent/src/config", "agent/src/postgres"];
+        let sources = ["agent/src/audit_log", "agent/src/config", "agent/src/postgres"];
         let defaults = serde_json::to_value(Config::default()).unwrap();
         reeve_local::docs::check_config_keys("Agent keys", &defaults, &sources).unwrap();
     }

@@ -279,13 +279,17 @@ fn every_field_of_a_secret_is_known() {
         ("backup/deleted.rs", 3), // A command.
         ("backup/store.rs", 1),   // visit_others
         ("ca.rs", 5),             // visit_others, and commands
+        ("cdc/mod.rs", 1),        // visit_others
+        ("checkpoint.rs", 1),     // visit_others
         ("command.rs", 3),        // A command.
         ("credential/mod.rs", 3), // The tenant's row, and visit_others
         ("keys/rewrap.rs", 1),    // A command.
+        ("mask/mod.rs", 2),       // visit_others, and a command
         ("restore/merge.rs", 1),  // An argument.
         ("restore/mod.rs", 1),    // An argument.
         ("state/mod.rs", 2),      // visit_others
         ("tenant/mod.rs", 4),     // The tenant's row, and a command
+        ("webhook/mod.rs", 2),    // visit_others
     ];
     let root = std::path::Path::new("src");
     let (mut paths, mut found) = (vec![root.to_owned()], BTreeSet::new());

@@ -390,6 +390,7 @@ mod tests {
         let is_page = |rpc: Rpc| CallKind::of(rpc) == CallKind::Page;
         for &rpc in Rpc::ALL {
             let large = [
+                Rpc::CheckpointGetSignedCheckpoint,
                 Rpc::ComplianceGetComplianceReport,
                 Rpc::ResolverBatchResolve,
                 Rpc::SchemaGetSchema,

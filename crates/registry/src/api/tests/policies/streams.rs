@@ -187,8 +187,8 @@ async fn policies_scopes_and_approvals_cover_every_tenant_of_a_stream() {
 
     let with_approval = forbid_on_prod("cdc.create").replace(';', " unless { context.approved };");
     fleet.apply("p", &with_approval).await;
-    let ann = fleet.person(v1::Role::Admin, "ann").await;
-    let waiting = create(&ann, creation("", "ehr")).await.unwrap_err();
+    let dan = fleet.person(v1::Role::Admin, "dan").await;
+    let waiting = create(&dan, creation("", "ehr")).await.unwrap_err();
     let state = fleet.world.state();
     let fields = &state.policies.approvals.values().next().unwrap().request.fields;
     assert!(
@@ -198,7 +198,7 @@ async fn policies_scopes_and_approvals_cover_every_tenant_of_a_stream() {
     let decision = json!({"approval": metadata(&waiting, "approval"), "approve": true});
     let second = fleet.person(v1::Role::Admin, "cam").await;
     call(&second, Rpc::PolicyDecideApproval, decision).await.unwrap();
-    let shared = create(&ann, creation("", "ehr")).await.unwrap();
+    let shared = create(&dan, creation("", "ehr")).await.unwrap();
     assert_eq!((shared.tenants, list(&fleet.admin).await.len()), (2, 4));
 
     fleet.apply("p", &forbid_on_prod("cdc.pause")).await;

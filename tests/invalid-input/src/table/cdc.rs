@@ -18,7 +18,9 @@ pub(super) fn specs() -> Vec<RpcSpec> {
         RpcSpec {
             call: "CdcService/CreateStream",
             who: Caller::Admin,
-            base: json!({"requestId": "bad-1", "tenant": "nobody", "sinkUrl": "http://localhost:9/in"}),
+            base: json!({
+                "requestId": "bad-1", "tenant": "nobody", "sinkUrl": "http://localhost:9/in", "tables": ["visit"],
+            }),
             ends: BaselineOutcome::Refused(Reason::TenantNotFound),
             fields: all([
                 change(),

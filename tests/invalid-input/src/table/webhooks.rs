@@ -31,7 +31,10 @@ pub(super) fn specs() -> Vec<RpcSpec> {
         RpcSpec {
             call: "WebhookService/CreateWebhook",
             who: Caller::Admin,
-            base: json!({"requestId": "bad-1", "name": "billing", "url": "http://127.0.0.1:1/", "validateOnly": true}),
+            base: json!({
+                "requestId": "bad-1", "name": "billing", "url": "http://127.0.0.1:1/",
+                "eventTypes": ["tenant.created"], "validateOnly": true,
+            }),
             ends: BaselineOutcome::Done,
             fields: change(vec![
                 NAME,
@@ -68,7 +71,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
         RpcSpec {
             call: "WebhookService/ChangeAllowedHosts",
             who: Caller::Admin,
-            base: json!({"requestId": "bad-1", "validateOnly": true}),
+            base: json!({"requestId": "bad-1", "add": ["erp.example"], "remove": ["localhost"], "validateOnly": true}),
             ends: BaselineOutcome::Done,
             fields: change(vec![
                 ("add", FieldKind::Many(RULES_MAX)),

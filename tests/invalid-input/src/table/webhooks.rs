@@ -71,7 +71,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
         RpcSpec {
             call: "WebhookService/ChangeAllowedHosts",
             who: Caller::Admin,
-            base: json!({"requestId": "bad-1", "add": ["erp.example"], "remove": ["localhost"], "validateOnly": true}),
+            base: json!({"requestId": "bad-1", "add": ["erp.example"], "remove": ["loopback"], "validateOnly": true}),
             ends: BaselineOutcome::Done,
             fields: change(vec![
                 ("add", FieldKind::Many(RULES_MAX)),

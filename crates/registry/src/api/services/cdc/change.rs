@@ -31,7 +31,7 @@ pub(crate) async fn create(
     let channel = parse::name_or_none("channel", &wire.channel)?;
     let url = sink::parse(&wire.sink_url)?;
     let region = parse::name_or_none("region", &wire.region)?;
-    let tables = command::parse_tables(&wire.tables).map_err(|refusal| error::refusal(&refusal))?;
+    let tables = tables(&wire.tables)?;
     let mask = encoded_rules(wire.mask.as_ref(), &tables)?;
 
     let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
@@ -133,4 +133,14 @@ pub(crate) async fn manage(
     Ok(v1::PauseStreamResponse {
         stream: read::one(ctx, &state, &id),
     })
+}
+
+/// Parses the names of tables. A refusal names the position of the first bad one.
+fn tables(names: &[String]) -> Result<Vec<String>, Status> {
+    for (index, name) in names.chunks(1).enumerate() {
+        if let Err(reeve_domain::Refusal::BadField { why, .. }) = command::parse_tables(name) {
+            return Err(BadField::new(format!("tables[{index}]"), why).into());
+        }
+    }
+    command::parse_tables(names).map_err(|refusal| error::refusal(&refusal))
 }

@@ -440,7 +440,8 @@ async fn a_tenant_that_alters_its_own_row_all_the_time_cannot_stop_it() {
     let mut case = onboarded(&bench).await;
     let former = prepare(&mut case).await;
     publish(&mut case);
-    let same = former.password.to_string();
+    // As psql's `\password` sends it. PostgreSQL's raw log keeps the statement.
+    let same = postgres_protocol::password::scram_sha_256(former.password.as_bytes());
     let (stop, shared) = (Arc::new(AtomicBool::new(false)), Arc::new((case, former)));
     let alterers: Vec<_> = (0..3)
         .map(|_| tokio::spawn(alter_on(shared.clone(), same.clone(), stop.clone())))

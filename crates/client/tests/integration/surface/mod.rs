@@ -37,7 +37,7 @@ fn lent(all: &[PublicItem]) -> Vec<PublicItem> {
         let from = format!("pub use {lender}::");
         let lines = all.iter().filter(|one| one.text.starts_with(&from));
         let names: BTreeSet<String> = lines
-            .flat_map(|one| words(&one.text))
+            .flat_map(|one| words(&one.text).filter(|word| !one.text.contains(&format!("{word}::"))))
             .map(str::to_owned)
             .collect();
         let mut sources = sources(&folder().join(path));

@@ -36,9 +36,9 @@ pub enum Phase {
 pub enum Hold {
     /// The agent keeps its slot.
     Paused(String),
-    /// The tenant's database is being created or removed. The agent is not told of the stream.
+    /// The tenant's database is being created or removed. The agent does not get the stream.
     NoDatabase,
-    /// It breaks a rule. The agent is not told of the stream, and so drops its slot.
+    /// It breaks a rule. The agent does not get the stream, and so drops its slot.
     Stopped(String),
 }
 

@@ -148,7 +148,7 @@ fn seen(phase: Phase) -> Observed {
     }
 }
 
-/// The phase and detail of a tenant's stream, and whether its agent is told of it.
+/// The phase and detail of a tenant's stream, and whether its agent gets it.
 fn shown(world: &TestCluster, number: u64, report: Observed, now: u64) -> (Phase, String, bool) {
     let views = status::views(&world.state, None);
     let view = views

@@ -1,4 +1,4 @@
-//! Change streams through the API: who may create them, who gets their secrets, and what agents are told.
+//! Change streams through the API: who may create them, who gets their secrets, and what agents receive.
 
 use reeve_proto::Rpc;
 use reeve_proto::v1::StreamState;

@@ -59,28 +59,28 @@ bench: ## compare the registry with a local etcd: ratios, plots and a CPU profil
 
 bench-audit-search: setup ## time the search of one tenant's day among 100,000 audit records and among a million
 	@scripts/bench-build.sh reeve reeve-registry reeve-agent
-	@scripts/bench-audit-search.sh "$(CARGO_TARGET_DIR)/lto" $(ARGS)
+	@scripts/bench-audit-search.sh "$(CARGO_TARGET_DIR)/release" $(ARGS)
 
 bench-audit: setup ## compare pgbench with PostgreSQL's audit on and off; ARGS is the number of rounds and the seconds of each
 	@scripts/bench-build.sh reeve reeve-registry reeve-agent
-	@scripts/bench-audit.sh "$(CARGO_TARGET_DIR)/lto" $(ARGS)
+	@scripts/bench-audit.sh "$(CARGO_TARGET_DIR)/release" $(ARGS)
 
 bench-backup: setup ## compare backup and restore with pg_dump and pg_restore at 200 MB and 2 GB, and time the database swap
 	@scripts/bench-build.sh reeve-registry reeve-agent reeve-bench-backup
-	@"$(CARGO_TARGET_DIR)/lto/reeve-bench-backup" $(ARGS)
+	@"$(CARGO_TARGET_DIR)/release/reeve-bench-backup" $(ARGS)
 
 bench-cdc: setup ## compare a change stream with pg_recvlogical, and measure the agent's memory; ARGS is the number of rows
 	@scripts/bench-build.sh reeve reeve-registry reeve-agent
-	@scripts/bench_cdc.py "$(CARGO_TARGET_DIR)/lto" $(ARGS)
+	@scripts/bench_cdc.py "$(CARGO_TARGET_DIR)/release" $(ARGS)
 
 bench-console: ## time the console's list of tenants with 100 and with 100,000 of them
 	@scripts/setup.sh bench
 	@scripts/bench-build.sh reeve-registry reeve-bench-console
-	@"$(CARGO_TARGET_DIR)/lto/reeve-bench-console" $(ARGS)
+	@"$(CARGO_TARGET_DIR)/release/reeve-bench-console" $(ARGS)
 
 bench-databases: setup ## time onboarding, connecting, the isolation check and pgbench, with up to 1,000 tenants on one PostgreSQL
 	@scripts/bench-build.sh reeve reeve-registry reeve-agent
-	@scripts/bench-databases.sh "$(CARGO_TARGET_DIR)/lto"
+	@scripts/bench-databases.sh "$(CARGO_TARGET_DIR)/release"
 
 bench-failover: setup ## compare write downtime with Patroni: TRIALS (10) each of a lost host, a killed PostgreSQL and a switchover
 	@scripts/setup.sh bench
@@ -88,27 +88,27 @@ bench-failover: setup ## compare write downtime with Patroni: TRIALS (10) each o
 
 bench-keys: setup ## compare resolve latency during a rotation of the root key with 10,000 tenants, and without
 	@scripts/bench-build.sh reeve-registry reeve-bench
-	@"$(CARGO_TARGET_DIR)/lto/reeve-bench" --bin-dir "$(CARGO_TARGET_DIR)/lto" --key-rotation $(ARGS)
+	@"$(CARGO_TARGET_DIR)/release/reeve-bench" --bin-dir "$(CARGO_TARGET_DIR)/release" --key-rotation $(ARGS)
 
 bench-mask: setup ## compare the time of a masked copy with a plain one; ARGS is the number of patients and of rounds
 	@scripts/bench-build.sh reeve reeve-registry reeve-agent
-	@scripts/bench-mask.sh "$(CARGO_TARGET_DIR)/lto" $(ARGS)
+	@scripts/bench-mask.sh "$(CARGO_TARGET_DIR)/release" $(ARGS)
 
 bench-policy: setup ## compare resolves and writes under 100 policies with none; ARGS is the number of rounds and the seconds of each
 	@scripts/bench-build.sh reeve reeve-registry reeve-agent
-	@scripts/bench-policy.sh "$(CARGO_TARGET_DIR)/lto" $(ARGS)
+	@scripts/bench-policy.sh "$(CARGO_TARGET_DIR)/release" $(ARGS)
 
 bench-rest: setup ## compare reads over REST with the same gRPC calls
 	@scripts/bench-build.sh reeve-registry reeve-agent reeve-bench-rest
-	@"$(CARGO_TARGET_DIR)/lto/reeve-bench-rest" $(ARGS)
+	@"$(CARGO_TARGET_DIR)/release/reeve-bench-rest" $(ARGS)
 
 bench-node: setup ## compare the NestJS example with one on a fixed DATABASE_URL, then touch 1,000 tenants
 	@scripts/bench-build.sh reeve reeve-registry reeve-agent
-	@REEVE_BIN_DIR="$(CARGO_TARGET_DIR)/lto" scripts/node.sh bench $(ARGS)
+	@REEVE_BIN_DIR="$(CARGO_TARGET_DIR)/release" scripts/node.sh bench $(ARGS)
 
 bench-rollout: setup ## compare a migration of 200 tenants with a psql loop, and time a no-op rollout over 10,000
 	@scripts/bench-build.sh reeve reeve-registry reeve-agent reeve-bench-rollout
-	@"$(CARGO_TARGET_DIR)/lto/reeve-bench-rollout" $(ARGS)
+	@"$(CARGO_TARGET_DIR)/release/reeve-bench-rollout" $(ARGS)
 
 chaos: ## inject random faults for MINUTES (10) from SEED; a failed round prints how to reproduce it
 	@scripts/setup.sh test

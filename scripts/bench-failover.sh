@@ -26,4 +26,4 @@ fi
 
 etcd=$(scripts/etcd.sh "$CARGO_TARGET_DIR/bench/etcd")
 scripts/bench-build.sh reeve-registry reeve-agent reeve-bench-failover
-exec "$CARGO_TARGET_DIR/lto/reeve-bench-failover" --patroni "$venv/bin" --etcd "$etcd" "$@"
+exec "$CARGO_TARGET_DIR/release/reeve-bench-failover" --patroni "$venv/bin" --etcd "$etcd" "$@"

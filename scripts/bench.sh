@@ -10,7 +10,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 : "${CARGO_TARGET_DIR:=$HOME/.cache/reeve/target}"
-export CARGO_TARGET_DIR
+export CARGO_TARGET_DIR BENCH_PROFILE=lto
 results=$CARGO_TARGET_DIR/bench
 docs=docs/reference/benchmark-results.md
 

@@ -8,7 +8,7 @@ cd "$(dirname "$0")/.."
 
 : "${CARGO_TARGET_DIR:=$HOME/.cache/reeve/target}"
 target=$(realpath -m "$CARGO_TARGET_DIR")
-export CARGO_TARGET_DIR=$target
+export CARGO_TARGET_DIR=$target BENCH_PROFILE=lto
 dist=$target/dist
 guided=$target/guided
 host=$(rustc --print host-tuple)

@@ -142,8 +142,18 @@ async fn a_drop_is_found_through_an_outage_of_the_store_and_a_crash_of_the_agent
         &["not searched: PostgreSQL's records in store"],
     )?;
     let agent = fleet.agent(GROUP)?;
+    let hue = app.admin.json("tenant get hue", 0)?;
+    let database = hue["id"].as_str().context("no id")?;
     agent.kill9_and_keep_down()?;
-    drop_table(&app, "without_agent").await?;
+    until("the registry to miss the agent", TIMEOUT, async || {
+        let members = fleet.replication(GROUP).await?.members;
+        Ok((members[0].role() != v1::MemberRole::Primary).then_some(()))
+    })
+    .await?;
+    // `app.sql` would wait for the registry to name a primary.
+    for sql in ["CREATE TABLE without_agent ()", "DROP TABLE without_agent"] {
+        agent.postgres().ask(database, sql).await?;
+    }
     agent.start()?;
     finds(&app, "without_agent", true).await?;
     set_store(&fleet, true)?;

@@ -2,7 +2,8 @@
 # A registry and an etcd of three nodes each on this machine, measured in turns; prints ratios, draws plots,
 # profiles the nodes, and says where they are kept.
 #   scripts/bench.sh                 about half an hour after the build; keep the machine quiet
-#   scripts/bench.sh --quick         whether it works at all, with a registry that is built once and not guided
+#   scripts/bench.sh --quick         whether it works at all
+#   scripts/bench.sh --pgo [OPTIONS] measures the registry of `make release-pgo`, not that of the packages
 #   scripts/bench.sh --part profile  only where the nodes' processor time goes
 #   scripts/bench.sh --plot SUMMARY --to DIR   draws a kept summary, and measures nothing
 #   scripts/bench.sh --write-docs    copies the last full run and profile into docs/reference/benchmark-results.md
@@ -10,7 +11,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 : "${CARGO_TARGET_DIR:=$HOME/.cache/reeve/target}"
-export CARGO_TARGET_DIR BENCH_PROFILE=lto
+export CARGO_TARGET_DIR BENCH_PROFILE=release
 results=$CARGO_TARGET_DIR/bench
 docs=docs/reference/benchmark-results.md
 
@@ -49,32 +50,35 @@ if [ "${1-}" = --write-docs ]; then
     exit 0
 fi
 
+arguments=$*
+if [ "${1-}" = --pgo ]; then
+    BENCH_PROFILE=lto
+    shift
+fi
+built=$CARGO_TARGET_DIR/$BENCH_PROFILE
+
 commit=$(git rev-parse --short HEAD 2>/dev/null || echo unknown)
 [ -z "$(git status --porcelain 2>/dev/null)" ] || commit+=-dirty
 scripts/bench-build.sh reeve-bench
 case " $* " in
-*" --plot"[\ =]*)
-    "$CARGO_TARGET_DIR/lto/reeve-bench" "$@"
-    exit
-    ;;
-*" --quick "* | *" --help "* | *" -h "*)
-    scripts/bench-build.sh reeve-registry
-    programs=$CARGO_TARGET_DIR/lto
-    ;;
-*)
+*" --plot"[\ =]* | *" --help "* | *" -h "*) exec "$built/reeve-bench" "$@" ;;
+esac
+if [ $BENCH_PROFILE = lto ]; then
     scripts/release-pgo.sh reeve-registry
     programs=$CARGO_TARGET_DIR/dist
-    ;;
-esac
+else
+    scripts/bench-build.sh reeve-registry
+    programs=$built
+fi
 
 etcd=$(scripts/etcd.sh "$results/etcd")
 memory=$(awk '/^MemTotal/ { printf "%.0f GiB", $2 / 1048576 }' /proc/meminfo)
-"$CARGO_TARGET_DIR/lto/reeve-bench" --etcd "$etcd" --bin-dir "$programs" \
+"$built/reeve-bench" --etcd "$etcd" --bin-dir "$programs" \
     --commit "$commit" --out "$results/summary.json" "$@"
 case " $* " in
-*" --part"[\ =]* | *" --help "* | *" -h "*) ;;
+*" --part"[\ =]*) ;;
 *)
-    echo "Commit $commit, $(nproc) cores, $memory, Linux $(uname -r), $(uname -m); \`make bench${*:+ ARGS=\"$*\"}\`." \
+    echo "Commit $commit, $(nproc) cores, $memory, Linux $(uname -r), $(uname -m); \`make bench${arguments:+ ARGS=\"$arguments\"}\`." \
         >"$results/machine.md"
     ;;
 esac

@@ -297,6 +297,7 @@ fn dispatch(state: &mut State, at: Stamp, entry: &Entry) -> Result<(Change, Answ
         Command::ReportFindings(order) => isolation::report(state, at, order).map(plain),
         Command::ReportReadiness(order) => health::report(state, at, order).map(plain),
         Command::ReportAlerts(order) => alert::report(state, at, order).map(plain),
+        Command::ReportSilence(order) => Ok(plain(group::silence::report(state, order))),
         Command::NoteTold(order) => alert::mark_delivered(state, order).map(plain),
         Command::AcknowledgeAlert(order) => {
             let answer = Answer::Alert(order.alert.clone());
@@ -544,6 +545,7 @@ fn action_of(command: &Command) -> (String, String) {
         Command::ReportFindings(order) => ("isolation.report", order.summary()),
         Command::ReportReadiness(order) => ("tenant.readiness", order.summary()),
         Command::ReportAlerts(order) => ("alert.report", order.summary()),
+        Command::ReportSilence(order) => ("member.silence", order.summary()),
         Command::NoteTold(order) => ("alert.tell", format!("through revision {}", order.through)),
         Command::AcknowledgeAlert(order) => match order.undo {
             true => ("alert.disown", order.note.clone()),

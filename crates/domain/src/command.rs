@@ -78,6 +78,7 @@ pub enum Command {
     SetOperationLimits(SetLimits),
     ReportReadiness(ReportReadiness),
     ReportAlerts(ReportAlerts),
+    ReportSilence(crate::group::silence::Report),
     /// The webhook was told.
     NoteTold(MarkDelivered),
     AcknowledgeAlert(Acknowledge),

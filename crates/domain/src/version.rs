@@ -95,6 +95,7 @@ pub fn reads_entry(known: Versions, format: u16) -> bool {
 pub fn since(command: &Command) -> u32 {
     match command {
         Command::Found(order) => order.version,
+        Command::ReportSilence(_) => RELEASE_0_3,
         _ if has_field_of_0_2(command) => RELEASE_0_2,
         Command::AuditStore(_)
         | Command::Ca(_)
@@ -294,6 +295,7 @@ pub fn name(command: &Command) -> &'static str {
         Command::SetOperationLimits(_) => "SetOperationLimits",
         Command::ReportReadiness(_) => "ReportReadiness",
         Command::ReportAlerts(_) => "ReportAlerts",
+        Command::ReportSilence(_) => "ReportSilence",
         Command::NoteTold(_) => "NoteTold",
         Command::AcknowledgeAlert(_) => "AcknowledgeAlert",
         Command::TestAlert(_) => "TestAlert",

@@ -18,7 +18,10 @@ pub fn fleet(state: &State) -> v1::Encryption {
         members.extend(group.members.iter().map(|member| v1::encryption::Member {
             name: member.name.to_string(),
             group: group.name.to_string(),
-            status: status(encryption::status(state, member)) as i32,
+            status: match encryption::status(state, member) {
+                Status::Encrypted if state.is_silent(&member.name) => EncryptionStatus::NotChecked,
+                known => status(known),
+            } as i32,
             report: member.facts.encryption.as_ref().map(report),
             attestation: state.encryption.attestations.get(&member.name).map(|made| {
                 v1::encryption::Attestation {

@@ -1,6 +1,6 @@
 //! Converts regions, groups, members and endpoints.
 
-use reeve_domain::group::{Endpoint, Group, Member, MemberStatus, Region, policy, updates};
+use reeve_domain::group::{Endpoint, Group, Member, MemberStatus, Region, policy, silence, updates};
 use reeve_domain::plan::AgentLiveness;
 use reeve_domain::{Stamp, State};
 
@@ -25,10 +25,11 @@ pub fn endpoint(endpoint: &Endpoint) -> v1::Endpoint {
 }
 
 /// A member's state; a fenced group's members are fenced whatever they say.
-pub fn member_state(group: &Group, member: &Member) -> v1::member::State {
+fn member_state(group: &Group, member: &Member, is_current: bool) -> v1::member::State {
     match member.status {
         _ if group.fenced => v1::member::State::Fenced,
         MemberStatus::Joining => v1::member::State::Joining,
+        _ if !is_current => v1::member::State::Unknown,
         MemberStatus::Ready => v1::member::State::Ready,
         MemberStatus::Down => v1::member::State::Down,
     }
@@ -38,17 +39,19 @@ pub fn member_state(group: &Group, member: &Member) -> v1::member::State {
 pub fn group(state: &State, group: &Group, liveness: &AgentLiveness, now: Stamp) -> v1::Group {
     let members = group.members.iter().map(|member| {
         let seen = liveness.agents.get(&member.name);
+        let is_current = silence::is_current(state, liveness, &member.name, now);
         v1::Member {
             name: member.name.to_string(),
-            state: member_state(group, member) as i32,
+            state: member_state(group, member, is_current) as i32,
             endpoints: member.facts.endpoints.iter().map(endpoint).collect(),
             postgres_version: member.facts.postgres_version.clone(),
             last_seen: seen
                 .map(|s| time::duration(std::time::Duration::from_millis(now.millis_since(s.seen)))),
-            lag_bytes: seen.map_or(0, |s| s.lag_bytes),
+            lag_bytes: seen.filter(|_| is_current).map_or(0, |s| s.lag_bytes),
             zone: member.zone.as_ref().map(ToString::to_string).unwrap_or_default(),
             priority: member.priority.map(u32::from),
             programs_replaced: updates::is_outdated(member),
+            silent: state.is_silent(&member.name),
         }
     });
     let maintenance = state

@@ -39,7 +39,7 @@ pub use audit::{record, record_from_wire};
 pub use claim::{claim, claim_from_wire, claims_from_wire, domain};
 pub use credential::credential;
 pub use evacuation::evacuation;
-pub use group::{endpoint, group, member_state, region};
+pub use group::{endpoint, group, region};
 pub use group_config::{config_status, config_update_from_wire, group_config};
 pub use health::{
     TENANTS_MAX, TenantHealthReport, cause, condition, grade, health_reports_from_wire, not_ready, vitals,

@@ -77,6 +77,7 @@ pub fn tenant(state: &State, from: &Tenant) -> v1::Tenant {
             .map(ToString::to_string)
             .collect(),
         not_ready: from.unready.as_deref().map(not_ready),
+        group_silent: state.is_on_silent_group(from),
         locale: state.locales.get(&from.id).cloned().unwrap_or_default(),
         database_settings: database_settings(state, &from.id),
     }

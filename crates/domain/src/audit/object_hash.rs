@@ -81,6 +81,9 @@ pub(crate) fn object(state: &State, change: &Change) -> Hash {
     if let Some(id) = change.resource.strip_prefix(rollout::RESOURCE_PREFIX) {
         return digest::of(&(&change.resource, rollout::find(state, id).ok().map(Rollout::hash)));
     }
+    if change.resource == crate::group::silence::RESOURCE {
+        return digest::of(&(&change.resource, &state.silent));
+    }
     let hash = of_rows(state, change);
     let group = change.group.as_ref();
     let is_cordoned = group.is_some_and(|name| state.cordoned.contains(name));

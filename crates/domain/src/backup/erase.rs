@@ -308,7 +308,8 @@ fn assign(state: &State, tenant: &TenantId, erasure: &Erasure) -> Result<Vec<(Na
         usable().max_by_key(|group| {
             let is_near = store.is_some_and(|store| store.region == group.region);
             let is_able = (group.primary_member()).is_some_and(|m| operation::supports(m, Goal::EraseTenant));
-            (is_near, is_able, has_held(group))
+            let is_reporting = !state.is_silent(&group.primary);
+            (is_near, is_able, is_reporting, has_held(group))
         })
     };
     let Some(any) = best(None) else {

@@ -394,7 +394,8 @@ impl Evacuation {
             return true;
         };
         let status = group.primary_member().map(|member| member.status);
-        !group.fenced && state.has_primary(&group.name) && status == Some(MemberStatus::Ready)
+        let is_up = status == Some(MemberStatus::Ready) && !state.is_silent(&group.primary);
+        !group.fenced && state.has_primary(&group.name) && is_up
     }
 
     fn count(&self, progress: &Progress) -> usize {

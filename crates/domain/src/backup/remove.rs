@@ -84,7 +84,8 @@ fn group(state: &State, tenant: &TenantId, backup: &Backup) -> Result<Name, Refu
     };
     let able = state.groups.values().filter(is_able);
     let ranked = able.map(|group| ((group.region == *region, Some(&group.name) == own), &group.name));
-    let best = ranked.filter(|(rank, _)| *rank != (false, false)).max();
+    let near = ranked.filter(|(rank, _)| *rank != (false, false));
+    let best = near.max_by_key(|(rank, name)| (!state.is_silent(&state.groups[*name].primary), *rank, *name));
     best.map(|(_, name)| name.clone()).ok_or_else(|| {
         let why =
             format!("no group in region {region} can delete it: all are fenced, or their agents are too old");

@@ -50,6 +50,8 @@ pub struct View<'a> {
     pub tenant: &'a Tenant,
     pub group: &'a Group,
     pub hold: Option<Hold>,
+    /// The group's primary is silent.
+    is_silent: bool,
 }
 
 /// What is known of a stream now.
@@ -59,6 +61,15 @@ pub struct Status<'a> {
     pub detail: String,
     /// The primary's report on this generation, if it is recent.
     pub observed: Option<&'a Observed>,
+}
+
+impl Status<'_> {
+    /// The report, if the lag in it was measured. A stream that waits to start or sends its snapshot has none.
+    pub fn with_lag(&self) -> Option<&Observed> {
+        self.observed.filter(|seen| {
+            seen.position.is_some() && matches!(seen.phase, Phase::Streaming | Phase::Failing | Phase::Paused)
+        })
+    }
 }
 
 impl Phase {
@@ -89,6 +100,7 @@ pub fn views<'a>(state: &'a State, only: Option<&Name>) -> Vec<View<'a>> {
             tenant,
             group: state.groups.get(&tenant.placement.group)?,
             hold: None,
+            is_silent: state.is_on_silent_group(tenant),
         })
     };
     let mut views: Vec<View<'a>> = state.cdc.streams.values().filter_map(view).collect();
@@ -200,7 +212,8 @@ impl View<'_> {
 
     pub fn status<'o>(&self, observations: &'o Observations, now: Stamp) -> Status<'o> {
         let (stream, primary) = (self.stream, &self.group.primary);
-        let recent = observations.get(&stream.id).filter(|seen| {
+        let reported = observations.get(&stream.id).filter(|_| !self.is_silent);
+        let recent = reported.filter(|seen| {
             self.is_ordered() && seen.agent == *primary && now.millis_since(seen.received) <= REPORT_MS
         });
         let observed = recent.filter(|seen| seen.generation == stream.generation);

@@ -9,6 +9,7 @@ pub mod opening;
 mod placement;
 pub mod policy;
 pub mod protected;
+pub mod silence;
 pub mod software;
 pub mod updates;
 pub mod window;

@@ -11,9 +11,9 @@ use crate::state::State;
 use crate::tenant::{Class, Create, Tenant, database_settings};
 use crate::values::Name;
 
-/// Chooses where a new database goes: in its home region, ready, unfenced, with room, with no member in a region that the
-/// tenant does not allow, with an agent that can apply its schema and its locale, in the zone that it asks for. Groups that
-/// span zones come first, then the emptiest.
+/// Chooses where a new database goes: in its home region, ready, not silent, unfenced, with room, with no member in a region
+/// that the tenant does not allow, with an agent that can apply its schema and its locale, in the zone that it asks for. Groups
+/// that span zones come first, then the emptiest.
 pub fn place<'a>(state: &'a State, region: &'a Name, order: &Create) -> Result<&'a Group, Refusal> {
     let (class, channel, target) = (order.class, &order.channel, order.target);
     let pushed = state.schemas.get(channel);
@@ -203,6 +203,8 @@ pub enum PlacementObstacle {
     Fenced,
     NoPrimary,
     Cordoned,
+    /// The agent of its primary sends no heartbeats, so its last status may be wrong.
+    Silent,
     /// Its primary has not said that its PostgreSQL answers, or has said that it does not.
     NotReady(MemberStatus),
     /// It holds what it may hold.
@@ -222,6 +224,9 @@ impl fmt::Display for PlacementObstacle {
             PlacementObstacle::Fenced => f.write_str("is fenced"),
             PlacementObstacle::Cordoned => f.write_str("is cordoned"),
             PlacementObstacle::NoPrimary => f.write_str("is changing its primary"),
+            PlacementObstacle::Silent => {
+                f.write_str("is silent: the agent of its primary sends no heartbeats")
+            }
             PlacementObstacle::NotReady(MemberStatus::Down) => {
                 f.write_str("is down: its PostgreSQL does not answer")
             }
@@ -256,6 +261,7 @@ fn obstacle(state: &State, group: &Group, class: Class) -> Option<PlacementObsta
         _ if whole_server::is_reserved(state, &group.name) => Some(PlacementObstacle::Reserved),
         _ if state.cordoned.contains(&group.name) => Some(PlacementObstacle::Cordoned),
         _ if !state.has_primary(&group.name) => Some(PlacementObstacle::NoPrimary),
+        _ if state.is_silent(&group.primary) => Some(PlacementObstacle::Silent),
         _ if status != Some(MemberStatus::Ready) => Some(PlacementObstacle::NotReady(
             status.unwrap_or(MemberStatus::Joining),
         )),

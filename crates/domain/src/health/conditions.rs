@@ -94,7 +94,7 @@ pub fn conditions(
     terms: AgeLimits,
     now: Stamp,
 ) -> Vec<Condition> {
-    let fresh = stats.filter(|stats| now.millis_since(stats.at) <= MEASURED_MS);
+    let fresh = recent(state, tenant, stats, now);
     vec![
         serving(state, tenant),
         agent_condition(state, tenant, liveness, now),
@@ -107,6 +107,16 @@ pub fn conditions(
         upkeep(fresh),
         backups(state, tenant, now),
     ]
+}
+
+/// A tenant's statistics, unless they are old or the agent that measured them has fallen silent.
+pub fn recent<'a>(
+    state: &State,
+    tenant: &Tenant,
+    stats: Option<&'a DatabaseMeasurements>,
+    now: Stamp,
+) -> Option<&'a DatabaseMeasurements> {
+    stats.filter(|stats| now.millis_since(stats.at) <= MEASURED_MS && !state.is_on_silent_group(tenant))
 }
 
 fn backups(state: &State, tenant: &Tenant, now: Stamp) -> Condition {
@@ -129,6 +139,10 @@ fn serving(state: &State, tenant: &Tenant) -> Condition {
         Status::Active if tenant.dispute.is_some() => tell(
             Grade::Bad,
             "fenced after a restore conflict; resume or delete it".to_owned(),
+        ),
+        Status::Active if resolution.serves() && state.is_on_silent_group(tenant) => tell(
+            Grade::Unknown,
+            format!("clients are sent to group {}, which is silent", resolution.group),
         ),
         Status::Active if resolution.serves() => {
             let message = format!(
@@ -158,6 +172,9 @@ fn agent_condition(state: &State, tenant: &Tenant, liveness: &AgentLiveness, now
     };
     let agent = &group.primary;
     match liveness.agents.get(agent) {
+        None if state.is_silent(agent) => {
+            condition("agent", Grade::Bad, format!("no heartbeat from {agent}"))
+        }
         None => condition("agent", Grade::Unknown, format!("no heartbeat from {agent} yet")),
         Some(_) if liveness.hears(agent, now) => {
             condition("agent", Grade::Good, format!("{agent} is connected"))

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-pub use conditions::{AgeLimits, Condition, DatabaseMeasurements, Grade, conditions, worst};
+pub use conditions::{AgeLimits, Condition, DatabaseMeasurements, Grade, conditions, recent, worst};
 pub(crate) use conditions::{MEASURED_MS, XID_BAD, XID_WARNING};
 
 use crate::ids::{Epoch, Stamp, TenantId};

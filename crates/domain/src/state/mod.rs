@@ -123,6 +123,9 @@ pub struct State {
     /// The groups that get no new databases for lack of disk space or connections. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub shortages: OrdMap<Name, crate::usage::shortage::Shortage>,
+    /// The members whose agents send no heartbeats. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdSet::is_empty")]
+    pub silent: OrdSet<Name>,
     /// The audit store, and the heads of members' chains. Left out while empty.
     #[serde(default, skip_serializing_if = "crate::audit_store::AuditStore::is_empty")]
     pub audit_store: crate::audit_store::AuditStore,

@@ -52,7 +52,8 @@ pub fn rank<'a>(
     for group in groups {
         let mut known = Vec::new();
         for member in group.primary_member().into_iter().chain(group.standbys()) {
-            match reports.with_load(&member.name, now) {
+            let report = reports.with_load(&member.name, now);
+            match report.filter(|_| !state.is_silent(&member.name)) {
                 Some(report) => known.push(report),
                 None => ranking.not_checked.push(&member.name),
             }

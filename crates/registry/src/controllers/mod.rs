@@ -20,6 +20,7 @@ pub(crate) mod partial_streams;
 mod replication;
 mod replication_reports;
 mod rotation;
+mod silence;
 mod usage;
 
 use std::sync::Arc;
@@ -50,6 +51,7 @@ pub fn spawn(node: &NodeContext, rotation: Rotation, tasks: &TaskTracker, stop: 
     tasks.spawn(operations::run(node.clone(), stop.clone()));
     tasks.spawn(replication::run(node.clone(), stop.clone()));
     tasks.spawn(rotation::run(node.clone(), rotation, stop.clone()));
+    tasks.spawn(silence::run(node.clone(), stop.clone()));
     tasks.spawn(usage::run(node.clone(), stop.clone()));
     tasks.spawn(cluster_version::run(node.clone(), stop.clone()));
     tasks.spawn(liveness::refresh(node.liveness.clone(), stop.clone()));

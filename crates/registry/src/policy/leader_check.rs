@@ -236,6 +236,7 @@ fn needs(command: &Command) -> Requirement<'_> {
         | Command::ConfirmAdmission(_)
         | Command::AuditStore(_)
         | Command::ReportAlerts(_)
+        | Command::ReportSilence(_)
         | Command::NoteTold(_) => Requirement::Pilot,
         Command::Ca(reeve_domain::ca::Order::Confirm(_)) => Requirement::Action(Action::KnowSelf, None),
         Command::Ca(reeve_domain::ca::Order::Renew(_)) => Requirement::PilotOr(Action::ChangeCluster, None),

@@ -27,7 +27,7 @@ const EVERY: Duration = Duration::from_secs(1);
 /// The backup gauges read every tenant, so they are updated only at every tenth tick.
 const BACKUP_TICKS: u64 = 10;
 const TENANT_STATES: [&str; 5] = ["provisioning", "active", "suspended", "deleting", "failed"];
-const AGENT_STATES: [&str; 3] = ["joining", "ready", "down"];
+const AGENT_STATES: [&str; 4] = ["joining", "ready", "down", "unknown"];
 const OPERATION_KINDS: [&str; 17] = [
     "onboard",
     "offboard",
@@ -268,6 +268,7 @@ fn agents(state: &State) -> Rows<2> {
     for group in state.groups.values() {
         for member in &group.members {
             let label = match member.status {
+                _ if state.is_silent(&member.name) => "unknown",
                 MemberStatus::Joining => "joining",
                 MemberStatus::Ready => "ready",
                 MemberStatus::Down => "down",

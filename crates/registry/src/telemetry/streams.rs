@@ -48,7 +48,7 @@ impl StreamMetrics {
                     ("group", view.group.name.to_string()),
                     ("stream", view.stream.id.to_string()),
                 ];
-                if let Some(seen) = status.observed {
+                if let Some(seen) = status.with_lag() {
                     lag_bytes.insert(labels.clone(), i64::try_from(seen.lag_bytes).unwrap_or(i64::MAX));
                     lag_seconds.insert(
                         labels.clone(),

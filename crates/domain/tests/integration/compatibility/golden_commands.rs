@@ -154,6 +154,7 @@ fn commands() -> Vec<Command> {
             cordoned: true,
         },
         crate::offline::set("vn-1", 60_000, &["ehr"]),
+        crate::tenants::silence::command(&["vn-1"], &["vn-2"]),
         Command::ReportStep(Report {
             agent: name("vn-1"),
             operation: operation.clone(),

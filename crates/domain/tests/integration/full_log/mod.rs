@@ -451,6 +451,9 @@ fn ends(world: &mut TestCluster) {
             cordoned,
         });
     }
+    world.say(crate::tenants::silence::command(&["eu-1"], &[]));
+    world.create(50, "paris", "eu", None);
+    world.say(crate::tenants::silence::command(&[], &["eu-1"]));
     let encryption = crate::encryption::commands().into_iter().take(3);
     for (_, command) in crate::ca::commands().into_iter().chain(encryption) {
         world.say(command);

@@ -1,7 +1,8 @@
-//! Tests of tenants: claims, counts, health, locales and placement.
+//! Tests of tenants: claims, counts, health, locales, placement and silent groups.
 
 pub(crate) mod claims;
 pub(crate) mod counts;
 pub(crate) mod health;
 pub(crate) mod locale;
 pub(crate) mod placement;
+pub(crate) mod silence;

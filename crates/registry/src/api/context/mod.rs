@@ -15,7 +15,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures::future::BoxFuture;
 use reeve_domain::plan::AgentLiveness;
-use reeve_domain::plan::operations::{OperationDecision, decide_next};
+use reeve_domain::plan::operations::{OperationDecision, Reason as WaitReason, decide_next};
 use reeve_domain::request::Key;
 use reeve_domain::{Answer, NodeId, Operation, OperationId, Refusal, Revision, Stamp, State};
 use reeve_proto::convert::BadField;
@@ -132,12 +132,17 @@ pub(super) struct LivenessView {
 impl LivenessView {
     /// An operation with what it waits for.
     pub(super) fn operation(&self, operation: &Operation) -> v1::Operation {
-        let waits_for = match decide_next(&self.state, operation, &self.liveness, self.now) {
+        let decision = decide_next(&self.state, operation, &self.liveness, self.now);
+        let is_silent = matches!(
+            decision,
+            Some(OperationDecision::Wait(WaitReason::AgentSilent { .. }))
+        );
+        let waits_for = match decision {
             Some(OperationDecision::Wait(reason)) => reason.to_string(),
             Some(OperationDecision::AtWork { agent }) => format!("agent {agent}, running"),
             Some(OperationDecision::Timeout(_)) | None => String::new(),
         };
-        let progress = self.liveness.progress_of(operation);
+        let progress = self.liveness.progress_of(operation).filter(|_| !is_silent);
         v1::Operation {
             progress: progress.map(|progress| convert::progress(&self.state, operation, progress)),
             ..convert::operation(operation, waits_for)

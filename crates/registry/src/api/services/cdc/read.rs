@@ -141,8 +141,8 @@ fn of_tenant(view: &View<'_>, status: &status::Status<'_>) -> v1::Stream {
         position: position
             .map(|position| lsn_text(position.lsn))
             .unwrap_or_default(),
-        lag_bytes: status.observed.map(|seen| seen.lag_bytes),
-        lag_seconds: status.observed.map(|seen| seen.lag_seconds),
+        lag_bytes: status.with_lag().map(|seen| seen.lag_bytes),
+        lag_seconds: status.with_lag().map(|seen| seen.lag_seconds),
         gap: stream.gap.clone(),
         group: view.group.name.to_string(),
         accepted: stream.accepted,
@@ -150,9 +150,11 @@ fn of_tenant(view: &View<'_>, status: &status::Status<'_>) -> v1::Stream {
     }
 }
 
-/// Has the worst state and the greatest lag of its members.
+/// Has the worst state and the greatest lag of its members. That lag is unknown if one member's is.
 fn of_channel(definition: &Definition, members: &[&(&View<'_>, status::Status<'_>)]) -> v1::Stream {
-    let observed = || members.iter().filter_map(|(_, status)| status.observed);
+    let ordered = members.iter().filter(|(view, _)| view.is_ordered());
+    let measured: Option<Vec<_>> = ordered.map(|(_, status)| status.with_lag()).collect();
+    let observed = || measured.iter().flatten();
     let worst = members
         .iter()
         .max_by_key(|(_, status)| (status.phase, !status.detail.is_empty()));

@@ -145,11 +145,12 @@ impl DatabaseHandler {
             terms,
             liveness.now,
         );
-        let measured = stats.as_ref().map(|stats| liveness.now.millis_since(stats.at));
+        let stats = health::recent(&reading.state, tenant, stats.as_ref(), liveness.now);
+        let measured = stats.map(|stats| liveness.now.millis_since(stats.at));
         Ok(v1::GetHealthResponse {
             grade: convert::grade(health::worst(&all)) as i32,
             conditions: all.into_iter().map(convert::condition).collect(),
-            vitals: stats.as_ref().map(convert::vitals),
+            vitals: stats.map(convert::vitals),
             measured: measured.map(|ago| convert::time::duration(Duration::from_millis(ago))),
             not_ready: tenant.unready.as_deref().map(convert::not_ready),
             freshness: Some(reading.freshness),

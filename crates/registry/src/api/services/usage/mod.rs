@@ -43,6 +43,7 @@ impl UsageService for UsageHandler {
         let members = self.ctx.node.usage.with_reports(|reports| {
             let usage = group.members.iter().map(|member| {
                 let report = reports.of(&member.name, wall());
+                let report = report.filter(|_| !state.is_silent(&member.name));
                 v1::MemberUsage {
                     member: member.name.to_string(),
                     disks: report.map_or_else(Vec::new, |report| {

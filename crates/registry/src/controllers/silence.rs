@@ -1,0 +1,47 @@
+//! Commits which members have stopped sending heartbeats, on the leader only.
+
+use std::time::Duration;
+
+use reeve_domain::group::silence::{Detector, ROUND_MS, Report};
+use reeve_domain::{Command, version};
+use tokio_util::sync::CancellationToken;
+use tracing::{info, warn};
+
+use crate::{NodeContext, policy};
+
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
+    let (mut term, mut detector) = (0, Detector::default());
+    loop {
+        tokio::select! {
+            () = stop.cancelled() => return,
+            () = tokio::time::sleep(Duration::from_millis(ROUND_MS)) => {}
+        }
+        let published = node.consensus.published();
+        if !node.consensus.is_leader() || published.state.cluster.version < version::RELEASE_0_3 {
+            continue;
+        }
+        if term != node.consensus.term() {
+            (term, detector) = (node.consensus.term(), Detector::default());
+        }
+        let Some(report) = detector.round(&published.state, &node.liveness.own()) else {
+            continue;
+        };
+        info!(began = ?report.began, ended = ?report.ended, "the silent members have changed");
+        if let Err(error) = propose(&node, report).await {
+            warn!(
+                error,
+                "the silent members were not recorded; the leader keeps trying"
+            );
+        }
+    }
+}
+
+async fn propose(node: &NodeContext, report: Report) -> Result<(), String> {
+    let permit = policy::for_controller(&node.consensus).await;
+    let permit = permit.map_err(|error| error.to_string())?;
+    let committed = policy::propose(node, permit, Command::ReportSilence(report), PROPOSE_TIMEOUT).await;
+    let outcome = committed.map_err(|error| error.to_string())?.outcome;
+    outcome.map(drop).map_err(|refusal| refusal.to_string())
+}

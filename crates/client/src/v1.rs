@@ -33,6 +33,7 @@ hidden! {
     erasure_service_client erasure_service_server
     group_service_client group_service_server
     identity_service_client identity_service_server
+    integrity_service_client integrity_service_server
     key_service_client key_service_server
     login_service_client login_service_server
     mask_service_client mask_service_server

@@ -78,6 +78,7 @@ pub enum Command {
     SetOperationLimits(SetLimits),
     ReportReadiness(ReportReadiness),
     ReportAlerts(ReportAlerts),
+    ReportDamage(crate::integrity::ReportDamage),
     ReportSilence(crate::group::silence::Report),
     /// The webhook was told.
     NoteTold(MarkDelivered),

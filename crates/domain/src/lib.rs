@@ -29,6 +29,7 @@ pub mod group;
 pub mod health;
 pub mod identity;
 pub mod ids;
+pub mod integrity;
 pub mod isolation;
 pub mod keys;
 pub mod login;

@@ -96,6 +96,11 @@ pub fn since(command: &Command) -> u32 {
     match command {
         Command::Found(order) => order.version,
         Command::ReportSilence(_) => RELEASE_0_3,
+        Command::ReportDamage(_) => RELEASE_0_3,
+        Command::ReportAlerts(order) if order.raised.iter().any(|alert| alert.kind.is_about_integrity()) => {
+            RELEASE_0_3
+        }
+        Command::Backup(order) if order.restores_latest_time() => RELEASE_0_3,
         _ if has_field_of_0_2(command) => RELEASE_0_2,
         Command::AuditStore(_)
         | Command::Ca(_)
@@ -295,6 +300,7 @@ pub fn name(command: &Command) -> &'static str {
         Command::SetOperationLimits(_) => "SetOperationLimits",
         Command::ReportReadiness(_) => "ReportReadiness",
         Command::ReportAlerts(_) => "ReportAlerts",
+        Command::ReportDamage(_) => "ReportDamage",
         Command::ReportSilence(_) => "ReportSilence",
         Command::NoteTold(_) => "NoteTold",
         Command::AcknowledgeAlert(_) => "AcknowledgeAlert",

@@ -15,6 +15,7 @@ mod evacuation;
 mod group;
 mod group_config;
 mod health;
+pub mod integrity;
 mod isolation;
 pub mod key;
 pub mod mask;

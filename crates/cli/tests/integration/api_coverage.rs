@@ -16,6 +16,7 @@ const OF_PROGRAMS: &[(&str, &str)] = &[
     ("SyncStoreKeys", "the agent"),
     ("RewrapBackupKeys", "the agent"),
     ("SyncUsage", "the agent"),
+    ("SyncIntegrity", "the agent"),
     ("SyncLogins", "the agent"),
     ("JoinNode", "the registry"),
     ("RenewNode", "the registry"),

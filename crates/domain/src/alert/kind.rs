@@ -91,15 +91,20 @@ pub enum Kind {
     KeyChangeStalled,
     /// A webhook keeps failing, or has missed events.
     WebhookFailing,
+    /// Databases on a member have damaged pages, tables or indexes.
+    DataDamaged,
+    /// Databases on a member have not been checked for damage for two intervals.
+    IntegrityCheckOverdue,
 }
 
 impl Kind {
     /// All of them; the worst are the first.
-    pub const ALL: [Kind; 42] = [
+    pub const ALL: [Kind; 44] = [
         Kind::GroupWithoutPrimary,
         Kind::AgentSilent,
         Kind::PostgresDown,
         Kind::TenantsNotReady,
+        Kind::DataDamaged,
         Kind::IsolationFindingCritical,
         Kind::IsolationAuditStale,
         Kind::AuditLoggingChanged,
@@ -123,6 +128,7 @@ impl Kind {
         Kind::AuditForwardingStalled,
         Kind::EncryptionMissing,
         Kind::CollationVersionsDiffer,
+        Kind::IntegrityCheckOverdue,
         Kind::TransactionIdsAging,
         Kind::DiskSpaceLow,
         Kind::QuotaNearLimit,
@@ -155,6 +161,8 @@ impl Kind {
             Kind::CredentialOverdue => "CredentialOverdue",
             Kind::KeyChangeStalled => "KeyChangeStalled",
             Kind::Test => "Test",
+            Kind::DataDamaged => "DataDamaged",
+            Kind::IntegrityCheckOverdue => "IntegrityCheckOverdue",
             Kind::DiskSpaceLow => "DiskSpaceLow",
             Kind::DiskAlmostFull => "DiskAlmostFull",
             Kind::QuotaNearLimit => "QuotaNearLimit",
@@ -238,6 +246,11 @@ impl Kind {
         )
     }
 
+    /// Whether it follows from integrity checks.
+    pub(crate) fn is_about_integrity(self) -> bool {
+        matches!(self, Kind::DataDamaged | Kind::IntegrityCheckOverdue)
+    }
+
     /// Whether it is about change streams.
     pub(crate) fn is_about_streams(self) -> bool {
         matches!(self, Kind::StreamDown | Kind::StreamLagging)
@@ -255,6 +268,7 @@ impl Kind {
             | Kind::GroupWithoutPrimary
             | Kind::PostgresDown
             | Kind::TenantsNotReady
+            | Kind::DataDamaged
             | Kind::IsolationFindingCritical
             | Kind::IsolationAuditStale
             | Kind::AuditLoggingChanged
@@ -286,6 +300,7 @@ impl Kind {
             | Kind::SchemaDrift
             | Kind::CollationVersionsDiffer
             | Kind::EncryptionMissing
+            | Kind::IntegrityCheckOverdue
             | Kind::CredentialOverdue
             | Kind::AuditCheckpointOverdue
             | Kind::BackupStoreMissing
@@ -337,6 +352,8 @@ impl Kind {
             }
             Kind::KeyChangeStalled => "a change of keys is overdue or incomplete",
             Kind::AuditCheckpointOverdue => "the audit logs have not been signed on schedule",
+            Kind::DataDamaged => "databases on a member are damaged: queries may fail or give wrong results",
+            Kind::IntegrityCheckOverdue => "databases on a member have not been checked on schedule",
             Kind::Test => "this is a test of alert delivery",
             Kind::GroupWithoutPrimary => "a group has no primary: its tenants cannot write",
             Kind::NoSafeStandby => "a group cannot fail over automatically if it loses its primary",

@@ -81,6 +81,10 @@ pub(crate) fn object(state: &State, change: &Change) -> Hash {
     if let Some(id) = change.resource.strip_prefix(rollout::RESOURCE_PREFIX) {
         return digest::of(&(&change.resource, rollout::find(state, id).ok().map(Rollout::hash)));
     }
+    if let Some(member) = change.resource.strip_prefix(crate::integrity::RESOURCE_PREFIX) {
+        let damaged = Name::parse(member).ok().and_then(|name| state.damage.get(&name));
+        return digest::of(&(&change.resource, damaged));
+    }
     if change.resource == crate::group::silence::RESOURCE {
         return digest::of(&(&change.resource, &state.silent));
     }

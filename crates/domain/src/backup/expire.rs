@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{BackupRef, KeptDatabase, Status, deleted, policy, retention, store_copy, take};
 use crate::ids::{BackupId, OperationId, Stamp, TenantId};
+use crate::integrity::guard;
 use crate::operation::task::{self, NewTask, Workflow};
 use crate::operation::{self, Executor, Goal, Kind, Operation, Task};
 use crate::refusal::Refusal;
@@ -111,6 +112,15 @@ pub(super) fn discard(state: &mut State, at: Stamp, actor: &str, order: Discard)
     tenant.check_confirmed(&order.confirm)?;
     tenant.check_not_held()?;
     operation::is_free(state, &tenant, Default::default())?;
+    let has_backup = state
+        .backups
+        .get(&tenant.id)
+        .is_some_and(|catalog| catalog.backups.iter().any(super::Backup::protects));
+    if guard::is_damaged(state, &tenant.id) && !has_backup {
+        return Err(tenant.wrong_state(
+            "its database is damaged, and a replaced one may be its only healthy copy; follow the runbook DataDamaged first",
+        ));
+    }
     super::edit(state, &tenant.id, |catalog| {
         catalog.kept.iter_mut().for_each(|kept| kept.until = at);
     });
@@ -130,7 +140,8 @@ pub(super) fn discard(state: &mut State, at: Stamp, actor: &str, order: Discard)
 
 fn open(state: &mut State, at: Stamp, actor: &str, order: Start, scheduled: bool) -> Result<Change, Refusal> {
     let here = expired_databases(state, &order.tenant, at).into_iter();
-    let here = here.filter(|kept| kept.group == order.group);
+    let is_spared = scheduled && guard::is_damaged(state, &order.tenant);
+    let here = here.filter(|kept| kept.group == order.group && !is_spared);
     let databases: Vec<String> = here.map(|kept| kept.name.clone()).collect();
     let backups = match databases.is_empty() {
         true => expired_backups(state, &order.tenant, &in_use(state), at),

@@ -52,6 +52,7 @@ pub struct Move {
 
 pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Change, Refusal> {
     let tenant = state.tenant(&order.tenant)?;
+    crate::integrity::guard::check_source(state, tenant)?;
     let task = Move {
         from: tenant.placement.group.clone(),
         to: choose(state, tenant, order.to.as_ref())?,

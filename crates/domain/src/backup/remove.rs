@@ -6,6 +6,7 @@ use super::expire::{self, Expire};
 use super::{Backup, deleted, policy, store};
 use crate::group::Group;
 use crate::ids::{BackupId, OperationId, Stamp, TenantId};
+use crate::integrity::guard;
 use crate::operation::{self, Goal};
 use crate::refusal::Refusal;
 use crate::state::{Change, State};
@@ -59,6 +60,8 @@ fn check<'a>(state: &'a State, order: &Start) -> Result<&'a Backup, Refusal> {
         )
     } else if is_only && !order.force {
         format!("{id} is its only usable backup; --force removes it anyway")
+    } else if backup.protects() && guard::is_damaged(state, &order.tenant) && !order.force {
+        format!("its database is damaged, and {id} may be its last healthy copy; --force removes it anyway")
     } else {
         return Ok(backup);
     };

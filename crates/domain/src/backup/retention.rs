@@ -15,6 +15,8 @@ pub enum KeptAs {
     Daily,
     /// A move took it, and the tenant can still go back.
     Move,
+    /// The tenant's database is damaged, and so may its later backups be.
+    Damage,
     /// It is the last verified one, or none is verified.
     Latest,
 }
@@ -29,6 +31,7 @@ impl KeptAs {
             KeptAs::Weekly => "weekly",
             KeptAs::Daily => "daily",
             KeptAs::Move => "move",
+            KeptAs::Damage => "damage",
             KeptAs::Latest => "latest",
         }
     }
@@ -52,6 +55,11 @@ pub fn review<'a>(state: &'a State, tenant: &TenantId, now: Stamp) -> Vec<(&'a B
     {
         for (_, reason) in reviewed.iter_mut().filter(|(backup, _)| backup.at == source.at) {
             reason.get_or_insert(KeptAs::Move);
+        }
+    }
+    if crate::integrity::guard::is_damaged(state, tenant) {
+        for (_, reason) in reviewed.iter_mut().filter(|(b, _)| b.status != Status::Expiring) {
+            reason.get_or_insert(KeptAs::Damage);
         }
     }
     reviewed

@@ -220,7 +220,11 @@ fn expiries(state: &State, usable: &BTreeMap<&Name, &Group>, now: Stamp) -> Vec<
         if was_cancelled(catalog, now) || failure.is_some_and(|f| now.millis_since(f.at) < EXPIRY_RETRY_MS) {
             return None;
         }
-        let databases = expire::expired_databases(state, tenant, now);
+        let mut databases = expire::expired_databases(state, tenant, now);
+        // One of them may be the tenant's last healthy copy.
+        if crate::integrity::guard::is_damaged(state, tenant) {
+            databases.clear();
+        }
         let with_database = databases
             .iter()
             .map(|kept| &kept.group)

@@ -7,6 +7,7 @@ use crate::credential;
 use crate::health::Unready;
 use crate::health::check_schedule::{AUDITED_MS, PROVED_MS, counts_for_ms};
 use crate::ids::Stamp;
+use crate::integrity;
 use crate::isolation;
 use crate::migration::{migrate, versions};
 use crate::operation::Status as End;
@@ -47,6 +48,9 @@ pub struct DatabaseMeasurements {
     /// When the isolation audit last looked into it, and what that found is known; unset: not yet, or nobody says.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub audited: Option<Stamp>,
+    /// When the primary's last integrity check of it began. Unset: never, or that check is overdue or has failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub integrity_checked: Option<Stamp>,
     /// How long coming in took.
     pub tried_ms: Option<u64>,
     pub connections: u32,
@@ -105,6 +109,7 @@ pub fn conditions(
         operation(state, tenant),
         load(tenant, fresh),
         upkeep(fresh),
+        intact(state, tenant, fresh, now),
         backups(state, tenant, now),
     ]
 }
@@ -117,6 +122,37 @@ pub fn recent<'a>(
     now: Stamp,
 ) -> Option<&'a DatabaseMeasurements> {
     stats.filter(|stats| now.millis_since(stats.at) <= MEASURED_MS && !state.is_on_silent_group(tenant))
+}
+
+fn intact(state: &State, tenant: &Tenant, stats: Option<&DatabaseMeasurements>, now: Stamp) -> Condition {
+    let tell = |grade, message: String| condition("integrity", grade, message);
+    let Some(group) = state.groups.get(&tenant.placement.group) else {
+        return tell(Grade::Unknown, "not checked".to_owned());
+    };
+    let primary = group.primary_member();
+    for member in primary.into_iter().chain(group.standbys()) {
+        if let Some(damage) = integrity::damage(state, &member.name, tenant.id.as_str()) {
+            let (grade, role) = match member.name == group.primary {
+                true => (Grade::Bad, "primary"),
+                false => (Grade::Warning, "standby"),
+            };
+            return tell(
+                grade,
+                format!("damaged on the {role} {}: {}", member.name, damage.detail),
+            );
+        }
+    }
+    let is_able = primary.is_some_and(|member| member.facts.steps.contains(integrity::CAPABILITY));
+    match stats
+        .and_then(|stats| stats.integrity_checked)
+        .filter(|_| is_able)
+    {
+        Some(checked) => tell(
+            Grade::Good,
+            format!("intact on the primary; checked {} ago", ago(now, checked)),
+        ),
+        None => tell(Grade::Unknown, "not checked".to_owned()),
+    }
 }
 
 fn backups(state: &State, tenant: &Tenant, now: Stamp) -> Condition {

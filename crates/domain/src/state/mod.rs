@@ -126,6 +126,9 @@ pub struct State {
     /// The members whose agents send no heartbeats. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdSet::is_empty")]
     pub silent: OrdSet<Name>,
+    /// The damaged databases of each member that has some. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub damage: OrdMap<Name, crate::integrity::Damaged>,
     /// The audit store, and the heads of members' chains. Left out while empty.
     #[serde(default, skip_serializing_if = "crate::audit_store::AuditStore::is_empty")]
     pub audit_store: crate::audit_store::AuditStore,

@@ -543,6 +543,7 @@ pub fn delete(state: &mut State, at: Stamp, actor: &str, order: Delete) -> Resul
     let is_free = operation::is_free(state, tenant, order.turn)?;
     tenant.check_confirmed(&order.confirm)?;
     if !order.skip_backup && backup::store::for_tenant(state, tenant).is_some() {
+        crate::integrity::guard::check_source(state, tenant)?;
         return backup::deleted::delete_with_backup(state, at, actor, order);
     }
     if is_free {

@@ -32,6 +32,7 @@ mod cdc;
 mod group_config;
 mod identity;
 mod in_place;
+mod integrity;
 mod isolation;
 mod keys;
 mod logins;

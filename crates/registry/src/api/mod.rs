@@ -36,6 +36,7 @@ use reeve_proto::v1::encryption_service_server::EncryptionServiceServer;
 use reeve_proto::v1::erasure_service_server::ErasureServiceServer;
 use reeve_proto::v1::group_service_server::GroupServiceServer;
 use reeve_proto::v1::identity_service_server::IdentityServiceServer;
+use reeve_proto::v1::integrity_service_server::IntegrityServiceServer;
 use reeve_proto::v1::key_service_server::KeyServiceServer;
 use reeve_proto::v1::login_service_server::LoginServiceServer;
 use reeve_proto::v1::mask_service_server::MaskServiceServer;
@@ -202,6 +203,10 @@ pub fn routes(node: NodeContext, options: Options, shutdown: CancellationToken) 
         .add_service(serve!(
             KeyServiceServer,
             services::key::KeyHandler { ctx: context_of() }
+        ))
+        .add_service(serve!(
+            IntegrityServiceServer,
+            services::integrity::IntegrityHandler { ctx: context_of() }
         ))
         .add_service(serve!(
             UsageServiceServer,

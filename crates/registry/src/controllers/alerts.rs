@@ -6,7 +6,7 @@ use reeve_domain::Command;
 use reeve_domain::alert::ReportAlerts;
 use reeve_domain::plan::alerts::{AlertHistory, AlertInputs, delta, evaluate};
 use reeve_domain::tenant::counts::TenantCounts;
-use reeve_domain::{audit_store, usage};
+use reeve_domain::{audit_store, integrity, usage};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
@@ -105,6 +105,8 @@ async fn news(
     let (mut found, counted) = evaluation.await.ok()?;
     node.usage
         .with_reports(|reports| usage::alerts::evaluate(&mut found, state, reports, controllers::wall()));
+    node.integrity
+        .with_reports(|reports| integrity::alerts(&mut found, state, reports, controllers::wall()));
     let (reports, liveness) = (crate::audit_log::reports(node), node.liveness.own());
     audit_store::alerts::evaluate(&mut found, state, &reports, &liveness, controllers::wall());
     crate::audit_log::presence::alerts(&mut found, state, controllers::wall());

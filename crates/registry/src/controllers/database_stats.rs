@@ -103,9 +103,24 @@ impl DatabaseStatsTracker {
                     at: now,
                     tried: one.tried_ago_ms.map(at),
                     audited: one.audited_ago_ms.map(at),
+                    integrity_checked: own
+                        .stats
+                        .get(&one.tenant)
+                        .and_then(|known| known.integrity_checked),
                     ..one.vitals
                 };
                 own.stats.insert(one.tenant, stats);
+            }
+        });
+    }
+
+    /// Adds when primaries last checked their databases for damage.
+    pub fn note_integrity<'a>(&self, checked: impl Iterator<Item = (&'a TenantId, Option<Stamp>)>) {
+        self.this_term(|own| {
+            for (tenant, checked) in checked {
+                if let Some(known) = own.stats.get_mut(tenant) {
+                    known.integrity_checked = checked;
+                }
             }
         });
     }

@@ -12,6 +12,7 @@ mod checkpoints;
 mod cluster_version;
 mod database_stats;
 mod evacuations;
+mod integrity;
 mod keys;
 mod liveness;
 mod migrations;
@@ -31,6 +32,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 pub use database_stats::{DatabaseSample, DatabaseStatsTracker};
+pub use integrity::IntegrityTracker;
 pub use liveness::{AgentHeartbeat, LivenessTracker};
 pub use replication::advance_replication;
 pub use replication_reports::ReplicationTracker;
@@ -46,6 +48,7 @@ pub fn spawn(node: &NodeContext, rotation: Rotation, tasks: &TaskTracker, stop: 
     tasks.spawn(ca::run(node.clone(), stop.clone()));
     tasks.spawn(checkpoints::run(node.clone(), stop.clone()));
     tasks.spawn(evacuations::run(node.clone(), stop.clone()));
+    tasks.spawn(integrity::run(node.clone(), stop.clone()));
     tasks.spawn(keys::run(node.clone(), stop.clone()));
     tasks.spawn(migrations::run(node.clone(), stop.clone()));
     tasks.spawn(operations::run(node.clone(), stop.clone()));

@@ -9,6 +9,7 @@ use reeve_domain::State;
 use reeve_domain::group::admission::VersionCache;
 use reeve_domain::group::updates::{self, Step};
 use reeve_domain::group::{Group, config};
+use reeve_domain::integrity::guard::standby_fault;
 use reeve_domain::replication::{LEASE_EXPIRED_MS, Observation, Report, Role};
 use reeve_domain::values::Name;
 use reeve_proto::convert::replication::{LeaderView, ReportDetails};
@@ -82,7 +83,18 @@ impl ReplicationTracker {
 
     /// What is known of a group. Read State first: then this includes every lease that was granted before that State.
     pub fn view(&self, group: &Group) -> Option<LeaderView> {
-        self.in_this_term(|memory| memory.view(group, Instant::now()))
+        let mut view = self.in_this_term(|memory| memory.view(group, Instant::now()))?;
+        let state = &self.consensus.published().state;
+        for (name, report) in &mut view.seen.reports {
+            let fault = standby_fault(state, group, name).filter(|_| report.role == Role::Standby);
+            if let Some((database, details)) = fault.zip(view.details.get_mut(name)) {
+                report.is_unhealthy = true;
+                if details.error.is_empty() {
+                    details.error = format!("{database} is damaged");
+                }
+            }
+        }
+        Some(view)
     }
 
     /// The number that changes whenever the group's admission does.

@@ -35,6 +35,8 @@ pub struct NodeContext {
     pub replication: ReplicationTracker,
     /// What members last reported about disks and load.
     pub usage: UsageTracker,
+    /// What members last reported about their integrity checks.
+    pub integrity: crate::controllers::IntegrityTracker,
     /// How far the deliveries to each webhook are.
     pub webhooks: crate::webhooks::WebhookTracker,
     /// The audit settings, and the audit records that wait for the store.

@@ -273,6 +273,7 @@ async fn build(
         liveness: LivenessTracker::new(consensus.clone()),
         database_stats: DatabaseStatsTracker::new(consensus.clone()),
         usage: Default::default(),
+        integrity: Default::default(),
         webhooks: Default::default(),
         streams: Default::default(),
         sign_ins: Arc::new(crate::sign_in::SignIns::new(

@@ -333,6 +333,7 @@ mod tests {
             at: Stamp(9),
             tried: Some(Stamp(8)),
             audited: None,
+            integrity_checked: None,
             tried_ms: Some(12),
             connections: 3,
             slow_statements: 1,

@@ -236,6 +236,7 @@ fn needs(command: &Command) -> Requirement<'_> {
         | Command::ConfirmAdmission(_)
         | Command::AuditStore(_)
         | Command::ReportAlerts(_)
+        | Command::ReportDamage(_)
         | Command::ReportSilence(_)
         | Command::NoteTold(_) => Requirement::Pilot,
         Command::Ca(reeve_domain::ca::Order::Confirm(_)) => Requirement::Action(Action::KnowSelf, None),
@@ -428,6 +429,7 @@ fn witnessed(witness: &AuditOnly) -> Requirement<'_> {
     match (witness.action.as_str(), &witness.tenant) {
         (super::CREDENTIAL_READ, Some(tenant)) => Requirement::Action(Action::ReadCredential, Some(tenant)),
         (super::SESSION_CANCEL, Some(tenant)) => Requirement::Action(Action::ChangeTenant, Some(tenant)),
+        (super::INTEGRITY_CHECK, tenant) => Requirement::Action(Action::ChangeTenant, tenant.as_ref()),
         (super::CERTIFICATE_ISSUE, None) => Requirement::Certificate,
         (super::LEADER_TRANSFER | super::SNAPSHOT_SAVE, None) => {
             Requirement::Action(Action::ChangeCluster, None)

@@ -44,6 +44,8 @@ pub const CERTIFICATE_ISSUE: &str = "certificate.issue";
 pub const ADMIN_RECOVER: &str = "admin.recover";
 /// A session of a tenant is about to be signalled.
 pub const SESSION_CANCEL: &str = "session.cancel";
+/// The audit action of a request for integrity checks.
+pub const INTEGRITY_CHECK: &str = "integrity.check";
 /// Leadership is about to be handed over.
 pub const LEADER_TRANSFER: &str = "leader.transfer";
 /// A snapshot of the registry is about to be sent through the API.

@@ -215,6 +215,9 @@ fn row(rpc: Rpc) -> (Action, &'static str) {
         Rpc::LoginReleaseLogin => plain(KnowSelf),
         Rpc::LoginSyncLogins => plain(ServeAsAgent),
 
+        Rpc::IntegrityGetIntegrity => plain(ReadTenant),
+        Rpc::IntegrityCheckIntegrity => (ChangeTenant, "integrity.check"),
+
         Rpc::UsageGetGroupUsage => plain(ReadGroup),
         Rpc::UsageListTenantLoad | Rpc::UsageGetActivity => plain(ReadTenant),
         Rpc::UsageCancelSession => (ChangeTenant, "session.cancel"),
@@ -235,6 +238,7 @@ fn row(rpc: Rpc) -> (Action, &'static str) {
         | Rpc::AgentSyncStreams
         | Rpc::AgentSyncWalArchive
         | Rpc::AgentGetWalRepository
+        | Rpc::IntegritySyncIntegrity
         | Rpc::UsageSyncUsage => plain(ServeAsAgent),
 
         Rpc::AgentJoin | Rpc::ClusterJoinNode | Rpc::AccessEnroll => plain(Join),

@@ -202,6 +202,9 @@ const MATRIX: &str = "\
 /reeve.v1.TenantService/ResumeTenant           ---o-a
 /reeve.v1.TenantService/SetAllowlist           ---o-a
 /reeve.v1.TenantService/DeleteTenant           ---o-a
+/reeve.v1.IntegrityService/GetIntegrity        ---oua
+/reeve.v1.IntegrityService/CheckIntegrity      ---o-a
+/reeve.v1.IntegrityService/SyncIntegrity       -g----
 /reeve.v1.UsageService/GetGroupUsage           ---oua
 /reeve.v1.UsageService/ListTenantLoad          ---oua
 /reeve.v1.UsageService/GetActivity             ---oua

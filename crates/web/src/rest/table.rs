@@ -106,6 +106,11 @@ pub(super) const ROUTES: &[(Rpc, &str)] = &[
     (KeySetRecoveryKey, "PUT /v1/recovery-key required=public_key"),
     (KeySetKeySchedule, "PUT /v1/key-schedule required=rotate_every"),
 
+    (IntegrityGetIntegrity, "GET /v1/groups/{group}/integrity"),
+    (IntegrityGetIntegrity, "GET /v1/tenants/{tenant}/integrity"),
+    (IntegrityCheckIntegrity, "POST /v1/groups/{group}/integrity-checks"),
+    (IntegrityCheckIntegrity, "POST /v1/tenants/{tenant}/integrity-checks"),
+
     (UsageGetGroupUsage, "GET /v1/groups/{group}/usage"),
     (UsageListTenantLoad, "GET /v1/tenant-load"),
     (UsageGetActivity, "GET /v1/tenants/{tenant}/activity"),

@@ -194,6 +194,7 @@ pub fn topology(group: &Group, replication: &Replication, caller: &Name) -> v1::
         lease_ms: replication.lease.wanted_ms,
         has_streams: false,
         has_new_streams: false,
+        keep_data: false,
         switchover_target: match &replication.phase {
             Phase::Switchover { target } => target.to_string(),
             _ => String::new(),

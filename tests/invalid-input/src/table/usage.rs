@@ -1,4 +1,4 @@
-//! Table rows for the RPCs of `UsageService`.
+//! Table rows for the RPCs of `UsageService` and `IntegrityService`.
 
 use serde_json::json;
 
@@ -43,6 +43,28 @@ pub(super) fn specs() -> Vec<RpcSpec> {
                 ("member", EMPTY_OR_NOT),
                 ("terminate", ANY),
             ],
+        },
+        RpcSpec {
+            call: "IntegrityService/GetIntegrity",
+            who: Caller::Admin,
+            base: json!({"tenant": "nobody"}),
+            ends: BaselineOutcome::Refused(Reason::TenantNotFound),
+            fields: vec![("tenant", NEVER), ("group", EMPTY_OR_NOT)],
+        },
+        RpcSpec {
+            call: "IntegrityService/CheckIntegrity",
+            who: Caller::Admin,
+            base: json!({"tenant": "nobody"}),
+            ends: BaselineOutcome::Refused(Reason::TenantNotFound),
+            fields: vec![("tenant", NEVER), ("group", EMPTY_OR_NOT)],
+        },
+        RpcSpec {
+            call: "IntegrityService/SyncIntegrity",
+            who: Caller::Agent,
+            base: json!({}),
+            ends: BaselineOutcome::Done,
+            // The leader's memory: what cannot be read is left out.
+            fields: vec![("report.*", ANY)],
         },
         RpcSpec {
             call: "UsageService/SyncUsage",

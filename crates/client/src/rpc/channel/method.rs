@@ -109,6 +109,7 @@ fn describe(method: &MethodDescriptorProto, request_id: Option<u32>) -> Method {
     let harmless = begins(&[
         "Acknowledge",
         "CheckCertificate",
+        "CheckIntegrity",
         "Get",
         "List",
         "Resolve",

@@ -154,6 +154,7 @@ fn commands() -> Vec<Command> {
             cordoned: true,
         },
         crate::offline::set("vn-1", 60_000, &["ehr"]),
+        crate::integrity::command("vn-1", &["server"], &["t_000000000001"]),
         crate::tenants::silence::command(&["vn-1"], &["vn-2"]),
         Command::ReportStep(Report {
             agent: name("vn-1"),

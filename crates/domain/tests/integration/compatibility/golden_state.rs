@@ -277,6 +277,7 @@ fn a_state_with_every_noun_in_it_is_read_as_it_was_written() {
         // Covered by the replayed log.
         masks: _,
         silent: _,
+        damage: _,
         policies: _,
         identities: _,
         allowed_hosts: _,

@@ -454,6 +454,7 @@ fn ends(world: &mut TestCluster) {
     world.say(crate::tenants::silence::command(&["eu-1"], &[]));
     world.create(50, "paris", "eu", None);
     world.say(crate::tenants::silence::command(&[], &["eu-1"]));
+    crate::integrity::add_to_log(world);
     let encryption = crate::encryption::commands().into_iter().take(3);
     for (_, command) in crate::ca::commands().into_iter().chain(encryption) {
         world.say(command);

@@ -254,7 +254,7 @@ fn stats(world: &TestCluster) -> DatabaseMeasurements {
     }
 }
 
-/// Everything that is not good, but for the backup: nobody takes one, so it is unknown.
+/// Everything that is not good, except the backup and the integrity check: there is none, so they are unknown.
 fn bad(
     world: &TestCluster,
     liveness: &AgentLiveness,
@@ -269,7 +269,7 @@ fn bad(
     assert_eq!(backup.map(|c| c.grade), Some(Grade::Unknown));
     let not_good = all
         .iter()
-        .filter(|c| c.grade != Grade::Good && c.name != "backup");
+        .filter(|c| c.grade != Grade::Good && !["backup", "integrity"].contains(&c.name));
     not_good.map(|c| (c.name, c.grade)).collect()
 }
 

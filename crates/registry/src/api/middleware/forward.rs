@@ -11,6 +11,7 @@ use prost::Message;
 use reeve_domain::NodeId;
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1::cluster_service_server::ClusterService;
+use reeve_proto::v1::integrity_service_server::IntegrityService;
 use reeve_proto::v1::tenant_service_server::TenantService;
 use reeve_proto::v1::usage_service_server::UsageService;
 use reeve_proto::v1::webhook_service_server::WebhookService;
@@ -25,6 +26,7 @@ use crate::api::context::HandlerContext;
 use crate::api::services::audit_search;
 use crate::api::services::cdc;
 use crate::api::services::cluster::ClusterHandler;
+use crate::api::services::integrity::IntegrityHandler;
 use crate::api::services::replication;
 use crate::api::services::tenant::TenantHandler;
 use crate::api::services::usage::UsageHandler;
@@ -161,6 +163,7 @@ impl ForwardedCallHandler for ForwardedCallExecutor {
         };
         let (cluster, ctx) = (&self.cluster, &self.cluster.ctx);
         let usage = || UsageHandler { ctx: ctx.clone() };
+        let integrity = || IntegrityHandler { ctx: ctx.clone() };
         match rpc {
             Rpc::ClusterRemoveNode => {
                 let wire: v1::RemoveNodeRequest = read(rpc, &forwarded)?;
@@ -170,6 +173,18 @@ impl ForwardedCallHandler for ForwardedCallExecutor {
                 let wire: v1::TransferLeaderRequest = read(rpc, &forwarded)?;
                 cluster.transfer_leader(request(call, wire)).await.map(written)
             }
+            Rpc::IntegrityGetIntegrity => integrity()
+                .get_integrity(request(call, decode(&forwarded)?))
+                .await
+                .map(written),
+            Rpc::IntegrityCheckIntegrity => integrity()
+                .check_integrity(request(call, read(rpc, &forwarded)?))
+                .await
+                .map(written),
+            Rpc::IntegritySyncIntegrity => integrity()
+                .sync_integrity(request(call, decode(&forwarded)?))
+                .await
+                .map(written),
             Rpc::UsageGetGroupUsage => usage()
                 .get_group_usage(request(call, decode(&forwarded)?))
                 .await

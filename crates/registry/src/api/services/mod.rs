@@ -19,6 +19,7 @@ pub(super) mod erasure;
 pub(super) mod group;
 pub(super) mod health;
 pub(super) mod identity;
+pub(super) mod integrity;
 pub(super) mod key;
 pub(super) mod login;
 mod mask;

@@ -65,6 +65,8 @@ const NOT_TRIED: &[(&str, &str)] = &[
     ),
     ("KeyService/RewrapBackupKeys", "a program's: it changes nothing"),
     ("CaService/CheckCertificate", "a program's: which roots it trusts"),
+    ("IntegrityService/SyncIntegrity", "a program's: what it has found"),
+    ("IntegrityService/CheckIntegrity", "a check only reads"),
     ("UsageService/SyncUsage", "a program's: what it has measured"),
     (
         "UsageService/CancelSession",

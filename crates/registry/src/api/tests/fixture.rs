@@ -234,6 +234,7 @@ async fn node(folder: &TempDir, key: Arc<KeyRing>, signer: Credentials) -> NodeC
         liveness: LivenessTracker::new(consensus.clone()),
         database_stats: DatabaseStatsTracker::new(consensus.clone()),
         usage: Default::default(),
+        integrity: Default::default(),
         webhooks: Default::default(),
         streams: Default::default(),
         sign_ins: Arc::new(crate::sign_in::SignIns::new(

@@ -104,6 +104,10 @@ pub(super) fn repository(
         password: password.as_str().to_owned(),
         folder,
         keep_days: store.pitr_days,
+        keep_all: state
+            .groups
+            .get(&archive.group)
+            .is_some_and(|group| reeve_domain::integrity::guard::is_primary_damaged(state, group)),
         copy: copy_message(authority, state, store)?,
         exists: wal_archive::find(state, archive).is_some_and(|known| known.contents.is_some()),
     })

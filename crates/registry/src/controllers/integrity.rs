@@ -1,0 +1,118 @@
+//! Holds members' reports of integrity checks and the requests that wait for them, and records damage.
+//!
+//! Only the leader's copy is used. Agents report again within seconds after the leader has changed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use reeve_domain::Command;
+use reeve_domain::integrity::{self, Report, ReportDamage, Reports};
+use reeve_domain::values::Name;
+use tokio_util::sync::CancellationToken;
+use tracing::{info, warn};
+
+use super::{Shared, wall};
+use crate::{NodeContext, policy};
+
+const EVERY: Duration = Duration::from_secs(1);
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A cloneable handle.
+#[derive(Clone, Default)]
+pub struct IntegrityTracker {
+    reports: Shared<Reports>,
+    requests: Shared<BTreeMap<Name, Requests>>,
+}
+
+/// The databases that one member is to check.
+#[derive(Default)]
+struct Requests {
+    unsent: BTreeSet<String>,
+    /// Its next report shows these as pending, or has their results.
+    sent: BTreeSet<String>,
+}
+
+impl IntegrityTracker {
+    pub fn with_reports<T>(&self, read: impl FnOnce(&Reports) -> T) -> T {
+        read(&self.reports.lock())
+    }
+
+    /// Keeps a request for a member's next call.
+    pub fn request(&self, member: Name, databases: impl IntoIterator<Item = String>) {
+        let mut requests = self.requests.lock();
+        requests.entry(member).or_default().unsent.extend(databases);
+    }
+
+    /// Whether a request is not in the member's report yet.
+    pub fn is_requested(&self, member: &Name, database: &str) -> bool {
+        let requests = self.requests.lock();
+        let own = requests.get(member);
+        own.is_some_and(|own| own.unsent.contains(database) || own.sent.contains(database))
+    }
+
+    /// Records a member's report, and returns its new requests.
+    pub fn exchange(&self, member: &Name, report: Option<Report>) -> Vec<String> {
+        let has_reported = report.is_some();
+        if let Some(report) = report {
+            self.reports.lock().insert(member.clone(), report, wall());
+        }
+        let mut requests = self.requests.lock();
+        let Some(own) = requests.get_mut(member) else {
+            return Vec::new();
+        };
+        if has_reported {
+            own.sent.clear();
+        }
+        let new = std::mem::take(&mut own.unsent);
+        own.sent.extend(new.iter().cloned());
+        new.into_iter().collect()
+    }
+}
+
+pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
+    loop {
+        tokio::select! {
+            () = stop.cancelled() => return,
+            () = tokio::time::sleep(EVERY) => {}
+        }
+        if !node.consensus.is_leader() {
+            continue;
+        }
+        let changes = node
+            .integrity
+            .with_reports(|reports| integrity::plan(&node.consensus.published().state, reports, wall()));
+        for change in changes {
+            info!(member = %change.member, found = ?change.found, ended = ?change.ended, "a member's damage has changed");
+            if let Err(error) = propose(&node, change).await {
+                warn!(error, "the damage was not recorded; the leader keeps trying");
+            }
+        }
+    }
+}
+
+async fn propose(node: &NodeContext, change: ReportDamage) -> Result<(), String> {
+    let permit = policy::for_controller(&node.consensus).await;
+    let permit = permit.map_err(|error| error.to_string())?;
+    let committed = policy::propose(node, permit, Command::ReportDamage(change), PROPOSE_TIMEOUT).await;
+    let outcome = committed.map_err(|error| error.to_string())?.outcome;
+    outcome.map(drop).map_err(|refusal| refusal.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_is_sent_once_and_is_pending_until_the_next_report() {
+        let tracker = IntegrityTracker::default();
+        let [asked, other] = ["vn-1", "vn-2"].map(|name| Name::parse(name).unwrap());
+        tracker.request(asked.clone(), ["server".to_owned()]);
+
+        assert!(tracker.exchange(&other, None).is_empty());
+        assert_eq!(tracker.exchange(&asked, Some(Report::new())), ["server"]);
+        assert!(tracker.exchange(&asked, None).is_empty());
+        assert!(tracker.is_requested(&asked, "server"));
+        tracker.exchange(&asked, Some(Report::new()));
+        assert!(!tracker.is_requested(&asked, "server"));
+    }
+}

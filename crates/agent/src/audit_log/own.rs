@@ -22,8 +22,6 @@ use super::{now_ms, sql};
 use crate::disk;
 
 pub(crate) const SUPERUSER: &str = "ctl_agent";
-/// For the agent's superuser sessions. The role's own setting would log each of their queries.
-pub(crate) const OPTIONS: &str = "-c log_statement=ddl";
 /// Begins the line that stands in for a script with a password.
 pub(super) const ANNOUNCED: &str = "reeve-agent runs: ";
 
@@ -86,10 +84,9 @@ pub(crate) fn marked(name: &str) -> String {
 pub(crate) fn mark(options: PgConnectOptions) -> PgConnectOptions {
     let name = options.get_application_name().unwrap_or("reeve-agent").to_owned();
     match (options.get_username() == SUPERUSER, name.as_str()) {
-        (true, _) => options
-            .application_name(&marked(&name))
-            .options([("log_statement", "ddl")]),
-        (false, "reeve-probe" | "reeve-backup" | "reeve-cdc") => options.application_name(&marked(&name)),
+        (true, _) | (false, "reeve-probe" | "reeve-backup" | "reeve-cdc") => {
+            options.application_name(&marked(&name))
+        }
         _ => options,
     }
 }

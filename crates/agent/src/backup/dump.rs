@@ -14,8 +14,9 @@ use tokio::process::ChildStdout;
 
 use super::program::{self, Failure, Program};
 use super::roles::DUMP_ROLE;
+use crate::audit_log::own::SUPERUSER;
 use crate::executor::progress::Progress;
-use crate::postgres::{Error, Instance, connect};
+use crate::postgres::{Error, Instance, SessionSettings, connect};
 
 const LOCK_TIMEOUT: &str = "30s";
 const LEDGER: &str = "_reeve.schema_migrations";
@@ -36,15 +37,13 @@ const TABLES: &str = "
 const FACTS: &str = "SELECT pg_export_snapshot(), split_part(current_setting('server_version'), ' ', 1), \
     pg_database_size(current_database()), EXISTS (SELECT FROM pg_class WHERE relpersistence = 'u')";
 
-/// Since PostgreSQL 17, a group's settings may limit how long a transaction lasts.
-pub(crate) const NO_TRANSACTION_TIMEOUT: &str =
-    "SELECT set_config(name, '0', false) FROM pg_settings WHERE name = 'transaction_timeout'";
-
 /// A server on this host: the agent's own, or one that was recovered to a point in time.
 #[derive(Clone, Debug)]
 pub(crate) struct Server {
     pub(crate) socket_dir: PathBuf,
     pub(crate) port: u16,
+    /// Its major version.
+    pub(crate) major: u32,
 }
 
 impl Server {
@@ -52,32 +51,24 @@ impl Server {
         Server {
             socket_dir: host.settings().socket_dir.clone(),
             port: host.settings().port,
+            major: host.data_version(),
         }
     }
 
-    /// For a session that a group's timeouts do not end, and whose notices do not reach the agent's log.
+    /// For a session that may take as long as its data needs.
     pub(crate) fn options(&self, role: &str, database: &str) -> PgConnectOptions {
-        PgConnectOptions::new_without_pgpass()
+        let settings = match role {
+            SUPERUSER => SessionSettings::superuser(self.major),
+            _ => SessionSettings::unprivileged(self.major),
+        };
+        settings
+            .with([("lock_timeout", LOCK_TIMEOUT)])
+            .connect_options()
             .socket(&self.socket_dir)
             .port(self.port)
             .username(role)
             .database(database)
             .application_name("reeve-backup")
-            .options([
-                ("statement_timeout", "0"),
-                ("lock_timeout", LOCK_TIMEOUT),
-                ("idle_session_timeout", "0"),
-                ("idle_in_transaction_session_timeout", "0"),
-                ("client_connection_check_interval", "1s"),
-                ("client_min_messages", "error"),
-                ("search_path", "pg_catalog,pg_temp"),
-                ("jit", "off"),
-                // A standby refuses serializable transactions.
-                ("default_transaction_isolation", "read committed"),
-                // Rows hash alike on every server.
-                ("IntervalStyle", "postgres"),
-                ("bytea_output", "hex"),
-            ])
             .ssl_mode(PgSslMode::Disable)
     }
 
@@ -109,11 +100,7 @@ impl Server {
                 LOCK_TIMEOUT,
             ])
             .args(args);
-        // The last two make rows look as they do in the session that compares them after a load.
-        command.env(
-            "PGOPTIONS",
-            r"-c idle_session_timeout=0 -c default_transaction_isolation=read\ committed -c TimeZone=UTC -c bytea_output=hex",
-        );
+        command.env("PGOPTIONS", SessionSettings::unprivileged(self.major).text());
         let (program, _, stdout) = Program::spawn(&mut command)?;
         Ok((program, stdout))
     }
@@ -142,9 +129,6 @@ impl Snapshot {
     pub(super) async fn open(server: &Server, database: &str) -> Result<Snapshot, Error> {
         let options = server.options(DUMP_ROLE, database);
         let mut session = connect(&options).await?;
-        sqlx::raw_sql(NO_TRANSACTION_TIMEOUT)
-            .execute(&mut session)
-            .await?;
         let names: Vec<String> = sqlx::query_scalar(TABLES).fetch_all(&mut session).await?;
         // Before the snapshot, which would see a table as empty that is truncated or rewritten after it.
         let locks = names

@@ -8,7 +8,7 @@ use sqlx::PgConnection;
 use zeroize::Zeroizing;
 
 use super::bad_order;
-use super::dump::{NO_TRANSACTION_TIMEOUT, Server};
+use super::dump::Server;
 use super::roles::{self, LOAD_ROLE};
 use crate::postgres::identifiers::{Ident, RoleSuffix, literal, quoted};
 use crate::postgres::{Error, Instance, connect, random_password, verifier};
@@ -144,9 +144,9 @@ impl Loader<'_> {
         // The commit that marks the database as ready flushes all of it.
         let options = options.options([("role", side.owner().as_str()), ("synchronous_commit", "off")]);
         let mut session = connect(&options).await?;
-        sqlx::raw_sql(NO_TRANSACTION_TIMEOUT)
-            .execute(&mut session)
-            .await?;
+        // Minor versions from before August 2024 lack this setting, and would refuse a login that names it.
+        let read_views = "SELECT set_config(name, '', false) FROM pg_settings WHERE name = 'restrict_nonsystem_relation_kind'";
+        sqlx::raw_sql(read_views).execute(&mut session).await?;
         Ok(session)
     }
 }

@@ -11,20 +11,11 @@ use super::APPLICATION_NAME;
 use super::objects::PUBLICATIONS;
 use super::pgoutput::{Input, Malformed};
 use super::value::SETTINGS;
-use crate::postgres::{Error, Instance};
+use crate::postgres::{Error, Instance, SessionSettings};
 
 /// The largest row, as text. It bounds the agent's memory.
 pub(super) const ROW_BYTES_MAX: usize = 64 << 20;
 const READ_BYTES: usize = 128 << 10;
-
-/// A group's timeouts are for tenants. A slow sink must not end the session either.
-const NO_TIMEOUTS: [(&str, &str); 5] = [
-    ("statement_timeout", "0"),
-    ("lock_timeout", "0"),
-    ("idle_session_timeout", "0"),
-    ("idle_in_transaction_session_timeout", "0"),
-    ("wal_sender_timeout", "0"),
-];
 
 pub(super) struct Connection {
     socket: UnixStream,
@@ -47,21 +38,21 @@ impl Connection {
             buffer: BytesMut::new(),
         };
         let name = crate::audit_log::own::marked(APPLICATION_NAME);
+        let options = SessionSettings::superuser(host.data_version())
+            .with(SETTINGS)
+            // A slow sink must not end the session.
+            .with([("wal_sender_timeout", "0")])
+            .text();
         let login = [
             ("user", "ctl_agent"),
             ("database", database),
             ("replication", "database"),
             ("application_name", name.as_str()),
-            ("log_statement", "ddl"),
-            ("client_connection_check_interval", "1s"),
+            ("options", options.as_str()),
         ];
         let mut startup = BytesMut::new();
-        let parameters = login.into_iter().chain(NO_TIMEOUTS).chain(SETTINGS);
-        frontend::startup_message(parameters, &mut startup).map_err(lost)?;
+        frontend::startup_message(login, &mut startup).map_err(lost)?;
         connection.request(&startup, b'Z').await?;
-        connection
-            .query(crate::backup::dump::NO_TRANSACTION_TIMEOUT, b'Z')
-            .await?;
         Ok(connection)
     }
 

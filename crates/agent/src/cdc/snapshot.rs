@@ -19,7 +19,7 @@ use super::stream::Stream;
 use super::table::{self, Table};
 use super::value::SETTINGS;
 use super::{APPLICATION_NAME, Stop};
-use crate::backup::dump::{NO_TRANSACTION_TIMEOUT, Server};
+use crate::backup::dump::Server;
 use crate::backup::roles::DUMP_ROLE;
 use crate::postgres::identifiers::{literal, quoted};
 use crate::postgres::{Error, Instance, connect};
@@ -49,9 +49,6 @@ pub(super) async fn read(stream: &Stream, batches: mpsc::Sender<Batch>) -> Resul
     for (name, value) in SETTINGS {
         begin += &format!("; SELECT set_config('{name}', '{value}', false)");
     }
-    sqlx::raw_sql(NO_TRANSACTION_TIMEOUT)
-        .execute(&mut session)
-        .await?;
     sqlx::raw_sql(AssertSqlSafe(begin)).execute(&mut session).await?;
     drop(exporter);
     let pid: i32 = sqlx::query_scalar("SELECT pg_backend_pid()")

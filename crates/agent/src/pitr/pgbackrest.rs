@@ -11,7 +11,7 @@ use tokio::process::Command;
 use super::config::{self, STANZA};
 use super::{archive_error, unsupported};
 use crate::audit_log::own;
-use crate::postgres::{Error, Instance};
+use crate::postgres::{Error, Instance, SessionSettings};
 
 pub(super) const CONFIG_FILE: &str = "pgbackrest.conf";
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
@@ -199,7 +199,10 @@ fn program(host: &Instance) -> Command {
         command.env_remove(name);
     }
     command.env("PGAPPNAME", own::marked("reeve-backup"));
-    command.env("PGOPTIONS", own::OPTIONS);
+    command.env(
+        "PGOPTIONS",
+        SessionSettings::superuser(host.data_version()).text(),
+    );
     command.arg("pgbackrest").kill_on_drop(true);
     command
 }

@@ -83,6 +83,7 @@ pub(super) fn server(host: &Instance) -> Server {
     Server {
         socket_dir: live.socket_dir.join(format!("pitr-{}", live.port)),
         port: PORT,
+        major: host.data_version(),
     }
 }
 

@@ -39,6 +39,7 @@ pub(crate) use process::logs::is_log_name;
 pub use process::orphan::stop_orphan;
 pub use scram::{quick_verifier, random_password, verifier};
 pub(crate) use sessions::connect;
+pub(crate) use sessions::settings::{OF_WAL_RECEIVER, SessionSettings};
 pub use sessions::{PROBE, Statement};
 pub use standby::{STANDBY, StandbyConfig, StandbyLag};
 

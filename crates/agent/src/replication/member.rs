@@ -24,7 +24,7 @@ use super::topology::{Phase, Topology, slot_name};
 use super::upstream::Upstream;
 use crate::admission::Admission;
 use crate::postgres::members::MemberSettings;
-use crate::postgres::{Error, Instance, Mode};
+use crate::postgres::{Error, Instance, Mode, OF_WAL_RECEIVER};
 
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
@@ -205,7 +205,9 @@ impl Member {
         Ok(MemberSettings {
             // A dead connection holds the slot until the primary gives up on it. A walsender that was told to exit ignores
             // its own timeout while it writes its last message, and a checkpoint may be waiting for it.
-            primary_conninfo: conninfo + " options='-c wal_sender_timeout=5s -c tcp_user_timeout=5s'",
+            primary_conninfo: format!(
+                "{conninfo} options='{OF_WAL_RECEIVER} -c wal_sender_timeout=5s -c tcp_user_timeout=5s'"
+            ),
             primary_slot_name: slot_name(&self.name),
             ..self.passive_settings()
         })

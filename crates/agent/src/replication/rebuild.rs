@@ -20,7 +20,7 @@ use super::topology::slot_name;
 use super::upstream::Upstream;
 use crate::disk::read_if_there;
 use crate::failpoint::{self, Failpoint};
-use crate::postgres::Error;
+use crate::postgres::{Error, SessionSettings};
 
 const AUTO_CONF: &str = "postgresql.auto.conf";
 /// Not a member's name, so that the primary takes these connections for no standby.
@@ -205,7 +205,9 @@ impl Drop for Target {
 
 /// A broken connection makes a clone or a rewind begin again, so these outlast a much longer stall than streaming does.
 fn conninfo(upstream: &Upstream) -> String {
-    upstream.conninfo(APPLICATION) + " keepalives_count=55 tcp_user_timeout=60000"
+    let options = SessionSettings::peer().text().replace('\\', r"\\");
+    let address = upstream.conninfo(APPLICATION);
+    format!("{address} keepalives_count=55 tcp_user_timeout=60000 options='{options}'")
 }
 
 async fn remove_folder(path: &Path) -> Result<(), Error> {

@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use sqlx::postgres::{PgConnectOptions, PgSslMode};
+use sqlx::postgres::PgSslMode;
 use sqlx::{ConnectOptions, PgConnection};
 
 use super::timeline::{History, Segment};
 use super::topology::Topology;
-use crate::postgres::{Error, Instance, REPLICATOR};
+use crate::postgres::{Error, Instance, REPLICATOR, SessionSettings};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -84,7 +84,8 @@ impl Upstream {
     }
 
     pub(super) async fn connect(self) -> Result<Session, Error> {
-        let options = PgConnectOptions::new_without_pgpass()
+        let options = SessionSettings::peer()
+            .connect_options()
             .host(&self.host)
             .port(self.port)
             .username(REPLICATOR)

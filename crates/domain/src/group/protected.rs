@@ -57,7 +57,8 @@ const PROTECTED: [(&str, &str); 11] = [
     (
         "Reeve's own SQL depends on it",
         "search_path client_encoding standard_conforming_strings backslash_quote quote_all_identifiers array_nulls \
-         transform_null_equals default_transaction_read_only default_table_access_method transaction_* exit_on_error",
+         transform_null_equals default_transaction_read_only default_table_access_method transaction_* exit_on_error \
+         event_triggers",
     ),
     (
         "a prepared transaction would block the deletion of its tenant",

@@ -4,6 +4,7 @@ pub(super) mod admin_pool;
 mod clients;
 pub(super) mod lock_watchdog;
 pub(super) mod process_title;
+pub(super) mod settings;
 pub(super) mod stale_backends;
 pub(super) mod terminate;
 
@@ -15,6 +16,7 @@ use reeve_domain::TenantId;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use sqlx::{ConnectOptions, PgConnection};
 
+use self::settings::SessionSettings;
 use super::identifiers::{self, Ident, RoleSuffix};
 use super::{Error, Instance, sqlstate_of};
 use crate::audit_log::own;
@@ -46,28 +48,24 @@ impl Instance {
 
     pub(super) async fn open(&self, database: &str) -> sqlx::Result<PgConnection> {
         let settings = &self.inner.settings;
-        let options = PgConnectOptions::new_without_pgpass()
+        let mut own = SessionSettings::superuser(self.data_version()).with([
+            // Shorter than any step's timeout, so that a statement does not keep running after its step gives up.
+            ("statement_timeout", "50s"),
+            ("idle_in_transaction_session_timeout", "10min"),
+            // Sessions are reused while catalogs grow, so a plan that suited few rows must not be cached.
+            ("plan_cache_mode", "force_custom_plan"),
+        ]);
+        if database == "postgres" {
+            // Only ALTER SYSTEM can set it here, and the health check must see that.
+            own = own.without("default_transaction_read_only");
+        }
+        let options = own
+            .connect_options()
             .socket(&settings.socket_dir)
             .port(settings.port)
             .username("ctl_agent")
             .database(database)
             .application_name("reeve-agent")
-            // Shorter than any step's timeout, so that a statement does not keep running after its step gives up.
-            .options([
-                ("statement_timeout", "50s"),
-                // A group's settings may limit these for tenants.
-                ("lock_timeout", "0"),
-                ("idle_session_timeout", "0"),
-                // A standby refuses serializable transactions.
-                ("default_transaction_isolation", "read committed"),
-                ("client_connection_check_interval", "1s"),
-                // Catalog queries finish faster than the JIT compiler loads, which each session would do again.
-                ("jit", "off"),
-                // Sessions are reused while catalogs grow, so a plan that suited few rows must not be cached.
-                ("plan_cache_mode", "force_custom_plan"),
-                // Objects in a tenant's schemas must not shadow PostgreSQL's own.
-                ("search_path", "pg_catalog,pg_temp"),
-            ])
             .ssl_mode(PgSslMode::Disable);
         let opened = connect(&options).await;
         if opened
@@ -89,22 +87,16 @@ impl Instance {
     /// Logs in as the tenant's migration role, over the socket, with its one-job password.
     pub async fn as_migrator(&self, tenant: &TenantId, password: &str) -> Result<PgConnection, Error> {
         let settings = &self.inner.settings;
-        let options = PgConnectOptions::new_without_pgpass()
+        let options = SessionSettings::migration(self.data_version())
+            // A notice may hold row data, and sqlx would write it to the agent's log.
+            .with([("client_min_messages", "error")])
+            .connect_options()
             .socket(&settings.socket_dir)
             .port(settings.port)
             .username(Ident::role(tenant, RoleSuffix::Mig).as_str())
             .password(password)
             .database(Ident::of(tenant).as_str())
             .application_name("reeve-migrate")
-            // A notice may hold row data, and sqlx would write it to the agent's log.
-            .options([
-                ("client_connection_check_interval", "1s"),
-                ("client_min_messages", "error"),
-                // A group's settings may limit these for tenants; a migration takes as long as it takes.
-                ("statement_timeout", "0"),
-                ("lock_timeout", "0"),
-                ("idle_session_timeout", "0"),
-            ])
             .ssl_mode(PgSslMode::Disable);
         Ok(connect(&options).await?)
     }
@@ -118,22 +110,19 @@ impl Instance {
         password: &str,
     ) -> Result<PgConnection, Error> {
         let settings = &self.inner.settings;
-        let options = PgConnectOptions::new_without_pgpass()
+        let options = SessionSettings::unprivileged(self.data_version())
+            .with([
+                ("role", "none"),
+                ("statement_timeout", "5s"),
+                ("lock_timeout", "2s"),
+            ])
+            .connect_options()
             .host(settings.own_host())
             .port(settings.port)
             .username(Ident::role(tenant, login).as_str())
             .password(password)
             .database(Ident::of(tenant).as_str())
             .application_name(PROBE)
-            // The tenant's objects and role settings must not affect the results of checks.
-            .options([
-                ("search_path", "pg_catalog,pg_temp"),
-                ("jit", "off"),
-                ("role", "none"),
-                ("default_transaction_read_only", "off"),
-                ("statement_timeout", "5s"),
-                ("lock_timeout", "2s"),
-            ])
             .ssl_mode(PgSslMode::VerifyFull)
             .ssl_root_cert(&settings.tls.ca);
         let as_agent = options

@@ -13,8 +13,8 @@ use reeve_domain::TenantId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::net::UnixStream;
 
-use crate::postgres::Instance;
 use crate::postgres::identifiers::{Ident, RoleSuffix};
+use crate::postgres::{Instance, SessionSettings};
 
 const CANCEL_REQUEST: u32 = 80_877_102;
 const SSL_REQUEST: u32 = 80_877_103;
@@ -39,11 +39,9 @@ impl Relay {
             role: Ident::role(tenant, RoleSuffix::Mig).as_str().to_owned(),
             database: tenant.to_string(),
             // A group's settings may limit the first two for tenants.
-            options: format!(
-                "-c statement_timeout=0 -c idle_session_timeout=0 -c client_connection_check_interval=1s \
-                 -c lock_timeout={}",
-                lock_timeout.as_millis()
-            ),
+            options: SessionSettings::migration(host.data_version())
+                .with([("lock_timeout", lock_timeout.as_millis().to_string().as_str())])
+                .text(),
             sessions: AtomicU32::new(0),
         }
     }

@@ -39,7 +39,7 @@ pub async fn join(config: &Config, token_file: &Path) -> anyhow::Result<()> {
         .with_context(|| format!("cannot read the join token in {}", token_file.display()))?;
     let files = IdentityFiles::of(&config.data_dir);
     files.finish()?;
-    if files.are_there() && !files.has_expired() && !is_rejected(config, &files).await? {
+    if files.check().is_ok() && !files.has_expired() && !is_rejected(config, &files).await? {
         bail!(
             "this agent has already joined, and its certificate is valid; its identity is in {}",
             config.data_dir.join("identity").display()
@@ -83,7 +83,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     }
     sweep(&config.data_dir).context("data_dir")?;
     files.finish()?;
-    let credentials = files.credentials()?;
+    let credentials = files.check()?;
     let spiffe = credentials.spiffe();
     let name = match spiffe.kind() {
         reeve_pki::Kind::Agent(name) => name,
@@ -126,7 +126,10 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     names.read(&files.postgres_pem()?);
     let verifier = RecordVerifier::following(&credentials)
         .with_retired(&files.retired_roots_pem()?, u64::MAX)
-        .context("retired-roots.crt")?;
+        .unwrap_or_else(|error| {
+            warn!(%error, "retired-roots.crt is damaged; the records that need it are requested again");
+            RecordVerifier::following(&credentials)
+        });
     let store = RecordStore::open(&config.data_dir, &config.name, verifier)
         .context("the records cannot be opened")?;
     let record_writer = RecordWriter::start(store).context("the records' thread cannot be started")?;

@@ -1,10 +1,15 @@
-//! Writes the agent's state files atomically, and removes the temporary files that a crash left.
+//! Reads and writes the agent's state files, and removes the temporary files that a crash left.
 
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use parking_lot::{Mutex, MutexGuard};
 use reeve_storage::files::AtomicWrite;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use tokio::runtime::{Handle, RuntimeFlavor};
+use tracing::warn;
 
 /// How the name of a file ends that is being written.
 const DRAFT: &str = ".draft";
@@ -14,10 +19,64 @@ const DRAFT: &str = ".draft";
 pub fn write_durably(path: &Path, bytes: &[u8]) -> io::Result<()> {
     // A random name, so that writers of the same file do not share one.
     let draft = path.with_file_name(format!(".{:032x}{DRAFT}", rand::random::<u128>()));
-    AtomicWrite::new(path)
-        .temporary(draft)
-        .create_folder()
-        .write(bytes)
+    let write = AtomicWrite::new(path).temporary(draft).create_folder();
+    blocking(|| write.write(bytes))
+}
+
+/// Runs work that waits for the disk. The runtime's other tasks, such as the heartbeats, move to another thread meanwhile.
+pub fn blocking<T>(work: impl FnOnce() -> T) -> T {
+    match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
+        Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
+        _ => work(),
+    }
+}
+
+/// Takes a lock whose holder may be waiting for the disk.
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.try_lock().unwrap_or_else(|| blocking(|| mutex.lock()))
+}
+
+/// Flushes everything in a folder's file system. On a slow disk that is much quicker than flushing each file.
+pub fn sync_file_system(folder: &Path) -> io::Result<()> {
+    let folder = fs::File::open(folder)?;
+    Ok(blocking(|| rustix::fs::syncfs(&folder))?)
+}
+
+/// Reads a JSON state file. A damaged one is renamed to `NAME.damaged` and counts as missing, so the caller must not
+/// take a missing file for proof that there was none. `format` is the newest that this release knows of the file.
+pub fn read_state<T: DeserializeOwned>(path: &Path, format: Option<u32>) -> io::Result<Option<T>> {
+    #[derive(Deserialize)]
+    struct Header {
+        format: u32,
+    }
+    let failed = |error: io::Error| {
+        let next = "if the disk is sound, delete the file, and the agent rebuilds it";
+        io::Error::new(
+            error.kind(),
+            format!("cannot read {}: {error}; {next}", path.display()),
+        )
+    };
+    let Some(bytes) = read_if_there(path).map_err(failed)? else {
+        return Ok(None);
+    };
+    if let (Some(known), Ok(Header { format })) = (format, serde_json::from_slice(&bytes))
+        && format > known
+    {
+        let why = format!(
+            "{} has format {format}; run the newer release that wrote it",
+            path.display()
+        );
+        return Err(io::Error::other(why));
+    }
+    match serde_json::from_slice(&bytes) {
+        Ok(state) => Ok(Some(state)),
+        Err(error) => {
+            let aside = path.with_added_extension("damaged");
+            fs::rename(path, &aside).map_err(failed)?;
+            warn!(path = %aside.display(), %error, "a state file is damaged; it was renamed, and is rebuilt");
+            Ok(None)
+        }
+    }
 }
 
 /// Removes what was being written when an earlier process was cut off. For folders that are this agent's own.
@@ -112,6 +171,37 @@ mod tests {
         fs::write(at("full/x"), "").unwrap();
         assert!(write_durably(&at("full"), b"").is_err());
         assert!(drafts(folder.path()).unwrap().is_empty());
+    }
+
+    #[test]
+    fn a_damaged_state_file_is_set_aside_and_a_newer_one_is_refused() {
+        #[derive(Debug, PartialEq, Deserialize)]
+        struct State {
+            epoch: u64,
+        }
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("state.json");
+        let read = |text: &str| {
+            fs::write(&path, text).unwrap();
+            read_state::<State>(&path, Some(1))
+        };
+        assert_eq!(
+            read(r#"{"format":1,"epoch":3}"#).unwrap(),
+            Some(State { epoch: 3 })
+        );
+        for damaged in ["", "\0\0\0\0", "{", "{}", r#"{"format":1}"#] {
+            assert_eq!(read(damaged).unwrap(), None, "{damaged:?}");
+            assert!(!path.exists());
+            assert_eq!(
+                fs::read_to_string(path.with_extension("json.damaged")).unwrap(),
+                damaged
+            );
+        }
+        let error = read(r#"{"format":2}"#).unwrap_err().to_string();
+        assert!(
+            error.contains("state.json has format 2") && path.exists(),
+            "{error}"
+        );
     }
 
     #[test]

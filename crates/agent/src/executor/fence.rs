@@ -28,10 +28,8 @@ impl Fence {
     /// Opens the fence of an agent's folder.
     pub fn open(folder: &Path) -> io::Result<Fence> {
         let path = folder.join("fence.json");
-        let seen = match disk::read_if_there(&path)? {
-            Some(bytes) => serde_json::from_slice(&bytes)?,
-            None => BTreeMap::new(),
-        };
+        // Without it, the next order sets the epoch again.
+        let seen = disk::read_state(&path, None)?.unwrap_or_default();
         Ok(Fence {
             path,
             seen: Mutex::new(seen),
@@ -40,7 +38,7 @@ impl Fence {
 
     /// Checks an order's epoch. A new epoch is on disk when this returns.
     pub fn check_epoch(&self, group: &str, epoch: u64) -> io::Result<EpochCheck> {
-        let mut seen = self.seen.lock();
+        let mut seen = disk::lock(&self.seen);
         let known = seen.get(group).copied().unwrap_or(0);
         if epoch < known {
             return Ok(EpochCheck::Older { known });
@@ -56,7 +54,7 @@ impl Fence {
 
     /// The epochs that this agent holds.
     pub fn held(&self) -> BTreeMap<String, u64> {
-        self.seen.lock().clone()
+        disk::lock(&self.seen).clone()
     }
 }
 

@@ -57,7 +57,10 @@ impl Journal {
             else {
                 continue;
             };
-            held.insert(operation.to_owned(), serde_json::from_slice(&fs::read(&path)?)?);
+            // A step whose outcome is lost runs again, which is safe.
+            if let Some(outcomes) = disk::read_state(&path, None)? {
+                held.insert(operation.to_owned(), outcomes);
+            }
         }
         Ok(Journal {
             folder,
@@ -67,7 +70,7 @@ impl Journal {
 
     /// The report of this exact attempt, if it has run.
     pub fn recall(&self, key: &StepKey) -> Option<StepReport> {
-        let held = self.held.lock();
+        let held = disk::lock(&self.held);
         let recorded = held.get(&key.operation_id)?.iter().find(|r| r.is(key))?;
         Some(recorded.report(key))
     }
@@ -79,7 +82,7 @@ impl Journal {
                 && r.attempt < key.attempt
                 && !r.error.is_empty()
         };
-        let held = self.held.lock();
+        let held = disk::lock(&self.held);
         let tries = held.get(&key.operation_id)?.iter();
         let last = tries.filter(is_earlier).max_by_key(|r| r.attempt)?;
         Some(format!("attempt {} failed: {}", last.attempt, last.error))
@@ -89,8 +92,7 @@ impl Journal {
     /// forwards again if the registry was restored from an earlier snapshot.
     pub fn has_begun_undo(&self, operation: &str, epoch: u64) -> bool {
         let back = |t: &JournalEntry| t.direction == Direction::Undo as i32 && t.epoch >= epoch;
-        self.held
-            .lock()
+        disk::lock(&self.held)
             .get(operation)
             .is_some_and(|tries| tries.iter().any(back))
     }
@@ -102,7 +104,7 @@ impl Journal {
         };
         // The id becomes a file's name.
         reeve_domain::OperationId::parse(&key.operation_id).map_err(io::Error::other)?;
-        let mut held = self.held.lock();
+        let mut held = disk::lock(&self.held);
         let mut recorded = held.get(&key.operation_id).cloned().unwrap_or_default();
         recorded.retain(|r| !r.is(key));
         recorded.push(JournalEntry::of(key, report));

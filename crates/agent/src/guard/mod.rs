@@ -44,6 +44,11 @@ pub fn now() -> Duration {
     Duration::try_from(clock_gettime(ClockId::Boottime)).unwrap_or_default()
 }
 
+/// Whether an agent has ever had a guard, which only a member of a group with standbys needs.
+pub fn has_run(agent_dir: &Path) -> bool {
+    agent_dir.join(LOCK_FILE).exists()
+}
+
 /// The agent's handle to its guard process. Cheap to clone.
 #[derive(Clone)]
 pub struct Guard(Arc<Shared>);

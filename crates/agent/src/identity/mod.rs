@@ -9,6 +9,10 @@ use std::time::{Duration, SystemTime};
 use reeve_client::{Credentials, JoinToken, KeyRequest, grpc::Api, join};
 use reeve_pki::bundle;
 use reeve_proto::v1::{CheckCertificateRequest, RenewRequest, WhoAmIRequest};
+use rustls::crypto::aws_lc_rs;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::CertifiedKey;
 use tracing::{info, warn};
 use zeroize::Zeroizing;
 
@@ -30,6 +34,7 @@ const CLOCK_POLL: Duration = Duration::from_secs(10);
 const ROUNDING: Duration = Duration::from_secs(2);
 /// Says that every file of a swap is on disk.
 const SWAP: &str = "swap";
+const FILES: [&str; 5] = ["agent.crt", "agent.key", "root.crt", "pg.crt", "pg.key"];
 const RETIRED_ROOTS: &str = "retired-roots.crt";
 
 /// Why there is no identity.
@@ -58,6 +63,13 @@ pub enum Error {
     Join(#[source] reeve_client::Error),
     #[error("the certificate and key files do not match")]
     Files(#[source] reeve_pki::credentials::Error),
+    #[error(
+        "the identity in {} is incomplete or damaged: {why}. Create a token with \
+         `reeve cluster join-token --role agent --name NAME --region REGION --out FILE`, run \
+         `reeve-agent --config CONFIG join --token-file FILE`, and start the agent. It keeps its data",
+        folder.display()
+    )]
+    Damaged { folder: PathBuf, why: String },
     #[error("the registry did not renew the certificates")]
     Renew(#[source] Box<tonic::Status>),
 }
@@ -74,11 +86,31 @@ impl IdentityFiles {
         self.folder.join(name)
     }
 
-    /// Whether this agent has joined.
+    /// Whether this agent has joined. It may have lost files since.
     pub fn are_there(&self) -> bool {
-        ["agent.crt", "agent.key", "root.crt", "pg.crt", "pg.key"]
-            .iter()
-            .all(|f| self.path(f).is_file())
+        FILES.iter().any(|name| self.path(name).exists())
+    }
+
+    /// The agent's own identity, if all files can be used.
+    pub fn check(&self) -> Result<Credentials, Error> {
+        let damaged = |why: String| Error::Damaged {
+            folder: self.folder.clone(),
+            why,
+        };
+        if let Some(name) = FILES.iter().find(|name| !self.path(name).exists()) {
+            return Err(damaged(format!("{name} is missing")));
+        }
+        let postgres_key = || {
+            let chain = CertificateDer::pem_file_iter(self.path("pg.crt"))?.collect::<Result<_, _>>()?;
+            let key = PrivateKeyDer::from_pem_file(self.path("pg.key"))?;
+            anyhow::Ok(CertifiedKey::from_der(
+                chain,
+                key,
+                &aws_lc_rs::default_provider(),
+            )?)
+        };
+        postgres_key().map_err(|error| damaged(format!("pg.crt and pg.key: {error}")))?;
+        self.credentials().map_err(|error| damaged(chain(&error)))
     }
 
     /// What PostgreSQL serves TLS with.
@@ -204,7 +236,7 @@ impl IdentityFiles {
     /// Joins with a token. Safe to call again after any crash: the same request gets the same answer.
     pub async fn join(&self, nodes: &[String], token: &str, hosts: &[String]) -> Result<String, Error> {
         let token = JoinToken::parse(token.trim()).map_err(Error::Token)?;
-        let former = self.are_there().then(|| self.credentials()).transpose()?;
+        let former = self.credentials().ok();
         if former.is_some() && !bundle::has_pin(&self.root_pem()?, &token.pin()) {
             return Err(Error::OtherCluster);
         }

@@ -25,10 +25,7 @@ pub(super) struct DesiredLogins {
 impl DesiredLogins {
     pub(super) fn open(folder: &Path) -> io::Result<DesiredLogins> {
         let path = folder.join("logins.json");
-        let wanted = match disk::read_if_there(&path)? {
-            Some(bytes) => serde_json::from_slice(&bytes)?,
-            None => BTreeMap::new(),
-        };
+        let wanted = disk::read_state(&path, None)?.unwrap_or_default();
         Ok(DesiredLogins {
             path,
             wanted: Mutex::new(wanted),
@@ -42,7 +39,7 @@ impl DesiredLogins {
     }
 
     fn change(&self, change: impl FnOnce(&mut BTreeMap<String, String>)) -> io::Result<()> {
-        let mut wanted = self.wanted.lock();
+        let mut wanted = disk::lock(&self.wanted);
         let mut next = wanted.clone();
         change(&mut next);
         if next != *wanted {
@@ -56,18 +53,19 @@ impl DesiredLogins {
 impl Instance {
     /// Each role that may log in, with the checksum of its verifier.
     pub fn logins(&self) -> BTreeMap<String, String> {
-        self.inner.logins.wanted.lock().clone()
+        disk::lock(&self.inner.logins.wanted).clone()
     }
 
     /// If the agent's folder has no logins file, adopts the existing logins of tenants that have HBA rules. The folder
     /// is then from an earlier version, or was lost.
-    pub(super) async fn adopt_logins(&self) -> Result<(), Error> {
+    pub(crate) async fn adopt_logins(&self) -> Result<(), Error> {
         if self.inner.logins.path.exists() {
             return Ok(());
         }
         let there: Vec<(String, String, String)> = sqlx::query_as(CAN_LOG_IN).fetch_all(self).await?;
         let open = self.all_hba_rules();
-        let is_open = |id: &str| open.keys().any(|tenant| tenant.as_str() == id);
+        let are_lost = self.inner.hba_rules.are_allowlists_lost();
+        let is_open = |id: &str| are_lost || open.keys().any(|tenant| tenant.as_str() == id);
         let taken = there.into_iter().filter(|(tenant, _, _)| is_open(tenant));
         let taken: BTreeMap<String, String> = taken.map(|(_, role, sum)| (role, sum)).collect();
         if !taken.is_empty() {

@@ -20,9 +20,10 @@ pub const SLOT_PREFIX: &str = "reeve__";
 const MARKER: &str = "created-by-reeve-agent";
 const SERVER_KEY: &str = "reeve_server.key";
 
+/// Begins the part of `postgresql.conf` that only a member of a group with standbys has. Every release writes it.
+const HEADING: &str = "# Replication within the group.\n";
 /// A crashed backend stops the server, since recovering in place would show commits that no standby has.
-const SHARED_SETTINGS: &str = "# Replication within the group.\n\
-    restart_after_crash = off\n\
+const SHARED_SETTINGS: &str = "restart_after_crash = off\n\
     wal_keep_size = '1GB'\n\
     wal_retrieve_retry_interval = '100ms'\n\
     wal_receiver_status_interval = '1s'\n\
@@ -123,7 +124,7 @@ impl Instance {
             ("primary_slot_name", settings.primary_slot_name),
         ];
         let lines = values.map(|(name, value)| format!("{name} = {}\n", quote_setting(&value)));
-        SHARED_SETTINGS.to_owned() + &lines.concat()
+        [HEADING, SHARED_SETTINGS, &lines.concat()].concat()
     }
 
     /// The value of `ssl_key_file`.
@@ -214,6 +215,12 @@ impl Instance {
     pub(crate) async fn lock_files(&self) -> tokio::sync::MutexGuard<'_, ()> {
         self.inner.hba_rules.update_lock.lock().await
     }
+}
+
+/// Whether a data directory was last configured for a group with standbys.
+pub(crate) fn is_configured_for_standbys(data_dir: &Path) -> bool {
+    let conf = fs::read(data_dir.join("postgresql.conf")).unwrap_or_default();
+    String::from_utf8_lossy(&conf).contains(HEADING)
 }
 
 /// Creates the role unless it exists. It has no password, so only a certificate lets it in.

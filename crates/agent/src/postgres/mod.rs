@@ -188,6 +188,7 @@ impl Instance {
     pub async fn start(settings: InstanceSettings) -> Result<Instance, Error> {
         let host = Instance::open_dir(settings, false).await?;
         if !host.has_data() {
+            host.check_nothing_is_missing()?;
             host.initdb().await?;
         }
         host.configure()?;
@@ -211,7 +212,7 @@ impl Instance {
         process::leftovers::undo_interrupted_initdb(&settings)?;
         let version = process::data_dir::inspect(&settings.data_dir, may_be_standby)?;
         let bin_dir = process::binaries::find(settings.bin_dir.as_deref(), version.as_deref()).await?;
-        let hba_rules = hba::rules::HbaRules::open(&settings.state_dir)?;
+        let hba_rules = hba::rules::HbaRules::open(&settings)?;
         let logins = logins::DesiredLogins::open(&settings.state_dir)?;
         let tuning = config::tuning::Tuning::open(&settings)?;
         let own_ranges = settings.own_ranges().await?;

@@ -121,7 +121,8 @@ impl Replicator {
         api: &Api,
     ) -> anyhow::Result<Replicator> {
         let store = Store::open(&config.data_dir)?;
-        startup::decide(&store, &config.name, api, &settings.data_dir).await;
+        let decided = startup::decide(&store, config, api).await;
+        decided.context("the replication state cannot be rebuilt")?;
         let saved = store.get();
         let was_fenced = saved.has_had_standbys && settings.data_dir.join("standby.signal").exists();
         let is_alone = saved.topology.is_single_member() && saved.stage == Stage::Open && !was_fenced;
@@ -220,9 +221,14 @@ impl Replicator {
 impl Member {
     /// Continues from whatever an earlier agent left running, and starts nothing.
     async fn take_over(&self) -> anyhow::Result<()> {
-        let (host, saved) = (&self.host, self.store.get());
-        let topology = &saved.topology;
+        let host = &self.host;
         let is_running = host.has_postmaster();
+        // Rebuilt state does not know of a clone or a rewind that was under way.
+        if !is_running && self.store.get().wal_epoch == 0 && self.shows_rebuild() {
+            self.store.update(|saved| saved.data = Data::Incomplete).await?;
+        }
+        let saved = self.store.get();
+        let topology = &saved.topology;
         // Someone may have promoted it by hand.
         if is_running && !host.has_standby_signal() && saved.stage == Stage::Passive {
             host.kill().await?;

@@ -280,6 +280,7 @@ impl Member {
         self.status.send_modify(|status| status.is_open = true);
         self.persist("open", async || {
             self.store.update(|saved| saved.stage = Stage::Open).await?;
+            self.host.adopt_logins().await?;
             self.host.make_standby_role().await
         })
         .await;

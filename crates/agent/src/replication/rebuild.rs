@@ -18,7 +18,7 @@ use super::primary::checkpoint;
 use super::saved::{Data, Saved};
 use super::topology::slot_name;
 use super::upstream::Upstream;
-use crate::disk::read_if_there;
+use crate::disk::{read_if_there, sync_file_system};
 use crate::failpoint::{self, Failpoint};
 use crate::postgres::{Error, SessionSettings};
 
@@ -45,9 +45,11 @@ impl Member {
             "--wal-method=stream".to_owned(),
             "--checkpoint=fast".to_owned(),
             "--no-manifest".to_owned(),
+            "--no-sync".to_owned(),
         ];
         self.run_tool("pg_basebackup", self.clone_target(), &arguments)
             .await?;
+        sync_file_system(&clone)?;
         failpoint::at("clone", false, Failpoint::After).await;
 
         remove_folder(&replaced).await?;
@@ -83,10 +85,15 @@ impl Member {
         let arguments = [
             format!("--source-server={}", conninfo(upstream)),
             "--no-ensure-shutdown".to_owned(),
+            "--no-sync".to_owned(),
         ];
         let output = self
             .run_tool("pg_rewind", self.rewind_target(), &arguments)
             .await?;
+        let data_dir = &self.host.settings().data_dir;
+        // The WAL may be on another disk.
+        sync_file_system(&data_dir.join("pg_wal"))?;
+        sync_file_system(data_dir)?;
         failpoint::at("rewind", false, Failpoint::After).await;
         if output.contains("no rewind required") {
             return Err(Error::retry("REWIND", "pg_rewind did not find the divergence"));
@@ -94,6 +101,11 @@ impl Member {
         self.finish_rebuild(Data::Rewound, &own_settings).await?;
         info!("the rewind is complete");
         Ok(())
+    }
+
+    /// Whether the files are those of a clone or a rewind that PostgreSQL has not started from yet.
+    pub(super) fn shows_rebuild(&self) -> bool {
+        self.host.logs_aside().exists() || self.host.settings().data_dir.join("backup_label").exists()
     }
 
     async fn begin_rebuild(&self, role: MemberRole) -> Result<(), Error> {

@@ -14,11 +14,11 @@ use crate::disk;
 const FILE: &str = "replication.json";
 const FORMAT: u32 = 1;
 
-/// Without a file, the agent is its group's only member.
+/// The default is a group's only member, which needs no file. `startup` decides whether a missing one was lost.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Saved {
     format: u32,
-    /// It has joined, and has not learnt yet whether its group has other members.
+    /// It has joined or has lost this file, and has not learnt its role yet.
     pub is_undecided: bool,
     pub has_had_standbys: bool,
     pub topology: Topology,
@@ -77,12 +77,7 @@ pub(super) struct Store {
 impl Store {
     pub(super) fn open(folder: &Path) -> io::Result<Store> {
         let path = folder.join(FILE);
-        let saved = match disk::read_if_there(&path)? {
-            Some(bytes) => {
-                parse(&bytes).map_err(|why| io::Error::other(format!("{} {why}", path.display())))?
-            }
-            None => Saved::default(),
-        };
+        let saved: Saved = disk::read_state(&path, Some(FORMAT))?.unwrap_or_default();
         Ok(Store {
             path: Arc::new(Mutex::new(path)),
             current: watch::Sender::new(Arc::new(saved)),
@@ -128,23 +123,6 @@ impl Store {
     }
 }
 
-fn parse(bytes: &[u8]) -> Result<Saved, String> {
-    #[derive(Deserialize)]
-    struct Header {
-        format: u32,
-    }
-    let damaged = |error| {
-        format!(
-            "is damaged ({error}). Restore it; or, if the group has standbys, remove this member from the group \
-             and join it again with empty directories"
-        )
-    };
-    match serde_json::from_slice::<Header>(bytes).map_err(damaged)?.format {
-        FORMAT => serde_json::from_slice(bytes).map_err(damaged),
-        format => Err(format!("has format {format}; run the release that wrote it")),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -177,17 +155,6 @@ mod tests {
                 (Stage::Passive, wal_epoch, 2)
             );
             assert_eq!(saved.topology.quorum.standbys, standbys);
-        }
-    }
-
-    #[test]
-    fn a_damaged_or_newer_file_is_refused() {
-        for (text, why) in [
-            ("{", "damaged"),
-            (r#"{"format":1}"#, "damaged"),
-            (r#"{"format":2}"#, "format 2"),
-        ] {
-            assert!(parse(text.as_bytes()).unwrap_err().contains(why), "{text}");
         }
     }
 }

@@ -1,5 +1,6 @@
-//! Finds out whether a new agent is its group's only member. Only then may it create an instance of its own.
+//! Finds out the role of an agent that is new or has lost its state. Until then, PostgreSQL accepts no write.
 
+use std::io;
 use std::path::Path;
 use std::time::Duration;
 
@@ -9,10 +10,13 @@ use reeve_proto::v1::{MemberRole, ReplicationReport};
 use tokio::time::{Instant, sleep};
 use tracing::warn;
 
-use super::saved::{Saved, Store};
+use super::saved::{Saved, Stage, Store};
 use super::sync;
 use super::topology::Topology;
 use crate::backoff::Backoff;
+use crate::config::Config;
+use crate::guard;
+use crate::postgres::members::is_configured_for_standbys;
 
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
@@ -38,7 +42,17 @@ pub async fn learn_group(agent_dir: &Path, name: &str, api: &Api) -> anyhow::Res
 }
 
 /// Returns once the saved topology can be acted on.
-pub(super) async fn decide(store: &Store, name: &str, api: &Api, data_dir: &Path) {
+pub(super) async fn decide(store: &Store, config: &Config, api: &Api) -> io::Result<()> {
+    let (name, data_dir) = (&config.name, &config.postgres.data_dir);
+    let is_standby = data_dir.join("standby.signal").exists();
+    if is_lost(&store.get(), &config.data_dir, data_dir) {
+        warn!("replication.json is missing or outdated; asking the registry for this member's role");
+        let forget = move |saved: &mut Saved| {
+            (saved.is_undecided, saved.has_had_standbys) = (true, true);
+            saved.stage = if is_standby { Stage::Passive } else { Stage::Open };
+        };
+        store.update(forget).await?;
+    }
     let saved = store.get();
     // An earlier release may have joined for this agent. Without an answer, it is alone, as it was then.
     if !saved.is_undecided && saved.topology.is_single_member() && !data_dir.join("PG_VERSION").exists() {
@@ -47,10 +61,21 @@ pub(super) async fn decide(store: &Store, name: &str, api: &Api, data_dir: &Path
     let mut backoff = Backoff::between(PAUSE_MIN, PAUSE_MAX);
     while store.get().is_undecided {
         if let Err(error) = ask(store, name, api).await {
-            warn!(%error, "PostgreSQL stays stopped until the registry reports whether this agent is a standby");
+            if !is_standby && is_configured_for_standbys(data_dir) {
+                // It may have been replaced, and nothing says whether it needs a lease.
+                guard::kill_postgres(data_dir).await?;
+            }
+            warn!(%error, "PostgreSQL accepts no write until the registry reports this member's role");
             sleep(backoff.note(Instant::now())).await;
         }
     }
+    Ok(())
+}
+
+/// Whether the state is that of a group's only member, though other files show that there have been more.
+fn is_lost(saved: &Saved, agent_dir: &Path, data_dir: &Path) -> bool {
+    saved.topology.is_single_member()
+        && (is_configured_for_standbys(data_dir) || (!saved.has_had_standbys && guard::has_run(agent_dir)))
 }
 
 async fn ask(store: &Store, name: &str, api: &Api) -> anyhow::Result<()> {

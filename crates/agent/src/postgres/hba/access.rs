@@ -41,24 +41,21 @@ pub(super) struct SavedAccess {
 }
 
 impl SavedAccess {
-    pub(super) fn read(folder: &Path) -> io::Result<SavedAccess> {
-        let path = folder.join(FILE);
-        let Some(bytes) = disk::read_if_there(&path)? else {
-            return Ok(SavedAccess {
-                format: FORMAT,
-                blocked: Blocked::default(),
-                follows_registry: false,
-            });
-        };
-        let why = match serde_json::from_slice::<SavedAccess>(&bytes) {
-            Ok(saved) if saved.format == FORMAT => return Ok(saved),
-            Ok(saved) => format!("it has format {}, which a newer agent wrote", saved.format),
-            Err(error) => error.to_string(),
-        };
-        Err(io::Error::other(format!(
-            "cannot read {}: {why}. If you remove it, suspended tenants are admitted until the registry answers",
-            path.display()
-        )))
+    /// The file is written only once a tenant has been blocked. Without it, `is_admitted` decides for each of `tenants`.
+    pub(super) fn read(
+        folder: &Path,
+        tenants: &Allowlists,
+        is_admitted: impl Fn(&TenantId) -> bool,
+    ) -> io::Result<SavedAccess> {
+        let saved = disk::read_state(&folder.join(FILE), Some(FORMAT))?;
+        Ok(saved.unwrap_or_else(|| SavedAccess {
+            format: FORMAT,
+            blocked: Blocked {
+                all: false,
+                tenants: tenants.keys().filter(|id| !is_admitted(id)).cloned().collect(),
+            },
+            follows_registry: false,
+        }))
     }
 
     pub(super) fn write(&self, folder: &Path) -> io::Result<()> {
@@ -69,13 +66,15 @@ impl SavedAccess {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::postgres::hba;
     use crate::release_data;
 
     #[test]
     fn the_files_of_releases_open() {
         for release in release_data::RELEASES {
             let folder = release_data::agent_folder(release, "vn-1");
-            let saved = SavedAccess::read(&folder.path().join("doors")).unwrap();
+            let saved =
+                SavedAccess::read(&folder.path().join("doors"), &Allowlists::new(), |_| true).unwrap();
             assert_eq!(
                 saved.blocked.tenants.len(),
                 1,
@@ -85,19 +84,17 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_or_newer_file_is_refused_with_its_path() {
+    fn without_the_file_only_tenants_that_pg_hba_admitted_are_admitted() {
         let folder = tempfile::tempdir().unwrap();
-        let mut saved = SavedAccess::read(folder.path()).unwrap();
-        saved.blocked.all = true;
-        saved.write(folder.path()).unwrap();
-        assert_eq!(SavedAccess::read(folder.path()).unwrap(), saved);
-
-        saved.format += 1;
-        saved.write(folder.path()).unwrap();
-        let error = SavedAccess::read(folder.path()).unwrap_err().to_string();
-        assert!(error.contains("a newer agent"), "{error}");
-        std::fs::write(folder.path().join(FILE), "{").unwrap();
-        let error = SavedAccess::read(folder.path()).unwrap_err().to_string();
-        assert!(error.contains(FILE), "{error}");
+        let [active, suspended, unlisted] = [1, 2, 3].map(TenantId::from_random);
+        let mut tenants = Allowlists::from([(active, vec![]), (suspended.clone(), vec![])]);
+        let blocked = Blocked {
+            all: false,
+            tenants: [suspended.clone()].into(),
+        };
+        let text = hba::render(&tenants, &blocked, &[], "127.0.0.1/32", &[], "");
+        tenants.insert(unlisted.clone(), vec![]);
+        let saved = SavedAccess::read(folder.path(), &tenants, |id| hba::admits(&text, id)).unwrap();
+        assert_eq!(saved.blocked.tenants, [suspended, unlisted].into());
     }
 }

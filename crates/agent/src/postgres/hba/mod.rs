@@ -6,6 +6,7 @@ pub(super) mod rules;
 
 use std::fmt::Write;
 
+use reeve_domain::TenantId;
 use reeve_domain::values::Cidr;
 
 use self::access::{Allowlists, Blocked};
@@ -62,10 +63,15 @@ pub fn render(
     text
 }
 
+/// Whether a file that [`render`] wrote lets a tenant's services in.
+pub(super) fn admits(text: &str, tenant: &TenantId) -> bool {
+    let start = format!("hostssl {tenant} ");
+    let mut lines = text.lines();
+    lines.any(|line| line.starts_with(&start) && line.ends_with(" scram-sha-256"))
+}
+
 #[cfg(test)]
 mod tests {
-    use reeve_domain::TenantId;
-
     use super::*;
 
     #[test]

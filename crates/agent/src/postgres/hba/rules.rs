@@ -15,7 +15,7 @@ use tracing::warn;
 use super::access::{Allowlists, Blocked, SavedAccess};
 use super::probe::{HbaProbe, HbaProbeResult};
 use crate::disk;
-use crate::postgres::{Error, Instance, Mode, hba};
+use crate::postgres::{Error, Instance, InstanceSettings, Mode, hba};
 
 /// What `pg_hba.conf` is rendered from.
 pub(crate) struct HbaRules {
@@ -34,6 +34,8 @@ pub(crate) struct HbaRules {
 struct Writer {
     /// The registry's latest answer.
     listed: Option<Allowlists>,
+    /// The instance may have had tenants, and their file is gone. The registry's next answer fills it.
+    are_allowlists_lost: bool,
     is_save_due: bool,
     has_save_failed: bool,
     is_write_due: bool,
@@ -49,19 +51,33 @@ const LOADED: &str = "SELECT (extract(epoch FROM pg_conf_load_time()) * 1000000)
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl HbaRules {
-    pub(crate) fn open(folder: &Path) -> io::Result<HbaRules> {
-        let wanted = match disk::read_if_there(&folder.join(ALLOWLISTS_FILE))? {
-            Some(bytes) => serde_json::from_slice(&bytes)?,
-            None => BTreeMap::new(),
+    pub(crate) fn open(settings: &InstanceSettings) -> io::Result<HbaRules> {
+        let folder = &settings.state_dir;
+        let saved = disk::read_state(&folder.join(ALLOWLISTS_FILE), None)?;
+        let writer = Writer {
+            are_allowlists_lost: saved.is_none() && settings.data_dir.join("PG_VERSION").exists(),
+            ..Writer::default()
         };
+        let wanted = saved.unwrap_or_default();
+        let last_rules = std::fs::read_to_string(settings.data_dir.join("pg_hba.conf")).unwrap_or_default();
+        let access = SavedAccess::read(folder, &wanted, |tenant| hba::admits(&last_rules, tenant))?;
         Ok(HbaRules {
             folder: folder.to_owned(),
             wanted: Mutex::new(wanted),
-            access: Mutex::new(SavedAccess::read(folder)?),
+            access: Mutex::new(access),
             mode: watch::Sender::default(),
-            writer: Mutex::default(),
+            writer: Mutex::new(writer),
             update_lock: tokio::sync::Mutex::new(()),
         })
+    }
+
+    pub(crate) fn are_allowlists_lost(&self) -> bool {
+        disk::lock(&self.writer).are_allowlists_lost
+    }
+
+    /// The file that lists the tenants, if there are any.
+    pub(crate) fn file_with_tenants(&self) -> Option<PathBuf> {
+        (!self.wanted.lock().is_empty()).then(|| self.folder.join(ALLOWLISTS_FILE))
     }
 
     pub(crate) fn follows_registry(&self) -> bool {
@@ -69,7 +85,7 @@ impl HbaRules {
     }
 
     fn keep(&self, wanted: Allowlists) -> io::Result<()> {
-        let _writer = self.writer.lock();
+        let _writer = disk::lock(&self.writer);
         self.save_allowlists(&wanted)?;
         *self.wanted.lock() = wanted;
         Ok(())
@@ -107,12 +123,19 @@ impl Instance {
     /// primary the answer may be older than what a step has just done, and may lack tenants after a restore.
     pub fn admit(&self, allowlists: Allowlists, mut blocked: Blocked) -> Result<(), Error> {
         let rules = &self.inner.hba_rules;
-        let mut writer = rules.writer.lock();
+        let mut writer = disk::lock(&rules.writer);
         // A suspended tenant whose deletion has begun, or that a restored registry lacks, is not admitted by that.
         let is_unlisted = |id: &TenantId| !allowlists.contains_key(id) && self.hba_rules_of(id).is_some();
         blocked
             .tenants
             .extend(self.blocked().tenants.into_iter().filter(is_unlisted));
+        if std::mem::take(&mut writer.are_allowlists_lost) && !allowlists.is_empty() {
+            let mut wanted = rules.wanted.lock();
+            for (id, cidrs) in &allowlists {
+                wanted.entry(id.clone()).or_insert_with(|| cidrs.clone());
+            }
+            (writer.is_save_due, writer.is_write_due) = (true, true);
+        }
         writer.listed = Some(allowlists);
         if rules.access.lock().blocked != blocked {
             rules.access.lock().blocked = blocked;
@@ -125,13 +148,13 @@ impl Instance {
 
     /// Repeats writes of the rules that have failed.
     pub(crate) fn retry_hba(&self) -> Result<(), Error> {
-        let mut writer = self.inner.hba_rules.writer.lock();
+        let mut writer = disk::lock(&self.inner.hba_rules.writer);
         self.flush_hba(&mut writer)
     }
 
     pub(in crate::postgres) fn switch_hba(&self, mode: Mode) -> Result<(), Error> {
         let rules = &self.inner.hba_rules;
-        let mut writer = rules.writer.lock();
+        let mut writer = disk::lock(&rules.writer);
         self.follow_registry(&mut writer);
         writer.is_write_due |= rules
             .mode
@@ -206,7 +229,7 @@ impl Instance {
 
     /// Writes `pg_hba.conf` for the current mode, without a reload.
     pub(crate) fn write_hba_file(&self) -> Result<(), Error> {
-        let _writer = self.inner.hba_rules.writer.lock();
+        let _writer = disk::lock(&self.inner.hba_rules.writer);
         Ok(self
             .inner
             .owner
@@ -244,7 +267,7 @@ impl Instance {
     pub async fn foreign_files(&self) -> Vec<&'static str> {
         // Block changes to the HBA rules during the comparison.
         let _guard = self.inner.hba_rules.update_lock.lock().await;
-        let _writer = self.inner.hba_rules.writer.lock();
+        let _writer = disk::lock(&self.inner.hba_rules.writer);
         let settings = &self.inner.settings;
         let wanted = [
             ("pg_hba.conf", Some(self.hba_text())),
@@ -318,12 +341,12 @@ impl Instance {
     async fn write_hba(&self) -> Result<(), Error> {
         let path = self.hba_path();
         let (access, before) = {
-            let _writer = self.inner.hba_rules.writer.lock();
+            let _writer = disk::lock(&self.inner.hba_rules.writer);
             ((self.mode(), self.blocked()), std::fs::read(&path)?)
         };
         self.write_hba_file()?;
         let checked = self.check_and_reload().await;
-        let _writer = self.inner.hba_rules.writer.lock();
+        let _writer = disk::lock(&self.inner.hba_rules.writer);
         // The former file must not bring back an earlier mode, or admit a tenant that was blocked since.
         if checked.is_err() && access == (self.mode(), self.blocked()) {
             self.inner.owner.file(&path, &before)?;

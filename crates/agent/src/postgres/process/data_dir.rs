@@ -51,6 +51,21 @@ impl Instance {
     pub(crate) fn inspect_data_dir(&self) -> Result<(), Error> {
         inspect(&self.inner.settings.data_dir, true).map(drop)
     }
+
+    /// Call before creating an instance. A new one would pass for the one that had the tenants.
+    pub(crate) fn check_nothing_is_missing(&self) -> Result<(), Error> {
+        let Some(file) = self.inner.hba_rules.file_with_tenants() else {
+            return Ok(());
+        };
+        let message = format!(
+            "postgres.data_dir: {} is empty, but this server has tenants. Nothing was changed. \
+             Mount its disk, and start the agent again. If the data is lost, run `reeve group recover`; \
+             to start with an empty instance after that, delete {}",
+            self.inner.settings.data_dir.display(),
+            file.display()
+        );
+        Err(Error::permanent("DATA_DIR", message))
+    }
 }
 
 fn is_ours(data_dir: &Path) -> io::Result<bool> {

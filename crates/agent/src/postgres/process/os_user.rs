@@ -67,10 +67,8 @@ impl OsUser {
     pub(crate) fn file(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         // Add to the extension: a certificate and its key differ only in theirs.
         let draft = path.with_added_extension("draft");
-        AtomicWrite::new(path)
-            .temporary(draft)
-            .owner(self.ids)
-            .write(bytes)
+        let write = AtomicWrite::new(path).temporary(draft).owner(self.ids);
+        crate::disk::blocking(|| write.write(bytes))
     }
 
     fn give(&self, path: &Path) -> io::Result<()> {

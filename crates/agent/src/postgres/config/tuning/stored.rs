@@ -45,20 +45,12 @@ pub(super) struct Rejection {
 
 impl StoredSettings {
     pub(super) fn read(folder: &Path) -> io::Result<StoredSettings> {
-        let path = folder.join(FILE);
-        let Some(bytes) = disk::read_if_there(&path)? else {
-            return Ok(StoredSettings {
-                format: FORMAT,
-                ..StoredSettings::default()
-            });
-        };
-        let why = match serde_json::from_slice::<StoredSettings>(&bytes) {
-            Ok(stored) if stored.format == FORMAT => return Ok(stored),
-            Ok(stored) => format!("has format {}, which is of a newer release", stored.format),
-            Err(error) => format!("is damaged ({error})"),
-        };
-        let next = "delete it, and the agent fetches the group's settings from the registry again";
-        Err(io::Error::other(format!("{} {why}; {next}", path.display())))
+        // Without the file, the registry sends the group's settings again.
+        let stored = disk::read_state(&folder.join(FILE), Some(FORMAT))?;
+        Ok(stored.unwrap_or(StoredSettings {
+            format: FORMAT,
+            ..StoredSettings::default()
+        }))
     }
 
     pub(super) fn write(&self, folder: &Path) -> io::Result<()> {

@@ -52,8 +52,9 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Lag {
     pub stream: String,
     pub tenant: String,
-    pub bytes: u64,
-    pub seconds: u64,
+    /// `None` for a stream that waits to start or sends its snapshot.
+    pub bytes: Option<u64>,
+    pub seconds: Option<u64>,
     pub is_failing: bool,
 }
 

@@ -179,11 +179,16 @@ impl Runner {
     pub(super) fn lags(&self) -> Vec<Lag> {
         let lag = |running: &Running| {
             let achieved = running.progress.lock();
+            let is_measured = achieved.report.position > 0
+                && matches!(
+                    achieved.report.state(),
+                    StreamState::Streaming | StreamState::Failing | StreamState::Paused
+                );
             Lag {
                 stream: running.order.stream_id.clone(),
                 tenant: running.order.tenant_id.clone(),
-                bytes: achieved.report.lag_bytes,
-                seconds: achieved.report.lag_seconds,
+                bytes: is_measured.then_some(achieved.report.lag_bytes),
+                seconds: is_measured.then_some(achieved.report.lag_seconds),
                 is_failing: matches!(
                     achieved.report.state(),
                     StreamState::Failing | StreamState::Refused

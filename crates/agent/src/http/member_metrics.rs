@@ -55,7 +55,7 @@ impl MemberMetrics {
             ),
             (
                 "lag_bytes",
-                "WAL that this standby has yet to replay, as far as it knows",
+                "WAL that this standby has yet to replay; absent while it does not stream",
                 &metrics.lag_bytes,
             ),
         ] {
@@ -76,6 +76,12 @@ impl MemberMetrics {
             registry.register(name, help, gauge.clone());
         }
         metrics
+    }
+
+    /// The metric that has no value now. Only the primary's WAL sender tells a standby how far behind it is.
+    pub(super) fn unknown(&self) -> Option<&'static str> {
+        let is_primary = self.role.get_or_create(&[("role", "primary")]).get() == 1;
+        (!is_primary && self.streaming.get() == 0).then_some("reeve_member_lag_bytes")
     }
 
     pub(super) fn show(&self, status: &Status) {

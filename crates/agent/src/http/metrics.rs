@@ -20,6 +20,13 @@ use crate::link::Link;
 use crate::postgres::{CheckResult, Instance};
 
 const STATES: [&str; 3] = ["active", "idle", "idle_in_transaction"];
+/// The gauges that have no value while PostgreSQL does not respond.
+const ASKED_OF_POSTGRES: [&str; 4] = [
+    "reeve_pg_connections",
+    "reeve_pg_connections_limit",
+    "reeve_pg_timeline",
+    "reeve_pg_xid_age",
+];
 
 pub(super) struct Metrics {
     registry: Registry,
@@ -190,8 +197,13 @@ impl Metrics {
             }
             self.audit_took.set(0.0);
         }
+        let mut unknown = Vec::new();
+        if health.check != CheckResult::Answered {
+            unknown.extend(ASKED_OF_POSTGRES);
+        }
+        unknown.extend(self.member.unknown());
         match self.page() {
-            Ok(page) => (StatusCode::OK, page),
+            Ok(page) => (StatusCode::OK, without_samples(&page, &unknown)),
             Err(_) => (StatusCode::INTERNAL_SERVER_ERROR, String::new()),
         }
     }
@@ -201,6 +213,12 @@ impl Metrics {
         encode(&mut page, &self.registry)?;
         Ok(page)
     }
+}
+
+/// Leaves out the samples of these metrics. A gauge without labels cannot be unset, and 0 would look like a measurement.
+fn without_samples(page: &str, names: &[&str]) -> String {
+    let is_known = |line: &&str| !names.contains(&line.split([' ', '{']).next().unwrap_or_default());
+    page.split_inclusive('\n').filter(is_known).collect()
 }
 
 #[cfg(test)]
@@ -309,8 +327,8 @@ mod tests {
         metrics.streams.show(&[crate::cdc::Lag {
             stream: "cdc_000000000001".to_owned(),
             tenant: "t_000000000001".to_owned(),
-            bytes: 1,
-            seconds: 1,
+            bytes: Some(1),
+            seconds: Some(1),
             is_failing: false,
         }]);
         let page = metrics.page().unwrap();

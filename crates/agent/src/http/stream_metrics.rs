@@ -22,12 +22,12 @@ impl StreamMetrics {
         let metrics = StreamMetrics::default();
         registry.register(
             "agent_cdc_lag_bytes",
-            "WAL between what a change stream's sink has stored and the end of the WAL",
+            "WAL between what a change stream's sink has stored and the end of the WAL; absent if unknown",
             metrics.bytes.clone(),
         );
         registry.register(
             "agent_cdc_lag_seconds",
-            "How long the oldest change that a stream's sink lacks has waited",
+            "How long the oldest change that a stream's sink lacks has waited; absent if unknown",
             metrics.seconds.clone(),
         );
         registry.register(
@@ -46,9 +46,11 @@ impl StreamMetrics {
         }
         for lag in lags {
             let labels = [("stream", lag.stream.clone()), ("tenant", lag.tenant.clone())];
-            let values = [lag.bytes, lag.seconds, u64::from(lag.is_failing)];
+            let values = [lag.bytes, lag.seconds, Some(u64::from(lag.is_failing))];
             for (family, value) in families.into_iter().zip(values) {
-                family.get_or_create(&labels).set(value.cast_signed());
+                if let Some(value) = value {
+                    family.get_or_create(&labels).set(value.cast_signed());
+                }
             }
         }
     }

@@ -83,8 +83,10 @@ impl From<v1::Stream> for Stream {
 impl Stream {
     fn lag(&self) -> String {
         let lag = self.lag_seconds.zip(self.lag_bytes);
-        lag.map(|(seconds, size)| format!("{seconds} s, {}", bytes(size)))
-            .unwrap_or_default()
+        lag.map_or_else(
+            || "unknown".to_owned(),
+            |(seconds, size)| format!("{seconds} s, {}", bytes(size)),
+        )
     }
 
     fn content(&self) -> String {

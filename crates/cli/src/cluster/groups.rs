@@ -32,6 +32,16 @@ async fn check(group: &Group, has_leader: bool, session: &Session) -> Option<Ala
             "no_primary",
             "has no primary: its only member is down".to_owned(),
         ),
+        [only] if only.state == "unknown" && only.silent => (
+            Level::Warning,
+            "no_primary",
+            "has no responding primary: the agent of its only member is silent".to_owned(),
+        ),
+        [only] if only.state == "unknown" => (
+            Level::Note,
+            "group_unchecked",
+            "was not checked: there is no recent heartbeat of its only member".to_owned(),
+        ),
         [] | [_] => return None,
         _ if !has_leader => (
             Level::Note,

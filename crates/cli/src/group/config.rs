@@ -155,7 +155,7 @@ fn verdict(config: &GroupConfig) -> Result<(), Failure> {
         let failure =
             |exit, why: &str| Failure::new(exit, format!("{name} is not in effect on {agent}"), why);
         return Err(match setting.state {
-            State::Applied | State::PendingRestart | State::Waiting => continue,
+            State::Applied | State::PendingRestart | State::Waiting | State::Unknown => continue,
             State::Rejected => failure(Exit::RolledBack, &setting.message).fix(format!(
                 "the previous value stays in effect; set another one, or run `reeve group config unset {group} {name}`"
             )),

@@ -9,6 +9,7 @@ use reeve_domain::group::{failover, software, updates};
 use reeve_domain::replication::{Blocker, Cause, Decision, plan};
 use reeve_domain::{Stamp, State};
 use reeve_proto::convert::replication::status;
+use reeve_proto::v1::MemberRole;
 
 use super::gauge_table::GaugeTable;
 use super::metrics::{SingleLabel, add, each};
@@ -64,7 +65,7 @@ impl ReplicationMetrics {
             slot_lost: add(
                 to,
                 "standby_slot_lost",
-                "1 if the primary has removed WAL that a standby needs; leader only",
+                "1 if the primary has removed WAL that a standby needs; absent if unknown; leader only",
             ),
             restart_pending: add(
                 to,
@@ -114,9 +115,14 @@ impl ReplicationMetrics {
             if replication.has_primary() && failover::is_expected(group, &replication, now) {
                 can_fail_over.insert([of_group()], i64::from(shown.can_fail_over));
             }
+            // The primary reports the slots, and the position that lags are measured against.
+            let is_reported = shown.members.iter().any(|m| m.role() == MemberRole::Primary);
             for member in shown.members.iter().filter(|m| m.name != group.primary.as_str()) {
                 let labels = || [of_group(), ("agent", member.name.clone())];
                 streaming.insert(labels(), i64::from(member.streaming));
+                if !is_reported {
+                    continue;
+                }
                 slot_lost.insert(labels(), i64::from(member.slot_lost));
                 lag_bytes.extend(
                     member

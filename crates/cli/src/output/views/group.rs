@@ -35,7 +35,11 @@ pub struct Member {
     pub endpoints: Vec<Endpoint>,
     pub postgres_version: String,
     pub last_seen_ms: Option<u64>,
-    pub lag_bytes: u64,
+    /// `None` while its state is unknown.
+    pub lag_bytes: Option<u64>,
+    /// The registry has recorded that its agent sends no heartbeats.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub silent: bool,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -69,11 +73,13 @@ impl From<v1::Member> for Member {
     fn from(member: v1::Member) -> Member {
         Member {
             state: plain(member.state().as_str_name(), "STATE_"),
+            lag_bytes: (member.state() != v1::member::State::Unknown && !member.silent)
+                .then_some(member.lag_bytes),
+            silent: member.silent,
             name: member.name,
             endpoints: member.endpoints.into_iter().map(Endpoint::from).collect(),
             postgres_version: member.postgres_version,
             last_seen_ms: member.last_seen.map(ago_ms),
-            lag_bytes: member.lag_bytes,
         }
     }
 }
@@ -146,7 +152,7 @@ impl Group {
                     .last_seen_ms
                     .map(|ms| format!("{ms} ms"))
                     .unwrap_or_default(),
-                bytes(member.lag_bytes),
+                member.lag_bytes.map_or_else(|| "unknown".to_owned(), bytes),
             ]
         };
         table(
@@ -195,18 +201,24 @@ impl Show for Groups {
 
     fn page(&self) -> Page {
         let row = |group: &Group| {
-            let ready = group
-                .members
-                .iter()
-                .filter(|member| member.state == "ready")
-                .count();
+            let count = |state: &str| {
+                group
+                    .members
+                    .iter()
+                    .filter(|member| member.state == state)
+                    .count()
+            };
+            let unknown = match count("unknown") {
+                0 => String::new(),
+                unknown => format!(", {unknown} unknown"),
+            };
             vec![
                 group.name.clone(),
                 group.region.clone(),
                 group.class.clone(),
                 group.fence_state().to_owned(),
                 group.primary.clone(),
-                format!("{ready}/{}", group.members.len()),
+                format!("{}/{}{unknown}", count("ready"), group.members.len()),
                 format!("{}/{}", group.databases, group.capacity),
                 group.epoch.to_string(),
                 of_members(group, |member| &member.name),

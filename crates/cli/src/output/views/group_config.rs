@@ -47,6 +47,8 @@ pub enum State {
     /// The agent has not reported on this value yet.
     Waiting,
     Unsupported,
+    /// The agent has fallen silent since it reported on this value.
+    Unknown,
 }
 
 impl State {
@@ -58,6 +60,7 @@ impl State {
             State::Overridden => "overridden",
             State::Waiting => "waiting for agent",
             State::Unsupported => "unsupported",
+            State::Unknown => "unknown",
         }
     }
 }
@@ -140,6 +143,7 @@ impl Member {
             let is_current = wanted.map_or(config.revision, |s| s.revision) <= status.revision;
             let state = match reported.filter(|_| is_current).map(|s| s.state()) {
                 _ if !supported => State::Unsupported,
+                Some(_) if member.silent => State::Unknown,
                 Some(v1::setting_status::State::Applied) => State::Applied,
                 Some(v1::setting_status::State::PendingRestart) => State::PendingRestart,
                 Some(v1::setting_status::State::Rejected) => State::Rejected,
@@ -149,7 +153,10 @@ impl Member {
             Setting {
                 name: name.clone(),
                 wanted: wanted.map(|s| s.value.clone()),
-                running: reported.map(|s| s.running.clone()).unwrap_or_default(),
+                running: reported
+                    .filter(|_| !member.silent)
+                    .map(|s| s.running.clone())
+                    .unwrap_or_default(),
                 state,
                 message: reported
                     .filter(|_| is_current)
@@ -158,12 +165,12 @@ impl Member {
             }
         };
         Member {
+            settings: names.collect::<BTreeSet<_>>().into_iter().map(setting).collect(),
             name: member.name,
             supported,
             behind: status.revision != config.revision,
             restart_requested: status.restart_revision < config.restart_revision,
             last_seen_ms: member.last_seen.map(ago_ms),
-            settings: names.collect::<BTreeSet<_>>().into_iter().map(setting).collect(),
         }
     }
 }

@@ -122,7 +122,7 @@ impl Report {
         let row = |one: &InstanceCheck| {
             let ago = match one.last_round_ms {
                 Some(ms) => format!("{:.0} s ago", ms as f64 / 1000.0),
-                None => "never".to_owned(),
+                None => "unknown".to_owned(),
             };
             vec![
                 one.agent.clone(),

@@ -48,10 +48,13 @@ pub struct MemberReplication {
     pub in_quorum: bool,
     pub readable: bool,
     pub unhealthy: bool,
-    /// WAL that it has not received.
+    /// WAL that it has not received. The three lags are `None` while no primary reports.
     pub lag_bytes: Option<u64>,
     pub replay_lag_bytes: Option<u64>,
     pub replay_lag_ms: Option<u64>,
+    /// Measured against the primary's last report, however old that is.
+    #[serde(skip)]
+    last_lag_bytes: Option<u64>,
     pub last_wal_ms: Option<u64>,
     pub slot_lost: bool,
     pub error: String,
@@ -75,6 +78,8 @@ impl From<&v1::ReplicationStatus> for Replication {
             .clone()
             .filter(|quorum| quorum.synchronous)
             .unwrap_or_default();
+        let has_reference = status.members.iter().any(|m| m.role() == MemberRole::Primary);
+        let member = |member| MemberReplication::new(member, has_reference);
         Replication {
             phase: plain(status.phase().as_str_name(), "REPLICATION_PHASE_"),
             has_primary: !matches!(
@@ -91,7 +96,7 @@ impl From<&v1::ReplicationStatus> for Replication {
             problem: problem(status),
             paused_until: status.paused_until.map(|until| time(Some(until))),
             pause_reason: status.pause_reason.clone(),
-            members: status.members.iter().map(MemberReplication::from).collect(),
+            members: status.members.iter().map(member).collect(),
         }
     }
 }
@@ -118,8 +123,9 @@ fn problem(status: &v1::ReplicationStatus) -> String {
     why.to_owned()
 }
 
-impl From<&v1::MemberReplication> for MemberReplication {
-    fn from(member: &v1::MemberReplication) -> MemberReplication {
+impl MemberReplication {
+    /// `has_reference`: a primary reports the position that lags are measured against.
+    fn new(member: &v1::MemberReplication, has_reference: bool) -> MemberReplication {
         MemberReplication {
             name: member.name.clone(),
             region: member.region.clone(),
@@ -132,9 +138,10 @@ impl From<&v1::MemberReplication> for MemberReplication {
             in_quorum: member.in_quorum,
             readable: member.readable,
             unhealthy: member.unhealthy,
-            lag_bytes: member.lag_bytes,
-            replay_lag_bytes: member.replay_lag_bytes,
-            replay_lag_ms: member.replay_lag.map(ago_ms),
+            lag_bytes: member.lag_bytes.filter(|_| has_reference),
+            replay_lag_bytes: member.replay_lag_bytes.filter(|_| has_reference),
+            replay_lag_ms: member.replay_lag.filter(|_| has_reference).map(ago_ms),
+            last_lag_bytes: member.lag_bytes,
             last_wal_ms: member.last_wal.map(ago_ms),
             slot_lost: member.slot_lost,
             error: member.error.clone(),
@@ -147,9 +154,7 @@ impl From<&v1::MemberReplication> for MemberReplication {
             }),
         }
     }
-}
 
-impl MemberReplication {
     fn state<'a>(&self, member: Option<&'a Member>) -> &'a str {
         match self.role.as_str() {
             "unknown" => "no report",
@@ -162,8 +167,8 @@ impl MemberReplication {
         }
     }
 
-    fn lag(&self) -> String {
-        match self.lag_bytes {
+    fn lag(&self, lag_bytes: Option<u64>) -> String {
+        match lag_bytes {
             _ if self.role == "primary" => String::new(),
             Some(lag) => bytes(lag),
             None => "unknown".to_owned(),
@@ -175,7 +180,7 @@ impl MemberReplication {
         match (self.replay_lag_bytes, self.replay_lag_ms) {
             (Some(lag), Some(ms)) => format!("{}, {:.1} s", bytes(lag), ms as f64 / 1000.0),
             (Some(lag), None) => bytes(lag),
-            (None, _) => self.lag(),
+            (None, _) => self.lag(self.lag_bytes),
         }
     }
 
@@ -228,7 +233,7 @@ impl Replication {
                 member.name.clone(),
                 member.region.clone(),
                 member.state(None).to_owned(),
-                member.lag(),
+                member.lag(member.last_lag_bytes),
                 last_wal.unwrap_or_else(|| "unknown".to_owned()),
             ]
         };
@@ -495,7 +500,7 @@ c          vn      no report  unknown  unknown";
             "not now: acknowledged commits may exist only on c",
             "b: the disk is full",
             "reeve group reinit g b",
-            "4.0 KiB, 95.0 s",
+            "slot lost  2         unknown",
             "It holds 2 commits",
             "reeve group dismiss-wal g b",
             "b had 512 B of WAL (timeline 1, from 1/A0)",
@@ -503,5 +508,12 @@ c          vn      no report  unknown  unknown";
         ] {
             assert!(text.contains(expected), "{expected}: {text}");
         }
+
+        let mut status = status;
+        status.members[0] = member("a", MemberRole::Primary);
+        assert_eq!(
+            Replication::from(&status).members[1].replay_lag(),
+            "4.0 KiB, 95.0 s"
+        );
     }
 }

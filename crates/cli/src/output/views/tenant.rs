@@ -24,6 +24,9 @@ pub struct Tenant {
     pub allowed_regions: Vec<String>,
     pub claims: Vec<Claim>,
     pub group: String,
+    /// Its group's primary sends no heartbeats. Left out while it does.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub group_silent: bool,
     pub database: String,
     /// Left out for a database that sorts by code point.
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -84,6 +87,7 @@ impl From<v1::Tenant> for Tenant {
             allowed_regions: regions.allowed,
             claims: tenant.claims.into_iter().map(Claim::from).collect(),
             group: placement.group,
+            group_silent: tenant.group_silent,
             database: placement.database,
             locale: tenant.locale,
             database_settings: tenant.database_settings.into_iter().collect(),
@@ -110,6 +114,14 @@ impl From<v1::Tenant> for Tenant {
 }
 
 impl Tenant {
+    /// `active` alone would suggest that its database works.
+    fn state_text(&self) -> String {
+        match self.group_silent && self.state == "active" {
+            true => "active, health unknown".to_owned(),
+            false => self.state.clone(),
+        }
+    }
+
     fn version(&self) -> String {
         crate::schema::label(&self.schema_applied_name, self.schema_applied)
     }
@@ -142,7 +154,7 @@ impl Show for Tenant {
             ("tenant", self.slug.clone()),
             ("id", self.id.clone()),
             ("name", self.display_name.clone()),
-            ("state", self.state.clone()),
+            ("state", self.state_text()),
             ("access", self.access_mode.clone()),
             ("class", self.class.clone()),
             ("home", self.home_region.clone()),
@@ -203,7 +215,7 @@ impl Show for Tenants {
             vec![
                 tenant.slug.clone(),
                 tenant.id.clone(),
-                tenant.state.clone(),
+                tenant.state_text(),
                 tenant.home_region.clone(),
                 tenant.group.clone(),
                 tenant.version(),

@@ -305,7 +305,10 @@ fn tile(
         facts.push((visit.t("Disks"), text(visit.t("not checked"))));
     }
     if !is_primary {
-        let lag = replication.and_then(|replication| replication.lag_bytes);
+        // Without a primary that reports, the lag is measured against an old position.
+        let mut all = observed.replication.iter().flat_map(|status| &status.members);
+        let has_primary = all.any(|other| other.role() == MemberRole::Primary);
+        let lag = replication.and_then(|replication| replication.lag_bytes.filter(|_| has_primary));
         facts.push((
             visit.t("Lag"),
             text(lag.map_or_else(|| visit.t("not checked"), format::bytes)),
@@ -451,8 +454,14 @@ mod tests {
             lag_bytes: Some(2048),
             ..Default::default()
         };
+        let primary = v1::MemberReplication {
+            name: "a".to_owned(),
+            region: "vn".to_owned(),
+            role: MemberRole::Primary.into(),
+            ..Default::default()
+        };
         let status = v1::ReplicationStatus {
-            members: vec![far],
+            members: vec![far, primary],
             blocker: "no standby has all commits".to_owned(),
             ..Default::default()
         };
@@ -476,6 +485,8 @@ mod tests {
         ] {
             assert!(shown.contains(expected), "{expected}: {shown}");
         }
+        observed.replication.as_mut().unwrap().members.pop();
+        assert!(!picture(&visit, &observed).to_string().contains("2.0 KiB"));
         observed.replication = Err(Status::unavailable(""));
         assert!(summary(&visit, &observed).to_string().contains("not checked"));
         observed.group.fenced = true;

@@ -84,6 +84,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
 pub fn state_badge(visit: &Visit, tenant: &v1::Tenant) -> Markup {
     let (tone, label) = match (tenant.state(), tenant.access_mode()) {
         (State::Active, AccessMode::Fenced) => (Tone::Bad, visit.t("fenced")),
+        (State::Active, _) if tenant.group_silent => (Tone::Warning, visit.t("unknown")),
         (State::Active, _) if tenant.not_ready.is_some() => (Tone::Bad, visit.t("not ready")),
         (State::Active, AccessMode::ReadOnly) => (Tone::Warning, visit.t("read-only")),
         (state, _) => {

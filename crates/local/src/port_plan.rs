@@ -313,7 +313,10 @@ fn link(from: &NodePorts, to: &NodePorts) -> Option<ProxyRoute> {
 
 async fn open(hops: &mut FaultProxies, links: Vec<ProxyRoute>) -> Result<()> {
     for (name, port, target) in links.into_iter().filter(|(_, port, target)| port != target) {
-        hops.add(FaultProxy::open(&name, port, target).await?);
+        hops.add(match name.starts_with("client->pg ") {
+            true => FaultProxy::open_while_target_listens(&name, port, target)?,
+            false => FaultProxy::open(&name, port, target).await?,
+        });
     }
     Ok(())
 }

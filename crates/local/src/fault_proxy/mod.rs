@@ -5,6 +5,7 @@
 //!                ◄── relay ◄──         all follow the proxy's mode, which may change at any moment
 //! ```
 
+mod listener;
 mod relay;
 mod set;
 
@@ -18,10 +19,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use parking_lot::Mutex;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use self::listener::Listener;
 use crate::system::host;
 
 /// What a hop does with the bytes and connections that come by.
@@ -86,10 +88,19 @@ impl FaultProxy {
 
     /// Listens at an address of its own, as a gateway of another network does.
     pub async fn open_at(name: &str, address: SocketAddr, target: u16) -> Result<FaultProxy> {
-        let listener = TcpListener::bind(address)
-            .await
+        FaultProxy::start(name, address, target, false)
+    }
+
+    /// Like [`FaultProxy::open`], but it refuses connections while nothing listens at `target`. libpq tries a URL's next
+    /// host after a refusal, but not after a connection that is accepted and then closed.
+    pub fn open_while_target_listens(name: &str, port: u16, target: u16) -> Result<FaultProxy> {
+        FaultProxy::start(name, (Ipv4Addr::LOCALHOST, port).into(), target, true)
+    }
+
+    fn start(name: &str, address: SocketAddr, target: u16, follows_target: bool) -> Result<FaultProxy> {
+        let listener = Listener::bind(address, follows_target.then_some(target))
             .with_context(|| format!("proxy {name} cannot listen on {address}"))?;
-        let address = listener.local_addr()?;
+        let address = listener.address();
         let taken = Arc::new(AtomicU64::new(0));
         let (weather, watched) = watch::channel(FaultState {
             mode: ProxyMode::Pass,
@@ -169,7 +180,7 @@ impl Drop for FaultProxy {
 }
 
 async fn serve(
-    listener: TcpListener,
+    mut listener: Listener,
     target: u16,
     weather: watch::Receiver<FaultState>,
     taken: Arc<AtomicU64>,
@@ -177,7 +188,7 @@ async fn serve(
 ) {
     loop {
         // Without a free descriptor there is nothing to do but try again with the next caller.
-        let Ok((caller, _)) = listener.accept().await else {
+        let Ok(caller) = listener.accept(&weather).await else {
             tokio::task::yield_now().await;
             continue;
         };

@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpListener;
 
 use super::*;
 
@@ -161,4 +162,33 @@ async fn what_one_node_says_is_lost_whoever_called() {
     hops.set_between(1, 2, ProxyMode::Cut);
     assert_eq!(hops.get("n2->n1").unwrap().mode(), ProxyMode::Cut);
     assert_eq!(hops.get("client->n2").unwrap().mode(), ProxyMode::Pass);
+}
+
+#[tokio::test]
+async fn a_proxy_that_follows_its_target_refuses_connections_while_that_is_down_unless_it_is_frozen() {
+    let ports = crate::free_ports(2).unwrap();
+    let hop = FaultProxy::open_while_target_listens("client->pg", ports[0], ports[1]).unwrap();
+    let expect = async |is_accepted: bool| {
+        let settled = crate::until("the listener to follow", Duration::from_secs(10), async || {
+            Ok(match TcpStream::connect(hop.address()).await {
+                Ok(_) => is_accepted.then_some(()),
+                Err(error) => {
+                    (!is_accepted && error.kind() == std::io::ErrorKind::ConnectionRefused).then_some(())
+                }
+            })
+        });
+        settled.await.unwrap();
+    };
+    expect(false).await;
+    let target = TcpListener::bind(("127.0.0.1", ports[1])).await.unwrap();
+    expect(true).await;
+    target.accept().await.unwrap();
+    drop(target);
+    expect(false).await;
+    assert!(
+        TcpListener::bind(hop.address()).await.is_err(),
+        "it keeps its port"
+    );
+    hop.set(ProxyMode::Freeze);
+    expect(true).await;
 }

@@ -1,0 +1,96 @@
+//! A proxy's listening socket, which can be closed for as long as the proxy's target does not listen.
+
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::sync::watch;
+
+use super::{FaultState, ProxyMode};
+
+const BACKLOG: u32 = 1_024;
+const CHECK_EVERY: Duration = Duration::from_millis(10);
+
+pub(super) struct Listener {
+    address: SocketAddr,
+    /// The target's port, if this listener follows it.
+    followed: Option<u16>,
+    socket: Socket,
+}
+
+enum Socket {
+    Listening(TcpListener),
+    /// Keeps the port, if that could be bound.
+    Refusing(Option<TcpSocket>),
+}
+
+impl Listener {
+    pub(super) fn bind(address: SocketAddr, followed: Option<u16>) -> io::Result<Listener> {
+        let listener = bound(address)?.listen(BACKLOG)?;
+        Ok(Listener {
+            address: listener.local_addr()?,
+            followed,
+            socket: Socket::Listening(listener),
+        })
+    }
+
+    pub(super) fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    pub(super) async fn accept(&mut self, faults: &watch::Receiver<FaultState>) -> io::Result<TcpStream> {
+        loop {
+            if let Some(target) = self.followed {
+                // A frozen link stands for a lost host, which refuses nothing.
+                let is_frozen = faults.borrow().mode == ProxyMode::Freeze;
+                self.set_listening(is_frozen || is_taken(target));
+            }
+            let Socket::Listening(listener) = &self.socket else {
+                tokio::time::sleep(CHECK_EVERY).await;
+                continue;
+            };
+            tokio::select! {
+                accepted = listener.accept() => return Ok(accepted?.0),
+                () = tokio::time::sleep(CHECK_EVERY), if self.followed.is_some() => {}
+            }
+        }
+    }
+
+    /// What fails is tried again at the next check.
+    fn set_listening(&mut self, should_listen: bool) {
+        if matches!(
+            (&self.socket, should_listen),
+            (Socket::Listening(_), true) | (Socket::Refusing(Some(_)), false)
+        ) {
+            return;
+        }
+        self.socket = Socket::Refusing(None);
+        let Ok(socket) = bound(self.address) else {
+            return;
+        };
+        self.socket = match should_listen {
+            true => socket
+                .listen(BACKLOG)
+                .map_or(Socket::Refusing(None), Socket::Listening),
+            // With SO_REUSEADDR, another program could still bind the port.
+            false => Socket::Refusing(socket.set_reuseaddr(false).ok().map(|()| socket)),
+        };
+    }
+}
+
+fn bound(address: SocketAddr) -> io::Result<TcpSocket> {
+    let socket = match address {
+        SocketAddr::V4(_) => TcpSocket::new_v4()?,
+        SocketAddr::V6(_) => TcpSocket::new_v6()?,
+    };
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    Ok(socket)
+}
+
+/// Whether something listens at a port of the loopback. A connection would appear in PostgreSQL's log. With
+/// SO_REUSEADDR on both sides, this bind fails only against a listener, and does not get in the way of a new one.
+fn is_taken(port: u16) -> bool {
+    bound((Ipv4Addr::LOCALHOST, port).into()).is_err()
+}

@@ -52,7 +52,7 @@ pub fn delta(
     }
     let found: BTreeMap<FindingId, ObservedFinding> = found
         .into_iter()
-        .filter(|found| !is_known_again(state, agent, found))
+        .filter(|found| !is_known_again(state, agent, found) && !is_kept(state, agent, found))
         .map(|found| (found.id(agent), found))
         .collect();
     let is_gone = |open: &&Finding| {
@@ -182,6 +182,18 @@ fn is_known_again(state: &State, agent: &Name, found: &ObservedFinding) -> bool 
                     .group_of_agent(agent)
                     .is_some_and(|here| relocate::involves(state, &tenant.id, &here.name))
         })
+}
+
+/// Whether it names a replaced database that the registry still keeps on the agent's group. The copy that a move left
+/// there outlasts its tenant's deletion, and the agent cannot tell it from an orphan.
+fn is_kept(state: &State, agent: &Name, found: &ObservedFinding) -> bool {
+    let name = found.subject.strip_prefix(NOBODYS);
+    let name = name.and_then(|object| object.strip_prefix("database "));
+    let catalog = found.tenant.as_ref().and_then(|id| state.backups.get(id));
+    let here = state.group_of_agent(agent).map(|group| &group.name);
+    let mut kept = catalog.into_iter().flat_map(|catalog| &catalog.kept);
+    found.rule == Rule::Unknown
+        && kept.any(|kept| Some(kept.name.as_str()) == name && Some(&kept.group) == here)
 }
 
 /// Closed findings beyond the limit leave, the oldest first.

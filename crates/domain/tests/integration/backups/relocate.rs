@@ -2,6 +2,7 @@
 
 use reeve_domain::backup::{self, relocate};
 use reeve_domain::group::admission::{self, VersionCache};
+use reeve_domain::isolation::{NOBODYS, ObservedFinding, Rule};
 use reeve_domain::operation::{Goal, Status};
 use reeve_domain::{Command, OperationId, Refusal};
 
@@ -31,6 +32,33 @@ fn admitted(world: &TestCluster, cache: &mut VersionCache) -> String {
         found.extend(own.map(|_| group.name.as_str()));
     }
     found.join(" ")
+}
+
+#[test]
+fn the_copy_that_a_move_left_is_no_orphan_after_its_tenant_is_deleted() {
+    let mut world = archiving();
+    let moved = start(&mut world, None).unwrap();
+    assert_eq!(world.finish(&moved), Status::Done);
+    let kept = world.catalog(1).kept[0].name.clone();
+    let delete = world.start_delete(1, true).unwrap();
+    assert_eq!(world.finish(&delete), Status::Done);
+    let is_orphan = |world: &TestCluster, agent: &str, database: &str| {
+        let found = ObservedFinding {
+            rule: Rule::Unknown,
+            tenant: Some(tenant(1)),
+            subject: format!("{NOBODYS}database {database}"),
+            detail: String::new(),
+        };
+        reeve_domain::isolation::delta(&world.state, &name(agent), vec![found], &Default::default()).is_some()
+    };
+    assert!(!is_orphan(&world, "vn-1", &kept));
+    assert!(is_orphan(&world, "vn-2", &kept));
+    assert!(is_orphan(&world, "vn-1", tenant(1).as_str()));
+
+    // Once it has been dropped, a database of that name is one.
+    world.now += 100 * 24 * HOUR;
+    world.run_schedule();
+    assert!(is_orphan(&world, "vn-1", &kept));
 }
 
 #[test]

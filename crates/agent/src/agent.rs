@@ -13,6 +13,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
 
 use crate::checks::health::HealthChecker;
+use crate::checks::integrity::IntegrityChecker;
 use crate::checks::isolation::IsolationChecker;
 use crate::config::Config;
 use crate::disk;
@@ -162,6 +163,12 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let usage = crate::usage::start(executor.clone(), api.clone(), config.health.min_free_disk_mb);
     let continuity = crate::cdc::continuity::Continuity::new(host.clone(), replicator.status());
     let streams = crate::cdc::start(host.clone(), api.clone(), continuity);
+    let integrity = IntegrityChecker::start(
+        host.clone(),
+        api.clone(),
+        config.integrity_plan(),
+        &config.data_dir,
+    );
     let http = http::serve(
         config.http.listen,
         host.clone(),
@@ -172,6 +179,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         hosted.clone(),
         replicator.status(),
         streams,
+        integrity,
     );
     tokio::spawn(async move {
         if let Err(error) = http.await {

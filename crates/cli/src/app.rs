@@ -71,6 +71,8 @@ enum TopCommand {
     Region(region::Region),
     /// Check that tenants are isolated from each other
     Isolation(isolation::Isolation),
+    /// Check databases for damage
+    Integrity(crate::integrity::Integrity),
     /// Show, attest and require encryption at rest
     Encryption(crate::encryption::Encryption),
     /// Gather evidence for auditors from the live fleet
@@ -153,6 +155,7 @@ const ASKING: &[&str] = &[
     "group",
     "region",
     "isolation",
+    "integrity",
     "encryption",
     "compliance",
     "ca",
@@ -277,6 +280,7 @@ async fn lead(noun: TopCommand, session: &Session) -> Result<(), Failure> {
         TopCommand::Restore(args) => backup::restore::run(args, session).await,
         TopCommand::Mask(args) => crate::mask::run(args, session).await,
         TopCommand::Compliance(args) => crate::compliance::run(args, session).await,
+        TopCommand::Integrity(args) => crate::integrity::run(args, session).await,
         TopCommand::Encryption(args) => crate::encryption::run(args, session).await,
         TopCommand::Ca(args) => crate::ca::run(args, session).await,
         TopCommand::Cdc(args) => crate::cdc::run(args, session).await,
@@ -460,6 +464,8 @@ mod tests {
             "isolation report",
             "isolation scan",
             "isolation test",
+            "integrity status",
+            "integrity check",
             "encryption status",
             "encryption attest",
             "encryption require",
@@ -603,6 +609,8 @@ mod tests {
                 "group progress",
                 "region ls",
                 "isolation report",
+                "integrity status",
+                "integrity check",
                 "encryption status",
                 "compliance report",
                 "ca status",

@@ -44,6 +44,7 @@ mod files;
 mod group;
 mod host;
 mod identity;
+mod integrity;
 mod isolation;
 mod key;
 mod mask;

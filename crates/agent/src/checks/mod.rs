@@ -1,6 +1,7 @@
-//! Health and isolation checks. They report what they find and repair nothing.
+//! Health, integrity and isolation checks. They report what they find and repair nothing.
 
 pub mod health;
+pub mod integrity;
 pub mod isolation;
 pub mod prober;
 pub(crate) mod round_robin;

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 pub use self::endpoints::{AdvertisedEndpoint, NetworkAddress};
 use crate::audit_log::AuditSettings;
 use crate::checks::health;
+use crate::checks::integrity::IntegrityPlan;
 use crate::checks::isolation::{AllowedObjects, IsolationPlan};
 use crate::postgres::{LogRetention, STANDBY, StandbyConfig};
 use crate::repair::MENDABLE;
@@ -37,6 +38,8 @@ pub struct Config {
     pub isolation: Isolation,
     /// Login probes and database statistics.
     pub health: Health,
+    /// The checks that find damage in databases.
+    pub integrity: Integrity,
     /// The listener for health probes and metrics.
     pub http: Http,
     /// The listener for imports and exports.
@@ -152,6 +155,16 @@ pub struct Health {
     pub min_free_disk_mb: u64,
 }
 
+/// The checks that find damage in databases.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Integrity {
+    /// The interval between checks of one database, 1 s to 90 days.
+    pub every_s: u64,
+    /// How much a check reads in a second, on average; at least 1 MB.
+    pub rate_mb: u64,
+}
+
 /// The listener for health probes and metrics.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -198,6 +211,15 @@ impl Default for Health {
             databases_per_round: 32,
             tenant_metrics: true,
             min_free_disk_mb: 0,
+        }
+    }
+}
+
+impl Default for Integrity {
+    fn default() -> Integrity {
+        Integrity {
+            every_s: 7 * 86_400,
+            rate_mb: 32,
         }
     }
 }
@@ -261,6 +283,7 @@ impl Default for Config {
             schemas: BTreeMap::new(),
             isolation: Isolation::default(),
             health: Health::default(),
+            integrity: Integrity::default(),
             http: Http::default(),
             transfer: Transfer::default(),
             logs: Logs::default(),
@@ -365,6 +388,12 @@ impl Config {
                 return wrong(field, "must be 1s to 1d");
             }
         }
+        if !(1..=90 * 86_400).contains(&self.integrity.every_s) {
+            return wrong("integrity.every_s", "must be 1s to 90d");
+        }
+        if self.integrity.rate_mb == 0 {
+            return wrong("integrity.rate_mb", "must be at least 1MB");
+        }
         if !(1..=86_400).contains(&self.postgres.audit.compare_every_s) {
             return wrong("postgres.audit.compare_every_s", "must be 1s to 1d");
         }
@@ -423,6 +452,14 @@ impl Config {
             measure_every: Duration::from_secs(self.health.measure_every_s),
             tries: self.health.tries_per_round,
             databases: self.health.databases_per_round,
+        }
+    }
+
+    /// How databases are checked for damage.
+    pub fn integrity_plan(&self) -> IntegrityPlan {
+        IntegrityPlan {
+            every: Duration::from_secs(self.integrity.every_s),
+            bytes_per_s: self.integrity.rate_mb.saturating_mul(1 << 20),
         }
     }
 

@@ -10,6 +10,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 
+use super::integrity_metrics::IntegrityMetrics;
 use super::member_metrics::MemberMetrics;
 use super::standby_metrics::StandbyMetrics;
 use super::stream_metrics::StreamMetrics;
@@ -46,6 +47,7 @@ pub(super) struct Metrics {
     audit: [Gauge<i64, AtomicI64>; 3],
     audit_took: Gauge<f64, AtomicU64>,
     lags: StandbyMetrics,
+    pub(super) integrity: IntegrityMetrics,
     pub(super) member: MemberMetrics,
     pub(super) streams: StreamMetrics,
     pub(super) tenants: TenantMetrics,
@@ -127,6 +129,7 @@ impl Metrics {
             lags,
             member: MemberMetrics::new(&mut registry),
             streams: StreamMetrics::new(&mut registry),
+            integrity: IntegrityMetrics::new(&mut registry),
             usage: UsageMetrics::new(&mut registry),
             tenants,
             registry,

@@ -1,5 +1,6 @@
 //! The HTTP listener for `/livez`, `/readyz`, `/primary`, `/replica` and `/metrics`.
 
+mod integrity_metrics;
 mod member_metrics;
 mod metrics;
 mod roles;
@@ -19,6 +20,7 @@ use axum::routing::get;
 use tokio::sync::watch;
 
 use crate::checks::health::HealthChecker;
+use crate::checks::integrity::IntegrityChecker;
 use crate::checks::isolation::IsolationChecker;
 use crate::isolation_loop::HostedTenants;
 use crate::link::Link;
@@ -43,6 +45,7 @@ pub async fn serve(
     hosted: Arc<HostedTenants>,
     replication: watch::Receiver<Status>,
     streams: watch::Receiver<Vec<crate::cdc::Lag>>,
+    integrity: IntegrityChecker,
 ) -> io::Result<()> {
     let metrics = Arc::new(Metrics::new());
     let (ready_host, ready_link) = (host.clone(), link.clone());
@@ -61,6 +64,7 @@ pub async fn serve(
                 metrics.member.show(&replication.borrow());
                 metrics.usage.show(&usage.borrow(), checker.is_some());
                 metrics.streams.show(&streams.borrow());
+                metrics.integrity.show(&integrity.report());
                 if let Some(checker) = &checker {
                     let book = TenantFactsSource::open(&hosted);
                     metrics

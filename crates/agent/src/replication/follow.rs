@@ -66,6 +66,13 @@ impl Member {
             }
         };
         let upstream = self.supervised(false, |_| self.reach_leader()).await.0.upstream;
+        let is_requested = saved.topology.reinit_revision > saved.reinit_done;
+        if self.topology().keep_data && self.host.has_data() && saved.data == Data::Intact && !is_requested {
+            let why = format!(
+                "it needs a new clone ({why}), but keeps its data while the primary is damaged; follow the runbook DataDamaged"
+            );
+            return Err(Error::retry("KEEP_DATA", why));
+        }
         info!(why, from = upstream.name, "cloning the primary");
         self.clone_from(&upstream).await
     }

@@ -35,6 +35,9 @@ pub(super) struct Topology {
     /// The same for a stream whose tables are not checked yet.
     #[serde(default)]
     pub has_new_streams: bool,
+    /// A database is damaged on the leader and not here, so only an operator may have this member cloned again.
+    #[serde(default)]
+    pub keep_data: bool,
     /// The epoch of the last forced failover; 0 if there was none.
     #[serde(default)]
     pub forced_epoch: u64,
@@ -108,6 +111,7 @@ impl Topology {
             switchover_target: wire.switchover_target,
             has_streams: wire.has_streams,
             has_new_streams: wire.has_new_streams,
+            keep_data: wire.keep_data,
             forced_epoch: wire.forced_epoch,
         })
     }

@@ -15,6 +15,7 @@ mod cdc;
 mod guard;
 mod health;
 mod instance;
+mod integrity;
 mod last_release;
 mod migrations;
 mod rotation;

@@ -106,7 +106,7 @@ struct Standby {
     /// The standby's name, to confirm; prompted for on a terminal
     #[arg(long, value_name = "MEMBER")]
     confirm: Option<String>,
-    /// Go on even if this may discard acknowledged commits, which is possible only while the group has no working primary
+    /// Go on even if this may discard acknowledged commits, or the healthy copy of a database that is damaged on the primary
     #[arg(long)]
     accept_data_loss: bool,
     #[command(flatten)]
@@ -189,6 +189,11 @@ impl Change<'_> {
 fn with_next_command(failure: Failure, group: &str, action: &Action) -> Failure {
     let fix = match (failure.reason, failure.field.as_deref()) {
         (Some(ErrorReason::Fenced), _) => format!("wait until `reeve group get {group}` shows a primary"),
+        (Some(ErrorReason::BadField), Some("accept_data_loss")) if failure.what.contains("is damaged") => {
+            format!(
+                "see `reeve integrity status --group {group}`, or repeat this command with --accept-data-loss"
+            )
+        }
         (Some(ErrorReason::BadField), Some("accept_data_loss")) if !matches!(action, Action::Failover(_)) => {
             format!(
                 "start the members that `reeve group get {group}` waits for, or repeat this command with --accept-data-loss"

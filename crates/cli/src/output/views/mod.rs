@@ -12,6 +12,7 @@ pub mod group;
 pub mod group_config;
 pub mod group_policy;
 pub mod health;
+pub mod integrity;
 pub mod isolation;
 pub mod load;
 pub mod operation;

@@ -1,0 +1,192 @@
+//! Finds damage in this member's databases, and reports it to the registry.
+//!
+//! ```text
+//! PostgreSQL's count of checksum failures ─┐
+//! the schedule ─► pages, then amcheck ─────┼─► Results (a file) ─► the registry's leader, /metrics
+//! requests ─────► the same ────────────────┘
+//! ```
+//! Requests have their own worker, so that they do not wait for the scheduled check of a large database.
+
+mod amcheck;
+mod checksum;
+mod database;
+mod pages;
+mod results;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use reeve_client::grpc::Api;
+use reeve_domain::TenantId;
+use reeve_domain::integrity::SERVER;
+use reeve_proto::v1;
+use tokio::time::{Instant, sleep, timeout};
+use tracing::{debug, warn};
+
+pub use self::database::{Outcome, check};
+use self::results::{Lane, Observed, Results};
+use crate::disk;
+use crate::postgres::{Error, Instance};
+
+const FILE: &str = "integrity.json";
+/// A crash of PostgreSQL resets its counters, so they are read often.
+const POLL_EVERY: Duration = Duration::from_secs(2);
+const REPORT_EVERY: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(15);
+const IDLE_PAUSE: Duration = Duration::from_millis(500);
+
+/// Each database, and the time of its last checksum failure. The shared catalogs have OID 0.
+const FAILURES: &str = "SELECT coalesce(datname::text, ''), datid::bigint, \
+    (extract(epoch FROM checksum_last_failure) * 1000000)::bigint FROM pg_stat_database";
+
+/// How often, and how fast.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct IntegrityPlan {
+    /// The time between checks of one database.
+    pub every: Duration,
+    /// How much a check reads in a second, on average.
+    pub bytes_per_s: u64,
+}
+
+/// A cloneable handle on the results.
+#[derive(Clone)]
+pub struct IntegrityChecker {
+    host: Instance,
+    plan: IntegrityPlan,
+    results: Arc<Mutex<Results>>,
+}
+
+impl IntegrityChecker {
+    /// Starts the tasks, which run as long as the agent does.
+    pub fn start(host: Instance, api: Api, plan: IntegrityPlan, data_dir: &Path) -> IntegrityChecker {
+        let path = data_dir.join(FILE);
+        let results = Arc::new(Mutex::new(Results::load(&path, plan.every)));
+        let checker = IntegrityChecker { host, plan, results };
+        tokio::spawn(checker.clone().watch(path.into()));
+        tokio::spawn(checker.clone().sync(api));
+        tokio::spawn(checker.clone().work(Lane::Scheduled));
+        tokio::spawn(checker.clone().work(Lane::Urgent));
+        checker
+    }
+
+    /// What is known of each database.
+    pub fn report(&self) -> v1::IntegrityReport {
+        self.results.lock().report(now_ms())
+    }
+
+    /// Follows PostgreSQL's databases and counters, and saves the results.
+    async fn watch(self, path: Arc<Path>) {
+        let mut saved = None;
+        loop {
+            match timeout(TIMEOUT, observe(&self.host)).await {
+                Ok(Ok(databases)) => self.results.lock().observe(databases, now_ms()),
+                failed => debug!(error = ?failed.map(Result::err), "cannot read the checksum failures"),
+            }
+            let (version, bytes) = {
+                let results = self.results.lock();
+                let is_new = saved != Some(results.version());
+                (results.version(), is_new.then(|| results.to_bytes()))
+            };
+            if let Some(bytes) = bytes {
+                let path = path.clone();
+                let written = tokio::task::spawn_blocking(move || disk::write_durably(&path, &bytes)).await;
+                if let Err(error) = written.unwrap_or_else(|error| Err(io::Error::other(error))) {
+                    warn!(%error, "cannot save the results of integrity checks");
+                }
+                saved = Some(version);
+            }
+            sleep(POLL_EVERY).await;
+        }
+    }
+
+    async fn sync(self, api: Api) {
+        let mut reported: Option<(u64, Instant)> = None;
+        loop {
+            sleep(POLL_EVERY).await;
+            let version = self.results.lock().version();
+            let is_known =
+                reported.is_some_and(|(known, at)| known == version && at.elapsed() < REPORT_EVERY);
+            let report = (!is_known).then(|| self.report());
+            let mut client = api.integrity();
+            match timeout(
+                TIMEOUT,
+                client.sync_integrity(v1::SyncIntegrityRequest { report }),
+            )
+            .await
+            {
+                Ok(Ok(response)) => {
+                    if !is_known {
+                        reported = Some((version, Instant::now()));
+                    }
+                    self.results.lock().request(&response.into_inner().requested);
+                }
+                failed => {
+                    debug!(error = ?failed.map(Result::err), "SyncIntegrity failed");
+                    reported = None;
+                }
+            }
+        }
+    }
+
+    async fn work(self, lane: Lane) {
+        loop {
+            let next = self.results.lock().begin(lane, now_ms());
+            let Some(job) = next else {
+                sleep(IDLE_PAUSE).await;
+                continue;
+            };
+            let outcome = check(&self.host, &job.database, self.plan.bytes_per_s).await;
+            if let Some(damage) = outcome.damage() {
+                warn!(database = job.database, damage, "a database is damaged");
+            }
+            if let Some(error) = &outcome.error {
+                warn!(database = job.database, %error, "an integrity check did not finish");
+            }
+            self.results.lock().finish(&job, &outcome, now_ms());
+        }
+    }
+}
+
+async fn observe(host: &Instance) -> Result<BTreeMap<String, Observed>, Error> {
+    let rows: Vec<(String, i64, Option<i64>)> = sqlx::query_as(FAILURES).fetch_all(host).await?;
+    let data_dir = host.settings().data_dir.clone();
+    let observing = tokio::task::spawn_blocking(move || {
+        let inode = |folder: String| std::fs::metadata(data_dir.join(folder)).map_or(0, |found| found.ino());
+        let mut server = Observed {
+            identity: (0, inode("global".to_owned())),
+            last_failure: None,
+        };
+        let mut databases = BTreeMap::new();
+        for (name, oid, last_failure) in rows {
+            if TenantId::parse(&name).is_ok() {
+                let identity = (oid, inode(format!("base/{oid}")));
+                databases.insert(
+                    name,
+                    Observed {
+                        identity,
+                        last_failure,
+                    },
+                );
+            } else {
+                server.last_failure = server.last_failure.max(last_failure);
+            }
+        }
+        databases.insert(SERVER.to_owned(), server);
+        databases
+    });
+    Ok(observing.await.map_err(io::Error::other)?)
+}
+
+/// Pauses for as long as reading so many bytes may take.
+async fn throttle(bytes: u64, bytes_per_s: u64) {
+    sleep(Duration::from_secs_f64(bytes as f64 / bytes_per_s.max(1) as f64)).await;
+}
+
+fn now_ms() -> u64 {
+    u64::try_from(jiff::Timestamp::now().as_millisecond()).unwrap_or_default()
+}

@@ -1,0 +1,378 @@
+//! What is known about each database, and which one to check next. Times are milliseconds since the Unix epoch.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+use reeve_proto::convert::time::duration;
+use reeve_proto::v1;
+use serde::{Deserialize, Serialize};
+use tracing::warn;
+
+use super::Outcome;
+
+const FORMAT: u32 = 1;
+/// A new database is still being migrated or loaded.
+const FIRST_CHECK_MS: u64 = 60_000;
+/// The pause after a failed check. It doubles with each further one, up to the interval.
+const RETRY_MS: u64 = 60_000;
+const OVERDUE_MIN_MS: u64 = 3_600_000;
+const FAILED_READ: &str = "PostgreSQL has read a page with a wrong checksum";
+
+/// The two workers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Lane {
+    Scheduled,
+    Urgent,
+}
+
+/// A database's OID and the inode of its folder. It changes with a restore and with a new clone.
+type Identity = (i64, u64);
+
+/// A database as PostgreSQL shows it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Observed {
+    pub identity: Identity,
+    /// When PostgreSQL last read a page with a wrong checksum, in microseconds. `None` again after a crash.
+    pub last_failure: Option<i64>,
+}
+
+/// A check that has begun.
+#[derive(Debug)]
+pub(super) struct Job {
+    pub database: String,
+    lane: Lane,
+    /// Later jobs have higher ones.
+    serial: u64,
+    began: u64,
+    identity: Identity,
+    last_failure: Option<i64>,
+    may_clear: bool,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Results {
+    format: u32,
+    databases: BTreeMap<String, Record>,
+    #[serde(skip)]
+    every_ms: u64,
+    /// Increases with each change.
+    #[serde(skip)]
+    version: u64,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Record {
+    identity: Identity,
+    first_seen: u64,
+    /// When the last complete check began.
+    checked: Option<u64>,
+    has_amcheck: bool,
+    damage: Option<String>,
+    /// Only `amcheck` sees this damage, so a standby's check cannot end it.
+    needs_amcheck: bool,
+    last_failure: Option<i64>,
+    /// An urgent check waits. The value is whether a clean result ends the damage.
+    wanted: Option<bool>,
+    error: Option<String>,
+    /// Failed checks in a row, and when the last one ended.
+    failures: (u32, u64),
+    #[serde(skip)]
+    is_urgent_running: bool,
+    /// That of the newest job that has finished.
+    #[serde(skip)]
+    serial: u64,
+}
+
+impl Results {
+    /// Without a usable file every database is "not checked". The registry keeps the damage that it knows of.
+    pub(super) fn load(path: &Path, every: Duration) -> Results {
+        let saved = std::fs::read(path).ok().and_then(|bytes| {
+            let saved = serde_json::from_slice::<Results>(&bytes).ok();
+            let saved = saved.filter(|saved| saved.format == FORMAT);
+            if saved.is_none() {
+                warn!(path = %path.display(), "cannot read the results of integrity checks; they are repeated");
+            }
+            saved
+        });
+        Results {
+            format: FORMAT,
+            every_ms: every.as_millis() as u64,
+            ..saved.unwrap_or_default()
+        }
+    }
+
+    pub(super) fn to_bytes(&self) -> Vec<u8> {
+        serde_json::to_vec(self).unwrap_or_default()
+    }
+
+    pub(super) fn version(&self) -> u64 {
+        self.version
+    }
+
+    /// Takes note of new, replaced and dropped databases, and of failed reads.
+    pub(super) fn observe(&mut self, databases: BTreeMap<String, Observed>, now: u64) {
+        let before = self.databases.len();
+        self.databases.retain(|name, _| databases.contains_key(name));
+        let mut has_changed = self.databases.len() != before;
+        for (name, seen) in databases {
+            let is_new = !self.databases.contains_key(&name);
+            let record = self.databases.entry(name).or_default();
+            if is_new || record.identity != seen.identity {
+                *record = Record {
+                    identity: seen.identity,
+                    first_seen: now,
+                    wanted: record.wanted.or(record.damage.as_ref().map(|_| true)),
+                    damage: record.damage.take(),
+                    is_urgent_running: record.is_urgent_running,
+                    ..Record::default()
+                };
+                has_changed = true;
+            }
+            // The clock was set back.
+            if record.checked.unwrap_or(record.first_seen) > now {
+                (record.checked, record.first_seen) = (None, now);
+            }
+            if seen.last_failure.is_some() && seen.last_failure != record.last_failure {
+                record.last_failure = seen.last_failure;
+                if record.damage.is_none() {
+                    record.damage = Some(FAILED_READ.to_owned());
+                    // This check finds the relation. If it finds none, the disk or the memory still has a fault.
+                    record.wanted.get_or_insert(false);
+                    has_changed = true;
+                }
+            }
+        }
+        self.version += u64::from(has_changed);
+    }
+
+    /// An operator has asked for these checks.
+    pub(super) fn request(&mut self, databases: &[String]) {
+        for name in databases {
+            if let Some(record) = self.databases.get_mut(name) {
+                record.wanted = Some(true);
+            }
+            self.version += 1;
+        }
+    }
+
+    /// Begins the check that a worker should do next, if one is due.
+    pub(super) fn begin(&mut self, lane: Lane, now: u64) -> Option<Job> {
+        let every_ms = self.every_ms;
+        let due = self.databases.iter_mut().filter(|(_, record)| match lane {
+            Lane::Urgent => record.wanted.is_some(),
+            Lane::Scheduled => !record.is_pending() && record.due_at(every_ms) <= now,
+        });
+        let (name, record) =
+            due.min_by_key(|(_, record)| (record.damage.is_none(), record.due_at(every_ms)))?;
+        record.is_urgent_running |= lane == Lane::Urgent;
+        self.version += 1;
+        Some(Job {
+            database: name.clone(),
+            lane,
+            serial: self.version,
+            began: now,
+            identity: record.identity,
+            last_failure: record.last_failure,
+            may_clear: record.wanted.take().unwrap_or(true),
+        })
+    }
+
+    pub(super) fn finish(&mut self, job: &Job, outcome: &Outcome, now: u64) {
+        self.version += 1;
+        let Some(record) = self.databases.get_mut(&job.database) else {
+            return;
+        };
+        record.is_urgent_running &= job.lane != Lane::Urgent;
+        if record.identity != job.identity || record.serial > job.serial {
+            return;
+        }
+        record.serial = job.serial;
+        record.error = outcome.error.as_ref().map(ToString::to_string);
+        if outcome.error.is_some() {
+            record.failures = (record.failures.0.saturating_add(1), now);
+        } else {
+            (record.checked, record.has_amcheck) = (Some(job.began), outcome.has_amcheck);
+            record.failures = (0, 0);
+        }
+        let needs_amcheck = record.needs_amcheck && !outcome.has_amcheck;
+        let is_proof = outcome.error.is_none() && job.may_clear && record.last_failure == job.last_failure;
+        if let Some(damage) = outcome.damage() {
+            record.damage = Some(damage);
+            record.needs_amcheck = needs_amcheck || !outcome.inconsistent.is_empty();
+        } else if is_proof && !needs_amcheck {
+            (record.damage, record.needs_amcheck) = (None, false);
+        }
+    }
+
+    pub(super) fn report(&self, now: u64) -> v1::IntegrityReport {
+        let age = |then: u64| now.saturating_sub(then);
+        let checks = self.databases.iter().map(|(name, record)| {
+            let check = v1::IntegrityCheck {
+                age: record
+                    .checked
+                    .map(|checked| duration(Duration::from_millis(age(checked)))),
+                amcheck: record.has_amcheck,
+                damage: record.damage.clone().unwrap_or_default(),
+                error: record.error.clone().unwrap_or_default(),
+                pending: record.is_pending(),
+                overdue: age(record.checked.unwrap_or(record.first_seen))
+                    > (2 * self.every_ms).max(OVERDUE_MIN_MS),
+            };
+            (name.clone(), check)
+        });
+        v1::IntegrityReport {
+            databases: checks.collect(),
+        }
+    }
+}
+
+impl Record {
+    fn is_pending(&self) -> bool {
+        self.wanted.is_some() || self.is_urgent_running
+    }
+
+    fn due_at(&self, every_ms: u64) -> u64 {
+        match (self.failures, self.checked) {
+            ((count @ 1.., at), _) => at + (RETRY_MS << (count - 1).min(20)).min(every_ms),
+            (_, Some(checked)) => checked + every_ms,
+            (_, None) => self.first_seen + FIRST_CHECK_MS.min(every_ms),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::postgres::Error;
+
+    const DAY_MS: u64 = 86_400_000;
+
+    /// Results about one database, which are checked every day.
+    struct Fixture(Results);
+
+    impl Fixture {
+        fn load(path: &Path) -> Fixture {
+            Fixture(Results::load(path, Duration::from_millis(DAY_MS)))
+        }
+
+        fn new() -> Fixture {
+            let mut fixture = Fixture::load(Path::new(""));
+            fixture.observe(1, None);
+            fixture
+        }
+
+        fn observe(&mut self, oid: i64, last_failure: Option<i64>) {
+            let seen = Observed {
+                identity: (oid, 7),
+                last_failure,
+            };
+            self.0.observe([("db".to_owned(), seen)].into(), 0);
+        }
+
+        fn run(&mut self, lane: Lane, now: u64, outcome: Outcome) {
+            let job = self.0.begin(lane, now).unwrap();
+            self.0.finish(&job, &outcome, now);
+        }
+
+        fn run_requested(&mut self, outcome: Outcome) {
+            self.0.request(&["db".to_owned()]);
+            self.run(Lane::Urgent, 0, outcome);
+        }
+
+        fn at(&self, now: u64) -> v1::IntegrityCheck {
+            self.0.report(now).databases["db"].clone()
+        }
+    }
+
+    fn clean(has_amcheck: bool) -> Outcome {
+        Outcome {
+            has_amcheck,
+            ..Outcome::default()
+        }
+    }
+
+    fn failed() -> Outcome {
+        Outcome {
+            error: Some(Error::retry("CONNECTION", "down")),
+            ..Outcome::default()
+        }
+    }
+
+    fn inconsistent() -> Outcome {
+        Outcome {
+            inconsistent: ["index a".to_owned()].into(),
+            ..clean(true)
+        }
+    }
+
+    #[test]
+    fn a_database_is_checked_soon_then_on_schedule_and_less_often_while_that_fails() {
+        let mut one = Fixture::new();
+        assert_eq!(one.at(0).age, None);
+        let mut now = 0;
+        for (pause, outcome) in [
+            (FIRST_CHECK_MS, clean(true)),
+            (DAY_MS, failed()),
+            (RETRY_MS, failed()),
+            (2 * RETRY_MS, failed()),
+        ] {
+            now += pause;
+            assert!(one.0.begin(Lane::Scheduled, now - 1).is_none());
+            one.run(Lane::Scheduled, now, outcome);
+        }
+        assert_eq!((one.at(now).error.as_str(), one.at(now).overdue), ("down", false));
+        assert!(one.at(FIRST_CHECK_MS + 2 * DAY_MS + 1).overdue);
+    }
+
+    #[test]
+    fn a_failed_read_outlasts_restarts_and_ends_with_a_requested_check() {
+        let mut one = Fixture::new();
+        one.observe(1, Some(5));
+        one.run(Lane::Urgent, 0, clean(true));
+        assert_eq!(one.at(0).damage, FAILED_READ);
+
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("results");
+        std::fs::write(&path, one.0.to_bytes()).unwrap();
+        let mut one = Fixture::load(&path);
+        one.observe(1, None);
+        one.run_requested(failed());
+        assert_eq!(one.at(0).damage, FAILED_READ);
+
+        // A read fails while the check runs.
+        one.0.request(&["db".to_owned()]);
+        let job = one.0.begin(Lane::Urgent, 0).unwrap();
+        one.observe(1, Some(6));
+        assert!(one.at(0).pending);
+        one.0.finish(&job, &clean(true), 0);
+        assert_eq!(
+            (one.at(0).damage.as_str(), one.at(0).pending),
+            (FAILED_READ, false)
+        );
+
+        one.run_requested(clean(true));
+        one.observe(1, Some(6));
+        assert_eq!(one.at(0).damage, "");
+
+        std::fs::write(&path, b"{\"format\":1,\"data").unwrap();
+        assert!(Fixture::load(&path).0.report(0).databases.is_empty());
+    }
+
+    #[test]
+    fn what_amcheck_found_is_not_ended_by_a_check_of_pages_or_by_an_older_check() {
+        let mut one = Fixture::new();
+        let older = one.0.begin(Lane::Scheduled, DAY_MS).unwrap();
+        one.run_requested(inconsistent());
+        one.0.finish(&older, &clean(true), DAY_MS);
+        one.run_requested(clean(false));
+        assert_eq!(one.at(0).damage, "index a fails amcheck");
+
+        // A new clone is checked at once.
+        one.observe(2, None);
+        assert_eq!((one.at(0).age, one.at(0).pending), (None, true));
+        one.run(Lane::Urgent, 0, clean(false));
+        assert_eq!(one.at(0).damage, "");
+    }
+}

@@ -7,6 +7,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 const NAME: &str = "guard.deadline";
@@ -17,6 +18,8 @@ pub(super) struct DeadlineFile {
     file: File,
     /// The format and the boot id.
     prefix: String,
+    /// A line of this boot has been read, so anything else is damage and not a leftover.
+    has_line: AtomicBool,
 }
 
 impl DeadlineFile {
@@ -25,6 +28,7 @@ impl DeadlineFile {
         Ok(DeadlineFile {
             file: super::open(&folder.join(NAME))?,
             prefix: format!("{FORMAT} {} ", boot_id.trim()),
+            has_line: AtomicBool::new(false),
         })
     }
 
@@ -43,10 +47,11 @@ impl DeadlineFile {
         let mut bytes = [0; BYTES_MAX];
         let length = self.file.read_at(&mut bytes, 0)?;
         let text = String::from_utf8_lossy(&bytes[..length]);
-        let Some(rest) = text.strip_prefix(&self.prefix) else {
+        let rest = text.strip_prefix(&self.prefix);
+        if !self.has_line.fetch_or(rest.is_some(), Ordering::Relaxed) && rest.is_none() {
             return Ok(None);
-        };
-        let millis = rest.split(' ').next().and_then(|millis| millis.parse().ok());
+        }
+        let millis = rest.and_then(|rest| rest.split(' ').next()?.parse().ok());
         match millis.filter(|millis| text.starts_with(&self.line(*millis))) {
             Some(0) => Ok(None),
             Some(millis) => Ok(Some(Duration::from_millis(millis))),
@@ -88,6 +93,8 @@ mod tests {
         file.file
             .write_all_at(b"7", file.prefix.len() as u64 + 10)
             .unwrap();
+        assert_eq!(file.read().unwrap_err().kind(), io::ErrorKind::InvalidData);
+        file.file.set_len(0).unwrap();
         assert_eq!(file.read().unwrap_err().kind(), io::ErrorKind::InvalidData);
     }
 }

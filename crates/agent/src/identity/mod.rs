@@ -64,7 +64,7 @@ pub enum Error {
     #[error("the certificate and key files do not match")]
     Files(#[source] reeve_pki::credentials::Error),
     #[error(
-        "the identity in {} is incomplete or damaged: {why}. Create a token with \
+        "the identity in {} is incomplete or damaged: {why}. Stop the agent, create a token with \
          `reeve cluster join-token --role agent --name NAME --region REGION --out FILE`, run \
          `reeve-agent --config CONFIG join --token-file FILE`, and start the agent. It keeps its data",
         folder.display()

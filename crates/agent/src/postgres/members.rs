@@ -174,7 +174,9 @@ impl Instance {
 
     /// Whether the work folder exists, and is the agent's own.
     pub(crate) fn has_work_folder(&self) -> bool {
-        self.work_folder().join(MARKER).exists()
+        [MARKER, SERVER_KEY]
+            .iter()
+            .any(|name| self.work_folder().join(name).exists())
     }
 
     pub(crate) fn make_work_folder(&self, purpose: &str) -> Result<PathBuf, Error> {

@@ -4,7 +4,10 @@ use std::{
     future::Future,
     io,
     pin::Pin,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering},
+    },
     task::{Context, Poll},
     time::Duration,
 };
@@ -38,7 +41,7 @@ pub enum ExpectedNode {
 /// How a channel behaves.
 #[derive(Clone, Debug)]
 pub struct Tuning {
-    /// For TCP and TLS together.
+    /// For TCP and TLS together. It doubles after each timeout in a row, up to four times this.
     pub connect_patience: Duration,
     /// Between two pings on an otherwise silent connection.
     pub ping_every: Duration,
@@ -63,6 +66,7 @@ impl Default for Tuning {
 /// The largest message either side takes; set it on generated clients and servers.
 pub const MESSAGE_BYTES_MAX: usize = 4 << 20;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const DOUBLINGS_MAX: u32 = 2;
 
 /// Dials nodes with our certificate; they must chain to our root, be nodes of our cluster, and be the
 /// expected one. Host names are not compared: the identity says who it is, wherever it lives.
@@ -105,19 +109,25 @@ pub fn channel(
 ) -> Result<Channel, tonic::transport::Error> {
     // The scheme is only tonic's: the connector does TLS for every address.
     let endpoint = Endpoint::from_shared(format!("http://{addr}"))?
-        .connect_timeout(tuning.connect_patience)
         .http2_keep_alive_interval(tuning.ping_every)
         .keep_alive_timeout(tuning.ping_patience)
         .keep_alive_while_idle(true)
         .initial_stream_window_size(tuning.stream_window_bytes)
         .initial_connection_window_size(tuning.connection_window_bytes);
-    Ok(endpoint.connect_with_connector_lazy(connector))
+    Ok(endpoint.connect_with_connector_lazy(Connector {
+        timeout: tuning.connect_patience,
+        doublings: Arc::default(),
+        ..connector
+    }))
 }
 
 /// A `tower::Service<Uri>` for tonic's `connect_with_connector_lazy`.
 #[derive(Clone)]
 pub struct Connector {
     tls: TlsConnector,
+    timeout: Duration,
+    /// A dead node must not hold up a call for long, and a distant one must still be reached.
+    doublings: Arc<AtomicU32>,
 }
 
 impl Connector {
@@ -126,6 +136,8 @@ impl Connector {
         config.resumption = Resumption::disabled();
         Connector {
             tls: TlsConnector::from(Arc::new(config)),
+            timeout: CONNECT_TIMEOUT,
+            doublings: Arc::default(),
         }
     }
 
@@ -142,7 +154,11 @@ impl Connector {
             tcp.set_nodelay(true)?;
             self.tls.connect(name, tcp).await
         };
-        tokio::time::timeout(CONNECT_TIMEOUT, dialing).await?
+        let doublings = self.doublings.load(Ordering::Relaxed);
+        let dialed = tokio::time::timeout(self.timeout.saturating_mul(1 << doublings), dialing).await;
+        let next = if dialed.is_ok() { 0 } else { doublings + 1 };
+        self.doublings.store(next.min(DOUBLINGS_MAX), Ordering::Relaxed);
+        dialed?
     }
 }
 

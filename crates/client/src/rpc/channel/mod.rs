@@ -202,7 +202,7 @@ impl Nodes {
             .to_bytes();
         let may_repeat = method.may_repeat(&body);
         let deadline = Deadline::of(&head.headers, Instant::now());
-        let question = BufferedRequest {
+        let mut question = BufferedRequest {
             head: &head,
             body: &body,
             method,
@@ -217,6 +217,7 @@ impl Nodes {
         let mut pause = ROUND_PAUSE_MIN;
         let mut last = Status::deadline_exceeded("the deadline passed before any node was asked");
         loop {
+            let began = Instant::now();
             for node in self.order() {
                 if deadline.left(Instant::now()).is_zero() {
                     return Err(last);
@@ -226,6 +227,12 @@ impl Nodes {
                     Err(failed) if failed.unsent || may_repeat => last = failed.status,
                     Err(failed) => return Err(failed.status),
                 }
+            }
+            // No node has answered in time. They may be slow and not dead, so each gets longer in the next round.
+            if let Some(timeout) = question.method.timeout.as_mut()
+                && began.elapsed() > *timeout / 2
+            {
+                *timeout *= 2;
             }
             let jittered = pause.mul_f64(0.5 + rand::random::<f64>() / 2.0);
             tokio::time::sleep(jittered.min(deadline.left(Instant::now()))).await;

@@ -11,6 +11,7 @@ use reeve_client::{
     grpc::{AnsweredBy, Api},
     v1,
 };
+use tokio::net::{TcpListener, TcpStream};
 use tonic::{Request, Status};
 
 use crate::support::*;
@@ -56,6 +57,46 @@ async fn a_frozen_node_is_asked_once_and_not_for_the_next_read() {
         }
     }
     assert_eq!(frozen.calls(), 1);
+}
+
+#[tokio::test]
+async fn a_node_that_is_slower_than_the_first_timeout_is_waited_for_in_the_next_round() {
+    let cluster = Cluster::new();
+    let slow: Handler = Arc::new(|path, message| {
+        let answer = whoami()(path, message);
+        Box::pin(async move {
+            tokio::time::sleep(Duration::from_millis(2_200)).await;
+            answer.await
+        })
+    });
+    let node = cluster.node(1, slow).await;
+    let api = api(&cluster, &[node.addr()]);
+    api.access().who_am_i(v1::WhoAmIRequest {}).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_node_that_is_slower_than_the_connect_timeout_is_reached() {
+    let cluster = Cluster::new();
+    let node = cluster.node(1, whoami()).await;
+    let relay = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (distant, target) = (relay.local_addr().unwrap().to_string(), node.addr);
+    tokio::spawn(async move {
+        while let Ok((mut near, _)) = relay.accept().await {
+            tokio::spawn(async move {
+                // TCP and TLS take two round trips.
+                tokio::time::sleep(Duration::from_millis(2_200)).await;
+                let mut far = TcpStream::connect(target).await?;
+                tokio::io::copy_bidirectional(&mut near, &mut far).await
+            });
+        }
+    });
+    let mut request = Request::new(v1::WhoAmIRequest {});
+    request.set_timeout(Duration::from_secs(30));
+    api(&cluster, &[distant])
+        .access()
+        .who_am_i(request)
+        .await
+        .unwrap();
 }
 
 #[tokio::test]

@@ -3,6 +3,7 @@
 //! A node that falls silent, or has lost its leader for long, is left for another. Orders and reports survive
 //! that: an order is sent again by the next node, and answered from the journal.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, HashSet};
 use std::io;
 use std::sync::Arc;
@@ -63,8 +64,7 @@ pub struct Link {
     encryption: crate::encryption::Detector,
     tuner: Tuner,
     replication: watch::Receiver<Status>,
-    /// Reports that no node has acknowledged.
-    unacknowledged: Arc<Mutex<BTreeMap<StepId, StepReport>>>,
+    unacknowledged: Arc<Mutex<BTreeMap<StepId, PendingReport>>>,
     /// Orders that are being carried out.
     running: Arc<Mutex<HashSet<(StepId, u64)>>>,
     finished: Arc<tokio::sync::Notify>,
@@ -72,6 +72,13 @@ pub struct Link {
     pulse: Arc<Mutex<Liveness>>,
     /// The node of this session is new enough to be told how databases fare.
     takes_health: Arc<std::sync::atomic::AtomicBool>,
+}
+
+/// A report that no node has acknowledged.
+struct PendingReport {
+    report: StepReport,
+    /// In this session. A stream loses nothing, so a second copy would only add to a slow registry's work.
+    is_sent: bool,
 }
 
 type StepId = (String, u32, u32, i32);
@@ -145,6 +152,9 @@ impl Link {
     /// One session, until it ends; says why it did.
     async fn session(&self, backoff: &mut Backoff) -> String {
         let (up, outbound) = mpsc::channel(QUEUE);
+        for pending in self.unacknowledged.lock().values_mut() {
+            pending.is_sent = false;
+        }
         let hello = SessionRequest {
             message: Some(Up::Hello(self.hello().await)),
         };
@@ -178,6 +188,8 @@ impl Link {
         let mut last_received = tokio::time::Instant::now();
         loop {
             tokio::select! {
+                // Answers that waited while this task was slow are not silence.
+                biased;
                 message = inbound.message() => match message {
                     Ok(Some(SessionResponse { message: Some(down) })) => {
                         last_received = tokio::time::Instant::now();
@@ -218,12 +230,14 @@ impl Link {
         }
     }
 
-    /// Sends every report that nobody has acknowledged; false when the stream does not take them.
+    /// Sends the reports that this session has not sent yet; false when the stream does not take them.
     fn say_reports(&self, up: &mpsc::Sender<SessionRequest>) -> bool {
-        let reports: Vec<StepReport> = self.unacknowledged.lock().values().cloned().collect();
-        reports.into_iter().all(|report| {
-            let message = Some(Up::Report(report));
-            up.try_send(SessionRequest { message }).is_ok()
+        let mut unacknowledged = self.unacknowledged.lock();
+        let mut unsent = unacknowledged.values_mut().filter(|pending| !pending.is_sent);
+        unsent.all(|pending| {
+            let message = Some(Up::Report(pending.report.clone()));
+            pending.is_sent = up.try_send(SessionRequest { message }).is_ok();
+            pending.is_sent
         })
     }
 
@@ -301,7 +315,12 @@ impl Link {
                     warn!(why = ack.refused, "the registry rejected a step report");
                 }
                 if let Some(key) = &ack.key {
-                    self.unacknowledged.lock().remove(&key_of(key));
+                    // One that is not sent yet is from a later run of the step, in a new epoch.
+                    if let Entry::Occupied(pending) = self.unacknowledged.lock().entry(key_of(key))
+                        && pending.get().is_sent
+                    {
+                        pending.remove();
+                    }
                     self.executor.progress.remove(key);
                 }
             }
@@ -333,7 +352,11 @@ impl Link {
             };
             match performed {
                 Ok(report) => {
-                    link.unacknowledged.lock().insert(key.clone(), report);
+                    let pending = PendingReport {
+                        report,
+                        is_sent: false,
+                    };
+                    link.unacknowledged.lock().insert(key.clone(), pending);
                 }
                 Err(error) => {
                     warn!(%error, step = order.name, "a step was not run");

@@ -30,7 +30,8 @@ pub use queue::{
 };
 pub(crate) use queue::{Load, end_restored, enter, hurry, is_begun, is_free, queued_of, waits_for_tenant};
 pub use report::{
-    CANCELLED, Cancel, Outcome, PREEMPTED, Report, Retry, Timeout, cancel, report, retry, timeout,
+    CANCELLED, Cancel, Outcome, PREEMPTED, Report, Retry, Timeout, WARNING, cancel, is_counted, report,
+    retry, timeout,
 };
 pub(crate) use report::{abandon, clip};
 pub use rotate::{GRACE_MS, Rotate, is_drained, is_leaked, rotate};

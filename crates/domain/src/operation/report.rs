@@ -49,6 +49,8 @@ pub const FORWARD_ATTEMPTS_MAX: u32 = 5;
 pub const UNDO_ATTEMPTS_MAX: u32 = 20;
 /// Lines of proof kept of one step, and their length.
 pub const PROOF_LINES_MAX: usize = 64;
+/// Begins a line of proof that the user must see, although the step has succeeded.
+pub const WARNING: &str = "warning: ";
 /// The reason of an operation that a person cancelled.
 pub const CANCELLED: &str = "CANCELLED";
 /// The reason of a background operation that gave way to another one.
@@ -59,6 +61,12 @@ const WAITS: &str = "waits for a person: ";
 pub const LINE_BYTES_MAX: usize = 400;
 /// The longest error kept since cluster version 9: that of a migration names a file, a line and PostgreSQL's message.
 const ERROR_BYTES_MAX: usize = 2_000;
+
+/// Whether a report would change nothing, because its attempt has ended. It then need not be proposed.
+pub fn is_counted(state: &State, report: &Report) -> bool {
+    let operation = state.operations.get(&report.operation);
+    operation.is_some_and(|operation| matches!(already_counted(operation, report), Ok(Some(_))))
+}
 
 /// Moves the operation on. A report that was counted already changes nothing; one of an older try is fenced.
 pub fn report(state: &mut State, at: Stamp, report: Report) -> Result<Change, Refusal> {

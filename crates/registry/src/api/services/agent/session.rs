@@ -1,8 +1,8 @@
 //! One agent's session: sends step orders, and receives reports and heartbeats.
 //!
 //! ```text
-//! agent ── Hello, Beat, StepReport ──► uplink ──► liveness  (leader's memory) | commands (log)
-//!                  Findings, Health ──────┴─► side queues (no beat waits)  ──────────┘
+//! agent ── Beat ──► uplink ──► liveness (leader's memory)
+//!          StepReport, facts, Findings, Health ──► side queues (no beat waits) ──► commands (log)
 //!       ◄── Welcome, BeatAck, ReportAck, StepOrder ── outbox ◄── orders ◄── State, whenever work changes
 //! ```
 //! Orders are part of State, so an agent receives its open steps from whichever node it connects to.
@@ -11,10 +11,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::StreamExt;
-use futures::stream::BoxStream;
+use futures::stream::{BoxStream, FuturesUnordered};
 use reeve_domain::agent_record::StatementBody;
 use reeve_domain::group::{Group, Member, MemberStatus, ReportMember, updates};
-use reeve_domain::operation::Direction;
+use reeve_domain::operation::{self, Direction};
 use reeve_domain::plan::operations;
 use reeve_domain::values::Name;
 use reeve_domain::{Command, Epoch, OperationId, Refusal, Revision, State, health, isolation, version};
@@ -23,7 +23,7 @@ use reeve_proto::error::{self, Reason};
 use reeve_proto::v1::session_request::{Beat, Findings, Health, Hello, Message as Up};
 use reeve_proto::v1::session_response::{BeatAck, FindingsAck, Message as Down, ReportAck, Welcome};
 use reeve_proto::v1::{GroupConfig, MemberFacts, Records, SessionRequest, SessionResponse, StepReport};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
@@ -39,6 +39,8 @@ use crate::policy::{self, Intent};
 
 /// The most messages queued for the agent. A slow agent slows only its own session.
 const QUEUE_MAX: usize = 64;
+/// The most reports that are proposed at once, and the most that wait for that. An agent runs this many steps at once.
+const REPORTS_MAX: usize = 64;
 /// The first message must come within this.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// A session that sends nothing for this long is closed. Heartbeats come every second.
@@ -51,6 +53,14 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// One attempt at one step, sent once per stream.
 type StepAttempt = (OperationId, u32, u32, Direction, u64);
 type Outbox = mpsc::Sender<Result<SessionResponse, Status>>;
+
+/// Where the agent's messages wait for the log.
+struct Queues {
+    healths: SideQueue<Health>,
+    rounds: SideQueue<Findings>,
+    reports: mpsc::Sender<StepReport>,
+    facts: watch::Sender<Option<MemberFacts>>,
+}
 
 /// The context of one agent session.
 #[derive(Clone)]
@@ -102,19 +112,27 @@ impl Session {
         parse::short_text("hello.boot_id", &hello.boot_id)?;
         parse::short_text("hello.version", &hello.version)?;
         let held = DeliveredRecords::parse(&hello.held_records)?;
+        let hello_facts = hello.facts.clone();
         self.welcome(hello, outbox).await?;
         let orders = self.orders(outbox);
         let records = self.records(held, outbox);
         let (healths, all_healths) = lane();
         let (rounds, all_rounds) = lane();
-        let beside = self.beside(all_healths, all_rounds, outbox);
-        let uplink = self.uplink(inbound, outbox, healths, rounds);
-        tokio::pin!(orders, records, beside, uplink);
+        let (reports, all_reports) = mpsc::channel(REPORTS_MAX);
+        let (facts, latest_facts) = watch::channel(hello_facts);
+        let queues = Queues {
+            healths,
+            rounds,
+            reports,
+            facts,
+        };
         tokio::select! {
-            ended = &mut orders => ended,
-            ended = &mut records => ended,
-            ended = &mut beside => ended,
-            ended = &mut uplink => ended,
+            ended = orders => ended,
+            ended = records => ended,
+            ended = self.beside(all_healths, all_rounds, outbox) => ended,
+            ended = self.reports(all_reports, outbox) => ended,
+            ended = self.follow_facts(latest_facts) => ended,
+            ended = self.uplink(inbound, outbox, queues) => ended,
         }
     }
 
@@ -136,8 +154,7 @@ impl Session {
             takes_health: true,
         };
         tracing::info!(agent = %self.agent, boot = %hello.boot_id, version = %hello.version, "session started");
-        put(outbox, Down::Welcome(welcome)).await?;
-        self.transition(hello.facts.as_ref()).await
+        put(outbox, Down::Welcome(welcome)).await
     }
 
     /// Sends each attempt at an open step once. Most changes create no work, and wake no session.
@@ -207,23 +224,59 @@ impl Session {
             .map_err(|error| status::internal("signing records", &error))?
     }
 
-    /// Receives the agent's messages. Those that the agent repeats anyway wait for the log in side queues, so that no
-    /// heartbeat does.
+    /// Receives the agent's messages. Those for the log wait in side queues, so that no heartbeat waits behind them.
     async fn uplink(
         &self,
         mut inbound: Streaming<SessionRequest>,
         outbox: &Outbox,
-        healths: SideQueue<Health>,
-        rounds: SideQueue<Findings>,
+        queues: Queues,
     ) -> Result<(), Status> {
         loop {
             match next(&mut inbound, SILENCE_MAX).await? {
                 None => return Ok(()),
                 Some(Up::Hello(_)) => return Err(error::field("message", "hello may be sent only once")),
-                Some(Up::Beat(beat)) => self.beat(beat, outbox).await?,
-                Some(Up::Report(report)) => self.report(report, outbox).await?,
-                Some(Up::Findings(round)) => rounds.put(round),
-                Some(Up::Health(health)) => healths.put(health),
+                Some(Up::Beat(beat)) => {
+                    let facts = beat.facts.clone();
+                    self.beat(beat, outbox).await?;
+                    queues.facts.send_replace(facts);
+                }
+                // It is sent only once, so it must not be dropped. The receiver lives as long as this future.
+                Some(Up::Report(report)) => drop(queues.reports.send(report).await),
+                Some(Up::Findings(round)) => queues.rounds.put(round),
+                Some(Up::Health(health)) => queues.healths.put(health),
+            }
+        }
+    }
+
+    /// Proposes reports side by side, so that they share the log's flushes.
+    async fn reports(&self, mut reports: mpsc::Receiver<StepReport>, outbox: &Outbox) -> Result<(), Status> {
+        let (mut proposals, mut proposed) = (FuturesUnordered::new(), Vec::new());
+        loop {
+            tokio::select! {
+                Some(report) = reports.recv(), if proposals.len() < REPORTS_MAX => {
+                    // An agent of release 0.2 repeats each report every second until it is acknowledged.
+                    let id = (report.key.clone(), report.epoch);
+                    if !proposed.contains(&id) {
+                        proposed.push(id.clone());
+                        proposals.push(async move { self.report(report, outbox).await.map(|()| id) });
+                    }
+                }
+                Some(ended) = proposals.next() => {
+                    let ended = ended?;
+                    proposed.retain(|id| *id != ended);
+                }
+                else => return Ok(()),
+            }
+        }
+    }
+
+    /// Proposes the newest facts, beginning with those of the hello.
+    async fn follow_facts(&self, mut latest: watch::Receiver<Option<MemberFacts>>) -> Result<(), Status> {
+        loop {
+            let facts = latest.borrow_and_update().clone();
+            self.transition(facts.as_ref()).await?;
+            if latest.changed().await.is_err() {
+                return Ok(());
             }
         }
     }
@@ -266,8 +319,7 @@ impl Session {
             leader_heard: reached_leader,
             config: self.config_to_apply(beat.facts.as_ref()).await,
         };
-        put(outbox, Down::BeatAck(ack)).await?;
-        self.transition(beat.facts.as_ref()).await
+        put(outbox, Down::BeatAck(ack)).await
     }
 
     /// The group's settings, if the agent reports others or has a restart to do.
@@ -349,8 +401,12 @@ impl Session {
         let proposed = match convert::report(&self.agent, wire) {
             Ok(report) => {
                 let permit = policy::for_step(&self.ctx.state(), &call.caller, &report)?;
+                let is_counted = operation::is_counted(&self.ctx.state(), &report);
                 let intent = Intent::new(Command::ReportStep(report));
-                self.ctx.propose(&call, permit, intent).await.map(drop)
+                match is_counted {
+                    true => Ok(()),
+                    false => self.ctx.propose(&call, permit, intent).await.map(drop),
+                }
             }
             Err(bad) => Err(Status::from(bad)),
         };

@@ -195,3 +195,19 @@ async fn an_agent_hears_what_is_fenced_and_what_is_fresh() {
     );
     assert_eq!(hand.order().await.name, "create_database");
 }
+
+#[tokio::test]
+async fn a_report_that_is_sent_again_is_acknowledged_without_a_log_entry() {
+    let (world, mut agent, _) = onboarding("cho-ray").await;
+    let order = agent.order().await;
+    assert_eq!(agent.report(&order, Outcome::Done, order.epoch).await, "");
+    let entries_without_change = || {
+        let published = world.node.consensus.published();
+        published.applied_index.abs_diff(published.state.revision.0)
+    };
+    let before = entries_without_change();
+    for _ in 0..5 {
+        assert_eq!(agent.report(&order, Outcome::Done, order.epoch).await, "");
+    }
+    assert_eq!(entries_without_change(), before);
+}

@@ -22,7 +22,9 @@ pub use self::sessions::SessionSweeper;
 use crate::postgres::hba::access::{Allowlists, Blocked};
 use crate::postgres::{Error, Instance, Mode};
 
-const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
+/// The client leaves a silent node much sooner, and then asks again with more time.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(30);
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const SWEEP_EVERY: Duration = Duration::from_millis(500);
 
@@ -144,15 +146,14 @@ async fn is_enforced(instance: &Instance) -> bool {
     if instance.mode() != Mode::Primary || instance.retry_hba().is_err() {
         return false;
     }
-    let session = tokio::time::timeout(FETCH_TIMEOUT, instance.control("postgres")).await;
+    let session = tokio::time::timeout(LOGIN_TIMEOUT, instance.control("postgres")).await;
     matches!(session, Ok(Ok(_)))
 }
 
 async fn fetch_and_apply(api: &Api, instance: &Instance) -> Result<u64, Error> {
-    let mut agents = api.agents();
-    let answer = tokio::time::timeout(FETCH_TIMEOUT, agents.get_admission(GetAdmissionRequest {})).await;
-    let answer = answer
-        .map_err(|_| Error::retry("REGISTRY", "GetAdmission timed out"))?
+    let mut request = tonic::Request::new(GetAdmissionRequest {});
+    request.set_timeout(FETCH_TIMEOUT);
+    let answer = (api.agents().get_admission(request).await)
         .map_err(|status| Error::retry("REGISTRY", format!("GetAdmission: {}", status.message())))?
         .into_inner();
     let (allowlists, blocked) = parse(&answer, instance)?;

@@ -20,6 +20,8 @@ const POLL: Duration = Duration::from_millis(100);
 /// While the end of the WAL is awaited.
 const FAST_POLL: Duration = Duration::from_millis(10);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+/// A probe gets twice as long as the last one took, up to this.
+const PROBE_TIMEOUT_MAX: Duration = Duration::from_secs(20);
 /// More than twice `wal_retrieve_retry_interval`.
 const RETRY_PASSED: Duration = Duration::from_millis(250);
 /// A replay that takes longer may be waiting for a tenant's query.
@@ -83,6 +85,7 @@ pub(super) struct Supervisor<'a> {
     follows: bool,
     reports_position: bool,
     session: Option<PgConnection>,
+    probe_timeout: Duration,
     is_verified: bool,
     may_be_promoted: bool,
     replay: ReplayCheck<'a>,
@@ -150,6 +153,7 @@ impl<'a> Supervisor<'a> {
             follows,
             reports_position: false,
             session: None,
+            probe_timeout: QUERY_TIMEOUT,
             is_verified: false,
             may_be_promoted: false,
             replay: ReplayCheck::new(member),
@@ -210,9 +214,9 @@ impl<'a> Supervisor<'a> {
 
         let probed_at = Instant::now();
         let silent = Error::retry("SILENT", "PostgreSQL does not answer");
-        let probe = timeout(QUERY_TIMEOUT, self.probe())
-            .await
-            .unwrap_or(Err(silent))?;
+        let probe = timeout(self.probe_timeout, self.probe()).await;
+        self.probe_timeout = (probed_at.elapsed() * 2).clamp(QUERY_TIMEOUT, PROBE_TIMEOUT_MAX);
+        let probe = probe.unwrap_or(Err(silent))?;
         if probe.conninfo != conninfo {
             host.signal_reload()?;
         }

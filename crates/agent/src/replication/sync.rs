@@ -2,11 +2,12 @@
 //!
 //! It runs on the lease thread, and touches neither PostgreSQL nor the disk.
 
+use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::select_all;
 use reeve_client::grpc::{Api, reason};
-use reeve_domain::replication::LEASE_MS;
 use reeve_proto::v1::{
     ErrorReason, MemberRole, ReplicationReport, SyncReplicationRequest, SyncReplicationResponse,
 };
@@ -20,8 +21,11 @@ use crate::guard;
 
 /// A silent node costs one call; the next goes to another node, before the lease ends.
 const CALL_TIMEOUT_MIN: Duration = Duration::from_millis(900);
-/// A later answer could not renew the lease.
-pub(super) const CALL_TIMEOUT_MAX: Duration = Duration::from_millis(LEASE_MS);
+/// An answer that is too late to renew the lease still brings the topology.
+pub(super) const CALL_TIMEOUT_MAX: Duration = Duration::from_secs(5);
+const CALLS_MAX: usize = 12;
+/// An urgent member asks a slow registry less often.
+const PERIOD_PER_UNANSWERED: Duration = Duration::from_millis(100);
 const SINGLE_MEMBER_PERIOD: Duration = Duration::from_secs(1);
 const URGENT_PERIOD: Duration = Duration::from_millis(25);
 /// For a situation that has been urgent for longer than `URGENT_MAX`.
@@ -69,24 +73,85 @@ fn is_removal(status: &Status) -> bool {
     )
 }
 
-/// Makes one call at a time, so that answers arrive in order.
+/// Calls overlap, so that a slow registry still gets two reports a second, and each change at once.
 pub(super) async fn run(member: Arc<Member>, api: Api) {
-    let (mut refusals, mut failures, mut urgent_since) = (0, 0_u64, None);
-    let mut timeout = CALL_TIMEOUT_MIN;
+    let mut exchange = Exchange {
+        member: &member,
+        timeout: CALL_TIMEOUT_MIN,
+        last_used: None,
+        refusals: None,
+        failures: 0,
+        is_old_registry: false,
+        urgent_since: None,
+    };
+    // Oldest first.
+    let mut calls = Vec::new();
     loop {
-        let (report, sent, lease_start) = (member.report(), Instant::now(), guard::now());
-        let reported = (report.role(), report.epoch);
-        let result = call(&api, report, timeout).await;
+        let sent = Instant::now();
+        calls.push(Box::pin(Call::make(&api, member.report(), exchange.timeout)));
+        loop {
+            let (due, has_room) = (sent + exchange.period(calls.len()), calls.len() < CALLS_MAX);
+            let next_call = async {
+                if calls.is_empty() {
+                    return pending().await;
+                }
+                let (call, index, _) = select_all(calls.iter_mut()).await;
+                (call, index)
+            };
+            let (call, index) = tokio::select! {
+                biased;
+                ended = next_call => ended,
+                // Either way, it is time for the next report.
+                _ = timeout_at(due, member.report_changed.notified()), if has_room => break,
+            };
+            // An earlier call that is still being retried would replace this report with an older one.
+            let first = if call.result.is_ok() { 0 } else { index };
+            calls.drain(first..=index);
+            exchange.take(call);
+        }
+    }
+}
+
+/// One report, and what became of it.
+struct Call {
+    sent: Instant,
+    lease_start: Duration,
+    reported: (MemberRole, u64),
+    result: Result<SyncReplicationResponse, Status>,
+}
+
+impl Call {
+    async fn make(api: &Api, report: ReplicationReport, timeout: Duration) -> Call {
+        Call {
+            sent: Instant::now(),
+            lease_start: guard::now(),
+            reported: (report.role(), report.epoch),
+            result: call(api, report, timeout).await,
+        }
+    }
+}
+
+/// What the calls so far have shown.
+struct Exchange<'a> {
+    member: &'a Member,
+    timeout: Duration,
+    /// The last answer that was used: when it arrived, and its revision.
+    last_used: Option<(Instant, u64)>,
+    /// How many calls in a row were refused as if this member had been removed, and when the last one was.
+    refusals: Option<(u32, Instant)>,
+    failures: u64,
+    is_old_registry: bool,
+    urgent_since: Option<Instant>,
+}
+
+impl Exchange<'_> {
+    fn take(&mut self, call: Call) {
+        let member = self.member;
         // A registry that is slow, and not silent, must get the time that it needs.
-        timeout = (sent.elapsed() * 2).clamp(CALL_TIMEOUT_MIN, CALL_TIMEOUT_MAX);
-        let known = member.store.get().topology.clone();
-        let is_old_registry = result.as_ref().is_err_and(is_unsupported);
-        refusals = if result.as_ref().is_err_and(is_removal) {
-            refusals + 1
-        } else {
-            0
-        };
-        if refusals >= REFUSALS_MAX && !known.is_single_member() {
+        self.timeout = (call.sent.elapsed() * 2).clamp(CALL_TIMEOUT_MIN, CALL_TIMEOUT_MAX);
+        self.is_old_registry = call.result.as_ref().is_err_and(is_unsupported);
+        let known = member.topology();
+        if self.is_removed(&call) && !known.is_single_member() {
             member.answers.send_replace(Some(Answer {
                 topology: Topology {
                     phase: Phase::Removed,
@@ -95,45 +160,73 @@ pub(super) async fn run(member: Arc<Member>, api: Api) {
                 has_lease: false,
                 admission_version: 0,
                 awaited_revision: 0,
-                reported,
+                reported: call.reported,
             }));
         }
-        let answer = result.map_err(|status| status.message().to_owned());
-        match answer.and_then(|response| parse(&member.name, &known, response, reported)) {
+        let revision = call.result.as_ref().map_or(0, |response| response.revision);
+        if call.result.is_ok() && !is_newer(call.sent, revision, self.last_used) {
+            return;
+        }
+        let response = call.result.map_err(|status| status.message().to_owned());
+        match response.and_then(|response| parse(&member.name, &known, response, call.reported)) {
             Ok(answer) => {
+                self.last_used = Some((Instant::now(), revision));
                 if answer.has_lease {
-                    member.lease.renew(lease_start);
+                    member.lease.renew(call.lease_start);
                 }
                 member
                     .admission
                     .offer(answer.admission_version, answer.awaited_revision);
                 member.answers.send_replace(Some(answer));
-                if std::mem::take(&mut failures) >= FAILURES_LOGGED_AT {
+                if std::mem::take(&mut self.failures) >= FAILURES_LOGGED_AT {
                     info!("the registry answers replication reports again");
                 }
             }
             Err(why) => {
-                failures += u64::from(!known.is_single_member());
-                match failures {
+                self.failures += u64::from(!known.is_single_member());
+                match self.failures {
                     FAILURES_LOGGED_AT => warn!(why, "replication reports get no answer; retrying"),
                     _ => debug!(why, "the replication report got no answer"),
                 }
             }
         }
-
-        let latest = member.answers.borrow().as_ref().map(|a| a.topology.clone());
-        let topology = latest.unwrap_or(known);
-        urgent_since = is_urgent(&member, &topology).then(|| urgent_since.unwrap_or(sent));
-        let period = match urgent_since {
-            Some(since) if since.elapsed() < URGENT_MAX => URGENT_PERIOD,
-            Some(_) => LASTING_PERIOD.min(member.lease.period()),
-            None if topology.is_single_member() && is_old_registry => OLD_REGISTRY_PERIOD,
-            None if topology.is_single_member() || topology.phase == Phase::Removed => SINGLE_MEMBER_PERIOD,
-            None => member.lease.period(),
-        };
-        // Either way, it is time for the next report.
-        let _ = timeout_at(sent + period, member.report_changed.notified()).await;
     }
+
+    /// Calls that overlap may be refused for one reason, and count as one.
+    fn is_removed(&mut self, call: &Call) -> bool {
+        self.refusals = match self.refusals {
+            _ if !call.result.as_ref().is_err_and(is_removal) => None,
+            Some((count, last)) if call.sent < last => Some((count, last)),
+            before => Some((before.map_or(0, |(count, _)| count) + 1, Instant::now())),
+        };
+        self.refusals.is_some_and(|(count, _)| count >= REFUSALS_MAX)
+    }
+
+    /// The time between two reports, while this many have no answer yet.
+    fn period(&mut self, unanswered: usize) -> Duration {
+        let member = self.member;
+        let latest = member.answers.borrow().as_ref().map(|a| a.topology.clone());
+        let topology = latest.unwrap_or_else(|| member.topology());
+        self.urgent_since =
+            is_urgent(member, &topology).then(|| self.urgent_since.unwrap_or_else(Instant::now));
+        let urgent_period = match self.urgent_since {
+            Some(since) if since.elapsed() < URGENT_MAX => URGENT_PERIOD,
+            Some(_) => LASTING_PERIOD,
+            None if topology.is_single_member() && self.is_old_registry => return OLD_REGISTRY_PERIOD,
+            None if topology.is_single_member() || topology.phase == Phase::Removed => {
+                return SINGLE_MEMBER_PERIOD;
+            }
+            None => return member.lease.period(),
+        };
+        let period = urgent_period.max(PERIOD_PER_UNANSWERED * unanswered as u32);
+        period.min(member.lease.period())
+    }
+}
+
+/// Whether an answer is at least as new as the last one that was used. A restored registry may have a lower revision,
+/// and one of release 0.2 sends none.
+fn is_newer(sent: Instant, revision: u64, last_used: Option<(Instant, u64)>) -> bool {
+    last_used.is_none_or(|(arrived, last)| sent >= arrived || (last > 0 && revision >= last))
 }
 
 fn parse(
@@ -174,5 +267,31 @@ fn is_urgent(member: &Member, topology: &Topology) -> bool {
         (_, MemberRole::Primary) => report.quorum_revision != Some(topology.quorum.revision),
         (_, MemberRole::Standby) => !status.streaming || report.quiet_ms > QUIET_MS,
         _ => topology.is_led_here(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_answer_that_may_be_older_than_the_last_is_not_used() {
+        let earlier = Instant::now();
+        let arrived = earlier + Duration::from_millis(1);
+        for (sent, revision, last, expected) in [
+            (earlier, 8, 7, true),
+            (earlier, 7, 7, true),
+            (earlier, 6, 7, false),
+            (earlier, 0, 0, false),
+            (earlier, 7, 0, false),
+            (arrived, 0, 0, true),
+            (arrived, 6, 7, true),
+        ] {
+            assert_eq!(
+                is_newer(sent, revision, Some((arrived, last))),
+                expected,
+                "{revision} after {last}"
+            );
+        }
     }
 }

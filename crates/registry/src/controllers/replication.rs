@@ -14,7 +14,8 @@ use tracing::{debug, info, warn};
 use crate::{NodeContext, controllers, policy};
 
 const EVERY: Duration = Duration::from_millis(100);
-const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Giving up sooner would only propose the same transition again, behind the first.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// A slow disk must not hold up the answer that renews a lease for longer.
 const CALLER_WAIT_MAX: Duration = Duration::from_millis(250);
 /// Transitions in a row; the next report or tick continues.

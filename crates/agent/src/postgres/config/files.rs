@@ -127,6 +127,7 @@ impl Instance {
              superuser_reserved_connections = 10\n\
              pg_stat_statements.track_utility = off\n\
              fsync = on\n\
+             recovery_init_sync_method = syncfs\n\
              wal_level = replica\n\
              ssl = on\n\
              ssl_min_protocol_version = 'TLSv1.2'\n\

@@ -73,19 +73,24 @@ fn title_of(pid: i32) -> Option<String> {
 }
 
 fn state_of(pid: i32) -> Option<String> {
-    state(title_of(pid)?, || {
-        fs::read_to_string(format!("/proc/{pid}/io")).unwrap_or_default()
-    })
+    let read = |file: &str| fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default();
+    state(title_of(pid)?, read)
 }
 
-/// These titles name a position in the WAL. The checkpointer's does not, so its writes are counted.
-fn state(title: String, io: impl FnOnce() -> String) -> Option<String> {
+/// These titles name a position in the WAL. The checkpointer's does not, so its writes and flushes are counted.
+fn state(title: String, read: impl Fn(&str) -> String) -> Option<String> {
+    let line = |text: &str, name: &str| Some(text.lines().find(|line| line.starts_with(name))?.to_owned());
     match title.split([' ', '\0']).next()? {
         "startup" | "walsender" | "archiver" => Some(title),
-        "checkpointer" => io()
-            .lines()
-            .find(|line| line.starts_with("wchar"))
-            .map(str::to_owned),
+        "checkpointer" => {
+            // Each flush is one more wait. Other waits do not count, because it also polls for standbys that hang.
+            let status = read("status");
+            let is_flushing = ["State:\tD", "State:\tt"]
+                .iter()
+                .any(|state| status.contains(state));
+            let waits = line(&status, "voluntary_ctxt_switches").filter(|_| is_flushing);
+            Some(line(&read("io"), "wchar")? + &waits.unwrap_or_default())
+        }
         _ => None,
     }
 }
@@ -116,9 +121,19 @@ mod tests {
         ] {
             std::thread::sleep(Duration::from_millis(1));
             activity.advanced_at = long_ago;
-            let io = || format!("rchar: 1\nwchar: {written}\n");
+            let io = |_: &str| format!("rchar: 1\nwchar: {written}\n");
             activity.note(state(title.to_owned(), io).into_iter());
             assert_eq!(activity.advanced_at > long_ago, is_progress, "{title}");
         }
+    }
+
+    #[test]
+    fn a_checkpointer_that_flushes_slowly_advances_and_one_that_polls_does_not() {
+        let state = |state: char, waits: u32| {
+            let files = |_: &str| format!("wchar: 1\nState:\t{state}\nvoluntary_ctxt_switches:\t{waits}\n");
+            super::state("checkpointer ".to_owned(), files)
+        };
+        assert_ne!(state('D', 7), state('D', 8));
+        assert_eq!(state('S', 7), state('S', 8));
     }
 }

@@ -4,6 +4,7 @@
 
 pub mod certificates;
 pub mod clock;
+pub mod cpu;
 pub mod disk;
 pub mod membership;
 pub mod network;
@@ -33,6 +34,8 @@ pub enum Fault {
     Bridge,
     Flap(NodeRole),
     SlowEverybody,
+    /// Half a second each way between every agent and the registry.
+    DistantAgents,
     StutterEverybody,
     /// Some packets of every link, by the kernel.
     LosePackets,
@@ -42,6 +45,8 @@ pub enum Fault {
     Freeze(NodeRole),
     FillDisk(NodeRole),
     StallDisk(NodeRole),
+    /// Each flush of every node takes 300 ms.
+    SlowDisks,
     NoHandles(NodeRole),
     Clock(NodeRole, clock::Jump),
     /// One node's clock is wrong, and everybody else's is right.
@@ -78,7 +83,7 @@ pub const PLAIN: [Fault; 16] = [
 ];
 
 /// The rest, for a world that has what they need.
-pub const FURTHER: [Fault; 31] = [
+pub const FURTHER: [Fault; 33] = [
     Fault::Slow(Leader),
     Fault::Slow(Follower),
     Fault::ClockAlone(Leader, clock::Jump::Ahead),
@@ -110,6 +115,8 @@ pub const FURTHER: [Fault; 31] = [
     Fault::RotateCertificates,
     Fault::FlipBit,
     Fault::Upgrade,
+    Fault::DistantAgents,
+    Fault::SlowDisks,
 ];
 
 /// Does it for so long, or for as long as it takes. False when this world lacks what it needs.
@@ -125,6 +132,7 @@ pub async fn inject(world: &mut ChaosFleet, fault: Fault, long: Duration) -> Res
         Fault::Bridge => network::partition::bridge(world, long).await?,
         Fault::Flap(who) => network::partition::flap(world, who, long).await?,
         Fault::SlowEverybody => network::degraded::slow(world, long).await,
+        Fault::DistantAgents => network::degraded::distant_agents(world, long).await,
         Fault::StutterEverybody => network::degraded::stutter(world, long).await,
         Fault::LosePackets => return network::packet_loss::some(world, long).await,
         Fault::LoseHost(who) => return network::packet_loss::host(world, who, long).await,
@@ -132,6 +140,7 @@ pub async fn inject(world: &mut ChaosFleet, fault: Fault, long: Duration) -> Res
         Fault::Freeze(who) => network::degraded::freeze(world, who, long).await?,
         Fault::FillDisk(who) => return disk::full::inject(world, who, long).await,
         Fault::StallDisk(who) => disk::stall::inject(world, who, long).await?,
+        Fault::SlowDisks => disk::stall::slow_everywhere(world, long).await?,
         Fault::NoHandles(who) => node::file_descriptors::inject(world, who, long).await.map(drop)?,
         Fault::Slow(who) => node::slow::inject(world, who, long).await?,
         Fault::ClockAlone(who, jump) => return clock::inject_on_one_node(world, who, jump, long).await,

@@ -43,6 +43,7 @@ mod tests {
             id: "a".to_owned(),
             timeline: 1,
             began: std::time::Instant::now(),
+            ended: std::time::Instant::now(),
         }];
         verify(&acked, &["a".to_owned(), "b".to_owned()].into()).unwrap();
         assert!(is_broken(&verify(&acked, &["b".to_owned()].into()).unwrap_err()));

@@ -20,6 +20,7 @@ pub struct AckedRow {
     pub id: String,
     pub timeline: i32,
     pub began: Instant,
+    pub ended: Instant,
 }
 
 #[derive(Default)]
@@ -54,6 +55,13 @@ impl RowWriters {
         self.record.lock().acked.last().cloned()
     }
 
+    /// The longest time between two acknowledgements.
+    pub fn longest_gap(&self) -> Duration {
+        let acked = &self.record.lock().acked;
+        let gaps = acked.windows(2).map(|rows| rows[1].ended - rows[0].ended);
+        gaps.max().unwrap_or_default()
+    }
+
     /// Why writes failed. Each of those rows may or may not exist.
     pub fn errors(&self) -> Vec<String> {
         self.record.lock().errors.clone()
@@ -68,7 +76,12 @@ async fn run(service: Fleet, tenant: Selector, record: Arc<Mutex<Record>>) {
     loop {
         let (id, began) = (uuid::Uuid::new_v4().to_string(), Instant::now());
         match write(&service, &tenant, &id).await {
-            Ok(timeline) => record.lock().acked.push(AckedRow { id, timeline, began }),
+            Ok(timeline) => record.lock().acked.push(AckedRow {
+                id,
+                timeline,
+                began,
+                ended: Instant::now(),
+            }),
             Err(error) => record.lock().errors.push(format!("{error:#}")),
         }
         tokio::time::sleep(PAUSE).await;

@@ -1,6 +1,7 @@
-//! Faults of a node's disk.
+//! Faults of disks.
 
 pub mod bit_flips;
 pub mod full;
 pub mod read_only;
+pub mod slow;
 pub mod stall;

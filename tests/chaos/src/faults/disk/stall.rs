@@ -1,4 +1,4 @@
-//! Delays each of a node's flushes by seconds, using strace.
+//! Delays the flushes of running nodes, using strace.
 
 use std::time::Duration;
 
@@ -8,6 +8,7 @@ use crate::chaos_fleet::{ChaosFleet, NodeRole};
 use crate::probes::strace::Trace;
 
 const STALL: &str = "inject=fdatasync:delay_enter=5000000";
+const SLOW: &str = "inject=fsync,fdatasync:delay_enter=300000";
 /// Shorter than one flush would show nothing.
 const LONG_MIN: Duration = Duration::from_secs(2);
 
@@ -17,4 +18,12 @@ pub async fn inject(world: &mut ChaosFleet, who: NodeRole, long: Duration) -> Re
     let trace = Trace::attach(pid, "fdatasync", &["-e", STALL])?;
     tokio::time::sleep(long.max(LONG_MIN)).await;
     trace.end().map(drop)
+}
+
+pub async fn slow_everywhere(world: &ChaosFleet, long: Duration) -> Result<()> {
+    let pids = world.fleet.nodes().iter().filter_map(|node| node.pid());
+    let traces = pids.map(|pid| Trace::attach(pid, "fsync,fdatasync", &["-e", SLOW]));
+    let traces: Vec<Trace> = traces.collect::<Result<_>>()?;
+    tokio::time::sleep(long.max(LONG_MIN)).await;
+    traces.into_iter().try_for_each(|trace| trace.end().map(drop))
 }

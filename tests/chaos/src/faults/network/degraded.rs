@@ -13,6 +13,7 @@ use reeve_local::ProxyMode;
 use crate::chaos_fleet::{ChaosFleet, NodeRole};
 
 const SLOW: Duration = Duration::from_millis(40);
+const DISTANT: Duration = Duration::from_millis(500);
 /// One chunk in so many of a hundred is held up, as long as TCP waits before it sends again.
 const STUTTER: ProxyMode = ProxyMode::Stutter {
     percent: 5,
@@ -22,6 +23,15 @@ const BREAK_EVERY: Duration = Duration::from_millis(400);
 
 pub async fn slow(world: &ChaosFleet, long: Duration) {
     set_everywhere(world, ProxyMode::Delay(SLOW));
+    tokio::time::sleep(long).await;
+    world.fleet.hops().heal();
+}
+
+pub async fn distant_agents(world: &ChaosFleet, long: Duration) {
+    for agent in world.fleet.agents() {
+        let party = format!("agent {}", agent.name());
+        world.fleet.hops().set_around(&party, ProxyMode::Delay(DISTANT));
+    }
     tokio::time::sleep(long).await;
     world.fleet.hops().heal();
 }

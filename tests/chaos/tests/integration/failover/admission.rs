@@ -195,7 +195,7 @@ pub async fn onboard(fleet: &Fleet, slug: &str) -> Result<PgConnectOptions> {
     login
 }
 
-async fn suspend(fleet: &Fleet, slug: &str) -> Result<()> {
+pub async fn suspend(fleet: &Fleet, slug: &str) -> Result<()> {
     let request = SuspendTenantRequest {
         request_id: request_id(),
         tenant: slug.to_owned(),
@@ -204,7 +204,7 @@ async fn suspend(fleet: &Fleet, slug: &str) -> Result<()> {
     Ok(fleet.api().tenants().suspend_tenant(request).await.map(drop)?)
 }
 
-async fn scan(fleet: &Fleet, slug: &str) -> Result<()> {
+pub async fn scan(fleet: &Fleet, slug: &str) -> Result<()> {
     let request = ScanIsolationRequest {
         request_id: request_id(),
         tenant: slug.to_owned(),
@@ -230,7 +230,7 @@ async fn ensure_no_finding_ever(fleet: &Fleet) -> Result<()> {
     Ok(())
 }
 
-async fn connect(member: &Agent, login: &PgConnectOptions) -> sqlx::Result<PgConnection> {
+pub async fn connect(member: &Agent, login: &PgConnectOptions) -> sqlx::Result<PgConnection> {
     PgConnection::connect_with(&login.clone().port(member.postgres().port())).await
 }
 
@@ -255,14 +255,14 @@ async fn connect_once_named(
     Ok(connect(member, login).await.map(drop)?)
 }
 
-async fn open(member: &Agent, login: &PgConnectOptions) -> Result<PgConnection> {
+pub async fn open(member: &Agent, login: &PgConnectOptions) -> Result<PgConnection> {
     until("a login", TIMEOUT, async || {
         Ok(Some(connect(member, login).await?))
     })
     .await
 }
 
-async fn wait_refused(member: &Agent, login: &PgConnectOptions) -> Result<()> {
+pub async fn wait_refused(member: &Agent, login: &PgConnectOptions) -> Result<()> {
     until("a refusal", TIMEOUT, async || {
         match connect(member, login).await {
             Ok(_) => Ok(None),

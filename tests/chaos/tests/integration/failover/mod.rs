@@ -12,6 +12,8 @@ mod membership;
 mod primary_loss;
 mod rejoin;
 mod slow_link;
+mod slowness;
 mod standby_loss;
+mod state_files;
 mod tenant_state;
 mod upkeep;

@@ -1,0 +1,34 @@
+//! Starves every process on this machine of CPU time.
+
+use std::process::{Child, Command};
+
+use anyhow::Result;
+
+/// Each loop ends with this process, should that be killed.
+const SPIN: &str = r#"while kill -0 "$0"; do :; done"#;
+
+/// Busy processes, until this value is dropped.
+pub struct CpuLoad(Vec<Child>);
+
+impl CpuLoad {
+    pub fn start(processes: usize) -> Result<CpuLoad> {
+        let mut load = CpuLoad(Vec::new());
+        for _ in 0..processes {
+            // Linux's autogroups would give all loops of one session the share of a single process.
+            let mut command = Command::new("setsid");
+            command.args(["sh", "-c", SPIN, &std::process::id().to_string()]);
+            load.0.push(command.spawn()?);
+        }
+        Ok(load)
+    }
+}
+
+impl Drop for CpuLoad {
+    fn drop(&mut self) {
+        for child in &mut self.0 {
+            // Either fails only if it has already ended.
+            let _ = child.kill();
+            let _ = child.wait();
+        }
+    }
+}

@@ -37,6 +37,7 @@ pub use process::liveness::{CheckResult, Liveness};
 pub use process::logs::LogRetention;
 pub(crate) use process::logs::is_log_name;
 pub use process::orphan::stop_orphan;
+pub(crate) use process::standby::Listener;
 pub use scram::{quick_verifier, random_password, verifier};
 pub(crate) use sessions::connect;
 pub(crate) use sessions::settings::{OF_WAL_RECEIVER, SessionSettings};

@@ -17,6 +17,7 @@ mod heartbeat;
 mod history;
 mod in_place;
 mod lease;
+mod listening;
 mod member;
 mod overrides;
 mod primary;

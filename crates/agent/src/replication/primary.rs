@@ -19,7 +19,7 @@ use super::slots;
 use super::topology::{Phase, Topology};
 use crate::failpoint::{self, Failpoint};
 use crate::postgres::members::MemberSettings;
-use crate::postgres::{Activity, Error, Mode};
+use crate::postgres::{Activity, Error, Listener, Mode};
 
 /// A promotion or a shutdown fails when it has made no progress for this long.
 const PROMOTION_IDLE_MAX: Duration = Duration::from_secs(60);
@@ -82,6 +82,12 @@ impl Member {
         failpoint::at("promote", false, Failpoint::Before).await;
         if matches!(self.store.get().data, Data::Incomplete | Data::Rewound) {
             return Err(Error::retry("PROMOTE", "its data directory is incomplete"));
+        }
+        if self.host.listener() != Listener::On {
+            return Err(Error::retry(
+                "PROMOTE",
+                "its PostgreSQL does not listen on the network yet",
+            ));
         }
         // Sessions that were reading would be able to write.
         self.host.set_mode(Mode::Closed).await?;

@@ -9,12 +9,13 @@ use sqlx::PgConnection;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use super::listening::Listening;
 use super::member::Member;
 use super::replay::ReplayCheck;
 use super::saved::Data;
 use super::slots;
 use super::topology::{Phase, Topology};
-use crate::postgres::{Error, Mode};
+use crate::postgres::{Error, Listener, Mode};
 
 const POLL: Duration = Duration::from_millis(100);
 /// While the end of the WAL is awaited.
@@ -89,6 +90,7 @@ pub(super) struct Supervisor<'a> {
     is_verified: bool,
     may_be_promoted: bool,
     replay: ReplayCheck<'a>,
+    listening: Listening<'a>,
     /// Since when it has had no WAL receiver, and since when its replay has stood at this position.
     detached: Option<(Instant, Instant, u64)>,
     end: Option<u64>,
@@ -157,6 +159,7 @@ impl<'a> Supervisor<'a> {
             is_verified: false,
             may_be_promoted: false,
             replay: ReplayCheck::new(member),
+            listening: Listening::new(member),
             detached: None,
             end: None,
         }
@@ -177,7 +180,7 @@ impl<'a> Supervisor<'a> {
             }
             observed.send_replace(seen.unwrap_or_default());
             let is_awaited = seen.is_none() || (!self.follows && self.end.is_none());
-            let is_recent = began.elapsed() < QUERY_TIMEOUT;
+            let is_recent = began.elapsed() < QUERY_TIMEOUT || self.listening.is_pause_due();
             sleep(if is_awaited && is_recent { FAST_POLL } else { POLL }).await;
         }
     }
@@ -206,7 +209,8 @@ impl<'a> Supervisor<'a> {
         };
         let conninfo = settings.primary_conninfo.clone();
         host.set_member_settings(settings).await?;
-        host.keep_standby_running().await?;
+        let listener = self.listening.prepare_start(self.follows).await;
+        host.keep_standby_running(listener).await?;
         member.set_role(MemberRole::Standby);
         if !host.is_ready() {
             return host.start_error().map_or(Ok(None), Err);
@@ -233,6 +237,13 @@ impl<'a> Supervisor<'a> {
             return Ok(None);
         }
         if let Some(session) = &mut self.session {
+            if let Some(former) = self.listening.stop_if_wrong(session, self.follows).await? {
+                if former == Listener::OffAndReplayHeld {
+                    // The pause has ended, and its fault must not decide about the next start.
+                    self.replay = ReplayCheck::new(member);
+                }
+                return Ok(None);
+            }
             self.replay
                 .run(session, self.follows, probe.conninfo == conninfo)
                 .await;

@@ -55,9 +55,10 @@ impl Planner<'_> {
         self.report(name).is_some_and(|report| report.is_unhealthy)
     }
 
-    /// An election would wait for an unhealthy standby. The last ones stay, since they still keep commits safe.
-    pub(super) fn prefer_healthy(&self, standbys: &mut BTreeSet<Name>) {
-        if !standbys.iter().all(|name| self.is_unhealthy(name)) {
+    /// An election would wait for an unhealthy standby, and clients get past it only once it has left the quorum. In a
+    /// strict group the last ones stay, since they still keep commits safe.
+    pub(super) fn prefer_healthy(&self, standbys: &mut BTreeSet<Name>, durability: Durability) {
+        if durability != Durability::Strict || !standbys.iter().all(|name| self.is_unhealthy(name)) {
             standbys.retain(|name| !self.is_unhealthy(name));
         }
     }

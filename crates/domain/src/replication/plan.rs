@@ -288,7 +288,7 @@ impl<'a> Planner<'a> {
                 false => is_current(status) && status.flush_lag_bytes < CAUGHT_UP_BYTES,
             }
         });
-        self.prefer_healthy(&mut standbys);
+        self.prefer_healthy(&mut standbys, durability);
         self.group.keep_preferred_standbys(primary, &mut standbys);
         if standbys.is_empty() && durability == Durability::Strict {
             standbys = wanted.standbys;

@@ -15,5 +15,5 @@ pub(super) mod os_user;
 pub(super) mod postmaster;
 pub(super) mod programs;
 mod replace;
-mod standby;
+pub(super) mod standby;
 mod unlogged;

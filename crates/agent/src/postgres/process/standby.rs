@@ -7,7 +7,31 @@ use super::postmaster::Phase;
 use crate::guard;
 use crate::postgres::{Error, Instance};
 
+const NO_LISTENER: &str = "--listen_addresses=";
+/// Replay then stops before the first commit that it had not replayed, for longer than any pause has to be put back.
+const HOLD_REPLAY: &str = "--recovery_min_apply_delay=24d";
+
+/// Whether a standby accepts TCP connections. Its Unix socket is always there.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Listener {
+    On,
+    Off,
+    /// For a standby whose replay was paused, which a restart would resume.
+    OffAndReplayHeld,
+}
+
 impl Instance {
+    /// How the last postmaster was started, also by an earlier run of the agent.
+    pub(crate) fn listener(&self) -> Listener {
+        let options = std::fs::read_to_string(self.inner.settings.data_dir.join("postmaster.opts"));
+        let options = options.unwrap_or_default();
+        match (options.contains(NO_LISTENER), options.contains(HOLD_REPLAY)) {
+            (false, _) => Listener::On,
+            (true, false) => Listener::Off,
+            (true, true) => Listener::OffAndReplayHeld,
+        }
+    }
+
     fn standby_signal(&self) -> PathBuf {
         self.inner.settings.data_dir.join("standby.signal")
     }
@@ -40,7 +64,7 @@ impl Instance {
     }
 
     /// Starts PostgreSQL as a standby if it is down and the backoff allows. Does not wait for it; call it repeatedly.
-    pub(crate) async fn keep_standby_running(&self) -> Result<(), Error> {
+    pub(crate) async fn keep_standby_running(&self, listener: Listener) -> Result<(), Error> {
         if self.has_postmaster() || self.is_stopping() {
             self.note_if_ready();
             return Ok(());
@@ -53,9 +77,15 @@ impl Instance {
         guard::kill_postgres(&self.inner.settings.data_dir).await?;
         self.write_standby_signal()?;
         let raised = self.limits_to_raise(&self.control_file().await?);
+        let listening: &[&str] = match listener {
+            Listener::On => &[],
+            Listener::Off => &[NO_LISTENER],
+            Listener::OffAndReplayHeld => &[NO_LISTENER, HOLD_REPLAY],
+        };
         let options = raised
             .iter()
-            .map(|limit| format!("--{}={}", limit.name, limit.needed));
+            .map(|limit| format!("--{}={}", limit.name, limit.needed))
+            .chain(listening.iter().map(|option| (*option).to_owned()));
         self.prepare_start();
         if !self.is_stopping() && self.start_if_due(&options.collect::<Vec<_>>())? {
             self.inner.starts.fetch_add(1, Ordering::Relaxed);

@@ -61,6 +61,15 @@ async fn a_login_follows_a_failover_and_ends_on_a_standby() -> Result<()> {
     standby.ask("postgres", "SELECT pg_wal_replay_pause()").await?;
     app.expect(&format!("db-login revoke {}", other.record.id), 0, &[])?;
     is_ended(&mut session).await?;
+    until(
+        "the standby to restart without its listener",
+        TIMEOUT,
+        async || {
+            let is_held = "SELECT current_setting('listen_addresses') = '' AND pg_is_wal_replay_paused()";
+            Ok((standby.ask("postgres", is_held).await? == "t").then_some(()))
+        },
+    )
+    .await?;
     standby.ask("postgres", "SELECT pg_wal_replay_resume()").await?;
     fleet.wait_replicated(GROUP).await?;
 

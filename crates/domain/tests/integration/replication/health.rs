@@ -56,11 +56,12 @@ fn a_strict_primary_that_is_cut_off_from_all_standbys_is_replaced() {
 }
 
 #[test]
-fn an_unhealthy_standby_leaves_the_reads_and_unless_it_is_the_last_the_quorum() {
+fn an_unhealthy_standby_leaves_the_reads_and_unless_it_is_the_last_of_a_strict_group_the_quorum() {
     #[rustfmt::skip]
     check(running, &[
         ("another is healthy", |s| s.failing("b"), "quorum c"),
         ("none is", |s| s.failing("b c"), "SetReadable({})"),
+        ("available goes on alone", |s| s.durability(Durability::Available).failing("b c"), "async quorum"),
         ("it does not return by itself", |s| s.failing("b c").without_readers(), "healthy"),
     ]);
     let mut scenario = running();

@@ -14,6 +14,7 @@ const IN_FILES: &str = "SELECT lower(name), sourcefile <> current_setting('confi
 /// again before the restart, so it counts only if the running or the next value is from a file.
 const RUNNING: &str = "SELECT lower(name), CASE WHEN source <> 'client' THEN current_setting(name) END, \
     pending_restart AND (source = 'configuration file' OR lower(name) = ANY ($2)) \
+        AND (name, source) <> ('listen_addresses', 'command line') \
     FROM pg_settings WHERE lower(name) = ANY ($1) OR pending_restart";
 
 const NOT_LOADED: &str =

@@ -19,6 +19,7 @@ mod integrity;
 mod last_release;
 mod migrations;
 mod rotation;
+mod session_settings;
 mod standbys;
 mod steps;
 mod transient_faults;

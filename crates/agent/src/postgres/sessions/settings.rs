@@ -9,8 +9,8 @@ use sqlx::postgres::PgConnectOptions;
 
 use crate::postgres::Instance;
 
-/// What can end or refuse a session's work.
-const NO_LIMITS: [(&str, &str); 14] = [
+/// What can end or refuse a session's work, or change how its SQL is parsed.
+const COMMON: [(&str, &str); 18] = [
     ("statement_timeout", "0"),
     ("lock_timeout", "0"),
     ("idle_session_timeout", "0"),
@@ -26,16 +26,16 @@ const NO_LIMITS: [(&str, &str); 14] = [
     ("default_transaction_deferrable", "off"),
     ("exit_on_error", "off"),
     ("vacuum_cost_delay", "0"),
-];
-
-/// What changes the meaning or the speed of Reeve's own SQL, or the text of its results.
-const OWN_SQL: [(&str, &str); 29] = [
-    // Objects in a tenant's schemas must not shadow PostgreSQL's own.
-    ("search_path", "pg_catalog,pg_temp"),
     ("standard_conforming_strings", "on"),
     ("quote_all_identifiers", "off"),
     ("array_nulls", "on"),
     ("transform_null_equals", "off"),
+];
+
+/// What changes the meaning or the speed of Reeve's own SQL, or the text of its results.
+const OWN_SQL: [(&str, &str); 25] = [
+    // Objects in a tenant's schemas must not shadow PostgreSQL's own.
+    ("search_path", "pg_catalog,pg_temp"),
     ("xmloption", "content"),
     ("gin_fuzzy_search_limit", "0"),
     ("stats_fetch_consistency", "cache"),
@@ -78,13 +78,13 @@ impl SessionSettings {
     pub(crate) fn superuser(major: u32) -> SessionSettings {
         // The role's own `log_statement` would log each of the agent's queries.
         let privileged = [("temp_file_limit", "-1"), ("log_statement", "ddl")];
-        SessionSettings::no_limits(major).with(OWN_SQL).with(privileged)
+        SessionSettings::common(major).with(OWN_SQL).with(privileged)
     }
 
     /// For Reeve's own SQL as any other role. It cannot lift `temp_file_limit`, so it sorts in memory.
     pub(crate) fn unprivileged(major: u32) -> SessionSettings {
         let own = [("work_mem", "64MB"), ("local_preload_libraries", "")];
-        SessionSettings::no_limits(major).with(OWN_SQL).with(own)
+        SessionSettings::common(major).with(OWN_SQL).with(own)
     }
 
     /// For Reeve's own SQL on another member. The setting of version 17 is left out, because its version may be unknown.
@@ -94,13 +94,13 @@ impl SessionSettings {
 
     /// For a tenant's migrations, which mean what they mean in the application's sessions.
     pub(crate) fn migration(major: u32) -> SessionSettings {
-        SessionSettings::no_limits(major).with([("synchronous_commit", "on")])
+        SessionSettings::common(major).with([("synchronous_commit", "on")])
     }
 
-    fn no_limits(major: u32) -> SessionSettings {
+    fn common(major: u32) -> SessionSettings {
         // PostgreSQL refuses a login that names an unknown setting.
         let since_17 = (major >= 17).then_some(("transaction_timeout", "0"));
-        SessionSettings(Vec::new()).with(NO_LIMITS).with(since_17)
+        SessionSettings(Vec::new()).with(COMMON).with(since_17)
     }
 
     /// Adds or replaces settings.

@@ -65,6 +65,10 @@ async fn a_stream_sends_rows_for_as_long_as_it_may() -> Result<()> {
         0,
         &["reeve group restart vn-1"],
     )?;
+    app.eventually("cdc status hue", |found| {
+        found["state"] == "awaiting_restart" && found["lag_seconds"].is_null() && found["lag_bytes"].is_null()
+    })
+    .await?;
     let secret = created.split(' ').find(|word| word.starts_with("whsec_"));
     let secret = secret.context("no secret is shown")?;
     app.expect(&format!("group restart {GROUP}"), 0, &[])?;
@@ -134,13 +138,13 @@ async fn has_slots(app: &Channel<'_>, count: &str) -> Result<()> {
     .await
 }
 
-struct Sink {
-    url: String,
+pub(super) struct Sink {
+    pub(super) url: String,
     requests: Arc<Mutex<Vec<(HeaderMap, String)>>>,
 }
 
 impl Sink {
-    async fn listen() -> Result<Sink> {
+    pub(super) async fn listen() -> Result<Sink> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let sink = Sink {
             url: format!("http://billing:{PASSWORD}@{}/in", listener.local_addr()?),
@@ -154,7 +158,7 @@ impl Sink {
     }
 
     /// Of the requests that have this text.
-    fn count(&self, text: &str) -> usize {
+    pub(super) fn count(&self, text: &str) -> usize {
         self.requests
             .lock()
             .iter()
@@ -162,7 +166,7 @@ impl Sink {
             .count()
     }
 
-    async fn receives(&self, text: &str, count: usize) -> Result<()> {
+    pub(super) async fn receives(&self, text: &str, count: usize) -> Result<()> {
         until(text, TIMEOUT, async || {
             Ok((self.count(text) >= count).then_some(()))
         })

@@ -171,9 +171,9 @@ const TENANTS: &[(R, &str)] = &[
     ),
     (
         R::NoCapacity,
-        "No group in the home region (metadata `region`) is ready, unfenced and has capacity for this \
-         class of tenant. The message gives the reason for each group. Fix that, or add an agent in the \
-         region.",
+        "No group in the home region (metadata `region`) is ready, not silent, unfenced and has capacity \
+         for this class of tenant. The message gives the reason for each group. Fix that, or add an agent \
+         in the region.",
     ),
     (
         R::RegionUnknown,

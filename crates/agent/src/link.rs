@@ -417,6 +417,7 @@ impl Link {
                 vec![store_check::CAPABILITY.to_owned()],
                 crate::replication::capabilities(),
                 vec![reeve_domain::usage::CAPABILITY.to_owned()],
+                vec![reeve_domain::integrity::CAPABILITY.to_owned()],
                 vec![reeve_domain::audit_store::alerts::CAPABILITY.to_owned()],
                 vec![reeve_domain::keys::CAPABILITY.to_owned()],
                 vec![reeve_domain::login::CAPABILITY.to_owned()],

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -306,15 +307,22 @@ async fn over_ipv6_only_who_is_listed_comes_in_and_stays() {
     assert_eq!(code.as_deref(), Some("28000"));
 }
 
-/// The quickest of many knocks: what else this machine does is not in it.
-async fn quickest(knock: &HbaProbe) -> Duration {
-    let mut quickest = Duration::MAX;
-    for _ in 0..50 {
-        let began = Instant::now();
-        knock.go().await.unwrap();
-        quickest = quickest.min(began.elapsed());
+/// The CPU time that PostgreSQL spends on one probe. Unlike the time on a clock, it does not depend on other tests.
+async fn cost_of(probe: &HbaProbe, data_dir: &Path) -> Duration {
+    const PROBES: u32 = 50;
+    const TICK: Duration = Duration::from_millis(10);
+    let pid = std::fs::read_to_string(data_dir.join("postmaster.pid")).unwrap();
+    let ticks = || -> u32 {
+        let stat = std::fs::read_to_string(format!("/proc/{}/stat", pid.lines().next().unwrap())).unwrap();
+        // The user and system time of the postmaster, and of its children that have ended.
+        let times = stat.rsplit_once(") ").unwrap().1.split(' ').skip(11).take(4);
+        times.map(|time| time.parse::<u32>().unwrap()).sum()
+    };
+    let before = ticks();
+    for _ in 0..PROBES {
+        probe.go().await.unwrap();
     }
-    quickest
+    TICK * (ticks() - before) / PROBES
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -334,7 +342,7 @@ async fn five_thousand_tenants_are_as_good_as_five() {
     std::fs::write(file, serde_json::to_vec(&allowlists).unwrap()).unwrap();
     let last = TenantId::from_random(TENANTS);
     let knock = HbaProbe::at(&bench.settings, &last);
-    let baseline = quickest(&knock).await;
+    let baseline = cost_of(&knock, &bench.settings.data_dir).await;
     let host = Instance::start(bench.settings.clone()).await.unwrap();
     // The tenant has no role; the rules speak before that is looked up, and a stranger's are the wall's.
     assert_eq!(knock.go().await.unwrap(), HbaProbeResult::AsksForPassword);
@@ -348,7 +356,7 @@ async fn five_thousand_tenants_are_as_good_as_five() {
     host.set_hba_rules(&last, Some(cidrs(&["10.2.0.0/16"])))
         .await
         .unwrap();
-    let (changed, among_all) = (began.elapsed(), quickest(&knock).await);
+    let (changed, among_all) = (began.elapsed(), cost_of(&knock, &bench.settings.data_dir).await);
     println!(
         "{TENANTS} tenants: changed in {changed:?}, a knock takes {among_all:?}, and {baseline:?} without them"
     );

@@ -380,9 +380,12 @@ impl Cluster {
         let (thawed, thaws) = std::sync::mpsc::channel();
         // Its runtime has one thread, and this keeps it.
         self.nodes[&id].runtime.spawn(async move {
+            let _ = thawed.send(());
             std::thread::sleep(long);
             let _ = thawed.send(());
         });
+        // The first message shows that it is frozen.
+        thaws.recv().unwrap();
         thaws
     }
 

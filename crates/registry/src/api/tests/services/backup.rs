@@ -293,10 +293,13 @@ async fn masking_has_dry_runs_and_its_key_goes_only_to_the_open_step() {
     let key = agents.get_mask_key(request.clone()).await.unwrap().into_inner();
     assert_eq!(key.secret_key, SECRET.as_bytes());
     succeed(&mut agent, 1).await;
+    let before = world.state().revision;
     assert_eq!(
         reason(&agents.get_mask_key(request).await.unwrap_err()),
         "PERMISSION_DENIED"
     );
+    // The refusal is audited in the background, and must not pass for a change by the next dry run.
+    wait_for(&world, |state| state.revision > before).await;
 
     try_and_mean!(
         world,

@@ -32,7 +32,7 @@ pub type NodeResponse = Result<v1::GetClusterResponse, String>;
 
 impl ClusterView {
     pub async fn fetch(session: &Session) -> Result<ClusterView, Failure> {
-        ClusterView::taken(session, stale(), NODE_TIMEOUT).await
+        ClusterView::taken(session, stale()).await
     }
 
     /// With the hash of what each node knows, so that they can be compared; it takes as long as reading all of it.
@@ -41,14 +41,10 @@ impl ClusterView {
             with_state_hash: true,
             ..stale()
         };
-        ClusterView::taken(session, request, READING_TIMEOUT).await
+        ClusterView::taken(session, request).await
     }
 
-    async fn taken(
-        session: &Session,
-        question: v1::GetClusterRequest,
-        timeout: Duration,
-    ) -> Result<ClusterView, Failure> {
+    async fn taken(session: &Session, question: v1::GetClusterRequest) -> Result<ClusterView, Failure> {
         let mut client = session.api()?.cluster();
         let first = client.get_cluster(session.ask(stale())).await?.into_inner();
         // `status --watch` can outlast a certificate, and `check` warns only of one that cannot be renewed.
@@ -58,7 +54,11 @@ impl ClusterView {
         let (_, credentials) = session.endpoints()?;
         let calls = first.nodes.iter().map(async |node| {
             let answer = match Api::connect(std::slice::from_ref(&node.api_address), &credentials) {
-                Ok(api) => ask(&api, question, timeout).await,
+                // Only a node that answers at all gets the time to read everything.
+                Ok(api) => match ask(&api, stale(), NODE_TIMEOUT).await {
+                    Ok(_) if question.with_state_hash => ask(&api, question, READING_TIMEOUT).await,
+                    answer => answer,
+                },
                 Err(error) => Err(error.to_string()),
             };
             // Somebody else may live at its address by now.

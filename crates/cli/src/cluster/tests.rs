@@ -139,6 +139,7 @@ fn a_cluster_that_is_well_fits_a_narrow_terminal() {
     let expected = "\
 cluster      hospital
 id           c1
+version      1
 leader       node 2, term 3
 quorum       3 of 3 voters, tolerates the loss of 1
 applied      index 42, revision 40

@@ -190,6 +190,7 @@ impl Cluster {
         pairs([
             ("cluster", self.cluster.clone()),
             ("id", self.cluster_id.clone()),
+            ("version", self.cluster_version.to_string()),
             ("leader", leader),
             ("quorum", self.quorum.description()),
             ("applied", at),

@@ -138,11 +138,12 @@ impl Member {
     async fn wait_for_end(&self, last_beat: watch::Receiver<Instant>) -> &'static str {
         let (mut needed_since, mut shutdown) = (Instant::now(), None);
         loop {
-            if !self.host.has_postmaster() {
-                return "it has exited";
-            }
+            // First, because the guard has then stopped it.
             if self.lease.has_run_out() {
                 return "neither the registry nor the standbys have renewed its lease";
+            }
+            if !self.host.has_postmaster() {
+                return "it has exited";
             }
             self.host.note_if_ready();
             let is_replaceable = !self.store.get().topology.quorum.standbys.is_empty();

@@ -121,6 +121,10 @@ pub fn point_from_wire(wire: Option<&v1::RestoreSource>) -> Result<Point, BadFie
         Some(v1::restore_source::Source::Time(at)) => time::micros(at)
             .map(Point::Time)
             .ok_or_else(|| BadField::new("source.time", "is not a time between 1970 and 9999")),
+        Some(v1::restore_source::Source::LatestTime(true)) => Ok(Point::LatestTime),
+        Some(v1::restore_source::Source::LatestTime(false)) => {
+            Err(BadField::new("source.latest_time", "must be true, or left out"))
+        }
         None => Err(BadField::new("source", "is required: a backup or a time")),
     }
 }

@@ -2,11 +2,11 @@
 
 use reeve_domain::backup::evacuation::{Entry, Evacuation, Method, Plan, Progress};
 use reeve_domain::backup::upgrade::Check;
-use reeve_domain::operation::Status;
+use reeve_domain::operation::{Goal, Status};
 use reeve_domain::values::Name;
 use reeve_domain::{State, stored_text};
 
-use crate::convert::time;
+use crate::convert::{operation, time};
 use crate::v1::evacuated_tenant::{Method as WireMethod, State as WireState};
 use crate::{error, v1};
 
@@ -20,6 +20,20 @@ pub fn evacuation(state: &State, group: &Name, from: &Evacuation) -> v1::Evacuat
     let running = from.tenants.iter().filter(|e| e.progress == Progress::Running);
     let mut operations = running.filter_map(|entry| state.operations.get(entry.operation.as_ref()?));
     let stuck = operations.find(|o| from.awaits_server() && o.status == Status::Stuck && !o.has_ended());
+    let steps_of = |entry: &Entry| {
+        let operation = entry.operation.as_ref().and_then(|id| state.operations.get(id));
+        operation.into_iter().flat_map(|operation| operation.steps.iter())
+    };
+    // One tenant's operation restores the server for all.
+    let shared = from.tenants.iter().flat_map(steps_of);
+    let shared: Vec<_> = shared.filter(|step| step.goal == Goal::RestoreServer).collect();
+    let warnings = |entry: &Entry| match (&entry.progress, entry.method) {
+        (Progress::Done, Method::Server) => {
+            operation::warnings(shared.iter().copied().chain(steps_of(entry)))
+        }
+        (Progress::Done, _) => operation::warnings(steps_of(entry)),
+        _ => Vec::new(),
+    };
     v1::Evacuation {
         group: group.to_string(),
         kind: kind as i32,
@@ -31,7 +45,7 @@ pub fn evacuation(state: &State, group: &Name, from: &Evacuation) -> v1::Evacuat
             .tenants
             .iter()
             .enumerate()
-            .map(|(index, entry)| tenant(from, index, entry))
+            .map(|(index, entry)| tenant(from, index, entry, warnings(entry)))
             .collect(),
         checks: from.checks.iter().map(check).collect(),
         per_tenant_reason: from.why_not_server.clone().unwrap_or_default(),
@@ -47,7 +61,7 @@ fn check(from: &Check) -> v1::evacuation::Check {
     }
 }
 
-fn tenant(evacuation: &Evacuation, index: usize, from: &Entry) -> v1::EvacuatedTenant {
+fn tenant(evacuation: &Evacuation, index: usize, from: &Entry, warnings: Vec<String>) -> v1::EvacuatedTenant {
     let (state, reason, error) = match (&from.progress, &evacuation.stopped) {
         (Progress::Waiting, Some(why)) => (WireState::Skipped, "", why.clone()),
         (Progress::Waiting, None) => (WireState::Waiting, "", String::new()),
@@ -99,5 +113,6 @@ fn tenant(evacuation: &Evacuation, index: usize, from: &Entry) -> v1::EvacuatedT
         data_time: from.data_time.filter(|_| error.is_empty()).map(time::timestamp),
         reason: reason.to_owned(),
         error: stored_text::message(&error),
+        warnings,
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use reeve_domain::operation::{
-    Kind, Limits, Priority, Progress, SchedulingOptions, Status, Step, StepAssignee, StepState, Task,
+    Kind, Limits, Priority, Progress, SchedulingOptions, Status, Step, StepAssignee, StepState, Task, WARNING,
 };
 use reeve_domain::{Operation, State, stored_text};
 
@@ -63,7 +63,20 @@ pub fn operation(from: &Operation, waits_for: String) -> v1::Operation {
         progress: None,
         backup_id: backup.map(|backup| backup.id.to_string()).unwrap_or_default(),
         data_time: data_time.map(time::timestamp),
+        warnings: warnings(&from.steps),
     }
+}
+
+/// What these steps have warned of, each once.
+pub(super) fn warnings<'a>(steps: impl IntoIterator<Item = &'a Step>) -> Vec<String> {
+    let mut found: Vec<String> = Vec::new();
+    let lines = steps.into_iter().flat_map(|step| &step.proof);
+    for warning in lines.filter_map(|line| line.strip_prefix(WARNING)) {
+        if !found.iter().any(|known| known == warning) {
+            found.push(warning.to_owned());
+        }
+    }
+    found
 }
 
 /// The progress of an operation's open step.

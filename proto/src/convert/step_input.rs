@@ -106,12 +106,14 @@ fn restore_input(state: &State, operation: &Operation, restore: &Restore, goal: 
                 archive,
                 micros,
                 take,
+                or_end,
             },
             Goal::TakeBackup,
         ) => Input::TakeBackup(v1::TakeBackup {
             point_in_time: Some(v1::PointInTime {
                 archive: Some(wal_archive::archive_ref(archive)),
                 time: micros.map(time::from_micros),
+                or_end: *or_end,
             }),
             ..take_backup(state, take)
         }),
@@ -169,6 +171,7 @@ fn restore_server(state: &State, operation: &Operation, server: &ServerRestore) 
         point_in_time: Some(v1::PointInTime {
             archive: Some(wal_archive::archive_ref(&server.archive)),
             time: server.micros.map(time::from_micros),
+            or_end: false,
         }),
         tenant_ids: tenants.map(ToString::to_string).collect(),
     }

@@ -3,7 +3,7 @@
 use reeve_domain::backup::wal_archive::{ArchiveRef, Contents, News, RANGES_MAX, Range};
 use reeve_domain::backup::window;
 use reeve_domain::values::Name;
-use reeve_domain::{Epoch, Stamp, State, TenantId};
+use reeve_domain::{Epoch, Stamp, State, TenantId, version};
 
 use crate::convert::{BadField, line, text, time};
 use crate::v1;
@@ -13,10 +13,20 @@ const SEGMENT_NAME_BYTES: usize = 24;
 
 /// The times to which a tenant can be restored. Parts that touch are joined.
 pub fn window(state: &State, tenant: &TenantId, now: Stamp) -> v1::RestoreWindow {
-    let mut parts: Vec<Range> = window::including_former(state, tenant, now)
-        .iter()
-        .map(|part| part.range)
-        .collect();
+    let parts = window::including_former(state, tenant, now);
+    let ranges = |is_confirmed: bool| {
+        let chosen = parts.iter().filter(|part| part.is_confirmed == is_confirmed);
+        joined(chosen.map(|part| part.range).collect())
+    };
+    v1::RestoreWindow {
+        ranges: ranges(true),
+        closed_reason: window::why_closed_of(state, tenant, now).unwrap_or_default(),
+        unconfirmed_ranges: ranges(false),
+        accepts_latest_time: state.cluster.version >= version::RELEASE_0_3,
+    }
+}
+
+fn joined(mut parts: Vec<Range>) -> Vec<v1::TimeRange> {
     parts.sort_by_key(|part| part.from);
     parts.dedup_by(|later, earlier| {
         let touches = later.from <= earlier.until;
@@ -25,10 +35,7 @@ pub fn window(state: &State, tenant: &TenantId, now: Stamp) -> v1::RestoreWindow
         }
         touches
     });
-    v1::RestoreWindow {
-        ranges: parts.iter().map(range).collect(),
-        closed_reason: window::why_closed_of(state, tenant, now).unwrap_or_default(),
-    }
+    parts.iter().map(range).collect()
 }
 
 /// What a listing shows.

@@ -98,6 +98,17 @@ impl Command {
         Ok((change, answer))
     }
 
+    /// Whether it restores to the last time in a WAL archive.
+    pub(crate) fn restores_latest_time(&self) -> bool {
+        let point = match self {
+            Command::Restore(order) => &order.point,
+            Command::Clone(order) => &order.point,
+            Command::MakeCopy(order) => &order.clone.point,
+            _ => return false,
+        };
+        *point == restore::Point::LatestTime
+    }
+
     /// Whether it tests a store, or concerns a store's copy.
     pub(crate) fn is_about_checks_or_copies(&self) -> bool {
         matches!(

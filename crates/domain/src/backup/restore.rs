@@ -38,12 +38,15 @@ pub enum Point {
     Backup(BackupId),
     /// Microseconds since the Unix epoch.
     Time(i64),
+    /// The last time that the WAL archive holds of the tenant.
+    LatestTime,
 }
 
 impl fmt::Display for Point {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Point::Latest => f.write_str("the latest backup"),
+            Point::LatestTime => f.write_str("the latest time"),
             Point::Backup(id) => write!(f, "backup {id}"),
             Point::Time(micros) => f.write_str(&Stamp(micros.unsigned_abs() / 1_000).rfc3339()),
         }
@@ -63,6 +66,9 @@ pub enum Source {
         archive: ArchiveRef,
         micros: Option<i64>,
         take: Take,
+        /// If the archive ends before that time, it is restored to its end.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        or_end: bool,
     },
     /// A dump that the operation's actor sends to the agent.
     Upload {
@@ -354,22 +360,27 @@ impl Source {
         point: &Point,
         operation: &OperationId,
     ) -> Result<Source, Refusal> {
-        match point {
-            Point::Latest => super::find(state, tenant, None).map(Source::of),
-            Point::Backup(id) => super::find(state, tenant, Some(id)).map(Source::of),
-            Point::Time(micros) => {
-                let part = window::part_at(state, tenant, *micros, now)?;
-                let (archive, micros) = (part.archive.clone(), Some(*micros));
-                match state.tenants.get(part.database) {
-                    Some(tenant) => Source::archive(state, tenant, archive, micros, operation),
-                    None => Ok(Source::Archive {
-                        take: former::take(state, &part, operation)?,
-                        archive,
-                        micros,
-                    }),
-                }
+        let (part, micros) = match point {
+            Point::Latest => return super::find(state, tenant, None).map(Source::of),
+            Point::Backup(id) => return super::find(state, tenant, Some(id)).map(Source::of),
+            Point::Time(micros) => (window::part_at(state, tenant, *micros, now)?, Some(*micros)),
+            Point::LatestTime => {
+                let part = window::last_part(state, tenant, now)?;
+                (
+                    part,
+                    (!part.holds_end).then_some(part.range.until.0 as i64 * 1_000),
+                )
             }
-        }
+        };
+        Ok(Source::Archive {
+            archive: part.archive.clone(),
+            micros,
+            take: match state.tenants.get(part.database) {
+                Some(tenant) => Take::new(state, tenant, operation, super::Kind::PointInTime)?,
+                None => former::take(state, &part, operation)?,
+            },
+            or_end: *point == Point::LatestTime && micros.is_some(),
+        })
     }
 
     pub(super) fn archive(
@@ -383,6 +394,7 @@ impl Source {
             archive,
             micros,
             take: Take::new(state, tenant, operation, super::Kind::PointInTime)?,
+            or_end: false,
         })
     }
 

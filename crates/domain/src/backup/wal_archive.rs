@@ -13,10 +13,11 @@ use crate::refusal::Refusal;
 use crate::replication::Cause;
 use crate::state::{Change, State};
 use crate::values::Name;
+use crate::version;
 
 /// An archive that only grows is written to the log this often.
 pub const REFRESH_MS: u64 = 10 * 60_000;
-/// An error's text may differ at each attempt, so a new one is written no more often than this.
+/// While an archive has an error, a new text or a new end is written no more often than this.
 const REWORD_MS: u64 = 30_000;
 /// An archive is not taken to be up to date once its last report is this old.
 const STALE_MS: u64 = 25 * 60_000;
@@ -127,7 +128,38 @@ impl Archive {
 
     /// Whether WAL was arriving when it was last reported.
     pub(super) fn was_growing(&self) -> bool {
-        self.error.is_none() && self.contents.as_ref().is_some_and(|contents| contents.is_growing)
+        self.error.is_none() && self.has_open_end()
+    }
+
+    /// Whether its last range reached the newest segment when it was last reported.
+    pub(super) fn has_open_end(&self) -> bool {
+        self.contents.as_ref().is_some_and(|contents| contents.is_growing)
+    }
+
+    /// The latest time that it may hold, if it may have grown since its last report and no further report will come.
+    /// Only a restore, which reads the archive, finds out.
+    pub(super) fn may_reach(&self, state: &State, now: Stamp) -> Option<Stamp> {
+        let group = state.groups.get(&self.at.group).filter(|group| !group.fenced);
+        if state.cluster.version < version::RELEASE_0_3
+            || !self.has_open_end()
+            || group.is_some_and(|group| is_written(state, group, &self.at))
+        {
+            return None;
+        }
+        let later = of(state, &self.at.group)
+            .iter()
+            .skip_while(|other| other.at != self.at);
+        let succeeded = later
+            .skip(1)
+            .filter_map(|other| Some(other.ranges().first()?.from));
+        // What a replaced primary archived after a forced failover is not the group's history.
+        let history = state
+            .replication
+            .get(&self.at.group)
+            .into_iter()
+            .flat_map(|r| &r.history);
+        let forced = history.filter(|p| p.cause == Cause::Forced && p.epoch > self.at.epoch);
+        succeeded.chain(forced.map(|p| p.began)).chain([now]).min()
     }
 
     /// Whether every commit so far is in it, or can be sent there at once.
@@ -181,7 +213,8 @@ pub(super) fn is_written(state: &State, group: &Group, at: &ArchiveRef) -> bool 
 pub fn expired<'a>(state: &'a State, group: &Group, now: Stamp) -> Option<&'a Archive> {
     let mut former = of(state, &group.name)
         .iter()
-        .filter(|a| !is_written(state, group, &a.at));
+        .filter(|a| !is_written(state, group, &a.at))
+        .filter(|_| !crate::integrity::guard::is_primary_damaged(state, group));
     former.find(|archive| now.millis_since(archive.reported) > u64::from(archive.keep_days) * DAY_MS)
 }
 
@@ -202,8 +235,10 @@ pub fn is_news(state: &State, report: &Report, now: Stamp) -> bool {
         contents
     };
     let age = now.millis_since(known.reported);
+    // With an error, the window ends where the archive was last reported to.
+    let has_grown = error.is_some() && contents.is_some() && *contents != known.contents;
     error.is_some() != known.error.is_some()
-        || (*error != known.error && age >= REWORD_MS)
+        || ((*error != known.error || has_grown) && age >= REWORD_MS)
         || (contents.is_some()
             && contents.as_ref().map(without_end) != known.contents.as_ref().map(without_end))
         || age >= REFRESH_MS
@@ -218,10 +253,19 @@ pub(super) fn report(state: &mut State, at: Stamp, report: Report) -> Result<Cha
     match report.news {
         News::Deleted if known.is_none() => return Ok(Change::none()),
         News::Deleted => {}
-        News::Status { .. }
+        News::Status { contents, .. }
             if wanted(state, group, report.archive.system_identifier).as_ref() != Some(&report.archive) =>
         {
-            return Ok(Change::none());
+            // Of a former archive, only its primary's last report counts, which says where it ends.
+            let is_last = state.cluster.version >= version::RELEASE_0_3
+                && contents.as_ref().is_some_and(|contents| !contents.is_growing);
+            match position
+                .zip(known)
+                .filter(|(_, known)| is_last && known.has_open_end())
+            {
+                Some((position, known)) => archives.insert(position, Archive { contents, ..known }),
+                None => return Ok(Change::none()),
+            }
         }
         News::Status { contents, error } => archives.push(Archive {
             keep_days: store::get(state, &report.archive.store)?.pitr_days,

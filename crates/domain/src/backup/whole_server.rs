@@ -205,7 +205,13 @@ fn archive_at(state: &State, group: &Name, micros: i64) -> Result<ArchiveRef, Re
     for archive in wal_archive::of(state, group) {
         for (index, range) in archive.ranges().iter().enumerate() {
             let grew = index + 1 == archive.ranges().len() && archive.was_growing();
-            ranges.push((&archive.at, *range, if grew { REFRESH_MS } else { 0 }));
+            let may_reach = archive.may_reach(state, state.clock);
+            let more_ms = match may_reach.filter(|_| index + 1 == archive.ranges().len()) {
+                Some(end) => end.millis_since(range.until),
+                None if grew => REFRESH_MS,
+                None => 0,
+            };
+            ranges.push((&archive.at, *range, more_ms));
         }
     }
     let time = stamp(micros);

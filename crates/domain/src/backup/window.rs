@@ -40,6 +40,10 @@ pub struct Part<'a> {
     pub range: Range,
     /// It ends now, and grows.
     pub is_open: bool,
+    /// False for the times after the last report of an archive that may have grown since.
+    pub is_confirmed: bool,
+    /// The end of the archive is in it, wherever that is by now.
+    pub holds_end: bool,
     pub archive: &'a ArchiveRef,
     /// The id that the tenant had then.
     pub database: &'a TenantId,
@@ -108,18 +112,27 @@ fn parts<'a>(
     let mut parts = Vec::new();
     for archive in wal_archive::of(state, group) {
         for (index, range) in archive.ranges().iter().enumerate() {
-            let grows = index + 1 == archive.ranges().len() && archive.is_up_to_date(state, now);
+            let is_last = index + 1 == archive.ranges().len();
+            let grows = is_last && archive.is_up_to_date(state, now);
             let until = if grows { now } else { range.until };
-            let range = Range {
-                from: range.from.max(arrived),
-                until: left.map_or(until, |left| left.min(until)),
+            let may_reach = archive.may_reach(state, now).filter(|_| is_last);
+            let is_present = left.is_none() && may_reach.is_none_or(|end| end == now);
+            let part = |from: Stamp, until: Stamp, is_confirmed: bool| {
+                let range = Range {
+                    from: from.max(arrived),
+                    until: left.map_or(until, |left| left.min(until)),
+                };
+                (range.from <= range.until).then_some(Part {
+                    range,
+                    is_open: grows && left.is_none(),
+                    is_confirmed,
+                    holds_end: is_last && is_present && archive.has_open_end(),
+                    archive: &archive.at,
+                    database,
+                })
             };
-            parts.extend((range.from <= range.until).then_some(Part {
-                range,
-                is_open: grows && left.is_none(),
-                archive: &archive.at,
-                database,
-            }));
+            parts.extend(part(range.from, until, true));
+            parts.extend(may_reach.and_then(|end| part(until.plus_millis(1), end, false)));
         }
     }
     parts
@@ -171,13 +184,15 @@ pub(super) fn part_at<'a>(
         return Err(Refusal::field("source.time", why));
     }
     let time = Stamp(micros.unsigned_abs() / 1_000);
-    let parts = including_former(state, tenant, now);
-    if let Some(part) = parts
+    let mut parts = including_former(state, tenant, now);
+    let holding = parts
         .iter()
-        .rfind(|p| (p.range.from..=p.range.until).contains(&time))
-    {
+        .filter(|p| (p.range.from..=p.range.until).contains(&time));
+    // Of several, this is the last one.
+    if let Some(part) = holding.max_by_key(|p| p.is_confirmed) {
         return Ok(*part);
     }
+    parts.retain(|part| part.is_confirmed);
     let named = parts.iter().skip(parts.len().saturating_sub(NAMED_MAX));
     let named: Vec<_> = named
         .map(|p| format!("from {} to {}", p.range.from.rfc3339(), p.range.until.rfc3339()))
@@ -200,6 +215,15 @@ pub(super) fn part_at<'a>(
     }
     why = format!("{why}. `reeve backup ls {slug}` lists its backups");
     Err(Refusal::field("source.time", why))
+}
+
+/// The last part of a tenant's window.
+pub(super) fn last_part<'a>(state: &'a State, tenant: &TenantId, now: Stamp) -> Result<Part<'a>, Refusal> {
+    match including_former(state, tenant, now).pop() {
+        Some(part) => Ok(part),
+        // Its refusal says why there is none.
+        None => part_at(state, tenant, now.0 as i64 * 1_000, now),
+    }
 }
 
 /// The archive from which to recover a tenant of a lost group, unless its last backup is newer.

@@ -27,6 +27,9 @@ pub struct Manifest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub contents: Option<Contents>,
     pub parts: Parts,
+    /// What a backup from the WAL archive lacks, or may lack.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// What a loaded database is compared with, from the same snapshot as the dump.

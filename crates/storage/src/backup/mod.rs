@@ -9,6 +9,7 @@
 //! Every object is encrypted with its own name as associated data, and the manifest counts the parts. So an object that
 //! is changed, cut, moved or missing is detected.
 
+pub mod clock;
 mod copy;
 mod key;
 mod manifest;

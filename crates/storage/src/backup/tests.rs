@@ -26,6 +26,7 @@ async fn back_up(repository: &Repository, backup: &str, dump: &[u8]) -> Manifest
         tables: Vec::new(),
         contents: None,
         parts,
+        warnings: Vec::new(),
     };
     repository.commit(backup, &manifest).await.unwrap()
 }

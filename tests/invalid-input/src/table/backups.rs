@@ -175,6 +175,7 @@ fn of_a_tenant() -> Vec<RpcSpec> {
         vec![
             ("source", FieldKind::Part(Some("source"))),
             ("source.backup", NEVER),
+            ("source.latest_time", FieldKind::Unread),
             ("source.time", FieldKind::OnlyBad(&FieldKind::Length(is_time))),
             ("accept_differences", ANY),
         ]

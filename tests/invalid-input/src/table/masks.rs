@@ -37,6 +37,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
     let source = vec![
         ("source", FieldKind::Part(Some("source"))),
         ("source.backup", NEVER),
+        ("source.latest_time", FieldKind::Unread),
         (
             "source.time",
             FieldKind::OnlyBad(&FieldKind::Length(backups::is_time)),

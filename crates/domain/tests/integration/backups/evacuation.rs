@@ -271,8 +271,16 @@ fn a_time_must_be_in_the_archive_and_after_a_tenant_came() {
         lose(&mut world);
         let end = world.now;
         world.now += 2 * HOUR;
+        let mut older = world.state.clone();
+        older.cluster.version = reeve_domain::version::RELEASE_0_2;
+        let newest = std::mem::replace(&mut world.state, older);
+        let late = recovery(method, Some(end + HOUR));
+        assert_refused(start(&mut world, late.clone(), &[]), "not in the WAL archive");
+        // The archive may have grown after its last report.
+        world.state = newest.clone();
+        start(&mut world, late, &[]).unwrap();
+        world.state = newest;
         for (plan, why) in [
-            (recovery(method, Some(end + HOUR)), "not in the WAL archive"),
             (recovery(method, Some(end + 9 * HOUR)), "in the future"),
             (recovery(Method::Backup, Some(time)), "needs the WAL archive"),
         ] {

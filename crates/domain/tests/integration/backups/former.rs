@@ -74,8 +74,11 @@ fn a_tenant_that_was_given_up_is_restored_from_its_lost_groups_archive() {
         })
     };
     world.start(order).unwrap();
-    assert_refused(copy(&mut world, 1, start + 1_001, 7), "outside the window");
-    let operation = copy(&mut world, 1, start + 1_000, 7).unwrap();
+    let given_up = world.now;
+    world.now += HOUR;
+    assert_refused(copy(&mut world, 1, given_up + 1, 7), "outside the window");
+    // The archive may have grown after its last report.
+    let operation = copy(&mut world, 1, start + 1_001, 7).unwrap();
     assert_eq!(world.finish(&operation), Status::Done);
 }
 

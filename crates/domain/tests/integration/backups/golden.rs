@@ -328,6 +328,10 @@ pub fn commands() -> Vec<(&'static str, Command)> {
             "Backup.ReportStoreCopy.Archives",
             Command::Backup(archives_copied()),
         ),
+        (
+            "Backup.MakeCopy.LatestTime",
+            Command::Backup(super::mask::make_copy(1, 7, Point::LatestTime)),
+        ),
         ("ReportStep.ServerReplaced", Command::ReportStep(replaced)),
         ("DeleteTenant.skip_backup", Command::DeleteTenant(delete)),
         ("DeleteTenant.skip_drill", Command::DeleteTenant(undrilled)),

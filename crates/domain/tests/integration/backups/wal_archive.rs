@@ -147,6 +147,22 @@ fn growth_is_logged_seldom_and_trouble_at_once() {
         &other,
         Stamp(world.now + 30_000)
     ));
+    let News::Status { contents, .. } = grown.news.clone() else {
+        unreachable!();
+    };
+    send(
+        &mut world,
+        with(contents, Some("a base backup failed".to_owned())),
+    );
+    let News::Status { contents, .. } = report(&world, "vn-1", &[(start, start + 2)]).news else {
+        unreachable!();
+    };
+    let longer = with(contents, Some("a base backup failed".to_owned()));
+    assert!(wal_archive::is_news(
+        &world.state,
+        &longer,
+        Stamp(world.now + 30_000)
+    ));
     let foreign = Report {
         agent: name("vn-2"),
         ..grown
@@ -180,6 +196,53 @@ fn the_archive_in_a_former_store_is_restorable_until_it_expires() {
         world.start_restore(1, at(start + 5)),
         "cannot be restored to any time",
     );
+}
+
+/// The time that a restore of tenant 1 replays to, and whether the end of the archive will do.
+fn target_of(world: &mut TestCluster, point: Point) -> (Option<i64>, bool) {
+    let operation = world.start_restore(1, point).unwrap();
+    let Some(Task::Restore(restore)) = world.op(&operation).task.as_deref().cloned() else {
+        panic!("not a restore");
+    };
+    archive_of(world, &operation);
+    match restore.source {
+        Source::Archive { micros, or_end, .. } => (micros, or_end),
+        source => panic!("{source:?}"),
+    }
+}
+
+#[test]
+fn a_former_archive_is_read_beyond_its_last_report_until_its_end_is_known() {
+    let mut world = archiving();
+    assert_refused(
+        world.start_restore(1, Point::LatestTime),
+        "cannot be restored to any time",
+    );
+    let start = world.now;
+    let former = report(&world, "vn-1", &[(start, start + 10)]);
+    send(&mut world, former.clone());
+    assert_eq!(target_of(&mut world, Point::LatestTime), (None, false));
+    world.now += HOUR;
+    let mut last = report(&world, "vn-1", &[(start, start + HOUR)]);
+    add_store(&mut world, "newer");
+    world.now += HOUR;
+    let operation = world.start_restore(1, at(start + HOUR + 1)).unwrap();
+    assert_eq!(archive_of(&mut world, &operation).as_ref(), Some(&former.archive));
+    assert_eq!(target_of(&mut world, Point::LatestTime), (None, false));
+
+    if let News::Status {
+        contents: Some(contents),
+        ..
+    } = &mut last.news
+    {
+        contents.is_growing = false;
+    }
+    assert!(wal_archive::is_news(&world.state, &last, Stamp(world.now)));
+    send(&mut world, last);
+    assert_refused(world.start_restore(1, at(start + HOUR + 1)), "outside the window");
+    let end = (start + HOUR) as i64 * 1_000;
+    assert_eq!(target_of(&mut world, at(start + HOUR)), (Some(end), false));
+    assert_eq!(target_of(&mut world, Point::LatestTime), (Some(end), true));
 }
 
 #[test]

@@ -1,0 +1,319 @@
+//! Finds the jumps of a server's clock in its WAL, and says what they mean for a restore by time.
+//!
+//! PostgreSQL stops replay at the first transaction that is dated after the target. If the clock ran ahead and was set
+//! back, transactions from before the target follow that one.
+
+use std::io;
+use std::path::Path;
+use std::process::Stdio;
+
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::process::Command;
+
+/// Concurrent transactions are logged slightly out of order, so a smaller step is not a jump.
+pub const JUMP_MIN_MICROS: i64 = 5_000_000;
+/// A jump further from the target than this is not looked for.
+pub const NEAR_MICROS: i64 = 3_600_000_000;
+/// The segments that are read before and after the one in which replay stopped, at most.
+pub const SEGMENTS_BEFORE: u64 = 2;
+pub const SEGMENTS_AFTER: u64 = 128;
+
+const RESTORE_POINT: &str = "reeve clock ";
+
+/// A step of a clock. All times here are in microseconds since the Unix epoch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Jump {
+    pub from: i64,
+    pub to: i64,
+}
+
+impl Jump {
+    /// The name of the restore point that records it in the WAL.
+    pub fn restore_point(self) -> String {
+        format!("{RESTORE_POINT}{} {}", self.from, self.to)
+    }
+
+    fn micros(self) -> u64 {
+        self.from.abs_diff(self.to)
+    }
+}
+
+/// A record that `pg_waldump` prints.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Record {
+    /// A commit or an abort.
+    TransactionEnd {
+        lsn: u64,
+        time: i64,
+    },
+    Prepare,
+    Jump(Jump),
+}
+
+/// Reads the records of one WAL segment. `pg_waldump` is that program, without arguments.
+pub async fn read_segment(
+    mut pg_waldump: Command,
+    segment: &Path,
+    mut each: impl FnMut(Record),
+) -> io::Result<()> {
+    pg_waldump
+        .args(["--rmgr=Transaction", "--rmgr=XLOG"])
+        .arg(segment);
+    pg_waldump.env("TZ", "UTC").kill_on_drop(true);
+    let mut child = pg_waldump.stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
+    if let Some(output) = child.stdout.take() {
+        let mut lines = BufReader::new(output).split(b'\n');
+        while let Some(line) = lines.next_segment().await? {
+            if let Some(record) = parse(&String::from_utf8_lossy(&line)) {
+                each(record);
+            }
+        }
+    }
+    // It exits with 1 where a record continues in the next segment.
+    match child.wait().await? {
+        status if matches!(status.code(), Some(0 | 1)) => Ok(()),
+        status => Err(io::Error::other(format!("pg_waldump failed ({status})"))),
+    }
+}
+
+/// Reads a line such as "… lsn: 0/015165D0, prev 0/01516588, desc: COMMIT 2026-03-01 07:30:05.207900 UTC; …".
+fn parse(line: &str) -> Option<Record> {
+    let (head, description) = line.split_once(", desc: ")?;
+    let time = match description.split_once(' ')? {
+        ("COMMIT" | "ABORT", rest) => rest,
+        ("COMMIT_PREPARED" | "ABORT_PREPARED", rest) => rest.split_once(": ")?.1,
+        ("PREPARE", _) => return Some(Record::Prepare),
+        ("RESTORE_POINT", name) => {
+            let (from, to) = name.strip_prefix(RESTORE_POINT)?.trim().split_once(' ')?;
+            let (from, to) = (from.parse().ok()?, to.parse().ok()?);
+            return Some(Record::Jump(Jump { from, to }));
+        }
+        _ => return None,
+    };
+    let time: jiff::Timestamp = format!("{}Z", time.split_once(" UTC")?.0).parse().ok()?;
+    let (high, low) = head.split_once("lsn: ")?.1.split_once(',')?.0.split_once('/')?;
+    Some(Record::TransactionEnd {
+        lsn: (u64::from_str_radix(high, 16).ok()? << 32) | u64::from_str_radix(low, 16).ok()?,
+        time: time.as_microsecond(),
+    })
+}
+
+/// Checks the WAL around the position at which a replay to a time has stopped.
+#[derive(Debug, Default)]
+pub struct Check {
+    target: i64,
+    stop_lsn: u64,
+    last_replayed: Option<i64>,
+    /// The latest time since the clock was last set back.
+    peak: Option<i64>,
+    /// When the clock passed the target, unless it has been set back since.
+    passed: Option<i64>,
+    /// The clock has been set back to before the target, and has not passed it again.
+    is_set_back: bool,
+    skipped: Option<Skipped>,
+    /// The largest one near the target.
+    jump: Option<Jump>,
+    /// `pg_waldump` prints a prepared transaction's name as it is, so that name can imitate a record.
+    has_prepared: bool,
+}
+
+/// Transactions that are dated before the target, and were not replayed.
+#[derive(Clone, Copy, Debug)]
+struct Skipped {
+    count: u64,
+    earliest: i64,
+    last_lsn: u64,
+}
+
+impl Check {
+    /// Replay has ended at `stop_lsn`, after a transaction that is dated `last_replayed`.
+    pub fn new(target: i64, stop_lsn: u64, last_replayed: Option<i64>) -> Check {
+        Check {
+            target,
+            stop_lsn,
+            last_replayed,
+            ..Check::default()
+        }
+    }
+
+    /// Takes the next record.
+    pub fn read(&mut self, record: Record) {
+        match record {
+            Record::TransactionEnd { lsn, time } => self.read_transaction(lsn, time),
+            Record::Prepare => self.has_prepared = true,
+            Record::Jump(jump) => self.note(jump),
+        }
+    }
+
+    /// Whether it has read far enough.
+    pub fn is_done(&self) -> bool {
+        let both = self.peak.zip(self.passed);
+        both.is_some_and(|(peak, passed)| peak - passed > NEAR_MICROS)
+    }
+
+    /// The position of the last transaction to include, if replay should go on.
+    ///
+    /// It goes on only if a restore to an earlier time still stops where this one did.
+    pub fn replay_to(&self) -> Option<u64> {
+        let skipped = self.skipped.filter(|_| !self.has_prepared)?;
+        let is_in_order = self.last_replayed.is_none_or(|last| last < skipped.earliest);
+        is_in_order.then_some(skipped.last_lsn)
+    }
+
+    /// What the user should know, once replay has followed [`Check::replay_to`].
+    pub fn warning(&self) -> Option<String> {
+        let jump = self.jump?;
+        let jumped = format!(
+            "the server's clock jumped from {} to {}",
+            show(jump.from),
+            show(jump.to)
+        );
+        let Some(Skipped { count, earliest, .. }) = self.skipped else {
+            return Some(format!(
+                "{jumped}, near the requested time, so the data may be up to {} s older or newer than that time",
+                jump.micros().div_ceil(1_000_000)
+            ));
+        };
+        Some(match self.replay_to() {
+            Some(_) => format!(
+                "{jumped}. Replay went past transactions dated after the requested time, to include {count} dated \
+                 before it. To leave out both, restore to {}",
+                show(earliest - 1)
+            ),
+            None => format!(
+                "{jumped}. Replay stopped at the first transaction dated after the requested time, without {count} \
+                 later ones dated before it. A time after {} includes them",
+                show(jump.from)
+            ),
+        })
+    }
+
+    fn read_transaction(&mut self, lsn: u64, time: i64) {
+        let is_unreplayed = lsn >= self.stop_lsn;
+        match self.peak {
+            Some(peak) if peak - time > JUMP_MIN_MICROS => {
+                self.note(Jump { from: peak, to: time });
+                (self.peak, self.passed, self.is_set_back) = (Some(time), None, is_unreplayed);
+            }
+            peak => self.peak = peak.max(Some(time)),
+        }
+        if !is_unreplayed {
+            return;
+        }
+        if time > self.target {
+            self.passed.get_or_insert(time);
+            self.is_set_back = false;
+        } else if self.is_set_back {
+            let before = self.skipped;
+            self.skipped = Some(Skipped {
+                count: before.map_or(0, |skipped| skipped.count) + 1,
+                earliest: before.map_or(time, |skipped| skipped.earliest.min(time)),
+                last_lsn: lsn,
+            });
+        }
+    }
+
+    fn note(&mut self, jump: Jump) {
+        let from = jump.from.min(jump.to).saturating_sub(NEAR_MICROS);
+        let until = jump.from.max(jump.to).saturating_add(NEAR_MICROS);
+        let is_larger = self.jump.is_none_or(|known| known.micros() < jump.micros());
+        if is_larger && (from..=until).contains(&self.target) {
+            self.jump = Some(jump);
+        }
+    }
+}
+
+/// A time as `--time` accepts it.
+pub fn show(micros: i64) -> String {
+    jiff::Timestamp::from_microsecond(micros).map_or_else(|_| micros.to_string(), |time| time.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: i64 = 1_000_000;
+
+    /// Each transaction's position is its index, and the target is second 100.
+    fn check(seconds: &[i64]) -> Check {
+        let stop = seconds.iter().position(|time| *time > 100).unwrap();
+        let last = seconds[..stop].last().map(|time| time * SECOND);
+        let mut check = Check::new(100 * SECOND, stop as u64, last);
+        for (lsn, time) in (0..).zip(seconds) {
+            let time = time * SECOND;
+            check.read(Record::TransactionEnd { lsn, time });
+        }
+        check
+    }
+
+    #[test]
+    fn replay_goes_on_only_past_a_clock_that_ran_ahead() {
+        let cases: [(&[i64], Option<u64>, &str); 7] = [
+            (&[90, 101, 110], None, ""),
+            // Concurrent transactions.
+            (&[90, 101, 99, 102], None, ""),
+            (&[90, 692, 95, 99, 101, 100], Some(3), "to include 2 dated"),
+            (
+                &[90, 692, 93, 694, 95, 101],
+                Some(4),
+                "1970-01-01T00:01:32.999999Z",
+            ),
+            // The target occurs twice.
+            (&[90, 120, 60, 99, 101], None, "without 2 later ones"),
+            (&[90, 692, 110], None, "up to 582 s older or newer"),
+            (&[90, 30, 101], None, "up to 60 s older or newer"),
+        ];
+        for (seconds, replay_to, warning) in cases {
+            let check = check(seconds);
+            let found = check.warning().unwrap_or_default();
+            assert_eq!(check.replay_to(), replay_to, "{seconds:?}");
+            assert!(found.contains(warning), "{seconds:?}: {found}");
+            assert_eq!(found.is_empty(), warning.is_empty(), "{seconds:?}: {found}");
+        }
+        let mut doubtful = check(&[90, 692, 95, 101]);
+        doubtful.read(Record::Prepare);
+        assert_eq!(doubtful.replay_to(), None);
+    }
+
+    #[test]
+    fn the_check_covers_an_hour() {
+        assert!(!check(&[90, 9_000, 12_000]).is_done());
+        assert!(check(&[90, 101, 3_702]).is_done());
+        for (from, to, is_near) in [(95, 695, true), (3_800, 4_400, false)] {
+            let (mut check, from, to) = (check(&[90, 700]), from * SECOND, to * SECOND);
+            check.read(Record::Jump(Jump { from, to }));
+            assert_eq!(check.warning().is_some(), is_near);
+        }
+    }
+
+    #[test]
+    fn the_lines_of_pg_waldump_are_read() {
+        let end = Some(Record::TransactionEnd {
+            lsn: 0x1_0151_65D0,
+            time: 5_207_900,
+        });
+        let jump = Jump { from: 1, to: 2 };
+        for (description, expected) in [
+            (
+                "COMMIT 1970-01-01 00:00:05.207900 UTC; inval msgs: catcache 80",
+                end,
+            ),
+            ("ABORT 1970-01-01 00:00:05.207900 UTC", end),
+            ("COMMIT_PREPARED 726: 1970-01-01 00:00:05.207900 UTC", end),
+            (
+                "PREPARE gid x: 1970-01-01 00:00:05.207900 UTC",
+                Some(Record::Prepare),
+            ),
+            (
+                &format!("RESTORE_POINT {}", jump.restore_point()),
+                Some(Record::Jump(jump)),
+            ),
+            ("RESTORE_POINT before the release", None),
+            ("NEXTOID 24576", None),
+        ] {
+            let line =
+                format!("rmgr: Transaction tx: 724, lsn: 1/015165D0, prev 1/01516588, desc: {description}");
+            assert_eq!(parse(&line), expected, "{line}");
+        }
+    }
+}

@@ -121,7 +121,7 @@ async fn load_into(
     if let Some((summary, repository)) = proof.lines.last_mut().zip(repository) {
         *summary += &access::fallback_note(&repository);
     }
-    Ok(proof)
+    Ok(proof.with_warnings(&manifest.map(|manifest| manifest.warnings).unwrap_or_default()))
 }
 
 /// Grants what the tenant's logins need, and records the schema version of an upload.

@@ -26,6 +26,7 @@ mod swap;
 mod take;
 pub(crate) mod template;
 pub(crate) mod transfer;
+pub(crate) mod unlogged;
 mod verify;
 
 use reeve_client::grpc::Api;

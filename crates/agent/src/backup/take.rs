@@ -5,14 +5,14 @@ use std::time::{Duration, SystemTime};
 use reeve_domain::Stamp;
 use reeve_proto::convert::time;
 use reeve_proto::v1::{self, TakeBackup};
-use reeve_storage::backup::{Contents, Manifest, Parts, Repository};
+use reeve_storage::backup::{Contents, Manifest, Parts, Repository, clock};
 use tokio::io::AsyncWriteExt;
 use tokio::time::Instant;
 use tracing::warn;
 
 use super::contents::{definitions, record, relations};
 use super::dump::{QUOTE_ALL, Server, Snapshot, dump_failed};
-use super::{Services, access, bad_order, program, roles};
+use super::{Services, access, bad_order, program, roles, unlogged};
 use crate::failpoint::{self, Failpoint};
 use crate::postgres::{Error, Instance, Mode, connect};
 use crate::steps::{Context, Outcome, Proof, StepResult};
@@ -33,6 +33,7 @@ struct Attempt<'a> {
     is_point_in_time: bool,
     hash_rows: bool,
     data_time_micros: i64,
+    warnings: Vec<String>,
 }
 
 pub(super) async fn take(services: &Services, context: &Context<'_>, order: &TakeBackup) -> StepResult {
@@ -57,6 +58,7 @@ pub(super) async fn take(services: &Services, context: &Context<'_>, order: &Tak
                 is_point_in_time: false,
                 hash_rows: order.hash_rows,
                 data_time_micros: now.as_micros() as i64,
+                warnings: Vec::new(),
             };
             match (&order.point_in_time, attempt.is_standby) {
                 (Some(point), _) => (attempt.run_at(services, point).await?, "a scratch server"),
@@ -81,7 +83,8 @@ impl Attempt<'_> {
             server: recovered.server.clone(),
             is_standby: false,
             is_point_in_time: true,
-            data_time_micros: recovered.data_time_micros,
+            data_time_micros: recovered.reached.time,
+            warnings: recovered.reached.warnings.clone(),
             ..self
         };
         attempt.run().await
@@ -129,6 +132,10 @@ impl Attempt<'_> {
         if self.is_standby && snapshot.has_unlogged_tables {
             return Err(needs_primary("the database has unlogged tables"));
         }
+        let mut warnings = self.warnings.clone();
+        if self.is_point_in_time && snapshot.has_unlogged_tables {
+            warnings.extend(unlogged::warnings(&mut snapshot.session).await?);
+        }
         let args = ["--compress=0", QUOTE_ALL, "--snapshot", &snapshot.id];
         let (pg_dump, archive) = self.server.dump(self.context.host, database, &args)?;
         let relations = relations::list(&mut snapshot.session).await?;
@@ -175,6 +182,7 @@ impl Attempt<'_> {
             tables,
             contents: Some(contents),
             parts: parts.clone(),
+            warnings,
         };
         drop(snapshot);
 
@@ -227,6 +235,10 @@ fn on_standby(error: Error) -> Error {
 
 fn proof(manifest: &Manifest, source: &str) -> Proof {
     let (rows, tables) = (manifest.rows(), manifest.tables.len());
+    let reached = match manifest.is_point_in_time {
+        true => format!("; replay reached {}", clock::show(manifest.data_time_micros)),
+        false => String::new(),
+    };
     Proof {
         result: Some(v1::step_report::Result::BackupTaken(v1::BackupTaken {
             data_time: Some(time::timestamp(Stamp(
@@ -238,7 +250,8 @@ fn proof(manifest: &Manifest, source: &str) -> Proof {
             schema_version: manifest.schema_version,
         })),
         ..Proof::of(format!(
-            "{rows} rows in {tables} tables, dumped by {source} and read back"
+            "{rows} rows in {tables} tables, dumped by {source} and read back{reached}"
         ))
+        .with_warnings(&manifest.warnings)
     }
 }

@@ -3,18 +3,20 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use reeve_proto::v1::{SyncWalArchiveRequest, SyncWalArchiveResponse, WalArchiveRef, WalRepository};
+use reeve_proto::v1::{
+    SyncWalArchiveRequest, SyncWalArchiveResponse, WalArchiveRef, WalArchiveReport, WalRepository,
+};
 use reeve_storage::backup::{check_mounted, delete_folder};
 use tokio::task::JoinSet;
 use tracing::{debug, info, warn};
 
-use super::writer::Writer;
+use super::writer::{Writer, name_of};
 use super::{Pitr, config, wal};
 use crate::backup::access;
 use crate::postgres::{Error, Mode};
 
 const SYNC_EVERY: Duration = Duration::from_secs(3);
-const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
+const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
 const DELETE_PAUSE: Duration = Duration::from_secs(3_600);
 
 pub(super) async fn run(pitr: Pitr) {
@@ -43,15 +45,20 @@ async fn term(pitr: &Pitr) {
         }
     }
     let mut writer: Option<Writer> = None;
-    let mut deleting = JoinSet::new();
+    let (mut deleting, mut syncing) = (JoinSet::new(), JoinSet::new());
+    let mut former = None;
     loop {
-        request.report = writer.as_ref().map(Writer::report);
-        if let Some(Ok(deleted)) = deleting.try_join_next() {
-            request.deleted = deleted;
+        if syncing.is_empty() {
+            request.report = former.take().or_else(|| writer.as_ref().map(Writer::report));
+            if let Some(Ok(deleted)) = deleting.try_join_next() {
+                request.deleted = deleted;
+            }
+            syncing.spawn(sync(pitr.clone(), request.clone()));
         }
-        if let Some(response) = sync(pitr, request.clone()).await {
+        // A slow registry does not hold up archiving, and its late answer is used.
+        if let Ok(Some(Ok(Some(response)))) = tokio::time::timeout(SYNC_EVERY, syncing.join_next()).await {
             request.deleted = None;
-            follow(pitr, &mut writer, response.repository);
+            former = follow(pitr, &mut writer, response.repository).await;
             if let Some(expired) = response.expired.filter(|_| deleting.is_empty()) {
                 deleting.spawn(delete(expired));
             }
@@ -66,7 +73,7 @@ async fn term(pitr: &Pitr) {
     }
 }
 
-async fn sync(pitr: &Pitr, request: SyncWalArchiveRequest) -> Option<SyncWalArchiveResponse> {
+async fn sync(pitr: Pitr, request: SyncWalArchiveRequest) -> Option<SyncWalArchiveResponse> {
     let mut agents = pitr.api.agents();
     let response = tokio::time::timeout(SYNC_TIMEOUT, agents.sync_wal_archive(request))
         .await
@@ -75,19 +82,38 @@ async fn sync(pitr: &Pitr, request: SyncWalArchiveRequest) -> Option<SyncWalArch
     Some(response.ok()?.into_inner())
 }
 
-fn follow(pitr: &Pitr, writer: &mut Option<Writer>, wanted: Option<WalRepository>) {
-    let Some(wanted) = wanted else {
-        *writer = None;
-        return wal::stop_archiving(&pitr.host);
-    };
-    if let Some(known) = writer.as_mut().map(|writer| &mut writer.repository) {
+/// Returns the last report about a repository that is no longer written.
+async fn follow(
+    pitr: &Pitr,
+    writer: &mut Option<Writer>,
+    wanted: Option<WalRepository>,
+) -> Option<WalArchiveReport> {
+    if let Some((
+        Writer {
+            repository: known, ..
+        },
+        wanted,
+    )) = writer.as_mut().zip(wanted.as_ref())
+    {
         known.exists = wanted.exists;
         known.copy.clone_from(&wanted.copy);
-        if *known == wanted {
-            return;
+        if known == wanted {
+            return None;
         }
     }
-    *writer = Some(Writer::new(pitr.host.clone(), wanted));
+    let name = wanted.as_ref().map(name_of);
+    let report = match writer
+        .take()
+        .filter(|former| Some(name_of(&former.repository)) != name)
+    {
+        Some(former) => former.finish().await,
+        None => None,
+    };
+    match wanted {
+        Some(wanted) => *writer = Some(Writer::new(pitr.host.clone(), wanted)),
+        None => wal::stop_archiving(&pitr.host),
+    }
+    report
 }
 
 async fn delete(expired: WalRepository) -> Option<WalArchiveRef> {

@@ -143,15 +143,29 @@ pub(super) fn check(
 }
 
 impl Run {
+    /// Its segments from `before` before the one that holds a position, up to `after` after that.
+    pub(super) fn around<'a>(
+        &self,
+        history: &'a History,
+        lsn: u64,
+        (before, after): (u64, u64),
+    ) -> impl Iterator<Item = Segment> + use<'a> {
+        let (at, first) = (lsn / SEGMENT_BYTES, self.first_number());
+        (at.saturating_sub(before).max(first)..=self.last.number.min(at + after))
+            .map(|number| history.segment(number))
+    }
+
     /// Its last segments, newest first.
     pub(super) fn tail<'a>(&self, history: &'a History) -> impl Iterator<Item = Segment> + use<'a> {
-        let first = self
-            .bases
-            .first()
-            .map_or(self.last.number, |base| base.start.number);
-        (first..=self.last.number)
+        (self.first_number()..=self.last.number)
             .rev()
             .map(|number| history.segment(number))
+    }
+
+    fn first_number(&self) -> u64 {
+        self.bases
+            .first()
+            .map_or(self.last.number, |base| base.start.number)
     }
 }
 

@@ -1,10 +1,10 @@
-//! Lists a repository: its base backups, its WAL segments, and the last commit before a gap.
+//! Lists a repository: its base backups, its WAL segments, and the times of the transactions in them.
 
-use std::collections::BTreeSet;
-use std::process::Stdio;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
+use reeve_storage::backup::clock::{self, Record};
 use serde::Deserialize;
-use tokio::io::{AsyncBufReadExt, BufReader};
 use tracing::info;
 
 use super::archive_error;
@@ -17,7 +17,7 @@ use crate::postgres::Error;
 const OK: u32 = 0;
 const NO_BACKUP: u32 = 2;
 const NO_STANZA: [u32; 2] = [1, 3];
-/// Segments before a gap that are searched for a commit.
+/// Segments at the end of a run that are searched for a commit.
 const SEARCHED_MAX: usize = 16;
 
 /// A repository's contents along its newest timeline.
@@ -129,7 +129,7 @@ impl PgBackRest {
         let history = History::parse(archived.timeline, &text.unwrap_or_default());
         let info = self.info(&[]).await?;
         let (mut segments, timelines) = self.files().await?;
-        if let Some(name) = history_file.filter(|_| !timelines.contains(&archived.timeline)) {
+        if let Some(name) = history_file.filter(|_| !timelines.contains_key(&archived.timeline)) {
             self.run(&["archive-push", &config::path(&wal.join(name))?])
                 .await?;
         }
@@ -149,13 +149,14 @@ impl PgBackRest {
     pub(super) async fn list(&self) -> Result<Listing, Error> {
         let info = self.info(&[]).await?;
         let (segments, timelines) = self.files().await?;
-        let timeline = timelines.last().copied().unwrap_or(1);
-        let mut text = String::new();
-        if let Some(name) = History::file_name(timeline) {
-            let path = self.fetch(&name).await?;
-            text = std::fs::read_to_string(&path)?;
-            std::fs::remove_file(path)?;
-        }
+        let (timeline, text) = match timelines.last_key_value() {
+            Some((timeline, path)) => (
+                *timeline,
+                self.run(&["repo-get", &format!("archive/{STANZA}/{path}")])
+                    .await?,
+            ),
+            None => (1, String::new()),
+        };
         Ok(Listing::new(
             &info,
             &segments,
@@ -164,31 +165,40 @@ impl PgBackRest {
         ))
     }
 
-    /// The time of a run's last commit, in microseconds since the Unix epoch. Recovery cannot stop later than that.
-    pub(super) async fn last_commit(&self, run: &Run, history: &History) -> Result<Option<i64>, Error> {
+    /// The latest time of a transaction at the end of a run, in microseconds since the Unix epoch. Recovery cannot stop
+    /// later than that. The search ends with the first segment that has one after `enough`.
+    pub(super) async fn last_commit(
+        &self,
+        run: &Run,
+        history: &History,
+        data_dir: &Path,
+        enough: i64,
+    ) -> Result<Option<i64>, Error> {
+        let mut latest = None;
         for segment in run.tail(history).take(SEARCHED_MAX) {
-            let path = self.fetch(&segment.to_string()).await?;
-            let mut waldump = self.host.command("pg_waldump");
-            waldump
-                .arg("--rmgr=Transaction")
-                .arg(config::path(&path)?)
-                .env("TZ", "UTC")
-                .kill_on_drop(true);
-            // It ends with an error where the next segment would begin.
-            let mut child = waldump.stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
-            let mut last = None;
-            if let Some(output) = child.stdout.take() {
-                let mut lines = BufReader::new(output).split(b'\n');
-                while let Some(line) = lines.next_segment().await? {
-                    last = commit_time(&String::from_utf8_lossy(&line)).or(last);
+            self.read_segment(segment, data_dir, |record| {
+                if let Record::TransactionEnd { time, .. } = record {
+                    latest = latest.max(Some(time));
                 }
-            }
-            std::fs::remove_file(path)?;
-            if last.is_some() {
-                return Ok(last);
+            })
+            .await?;
+            if latest > Some(enough) {
+                break;
             }
         }
-        Ok(None)
+        Ok(latest)
+    }
+
+    pub(super) async fn read_segment(
+        &self,
+        segment: Segment,
+        data_dir: &Path,
+        each: impl FnMut(Record),
+    ) -> Result<(), Error> {
+        let path = self.fetch(&segment.to_string(), data_dir).await?;
+        let read = clock::read_segment(self.host.command("pg_waldump"), &path, each).await;
+        std::fs::remove_file(path)?;
+        Ok(read?)
     }
 
     /// Its exit code is 0 also when it cannot read the repository.
@@ -209,8 +219,8 @@ impl PgBackRest {
         }
     }
 
-    /// The segments, and the timelines that have a history file.
-    async fn files(&self) -> Result<(BTreeSet<Segment>, BTreeSet<u32>), Error> {
+    /// The segments, and the path of each timeline's history file.
+    async fn files(&self) -> Result<(BTreeSet<Segment>, BTreeMap<u32, String>), Error> {
         let output = self
             .run(&["repo-ls", "--recurse", &format!("archive/{STANZA}")])
             .await?;
@@ -218,8 +228,12 @@ impl PgBackRest {
         // NAME-CHECKSUM.zst; an unfinished one has another ending.
         let segments =
             names().filter_map(|name| Segment::parse(name.strip_suffix(".zst")?.split_once('-')?.0));
-        let timelines =
-            names().filter_map(|name| u32::from_str_radix(name.strip_suffix(".history")?, 16).ok());
+        let timelines = names().zip(output.lines()).filter_map(|(name, path)| {
+            Some((
+                u32::from_str_radix(name.strip_suffix(".history")?, 16).ok()?,
+                path.to_owned(),
+            ))
+        });
         Ok((segments.collect(), timelines.collect()))
     }
 }
@@ -243,15 +257,4 @@ impl Listing {
             bases,
         }
     }
-}
-
-/// Of a line such as "… desc: COMMIT 2026-03-01 07:30:05.207900 UTC; inval msgs: …".
-fn commit_time(line: &str) -> Option<i64> {
-    let (time, _) = line.split_once("desc: COMMIT ")?.1.split_once(" UTC")?;
-    Some(
-        format!("{time}Z")
-            .parse::<jiff::Timestamp>()
-            .ok()?
-            .as_microsecond(),
-    )
 }

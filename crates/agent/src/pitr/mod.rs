@@ -7,6 +7,7 @@
 //! ```
 
 mod archiver;
+mod clock;
 mod config;
 mod continuity;
 mod copy;

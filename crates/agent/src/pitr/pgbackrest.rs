@@ -26,6 +26,8 @@ const ERROR_CHARS_MAX: usize = 300;
 pub(super) struct PgBackRest {
     pub(super) host: Instance,
     pub(super) folder: PathBuf,
+    /// The name and the text of each file of the configuration.
+    files: Vec<(&'static str, String)>,
 }
 
 /// The version of pgBackRest, if it is installed and supports this PostgreSQL.
@@ -49,14 +51,32 @@ impl PgBackRest {
     ) -> Result<PgBackRest, Error> {
         let version = check_program(host).await?;
         let text = config::render(repository, host.settings(), &folder, version)?;
-        host.make_work_folder("point-in-time recovery")?;
-        host.make_owned_folder(&folder, 0o700)?;
-        if let Some(options) = repository.store.as_ref().and_then(|store| store.s3.as_ref()) {
-            host.write_owned(&folder.join("ca.crt"), options.ca_pem.as_bytes())?;
+        let options = repository.store.as_ref().and_then(|store| store.s3.as_ref());
+        let ca = options.map(|options| ("ca.crt", options.ca_pem.clone()));
+        let pgbackrest = PgBackRest {
+            host: host.clone(),
+            folder,
+            files: ca.into_iter().chain([(CONFIG_FILE, text)]).collect(),
+        };
+        pgbackrest.write_files()?;
+        Ok(pgbackrest)
+    }
+
+    /// Whether the configuration on disk is as it was written.
+    pub(super) fn is_intact(&self) -> bool {
+        let mut files = self.files.iter();
+        files.all(|(name, text)| {
+            std::fs::read(self.folder.join(name)).is_ok_and(|found| found == text.as_bytes())
+        })
+    }
+
+    pub(super) fn write_files(&self) -> Result<(), Error> {
+        self.host.make_work_folder("point-in-time recovery")?;
+        self.host.make_owned_folder(&self.folder, 0o700)?;
+        for (name, text) in &self.files {
+            self.host.write_owned(&self.folder.join(name), text.as_bytes())?;
         }
-        host.write_owned(&folder.join(CONFIG_FILE), text.as_bytes())?;
-        let host = host.clone();
-        Ok(PgBackRest { host, folder })
+        Ok(())
     }
 
     /// Runs a short command, and returns its output.
@@ -94,11 +114,14 @@ impl PgBackRest {
         self.execute(&["expire"], "detail", FILE_TIMEOUT, |_| {}).await
     }
 
-    /// Fetches a WAL segment or a history file into the private folder. The caller removes it.
-    pub(super) async fn fetch(&self, name: &str) -> Result<PathBuf, Error> {
-        let path = self.folder.join(name);
-        self.run(&["archive-get", name, &config::path(&path)?]).await?;
-        Ok(path)
+    /// Fetches a WAL segment into the private folder. The caller removes it.
+    ///
+    /// pgBackRest needs a data directory of the server that wrote the segment.
+    pub(super) async fn fetch(&self, name: &str, data_dir: &Path) -> Result<PathBuf, Error> {
+        let (path, data_dir) = (config::path(&self.folder.join(name))?, config::path(data_dir)?);
+        self.run(&["archive-get", "--pg1-path", &data_dir, name, &path])
+            .await?;
+        Ok(path.into())
     }
 
     async fn execute(

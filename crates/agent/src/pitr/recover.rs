@@ -8,6 +8,7 @@ use jiff::Timestamp;
 use reeve_domain::backup::evacuation::NOT_IN_ARCHIVE;
 use reeve_proto::convert::time;
 use reeve_proto::v1::{GetWalRepositoryRequest, PointInTime, WalRepository};
+use reeve_storage::backup::clock::{self, Check};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
 use tracing::warn;
@@ -16,7 +17,7 @@ use super::continuity::{Base, Run, Segment};
 use super::copy::Sources;
 use super::listing::Listing;
 use super::pgbackrest::PgBackRest;
-use super::scratch::{self, Failure, Slot};
+use super::scratch::{self, Failure, Slot, Stop};
 use super::wal::{self, Mark};
 use super::writer::name_of;
 use super::{Pitr, archive_error, config, unsupported};
@@ -34,9 +35,15 @@ const EXISTS: &str = "SELECT EXISTS (SELECT FROM pg_database WHERE datname = $1)
 /// A scratch server that holds the database. It is removed after this is dropped.
 pub(crate) struct Recovered {
     pub(crate) server: Server,
-    /// It holds what was committed by then.
-    pub(crate) data_time_micros: i64,
+    pub(crate) reached: Reached,
     pub(super) slot: OwnedMutexGuard<Slot>,
+}
+
+/// How far a replay came.
+pub(crate) struct Reached {
+    /// Of the last replayed transaction, in microseconds since the Unix epoch.
+    pub(crate) time: i64,
+    pub(crate) warnings: Vec<String>,
 }
 
 impl Drop for Recovered {
@@ -53,6 +60,10 @@ struct Recovery<'a> {
     /// `None`: the whole server, which is then not shared with other steps.
     database: Option<&'a str>,
     target: Option<Timestamp>,
+    /// If the archive ends before the target, it is restored to its end.
+    or_end: bool,
+    /// This server writes the archive.
+    is_own: bool,
     /// The store has a copy, which is read next if this fails.
     has_copy: bool,
     progress: &'a Progress,
@@ -92,7 +103,7 @@ impl Pitr {
         let mut slot = self.wait_for_slot(progress).await;
         let mut sources = Sources::new(self.repository(point).await?);
         slot.occupy();
-        let data_time_micros = loop {
+        let reached = loop {
             let recovering = async {
                 let repository = sources.current()?;
                 let recovery = Recovery {
@@ -100,6 +111,8 @@ impl Pitr {
                     pgbackrest: PgBackRest::configure(host, repository, scratch::folder(host)).await?,
                     database,
                     target,
+                    or_end: point.or_end,
+                    is_own: wal::is_archiving(host, &name_of(repository)),
                     has_copy: repository.copy.is_some(),
                     progress,
                 };
@@ -110,13 +123,13 @@ impl Pitr {
                 error = watch_disk(host) => Err(error),
             };
             match recovered.inspect_err(|_| self.is_listing_due.store(true, Ordering::Relaxed)) {
-                Ok(time) => break time,
+                Ok(reached) => break reached,
                 Err(error) => sources.fall_back(error)?,
             }
         };
         Ok(Recovered {
             server: scratch::server(host),
-            data_time_micros,
+            reached,
             slot,
         })
     }
@@ -154,10 +167,9 @@ impl Pitr {
 }
 
 impl Recovery<'_> {
-    /// Returns the time of the recovered data.
-    async fn run(&self, slot: &mut Slot, repository: String) -> Result<i64, Error> {
+    async fn run(&self, slot: &mut Slot, repository: String) -> Result<Reached, Error> {
         self.progress.begin("reading the WAL archive", 0, "");
-        let listing = self.list(&repository).await?;
+        let listing = self.list().await?;
         let own = self.host.major_version().await?;
         if listing.postgres != own {
             return Err(unsupported(format!(
@@ -175,11 +187,22 @@ impl Recovery<'_> {
             .complete
             .as_ref()
             .is_some_and(|(of, last, _)| (of, *last) == (&repository, run.last));
-        let is_shared = self.target.is_none() && self.database.is_some();
+        let is_shared = self.target.is_none() && self.database.is_some() && !self.is_own;
         if !(is_there && is_shared && slot.is_running()) {
-            self.restore_and_replay(slot, &listing, run, base).await?;
+            let stop = self.target.map_or(Stop::End, Stop::Time);
+            self.restore_and_replay(slot, &listing, run, base, stop).await?;
             slot.complete = is_shared.then(|| (repository, run.last, Instant::now()));
         }
+        let warning = match self.check_clock(slot, &listing, run).await {
+            Ok(check) => {
+                if let Some(lsn) = check.replay_to() {
+                    self.restore_and_replay(slot, &listing, run, base, Stop::Lsn(lsn))
+                        .await?;
+                }
+                check.warning()
+            }
+            Err(error) => Some(format!("jumps of the server's clock were not checked: {error}")),
+        };
         if let Some(gap) = gap {
             return Err(cut_short(gap, slot.last_commit));
         }
@@ -197,37 +220,83 @@ impl Recovery<'_> {
                 None => Error::permanent(NOT_IN_ARCHIVE, "the WAL archive has no database of this tenant"),
             });
         }
-        Ok(self
-            .target
-            .map(Timestamp::as_microsecond)
-            .or(slot.last_commit)
-            .unwrap_or(base.usable_from))
+        Ok(Reached {
+            time: slot.last_commit.unwrap_or(base.usable_from),
+            warnings: Vec::from_iter(warning),
+        })
     }
 
     /// If this server writes the archive, it first sends a commit there that is later than the target.
-    async fn list(&self, repository: &str) -> Result<Listing, Error> {
-        if !wal::is_archiving(self.host, repository) {
+    async fn list(&self) -> Result<Listing, Error> {
+        if !self.is_own {
             return self.pgbackrest.list().await;
         }
-        let ahead = self.target.map(|target| target.duration_since(Timestamp::now()));
-        let ahead = ahead
-            .and_then(|ahead| Duration::try_from(ahead).ok())
-            .unwrap_or_default();
-        if ahead > CLOCK_SKEW_MAX {
-            return Err(Error::permanent(
-                "RECOVERY_FAILED",
-                "by this host's clock, that time is in the future",
-            ));
+        let mut mark = Mark::write(self.host).await?;
+        let behind = self.target.map(|target| target.as_microsecond() - mark.time);
+        if let Some(behind) = behind
+            .and_then(|micros| u64::try_from(micros).ok())
+            .map(Duration::from_micros)
+        {
+            if behind <= CLOCK_SKEW_MAX {
+                tokio::time::sleep(behind).await;
+                mark = Mark::write(self.host).await?;
+            } else if !self.or_end {
+                let why = format!(
+                    "the clock of the group's primary shows {}, so by it that time is in the future; correct the \
+                     clock, or use --time latest",
+                    clock::show(mark.time)
+                );
+                return Err(Error::permanent("RECOVERY_FAILED", why));
+            }
         }
-        tokio::time::sleep(ahead).await;
-        let mark = Mark::write(self.host).await?;
         while !mark.wait(self.host, WATCH_EVERY).await {
             if mark.is_stalled(self.host).await? {
                 // What is there may reach the target all the same.
                 return self.pgbackrest.list().await;
             }
+            self.progress.keep_alive();
         }
         self.pgbackrest.list_own(mark.segment).await
+    }
+
+    /// Finds out before a long replay whether the archive reaches its time.
+    async fn reachable(&self, stop: Stop, listing: &Listing, run: &Run) -> Result<Stop, Error> {
+        let Stop::Time(target) = stop else {
+            return Ok(stop);
+        };
+        let (target, data_dir) = (target.as_microsecond(), scratch::data_dir(self.host));
+        match self
+            .pgbackrest
+            .last_commit(run, &listing.history, &data_dir, target)
+            .await
+        {
+            Ok(Some(end)) if end <= target && self.or_end && run.gap.is_none() => Ok(Stop::End),
+            Ok(Some(end)) if end <= target => Err(not_reached(run, Some(end))),
+            // A damaged segment after the target must not fail the restore.
+            Ok(_) | Err(_) => Ok(stop),
+        }
+    }
+
+    /// Reads the WAL around the position at which a replay to a time has stopped.
+    async fn check_clock(&self, slot: &Slot, listing: &Listing, run: &Run) -> Result<Check, Error> {
+        let Some(target) = self.target else {
+            return Ok(Check::default());
+        };
+        self.progress.begin("checking the WAL's times", 0, "segments");
+        let mut check = Check::new(target.as_microsecond(), slot.replayed_lsn, slot.last_commit);
+        let reach = (clock::SEGMENTS_BEFORE, clock::SEGMENTS_AFTER);
+        for segment in run.around(&listing.history, slot.replayed_lsn, reach) {
+            if check.is_done() {
+                break;
+            }
+            self.pgbackrest
+                .read_segment(segment, &scratch::data_dir(self.host), |record| {
+                    check.read(record)
+                })
+                .await?;
+            self.progress.advance(1);
+        }
+        Ok(check)
     }
 
     /// The newest base backup that ended before the target.
@@ -241,16 +310,17 @@ impl Recovery<'_> {
         found.ok_or_else(|| wal_missing("no base backup from before that time is in the store with its WAL"))
     }
 
-    /// For a time, only the tenant's databases are restored. A lost group's tenants share one recovery of all.
+    /// Only the tenant's databases are restored, unless a lost group's tenants share one recovery to its end.
     async fn restore_and_replay(
         &self,
         slot: &mut Slot,
         listing: &Listing,
         run: &Run,
         base: &Base,
+        stop: Stop,
     ) -> Result<(), Error> {
         let mut only = Vec::new();
-        if let Some(database) = self.database.filter(|_| self.target.is_some()) {
+        if let Some(database) = self.database.filter(|_| self.target.is_some() || self.is_own) {
             only = self.pgbackrest.databases(base).await?;
             // A side database may have been renamed since. The canary keeps the list from being empty, which means all.
             only.retain(|name| name.starts_with(database) || name == CANARY);
@@ -269,8 +339,9 @@ impl Recovery<'_> {
                 }
             }
             self.progress.begin("replaying WAL", 0, "");
+            let stop = self.reachable(stop, listing, run).await?;
             match slot
-                .replay(self.host, listing.history.timeline, self.target, self.progress)
+                .replay(self.host, listing.history.timeline, stop, self.progress)
                 .await
             {
                 Ok(()) => return Ok(()),
@@ -288,16 +359,7 @@ impl Recovery<'_> {
                     ));
                 }
                 Err(Failure::Other(error)) => return Err(error),
-                Err(Failure::TargetNotReached) => {
-                    return Err(match run.gap {
-                        Some(gap) => wal_missing(&format!("WAL segment {gap} is not in the store")),
-                        None => archive_error(format!(
-                            "the WAL up to segment {} has no commit after that time",
-                            run.last
-                        ))
-                        .for_good(),
-                    });
-                }
+                Err(Failure::TargetNotReached) => return Err(not_reached(run, None)),
             }
         }
     }
@@ -315,6 +377,20 @@ impl Recovery<'_> {
             None => self.pgbackrest.copy_on_idle_host(&args, advance).await,
         }
     }
+}
+
+/// `end` is the time of the run's last transaction, if that is known.
+fn not_reached(run: &Run, end: Option<i64>) -> Error {
+    if let Some(gap) = run.gap {
+        return wal_missing(&format!("WAL segment {gap} is not in the store"));
+    }
+    let last = end.map(|end| format!("; its last one is at {}", clock::show(end)));
+    let why = format!(
+        "the WAL up to segment {} has no commit after that time{}. Use an earlier time, or --time latest",
+        run.last,
+        last.unwrap_or_default()
+    );
+    archive_error(why).for_good()
 }
 
 fn cut_short(gap: Segment, last_commit: Option<i64>) -> Error {

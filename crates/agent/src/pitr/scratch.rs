@@ -2,6 +2,7 @@
 
 use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +30,8 @@ const LOG_TAIL_BYTES: u64 = 64 << 10;
 /// It only names the socket.
 const PORT: u16 = 1;
 
-const LAST_COMMIT: &str = "SELECT (extract(epoch FROM pg_last_xact_replay_timestamp()) * 1000000)::int8";
+const REPLAYED: &str = "SELECT (extract(epoch FROM pg_last_xact_replay_timestamp()) * 1000000)::int8, \
+    coalesce(pg_last_wal_replay_lsn() - '0/0', 0)::int8";
 
 /// Stops the server when the agent's end of its standard input closes, also if the agent is killed.
 const WATCHED: &str = r#"exec 3<&0; (read -r _ <&3; kill -QUIT 0) & exec "$0" -D "$1" 3<&- </dev/null"#;
@@ -56,8 +58,20 @@ pub(super) struct Slot {
     process: Option<(Child, Option<ChildStdin>)>,
     /// When the last replayed transaction ended, in microseconds since the Unix epoch.
     pub(super) last_commit: Option<i64>,
+    /// The end of the last replayed record.
+    pub(super) replayed_lsn: u64,
     /// The server holds every database of this repository up to this segment, and was last wanted then.
     pub(super) complete: Option<(String, Segment, Instant)>,
+}
+
+/// Where replay stops.
+#[derive(Clone, Copy)]
+pub(super) enum Stop {
+    End,
+    /// Before the first transaction that ended after this time.
+    Time(jiff::Timestamp),
+    /// After the record at this position.
+    Lsn(u64),
 }
 
 /// Why a recovery did not end in a running server.
@@ -148,7 +162,14 @@ impl Slot {
         progress.keep_alive();
         let mut sync = host.command("initdb");
         sync.arg("--sync-only").arg(std::path::absolute(data_dir(host))?);
-        let synced = sync.kill_on_drop(true).output().await?;
+        // It prints nothing, and flushes thousands of files one by one.
+        let mut syncing = pin!(sync.kill_on_drop(true).output());
+        let synced = loop {
+            match tokio::time::timeout(POLL, &mut syncing).await {
+                Ok(output) => break output?,
+                Err(_) => progress.keep_alive(),
+            }
+        };
         match synced.status.success() {
             true => Ok(()),
             false => Err(failed(&format!(
@@ -164,15 +185,15 @@ impl Slot {
             .is_some_and(|(child, _)| matches!(child.try_wait(), Ok(None)))
     }
 
-    /// Starts the restored data directory, and waits until it has replayed a timeline up to a time, or to its end.
+    /// Starts the restored data directory, and waits until it has replayed a timeline up to `stop`.
     pub(super) async fn replay(
         &mut self,
         host: &Instance,
         timeline: u32,
-        target: Option<jiff::Timestamp>,
+        stop: Stop,
         progress: &Progress,
     ) -> Result<(), Failure> {
-        configure(host, timeline, target).map_err(Failure::Other)?;
+        configure(host, timeline, stop).map_err(Failure::Other)?;
         self.start(host, progress).await?;
         self.checkpoint_and_crash(host, progress)
             .await
@@ -184,7 +205,8 @@ impl Slot {
     /// that the WAL created, so that sequence is unreadable. Crash recovery after a checkpoint resets it again.
     async fn checkpoint_and_crash(&mut self, host: &Instance, progress: &Progress) -> Result<(), Error> {
         let mut session = connect(&server(host).options("ctl_agent", "postgres")).await?;
-        self.last_commit = sqlx::query_scalar(LAST_COMMIT).fetch_one(&mut session).await?;
+        let (last_commit, lsn): (_, i64) = sqlx::query_as(REPLAYED).fetch_one(&mut session).await?;
+        (self.last_commit, self.replayed_lsn) = (last_commit, lsn.unsigned_abs());
         sqlx::raw_sql("CHECKPOINT").execute(&mut session).await?;
         session.close().await?;
         progress.keep_alive();
@@ -238,7 +260,7 @@ impl Slot {
 }
 
 /// Replaces every configuration file that came with the backup.
-fn configure(host: &Instance, timeline: u32, target: Option<jiff::Timestamp>) -> Result<(), Error> {
+fn configure(host: &Instance, timeline: u32, stop: Stop) -> Result<(), Error> {
     let socket_dir = server(host).socket_dir;
     host.make_owned_folder(&socket_dir, 0o700)?;
     // PostgreSQL would take a store that is down for the end of the archive. Only exit code 1 means that.
@@ -252,7 +274,11 @@ fn configure(host: &Instance, timeline: u32, target: Option<jiff::Timestamp>) ->
         ("restore_command", fetch),
         ("recovery_target_timeline", timeline.to_string()),
     ];
-    settings.extend(target.map(|time| ("recovery_target_time", time.strftime("%F %T%.6f+00").to_string())));
+    settings.extend(match stop {
+        Stop::End => None,
+        Stop::Time(time) => Some(("recovery_target_time", time.strftime("%F %T%.6f+00").to_string())),
+        Stop::Lsn(lsn) => Some(("recovery_target_lsn", format!("{:X}/{:X}", lsn >> 32, lsn as u32))),
+    });
     let lines = settings
         .iter()
         .map(|(name, value)| format!("{name} = {}\n", quote_setting(value)));

@@ -11,11 +11,13 @@ use std::time::Duration;
 use reeve_domain::TenantId;
 use reeve_proto::convert::time::from_micros;
 use reeve_proto::v1::{RestoreServer, ServerReplaced, step_report};
+use reeve_storage::backup::clock;
 use reeve_storage::files::rename;
 use sqlx::{AssertSqlSafe, Connection, PgConnection};
 use tokio::time::Instant;
 use tracing::warn;
 
+use super::recover::Reached;
 use super::{Pitr, scratch, unsupported, wal};
 use crate::backup::dump::Server;
 use crate::executor::progress::Progress;
@@ -23,7 +25,7 @@ use crate::postgres::identifiers::quoted;
 use crate::postgres::{CANARY, Error, Instance, Mode, connect};
 use crate::steps::{Outcome, Proof, StepResult, shadow_id};
 
-/// In a restored data directory: the format, the restore's id and the time of its data.
+/// In a restored data directory: the format, the restore's id and the time of its data, then a line for each warning.
 const MARKER: &str = "reeve_restored";
 /// How long the isolation check leaves restored databases alone after the last one was adopted.
 const ADOPTION_TIMEOUT: Duration = Duration::from_secs(600);
@@ -47,8 +49,9 @@ pub(super) struct Arrivals {
 impl Pitr {
     pub(crate) async fn restore_server(&self, order: &RestoreServer, progress: &Progress) -> StepResult {
         let (host, restored) = (&self.host, restored_dir(&self.host));
-        if data_time(&restored, order).is_some() {
-            return Ok(Outcome::AlreadyTrue(Proof::of("the server is restored")));
+        if let Some(reached) = reached(&restored, order) {
+            let proof = Proof::of("the server is restored").with_warnings(&reached.warnings);
+            return Ok(Outcome::AlreadyTrue(proof));
         }
         check_replaceable(host).await?;
         scratch::remove(&restored).await?;
@@ -64,12 +67,15 @@ impl Pitr {
         let dropped = keep_only(&recovered.server, &order.tenant_ids, progress).await?;
         progress.begin("writing the server to disk", 0, "");
         recovered.slot.shut_down(host, progress).await?;
-        let marker = format!("1 {} {}\n", order.id, recovered.data_time_micros);
+        let Reached { time, warnings } = &recovered.reached;
+        let marker = format!("1 {} {time}\n{}", order.id, warnings.join("\n"));
         host.write_owned(&data_dir.join(MARKER), marker.as_bytes())?;
         rename(&data_dir, &restored)?;
-        Ok(Outcome::Done(Proof::of(format!(
-            "pgBackRest restored the server, and its WAL is replayed; {dropped} other databases dropped"
-        ))))
+        let summary = format!(
+            "pgBackRest restored the server, and replay reached {}; {dropped} other databases dropped",
+            clock::show(*time)
+        );
+        Ok(Outcome::Done(Proof::of(summary).with_warnings(warnings)))
     }
 
     pub(crate) async fn discard_restored_server(&self) -> StepResult {
@@ -99,8 +105,8 @@ impl Pitr {
     /// Returns the time of the data. Only an error from before the replacement is permanent.
     async fn replace(&self, order: &RestoreServer) -> Result<i64, Error> {
         let (host, restored) = (&self.host, restored_dir(&self.host));
-        let in_place = data_time(&host.settings().data_dir, order);
-        let Some(micros) = in_place.or_else(|| data_time(&restored, order)) else {
+        let in_place = reached(&host.settings().data_dir, order).map(|found| found.time);
+        let Some(micros) = in_place.or_else(|| Some(reached(&restored, order)?.time)) else {
             let why = "the restored server is gone from this host; run the recovery again";
             return Err(Error::permanent("RECOVERY_FAILED", why));
         };
@@ -151,14 +157,14 @@ fn restored_dir(host: &Instance) -> PathBuf {
     host.work_folder().join("restored")
 }
 
-/// The time of a data directory's data, if this order restored it.
-fn data_time(data_dir: &Path, order: &RestoreServer) -> Option<i64> {
+/// How far a data directory was replayed, if this order restored it.
+fn reached(data_dir: &Path, order: &RestoreServer) -> Option<Reached> {
     let marker = std::fs::read_to_string(data_dir.join(MARKER)).ok()?;
-    marker
-        .strip_prefix(&format!("1 {} ", order.id))?
-        .trim()
-        .parse()
-        .ok()
+    let mut lines = marker.strip_prefix(&format!("1 {} ", order.id))?.lines();
+    Some(Reached {
+        time: lines.next()?.parse().ok()?,
+        warnings: lines.map(str::to_owned).collect(),
+    })
 }
 
 /// The registry does not know of databases that an operator made.

@@ -13,8 +13,8 @@ use super::pgbackrest::{shell_command, shell_quote};
 use crate::disk;
 use crate::postgres::{Error, Instance};
 
-/// While this file exists PostgreSQL archives its WAL. It names the repository.
-const SWITCH: &str = "archiving";
+/// While one of these files exists PostgreSQL archives its WAL, so losing one discards nothing. Each names the repository.
+const SWITCHES: [&str; 2] = ["archiving", "archiving.copy"];
 const POLL: Duration = Duration::from_millis(50);
 const DISK_CHECK_EVERY: Duration = Duration::from_secs(2);
 /// Fewer waiting segments than this are not what fills a disk.
@@ -37,32 +37,45 @@ pub(super) fn folder(host: &Instance) -> PathBuf {
 /// `archive_mode` is always on, because changing it needs a restart.
 pub(crate) fn archive_settings(host: &Instance) -> [(&'static str, String); 2] {
     let folder = folder(host);
-    let (switch, pgbackrest) = (shell_quote(&folder.join(SWITCH)), shell_command(&folder));
+    let [switch, copy] = SWITCHES.map(|name| shell_quote(&folder.join(name)));
+    let pgbackrest = shell_command(&folder);
     [
         ("archive_mode", "on".to_owned()),
         (
             "archive_command",
-            format!("test ! -e {switch} || {pgbackrest} archive-push %p"),
+            format!("test ! -e {switch} && test ! -e {copy} || {pgbackrest} archive-push %p"),
         ),
     ]
 }
 
+/// Also repairs a file that is lost or damaged.
 pub(super) fn start_archiving(host: &Instance, repository: &str) -> io::Result<()> {
-    host.write_owned(&folder(host).join(SWITCH), repository.as_bytes())
+    let mut wrong = switches(host).into_iter().filter(|path| !names(path, repository));
+    wrong.try_for_each(|path| host.write_owned(&path, repository.as_bytes()))
 }
 
 pub(super) fn is_archiving(host: &Instance, repository: &str) -> bool {
-    fs::read(folder(host).join(SWITCH)).is_ok_and(|name| name == repository.as_bytes())
+    switches(host).iter().any(|path| names(path, repository))
 }
 
 /// From now on PostgreSQL discards finished WAL segments as if it had archived them.
 pub(crate) fn stop_archiving(host: &Instance) {
-    match fs::remove_file(folder(host).join(SWITCH)) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            warn!(%error, "cannot turn off WAL archiving")
+    for path in switches(host) {
+        match fs::remove_file(path) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                warn!(%error, "cannot turn off WAL archiving")
+            }
+            _ => {}
         }
-        _ => {}
     }
+}
+
+fn switches(host: &Instance) -> [PathBuf; 2] {
+    SWITCHES.map(|name| folder(host).join(name))
+}
+
+fn names(switch: &Path, repository: &str) -> bool {
+    fs::read(switch).is_ok_and(|name| name == repository.as_bytes())
 }
 
 /// Gives up the WAL that waits for a store, before it fills the disk and so stops every tenant.
@@ -70,7 +83,7 @@ pub(super) async fn protect_disk(host: Instance) {
     let wal = host.settings().data_dir.join("pg_wal");
     loop {
         tokio::time::sleep(DISK_CHECK_EVERY).await;
-        if folder(&host).join(SWITCH).exists()
+        if switches(&host).iter().any(|path| path.exists())
             && disk::low_space(&wal).is_some()
             && backlog(&wal) >= BACKLOG_MIN
         {

@@ -11,6 +11,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
+use super::clock::ClockWatch;
 use super::continuity::{Base, Segment};
 use super::listing::Listing;
 use super::pgbackrest::PgBackRest;
@@ -25,6 +26,8 @@ const MARK_EVERY: Duration = Duration::from_secs(50);
 /// Each mark costs a segment, which standbys receive in full.
 const IDLE_MARK_EVERY: Duration = Duration::from_secs(600);
 const MARK_WAIT: Duration = Duration::from_secs(3);
+/// After this, the WAL that a former repository has not taken goes to the next one.
+const FINISH_WAIT: Duration = Duration::from_secs(60);
 const LIST_EVERY: Duration = Duration::from_secs(300);
 const BACKUP_PAUSE_MIN: Duration = Duration::from_secs(10);
 const BACKUP_PAUSE_MAX: Duration = Duration::from_secs(1_800);
@@ -36,6 +39,7 @@ pub(super) struct Writer {
     pub(super) repository: WalRepository,
     /// Set once the repository is known to exist.
     pgbackrest: Option<PgBackRest>,
+    clock: ClockWatch,
     pending: Option<Mark>,
     archived: Option<(Mark, Instant)>,
     contents: Option<WalArchiveContents>,
@@ -59,6 +63,7 @@ impl Writer {
             host,
             repository,
             pgbackrest: None,
+            clock: ClockWatch::default(),
             pending: None,
             archived: None,
             contents: None,
@@ -84,6 +89,23 @@ impl Writer {
         self.listed = None;
     }
 
+    /// Archives the last commits before the group changes its repository, and returns the report of where this one ends.
+    pub(super) async fn finish(mut self) -> Option<WalArchiveReport> {
+        let is_archiving = self.error.is_none() && wal::is_archiving(&self.host, &name_of(&self.repository));
+        if !is_archiving || !self.contents.as_ref()?.growing {
+            return None;
+        }
+        let (mark, began) = (Mark::write(&self.host).await.ok()?, Instant::now());
+        while !mark.wait(&self.host, MARK_WAIT).await {
+            if began.elapsed() >= FINISH_WAIT || mark.is_stalled(&self.host).await.ok()? {
+                return None;
+            }
+        }
+        self.extend_to(&mark);
+        self.contents.as_mut()?.growing = false;
+        Some(self.report())
+    }
+
     /// Does what is due. A base backup goes on in the background.
     pub(super) async fn tick(&mut self) {
         let error = self.advance().await.err();
@@ -107,6 +129,11 @@ impl Writer {
             Some(ready) if wal::is_archiving(&self.host, &name_of(&self.repository)) => ready,
             _ => self.prepare().await?,
         };
+        if !pgbackrest.is_intact() {
+            warn!("pgBackRest's configuration is lost or damaged; writing it again");
+            pgbackrest.write_files()?;
+        }
+        wal::start_archiving(&self.host, &name_of(&self.repository))?;
         self.collect_backup();
         let Some(mark) = self.mark(&pgbackrest).await? else {
             return Ok(());
@@ -119,6 +146,11 @@ impl Writer {
             self.listed = Some(Instant::now());
             self.back_up_if_due(pgbackrest, &listing, now);
         }
+        self.extend_to(&mark);
+        Ok(())
+    }
+
+    fn extend_to(&mut self, mark: &Mark) {
         let growing = self.contents.as_mut().filter(|contents| contents.growing);
         if let Some(range) = growing.and_then(|contents| contents.ranges.last_mut()) {
             let from = range
@@ -127,10 +159,11 @@ impl Writer {
                 .and_then(reeve_proto::convert::time::micros);
             range.end_time = Some(from_micros(from.unwrap_or(0).max(mark.time - 1_000)));
         }
-        Ok(())
     }
 
     async fn prepare(&mut self) -> Result<PgBackRest, Error> {
+        // A running base backup would wait for WAL that has been discarded.
+        self.backup = JoinSet::new();
         let host = &self.host;
         let pgbackrest = PgBackRest::configure(host, &self.repository, wal::folder(host)).await?;
         let mode: String = sqlx::query_scalar("SHOW archive_mode").fetch_one(host).await?;
@@ -155,13 +188,16 @@ impl Writer {
     /// Writes a mark if one is due, and returns the newest one that is archived.
     async fn mark(&mut self, pgbackrest: &PgBackRest) -> Result<Option<Mark>, Error> {
         let host = &self.host;
+        let has_jumped = self.clock.check(host).await?;
         let is_due = match &self.archived {
+            _ if has_jumped => true,
             _ if self.pending.is_some() => false,
             Some((_, at)) if at.elapsed() < MARK_EVERY => false,
             Some((mark, at)) if at.elapsed() < IDLE_MARK_EVERY => mark.has_later_commits(host).await?,
             _ => true,
         };
         if is_due {
+            self.clock.record(host).await?;
             self.pending = Some(Mark::write(host).await?);
         }
         if let Some(pending) = self.pending.clone() {
@@ -187,8 +223,9 @@ impl Writer {
         let mut ranges = Vec::new();
         for run in &runs[runs.len().saturating_sub(RANGES_MAX)..] {
             if run.gap.is_some() && !self.gap_times.contains_key(&run.last) {
-                self.gap_times
-                    .insert(run.last, pgbackrest.last_commit(run, &listing.history).await?);
+                let data_dir = &self.host.settings().data_dir;
+                let end = pgbackrest.last_commit(run, &listing.history, data_dir, 0).await?;
+                self.gap_times.insert(run.last, end);
             }
             let from = run.bases.first().map_or(0, |base| base.usable_from);
             let last_commit = self.gap_times.get(&run.last).copied().flatten();

@@ -43,6 +43,7 @@ pub(super) async fn adopt(context: &Context<'_>) -> StepResult {
     let changed: Option<String> = sqlx::query_scalar(CHANGED_COLLATIONS)
         .fetch_optional(&mut session)
         .await?;
+    let warnings = backup::unlogged::warnings(&mut session).await?;
     drop(session);
     if let Some(collation) = changed {
         let why = format!(
@@ -70,6 +71,7 @@ pub(super) async fn adopt(context: &Context<'_>) -> StepResult {
         ..Proof::of(format!(
             "the restored database is at schema version {schema_version}; only the password in force logs in"
         ))
+        .with_warnings(&warnings)
     }))
 }
 

@@ -126,6 +126,14 @@ impl Proof {
             ..Proof::default()
         }
     }
+
+    /// Adds what the operation's result shows as warnings.
+    pub(crate) fn with_warnings(mut self, warnings: &[String]) -> Proof {
+        let prefix = reeve_domain::operation::WARNING;
+        let lines = warnings.iter().map(|warning| format!("{prefix}{warning}"));
+        self.lines.splice(..0, lines);
+        self
+    }
 }
 
 pub(crate) type StepResult = Result<Outcome, postgres::Error>;

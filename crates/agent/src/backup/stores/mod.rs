@@ -19,7 +19,7 @@ use crate::pitr::Pitr;
 use crate::postgres::Instance;
 
 const SYNC_EVERY: Duration = Duration::from_secs(2);
-const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
+const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The checks that the registry lists. Dropping a sender makes its check remove what it wrote.
 #[derive(Default)]

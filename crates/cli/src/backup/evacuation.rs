@@ -208,6 +208,8 @@ struct TenantView {
     operation: String,
     data_time: String,
     error: String,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
 }
 
 impl From<Evacuation> for View {
@@ -221,6 +223,7 @@ impl From<Evacuation> for View {
             operation: tenant.operation_id.clone(),
             data_time: time(tenant.data_time),
             error: error_of(tenant),
+            warnings: tenant.warnings.clone(),
         };
         let check = |check: &v1::evacuation::Check| CheckView {
             name: check.name.clone(),
@@ -238,6 +241,19 @@ impl From<Evacuation> for View {
             actor: from.actor,
             per_tenant_reason: from.per_tenant_reason,
         }
+    }
+}
+
+/// Adds a table of the tenants' warnings, if there are any.
+pub(super) fn with_warnings<'a>(
+    page: Page,
+    tenants: impl Iterator<Item = (&'a String, &'a Vec<String>)>,
+) -> Page {
+    let rows = tenants.flat_map(|(tenant, all)| all.iter().map(move |one| vec![tenant.clone(), one.clone()]));
+    let rows: Vec<_> = rows.collect();
+    match rows.is_empty() {
+        true => page,
+        false => page.and(table([col("TENANT"), wrap("WARNING")], rows)),
     }
 }
 
@@ -289,6 +305,10 @@ impl Show for View {
         if !self.create_time.is_empty() {
             tenants = tenants.over(summary);
         }
+        let tenants = with_warnings(
+            tenants,
+            self.tenants.iter().map(|one| (&one.tenant, &one.warnings)),
+        );
         if self.checks.is_empty() {
             return tenants;
         }

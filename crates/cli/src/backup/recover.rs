@@ -72,6 +72,8 @@ struct Outcome {
     /// From `data_time` to `last_seen`, or else to the start of the recovery.
     lost_ms_at_most: Option<u64>,
     error: String,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
 }
 
 pub async fn run(args: Recover, session: &Session) -> Result<(), Failure> {
@@ -206,6 +208,7 @@ fn outcome(tenant: &v1::EvacuatedTenant, lost_at: SystemTime) -> Outcome {
         data_time: time(tenant.data_time),
         lost_ms_at_most: lost.map(|lost| lost.as_millis() as u64),
         error: evacuation::error_of(tenant),
+        warnings: tenant.warnings.clone(),
     }
 }
 
@@ -236,6 +239,8 @@ impl Show for Report {
             wide("OPERATION"),
         ];
         let page = table(head, self.tenants.iter().map(row)).or(&format!("{} has no tenants", self.group));
+        let page =
+            evacuation::with_warnings(page, self.tenants.iter().map(|one| (&one.tenant, &one.warnings)));
         match self.last_seen.as_str() {
             _ if self.tenants.is_empty() => page,
             "" => page.over(format!(

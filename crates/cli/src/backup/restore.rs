@@ -146,12 +146,7 @@ async fn restore(args: Restore, session: &Session) -> Result<(), Failure> {
     let summary = listed.summary.clone().unwrap_or_default();
     let (id, slug) = (summary.tenant_id, summary.slug);
     let (source, point) = match (args.time, args.backup) {
-        (Some(time), _) => {
-            let window = summary.window.unwrap_or_default();
-            let (time, meaning) = time.resolve(&window).ok_or_else(|| no_window(&slug, &window))?;
-            session.say(&meaning);
-            (Source::Time(time.to_wire()), time.to_string())
-        }
+        (Some(time), _) => source_at(session, &time, &slug, &summary.window.unwrap_or_default())?,
         // The id is sent, so that a backup that finishes after the confirmation is not the one restored.
         (None, backup) => {
             let backup = find(listed, backup.as_deref().unwrap_or(LATEST))?;
@@ -215,6 +210,32 @@ async fn restore(args: Restore, session: &Session) -> Result<(), Failure> {
         &args.wait,
     )
     .await
+}
+
+/// Also returns how to name it.
+fn source_at(
+    session: &Session,
+    time: &TimeArg,
+    slug: &str,
+    window: &v1::RestoreWindow,
+) -> Result<(Source, String), Failure> {
+    let is_empty = window.ranges.is_empty() && window.unconfirmed_ranges.is_empty();
+    if time.fixed().is_none() && window.accepts_latest_time && !is_empty {
+        let because = match window.closed_reason.as_str() {
+            "" => String::new(),
+            why => format!(", which is not the present, because {why}"),
+        };
+        session.say(&format!(
+            "--time latest means the last time that can be restored{because}"
+        ));
+        return Ok((
+            Source::LatestTime(true),
+            "the latest time in its WAL archive".to_owned(),
+        ));
+    }
+    let (time, meaning) = time.resolve(window).ok_or_else(|| no_window(slug, window))?;
+    session.say(&meaning);
+    Ok((Source::Time(time.to_wire()), time.to_string()))
 }
 
 async fn copy(

@@ -330,6 +330,9 @@ pub struct Summary {
 #[derive(Serialize)]
 struct Window {
     ranges: Vec<Range>,
+    /// After the last report of an archive that is no longer written. Only a restore finds out whether it holds them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    unconfirmed_ranges: Vec<Range>,
     /// Why the last range does not reach the present. Empty: it does.
     closed_reason: String,
     #[serde(skip)]
@@ -351,6 +354,7 @@ impl From<v1::RestoreWindow> for Window {
         Window {
             text: window::describe(&wire),
             ranges: wire.ranges.iter().map(range).collect(),
+            unconfirmed_ranges: wire.unconfirmed_ranges.iter().map(range).collect(),
             closed_reason: wire.closed_reason,
         }
     }

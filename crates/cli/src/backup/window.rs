@@ -7,30 +7,43 @@ use crate::output::{time, to_the_second};
 /// In one line. Times are rounded inwards, so that each one shown can be restored.
 pub(crate) fn describe(window: &RestoreWindow) -> String {
     let is_open = window.closed_reason.is_empty();
-    let show = |(index, range): (usize, &TimeRange)| {
-        let from = range.start_time.map(|start| prost_types::Timestamp {
-            seconds: start.seconds + i64::from(start.nanos > 0),
-            nanos: 0,
-        });
-        match is_open && index + 1 == window.ranges.len() {
-            true => format!("{} to now", to_the_second(&time(from))),
-            false => format!(
-                "{} to {}",
-                to_the_second(&time(from)),
-                to_the_second(&time(range.end_time))
-            ),
-        }
-    };
-    let ranges: Vec<String> = window.ranges.iter().enumerate().map(show).collect();
-    let ranges = if ranges.is_empty() {
+    let last = window.ranges.len().saturating_sub(1);
+    let ranges = window.ranges.iter().enumerate();
+    let ranges: Vec<String> = ranges
+        .map(|(index, range)| show(range, is_open && index == last))
+        .collect();
+    let mut text = if ranges.is_empty() {
         "none".to_owned()
     } else {
         ranges.join(", and ")
     };
-    match is_open {
-        true => ranges,
-        false => format!("{ranges} ({})", window.closed_reason),
+    if !is_open {
+        text += &format!(" ({})", window.closed_reason);
     }
+    let unconfirmed: Vec<String> = window
+        .unconfirmed_ranges
+        .iter()
+        .map(|range| show(range, false))
+        .collect();
+    if !unconfirmed.is_empty() {
+        text += &format!(
+            "; not checked, but a restore will try: {}",
+            unconfirmed.join(", and ")
+        );
+    }
+    text
+}
+
+fn show(range: &TimeRange, ends_now: bool) -> String {
+    let from = range.start_time.map(|start| prost_types::Timestamp {
+        seconds: start.seconds + i64::from(start.nanos > 0),
+        nanos: 0,
+    });
+    let until = match ends_now {
+        true => "now".to_owned(),
+        false => to_the_second(&time(range.end_time)),
+    };
+    format!("{} to {until}", to_the_second(&time(from)))
 }
 
 #[cfg(test)]
@@ -51,7 +64,7 @@ mod tests {
         };
         let mut window = RestoreWindow {
             ranges: vec![range(0, 5), range(9, 20)],
-            closed_reason: String::new(),
+            ..RestoreWindow::default()
         };
         let first = "1970-01-01T00:00:01Z to 1970-01-01T00:00:05Z, and 1970-01-01T00:00:10Z to";
         assert_eq!(describe(&window), format!("{first} now"));
@@ -62,5 +75,10 @@ mod tests {
         );
         window.ranges.clear();
         assert_eq!(describe(&window), "none (it is fenced)");
+        window.unconfirmed_ranges.push(range(20, 30));
+        assert_eq!(
+            describe(&window),
+            "none (it is fenced); not checked, but a restore will try: 1970-01-01T00:00:21Z to 1970-01-01T00:00:30Z"
+        );
     }
 }

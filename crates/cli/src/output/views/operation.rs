@@ -30,6 +30,9 @@ pub struct Operation {
     /// That backup, or the restored database, holds what was committed by then.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub data_time: String,
+    /// Such as tables that a restore brings back empty.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
     /// How far its running step has come.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub progress: Option<StepProgress>,
@@ -63,6 +66,7 @@ impl From<v1::Operation> for Operation {
             end_time: time(operation.end_time),
             backup_id: operation.backup_id,
             data_time: time(operation.data_time),
+            warnings: operation.warnings,
             progress: operation.progress.as_ref().map(StepProgress::from),
             id: operation.id,
             tenant_id: operation.tenant_id,
@@ -117,6 +121,7 @@ impl Operation {
             ),
             ("backup", self.backup_id.clone()),
             ("data as of", self.data_time.clone()),
+            ("warnings", self.warnings.join("\n")),
             ("priority", priority_text(&self.priority)),
             ("by", self.actor.clone()),
             ("created", self.create_time.clone()),

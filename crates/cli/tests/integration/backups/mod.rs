@@ -10,6 +10,7 @@ mod keys;
 mod kills;
 mod mask;
 mod point_in_time;
+mod reach;
 mod relocate;
 mod restore;
 mod s3;

@@ -43,7 +43,8 @@ async fn a_tenant_is_restored_to_the_microsecond() -> Result<()> {
 
     app.expect(&restore("hue", &just_before), 0, &["dumped by a scratch server"])?;
     app.expect_digest("hue", &before).await?;
-    app.expect(&restore("hue", &commit), 0, &[])?;
+    let restored = app.admin.json(&restore("hue", &commit), 0)?;
+    ensure!(restored.get("warnings").is_none(), "{restored}");
     app.expect_digest("hue", &after).await?;
     app.admit("hue", 1).await?;
     sqlx::query("SELECT FROM patient")
@@ -57,9 +58,20 @@ async fn a_tenant_is_restored_to_the_microsecond() -> Result<()> {
     app.expect_digest("vinh-copy", &neighbours).await?;
 
     // No tenant commits after this time, so the WAL has no later commit of theirs to stop at.
+    let database = app.database("hue")?;
+    let unlogged = format!("SET ROLE {database}_ddl; CREATE UNLOGGED TABLE ward.draft (id serial)");
+    app.as_superuser(&database, &unlogged).await?;
     let (quiet, digest) = (app.now().await?, app.digest("hue").await?);
-    app.expect(&restore("hue", &quiet), 0, &[])?;
+    let restored = app.admin.json(&restore("hue", &quiet), 0)?;
     app.expect_digest("hue", &digest).await?;
+    let empty = serde_json::json!(["unlogged tables come back empty: ward.draft"]);
+    ensure!(restored["warnings"] == empty, "{restored}");
+    let reached: jiff::Timestamp = restored["data_time"].as_str().context("no time")?.parse()?;
+    let asked: jiff::Timestamp = quiet.parse()?;
+    ensure!(
+        idle.parse::<jiff::Timestamp>()? < reached && reached.as_millisecond() < asked.as_millisecond(),
+        "{restored}"
+    );
     let is_open = "SELECT has_database_privilege('public', current_database(), 'CONNECT')";
     app.expect_sql("hue", is_open, "f").await?;
     ensure!(app.list("hue").await?.summary.unwrap().latest.is_none());
@@ -146,6 +158,12 @@ async fn delete_patients(app: &Hospitals<'_>, slug: &str) -> Result<(String, Str
 }
 
 impl Hospitals<'_> {
+    /// The name of a tenant's database.
+    pub fn database(&self, slug: &str) -> Result<String> {
+        let tenant = self.admin.json(&format!("tenant get {slug}"), 0)?;
+        Ok(tenant["id"].as_str().context("no id")?.to_owned())
+    }
+
     /// By the clock of the group's primary.
     pub async fn now(&self) -> Result<String> {
         self.as_superuser("postgres", "SELECT to_json(clock_timestamp()) #>> '{}'")

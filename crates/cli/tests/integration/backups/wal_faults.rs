@@ -195,13 +195,13 @@ fn repository(fleet: &Fleet) -> Result<PathBuf> {
 }
 
 /// Writes to the tenant, and returns a time after that with its digest.
-async fn moment(app: &Hospitals<'_>) -> Result<(String, String)> {
+pub async fn moment(app: &Hospitals<'_>) -> Result<(String, String)> {
     app.admit("hue", 3).await?;
     Ok((app.now().await?, app.digest("hue").await?))
 }
 
 /// Ends the current segment after a commit, and returns its name.
-async fn switch_wal(app: &Hospitals<'_>) -> Result<String> {
+pub async fn switch_wal(app: &Hospitals<'_>) -> Result<String> {
     app.as_superuser("postgres", "SELECT pg_sleep(0.01), pg_current_xact_id()")
         .await?;
     app.as_superuser("postgres", "SELECT pg_walfile_name(pg_switch_wal() - 1)")

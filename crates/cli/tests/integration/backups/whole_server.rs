@@ -18,7 +18,7 @@ const TARGET: &str = "eu-1";
 /// A load would give the table another file.
 const FILE: &str = "SELECT pg_relation_filepath('patient')";
 const TICKET: &str = "SELECT nextval('public.ticket')";
-const PATIENTS: &str = "SELECT count(*) FROM patient";
+pub const PATIENTS: &str = "SELECT count(*) FROM patient";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_server_is_restored_as_it_was_at_a_time() -> Result<()> {
@@ -30,11 +30,9 @@ async fn a_lost_server_is_restored_as_it_was_at_a_time() -> Result<()> {
     }
     app.open_window("hue").await?;
     // After the base backup, so that replay creates it.
-    let database = app.admin.json("tenant get hue", 0)?["id"]
-        .as_str()
-        .context("no id")?
-        .to_owned();
-    let sequence = format!("SET ROLE {database}_ddl; CREATE UNLOGGED SEQUENCE ticket");
+    let database = app.database("hue")?;
+    let sequence =
+        format!("SET ROLE {database}_ddl; CREATE UNLOGGED SEQUENCE ticket; CREATE UNLOGGED TABLE draft ()");
     app.as_superuser(&database, &sequence).await?;
     let mut expected = Vec::new();
     for slug in ["hue", "vinh"] {
@@ -42,6 +40,7 @@ async fn a_lost_server_is_restored_as_it_was_at_a_time() -> Result<()> {
     }
     let time = app.now().await?;
     app.sql("hue", "DELETE FROM patient WHERE id > 7").await?;
+    let (later, wiped) = (app.now().await?, app.digest("hue").await?);
     app.expect("secret rotate vinh --leaked", 0, &[])?;
     app.expect("tenant delete gone --no-backup --confirm gone", 0, &[])?;
     let switch = "SELECT pg_walfile_name(pg_switch_wal() - 1)";
@@ -89,7 +88,13 @@ async fn a_lost_server_is_restored_as_it_was_at_a_time() -> Result<()> {
     app.expect(
         &progress,
         0,
-        &["hue done server", "vinh done server", "late refused"],
+        &[
+            "hue done server",
+            "vinh done server",
+            "late refused",
+            "hue unlogged tables come back empty: public.draft",
+            "hue unlogged sequences start over: public.ticket",
+        ],
     )?;
     for (slug, digest, file) in expected {
         app.expect_digest(slug, &digest).await?;
@@ -106,6 +111,9 @@ async fn a_lost_server_is_restored_as_it_was_at_a_time() -> Result<()> {
     app.expect(delete, 0, &["gives up late"])?;
     app.onboard("eu", &["late"]).await?;
     app.expect("isolation scan --all", 0, &[])?;
+    // The recovery stopped too early, and the lost group's last report is older than this time.
+    app.expect(&format!("restore hue --time {later} --as hue-later"), 0, &[])?;
+    app.expect_digest("hue-later", &wiped).await?;
     app.open_window("hue").await?;
     app.expect(&format!("group cancel {GROUP}"), 0, &["ended at"])?;
     drop(app);
@@ -131,10 +139,7 @@ fn restores_without_a_registry(app: &Hospitals<'_>, time: &str) -> Result<()> {
     app.expect(&command(&out("wrong.key"), &into("then")), 1, &["root.key"])?;
     ensure!(!out("then").exists(), "a failed restore left its folder");
 
-    let hue = app.admin.json("tenant get hue", 0)?["id"]
-        .as_str()
-        .context("no id")?
-        .to_owned();
+    let hue = app.database("hue")?;
     for (name, flags, patients) in [
         ("then", format!("--time {time}"), "100"),
         ("last", "--time latest".to_owned(), "7"),
@@ -145,6 +150,11 @@ fn restores_without_a_registry(app: &Hospitals<'_>, time: &str) -> Result<()> {
         ensure!(restored["wal_missing"] == false && !out(name).join("pgbackrest.conf").exists());
         ensure!(ask(&restored, &hue, PATIENTS)? == patients, "{restored}");
         ensure!(ask(&restored, &hue, TICKET)? == "1", "{restored}");
+        let unlogged = format!("unlogged tables of {hue} come back empty: public.draft");
+        ensure!(
+            restored["warnings"] == serde_json::json!([unlogged]),
+            "{restored}"
+        );
     }
     app.expect(&command(&key, &into("last")), 2, &["cannot be created"])?;
     ensure!(out("last/data/PG_VERSION").exists());
@@ -221,14 +231,14 @@ fn restore_release(commit: &str, key: &str, database: &str) -> Result<()> {
 }
 
 /// One that PostgreSQL's user can enter.
-fn open_folder() -> Result<TempDir> {
+pub fn open_folder() -> Result<TempDir> {
     let folder = tempfile::tempdir()?;
     fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o755))?;
     Ok(folder)
 }
 
 /// The first value of a query, from a stopped server that `backup restore-server` has reported.
-fn ask(restored: &Value, database: &str, sql: &str) -> Result<String> {
+pub fn ask(restored: &Value, database: &str, sql: &str) -> Result<String> {
     let path = |field: &str| restored[field].as_str().map(Path::new).context("no path");
     let owner = fs::metadata(path("data_dir")?)?;
     let mut postgres = Command::new(path("bin_dir")?.join("postgres"));

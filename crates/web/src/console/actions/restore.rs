@@ -42,7 +42,7 @@ impl Change for Restore {
             .and_then(|summary| summary.window)
             .unwrap_or_default();
         let time_hint = match window.ranges.last().and_then(|range| range.end_time) {
-            Some(end) => visit.fill("The latest that can be restored is {}.", &[&format::utc(end)]),
+            Some(end) => visit.fill("The latest that is known to be restorable is {}. Type latest for the end of the WAL archive.", &[&format::utc(end)]),
             None => visit.t("No point in time can be restored yet."),
         };
         let is_in_place = visit.field("as").is_empty();
@@ -120,6 +120,9 @@ fn source(visit: &Visit) -> Result<(Source, String), Status> {
             visit.t("Choose a backup, or type a point in time."),
         )),
         (backup, "") => Ok((Source::Backup(backup.to_owned()), String::new())),
+        ("", typed) if typed.eq_ignore_ascii_case("latest") => {
+            Ok((Source::LatestTime(true), "latest".to_owned()))
+        }
         ("", typed) => {
             let Ok(at) = typed.replace(" UTC", "Z").parse::<jiff::Timestamp>() else {
                 let why = visit.t("Write the time with UTC or an offset, such as 2026-11-23 22:15:00+07:00.");
@@ -148,6 +151,7 @@ mod tests {
             ("backup=b_1", Ok("")),
             ("time=2026-11-23 22:15:00 UTC", Ok("2026-11-23T22:15:00Z")),
             ("time=2026-11-23 22:15:00%2B07:00", Ok("2026-11-23T15:15:00Z")),
+            ("time=Latest", Ok("latest")),
             ("time=2026-11-23 22:15:00", Err("offset")),
             ("backup=b_1&time=2026-11-23 22:15:00 UTC", Err("not both")),
             ("", Err("Choose a backup")),

@@ -97,6 +97,10 @@ pub(super) fn restorable(visit: &Visit, list: &v1::ListBackupsResponse) -> Marku
                     .chain([message(&window.closed_reason)]),
             ),
         ),
+        (
+            visit.t("Not checked, but a restore will try"),
+            lines(window.unconfirmed_ranges.iter().map(range)),
+        ),
         (visit.t("Next backup"), visit.relative(summary.next_time)),
     ]));
     let headings = [

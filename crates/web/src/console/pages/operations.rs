@@ -116,6 +116,8 @@ fn describe(visit: &Visit, operation: &v1::Operation) -> Page {
     if !why.is_empty() {
         body.push(markup::notice(Tone::Bad, why));
     }
+    let warnings = operation.warnings.iter();
+    body.extend(warnings.map(|warning| markup::notice(Tone::Warning, message(warning))));
     if operation.state() == State::Queued {
         body.push(markup::notice(Tone::Neutral, message(&operation.waits_for)));
     }

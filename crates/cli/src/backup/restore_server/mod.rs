@@ -1,5 +1,7 @@
 //! `reeve backup restore-server`: restores a group's whole server into a folder, with only the store and the root key.
 
+mod checks;
+
 use std::fs;
 use std::os::unix::fs::{DirBuilderExt, chown};
 use std::path::{Path, PathBuf};
@@ -9,6 +11,7 @@ use std::time::Duration;
 use clap::Args;
 use reeve_domain::backup::wal_archive::wal_key_of;
 use reeve_domain::keys::Ring;
+use reeve_storage::backup::clock::Check;
 use reeve_storage::store::Location;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Serialize;
@@ -78,6 +81,15 @@ struct Target {
     folder: PathBuf,
     /// `None`: the user of this process.
     owner: Option<(u32, u32)>,
+}
+
+/// What a server holds after its replay.
+struct Replayed {
+    /// Empty if no transaction was replayed.
+    last_commit: String,
+    end_lsn: u64,
+    databases: Vec<String>,
+    warnings: Vec<String>,
 }
 
 pub(super) async fn run(args: RestoreServer, session: &Session) -> Result<(), Failure> {
@@ -259,8 +271,12 @@ impl Target {
         if let Some(time) = &args.time {
             session.say(&time.explain_for_archive());
         }
-        let time = args.time.as_ref().and_then(TimeArg::fixed);
-        let time = time.map(|time| postgres_time(time.to_wire())).transpose()?;
+        let target = args
+            .time
+            .as_ref()
+            .and_then(TimeArg::fixed)
+            .map(|time| time.to_wire());
+        let time = target.map(postgres_time).transpose()?;
 
         session.say("restoring a base backup");
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
@@ -278,8 +294,36 @@ impl Target {
         self.pgbackrest(&restore).await?;
 
         session.say("replaying WAL");
-        let (last_commit, end_lsn, databases) = self.replay(&bin_dir, time.as_deref()).await?;
-        let is_cut_short = time.is_none() && newest_segment > end_lsn.unsigned_abs();
+        let stop = time.as_ref().map(|time| format!("--recovery_target_time={time}"));
+        let mut replayed = self.replay(&bin_dir, stop).await?;
+        if let Some(target) = target.as_ref().and_then(reeve_proto::convert::time::micros) {
+            let last = replayed
+                .last_commit
+                .parse()
+                .ok()
+                .map(jiff::Timestamp::as_microsecond);
+            let mut check = Check::new(target, replayed.end_lsn, last);
+            if let Err(failure) = checks::read_wal(self, &bin_dir, replayed.end_lsn, &mut check).await {
+                check = Check::default();
+                let warning = format!("jumps of the server's clock were not checked: {}", failure.why);
+                replayed.warnings.push(warning);
+            }
+            if let Some(lsn) = check.replay_to() {
+                session.say("the server's clock has jumped; restoring again, to a later position");
+                for name in ["data", "tablespaces"] {
+                    // If something stays, pgBackRest refuses the folder.
+                    let _ = fs::remove_dir_all(self.folder.join(name));
+                }
+                self.pgbackrest(&restore).await?;
+                let stop = format!("--recovery_target_lsn={:X}/{:X}", lsn >> 32, lsn as u32);
+                replayed = self.replay(&bin_dir, Some(stop)).await?;
+            }
+            replayed.warnings.extend(check.warning());
+        }
+        for warning in &replayed.warnings {
+            session.complain(&format!("warning: {}", warning.replace(char::is_control, " ")));
+        }
+        let is_cut_short = time.is_none() && newest_segment > replayed.end_lsn;
         if is_cut_short {
             session.complain("warning: replay ended before the archive's newest WAL segment; one before it is missing or damaged");
         }
@@ -288,18 +332,15 @@ impl Target {
             socket_dir: folder.to_string(),
             bin_dir: bin_dir.display().to_string(),
             owner: self.owner.map(|_| args.run_as.clone()).unwrap_or_default(),
-            last_commit,
+            last_commit: replayed.last_commit,
             wal_missing: is_cut_short,
-            databases,
+            databases: replayed.databases,
+            warnings: replayed.warnings,
         })
     }
 
     /// Runs PostgreSQL until its recovery has ended, and shuts it down. Replaces every configuration file of the backup.
-    async fn replay(
-        &self,
-        bin_dir: &Path,
-        time: Option<&str>,
-    ) -> Result<(String, i64, Vec<String>), Failure> {
+    async fn replay(&self, bin_dir: &Path, target: Option<String>) -> Result<Replayed, Failure> {
         let socket_dir = self
             .folder
             .display()
@@ -318,7 +359,7 @@ impl Target {
             format!("--restore_command={fetch}"),
             "--recovery_target_action=promote".to_owned(),
         ];
-        options.extend(time.map(|time| format!("--recovery_target_time={time}")));
+        options.extend(target);
         let server = self.start(bin_dir, &options, "recovery.log").await?;
         let options = PgConnectOptions::new_without_pgpass()
             .socket(&self.folder)
@@ -328,10 +369,16 @@ impl Target {
             .database("postgres")
             .ssl_mode(PgSslMode::Disable);
         let mut connection = PgConnection::connect_with(&options).await.map_err(failed)?;
-        let restored = sqlx::query_as(RESTORED)
+        let (last_commit, end_lsn, databases): (_, i64, Vec<String>) = sqlx::query_as(RESTORED)
             .fetch_one(&mut connection)
             .await
             .map_err(failed)?;
+        let restored = Replayed {
+            warnings: checks::unlogged_tables(&options, &databases).await?,
+            last_commit,
+            end_lsn: end_lsn.unsigned_abs(),
+            databases,
+        };
         // An unlogged sequence that the WAL created is unreadable until crash recovery resets it from its flushed init fork.
         sqlx::raw_sql("CHECKPOINT")
             .execute(&mut connection)
@@ -444,12 +491,16 @@ fn read_info(output: &str) -> Result<(String, u64), Failure> {
         );
         return Err(failed(why).fix("check that PostgreSQL's user can read the store"));
     }
-    let newest = text("/0/archive/0/max");
-    let part = |at: usize| u64::from_str_radix(newest.get(at..at + 8).unwrap_or_default(), 16).unwrap_or(0);
     Ok((
         text("/0/db/0/version").to_owned(),
-        (part(8) << 32) + part(16) * SEGMENT_BYTES,
+        segment_start(text("/0/archive/0/max")),
     ))
+}
+
+/// The position at which the WAL segment of this name begins.
+fn segment_start(name: &str) -> u64 {
+    let part = |at: usize| u64::from_str_radix(name.get(at..at + 8).unwrap_or_default(), 16).unwrap_or(0);
+    (part(8) << 32) + part(16) * SEGMENT_BYTES
 }
 
 fn find_programs(given: Option<&Path>, version: &str) -> Result<PathBuf, Failure> {
@@ -568,6 +619,7 @@ struct Restored {
     wal_missing: bool,
     /// Each is named after its tenant's id.
     databases: Vec<String>,
+    warnings: Vec<String>,
 }
 
 impl Show for Restored {

@@ -1,0 +1,113 @@
+//! Finds what a restored server may lack: transactions behind a jump of its clock, and the rows of unlogged tables.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+
+use reeve_storage::backup::clock::{self, Check};
+use sqlx::postgres::PgConnectOptions;
+use sqlx::{Connection, PgConnection};
+
+use super::{SEGMENT_BYTES, Target, failed, segment_start};
+use crate::failure::Failure;
+
+const UNLOGGED: &str = "SELECT format('%I.%I', n.nspname, c.relname) COLLATE \"C\" \
+    FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
+    WHERE c.relpersistence = 'u' AND c.relkind = 'r' ORDER BY 1";
+
+/// A warning for each database that has unlogged tables.
+pub(super) async fn unlogged_tables(
+    server: &PgConnectOptions,
+    databases: &[String],
+) -> Result<Vec<String>, Failure> {
+    let mut warnings = Vec::new();
+    for database in databases {
+        let options = server.clone().database(database);
+        let options = options.options([("search_path", "pg_catalog,pg_temp")]);
+        let listing = async {
+            let mut session = PgConnection::connect_with(&options).await?;
+            let tables: Vec<String> = sqlx::query_scalar(UNLOGGED).fetch_all(&mut session).await?;
+            session.close().await.map(|()| tables)
+        };
+        match listing.await {
+            Ok(tables) if tables.is_empty() => {}
+            Ok(tables) => warnings.push(format!(
+                "unlogged tables of {database} come back empty: {}",
+                tables.join("; ")
+            )),
+            Err(sqlx::Error::Database(error)) => {
+                warnings.push(format!("{database} was not checked for unlogged tables: {error}"));
+            }
+            Err(error) => return Err(failed(error)),
+        }
+    }
+    Ok(warnings)
+}
+
+/// Reads the WAL around `stop_lsn` into a check.
+pub(super) async fn read_wal(
+    target: &Target,
+    bin_dir: &Path,
+    stop_lsn: u64,
+    check: &mut Check,
+) -> Result<(), Failure> {
+    let list = ["repo-ls", "--recurse", "archive/reeve"].map(str::to_owned);
+    let files = target.pgbackrest(&list).await?;
+    let folder = target.folder.display();
+    for name in segments_around(&files, stop_lsn) {
+        if check.is_done() {
+            break;
+        }
+        let path = target.folder.join(name);
+        let get = [
+            "archive-get".to_owned(),
+            format!("--pg1-path={folder}/data"),
+            name.to_owned(),
+            path.display().to_string(),
+        ];
+        target.pgbackrest(&get).await?;
+        let pg_waldump = target.command(&bin_dir.join("pg_waldump"));
+        let read = clock::read_segment(pg_waldump, &path, |record| check.read(record)).await;
+        fs::remove_file(path).and(read).map_err(failed)?;
+    }
+    Ok(())
+}
+
+/// From the output of `pgbackrest repo-ls`. A timeline ends where a later one begins.
+fn segments_around(files: &str, lsn: u64) -> Vec<&str> {
+    let names = files.lines().filter_map(|path| {
+        let (name, _) = path.rsplit('/').next()?.strip_suffix(".zst")?.split_once('-')?;
+        Some(name).filter(|name| name.len() == 24 && name.is_ascii())
+    });
+    let mut newest: BTreeMap<u64, &str> = BTreeMap::new();
+    for name in names {
+        let known = newest.entry(segment_start(name) / SEGMENT_BYTES).or_insert(name);
+        *known = name.max(*known);
+    }
+    let mut timeline = "";
+    newest.retain(|_, name| {
+        timeline = timeline.max(&name[..8]);
+        name.starts_with(timeline)
+    });
+    let at = lsn / SEGMENT_BYTES;
+    let around = newest.range(at.saturating_sub(clock::SEGMENTS_BEFORE)..=at + clock::SEGMENTS_AFTER);
+    around.map(|(_, name)| *name).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_abandoned_timeline_is_not_read() {
+        let name = |(timeline, number): (u32, u32)| format!("{timeline:08X}00000000{number:08X}");
+        let stored = [(1, 1), (1, 2), (1, 3), (1, 4), (1, 5), (1, 6), (2, 4), (2, 5)];
+        let files = stored
+            .map(|one| format!("15-1/0/{}-0a.zst\n", name(one)))
+            .concat();
+        assert_eq!(
+            segments_around(&files, 4 * SEGMENT_BYTES + 1),
+            [(1, 2), (1, 3), (2, 4), (2, 5)].map(name)
+        );
+    }
+}

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use reeve_domain::group::Group;
 use reeve_domain::group::policy::SetPolicy;
+use reeve_domain::integrity::guard;
 use reeve_domain::replication::commands::{Action, Manage, switchover_target};
 use reeve_domain::replication::{Blocker, Decision, data_loss, members_to_await, plan};
 use reeve_domain::values::Name;
@@ -64,6 +65,7 @@ pub(crate) async fn sync(
     let mut topology = convert::topology(group, &state.replication_of(group), &agent);
     topology.has_streams = reeve_domain::cdc::has_streams(&state, &group.name, true);
     topology.has_new_streams = reeve_domain::cdc::has_streams(&state, &group.name, false);
+    topology.keep_data = guard::must_keep_data(&state, group, &agent);
     // A member accepts replication only from those in its list.
     let others = group.standbys().filter(|member| member.name != agent);
     for held in others.filter(|member| reeve_domain::encryption::is_held_back(&state, group, &member.name)) {
@@ -74,6 +76,7 @@ pub(crate) async fn sync(
         lease_granted: receipt.renews_lease && state.is_primary(group, &agent),
         admission_version: tracker.admission_version(&state, group),
         awaited_revision: super::opening::awaited_from(&state, group, &agent),
+        revision: state.revision.0,
     })
 }
 
@@ -148,10 +151,12 @@ pub(crate) async fn manage(
         }
         RequestedAction::Other(action) if is_repeated => action,
         RequestedAction::Other(action) => {
+            let replaces_healthy = guard::review(&state, group, &view.seen, &action, wire.accept_data_loss);
+            let replaces_healthy = replaces_healthy.map_err(|refusal| error::refusal(&refusal))?;
             let replication = state.replication_of(group);
             let reviewed = data_loss::review(group, &replication, &view.seen, action, wire.accept_data_loss);
             let (action, may_lose) = reviewed.map_err(|refusal| error::refusal(&refusal))?;
-            if may_lose {
+            if may_lose || replaces_healthy {
                 let separator = if reason.is_empty() { "" } else { "; " };
                 reason = format!("accepting data loss{separator}{reason}");
             }
@@ -177,6 +182,9 @@ pub(crate) async fn manage(
             return Err(error::refusal(&Refusal::Fenced(why)));
         }
         RequestedAction::Switchover(named) => {
+            if let Some(named) = &named {
+                guard::check_target(&state, group, named).map_err(|refusal| error::refusal(&refusal))?;
+            }
             let target = switchover_target(group, &state.replication_of(group), &view.seen, named.as_ref());
             let target = target.map_err(|refusal| error::refusal(&refusal))?;
             Action::Switchover { target }

@@ -89,7 +89,7 @@ pub(super) fn render(
         ("lock-path", path(own)?),
         ("spool-path", path(own)?),
         ("repo1-cipher-pass", repository.password.clone()),
-        ("repo1-retention-full", repository.keep_days.max(1).to_string()),
+        ("repo1-retention-full", retention_days(repository).to_string()),
     ];
     match Location::parse(&store.url).map_err(unsupported)? {
         Location::Folder(root) => global.push(("repo1-path", path(&root.join(folder))?)),
@@ -163,6 +163,14 @@ fn lines(settings: &[(&str, String)]) -> Result<String, Error> {
         false => Ok(format!("{name}={value}\n")),
     };
     settings.iter().map(line).collect()
+}
+
+/// While the primary is damaged, an old base backup may be the last healthy one. This is pgBackRest's maximum.
+fn retention_days(repository: &WalRepository) -> u32 {
+    match repository.keep_all {
+        true => 9_999_999,
+        false => repository.keep_days.max(1),
+    }
 }
 
 #[cfg(test)]

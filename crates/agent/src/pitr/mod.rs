@@ -7,6 +7,7 @@
 //! ```
 
 mod archiver;
+mod backlog;
 mod clock;
 mod config;
 mod continuity;
@@ -51,7 +52,7 @@ impl Pitr {
             arrivals: Arc::default(),
         };
         tokio::spawn(archiver::run(pitr.clone()));
-        tokio::spawn(wal::protect_disk(pitr.host.clone()));
+        tokio::spawn(backlog::protect_disk(pitr.host.clone()));
         tokio::spawn(scratch::clean_up(pitr.host.clone(), pitr.scratch.clone()));
         pitr
     }

@@ -5,20 +5,16 @@ use std::time::Duration;
 use std::{fs, io};
 
 use tokio::time::Instant;
-use tracing::{error, warn};
+use tracing::warn;
 
 use super::archive_error;
 use super::continuity::Segment;
 use super::pgbackrest::{shell_command, shell_quote};
-use crate::disk;
 use crate::postgres::{Error, Instance};
 
 /// While one of these files exists PostgreSQL archives its WAL, so losing one discards nothing. Each names the repository.
 const SWITCHES: [&str; 2] = ["archiving", "archiving.copy"];
 const POLL: Duration = Duration::from_millis(50);
-const DISK_CHECK_EVERY: Duration = Duration::from_secs(2);
-/// Fewer waiting segments than this are not what fills a disk.
-const BACKLOG_MIN: usize = 16;
 
 /// Taking a transaction id is enough for a commit record, and waits for no standby.
 const COMMIT: &str =
@@ -58,6 +54,11 @@ pub(super) fn is_archiving(host: &Instance, repository: &str) -> bool {
     switches(host).iter().any(|path| names(path, repository))
 }
 
+/// Whether PostgreSQL archives to any repository.
+pub(super) fn is_on(host: &Instance) -> bool {
+    switches(host).iter().any(|path| path.exists())
+}
+
 /// From now on PostgreSQL discards finished WAL segments as if it had archived them.
 pub(crate) fn stop_archiving(host: &Instance) {
     for path in switches(host) {
@@ -76,35 +77,6 @@ fn switches(host: &Instance) -> [PathBuf; 2] {
 
 fn names(switch: &Path, repository: &str) -> bool {
     fs::read(switch).is_ok_and(|name| name == repository.as_bytes())
-}
-
-/// Gives up the WAL that waits for a store, before it fills the disk and so stops every tenant.
-pub(super) async fn protect_disk(host: Instance) {
-    let wal = host.settings().data_dir.join("pg_wal");
-    loop {
-        tokio::time::sleep(DISK_CHECK_EVERY).await;
-        if switches(&host).iter().any(|path| path.exists())
-            && disk::low_space(&wal).is_some()
-            && backlog(&wal) >= BACKLOG_MIN
-        {
-            error!(
-                "the disk is nearly full; WAL that could not be archived is discarded, which leaves a gap"
-            );
-            stop_archiving(&host);
-            // It wakes PostgreSQL's archiver.
-            let _ = host.signal_reload();
-        }
-    }
-}
-
-fn backlog(wal: &Path) -> usize {
-    let files = fs::read_dir(wal.join("archive_status"))
-        .into_iter()
-        .flatten()
-        .flatten();
-    files
-        .filter(|file| file.file_name().as_encoded_bytes().ends_with(b".ready"))
-        .count()
 }
 
 /// A commit at the end of a finished segment. Recovery can stop at a time only if a later commit is in the archive.

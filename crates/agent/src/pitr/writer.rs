@@ -16,7 +16,7 @@ use super::continuity::{Base, Segment};
 use super::listing::Listing;
 use super::pgbackrest::PgBackRest;
 use super::wal::{self, Mark};
-use super::{archive_error, config, unsupported};
+use super::{archive_error, backlog, config, unsupported};
 use crate::backoff::Backoff;
 use crate::backup::access;
 use crate::postgres::{Error, Instance};
@@ -108,7 +108,11 @@ impl Writer {
 
     /// Does what is due. A base backup goes on in the background.
     pub(super) async fn tick(&mut self) {
-        let error = self.advance().await.err();
+        let error = match backlog::fault(&self.host).await {
+            // At once, because asking a store that hangs takes long.
+            Some(fault) if self.error.is_none() => Some(fault),
+            fault => self.advance().await.err().or(fault),
+        };
         // Another alert reports a server that is down.
         if error
             .as_ref()

@@ -140,6 +140,35 @@ async fn waiting_wal_is_given_up_before_it_fills_the_disk() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn on_a_small_disk_a_failing_archive_is_reported_before_wal_is_given_up() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    fs::set_permissions(dir.path(), Permissions::from_mode(0o755))?;
+    let disk = SmallDisk::mount(dir.path().join(GROUP), 500)?;
+    let fleet = small_fleet().dir(dir.path()).start().await?;
+    fleet.add_backup_stores(7).await?;
+    let app = Hospitals::new(&fleet, &["hue"]).await?;
+    app.open_window("hue").await?;
+    let _store = Outage::begin(&fleet)?;
+    let first = switch_wal(&app).await?;
+    for _ in 0..3 {
+        switch_wal(&app).await?;
+    }
+    let began = std::time::Instant::now();
+    alert(&app, "WalArchiveStalled").await?;
+    // The next mark would be late only after 50 s.
+    ensure!(began.elapsed().as_secs() < 30, "{:?}", began.elapsed());
+    let status = fleet.postgres(GROUP)?.data_dir().join("pg_wal/archive_status");
+    ensure!(status.join(format!("{first}.ready")).exists());
+
+    disk.fill(100)?;
+    app.wait_archived(&first).await?;
+    app.admit("hue", 1).await?;
+    disk.clear()?;
+    drop(app);
+    fleet.shutdown().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_pgbackrest_is_reported_and_a_bucket_holds_the_archive() -> Result<()> {
     let bin = tempfile::tempdir()?;
     let old = bin.path().join("pgbackrest");

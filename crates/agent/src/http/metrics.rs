@@ -360,7 +360,9 @@ mod tests {
                 format!("| `{name}` | {kind} | `standby` | {what} |")
             }
             kind if name == "reeve_member_role" => format!("| `{name}` | {kind} | `role` | {what} |"),
-            kind if name == "reeve_pg_connections" => format!("| `{name}` | {kind} | `state` | {what} |"),
+            kind if ["reeve_pg_connections", "reeve_agent_integrity_databases"].contains(&name.as_str()) => {
+                format!("| `{name}` | {kind} | `state` | {what} |")
+            }
             kind => format!("| `{name}` | {kind} |  | {what} |"),
         };
         let shown: BTreeSet<String> = help.iter().map(row).collect();

@@ -131,9 +131,11 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
                 .map_err(Status::clone),
         )
     };
+    let integrity = super::integrity::of_group(visit, &group.name).await;
     let body = vec![
         markup::section(visit.t("Members"), nothing(), picture(visit, &observed)),
         markup::section(visit.t("Failover"), nothing(), replication(failover)),
+        markup::section(visit.t("Integrity"), nothing(), visit.checked(integrity)),
         markup::section(visit.t("Changes of primary"), nothing(), replication(history)),
     ];
     let tenants = with_query("/tenants", &[("group", &group.name)]);

@@ -6,6 +6,7 @@ mod audit;
 pub(super) mod backups;
 mod compliance;
 pub(super) mod groups;
+mod integrity;
 mod operations;
 mod overview;
 mod registry;

@@ -44,11 +44,14 @@ impl Member {
     async fn follow_step(&self) -> Result<(), Error> {
         let saved = self.store.get();
         let is_on_timeline = saved.wal_epoch == saved.topology.epoch && self.left_history_at().is_none();
+        // A clone that can only fail would keep the healthy copy from following the primary.
+        let is_futile = saved.topology.keep_data && self.memory.lock().is_source_damaged;
+        let is_requested = saved.topology.reinit_revision > saved.reinit_done && !is_futile;
         let why = if !self.host.has_data() {
             "it has no data yet"
         } else if saved.data == Data::Incomplete {
             "its last clone or rewind did not finish"
-        } else if saved.topology.reinit_revision > saved.reinit_done {
+        } else if is_requested {
             "an operator asked for it"
         } else if is_on_timeline {
             let stranded = self.supervised(true, |observed| self.wait_until_stranded(observed));
@@ -66,7 +69,6 @@ impl Member {
             }
         };
         let upstream = self.supervised(false, |_| self.reach_leader()).await.0.upstream;
-        let is_requested = saved.topology.reinit_revision > saved.reinit_done;
         if self.topology().keep_data && self.host.has_data() && saved.data == Data::Intact && !is_requested {
             let why = format!(
                 "it needs a new clone ({why}), but keeps its data while the primary is damaged; follow the runbook DataDamaged"

@@ -61,6 +61,8 @@ pub(super) struct Memory {
     pub has_overrides: bool,
     /// A standby's last received LSN with the number of its start, and when this agent first saw them.
     pub received: Option<((Option<u64>, u32), Instant)>,
+    /// Its last clone failed on a damaged page of the primary.
+    pub is_source_damaged: bool,
     /// When it last stopped being the primary.
     pub demoted_at: Option<Instant>,
     /// The processes whose standbys must receive a shutdown's last WAL. Empty: all of them.

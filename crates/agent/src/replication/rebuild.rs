@@ -25,6 +25,8 @@ use crate::postgres::{Error, SessionSettings};
 const AUTO_CONF: &str = "postgresql.auto.conf";
 /// Not a member's name, so that the primary takes these connections for no standby.
 const APPLICATION: &str = "reeve rebuild";
+/// `pg_basebackup` ends with this if it has read a damaged page.
+const CHECKSUM_ERROR: &str = "checksum error occurred";
 const EXIT_POLL: Duration = Duration::from_millis(20);
 
 /// The argument that marks a tool's processes as working on this member's data. Dropping it kills them, including the
@@ -36,6 +38,7 @@ impl Member {
         let (work, data_dir) = (self.host.work_folder(), self.host.real_data_dir());
         let (clone, replaced) = (work.join("clone"), work.join("replaced"));
         self.host.inspect_data_dir()?;
+        let before = self.store.get();
         self.begin_rebuild(MemberRole::Cloning).await?;
         remove_folder(&clone).await?;
         failpoint::at("clone", false, Failpoint::Before).await;
@@ -47,8 +50,21 @@ impl Member {
             "--no-manifest".to_owned(),
             "--no-sync".to_owned(),
         ];
-        self.run_tool("pg_basebackup", self.clone_target(), &arguments)
-            .await?;
+        let copied = self
+            .run_tool("pg_basebackup", self.clone_target(), &arguments)
+            .await;
+        let is_source_damaged = copied
+            .as_ref()
+            .is_err_and(|error| error.to_string().contains(CHECKSUM_ERROR));
+        self.memory.lock().is_source_damaged = is_source_damaged;
+        if is_source_damaged && before.data == Data::Intact && self.host.has_data() {
+            // The data directory is untouched, and may be the only healthy copy.
+            let keep =
+                move |saved: &mut Saved| (saved.data, saved.reinit_done) = (Data::Intact, before.reinit_done);
+            self.store.update(keep).await?;
+            self.set_role(MemberRole::Stopped);
+        }
+        copied?;
         sync_file_system(&clone)?;
         failpoint::at("clone", false, Failpoint::After).await;
 

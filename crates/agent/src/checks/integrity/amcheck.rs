@@ -166,7 +166,8 @@ async fn batch(
             let why = "amcheck is not installed; it is one of PostgreSQL's contrib modules";
             return Err(Error::permanent("UNSUPPORTED", why));
         }
-        other => drop(other?),
+        Err(error) => return Err(error),
+        Ok(_) => {}
     }
     let began = Instant::now();
     while *bytes < BATCH_BYTES

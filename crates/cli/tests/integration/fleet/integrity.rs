@@ -144,9 +144,26 @@ async fn the_healthy_member_is_protected_and_replaces_the_damaged_one() -> Resul
     follow(&app, REINIT, &[("MEMBER", second)], 2, &["healthy copy"])?;
     let remove = format!("group remove-member {GROUP} {second} --confirm {second}");
     app.expect(&remove, 2, &["only healthy copy"])?;
+    // As when the damage is not known yet: the clone fails, and the standby goes on with its own data.
+    let forced = format!("group reinit {GROUP} {second} --confirm {second} --accept-data-loss --no-wait");
+    app.expect(&forced, 0, &[])?;
+    until("the clone to fail", TIMEOUT, async || {
+        Ok(fs::read_to_string(standby.log())?
+            .contains("checksum error")
+            .then_some(()))
+    })
+    .await?;
+    until("the standby to stream again", TIMEOUT, async || {
+        let status = "SELECT status FROM pg_stat_wal_receiver";
+        Ok((standby.postgres().ask("postgres", status).await? == "streaming").then_some(()))
+    })
+    .await?;
     app.expect("tenant delete hue --confirm hue", 4, &["only healthy copy"])?;
 
-    follow(&app, switchover, &[("STANDBY", second)], 0, &[])?;
+    until("the switchover", TIMEOUT, async || {
+        follow(&app, switchover, &[("STANDBY", second)], 0, &[]).map(Some)
+    })
+    .await?;
     follow(&app, CHECK, &[], 10, &[&format!("hue {second} primary intact")])?;
     follow(&app, REINIT, &[("MEMBER", first)], 0, &[])?;
     wait_until_intact(&app).await?;

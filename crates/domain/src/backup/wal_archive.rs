@@ -139,10 +139,7 @@ impl Archive {
     /// The latest time that it may hold, if it may have grown since its last report and no further report will come.
     /// Only a restore, which reads the archive, finds out.
     pub(super) fn may_reach(&self, state: &State, now: Stamp) -> Option<Stamp> {
-        let group = state.groups.get(&self.at.group).filter(|group| !group.fenced);
-        if state.cluster.version < version::RELEASE_0_3
-            || !self.has_open_end()
-            || group.is_some_and(|group| is_written(state, group, &self.at))
+        if state.cluster.version < version::RELEASE_0_3 || !self.has_open_end() || self.is_reported_on(state)
         {
             return None;
         }
@@ -164,9 +161,15 @@ impl Archive {
 
     /// Whether every commit so far is in it, or can be sent there at once.
     pub fn is_up_to_date(&self, state: &State, now: Stamp) -> bool {
-        let group = state.groups.get(&self.at.group).filter(|group| !group.fenced);
-        let is_written = group.is_some_and(|group| is_written(state, group, &self.at));
-        is_written && self.was_growing() && now.millis_since(self.reported) < STALE_MS
+        self.is_reported_on(state) && self.was_growing() && now.millis_since(self.reported) < STALE_MS
+    }
+
+    /// Whether its group's primary writes it, and is neither fenced nor silent.
+    fn is_reported_on(&self, state: &State) -> bool {
+        let group = state.groups.get(&self.at.group);
+        group.is_some_and(|group| {
+            !group.fenced && !state.is_silent(&group.primary) && is_written(state, group, &self.at)
+        })
     }
 }
 

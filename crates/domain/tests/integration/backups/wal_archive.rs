@@ -95,6 +95,15 @@ fn only_times_in_the_window_are_accepted() {
     }
     assert_refused(world.start_restore(1, at(world.now + DAY)), "in the future");
 
+    let is_open = |world: &TestCluster| {
+        let tenant = world.state.find_tenant("cho-ray").unwrap();
+        reeve_domain::backup::window::why_closed(&world.state, tenant, Stamp(world.now)).is_none()
+    };
+    world.say(crate::tenants::silence::command(&["vn-1"], &[]));
+    assert!(!is_open(&world), "a silent primary's window ends in the present");
+    world.say(crate::tenants::silence::command(&[], &["vn-1"]));
+    assert!(is_open(&world));
+
     // Without news, the window ends where it was last reported to.
     world.now += HOUR;
     assert_refused(world.start_restore(1, at(world.now)), "has not reported lately");

@@ -8,8 +8,9 @@ use crate::fixture::{FORWARD, TestInstance, TestTenant};
 /// Sets, for a database or a role, everything that any role may set, to the end of its range.
 const SPOIL: &str = "DO $$ DECLARE one record; BEGIN FOR one IN \
     SELECT name, CASE WHEN vartype = 'bool' THEN (NOT boot_val::bool)::text \
-        WHEN vartype = 'enum' THEN (SELECT v FROM unnest(enumvals) v WHERE v <> boot_val LIMIT 1) \
-        WHEN name = 'local_preload_libraries' THEN 'missing' WHEN vartype = 'string' THEN reset_val \
+        WHEN vartype = 'enum' THEN (SELECT v FROM unnest(enumvals) v ORDER BY v = boot_val LIMIT 1) \
+        WHEN name = 'local_preload_libraries' THEN 'missing' WHEN name = 'search_path' THEN 'public' \
+        WHEN vartype = 'string' THEN reset_val \
         WHEN unit IN ('ms', 's') THEN '1' ELSE min_val END AS value \
     FROM pg_settings WHERE context = 'user' AND name !~ '^transaction_(iso|read|def)' AND name !~ 'SKIPPED' LOOP \
     EXECUTE format('ALTER TARGET SET %I = %L', one.name, one.value); END LOOP; END $$";
@@ -52,7 +53,13 @@ async fn a_databases_and_a_roles_settings_reach_no_session_of_the_agent() {
             }
         }
         let outcome = case.forward(step).await;
-        assert!(outcome.is_ok(), "{step}: {outcome:?}");
+        match (step, &outcome) {
+            // The isolation check works, and so reports the settings.
+            ("audit", Err(error)) => {
+                assert!(error.to_string().contains("has settings of its own"), "{error}")
+            }
+            _ => assert!(step != "audit" && outcome.is_ok(), "{step}: {outcome:?}"),
+        }
     }
     let mut superuser = host.control(id).await.unwrap();
     assert_eq!(inherited(&mut superuser).await, [""; 0]);

@@ -29,7 +29,7 @@ fn stdout(command: &mut Command) -> Result<String> {
 }
 
 /// Runs `reeve` as a service whose files are in `home`.
-fn as_service(fleet: &Fleet, home: &Path, words: &str) -> Result<String> {
+pub(super) fn as_service(fleet: &Fleet, home: &Path, words: &str) -> Result<String> {
     let mut reeve = Command::new(env!("CARGO_BIN_EXE_reeve"));
     reeve.args(["--nodes", &fleet.addresses().join(",")]);
     reeve.args(words.split(' '));

@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use reeve_local::{Fleet, until};
 
+use super::replication::as_service;
 use crate::backups::fixture::{Failpoints, GROUP, TIMEOUT};
 use crate::migrations::fixture::{Channel, PATIENT};
 
@@ -123,20 +124,34 @@ struct Url {
     /// Without the other hosts, and for reads.
     first_host: String,
     database: String,
+    /// Holds the CA file that the URL names.
+    _home: tempfile::TempDir,
 }
 
 impl Url {
     async fn from_before_a_switchover(app: &Channel<'_>) -> Result<Url> {
         app.onboard("vn", &["hue"]).await?;
         app.fleet.wait_replicated(GROUP).await?;
-        let text = app.admin.json("url hue", 0)?["database_url"].clone();
-        let text = text.as_str().context("no URL")?.to_owned();
+        let home = tempfile::tempdir()?;
+        let token = home.path().join("token");
+        let mint = format!(
+            "cluster join-token --role service --name psql --out {}",
+            token.display()
+        );
+        app.expect(&mint, 0, &[])?;
+        as_service(
+            app.fleet,
+            home.path(),
+            "cluster enroll --token-file token --name app",
+        )?;
+        let text = as_service(app.fleet, home.path(), "url hue")?;
         let (first, others) = text.split_once(',').context("only one host")?;
         let (_, path) = others.split_once('/').context("no database")?;
         let url = Url {
             first_host: format!("{first}/{}", path.replace("read-write", "any")),
             database: path.split('?').next().unwrap_or_default().to_owned(),
             text: text.clone(),
+            _home: home,
         };
         switch_over(app, "vn-2").await?;
         url.wait_first_host_reads(app.fleet).await?;

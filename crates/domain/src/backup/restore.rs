@@ -277,7 +277,18 @@ pub(super) fn into_new_tenant(
         create.encrypted = state.encryption.tenants.contains(original);
     }
     let (tenant, operation, scheduling) = (create.id.clone(), create.operation.clone(), create.turn);
-    tenant::reserve(state, at, create)?;
+    // The original may have been recovered in another region, because its home was lost.
+    let fallback = match &restore.purpose {
+        Purpose::NewTenant(Some(original)) if state.cluster.version >= crate::version::RELEASE_0_3 => {
+            let group = state
+                .tenants
+                .get(original)
+                .and_then(|t| state.groups.get(&t.placement.group));
+            group.map(|group| group.region.clone())
+        }
+        _ => None,
+    };
+    tenant::reserve(state, at, create, fallback.as_ref())?;
     match &restore.purpose {
         Purpose::NewTenant(Some(_)) => crate::cdc::mark_copy(state, &tenant),
         Purpose::Undelete(original) if state.cdc.copies.contains(original) => {

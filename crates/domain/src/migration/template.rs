@@ -73,7 +73,7 @@ pub(super) fn build(state: &mut State, at: Stamp, actor: &str, order: Build) -> 
         steps: GOALS.map(|goal| (goal, Executor::Primary)).into(),
         turn: create.turn,
     };
-    tenant::reserve(state, at, create)?;
+    tenant::reserve(state, at, create, None)?;
     task::start(state, at, actor, new)
 }
 

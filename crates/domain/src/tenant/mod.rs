@@ -261,18 +261,31 @@ pub fn create(state: &mut State, at: Stamp, actor: &str, order: Create) -> Resul
         wanted: None,
         priority: order.turn.priority,
     };
-    reserve(state, at, order)?;
+    reserve(state, at, order, None)?;
     crate::cdc::follow_channel(state, &opening.tenant);
     operation::open(state, at, actor, opening)
 }
 
 /// Adds a tenant that is held by the order's operation, which the caller opens.
-pub(crate) fn reserve(state: &mut State, at: Stamp, order: Create) -> Result<(), Refusal> {
+///
+/// Its database goes to the region `fallback` if no group at home can take it.
+pub(crate) fn reserve(
+    state: &mut State,
+    at: Stamp,
+    order: Create,
+    fallback: Option<&Name>,
+) -> Result<(), Refusal> {
     check(state, &order)?;
     let Some(home) = order.regions.first().cloned() else {
         return Err(Refusal::field("region_policy.home", "is required"));
     };
-    let group = group::place(state, &home, &order)?.name.clone();
+    let placed = group::place(state, &home, &order).or_else(|refusal| {
+        let fallback = fallback.filter(|region| order.regions.contains(region));
+        fallback
+            .and_then(|region| group::place(state, region, &order).ok())
+            .ok_or(refusal)
+    });
+    let group = placed?.name.clone();
     if !order.database_settings.is_empty() {
         state
             .database_settings

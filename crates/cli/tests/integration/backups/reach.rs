@@ -70,23 +70,24 @@ async fn a_clock_that_jumped_loses_no_row_and_is_named() -> Result<()> {
         Ok((noticed()? > earlier).then_some(()))
     })
     .await?;
-    let (_, ahead) = moment(&app).await?;
-    let time = jiff::Timestamp::now() - jiff::SignedDuration::from_secs(1);
+    app.admit("hue", 1).await?;
+    // In place, because a copy needs a reload, in which libfaketime gives PostgreSQL 15 the real time.
+    let just_now = || (jiff::Timestamp::now() - jiff::SignedDuration::from_secs(1)).to_string();
     app.expect(
-        &format!("restore hue --time {time} --as before"),
+        &restore("hue", &just_now()),
         0,
         &["clock jumped", "older or newer"],
     )?;
-    app.expect_digest("before", &before).await?;
-    app.expect("restore hue --time latest --as ahead", 0, &[])?;
-    app.expect_digest("ahead", &ahead).await?;
+    app.expect_digest("hue", &before).await?;
+    let (_, ahead) = moment(&app).await?;
+    app.expect(&restore("hue", "latest"), 0, &[])?;
+    app.expect_digest("hue", &ahead).await?;
 
     clock.set("-600").await?;
     let (_, behind) = moment(&app).await?;
-    let time = jiff::Timestamp::now() - jiff::SignedDuration::from_secs(1);
-    app.expect(&restore("hue", &time.to_string()), 8, &["correct the clock"])?;
-    app.expect("restore hue --time latest --as behind", 0, &[])?;
-    app.expect_digest("behind", &behind).await?;
+    app.expect(&restore("hue", &just_now()), 8, &["correct the clock"])?;
+    app.expect(&restore("hue", "latest"), 0, &[])?;
+    app.expect_digest("hue", &behind).await?;
     drop(app);
     fleet.shutdown().await
 }

@@ -59,6 +59,7 @@ pub struct IntegrityChecker {
     host: Instance,
     plan: IntegrityPlan,
     results: Arc<Mutex<Results>>,
+    refreshing: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl IntegrityChecker {
@@ -66,7 +67,12 @@ impl IntegrityChecker {
     pub fn start(host: Instance, api: Api, plan: IntegrityPlan, data_dir: &Path) -> IntegrityChecker {
         let path = data_dir.join(FILE);
         let results = Arc::new(Mutex::new(Results::load(&path, plan.every)));
-        let checker = IntegrityChecker { host, plan, results };
+        let checker = IntegrityChecker {
+            host,
+            plan,
+            results,
+            refreshing: Arc::default(),
+        };
         tokio::spawn(checker.clone().watch(path.into()));
         tokio::spawn(checker.clone().sync(api));
         tokio::spawn(checker.clone().work(Lane::Scheduled));
@@ -83,10 +89,7 @@ impl IntegrityChecker {
     async fn watch(self, path: Arc<Path>) {
         let mut saved = None;
         loop {
-            match timeout(TIMEOUT, observe(&self.host)).await {
-                Ok(Ok(databases)) => self.results.lock().observe(databases, now_ms()),
-                failed => debug!(error = ?failed.map(Result::err), "cannot read the checksum failures"),
-            }
+            self.refresh().await;
             let (version, bytes) = {
                 let results = self.results.lock();
                 let is_new = saved != Some(results.version());
@@ -101,6 +104,15 @@ impl IntegrityChecker {
                 saved = Some(version);
             }
             sleep(POLL_EVERY).await;
+        }
+    }
+
+    async fn refresh(&self) {
+        // An older observation must not overwrite a newer one.
+        let _guard = self.refreshing.lock().await;
+        match timeout(TIMEOUT, observe(&self.host)).await {
+            Ok(Ok(databases)) => self.results.lock().observe(databases, now_ms()),
+            failed => debug!(error = ?failed.map(Result::err), "cannot read the checksum failures"),
         }
     }
 
@@ -123,7 +135,12 @@ impl IntegrityChecker {
                     if !is_known {
                         reported = Some((version, Instant::now()));
                     }
-                    self.results.lock().request(&response.into_inner().requested);
+                    let requested = response.into_inner().requested;
+                    if !requested.is_empty() {
+                        // The database may be new, or have just been replaced.
+                        self.refresh().await;
+                        self.results.lock().request(&requested);
+                    }
                 }
                 failed => {
                     debug!(error = ?failed.map(Result::err), "SyncIntegrity failed");

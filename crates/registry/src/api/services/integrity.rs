@@ -2,7 +2,7 @@
 
 use reeve_domain::command::AuditOnly;
 use reeve_domain::group::Group;
-use reeve_domain::integrity::SERVER;
+use reeve_domain::integrity::{CAPABILITY, SERVER};
 use reeve_domain::{Command, Refusal, State, Tenant, TenantId, version};
 use reeve_proto::convert::{BadField, integrity as convert, time};
 use reeve_proto::error::{self, Reason};
@@ -43,7 +43,10 @@ impl IntegrityService for IntegrityHandler {
                     let report = reports.of(&member.name, wall());
                     let report = report.filter(|_| !state.is_silent(&member.name));
                     let mut result = convert::database(&state, group, member, tenant, report);
-                    result.pending |= is_requested && report.is_some();
+                    // After a start of the agent or a change of leader, its first report is still to come.
+                    let will_answer =
+                        !state.is_silent(&member.name) && member.facts.steps.contains(CAPABILITY);
+                    result.pending |= is_requested && will_answer;
                     result
                 }));
             }

@@ -22,6 +22,8 @@ const RENAMES: &[(&str, &str)] = &[
     ("tried_took", "probe_latency"),
     ("Drill.took", "duration"),
     ("last_heard", "last_seen"),
+    ("Member.silent", "unresponsive"),
+    ("group_silent", "group_unresponsive"),
     ("hears_quorum", "has_quorum"),
     ("archive_whole", "archive_complete"),
     ("audit_chains_whole", "audit_chains_intact"),

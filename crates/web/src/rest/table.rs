@@ -219,6 +219,7 @@ pub(super) const INTERNAL: &[Rpc] = &[
     KeySyncStoreKeys,
     KeyRewrapBackupKeys,
     UsageSyncUsage,
+    IntegritySyncIntegrity,
     LoginSyncLogins,
     ClusterJoinNode,
     ClusterRenewNode,

@@ -143,16 +143,17 @@ pub(super) fn check(
 }
 
 impl Run {
-    /// Its segments from `before` before the one that holds a position, up to `after` after that.
-    pub(super) fn around<'a>(
+    /// Its segments, from `before` before the one that holds a position.
+    pub(super) fn starting_near<'a>(
         &self,
         history: &'a History,
         lsn: u64,
-        (before, after): (u64, u64),
+        before: u64,
     ) -> impl Iterator<Item = Segment> + use<'a> {
-        let (at, first) = (lsn / SEGMENT_BYTES, self.first_number());
-        (at.saturating_sub(before).max(first)..=self.last.number.min(at + after))
-            .map(|number| history.segment(number))
+        let first = (lsn / SEGMENT_BYTES)
+            .saturating_sub(before)
+            .max(self.first_number());
+        (first..=self.last.number).map(|number| history.segment(number))
     }
 
     /// Its last segments, newest first.

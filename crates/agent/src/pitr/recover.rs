@@ -193,15 +193,15 @@ impl Recovery<'_> {
             self.restore_and_replay(slot, &listing, run, base, stop).await?;
             slot.complete = is_shared.then(|| (repository, run.last, Instant::now()));
         }
-        let warning = match self.check_clock(slot, &listing, run).await {
+        let warnings = match self.check_clock(slot, &listing, run).await {
             Ok(check) => {
                 if let Some(lsn) = check.replay_to() {
                     self.restore_and_replay(slot, &listing, run, base, Stop::Lsn(lsn))
                         .await?;
                 }
-                check.warning()
+                check.warnings()
             }
-            Err(error) => Some(format!("jumps of the server's clock were not checked: {error}")),
+            Err(error) => vec![format!("jumps of the server's clock were not checked: {error}")],
         };
         if let Some(gap) = gap {
             return Err(cut_short(gap, slot.last_commit));
@@ -222,7 +222,7 @@ impl Recovery<'_> {
         }
         Ok(Reached {
             time: slot.last_commit.unwrap_or(base.usable_from),
-            warnings: Vec::from_iter(warning),
+            warnings,
         })
     }
 
@@ -284,9 +284,8 @@ impl Recovery<'_> {
         };
         self.progress.begin("checking the WAL's times", 0, "segments");
         let mut check = Check::new(target.as_microsecond(), slot.replayed_lsn, slot.last_commit);
-        let reach = (clock::SEGMENTS_BEFORE, clock::SEGMENTS_AFTER);
-        for segment in run.around(&listing.history, slot.replayed_lsn, reach) {
-            if check.is_done() {
+        for segment in run.starting_near(&listing.history, slot.replayed_lsn, clock::SEGMENTS_BEFORE) {
+            if !check.wants_segment() {
                 break;
             }
             self.pgbackrest

@@ -14,9 +14,11 @@ use tokio::process::Command;
 pub const JUMP_MIN_MICROS: i64 = 5_000_000;
 /// A jump further from the target than this is not looked for.
 pub const NEAR_MICROS: i64 = 3_600_000_000;
-/// The segments that are read before and after the one in which replay stopped, at most.
+/// The segments that are read before the one in which replay stopped.
 pub const SEGMENTS_BEFORE: u64 = 2;
-pub const SEGMENTS_AFTER: u64 = 128;
+/// The segments that are read after the clock has passed the target, at most.
+const SEGMENTS_AFTER: u64 = 128;
+const JUMPS_MAX: usize = 64;
 
 const RESTORE_POINT: &str = "reeve clock ";
 
@@ -108,11 +110,13 @@ pub struct Check {
     peak: Option<i64>,
     /// When the clock passed the target, unless it has been set back since.
     passed: Option<i64>,
-    /// The clock has been set back to before the target, and has not passed it again.
-    is_set_back: bool,
+    /// The segments that were begun since then.
+    segments: u64,
+    /// The jump that set the clock back, unless it has passed the target since.
+    set_back: Option<Jump>,
     skipped: Option<Skipped>,
-    /// The largest one near the target.
-    jump: Option<Jump>,
+    /// Those near the target.
+    jumps: Vec<Jump>,
     /// `pg_waldump` prints a prepared transaction's name as it is, so that name can imitate a record.
     has_prepared: bool,
 }
@@ -120,6 +124,7 @@ pub struct Check {
 /// Transactions that are dated before the target, and were not replayed.
 #[derive(Clone, Copy, Debug)]
 struct Skipped {
+    after: Jump,
     count: u64,
     earliest: i64,
     last_lsn: u64,
@@ -145,10 +150,13 @@ impl Check {
         }
     }
 
-    /// Whether it has read far enough.
-    pub fn is_done(&self) -> bool {
-        let both = self.peak.zip(self.passed);
-        both.is_some_and(|(peak, passed)| peak - passed > NEAR_MICROS)
+    /// Whether another segment should be read. Call it once before each.
+    pub fn wants_segment(&mut self) -> bool {
+        let Some((peak, passed)) = self.peak.zip(self.passed) else {
+            return true;
+        };
+        self.segments += 1;
+        peak - passed <= NEAR_MICROS && self.segments <= SEGMENTS_AFTER
     }
 
     /// The position of the last transaction to include, if replay should go on.
@@ -161,39 +169,53 @@ impl Check {
     }
 
     /// What the user should know, once replay has followed [`Check::replay_to`].
-    pub fn warning(&self) -> Option<String> {
-        let jump = self.jump?;
-        let jumped = format!(
-            "the server's clock jumped from {} to {}",
-            show(jump.from),
-            show(jump.to)
-        );
-        let Some(Skipped { count, earliest, .. }) = self.skipped else {
-            return Some(format!(
-                "{jumped}, near the requested time, so the data may be up to {} s older or newer than that time",
-                jump.micros().div_ceil(1_000_000)
-            ));
+    pub fn warnings(&self) -> Vec<String> {
+        let jumped = |jump: Jump| {
+            format!(
+                "the server's clock jumped from {} to {}",
+                show(jump.from),
+                show(jump.to)
+            )
         };
-        Some(match self.replay_to() {
+        let skipped = self.skipped.map(|skipped| match self.replay_to() {
             Some(_) => format!(
-                "{jumped}. Replay went past transactions dated after the requested time, to include {count} dated \
-                 before it. To leave out both, restore to {}",
-                show(earliest - 1)
+                "{}. Replay went past transactions dated after the requested time, to include {} dated before it. To \
+                 leave out both, restore to {}",
+                jumped(skipped.after),
+                skipped.count,
+                show(skipped.earliest - 1)
             ),
             None => format!(
-                "{jumped}. Replay stopped at the first transaction dated after the requested time, without {count} \
-                 later ones dated before it. A time after {} includes them",
-                show(jump.from)
+                "{}. Replay stopped at the first transaction dated after the requested time, without {} later ones \
+                 dated before it. A time after {} includes them",
+                jumped(skipped.after),
+                skipped.count,
+                show(skipped.after.from)
             ),
-        })
+        });
+        let explained = self.skipped.map(|skipped| skipped.after.to + JUMP_MIN_MICROS);
+        let others = self
+            .jumps
+            .iter()
+            .filter(|jump| Some(jump.from.min(jump.to)) > explained);
+        let largest = others.max_by_key(|jump| jump.micros()).map(|jump| {
+            format!(
+                "{}, near the requested time, so the data may be up to {} s older or newer than that time",
+                jumped(*jump),
+                jump.micros().div_ceil(1_000_000)
+            )
+        });
+        skipped.into_iter().chain(largest).collect()
     }
 
     fn read_transaction(&mut self, lsn: u64, time: i64) {
         let is_unreplayed = lsn >= self.stop_lsn;
         match self.peak {
             Some(peak) if peak - time > JUMP_MIN_MICROS => {
-                self.note(Jump { from: peak, to: time });
-                (self.peak, self.passed, self.is_set_back) = (Some(time), None, is_unreplayed);
+                let jump = Jump { from: peak, to: time };
+                self.note(jump);
+                (self.peak, self.passed, self.segments) = (Some(time), None, 0);
+                self.set_back = is_unreplayed.then_some(jump);
             }
             peak => self.peak = peak.max(Some(time)),
         }
@@ -202,10 +224,11 @@ impl Check {
         }
         if time > self.target {
             self.passed.get_or_insert(time);
-            self.is_set_back = false;
-        } else if self.is_set_back {
+            self.set_back = None;
+        } else if let Some(jump) = self.set_back {
             let before = self.skipped;
             self.skipped = Some(Skipped {
+                after: before.map_or(jump, |skipped| skipped.after),
                 count: before.map_or(0, |skipped| skipped.count) + 1,
                 earliest: before.map_or(time, |skipped| skipped.earliest.min(time)),
                 last_lsn: lsn,
@@ -216,9 +239,11 @@ impl Check {
     fn note(&mut self, jump: Jump) {
         let from = jump.from.min(jump.to).saturating_sub(NEAR_MICROS);
         let until = jump.from.max(jump.to).saturating_add(NEAR_MICROS);
-        let is_larger = self.jump.is_none_or(|known| known.micros() < jump.micros());
-        if is_larger && (from..=until).contains(&self.target) {
-            self.jump = Some(jump);
+        if (from..=until).contains(&self.target)
+            && self.jumps.len() < JUMPS_MAX
+            && !self.jumps.contains(&jump)
+        {
+            self.jumps.push(jump);
         }
     }
 }
@@ -265,7 +290,7 @@ mod tests {
         ];
         for (seconds, replay_to, warning) in cases {
             let check = check(seconds);
-            let found = check.warning().unwrap_or_default();
+            let found = check.warnings().concat();
             assert_eq!(check.replay_to(), replay_to, "{seconds:?}");
             assert!(found.contains(warning), "{seconds:?}: {found}");
             assert_eq!(found.is_empty(), warning.is_empty(), "{seconds:?}: {found}");
@@ -277,12 +302,27 @@ mod tests {
 
     #[test]
     fn the_check_covers_an_hour() {
-        assert!(!check(&[90, 9_000, 12_000]).is_done());
-        assert!(check(&[90, 101, 3_702]).is_done());
+        assert!(check(&[90, 9_000, 12_000]).wants_segment());
+        assert!(!check(&[90, 101, 3_702]).wants_segment());
+        // While the clock is before the target, there are transactions to include.
+        for (seconds, wanted) in [([10, 692, 700], 128), ([10, 692, 20], 999)] {
+            let mut check = check(&seconds);
+            assert_eq!((0..999).filter(|_| check.wants_segment()).count(), wanted);
+        }
+        let mut twice = check(&[10, 612, 15, 90]);
+        for (from, to) in [(11, 611), (95, 395)] {
+            let (from, to) = (from * SECOND, to * SECOND);
+            twice.read(Record::Jump(Jump { from, to }));
+        }
+        let warnings = twice.warnings();
+        assert!(
+            warnings.len() == 2 && warnings[1].contains("up to 300 s"),
+            "{warnings:?}"
+        );
         for (from, to, is_near) in [(95, 695, true), (3_800, 4_400, false)] {
             let (mut check, from, to) = (check(&[90, 700]), from * SECOND, to * SECOND);
             check.read(Record::Jump(Jump { from, to }));
-            assert_eq!(check.warning().is_some(), is_near);
+            assert_eq!(check.warnings().len(), usize::from(is_near));
         }
     }
 

@@ -54,8 +54,8 @@ pub(super) async fn read_wal(
     let list = ["repo-ls", "--recurse", "archive/reeve"].map(str::to_owned);
     let files = target.pgbackrest(&list).await?;
     let folder = target.folder.display();
-    for name in segments_around(&files, stop_lsn) {
-        if check.is_done() {
+    for name in segments_from(&files, stop_lsn) {
+        if !check.wants_segment() {
             break;
         }
         let path = target.folder.join(name);
@@ -74,7 +74,7 @@ pub(super) async fn read_wal(
 }
 
 /// From the output of `pgbackrest repo-ls`. A timeline ends where a later one begins.
-fn segments_around(files: &str, lsn: u64) -> Vec<&str> {
+fn segments_from(files: &str, lsn: u64) -> Vec<&str> {
     let names = files.lines().filter_map(|path| {
         let (name, _) = path.rsplit('/').next()?.strip_suffix(".zst")?.split_once('-')?;
         Some(name).filter(|name| name.len() == 24 && name.is_ascii())
@@ -90,7 +90,7 @@ fn segments_around(files: &str, lsn: u64) -> Vec<&str> {
         name.starts_with(timeline)
     });
     let at = lsn / SEGMENT_BYTES;
-    let around = newest.range(at.saturating_sub(clock::SEGMENTS_BEFORE)..=at + clock::SEGMENTS_AFTER);
+    let around = newest.range(at.saturating_sub(clock::SEGMENTS_BEFORE)..);
     around.map(|(_, name)| *name).collect()
 }
 
@@ -106,7 +106,7 @@ mod tests {
             .map(|one| format!("15-1/0/{}-0a.zst\n", name(one)))
             .concat();
         assert_eq!(
-            segments_around(&files, 4 * SEGMENT_BYTES + 1),
+            segments_from(&files, 4 * SEGMENT_BYTES + 1),
             [(1, 2), (1, 3), (2, 4), (2, 5)].map(name)
         );
     }

@@ -318,7 +318,7 @@ impl Target {
                 let stop = format!("--recovery_target_lsn={:X}/{:X}", lsn >> 32, lsn as u32);
                 replayed = self.replay(&bin_dir, Some(stop)).await?;
             }
-            replayed.warnings.extend(check.warning());
+            replayed.warnings.extend(check.warnings());
         }
         for warning in &replayed.warnings {
             session.complain(&format!("warning: {}", warning.replace(char::is_control, " ")));

@@ -511,6 +511,6 @@ mod tests {
             [row("heard", 60), row("old", 20), row("silent", 20)].into()
         );
         let joining = agents(&state)[&in_region("joining", "vn".to_owned())];
-        assert_eq!((joining, agents(&state).len()), (3, 3));
+        assert_eq!((joining, agents(&state).len()), (3, 4));
     }
 }

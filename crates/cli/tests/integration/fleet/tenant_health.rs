@@ -62,6 +62,10 @@ async fn a_database_that_lets_its_services_not_in_is_noticed_by_everybody() -> R
     let made = onboard(&fleet, "cho-ray").await?;
     let tenant = made.tenant_id;
 
+    // The first scheduled check is a minute away.
+    let (code, checked) = admin.code_and_output("integrity check cho-ray")?;
+    ensure!(code == 0, "{checked}");
+
     // All but the backup that nobody takes.
     let well = page(&admin, "everything to be proved", |status| {
         let all = status["health"]["conditions"].as_array();

@@ -450,6 +450,16 @@ pub(super) const CODES: &[Row] = &[
         "End the query, lower `max_standby_streaming_delay`, or turn on `hot_standby_feedback`.",
     ),
     (
+        "KEEP_DATA",
+        "A standby needs a new clone, but keeps its data because a database is damaged on the primary.",
+        "Follow the runbook DataDamaged. The standby is cloned once the primary has passed a check.",
+    ),
+    (
+        "INTEGRITY_CHECK",
+        "An integrity check could not finish, so the database is not checked. The agent tries again.",
+        "`reeve integrity status` shows why, and the runbook IntegrityCheckOverdue what to do.",
+    ),
+    (
         "REBUILD",
         "`pg_basebackup` or `pg_rewind` failed on a standby. The agent retries, with a new clone.",
         "Fix what the tool's output in the message says; a full disk is a common cause.",

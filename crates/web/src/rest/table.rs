@@ -220,6 +220,7 @@ pub(super) const INTERNAL: &[Rpc] = &[
     KeyRewrapBackupKeys,
     UsageSyncUsage,
     IntegritySyncIntegrity,
+    IntegritySyncIntegrity,
     LoginSyncLogins,
     ClusterJoinNode,
     ClusterRenewNode,

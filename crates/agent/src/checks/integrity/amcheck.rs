@@ -102,7 +102,10 @@ pub(super) async fn run(
             // It has waited for a lock, or given way.
             Err(error) if ["55P03", "57014", "40P01"].contains(&error.code()) => {
                 if attempts >= LOCK_ATTEMPTS {
-                    return Err(Error::retry("LOCKED", "other sessions keep locking a table"));
+                    return Err(Error::retry(
+                        "INTEGRITY_CHECK",
+                        "other sessions keep locking a table",
+                    ));
                 }
                 sleep(LOCK_PAUSE).await;
             }
@@ -164,7 +167,7 @@ async fn batch(
     {
         Err(error) if error.code() == "58P01" => {
             let why = "amcheck is not installed; it is one of PostgreSQL's contrib modules";
-            return Err(Error::permanent("UNSUPPORTED", why));
+            return Err(Error::permanent("INTEGRITY_CHECK", why));
         }
         Err(error) => return Err(error),
         Ok(_) => {}

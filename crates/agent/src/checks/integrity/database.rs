@@ -77,7 +77,7 @@ async fn check_tenant(
     outcome: &mut Outcome,
 ) -> Result<(), Error> {
     let folder = folder_of(host, database).await?;
-    let folder = folder.ok_or_else(|| Error::retry("NOT_FOUND", "the database does not exist"))?;
+    let folder = folder.ok_or_else(|| Error::retry("INTEGRITY_CHECK", "the database does not exist"))?;
     let damaged = pages::scan(host, &folder, bytes_per_s).await?;
     let relations = match list(host, database).await {
         Ok(relations) => relations,

@@ -43,7 +43,7 @@ pub(super) async fn scan(host: &Instance, folder: &str, bytes_per_s: u64) -> Res
     if !is_supported {
         let why =
             "PostgreSQL runs without data checksums, or with another page or segment size than its default";
-        return Err(Error::permanent("UNSUPPORTED", why));
+        return Err(Error::permanent("INTEGRITY_CHECK", why));
     }
     let data_dir = &host.settings().data_dir;
     let mut suspects = BTreeMap::new();

@@ -64,7 +64,7 @@ async fn a_database_that_lets_its_services_not_in_is_noticed_by_everybody() -> R
 
     // The first scheduled check is a minute away.
     let (code, checked) = admin.code_and_output("integrity check cho-ray")?;
-    ensure!(code == 0, "{checked}");
+    ensure!(code == Some(0), "{checked}");
 
     // All but the backup that nobody takes.
     let well = page(&admin, "everything to be proved", |status| {

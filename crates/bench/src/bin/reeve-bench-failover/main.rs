@@ -13,6 +13,7 @@ use anyhow::{Context, Result, bail, ensure};
 use clap::{Parser, ValueEnum};
 use comfy_table::{Table, presets};
 use reeve_bench::gap;
+use reeve_local::{Builder, Fleet};
 use sqlx::postgres::PgConnectOptions;
 
 use crate::patroni::Patroni;
@@ -45,6 +46,15 @@ struct Args {
     /// Then keep every core busy for this long, and count Reeve's failovers
     #[arg(long, default_value_t = 10)]
     busy_minutes: u64,
+    /// Finally, compare Reeve's gaps with and without this delay each way between the agents and the registry
+    #[arg(long, default_value_t = 200)]
+    registry_delay_ms: u64,
+}
+
+impl Args {
+    fn selects(&self, fault: Fault) -> bool {
+        self.faults.is_empty() || self.faults.contains(&fault)
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, ValueEnum)]
@@ -66,6 +76,8 @@ const FAULTS: [(Fault, &str, f64); 4] = [
 ];
 /// The most that a gap in the grown group should be, as a multiple of the one before.
 const GROWN_AIM: f64 = 1.5;
+/// The same for a gap with a distant registry.
+const DISTANT_AIM: f64 = 2.0;
 
 /// One fault, its name, and Reeve's gaps.
 type Measured = (Fault, &'static str, Vec<f64>);
@@ -84,17 +96,31 @@ trait Cluster {
 #[tokio::main]
 async fn main() -> Result<()> {
     let args = Args::parse();
-    let reeve = Reeve::start(args.tenants).await.context("starting Reeve")?;
-    let measure = async {
-        let measured = compare(&args, &reeve).await?;
-        saturate(&reeve, args.busy_minutes).await?;
+    with_reeve(Fleet::builder().direct(), args.tenants, async |reeve| {
+        let measured = compare(&args, reeve).await?;
+        saturate(reeve, args.busy_minutes).await?;
         match args.grow_to {
-            Some(tenants) => compare_grown(&args, &reeve, tenants, &measured).await,
+            Some(tenants) => compare_grown(&args, reeve, tenants, &measured).await,
             None => Ok(()),
         }
-    };
+    })
+    .await?;
+    if args.registry_delay_ms == 0 {
+        return Ok(());
+    }
+    // Only a fleet with proxies on its links can delay them.
+    let measure = async |reeve: &Reeve| compare_distant(&args, reeve).await;
+    with_reeve(Fleet::builder(), args.tenants, measure).await
+}
+
+async fn with_reeve(
+    builder: Builder,
+    tenants: u32,
+    measure: impl AsyncFnOnce(&Reeve) -> Result<()>,
+) -> Result<()> {
+    let reeve = Reeve::start(builder, tenants).await.context("starting Reeve")?;
     let measured = tokio::select! {
-        measured = measure => measured,
+        measured = measure(&reeve) => measured,
         _ = tokio::signal::ctrl_c() => Err(anyhow::anyhow!("interrupted")),
     };
     let stopped = reeve.stop().await;
@@ -128,7 +154,7 @@ async fn compare(args: &Args, reeve: &Reeve) -> Result<Vec<Measured>> {
     let patroni = patroni.context("starting Patroni")?;
     let (mut table, mut measured) = (table("Reeve", "Patroni"), Vec::new());
     for (fault, name, aim) in FAULTS {
-        if !args.faults.is_empty() && !args.faults.contains(&fault) {
+        if !args.selects(fault) {
             continue;
         }
         reeve.choose_lease(fault == Fault::HostLostShortLease).await?;
@@ -167,6 +193,28 @@ async fn compare_grown(args: &Args, reeve: &Reeve, tenants: u32, before: &[Measu
             gaps.push(gap);
         }
         table.add_row(row(name, &gaps, smaller, GROWN_AIM)?);
+    }
+    println!("{table}");
+    Ok(())
+}
+
+async fn compare_distant(args: &Args, reeve: &Reeve) -> Result<()> {
+    let delay = Duration::from_millis(args.registry_delay_ms);
+    let mut table = table(&format!("{delay:?} each way"), "No delay");
+    for (fault, name, _) in FAULTS {
+        if !args.selects(fault) || fault == Fault::HostLostShortLease {
+            continue;
+        }
+        let (mut distant, mut near) = (Vec::new(), Vec::new());
+        for number in 1..=args.trials {
+            for (gaps, delay) in [(&mut near, Duration::ZERO), (&mut distant, delay)] {
+                reeve.delay_registry(delay);
+                let gap = trial(reeve, fault).await.context(name)?;
+                eprintln!("{name}, {delay:?} each way, trial {number}: {gap:.2} s");
+                gaps.push(gap);
+            }
+        }
+        table.add_row(row(name, &distant, &near, DISTANT_AIM)?);
     }
     println!("{table}");
     Ok(())

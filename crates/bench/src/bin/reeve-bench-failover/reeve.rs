@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use reeve_client::request_id;
 use reeve_client::v1::manage_replication_request::{Action, Switchover};
 use reeve_client::v1::{GetCredentialRequest, ManageReplicationRequest, operation};
-use reeve_local::{EXAMPLE_CHANNELS, Fleet, tenants, until};
+use reeve_local::{Builder, EXAMPLE_CHANNELS, Fleet, ProxyMode, tenants, until};
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 
 use crate::writer::CREATE_TABLE;
@@ -26,9 +26,9 @@ pub struct Reeve {
 }
 
 impl Reeve {
-    pub async fn start(tenant_count: u32) -> Result<Reeve> {
-        let builder = Fleet::builder().regions([REGION]).members(MEMBERS);
-        let fleet = builder.builtin_examples().direct().start().await?;
+    pub async fn start(builder: Builder, tenant_count: u32) -> Result<Reeve> {
+        let builder = builder.regions([REGION]).members(MEMBERS);
+        let fleet = builder.builtin_examples().start().await?;
         onboard(&fleet, "bench", DOMAIN).await?;
 
         let service = fleet.service_client("bench", &[]).await?;
@@ -61,6 +61,14 @@ impl Reeve {
             onboard(&self.fleet, &slug, &format!("{slug}.example")).await?;
         }
         Ok(())
+    }
+
+    /// Delays each direction between every agent and the registry.
+    pub fn delay_registry(&self, delay: Duration) {
+        for agent in self.fleet.agents() {
+            let party = format!("agent {}", agent.name());
+            self.fleet.hops().set_around(&party, ProxyMode::Delay(delay));
+        }
     }
 
     /// 1 s, or the default.

@@ -340,6 +340,9 @@ async fn five_thousand_tenants_are_as_good_as_five() {
     let file = bench.settings.state_dir.join("doors.json");
     std::fs::create_dir_all(&bench.settings.state_dir).unwrap();
     std::fs::write(file, serde_json::to_vec(&allowlists).unwrap()).unwrap();
+    // Without this file, only the tenants that pg_hba.conf already admits would be admitted.
+    let access = r#"{"format": 1, "blocked": {"all": false, "tenants": []}, "follows_registry": false}"#;
+    std::fs::write(bench.settings.state_dir.join("admission.json"), access).unwrap();
     let last = TenantId::from_random(TENANTS);
     let knock = HbaProbe::at(&bench.settings, &last);
     let baseline = cost_of(&knock, &bench.settings.data_dir).await;

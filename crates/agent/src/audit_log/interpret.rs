@@ -55,9 +55,12 @@ struct Session {
     /// Each of its scripts names its operation.
     is_pooled: bool,
     operation: String,
-    /// Hashes of the last logged text and its statements, which pgaudit logs again.
-    #[serde(skip)]
+    /// Hashes of the last logged statements, without their literals. pgaudit logs them again.
+    #[serde(default)]
     logged: HashSet<u64>,
+    /// Hashes of whole texts that were logged. They are not saved, because a text may hold a password.
+    #[serde(skip)]
+    logged_texts: HashSet<u64>,
     /// A hash of pgaudit's last entry, which it repeats for each subcommand.
     #[serde(skip)]
     last_entry: u64,
@@ -177,7 +180,8 @@ impl Interpreter {
             Event::Authorized(application_name) => self.log_in(line, application_name, session, found),
             Event::Statement(text) => {
                 let statements = sql::statements(text, true);
-                session.logged = statements.iter().map(identity).chain([hash(text)]).collect();
+                session.logged = statements.iter().map(identity).collect();
+                session.logged_texts = HashSet::from([hash(text)]);
                 if is_agent {
                     self.note_script(text, &statements, session);
                 }
@@ -262,6 +266,7 @@ impl Interpreter {
     fn record_by_tag(&self, line: &Line, session: &mut Session, found: &mut Found) {
         // pgaudit has the text without the name.
         session.logged.clear();
+        session.logged_texts.clear();
         let words: Vec<String> = line.ps.split(' ').map(str::to_ascii_lowercase).collect();
         let statement = Statement {
             command: Command::of(&words, false),
@@ -347,14 +352,15 @@ fn failure(base: Record, line: &Line) -> Record {
 /// Records what pgaudit logged, except what PostgreSQL has just logged itself.
 fn record_nested(base: Record, entry: &PgauditEntry, session: &mut Session, found: &mut Found) {
     let (text, this) = (entry.text.as_str(), hash((&entry.statement_id, &entry.text)));
-    if std::mem::replace(&mut session.last_entry, this) == this || session.logged.contains(&hash(text)) {
+    if std::mem::replace(&mut session.last_entry, this) == this || session.logged_texts.contains(&hash(text))
+    {
         return;
     }
     // pgaudit cuts a text after the word "password".
     let mut statements = sql::statements(text, !text.ends_with("<REDACTED>"));
     // Some versions repeat a whole script for each of its statements.
     if statements.len() > 1 {
-        session.logged.insert(hash(text));
+        session.logged_texts.insert(hash(text));
     }
     statements.retain(|one| one.command.kind != Kind::Statement && !session.logged.contains(&identity(one)));
     let base = Record {

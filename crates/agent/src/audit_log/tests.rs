@@ -232,6 +232,18 @@ fn each_line_is_recorded_once_across_partial_writes_rotation_and_crashes() {
 }
 
 #[test]
+fn a_restart_between_a_statement_and_pgaudits_line_for_it_records_it_once() {
+    let mut member = Member::new();
+    let mut app = member.log_in(APP, "x");
+    member.run(&mut app, "DROP TABLE a");
+    member.collect();
+    member.restart();
+    let entry = "AUDIT: SESSION,1,1,DDL,DROP TABLE,TABLE,public.a,DROP TABLE a,<not logged>";
+    member.write(&mut app, "pgaudit.c:log_audit_event", entry, json!({}));
+    assert_eq!(member.read(), ["DROP TABLE DROP TABLE a"]);
+}
+
+#[test]
 fn every_loss_is_recorded_and_reported() {
     type Damage = fn(&mut Member, &mut Session);
     let cases: [(&str, Damage); 9] = [

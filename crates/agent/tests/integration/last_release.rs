@@ -5,6 +5,7 @@ use std::process::Command;
 
 use reeve_agent::executor::fence::Fence;
 use reeve_agent::executor::journal::Journal;
+use reeve_agent::postgres::Instance;
 use reeve_agent::records::{RecordStore, RecordWriter};
 use reeve_domain::TenantId;
 use reeve_pki::signed_record::RecordVerifier;
@@ -75,14 +76,13 @@ fn stored_records_are_verified_and_read() {
 #[tokio::test]
 async fn stored_hba_rules_and_logins_are_loaded() {
     let dir = unpack();
-    let bench = TestInstance::set(|settings| settings.state_dir = dir.path().join("agent/doors")).await;
-    let tenants: Vec<String> = bench
-        .host
-        .all_hba_rules()
-        .keys()
-        .map(ToString::to_string)
-        .collect();
+    // The archive has no data directory, and an agent whose files list tenants refuses to create one.
+    let bench = TestInstance::new().await;
+    let mut settings = bench.settings.clone();
+    settings.state_dir = dir.path().join("agent/doors");
+    let host = Instance::start(settings).await.unwrap();
+    let tenants: Vec<String> = host.all_hba_rules().keys().map(ToString::to_string).collect();
     assert_eq!(tenants, [TWO, ONE]);
-    let logins: Vec<String> = bench.host.logins().into_keys().collect();
+    let logins: Vec<String> = host.logins().into_keys().collect();
     assert_eq!(logins, [format!("{TWO}_a"), format!("{ONE}_b")]);
 }

@@ -135,6 +135,7 @@ fn lifecycle() -> Vec<RpcSpec> {
                 ("tenant.target_version_name", FieldKind::Unread),
                 ("tenant.fenced_because.*", FieldKind::Unread),
                 ("tenant.not_ready.*", FieldKind::Unread),
+                ("tenant.group_silent", FieldKind::Unread),
                 ("update_mask", FieldKind::Part(Some("update_mask"))),
                 ("update_mask[]", NEVER),
             ],

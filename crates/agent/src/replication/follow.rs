@@ -69,14 +69,11 @@ impl Member {
             }
         };
         let upstream = self.supervised(false, |_| self.reach_leader()).await.0.upstream;
-        if self.topology().keep_data && self.host.has_data() && saved.data == Data::Intact && !is_requested {
-            let why = format!(
-                "it needs a new clone ({why}), but keeps its data while the primary is damaged; follow the runbook DataDamaged"
-            );
-            return Err(Error::retry("KEEP_DATA", why));
+        if !is_requested {
+            self.check_may_replace(self.store.get().data, &format!("a new clone ({why})"))?;
         }
         info!(why, from = upstream.name, "cloning the primary");
-        self.clone_from(&upstream).await
+        self.clone_from(&upstream, is_requested).await
     }
 
     /// Keeps PostgreSQL running as a standby, if it can, while `work` runs.
@@ -131,6 +128,8 @@ impl Member {
             Ok::<(), Error>(())
         })
         .await?;
+        // A rewind copies pages from the primary, and deletes the files that the primary has lost.
+        self.check_may_replace(saved.data, "a rewind")?;
         let rewound = self.rewind_from(&session.upstream).await;
         let failed = rewound.inspect_err(|error| warn!(%error, "the rewind failed"));
         Ok(failed.err().map(|_| "its rewind failed"))

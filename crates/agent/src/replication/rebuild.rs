@@ -11,18 +11,19 @@ use std::{fs, io};
 use reeve_proto::v1::MemberRole;
 use reeve_storage::files::rename;
 use rustix::process::{Pid, Signal, kill_process};
-use tracing::info;
+use tracing::{info, warn};
 
 use super::member::Member;
 use super::primary::checkpoint;
 use super::saved::{Data, Saved};
 use super::topology::slot_name;
 use super::upstream::Upstream;
-use crate::disk::{read_if_there, sync_file_system};
+use crate::disk::{read_if_there, sync_file_system, write_durably};
 use crate::failpoint::{self, Failpoint};
 use crate::postgres::{Error, SessionSettings};
 
 const AUTO_CONF: &str = "postgresql.auto.conf";
+const REJECTED_AUTO_CONF: &str = "postgresql.auto.conf.rejected";
 /// Not a member's name, so that the primary takes these connections for no standby.
 const APPLICATION: &str = "reeve rebuild";
 /// `pg_basebackup` ends with this if it has read a damaged page.
@@ -34,7 +35,23 @@ const EXIT_POLL: Duration = Duration::from_millis(20);
 struct Target(OsString);
 
 impl Member {
-    pub(super) async fn clone_from(&self, upstream: &Upstream) -> Result<(), Error> {
+    /// Refuses to replace data that may be the only healthy copy of a database that is damaged on the primary.
+    pub(super) fn check_may_replace(&self, data: Data, needed: &str) -> Result<(), Error> {
+        if !self.topology().keep_data || !self.has_readable(data) {
+            return Ok(());
+        }
+        let why = format!(
+            "it needs {needed}, but keeps its data while the primary is damaged; follow the runbook DataDamaged"
+        );
+        Err(Error::retry("KEEP_DATA", why))
+    }
+
+    fn has_readable(&self, data: Data) -> bool {
+        self.host.has_data() && matches!(data, Data::Intact | Data::Diverged(_))
+    }
+
+    /// `is_requested`: an operator asked for it.
+    pub(super) async fn clone_from(&self, upstream: &Upstream, is_requested: bool) -> Result<(), Error> {
         let (work, data_dir) = (self.host.work_folder(), self.host.real_data_dir());
         let (clone, replaced) = (work.join("clone"), work.join("replaced"));
         self.host.inspect_data_dir()?;
@@ -57,14 +74,19 @@ impl Member {
             .as_ref()
             .is_err_and(|error| error.to_string().contains(CHECKSUM_ERROR));
         self.memory.lock().is_source_damaged = is_source_damaged;
-        if is_source_damaged && before.data == Data::Intact && self.host.has_data() {
+        // The damage may have been found during the copy.
+        let allowed = match is_requested {
+            true => Ok(()),
+            false => self.check_may_replace(before.data, "a new clone"),
+        };
+        if (is_source_damaged || allowed.is_err()) && self.has_readable(before.data) {
             // The data directory is untouched, and may be the only healthy copy.
             let keep =
-                move |saved: &mut Saved| (saved.data, saved.reinit_done) = (Data::Intact, before.reinit_done);
+                move |saved: &mut Saved| (saved.data, saved.reinit_done) = (before.data, before.reinit_done);
             self.store.update(keep).await?;
             self.set_role(MemberRole::Stopped);
         }
-        copied?;
+        copied.map(drop).and(allowed)?;
         sync_file_system(&clone)?;
         failpoint::at("clone", false, Failpoint::After).await;
 
@@ -146,7 +168,14 @@ impl Member {
         if data_dir.join("log").exists() && !self.host.logs_aside().exists() {
             fs::rename(data_dir.join("log"), self.host.logs_aside())?;
         }
-        Ok(read_if_there(&data_dir.join(AUTO_CONF))?.unwrap_or_default())
+        let settings = read_if_there(&data_dir.join(AUTO_CONF))?.unwrap_or_default();
+        if !self.host.is_auto_conf_rejected() {
+            return Ok(settings);
+        }
+        let copy = self.agent_dir.join(REJECTED_AUTO_CONF);
+        write_durably(&copy, &settings)?;
+        warn!(copy = %copy.display(), "PostgreSQL does not start with its {AUTO_CONF}, so the new one is empty");
+        Ok(Vec::new())
     }
 
     /// Replaces the primary's files with this member's own.

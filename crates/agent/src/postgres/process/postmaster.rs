@@ -11,6 +11,7 @@ use tokio::process::Command;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
+use super::auto_conf::AUTO_CONF;
 use super::leftovers;
 use crate::backoff::Backoff;
 use crate::postgres::identifiers::Ident;
@@ -276,7 +277,20 @@ impl Instance {
     /// Why the last start failed, unless one has succeeded since.
     pub(crate) fn start_error(&self) -> Option<Error> {
         let failure = self.inner.restarts.lock().failure.clone();
-        failure.map(|why| Error::retry("START", format!("PostgreSQL does not start: {why}")))
+        let advice = match self.is_auto_conf_rejected() {
+            true => ". Correct that file or empty it: it holds only what ALTER SYSTEM has set on this member",
+            false => "",
+        };
+        failure.map(|why| Error::retry("START", format!("PostgreSQL does not start: {why}{advice}")))
+    }
+
+    /// Whether the last start failed because of the file that `ALTER SYSTEM` writes.
+    pub(crate) fn is_auto_conf_rejected(&self) -> bool {
+        let restarts = self.inner.restarts.lock();
+        restarts
+            .failure
+            .as_ref()
+            .is_some_and(|why| why.contains(AUTO_CONF))
     }
 
     /// For a data directory that was rebuilt.

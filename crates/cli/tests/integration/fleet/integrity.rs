@@ -171,6 +171,20 @@ async fn the_healthy_member_is_protected_and_replaces_the_damaged_one() -> Resul
 
     let (primary, standby) = (fleet.wait_replicated(GROUP).await?, primary);
     a_stranded_standby_keeps_its_data(&app, primary, standby).await?;
+
+    // Nor does a standby that was promoted by hand give up its data.
+    damage(&app, primary, "patient_pkey", 1).await?;
+    wait_for(&app, primary.name(), "index public.patient_pkey").await?;
+    until("the standby to learn of the damage", TIMEOUT, async || {
+        let saved: Value = serde_json::from_slice(&fs::read(standby.dir().join("agent/replication.json"))?)?;
+        Ok((saved["topology"]["keep_data"] == true).then_some(()))
+    })
+    .await?;
+    standby
+        .postgres()
+        .ask("postgres", "SELECT pg_promote(false)")
+        .await?;
+    expect_no_clone_until_repaired(&app).await?;
     drop(app);
     fleet.shutdown().await
 }
@@ -208,8 +222,13 @@ async fn a_stranded_standby_keeps_its_data(
         postgres.ask("postgres", statement).await?;
     }
     fleet.restore_host(standby.name())?;
+    expect_no_clone_until_repaired(app).await
+}
+
+async fn expect_no_clone_until_repaired(app: &Hospitals<'_>) -> Result<()> {
+    let fleet = app.fleet;
     until("the refusal to clone", TIMEOUT, async || {
-        let members = members().await?;
+        let members = fleet.replication(GROUP).await?.members;
         Ok(members
             .iter()
             .any(|member| member.error.contains("keeps its data"))

@@ -46,6 +46,9 @@ async fn standbys_are_cloned_again_when_needed_and_only_members_replicate() -> R
     keys_stay_on_their_hosts(&group).await.context("keys")?;
     lost_slot_is_replaced(&group).await.context("lost slot")?;
     interrupted_clone_is_repeated(&group).await.context("reinit")?;
+    damaged_settings_are_not_cloned(&group)
+        .await
+        .context("settings")?;
     removed_members_stop_and_are_refused(&group)
         .await
         .context("removal")?;
@@ -109,6 +112,25 @@ async fn interrupted_clone_is_repeated(group: &LoadedGroup) -> Result<()> {
     group.release()?;
     group.recover().await?;
     ensure!(!marker.exists(), "the data directory was not replaced");
+    Ok(())
+}
+
+async fn damaged_settings_are_not_cloned(group: &LoadedGroup) -> Result<()> {
+    let (standby, garbage) = (group.recover().await?.standbys[0].clone(), b"\xff' = \x01");
+    fs::write(
+        standby.postgres().data_dir().join("postgresql.auto.conf"),
+        garbage,
+    )?;
+    standby.postgres().kill9()?;
+    until("the advice", TIMEOUT, async || {
+        let members = group.fleet.replication(GROUP).await?.members;
+        let has_advice = members.iter().any(|m| m.error.contains("Correct that file"));
+        Ok(has_advice.then_some(()))
+    })
+    .await?;
+    group.manage(Action::Reinit(standby.name().to_owned())).await?;
+    group.recover().await?;
+    ensure!(fs::read(standby.dir().join("agent/postgresql.auto.conf.rejected"))? == garbage);
     Ok(())
 }
 

@@ -29,7 +29,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, warn};
 
 pub use self::database::{Outcome, check};
-use self::results::{Lane, Observed, Results};
+use self::results::{Identity, Lane, Observed, Results};
 use crate::disk;
 use crate::postgres::{Error, Instance};
 
@@ -111,7 +111,7 @@ impl IntegrityChecker {
         // An older observation must not overwrite a newer one.
         let _guard = self.refreshing.lock().await;
         match timeout(TIMEOUT, observe(&self.host)).await {
-            Ok(Ok(databases)) => self.results.lock().observe(databases, now_ms()),
+            Ok(Ok((databases, others))) => self.results.lock().observe(databases, &others, now_ms()),
             failed => debug!(error = ?failed.map(Result::err), "cannot read the checksum failures"),
         }
     }
@@ -169,7 +169,8 @@ impl IntegrityChecker {
     }
 }
 
-async fn observe(host: &Instance) -> Result<BTreeMap<String, Observed>, Error> {
+/// What is checked by name, and the names of the other databases.
+async fn observe(host: &Instance) -> Result<(BTreeMap<String, Observed>, BTreeMap<Identity, String>), Error> {
     let rows: Vec<(String, i64, Option<i64>)> = sqlx::query_as(FAILURES).fetch_all(host).await?;
     let data_dir = host.settings().data_dir.clone();
     let observing = tokio::task::spawn_blocking(move || {
@@ -178,10 +179,10 @@ async fn observe(host: &Instance) -> Result<BTreeMap<String, Observed>, Error> {
             identity: (0, inode("global".to_owned())),
             last_failure: None,
         };
-        let mut databases = BTreeMap::new();
+        let (mut databases, mut others) = (BTreeMap::new(), BTreeMap::new());
         for (name, oid, last_failure) in rows {
+            let identity = (oid, inode(format!("base/{oid}")));
             if TenantId::parse(&name).is_ok() {
-                let identity = (oid, inode(format!("base/{oid}")));
                 databases.insert(
                     name,
                     Observed {
@@ -191,10 +192,12 @@ async fn observe(host: &Instance) -> Result<BTreeMap<String, Observed>, Error> {
                 );
             } else {
                 server.last_failure = server.last_failure.max(last_failure);
+                // The row of the shared catalogs has no name.
+                others.extend((!name.is_empty()).then_some((identity, name)));
             }
         }
         databases.insert(SERVER.to_owned(), server);
-        databases
+        (databases, others)
     });
     Ok(observing.await.map_err(io::Error::other)?)
 }

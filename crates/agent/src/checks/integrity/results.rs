@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
+use reeve_domain::integrity::SERVER;
 use reeve_proto::convert::time::duration;
 use reeve_proto::v1;
 use serde::{Deserialize, Serialize};
@@ -27,7 +28,7 @@ pub(super) enum Lane {
 }
 
 /// A database's OID and the inode of its folder. It changes with a restore and with a new clone.
-type Identity = (i64, u64);
+pub(super) type Identity = (i64, u64);
 
 /// A database as PostgreSQL shows it.
 #[derive(Clone, Copy, Debug)]
@@ -54,6 +55,8 @@ pub(super) struct Job {
 pub(super) struct Results {
     format: u32,
     databases: BTreeMap<String, Record>,
+    #[serde(default)]
+    replaced: Vec<Replaced>,
     #[serde(skip)]
     every_ms: u64,
     /// Increases with each change.
@@ -85,6 +88,16 @@ struct Record {
     serial: u64,
 }
 
+/// A damaged database that a restore has replaced and kept. It accepts no connection, so a check would miss its lost
+/// files and what `amcheck` found.
+#[derive(Debug, Serialize, Deserialize)]
+struct Replaced {
+    identity: Identity,
+    name: String,
+    damage: String,
+    needs_amcheck: bool,
+}
+
 impl Results {
     /// Without a usable file every database is "not checked". The registry keeps the damage that it knows of.
     pub(super) fn load(path: &Path, every: Duration) -> Results {
@@ -111,20 +124,43 @@ impl Results {
         self.version
     }
 
-    /// Takes note of new, replaced and dropped databases, and of failed reads.
-    pub(super) fn observe(&mut self, databases: BTreeMap<String, Observed>, now: u64) {
-        let before = self.databases.len();
+    /// Takes note of new, replaced and dropped databases, and of failed reads. `others` has the names of the databases
+    /// that count as [`SERVER`].
+    pub(super) fn observe(
+        &mut self,
+        databases: BTreeMap<String, Observed>,
+        others: &BTreeMap<Identity, String>,
+        now: u64,
+    ) {
+        let before = (self.databases.len(), self.replaced.len());
+        let (kept, mut gone): (Vec<_>, Vec<_>) = std::mem::take(&mut self.replaced)
+            .into_iter()
+            .partition(|one| others.contains_key(&one.identity));
+        self.replaced = kept;
+        self.replaced.extend(self.databases.values().filter_map(|record| {
+            Some(Replaced {
+                identity: record.identity,
+                name: others.get(&record.identity)?.clone(),
+                damage: record.damage.clone()?,
+                needs_amcheck: record.needs_amcheck,
+            })
+        }));
         self.databases.retain(|name, _| databases.contains_key(name));
-        let mut has_changed = self.databases.len() != before;
+        let mut has_changed = (self.databases.len(), self.replaced.len()) != before;
         for (name, seen) in databases {
             let is_new = !self.databases.contains_key(&name);
             let record = self.databases.entry(name).or_default();
             if is_new || record.identity != seen.identity {
+                // A restore that is undone brings the damage back.
+                let back = gone.extract_if(.., |one| one.identity == seen.identity).next();
+                let needs_amcheck = back.as_ref().is_some_and(|one| one.needs_amcheck);
+                let damage = back.map(|one| one.damage).or(record.damage.take());
                 *record = Record {
                     identity: seen.identity,
                     first_seen: now,
-                    wanted: record.wanted.or(record.damage.as_ref().map(|_| true)),
-                    damage: record.damage.take(),
+                    wanted: record.wanted.or(damage.as_ref().map(|_| true)),
+                    damage,
+                    needs_amcheck,
                     is_urgent_running: record.is_urgent_running,
                     ..Record::default()
                 };
@@ -209,12 +245,15 @@ impl Results {
     pub(super) fn report(&self, now: u64) -> v1::IntegrityReport {
         let age = |then: u64| now.saturating_sub(then);
         let checks = self.databases.iter().map(|(name, record)| {
+            let replaced = self.replaced.first().filter(|_| name == SERVER);
+            let replaced =
+                replaced.map(|one| format!("database {} was damaged when it was replaced", one.name));
             let check = v1::IntegrityCheck {
                 age: record
                     .checked
                     .map(|checked| duration(Duration::from_millis(age(checked)))),
                 amcheck: record.has_amcheck,
-                damage: record.damage.clone().unwrap_or_default(),
+                damage: record.damage.clone().or(replaced).unwrap_or_default(),
                 error: record.error.clone().unwrap_or_default(),
                 pending: record.is_pending(),
                 overdue: age(record.checked.unwrap_or(record.first_seen))
@@ -268,7 +307,8 @@ mod tests {
                 identity: (oid, 7),
                 last_failure,
             };
-            self.0.observe([("db".to_owned(), seen)].into(), 0);
+            self.0
+                .observe([("db".to_owned(), seen)].into(), &BTreeMap::new(), 0);
         }
 
         fn run(&mut self, lane: Lane, now: u64, outcome: Outcome) {
@@ -358,6 +398,32 @@ mod tests {
 
         std::fs::write(&path, b"{\"format\":1,\"data").unwrap();
         assert!(Fixture::load(&path).0.report(0).databases.is_empty());
+    }
+
+    #[test]
+    fn damage_stays_with_a_database_that_is_replaced_and_put_back() {
+        let mut one = Fixture::new();
+        one.run_requested(inconsistent());
+        // The OIDs of the live database and of the kept ones. Returns the damage of the live one and of the server.
+        let mut swap = |live: i64, kept: &[i64]| {
+            let seen = |oid| Observed {
+                identity: (oid, 7),
+                last_failure: None,
+            };
+            let databases = [("db".to_owned(), seen(live)), (SERVER.to_owned(), seen(0))];
+            let others = kept.iter().map(|oid| ((*oid, 7), "old".to_owned()));
+            one.0.observe(databases.into(), &others.collect(), 0);
+            one.0.request(&["db".to_owned(), SERVER.to_owned()]);
+            (0..2).for_each(|_| one.run(Lane::Urgent, 0, clean(false)));
+            let report = one.0.report(0).databases;
+            ["db", SERVER].map(|name| report[name].damage.clone())
+        };
+        let replaced = ["", "database old was damaged when it was replaced"];
+        assert_eq!(swap(2, &[1]), replaced);
+        assert_eq!(swap(2, &[1]), replaced);
+        assert_eq!(swap(1, &[2]), ["index a fails amcheck", ""]);
+        assert_eq!(swap(3, &[1, 2]), replaced);
+        assert_eq!(swap(3, &[2]), ["", ""]);
     }
 
     #[test]

@@ -397,8 +397,8 @@ fn cut_short(gap: Segment, last_commit: Option<i64>) -> Error {
     let latest = last_commit.and_then(|micros| Timestamp::from_microsecond(micros - 1).ok());
     let latest = latest.map_or("and an earlier time".to_owned(), |time| time.to_string());
     let why = format!(
-        "WAL segment {gap} is not in the store, although later ones are; put it back, use --from-backups, \
-         or give up what follows it with --time {latest}"
+        "WAL segment {gap} is not in the store, although later ones are; put it back, restore a backup \
+         (for a lost group, add --from-backups), or give up what follows it with --time {latest}"
     );
     Error::permanent("WAL_MISSING", why)
 }

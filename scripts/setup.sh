@@ -81,6 +81,7 @@ if [ "$purpose" = test ] || [ "$purpose" = ci ]; then
     command -v pgbouncer >/dev/null || [ -x /usr/sbin/pgbouncer ] || missing+=(pgbouncer)
     command -v haproxy >/dev/null || [ -x /usr/sbin/haproxy ] || missing+=(haproxy)
     command -v nats-server >/dev/null || [ -x /usr/sbin/nats-server ] || missing+=(nats-server)
+    command -v redis-server >/dev/null || missing+=(redis-server)
     command -v tinyproxy >/dev/null || missing+=(tinyproxy-bin)
     compgen -G "/usr/lib/*/faketime/libfaketimeMT.so.1" >/dev/null || missing+=(libfaketime)
     # Debian's python3 makes no environments without its second package.

@@ -7,16 +7,47 @@ import type { Tenant } from "./tenant";
 export interface Context {
   tenant?: Tenant | undefined;
   refusal?: Error | undefined;
+  /** The context of the request or socket in which this one was made. */
+  origin?: Context | undefined;
+  /** A socket is served even without a tenant, because its handlers may choose one with `runAs`. */
+  isSocket?: boolean;
+  bindsSession?: boolean;
 }
 
 export const storage = new AsyncLocalStorage<Context | undefined>();
 
+/** Set only by `useDefaultTenant`, in tests. */
+export const testing: { tenant?: Tenant | undefined } = {};
+
+export function originOf(context: Context): Context {
+  return context.origin ?? context;
+}
+
+export function forkContext(context: Context): Context {
+  return { ...context, origin: originOf(context) };
+}
+
+/** A context for this tenant, which still belongs to the current request. */
+export function contextFor(tenant: Tenant): Context {
+  const current = storage.getStore();
+  return { tenant, origin: current && originOf(current) };
+}
+
+export function tenantIfAny(): Tenant | undefined {
+  return (storage.getStore() ?? testing).tenant;
+}
+
 /** The tenant of the current request or `runAs`. Throws outside of those. */
 export function currentTenant(): Tenant {
-  const context = storage.getStore();
-  if (context?.tenant) return context.tenant;
+  const tenant = tenantIfAny();
+  if (tenant) return tenant;
   const advice = "there is no current tenant; run this in a tenant's request, or in reeve.runAs(tenant, …)";
-  throw context?.refusal ?? new ReeveError("NO_TENANT", advice);
+  throw storage.getStore()?.refusal ?? new ReeveError("NO_TENANT", advice);
+}
+
+/** A name for a topic, an event or a key in something that all tenants share. Throws if there is no current tenant. */
+export function tenantKey(name: string): string {
+  return `${currentTenant().id}:${name}`;
 }
 
 /** Sockets and timers inherit the context that creates them. Those that outlive a request must have none. */
@@ -28,7 +59,7 @@ export function withoutTenant<T>(run: () => T): T {
 export function bindTenant<This, Args extends unknown[], Result>(
   run: (this: This, ...args: Args) => Result,
 ): (this: This, ...args: Args) => Result {
-  return bindContext(run, { tenant: currentTenant() });
+  return bindContext(run, contextFor(currentTenant()));
 }
 
 /** @internal */

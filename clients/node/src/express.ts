@@ -1,9 +1,10 @@
 // Middleware for Express and Connect.
 import type { IncomingMessage, ServerResponse } from "node:http";
-import { storage } from "./context";
+import { type Context, storage } from "./context";
 import { ReeveError } from "./errors";
-import { bindListeners } from "./listeners";
+import { outageOf } from "./outage";
 import type { Reeve } from "./reeve";
+import { beginRequest } from "./request";
 import { type SelectOptions, tenantSelector } from "./select";
 
 type Next = (error?: unknown) => void;
@@ -12,22 +13,23 @@ type Next = (error?: unknown) => void;
 export function tenantMiddleware(reeve: Reeve, options?: SelectOptions) {
   const select = tenantSelector(reeve, options);
   return (request: IncomingMessage, response: ServerResponse, next: Next): void => {
-    bindListeners(request);
-    bindListeners(response);
+    const context: Context = { bindsSession: options?.bindLogins ?? true };
+    beginRequest(request, response, context);
     select(request).then(
-      (tenant) => storage.run({ tenant }, next),
+      (tenant) => storage.run(Object.assign(context, { tenant }), next),
       (error: unknown) => tenantErrors(error, request, response, next),
     );
   };
 }
 
-/** An error handler that answers for a `ReeveError` from a query, and passes on other errors. */
+/** An error handler that answers for a `ReeveError` or a lost database connection, and passes on other errors. */
 export function tenantErrors(error: unknown, _request: IncomingMessage, response: ServerResponse, next: Next): void {
+  const known = error instanceof ReeveError ? error : outageOf(error);
   // A 500 is a bug in the service, which Express then logs.
-  if (!(error instanceof ReeveError) || error.status === 500 || response.headersSent) {
+  if (!known || known.status === 500 || response.headersSent) {
     next(error);
     return;
   }
-  const { headers, body } = error.problem();
-  response.writeHead(error.status, headers).end(JSON.stringify(body));
+  const { headers, body } = known.problem();
+  response.writeHead(known.status, headers).end(JSON.stringify(body));
 }

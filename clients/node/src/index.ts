@@ -1,9 +1,12 @@
 export type { Selector } from "./claims";
 export type { ConnectionOptions, Limits, Logger, ReeveOptions } from "./config";
-export { bindTenant, currentTenant } from "./context";
+export { bindTenant, currentTenant, tenantKey, withoutTenant } from "./context";
 export { ConfigError, type Problem, type Reason, ReeveError, RegistryError } from "./errors";
+export { assertTenant, TENANT_CLAIM } from "./logins";
 export { type ChangeOptions, Management, type ManagementOptions, type NewTenant, type TenantInfo } from "./management";
+export { outageOf } from "./outage";
 export { type PoolOptions, Reeve, type ReeveHealth, TenantsFailedError } from "./reeve";
+export { tenantOf } from "./request";
 export { type SelectOptions, tenantSelector } from "./select";
 export type { Settings, Tenant, TenantState } from "./tenant";
-export type { TokenOptions } from "./token";
+export type { SecretTokenOptions, TokenOptions } from "./token";

@@ -1,5 +1,5 @@
 // The NestJS module.
-import type { IncomingMessage, ServerResponse } from "node:http";
+import type { IncomingMessage, Server, ServerResponse } from "node:http";
 import {
   type ArgumentsHost,
   type CallHandler,
@@ -19,28 +19,50 @@ import {
   type ModuleMetadata,
   type NestInterceptor,
   type NestModule,
+  type OnApplicationBootstrap,
   type OnApplicationShutdown,
   type OnModuleInit,
   Optional,
   type Provider,
   SetMetadata,
 } from "@nestjs/common";
-import { APP_FILTER, APP_GUARD, APP_INTERCEPTOR, HttpAdapterHost, Reflector } from "@nestjs/core";
+import {
+  APP_FILTER,
+  APP_GUARD,
+  APP_INTERCEPTOR,
+  ApplicationConfig,
+  HttpAdapterHost,
+  ModulesContainer,
+  Reflector,
+} from "@nestjs/core";
 import type { Observable } from "rxjs";
 import type { ReeveOptions } from "./config";
-import { currentTenant, storage } from "./context";
+import { type Context, currentTenant, originOf, storage } from "./context";
 import { ConfigError, hasReason, ReeveError } from "./errors";
-import { bindListeners } from "./listeners";
+import { assertTenant } from "./logins";
 import { Management } from "./management";
+import { wrapMethod } from "./methods";
+import { bindGraphqlFields } from "./nest/graphql";
+import { carryTenantInJobs, providersOf, splitSharedState } from "./nest/shared-state";
+import { bindGateways, bindUpgrades, type Choose } from "./nest/sockets";
 import { refuseOtherTenants } from "./observables";
+import { outageOf } from "./outage";
 import type * as prismaModule from "./prisma";
 import { Reeve, type ReeveHealth } from "./reeve";
-import { type SelectOptions, tenantSelector } from "./select";
+import { beginRequest, contextOf } from "./request";
+import { type Request, type SelectOptions, tenantSelector } from "./select";
+import type { Tenant } from "./tenant";
 
 export { asSubscriber, sameTenant } from "./observables";
 export type { Tenant } from "./tenant";
 
-export interface ReeveModuleOptions extends ReeveOptions, SelectOptions {}
+export interface ReeveModuleOptions extends ReeveOptions, SelectOptions {
+  /** The id or slug of the tenants that `request.user` belongs to. At any other tenant the request gets 403. */
+  // eslint-disable-next-line @typescript-eslint/no-explicit-any -- the user's type is the application's
+  userTenant?: (user: any) => string | readonly string[] | null | undefined;
+  /** Runs the jobs of `@nestjs/bullmq` as the tenant that added them. */
+  bullmq?: boolean;
+}
 
 /** `PrismaClient`, or a subclass that passes its constructor's argument on. */
 export type PrismaClass = new (options: never) => { $disconnect(): Promise<void> };
@@ -73,49 +95,107 @@ export interface ReeveModuleAsyncOptions extends ReeveProviders, Pick<ModuleMeta
 
 const OPTIONS = Symbol("ReeveModuleOptions");
 const NO_TENANT = "reeve:no-tenant";
+const HOST_ONLY = "reeve:host-only";
 const logger = new Logger("Reeve");
 
 /** Lets a route or controller run without a tenant, as health checks and sign-up do. It then has none. */
 export const NoTenant = () => SetMetadata(NO_TENANT, true);
 
+/** Lets a route or controller run without the token that the option `token` requires, as signing in does. */
+export const HostOnly = () => SetMetadata(HOST_ONLY, true);
+
 /** Injects the request's `Tenant` into a handler. */
 export const CurrentTenant: () => ParameterDecorator = createParamDecorator(() => currentTenant());
 
-/** Rejects a request that has no tenant. The module applies it to every route. */
+/** The request of a route or GraphQL field, or the client of a gateway. */
+function requestOf(execution: ExecutionContext): unknown {
+  const type = execution.getType<string>();
+  if (type === "graphql") return execution.getArgByIndex<{ req?: unknown } | undefined>(2)?.req;
+  return type === "http" || type === "ws" ? execution.getArgByIndex(0) : undefined;
+}
+
+/** Rejects a request that has no tenant, or that runs in another request's context. The module applies it everywhere. */
 @Injectable()
 export class TenantGuard implements CanActivate {
+  private readonly selectWithoutToken: ((request: Request) => Promise<Tenant>) | undefined;
+
   constructor(
     @Inject(Reflector) private readonly reflector: Reflector,
     @Inject(HttpAdapterHost) private readonly http: HttpAdapterHost,
-  ) {}
+    @Optional() @Inject(Reeve) reeve?: Reeve,
+    @Optional() @Inject(OPTIONS) { token, ...options }: ReeveModuleOptions = {},
+  ) {
+    const hasOtherSource = options.header !== undefined || options.resolve !== undefined;
+    this.selectWithoutToken =
+      reeve && token && tenantSelector(reeve, hasOtherSource ? options : { ...options, domain: true });
+  }
 
-  canActivate(execution: ExecutionContext): boolean {
+  canActivate(execution: ExecutionContext): boolean | Promise<boolean> {
     const context = storage.getStore();
-    if (
-      this.reflector.getAllAndOverride<boolean | undefined>(NO_TENANT, [execution.getHandler(), execution.getClass()])
-    ) {
+    const request = requestOf(execution);
+    const own = contextOf(request);
+    if (own && (!context || originOf(context) !== originOf(own))) {
+      const advice = "a middleware continued from a shared callback; wrap its next in bindTenant";
+      this.refuse(new ReeveError("WRONG_TENANT", `the request has lost its tenant: ${advice}`), execution);
+    }
+    const isMarked = (key: string) =>
+      this.reflector.getAllAndOverride<boolean | undefined>(key, [execution.getHandler(), execution.getClass()]);
+    // The context of a gateway's socket also serves its later messages.
+    if (execution.getType() === "ws") return true;
+    if (isMarked(NO_TENANT)) {
       if (context) context.tenant = context.refusal = undefined;
       return true;
     }
-    // Handlers of messages and sockets choose their tenant with `runAs`.
-    if (!context && execution.getType() !== "http") return true;
+    if (context?.tenant) return true;
+    // Handlers of messages, and of sockets that name no tenant, choose one with `runAs`.
+    if (context ? context.isSocket : execution.getType() !== "http") return true;
+    if (context && own && this.selectWithoutToken && isMarked(HOST_ONLY)) {
+      const { raw = request } = request as { raw?: unknown };
+      return this.selectWithoutToken(raw as Request).then(
+        (tenant) => Boolean(Object.assign(context, { tenant, refusal: undefined })),
+        (error: unknown) => this.refuse(error, execution),
+      );
+    }
     try {
-      currentTenant();
-      return true;
+      return Boolean(currentTenant());
     } catch (error) {
-      if (!(error instanceof ReeveError) || execution.getType() !== "http") throw error;
-      // An application's own exception filters know this type.
-      throw new HttpException(prepare(error, this.http, execution), error.status, { cause: error });
+      this.refuse(error, execution);
     }
   }
+
+  private refuse(error: unknown, execution: ExecutionContext): never {
+    throw asHttpException(error, this.http, execution);
+  }
+}
+
+/** An application's own exception filters know this type. */
+function asHttpException(error: unknown, http: HttpAdapterHost, execution: ExecutionContext): unknown {
+  if (!(error instanceof ReeveError) || execution.getType() !== "http") return error;
+  return new HttpException(prepare(error, http, execution), error.status, { cause: error });
+}
+
+/** An interceptor, because the user is known only after all guards. */
+function userCheck(userTenant: NonNullable<ReeveModuleOptions["userTenant"]>, http: HttpAdapterHost): NestInterceptor {
+  return {
+    intercept(execution, next) {
+      const { user } = (requestOf(execution) ?? {}) as { user?: unknown };
+      try {
+        if (user && storage.getStore()?.tenant) assertTenant(userTenant(user));
+      } catch (error) {
+        throw asHttpException(error, http, execution);
+      }
+      return next.handle();
+    },
+  };
 }
 
 /** Ends a response whose Observable emits as another tenant than the request's, or as none. */
 @Injectable()
 class TenantInterceptor implements NestInterceptor {
   intercept(execution: ExecutionContext, next: CallHandler<unknown>): Observable<unknown> {
-    // Handlers of messages and sockets have no tenant to compare with.
-    if (!storage.getStore()) return next.handle();
+    // Handlers of messages and sockets may choose their tenant with `runAs`.
+    const context = storage.getStore();
+    if (!context || context.isSocket) return next.handle();
     return refuseOtherTenants(next.handle(), (cause) => {
       const emitter = storage.getStore()?.tenant;
       logger.error(
@@ -144,6 +224,28 @@ class ReeveErrorFilter implements ExceptionFilter {
   }
 }
 
+/** Lets `@Catch` match by a test, because the errors of an outage have many classes. */
+class Outage extends Error {
+  static override [Symbol.hasInstance](error: unknown): boolean {
+    // An HttpException is the application's own answer.
+    return !(error instanceof HttpException) && outageOf(error) !== undefined;
+  }
+}
+
+/** Answers 503 for a query that a failover or a switchover ended. */
+@Catch(Outage)
+class OutageFilter extends ReeveErrorFilter {
+  override catch(error: Error, host: ArgumentsHost): void {
+    super.catch(outageOf(error) as ReeveError, host);
+  }
+}
+
+function catches(filter: object, type: unknown): boolean {
+  return (
+    new Reflector().get<unknown[] | undefined>("__filterCatchExceptions__", filter.constructor)?.includes(type) ?? false
+  );
+}
+
 /** Logs a failure of the service, sets the response's headers, and returns its body. */
 function prepare(error: ReeveError, { httpAdapter }: HttpAdapterHost, host: ArgumentsHost): object {
   if (error.status === 500) logger.error(error.message, error.stack);
@@ -170,7 +272,7 @@ export class ReeveHealthIndicator {
 }
 
 @Module({})
-export class ReeveModule implements NestModule, OnModuleInit, OnApplicationShutdown {
+export class ReeveModule implements NestModule, OnModuleInit, OnApplicationBootstrap, OnApplicationShutdown {
   static forRoot(options: ReeveModuleOptions & ReeveProviders = {}): DynamicModule {
     return ReeveModule.forRootAsync({ ...options, useFactory: () => options });
   }
@@ -204,24 +306,70 @@ export class ReeveModule implements NestModule, OnModuleInit, OnApplicationShutd
     return { module: ReeveModule, global: true, imports, providers: [...own, ...shared], exports: shared };
   }
 
+  private readonly choose: Choose;
+
   constructor(
     @Inject(Reeve) private readonly reeve: Reeve,
     @Inject(OPTIONS) private readonly options: ReeveModuleOptions,
     @Inject(HttpAdapterHost) private readonly http: HttpAdapterHost,
+    @Inject(ApplicationConfig) private readonly config: ApplicationConfig,
+    @Inject(ModulesContainer) private readonly modules: ModulesContainer,
     @Optional() @Inject(Management) private readonly management?: Management,
-  ) {}
+  ) {
+    const select = tenantSelector(reeve, options);
+    this.choose = (request, context) =>
+      select(request).then(
+        (tenant) => void (context.tenant = tenant),
+        (refusal: unknown) => void (context.refusal = refusal as Error),
+      );
+    // The module must start before any other uses a cache or starts a worker, and stop after they have finished.
+    for (const module of modules.values()) if (module.metatype === ReeveModule) module.distance = Infinity;
+    wrapMethod(config, "setIoAdapter", (set, adapter: object) => {
+      bindGateways(adapter, this.choose);
+      return set(adapter);
+    });
+    // A testing module gets its adapter later, and early versions of NestJS 11 do not report when.
+    const { httpAdapter, init$ } = http as Partial<HttpAdapterHost>;
+    if (httpAdapter) this.precedeMiddleware();
+    else init$?.subscribe(() => this.precedeMiddleware());
+  }
+
+  /** Runs before `main.ts` can add middleware. `resolve` may need that middleware's cookies or session, so it waits. */
+  private precedeMiddleware(): void {
+    const { httpAdapter } = this.http as Partial<HttpAdapterHost>;
+    if (httpAdapter?.getType() !== "express") return;
+    httpAdapter.use((request: IncomingMessage, response: ServerResponse, next: () => void) => {
+      const context = this.begin(request, response);
+      if (this.options.resolve) storage.run(context, next);
+      else void this.choose(request, context).then(() => storage.run(context, next));
+    });
+  }
+
+  private begin(request: IncomingMessage, response: ServerResponse): Context {
+    const context = { bindsSession: this.options.bindLogins ?? true };
+    beginRequest(request, response, context);
+    return context;
+  }
 
   /** The tenant is selected before any guard, so that an application's guards can query its database. */
   configure(): void {
-    const select = tenantSelector(this.reeve, this.options);
-    this.http.httpAdapter.use((request: IncomingMessage, response: ServerResponse, next: () => void) => {
-      bindListeners(request);
-      bindListeners(response);
-      select(request).then(
-        (tenant) => storage.run({ tenant }, next),
-        (refusal: unknown) => storage.run({ refusal: refusal as Error }, next),
-      );
+    const { config, http, options } = this;
+    http.httpAdapter.use((request: IncomingMessage, response: ServerResponse, next: () => void) => {
+      const context = contextOf(request) ?? this.begin(request, response);
+      if (context.tenant ?? context.refusal) storage.run(context, next);
+      else void this.choose(request, context).then(() => storage.run(context, next));
     });
+    bindUpgrades(http.httpAdapter.getHttpServer() as Server, this.choose);
+    // First, because a caching interceptor answers without calling those after it.
+    if (options.userTenant) config.getGlobalInterceptors().unshift(userCheck(options.userTenant, http));
+    // NestJS asks the last filter first. One that catches everything would answer an outage with 500.
+    const filters = config.getGlobalFilters();
+    const own = filters.findIndex((filter) => !(filter instanceof ReeveErrorFilter) && catches(filter, ReeveError));
+    filters.splice(own < 0 ? filters.length : own, 0, new OutageFilter(http));
+  }
+
+  onApplicationBootstrap(): void {
+    bindGraphqlFields(providersOf(this.modules));
   }
 
   /** A wrong setup stops the application. An unreachable registry does not. */
@@ -231,6 +379,9 @@ export class ReeveModule implements NestModule, OnModuleInit, OnApplicationShutd
       logger.warn(error.message);
     };
     try {
+      const providers = providersOf(this.modules);
+      splitSharedState(providers, this.options.bindLogins ?? true, logger);
+      if (this.options.bullmq) carryTenantInJobs(providers, this.reeve);
       await this.reeve.ready().catch(tolerateOutage);
       // A test's replacement may have only the methods that it needs.
       if (this.management instanceof Management) await this.management.ready().catch(tolerateOutage);
@@ -266,6 +417,12 @@ function construct(Client: PrismaClass, adapter: unknown): ReturnType<PrismaProv
     },
   };
   const client = new Client(argument as never);
+  const { onModuleInit } = Client.prototype as { onModuleInit?: () => unknown };
+  if (onModuleInit?.toString().includes("$extends")) {
+    throw new ConfigError(
+      `${Client.name} calls $extends in onModuleInit, which does not run for tenants' clients; call it in a property's initializer`,
+    );
+  }
   if (options.reads > 0) return client;
   throw new ConfigError(
     `${Client.name} ignores the adapter that Reeve gives it; remove its constructor, or pass the argument to super`,

@@ -10,10 +10,16 @@ export function isModel(value: unknown): value is object {
   return typeof (value as Members | null | undefined)?.findMany === "function";
 }
 
+/** A client from `$extends`. */
+export function isClient(value: unknown): value is object {
+  return typeof (value as Members | null | undefined)?.$transaction === "function";
+}
+
 /** Calls a method of a tenant's client, transaction, model or promise, and guards what it hands out. */
 export function callOwned(ownerId: string, target: object, name: string, args: unknown[]): unknown {
   if (name === "$transaction") args = [transactionWork(ownerId, args[0]), ...args.slice(1)];
   const result: unknown = Reflect.apply((target as Members)[name] as () => unknown, target, args);
+  if (isClient(result)) return guard(ownerId, result, "Prisma client");
   if ((result as Members | null | undefined)?.[Symbol.toStringTag] !== "PrismaPromise") return result;
   const promise = guard(ownerId, result as object, "Prisma promise");
   promiseOwners.set(promise, ownerId);

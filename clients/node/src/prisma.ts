@@ -4,7 +4,7 @@ import { positive } from "./config";
 import { currentTenant, withoutTenant } from "./context";
 import { ConfigError, ReeveError } from "./errors";
 import { TenantPool } from "./pools/tenant-pool";
-import { callOwned, isModel, type Members } from "./prisma-owner";
+import { callOwned, isClient, isModel, type Members } from "./prisma-owner";
 import { internals, type Reeve } from "./reeve";
 import { now } from "./time";
 
@@ -41,8 +41,10 @@ export function tenantPrisma<Client extends PrismaLike>(
   const clients = new Map<string, { client: Client; pool: TenantPool }>();
 
   function open(tenantId: () => string) {
-    const pool = new TenantPool(connections, tenantId, options.read ?? false);
+    const pool = new TenantPool(connections, tenantId, options.read ?? false, { needsUtc: true });
     const adapter = new PrismaPg(pool, options.schema === undefined ? undefined : { schema: options.schema });
+    // The adapter takes a pool from another copy of `pg` for settings, and would connect to PGHOST.
+    Object.assign(adapter, { externalPool: pool, config: pool.options });
     return { client: withoutTenant(() => create(adapter)), pool };
   }
 
@@ -90,34 +92,56 @@ export function tenantPrisma<Client extends PrismaLike>(
     );
   };
   const nothing = () => Promise.resolve();
-  return forward(template, current, {
+  const clientMembers = (client: () => object): Members => ({
     $extends: inCreate("$extends"),
     $on: inCreate("$on"),
     $connect: nothing,
     $disconnect: nothing,
+    $transaction: (...args: unknown[]) => {
+      const { id } = currentTenant();
+      const begin = () => callOwned(id, client(), "$transaction", args);
+      // Prisma waits two seconds for a connection, and a change of primary takes longer.
+      const read = options.read ?? false;
+      return connections.isConnected(id) ? begin() : connections.connect(id, read).then(begin);
+    },
   });
+  return forward(template, current, clientMembers);
 }
 
 /** Looks the target up when a method is called, so that `prisma.patient` can be kept without keeping its tenant. */
-function forward<T extends object>(template: T, target: () => T, fixed: Members = {}): T {
-  const members = new Map<string | symbol, unknown>(Object.entries(fixed));
+function forward<T extends object>(template: T, target: () => T, clientMembers: (client: () => object) => Members): T {
+  const fixed = "$disconnect" in template ? clientMembers(target) : {};
   function member(name: string | symbol): unknown {
+    if (Object.hasOwn(fixed, name)) return fixed[name];
     const value = (template as Members)[name];
     if (typeof name === "symbol" || name === "constructor") return value;
     if (LIFECYCLE_HOOK.test(name)) return undefined;
     if (typeof value === "function") {
       return (...args: unknown[]) => callOwned(currentTenant().id, target(), name, args);
     }
-    return isModel(value) ? forward(value, () => (target() as Members)[name] as object) : value;
+    if (!name.startsWith("$") && leadsToQueries(value)) {
+      return forward(value, () => (target() as Members)[name] as object, clientMembers);
+    }
+    return value;
   }
-  return new Proxy(Object.create(null) as T, {
-    get(_, name) {
-      if (!members.has(name)) members.set(name, member(name));
-      return members.get(name);
+  // Members become real properties on first use, so that test spies can replace and restore them.
+  function define(members: Members, name: string | symbol): Members {
+    if (Object.hasOwn(members, name)) return members;
+    return Object.defineProperty(members, name, { value: member(name), writable: true, configurable: true });
+  }
+  return new Proxy<Members>(
+    {},
+    {
+      get: (members, name) => define(members, name)[name],
+      getOwnPropertyDescriptor: (members, name) =>
+        Reflect.getOwnPropertyDescriptor(name in template ? define(members, name) : members, name),
+      has: (members, name) => name in template || name in members,
     },
-    // For test spies.
-    set: (_, name, value) => Boolean(members.set(name, value)),
-    has: (_, name) => name in template,
-    getPrototypeOf: () => Object.prototype,
-  });
+  ) as T;
+}
+
+/** A model, an extended client that a subclass keeps, or an object that groups some of those. */
+function leadsToQueries(value: unknown): value is object {
+  const isTarget = (one: unknown) => isModel(one) || isClient(one);
+  return isTarget(value) || (typeof value === "object" && value !== null && Object.values(value).some(isTarget));
 }

@@ -3,7 +3,7 @@ import type { Pool } from "pg";
 import type { Backend, Health } from "./backend";
 import { type Key, keyOf, type Selector } from "./claims";
 import { limitsOf, positive, type ReeveOptions } from "./config";
-import { currentTenant, storage } from "./context";
+import { contextFor, currentTenant, storage } from "./context";
 import { messageOf, ReeveError } from "./errors";
 import { Connections } from "./pools/connections";
 import { TenantPool } from "./pools/tenant-pool";
@@ -43,6 +43,12 @@ interface Internals {
   onClose: (() => Promise<void>)[];
 }
 
+/**
+ * Set only by `useDefaultTenant`, in tests.
+ * @internal
+ */
+export const replacement: { backend?: (() => Backend) | undefined } = {};
+
 const INTERNALS = new WeakMap<Reeve, Internals>();
 
 /** @internal */
@@ -63,14 +69,15 @@ export class Reeve {
   constructor(options: ReeveOptions, backend: Backend);
   constructor(options: ReeveOptions = {}, given?: Backend) {
     const limits = limitsOf(options);
-    const backend = given ?? new RegistryBackend(options, limits.timeoutMs);
+    const backend = given ?? replacement.backend?.() ?? new RegistryBackend(options, limits.timeoutMs);
     const connections = new Connections(backend, limits);
     const find = async (key: Key) => {
       if (this.closing) throw new ReeveError("CLOSED", "the client is closed");
       return backend.cached(key) ?? backend.find(key, now() + limits.timeoutMs);
     };
     INTERNALS.set(this, { backend, connections, find, onClose: [] });
-    const pool = (read: boolean) => new TenantPool(connections, () => currentTenant().id, read, true);
+    const pool = (read: boolean) =>
+      new TenantPool(connections, () => currentTenant().id, read, { followsContext: true });
     this.pools = { write: pool(false), read: pool(true) };
   }
 
@@ -88,7 +95,7 @@ export class Reeve {
   async runAs<T>(selector: Selector, run: (tenant: Tenant) => T): Promise<Awaited<T>> {
     const tenant = await this.resolve(selector);
     // Awaited inside, because a query builder runs only when it is awaited.
-    return await storage.run({ tenant }, async () => await run(tenant));
+    return await storage.run(contextFor(tenant), async () => await run(tenant));
   }
 
   /** Runs as each active tenant. A failure does not stop the others; all are thrown at the end as a `TenantsFailedError`. */

@@ -1,19 +1,25 @@
 // Finds the tenant of an HTTP request. Everything in it that names a tenant must name the same one.
 import type { IncomingMessage } from "node:http";
 import { BlockList, isIP } from "node:net";
-import { hostKey, type Key, keyOf } from "./claims";
+import { hostKey, type Key, keyOf, type Selector } from "./claims";
+import { testing } from "./context";
 import { ConfigError, hasReason, ReeveError } from "./errors";
 import { internals, type Reeve } from "./reeve";
 import type { Tenant } from "./tenant";
-import { type TokenOptions, tokenVerifier } from "./token";
+import { type SecretTokenOptions, type TokenOptions, tokenVerifier } from "./token";
 
 export interface SelectOptions {
-  /** Selects by the request's host. Default: on, unless `header` or `token` is set. */
+  /** Selects by the request's host. Default: on, unless `header`, `token` or `resolve` is set. */
   domain?: boolean;
   /** Selects by this header. Anyone who can set it chooses the tenant, so let only your proxy set it, or add `token`. */
   header?: string;
   /** Requires a bearer token, and selects by one of its claims. */
-  token?: TokenOptions;
+  token?: TokenOptions | SecretTokenOptions;
+  /** Selects by whatever this returns, such as a part of the path, a cookie or a value in the session. */
+  // eslint-disable-next-line @typescript-eslint/no-explicit-any -- the request's type is the framework's
+  resolve?: (request: any) => Selector | undefined | Promise<Selector | undefined>;
+  /** Makes the application's own sessions and tokens work only at the tenant that issued them. Default: on. */
+  bindLogins?: boolean;
   /** Hosts that name no tenant, such as `api.example`. */
   sharedHosts?: readonly string[];
   /** Addresses or ranges from which `X-Forwarded-Host` replaces `Host`. The proxy must overwrite what clients send. */
@@ -27,14 +33,18 @@ export function tenantSelector(reeve: Reeve, options: SelectOptions = {}): (requ
   const header = options.header?.toLowerCase();
   if (header !== undefined && !/^[\w-]{1,64}$/.test(header)) throw new ConfigError(`"${header}" is not a header name`);
   const verify = options.token && tokenVerifier(options.token);
-  const domain = (options.domain ?? (!header && !verify)) ? hostReader(options) : undefined;
-  if (!domain && !header && !verify) throw new ConfigError("select tenants by domain, header or token");
+  const { resolve } = options;
+  const hasOtherSource = Boolean(header ?? verify ?? resolve);
+  const domain = (options.domain ?? !hasOtherSource) ? hostReader(options) : undefined;
+  if (!domain && !hasOtherSource) throw new ConfigError("select tenants by domain, header or token, or with resolve");
   const { backend, find } = internals(reeve);
 
-  return async (request) => {
+  const select = async (request: Request) => {
     const inToken = verify ? await verify(bearerToken(request)) : [];
     const value = header === undefined ? undefined : only(request, header);
     const named = [domain?.(request), value === undefined ? undefined : keyOf({ header: `${header ?? ""}: ${value}` })];
+    const resolved = resolve && (await resolve(request));
+    if (resolved) named.push(keyOf(resolved));
     const keys = named.filter((key) => key !== undefined);
     // The token comes first, so that its holder learns nothing about other tenants.
     const first = inToken.length === 1 ? inToken[0] : keys[0];
@@ -52,6 +62,13 @@ export function tenantSelector(reeve: Reeve, options: SelectOptions = {}): (requ
     if (!keys.every(isOwn) || (verify && !inToken.some(isOwn))) throw new ReeveError("TENANT_MISMATCH");
     return resolution.tenant;
   };
+  if (!testing.tenant) return select;
+  return (request) =>
+    select(request).catch((error: unknown) => {
+      const isLocal = hasReason(error, "TENANT_NOT_FOUND") && /^localhost(:|$)/.test(only(request, "host") ?? "");
+      if (testing.tenant && (isLocal || hasReason(error, "TENANT_UNNAMED", "HOST_IS_ADDRESS"))) return testing.tenant;
+      throw error;
+    });
 }
 
 function hostReader({ sharedHosts = [], trustedProxies = [] }: SelectOptions): (request: Request) => Key | undefined {

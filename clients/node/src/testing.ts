@@ -3,9 +3,12 @@ import { createHash } from "node:crypto";
 import type { Backend, Health, Login } from "./backend";
 import { type Key, keyOf } from "./claims";
 import type { Limits } from "./config";
+import { testing } from "./context";
 import { ConfigError } from "./errors";
-import { Reeve } from "./reeve";
+import { Reeve, replacement } from "./reeve";
 import { notFound, notServing, type Resolution, serves, type Serving, type Settings, type Tenant } from "./tenant";
+
+export { assertNoLeaks, type LeakCheck, LeakError, type Reply, type TenantClient } from "./leaks";
 
 export interface FakeTenant {
   slug: string;
@@ -39,6 +42,24 @@ export class FakeReeve extends Reeve {
   removeTenant(slug: string): void {
     this.backend.remove(slug);
   }
+}
+
+/**
+ * Lets tests that know nothing of tenants run unchanged. Call it in a setup file; the returned function undoes it.
+ *
+ * Each `Reeve` made afterwards has only this tenant. It is current outside requests, and in requests that name none.
+ */
+export function useDefaultTenant(tenant: Partial<FakeTenant> = {}): () => void {
+  const given = { slug: "test", ...tenant };
+  testing.tenant = new FakeBackend().set(given);
+  replacement.backend = () => {
+    const backend = new FakeBackend();
+    backend.set(given);
+    return backend;
+  };
+  return () => {
+    testing.tenant = replacement.backend = undefined;
+  };
 }
 
 class FakeBackend implements Backend {

@@ -1,4 +1,5 @@
 // Verifies a bearer token, and reads the tenants that it names.
+import { createSecretKey } from "node:crypto";
 import {
   createLocalJWKSet,
   createRemoteJWKSet,
@@ -6,9 +7,11 @@ import {
   type JSONWebKeySet,
   jwtVerify,
   type JWTVerifyGetKey,
+  type JWTVerifyOptions,
 } from "jose";
 import { type Key, keyOf } from "./claims";
 import { ConfigError, messageOf, ReeveError } from "./errors";
+import { TENANT_CLAIM } from "./logins";
 
 export interface TokenOptions {
   /** The required `iss`. */
@@ -25,18 +28,35 @@ export interface TokenOptions {
   jwksUrl?: string;
 }
 
+/** For tokens that the application signs itself. */
+export interface SecretTokenOptions {
+  /** The HS256 key, of at least 32 bytes. */
+  secret: string;
+  /** The claim that holds the tenant's id or slug. Default `reeve_tenant`, which NestJS's `JwtService` adds. */
+  claim?: string;
+  /** The required `iss`, if any. */
+  issuer?: string;
+  /** What `aud` must contain, if anything. */
+  audience?: string;
+}
+
+interface Rules {
+  keys: JWTVerifyGetKey;
+  checks: JWTVerifyOptions;
+  claim: string;
+  toKey: (name: string) => Key;
+}
+
+const SECRET_BYTES_MIN = 32;
 const LENGTH_MAX = 64 * 1024;
 const LEEWAY_S = 30;
-/** No symmetric algorithm: a service that can verify with such a key can also sign with it. */
+/** No symmetric algorithm: a public key must never be taken for a secret. */
 const ALGORITHMS = ["RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA"];
 const ACCESS_TOKEN_TYPE = /^(application\/)?(at\+)?jwt$/i;
 
-export function tokenVerifier(options: TokenOptions): (token: string) => Promise<Key[]> {
-  const { issuer, audience, claim } = options;
-  // jose would skip the check of a missing issuer or audience.
-  if (!issuer || !audience || !claim) throw new ConfigError("token needs issuer, audience and claim");
-  const keys = keysOf(options);
-  const checks = { issuer, audience, algorithms: ALGORITHMS, clockTolerance: LEEWAY_S, requiredClaims: ["exp"] };
+export function tokenVerifier(options: TokenOptions | SecretTokenOptions): (token: string) => Promise<Key[]> {
+  const { keys, claim, toKey, ...rules } = "secret" in options ? secretRules(options) : issuerRules(options);
+  const checks = { ...rules.checks, clockTolerance: LEEWAY_S, requiredClaims: ["exp"] };
   return async (token) => {
     try {
       if (token.length > LENGTH_MAX) throw new Error("it is too long");
@@ -44,13 +64,32 @@ export function tokenVerifier(options: TokenOptions): (token: string) => Promise
       if (!ACCESS_TOKEN_TYPE.test(protectedHeader.typ ?? "jwt")) throw new Error("it is not an access token");
       const names = new Set(namesIn(payload[claim] ?? claim.split(".").reduce(child, payload)));
       if (names.size === 0) throw new Error(`its claim ${claim} names no tenant`);
-      return [...names].map((name) => keyOf(options.slug ? { slug: name } : { subject: `${issuer}|${name}` }));
+      return [...names].map(toKey);
     } catch (error) {
       if (error instanceof ReeveError && error.reason === "KEYS_UNAVAILABLE") throw error;
       const reason = error instanceof errors.JWTExpired ? "TOKEN_EXPIRED" : "TOKEN_INVALID";
       throw new ReeveError(reason, `the token is not valid: ${messageOf(error)}`);
     }
   };
+}
+
+function issuerRules(options: TokenOptions): Rules {
+  const { issuer, audience, claim } = options;
+  // jose would skip the check of a missing issuer or audience.
+  if (!issuer || !audience || !claim) throw new ConfigError("token needs issuer, audience and claim");
+  const toKey = (name: string) => keyOf(options.slug ? { slug: name } : { subject: `${issuer}|${name}` });
+  return { keys: keysOf(options), checks: { issuer, audience, algorithms: ALGORITHMS }, claim, toKey };
+}
+
+function secretRules(options: SecretTokenOptions): Rules {
+  const { secret, claim = TENANT_CLAIM, issuer, audience } = options;
+  if ("jwks" in options || "jwksUrl" in options) throw new ConfigError("token takes a secret or public keys, not both");
+  if (typeof (secret as unknown) !== "string" || Buffer.byteLength(secret) < SECRET_BYTES_MIN) {
+    throw new ConfigError(`token.secret needs at least ${SECRET_BYTES_MIN} bytes; make one with: openssl rand -hex 32`);
+  }
+  const key = createSecretKey(Buffer.from(secret));
+  const checks = { algorithms: ["HS256"], ...(issuer && { issuer }), ...(audience && { audience }) };
+  return { keys: () => key, checks, claim, toKey: keyOf };
 }
 
 function keysOf({ jwks, jwksUrl }: TokenOptions): JWTVerifyGetKey {

@@ -10,6 +10,7 @@ import { text } from "node:stream/consumers";
 import { setTimeout as sleep } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
+import { currentTenant } from "../dist/index.js";
 
 export const PACKAGE = fileURLToPath(new URL("..", import.meta.url));
 export const REPOSITORY = process.env.REEVE_REPOSITORY ?? "";
@@ -26,6 +27,14 @@ export async function until<T>(check: () => T | Promise<T>): Promise<T> {
       if (Date.now() > end) throw error;
       await sleep(100);
     }
+  }
+}
+
+export function who(): string {
+  try {
+    return currentTenant().slug;
+  } catch {
+    return "none";
   }
 }
 
@@ -75,14 +84,14 @@ export class DevFleet {
     for (const [, name = "", value = ""] of child.output.matchAll(/export (\w+)=(.*)/g)) this.env[name] = value;
   }
 
-  static async start(tenants: number): Promise<DevFleet> {
+  static async start(tenants: number, ...options: string[]): Promise<DevFleet> {
     const folder = await mkdtemp(join(tmpdir(), "reeve-node-"));
     // Under root, PostgreSQL runs as another user.
     await chmod(folder, 0o755);
     const schema = join(PACKAGE, "example/prisma/migrations");
     const command = [program(), "dev", "--nodes=1", "--regions=vn", `--tenants=${tenants}`, "--schema", schema];
     const env = { REEVE_CONFIG: join(folder, "config.toml"), TMPDIR: folder };
-    return new DevFleet(folder, await Child.start(command, env, "Press Ctrl-C"));
+    return new DevFleet(folder, await Child.start([...command, ...options], env, "Press Ctrl-C"));
   }
 
   async cli(...args: string[]): Promise<string> {

@@ -3,12 +3,14 @@ import { Client, type ClientConfig } from "pg";
 import type { Login } from "../backend";
 import { type Address, formatAddress } from "../config";
 import { withoutTenant } from "../context";
+import { noteConnectionError } from "../outage";
 import { type Resolution, serves, type Serving } from "../tenant";
 import { within } from "../time";
 import type { Pooled } from "./budget";
 
 /** A server that is frozen never confirms the end of a session. */
 const GOODBYE_MS = 2_000;
+const UTC = /^(Etc\/)?(UTC|GMT)$/;
 
 export function routeOf({ placement, epoch, credentialVersion }: Resolution, { host, port }: Address): string {
   return `${host} ${port} ${placement} ${epoch} ${credentialVersion}`;
@@ -20,7 +22,10 @@ export class Connection implements Pooled {
   /** It may finish its work, but is not used again. */
   retired = false;
   inTransaction = false;
+  isOpen = false;
   private pgClient: Client | undefined;
+  private readonly parameters = new Map<string, string>();
+  private isSetToUtc = false;
   private abortReason: Error | undefined;
   private closing: Promise<void> | undefined;
 
@@ -47,7 +52,7 @@ export class Connection implements Pooled {
       connectionTimeoutMillis: timeoutMs,
     });
     this.pgClient = client;
-    const parameters = new Map<string, string>();
+    const { parameters } = this;
     client.connection.on("parameterStatus", (message: { parameterName: string; parameterValue: string }) =>
       parameters.set(message.parameterName, message.parameterValue),
     );
@@ -56,13 +61,38 @@ export class Connection implements Pooled {
       (message: { status: string }) => (this.inTransaction = message.status !== "I"),
     );
     // Without a listener, a lost connection would end the process.
-    client.on("error", () => this.events.onBroken(this));
+    client.on("error", (error) => {
+      noteConnectionError(error);
+      this.events.onBroken(this);
+    });
     client.on("end", () => this.events.onBroken(this));
     await withoutTenant(() => client.connect());
     if (this.abortReason) throw this.abortReason;
     if (this.address === this.resolution.write && parameters.get("in_hot_standby") === "on") {
       throw new Error(`${formatAddress(this.address)} is a standby`);
     }
+    this.isOpen = true;
+  }
+
+  /** The statements, if any, after which the borrower reads and writes times correctly. `pg` keeps the database's zone. */
+  setupFor(needsUtc: boolean): string {
+    let setup = this.parameters.get("DateStyle")?.startsWith("ISO") === false ? "SET DateStyle = ISO;" : "";
+    if (needsUtc && !UTC.test(this.parameters.get("TimeZone") ?? "UTC")) {
+      setup += "SET TimeZone = 'UTC'";
+      this.isSetToUtc = true;
+    } else if (!needsUtc && this.isSetToUtc) {
+      setup += "RESET TimeZone";
+      this.isSetToUtc = false;
+    }
+    return setup;
+  }
+
+  /** The client's own `query` belongs to its last borrower. */
+  async run(statements: string): Promise<void> {
+    await (Object.getPrototypeOf(this.client) as { query(text: string): Promise<unknown> }).query.call(
+      this.client,
+      statements,
+    );
   }
 
   /** A rotation lets work in progress finish. After a failover, a move or a suspension, that work must fail. */
@@ -80,6 +110,7 @@ export class Connection implements Pooled {
   abort(reason: Error): void {
     this.retired = true;
     this.abortReason = reason;
+    noteConnectionError(reason);
     this.pgClient?.connection.stream.destroy(reason);
   }
 

@@ -80,6 +80,16 @@ export class Connections {
     }
   }
 
+  isConnected(tenantId: string): boolean {
+    for (const { isOpen, retired } of this.byTenant.get(tenantId) ?? []) if (isOpen && !retired) return true;
+    return false;
+  }
+
+  /** Waits until the tenant's database accepts a connection, and keeps that for the next caller. */
+  async connect(tenantId: string, read: boolean): Promise<void> {
+    this.release(await this.acquire(tenantId, read), false);
+  }
+
   /** A connection with an open transaction is closed, which rolls it back. */
   release(connection: Connection, discard: boolean): void {
     if (discard || connection.retired || connection.inTransaction || this.closed) this.budget.discard(connection);
@@ -126,17 +136,15 @@ export class Connections {
     }
     const connection = new Connection(resolution, address, login, this.events);
     this.byTenant.set(tenantId, (this.byTenant.get(tenantId) ?? new Set()).add(connection));
-    let isOpen = false;
     try {
       // The tenant may have changed during the wait.
       connection.follow(await this.find(tenantId, deadline));
       if (connection.retired) return undefined;
       const left = Math.max(deadline - now(), 1);
       await connection.open(config, address === resolution.write ? left : Math.min(STANDBY_CONNECT_MS, left / 2));
-      isOpen = true;
       return connection;
     } finally {
-      if (!isOpen) this.budget.discard(connection);
+      if (!connection.isOpen) this.budget.discard(connection);
       this.budget.finishOpening(server);
     }
   }

@@ -7,6 +7,13 @@ import type { Connections } from "./connections";
 
 type Callback = (error: Error | undefined, client: PoolClient | undefined, done: (discard?: unknown) => void) => void;
 
+interface Traits {
+  /** `tenantId` is the current tenant, so a client must not be used after that has changed. */
+  followsContext?: boolean;
+  /** Prisma's adapter sends times without an offset, and ignores the offset of those that it reads. */
+  needsUtc?: boolean;
+}
+
 /** It extends `Pool` because Prisma and Drizzle test for that. Of the base class it uses only `query`, which calls `connect`. */
 export class TenantPool extends Pool {
   /** Callers that wait for a connection or hold one. */
@@ -17,8 +24,7 @@ export class TenantPool extends Pool {
     private readonly connections: Connections,
     private readonly tenantId: () => string,
     private readonly read: boolean,
-    /** `tenantId` is the current tenant, so a client must not be used after that has changed. */
-    private readonly followsContext = false,
+    private readonly traits: Traits = {},
   ) {
     super();
     // The base class would call back in the context of the socket, which has no tenant.
@@ -49,7 +55,15 @@ export class TenantPool extends Pool {
     const id = this.tenantId();
     this.borrowers++;
     try {
-      return this.lend(this.connections.takeIdle(id, this.read) ?? (await this.connections.acquire(id, this.read)));
+      const connection = this.connections.takeIdle(id, this.read) ?? (await this.connections.acquire(id, this.read));
+      const setup = connection.setupFor(this.traits.needsUtc ?? false);
+      if (setup) {
+        await connection.run(setup).catch((error: unknown) => {
+          this.connections.release(connection, true);
+          throw error;
+        });
+      }
+      return this.lend(connection);
     } catch (error) {
       this.borrowers--;
       throw error;
@@ -65,7 +79,7 @@ export class TenantPool extends Pool {
       this.lastUsed = now();
       this.connections.release(connection, Boolean(discard));
     };
-    const query = clientQuery(connection.client, this.followsContext ? connection.tenantId : undefined);
+    const query = clientQuery(connection.client, this.traits.followsContext ? connection.tenantId : undefined);
     return Object.assign(connection.client, { release, query });
   }
 }

@@ -2,12 +2,13 @@
 import { createSecureContext, type SecureContext } from "node:tls";
 import type { Backend, Health, Login } from "../backend";
 import { type Key, splitKey } from "../claims";
-import { type ReeveOptions, sessionConfig, variable } from "../config";
+import { type ReeveOptions, type SessionConfig, sessionConfig, variable } from "../config";
 import { withoutTenant } from "../context";
 import { Session } from "../identity/session";
 import type { Serving, Tenant } from "../tenant";
 import { now } from "../time";
 import { Directory } from "./directory";
+import { releaseAtExit } from "./exit";
 import { Passwords } from "./passwords";
 import { watch } from "./watch";
 import { LINEARIZABLE, resolutionOf } from "./wire";
@@ -23,6 +24,8 @@ export class RegistryBackend implements Backend {
   private readonly passwords: Passwords;
   private readonly network: string;
   private readonly stop = new AbortController();
+  private readonly config: SessionConfig;
+  private cancelRelease: (() => void) | undefined;
   private watching: Promise<void> | undefined;
   private trust: { pem: string; context: SecureContext } | undefined;
 
@@ -30,7 +33,7 @@ export class RegistryBackend implements Backend {
     options: ReeveOptions,
     private readonly timeoutMs: number,
   ) {
-    const config = sessionConfig(options, "REEVE");
+    const config = (this.config = sessionConfig(options, "REEVE"));
     this.network = options.network ?? variable("REEVE_NETWORK") ?? "default";
     this.session = new Session(config);
     this.passwords = new Passwords((...call) => this.session.call(...call));
@@ -72,6 +75,7 @@ export class RegistryBackend implements Backend {
   }
 
   login(resolution: Serving, deadline: number): Login {
+    this.cancelRelease ??= releaseAtExit(this.config, () => this.passwords.unreleased());
     const lease = this.passwords.lease(resolution, deadline);
     return {
       release: () => lease.release(),
@@ -109,6 +113,7 @@ export class RegistryBackend implements Backend {
     this.stop.abort();
     await this.watching;
     await this.passwords.close();
+    this.cancelRelease?.();
     await this.session.close();
   }
 

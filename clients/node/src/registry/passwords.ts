@@ -4,7 +4,7 @@ import { hasReason } from "../errors";
 import type { Resolution } from "../tenant";
 import { jittered, now, sleep, within } from "../time";
 import type { Channel } from "./channel";
-import type { Credential } from "./wire";
+import type { Calls, Credential } from "./wire";
 
 /** An unused password is kept for so long, so that connections can be opened during a registry outage. */
 const KEEP_MS = 30 * 60_000;
@@ -29,11 +29,19 @@ export interface Lease {
   release(): void;
 }
 
+export type Acknowledgement = Calls["ResolverService/AcknowledgeCredential"][0];
+
+/** The version after its own means that this name holds none. */
+function acknowledgementOf({ tenantId, instance, version }: Password): Acknowledgement {
+  return { tenantId, instance, version: version + 1 };
+}
+
 export class Passwords {
   /** Names this process to the registry and to PostgreSQL. */
   readonly process = `reeve-${randomBytes(8).toString("hex")}`;
   private fetched = 0;
   private readonly current = new Map<string, Password>();
+  private readonly held = new Set<Password>();
   private readonly released: Password[] = [];
   private readonly senders = new Set<Promise<void>>();
   private readonly sweeper = setInterval(() => this.dropUnused(now() - KEEP_MS), SWEEP_EVERY_MS).unref();
@@ -71,6 +79,11 @@ export class Passwords {
     if (!isInForce || resolution.state !== "active") this.drop(password);
   }
 
+  /** The acknowledgements that this process would owe if it ended now. */
+  unreleased(): Acknowledgement[] {
+    return [...this.held].map(acknowledgementOf);
+  }
+
   /** Without these acknowledgements, each tenant's next rotation would wait for its whole grace period. */
   async close(): Promise<void> {
     clearInterval(this.sweeper);
@@ -80,6 +93,7 @@ export class Passwords {
 
   private async fetch(password: Password, deadline: number): Promise<Credential> {
     const { tenantId, version, instance } = password;
+    this.held.add(password);
     try {
       return await this.call("ResolverService/GetCredential", { tenantId, version, instance }, deadline);
     } catch (error) {
@@ -115,13 +129,15 @@ export class Passwords {
 
   private async send(): Promise<void> {
     for (let next = this.released.shift(); next; next = this.released.shift()) {
-      // The version after its own means that this name holds none.
-      const request = { tenantId: next.tenantId, instance: next.instance, version: next.version + 1 };
       try {
-        await this.call("ResolverService/AcknowledgeCredential", request, now() + CALL_MS);
+        await this.call("ResolverService/AcknowledgeCredential", acknowledgementOf(next), now() + CALL_MS);
+        this.held.delete(next);
       } catch (error) {
         // A refusal, as for a deleted tenant, would only be repeated.
-        if (!hasReason(error, "REGISTRY_UNAVAILABLE")) continue;
+        if (!hasReason(error, "REGISTRY_UNAVAILABLE")) {
+          this.held.delete(next);
+          continue;
+        }
         this.released.push(next);
         await sleep(jittered(RETRY_MS));
       }

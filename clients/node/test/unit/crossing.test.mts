@@ -2,6 +2,7 @@
 import assert from "node:assert/strict";
 import { EventEmitter, once } from "node:events";
 import { type IncomingMessage, request, type ServerResponse } from "node:http";
+import { createRequire } from "node:module";
 import { type AddressInfo, createServer } from "node:net";
 import { text } from "node:stream/consumers";
 import { after, test, type TestContext } from "node:test";
@@ -12,13 +13,13 @@ import express from "express";
 import { Query } from "pg";
 import { mergeMap, type Observable, Subject, take } from "rxjs";
 import { tenantMiddleware } from "../../dist/express.js";
-import { bindTenant, currentTenant, Reeve } from "../../dist/index.js";
+import { bindTenant, Reeve } from "../../dist/index.js";
 import { bindListeners } from "../../dist/listeners.js";
 import { asSubscriber, NoTenant, ReeveModule, sameTenant } from "../../dist/nestjs.js";
 import { tenantPrisma } from "../../dist/prisma.js";
 import { FakeReeve } from "../../dist/testing.js";
 import { PrismaClient } from "../../example/dist/generated/client.js";
-import { until } from "../support.mjs";
+import { until, who } from "../support.mjs";
 
 // Enough of PostgreSQL's protocol to accept a login and statements without parameters.
 const statements: string[] = [];
@@ -42,14 +43,6 @@ function fake(t: TestContext): Reeve {
   t.after(() => reeve.close());
   statements.length = 0;
   return reeve;
-}
-
-function who(): string {
-  try {
-    return currentTenant().slug;
-  } catch {
-    return "none";
-  }
 }
 
 const wrong = { reason: "WRONG_TENANT" };
@@ -221,6 +214,49 @@ test("another tenant cannot use a Prisma transaction or promise", async (t) => {
     statements.filter((statement) => !statement.includes("SAVEPOINT")),
     ["BEGIN", "own", "COMMIT", "BEGIN", "one", "two", "COMMIT"],
   );
+});
+
+test("the extended clients that a Prisma subclass keeps belong to the current tenant", async (t) => {
+  const reeve = fake(t);
+  let made = 0;
+  class Service extends PrismaClient {
+    readonly number = made++;
+    readonly audited = this.$extends({ client: { number: () => this.number } });
+    readonly clients = { audited: this.audited };
+    extended() {
+      return this.$extends({});
+    }
+  }
+  const prisma = tenantPrisma(reeve, (adapter) => new Service({ adapter }));
+  const { audited, clients } = prisma;
+  const use = async () => [audited.number(), clients.audited.number(), await audited.$executeRaw`own`];
+  assert.deepEqual(
+    [await reeve.runAs("a", use), await reeve.runAs("b", use)],
+    [
+      [1, 1, 1],
+      [2, 2, 1],
+    ],
+  );
+  const { kept } = await reeve.runAs("a", () => ({ kept: prisma.extended() }));
+  await assert.rejects(
+    reeve.runAs("b", () => kept.patient.count()),
+    wrong,
+  );
+});
+
+test("Prisma uses the tenant's pool when its adapter has another copy of pg", async (t) => {
+  const require = createRequire(import.meta.url);
+  const copied = Object.entries(require.cache).filter(([path]) =>
+    /\/(pg|pg-pool|adapter-pg)\/|dist\/prisma\.js/.test(path),
+  );
+  for (const [path] of copied) Reflect.deleteProperty(require.cache, path);
+  const second = require("../../dist/prisma.js") as { tenantPrisma: typeof tenantPrisma };
+  const reeve = fake(t);
+  assert.ok(!(reeve.pool() instanceof (require("pg") as { Pool: new () => object }).Pool));
+  Object.assign(require.cache, Object.fromEntries(copied));
+  const prisma = second.tenantPrisma(reeve, (adapter) => new PrismaClient({ adapter }));
+  await reeve.runAs("a", () => prisma.$executeRaw`own`);
+  assert.deepEqual(statements, ["own"]);
 });
 
 test("another tenant cannot use a pg client, unless its pool names the tenant", async (t) => {

@@ -175,12 +175,19 @@ test("NestJS refuses a Prisma subclass that connects by itself, and accepts one 
       throw new Error("a hook has no tenant");
     }
   }
+  class Late extends PrismaClient {
+    audited: unknown;
+    onModuleInit() {
+      this.audited = this.$extends({});
+    }
+  }
   const compile = (prisma: typeof Fixed | typeof Service) =>
     Test.createTestingModule({ imports: [ReeveModule.forRoot({ prisma })] })
       .overrideProvider(Reeve)
       .useValue(fake())
       .compile();
   await assert.rejects(compile(Fixed), /Fixed ignores the adapter/);
+  await assert.rejects(compile(Late), /Late calls \$extends in onModuleInit/);
   await (await (await compile(Service)).init()).close();
 });
 

@@ -1,0 +1,171 @@
+// Chooses a WebSocket's tenant from its first request, and runs all its events as that tenant.
+import type { EventEmitter } from "node:events";
+import type { IncomingMessage, Server } from "node:http";
+import type { Duplex } from "node:stream";
+import { Observable } from "rxjs";
+import { bindContext, type Context, storage, tenantIfAny } from "../context";
+import { hasMethods, type Method, wrapMethod } from "../methods";
+import { contextOf, setContext, tenantOf } from "../request";
+
+/** Stores the request's tenant in the context, or the reason why it has none. It never rejects. */
+export type Choose = (request: IncomingMessage, context: Context) => Promise<void>;
+
+type Handler = { callback: Method };
+type Transform = (result: unknown) => Observable<unknown>;
+
+interface Namespace {
+  adapter: object;
+  use(middleware: (socket: IoSocket, next: () => void) => void): void;
+}
+
+interface IoSocket extends EventEmitter {
+  request: IncomingMessage;
+  nsp: Namespace;
+}
+
+interface WsClient extends EventEmitter {
+  readyState: number;
+  pause(): void;
+  resume(): void;
+}
+
+const WS_OPEN = 1;
+/** The room prefix of sockets without a tenant. They get every tenant's broadcasts, and must use rooms of their own. */
+const NO_TENANT = "t_none";
+const TWIN = /^reeve\/t_\w+\//;
+
+const changed = new WeakSet<object>();
+
+/** For GraphQL subscriptions, and whatever else listens for upgrades on the application's server. */
+export function bindUpgrades(server: Server, choose: Choose): void {
+  wrapMethod(server, "emit", (emit, event: string, ...args: [IncomingMessage, Duplex]) => {
+    if (event !== "upgrade") return emit(event, ...args);
+    const [request, socket] = args;
+    // Node has removed its own listener, and an error without one would end the process.
+    socket.on("error", () => socket.destroy());
+    void socketContext(request, choose).then((context) => {
+      if (socket.destroyed) return;
+      bindEvents(socket, context);
+      storage.run(context, emit, event, ...args);
+    });
+    return true;
+  });
+}
+
+/** For gateways, which may have their own port, and with socket.io may never upgrade. */
+export function bindGateways(adapter: object, choose: Choose): void {
+  wrapMethod(adapter, "create", (create, ...args) => {
+    const server = create(...args);
+    // Added before `afterInit` runs, so that the application's socket.io middleware has the tenant.
+    const namespace = namespaceOf(server);
+    if (namespace) bindNamespace(namespace, choose);
+    return server;
+  });
+  wrapMethod(adapter, "bindClientConnect", (bind, server: unknown, connect: Method) => {
+    const namespace = namespaceOf(server);
+    if (namespace) {
+      bindNamespace(namespace, choose);
+      splitRooms(namespace.adapter);
+    }
+    return bind(server, (client: WsClient, request?: IncomingMessage, ...rest: unknown[]) => {
+      const start = (context: Context) => {
+        bindEvents(client, context);
+        storage.run(context, connect, client, ...(request ? [request, ...rest] : []));
+      };
+      const known = contextOf(client) ?? contextOf(request);
+      if (known || !request?.rawHeaders) {
+        start(known ?? { isSocket: true });
+        return;
+      }
+      client.pause();
+      void socketContext(request, choose).then((context) => {
+        if (client.readyState === WS_OPEN) start(context);
+        client.resume();
+      });
+    });
+  });
+  // socket.io calls listeners through its own middleware, which may continue from a shared callback.
+  wrapMethod(adapter, "bindMessageHandlers", (bind, client: object, handlers: Handler[], transform: Transform) => {
+    const context = contextOf(client);
+    const bound = handlers.map((handler) => ({ ...handler, callback: bindContext(handler.callback, context) }));
+    // With an interceptor, the handler runs only when its result is subscribed to.
+    const subscribing: Transform = (result) =>
+      new Observable((subscriber) => storage.run(context, () => transform(result).subscribe(subscriber)));
+    return bind(client, bound, subscribing);
+  });
+}
+
+async function socketContext(request: IncomingMessage, choose: Choose): Promise<Context> {
+  const known = contextOf(request);
+  if (known) return known;
+  const context = { isSocket: true };
+  await choose(request, context);
+  setContext(request, context);
+  return context;
+}
+
+function bindEvents(socket: EventEmitter, context: Context): void {
+  if (changed.has(socket)) return;
+  changed.add(socket);
+  setContext(socket, context);
+  // socket.io's `emit` sends to the client. It delivers events with these methods.
+  const names = hasMethods(socket, "emitUntyped") ? ["emitUntyped", "emitReserved", "_onpacket"] : ["emit"];
+  for (const name of names) wrapMethod(socket, name, (emit, ...args) => storage.run(context, emit, ...args));
+}
+
+function namespaceOf(server: unknown): Namespace | undefined {
+  if (!hasMethods(server, "use", "to")) return undefined;
+  return ("of" in server ? (server as { sockets?: unknown }).sockets : server) as Namespace;
+}
+
+function bindNamespace(namespace: Namespace, choose: Choose): void {
+  if (changed.has(namespace)) return;
+  changed.add(namespace);
+  namespace.use((socket, next) => {
+    void socketContext(socket.request, choose).then((context) => {
+      bindEvents(socket, context);
+      splitRooms(socket.nsp.adapter);
+      wrapMethod(socket, "join", (join, rooms: string | string[]) => join(withTwins(socket, [rooms, ""].flat())));
+      wrapMethod(socket, "leave", async (leave, room: string) => {
+        await Promise.all(withTwins(socket, [room]).map((name) => leave(name)));
+      });
+      storage.run(context, next);
+    });
+  });
+  wrapMethod(namespace, "use", (use, middleware: Method) =>
+    use((socket: IoSocket, next: Method) => storage.run(contextOf(socket), middleware, socket, next)),
+  );
+}
+
+/** A socket in the room `ward` is also in `reeve/TENANT/ward`, and every socket is in `reeve/TENANT/`. */
+function withTwins(socket: IoSocket, rooms: string[]): string[] {
+  const owner = tenantOf(socket)?.id ?? NO_TENANT;
+  // A client may choose its room's name, and must not reach another tenant's that way.
+  const plain = rooms.filter((room) => !TWIN.test(room));
+  return [...plain.filter((room) => room !== ""), ...plain.map((room) => `reeve/${owner}/${room}`)];
+}
+
+/** A tenant's broadcast goes to the twins of its rooms. Names work across processes, as with the Redis adapter. */
+function splitRooms(adapter: object): void {
+  if (changed.has(adapter)) return;
+  changed.add(adapter);
+  const optionsPositions = {
+    broadcast: 1,
+    broadcastWithAck: 1,
+    fetchSockets: 0,
+    addSockets: 0,
+    delSockets: 0,
+    disconnectSockets: 0,
+  };
+  for (const [name, at] of Object.entries(optionsPositions)) {
+    wrapMethod(adapter, name, (call, ...args: unknown[]) => {
+      const tenant = tenantIfAny();
+      if (!tenant) return call(...args);
+      const options = args[at] as { rooms: Set<string> };
+      const rooms = options.rooms.size > 0 ? [...options.rooms] : [""];
+      const twins = rooms.flatMap((room) => [tenant.id, NO_TENANT].map((owner) => `reeve/${owner}/${room}`));
+      // An adapter may call its own methods, and the rooms must be renamed only once.
+      return storage.run({}, call, ...args.with(at, { ...options, rooms: new Set(twins) }));
+    });
+  }
+}

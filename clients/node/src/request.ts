@@ -1,0 +1,74 @@
+// Keeps the tenant on the request, because a callback from a shared socket or queue runs in another request's context.
+import type { IncomingMessage, ServerResponse } from "node:http";
+import { type Context, originOf, storage } from "./context";
+import { bindListeners } from "./listeners";
+import { bindSession } from "./logins";
+import type { Tenant } from "./tenant";
+
+/** What frameworks put around Node's request: Fastify, socket.io, and graphql-ws. */
+interface Wrapper {
+  raw?: object;
+  request?: object;
+  extra?: { request?: object };
+}
+
+type Handle = (this: unknown, ...args: unknown[]) => unknown;
+type Router = { stack?: object[] } | undefined;
+
+const contexts = new WeakMap<object, Context>();
+const changedApps = new WeakSet<object>();
+const changedLayers = new WeakSet<object>();
+
+/** The tenant of a request or a WebSocket, whatever the current context is. */
+export function tenantOf(requestOrSocket: object): Tenant | undefined {
+  return contextOf(requestOrSocket)?.tenant;
+}
+
+/** @internal */
+export function contextOf(holder: unknown): Context | undefined {
+  if (typeof holder !== "object" || holder === null) return undefined;
+  const { raw, request, extra } = holder as Wrapper;
+  return contexts.get(holder) ?? contexts.get(raw ?? request ?? extra?.request ?? holder);
+}
+
+/** @internal */
+export function setContext(holder: object, context: Context): void {
+  contexts.set(holder, context);
+}
+
+/** @internal */
+export function beginRequest(request: IncomingMessage, response: ServerResponse, context: Context): void {
+  contexts.set(request, context);
+  bindListeners(request);
+  bindListeners(response);
+  const { app } = request as { app?: object };
+  if (app && !changedApps.has(app)) restoreInLayers(app);
+}
+
+/** Express calls every middleware, route and error handler through a `Layer`, and has no hook for that. */
+function restoreInLayers(app: { _router?: Router; router?: Router }): void {
+  changedApps.add(app);
+  // Express 4 has the first name, and throws at the second.
+  const first = (app._router ?? app.router)?.stack?.[0];
+  const layer = first && (Object.getPrototypeOf(first) as Record<string, Handle | undefined>);
+  if (!layer || changedLayers.has(layer)) return;
+  changedLayers.add(layer);
+  const requestPositions = { handleRequest: 0, handle_request: 0, handleError: 1, handle_error: 1 };
+  for (const [name, at] of Object.entries(requestPositions)) {
+    const handle = layer[name];
+    if (!handle) continue;
+    layer[name] = function (...args) {
+      const request = args[at] as IncomingMessage;
+      const own = contexts.get(request);
+      if (!own) return handle.apply(this, args);
+      const current = storage.getStore();
+      // A middleware may choose another tenant on purpose, with `runAs(tenant, next)`.
+      const context = current && originOf(current) === originOf(own) ? current : own;
+      if (context !== own) contexts.set(request, context);
+      if (context.tenant && originOf(context).bindsSession) {
+        bindSession(request, args[at + 1] as ServerResponse, context);
+      }
+      return context === current ? handle.apply(this, args) : storage.run(context, () => handle.apply(this, args));
+    };
+  }
+}

@@ -14,6 +14,7 @@ import tempfile
 import threading
 import time
 import unittest
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from http.client import HTTPConnection
@@ -28,6 +29,7 @@ from reeve.sqlalchemy import async_sessionmaker, create_engine, sessionmaker
 from reeve.testing import FakeReeve, FakeTenant
 
 EXAMPLE = Path(__file__).parent.parent / "examples/hospital"
+FLEET = "--nodes 1 --regions vn --members 2 --tenants 0"
 work = Path(tempfile.mkdtemp())
 
 
@@ -69,7 +71,7 @@ def setUpModule():
     work.chmod(0o755)
     os.environ["REEVE_CONFIG"] = str(work / "config.toml")
     log = work / "dev.log"
-    dev = start(unittest.addModuleCleanup, ["reeve", "dev", "--nodes", "1", "--regions", "vn", "--tenants", "0"], log)
+    dev = start(unittest.addModuleCleanup, ["reeve", "dev", *FLEET.split()], log)
     until("the fleet", lambda: "Ctrl-C" in log.read_text() or dev.poll() is not None)
     exports = [
         shlex.split(line)[1] for line in log.read_text().splitlines() if line.strip().startswith("export REEVE_")
@@ -296,3 +298,109 @@ class Django(unittest.TestCase):
         self.assertEqual(ran.returncode, 0, ran.stderr)
         command = [sys.executable, "manage.py", "as_tenant", "c", "dumpdata", "visits", "--format", "jsonl"]
         self.assertIn('"job-0"', subprocess.check_output(command, cwd=EXAMPLE, text=True))
+
+
+def free_port() -> int:
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        return probe.getsockname()[1]
+
+
+def status(port: int, host: str, path: str) -> int:
+    """0 while nothing listens."""
+    connection = HTTPConnection("127.0.0.1", port, timeout=120)
+    try:
+        connection.request("GET", path, headers={"Host": host})
+        return connection.getresponse().status
+    except ConnectionRefusedError:
+        return 0
+    finally:
+        connection.close()
+
+
+class Servers(unittest.TestCase):
+    """Gunicorn, Uvicorn and Celery. A rotation after they have stopped would wait for a password that they kept."""
+
+    def setUp(self) -> None:
+        tests = Path(__file__).parent
+        path = os.pathsep.join([os.environ["PYTHONPATH"], *map(str, (EXAMPLE, tests, tests / "fastapi_project"))])
+        self.environment = {**os.environ, "PYTHONPATH": path, "DJANGO_SETTINGS_MODULE": "settings"}
+        self.processes: dict[str, subprocess.Popen[bytes]] = {}
+
+    def start(self, name: str, words: str) -> None:
+        command = [sys.executable, "-m", *words.split()]
+        self.processes[name] = start(self.addCleanup, command, work / f"{name}.log", env=self.environment)
+
+    def logs(self) -> str:
+        return "\n".join((work / f"{name}.log").read_text()[-4000:] for name in self.processes)
+
+    def stop_and_rotate(self) -> None:
+        for process in self.processes.values():
+            process.terminate()
+        for process in self.processes.values():
+            process.wait()
+        cli("secret rotate c --timeout 120s")
+
+    def test_requests_wait_through_a_switchover_and_none_gets_a_500(self) -> None:
+        commands = {
+            "gevent": "gunicorn -k gevent --no-control-socket -b 127.0.0.1:{} django.core.wsgi:get_wsgi_application()",
+            "django-asgi": "uvicorn --no-access-log --port {} --factory django.core.asgi:get_asgi_application",
+            "fastapi": "uvicorn --no-access-log --port {} api:app",
+        }
+        ports = {name: free_port() for name in commands}
+        for name, command in commands.items():
+            self.start(name, command.format(ports[name]))
+        for name, port in ports.items():
+            until(name, lambda name=name, port=port: status(port, "x", "/health") or self.processes[name].poll())
+            self.assertEqual(status(port, "c.example", "/visits"), 200, self.logs())
+        is_done = threading.Event()
+
+        def load(name: str, slug: str) -> list[tuple[str, int]]:
+            results = []
+            while not is_done.wait(0.02):
+                results.append((name, status(ports[name], f"{slug}.example", "/visits")))
+            return results
+
+        group = json.loads(cli("group ls -o json"))["groups"][0]["name"]
+        with ThreadPoolExecutor(9) as threads:
+            loads = [threads.submit(load, name, slug) for name in ports for slug in "bcc"]
+            try:
+                cli(f"group switchover {group}")
+                for port in ports.values():
+                    self.assertEqual(status(port, "b.example", "/visits"), 200, self.logs())
+            finally:
+                is_done.set()
+        counts = Counter(result for one in loads for result in one.result())
+        self.assertLessEqual({code for _, code in counts}, {200, 503}, self.logs())
+        self.assertTrue(all(counts[name, 200] for name in ports), counts)
+        self.stop_and_rotate()
+
+    def test_celery_tasks_run_as_the_tenant_that_sent_them(self) -> None:
+        path = work / "redis.sock"
+        start(self.addCleanup, ["redis-server", "--port", "0", "--unixsocket", path, "--save", ""], work / "redis.log")
+        until("Redis", path.exists)
+        self.environment["REDIS_SOCKET"] = str(path)
+        self.start("celery", "celery -A celery_jobs worker --concurrency 1 --without-mingle --without-gossip")
+        command = [sys.executable, "-m", "celery_jobs"]
+        sent = subprocess.run(command, env=self.environment, capture_output=True, text=True, check=False)
+        self.assertEqual(sent.returncode, 0, sent.stderr + self.logs())
+        self.stop_and_rotate()
+
+    def test_gevent_must_patch_first_and_may_fork(self) -> None:
+        patch, use = "from gevent import monkey; monkey.patch_all()", "import reeve; client = reeve.Reeve(timeout=120)"
+        fork = """
+import os, time
+client.ready()
+if os.fork() == 0:
+    client.ready()
+    time.sleep(1.5)
+else:
+    assert os.wait()[1] == 0 and client.health().ok
+"""
+        late = subprocess.run(
+            [sys.executable, "-c", f"{use}\n{patch}\nclient.ready()"], capture_output=True, text=True, check=False
+        )
+        self.assertIn("without --preload", late.stderr)
+        early = subprocess.run(
+            [sys.executable, "-c", f"{patch}\n{use}{fork}"], capture_output=True, text=True, check=False
+        )
+        self.assertEqual((early.returncode, early.stderr), (0, ""))

@@ -8,7 +8,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[3]
 USE = """
-import reeve.asgi, reeve.django, reeve.sqlalchemy, reeve._wire
+import reeve.asgi, reeve.celery, reeve.django, reeve.pytest, reeve.sqlalchemy, reeve._wire
 from reeve.testing import FakeReeve, FakeTenant
 reeve._wire.messages("ResolverService/Watch")
 print(FakeReeve([FakeTenant("a")]).resolve("a").slug, reeve.__file__)
@@ -26,6 +26,6 @@ class Install(unittest.TestCase):
             python = (f"{folder}/venv/bin/python", "-I")
             wheel = run(ROOT / "scripts/python.sh", "wheel", folder)
             for source in (f"file://{wheel}", f"git+file://localhost{ROOT}#subdirectory=clients/python"):
-                run(*python, "-m", "pip", "install", "-q", f"reeve-client[binary,django,sqlalchemy] @ {source}")
+                run(*python, "-m", "pip", "install", "-q", f"reeve-client[binary,celery,django,pytest,sqlalchemy] @ {source}")
                 self.assertTrue(run(*python, "-c", USE).startswith(f"a {folder}/venv/"))
                 run(*python, "-m", "pip", "uninstall", "-qy", "reeve-client")

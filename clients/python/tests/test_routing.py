@@ -41,19 +41,19 @@ def bearer(tenants, key=KEY, key_id="1", algorithm="ES256", **claims):
     return "authorization", "Bearer " + jwt.encode(payload, key, algorithm, {"kid": key_id})
 
 
-def get(reeve, *headers, path="/", peer="192.0.2.1"):
+def get(reeve, *headers, path="/", peer="192.0.2.1", **options):
     """The tenant's slug, or the status and reason of the refusal."""
     sent = []
 
     async def app(scope, receive, send):
-        await send({"slug": current_tenant().slug})
+        await send({"type": "result", "slug": current_tenant().slug})
 
     async def send(message):
         sent.append(message)
 
     encoded = [(name.encode(), value.encode()) for name, value in headers]
     scope = {"type": "http", "path": path, "headers": encoded, "client": (peer, 1)}
-    asyncio.run(TenantMiddleware(app, reeve, exclude=["/health"])(scope, None, send))
+    asyncio.run(TenantMiddleware(app, reeve, exclude=["/health"], **options)(scope, None, send))
     return sent[0].get("slug") or f"{sent[0]['status']} {json.loads(sent[1]['body'])['reason']}"
 
 
@@ -125,6 +125,27 @@ class Routing(unittest.TestCase):
         shared = [(bearer("b", key="k" * 32, algorithm="HS256"), "b"), (bearer("b"), "401 TOKEN_INVALID")]
         self.check(shared, token=options(secret="k" * 32, slug=True))
 
+    def test_a_host_only_path_needs_no_token(self):
+        with FakeReeve(TENANTS, token=options(secret="k" * 32, slug=True)) as reeve:
+            for path, expected in {"/login": "a", "/auth/reset": "a", "/logins": "401 TOKEN_MISSING"}.items():
+                self.assertEqual(
+                    get(reeve, ("host", "a.example"), path=path, host_only=["/login", "/auth/*"]), expected
+                )
+
+    def test_a_resolver_replaces_the_host_or_must_agree_with_it(self):
+        async def by_path(scope):
+            return scope["path"][1:] or None
+
+        cases = {"/b": "b", "/x": "404 TENANT_NOT_FOUND", "/B!": "400 TENANT_UNREADABLE", "/": "400 TENANT_UNNAMED"}
+        with FakeReeve(TENANTS) as reeve:
+            for path, expected in cases.items():
+                self.assertEqual(get(reeve, ("host", "a.example"), path=path, resolver=by_path), expected)
+            self.assertRaisesRegex(ConfigError, "must return a str", get, reeve, resolver=lambda _: 1)
+        with FakeReeve(TENANTS, domain=True) as reeve:
+            self.assertEqual(get(reeve, ("host", "a.example"), path="/b", resolver=by_path), "403 TENANT_MISMATCH")
+        with FakeReeve(TENANTS, token=options(jwks=jwks(KEY, "1"))) as reeve:
+            self.assertEqual(get(reeve, bearer("a"), path="/b", resolver=by_path), "403 TENANT_MISMATCH")
+
     def test_keys_are_fetched_again_for_an_unknown_key_id_but_not_each_time(self):
         served, fetches = [jwks(KEY, "1")], []
 
@@ -154,6 +175,7 @@ class Routing(unittest.TestCase):
             self.assertRaises(NoTenant, get, reeve, ("host", "a.example"), path="/health")
             with reeve.run_as("a") as tenant:
                 self.assertEqual(tenant.settings["beds"], 40)
+                self.assertRaises(NoTenant, get, reeve, ("host", "a.example"), path="/health")
                 with reeve.run_as("b.example"):
                     self.assertEqual(current_tenant().slug, "b")
                 self.assertEqual(current_tenant(), tenant)

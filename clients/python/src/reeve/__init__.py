@@ -1,6 +1,7 @@
 """Connects a service to each tenant's PostgreSQL database."""
 
-from ._context import Tenant, current_tenant
+from ._context import Tenant, bind_tenant, current_tenant
+from ._logins import require_tenant, tenant_secret
 from ._token import TokenOptions
 from .client import Health, Reeve
 from .errors import (
@@ -13,6 +14,7 @@ from .errors import (
     TenantSuspended,
     Unauthorized,
     Unavailable,
+    WrongTenant,
 )
 
 __all__ = [
@@ -29,5 +31,9 @@ __all__ = [
     "TokenOptions",
     "Unauthorized",
     "Unavailable",
+    "WrongTenant",
+    "bind_tenant",
     "current_tenant",
+    "require_tenant",
+    "tenant_secret",
 ]

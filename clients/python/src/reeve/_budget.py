@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 
 from psycopg.pq import TransactionStatus
 
+from . import _gevent
 from ._catalog import Endpoint, Resolution
 from ._source import Login
 
@@ -51,7 +52,7 @@ class Opened:
         if self.connection.closed or self.connection.pgconn.transaction_status != TransactionStatus.IDLE:
             return False
         # An idle connection has input only if the server is closing it, or has sent the last borrower a notification.
-        poll = select.poll()
+        poll = _gevent.poll()
         poll.register(self.socket, select.POLLIN)
         return not poll.poll(0)
 

@@ -1,12 +1,20 @@
 """The tenant that the running code belongs to."""
 
+import functools
+import inspect
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
+from typing import Any, TypeVar, cast
 
-from .errors import NoTenant
+from ._anyio import is_generator_step
+from .errors import NoTenant, WrongTenant
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+ASYNC_GENERATOR = "a FastAPI dependency or streamed body that yields inside run_as must be `async def`"
 
 
 @dataclass(frozen=True, slots=True)
@@ -20,25 +28,61 @@ class Tenant:
 
 @dataclass(slots=True)
 class Scope:
-    tenant: Tenant
-    thread: int | None
+    tenant: Tenant | None
+    request: "RequestContext | None" = None
+    """The enclosing request, which `run_as` does not change."""
+    thread: int | None = None
+    """Where `on_exit` runs. `None` in a request, whose connections the framework closes."""
     on_exit: set[Callable[[], None]] = field(default_factory=set)
+    conflicts: int = 0
+    """Open `run_as` blocks for other tenants in Starlette's sync generators, which lose their context at `yield`."""
 
 
 _scope: ContextVar[Scope | None] = ContextVar("reeve_scope", default=None)
+# Only tests set it.
+_default: Tenant | None = None
 
 
-def current_tenant() -> Tenant:
-    """The tenant of the running request or `run_as` block. There is no default: without one it raises `NoTenant`."""
+def tenant_or_none() -> Tenant | None:
     scope = _scope.get()
     if scope is None:
-        raise NoTenant("this code runs outside a tenant's context; add the middleware, or use `with reeve.run_as(…)`")
+        return _default
+    if scope.conflicts:
+        raise WrongTenant(ASYNC_GENERATOR)
     return scope.tenant
 
 
 def tenant_id_or_none() -> str | None:
-    scope = _scope.get()
-    return scope.tenant.id if scope else None
+    tenant = tenant_or_none()
+    return tenant.id if tenant else None
+
+
+def current_tenant() -> Tenant:
+    """The tenant of the running request or `run_as` block. There is no default: without one it raises `NoTenant`."""
+    tenant = tenant_or_none()
+    if tenant is None:
+        raise NoTenant(
+            "this code runs outside a tenant's context; add the middleware, or use `with reeve.run_as(…)`. "
+            f"A function for another thread needs bind_tenant, and {ASYNC_GENERATOR}"
+        )
+    return tenant
+
+
+def bind_tenant(function: F) -> F:
+    """Returns a function that runs as the current tenant, whichever thread, task or queue calls it."""
+    tenant = current_tenant()
+
+    def call(*args: Any, **options: Any) -> Any:
+        with enter(tenant):
+            return function(*args, **options)
+
+    async def acall(*args: Any, **options: Any) -> Any:
+        with enter(tenant):
+            return await function(*args, **options)
+
+    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+        raise TypeError("a generator's body runs after the call has returned; bind the function that iterates over it")
+    return cast(F, functools.wraps(function)(acall if inspect.iscoroutinefunction(function) else call))
 
 
 def check_tenant(tenant_id: str, what: str) -> None:
@@ -53,14 +97,62 @@ def call_on_exit(callback: Callable[[], None]) -> None:
         scope.on_exit.add(callback)
 
 
+def default_tenant() -> Tenant | None:
+    return _default
+
+
 @contextmanager
-def enter(tenant: Tenant, *, keep_connections: bool = False) -> Iterator[Tenant]:
-    """`keep_connections`: the framework closes them when the request has ended, so `call_on_exit` does nothing."""
-    scope = Scope(tenant, None if keep_connections else threading.get_ident())
+def use_default(tenant: Tenant | None) -> Iterator[None]:
+    global _default
+    previous, _default = _default, tenant
+    try:
+        yield
+    finally:
+        _default = previous
+
+
+@contextmanager
+def enter(tenant: Tenant) -> Iterator[Tenant]:
+    outer = _scope.get()
+    scope = Scope(tenant, outer.request if outer else None, threading.get_ident())
+    is_discarded = is_generator_step()
+    contested = outer if is_discarded and outer and outer.tenant not in (None, tenant) else None
+    if contested:
+        contested.conflicts += 1
     token = _scope.set(scope)
     try:
         yield tenant
     finally:
-        _scope.reset(token)
-        for callback in scope.on_exit:
-            callback()
+        if contested:
+            contested.conflicts -= 1
+        try:
+            _scope.reset(token)
+        except ValueError:
+            if not is_discarded:
+                raise
+        if scope.thread == threading.get_ident():
+            for callback in scope.on_exit:
+                callback()
+
+
+class RequestContext:
+    """A request's tenant, or none, in place of whatever context the server's thread or task had.
+
+    A streamed body enters it once for each chunk. A `run_as` block that spans chunks is resumed with it.
+    """
+
+    def __init__(self, tenant: Tenant | None) -> None:
+        self.tenant = tenant
+        self._scope: Scope | None = Scope(tenant, self)
+
+    def foreign_tenant(self) -> Tenant | None:
+        """The running code's tenant, if that is another one and the code is not part of this request."""
+        scope = _scope.get()
+        return None if scope is None or scope.request is self or scope.tenant == self.tenant else scope.tenant
+
+    def __enter__(self) -> None:
+        self._token = _scope.set(self._scope)
+
+    def __exit__(self, *_: object) -> None:
+        self._scope = _scope.get()
+        _scope.reset(self._token)

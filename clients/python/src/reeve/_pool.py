@@ -8,13 +8,14 @@ import socket
 import time
 from collections.abc import Awaitable, Callable, Hashable, Mapping
 from concurrent.futures import Future
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass, field
 from typing import Any
 
 import psycopg
 from psycopg.pq import TransactionStatus
 
+from ._anyio import extra_worker_thread
 from ._budget import Budget, Key, Opened, Slot
 from ._catalog import Endpoint, Resolution
 from ._claims import Claim
@@ -154,7 +155,8 @@ class Pool:
         if future.done():
             return future.result()
         try:
-            return await wait(future, max(deadline - time.monotonic(), 0))
+            with extra_worker_thread() if wait is blocking else nullcontext():
+                return await wait(future, max(deadline - time.monotonic(), 0))
         except BaseException as error:
             self._budget.cancel(future)
             if isinstance(error, TimeoutError):

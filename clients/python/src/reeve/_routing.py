@@ -1,7 +1,7 @@
-"""Finds the one tenant that a request names, by its host, a header and its token."""
+"""Finds the one tenant that a request names, by its host, a header, its token and the application's resolver."""
 
 import ipaddress
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
 
 from . import _claims
@@ -11,11 +11,27 @@ from ._waiting import Wait
 from .errors import BadRequest, ConfigError, ReeveError, TenantMismatch, TenantNotFound, Unauthorized
 
 
+class Paths:
+    """Exact paths, and prefixes that end with `*`."""
+
+    def __init__(self, patterns: Iterable[str]) -> None:
+        self._exact = frozenset([patterns] if isinstance(patterns, str) else map(str, patterns))
+        self._prefixes = tuple(pattern[:-1] for pattern in self._exact if pattern.endswith("*"))
+
+    def __contains__(self, path: str) -> bool:
+        return path in self._exact or path.startswith(self._prefixes)
+
+
 @dataclass(frozen=True, slots=True)
 class Request:
     headers: Callable[[str], Sequence[str]]
     """Every value of a header, by its name in lower case."""
     peer: str | None
+    host_only: bool = False
+    """The route needs no token, because it is where users get one."""
+    has_resolver: bool = False
+    resolved: str | None = None
+    """The slug, id or domain that the application's resolver returned."""
 
     def header(self, name: str) -> str | None:
         values = self.headers(name)
@@ -33,7 +49,7 @@ class Router:
         shared_hosts: Sequence[str],
         trusted_proxies: Sequence[str],
     ) -> None:
-        self._by_domain = not (header or token) if domain is None else domain
+        self._domain = domain
         self._header = header.lower() if header else None
         self._verifier = Verifier(token) if token else None
         try:
@@ -45,7 +61,8 @@ class Router:
     async def tenant_id(self, request: Request, find: Callable[[Claim], Awaitable[str | None]], wait: Wait) -> str:
         """`find` gives the id of a claim's tenant, in whatever state that is."""
         # The token comes first, so that a caller without one learns nothing about tenants.
-        allowed = await self._verifier.claims(request.header("authorization"), wait) if self._verifier else []
+        verifier = None if request.host_only else self._verifier
+        allowed = await verifier.claims(request.header("authorization"), wait) if verifier else []
         named = self._named(request)
         if not named:
             if not allowed:
@@ -65,7 +82,12 @@ class Router:
 
     def _named(self, request: Request) -> list[Claim]:
         claims = []
-        if self._by_domain:
+        if request.resolved is not None:
+            if not isinstance(request.resolved, str):
+                raise ConfigError(f"the resolver must return a str or None, not {type(request.resolved).__name__}")
+            claims.append(_claims.name(request.resolved))
+        has_other_selector = self._header or request.has_resolver or (self._verifier and not request.host_only)
+        if not has_other_selector if self._domain is None else self._domain:
             host = request.header("host")
             if self._proxies and _claims.is_within(request.peer, self._proxies):
                 host = request.header("x-forwarded-host") or host

@@ -9,7 +9,10 @@ import threading
 import weakref
 from collections.abc import Coroutine
 from concurrent.futures import Future
+from functools import partial
 from typing import Any, Protocol, TypeVar
+
+from . import _gevent
 
 T = TypeVar("T")
 
@@ -40,7 +43,7 @@ class _Loop(asyncio.SelectorEventLoop):
     """Knows its connections, so that a stop need not wait for each node's part of the TLS shutdown."""
 
     def __init__(self) -> None:
-        super().__init__()
+        super().__init__(_gevent.selector() if _gevent.is_patched() else None)
         self.transports: weakref.WeakSet[asyncio.Transport] = weakref.WeakSet()
 
     async def create_connection(self, *args: Any, **options: Any) -> Any:
@@ -54,7 +57,8 @@ class Background:
 
     def __init__(self) -> None:
         self._loop = _Loop()
-        self._thread = threading.Thread(target=self._loop.run_forever, name="reeve", daemon=True)
+        run = partial(_gevent.run_forever, self._loop) if _gevent.is_patched() else self._loop.run_forever
+        self._thread = threading.Thread(target=run, name="reeve", daemon=True)
         self._thread.start()
 
     def submit(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:

@@ -1,64 +1,153 @@
-"""ASGI middleware, for FastAPI, Starlette, Litestar and Quart."""
+"""ASGI middleware, for FastAPI, Starlette, Litestar, Quart and Django Channels."""
 
+import inspect
 import logging
+import sys
 from collections.abc import Awaitable, Callable, Collection, MutableMapping
 from typing import Any
 
-from ._context import enter
-from ._routing import Request
+from ._context import RequestContext
+from ._failures import log_refusal, refusal
+from ._routing import Paths, Request
+from ._starlette import bind_sessions
 from ._waiting import suspending
 from .client import Reeve
-from .errors import ReeveError
+from .errors import ReeveError, WrongTenant
 
 Message = MutableMapping[str, Any]
 Receive = Callable[[], Awaitable[Message]]
 Send = Callable[[Message], Awaitable[None]]
 App = Callable[[Message, Receive, Send], Awaitable[None]]
+Resolver = Callable[[Message], str | None | Awaitable[str | None]]
 
 log = logging.getLogger("reeve")
 
 
 class TenantMiddleware:
-    """Runs each request and WebSocket as its tenant. Requests for the paths in `exclude` have none."""
+    """Runs each request and WebSocket as its tenant, and closes the client when the server shuts down.
 
-    def __init__(self, app: App, reeve: Reeve, exclude: Collection[str] = ()) -> None:
-        self._app = app
+    Paths in `exclude` have no tenant, and those in `host_only` need no token. `resolver` gets the ASGI scope, and
+    returns a tenant's slug, id or domain.
+    """
+
+    def __init__(
+        self,
+        app: App,
+        reeve: Reeve,
+        exclude: Collection[str] = (),
+        *,
+        host_only: Collection[str] = (),
+        resolver: Resolver | None = None,
+    ) -> None:
+        self._app: App = bind_sessions(app, resolver is not None)
         self._reeve = reeve
-        self._exclude = frozenset([exclude] if isinstance(exclude, str) else exclude)
+        self._exclude = Paths(exclude)
+        self._host_only = Paths(host_only)
+        self._resolver = resolver
 
     async def __call__(self, scope: Message, receive: Receive, send: Send) -> None:
-        if scope["type"] not in ("http", "websocket") or scope["path"] in self._exclude:
+        if scope["type"] == "lifespan":
+            return await run_lifespan(self._app, self._reeve, scope, receive, send)
+        if scope["type"] not in ("http", "websocket"):
             return await self._app(scope, receive, send)
-        has_responded = False
+        # A server may start a request in the context of the connection's previous one.
+        with RequestContext(None):
+            if scope["path"] in self._exclude:
+                return await self._app(scope, receive, send)
+            response = _Response(scope, send)
+            try:
+                tenant = scope["reeve.tenant"] = await self._reeve._route(await self._request(scope), suspending)
+                response.context = RequestContext(tenant)
+                with response.context:
+                    await self._app(scope, receive, response.send)
+            except Exception as error:
+                if not await response.refuse(error):
+                    raise
 
-        async def note_and_send(message: Message) -> None:
-            nonlocal has_responded
-            has_responded = True
-            await send(message)
+    async def _request(self, scope: Message) -> Request:
+        def headers(name: str) -> list[str]:
+            wanted = name.encode()
+            return [value.decode(errors="replace") for key, value in scope["headers"] if key.lower() == wanted]
 
-        try:
-            with enter(await self._reeve._route(_request(scope), suspending)):
-                await self._app(scope, receive, note_and_send)
-        except ReeveError as error:
-            # A 500 is a bug or a wrong setting, which the server should report with its traceback.
-            if has_responded or error.status == 500:
-                raise
-            log.log(logging.WARNING if error.status == 503 else logging.DEBUG, "%s", error)
-            await _refuse(scope, send, error)
-
-
-def _request(scope: Message) -> Request:
-    def headers(name: str) -> list[str]:
-        wanted = name.encode()
-        return [value.decode(errors="replace") for key, value in scope["headers"] if key.lower() == wanted]
-
-    return Request(headers, (scope.get("client") or [None])[0])
+        name = self._resolver(scope) if self._resolver else None
+        return Request(
+            headers,
+            (scope.get("client") or [None])[0],
+            host_only=scope["path"] in self._host_only,
+            has_resolver=self._resolver is not None,
+            resolved=await name if inspect.isawaitable(name) else name,
+        )
 
 
-async def _refuse(scope: Message, send: Send, error: ReeveError) -> None:
-    if scope["type"] == "websocket":
-        return await send({"type": "websocket.close", "code": 1013 if error.status == 503 else 1008})
-    headers, body = error.response()
-    pairs = [(name.encode(), value.encode()) for name, value in {**headers, "content-length": str(len(body))}.items()]
-    await send({"type": "http.response.start", "status": error.status, "headers": pairs})
-    await send({"type": "http.response.body", "body": body})
+class _Response:
+    """The sending side of one request or WebSocket."""
+
+    def __init__(self, scope: Message, send: Send) -> None:
+        self.context = RequestContext(None)
+        self._scope = scope
+        self._send = send
+        self._has_started = False
+        self._is_refused = False
+        self._has_logged = False
+
+    async def send(self, message: Message) -> None:
+        if message["type"] != "websocket.close" and (sender := self.context.foreign_tenant()):
+            return self._withhold(message, f"code that runs as {sender.slug} wrote to another tenant's client")
+        # A framework's own error handler sends its 500 while it handles the exception.
+        if message["type"] == "http.response.start" and message["status"] == 500:
+            await self.refuse(sys.exception())
+        if not self._is_refused:
+            self._has_started = True
+            await self._send(message)
+
+    async def refuse(self, cause: BaseException | None) -> bool:
+        """Returns whether the client got a problem response for this exception."""
+        error = refusal(cause)
+        if error and not self._has_started:
+            self._has_started = self._is_refused = True
+            log_refusal(error)
+            await self._send_problem(error)
+        return bool(error and self._is_refused)
+
+    def _withhold(self, message: Message, what: str) -> None:
+        what += f" at {self._scope['path']}; keep connections and queues per tenant, or use bind_tenant"
+        if message["type"] != "websocket.send":
+            raise WrongTenant(what)
+        # An exception would end a broadcast loop before it has reached the sender's own tenant.
+        if not self._has_logged:
+            self._has_logged = True
+            log.error("a message was withheld: %s", what)
+
+    async def _send_problem(self, error: ReeveError) -> None:
+        if self._scope["type"] == "websocket":
+            return await self._send({"type": "websocket.close", "code": 1013 if error.status == 503 else 1008})
+        headers, body = error.response()
+        headers["content-length"] = str(len(body))
+        pairs = [(name.encode(), value.encode()) for name, value in headers.items()]
+        await self._send({"type": "http.response.start", "status": error.status, "headers": pairs})
+        await self._send({"type": "http.response.body", "body": body})
+
+
+async def run_lifespan(app: App, reeve: Reeve, scope: Message, receive: Receive, send: Send) -> None:
+    """Closes the client after the application's own shutdown. After SIGTERM, Uvicorn exits without running `atexit`."""
+    is_supported = False
+
+    async def note_and_receive() -> Message:
+        nonlocal is_supported
+        is_supported = True
+        return await receive()
+
+    async def close_and_send(message: Message) -> None:
+        if message["type"] != "lifespan.startup.complete":
+            await reeve.aclose()
+        await send(message)
+
+    try:
+        await app(scope, note_and_receive, close_and_send)
+    except Exception:
+        # By the ASGI specification, this is how an application such as Django declines the protocol.
+        if is_supported:
+            raise
+    if not is_supported:
+        for _ in ("startup", "shutdown"):
+            await close_and_send({"type": (await receive())["type"] + ".complete"})

@@ -2,6 +2,7 @@
 
 import asyncio
 import atexit
+import multiprocessing.util
 import os
 import threading
 import time
@@ -12,15 +13,15 @@ from contextlib import AbstractContextManager, asynccontextmanager, contextmanag
 from dataclasses import dataclass
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 import psycopg
 from psycopg.rows import TupleRow, tuple_row
 
-from . import _claims
+from . import _claims, _gevent
 from ._budget import Budget
 from ._claims import Claim
-from ._context import Tenant, current_tenant, enter
+from ._context import Tenant, current_tenant, default_tenant, enter
 from ._identity import Folder
 from ._pool import Driver, Lease, Pool, serving
 from ._registry import parse_nodes
@@ -29,11 +30,15 @@ from ._session import Session
 from ._source import Health, Source
 from ._token import TokenOptions
 from ._waiting import Background, Wait, blocking, run_blocking, suspending
-from .errors import ConfigError
+from .errors import BadRequest, ConfigError, TenantNotFound
+
+if TYPE_CHECKING:
+    from .testing import FakeTenant
 
 __all__ = ["Health", "Reeve", "TenantContext"]
 
 T = TypeVar("T")
+OpenSource = Callable[[Background, Callable[[str], None]], Source]
 
 _SYNC = Driver.sync("psycopg", psycopg.Connection)
 _clients: "weakref.WeakSet[Reeve]" = weakref.WeakSet()
@@ -81,6 +86,9 @@ class Reeve:
         self._timeout = timeout
         self._lock = threading.Lock()
         self._running: _Running | None = None
+        # Set by `reeve.testing`.
+        self._fakes: Sequence[FakeTenant] = ()
+        self._fake_source: OpenSource | None = None
         _clients.add(self)
 
     def resolve(
@@ -227,7 +235,13 @@ class Reeve:
             resolution = await source.find(claim, wait)
             return resolution.tenant.id if resolution else None
 
-        return await self._resolve(Claim("id", await self._router.tenant_id(request, find, wait)), wait)
+        try:
+            tenant_id = await self._router.tenant_id(request, find, wait)
+        except (BadRequest, TenantNotFound):
+            if (default := default_tenant()) is None:
+                raise
+            tenant_id = default.id
+        return await self._resolve(Claim("id", tenant_id), wait)
 
     async def _borrow(self, read: bool, driver: Driver) -> Lease:
         tenant = current_tenant()
@@ -242,9 +256,13 @@ class Reeve:
     def _start(self) -> _Running:
         if running := self._running:
             return running
+        _gevent.check_patch_order()
         with self._lock:
             if self._running is None:
-                open_source = self._source()
+                open_source = self._fake_source or self._source()
+                # A process that `multiprocessing` has forked exits without running `atexit`.
+                if multiprocessing.parent_process():
+                    multiprocessing.util.Finalize(None, close_all, exitpriority=0)
                 background = Background()
                 budget = Budget(*self._limits, lambda tenant_id: source.catalog.by_id(tenant_id))
                 source: Source = open_source(background, budget.tenant_changed)
@@ -252,7 +270,7 @@ class Reeve:
                 self._running = _Running(background, source, budget, Pool(source, budget, self._timeout))
             return self._running
 
-    def _source(self) -> Callable[[Background, Callable[[str], None]], Source]:
+    def _source(self) -> OpenSource:
         """The environment is read at first use, so that importing an application needs none."""
         nodes = parse_nodes(self._nodes or _required("REEVE_NODES"))
         folder = Folder(Path(self._identity or _required("REEVE_IDENTITY")).expanduser().absolute())
@@ -367,10 +385,10 @@ def _forget_after_fork() -> None:
         client._lock, client._running = threading.Lock(), None
 
 
-def _close_all() -> None:
+def close_all() -> None:
     for client in list(_clients):
         client.close()
 
 
 os.register_at_fork(after_in_child=_forget_after_fork)
-atexit.register(_close_all)
+atexit.register(close_all)

@@ -42,6 +42,12 @@ class NoTenant(ReeveError):
     reason = "NO_TENANT"
 
 
+class WrongTenant(NoTenant):
+    """Code that runs as one tenant was about to serve another tenant's request."""
+
+    reason = "WRONG_TENANT"
+
+
 class BadRequest(ReeveError):
     status = 400
     reason = "TENANT_UNREADABLE"

@@ -1,7 +1,8 @@
-"""A client without a registry, for an application's unit tests."""
+"""For an application's tests: tenants without a registry, and a test for leaks between them."""
 
 import hashlib
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from types import MappingProxyType
 from typing import Any, Literal
@@ -11,13 +12,14 @@ from psycopg.conninfo import conninfo_to_dict
 from . import _claims
 from ._catalog import Catalog, Endpoint, Resolution
 from ._claims import Claim
-from ._context import Tenant
-from ._source import Health, Login, Source
-from ._waiting import Background, Wait
+from ._context import Tenant, use_default
+from ._leaks import Leak, LeakTest, MarkedTenant
+from ._source import Health, Login
+from ._waiting import Wait
 from .client import Reeve
 from .errors import ConfigError
 
-__all__ = ["FakeReeve", "FakeTenant"]
+__all__ = ["FakeReeve", "FakeTenant", "Leak", "LeakTest", "MarkedTenant", "use_tenants"]
 
 
 @dataclass(frozen=True)
@@ -46,10 +48,29 @@ class FakeReeve(Reeve):
 
     def __init__(self, tenants: Iterable[FakeTenant], **options: Any) -> None:
         super().__init__(**options)
-        self._resolutions = [tenant._resolution() for tenant in tenants]
+        _set_fakes(self, list(tenants))
 
-    def _source(self) -> Callable[[Background, Callable[[str], None]], Source]:
-        return lambda _, on_change: _FakeSource(self._resolutions, on_change)
+
+@contextmanager
+def use_tenants(reeve: Reeve, tenants: Iterable[FakeTenant], *, default: str | None = None) -> Iterator[None]:
+    """Makes the application's own client serve fake tenants during the block.
+
+    Code without a tenant, and requests that name no known tenant, then belong to `default`, in every thread.
+    """
+    previous = reeve._fakes, reeve._fake_source
+    reeve.close()
+    _set_fakes(reeve, list(tenants))
+    try:
+        with use_default(reeve.resolve(default) if default else None):
+            yield
+    finally:
+        reeve.close()
+        reeve._fakes, reeve._fake_source = previous
+
+
+def _set_fakes(reeve: Reeve, tenants: list[FakeTenant]) -> None:
+    resolutions = [tenant._resolution() for tenant in tenants]
+    reeve._fakes, reeve._fake_source = tenants, lambda _, on_change: _FakeSource(resolutions, on_change)
 
 
 class _FakeSource:

@@ -1,9 +1,14 @@
-"""The project's client."""
+"""The project's client and settings."""
+
+from collections.abc import Collection
 
 from django.conf import settings
+from django.db import connections
 
 from ..client import Reeve
 from ..errors import ConfigError
+
+SHARED_KINDS = ("caches", "channel_layers", "signatures", "uploads")
 
 _default = Reeve()
 
@@ -14,3 +19,19 @@ def get_reeve() -> Reeve:
     if not isinstance(reeve, Reeve):
         raise ConfigError("the setting REEVE must be a reeve.Reeve(…)")
     return reeve
+
+
+def is_per_tenant(alias: str) -> bool:
+    return bool(connections.settings[alias]["ENGINE"] == "reeve.django")
+
+
+def shared(kind: str) -> Collection[str]:
+    """The names that the setting REEVE_SHARED exempts from the split by tenant."""
+    setting = getattr(settings, "REEVE_SHARED", {})
+    if not isinstance(setting, dict) or not all(
+        key in SHARED_KINDS and isinstance(names, list | tuple | set) for key, names in setting.items()
+    ):
+        kinds = ", ".join(SHARED_KINDS)
+        raise ConfigError(f'REEVE_SHARED must look like {{"caches": ["rates"]}}, and its keys are: {kinds}')
+    names: Collection[str] = setting.get(kind, ())
+    return names

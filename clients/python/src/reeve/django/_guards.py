@@ -1,18 +1,17 @@
 """Keeps what Django holds in memory from passing between tenants: model instances, and its own caches of rows."""
 
 from collections.abc import Iterator, MutableMapping
-from functools import cache
 from typing import Any
 
 from django.apps import apps
-from django.db import connections, router
+from django.db import router
 from django.db.models import Model, signals
 
 from .._context import tenant_id_or_none
 from ..errors import NoTenant
+from ._client import is_per_tenant
 
 
-@cache
 def install() -> None:
     """Called before the first connection, when no row has been read yet."""
     signals.post_init.connect(_mark)
@@ -35,8 +34,8 @@ class _Guard:
         if instance is None or instance._state.adding or instance._state.db is None:
             return
         owner = vars(instance._state).get("reeve_tenant")
-        is_per_tenant = connections[instance._state.db].settings_dict["ENGINE"] == "reeve.django"
-        if is_per_tenant and owner not in (None, tenant_id_or_none()):
+        # Without a tenant a query fails anyway, and a helper thread may assign the instance to a relation.
+        if is_per_tenant(instance._state.db) and owner and tenant_id_or_none() not in (None, owner):
             raise NoTenant(f"this {type(instance).__name__} was loaded as another tenant; create a new one to copy it")
 
     db_for_write = db_for_read

@@ -9,15 +9,16 @@ import psycopg
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management import CommandError
 from django.db import OperationalError
-from django.db.backends.postgresql import base, client
+from django.db.backends.postgresql import base, client, features
 from django.utils.asyncio import async_unsafe
 
-from .._context import call_on_exit, current_tenant
+from .._context import bind_tenant, call_on_exit, current_tenant, tenant_id_or_none
 from .._pool import Driver, Lease
 from .._waiting import run_blocking
 from ..errors import NoTenant
-from . import _guards
+from . import _setup
 from ._client import get_reeve
+from ._creation import DatabaseCreation
 
 # The registry decides these.
 FORBIDDEN = {"pool", "service", "host", "hostaddr", "port", "dbname", "user", "password", "sslmode", "sslrootcert"}
@@ -42,8 +43,19 @@ class DatabaseClient(client.DatabaseClient):
         raise CommandError("dbshell cannot open a tenant's database; run `reeve psql TENANT`")
 
 
+class DatabaseFeatures(features.DatabaseFeatures):
+    """Caches nothing about the server's version, which differs between tenants during an upgrade."""
+
+
+for _name, _feature in vars(features.DatabaseFeatures).items():
+    if _name.startswith("is_postgresql_") and hasattr(_feature, "real_func"):
+        setattr(DatabaseFeatures, _name, property(_feature.real_func))
+
+
 class DatabaseWrapper(base.DatabaseWrapper):
     client_class = DatabaseClient
+    creation_class = DatabaseCreation
+    features_class = DatabaseFeatures
 
     def __init__(self, settings_dict: dict[str, Any], alias: str = "default") -> None:
         options = dict(settings_dict.get("OPTIONS", {}))
@@ -53,6 +65,7 @@ class DatabaseWrapper(base.DatabaseWrapper):
         if settings_dict.get("CONN_MAX_AGE", 0) != 0:
             raise ImproperlyConfigured("reeve.django pools connections itself; remove CONN_MAX_AGE")
         super().__init__({**settings_dict, "NAME": "tenant", "OPTIONS": options}, alias)
+        _setup.install_before_models()
         self._lease: Lease | None = None
         # Connections of outer `run_as` blocks, from which a `QuerySet.iterator()` still reads.
         self._parked: list[Lease] = []
@@ -66,7 +79,7 @@ class DatabaseWrapper(base.DatabaseWrapper):
         self.isolation_level = psycopg.IsolationLevel(level or psycopg.IsolationLevel.READ_COMMITTED)
         if _tenant_id() is None:
             return psycopg.connect(os.environ["DATABASE_URL"], **options)
-        _guards.install()
+        _setup.install()
         driver = Driver.sync(("django", self.alias), psycopg.Connection, **options)
         self._lease = run_blocking(get_reeve()._borrow(self._read, driver))
         connection: psycopg.Connection[Any] = self._lease.connection
@@ -85,6 +98,16 @@ class DatabaseWrapper(base.DatabaseWrapper):
             elif self._lease and self._lease.is_stale() and not self._has_open_cursor():
                 self._close_unless_in_transaction()
         super().ensure_connection()
+
+    @property
+    def pg_version(self) -> int:
+        self.ensure_connection()
+        return int(self.connection.info.server_version)
+
+    def on_commit(self, func: Callable[[], object], robust: bool = False) -> None:
+        """The transaction may belong to an outer `run_as` block."""
+        is_foreign = self._lease and tenant_id_or_none() not in (None, self._lease.tenant_id)
+        super().on_commit(bind_tenant(func) if is_foreign else func, robust)
 
     def close_if_unusable_or_obsolete(self) -> None:
         """Django calls it around each request, outside the tenant's context. Connections are never kept for the next."""

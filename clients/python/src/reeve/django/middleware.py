@@ -1,20 +1,32 @@
 """Runs each Django request as its tenant."""
 
-import logging
 from collections.abc import AsyncIterator, Callable, Iterator
+from functools import partial
 from typing import Any
 
-from asgiref.sync import iscoroutinefunction, markcoroutinefunction
+from asgiref.sync import async_to_sync, iscoroutinefunction, markcoroutinefunction, sync_to_async
 from django.conf import settings
+from django.core.exceptions import ImproperlyConfigured
 from django.http import HttpRequest, HttpResponse, StreamingHttpResponse
+from django.utils.module_loading import import_string
 
-from .._context import Tenant, enter
-from .._routing import Request
+from .. import _gevent
+from .._context import RequestContext, Tenant, tenant_or_none
+from .._failures import log_refusal, refusal
+from .._routing import Paths, Request
 from .._waiting import blocking, run_blocking, suspending
-from ..errors import ReeveError
+from ..errors import ReeveError, WrongTenant
+from . import _setup
 from ._client import get_reeve
 
-log = logging.getLogger("reeve")
+SESSIONS = "django.contrib.sessions.middleware.SessionMiddleware"
+# Outside the tenant's context, these would use cache keys and signatures that all tenants share.
+NEED_TENANT = {
+    SESSIONS,
+    "django.contrib.messages.middleware.MessageMiddleware",
+    "django.middleware.cache.FetchFromCacheMiddleware",
+    "django.middleware.cache.UpdateCacheMiddleware",
+}
 
 
 class TenantMiddleware:
@@ -24,78 +36,138 @@ class TenantMiddleware:
     async_capable = True
 
     def __init__(self, get_response: Callable[[HttpRequest], Any]) -> None:
+        _gevent.check_patch_order()
+        _setup.install()
+        setting: Any = getattr(settings, "REEVE_RESOLVER", None)
+        resolver = import_string(setting) if isinstance(setting, str) else setting
+        outer = _outer_middleware()
+        self._is_after_sessions = SESSIONS in outer
+        # A resolver may read the tenant from the session.
+        if refused := sorted(outer & NEED_TENANT - ({SESSIONS} if resolver else set())):
+            raise ImproperlyConfigured(f"tenants would share a middleware's data; {_list_before(refused[0])}")
         self._get_response = get_response
         self._is_async = iscoroutinefunction(get_response)
         if self._is_async:
             markcoroutinefunction(self)
+        self._resolver: Any = resolver
+        if resolver and iscoroutinefunction(resolver) != self._is_async:
+            self._resolver = sync_to_async(resolver) if self._is_async else async_to_sync(resolver)
+        self.process_view = _acheck_context if self._is_async else _check_context
 
     def __call__(self, request: HttpRequest) -> Any:
-        if request.path_info in list(getattr(settings, "REEVE_EXCLUDE", ())):
-            return self._get_response(request)
         if self._is_async:
             return self._call_async(request)
-        try:
-            tenant = run_blocking(get_reeve()._route(_request(request), blocking))
-        except ReeveError as error:
-            return _refuse(error)
+        with RequestContext(None):
+            if _is_listed(request, "REEVE_EXCLUDE"):
+                return self._get_response(request)
+            try:
+                name = self._resolver(request) if self._resolver else None
+                tenant = run_blocking(get_reeve()._route(self._request(request, name), blocking))
+            except ReeveError as error:
+                return _refuse(error)
         request.tenant = tenant  # type: ignore[attr-defined]
-        with enter(tenant, keep_connections=True):
-            return _keep_tenant(self._get_response(request), tenant)
+        with (context := RequestContext(tenant)):
+            return _finish(request, self._get_response(request), context)
 
     async def _call_async(self, request: HttpRequest) -> Any:
-        try:
-            tenant = await get_reeve()._route(_request(request), suspending)
-        except ReeveError as error:
-            return _refuse(error)
+        with RequestContext(None):
+            if _is_listed(request, "REEVE_EXCLUDE"):
+                return await self._get_response(request)
+            try:
+                name = await self._resolver(request) if self._resolver else None
+                tenant = await get_reeve()._route(self._request(request, name), suspending)
+            except ReeveError as error:
+                return _refuse(error)
         request.tenant = tenant  # type: ignore[attr-defined]
-        with enter(tenant, keep_connections=True):
-            return _keep_tenant(await self._get_response(request), tenant)
+        with (context := RequestContext(tenant)):
+            return _finish(request, await self._get_response(request), context)
 
     def process_exception(self, request: HttpRequest, error: Exception) -> HttpResponse | None:
-        return _refuse(error) if isinstance(error, ReeveError) and error.status != 500 else None
+        refused = refusal(error)
+        return _refuse(refused) if refused else None
+
+    def _request(self, request: HttpRequest, resolved: str | None) -> Request:
+        def headers(name: str) -> list[str]:
+            value = request.META.get("HTTP_" + name.upper().replace("-", "_"))
+            # Django's test client sends no Host.
+            if value is None and name == "host":
+                value = request.META.get("SERVER_NAME")
+            # Servers join repeated headers with commas.
+            return [] if value is None else value.split(",")
+
+        if self._is_after_sessions and resolved is not None and not request.session.accessed:
+            raise ImproperlyConfigured(f"REEVE_RESOLVER does not read the session, so {_list_before(SESSIONS)}")
+        host_only = _is_listed(request, "REEVE_HOST_ONLY")
+        return Request(headers, request.META.get("REMOTE_ADDR"), host_only, self._resolver is not None, resolved)
 
 
-def _request(request: HttpRequest) -> Request:
-    def headers(name: str) -> list[str]:
-        value = request.META.get("HTTP_" + name.upper().replace("-", "_"))
-        # Django's test client sends no Host.
-        if value is None and name == "host":
-            value = request.META.get("SERVER_NAME")
-        # Servers join repeated headers with commas.
-        return [] if value is None else value.split(",")
+def _outer_middleware() -> set[str]:
+    """The classes that MIDDLEWARE lists before this one, and their bases."""
+    bases = [getattr(import_string(path), "__mro__", ()) for path in settings.MIDDLEWARE]
+    own = next((index for index, classes in enumerate(bases) if TenantMiddleware in classes), 0)
+    return {f"{base.__module__}.{base.__name__}" for classes in bases[:own] for base in classes}
 
-    return Request(headers, request.META.get("REMOTE_ADDR"))
+
+def _list_before(path: str) -> str:
+    return f"list reeve.django.TenantMiddleware before {path} in MIDDLEWARE"
+
+
+def _is_listed(request: HttpRequest, setting: str) -> bool:
+    return request.path_info in Paths(getattr(settings, setting, ()))
+
+
+def _check_context(request: HttpRequest, *_: Any) -> None:
+    """A middleware in between may have passed the request to a thread or a queue that runs as another tenant."""
+    expected, actual = getattr(request, "tenant", None), tenant_or_none()
+    if isinstance(expected, Tenant) and actual != expected:
+        raise WrongTenant(
+            f"a request of {expected.slug} reached its view as {actual.slug if actual else 'no tenant'}; a middleware "
+            "that calls get_response elsewhere must use bind_tenant, and one that uses run_as must set request.tenant"
+        )
+
+
+async def _acheck_context(request: HttpRequest, *_: Any) -> None:
+    _check_context(request)
 
 
 def _refuse(error: ReeveError) -> HttpResponse:
     # A 500 is a bug or a wrong setting, which Django should report with its traceback.
     if error.status == 500:
         raise error
-    log.log(logging.WARNING if error.status == 503 else logging.DEBUG, "%s", error)
+    log_refusal(error)
     headers, body = error.response()
     return HttpResponse(body, status=error.status, headers=headers)
 
 
-def _keep_tenant(response: Any, tenant: Tenant) -> Any:
-    """A streamed body is produced after the middleware has returned."""
+def _finish(request: HttpRequest, response: Any, context: RequestContext) -> Any:
+    if response.status_code == 500 and (error := getattr(request, "_reeve_refusal", None)):
+        return _refuse(error)
+    # A streamed body is produced, and its generator closed, after the middleware has returned.
     if isinstance(response, StreamingHttpResponse) and getattr(response, "file_to_stream", None) is None:
+        closers = response._resource_closers  # type: ignore[attr-defined]
+        closers[:] = [partial(_close, close, context) for close in closers]
         content: Any = response.streaming_content
-        response.streaming_content = (_stream_async if response.is_async else _stream)(content, tenant)
+        response.streaming_content = (_stream_async if response.is_async else _stream)(content, context)
     return response
 
 
-def _stream(chunks: Iterator[bytes], tenant: Tenant) -> Iterator[bytes]:
+def _close(close: Callable[[], None], context: RequestContext) -> None:
+    with context:
+        close()
+
+
+def _stream(chunks: Iterator[bytes], context: RequestContext) -> Iterator[bytes]:
     while True:
-        with enter(tenant, keep_connections=True):
+        with context:
             chunk = next(chunks, None)
         if chunk is None:
             return
         yield chunk
 
 
-async def _stream_async(chunks: AsyncIterator[bytes], tenant: Tenant) -> AsyncIterator[bytes]:
+async def _stream_async(chunks: AsyncIterator[bytes], context: RequestContext) -> AsyncIterator[bytes]:
     while True:
-        with enter(tenant, keep_connections=True):
+        with context:
             chunk = await anext(chunks, None)
         if chunk is None:
             return

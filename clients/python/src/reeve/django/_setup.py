@@ -1,0 +1,44 @@
+"""Adapts Django to tenants, once. `reeve.django` need not be an installed app, so several places call it."""
+
+from collections.abc import Callable
+from functools import wraps
+from threading import RLock
+
+from . import _guards, _handlers, _logins, _namespaces, _types
+from ._client import shared
+
+_lock = RLock()
+
+
+def _once(function: Callable[[], None]) -> Callable[[], None]:
+    is_done = False
+
+    @wraps(function)
+    def run() -> None:
+        nonlocal is_done
+        if not is_done:
+            with _lock:
+                if not is_done:
+                    function()
+                    is_done = True
+
+    return run
+
+
+@_once
+def install_before_models() -> None:
+    """The part that imports no model. Django creates the database backend while it defines its first model."""
+    shared("caches")
+    _namespaces.split_caches()
+    _namespaces.split_uploads()
+    _namespaces.split_channel_groups()
+    _logins.bind_signatures()
+
+
+@_once
+def install() -> None:
+    install_before_models()
+    _guards.install()
+    _handlers.install()
+    _logins.bind_users()
+    _types.install()

@@ -1,0 +1,71 @@
+"""Runs two projects' own tests with the pytest plugin and with Django's runner, on an ordinary PostgreSQL."""
+
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+import unittest
+from pathlib import Path
+
+import psycopg
+
+HERE = Path(__file__).parent
+PYTEST = ["pytest", "-q", "-p", "no:cacheprovider", "--tb=short"]
+
+
+class Kit(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls) -> None:
+        folder = tempfile.mkdtemp()
+        cls.addClassCleanup(shutil.rmtree, folder)
+        user = "postgres" if os.geteuid() == 0 else None
+        if user:
+            shutil.chown(folder, user)
+        pg_ctl = max(Path("/usr/lib/postgresql").glob("*/bin/pg_ctl"), default="pg_ctl")
+
+        def control(*words: str) -> None:
+            command = [pg_ctl, "-D", f"{folder}/data", "-l", f"{folder}/log", "--silent", *words]
+            subprocess.run(command, user=user, cwd=folder, check=True, stdout=subprocess.DEVNULL)
+
+        control("init", "-o", "--username postgres --auth trust --no-sync --encoding UTF8 --locale C")
+        control("start", "-o", f"-c listen_addresses= -c fsync=off -k {folder} -p 5432")
+        cls.addClassCleanup(control, "stop", "-m", "immediate")
+        cls.server = f"host={folder} port=5432 user=postgres"
+
+    def run_in(self, project: str, *command: str, database: str | None = "postgres") -> tuple[int, str]:
+        environment = {name: value for name, value in os.environ.items() if not name.startswith(("REEVE_", "PG"))}
+        if database:
+            environment["REEVE_TEST_DATABASE_URL"] = f"{self.server} dbname={database}"
+        ran = subprocess.run(
+            [sys.executable, "-m", *command],
+            cwd=HERE / project,
+            env=environment,
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+        return ran.returncode, ran.stdout + ran.stderr
+
+    def check(self, project: str, *command: str, database: str = "postgres") -> None:
+        code, output = self.run_in(project, *command, database=database)
+        self.assertEqual(code, 0, output)
+        self.assertRegex(output, r"\d+ passed|Ran [1-9]")
+        with psycopg.connect(self.server) as connection:
+            left = connection.execute("SELECT datname FROM pg_database WHERE datname ~ 'test'").fetchall()
+        self.assertEqual(left, [])
+
+    def test_django_with_pytest(self) -> None:
+        self.check("django_project", *PYTEST, "--ds=settings", "--no-migrations", "test_tenants.py", "ward/tests.py")
+
+    def test_django_with_its_own_runner(self) -> None:
+        command = ("django", "test", "--settings=settings", "--parallel=2", "ward")
+        self.check("django_project", *command)
+        self.assertIn("set REEVE_TEST_DATABASE_URL", self.run_in("django_project", *command, database=None)[1])
+
+    def test_fastapi_with_pytest(self) -> None:
+        with psycopg.connect(self.server, autocommit=True) as connection:
+            connection.execute("CREATE DATABASE api")
+        with psycopg.connect(self.server, dbname="api") as connection:
+            connection.execute("CREATE TABLE visits_visit (id serial, mrn text, reason text)")
+        self.check("fastapi_project", *PYTEST, database="api")

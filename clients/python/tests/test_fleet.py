@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import json
+import multiprocessing
 import os
 import shlex
 import shutil
@@ -383,6 +384,11 @@ class Servers(unittest.TestCase):
         command = [sys.executable, "-m", "celery_jobs"]
         sent = subprocess.run(command, env=self.environment, capture_output=True, text=True, check=False)
         self.assertEqual(sent.returncode, 0, sent.stderr + self.logs())
+        # Like Celery's, a process of `multiprocessing` exits without running `atexit`.
+        child = multiprocessing.get_context("fork").Process(target=ask, args=(Reeve(timeout=120), "c"))
+        child.start()
+        child.join()
+        self.assertEqual(child.exitcode, 0)
         self.stop_and_rotate()
 
     def test_gevent_must_patch_first_and_may_fork(self) -> None:

@@ -11,7 +11,7 @@ from pathlib import Path
 import psycopg
 
 HERE = Path(__file__).parent
-PYTEST = ["pytest", "-q", "-p", "no:cacheprovider", "--tb=short"]
+PYTEST = ["pytest", "-q", "-p", "no:cacheprovider", "--tb=short", "-W", "error::pytest.PytestWarning"]
 
 
 class Kit(unittest.TestCase):

@@ -68,22 +68,23 @@ class _WithoutDjango:
             yield test
 
 
+@pytest.fixture(scope="session")
+def _reeve_template(reeve_client: Reeve, django_db_setup: None) -> Iterator[str]:
+    """A copy without connections. During a test, Django has a transaction open in the test database."""
+    from django.db import connections
+
+    from .django._client import is_per_tenant
+
+    alias = next(filter(is_per_tenant, connections), None)
+    if alias is None:
+        raise ConfigError('leak_test needs a database for each tenant; keep "ENGINE": "reeve.django" in tests')
+    connections.close_all()
+    reeve_client.close()
+    with _scratch.copy_of(connections[alias].settings_dict["NAME"]) as name:
+        yield name
+
+
 class _WithDjango:
-    @pytest.fixture(scope="session")
-    def _reeve_template(self, reeve_client: Reeve, django_db_setup: None) -> Iterator[str]:
-        """A copy without connections. During a test, Django has a transaction open in the test database."""
-        from django.db import connections
-
-        from .django._client import is_per_tenant
-
-        alias = next(filter(is_per_tenant, connections), None)
-        if alias is None:
-            raise ConfigError('leak_test needs a database for each tenant; keep "ENGINE": "reeve.django" in tests')
-        connections.close_all()
-        reeve_client.close()
-        with _scratch.copy_of(connections[alias].settings_dict["NAME"]) as name:
-            yield name
-
     @pytest.fixture
     def leak_test(
         self, reeve_client: Reeve, reeve_tenant: FakeTenant, _reeve_template: str, db: Any

@@ -140,8 +140,9 @@ def test_uploads_type_oids_and_versions_belong_to_the_tenant(leak_test: LeakTest
         with connection.cursor() as cursor:
             cursor.execute("SELECT %s::hstore, 'hstore'::regtype::oid", [{"latex": "severe"}])
             value, oid = cursor.fetchone()
-        assert connection.features.is_postgresql_15
-        assert not {"pg_version", "is_postgresql_15"} & {*vars(connection.features), *vars(connections["default"])}
+        versions = {name for name in dir(connection.features) if name.startswith("is_postgresql_")}
+        assert any(getattr(connection.features, name) for name in versions)
+        assert not {"pg_version", *versions} & {*vars(connection.features), *vars(connections["default"])}
         return value, oid, Note.objects.create(scan=ContentFile(b"", "x.pdf")).scan.name
 
     leak_test.plant(write)

@@ -31,7 +31,7 @@ def health() -> str:
 
 
 @app.get("/visits")
-def visits(connection: Annotated[psycopg.Connection[Any], Depends(connect)]) -> list[Any]:
+def visits(connection: Annotated[psycopg.Connection[Any], Depends(connect, scope="function")]) -> list[Any]:
     return connection.execute("SELECT mrn, reason FROM visits_visit").fetchall()
 
 

@@ -23,6 +23,12 @@ export function originOf(context: Context): Context {
   return context.origin ?? context;
 }
 
+/** The current context if it belongs to the same request as `own`, as after a deliberate `runAs`. Otherwise `own`. */
+export function currentOr(own: Context): Context {
+  const current = storage.getStore();
+  return current && originOf(current) === originOf(own) ? current : own;
+}
+
 export function forkContext(context: Context): Context {
   return { ...context, origin: originOf(context) };
 }

@@ -50,7 +50,7 @@ export interface TenantClient {
   readonly mark: string;
   /** What selects the tenant and signs in, for other clients such as a WebSocket. */
   readonly headers: Headers;
-  /** Sends `body` as JSON, by default with POST. Throws unless the status is below 400, or is `status`. */
+  /** Sends `body` as JSON, by default with POST. Throws unless the status is `status`, or by default 2xx. */
   send(path: string, options?: { method?: string; body?: unknown; headers?: Headers; status?: number }): Promise<Reply>;
   /** Searches a value that the user received in another way. */
   see(value: unknown): void;
@@ -77,6 +77,8 @@ interface Side {
 
 /** Time for an event that is on its way to the wrong subscriber. */
 const SETTLE_MS = 200;
+/** The package stopped the data, but the application tried to deliver it. */
+const CROSSING = /wrong_tenant|belongs to another tenant/;
 const TABLES = `SELECT c.oid::regclass::text AS name FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
   WHERE c.relkind = 'r' AND n.nspname !~ '^(pg_|information_schema$)'
     AND has_schema_privilege(n.oid, 'USAGE') AND has_table_privilege(c.oid, 'SELECT')`;
@@ -105,6 +107,7 @@ async function sideOf(reeve: Reeve, given: LeakCheck["tenants"][number]): Promis
 
 class Search {
   private readonly leaks = new Set<string>();
+  private readonly requests: [name: string, send: (client: TenantClient) => Promise<void>][];
   private readonly repeat: number;
   private readonly timeoutMs: number;
 
@@ -112,6 +115,10 @@ class Search {
     private readonly check: LeakCheck,
     private readonly sides: Side[],
   ) {
+    this.requests = check.requests.map((given, index) => [
+      `request ${typeof given === "string" ? given : given.name || index + 1}`,
+      async (client) => client.see(await (typeof given === "string" ? client.send(given) : given(client))),
+    ]);
     this.repeat = positive("repeat", check.repeat ?? 8);
     this.timeoutMs = positive("timeoutMs", check.timeoutMs ?? 10_000);
   }
@@ -125,8 +132,8 @@ class Search {
       const subscriptions = await this.subscribe(stops);
       await this.sendRequests();
       await this.awaitEvents(subscriptions);
-      if (signIn) await this.swapLogins();
       await this.searchDatabases();
+      if (signIn) await this.swapLogins();
     } catch (error) {
       // A leak often makes a later step fail, and is the better explanation.
       if (this.leaks.size === 0) throw error;
@@ -163,12 +170,8 @@ class Search {
   }
 
   private async sendRequests(): Promise<void> {
-    for (const [index, given] of this.check.requests.entries()) {
-      const name = `request ${typeof given === "string" ? given : given.name || index + 1}`;
-      const send = async (side: Side) => {
-        const client = this.client(side, name);
-        client.see(await (typeof given === "string" ? client.send(given) : given(client)));
-      };
+    for (const [name, request] of this.requests) {
+      const send = (side: Side) => request(this.client(side, name));
       // One after the other finds what is stored; all at once finds what is queued or overwritten.
       for (const side of this.sides) await send(side);
       const burst = Array.from({ length: this.repeat - 1 }, (_, round) =>
@@ -194,23 +197,34 @@ class Search {
     if (names.length > 0) await sleep(SETTLE_MS);
   }
 
-  /** A path that is refused without a login must also be refused with the other tenant's. */
+  /** What a request gives only to a signed-in user, it must not give to the other tenant's. */
   private async swapLogins(): Promise<void> {
     let guarded = 0;
-    for (const path of this.check.requests.filter((given) => typeof given === "string")) {
+    for (const [name, send] of this.requests) {
       for (const side of this.sides) {
         const other = this.other(side);
-        const isServed = async (login: Headers) =>
-          (await this.exchange(path, "GET", { ...side.selection, ...login })).status < 300;
-        if (await isServed({})) continue;
+        const attempt = async (login: Headers) => {
+          let seen = "";
+          // It writes the other's mark, so this tenant's can only have been read.
+          const client = this.clientWith({ ...side, login, mark: other.mark }, (value) => (seen += textOf(value)));
+          const isServed = await send(client).then(
+            () => true,
+            () => false,
+          );
+          return { isServed, hasData: seen.includes(side.mark), isOthers: seen.includes(other.mark) };
+        };
+        const anonymous = await attempt({});
+        // GraphQL refuses with status 200, so the missing data is the sign.
+        if (anonymous.hasData || (anonymous.isServed && !side.marked.has(name))) continue;
         guarded++;
-        const reply = await this.exchange(path, "GET", { ...side.selection, ...other.login });
+        const { isServed, hasData, isOthers } = await attempt(other.login);
         // Where the login itself selects the tenant, its own tenant answers.
-        if (reply.status >= 300 || reply.text.includes(other.mark)) continue;
-        this.leaks.add(`request ${path}: the login of ${other.tenant.slug} works at ${side.tenant.slug}`);
+        if (hasData || (isServed && !anonymous.isServed && !isOthers)) {
+          this.leaks.add(`${name}: the login of ${other.tenant.slug} works at ${side.tenant.slug}`);
+        }
       }
     }
-    if (guarded === 0) throw new Error("signIn was not checked; add a path to requests that needs a login");
+    if (guarded === 0) throw new Error("signIn was not checked; add a request that needs a login");
   }
 
   private async searchDatabases(): Promise<void> {
@@ -225,19 +239,23 @@ class Search {
   }
 
   private client(side: Side, name: string): TenantClient {
+    const { slug } = side.tenant;
     const other = this.other(side);
-    const see = (value: unknown) => {
-      const limits = { depth: null, maxArrayLength: null, maxStringLength: null };
-      const seen = (Buffer.isBuffer(value) ? value.toString() : inspect(value, limits)).toLowerCase();
+    return this.clientWith(side, (value) => {
+      const seen = textOf(value);
       if (seen.includes(side.mark)) side.marked.add(name);
-      if (seen.includes(other.mark)) this.leaks.add(`${name}: ${side.tenant.slug} got data of ${other.tenant.slug}`);
-    };
+      if (seen.includes(other.mark)) this.leaks.add(`${name}: ${slug} got data of ${other.tenant.slug}`);
+      if (CROSSING.test(seen)) this.leaks.add(`${name}: ${slug} got WRONG_TENANT in place of another tenant's data`);
+    });
+  }
+
+  private clientWith(side: Side, see: TenantClient["see"]): TenantClient {
     const headers = { ...side.selection, ...side.login };
     const send: TenantClient["send"] = async (path, { body, status, ...options } = {}) => {
       const method = options.method ?? (body === undefined ? "GET" : "POST");
       const reply = await this.exchange(path, method, { ...headers, ...options.headers }, body);
       see([reply.headers, reply.text]);
-      if (status === undefined ? reply.status < 400 : reply.status === status) return reply;
+      if (status === undefined ? reply.status < 300 : reply.status === status) return reply;
       throw new Error(`${method} ${path} as ${side.tenant.slug} got ${reply.status}: ${reply.text.slice(0, 200)}`);
     };
     return { tenant: side.tenant, mark: side.mark, headers, send, see };
@@ -266,4 +284,9 @@ class Search {
     const [response] = (await once(sent, "response")) as [IncomingMessage];
     return response;
   }
+}
+
+function textOf(value: unknown): string {
+  const limits = { depth: null, maxArrayLength: null, maxStringLength: null };
+  return (Buffer.isBuffer(value) ? value.toString() : inspect(value, limits)).toLowerCase();
 }

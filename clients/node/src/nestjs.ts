@@ -31,6 +31,7 @@ import {
   APP_GUARD,
   APP_INTERCEPTOR,
   ApplicationConfig,
+  ExternalContextCreator,
   HttpAdapterHost,
   ModulesContainer,
   Reflector,
@@ -43,6 +44,7 @@ import { assertTenant } from "./logins";
 import { Management } from "./management";
 import { wrapMethod } from "./methods";
 import { bindGraphqlFields } from "./nest/graphql";
+import { restoreInInterceptors } from "./nest/interceptors";
 import { carryTenantInJobs, providersOf, splitSharedState } from "./nest/shared-state";
 import { bindGateways, bindUpgrades, type Choose } from "./nest/sockets";
 import { refuseOtherTenants } from "./observables";
@@ -314,6 +316,7 @@ export class ReeveModule implements NestModule, OnModuleInit, OnApplicationBoots
     @Inject(HttpAdapterHost) private readonly http: HttpAdapterHost,
     @Inject(ApplicationConfig) private readonly config: ApplicationConfig,
     @Inject(ModulesContainer) private readonly modules: ModulesContainer,
+    @Inject(ExternalContextCreator) contextCreator: ExternalContextCreator,
     @Optional() @Inject(Management) private readonly management?: Management,
   ) {
     const select = tenantSelector(reeve, options);
@@ -324,6 +327,7 @@ export class ReeveModule implements NestModule, OnModuleInit, OnApplicationBoots
       );
     // The module must start before any other uses a cache or starts a worker, and stop after they have finished.
     for (const module of modules.values()) if (module.metatype === ReeveModule) module.distance = Infinity;
+    restoreInInterceptors(contextCreator);
     wrapMethod(config, "setIoAdapter", (set, adapter: object) => {
       bindGateways(adapter, this.choose);
       return set(adapter);

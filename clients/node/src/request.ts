@@ -1,6 +1,6 @@
 // Keeps the tenant on the request, because a callback from a shared socket or queue runs in another request's context.
 import type { IncomingMessage, ServerResponse } from "node:http";
-import { type Context, originOf, storage } from "./context";
+import { type Context, currentOr, originOf, storage } from "./context";
 import { bindListeners } from "./listeners";
 import { bindSession } from "./logins";
 import type { Tenant } from "./tenant";
@@ -61,14 +61,13 @@ function restoreInLayers(app: { _router?: Router; router?: Router }): void {
       const request = args[at] as IncomingMessage;
       const own = contexts.get(request);
       if (!own) return handle.apply(this, args);
-      const current = storage.getStore();
       // A middleware may choose another tenant on purpose, with `runAs(tenant, next)`.
-      const context = current && originOf(current) === originOf(own) ? current : own;
+      const context = currentOr(own);
       if (context !== own) contexts.set(request, context);
       if (context.tenant && originOf(context).bindsSession) {
         bindSession(request, args[at + 1] as ServerResponse, context);
       }
-      return context === current ? handle.apply(this, args) : storage.run(context, () => handle.apply(this, args));
+      return storage.run(context, () => handle.apply(this, args));
     };
   }
 }

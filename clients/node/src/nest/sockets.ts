@@ -3,9 +3,10 @@ import type { EventEmitter } from "node:events";
 import type { IncomingMessage, Server } from "node:http";
 import type { Duplex } from "node:stream";
 import { Observable } from "rxjs";
-import { bindContext, type Context, storage, tenantIfAny } from "../context";
+import { bindContext, type Context, currentOr, storage, tenantIfAny } from "../context";
 import { hasMethods, type Method, wrapMethod } from "../methods";
 import { contextOf, setContext, tenantOf } from "../request";
+import type { Tenant } from "../tenant";
 
 /** Stores the request's tenant in the context, or the reason why it has none. It never rejects. */
 export type Choose = (request: IncomingMessage, context: Context) => Promise<void>;
@@ -21,6 +22,7 @@ interface Namespace {
 interface IoSocket extends EventEmitter {
   request: IncomingMessage;
   nsp: Namespace;
+  rooms: Set<string>;
 }
 
 interface WsClient extends EventEmitter {
@@ -30,8 +32,6 @@ interface WsClient extends EventEmitter {
 }
 
 const WS_OPEN = 1;
-/** The room prefix of sockets without a tenant. They get every tenant's broadcasts, and must use rooms of their own. */
-const NO_TENANT = "t_none";
 const TWIN = /^reeve\/t_\w+\//;
 
 const changed = new WeakSet<object>();
@@ -125,9 +125,10 @@ function bindNamespace(namespace: Namespace, choose: Choose): void {
     void socketContext(socket.request, choose).then((context) => {
       bindEvents(socket, context);
       splitRooms(socket.nsp.adapter);
-      wrapMethod(socket, "join", (join, rooms: string | string[]) => join(withTwins(socket, [rooms, ""].flat())));
+      wrapMethod(socket, "join", (join, rooms: string | string[]) => join(withTwins(socket, [rooms].flat())));
       wrapMethod(socket, "leave", async (leave, room: string) => {
-        await Promise.all(withTwins(socket, [room]).map((name) => leave(name)));
+        const names = [...socket.rooms].filter((name) => name.replace(TWIN, "") === room);
+        await Promise.all(names.map((name) => leave(name)));
       });
       storage.run(context, next);
     });
@@ -137,12 +138,22 @@ function bindNamespace(namespace: Namespace, choose: Choose): void {
   );
 }
 
-/** A socket in the room `ward` is also in `reeve/TENANT/ward`, and every socket is in `reeve/TENANT/`. */
+/** A socket in the room `ward` is also in `reeve/TENANT/ward`, and every socket of a tenant is in `reeve/TENANT/`. */
 function withTwins(socket: IoSocket, rooms: string[]): string[] {
-  const owner = tenantOf(socket)?.id ?? NO_TENANT;
   // A client may choose its room's name, and must not reach another tenant's that way.
   const plain = rooms.filter((room) => !TWIN.test(room));
-  return [...plain.filter((room) => room !== ""), ...plain.map((room) => `reeve/${owner}/${room}`)];
+  const owner = tenantOf(socket) ?? runAsTenant(socket);
+  return owner ? [...plain, ...[...plain, ""].map((room) => twin(owner, room))] : plain;
+}
+
+/** The tenant of a `runAs` in the socket's own handler. Any other current tenant may come from a shared callback. */
+function runAsTenant(socket: IoSocket): Tenant | undefined {
+  const own = contextOf(socket);
+  return own && currentOr(own).tenant;
+}
+
+function twin({ id }: Tenant, room: string): string {
+  return `reeve/${id}/${room}`;
 }
 
 /** A tenant's broadcast goes to the twins of its rooms. Names work across processes, as with the Redis adapter. */
@@ -163,7 +174,7 @@ function splitRooms(adapter: object): void {
       if (!tenant) return call(...args);
       const options = args[at] as { rooms: Set<string> };
       const rooms = options.rooms.size > 0 ? [...options.rooms] : [""];
-      const twins = rooms.flatMap((room) => [tenant.id, NO_TENANT].map((owner) => `reeve/${owner}/${room}`));
+      const twins = rooms.map((room) => twin(tenant, room));
       // An adapter may call its own methods, and the rooms must be renamed only once.
       return storage.run({}, call, ...args.with(at, { ...options, rooms: new Set(twins) }));
     });

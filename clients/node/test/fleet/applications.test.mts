@@ -191,6 +191,8 @@ test("the leak check finds each kind of shared state, and passes its remedy", as
     await until(() => assert.ok(subscribers > before));
     return () => sockets.dispose();
   };
+  /** As with GraphQL, a refusal is no error. */
+  const quietly = (path: string) => (client: TenantClient) => client.send(path).catch(() => undefined);
   const signIn = ({ tenant }: TenantClient) => Promise.resolve({ authorization: tenant.slug });
   const cases: [Pick<LeakCheck, "requests" | "subscriptions" | "signIn" | "timeoutMs">, RegExp?][] = [
     [{ requests: ["/unsplit"] }, /request \/unsplit: b got data of a/],
@@ -204,6 +206,10 @@ test("the leak check finds each kind of shared state, and passes its remedy", as
     [{ requests: [publish], subscriptions: ["/events/own"] }],
     [{ requests: ["/private/plain"], signIn }, /the login of a works at b/],
     [{ requests: ["/private/bound"], signIn }],
+    [{ requests: [quietly("/private/plain")], signIn }, /request 1: the login of a works at b/],
+    [{ requests: [quietly("/private/bound")], signIn }],
+    [{ requests: ["/cached"], signIn }, /signIn was not checked/],
+    [{ requests: [() => Promise.resolve({ reason: "WRONG_TENANT" })] }, /a got WRONG_TENANT/],
     [{ requests: ["/private/bound"] }, /GET \/private\/bound as a got 401/],
     [{ requests: [publish] }, /no response to a held its own mark/],
   ];
@@ -215,6 +221,7 @@ test("the leak check finds each kind of shared state, and passes its remedy", as
       tenants: ["a.example", "b.example"],
       plant,
       timeoutMs: 60_000,
+      repeat: 4,
       ...given,
     });
     await (expected ? assert.rejects(check, expected) : check);

@@ -8,6 +8,7 @@ import { ApolloDriver } from "@nestjs/apollo";
 import { type Cache, CACHE_MANAGER, CacheInterceptor, CacheModule } from "@nestjs/cache-manager";
 import {
   type ArgumentsHost,
+  type CallHandler,
   Catch,
   Controller,
   Get,
@@ -34,6 +35,7 @@ import express, { type NextFunction, type Request, type Response } from "express
 import session from "express-session";
 import { PubSub } from "graphql-subscriptions";
 import { ExtractJwt, Strategy } from "passport-jwt";
+import { lastValueFrom, of } from "rxjs";
 import type { Server as IoServer, Socket } from "socket.io";
 import { io } from "socket.io-client";
 import { WebSocket } from "ws";
@@ -58,6 +60,12 @@ function losingMiddleware(_request: unknown, _response: unknown, next: () => voi
   seen.push(who());
   sharedCallback(next);
 }
+
+/** Runs the rest of the request from a shared queue. */
+const losingInterceptor = {
+  intercept: async (_: unknown, next: CallHandler) =>
+    of(await new Promise((done) => sharedCallback(() => done(lastValueFrom(next.handle()))))),
+};
 
 @Injectable()
 class Bearer extends PassportStrategy(Strategy) {
@@ -85,6 +93,12 @@ class Routes {
   @NoTenant()
   @Get("public")
   open() {
+    return { who: who() };
+  }
+
+  @Get("queued")
+  @UseInterceptors(losingInterceptor)
+  queued() {
     return { who: who() };
   }
 
@@ -192,6 +206,11 @@ class IoChat extends Chat {
     });
   }
 
+  @SubscribeMessage("join as a")
+  joinAsA(client: Socket, room: string) {
+    return reeve.runAs("a", () => this.join(client, room));
+  }
+
   @SubscribeMessage("join")
   async join(client: Socket, room: string) {
     await client.join(room);
@@ -270,6 +289,11 @@ test("a request keeps its tenant after middleware that continues from a shared c
   assert.deepEqual(seen, ["b", "b", "b"]);
   assert.deepEqual((await call("b", "public")).body, { who: "none" });
   assert.equal((await call("c", "who")).status, 404);
+});
+
+test("a request keeps its tenant after interceptors that continue from a shared queue", async (t) => {
+  const get = await caller(t, { providers: [{ provide: APP_INTERCEPTOR, useValue: losingInterceptor }] });
+  for (const path of ["who", "queued"]) assert.deepEqual((await get("b", path)).body, { who: "b" });
 });
 
 test("Express restores the tenant in routers and error handlers, and keeps one that runAs chose", async (t) => {
@@ -423,17 +447,23 @@ test("socket.io handlers run as the socket's tenant, and broadcasts stay within 
   const b = await connect("b", "websocket");
   assert.deepEqual([a.answer, b.answer, seen], ["a a", "b b", ["b", "b", "connected b"]]);
   await b.socket.emitWithAck("join", `reeve/${(await reeve.resolve("a")).id}/ward`);
+  const [unknown, chosen] = [await connect("c", "websocket"), await connect("c", "websocket")];
 
   const { server } = app.get(IoChat);
+  await chosen.socket.emitWithAck("join as a", "ward");
   await reeve.runAs("a", async () => {
     server.emit("news", "all of a");
     server.to("ward").emit("news", "ward of a");
     server.to([a.socket.id ?? "", b.socket.id ?? ""]).emit("news", "direct");
-    assert.equal((await server.fetchSockets()).length, 1);
+    assert.equal((await server.fetchSockets()).length, 2);
+    await server.sockets.sockets.get(a.socket.id ?? "")?.leave("ward");
+    server.to("ward").emit("news", "after leaving");
   });
   server.emit("news", "everyone");
-  await until(() => assert.deepEqual([a.news.at(-1), b.news.at(-1)], ["everyone", "everyone"]));
-  assert.deepEqual([a.news, b.news], [["all of a", "ward of a", "direct", "everyone"], ["everyone"]]);
+  await until(() => assert.ok([a, b, unknown, chosen].every(({ news }) => news.includes("everyone"))));
+  assert.deepEqual(a.news, ["all of a", "ward of a", "direct", "everyone"]);
+  assert.deepEqual(chosen.news, ["all of a", "ward of a", "after leaving", "everyone"]);
+  assert.deepEqual([b.news, unknown.news], [["everyone"], ["everyone"]]);
   b.socket.close();
   await until(() => assert.equal(seen.at(-1), "disconnected b"));
 });

@@ -26,6 +26,16 @@ fn requests_get_the_right_tenant_or_an_error() -> Result<()> {
 }
 
 #[test]
+fn asgi_responses_sessions_and_websockets_stay_with_their_tenant() -> Result<()> {
+    unittest("test_asgi")
+}
+
+#[test]
+fn the_test_kit_finds_leaks_and_none_in_ordinary_django_and_fastapi_code() -> Result<()> {
+    unittest("test_kit")
+}
+
+#[test]
 fn psycopg_sqlalchemy_and_the_django_example_work_with_a_fleet() -> Result<()> {
     unittest("test_fleet")
 }

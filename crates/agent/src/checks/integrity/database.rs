@@ -10,6 +10,7 @@ use crate::postgres::{Error, Instance};
 
 /// Relations that a description of damage names.
 const NAMES_MAX: usize = 3;
+const ON_DISK: &str = "has damaged or missing pages";
 
 /// The relations that have files. A TOAST table goes by the name of its table.
 const RELATIONS: &str = "
@@ -153,12 +154,14 @@ async fn without_file(host: &Instance, database: &str, relations: &[Relation]) -
 }
 
 impl Outcome {
+    /// Whether a description names only damage that a standby's check can see, and leaves none out.
+    pub(super) fn is_only_on_disk(damage: &str) -> bool {
+        damage.split("; ").all(|part| part.ends_with(ON_DISK))
+    }
+
     /// A description of the damage, if there is any. Tables come first, because only indexes can be rebuilt.
     pub fn damage(&self) -> Option<String> {
-        let on_disk = self
-            .on_disk
-            .iter()
-            .map(|name| (name, "has damaged or missing pages"));
+        let on_disk = self.on_disk.iter().map(|name| (name, ON_DISK));
         let inconsistent = self.inconsistent.iter().map(|name| (name, "fails amcheck"));
         let mut all: Vec<_> = on_disk.chain(inconsistent).collect();
         all.sort_by_key(|(name, _)| name.starts_with("index "));

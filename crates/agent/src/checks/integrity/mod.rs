@@ -40,9 +40,9 @@ const REPORT_EVERY: Duration = Duration::from_secs(10);
 const TIMEOUT: Duration = Duration::from_secs(15);
 const IDLE_PAUSE: Duration = Duration::from_millis(500);
 
-/// Each database, and the time of its last checksum failure. The shared catalogs have OID 0.
+/// Each database, the time of its last checksum failure, and whether this is a standby. The shared catalogs have OID 0.
 const FAILURES: &str = "SELECT coalesce(datname::text, ''), datid::bigint, \
-    (extract(epoch FROM checksum_last_failure) * 1000000)::bigint FROM pg_stat_database";
+    (extract(epoch FROM checksum_last_failure) * 1000000)::bigint, pg_is_in_recovery() FROM pg_stat_database";
 
 /// How often, and how fast.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,7 +66,7 @@ impl IntegrityChecker {
     /// Starts the tasks, which run as long as the agent does.
     pub fn start(host: Instance, api: Api, plan: IntegrityPlan, data_dir: &Path) -> IntegrityChecker {
         let path = data_dir.join(FILE);
-        let results = Arc::new(Mutex::new(Results::load(&path, plan.every)));
+        let results = Arc::new(Mutex::new(Results::load(&path, plan.every, host.has_data())));
         let checker = IntegrityChecker {
             host,
             plan,
@@ -111,7 +111,7 @@ impl IntegrityChecker {
         // An older observation must not overwrite a newer one.
         let _guard = self.refreshing.lock().await;
         match timeout(TIMEOUT, observe(&self.host)).await {
-            Ok(Ok((databases, others))) => self.results.lock().observe(databases, &others, now_ms()),
+            Ok(Ok((databases, others))) => self.results.lock().observe(databases, others, now_ms()),
             failed => debug!(error = ?failed.map(Result::err), "cannot read the checksum failures"),
         }
     }
@@ -123,7 +123,8 @@ impl IntegrityChecker {
             let version = self.results.lock().version();
             let is_known =
                 reported.is_some_and(|(known, at)| known == version && at.elapsed() < REPORT_EVERY);
-            let report = (!is_known).then(|| self.report());
+            let is_due = !is_known && !self.results.lock().is_incomplete();
+            let report = is_due.then(|| self.report());
             let mut client = api.integrity();
             match timeout(
                 TIMEOUT,
@@ -132,10 +133,11 @@ impl IntegrityChecker {
             .await
             {
                 Ok(Ok(response)) => {
-                    if !is_known {
+                    if is_due {
                         reported = Some((version, Instant::now()));
                     }
-                    let requested = response.into_inner().requested;
+                    let v1::SyncIntegrityResponse { requested, damage } = response.into_inner();
+                    self.results.lock().recall(damage);
                     if !requested.is_empty() {
                         // The database may be new, or have just been replaced.
                         self.refresh().await;
@@ -171,16 +173,17 @@ impl IntegrityChecker {
 
 /// What is checked by name, and the names of the other databases.
 async fn observe(host: &Instance) -> Result<(BTreeMap<String, Observed>, BTreeMap<Identity, String>), Error> {
-    let rows: Vec<(String, i64, Option<i64>)> = sqlx::query_as(FAILURES).fetch_all(host).await?;
+    let rows: Vec<(String, i64, Option<i64>, bool)> = sqlx::query_as(FAILURES).fetch_all(host).await?;
     let data_dir = host.settings().data_dir.clone();
     let observing = tokio::task::spawn_blocking(move || {
         let inode = |folder: String| std::fs::metadata(data_dir.join(folder)).map_or(0, |found| found.ino());
         let mut server = Observed {
             identity: (0, inode("global".to_owned())),
             last_failure: None,
+            can_amcheck: false,
         };
         let (mut databases, mut others) = (BTreeMap::new(), BTreeMap::new());
-        for (name, oid, last_failure) in rows {
+        for (name, oid, last_failure, is_standby) in rows {
             let identity = (oid, inode(format!("base/{oid}")));
             if TenantId::parse(&name).is_ok() {
                 databases.insert(
@@ -188,6 +191,7 @@ async fn observe(host: &Instance) -> Result<(BTreeMap<String, Observed>, BTreeMa
                     Observed {
                         identity,
                         last_failure,
+                        can_amcheck: !is_standby,
                     },
                 );
             } else {

@@ -36,6 +36,8 @@ pub(super) struct Observed {
     pub identity: Identity,
     /// When PostgreSQL last read a page with a wrong checksum, in microseconds. `None` again after a crash.
     pub last_failure: Option<i64>,
+    /// It is a tenant's database on a primary.
+    pub can_amcheck: bool,
 }
 
 /// A check that has begun.
@@ -57,6 +59,12 @@ pub(super) struct Results {
     databases: BTreeMap<String, Record>,
     #[serde(default)]
     replaced: Vec<Replaced>,
+    /// The file was lost, and the registry has not said yet which damage it knows of.
+    #[serde(default)]
+    is_incomplete: bool,
+    /// The names of the databases that count as [`SERVER`].
+    #[serde(skip)]
+    others: BTreeMap<Identity, String>,
     #[serde(skip)]
     every_ms: u64,
     /// Increases with each change.
@@ -99,8 +107,8 @@ struct Replaced {
 }
 
 impl Results {
-    /// Without a usable file every database is "not checked". The registry keeps the damage that it knows of.
-    pub(super) fn load(path: &Path, every: Duration) -> Results {
+    /// Without a usable file every database is "not checked". If the member `has_data`, its damage must be recalled.
+    pub(super) fn load(path: &Path, every: Duration, has_data: bool) -> Results {
         let saved = std::fs::read(path).ok().and_then(|bytes| {
             let saved = serde_json::from_slice::<Results>(&bytes).ok();
             let saved = saved.filter(|saved| saved.format == FORMAT);
@@ -112,8 +120,39 @@ impl Results {
         Results {
             format: FORMAT,
             every_ms: every.as_millis() as u64,
-            ..saved.unwrap_or_default()
+            ..saved.unwrap_or(Results {
+                is_incomplete: has_data,
+                ..Results::default()
+            })
         }
+    }
+
+    /// A report would end damage that only the registry still knows of.
+    pub(super) fn is_incomplete(&self) -> bool {
+        self.is_incomplete
+    }
+
+    /// After the file was lost, takes over the damage that the registry knows of, by database.
+    pub(super) fn recall(&mut self, known: impl IntoIterator<Item = (String, String)>) {
+        if !self.is_incomplete || self.databases.is_empty() {
+            return;
+        }
+        for (name, damage) in known {
+            if let Some((identity, name)) = self.others.iter().find(|(_, name)| was_damaged(name) == damage) {
+                self.replaced.push(Replaced {
+                    identity: *identity,
+                    name: name.clone(),
+                    damage: "it was damaged before a restore replaced it".to_owned(),
+                    needs_amcheck: true,
+                });
+            } else if let Some(record) = self.databases.get_mut(&name) {
+                let is_on_disk = damage == FAILED_READ || Outcome::is_only_on_disk(&damage);
+                record.needs_amcheck |= name != SERVER && !is_on_disk;
+                record.damage.get_or_insert(damage);
+            }
+        }
+        self.is_incomplete = false;
+        self.version += 1;
     }
 
     pub(super) fn to_bytes(&self) -> Vec<u8> {
@@ -129,7 +168,7 @@ impl Results {
     pub(super) fn observe(
         &mut self,
         databases: BTreeMap<String, Observed>,
-        others: &BTreeMap<Identity, String>,
+        others: BTreeMap<Identity, String>,
         now: u64,
     ) {
         let before = (self.databases.len(), self.replaced.len());
@@ -145,6 +184,7 @@ impl Results {
                 needs_amcheck: record.needs_amcheck,
             })
         }));
+        self.others = others;
         self.databases.retain(|name, _| databases.contains_key(name));
         let mut has_changed = (self.databases.len(), self.replaced.len()) != before;
         for (name, seen) in databases {
@@ -166,9 +206,12 @@ impl Results {
                 };
                 has_changed = true;
             }
-            // The clock was set back.
-            if record.checked.unwrap_or(record.first_seen) > now {
+            let is_clock_set_back = record.checked.unwrap_or(record.first_seen) > now;
+            // A standby's check does not show that its indexes are right.
+            let is_promoted = seen.can_amcheck && record.checked.is_some() && !record.has_amcheck;
+            if is_clock_set_back || is_promoted {
                 (record.checked, record.first_seen) = (None, now);
+                has_changed = true;
             }
             if seen.last_failure.is_some() && seen.last_failure != record.last_failure {
                 record.last_failure = seen.last_failure;
@@ -246,8 +289,7 @@ impl Results {
         let age = |then: u64| now.saturating_sub(then);
         let checks = self.databases.iter().map(|(name, record)| {
             let replaced = self.replaced.first().filter(|_| name == SERVER);
-            let replaced =
-                replaced.map(|one| format!("database {} was damaged when it was replaced", one.name));
+            let replaced = replaced.map(|one| was_damaged(&one.name));
             let check = v1::IntegrityCheck {
                 age: record
                     .checked
@@ -265,6 +307,10 @@ impl Results {
             databases: checks.collect(),
         }
     }
+}
+
+fn was_damaged(replaced: &str) -> String {
+    format!("database {replaced} was damaged when it was replaced")
 }
 
 impl Record {
@@ -293,7 +339,7 @@ mod tests {
 
     impl Fixture {
         fn load(path: &Path) -> Fixture {
-            Fixture(Results::load(path, Duration::from_millis(DAY_MS)))
+            Fixture(Results::load(path, Duration::from_millis(DAY_MS), true))
         }
 
         fn new() -> Fixture {
@@ -306,9 +352,10 @@ mod tests {
             let seen = Observed {
                 identity: (oid, 7),
                 last_failure,
+                can_amcheck: false,
             };
             self.0
-                .observe([("db".to_owned(), seen)].into(), &BTreeMap::new(), 0);
+                .observe([("db".to_owned(), seen)].into(), BTreeMap::new(), 0);
         }
 
         fn run(&mut self, lane: Lane, now: u64, outcome: Outcome) {
@@ -401,6 +448,44 @@ mod tests {
     }
 
     #[test]
+    fn a_standby_that_lost_its_results_ends_only_the_damage_that_it_can_check() {
+        let on_disk = Outcome {
+            on_disk: ["table a".to_owned()].into(),
+            ..clean(false)
+        };
+        for (found, stays) in [(inconsistent(), true), (on_disk, false)] {
+            let mut one = Fixture::new();
+            assert!(one.0.is_incomplete());
+            one.0.recall([("db".to_owned(), found.damage().unwrap())]);
+            assert!(!one.0.is_incomplete() && !one.at(0).damage.is_empty());
+            one.run_requested(clean(false));
+            assert_eq!(!one.at(0).damage.is_empty(), stays, "{found:?}");
+        }
+    }
+
+    #[test]
+    fn a_promoted_member_is_not_checked_until_amcheck_has_run() {
+        let mut one = Fixture::new();
+        one.run_requested(clean(false));
+        let seen = Observed {
+            identity: (1, 7),
+            last_failure: None,
+            can_amcheck: true,
+        };
+        for is_checked in [false, true] {
+            one.0.observe(
+                [("db".to_owned(), seen)].into(),
+                BTreeMap::new(),
+                FIRST_CHECK_MS * (1 + u64::from(is_checked)),
+            );
+            assert_eq!(one.at(0).age.is_some(), is_checked);
+            if !is_checked {
+                one.run(Lane::Scheduled, 2 * FIRST_CHECK_MS, clean(true));
+            }
+        }
+    }
+
+    #[test]
     fn damage_stays_with_a_database_that_is_replaced_and_put_back() {
         let mut one = Fixture::new();
         one.run_requested(inconsistent());
@@ -409,10 +494,11 @@ mod tests {
             let seen = |oid| Observed {
                 identity: (oid, 7),
                 last_failure: None,
+                can_amcheck: false,
             };
             let databases = [("db".to_owned(), seen(live)), (SERVER.to_owned(), seen(0))];
             let others = kept.iter().map(|oid| ((*oid, 7), "old".to_owned()));
-            one.0.observe(databases.into(), &others.collect(), 0);
+            one.0.observe(databases.into(), others.collect(), 0);
             one.0.request(&["db".to_owned(), SERVER.to_owned()]);
             (0..2).for_each(|_| one.run(Lane::Urgent, 0, clean(false)));
             let report = one.0.report(0).databases;

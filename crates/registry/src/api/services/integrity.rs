@@ -109,7 +109,12 @@ impl IntegrityService for IntegrityHandler {
             }));
         }
         let requested = node.integrity.exchange(&agent, report);
-        Ok(Response::new(v1::SyncIntegrityResponse { requested }))
+        let damage = state.damage.get(&agent).into_iter().flatten();
+        let damage = damage.map(|(database, damage)| (database.clone(), damage.detail.clone()));
+        Ok(Response::new(v1::SyncIntegrityResponse {
+            requested,
+            damage: damage.collect(),
+        }))
     }
 }
 

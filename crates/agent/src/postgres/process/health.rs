@@ -72,7 +72,7 @@ impl Instance {
     }
 
     async fn log_in(&self) -> Result<Result<(), Fault>, Error> {
-        let mut session = self.control("postgres").await?;
+        let mut session = self.control_as_configured().await?;
         let found: (Option<String>, bool) = sqlx::query_as(CHECK).fetch_one(&mut session).await?;
         session.close().await?;
         Ok(match found {

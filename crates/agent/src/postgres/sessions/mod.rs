@@ -47,18 +47,25 @@ impl Instance {
     }
 
     pub(super) async fn open(&self, database: &str) -> sqlx::Result<PgConnection> {
+        self.open_with(database, SessionSettings::superuser(self.data_version()))
+            .await
+    }
+
+    /// A superuser's session that is read-only if the server's configuration makes clients' sessions so.
+    pub(super) async fn control_as_configured(&self) -> Result<PgConnection, Error> {
+        let own = SessionSettings::superuser(self.data_version()).without("default_transaction_read_only");
+        Ok(self.open_with("postgres", own).await?)
+    }
+
+    async fn open_with(&self, database: &str, own: SessionSettings) -> sqlx::Result<PgConnection> {
         let settings = &self.inner.settings;
-        let mut own = SessionSettings::superuser(self.data_version()).with([
+        let own = own.with([
             // Shorter than any step's timeout, so that a statement does not keep running after its step gives up.
             ("statement_timeout", "50s"),
             ("idle_in_transaction_session_timeout", "10min"),
             // Sessions are reused while catalogs grow, so a plan that suited few rows must not be cached.
             ("plan_cache_mode", "force_custom_plan"),
         ]);
-        if database == "postgres" {
-            // Only ALTER SYSTEM can set it here, and the health check must see that.
-            own = own.without("default_transaction_read_only");
-        }
         let options = own
             .connect_options()
             .socket(&settings.socket_dir)

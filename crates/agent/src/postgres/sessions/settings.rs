@@ -78,6 +78,8 @@ impl SessionSettings {
     pub(crate) fn superuser(major: u32) -> SessionSettings {
         // The role's own `log_statement` would log each of the agent's queries.
         let privileged = [("temp_file_limit", "-1"), ("log_statement", "ddl")];
+        // A database's `role` setting would otherwise take its privileges away.
+        let privileged = privileged.into_iter().chain([("role", "none")]);
         SessionSettings::common(major).with(OWN_SQL).with(privileged)
     }
 

@@ -112,6 +112,15 @@ async fn no_group_setting_reaches_reeves_own_sessions_and_tools() -> Result<()> 
     for slug in ["hue", "from-dump", "from-wal"] {
         app.expect_digest(slug, &digest).await?;
     }
+
+    // What a superuser sets for all roles, or for a tenant's database.
+    let id = app.sql("vinh", "SELECT current_database()").await?;
+    let by_hand = format!(
+        "ALTER DATABASE {id} SET role = pg_monitor; ALTER ROLE ALL SET default_transaction_read_only = on"
+    );
+    app.as_superuser("postgres", &by_hand).await?;
+    app.expect("integrity check vinh", 0, &["amcheck"])?;
+    app.expect("restore hue --backup latest --confirm hue", 0, &[])?;
     drop(app);
     fleet.shutdown().await
 }

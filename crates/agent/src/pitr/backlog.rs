@@ -1,9 +1,9 @@
 //! Watches the WAL that waits for the archive: reports it while there is still room, and gives it up before the disk is full.
 
 use std::fs;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use tracing::error;
+use tracing::{error, warn};
 
 use super::{archive_error, wal};
 use crate::disk;
@@ -19,6 +19,10 @@ const LARGE_SEGMENTS: u64 = 16;
 const STUCK_AFTER: Duration = Duration::from_secs(10);
 /// What PostgreSQL may write until the discarded segments are gone. On a very small disk, a quarter of it.
 const RESERVE_BYTES: u64 = 8 * SEGMENT_BYTES;
+
+/// How long the archiver gets to mark the discarded segments as done.
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
+const DISCARD_POLL: Duration = Duration::from_millis(50);
 
 const IS_FAILING: &str = "SELECT coalesce(last_failed_time > coalesce(last_archived_time, '-infinity'), false) FROM pg_stat_archiver";
 
@@ -57,8 +61,30 @@ pub(super) async fn protect_disk(host: Instance) {
             wal::stop_archiving(&host);
             // It wakes PostgreSQL's archiver.
             let _ = host.signal_reload();
+            if let Err(error) = release_discarded(&host).await {
+                warn!(%error, "the discarded WAL stays on the disk until the next checkpoint");
+            }
         }
     }
+}
+
+/// PostgreSQL reuses or deletes a segment only at a checkpoint, and the disk may be full before the next is due.
+async fn release_discarded(host: &Instance) -> Result<(), Error> {
+    let until = Instant::now() + DISCARD_TIMEOUT;
+    while waiting_segments(host).next().is_some() && Instant::now() < until {
+        tokio::time::sleep(DISCARD_POLL).await;
+    }
+    sqlx::query("CHECKPOINT")
+        .execute(&mut host.control("postgres").await?)
+        .await?;
+    Ok(())
+}
+
+/// The files with which PostgreSQL marks the segments that wait for the archive.
+fn waiting_segments(host: &Instance) -> impl Iterator<Item = fs::DirEntry> {
+    let folder = host.settings().data_dir.join("pg_wal/archive_status");
+    let files = fs::read_dir(folder).into_iter().flatten().flatten();
+    files.filter(|file| file.file_name().as_encoded_bytes().ends_with(b".ready"))
 }
 
 impl Backlog {
@@ -74,8 +100,7 @@ impl Backlog {
             disk_bytes: disk.f_blocks * disk.f_frsize,
             ..Backlog::default()
         };
-        let files = fs::read_dir(folder.join("archive_status")).ok()?.flatten();
-        for file in files.filter(|file| file.file_name().as_encoded_bytes().ends_with(b".ready")) {
+        for file in waiting_segments(host) {
             backlog.segments += 1;
             // The age matters only for a small backlog.
             if backlog.segments < LARGE_SEGMENTS {

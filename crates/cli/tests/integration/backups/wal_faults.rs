@@ -126,12 +126,25 @@ async fn waiting_wal_is_given_up_before_it_fills_the_disk() -> Result<()> {
     let app = Hospitals::new(&fleet, &["hue"]).await?;
     app.open_window("hue").await?;
     let _store = Outage::begin(&fleet)?;
+    let first = switch_wal(&app).await?;
     let mut segment = String::new();
-    for _ in 0..20 {
+    for _ in 0..19 {
         segment = switch_wal(&app).await?;
     }
     disk.fill(48)?;
     app.wait_archived(&segment).await?;
+    let first = fleet.postgres(GROUP)?.data_dir().join("pg_wal").join(first);
+    let is_reused = async || Ok((!first.exists()).then_some(()));
+    reeve_local::until(
+        "the space to be reused",
+        std::time::Duration::from_secs(60),
+        is_reused,
+    )
+    .await?;
+    // More than the disk has room for.
+    for _ in 0..8 {
+        switch_wal(&app).await?;
+    }
     app.admit("hue", 1).await?;
     alert(&app, "WalArchiveStalled").await?;
     disk.clear()?;

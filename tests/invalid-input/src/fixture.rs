@@ -7,11 +7,11 @@ use anyhow::{Context, Result, ensure};
 use prost_reflect::DynamicMessage;
 use reeve_client::v1::operation::State;
 use reeve_client::v1::{
-    CreateRegionRequest, GetTenantRequest, ReadLevel, Region, Role, SessionRequest, SuspendTenantRequest,
-    read_level, session_request, session_response,
+    CreateRegionRequest, GetGroupRequest, GetTenantRequest, ReadLevel, Region, Role, SessionRequest,
+    SuspendTenantRequest, read_level,
 };
 use reeve_client::{JoinToken, KeyRequest, grpc::Api, join, request_id};
-use reeve_local::{Fleet, examples_dir, tenants};
+use reeve_local::{Fleet, examples_dir, tenants, until};
 use reeve_pki::{Credentials, ExpectedNode, Tuning, channel, connector, pinned};
 use tokio_stream::StreamExt;
 use tonic::transport::Channel;
@@ -203,19 +203,23 @@ async fn introduce(fleet: &Fleet, credentials: &Credentials) -> Result<()> {
     let kind = fields::pool()?.get_message_by_name("reeve.v1.SessionRequest");
     let hello = DynamicMessage::deserialize(kind.context("no session")?, hello_json)?;
     let hello: SessionRequest = hello.transcode_to()?;
-    let beat = SessionRequest {
-        message: Some(session_request::Message::Beat(Default::default())),
-    };
     let own = Api::connect(&fleet.addresses(), credentials)?;
-    let hello_json = tokio_stream::iter([hello, beat]).chain(tokio_stream::pending());
-    let mut responses = own.agents().session(hello_json).await?.into_inner();
-    // Once the beat is answered, what stood before it is written down.
-    while let Some(answer) = responses.message().await? {
-        if matches!(answer.message, Some(session_response::Message::BeatAck(_))) {
-            return Ok(());
-        }
-    }
-    anyhow::bail!("the session ended")
+    let messages = tokio_stream::iter([hello]).chain(tokio_stream::pending());
+    // The registry records the facts in the background, and only while the session lasts.
+    let _session = own.agents().session(messages).await?;
+    until("the agent's facts", TIMEOUT, async || {
+        let request = GetGroupRequest {
+            group: "vn-2".to_owned(),
+            read: None,
+        };
+        let group = fleet.api().groups().get_group(request).await?.into_inner().group;
+        let members = group.context("no group")?.members;
+        Ok(members
+            .iter()
+            .any(|one| !one.postgres_version.is_empty())
+            .then_some(()))
+    })
+    .await
 }
 
 /// What is done to a schema's `versions.toml`.

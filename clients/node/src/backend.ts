@@ -2,7 +2,7 @@
 import type { ClientConfig } from "pg";
 import type { Key } from "./claims";
 import type { Address } from "./config";
-import type { Resolution, Serving, Tenant } from "./tenant";
+import type { Resolution, Serving } from "./tenant";
 
 export interface Health {
   /** `stale`: no contact with the registry, and cached tenants are still served. `down`: none are. */
@@ -31,7 +31,7 @@ export interface Backend {
   keysOf(key: Key): readonly Key[];
   /** Looks a tenant up again in the background, because its database did not accept a connection. */
   refresh(id: string): void;
-  activeTenants(): Promise<Tenant[]>;
+  resolutions(): Promise<Resolution[]>;
   login(resolution: Serving, deadline: number): Login;
   health(): Health;
   close(): Promise<void>;

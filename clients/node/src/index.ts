@@ -8,5 +8,5 @@ export { outageOf } from "./outage";
 export { type PoolOptions, Reeve, type ReeveHealth, TenantsFailedError } from "./reeve";
 export { tenantOf } from "./request";
 export { type SelectOptions, tenantSelector } from "./select";
-export type { Settings, Tenant, TenantState } from "./tenant";
+export type { Settings, Tenant, TenantFilter, TenantState } from "./tenant";
 export type { SecretTokenOptions, TokenOptions } from "./token";

@@ -8,7 +8,7 @@ import { messageOf, ReeveError } from "./errors";
 import { Connections } from "./pools/connections";
 import { TenantPool } from "./pools/tenant-pool";
 import { RegistryBackend } from "./registry/backend";
-import type { Serving, Tenant } from "./tenant";
+import { selectTenants, type Serving, type Tenant, type TenantFilter } from "./tenant";
 import { now } from "./time";
 
 export interface PoolOptions {
@@ -98,10 +98,17 @@ export class Reeve {
     return await storage.run(contextFor(tenant), async () => await run(tenant));
   }
 
-  /** Runs as each active tenant. A failure does not stop the others; all are thrown at the end as a `TenantsFailedError`. */
-  async forEachTenant(run: (tenant: Tenant) => unknown, { concurrency = 4 } = {}): Promise<void> {
+  /**
+   * Runs as each active tenant, except restored copies.
+   *
+   * A failure does not stop the others; all are thrown at the end as a `TenantsFailedError`.
+   */
+  async forEachTenant(
+    run: (tenant: Tenant) => unknown,
+    { concurrency = 4, ...filter }: TenantFilter & { concurrency?: number | undefined } = {},
+  ): Promise<void> {
     positive("concurrency", concurrency);
-    const tenants = await internals(this).backend.activeTenants();
+    const tenants = selectTenants(await internals(this).backend.resolutions(), filter);
     const queue = tenants.values();
     const failures: { tenant: Tenant; error: unknown }[] = [];
     const work = async () => {

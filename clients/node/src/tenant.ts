@@ -1,7 +1,7 @@
 // A tenant as services see it, and where its database is.
 import type { Key } from "./claims";
 import type { Address } from "./config";
-import { ReeveError } from "./errors";
+import { ConfigError, ReeveError } from "./errors";
 
 export type Settings = Readonly<Record<string, boolean | number | string | undefined>>;
 
@@ -20,6 +20,10 @@ export type TenantState = "provisioning" | "active" | "suspended" | "deleting" |
 export interface Resolution {
   readonly tenant: Tenant;
   readonly state: TenantState;
+  /** Empty from a registry before 0.3, which sends neither labels nor the flag for copies. */
+  readonly channel: string;
+  readonly labels: Readonly<Record<string, string>>;
+  readonly isCopy: boolean;
   readonly keys: readonly Key[];
   readonly revision: number;
   readonly database: string;
@@ -38,6 +42,30 @@ export interface Serving extends Resolution {
 
 export function serves(resolution: Resolution | undefined): resolution is Serving {
   return resolution?.state === "active" && resolution.write !== undefined;
+}
+
+/** Selects among the active tenants. */
+export interface TenantFilter {
+  /** Only the tenants on this schema channel. */
+  channel?: string;
+  /** Only the tenants with all of these labels. */
+  labels?: Readonly<Record<string, string>>;
+  /** Also the copies that `reeve restore --as` made. Default false. */
+  includeCopies?: boolean;
+}
+
+export function selectTenants(all: readonly Resolution[], filter: TenantFilter): Tenant[] {
+  const { channel, includeCopies = false } = filter;
+  const labels = Object.entries(filter.labels ?? {});
+  if ((channel !== undefined || labels.length > 0) && all.some((one) => one.channel === "")) {
+    throw new ConfigError("the registry sends no channels or labels; upgrade it to 0.3, and restart this process");
+  }
+  const isSelected = (one: Resolution) =>
+    one.state === "active" &&
+    (includeCopies || !one.isCopy) &&
+    (channel ?? one.channel) === one.channel &&
+    labels.every(([name, value]) => Object.hasOwn(one.labels, name) && one.labels[name] === value);
+  return all.filter(isSelected).map(({ tenant }) => tenant);
 }
 
 export function notFound(name: string): ReeveError {

@@ -18,6 +18,11 @@ export interface FakeTenant {
   /** `issuer|subject` */
   subjects?: readonly string[];
   settings?: Settings;
+  /** Default `test`. */
+  channel?: string;
+  labels?: Readonly<Record<string, string>>;
+  /** As made by `reeve restore --as`. */
+  isCopy?: boolean;
   /** Default `active`. */
   state?: "active" | "suspended" | "unavailable";
   /** Where its queries go. Without it they fail. */
@@ -84,6 +89,9 @@ class FakeBackend implements Backend {
     const resolution: Resolution = {
       tenant: Object.freeze({ id, slug, region: "test", schemaVersion: 1, settings: Object.freeze({ ...settings }) }),
       state: state === "suspended" ? state : "active",
+      channel: given.channel ?? "test",
+      labels: given.labels ?? {},
+      isCopy: given.isCopy ?? false,
       keys,
       revision: 1,
       database: id,
@@ -129,12 +137,8 @@ class FakeBackend implements Backend {
     // Nothing is cached.
   }
 
-  activeTenants(): Promise<Tenant[]> {
-    return Promise.resolve(
-      this.all()
-        .filter(({ state }) => state === "active")
-        .map(({ tenant }) => tenant),
-    );
+  resolutions(): Promise<Resolution[]> {
+    return Promise.resolve(this.all());
   }
 
   login({ tenant: { slug } }: Serving): Login {

@@ -5,7 +5,10 @@ import { Reeve, ReeveError, type Selector } from "../dist/index.js";
 
 interface Request {
   id: number;
-  op: "resolve" | "read" | "write";
+  op: "resolve" | "read" | "write" | "each";
+  channel?: string;
+  labels?: Record<string, string>;
+  copies?: boolean;
   kind: string;
   key: string;
   host: string;
@@ -33,6 +36,11 @@ async function write({ visit, host, hold_ms }: Request): Promise<object | undefi
 }
 
 async function serve(request: Request): Promise<object | undefined> {
+  if (request.op === "each") {
+    const slugs: string[] = [];
+    await reeve.forEachTenant(({ slug }) => slugs.push(slug), { ...request, includeCopies: request.copies ?? false });
+    return { slugs: slugs.sort() };
+  }
   if (request.op === "resolve") {
     const { id, slug, settings } = await reeve.resolve({ [request.kind]: request.key } as Selector);
     return { tenant: id, slug, settings };

@@ -21,7 +21,13 @@ def resolved(tenant):
     return {"tenant": tenant.id, "slug": tenant.slug, "settings": dict(tenant.settings)}
 
 
+def only(request):
+    return {"channel": request.get("channel"), "labels": request.get("labels"), "include_copies": "copies" in request}
+
+
 def serve(request):
+    if request["op"] == "each":
+        return {"slugs": list(reeve.for_each_tenant(resolved, **only(request)))}
     if request["op"] == "resolve":
         return resolved(reeve.resolve(**{request["kind"]: request["key"]}))
     with reeve.run_as(request["host"]), reeve.connection(read=request["op"] == "read") as connection:
@@ -32,6 +38,8 @@ def serve(request):
 
 
 async def aserve(request):
+    if request["op"] == "each":
+        return {"slugs": list(await reeve.afor_each_tenant(lambda _: asyncio.sleep(0), **only(request)))}
     if request["op"] == "resolve":
         return resolved(await reeve.aresolve(**{request["kind"]: request["key"]}))
     async with reeve.run_as(request["host"]), reeve.aconnection(read=request["op"] == "read") as connection:

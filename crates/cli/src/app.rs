@@ -379,6 +379,7 @@ mod tests {
             "tenant import",
             "tenant copies",
             "tenant expire",
+            "tenant go-live",
             "schema push",
             "schema ls",
             "schema show",

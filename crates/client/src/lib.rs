@@ -119,6 +119,7 @@ pub use cache::{GRACE, LEASE};
 #[cfg(feature = "tracing")]
 pub use commit::{CommitError, commit};
 pub use error::Error;
+pub use fleet::each_tenant::{JobError, TenantFilter};
 #[cfg(feature = "mock")]
 pub use fleet::mock::{Failure, FleetMock};
 pub use fleet::warm_up::WarmUp;

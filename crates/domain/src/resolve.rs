@@ -40,6 +40,18 @@ pub struct Resolution {
     /// Set in a group with standbys and while the primary has yet to admit the tenant, unless it is fenced. Not stored either.
     #[serde(skip)]
     pub replicas: Option<Box<Replicas>>,
+    /// Not stored either.
+    #[serde(skip)]
+    pub attributes: Attributes,
+}
+
+/// What a job selects its tenants by.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Attributes {
+    pub channel: Option<Name>,
+    pub labels: BTreeMap<String, String>,
+    /// It was restored from another tenant, and has not gone live.
+    pub is_copy: bool,
 }
 
 /// The endpoints of a group with standbys, in all networks.
@@ -103,6 +115,11 @@ pub fn of(state: &State, tenant: &Tenant) -> Resolution {
         unready: tenant.unready.clone(),
         settings: tenant.settings.clone(),
         replicas: open.and_then(|group| replicas(state, group, &tenant.id)),
+        attributes: Attributes {
+            channel: Some(tenant.schema.channel.clone()),
+            labels: tenant.labels.clone(),
+            is_copy: state.cdc.copies.contains(&tenant.id),
+        },
     }
 }
 

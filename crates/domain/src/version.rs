@@ -101,6 +101,7 @@ pub fn since(command: &Command) -> u32 {
             RELEASE_0_3
         }
         Command::Backup(order) if order.restores_latest_time() => RELEASE_0_3,
+        Command::Backup(backup::Command::SetCopyExpiry(order)) if order.go_live => RELEASE_0_3,
         _ if has_field_of_0_2(command) => RELEASE_0_2,
         Command::AuditStore(_)
         | Command::Ca(_)

@@ -26,6 +26,7 @@ pub fn copy(state: &State, id: &TenantId, is_visible: impl Fn(&TenantId) -> bool
         original_slug: original_slug.map(ToString::to_string).unwrap_or_default(),
         masked: copy.masked,
         expire_time: copy.expires.map(time::timestamp),
+        live: !state.cdc.copies.contains(id),
         legal_hold: tenant.legal_hold,
     })
 }

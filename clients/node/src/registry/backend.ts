@@ -5,7 +5,7 @@ import { type Key, splitKey } from "../claims";
 import { type ReeveOptions, type SessionConfig, sessionConfig, variable } from "../config";
 import { withoutTenant } from "../context";
 import { Session } from "../identity/session";
-import type { Serving, Tenant } from "../tenant";
+import type { Resolution, Serving } from "../tenant";
 import { now } from "../time";
 import { Directory } from "./directory";
 import { releaseAtExit } from "./exit";
@@ -69,9 +69,9 @@ export class RegistryBackend implements Backend {
     this.directory.refresh(`id:${id}`);
   }
 
-  async activeTenants(): Promise<Tenant[]> {
+  async resolutions(): Promise<Resolution[]> {
     await this.ready();
-    return this.directory.activeTenants();
+    return this.directory.resolutions();
   }
 
   login(resolution: Serving, deadline: number): Login {

@@ -2,7 +2,7 @@
 import type { Health } from "../backend";
 import { type Key, splitKey } from "../claims";
 import { hasReason, messageOf, ReeveError, RegistryError } from "../errors";
-import { notFound, notServing, type Resolution, serves, type Serving, type Tenant } from "../tenant";
+import { notFound, notServing, type Resolution, serves, type Serving } from "../tenant";
 import { now, sleep, within } from "../time";
 
 /** How long a resolution is used without confirmation from the registry. */
@@ -89,9 +89,8 @@ export class Directory {
     );
   }
 
-  activeTenants(): Tenant[] {
-    const all = [...this.byId.values()].map((entry) => entry.resolution);
-    return all.filter((resolution) => resolution.state === "active").map((resolution) => resolution.tenant);
+  resolutions(): Resolution[] {
+    return [...this.byId.values()].map((entry) => entry.resolution);
   }
 
   health(): Health {

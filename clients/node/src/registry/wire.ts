@@ -41,6 +41,9 @@ export interface WireResolution {
   read: Address[];
   serverCaPem: string;
   schemaVersion: number;
+  channel: string;
+  labels: Record<string, string>;
+  isCopy: boolean;
   claims: { kind: string | number; key: string }[];
   modRevision: number;
   settings: Struct | null;
@@ -189,6 +192,9 @@ export function resolutionOf(wire: WireResolution): Resolution {
   return {
     tenant: Object.freeze({ id, slug, region, schemaVersion, settings: settingsOf(wire.settings) }),
     state: stateOf(wire.state),
+    channel: wire.channel,
+    labels: wire.labels,
+    isCopy: wire.isCopy,
     keys: [`id:${id}`, ...wire.claims.map((claim) => `${enumName(claim.kind)}:${claim.key}` as Key)],
     revision: wire.modRevision,
     database: wire.database,

@@ -1,14 +1,15 @@
 """The tenants that this service may see, in memory. The background loop writes, and any thread reads."""
 
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from types import MappingProxyType
-from typing import Any, cast
+from typing import Any, TypedDict, cast
 
 from . import _wire
 from ._claims import Claim, Kind
 from ._context import Tenant
+from .errors import ConfigError
 
 Endpoint = tuple[str, int]
 
@@ -28,6 +29,10 @@ class Resolution:
     changing_primary: bool = False
     revision: int = 0
     """The registry's revision at which this was true."""
+    channel: str = ""
+    """Empty from a registry before 0.3, which sends neither labels nor the flag for copies."""
+    labels: frozenset[tuple[str, str]] = frozenset()
+    is_copy: bool = False
 
     @staticmethod
     def of(wire: Any, revision: int) -> "Resolution":
@@ -49,7 +54,21 @@ class Resolution:
             roots=sys.intern(wire.server_ca_pem),
             changing_primary=wire.changing_primary,
             revision=revision,
+            channel=sys.intern(wire.channel),
+            labels=frozenset(wire.labels.items()),
+            is_copy=wire.is_copy,
         )
+
+
+class TenantFilter(TypedDict, total=False):
+    """Selects among the active tenants."""
+
+    channel: str | None
+    """Only the tenants on this schema channel."""
+    labels: Mapping[str, str] | None
+    """Only the tenants with all of these labels."""
+    include_copies: bool
+    """Also the copies that `reeve restore --as` made."""
 
 
 class Catalog:
@@ -65,6 +84,19 @@ class Catalog:
 
     def all(self) -> list[Resolution]:
         return [resolution for claim, resolution in self._by_claim.copy().items() if claim.kind == "id"]
+
+    def select(
+        self, *, channel: str | None = None, labels: Mapping[str, str] | None = None, include_copies: bool = False
+    ) -> list[Tenant]:
+        active = [one for one in self.all() if one.state == "active"]
+        if (channel is not None or labels) and not all(one.channel for one in active):
+            raise ConfigError("the registry sends no channels or labels; upgrade it to 0.3, and restart this process")
+        wanted = frozenset((labels or {}).items())
+        return [
+            one.tenant
+            for one in active
+            if (include_copies or not one.is_copy) and channel in (None, one.channel) and wanted <= one.labels
+        ]
 
     def put(self, new: Resolution) -> None:
         old = self.by_id(new.tenant.id)

@@ -13,13 +13,14 @@ from contextlib import AbstractContextManager, asynccontextmanager, contextmanag
 from dataclasses import dataclass
 from pathlib import Path
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack
 
 import psycopg
 from psycopg.rows import TupleRow, tuple_row
 
 from . import _claims, _gevent
 from ._budget import Budget
+from ._catalog import TenantFilter
 from ._claims import Claim
 from ._context import Tenant, current_tenant, default_tenant, enter
 from ._identity import Folder
@@ -147,15 +148,15 @@ class Reeve:
         finally:
             await lease.arollback_and_release()
 
-    def tenants(self) -> list[Tenant]:
-        """The active tenants that this service may see, by slug."""
-        return run_blocking(self._tenants(blocking))
+    def tenants(self, **only: Unpack[TenantFilter]) -> list[Tenant]:
+        """The active tenants that this service may see, by slug. Restored copies need `include_copies=True`."""
+        return run_blocking(self._tenants(only, blocking))
 
-    async def atenants(self) -> list[Tenant]:
-        return await self._tenants(suspending)
+    async def atenants(self, **only: Unpack[TenantFilter]) -> list[Tenant]:
+        return await self._tenants(only, suspending)
 
-    def for_each_tenant(self, job: Callable[[Tenant], T], *, concurrency: int = 1) -> dict[str, T]:
-        """Runs `job` as each active tenant, in threads, and returns its results by slug.
+    def for_each_tenant(self, job: Callable[[Tenant], T], *, concurrency: int = 1, **only: Unpack[TenantFilter]) -> dict[str, T]:
+        """Runs `job` as each of `tenants(**only)`, in threads, and returns its results by slug.
 
         A failure stops no other tenant. At the end, all failures are raised as one `ExceptionGroup`.
         """
@@ -167,11 +168,11 @@ class Reeve:
             except Exception as error:  # noqa: BLE001 (raised by _results)
                 return _Failed(error)
 
-        tenants = self.tenants()
+        tenants = self.tenants(**only)
         with ThreadPoolExecutor(concurrency) as executor:
             return _results(tenants, list(executor.map(run, tenants)))
 
-    async def afor_each_tenant(self, job: Callable[[Tenant], Awaitable[T]], *, concurrency: int = 1) -> dict[str, T]:
+    async def afor_each_tenant(self, job: Callable[[Tenant], Awaitable[T]], *, concurrency: int = 1, **only: Unpack[TenantFilter]) -> dict[str, T]:
         if concurrency < 1:
             raise ValueError("concurrency must be at least 1")
         slots = asyncio.Semaphore(concurrency)
@@ -183,7 +184,7 @@ class Reeve:
             except Exception as error:  # noqa: BLE001 (raised by _results)
                 return _Failed(error)
 
-        tenants = await self.atenants()
+        tenants = await self.atenants(**only)
         return _results(tenants, await asyncio.gather(*map(run, tenants)))
 
     def ready(self) -> None:
@@ -247,11 +248,10 @@ class Reeve:
         tenant = current_tenant()
         return await self._start().pool.borrow(tenant.id, read, driver)
 
-    async def _tenants(self, wait: Wait) -> list[Tenant]:
+    async def _tenants(self, only: TenantFilter, wait: Wait) -> list[Tenant]:
         source = self._start().source
         await source.ready(self._timeout, wait)
-        active = (resolution.tenant for resolution in source.catalog.all() if resolution.state == "active")
-        return sorted(active, key=lambda tenant: tenant.slug)
+        return sorted(source.catalog.select(**only), key=lambda tenant: tenant.slug)
 
     def _start(self) -> _Running:
         if running := self._running:

@@ -34,13 +34,17 @@ class FakeTenant:
     region: str = "test"
     database_url: str | None = None
     """Where its connections go. Without one, asking for a connection is an error."""
+    channel: str = "test"
+    labels: Mapping[str, str] = field(default_factory=dict)
+    is_copy: bool = False
+    """As made by `reeve restore --as`."""
 
     def _resolution(self) -> Resolution:
         tenant_id = "t_" + hashlib.sha256(self.slug.encode()).hexdigest()[:12]
         claims = {Claim("id", tenant_id), _claims.slug(self.slug), *map(_claims.domain, self.domains)}
         claims |= {*map(_claims.header, self.headers), *map(_claims.subject, self.subjects)}
         tenant = Tenant(tenant_id, self.slug, self.region, 0, MappingProxyType(dict(self.settings)))
-        return Resolution(tenant, self.state, frozenset(claims), self.database_url or "", write=("fake", 0))
+        return Resolution(tenant, self.state, frozenset(claims), self.database_url or "", write=("fake", 0), channel=self.channel, labels=frozenset(self.labels.items()), is_copy=self.is_copy)
 
 
 class FakeReeve(Reeve):

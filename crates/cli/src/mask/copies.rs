@@ -1,9 +1,10 @@
-//! `reeve tenant copies` and `reeve tenant expire`: list the copies of tenants, and set when one is deleted.
+//! `reeve tenant copies`, `expire` and `go-live`: list the copies of tenants, and decide what becomes of one.
 
 use std::time::Duration;
 
 use clap::{ArgGroup, Args};
 use reeve_client::v1;
+use reeve_domain::version::{RELEASE_0_2, RELEASE_0_3};
 use reeve_proto::convert::time::duration;
 use serde::Serialize;
 
@@ -36,6 +37,33 @@ pub struct Expire {
     trial: DryRunArgs,
 }
 
+/// Put a restored copy into real use, so that jobs and change streams include it
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  reeve tenant go-live cho-ray-new --confirm cho-ray-new\n\nThe clients' forEachTenant and a channel's change streams skip a tenant that `reeve restore --as` made, until it goes live. It then no longer expires. This cannot be undone."
+)]
+pub struct GoLive {
+    /// The copy's id or slug
+    tenant: String,
+    /// The copy's slug, to confirm; prompted for on a terminal
+    #[arg(long, value_name = "SLUG")]
+    confirm: Option<String>,
+    #[command(flatten)]
+    trial: DryRunArgs,
+}
+
+#[derive(Serialize)]
+struct LiveTenant {
+    tenant_id: String,
+    slug: String,
+}
+
+impl Show for LiveTenant {
+    fn page(&self) -> Page {
+        output::pairs([("live tenant", self.slug.clone())])
+    }
+}
+
 #[derive(Serialize)]
 struct TenantCopy {
     tenant_id: String,
@@ -45,6 +73,7 @@ struct TenantCopy {
     masked: bool,
     expire_time: Option<String>,
     legal_hold: bool,
+    live: bool,
 }
 
 #[derive(Serialize)]
@@ -62,6 +91,7 @@ impl From<v1::TenantCopy> for TenantCopy {
             original_slug: copy.original_slug,
             masked: copy.masked,
             legal_hold: copy.legal_hold,
+            live: copy.live,
         }
     }
 }
@@ -69,6 +99,7 @@ impl From<v1::TenantCopy> for TenantCopy {
 impl TenantCopy {
     fn expiry(&self) -> String {
         match (&self.expire_time, self.legal_hold) {
+            (None, _) if self.live => "never; it has gone live".to_owned(),
             (None, _) => "never".to_owned(),
             (Some(at), false) => to_the_second(at),
             (Some(at), true) => format!("{}, but not under its legal hold", to_the_second(at)),
@@ -145,12 +176,39 @@ pub async fn expire(args: Expire, session: &Session) -> Result<(), Failure> {
         tenant: args.tenant,
         expire_after: args.after.map(duration),
         validate_only: args.trial.dry_run,
+        go_live: false,
     };
     let response = session.api()?.masks().set_copy_expiry(session.ask(request)).await;
     let copy = response.map_err(refused(confirmation.stays))?.into_inner().copy;
     let would = format!("the expiry of {slug} would be changed");
     args.trial
         .print(session, would, TenantCopy::from(copy.unwrap_or_default()))
+}
+
+pub async fn go_live(args: GoLive, session: &Session) -> Result<(), Failure> {
+    let tenant = crate::tenant::get(session, &args.tenant).await?.0;
+    let (tenant_id, slug) = (tenant.id, tenant.slug);
+    let confirmation = Confirmation {
+        expected: &slug,
+        stays: format!("{slug} did not go live"),
+        warning: format!("jobs will run in {slug}, and may contact the people in its data"),
+    };
+    check_cluster_version(session, RELEASE_0_3, &confirmation.stays).await?;
+    let request = v1::SetCopyExpiryRequest {
+        confirm: confirmed(args.confirm, &confirmation, args.trial)?,
+        request_id: session.request_id(),
+        tenant: tenant_id.clone(),
+        expire_after: None,
+        validate_only: args.trial.dry_run,
+        go_live: true,
+    };
+    let response = session.api()?.masks().set_copy_expiry(session.ask(request)).await;
+    response.map_err(refused(confirmation.stays))?;
+    args.trial.print(
+        session,
+        format!("{slug} would go live"),
+        LiveTenant { tenant_id, slug },
+    )
 }
 
 /// An older registry would ignore the expiry of a plain copy, and keep it.
@@ -161,10 +219,14 @@ pub async fn check_can_expire(session: &Session, not_done: &str) -> Result<(), F
     };
     let listed = session.api()?.masks().list_copies(session.ask(request)).await;
     listed.map_err(refused(not_done))?;
-    // Until the cluster has this version, the next call may reach an older node.
+    check_cluster_version(session, RELEASE_0_2, not_done).await
+}
+
+/// Until the cluster has this version, the next call may reach an older node.
+async fn check_cluster_version(session: &Session, needed: u32, not_done: &str) -> Result<(), Failure> {
     let request = v1::GetClusterRequest::default();
     let cluster = session.api()?.cluster().get_cluster(session.ask(request)).await?;
-    match cluster.into_inner().cluster_version >= reeve_domain::version::RELEASE_0_2 {
+    match cluster.into_inner().cluster_version >= needed {
         true => Ok(()),
         false => Err(too_old(not_done)),
     }

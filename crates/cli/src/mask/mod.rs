@@ -116,12 +116,8 @@ pub fn refused(what: impl Into<String>) -> impl FnOnce(tonic::Status) -> Failure
 }
 
 fn too_old(what: impl Into<String>) -> Failure {
-    Failure::new(
-        Exit::Conflict,
-        what,
-        "the registry is too old to mask rows or to let a copy expire",
-    )
-    .fix("upgrade every registry node and agent")
+    Failure::new(Exit::Conflict, what, "the registry is too old for this command")
+        .fix("upgrade every registry node and agent")
 }
 
 #[derive(Serialize)]

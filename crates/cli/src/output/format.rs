@@ -197,6 +197,7 @@ const SHOWING: &[&str] = &[
     "tenant unhold",
     "tenant export",
     "tenant expire",
+    "tenant go-live",
     "mask init",
     "mask check",
     "tenant import",

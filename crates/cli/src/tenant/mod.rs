@@ -76,6 +76,7 @@ enum Verb {
     #[command(after_help = "Examples:\n  reeve tenant copies")]
     Copies,
     Expire(crate::mask::copies::Expire),
+    GoLive(crate::mask::copies::GoLive),
 }
 
 #[derive(Debug, Args)]
@@ -146,6 +147,7 @@ pub async fn run(tenant: Tenant, session: &Session) -> Result<(), Failure> {
         Verb::Import(args) => backup::import::run(args, session).await,
         Verb::Copies => crate::mask::copies::list(session).await,
         Verb::Expire(args) => crate::mask::copies::expire(args, session).await,
+        Verb::GoLive(args) => crate::mask::copies::go_live(args, session).await,
     }
 }
 

@@ -12,7 +12,7 @@ use sqlx::{
 use tonic::Status;
 
 use crate::resolution::{GroupEndpoints, PackedStrings};
-use crate::{Error, Fleet, Host, Resolution, Selector, Setting};
+use crate::{Error, Fleet, Host, Resolution, Selector, Setting, TenantFilter};
 
 /// How long a pool that leads nowhere lets its callers wait.
 const TIMEOUT: Duration = Duration::from_millis(100);
@@ -69,6 +69,14 @@ struct MockState {
     failures: HashMap<Selector, Failure>,
     databases: HashMap<TenantId, PgConnectOptions>,
     pools: HashMap<TenantId, PgPool>,
+    attributes: HashMap<TenantId, Attributes>,
+}
+
+#[derive(Clone, Default)]
+struct Attributes {
+    channel: String,
+    labels: HashMap<String, String>,
+    is_copy: bool,
 }
 
 impl FleetMock {
@@ -118,6 +126,23 @@ impl FleetMock {
         }
     }
 
+    /// Sets what a [`TenantFilter`] selects the tenant by.
+    pub fn attributes(&self, tenant: &TenantId, channel: &str, labels: &[(&str, &str)], is_copy: bool) {
+        let attributes = Attributes {
+            channel: channel.to_owned(),
+            labels: labels
+                .iter()
+                .map(|&(name, value)| (name.into(), value.into()))
+                .collect(),
+            is_copy,
+        };
+        self.script
+            .state
+            .lock()
+            .attributes
+            .insert(tenant.clone(), attributes);
+    }
+
     /// Makes this selector fail to resolve.
     pub fn fail(&self, name: &Selector, failure: Failure) {
         self.script.state.lock().failures.insert(name.clone(), failure);
@@ -143,6 +168,19 @@ impl MockRegistry {
         }
         let found = state.tenants.get(name).cloned();
         found.ok_or_else(|| Error::Unknown(name.to_string()))
+    }
+
+    pub(crate) fn tenants(&self, filter: &TenantFilter) -> Vec<Arc<Resolution>> {
+        let state = self.state.lock();
+        let mut selected = HashMap::new();
+        for (name, known) in &state.tenants {
+            let of = state.attributes.get(&known.tenant).cloned().unwrap_or_default();
+            let is_active = state.failures.get(name) != Some(&Failure::Suspended);
+            if is_active && filter.selects(&of.channel, &of.labels, of.is_copy) {
+                selected.insert(&known.tenant, known.clone());
+            }
+        }
+        selected.into_values().collect()
     }
 
     /// One pool for each tenant, as long as its database is the same.
@@ -211,6 +249,31 @@ fn resolution(tenant: &TenantId, slug: &str, names: &[Selector]) -> Resolution {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_job_skips_copies_and_a_failure_stops_no_other_tenant() {
+        let mock = FleetMock::new();
+        for slug in ["a", "b", "copy"] {
+            let tenant = mock.tenant(slug, [Selector::slug(slug).unwrap()]);
+            mock.attributes(&tenant, "ehr", &[("plan", "gold")], slug == "copy");
+        }
+        let mut visited = Vec::new();
+        let job = |tenant: Arc<Resolution>| {
+            visited.push(tenant.slug().to_owned());
+            std::future::ready(if tenant.slug() == "a" {
+                Err("no mail")
+            } else {
+                Ok(())
+            })
+        };
+        let filter = TenantFilter::default().channel("ehr").label("plan", "gold");
+        let error = mock.fleet().for_each_tenant(&filter, 1, job).await.unwrap_err();
+        assert_eq!(
+            error.to_string(),
+            "the job failed for 1 of the tenants; a: no mail"
+        );
+        assert_eq!(visited, ["a", "b"]);
+    }
 
     #[tokio::test]
     async fn a_mocked_tenant_has_the_settings_that_the_test_gives_it() {

@@ -1,6 +1,7 @@
 //! `Fleet`, the entry point for a service: resolves tenants and returns their connection pools.
 
 mod builder;
+pub(crate) mod each_tenant;
 pub(crate) mod election;
 #[cfg(feature = "mock")]
 pub(crate) mod mock;

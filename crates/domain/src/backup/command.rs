@@ -166,6 +166,7 @@ impl Command {
                 format!("{}; {}", order.start.operation, order.mask.rules.summary()),
             ),
             Command::DraftMaskRules(order) => ("mask.draft", order.start.operation.to_string()),
+            Command::SetCopyExpiry(order) if order.go_live => ("tenant.go_live", String::new()),
             Command::SetCopyExpiry(order) => (
                 "tenant.set_expiry",
                 order

@@ -8,7 +8,7 @@ use crate::ids::{OperationId, Stamp, TenantId};
 use crate::operation::SchedulingOptions;
 use crate::refusal::Refusal;
 use crate::state::{Change, State};
-use crate::tenant::{self, Delete};
+use crate::tenant::{self, Delete, Tenant};
 use crate::version;
 
 pub const LIFETIME_MS_MIN: u64 = 1_000;
@@ -42,6 +42,9 @@ pub struct SetExpiry {
     pub lifetime_ms: Option<u64>,
     /// The slug, typed again.
     pub confirm: String,
+    /// Jobs and change streams no longer skip it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub go_live: bool,
 }
 
 /// Deletes a copy, if it is still due.
@@ -97,6 +100,9 @@ pub(crate) fn make(state: &mut State, at: Stamp, actor: &str, order: MakeCopy) -
 
 pub(crate) fn set_expiry(state: &mut State, at: Stamp, order: &SetExpiry) -> Result<Change, Refusal> {
     let tenant = state.tenant(&order.tenant)?.clone();
+    if order.go_live {
+        return go_live(state, at, &tenant, order);
+    }
     let Some(copy) = state.masks.copies.get_mut(&tenant.id) else {
         return Err(tenant.wrong_state("only a copy can expire; delete it with `reeve tenant delete`"));
     };
@@ -108,6 +114,26 @@ pub(crate) fn set_expiry(state: &mut State, at: Stamp, order: &SetExpiry) -> Res
     }
     copy.expires = order.lifetime_ms.map(|lifetime_ms| at.plus_millis(lifetime_ms));
     Ok(Change::tenant(&tenant.id))
+}
+
+fn go_live(state: &mut State, at: Stamp, tenant: &Tenant, order: &SetExpiry) -> Result<Change, Refusal> {
+    if order.lifetime_ms.is_some() {
+        return Err(Refusal::field(
+            "expire_after",
+            "cannot be set for a copy that goes live",
+        ));
+    }
+    tenant.check_has_database()?;
+    if state.cdc.copies.remove(&tenant.id).is_none() {
+        return Err(tenant.wrong_state("it is already live"));
+    }
+    tenant.check_confirmed(&order.confirm)?;
+    if let Some(copy) = state.masks.copies.get_mut(&tenant.id) {
+        copy.expires = None;
+    }
+    crate::cdc::follow_channel(state, &tenant.id);
+    // Caches compare resolutions by the tenant's revision.
+    state.edit_tenant(&tenant.id, at, |_| Ok(()))
 }
 
 /// For a restored registry: a person may have decided to keep a copy after the registry's backup was made.

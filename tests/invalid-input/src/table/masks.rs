@@ -63,7 +63,11 @@ pub(super) fn specs() -> Vec<RpcSpec> {
         unknown(
             "MaskService/SetCopyExpiry",
             json!({}),
-            vec![EXPIRE_AFTER, ("confirm", FieldKind::Text(|_| true))],
+            vec![
+                EXPIRE_AFTER,
+                ("go_live", ANY),
+                ("confirm", FieldKind::Text(|_| true)),
+            ],
         ),
         RpcSpec {
             call: "MaskService/ListCopies",

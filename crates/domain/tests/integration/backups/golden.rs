@@ -250,6 +250,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
             "Backup.SetCopyExpiry",
             super::mask::set_expiry(7, Some(DAY), "copy"),
         ),
+        ("Backup.go_live", super::mask::go_live(7, "copy")),
         ("Backup.ExpireCopy", super::mask::expire(7, operation())),
         ("Backup.ReportWalArchive", wal_report()),
         (

@@ -88,8 +88,18 @@ pub fn draft(number: u64, operation: OperationId) -> Backup {
 
 pub fn set_expiry(number: u64, lifetime_ms: Option<u64>, confirm: &str) -> Backup {
     Backup::SetCopyExpiry(SetExpiry {
+        go_live: false,
         tenant: tenant(number),
         lifetime_ms,
+        confirm: confirm.to_owned(),
+    })
+}
+
+pub fn go_live(number: u64, confirm: &str) -> Backup {
+    Backup::SetCopyExpiry(SetExpiry {
+        go_live: true,
+        tenant: tenant(number),
+        lifetime_ms: None,
         confirm: confirm.to_owned(),
     })
 }

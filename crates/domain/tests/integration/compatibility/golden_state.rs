@@ -379,6 +379,7 @@ fn every_event_is_read_as_it_was_written() {
     let (tenant, operation) = (TenantId::from_random(1), OperationId::from_random(2));
     let resolution = Resolution {
         replicas: None,
+        attributes: Default::default(),
         tenant: tenant.clone(),
         slug: Slug::parse("cho-ray").unwrap(),
         status: Status::Active,

@@ -123,6 +123,7 @@ impl MaskService for BackupHandler {
             tenant: tenant.clone(),
             lifetime_ms,
             confirm: wire.confirm,
+            go_live: wire.go_live,
         });
         let outcome = self
             .ctx

@@ -8,6 +8,7 @@
 //! | `resolve` | `kind`, `key` | `tenant`, `slug`, `settings` |
 //! | `write` | `host`, `visit`, `hold_ms` | the columns of [`PROBE`], from a transaction that inserts the visit |
 //! | `read` | `host` | the columns of [`PROBE`], from the read pool |
+//! | `each` | optional `channel`, `labels`, `copies` | `slugs`, sorted, of the tenants that a job ran for |
 //!
 //! A failure has `error`, and the client's own errors also `status` and `reason`.
 
@@ -172,7 +173,7 @@ impl Driver {
         Ok(())
     }
 
-    async fn send(&self, mut request: Value) -> Result<Value> {
+    pub(super) async fn send(&self, mut request: Value) -> Result<Value> {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         request["id"] = id.into();
         let reply = async {

@@ -4,7 +4,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Result;
-use reeve_client::{Access, Fleet, IdentityFiles, JoinToken, KeyRequest, Limits, Selector, Setting, join};
+use reeve_client::{
+    Access, Fleet, IdentityFiles, JoinToken, KeyRequest, Limits, Selector, Setting, TenantFilter, join,
+};
 use serde_json::{Map, Value, json};
 use sqlx::Row;
 
@@ -32,6 +34,9 @@ pub(super) async fn start(nodes: &[String], folder: &Path, token: &JoinToken) ->
 
 pub(super) async fn serve(fleet: &Fleet, request: &Value) -> Result<Value> {
     let text = |name: &str| request[name].as_str().unwrap_or_default().to_owned();
+    if request["op"] == "each" {
+        return each(fleet, request).await;
+    }
     if request["op"] == "resolve" {
         let selector = Selector::parse(&format!("{}:{}", text("kind"), text("key")))?;
         let tenant = fleet.resolve(&selector).await?;
@@ -70,4 +75,24 @@ pub(super) async fn serve(fleet: &Fleet, request: &Value) -> Result<Value> {
         "port": row.try_get::<i32, _>("port")?,
         "standby": row.try_get::<bool, _>("standby")?,
     }))
+}
+
+async fn each(fleet: &Fleet, request: &Value) -> Result<Value> {
+    let mut filter = TenantFilter::default();
+    if let Some(channel) = request["channel"].as_str() {
+        filter = filter.channel(channel);
+    }
+    for (name, value) in request["labels"].as_object().into_iter().flatten() {
+        filter = filter.label(name, value.as_str().unwrap_or_default());
+    }
+    if request["copies"] == true {
+        filter = filter.include_copies();
+    }
+    let mut slugs = Vec::new();
+    let job = fleet.for_each_tenant(&filter, 2, |tenant| {
+        slugs.push(tenant.slug().to_owned());
+        async { anyhow::Ok(()) }
+    });
+    job.await?;
+    Ok(json!({"slugs": slugs}))
 }

@@ -30,6 +30,17 @@ pub struct CredentialHolder {
     pub read: Stamp,
 }
 
+impl std::fmt::Display for CredentialHolder {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        // Without `spiffe://CLUSTER/`.
+        let principal = self.principal.splitn(4, '/').last().unwrap_or_default();
+        match self.instance.as_str() {
+            "" => write!(f, "{principal}"),
+            instance => write!(f, "{principal} ({instance})"),
+        }
+    }
+}
+
 /// An order to give a service the password in force.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

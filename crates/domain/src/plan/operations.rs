@@ -10,6 +10,8 @@ use crate::plan::{AGENT_SILENT_MS, AgentLiveness, queue};
 use crate::state::State;
 use crate::values::Name;
 
+const CLIENTS_NAMED_MAX: usize = 3;
+
 /// An order for an agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Order {
@@ -60,6 +62,8 @@ pub enum Reason {
     Approval(String),
     Acknowledged {
         behind: usize,
+        /// The first of them, each as its principal and its process.
+        named: Vec<String>,
     },
     /// Another operation holds its tenant.
     Tenant {
@@ -86,7 +90,7 @@ impl std::fmt::Display for Reason {
             Reason::Pause { .. } => write!(f, "its next attempt"),
             Reason::Person => write!(f, "an operator"),
             Reason::Approval(of) => write!(f, "approval: {of}"),
-            Reason::Acknowledged { behind: 0 } => {
+            Reason::Acknowledged { behind: 0, .. } => {
                 write!(
                     f,
                     "the grace period: it is not known which clients hold the old credential"
@@ -108,7 +112,13 @@ impl std::fmt::Display for Reason {
             Reason::Room(ExhaustedLimit::Database(user)) => {
                 write!(f, "operation {user}, which is using the tenant's database")
             }
-            Reason::Acknowledged { behind } => write!(f, "{behind} clients that hold the old credential"),
+            Reason::Acknowledged { behind, named } => {
+                write!(f, "clients that hold the old password: {}", named.join(", "))?;
+                match behind - named.len() {
+                    0 => Ok(()),
+                    more => write!(f, " and {more} more; see `reeve secret age --clients`"),
+                }
+            }
         }
     }
 }
@@ -186,8 +196,14 @@ pub fn decide_next(
             .tenants
             .get(&operation.tenant)
             .map_or(0, |t| t.credential.version);
-        let behind = credential::behind(state, &operation.tenant, version).count();
-        return Some(OperationDecision::Wait(Reason::Acknowledged { behind }));
+        let behind = || credential::behind(state, &operation.tenant, version);
+        return Some(OperationDecision::Wait(Reason::Acknowledged {
+            behind: behind().count(),
+            named: behind()
+                .take(CLIENTS_NAMED_MAX)
+                .map(ToString::to_string)
+                .collect(),
+        }));
     }
     match &operation.wait {
         Some(Wait::Until(until)) if now < *until => {

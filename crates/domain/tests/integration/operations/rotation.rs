@@ -142,7 +142,10 @@ fn a_new_password_is_published_once_it_lets_in_and_the_former_one_retired_when_n
     assert_eq!(at(&world, 2), (Status::Running, Some(Goal::DrainClients)));
     assert_eq!(
         waits_for(&world, 2),
-        Some(OperationDecision::Wait(Reason::Acknowledged { behind: 3 }))
+        Some(OperationDecision::Wait(Reason::Acknowledged {
+            behind: 3,
+            named: vec!["svc/ehr (p1)".into(), "svc/ehr (p2)".into(), "svc/lab".into()]
+        }))
     );
     assert_eq!(run_controller(&mut world), 0, "nobody has acknowledged");
 
@@ -150,7 +153,10 @@ fn a_new_password_is_published_once_it_lets_in_and_the_former_one_retired_when_n
     read(&mut world, EHR, "p2");
     assert_eq!(
         waits_for(&world, 2),
-        Some(OperationDecision::Wait(Reason::Acknowledged { behind: 2 })),
+        Some(OperationDecision::Wait(Reason::Acknowledged {
+            behind: 2,
+            named: vec!["svc/ehr (p2)".into(), "svc/lab".into()]
+        })),
         "who has both holds both"
     );
     acknowledge(&mut world, EHR, "p2", 2);
@@ -375,7 +381,10 @@ fn a_cluster_that_has_not_always_written_down_who_reads_waits_the_whole_grace_on
     world.report(&world.operation(2), Outcome::Done);
     assert_eq!(
         waits_for(&world, 2),
-        Some(OperationDecision::Wait(Reason::Acknowledged { behind: 0 }))
+        Some(OperationDecision::Wait(Reason::Acknowledged {
+            behind: 0,
+            named: Vec::new()
+        }))
     );
     assert_eq!(
         run_controller(&mut world),

@@ -11,8 +11,9 @@ use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorSet};
 
 /// Fields that hold a secret. The mark that protobuf has for them, `debug_redact`, is not known to every protoc that callers
 /// compile these files with: Debian 12's refuses it.
-const SECRETS: [&str; 8] = [
+const SECRETS: [&str; 9] = [
     "mask_key",
+    "oidc_token",
     "signing_secret",
     "sink_url",
     "other_secret_keys",

@@ -148,10 +148,18 @@ mod tests {
                     ..Default::default()
                 }
             ),
+            format!(
+                "{:?}",
+                v1::CreateEnrollmentTokenResponse {
+                    token: secret(),
+                    ..Default::default()
+                }
+            ),
             format!("{:?}", v1::FinishBrowserSignInResponse { token: secret() }),
             format!(
                 "{:?}",
                 v1::EnrollRequest {
+                    oidc_token: secret(),
                     token_secret: secret(),
                     ..Default::default()
                 }

@@ -9,6 +9,8 @@ export interface ConnectionOptions {
   identity?: string;
   /** Enrolls into `identity` if that has no valid certificate. Default: `REEVE_JOIN_TOKEN` or `REEVE_JOIN_TOKEN_FILE`. */
   joinToken?: string;
+  /** The file with a JWT, for an enrollment token that requires one. Default: `REEVE_OIDC_TOKEN_FILE`. */
+  oidcTokenFile?: string;
   /** Receives problems that the client works around. Default: `console`. */
   logger?: Logger;
 }
@@ -43,6 +45,7 @@ export interface SessionConfig {
   folder: string;
   joinToken?: string | undefined;
   joinTokenFile?: string | undefined;
+  oidcTokenFile?: string | undefined;
   logger: Logger;
 }
 
@@ -69,6 +72,7 @@ export function sessionConfig(options: ConnectionOptions, prefix: "REEVE" | "REE
     folder: options.identity ?? required(`${prefix}_IDENTITY`, "identity"),
     joinToken: options.joinToken ?? variable(`${prefix}_JOIN_TOKEN`),
     joinTokenFile: variable(`${prefix}_JOIN_TOKEN_FILE`),
+    oidcTokenFile: options.oidcTokenFile ?? variable("REEVE_OIDC_TOKEN_FILE"),
     logger: options.logger ?? DEFAULT_LOGGER,
   };
 }

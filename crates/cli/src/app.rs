@@ -104,6 +104,8 @@ enum TopCommand {
     Session(crate::identity::sessions::SessionArgs),
     /// Create, list and revoke API tokens
     Token(crate::identity::token::TokenArgs),
+    /// Create, list and revoke the join tokens that an application's replicas share
+    EnrollmentToken(crate::identity::enrollment_token::EnrollmentTokenArgs),
     /// Set up, check and back up the registry cluster, and issue join tokens
     Cluster(cluster::Cluster),
     /// Set up registry nodes and database hosts
@@ -172,6 +174,7 @@ const ASKING: &[&str] = &[
     "console",
     "session",
     "token",
+    "enrollment-token",
     "cluster",
     "host",
     "audit",
@@ -304,6 +307,7 @@ async fn lead(noun: TopCommand, session: &Session) -> Result<(), Failure> {
         TopCommand::Console(args) => crate::identity::console::run(args, session).await,
         TopCommand::Session(args) => crate::identity::sessions::run(args, session).await,
         TopCommand::Token(args) => crate::identity::token::run(args, session).await,
+        TopCommand::EnrollmentToken(args) => crate::identity::enrollment_token::run(args, session).await,
         TopCommand::Isolation(isolation) => isolation::run(isolation, session).await,
         TopCommand::Alert(alert) => alert::run(alert, session).await,
         TopCommand::Webhook(args) => crate::webhook::run(args, session).await,
@@ -521,6 +525,9 @@ mod tests {
             "token create",
             "token ls",
             "token revoke",
+            "enrollment-token create",
+            "enrollment-token ls",
+            "enrollment-token revoke",
             "cluster init",
             "cluster status",
             "cluster members",
@@ -628,6 +635,7 @@ mod tests {
                 "whoami",
                 "session ls",
                 "token ls",
+                "enrollment-token ls",
                 "cluster status",
                 "cluster members",
                 "cluster check",

@@ -1,4 +1,4 @@
-//! Writes files: secrets atomically and owner-only, and never over a file that Reeve did not write.
+//! Reads small text files, and writes files: secrets atomically and owner-only, and never over a file that Reeve did not write.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -7,8 +7,23 @@ use std::path::{Path, PathBuf};
 
 use reeve_storage::files::AtomicWrite;
 
+use crate::failure::Failure;
+
 /// How much of an existing file is read to recognise it.
 const RECOGNISED_BYTES_MAX: u64 = 64 << 20;
+
+/// The text of a file that is not empty, without a BOM or surrounding space. PowerShell's `>` writes UTF-16.
+pub fn read_text(path: &Path) -> Result<String, Failure> {
+    let unusable = |why: &str| Failure::error(format!("{} cannot be read", path.display()), why);
+    let mut bytes = Vec::new();
+    let read = File::open(path).and_then(|file| file.take(RECOGNISED_BYTES_MAX).read_to_end(&mut bytes));
+    read.map_err(|error| unusable(&error.to_string()))?;
+    match encoding_rs::UTF_8.decode(&bytes) {
+        (_, _, true) => Err(unusable("it is not UTF-8 text")),
+        (text, ..) if text.trim().is_empty() => Err(unusable("it is empty")),
+        (text, ..) => Ok(text.trim().to_owned()),
+    }
+}
 
 /// Fails if `path` holds something other than `kind`, as `is_ours` judges by its content.
 ///

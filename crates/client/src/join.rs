@@ -4,13 +4,15 @@
 
 use std::time::Duration;
 
+use futures::stream::{FuturesUnordered, StreamExt};
 use reeve_domain::Versions;
-use reeve_pki::certificate::{Certificate, pinned_root};
+use reeve_pki::certificate::{Certificate, SpkiPin, pinned_root};
 use reeve_pki::{Credentials, JoinToken, KeyRequest, Tuning, bundle, pinned, token};
 use reeve_proto::v1::{EnrollRequest, JoinNodeRequest, JoinNodeResponse, JoinRequest};
 use rustls_pki_types::{CertificateDer, pem::PemObject};
 use tonic::Request;
 
+use crate::error::status::unanswered;
 use crate::{Error, rpc::Api};
 
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -60,12 +62,12 @@ pub async fn join_agent(
         postgres_csr_pem: postgres.csr_pem.clone(),
         postgres_hosts: postgres_hosts.to_vec(),
     };
-    let answer = dial(nodes, token)?
+    let answer = dial(nodes, token.pin())?
         .agents()
         .join(patiently(order))
         .await?
         .into_inner();
-    let identity = accept(token, own, answer.certificate_chain_pem, answer.cluster)?;
+    let identity = accept(token.pin(), own, answer.certificate_chain_pem, answer.cluster)?;
     proves(&answer.postgres_certificate_chain_pem)?;
     Ok(JoinedAgent {
         identity,
@@ -78,17 +80,49 @@ pub async fn join_agent(
 
 /// Enrolls a service or a person.
 pub async fn enroll(nodes: &[String], token: &JoinToken, own: &KeyRequest) -> Result<Enrolled, Error> {
+    enroll_with_oidc(nodes, token, "", own).await
+}
+
+/// Like [`enroll`], for an enrollment token that requires a JWT, such as a Kubernetes service account token.
+pub async fn enroll_with_oidc(
+    nodes: &[String],
+    token: &JoinToken,
+    oidc_token: &str,
+    own: &KeyRequest,
+) -> Result<Enrolled, Error> {
     let order = EnrollRequest {
         token_id: token.id().to_owned(),
         token_secret: token.secret_text().to_string(),
         csr_pem: own.csr_pem.clone(),
+        oidc_token: oidc_token.trim().to_owned(),
     };
-    let answer = dial(nodes, token)?
+    // Of two pinned roots, usually only one has issued the nodes' certificates.
+    let attempts = token
+        .pins()
+        .map(|pin| enroll_under(nodes, pin, order.clone(), own));
+    let mut attempts: FuturesUnordered<_> = attempts.collect();
+    let mut failure = unanswered();
+    while let Some(result) = attempts.next().await {
+        match result {
+            Err(error) if error.reason().is_none() => failure = error,
+            answer => return answer,
+        }
+    }
+    Err(failure)
+}
+
+async fn enroll_under(
+    nodes: &[String],
+    pin: SpkiPin,
+    order: EnrollRequest,
+    own: &KeyRequest,
+) -> Result<Enrolled, Error> {
+    let answer = dial(nodes, pin)?
         .access()
         .enroll(patiently(order))
         .await?
         .into_inner();
-    let identity = accept(token, own, answer.certificate_chain_pem, answer.cluster)?;
+    let identity = accept(pin, own, answer.certificate_chain_pem, answer.cluster)?;
     Ok(Enrolled {
         identity,
         principal_id: answer.principal_id,
@@ -114,13 +148,13 @@ pub async fn join_node(
         version_min: known.min,
         version_max: known.max,
     };
-    let answer = dial(nodes, token)?
+    let answer = dial(nodes, token.pin())?
         .cluster()
         .join_node(patiently(order))
         .await?
         .into_inner();
     let identity = accept(
-        token,
+        token.pin(),
         own,
         answer.certificate_chain_pem.clone(),
         answer.cluster.clone(),
@@ -128,8 +162,8 @@ pub async fn join_node(
     Ok((identity, answer))
 }
 
-fn dial(nodes: &[String], token: &JoinToken) -> Result<Api, Error> {
-    let connector = pinned(token.pin()).map_err(|e| Error::Invalid {
+fn dial(nodes: &[String], pin: SpkiPin) -> Result<Api, Error> {
+    let connector = pinned(pin).map_err(|e| Error::Invalid {
         what: "token",
         why: e.to_string(),
     })?;
@@ -143,9 +177,9 @@ fn patiently<T>(order: T) -> Request<T> {
 }
 
 /// Holds the answer to the pin, to our key and to its own word about the cluster.
-fn accept(token: &JoinToken, own: &KeyRequest, chain_pem: String, cluster: String) -> Result<Joined, Error> {
+fn accept(pin: SpkiPin, own: &KeyRequest, chain_pem: String, cluster: String) -> Result<Joined, Error> {
     let chain = read(&chain_pem)?;
-    pinned_root(&chain, &token.pin()).map_err(|e| Error::Answer(e.to_string()))?;
+    pinned_root(&chain, &pin).map_err(|e| Error::Answer(e.to_string()))?;
     // The pinned root has vouched for the node that sent the others.
     let root_pem = bundle::of_chain(&chain_pem);
     let credentials = Credentials::from_pem(&chain_pem, &own.key_pem, &root_pem)

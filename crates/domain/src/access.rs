@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::digest::Hash;
 use crate::group;
-use crate::identity;
+use crate::identity::{self, enrollment};
 use crate::ids::{NodeId, Revision, Stamp, TenantId, TokenId};
 use crate::policy::{Role, Scope};
 use crate::refusal::Refusal;
@@ -247,6 +247,9 @@ pub fn redeem(state: &mut State, at: Stamp, order: RedeemToken) -> Result<(Chang
     } else {
         Scope::Tenants(token.tenants.clone())
     };
+    if enrollment::has_token(state, &redeemed.principal) {
+        enrollment::check_same_scope(state, &redeemed.principal, &scope)?;
+    }
     identity::note_enrollment(state, &order.id, &redeemed.principal);
     admit(state, at, &redeemed.principal, token.role, scope);
 
@@ -355,6 +358,7 @@ pub fn revoke(state: &mut State, id: &str) -> Result<Change, Refusal> {
     if principal.role == Role::Admin && !other_admin {
         return Err(Refusal::LastAdmin(id.to_owned()));
     }
+    enrollment::revoke_all(state, id);
     principal.revoked = true;
     principal.rev += 1;
     principal.modified = state.revision.next();

@@ -11,7 +11,8 @@ use std::fmt;
 use imbl::OrdSet;
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{Revision, Stamp};
+use crate::identity::enrollment;
+use crate::ids::{Revision, Stamp, TokenId};
 use crate::policy::Role;
 use crate::refusal::Refusal;
 use crate::secret::Sealed;
@@ -109,6 +110,11 @@ pub struct Gate {
 /// What the next step waits for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Behind {
+    /// It pins only the old root.
+    EnrollmentToken {
+        id: TokenId,
+        role: Role,
+    },
     Principal {
         id: String,
         role: Role,
@@ -125,6 +131,7 @@ impl fmt::Display for Behind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Behind::Principal { id, .. } => f.write_str(id),
+            Behind::EnrollmentToken { id, .. } => write!(f, "the enrollment token {id}"),
             Behind::Token { name, .. } => write!(f, "the unused join token for {name}"),
         }
     }
@@ -167,14 +174,18 @@ pub fn behind(state: &State, now: Stamp) -> Vec<Behind> {
     let Some(rotation) = &state.ca.rotation else {
         return Vec::new();
     };
-    let has_expired = |id: &String| state.certificates.get(id).is_some_and(|held| held.expires <= now);
+    let has_no_certificate = |id: &String| match state.certificates.get(id) {
+        Some(held) => held.expires <= now,
+        // No replica has enrolled yet.
+        None => enrollment::has_token(state, id),
+    };
     // Tokens have no certificate, and a session gets a new one at the next sign-in.
     let principals = state
         .principals
         .values()
         .filter(|known| crate::identity::is_enrolled(state, &known.id));
-    let principals =
-        principals.filter(|p| !p.revoked && !rotation.confirmed.contains(&p.id) && !has_expired(&p.id));
+    let principals = principals
+        .filter(|p| !p.revoked && !rotation.confirmed.contains(&p.id) && !has_no_certificate(&p.id));
     let principals = principals.map(|principal| Behind::Principal {
         id: principal.id.clone(),
         role: principal.role,
@@ -189,7 +200,11 @@ pub fn behind(state: &State, now: Stamp) -> Vec<Behind> {
         role: token.role,
         expires: token.expires,
     });
-    principals.chain(tokens).collect()
+    let mut behind: Vec<Behind> = principals.chain(tokens).collect();
+    if rotation.stage == Stage::Trusting {
+        behind.extend(enrollment::without_other_root(state, rotation));
+    }
+    behind
 }
 
 pub(crate) fn apply(state: &mut State, at: Stamp, actor: &str, order: Order) -> Result<Change, Refusal> {

@@ -21,7 +21,7 @@ use crate::replication::Transition;
 use crate::replication::commands::Action;
 use crate::state::{Change, State};
 use crate::tenant::Create;
-use crate::{alert, backup, mask, migration};
+use crate::{alert, backup, identity, mask, migration};
 
 /// The cluster versions that a program knows, both ends included.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -102,6 +102,11 @@ pub fn since(command: &Command) -> u32 {
         }
         Command::Backup(order) if order.restores_latest_time() => RELEASE_0_3,
         Command::Backup(backup::Command::SetCopyExpiry(order)) if order.go_live => RELEASE_0_3,
+        Command::Identity(
+            identity::Command::CreateEnrollmentToken(_)
+            | identity::Command::Enroll(_)
+            | identity::Command::RevokeEnrollmentToken(_),
+        ) => RELEASE_0_3,
         _ if has_field_of_0_2(command) => RELEASE_0_2,
         Command::AuditStore(_)
         | Command::Ca(_)

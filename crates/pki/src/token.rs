@@ -1,4 +1,6 @@
-//! Single-use join tokens, `jt_<id>_<secret>_<pin>`, which carry the root's fingerprint.
+//! Join tokens, `jt_<id>_<secret>_<pin>`, which carry the root's fingerprint.
+//!
+//! An enrollment token that was created while the root is being replaced ends in a second `_<pin>`.
 
 use std::{fmt, str::FromStr};
 
@@ -21,6 +23,7 @@ pub struct JoinToken {
     id: String,
     secret: Zeroizing<[u8; 32]>,
     pin: SpkiPin,
+    second_pin: Option<SpkiPin>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -46,11 +49,16 @@ impl JoinToken {
             id: hex::encode(id),
             secret,
             pin,
+            second_pin: None,
         })
     }
 
     /// Reads a token. Only the one spelling that `Display` writes is accepted.
     pub fn parse(text: &str) -> Result<JoinToken, Error> {
+        let (text, second_pin) = match text.rsplit_once('_') {
+            Some((first, pin)) if first.len() == TOKEN_CHARS => (first, Some(pin)),
+            _ => (text, None),
+        };
         if text.len() != TOKEN_CHARS || !text.is_ascii() {
             return Err(Error::Shape);
         }
@@ -67,6 +75,9 @@ impl JoinToken {
             id: id.to_owned(),
             secret,
             pin: parse_pin(pin).ok_or(Error::Part("pin"))?,
+            second_pin: second_pin
+                .map(|pin| parse_pin(pin).ok_or(Error::Part("pin")))
+                .transpose()?,
         })
     }
 
@@ -78,6 +89,17 @@ impl JoinToken {
     /// The root's fingerprint that the joiner holds the cluster to.
     pub fn pin(&self) -> SpkiPin {
         self.pin
+    }
+
+    /// The same token, which also trusts the root with this pin.
+    pub fn with_second_pin(mut self, pin: SpkiPin) -> JoinToken {
+        self.second_pin = Some(pin);
+        self
+    }
+
+    /// The fingerprints of all roots that it trusts.
+    pub fn pins(&self) -> impl Iterator<Item = SpkiPin> + use<> {
+        [self.pin].into_iter().chain(self.second_pin)
     }
 
     /// The secret as it travels in a join call.
@@ -112,13 +134,8 @@ pub fn pin_of(root_pem: &str) -> Result<SpkiPin, Error> {
 
 impl fmt::Display for JoinToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{PREFIX}{}_{}_{}",
-            self.id,
-            *self.secret_text(),
-            hex::encode(self.pin)
-        )
+        write!(f, "{PREFIX}{}_{}", self.id, *self.secret_text())?;
+        self.pins().try_for_each(|pin| write!(f, "_{}", hex::encode(pin)))
     }
 }
 

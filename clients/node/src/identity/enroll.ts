@@ -12,14 +12,16 @@ import { type Identity, identityOf } from "./folder";
 
 const HANDSHAKE_MS = 10_000;
 const ENROLL_MS = 30_000;
+/** An enrollment token has two pins if it was created while the root was being replaced. */
+const TOKEN = /^jt_([\da-f]{12})_([\w-]{43})_([\da-f]{64}(?:_[\da-f]{64})?)$/;
 
-export async function enroll(nodes: readonly Address[], token: string, key: string): Promise<Identity> {
-  const [, tokenId, tokenSecret, pin] = /^jt_([\da-f]{12})_([\w-]{43})_([\da-f]{64})$/.exec(token.trim()) ?? [];
-  if (!tokenId || !tokenSecret || !pin) throw new ConfigError("the join token must look like jt_<id>_<secret>_<pin>");
-  const roots = await findRoot(nodes, pin);
+export async function enroll(nodes: readonly Address[], token: string, oidcToken: string | undefined, key: string): Promise<Identity> {
+  const [, tokenId, tokenSecret, pins] = TOKEN.exec(token.trim()) ?? [];
+  if (!tokenId || !tokenSecret || !pins) throw new ConfigError("the join token must look like jt_<id>_<secret>_<pin>");
+  const roots = await findRoot(nodes, pins.split("_"));
   const channel = new Channel(nodes, { roots });
   try {
-    const request = { tokenId, tokenSecret, csrPem: certificateRequest(key) };
+    const request = { tokenId, tokenSecret, oidcToken, csrPem: certificateRequest(key) };
     const response = await channel.call("AccessService/Enroll", request, now() + ENROLL_MS);
     return identityOf(response.certificateChainPem, key, rootsAfter(response.certificateChainPem, roots));
   } catch (error) {
@@ -31,12 +33,12 @@ export async function enroll(nodes: readonly Address[], token: string, key: stri
 }
 
 /** Takes the root that the token pins from a node's handshake. Nothing is sent on these unverified connections. */
-async function findRoot(nodes: readonly Address[], pin: string): Promise<string> {
+async function findRoot(nodes: readonly Address[], pins: readonly string[]): Promise<string> {
   const problems: string[] = [];
   let isReachable = false;
   for (const node of nodes) {
     try {
-      const root = (await presentedChain(node)).find((certificate) => isPinnedRoot(certificate, pin));
+      const root = (await presentedChain(node)).find((one) => pins.some((pin) => isPinnedRoot(one, pin)));
       if (root) return root.toString();
       isReachable = true;
       problems.push(`${formatAddress(node)}: it belongs to another cluster than the join token`);

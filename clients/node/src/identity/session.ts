@@ -74,7 +74,9 @@ export class Session {
       }
       try {
         if (isValid(await this.folder.read())) continue;
-        const enrolled = await enroll(this.config.nodes, token, await this.folder.pendingKey());
+        const { nodes, oidcTokenFile } = this.config;
+        const oidcToken = oidcTokenFile && (await readToken("OIDC token", oidcTokenFile));
+        const enrolled = await enroll(nodes, token, oidcToken, await this.folder.pendingKey());
         await this.folder.write(enrolled);
         return enrolled;
       } finally {
@@ -86,11 +88,7 @@ export class Session {
   private async joinToken(expired: Identity | undefined): Promise<string> {
     const { joinToken, joinTokenFile, folder } = this.config;
     if (joinToken !== undefined) return joinToken;
-    if (joinTokenFile !== undefined) {
-      return readFile(joinTokenFile, "utf8").catch((error: unknown) => {
-        throw new ConfigError(`the join token cannot be read: ${messageOf(error)}`);
-      });
-    }
+    if (joinTokenFile !== undefined) return readToken("join token", joinTokenFile);
     const problem = expired ? `the certificate in ${folder} has expired` : `${folder} holds no client.crt`;
     throw new ConfigError(
       `${problem}; give a join token from \`reeve cluster join-token\`, or restart \`reeve dev\` and use its variables`,
@@ -160,6 +158,13 @@ export class Session {
     });
     return renewed;
   }
+}
+
+async function readToken(name: string, file: string): Promise<string> {
+  const text = await readFile(file, "utf8").catch((error: unknown) => {
+    throw new ConfigError(`the ${name} cannot be read: ${messageOf(error)}`);
+  });
+  return text.trim();
 }
 
 function isValid(identity: Identity | undefined): identity is Identity & { notAfter: number } {

@@ -3,12 +3,14 @@
 import asyncio
 import hashlib
 import logging
+import os
 import random
 import re
 import ssl
 import time
 from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack
+from pathlib import Path
 from typing import Any
 
 from cryptography import x509
@@ -19,7 +21,8 @@ from ._identity import PEM, Folder, Identity, new_key, node_context, signing_req
 from ._registry import ATTEMPT_TIMEOUT, Node, Registry, describe
 from .errors import ConfigError, ReeveError, Unavailable
 
-TOKEN = re.compile(r"jt_([0-9a-f]{12})_([\w-]{43})_([0-9a-f]{64})")
+# An enrollment token has two pins if it was created while the root was being replaced.
+TOKEN = re.compile(r"jt_([0-9a-f]{12})_([\w-]{43})_([0-9a-f]{64}(?:_[0-9a-f]{64})?)")
 CHECK_INTERVAL = 60.0
 
 log = logging.getLogger("reeve")
@@ -49,10 +52,10 @@ async def _enroll(nodes: Sequence[Node], token: str, key: str) -> Identity:
     match = TOKEN.fullmatch(token)
     if not match:
         raise ConfigError("the join token is incomplete; copy all of it, from `jt_` on")
-    registry = Registry(nodes, node_context(await _pinned_root(nodes, match[3]), None))
+    registry = Registry(nodes, node_context(await _pinned_roots(nodes, match[3].split("_")), None))
     try:
         response = await registry.call(
-            "AccessService/Enroll", token_id=match[1], token_secret=match[2], csr_pem=signing_request(key)
+            "AccessService/Enroll", token_id=match[1], token_secret=match[2], csr_pem=signing_request(key), oidc_token=_oidc_token()
         )
     except GRPCError as error:
         raise ConfigError(f"the join token was refused: {error.message}") from None
@@ -61,8 +64,17 @@ async def _enroll(nodes: Sequence[Node], token: str, key: str) -> Identity:
     return Identity.issued(response.certificate_chain_pem, key)
 
 
-async def _pinned_root(nodes: Sequence[Node], pin: str) -> str:
-    """The root whose public key the token names. Nothing is sent over these unverified connections."""
+def _oidc_token() -> str:
+    """Read for each enrollment, because Kubernetes replaces the file."""
+    path = os.environ.get("REEVE_OIDC_TOKEN_FILE")
+    try:
+        return Path(path).read_text(encoding="utf-8-sig").strip() if path else ""
+    except (OSError, ValueError) as error:
+        raise ConfigError(f"cannot read REEVE_OIDC_TOKEN_FILE: {error}") from None
+
+
+async def _pinned_roots(nodes: Sequence[Node], pins: Sequence[str]) -> str:
+    """The roots whose public keys the token names. Nothing is sent over these unverified connections."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     context.set_alpn_protocols(["h2"])
@@ -75,12 +87,15 @@ async def _pinned_root(nodes: Sequence[Node], pin: str) -> str:
             continue
         chain = _presented_chain(writer.get_extra_info("ssl_object"))
         writer.transport.abort()
-        for certificate in chain:
-            key = certificate.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
-            if hashlib.sha256(key).hexdigest() == pin:
-                return certificate.public_bytes(PEM).decode()
+        if roots := [certificate for certificate in chain if _pin(certificate) in pins]:
+            return "".join(root.public_bytes(PEM).decode() for root in roots)
         problems.append(f"{host}:{port} belongs to another cluster than the token")
     raise Unavailable(f"cannot enroll: {'; '.join(problems)}", reason="REGISTRY_UNAVAILABLE")
+
+
+def _pin(certificate: x509.Certificate) -> str:
+    key = certificate.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
+    return hashlib.sha256(key).hexdigest()
 
 
 def _presented_chain(connection: Any) -> list[x509.Certificate]:

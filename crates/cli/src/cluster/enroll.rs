@@ -24,6 +24,9 @@ pub struct Enroll {
     /// The file that holds the token, which keeps it off the command line
     #[arg(long, value_name = "FILE")]
     token_file: PathBuf,
+    /// The file with a JWT, for an enrollment token that requires one
+    #[arg(long, env = "REEVE_OIDC_TOKEN_FILE", value_name = "FILE")]
+    oidc_token_file: Option<PathBuf>,
     /// The context to write
     #[arg(long, value_name = "CONTEXT")]
     name: String,
@@ -60,13 +63,9 @@ pub async fn run(args: Enroll, session: &Session) -> Result<(), Failure> {
         Some(dir) => dir,
         None => context_file::path()?.with_file_name(&args.name),
     };
-    refuse_foreign_certificates(&dir, &token)?;
-    let own = request(&dir)?;
-    let enrolled = join::enroll(seeds, &token, &own).await?;
+    let enrolled = enroll_into(&dir, seeds, &token, args.oidc_token_file.as_deref()).await?;
     let identity = &enrolled.identity;
     let [cert, key, ca] = files_of(&dir);
-    keep(&cert, &identity.chain_pem)?;
-    keep(&ca, &identity.root_pem)?;
     let nodes = if enrolled.nodes.is_empty() {
         seeds.to_vec()
     } else {
@@ -74,8 +73,7 @@ pub async fn run(args: Enroll, session: &Session) -> Result<(), Failure> {
     };
     let context = Context::new(&nodes, &ca, &cert, &key)?;
     let (name, is_current) = save_context(args.name, context, identity.credentials.spiffe().kind())?;
-    let csr = dir.join("client.csr");
-    fs::remove_file(&csr).map_err(|error| wrote(&csr, &error))?;
+    remove_request(&dir)?;
     session.say(&match is_current {
         true => format!("{name} is the current context"),
         false => format!("the current context is unchanged; use this one with --context {name}"),
@@ -87,6 +85,27 @@ pub async fn run(args: Enroll, session: &Session) -> Result<(), Failure> {
         nodes,
         cert,
     })
+}
+
+/// Writes the identity's files. It can be repeated with the same token until [`remove_request`].
+async fn enroll_into(
+    dir: &Path,
+    nodes: &[String],
+    token: &JoinToken,
+    oidc_file: Option<&Path>,
+) -> Result<join::Enrolled, Failure> {
+    let oidc_token = oidc_file.map_or(Ok(String::new()), files::read_text)?;
+    refuse_foreign_certificates(dir, token)?;
+    let enrolled = join::enroll_with_oidc(nodes, token, &oidc_token, &request(dir)?).await?;
+    let [cert, _, ca] = files_of(dir);
+    keep(&ca, &enrolled.identity.root_pem)?;
+    keep(&cert, &enrolled.identity.chain_pem)?;
+    Ok(enrolled)
+}
+
+fn remove_request(dir: &Path) -> Result<(), Failure> {
+    let csr = dir.join("client.csr");
+    fs::remove_file(&csr).map_err(|error| wrote(&csr, &error))
 }
 
 /// The nodes from --nodes, or else from the context that is replaced, or else from the current one.
@@ -140,7 +159,11 @@ fn refuse_foreign_certificates(dir: &Path, token: &JoinToken) -> Result<(), Fail
     if key.exists() {
         return Ok(());
     }
-    let is_our_root = |pem: &[u8]| reeve_pki::bundle::has_pin(&String::from_utf8_lossy(pem), &token.pin());
+    let is_our_root = |pem: &[u8]| {
+        token
+            .pins()
+            .any(|pin| reeve_pki::bundle::has_pin(&String::from_utf8_lossy(pem), &pin))
+    };
     files::ensure_replaceable(&ca, "this cluster's root certificate", is_our_root)
         .map_err(|error| wrote(&ca, &error))?;
     // A certificate next to our root is what remains of an earlier identity.

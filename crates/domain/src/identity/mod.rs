@@ -1,4 +1,4 @@
-//! Credentials that expire: API tokens, sessions, and the people who use single sign-on.
+//! API tokens, enrollment tokens, sessions, and the people who use single sign-on.
 //!
 //! | Principal | Holds | Created by |
 //! |---|---|---|
@@ -9,6 +9,7 @@
 //! The kinds are separate namespaces, so neither a token nor a provider's user can take an enrolled name. Only hashes of
 //! secrets are stored.
 
+pub mod enrollment;
 pub mod session;
 pub mod sso;
 pub mod token;
@@ -38,6 +39,9 @@ pub struct Identities {
     pub invitations: OrdMap<TokenId, String>,
     /// For each enrolled person and service, the creators of the join tokens that it enrolled with.
     pub inviters: OrdMap<String, BTreeSet<String>>,
+    /// Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub enrollment_tokens: OrdMap<TokenId, enrollment::EnrollmentToken>,
 }
 
 impl Identities {
@@ -62,6 +66,9 @@ pub enum Command {
     EndSession(SessionId),
     /// Lets this revoked principal use single sign-on again.
     Reinstate(String),
+    CreateEnrollmentToken(Box<enrollment::Create>),
+    Enroll(enrollment::Enroll),
+    RevokeEnrollmentToken(TokenId),
 }
 
 impl Command {
@@ -80,6 +87,9 @@ impl Command {
             Command::SignOut(id) => session::sign_out(state, actor, id.as_ref()),
             Command::EndSession(id) => session::end(state, &id),
             Command::Reinstate(principal) => sso::reinstate(state, at, &principal)?,
+            Command::CreateEnrollmentToken(order) => enrollment::create(state, at, actor, *order)?,
+            Command::Enroll(order) => enrollment::enroll(state, at, &order)?,
+            Command::RevokeEnrollmentToken(id) => enrollment::revoke(state, &id)?,
         };
         Ok((change, Answer::Done))
     }
@@ -96,6 +106,9 @@ impl Command {
             Command::SignOut(None) => ("session.sign_out", "all sessions".to_owned()),
             Command::EndSession(_) => ("session.end", String::new()),
             Command::Reinstate(_) => ("principal.reinstate", String::new()),
+            Command::CreateEnrollmentToken(order) => ("enrollment_token.create", order.summary()),
+            Command::Enroll(order) => ("enrollment_token.use", order.summary()),
+            Command::RevokeEnrollmentToken(_) => ("enrollment_token.revoke", String::new()),
         }
     }
 }

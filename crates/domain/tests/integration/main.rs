@@ -10,6 +10,7 @@ mod checkpoints;
 mod compatibility;
 mod compliance;
 mod encryption;
+mod enrollment;
 mod migrations;
 mod offline;
 mod operations;

@@ -3,11 +3,10 @@
 use std::path::PathBuf;
 
 use reeve_domain::policy::Role;
-use reeve_storage::http_client::is_loopback;
 use serde::{Deserialize, Serialize};
-use url::Url;
 
 use super::Error;
+use crate::sign_in::issuer;
 
 /// The OpenID Connect provider, and which of its groups get which role. Use the same on every node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,15 +76,9 @@ impl Sso {
         if *self == Sso::default() {
             return Ok(());
         }
-        let is_issuer = Url::parse(&self.issuer).is_ok_and(|url| {
-            (url.scheme() == "https" || (url.scheme() == "http" && is_loopback(url.host())))
-                && url.query().is_none()
-                && url.fragment().is_none()
-                && url.password().is_none()
-        });
         let checks = [
             (
-                is_issuer,
+                issuer::is_valid_url(&self.issuer),
                 "sso.issuer",
                 "must be an https URL without a query, or an http URL on loopback",
             ),

@@ -32,6 +32,11 @@ pub fn check_escalation(caller: &Caller, command: &Command) -> Result<(), &'stat
         {
             "a session or an API token cannot invite people or nodes; use an enrolled admin's certificate"
         }
+        Command::Identity(identity::Command::CreateEnrollmentToken(order))
+            if caller.is_temporary() && order.role != Role::Service =>
+        {
+            "a session or an API token cannot create an operator's enrollment token; use an enrolled admin's certificate"
+        }
         Command::Identity(identity::Command::CreateToken(_)) if matches!(kind, Some(Kind::Token(_))) => {
             "an API token cannot create API tokens; ask an admin"
         }

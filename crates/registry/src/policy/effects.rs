@@ -94,6 +94,9 @@ pub(super) fn of(state: &State, rpc: Rpc, command: &Command, tenant: Option<&Ten
             effects.hand_over(state, "tenant.export", &tenants);
         }
         Command::MintToken(order) => effects.credential(state, order.role, &order.tenants),
+        Command::Identity(identity::Command::CreateEnrollmentToken(order)) => {
+            effects.credential(state, order.role, &order.tenants);
+        }
         Command::Identity(identity::Command::CreateToken(order)) => {
             effects.credential(state, order.role, &order.tenants);
         }

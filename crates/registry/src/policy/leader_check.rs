@@ -336,10 +336,14 @@ fn needs(command: &Command) -> Requirement<'_> {
 fn for_identity(command: &reeve_domain::identity::Command) -> Requirement<'_> {
     use reeve_domain::identity::Command::*;
     match command {
-        CreateToken(_) | EndSession(_) | Reinstate(_) => Requirement::Action(Action::ChangeAccess, None),
+        CreateToken(_)
+        | EndSession(_)
+        | Reinstate(_)
+        | CreateEnrollmentToken(_)
+        | RevokeEnrollmentToken(_) => Requirement::Action(Action::ChangeAccess, None),
         CreateLink(_) | Touch(_) | SignOut(_) => Requirement::Action(Action::KnowSelf, None),
         // The state machine verifies a link, and the proposing node has verified an ID token.
-        RedeemLink(_) | SignIn(_) => Requirement::Token,
+        RedeemLink(_) | SignIn(_) | Enroll(_) => Requirement::Token,
     }
 }
 

@@ -116,14 +116,20 @@ fn row(rpc: Rpc) -> (Action, &'static str) {
         Rpc::ClusterSaveSnapshot => (ChangeCluster, "snapshot.save"),
         Rpc::ClusterRenewNode => plain(KnowSelf),
 
-        Rpc::AccessCreateJoinToken => (ChangeAccess, "join_token.create"),
+        Rpc::AccessCreateJoinToken | Rpc::IdentityCreateEnrollmentToken => {
+            (ChangeAccess, "join_token.create")
+        }
         Rpc::AccessRevokePrincipal => (ChangeAccess, "principal.revoke"),
         Rpc::AccessListPrincipals => plain(ReadAccess),
         Rpc::AccessRenewCertificate | Rpc::AccessWhoAmI => plain(KnowSelf),
 
-        Rpc::IdentityListApiTokens | Rpc::IdentityListSessions => plain(ReadAccess),
+        Rpc::IdentityListApiTokens | Rpc::IdentityListEnrollmentTokens | Rpc::IdentityListSessions => {
+            plain(ReadAccess)
+        }
         Rpc::IdentityCreateApiToken => (ChangeAccess, "api_token.create"),
-        Rpc::IdentityRevokeApiToken => (ChangeAccess, "principal.revoke"),
+        Rpc::IdentityRevokeApiToken | Rpc::IdentityRevokeEnrollmentToken => {
+            (ChangeAccess, "principal.revoke")
+        }
         Rpc::IdentityEndSession => (ChangeAccess, "session.end"),
         Rpc::IdentityReinstatePerson => (ChangeAccess, "principal.reinstate"),
         Rpc::IdentitySignOut | Rpc::IdentityCheckSession | Rpc::IdentityCreateSignInLink => plain(KnowSelf),

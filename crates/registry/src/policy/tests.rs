@@ -30,6 +30,9 @@ const MATRIX: &str = "\
 /reeve.v1.IdentityService/CreateApiToken       -----a
 /reeve.v1.IdentityService/ListApiTokens        ----ua
 /reeve.v1.IdentityService/RevokeApiToken       -----a
+/reeve.v1.IdentityService/CreateEnrollmentToken -----a
+/reeve.v1.IdentityService/ListEnrollmentTokens ----ua
+/reeve.v1.IdentityService/RevokeEnrollmentToken -----a
 /reeve.v1.IdentityService/ListSessions         ----ua
 /reeve.v1.IdentityService/EndSession           -----a
 /reeve.v1.IdentityService/ReinstatePerson      -----a
@@ -236,10 +239,15 @@ pub(crate) fn may_call(role: Role, rpc: Rpc) -> bool {
 #[test]
 fn each_kind_of_change_is_an_action_of_its_own() {
     let mut seen = BTreeSet::new();
-    // Revoking an API token revokes its principal.
+    // These have the effect of creating a join token or revoking a principal, so the same policies guard them.
+    let shared = [
+        Rpc::IdentityRevokeApiToken,
+        Rpc::IdentityCreateEnrollmentToken,
+        Rpc::IdentityRevokeEnrollmentToken,
+    ];
     for rpc in Rpc::ALL
         .iter()
-        .filter(|rpc| is_change(action(**rpc)) && **rpc != Rpc::IdentityRevokeApiToken)
+        .filter(|rpc| is_change(action(**rpc)) && !shared.contains(rpc))
     {
         assert!(seen.insert(policy_action(*rpc)), "{rpc:?} shares its action");
     }

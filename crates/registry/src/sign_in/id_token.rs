@@ -17,36 +17,7 @@ const GROUP_BYTES_MAX: usize = 256;
 
 /// Returns the claims. `keys` is the provider's JWKS document, and `nonce` the one that the flow sent.
 pub(super) fn verify(token: &str, keys: &Value, sso: &Sso, nonce: Option<&str>) -> Result<Value, Error> {
-    let header = decode_header(token).map_err(|_| invalid("is malformed"))?;
-    if header.alg.family() == AlgorithmFamily::Hmac {
-        return Err(invalid("is not signed with a public-key algorithm"));
-    }
-    let mut validation = Validation::new(header.alg);
-    validation.set_required_spec_claims(&["exp", "iss", "aud", "sub"]);
-    validation.set_issuer(&[&sso.issuer]);
-    validation.set_audience(&[&sso.client_id]);
-    validation.validate_nbf = true;
-    validation.leeway = LEEWAY_S;
-
-    // RFC 7517 has unknown kinds of keys skipped.
-    let listed = keys["keys"].as_array().into_iter().flatten();
-    let mut candidates = listed
-        .filter_map(|key| Jwk::deserialize(key).ok())
-        .filter(|key| matches!(key.common.public_key_use, None | Some(PublicKeyUse::Signature)))
-        .filter(|key| header.kid.is_none() || key.common.key_id == header.kid);
-    let key = candidates.find_map(|key| DecodingKey::from_jwk(&key).ok());
-    let key = key.ok_or_else(|| invalid("is signed with a key that the provider does not publish"))?;
-    let decoded = decode::<Value>(token, &key, &validation).map_err(|error| {
-        invalid(match error.kind() {
-            ErrorKind::InvalidIssuer => "names another issuer",
-            ErrorKind::InvalidAudience => "is for another audience",
-            ErrorKind::ExpiredSignature => "has expired",
-            ErrorKind::ImmatureSignature => "is not valid yet",
-            ErrorKind::MissingRequiredClaim(_) => "lacks one of the claims exp, iss, aud and sub",
-            _ => "has an invalid signature",
-        })
-    })?;
-    let claims = decoded.claims;
+    let claims = verified_claims(token, keys, &sso.issuer, &sso.client_id).map_err(invalid)?;
     let is_shared = claims["aud"].as_array().is_some_and(|all| all.len() > 1);
     if (is_shared || !claims["azp"].is_null()) && claims["azp"].as_str() != Some(sso.client_id.as_str()) {
         return Err(invalid("was issued to another client"));
@@ -58,6 +29,47 @@ pub(super) fn verify(token: &str, keys: &Value, sso: &Sso, nonce: Option<&str>) 
         None | Some("") => Err(invalid("names no subject")),
         Some(_) => Ok(claims),
     }
+}
+
+/// Checks a JWT's signature, issuer, audience and times. The error completes a sentence about the token.
+pub(super) fn verified_claims(
+    token: &str,
+    keys: &Value,
+    issuer: &str,
+    audience: &str,
+) -> Result<Value, &'static str> {
+    let header = decode_header(token).map_err(|_| "is malformed")?;
+    if header.alg.family() == AlgorithmFamily::Hmac {
+        return Err("is not signed with a public-key algorithm");
+    }
+    let mut validation = Validation::new(header.alg);
+    validation.set_required_spec_claims(&["exp", "iss", "aud", "sub"]);
+    validation.set_issuer(&[issuer]);
+    validation.set_audience(&[audience]);
+    validation.validate_nbf = true;
+    validation.leeway = LEEWAY_S;
+
+    let key = signing_key(keys, header.kid.as_deref());
+    let key = key.ok_or("is signed with a key that the provider does not publish")?;
+    let decoded = decode::<Value>(token, &key, &validation).map_err(|error| match error.kind() {
+        ErrorKind::InvalidIssuer => "names another issuer",
+        ErrorKind::InvalidAudience => "is for another audience",
+        ErrorKind::ExpiredSignature => "has expired",
+        ErrorKind::ImmatureSignature => "is not valid yet",
+        ErrorKind::MissingRequiredClaim(_) => "lacks one of the claims exp, iss, aud and sub",
+        _ => "has an invalid signature",
+    })?;
+    Ok(decoded.claims)
+}
+
+/// The key with this id in a JWKS document, or the first one. RFC 7517 has unknown kinds of keys skipped.
+pub(super) fn signing_key(keys: &Value, id: Option<&str>) -> Option<DecodingKey> {
+    let listed = keys["keys"].as_array().into_iter().flatten();
+    listed
+        .filter_map(|key| Jwk::deserialize(key).ok())
+        .filter(|key| matches!(key.common.public_key_use, None | Some(PublicKeyUse::Signature)))
+        .filter(|key| id.is_none() || key.common.key_id.as_deref() == id)
+        .find_map(|key| DecodingKey::from_jwk(&key).ok())
 }
 
 /// A claim by its name, or else by its dotted path.

@@ -1,7 +1,9 @@
 //! What a node needs to sign people in: its settings, the identity provider, and when it last saw each session in use.
 
 mod id_token;
+pub mod issuer;
 pub mod provider;
+pub mod workload;
 
 use std::collections::HashMap;
 
@@ -18,6 +20,7 @@ pub struct SignIns {
     pub limits: Limits,
     /// Where browsers reach this node, without a trailing slash. None if it has no web listener.
     pub web_url: Option<String>,
+    pub workloads: workload::Verifier,
     /// The log records a session's use only now and then, and not at all without a quorum.
     last_used: Mutex<HashMap<SessionId, Stamp>>,
 }
@@ -33,6 +36,10 @@ pub enum Error {
     Refused(String),
 }
 
+fn unavailable(why: impl ToString) -> Error {
+    Error::Unavailable(why.to_string())
+}
+
 impl SignIns {
     pub fn new(sso: Sso, access: &Access, web_url: Option<String>) -> SignIns {
         SignIns {
@@ -42,6 +49,7 @@ impl SignIns {
                 lifetime_ms: access.session_lifetime_ms,
             },
             web_url: web_url.map(|url| url.trim_end_matches('/').to_owned()),
+            workloads: Default::default(),
             last_used: Mutex::default(),
         }
     }

@@ -11,19 +11,16 @@ use reeve_domain::digest;
 use reeve_domain::identity::sso::{self, Person};
 use reeve_domain::policy::Role;
 use reeve_proto::convert;
-use reeve_storage::http_client::{self, RequestError, is_loopback};
-use reqwest::header::{ACCEPT, CONTENT_TYPE};
-use reqwest::{Client, RequestBuilder};
+use reeve_storage::http_client;
+use reqwest::header::CONTENT_TYPE;
 use serde_json::Value;
 use url::{Url, form_urlencoded};
 use zeroize::Zeroizing;
 
-use super::{Error, id_token};
+use super::issuer::{Issuer, send};
+use super::{Error, id_token, unavailable};
 use crate::config::Sso;
 
-/// For each request to the provider.
-const TIMEOUT: Duration = Duration::from_secs(8);
-const RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// The longest code, URL or error name that is passed on from the provider.
 pub const TEXT_BYTES_MAX: usize = 4 << 10;
 const DEVICE_GRANT: &str = "urn:ietf:params:oauth:grant-type:device_code";
@@ -31,9 +28,7 @@ const DEVICE_GRANT: &str = "urn:ietf:params:oauth:grant-type:device_code";
 /// A provider whose discovery document was just read.
 pub struct Provider<'a> {
     sso: &'a Sso,
-    client: Client,
-    issuer: Url,
-    discovery: Value,
+    issuer: Issuer,
 }
 
 /// A person whom the provider has confirmed.
@@ -77,26 +72,9 @@ impl CodeFlow<'_> {
 
 impl<'a> Provider<'a> {
     pub async fn discover(sso: &'a Sso) -> Result<Provider<'a>, Error> {
-        let issuer = Url::parse(&sso.issuer).map_err(unavailable)?;
-        let builder = http_client::builder(&issuer, &sso.ca_file, TIMEOUT).map_err(unavailable)?;
-        let mut provider = Provider {
-            sso,
-            client: builder.timeout(TIMEOUT).build().map_err(unavailable)?,
-            issuer,
-            discovery: Value::Null,
-        };
-        let url = format!(
-            "{}/.well-known/openid-configuration",
-            sso.issuer.trim_end_matches('/')
-        );
-        let url = Url::parse(&url).map_err(unavailable)?;
-        provider.discovery = send(&url, provider.client.get(url.clone())).await?;
-        match provider.discovery["issuer"].as_str() == Some(sso.issuer.as_str()) {
-            true => Ok(provider),
-            false => Err(unavailable(
-                "its discovery document does not name the issuer in sso.issuer",
-            )),
-        }
+        let client_for = |url: &Url, timeout| http_client::builder(url, &sso.ca_file, timeout);
+        let issuer = Issuer::discover(&sso.issuer, client_for).await?;
+        Ok(Provider { sso, issuer })
     }
 
     pub async fn start_device(&self) -> Result<DeviceCode, Error> {
@@ -135,7 +113,7 @@ impl<'a> Provider<'a> {
     /// The provider's sign-in page for this flow.
     pub fn authorization_url(&self, flow: &CodeFlow<'_>) -> Result<String, Error> {
         let challenge = digest::of_bytes(&[flow.derive("verifier").as_bytes()]);
-        let mut url = self.endpoint("authorization_endpoint")?;
+        let mut url = self.issuer.endpoint("authorization_endpoint")?;
         url.query_pairs_mut()
             .append_pair("response_type", "code")
             .append_pair("client_id", &self.sso.client_id)
@@ -174,11 +152,11 @@ impl<'a> Provider<'a> {
         }
         let token = answer["id_token"].as_str();
         let token = token.ok_or_else(|| unavailable("it sent no ID token"))?;
-        let url = self.endpoint("jwks_uri")?;
-        let keys = send(&url, self.client.get(url.clone())).await?;
+        let keys = self.issuer.keys().await?;
         let mut claims = id_token::verify(token, &keys, self.sso, nonce)?;
         let name = &self.sso.groups_claim;
-        if id_token::claim(&claims, name).is_none() && self.discovery["userinfo_endpoint"].is_string() {
+        if id_token::claim(&claims, name).is_none() && self.issuer.discovery["userinfo_endpoint"].is_string()
+        {
             claims = self.user_info(answer, &claims["sub"]).await?;
         }
         let groups = id_token::claim(&claims, name);
@@ -202,9 +180,9 @@ impl<'a> Provider<'a> {
 
     /// Many providers keep their ID tokens small, and list the groups only here.
     async fn user_info(&self, answer: &Value, subject: &Value) -> Result<Value, Error> {
-        let url = self.endpoint("userinfo_endpoint")?;
+        let url = self.issuer.endpoint("userinfo_endpoint")?;
         let token = answer["access_token"].as_str().unwrap_or_default();
-        let claims = send(&url, self.client.get(url.clone()).bearer_auth(token)).await?;
+        let claims = send(&url, self.issuer.client.get(url.clone()).bearer_auth(token)).await?;
         match claims["sub"] == *subject {
             true => Ok(claims),
             false => Err(refused(
@@ -215,12 +193,12 @@ impl<'a> Provider<'a> {
 
     /// Posts a form as Reeve's client.
     async fn post(&self, endpoint: &str, form: &[(&str, &str)]) -> Result<Value, Error> {
-        let url = self.endpoint(endpoint)?;
+        let url = self.issuer.endpoint(endpoint)?;
         let body = form_urlencoded::Serializer::new(String::new())
             .extend_pairs(form)
             .append_pair("client_id", &self.sso.client_id)
             .finish();
-        let request = self.client.post(url.clone()).body(body);
+        let request = self.issuer.client.post(url.clone()).body(body);
         let mut request = request.header(CONTENT_TYPE, "application/x-www-form-urlencoded");
         if !self.sso.client_secret_file.as_os_str().is_empty() {
             let secret = tokio::fs::read_to_string(&self.sso.client_secret_file).await;
@@ -232,42 +210,6 @@ impl<'a> Provider<'a> {
         }
         send(&url, request).await
     }
-
-    /// An endpoint from the discovery document. It may use plain HTTP only on loopback, and only if the issuer does.
-    fn endpoint(&self, key: &str) -> Result<Url, Error> {
-        let url = self.discovery[key].as_str().and_then(|url| Url::parse(url).ok());
-        let is_local = |url: &Url| url.scheme() == self.issuer.scheme() && is_loopback(url.host());
-        let url = url.filter(|url| url.scheme() == "https" || is_local(url));
-        url.ok_or_else(|| unavailable(format!("its discovery document has no https URL for {key}")))
-    }
-}
-
-/// Returns the JSON of a success, or of an OAuth error.
-async fn send(url: &Url, request: RequestBuilder) -> Result<Value, Error> {
-    let failed = |error: reqwest::Error| unavailable(RequestError::new(url, &error));
-    let mut response = request
-        .header(ACCEPT, "application/json")
-        .send()
-        .await
-        .map_err(failed)?;
-    let status = response.status();
-    let mut body = Vec::new();
-    while let Some(chunk) = response.chunk().await.map_err(failed)? {
-        body.extend_from_slice(&chunk);
-        if body.len() > RESPONSE_BYTES_MAX {
-            return Err(unavailable("its response is larger than 1 MiB"));
-        }
-    }
-    let answer = serde_json::from_slice::<Value>(&body).ok();
-    let is_usable =
-        |answer: &Value| status.is_success() || (status.is_client_error() && answer["error"].is_string());
-    let unusable = || {
-        unavailable(format!(
-            "it responded to {} with {status} and no usable JSON",
-            url.path()
-        ))
-    };
-    answer.filter(is_usable).ok_or_else(unusable)
 }
 
 /// A string of an answer, if it is safe to print on a terminal.
@@ -276,10 +218,6 @@ fn text(answer: &Value, key: &str) -> Option<String> {
     convert::line(key, found, TEXT_BYTES_MAX)
         .ok()
         .map(|()| found.to_owned())
-}
-
-fn unavailable(why: impl ToString) -> Error {
-    Error::Unavailable(why.to_string())
 }
 
 fn refused(why: impl ToString) -> Error {

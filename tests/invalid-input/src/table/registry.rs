@@ -134,6 +134,7 @@ fn joins(id: &str, secret: &str, csr: &str) -> Vec<RpcSpec> {
             base: wrong,
             ends: BaselineOutcome::Refused(Reason::TokenInvalid),
             fields: vec![
+                ("oidc_token", token.clone()),
                 ("token_id", token.clone()),
                 ("token_secret", token.clone()),
                 ("csr_pem", NEVER),

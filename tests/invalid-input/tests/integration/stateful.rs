@@ -492,6 +492,7 @@ const CERTIFICATE: &str = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICA
 
 fn enroll(token: &JoinToken, csr: &str) -> v1::EnrollRequest {
     v1::EnrollRequest {
+        oidc_token: String::new(),
         token_id: token.id().to_owned(),
         token_secret: token.secret_text().to_string(),
         csr_pem: csr.to_owned(),

@@ -61,6 +61,9 @@ impl From<v1::Ca> for Status {
 impl From<v1::ca::Behind> for Behind {
     fn from(behind: v1::ca::Behind) -> Behind {
         let needs = match (behind.token_expire_time, behind.role()) {
+            _ if behind.is_enrollment_token => {
+                "to be revoked, once its replicas have a new enrollment token".to_owned()
+            }
             (Some(at), _) => format!(
                 "its join token to be used, or to expire at {}",
                 to_the_second(&time(Some(at)))

@@ -141,7 +141,7 @@ fn describe(method: &MethodDescriptorProto, request_id: Option<u32>) -> Method {
         // The registry reads the audit log.
         false if name == "GetComplianceReport" => Some(TRANSFER_TIMEOUT),
         // The registry waits for the identity provider.
-        false if name.ends_with("SignIn") => None,
+        false if name.ends_with("SignIn") || name == "CreateEnrollmentToken" => None,
         // The registry waits for an agent.
         false if begins(&["GetActivity", "CancelSession"]) => Some(TRANSFER_TIMEOUT),
         // The registry reads it from the store.

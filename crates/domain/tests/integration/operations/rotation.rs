@@ -144,7 +144,11 @@ fn a_new_password_is_published_once_it_lets_in_and_the_former_one_retired_when_n
         waits_for(&world, 2),
         Some(OperationDecision::Wait(Reason::Acknowledged {
             behind: 3,
-            named: vec!["svc/ehr (p1)".into(), "svc/ehr (p2)".into(), "svc/lab".into()]
+            named: vec![
+                "svc/ehr (p1)".into(),
+                "svc/ehr (p2)".into(),
+                "svc/lab (p1)".into()
+            ]
         }))
     );
     assert_eq!(run_controller(&mut world), 0, "nobody has acknowledged");
@@ -155,7 +159,7 @@ fn a_new_password_is_published_once_it_lets_in_and_the_former_one_retired_when_n
         waits_for(&world, 2),
         Some(OperationDecision::Wait(Reason::Acknowledged {
             behind: 2,
-            named: vec!["svc/ehr (p2)".into(), "svc/lab".into()]
+            named: vec!["svc/ehr (p2)".into(), "svc/lab (p1)".into()]
         })),
         "who has both holds both"
     );

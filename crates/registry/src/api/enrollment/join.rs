@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use reeve_domain::access::{
     JoinKind, MintToken, NodeAddresses, RedeemToken, RedeemedToken, TOKEN_TTL_MS_MAX,
 };
+use reeve_domain::identity::{self, enrollment};
 use reeve_domain::ids::TokenId;
 use reeve_domain::policy::{Action, Role};
 use reeve_domain::values::Name;
@@ -24,6 +25,7 @@ use crate::api::middleware::admission::AdmittedCall;
 use crate::api::request::parse;
 use crate::api::status;
 use crate::policy::{self, Intent};
+use crate::sign_in;
 
 /// The join token that a caller without a certificate presents.
 pub(crate) struct PresentedToken(RedeemToken);
@@ -100,6 +102,51 @@ pub(crate) async fn vouch(
     ctx.propose(call, permit, Intent::new(Command::MintToken(order)))
         .await?;
     Ok(Some(former))
+}
+
+/// Accepts a service's or a person's token, single-use or not, and returns the principal.
+pub(crate) async fn enroll(
+    ctx: &HandlerContext,
+    call: &AdmittedCall,
+    shown: PresentedToken,
+    oidc_token: &str,
+) -> Result<(String, StateView), Status> {
+    let (id, secret_hash) = (shown.0.id.clone(), shown.0.secret_hash);
+    let is_known = |state: &State| {
+        state.tokens.contains_key(&id) || state.identities.enrollment_tokens.contains_key(&id)
+    };
+    let state = ctx.state_with(call, is_known).await?;
+    let token = state.identities.enrollment_tokens.get(&id);
+    let Some(token) = token.filter(|token| token.secret_hash == secret_hash) else {
+        let joined = redeem(ctx, call, shown).await?;
+        return Ok((joined.redeemed.principal, joined.state));
+    };
+    let subject = match &token.oidc {
+        Some(rule) => match ctx
+            .node
+            .sign_ins
+            .workloads
+            .verify(&id, rule, oidc_token.trim())
+            .await
+        {
+            Ok(subject) => Some(subject),
+            Err(sign_in::Error::Refused(why)) => {
+                return Err(error::status(error::Reason::TokenInvalid, why, &[]));
+            }
+            Err(unavailable) => return Err(unavailable.into()),
+        },
+        None => None,
+    };
+    let command = identity::Command::Enroll(enrollment::Enroll {
+        id,
+        secret_hash,
+        subject,
+    });
+    let permit = policy::for_joiner(&state, &call.caller);
+    let answered = ctx
+        .propose(call, permit, Intent::new(Command::Identity(command)))
+        .await?;
+    Ok((token.principal.clone(), answered.state))
 }
 
 /// Redeems the token, which creates the principal. Its certificate is issued afterwards.

@@ -95,6 +95,7 @@ impl CallKind {
             | Rpc::GroupListGroups
             | Rpc::GroupListRegions
             | Rpc::IdentityListApiTokens
+            | Rpc::IdentityListEnrollmentTokens
             | Rpc::IdentityListSessions
             | Rpc::LoginListLogins
             | Rpc::KeyListKeys

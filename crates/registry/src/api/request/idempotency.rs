@@ -80,6 +80,7 @@ canonical!(
     DeleteTenantRequest(etag),
     CreateRegionRequest,
     RevokeApiTokenRequest,
+    RevokeEnrollmentTokenRequest,
     EndSessionRequest,
     ReinstatePersonRequest,
     FenceGroupRequest,

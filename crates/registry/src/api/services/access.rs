@@ -87,12 +87,12 @@ impl AccessService for AccessHandler {
             &[wire.csr_pem.as_bytes()],
             JoinKind::ServiceOrPerson,
         )?;
-        let joined = join::redeem(&self.ctx, &call, shown).await?;
-        let chain = certificate::client(&self.ctx, &call, &joined.redeemed.principal, &wire.csr_pem).await?;
-        let api_addresses = joined.state.nodes.values().map(|node| node.api.clone()).collect();
+        let (principal_id, state) = join::enroll(&self.ctx, &call, shown, &wire.oidc_token).await?;
+        let chain = certificate::client(&self.ctx, &call, &principal_id, &wire.csr_pem).await?;
+        let api_addresses = state.nodes.values().map(|node| node.api.clone()).collect();
         Ok(Response::new(v1::EnrollResponse {
-            principal_id: joined.redeemed.principal,
-            cluster: joined.state.cluster.name.clone(),
+            principal_id,
+            cluster: state.cluster.name.clone(),
             certificate_chain_pem: chain,
             api_addresses,
         }))

@@ -179,13 +179,16 @@ impl CaHandler {
 }
 
 fn shown_behind(behind: Behind) -> v1::ca::Behind {
+    let is_enrollment_token = matches!(behind, Behind::EnrollmentToken { .. });
     let (name, role, expires) = match behind {
         Behind::Principal { id, role } => (id, role, None),
+        Behind::EnrollmentToken { id, role } => (id.to_string(), role, None),
         Behind::Token { name, role, expires } => (name, role, Some(expires)),
     };
     v1::ca::Behind {
         name,
         role: convert::role(role) as i32,
+        is_enrollment_token,
         token_expire_time: expires.map(time::timestamp),
     }
 }

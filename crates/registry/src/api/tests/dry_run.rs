@@ -560,6 +560,26 @@ async fn what_was_only_tried_changes_nothing_and_can_be_meant_under_the_same_id(
         ..Default::default()
     };
     try_and_mean!(world, seen, identity.revoke_api_token(revoke));
+    let mut revoke = v1::RevokeEnrollmentTokenRequest::default();
+    for validate_only in [true, false] {
+        let create = v1::CreateEnrollmentTokenRequest {
+            name: "pods".into(),
+            validate_only,
+            ..Default::default()
+        };
+        let created = identity
+            .create_enrollment_token(create)
+            .await
+            .unwrap()
+            .into_inner();
+        assert_eq!(created.token.is_empty(), validate_only);
+        assert_eq!(
+            world.state().identities.enrollment_tokens.is_empty(),
+            validate_only
+        );
+        revoke.id = created.enrollment_token.unwrap().id;
+    }
+    try_and_mean!(world, seen, identity.revoke_enrollment_token(revoke));
     identity
         .create_sign_in_link(v1::CreateSignInLinkRequest::default())
         .await
@@ -585,7 +605,7 @@ async fn what_was_only_tried_changes_nothing_and_can_be_meant_under_the_same_id(
     };
     let refused = identity.reinstate_person(reinstate).await.unwrap_err();
     assert_eq!(reason(&refused), "BAD_FIELD");
-    seen.extend(["create_api_token", "reinstate_person"]);
+    seen.extend(["create_api_token", "create_enrollment_token", "reinstate_person"]);
 
     // The only node can neither be removed nor transfer leadership. A dry run reports that too.
     let mut cluster = ClusterServiceClient::new(world.channel_as(ADMIN));

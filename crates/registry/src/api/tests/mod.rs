@@ -58,6 +58,7 @@ async fn enrol(world: &TestNode, role: v1::Role, name: &str, tenants: &[&str]) -
     let mut nobody = AccessServiceClient::new(world.channel_as_nobody());
     let csr_pem = request().csr_pem;
     let enrolled = nobody.enroll(v1::EnrollRequest {
+        oidc_token: String::new(),
         token_id,
         token_secret,
         csr_pem,

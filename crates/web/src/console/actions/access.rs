@@ -1,4 +1,4 @@
-//! Revokes a principal or an API token, or ends a session.
+//! Revokes a principal or a token, or ends a session.
 
 use reeve_proto::v1;
 use reeve_proto::v1::access_service_client::AccessServiceClient;
@@ -112,6 +112,41 @@ async fn token_expiry(visit: &Visit) -> Result<String, Status> {
             return Ok(expiry.map(|time| time.to_string()).unwrap_or_default());
         }
         page_token = page.next_page_token;
+    }
+}
+
+pub(super) struct RevokeEnrollmentToken;
+
+#[tonic::async_trait]
+impl Change for RevokeEnrollmentToken {
+    async fn dialog(&self, visit: &Visit) -> Result<Dialog, Status> {
+        Ok(Dialog {
+            title: visit.fill("Revoke {}", &[visit.target()]),
+            effect: visit
+                .t("No more replicas can enroll with it. To block those that have, revoke their principal."),
+            verb: visit.t("Revoke"),
+            back: path(&["access"]),
+            fields: vec![reason_field(visit)],
+            ..Dialog::default()
+        })
+    }
+
+    async fn call(&self, visit: &Visit, attempt: Attempt) -> Result<Outcome, Status> {
+        let (id, reason) = (visit.target(), visit.field("reason"));
+        let request = v1::RevokeEnrollmentTokenRequest {
+            request_id: attempt.request_id,
+            id: id.to_owned(),
+            reason: reason.to_owned(),
+            validate_only: attempt.validate_only,
+        };
+        IdentityServiceClient::new(visit.channel())
+            .revoke_enrollment_token(change(request))
+            .await?;
+        Ok(Outcome {
+            command: arguments(&["enrollment-token", "revoke", id], &[("--reason", reason)]),
+            facts: vec![(visit.t("Id"), code(id))],
+            next: path(&["access"]),
+        })
     }
 }
 

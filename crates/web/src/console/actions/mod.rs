@@ -111,6 +111,11 @@ pub(super) fn all() -> Vec<ChangeRoute> {
             &access::RevokeToken,
         ),
         route(
+            "/access/enrollment-tokens/{token}/revoke",
+            Action::ChangeAccess,
+            &access::RevokeEnrollmentToken,
+        ),
+        route(
             "/access/sessions/{session}/revoke",
             Action::ChangeAccess,
             &access::EndSession,

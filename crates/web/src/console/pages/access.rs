@@ -1,4 +1,4 @@
-//! Who has access: principals, API tokens and sessions.
+//! Who has access: principals, tokens and sessions.
 
 use reeve_domain::policy::Action;
 use reeve_proto::v1;
@@ -17,12 +17,14 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
     let shown = visit.field("show");
     let (title, list) = match shown {
         "tokens" => (visit.t("API tokens"), tokens(visit).await),
+        "enrollment" => (visit.t("Enrollment tokens"), enrollment_tokens(visit).await),
         "sessions" => (visit.t("Sessions"), sessions(visit).await),
         _ => (visit.t("Principals"), principals(visit).await),
     };
     let tabs = [
         ("", visit.t("Principals")),
         ("tokens", visit.t("API tokens")),
+        ("enrollment", visit.t("Enrollment tokens")),
         ("sessions", visit.t("Sessions")),
     ];
     let tabs = tabs.map(|(name, label)| match label == title {
@@ -112,6 +114,47 @@ async fn tokens(visit: &Visit) -> Result<Markup, Status> {
     let none = visit.t("There is no API token. Create one with reeve token create.");
     Ok(join([
         table(headings, page.api_tokens.iter().map(row), none),
+        visit.pager(&page.next_page_token),
+    ]))
+}
+
+async fn enrollment_tokens(visit: &Visit) -> Result<Markup, Status> {
+    let request = v1::ListEnrollmentTokensRequest {
+        page_size: PAGE_SIZE,
+        page_token: visit.field("page").to_owned(),
+        read: local(),
+    };
+    let page = IdentityServiceClient::new(visit.channel())
+        .list_enrollment_tokens(read(request))
+        .await?
+        .into_inner();
+    let row = |token: &v1::EnrollmentToken| {
+        [
+            markup::code(&token.id),
+            markup::strong(kind_and_name(&token.principal_id)),
+            scope(visit, &token.tenant_ids),
+            token
+                .oidc
+                .as_ref()
+                .map_or_else(nothing, |rule| text(rule.subjects.join(", "))),
+            match token.outdated {
+                true => badge(Tone::Neutral, visit.t("its root was replaced")),
+                false => visit.relative(token.last_use_time),
+            },
+            revoke_link(visit, "enrollment-tokens", &token.id, visit.t("Revoke")),
+        ]
+    };
+    let headings = [
+        visit.t("Id"),
+        visit.t("Principal"),
+        visit.t("Tenants"),
+        visit.t("OIDC subjects"),
+        visit.t("Last used"),
+        visit.t("Action"),
+    ];
+    let none = visit.t("There is no enrollment token. Create one with reeve enrollment-token create.");
+    Ok(join([
+        table(headings, page.enrollment_tokens.iter().map(row), none),
         visit.pager(&page.next_page_token),
     ]))
 }

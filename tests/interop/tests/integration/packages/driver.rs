@@ -79,6 +79,7 @@ impl Driver {
             .env("REEVE_NODES", nodes.join(","))
             .env("REEVE_IDENTITY", identity)
             .env("REEVE_JOIN_TOKEN", token.to_string())
+            .envs(oidc_token_file(identity).map(|file| ("REEVE_OIDC_TOKEN_FILE", file)))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .kill_on_drop(true)
@@ -209,6 +210,11 @@ impl DriverProgram {
         drop(input);
         reply.await.context("the driver has ended")
     }
+}
+
+/// A driver presents this JWT, if the test has put one in its folder.
+pub(super) fn oidc_token_file(identity: &Path) -> Option<PathBuf> {
+    Some(identity.join("jwt")).filter(|file| file.exists())
 }
 
 /// The Rust client's error as a driver reports it.

@@ -3,6 +3,7 @@
 mod driver;
 mod load;
 mod python;
+mod replicas;
 mod rust_driver;
 
 use std::collections::HashSet;
@@ -40,6 +41,11 @@ async fn clients_resolve_alike_and_follow_a_rotation_and_a_killed_leader() -> Re
     step("a rotation", contract.rotation()).await?;
     step("a killed leader", contract.killed_leader()).await?;
     contract.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clients_enroll_as_replicas_and_their_jobs_skip_copies() -> Result<()> {
+    replicas::run().await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -10,11 +10,12 @@ use reeve_client::{
 use serde_json::{Map, Value, json};
 use sqlx::Row;
 
-use super::driver::PROBE;
+use super::driver::{PROBE, oidc_token_file};
 
 pub(super) async fn start(nodes: &[String], folder: &Path, token: &JoinToken) -> Result<Fleet> {
     let key = KeyRequest::generate()?;
-    let identity = join::enroll(nodes, token, &key).await?.identity;
+    let jwt = oidc_token_file(folder).map_or(Ok(String::new()), std::fs::read_to_string)?;
+    let identity = join::enroll_with_oidc(nodes, token, &jwt, &key).await?.identity;
     std::fs::write(folder.join("client.key"), key.key_pem.as_bytes())?;
     std::fs::write(folder.join("client.crt"), identity.chain_pem)?;
     std::fs::write(folder.join("root.crt"), identity.root_pem)?;

@@ -1,14 +1,16 @@
-//! IdentityService: API tokens, sessions and single sign-on.
+//! IdentityService: API tokens, enrollment tokens, sessions and single sign-on.
 
+mod enrollment_tokens;
 mod sessions;
 mod sign_in;
 mod tokens;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use reeve_domain::Command;
 use reeve_domain::digest::{self, Hash};
 use reeve_domain::identity;
+use reeve_domain::{Command, State, TenantId};
 use reeve_proto::convert::BadField;
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;
@@ -18,9 +20,12 @@ use zeroize::Zeroizing;
 
 use crate::api::context::{HandlerContext, ProposalOutcome};
 use crate::api::middleware::admission::AdmittedCall;
-use crate::api::request::parse;
+use crate::api::request::{lookup, parse};
 use crate::api::status;
 use crate::policy::{self, Intent};
+
+/// The most tenants that a request may name.
+const TENANTS_MAX: usize = 10_000;
 
 pub(crate) struct IdentityHandler {
     pub ctx: HandlerContext,
@@ -42,6 +47,9 @@ service! {
     create_api_token(CreateApiTokenRequest) -> CreateApiTokenResponse = tokens::create;
     list_api_tokens(ListApiTokensRequest) -> ListApiTokensResponse = tokens::list;
     revoke_api_token(RevokeApiTokenRequest) -> RevokeApiTokenResponse = tokens::revoke;
+    create_enrollment_token(CreateEnrollmentTokenRequest) -> CreateEnrollmentTokenResponse = enrollment_tokens::create;
+    list_enrollment_tokens(ListEnrollmentTokensRequest) -> ListEnrollmentTokensResponse = enrollment_tokens::list;
+    revoke_enrollment_token(RevokeEnrollmentTokenRequest) -> RevokeEnrollmentTokenResponse = enrollment_tokens::revoke;
     list_sessions(ListSessionsRequest) -> ListSessionsResponse = sessions::list;
     end_session(EndSessionRequest) -> EndSessionResponse = sessions::end;
     reinstate_person(ReinstatePersonRequest) -> ReinstatePersonResponse = sessions::reinstate;
@@ -73,6 +81,26 @@ async fn propose(
     check_escalation(call, &command)?;
     ctx.propose_or_dry_run(call, permit, Intent::new(command), validate_only)
         .await
+}
+
+/// Checks the caller's role, and finds the tenants that a new token is limited to.
+async fn tenants(
+    ctx: &HandlerContext,
+    call: &AdmittedCall,
+    names: &[String],
+) -> Result<BTreeSet<TenantId>, Status> {
+    if names.len() > TENANTS_MAX {
+        return Err(BadField::new("tenants", format!("at most {TENANTS_MAX} are allowed")).into());
+    }
+    let knows_all = |state: &State| names.iter().all(|text| state.find_tenant(text).is_ok());
+    let state = ctx.state_with(call, knows_all).await?;
+    let grant = policy::authorize_role(&state, &call.caller, call.action())?;
+    let mut tenants = BTreeSet::new();
+    for (i, text) in names.iter().enumerate() {
+        let field = format!("tenants[{i}]");
+        tenants.insert(lookup::tenant(&state, &grant, &field, text)?.id.clone());
+    }
+    Ok(tenants)
 }
 
 /// 256 random bits after a prefix, and the hash of the whole text.

@@ -1,7 +1,5 @@
 //! Creates, lists and revokes API tokens.
 
-use std::collections::BTreeSet;
-
 use reeve_domain::identity::{self, token};
 use reeve_domain::{Command, Refusal, State};
 use reeve_proto::convert::{self, BadField, time};
@@ -13,13 +11,10 @@ use crate::api::context::HandlerContext;
 use crate::api::middleware::admission::AdmittedCall;
 use crate::api::middleware::authenticate::TOKEN_PREFIX;
 use crate::api::request::pagination::{self, Page};
+use crate::api::request::parse;
 use crate::api::request::read_level::{self, ReadConsistency};
-use crate::api::request::{lookup, parse};
 use crate::controllers;
 use crate::policy::{self, Intent};
-
-/// The most tenants that a request may name.
-const TENANTS_MAX: usize = 10_000;
 
 /// There is no request id, because only the first answer could hold the secret.
 pub(super) async fn create(
@@ -31,18 +26,8 @@ pub(super) async fn create(
     let role = convert::role_from_wire(wire.role());
     let role = role.map_err(|_| BadField::new("role", "must be service, operator, auditor or admin"))?;
     let ttl_ms = super::ttl_ms(wire.ttl.as_ref(), token::TTL_MS_DEFAULT)?;
-    if wire.tenants.len() > TENANTS_MAX {
-        return Err(BadField::new("tenants", format!("at most {TENANTS_MAX} are allowed")).into());
-    }
-    let knows_all = |state: &State| wire.tenants.iter().all(|text| state.find_tenant(text).is_ok());
-    let state = ctx.state_with(call, knows_all).await?;
-    let grant = policy::authorize_role(&state, &call.caller, call.action())?;
-    let mut tenants = BTreeSet::new();
-    for (i, text) in wire.tenants.iter().enumerate() {
-        let field = format!("tenants[{i}]");
-        tenants.insert(lookup::tenant(&state, &grant, &field, text)?.id.clone());
-    }
-    let id = token::principal(&state, &name);
+    let tenants = super::tenants(ctx, call, &wire.tenants).await?;
+    let id = token::principal(&ctx.state(), &name);
     let (secret, secret_hash) = super::new_secret(ctx, &format!("{TOKEN_PREFIX}{name}_"))?;
     let command = identity::Command::CreateToken(token::Create {
         name,

@@ -60,6 +60,7 @@ async fn a_token_brings_in_one_request_once_and_a_lost_answer_may_be_asked_again
     };
     let (token_id, token_secret) = token(&world, wanted).await;
     let ask = |csr_pem: String| v1::EnrollRequest {
+        oidc_token: String::new(),
         token_id: token_id.clone(),
         token_secret: token_secret.clone(),
         csr_pem,

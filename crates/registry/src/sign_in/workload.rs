@@ -1,0 +1,82 @@
+//! Verifies the OIDC tokens with which replicas enroll.
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+use futures::FutureExt;
+use futures::future::{BoxFuture, Shared};
+use parking_lot::Mutex;
+use reeve_domain::identity::enrollment::OidcRule;
+use reeve_domain::ids::TokenId;
+use reeve_storage::http_client;
+use serde_json::Value;
+use url::Url;
+
+use super::issuer::Issuer;
+use super::{Error, id_token, unavailable};
+
+/// How long the result of a fetch is used, also a failure. Replicas that start together then cause one request.
+const KEYS_KEPT: Duration = Duration::from_secs(5);
+
+/// Its result, and when that arrived.
+type Fetch = Shared<BoxFuture<'static, (Result<Value, Error>, Instant)>>;
+
+#[derive(Default)]
+pub struct Verifier {
+    fetches: Mutex<HashMap<TokenId, Fetch>>,
+}
+
+impl Verifier {
+    /// Returns the subject of a JWT that meets this enrollment token's rule.
+    pub async fn verify(&self, id: &TokenId, rule: &OidcRule, jwt: &str) -> Result<String, Error> {
+        let refused = |why: &str| Error::Refused(format!("the OIDC token {why}"));
+        if jwt.is_empty() {
+            return Err(refused("is missing; set REEVE_OIDC_TOKEN_FILE"));
+        }
+        let keys = self.fetch(id, rule).await.0?;
+        let claims = id_token::verified_claims(jwt, &keys, &rule.issuer, &rule.audience).map_err(refused)?;
+        let subject = claims["sub"].as_str().unwrap_or_default();
+        match rule.subjects.contains(subject) {
+            true => Ok(subject.to_owned()),
+            false => Err(refused(&format!(
+                "is for {subject:.256}, which this enrollment token does not allow"
+            ))),
+        }
+    }
+
+    fn fetch(&self, id: &TokenId, rule: &OidcRule) -> Fetch {
+        let mut fetches = self.fetches.lock();
+        fetches.retain(|_, fetch| fetch.peek().is_none_or(|(_, at)| at.elapsed() < KEYS_KEPT));
+        let start = || {
+            let rule = rule.clone();
+            let fetch = async move { (keys(&rule).await, Instant::now()) }
+                .boxed()
+                .shared();
+            // A slow issuer's answer still serves a caller that has timed out and retries.
+            tokio::spawn(fetch.clone());
+            fetch
+        };
+        fetches.entry(id.clone()).or_insert_with(start).clone()
+    }
+}
+
+/// The rule's JWKS document, if it has a key that can be used.
+pub async fn keys(rule: &OidcRule) -> Result<Value, Error> {
+    let keys: Value = if rule.jwks.is_empty() {
+        let client_for = |url: &Url, timeout| http_client::builder_with_pem(url, &rule.ca_pem, timeout);
+        Issuer::discover(&rule.issuer, client_for).await?.keys().await?
+    } else {
+        serde_json::from_str(&rule.jwks).map_err(|_| unavailable("the JWKS document is not JSON"))?
+    };
+    let is_secret = |key: &Value| key.get("d").or(key.get("k")).is_some();
+    if keys["keys"]
+        .as_array()
+        .is_some_and(|all| all.iter().any(is_secret))
+    {
+        return Err(unavailable("the JWKS document holds a private or symmetric key"));
+    }
+    match id_token::signing_key(&keys, None) {
+        Some(_) => Ok(keys),
+        None => Err(unavailable("the JWKS document holds no signing key")),
+    }
+}

@@ -16,7 +16,7 @@ FROM debian:${DEBIAN}-slim
 COPY deploy/debian/createcluster.conf /etc/postgresql-common/createcluster.d/reeve.conf
 RUN apt-get update \
     && DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends \
-        ca-certificates curl jq openssl pgbackrest postgresql \
+        ca-certificates curl jq openssl pgbackrest pgbouncer postgresql \
     && apt-get install --yes --no-install-recommends "postgresql-$(ls /usr/lib/postgresql)-pgaudit" \
     && rm -rf /var/lib/apt/lists/*
 COPY --from=build /out/ /usr/local/bin/

@@ -63,6 +63,7 @@ enum TopCommand {
     DbLogin(connect::db_login::DbLogin),
     ServiceFile(config_export::ServiceFile),
     PgbouncerIni(config_export::PgbouncerIni),
+    Pool(config_export::pool::Pool),
     /// Follow, cancel and retry operations (long-running changes)
     Op(op::Op),
     /// Manage groups: a PostgreSQL primary and its standbys
@@ -153,6 +154,7 @@ const ASKING: &[&str] = &[
     "cdc",
     "service-file",
     "pgbouncer-ini",
+    "pool",
     "op",
     "group",
     "region",
@@ -295,6 +297,7 @@ async fn lead(noun: TopCommand, session: &Session) -> Result<(), Failure> {
         TopCommand::DbLogin(args) => connect::db_login::run(args, session).await,
         TopCommand::ServiceFile(file) => config_export::service_file(file, session).await,
         TopCommand::PgbouncerIni(file) => config_export::pgbouncer_ini(file, session).await,
+        TopCommand::Pool(args) => config_export::pool::run(args, session).await,
         TopCommand::Op(op) => op::run(op, session).await,
         TopCommand::Group(group) => group::run(group, session).await,
         TopCommand::Region(region) => region::run(region, session).await,
@@ -429,6 +432,7 @@ mod tests {
             "db-login revoke",
             "service-file",
             "pgbouncer-ini",
+            "pool",
             "op ls",
             "op get",
             "op watch",
@@ -672,7 +676,7 @@ mod tests {
         ),
         (
             "write what the registry gives them: passwords, of which they are holders from then on",
-            &["psql", "url", "service-file", "pgbouncer-ini"],
+            &["psql", "url", "service-file", "pgbouncer-ini", "pool"],
         ),
         (
             "start or end the caller's own access; `cluster join-token` has a dry run",

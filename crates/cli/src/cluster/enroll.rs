@@ -13,7 +13,7 @@ use crate::context_file::{self, Context, Contexts};
 use crate::failure::Failure;
 use crate::files;
 use crate::output::{Page, Show, pairs};
-use crate::session::Session;
+use crate::session::{GlobalArgs, NodesArgs, Session};
 
 /// Exchange a join token for a certificate, and save it as a context
 #[derive(Debug, Args)]
@@ -87,6 +87,58 @@ pub async fn run(args: Enroll, session: &Session) -> Result<(), Failure> {
     })
 }
 
+/// A session from the client packages' variables, which enrolls first if it must. `None` if they are not set, or if the
+/// flags choose an identity.
+pub(crate) async fn service_from_environment(session: &Session) -> Result<Option<Session>, Failure> {
+    let flags = session.flags();
+    let (token, token_file) = (variable("REEVE_JOIN_TOKEN"), variable("REEVE_JOIN_TOKEN_FILE"));
+    let is_wanted = token.is_some() || token_file.is_some() || variable("REEVE_IDENTITY").is_some();
+    if !is_wanted || flags.context.is_some() || flags.cert.is_some() {
+        return Ok(None);
+    }
+    let required = |name: &str| {
+        variable(name).ok_or_else(|| {
+            Failure::usage(
+                format!("{name} is not set"),
+                "a service needs it to reach the registry",
+            )
+        })
+    };
+    let dir = PathBuf::from(required("REEVE_IDENTITY")?);
+    let nodes: Vec<String> = match session.nodes() {
+        [] => required("REEVE_NODES")?
+            .replace(',', " ")
+            .split_whitespace()
+            .map(str::to_owned)
+            .collect(),
+        given => given.to_vec(),
+    };
+    let [cert, key, ca] = files_of(&dir);
+    if !cert.exists() || is_over(&dir) || dir.join("client.csr").exists() {
+        let token = match (token, token_file) {
+            (None, Some(file)) => read_token(Path::new(&file))?,
+            _ => JoinToken::parse(&required("REEVE_JOIN_TOKEN")?)
+                .map_err(|error| Failure::usage("REEVE_JOIN_TOKEN is not valid", error.to_string()))?,
+        };
+        let oidc_file = variable("REEVE_OIDC_TOKEN_FILE").map(PathBuf::from);
+        enroll_into(&dir, &nodes, &token, oidc_file.as_deref()).await?;
+        remove_request(&dir)?;
+    }
+    let flags = GlobalArgs {
+        cert: Some(cert),
+        key: Some(key),
+        ca: Some(ca),
+        ..flags.clone()
+    };
+    Ok(Some(Session::new(flags, NodesArgs { nodes })))
+}
+
+/// An empty variable counts as unset.
+pub(crate) fn variable(name: &str) -> Option<String> {
+    let value = std::env::var(name).ok()?;
+    Some(value.trim().to_owned()).filter(|value| !value.is_empty())
+}
+
 /// Writes the identity's files. It can be repeated with the same token until [`remove_request`].
 async fn enroll_into(
     dir: &Path,
@@ -146,11 +198,11 @@ fn save_context(mut name: String, context: Context, kind: &Kind) -> Result<(Stri
 
 fn read_token(file: &Path) -> Result<JoinToken, Failure> {
     let what = || format!("{} does not hold a valid join token", file.display());
-    let text = fs::read_to_string(file).map_err(|error| Failure::error(what(), error.to_string()))?;
+    let text = files::read_text(file)?;
     let bad = |error: &dyn std::fmt::Display| {
         Failure::usage(what(), error.to_string()).fix("ask an admin for a new join token")
     };
-    JoinToken::parse(text.trim()).map_err(|error| bad(&error))
+    JoinToken::parse(&text).map_err(|error| bad(&error))
 }
 
 /// Refuses a folder whose certificates belong to something else. One with a key is judged by [`request`].

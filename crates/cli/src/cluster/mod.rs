@@ -3,7 +3,7 @@
 mod add_node;
 pub(crate) mod alarms;
 pub(crate) mod check;
-mod enroll;
+pub(crate) mod enroll;
 mod expiry;
 mod groups;
 pub(crate) mod init;

@@ -1,6 +1,7 @@
 //! `reeve service-file` and `reeve pgbouncer-ini`: write connection files for programs without a client.
 //!
-//! A file holds each tenant's address and login. With `--watch` it is kept up to date.
+//! A file holds each tenant's address and login. With `--watch` it is kept up to date. `reeve pool` does the same for
+//! a PgBouncer of its own.
 //!
 //! ```text
 //! watch ─► TenantCatalog ──────┐
@@ -13,6 +14,7 @@ mod hba;
 mod libpq;
 mod passwords;
 mod pgbouncer;
+pub mod pool;
 mod reload_hook;
 mod writer;
 

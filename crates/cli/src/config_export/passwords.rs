@@ -3,11 +3,12 @@
 //! A password is one of a tenant's at a time: until the new one is had, the file keeps what it has, and that leads in still.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
 use reeve_client::grpc::Api;
 use reeve_client::v1::{self, ErrorReason};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use zeroize::Zeroizing;
 
 use crate::failure::{Exit, Failure};
@@ -15,6 +16,7 @@ use crate::session::Session;
 
 /// Asked for at once.
 const AT_ONCE: usize = 16;
+const RELEASE_SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// Of each tenant the last one that was given.
 pub struct Passwords {
@@ -22,6 +24,8 @@ pub struct Passwords {
     instance: String,
     held: BTreeMap<String, CachedPassword>,
     written: BTreeMap<String, WrittenVersion>,
+    /// The newest version that was fetched, also of tenants that have since left the file.
+    fetched: BTreeMap<String, u64>,
 }
 
 /// A password, and the resolution that it came with.
@@ -44,6 +48,7 @@ impl Passwords {
             instance,
             held: BTreeMap::new(),
             written: BTreeMap::new(),
+            fetched: BTreeMap::new(),
         }
     }
 
@@ -81,6 +86,11 @@ impl Passwords {
             }
         }
         drop(answers);
+        self.fetched.extend(
+            fetched
+                .iter()
+                .map(|(tenant, held)| (tenant.clone(), held.of.credential_version)),
+        );
         self.held.extend(fetched);
         failed.map_or(Ok(()), Err)
     }
@@ -103,13 +113,32 @@ impl Passwords {
         }
     }
 
-    /// Whoever reads the file has been told of all that stands in it: what came before is out of use by then.
-    pub fn settled(&mut self, drained: Instant) {
-        let new = self
-            .written
-            .values_mut()
-            .filter(|written| written.drained.is_none());
-        new.for_each(|written| written.drained = Some(drained));
+    /// Notes when older passwords will be out of use, for the tenants whose entry the file's reader has taken up.
+    pub fn settled(&mut self, drained: Instant, is_current: impl Fn(&str) -> bool) {
+        for (tenant, written) in &mut self.written {
+            if written.drained.is_none()
+                && self
+                    .held
+                    .get(tenant)
+                    .is_some_and(|held| is_current(&held.of.slug))
+            {
+                written.drained = Some(drained);
+            }
+        }
+    }
+
+    /// Reports that no password is in use. If that fails, the next rotation waits for its grace period.
+    pub async fn release(&self, api: &Api, session: &Session) {
+        let calls = stream::iter(&self.fetched).map(async |(tenant, version)| {
+            let request = v1::AcknowledgeCredentialRequest {
+                tenant_id: tenant.clone(),
+                version: version + 1,
+                instance: self.instance.clone(),
+            };
+            api.resolver().acknowledge_credential(session.ask(request)).await
+        });
+        let mut answers = calls.buffer_unordered(AT_ONCE);
+        while let Ok(Some(_)) = timeout(RELEASE_SILENCE_MAX, answers.next()).await {}
     }
 
     /// Tells the registry of what nothing older is in use any more.

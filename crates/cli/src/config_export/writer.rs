@@ -18,7 +18,7 @@ use tonic::{Code, Streaming};
 use super::catalog::{EventOutcome, TenantCatalog};
 use super::passwords::Passwords;
 use super::reload_hook::ReloadHook;
-use super::{ConfigFileArgs, FileFormat, ServingTenant, hba};
+use super::{ConfigFileArgs, FileFormat, ServingTenant, hba, pool};
 use crate::failure::{Exit, Failure};
 use crate::files;
 use crate::session::Session;
@@ -37,7 +37,7 @@ const RETRY: Duration = Duration::from_secs(5);
 const LISTS_MAX: u32 = 10;
 
 /// The file, and what stands in it.
-struct ConfigWriter<'a> {
+pub(super) struct ConfigWriter<'a> {
     shape: FileFormat,
     plan: ConfigFileArgs,
     /// For pgbouncer, which also gets HBA rules.
@@ -47,6 +47,8 @@ struct ConfigWriter<'a> {
     roll: TenantCatalog,
     passwords: Passwords,
     then: ReloadHook,
+    /// Set if `reeve pool` reads the file.
+    pool: Option<pool::Link>,
     ca: PathBuf,
     text: Option<String>,
     /// When what could not be had is asked for again.
@@ -65,36 +67,71 @@ pub(super) async fn run(
     refuse_foreign(shape, &plan.file, users.is_some())?;
     let _only = plan.watch.then(|| lock(&plan.file)).transpose()?;
     let (api, fresh) = session.lasting()?;
-    let mut writer = ConfigWriter {
-        shape,
-        users,
-        session,
-        api,
-        roll: TenantCatalog::default(),
-        passwords: Passwords::of(instance(&plan.file)),
-        then: ReloadHook::of(plan.then.clone()),
-        ca: beside(&plan.file, ".crt"),
-        text: None,
-        retry: None,
-        lists: 0,
-        plan,
-    };
+    let instance = instance("file", &plan.file.to_string_lossy());
+    let mut writer = ConfigWriter::new(shape, plan, instance, api, session);
+    writer.users = users;
     if !writer.plan.watch {
         return writer.once().await;
     }
-    let mut end = signal(SignalKind::terminate())
-        .map_err(|error| Failure::error("could not install a signal handler", error.to_string()))?;
+    let interrupted = interruption()?;
     let fresh = tokio::spawn(fresh);
     let ended = tokio::select! {
         ended = writer.watch() => ended,
-        _ = tokio::signal::ctrl_c() => Ok(()),
-        _ = end.recv() => Ok(()),
+        () = interrupted => Ok(()),
     };
     fresh.abort();
     ended
 }
 
-impl ConfigWriter<'_> {
+/// Completes at Ctrl-C or SIGTERM.
+pub(super) fn interruption() -> Result<impl Future<Output = ()>, Failure> {
+    let listen = |kind| {
+        signal(kind).map_err(|error| Failure::error("could not install a signal handler", error.to_string()))
+    };
+    let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
+    Ok(async move {
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+        }
+    })
+}
+
+impl<'a> ConfigWriter<'a> {
+    pub fn new(
+        shape: FileFormat,
+        plan: ConfigFileArgs,
+        instance: String,
+        api: Api,
+        session: &'a Session,
+    ) -> ConfigWriter<'a> {
+        ConfigWriter {
+            shape,
+            users: None,
+            session,
+            api,
+            roll: TenantCatalog::default(),
+            passwords: Passwords::of(instance),
+            then: ReloadHook::of(plan.then.clone()),
+            pool: None,
+            ca: beside(&plan.file, ".crt"),
+            text: None,
+            retry: None,
+            lists: 0,
+            plan,
+        }
+    }
+
+    pub fn for_pool(mut self, link: pool::Link) -> ConfigWriter<'a> {
+        self.pool = Some(link);
+        self
+    }
+
+    /// Reports that the file is no longer used, so that rotations do not wait for it.
+    pub async fn release_passwords(&self) {
+        self.passwords.release(&self.api, self.session).await;
+    }
+
     /// Lists, and writes what was listed.
     async fn once(&mut self) -> Result<(), Failure> {
         loop {
@@ -143,7 +180,7 @@ impl ConfigWriter<'_> {
     }
 
     /// Follows for ever; ends when this identity may not, or the file cannot be written.
-    async fn watch(&mut self) -> Result<(), Failure> {
+    pub async fn watch(&mut self) -> Result<(), Failure> {
         loop {
             if let Err(failure) = self.follow().await {
                 if !matches!(failure.exit, Exit::Unavailable | Exit::NotFound | Exit::Conflict) {
@@ -272,7 +309,15 @@ impl ConfigWriter<'_> {
         let authorities = authorities(&serving);
         let has_new_roots =
             !authorities.is_empty() && fs::read(&self.ca).is_ok_and(|pem| pem != authorities.as_bytes());
-        if self.text.as_ref() != Some(&text) || has_new_roots {
+        if self.text.is_none() {
+            for name in self.roll.missing(&self.plan.tenants) {
+                self.session.complain(&format!(
+                    "warning: there is no tenant {name}, or this identity may not see it"
+                ));
+            }
+        }
+        let has_changed = self.text.as_ref() != Some(&text) || has_new_roots;
+        if has_changed {
             // It may have been edited since the start.
             refuse_foreign(self.shape, &self.plan.file, self.users.is_some())?;
             // An empty one would verify nobody, and pgbouncer would not start with it.
@@ -295,6 +340,9 @@ impl ConfigWriter<'_> {
             let message = format!("wrote {}: {tenants} {noun}", self.plan.file.display());
             self.session.say(&message);
         }
+        if let Some(pool) = &self.pool {
+            pool.publish(&listed, has_changed);
+        }
         self.passwords.written(&serving);
         Ok(())
     }
@@ -308,7 +356,9 @@ impl ConfigWriter<'_> {
             self.session.complain(&message);
         }
         if self.then.is_settled() {
-            self.passwords.settled(Instant::now() + self.plan.drain);
+            let is_current = |slug: &str| self.pool.as_ref().is_none_or(|pool| pool.is_current(slug));
+            self.passwords
+                .settled(Instant::now() + self.plan.drain, is_current);
         }
         self.passwords
             .acknowledge(&self.api, self.session, Instant::now())
@@ -381,13 +431,12 @@ fn authorities(serving: &[&v1::Resolution]) -> String {
     all.iter().map(|pem| format!("{pem}\n")).collect()
 }
 
-/// The same name for the same file of the same machine, whichever process keeps it: who comes back goes on as the same
-/// holder.
-fn instance(file: &Path) -> String {
+/// Names a holder of passwords by its machine, and its file or address, so that a restart does not add another.
+pub(super) fn instance(kind: &str, place: &str) -> String {
     let of = ["/etc/machine-id", "/proc/sys/kernel/hostname"]
         .map(|path| fs::read_to_string(path).unwrap_or_default());
-    let hash = Sha256::digest(format!("{}\0{}\0{}", of[0].trim(), of[1].trim(), file.display()));
-    format!("file-{}", hex::encode(&hash[..8]))
+    let hash = Sha256::digest(format!("{}\0{}\0{}", of[0].trim(), of[1].trim(), place));
+    format!("{kind}-{}", hex::encode(&hash[..8]))
 }
 
 fn beside(file: &Path, ending: &str) -> PathBuf {
@@ -421,9 +470,9 @@ mod tests {
 
     #[test]
     fn a_file_is_the_same_holder_whoever_keeps_it_and_only_one_does() {
-        let name = instance(Path::new("/etc/reeve.ini"));
-        assert_eq!(name, instance(Path::new("/etc/reeve.ini")));
-        assert_ne!(name, instance(Path::new("/etc/other.ini")));
+        let name = instance("file", "/etc/reeve.ini");
+        assert_eq!(name, instance("file", "/etc/reeve.ini"));
+        assert_ne!(name, instance("file", "/etc/other.ini"));
         assert!(name.len() <= 64 && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-'));
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("reeve.ini");

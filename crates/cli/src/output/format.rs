@@ -208,10 +208,11 @@ const SHOWING: &[&str] = &[
 ];
 
 /// What prints no result of its own.
-const SILENT: [&str; 13] = [
+const SILENT: [&str; 14] = [
     "psql",
     "service-file",
     "pgbouncer-ini",
+    "pool",
     "host invite node",
     "host invite agent",
     "host join",

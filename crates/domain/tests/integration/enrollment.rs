@@ -64,7 +64,7 @@ fn enrolls(world: &mut TestCluster, command: Command) -> bool {
 
 #[test]
 fn replicas_enroll_until_their_token_or_their_principal_is_revoked() {
-    let mut world = crate::backups::cluster();
+    let mut world = crate::backups::fixture::cluster();
     world.say(create(1, &[], None)).outcome.unwrap();
     let principal = world.state.principals[PODS].clone();
     world.say(create(2, &[], Some("ehr"))).outcome.unwrap();
@@ -102,7 +102,7 @@ fn replicas_enroll_until_their_token_or_their_principal_is_revoked() {
 
 #[test]
 fn no_later_token_gives_an_earlier_one_more_tenants() {
-    let mut world = crate::backups::cluster();
+    let mut world = crate::backups::fixture::cluster();
     world.say(create(1, &[1], None)).outcome.unwrap();
     for tenants in [&[][..], &[2], &[1, 2]] {
         let refusal = world.say(create(2, tenants, None)).outcome.unwrap_err();

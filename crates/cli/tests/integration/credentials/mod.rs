@@ -4,4 +4,5 @@ pub(crate) mod config_export;
 pub(crate) mod connect;
 pub(crate) mod leaks;
 pub(crate) mod logins;
+pub(crate) mod pool;
 pub(crate) mod rotation;

@@ -178,7 +178,7 @@ async fn jobs_select_tenants(fleet: &Fleet, drivers: &[Driver]) -> Result<()> {
         tenant: "a".into(),
         slug: "copy".into(),
         source: Some(v1::RestoreSource {
-            point: Some(v1::restore_source::Point::Backup("latest".into())),
+            source: Some(v1::restore_source::Source::Backup("latest".into())),
         }),
         ..Default::default()
     };

@@ -1,0 +1,34 @@
+import java.sql.Connection;
+import java.sql.DriverManager;
+import java.sql.PreparedStatement;
+import java.sql.ResultSet;
+import java.sql.SQLException;
+
+/** Inserts rows over one JDBC connection, and prints "ok ROW LOGIN" or "error MESSAGE" for each. Arguments: URL, password. */
+public class PoolWriter {
+    private static final String INSERT = "INSERT INTO patient (name) VALUES (?) RETURNING session_user";
+
+    public static void main(String[] args) throws InterruptedException {
+        int row = 0;
+        while (true) {
+            try (Connection connection = DriverManager.getConnection(args[0], "app", args[1]);
+                    PreparedStatement insert = connection.prepareStatement(INSERT)) {
+                connection.setAutoCommit(false);
+                while (true) {
+                    insert.setString(1, Integer.toString(++row));
+                    try (ResultSet result = insert.executeQuery()) {
+                        result.next();
+                        String login = result.getString(1);
+                        // So that a transaction is almost always open.
+                        Thread.sleep(50);
+                        connection.commit();
+                        System.out.println("ok " + row + " " + login);
+                    }
+                }
+            } catch (SQLException error) {
+                System.out.println("error " + error.getMessage().replace('\n', ' '));
+                Thread.sleep(100);
+            }
+        }
+    }
+}

@@ -1,0 +1,184 @@
+//! A JDBC program uses one URL of `reeve pool` through a rotation, failovers and a move.
+
+use std::fs::{self, File};
+use std::net::TcpStream;
+use std::path::PathBuf;
+use std::process::Stdio;
+
+use anyhow::{Context, Result, ensure};
+use reeve_local::{Fleet, free_ports, until};
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::process::{Child, Command};
+
+use crate::fixtures::admin::Admin;
+use crate::migrations::fixture::{Channel, PATIENT, TIMEOUT};
+
+const PASSWORD: &str = r#"it's a "secret"; #1"#;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn jdbc_keeps_one_url_through_a_rotation_failovers_and_a_move() -> Result<()> {
+    let mut fleet = Fleet::builder().nodes(1).regions(["vn", "eu"]).start().await?;
+    fleet.add_member("vn-1", "vn").await?;
+    let app = Channel::new(&fleet, "app", &[("1_init.sql", PATIENT)]).await?;
+    let admin = Admin::of(&fleet)?;
+    let token = admin.json("enrollment-token create --name java", 0)?;
+    let pod = Pod {
+        fleet: &fleet,
+        token: token["token"].as_str().context("no token")?.to_owned(),
+        port: free_ports(1)?[0],
+        folder: tempfile::tempdir()?,
+    };
+    // The pool starts before there is a tenant.
+    let mut pool = pod.start_pool().await?;
+    app.expect(
+        "tenant create cho-ray --region vn --allow-region eu --channel app",
+        0,
+        &[],
+    )?;
+    fleet.wait_replicated("vn-1").await?;
+    let _writer = pod.start_writer()?;
+    ensure!(pod.next_write().await?.ends_with("_a"));
+
+    // The grace period is longer than the timeout, so the pool must acknowledge.
+    let errors = pod.lines("error ")?;
+    app.expect("secret rotate cho-ray --timeout 2m", 0, &[])?;
+    ensure!(pod.next_write().await?.ends_with("_b"));
+    ensure!(pod.lines("error ")? == errors, "{:?}", pod.lines("error ")?);
+
+    app.expect("group switchover vn-1", 0, &[])?;
+    pod.next_write().await.context("after a switchover")?;
+    let frozen = fleet.wait_replicated("vn-1").await?.name();
+    fleet.freeze_host(frozen)?;
+    pod.next_write()
+        .await
+        .context("while the former primary is frozen")?;
+    fleet.restore_host(frozen)?;
+    fleet.wait_replicated("vn-1").await?;
+
+    fleet.add_backup_stores(0).await?;
+    app.expect("tenant move cho-ray --to eu-1", 0, &[])?;
+    pod.next_write().await.context("after a move")?;
+
+    kill_process(pgbouncer_of(&pool)?, Signal::KILL)?;
+    pod.next_write().await.context("after PgBouncer was killed")?;
+    pool.kill().await?;
+    pod.wait_listening(false)
+        .await
+        .context("PgBouncer outlived the pool")?;
+    // A replica that has enrolled needs its token no longer.
+    app.expect("enrollment-token ls", 0, &["svc/java", "active"])?;
+    app.expect(
+        &format!("enrollment-token revoke {}", pod.token),
+        0,
+        &["keep their access"],
+    )?;
+    let mut pool = pod.start_pool().await?;
+    pod.next_write().await?;
+
+    kill_process(pid(pool.id())?, Signal::TERM)?;
+    ensure!(pool.wait().await?.success());
+    let held = &admin.json("secret age cho-ray", 0)?["credentials"][0];
+    ensure!(held["client_count"] == 0, "{held}");
+    let database = held["tenant_id"].as_str().context("no id")?;
+    let rows = fleet
+        .postgres("eu-1")?
+        .ask(database, "SELECT name FROM patient")
+        .await?;
+    for write in pod.lines("ok ")? {
+        ensure!(
+            rows.lines().any(|row| write.split(' ').next() == Some(row)),
+            "lost: {write}"
+        );
+    }
+    println!("errors: {:#?}", pod.lines("error ")?);
+    fleet.shutdown().await
+}
+
+/// An application and its pool.
+struct Pod<'a> {
+    fleet: &'a Fleet,
+    token: String,
+    port: u16,
+    folder: tempfile::TempDir,
+}
+
+impl Pod<'_> {
+    async fn start_pool(&self) -> Result<Child> {
+        let pool = Command::new(env!("CARGO_BIN_EXE_reeve"))
+            .args(["pool", "--listen", &self.port.to_string()])
+            .env("REEVE_NODES", self.fleet.addresses().join(","))
+            .env("REEVE_IDENTITY", self.folder.path().join("identity"))
+            .env("REEVE_JOIN_TOKEN", &self.token)
+            .env("REEVE_POOL_PASSWORD", PASSWORD)
+            // These are meant for the application.
+            .envs([("PGOPTIONS", "-c search_path=app"), ("PGSSLMODE", "require")])
+            .env_remove("REEVE_CONTEXT")
+            .stdin(Stdio::null())
+            .kill_on_drop(true)
+            .spawn()?;
+        self.wait_listening(true).await?;
+        Ok(pool)
+    }
+
+    async fn wait_listening(&self, is_open: bool) -> Result<()> {
+        let holds =
+            async || Ok((TcpStream::connect(("127.0.0.1", self.port)).is_ok() == is_open).then_some(()));
+        until("the pool's port", TIMEOUT, holds).await
+    }
+
+    fn start_writer(&self) -> Result<Child> {
+        let source = concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/tests/integration/credentials/PoolWriter.java"
+        );
+        let url = format!(
+            "jdbc:postgresql://127.0.0.1:{}/cho-ray?prepareThreshold=0",
+            self.port
+        );
+        let mut java = Command::new("java");
+        java.args(["-cp", "/usr/share/java/postgresql.jar", source, &url, PASSWORD]);
+        Ok(java
+            .stdout(File::create(self.log())?)
+            .kill_on_drop(true)
+            .spawn()?)
+    }
+
+    fn log(&self) -> PathBuf {
+        self.folder.path().join("writes")
+    }
+
+    fn lines(&self, prefix: &str) -> Result<Vec<String>> {
+        let log = fs::read_to_string(self.log())?;
+        Ok(log
+            .lines()
+            .filter_map(|line| line.strip_prefix(prefix))
+            .map(str::to_owned)
+            .collect())
+    }
+
+    /// Waits for a write that began after this call.
+    async fn next_write(&self) -> Result<String> {
+        let next = self.lines("ok ")?.len() + 1;
+        let write = until("a write", TIMEOUT, async || {
+            Ok(self.lines("ok ")?.into_iter().nth(next))
+        })
+        .await;
+        write.with_context(|| format!("{:?}", self.lines("error ").map(|mut errors| errors.pop())))
+    }
+}
+
+fn pid(id: Option<u32>) -> Result<Pid> {
+    id.and_then(|id| Pid::from_raw(id.cast_signed()))
+        .context("no such process")
+}
+
+fn pgbouncer_of(pool: &Child) -> Result<Pid> {
+    let parent = pool.id().context("the pool has ended")?.to_string();
+    pid(fs::read_dir("/proc")?.flatten().find_map(|process| {
+        let stat = fs::read_to_string(process.path().join("stat")).ok()?;
+        let (id, rest) = stat.split_once(" (pgbouncer) ")?;
+        id.parse()
+            .ok()
+            .filter(|_| rest.split(' ').nth(1) == Some(&parent))
+    }))
+}

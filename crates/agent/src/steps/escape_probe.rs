@@ -5,7 +5,7 @@
 
 use sqlx::{AssertSqlSafe, PgConnection};
 
-use super::TenantSpec;
+use super::Context;
 use crate::postgres::{Error, sqlstate_of};
 
 const FORBIDDEN: &str = "42501";
@@ -68,7 +68,8 @@ const STANDALONE: [&str; 8] = [
 ];
 
 /// Tries each in the tenant's session; how many were refused.
-pub(super) async fn try_all(session: &mut PgConnection, tenant: &TenantSpec) -> Result<usize, Error> {
+pub(super) async fn try_all(session: &mut PgConnection, context: &Context<'_>) -> Result<usize, Error> {
+    let tenant = context.tenant;
     let database = tenant.id.as_str();
     let mut held = HELD.to_vec();
     held.retain(|text| !(tenant.large_objects && *text == CREATE_LARGE_OBJECT));
@@ -78,10 +79,12 @@ pub(super) async fn try_all(session: &mut PgConnection, tenant: &TenantSpec) -> 
         let taken_back = say(session, "ROLLBACK").await;
         check_outcome(&text, tried, false)?;
         taken_back?;
+        context.progress.keep_alive();
     }
     for text in STANDALONE.iter().map(|text| text.replace("{db}", database)) {
         let tried = say(session, &text).await;
         check_outcome(&text, tried, true)?;
+        context.progress.keep_alive();
     }
     Ok(held.len() + STANDALONE.len())
 }

@@ -140,7 +140,6 @@ fn spec_of(goal: Goal) -> Option<StepSpec> {
         Goal::CreateRoles
         | Goal::CreateDatabase
         | Goal::OpenDoors
-        | Goal::Probe
         | Goal::Audit
         | Goal::ChangeDoors
         | Goal::PrepareLogin
@@ -152,6 +151,8 @@ fn spec_of(goal: Goal) -> Option<StepSpec> {
         | Goal::DropDatabase
         | Goal::DropRoles
         | Goal::ProveAbsence => (Tenant, Total, Primary, true, Unused),
+        // Each attempt starts over, so a total limit would never let it finish on a starved machine.
+        Goal::Probe => (Tenant, NoProgress, Primary, true, Unused),
         Goal::Migrate | Goal::Seed => (Tenant, Total, Primary, true, Run),
         Goal::ChangeSchema => (Tenant, NoProgress, Primary, true, RunAndReadInUndo),
         Goal::RunCommand => (Tenant, NoProgress, Primary, true, RunAndReadInUndo),

@@ -80,6 +80,7 @@ pub(super) async fn probe(context: &Context<'_>) -> StepResult {
     }
     for (what, knock) in tries {
         proof.lines.push(check_response(what, knock.go().await?)?);
+        context.progress.keep_alive();
     }
     proof.lines.push(inside(context).await?);
     Ok(Outcome::Done(proof))
@@ -105,7 +106,7 @@ fn check_response(what: &str, response: HbaProbeResult) -> Result<String, Error>
 /// From inside nothing leads out.
 async fn reach(context: &Context<'_>) -> Result<String, Error> {
     let mut session = login(context).await?;
-    let refused = escape_probe::try_all(&mut session, context.tenant).await?;
+    let refused = escape_probe::try_all(&mut session, context).await?;
     let _ = session.close().await;
     Ok(format!(
         "refused (42501): {refused} attempts to escape the tenant's database"

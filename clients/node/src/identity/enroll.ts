@@ -15,7 +15,12 @@ const ENROLL_MS = 30_000;
 /** An enrollment token has two pins if it was created while the root was being replaced. */
 const TOKEN = /^jt_([\da-f]{12})_([\w-]{43})_([\da-f]{64}(?:_[\da-f]{64})?)$/;
 
-export async function enroll(nodes: readonly Address[], token: string, oidcToken: string | undefined, key: string): Promise<Identity> {
+export async function enroll(
+  nodes: readonly Address[],
+  token: string,
+  oidcToken: string | undefined,
+  key: string,
+): Promise<Identity> {
   const [, tokenId, tokenSecret, pins] = TOKEN.exec(token.trim()) ?? [];
   if (!tokenId || !tokenSecret || !pins) throw new ConfigError("the join token must look like jt_<id>_<secret>_<pin>");
   const roots = await findRoot(nodes, pins.split("_"));

@@ -98,7 +98,10 @@ export interface Calls {
   ];
   "ResolverService/GetCredential": [{ tenantId: string; version: number; instance: string }, Credential];
   "ResolverService/AcknowledgeCredential": [{ tenantId: string; version: number; instance: string }, object];
-  "AccessService/Enroll": [{ tokenId: string; tokenSecret: string; csrPem: string; oidcToken: string | undefined }, { certificateChainPem: string }];
+  "AccessService/Enroll": [
+    { tokenId: string; tokenSecret: string; csrPem: string; oidcToken: string | undefined },
+    { certificateChainPem: string },
+  ];
   "AccessService/RenewCertificate": [{ csrPem: string }, { certificateChainPem: string }];
   "CaService/CheckCertificate": [
     { certificateChainPem: string; trustedRootsPem: string },

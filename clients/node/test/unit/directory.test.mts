@@ -7,6 +7,9 @@ import type { Resolution } from "../../dist/tenant.js";
 
 function resolution(slug: string, revision: number, change: Partial<Resolution> = {}): Resolution {
   return {
+    channel: "ehr",
+    labels: {},
+    isCopy: false,
     tenant: { id: slug, slug, region: "vn", schemaVersion: 1, settings: {} },
     state: "active",
     keys: [`id:${slug}`, `slug:${slug}`],

@@ -55,7 +55,11 @@ async def _enroll(nodes: Sequence[Node], token: str, key: str) -> Identity:
     registry = Registry(nodes, node_context(await _pinned_roots(nodes, match[3].split("_")), None))
     try:
         response = await registry.call(
-            "AccessService/Enroll", token_id=match[1], token_secret=match[2], csr_pem=signing_request(key), oidc_token=_oidc_token()
+            "AccessService/Enroll",
+            token_id=match[1],
+            token_secret=match[2],
+            csr_pem=signing_request(key),
+            oidc_token=_oidc_token(),
         )
     except GRPCError as error:
         raise ConfigError(f"the join token was refused: {error.message}") from None

@@ -155,7 +155,9 @@ class Reeve:
     async def atenants(self, **only: Unpack[TenantFilter]) -> list[Tenant]:
         return await self._tenants(only, suspending)
 
-    def for_each_tenant(self, job: Callable[[Tenant], T], *, concurrency: int = 1, **only: Unpack[TenantFilter]) -> dict[str, T]:
+    def for_each_tenant(
+        self, job: Callable[[Tenant], T], *, concurrency: int = 1, **only: Unpack[TenantFilter]
+    ) -> dict[str, T]:
         """Runs `job` as each of `tenants(**only)`, in threads, and returns its results by slug.
 
         A failure stops no other tenant. At the end, all failures are raised as one `ExceptionGroup`.
@@ -172,7 +174,9 @@ class Reeve:
         with ThreadPoolExecutor(concurrency) as executor:
             return _results(tenants, list(executor.map(run, tenants)))
 
-    async def afor_each_tenant(self, job: Callable[[Tenant], Awaitable[T]], *, concurrency: int = 1, **only: Unpack[TenantFilter]) -> dict[str, T]:
+    async def afor_each_tenant(
+        self, job: Callable[[Tenant], Awaitable[T]], *, concurrency: int = 1, **only: Unpack[TenantFilter]
+    ) -> dict[str, T]:
         if concurrency < 1:
             raise ValueError("concurrency must be at least 1")
         slots = asyncio.Semaphore(concurrency)

@@ -44,7 +44,16 @@ class FakeTenant:
         claims = {Claim("id", tenant_id), _claims.slug(self.slug), *map(_claims.domain, self.domains)}
         claims |= {*map(_claims.header, self.headers), *map(_claims.subject, self.subjects)}
         tenant = Tenant(tenant_id, self.slug, self.region, 0, MappingProxyType(dict(self.settings)))
-        return Resolution(tenant, self.state, frozenset(claims), self.database_url or "", write=("fake", 0), channel=self.channel, labels=frozenset(self.labels.items()), is_copy=self.is_copy)
+        return Resolution(
+            tenant,
+            self.state,
+            frozenset(claims),
+            self.database_url or "",
+            write=("fake", 0),
+            channel=self.channel,
+            labels=frozenset(self.labels.items()),
+            is_copy=self.is_copy,
+        )
 
 
 class FakeReeve(Reeve):

@@ -41,7 +41,7 @@ async fn jdbc_keeps_one_url_through_a_rotation_failovers_and_a_move() -> Result<
 
     // The grace period is longer than the timeout, so the pool must acknowledge.
     let errors = pod.lines("error ")?;
-    app.expect("secret rotate cho-ray --timeout 2m", 0, &[])?;
+    app.expect("secret rotate cho-ray", 0, &[])?;
     ensure!(pod.next_write().await?.ends_with("_b"));
     ensure!(pod.lines("error ")? == errors, "{:?}", pod.lines("error ")?);
 

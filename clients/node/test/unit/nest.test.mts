@@ -35,7 +35,7 @@ import express, { type NextFunction, type Request, type Response } from "express
 import session from "express-session";
 import { PubSub } from "graphql-subscriptions";
 import { ExtractJwt, Strategy } from "passport-jwt";
-import { lastValueFrom, of } from "rxjs";
+import { lastValueFrom, Observable, of } from "rxjs";
 import type { Server as IoServer, Socket } from "socket.io";
 import { io } from "socket.io-client";
 import { WebSocket } from "ws";
@@ -294,6 +294,13 @@ test("a request keeps its tenant after middleware that continues from a shared c
 test("a request keeps its tenant after interceptors that continue from a shared queue", async (t) => {
   const get = await caller(t, { providers: [{ provide: APP_INTERCEPTOR, useValue: losingInterceptor }] });
   for (const path of ["who", "queued"]) assert.deepEqual((await get("b", path)).body, { who: "b" });
+});
+
+test("an interceptor may subscribe from a shared queue", async (t) => {
+  const intercept = (_: unknown, next: CallHandler) =>
+    new Observable((subscriber) => sharedCallback(() => next.handle().subscribe(subscriber)));
+  const get = await caller(t, {}, {}, (app) => app.useGlobalInterceptors({ intercept }));
+  assert.deepEqual((await get("b", "who")).body, { who: "b" });
 });
 
 test("Express restores the tenant in routers and error handlers, and keeps one that runAs chose", async (t) => {

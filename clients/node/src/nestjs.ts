@@ -43,16 +43,19 @@ import { ConfigError, hasReason, ReeveError } from "./errors";
 import { assertTenant } from "./logins";
 import { Management } from "./management";
 import { wrapMethod } from "./methods";
+import { bindFastifySessions, type Fastify } from "./nest/fastify";
 import { bindGraphqlFields } from "./nest/graphql";
 import { restoreInInterceptors } from "./nest/interceptors";
 import { carryTenantInJobs, providersOf, splitSharedState } from "./nest/shared-state";
 import { bindGateways, bindUpgrades, type Choose } from "./nest/sockets";
+import { bindTokens } from "./nest/tokens";
 import { refuseOtherTenants } from "./observables";
 import { outageOf } from "./outage";
 import type * as prismaModule from "./prisma";
 import { Reeve, type ReeveHealth } from "./reeve";
 import { beginRequest, contextOf } from "./request";
 import { type Request, type SelectOptions, tenantSelector } from "./select";
+import { bindSession } from "./sessions";
 import type { Tenant } from "./tenant";
 
 export { asSubscriber, sameTenant } from "./observables";
@@ -154,7 +157,10 @@ export class TenantGuard implements CanActivate {
     if (context && own && this.selectWithoutToken && isMarked(HOST_ONLY)) {
       const { raw = request } = request as { raw?: unknown };
       return this.selectWithoutToken(raw as Request).then(
-        (tenant) => Boolean(Object.assign(context, { tenant, refusal: undefined })),
+        (tenant) => {
+          bindSession(request as object, Object.assign(context, { tenant, refusal: undefined }));
+          return true;
+        },
         (error: unknown) => this.refuse(error, execution),
       );
     }
@@ -320,11 +326,13 @@ export class ReeveModule implements NestModule, OnModuleInit, OnApplicationBoots
     @Optional() @Inject(Management) private readonly management?: Management,
   ) {
     const select = tenantSelector(reeve, options);
-    this.choose = (request, context) =>
-      select(request).then(
+    this.choose = (request, context) => {
+      context.bindsSession = options.bindLogins ?? true;
+      return select(request).then(
         (tenant) => void (context.tenant = tenant),
         (refusal: unknown) => void (context.refusal = refusal as Error),
       );
+    };
     // The module must start before any other uses a cache or starts a worker, and stop after they have finished.
     for (const module of modules.values()) if (module.metatype === ReeveModule) module.distance = Infinity;
     restoreInInterceptors(contextCreator);
@@ -341,6 +349,7 @@ export class ReeveModule implements NestModule, OnModuleInit, OnApplicationBoots
   /** Runs before `main.ts` can add middleware. `resolve` may need that middleware's cookies or session, so it waits. */
   private precedeMiddleware(): void {
     const { httpAdapter } = this.http as Partial<HttpAdapterHost>;
+    if (httpAdapter?.getType() === "fastify") bindFastifySessions(httpAdapter.getInstance<Fastify>());
     if (httpAdapter?.getType() !== "express") return;
     httpAdapter.use((request: IncomingMessage, response: ServerResponse, next: () => void) => {
       const context = this.begin(request, response);
@@ -384,7 +393,8 @@ export class ReeveModule implements NestModule, OnModuleInit, OnApplicationBoots
     };
     try {
       const providers = providersOf(this.modules);
-      splitSharedState(providers, this.options.bindLogins ?? true, logger);
+      splitSharedState(providers, logger);
+      bindTokens(providers, this.options, logger);
       if (this.options.bullmq) carryTenantInJobs(providers, this.reeve);
       await this.reeve.ready().catch(tolerateOutage);
       // A test's replacement may have only the methods that it needs.

@@ -1,8 +1,8 @@
 // Keeps the tenant on the request, because a callback from a shared socket or queue runs in another request's context.
 import type { IncomingMessage, ServerResponse } from "node:http";
-import { type Context, currentOr, originOf, storage } from "./context";
+import { type Context, currentOr, storage } from "./context";
 import { bindListeners } from "./listeners";
-import { bindSession } from "./logins";
+import { bindSession, noteEarlySession } from "./sessions";
 import type { Tenant } from "./tenant";
 
 /** What frameworks put around Node's request: Fastify, socket.io, and graphql-ws. */
@@ -39,6 +39,7 @@ export function setContext(holder: object, context: Context): void {
 /** @internal */
 export function beginRequest(request: IncomingMessage, response: ServerResponse, context: Context): void {
   contexts.set(request, context);
+  noteEarlySession(request);
   bindListeners(request);
   bindListeners(response);
   const { app } = request as { app?: object };
@@ -64,9 +65,7 @@ function restoreInLayers(app: { _router?: Router; router?: Router }): void {
       // A middleware may choose another tenant on purpose, with `runAs(tenant, next)`.
       const context = currentOr(own);
       if (context !== own) contexts.set(request, context);
-      if (context.tenant && originOf(context).bindsSession) {
-        bindSession(request, args[at + 1] as ServerResponse, context);
-      }
+      bindSession(request, context, args[at + 1] as ServerResponse);
       return storage.run(context, () => handle.apply(this, args));
     };
   }

@@ -3,8 +3,7 @@ import type { ModulesContainer } from "@nestjs/core";
 import { tenantFlows, tenantProcessor, tenantQueue } from "../bullmq";
 import type { Logger } from "../config";
 import { tenantIfAny, tenantKey } from "../context";
-import { ConfigError, ReeveError } from "../errors";
-import { isOtherTenantsToken, withTenantClaim } from "../logins";
+import { ConfigError } from "../errors";
 import { hasMethods, type Method, wrapMethod } from "../methods";
 import type { Reeve } from "../reeve";
 import { isTenantDataSource } from "../typeorm";
@@ -35,15 +34,13 @@ function classNames(instance: object): string[] {
   return prototype ? [prototype.constructor?.name ?? "", ...classNames(prototype)] : [];
 }
 
-export function splitSharedState(providers: Provided[], bindLogins: boolean, logger: Logger): void {
+export function splitSharedState(providers: Provided[], logger: Logger): void {
   for (const { names, instance } of providers) {
     // A test may give one object to several applications.
     if (changed.has(instance)) continue;
     changed.add(instance);
     if (names.includes("CACHE_MANAGER")) splitCache(instance);
     if (names.includes("ThrottlerStorage")) wrapMethod(instance, "increment", withOwnKey);
-    if (bindLogins && names.includes("JwtService")) bindJwtService(instance);
-    if (bindLogins && names.includes("JwtStrategy")) bindPassportStrategy(instance);
     if (names.includes("DataSource") && hasMethods(instance, "createQueryRunner") && !isTenantDataSource(instance)) {
       logger.warn("all tenants share a TypeORM data source; if it holds their data, pass its options to tenantTypeOrm");
     }
@@ -78,25 +75,5 @@ function splitCache(cache: object): void {
   wrapMethod(cache, "mset", async (set, entries: { key: string }[]) => {
     await set(entries.map((entry) => ({ ...entry, key: ownKey(entry.key) })));
     return entries;
-  });
-}
-
-function bindJwtService(service: object): void {
-  for (const name of ["sign", "signAsync"]) {
-    wrapMethod(service, name, (sign, payload: unknown, ...rest) => sign(withTenantClaim(payload), ...rest));
-  }
-  const check = (verify: Method, token: unknown, ...rest: unknown[]) => {
-    if (isOtherTenantsToken(token)) throw new ReeveError("TENANT_MISMATCH", "the token is from another tenant");
-    return verify(token, ...rest);
-  };
-  wrapMethod(service, "verify", check);
-  wrapMethod(service, "verifyAsync", async (verify, token: unknown, ...rest) => await check(verify, token, ...rest));
-}
-
-/** passport-jwt verifies without `JwtService`. Its extractor sees the token, whether in a header, cookie or URL. */
-function bindPassportStrategy(strategy: object): void {
-  wrapMethod(strategy, "_jwtFromRequest", (extract, request: unknown) => {
-    const token = extract(request);
-    return isOtherTenantsToken(token) ? null : token;
   });
 }

@@ -6,6 +6,7 @@ import { Observable } from "rxjs";
 import { bindContext, type Context, currentOr, storage, tenantIfAny } from "../context";
 import { hasMethods, type Method, wrapMethod } from "../methods";
 import { contextOf, setContext, tenantOf } from "../request";
+import { bindSocketSession } from "../sessions";
 import type { Tenant } from "../tenant";
 
 /** Stores the request's tenant in the context, or the reason why it has none. It never rejects. */
@@ -70,6 +71,7 @@ export function bindGateways(adapter: object, choose: Choose): void {
     return bind(server, (client: WsClient, request?: IncomingMessage, ...rest: unknown[]) => {
       const start = (context: Context) => {
         bindEvents(client, context);
+        bindSessionOf(request ?? (client as { request?: IncomingMessage }).request);
         storage.run(context, connect, client, ...(request ? [request, ...rest] : []));
       };
       const known = contextOf(client) ?? contextOf(request);
@@ -113,6 +115,12 @@ function bindEvents(socket: EventEmitter, context: Context): void {
   for (const name of names) wrapMethod(socket, name, (emit, ...args) => storage.run(context, emit, ...args));
 }
 
+/** The application may run its session middleware on the socket's first request. */
+function bindSessionOf(request: IncomingMessage | undefined): void {
+  const context = contextOf(request);
+  if (request && context) bindSocketSession(request, context);
+}
+
 function namespaceOf(server: unknown): Namespace | undefined {
   if (!hasMethods(server, "use", "to")) return undefined;
   return ("of" in server ? (server as { sockets?: unknown }).sockets : server) as Namespace;
@@ -134,7 +142,10 @@ function bindNamespace(namespace: Namespace, choose: Choose): void {
     });
   });
   wrapMethod(namespace, "use", (use, middleware: Method) =>
-    use((socket: IoSocket, next: Method) => storage.run(contextOf(socket), middleware, socket, next)),
+    use((socket: IoSocket, next: Method) => {
+      bindSessionOf(socket.request);
+      return storage.run(contextOf(socket), middleware, socket, next);
+    }),
   );
 }
 

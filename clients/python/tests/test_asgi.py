@@ -93,6 +93,23 @@ class Asgi(unittest.IsolatedAsyncioTestCase):
             sessions = [(await self.get(served, slug, "/", cookie=cookie)).json() for slug in "ab"]
             self.assertEqual(sessions, [{"user": "admin"}, {}], order)
 
+    async def test_a_session_without_an_owner_is_accepted_only_if_it_selects_the_tenant(self) -> None:
+        app = FastAPI()
+
+        @app.get("/{path}")
+        def session(request: Request) -> Any:
+            request.session.update(request.query_params)
+            return request.session
+
+        cookie = (await self.get(SessionMiddleware(app, "secret"), "a", "/a?at=a")).headers["set-cookie"].split(";")[0]
+        for resolver, expected in (
+            (lambda scope: scope["path"][1:], {}),
+            (lambda scope: Request(scope).session["at"], {"at": "a"}),
+            (lambda scope: scope.get("session")["at"], {"at": "a"}),
+        ):
+            served = SessionMiddleware(TenantMiddleware(app, self.reeve, resolver=resolver), "secret")
+            self.assertEqual((await self.get(served, "b", "/b", cookie=cookie)).json(), expected)
+
     async def test_a_token_and_a_user_belong_to_one_tenant(self) -> None:
         async with self.reeve.run_as("a"):
             token = jwt.encode({"sub": "1"}, tenant_secret("secret"))

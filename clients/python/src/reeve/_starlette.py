@@ -6,21 +6,36 @@ from typing import Any
 from ._context import tenant_id_or_none
 
 OWNER = "reeve_tenant"
+SELECTS_TENANT = "reeve.session_selects_tenant"
+
+
+class ResolverScope(dict[str, Any]):
+    """Records that a resolver read the session. A route without a tenant wrote such a session, so it has no owner."""
+
+    def __getitem__(self, key: str) -> Any:
+        if key == "session":
+            self[SELECTS_TENANT] = True
+        return super().__getitem__(key)
+
+    def get(self, key: str, default: Any = None) -> Any:
+        try:
+            return self[key]
+        except KeyError:
+            return default
 
 
 class BoundSession:
     """ASGI middleware for inside both `SessionMiddleware` and the tenant's context. It empties a foreign session."""
 
-    def __init__(self, app: Any, accept_unbound: bool = False) -> None:
+    def __init__(self, app: Any) -> None:
         self.app = app
-        self._accept_unbound = accept_unbound
 
     async def __call__(self, scope: MutableMapping[str, Any], receive: Any, send: Any) -> None:
         session = scope.get("session")
         if not isinstance(session, dict) or (tenant_id := tenant_id_or_none()) is None:
             return await self.app(scope, receive, send)  # type: ignore[no-any-return]
         # The methods of `dict` do not make Starlette send the cookie again.
-        owner = dict.pop(session, OWNER, tenant_id if self._accept_unbound else None)
+        owner = dict.pop(session, OWNER, tenant_id if scope.get(SELECTS_TENANT) else None)
         if owner != tenant_id:
             dict.clear(session)
 
@@ -32,11 +47,8 @@ class BoundSession:
         await self.app(scope, receive, bind_and_send)
 
 
-def bind_sessions(app: Any, has_resolver: bool) -> Any:
-    """Covers a `SessionMiddleware` on either side of the tenant's middleware.
-
-    A resolver may read the tenant from an outer one's session, which a route without a tenant has written.
-    """
+def bind_sessions(app: Any) -> Any:
+    """Covers a `SessionMiddleware` on either side of the tenant's middleware."""
     inner = app
     # The limit is for proxies and mocks, which have every attribute.
     for _ in range(100):
@@ -51,7 +63,7 @@ def bind_sessions(app: Any, has_resolver: bool) -> Any:
                 inner.middleware_stack = None
                 return app
         inner = getattr(inner, "app", None)
-    return BoundSession(app, has_resolver)
+    return BoundSession(app)
 
 
 def _is_session_middleware(kind: Any) -> bool:

@@ -9,7 +9,7 @@ from typing import Any
 from ._context import RequestContext
 from ._failures import log_refusal, refusal
 from ._routing import Paths, Request
-from ._starlette import bind_sessions
+from ._starlette import ResolverScope, bind_sessions
 from ._waiting import suspending
 from .client import Reeve
 from .errors import ReeveError, WrongTenant
@@ -39,7 +39,7 @@ class TenantMiddleware:
         host_only: Collection[str] = (),
         resolver: Resolver | None = None,
     ) -> None:
-        self._app: App = bind_sessions(app, resolver is not None)
+        self._app: App = bind_sessions(app)
         self._reeve = reeve
         self._exclude = Paths(exclude)
         self._host_only = Paths(host_only)
@@ -69,13 +69,17 @@ class TenantMiddleware:
             wanted = name.encode()
             return [value.decode(errors="replace") for key, value in scope["headers"] if key.lower() == wanted]
 
-        name = self._resolver(scope) if self._resolver else None
+        name = None
+        if self._resolver:
+            result = self._resolver(watched := ResolverScope(scope))
+            name = await result if inspect.isawaitable(result) else result
+            scope.update(watched)
         return Request(
             headers,
             (scope.get("client") or [None])[0],
             host_only=scope["path"] in self._host_only,
             has_resolver=self._resolver is not None,
-            resolved=await name if inspect.isawaitable(name) else name,
+            resolved=name,
         )
 
 

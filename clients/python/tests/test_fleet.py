@@ -20,6 +20,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from http.client import HTTPConnection
 from pathlib import Path
+from unittest import mock
 
 import psycopg
 from sqlalchemy import select, text
@@ -70,6 +71,7 @@ def start(cleanup, command, log, **options):
 def setUpModule():
     unittest.addModuleCleanup(shutil.rmtree, work)
     work.chmod(0o755)
+    unittest.enterModuleContext(mock.patch.dict(os.environ))
     os.environ["REEVE_CONFIG"] = str(work / "config.toml")
     log = work / "dev.log"
     dev = start(unittest.addModuleCleanup, ["reeve", "dev", *FLEET.split()], log)

@@ -56,7 +56,8 @@ class Kit(unittest.TestCase):
         self.assertEqual(left, [])
 
     def test_django_with_pytest(self) -> None:
-        self.check("django_project", *PYTEST, "--ds=settings", "--no-migrations", "test_tenants.py", "ward/tests.py")
+        files = ("test_files.py", "test_tenants.py", "ward/tests.py")
+        self.check("django_project", *PYTEST, "--ds=settings", "--no-migrations", *files)
 
     def test_django_with_its_own_runner(self) -> None:
         command = ("django", "test", "--settings=settings", "--parallel=2", "ward")

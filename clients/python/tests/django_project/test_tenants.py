@@ -13,6 +13,8 @@ from django.contrib.auth.tokens import default_token_generator
 from django.contrib.contenttypes.models import ContentType
 from django.contrib.sites.models import Site
 from django.core import signing
+from django.core.cache import caches
+from django.core.cache.backends.locmem import LocMemCache
 from django.core.exceptions import ImproperlyConfigured
 from django.core.files.base import ContentFile
 from django.db import connection, connections, transaction
@@ -60,6 +62,14 @@ def test_stock_caches_threads_and_streams_keep_tenants_apart(leak_test: LeakTest
     # The key of a cached page has the host, so this needs one host for both tenants.
     settings.REEVE_RESOLVER = lambda request: request.headers["x-tenant"]
     leak_test.check(lambda tenant: Client(headers={"x-tenant": tenant.slug}).get("/page"), rounds=1)
+
+
+def test_a_key_function_that_adds_the_tenant_keeps_its_entries(settings: Any) -> None:
+    assert caches["default"].make_key(current_tenant().id).startswith(f"{current_tenant().id}.")
+    options = {"KEY_FUNCTION": lambda key, prefix, version: f"{current_tenant().id}:{key}"}
+    LocMemCache("own", options).set("beds", 40)
+    settings.CACHES = {"default": {**settings.CACHES["default"], "LOCATION": "own", **options}}
+    assert caches["default"].get("beds") == 40
 
 
 def test_the_kit_finds_leaks_and_tests_that_prove_nothing(leak_test: LeakTest) -> None:

@@ -8,7 +8,7 @@ from django.db import connections
 from ..client import Reeve
 from ..errors import ConfigError
 
-SHARED_KINDS = ("caches", "channel_layers", "signatures", "uploads")
+SHARED_KINDS = ("caches", "channel_layers", "signatures", "storages", "uploads")
 
 _default = Reeve()
 

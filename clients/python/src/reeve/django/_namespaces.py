@@ -1,11 +1,10 @@
-"""Puts the tenant's id into cache keys, the names of uploaded files, and Channels' group names."""
+"""Puts the tenant's id into cache keys and Channels' group names."""
 
 from collections.abc import Callable
 from importlib.util import find_spec
 from typing import Any
 
 from django.core.cache import CacheHandler, caches
-from django.db.models import FileField
 
 from .._context import current_tenant, tenant_id_or_none
 from ._client import shared
@@ -28,25 +27,16 @@ def _split_cache(cache: Any, alias: str) -> Any:
     # Not `make_key`, which django-redis does not call, and not the prefix, which a KEY_FUNCTION may ignore.
     make_key = cache.key_func
 
-    def make_own_key(*args: Any, **options: Any) -> Any:
-        key, tenant_id = make_key(*args, **options), tenant_id_or_none()
-        return f"{tenant_id}.{key}" if tenant_id else key
+    def make_own_key(key: Any, *args: Any, **options: Any) -> Any:
+        made, tenant_id = make_key(key, *args, **options), tenant_id_or_none()
+        # A KEY_FUNCTION that adds the id keeps its entries. An id in the key itself may come from a user.
+        if tenant_id is None or (tenant_id in str(made) and tenant_id in str(make_key("key", *args, **options))):
+            return made
+        return f"{tenant_id}.{made}"
 
     if alias not in shared("caches"):
         cache.key_func = make_own_key
     return cache
-
-
-def split_uploads() -> None:
-    """The row stores the whole name, so this works with every storage, and older files are still found."""
-    generate = FileField.generate_filename
-
-    def generate_own(field: Any, instance: Any, filename: Any) -> str:
-        name, tenant_id = generate(field, instance, filename), tenant_id_or_none()
-        is_shared = hasattr(field, "model") and str(field) in shared("uploads")
-        return name if tenant_id is None or is_shared or name.startswith(f"{tenant_id}/") else f"{tenant_id}/{name}"
-
-    FileField.generate_filename = generate_own  # type: ignore[method-assign, assignment]
 
 
 def split_channel_groups() -> None:

@@ -1,0 +1,95 @@
+"""Django's storages and uploads, with two tenants. test_kit.py runs it with pytest."""
+
+import pickle
+from pathlib import Path
+from typing import Any
+
+import pytest
+from django.core.files.base import ContentFile
+from django.core.files.storage import default_storage, storages
+from ward.models import Note
+
+from reeve import current_tenant
+from reeve._context import RequestContext
+from reeve.testing import FakeReeve, FakeTenant
+
+reeve = FakeReeve([FakeTenant("a"), FakeTenant("b")])
+
+
+@pytest.fixture(autouse=True)
+def media(settings: Any, tmp_path: Path) -> Path:
+    backend = {"BACKEND": "django.core.files.storage.FileSystemStorage"}
+    settings.MEDIA_ROOT, settings.MEDIA_URL = tmp_path, "/media/"
+    settings.STORAGES = {
+        "default": backend,
+        "staticfiles": backend,
+        "overwriting": {**backend, "OPTIONS": {"allow_overwrite": True}},
+        "memory": {"BACKEND": "django.core.files.storage.InMemoryStorage"},
+    }
+    return tmp_path
+
+
+def read(name: str, storage: Any = default_storage) -> str:
+    with storage.open(name) as file:
+        return file.read().decode()
+
+
+def upload(name: str) -> str:
+    note = Note()
+    note.scan.save(name, ContentFile(b"new"), save=False)
+    return note.scan.name
+
+
+@pytest.mark.parametrize("alias", ["default", "overwriting", "memory"])
+def test_one_name_is_another_file_for_each_tenant(alias: str) -> None:
+    storage = storages[alias]
+    for slug in "ab":
+        with reeve.run_as(slug):
+            assert not storage.exists("out/report.csv")
+            saved = storage.save(name="out/report.csv", content=ContentFile(slug.encode()))
+            assert saved == f"{current_tenant().id}/out/report.csv"
+            assert storage.url("out/report.csv") == storage.url(saved) == f"/media/{saved}"
+    for slug in "ab":
+        with reeve.run_as(slug):
+            assert read("out/report.csv", storage) == slug
+            assert (storage.listdir(""), storage.listdir("out")) == ((["out"], []), ([], ["report.csv"]))
+            storage.delete("out/report.csv")
+
+
+def test_code_that_writes_the_file_itself_finds_its_folder(media: Path) -> None:
+    (media / "out").mkdir()
+    with reeve.run_as("a"), default_storage.open("out/report.csv", "w") as file:
+        file.write("a")
+    with reeve.run_as("b"):
+        Path(default_storage.path("out/report.csv")).write_text("b")
+        assert Note(scan="out/report.csv").scan.url == f"/media/{current_tenant().id}/out/report.csv"
+    with reeve.run_as("a"):
+        assert read("out/report.csv", pickle.loads(pickle.dumps(storages["default"]))) == "a"
+
+
+def test_existing_files_stay_reachable_also_from_a_restored_copy() -> None:
+    with RequestContext(None):
+        old = default_storage.save("scans/x.pdf", ContentFile(b"old"))
+    with reeve.run_as("a"):
+        new = upload("x.pdf")
+    for slug in "ab":
+        with reeve.run_as(slug):
+            assert (read(old), read(new), Note(scan=old).scan.url) == ("old", "new", "/media/scans/x.pdf")
+
+
+def test_shared_names_and_those_with_the_tenants_id_are_unchanged(settings: Any, monkeypatch: Any) -> None:
+    folder = f"tenants/{current_tenant().id}"
+    assert default_storage.save(f"{folder}/logo", ContentFile(b"")) == f"{folder}/logo"
+    with monkeypatch.context() as patch:
+        patch.setattr(Note.scan.field, "upload_to", folder)
+        assert upload("x.pdf") == f"{folder}/x.pdf"
+    settings.REEVE_SHARED = {"storages": ["memory"], "uploads": ["ward.Note.scan"]}
+    assert upload("x.pdf") == "scans/x.pdf"
+    for alias in ("memory", "staticfiles"):
+        assert storages[alias].save("logo", ContentFile(b"")) == "logo"
+
+
+def test_an_upload_that_fits_without_the_tenants_folder_still_fits(monkeypatch: Any) -> None:
+    monkeypatch.setattr(Note.scan.field, "upload_to", f"patients/{'1' * 36}/visits/{'2' * 36}")
+    name = upload("x.pdf")
+    assert name.startswith(current_tenant().id) and name.endswith("/x.pdf") and read(name) == "new"

@@ -28,6 +28,8 @@ pub(super) struct Listing {
     pub(super) continuity: Continuity,
     /// Also those that cannot be recovered from.
     pub(super) bases: Vec<Base>,
+    /// The history file of a later timeline, whose segments are in the store and cannot be replayed without it.
+    missing_history: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -157,12 +159,11 @@ impl PgBackRest {
             ),
             None => (1, String::new()),
         };
-        Ok(Listing::new(
-            &info,
-            &segments,
-            History::parse(timeline, &text),
-            None,
-        ))
+        let later = segments.last().filter(|newest| newest.timeline > timeline);
+        Ok(Listing {
+            missing_history: later.and_then(|newest| History::file_name(newest.timeline)),
+            ..Listing::new(&info, &segments, History::parse(timeline, &text), None)
+        })
     }
 
     /// The latest time of a transaction at the end of a run, in microseconds since the Unix epoch. Recovery cannot stop
@@ -239,6 +240,18 @@ impl PgBackRest {
 }
 
 impl Listing {
+    /// Names the missing file that ends a run before the end of the archive.
+    pub(super) fn gap_after(&self, run: &Run) -> Option<String> {
+        let history = || {
+            self.missing_history
+                .as_ref()
+                .map(|name| format!("the timeline history file {name}"))
+        };
+        run.gap
+            .map(|segment| format!("WAL segment {segment}"))
+            .or_else(history)
+    }
+
     fn new(
         info: &Info,
         segments: &BTreeSet<Segment>,
@@ -255,6 +268,7 @@ impl Listing {
             continuity: continuity::check(&bases, segments, &history, archived),
             history,
             bases,
+            missing_history: None,
         }
     }
 }

@@ -13,7 +13,7 @@ use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
 use tracing::warn;
 
-use super::continuity::{Base, Run, Segment};
+use super::continuity::{Base, Run};
 use super::copy::Sources;
 use super::listing::Listing;
 use super::pgbackrest::PgBackRest;
@@ -179,8 +179,8 @@ impl Recovery<'_> {
         }
         let (run, base) = self.choose(&listing)?;
         // PostgreSQL would take a gap for the end of the archive, and silently lose the commits after it.
-        let gap = run.gap.filter(|_| self.target.is_none());
-        if let Some(gap) = gap.filter(|_| self.has_copy) {
+        let gap = listing.gap_after(run).filter(|_| self.target.is_none());
+        if let Some(gap) = gap.as_ref().filter(|_| self.has_copy) {
             return Err(cut_short(gap, None));
         }
         let is_there = slot
@@ -204,7 +204,7 @@ impl Recovery<'_> {
             Err(error) => vec![format!("jumps of the server's clock were not checked: {error}")],
         };
         if let Some(gap) = gap {
-            return Err(cut_short(gap, slot.last_commit));
+            return Err(cut_short(&gap, slot.last_commit));
         }
         let mut session = connect(&scratch::server(self.host).options("ctl_agent", "postgres")).await?;
         let exists: bool = sqlx::query_scalar(EXISTS)
@@ -270,8 +270,10 @@ impl Recovery<'_> {
             .last_commit(run, &listing.history, &data_dir, target)
             .await
         {
-            Ok(Some(end)) if end <= target && self.or_end && run.gap.is_none() => Ok(Stop::End),
-            Ok(Some(end)) if end <= target => Err(not_reached(run, Some(end))),
+            Ok(Some(end)) if end <= target && self.or_end && listing.gap_after(run).is_none() => {
+                Ok(Stop::End)
+            }
+            Ok(Some(end)) if end <= target => Err(not_reached(listing, run, Some(end))),
             // A damaged segment after the target must not fail the restore.
             Ok(_) | Err(_) => Ok(stop),
         }
@@ -358,7 +360,7 @@ impl Recovery<'_> {
                     ));
                 }
                 Err(Failure::Other(error)) => return Err(error),
-                Err(Failure::TargetNotReached) => return Err(not_reached(run, None)),
+                Err(Failure::TargetNotReached) => return Err(not_reached(listing, run, None)),
             }
         }
     }
@@ -379,9 +381,9 @@ impl Recovery<'_> {
 }
 
 /// `end` is the time of the run's last transaction, if that is known.
-fn not_reached(run: &Run, end: Option<i64>) -> Error {
-    if let Some(gap) = run.gap {
-        return wal_missing(&format!("WAL segment {gap} is not in the store"));
+fn not_reached(listing: &Listing, run: &Run, end: Option<i64>) -> Error {
+    if let Some(gap) = listing.gap_after(run) {
+        return wal_missing(&format!("{gap} is not in the store"));
     }
     let last = end.map(|end| format!("; its last one is at {}", clock::show(end)));
     let why = format!(
@@ -392,12 +394,12 @@ fn not_reached(run: &Run, end: Option<i64>) -> Error {
     archive_error(why).for_good()
 }
 
-fn cut_short(gap: Segment, last_commit: Option<i64>) -> Error {
+fn cut_short(gap: &str, last_commit: Option<i64>) -> Error {
     // Replay stops only at a commit that is later than its target.
     let latest = last_commit.and_then(|micros| Timestamp::from_microsecond(micros - 1).ok());
     let latest = latest.map_or("and an earlier time".to_owned(), |time| time.to_string());
     let why = format!(
-        "WAL segment {gap} is not in the store, although later ones are; put it back, restore a backup \
+        "{gap} is not in the store, although later segments are; put it back, restore a backup \
          (for a lost group, add --from-backups), or give up what follows it with --time {latest}"
     );
     Error::permanent("WAL_MISSING", why)

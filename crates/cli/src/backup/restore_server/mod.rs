@@ -323,9 +323,9 @@ impl Target {
         for warning in &replayed.warnings {
             session.complain(&format!("warning: {}", warning.replace(char::is_control, " ")));
         }
-        let is_cut_short = time.is_none() && newest_segment > replayed.end_lsn;
+        let is_cut_short = time.is_none() && newest_segment >= replayed.end_lsn;
         if is_cut_short {
-            session.complain("warning: replay ended before the archive's newest WAL segment; one before it is missing or damaged");
+            session.complain("warning: replay ended before the archive's newest WAL segment; a segment or a timeline history file is missing or damaged");
         }
         Ok(Restored {
             data_dir: format!("{folder}/data"),

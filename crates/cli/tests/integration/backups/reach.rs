@@ -172,6 +172,18 @@ async fn a_lost_group_that_had_a_switchover_is_recovered_as_far_as_its_archive_r
     app.expect(&format!("group fence {GROUP} --confirm {GROUP}"), 0, &[])?;
     app.expect("backup ls hue", 0, &["a restore will try"])?;
 
+    let history = files_below(&fleet.backup_dir("vn"))?
+        .into_iter()
+        .find(|file| file.ends_with("00000002.history"));
+    let history = history.context("no history file")?;
+    fs::rename(&history, history.with_extension("away"))?;
+    app.expect(
+        &format!("group recover {GROUP} --to eu-1 --confirm {GROUP}"),
+        8,
+        &["00000002.history is not in the store"],
+    )?;
+    fs::rename(history.with_extension("away"), &history)?;
+
     let recover = format!("group recover {GROUP} --to eu-1 --confirm {GROUP} --time");
     app.expect(
         &format!("{recover} {lost}"),

@@ -213,9 +213,21 @@ impl Member {
         }
         // A directory that is incomplete was checked before it became so. One without pg_control can only be replaced.
         let has_control_file = self.host.settings().data_dir.join("global/pg_control").exists();
-        match self.host.has_data() && has_control_file && self.store.get().data != Data::Incomplete {
-            true => self.check_system_identifier(&facts.system_identifier).await,
-            false => Ok(()),
+        let saved = self.store.get();
+        if !self.host.has_data() || !has_control_file || saved.data == Data::Incomplete {
+            return Ok(());
+        }
+        match self.check_system_identifier(&facts.system_identifier).await {
+            Err(error) if error.code() == "CONTROL_FILE" => {
+                match saved.topology.reinit_revision > saved.reinit_done {
+                    true => Ok(()),
+                    false => Err(Error::retry(
+                        "CONTROL_FILE",
+                        "if pg_control stays unreadable, run `reeve group reinit`",
+                    )),
+                }
+            }
+            checked => checked,
         }
     }
 

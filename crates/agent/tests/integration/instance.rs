@@ -183,6 +183,8 @@ async fn programs_of_another_version_are_never_started() {
         "PostgreSQL 99, the version of the data directory, was not found",
     )
     .await;
+    fs::write(settings.data_dir.join("PG_VERSION"), "").unwrap();
+    assert_refused(&settings, "cp -p base/1/PG_VERSION").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -25,7 +25,15 @@ pub(crate) fn inspect(data_dir: &Path, may_be_standby: bool) -> Result<Option<St
     let Some(entry) = first_entry.transpose().map_err(unreadable)? else {
         return Ok(None);
     };
-    let Some(version) = read_if_there(&data_dir.join("PG_VERSION")).map_err(unreadable)? else {
+    let version = read_if_there(&data_dir.join("PG_VERSION")).map_err(unreadable)?;
+    let version = version.map(|bytes| String::from_utf8_lossy(&bytes).trim().to_owned());
+    let is_number = version.as_ref().is_some_and(|text| text.parse::<u32>().is_ok());
+    if !is_number && !was_never_started(data_dir) && is_ours(data_dir).map_err(unreadable)? {
+        let why = "has lost or damaged its file PG_VERSION. Nothing was changed. \
+                   Run `cp -p base/1/PG_VERSION .` in that directory, and start the agent again";
+        return Err(refuse(why.to_owned()));
+    }
+    let Some(version) = version else {
         return Err(refuse(format!(
             "is not empty (it contains {}) and is not a PostgreSQL data directory. Nothing was changed. \
              Name a new or empty directory; on a mount point, use a subdirectory",
@@ -41,7 +49,7 @@ pub(crate) fn inspect(data_dir: &Path, may_be_standby: bool) -> Result<Option<St
     } else if was_never_started(data_dir) && has_only_templates(data_dir) {
         "holds the remains of an initdb that was interrupted, and no data. Empty it and start the agent again"
     } else {
-        return Ok(Some(String::from_utf8_lossy(&version).trim().to_owned()));
+        return Ok(Some(version));
     };
     Err(refuse(why.to_owned()))
 }

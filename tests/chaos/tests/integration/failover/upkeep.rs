@@ -46,7 +46,7 @@ async fn standbys_are_cloned_again_when_needed_and_only_members_replicate() -> R
     keys_stay_on_their_hosts(&group).await.context("keys")?;
     lost_slot_is_replaced(&group).await.context("lost slot")?;
     interrupted_clone_is_repeated(&group).await.context("reinit")?;
-    damaged_settings_are_not_cloned(&group)
+    a_clone_repairs_damaged_settings_and_pg_control(&group)
         .await
         .context("settings")?;
     removed_members_stop_and_are_refused(&group)
@@ -115,7 +115,7 @@ async fn interrupted_clone_is_repeated(group: &LoadedGroup) -> Result<()> {
     Ok(())
 }
 
-async fn damaged_settings_are_not_cloned(group: &LoadedGroup) -> Result<()> {
+async fn a_clone_repairs_damaged_settings_and_pg_control(group: &LoadedGroup) -> Result<()> {
     let (standby, garbage) = (group.recover().await?.standbys[0].clone(), b"\xff' = \x01");
     fs::write(
         standby.postgres().data_dir().join("postgresql.auto.conf"),
@@ -131,6 +131,11 @@ async fn damaged_settings_are_not_cloned(group: &LoadedGroup) -> Result<()> {
     group.manage(Action::Reinit(standby.name().to_owned())).await?;
     group.recover().await?;
     ensure!(fs::read(standby.dir().join("agent/postgresql.auto.conf.rejected"))? == garbage);
+
+    group.fleet.lose_host(standby.name())?;
+    fs::write(standby.postgres().data_dir().join("global/pg_control"), "")?;
+    group.manage(Action::Reinit(standby.name().to_owned())).await?;
+    group.recover().await?;
     Ok(())
 }
 

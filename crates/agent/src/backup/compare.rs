@@ -176,7 +176,7 @@ async fn compare_hashes(
                 Some(session) => session,
                 none => none.insert(snapshot.another_session().await?),
             };
-            if !relation.can_be_queried(snapshot, current).await? {
+            if !relation.can_be_queried(&mut snapshot.session, current).await? {
                 differences.unchecked.push(format!("the rows of {object}"));
                 continue;
             }

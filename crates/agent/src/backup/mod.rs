@@ -20,6 +20,7 @@ mod masked;
 mod program;
 mod restore;
 pub(crate) mod roles;
+pub(crate) mod shortened;
 mod side;
 pub(crate) mod stores;
 mod swap;

@@ -12,7 +12,7 @@ use tracing::warn;
 
 use super::contents::{definitions, record, relations};
 use super::dump::{QUOTE_ALL, Server, Snapshot, dump_failed};
-use super::{Services, access, bad_order, program, roles, unlogged};
+use super::{Services, access, bad_order, program, roles, shortened, unlogged};
 use crate::failpoint::{self, Failpoint};
 use crate::postgres::{Error, Instance, Mode, connect};
 use crate::steps::{Context, Outcome, Proof, StepResult};
@@ -133,6 +133,17 @@ impl Attempt<'_> {
             return Err(needs_primary("the database has unlogged tables"));
         }
         let mut warnings = self.warnings.clone();
+        for table in shortened::in_snapshot(&mut snapshot).await? {
+            let why = format!("table {table} has lost pages, and their rows");
+            // Nothing can be repaired on a scratch server, and the other tables may be what is needed.
+            if !self.is_point_in_time {
+                return Err(Error::permanent(
+                    "DUMP_FAILED",
+                    format!("{why}; run `reeve integrity check`"),
+                ));
+            }
+            warnings.push(why);
+        }
         if self.is_point_in_time && snapshot.has_unlogged_tables {
             warnings.extend(unlogged::warnings(&mut snapshot.session).await?);
         }

@@ -140,6 +140,33 @@ async fn each_kind_of_damage_is_named_and_the_check_leaves_nothing_behind() {
     one.run("REINDEX INDEX CONCURRENTLY public.word_pkey").await;
     assert_eq!(one.check().await.damage(), None);
 
+    // A file has lost its end, with and without statistics. Statistics alone, which may be old, are no damage.
+    for (analyze, pages) in [
+        ("ANALYZE public.cut", 10),
+        ("ANALYZE public.cut", 0),
+        ("", 10),
+        ("", 0),
+    ] {
+        one.run(&format!(
+            "CREATE TABLE public.cut (id int PRIMARY KEY) WITH (autovacuum_enabled = off); \
+             INSERT INTO public.cut SELECT generate_series(1, 5000); {analyze}; \
+             UPDATE pg_class SET relpages = 99 WHERE oid = 'public.word'::regclass"
+        ))
+        .await;
+        one.run("CHECKPOINT").await;
+        let file = File::options()
+            .write(true)
+            .open(one.file("public.cut").await)
+            .unwrap();
+        file.set_len(pages * PAGE).unwrap();
+        assert_eq!(
+            one.check().await.damage().as_deref(),
+            Some("table public.cut has damaged or missing pages"),
+            "{analyze}, {pages}"
+        );
+        one.run("DROP TABLE public.cut").await;
+    }
+
     // It reads everything twice: the files, and with amcheck.
     let size: u64 = one
         .text("SELECT pg_database_size(current_database())::text")

@@ -166,7 +166,7 @@ impl Recorded {
                     Some(session) => session,
                     none => none.insert(snapshot.another_session().await?),
                 };
-                if relation.can_be_queried(snapshot, current).await? {
+                if relation.can_be_queried(&mut snapshot.session, current).await? {
                     let id = FIRST_APPENDED_ID + index as u32;
                     set.digest = append(snapshot, current, out, relation, id).await?;
                     set.columns.clone_from(&relation.stored_columns);

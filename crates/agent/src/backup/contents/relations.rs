@@ -8,7 +8,6 @@ use std::ops::Range;
 
 use sqlx::{AssertSqlSafe, PgConnection};
 
-use crate::backup::dump::Snapshot;
 use crate::postgres::identifiers::quoted;
 use crate::postgres::{Error, sqlstate_of};
 
@@ -36,7 +35,7 @@ const BEFORE_QUERY: &str = "SELECT set_config(name, 'view, foreign-table', true)
 const NOT_QUERYABLE: [&str; 2] = ["42501", "55000"];
 
 /// A table, a partitioned table with all its partitions, or a populated materialized view.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(in crate::backup) struct Relation {
     /// With its schema, quoted for SQL.
     pub(in crate::backup) name: String,
@@ -85,10 +84,9 @@ impl Relation {
     /// `current` is another session of the dump role: the planner sees today's indexes, and not those of the snapshot.
     pub(in crate::backup) async fn can_be_queried(
         &self,
-        snapshot: &mut Snapshot,
+        session: &mut PgConnection,
         current: &mut PgConnection,
     ) -> Result<bool, Error> {
-        let session = &mut snapshot.session;
         sqlx::raw_sql(BEFORE_QUERY).execute(&mut *session).await?;
         if !self.is_safe_to_plan(current, 0..self.leaf_oids.len()).await? {
             return Ok(false);

@@ -6,6 +6,7 @@ use reeve_domain::TenantId;
 use reeve_domain::integrity::SERVER;
 
 use super::{amcheck, pages};
+use crate::backup::shortened;
 use crate::postgres::{Error, Instance};
 
 /// Relations that a description of damage names.
@@ -87,7 +88,7 @@ async fn check_tenant(
                 .on_disk
                 .extend(damaged.iter().map(|path| format!("file {path}")));
             if ["XX001", "XX002"].contains(&error.code()) {
-                outcome.on_disk.insert("the system catalogs".to_owned());
+                outcome.on_disk.insert("a system catalog".to_owned());
             }
             return Err(error);
         }
@@ -106,6 +107,10 @@ async fn check_tenant(
     let is_standby: bool = sqlx::query_scalar("SELECT pg_is_in_recovery()")
         .fetch_one(host)
         .await?;
+    let shortened = shortened::in_database(host, database, is_standby).await?;
+    outcome
+        .on_disk
+        .extend(shortened.iter().map(|name| format!("table {name}")));
     if is_standby {
         return Ok(());
     }

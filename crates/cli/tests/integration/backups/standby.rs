@@ -42,6 +42,38 @@ async fn a_standby_takes_the_backup_and_a_restore_follows_a_failover() -> Result
     app.admit("hue", 1).await?;
     dumped_by(&app.done(app.start_backup("hue").await?).await?, "a standby")?;
 
+    // A table whose file was emptied would be dumped without an error.
+    app.sql(
+        "hue",
+        "CREATE TABLE cut (id int PRIMARY KEY) WITH (autovacuum_enabled = off); INSERT INTO cut VALUES (1)",
+    )
+    .await?;
+    let file = app.sql("hue", "SELECT pg_relation_filepath('cut')").await?;
+    let primary = fleet.primary(GROUP).await?;
+    app.sql("hue", "VACUUM (FREEZE) cut").await?;
+    app.sql("hue", "CHECKPOINT").await?;
+    let lsn = app.sql("hue", "SELECT pg_current_wal_flush_lsn()").await?;
+    for standby in fleet
+        .agents()
+        .iter()
+        .filter(|agent| agent.name() != primary.name())
+    {
+        let (standby, replayed) = (
+            standby.postgres(),
+            format!("SELECT (pg_last_wal_replay_lsn() >= '{lsn}')::int"),
+        );
+        until("the replay", TIMEOUT, async || {
+            Ok((standby.ask("postgres", &replayed).await? == "1").then_some(()))
+        })
+        .await?;
+        standby.ask("postgres", "CHECKPOINT").await?;
+        std::fs::write(standby.data_dir().join(&file), "")?;
+    }
+    dumped_by(&app.done(app.start_backup("hue").await?).await?, "the primary")?;
+    std::fs::write(primary.postgres().data_dir().join(&file), "")?;
+    app.expect("backup create hue", 8, &["table public.cut has lost pages"])?;
+    app.sql("hue", "DROP TABLE cut").await?;
+
     // A standby has no rows of an unlogged table.
     app.sql("hue", "CREATE UNLOGGED TABLE cache AS SELECT 1").await?;
     dumped_by(&app.done(app.start_backup("hue").await?).await?, "the primary")?;

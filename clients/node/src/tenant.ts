@@ -55,6 +55,7 @@ export interface TenantFilter {
 }
 
 export function selectTenants(all: readonly Resolution[], filter: TenantFilter): Tenant[] {
+  checkFilter(filter);
   const { channel, includeCopies = false } = filter;
   const labels = Object.entries(filter.labels ?? {});
   if ((channel !== undefined || labels.length > 0) && all.some((one) => one.channel === "")) {
@@ -66,6 +67,22 @@ export function selectTenants(all: readonly Resolution[], filter: TenantFilter):
     (channel ?? one.channel) === one.channel &&
     labels.every(([name, value]) => Object.hasOwn(one.labels, name) && one.labels[name] === value);
   return all.filter(isSelected).map(({ tenant }) => tenant);
+}
+
+/** In plain JavaScript, a filter that was ignored would run the job for too many tenants. */
+function checkFilter(filter: object): void {
+  const types: Record<string, string> = { channel: "String", labels: "Object", includeCopies: "Boolean" };
+  for (const [name, value] of Object.entries(filter)) {
+    const isValid =
+      name in types
+        ? value === undefined || Object.prototype.toString.call(value) === `[object ${types[name]}]`
+        : !["label", "channels"].includes(name);
+    if (!isValid) {
+      throw new ConfigError(
+        `the option ${name} is not valid; use channel: "a", labels: { a: "b" } or includeCopies: true`,
+      );
+    }
+  }
 }
 
 export function notFound(name: string): ReeveError {

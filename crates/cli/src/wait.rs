@@ -229,7 +229,7 @@ pub fn verdict(operation: &v1::Operation, goal: ExpectedOutcome) -> Result<(), F
 #[derive(Default)]
 struct Progress {
     reported: BTreeMap<usize, (step::State, u32)>,
-    /// What it waits for before anything of it is begun.
+    /// What it waits for in the queue, or the clients that a rotation waits for.
     waits_for: String,
     /// Whether each change is a result.
     tells_all: bool,
@@ -246,13 +246,8 @@ struct ProgressLine {
 impl Progress {
     fn changes(&mut self, operation: &v1::Operation) -> Vec<ProgressLine> {
         let mut changes = Vec::new();
-        if operation.state() == State::Queued && self.waits_for != operation.waits_for {
-            self.waits_for.clone_from(&operation.waits_for);
-            changes.push(ProgressLine {
-                mark: "▸",
-                colour: Colour::Yellow,
-                text: format!("{:<18} waits for {}", "queued", operation.waits_for),
-            });
+        if operation.state() == State::Queued {
+            changes.extend(self.new_wait(operation, "queued"));
         }
         for (at, step) in operation.steps.iter().enumerate() {
             let now = (step.state(), step.attempt);
@@ -262,9 +257,22 @@ impl Progress {
                 changes.push(change(step));
             }
         }
+        let is_draining = |step: &v1::Step| step.name == "drain_clients" && step.state() == step::State::Open;
+        if operation.steps.iter().any(is_draining) {
+            changes.extend(self.new_wait(operation, ""));
+        }
         // What failed is the reason for what is undone.
         changes.sort_by_key(|change| change.mark != FAILED);
         changes
+    }
+
+    fn new_wait(&mut self, operation: &v1::Operation, label: &str) -> Option<ProgressLine> {
+        let before = std::mem::replace(&mut self.waits_for, operation.waits_for.clone());
+        (before != self.waits_for && !self.waits_for.is_empty()).then(|| ProgressLine {
+            mark: "▸",
+            colour: Colour::Yellow,
+            text: format!("{label:<18} waits for {}", self.waits_for),
+        })
     }
 }
 
@@ -330,6 +338,16 @@ mod tests {
             steps: steps.iter().map(step).collect(),
             ..Default::default()
         }
+    }
+
+    #[test]
+    fn a_rotation_names_its_clients_once() {
+        let mut draining = operation(State::Running, &[(step::State::Open, 1)]);
+        draining.steps[0].name = "drain_clients".into();
+        draining.waits_for = "svc/ehr".into();
+        let mut progress = Progress::default();
+        assert_eq!(progress.changes(&draining)[1].text.trim(), "waits for svc/ehr");
+        assert!(progress.changes(&draining).is_empty());
     }
 
     #[test]

@@ -1,11 +1,16 @@
 // Fetches tenants' passwords, and tells the registry when this process no longer uses one.
 import { randomBytes } from "node:crypto";
+import { hostname } from "node:os";
 import { hasReason } from "../errors";
 import type { Resolution } from "../tenant";
 import { jittered, now, sleep, within } from "../time";
 import type { Channel } from "./channel";
 import type { Calls, Credential } from "./wire";
 
+/** So that an operator can find this process. The end of a pod's name is what sets it apart. */
+const HOST = hostname()
+  .replace(/[^\w-].*/, "")
+  .slice(-30);
 /** An unused password is kept for so long, so that connections can be opened during a registry outage. */
 const KEEP_MS = 30 * 60_000;
 const SWEEP_EVERY_MS = 60_000;
@@ -54,7 +59,7 @@ export class Passwords {
     const password = this.current.get(tenant.id) ?? {
       tenantId: tenant.id,
       version,
-      instance: `${this.process}.${++this.fetched}`,
+      instance: `${HOST}.${this.process}.${++this.fetched}`,
       placement,
       value: undefined,
       leases: 0,

@@ -3,7 +3,9 @@
 import asyncio
 import itertools
 import logging
+import re
 import secrets
+import socket
 import threading
 from collections import OrderedDict
 from dataclasses import dataclass, field
@@ -39,8 +41,10 @@ class Credentials:
         self._fetches: dict[str, asyncio.Task[None]] = {}
         self._unreleased: set[Credential] = set()
         self._registry: Registry | None = None
+        # So that an operator can find this process. The end of a pod's name is what sets it apart.
+        host = re.sub(r"[^\w-].*", "", socket.gethostname(), flags=re.ASCII)[-30:]
         # A name for each fetch: the registry takes an instance that has released everything for gone.
-        prefix = f"reeve-{secrets.token_hex(8)}"
+        prefix = f"{host}.reeve-{secrets.token_hex(8)}"
         self._instances = (f"{prefix}.{number}" for number in itertools.count())
 
     def take(self, tenant_id: str, version: int) -> Credential | None:

@@ -148,7 +148,12 @@ async fn enroll_into(
 ) -> Result<join::Enrolled, Failure> {
     let oidc_token = oidc_file.map_or(Ok(String::new()), files::read_text)?;
     refuse_foreign_certificates(dir, token)?;
-    let enrolled = join::enroll_with_oidc(nodes, token, &oidc_token, &request(dir)?).await?;
+    let enrolled = join::enroll_with_oidc(nodes, token, &oidc_token, &request(dir)?).await;
+    let enrolled = enrolled.map_err(|error| match error.to_string().contains("OIDC") {
+        true => Failure::from(error)
+            .fix("compare the JWT with what `reeve enrollment-token ls -o yaml` shows to an admin"),
+        false => error.into(),
+    })?;
     let [cert, _, ca] = files_of(dir);
     keep(&ca, &enrolled.identity.root_pem)?;
     keep(&cert, &enrolled.identity.chain_pem)?;

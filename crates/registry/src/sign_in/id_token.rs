@@ -1,7 +1,7 @@
 //! Verifies an ID token as OpenID Connect Core section 3.1.3.7 requires, and reads the person's groups.
 
 use jsonwebtoken::errors::ErrorKind;
-use jsonwebtoken::jwk::{Jwk, PublicKeyUse};
+use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, Jwk, PublicKeyUse};
 use jsonwebtoken::{AlgorithmFamily, DecodingKey, Validation, decode, decode_header};
 use reeve_proto::convert;
 use serde::Deserialize;
@@ -68,6 +68,8 @@ pub(super) fn signing_key(keys: &Value, id: Option<&str>) -> Option<DecodingKey>
     listed
         .filter_map(|key| Jwk::deserialize(key).ok())
         .filter(|key| matches!(key.common.public_key_use, None | Some(PublicKeyUse::Signature)))
+        // The library reads such a key, and cannot verify with it.
+        .filter(|key| !matches!(&key.algorithm, AlgorithmParameters::EllipticCurve(ec) if ec.curve == EllipticCurve::P521))
         .filter(|key| id.is_none() || key.common.key_id.as_deref() == id)
         .find_map(|key| DecodingKey::from_jwk(&key).ok())
 }

@@ -77,6 +77,8 @@ pub async fn keys(rule: &OidcRule) -> Result<Value, Error> {
     }
     match id_token::signing_key(&keys, None) {
         Some(_) => Ok(keys),
-        None => Err(unavailable("the JWKS document holds no signing key")),
+        None => Err(unavailable(
+            "the JWKS document holds no RSA, P-256, P-384 or Ed25519 signing key",
+        )),
     }
 }

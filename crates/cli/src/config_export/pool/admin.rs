@@ -77,9 +77,18 @@ impl Console {
 
     /// The databases that still have server connections from before a reload changed them.
     pub async fn with_old_connections(&mut self) -> Result<Vec<String>> {
+        self.with_servers("close_needed", "1").await
+    }
+
+    /// The databases for which PgBouncer is logging in to a server.
+    pub async fn with_logins(&mut self) -> Result<Vec<String>> {
+        self.with_servers("state", "new").await
+    }
+
+    async fn with_servers(&mut self, column: &str, value: &str) -> Result<Vec<String>> {
         let mut names = Vec::new();
         for row in self.query("SHOW SERVERS".to_owned()).await? {
-            if text(&row, "close_needed")? == "1" {
+            if text(&row, column)? == value {
                 names.push(text(&row, "database")?);
             }
         }

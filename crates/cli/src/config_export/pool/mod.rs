@@ -18,6 +18,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use tokio::signal::unix::{SignalKind, signal};
 
 use self::process::Installation;
 pub(super) use self::supervisor::Link;
@@ -31,7 +32,7 @@ use crate::session::Session;
 
 const HELP: &str = "Examples:
   reeve pool --password-file pool.password
-  reeve pool --listen 127.0.0.1:7432 --tenant cho-ray --mode session --set default_pool_size=20
+  reeve pool --listen 127.0.0.1:7432 --tenant cho-ray --mode transaction --set default_pool_size=20
 
 Each tenant is a database that is named by its slug, as in jdbc:postgresql://127.0.0.1:6432/cho-ray.
 The address, user and password stay the same through failovers, moves and rotations.
@@ -65,8 +66,8 @@ pub struct Pool {
         value_name = "NAME"
     )]
     network: String,
-    /// How long a client keeps a server connection. SET, LISTEN and session locks need `session`
-    #[arg(long, value_enum, default_value = "transaction")]
+    /// How long a client keeps a server connection. With `transaction`, the connection's settings are lost, such as its isolation level
+    #[arg(long, value_enum, default_value = "session")]
     mode: Mode,
     /// A setting of pgbouncer.ini; repeat it for several
     #[arg(long = "set", value_parser = settings::parse, value_name = "NAME=VALUE")]
@@ -86,6 +87,8 @@ pub async fn run(args: Pool, session: &Session) -> Result<(), Failure> {
     restart_without_libpq_variables()?;
     let password = password(&args)?;
     let installation = Installation::prepare(&args, &password)?;
+    // Operators send it to make PgBouncer reload, which the pool does by itself.
+    let _ignored = signal(SignalKind::hangup());
     let interrupted = writer::interruption()?;
     tokio::pin!(interrupted);
     let from_environment = tokio::select! {
@@ -108,7 +111,7 @@ pub async fn run(args: Pool, session: &Session) -> Result<(), Failure> {
     };
     let (api, renewal) = session.lasting()?;
     let (mut supervisor, link) = Supervisor::new(&installation, session, installation.greeting(&args));
-    let instance = writer::instance("pool", &args.listen.to_string());
+    let instance = writer::instance(&format!("{}.pool", host_name()), &args.listen.to_string());
     let mut writer = ConfigWriter::new(pgbouncer::SHAPE, plan, instance, api, session).for_pool(link);
     let renewal = tokio::spawn(renewal);
     let ended = tokio::select! {
@@ -139,6 +142,15 @@ fn restart_without_libpq_variables() -> Result<(), Failure> {
     };
     Err(Failure::error("the pool did not start", error.to_string())
         .fix("unset the variables that begin with PG"))
+}
+
+/// As much of it as the registry accepts in the name of a process.
+fn host_name() -> String {
+    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    name.chars()
+        .take_while(|c| c.is_ascii_alphanumeric() || *c == '-')
+        .take(40)
+        .collect()
 }
 
 fn password(args: &Pool) -> Result<String, Failure> {

@@ -13,8 +13,8 @@ use tempfile::TempDir;
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
-use super::Pool;
 use super::settings::{self, ROOTS_FILE, TENANTS_FILE, USERS_FILE, Version};
+use super::{Mode, Pool};
 use crate::config_export::pgbouncer;
 use crate::failure::{Exit, Failure};
 use crate::files;
@@ -92,6 +92,9 @@ impl Installation {
     pub fn greeting(&self, args: &Pool) -> String {
         let (listen, (major, minor)) = (self.listen, self.version);
         let mut text = format!("listening as user {} at postgresql://{listen}/TENANT", args.user);
+        if args.mode == Mode::Transaction {
+            text += "\nwarning: in this mode, set the isolation level and other settings in each transaction, not on the connection";
+        }
         if !settings::supports_prepared_statements(args.mode, self.version) {
             text += &format!(
                 "\nPgBouncer {major}.{minor} forgets prepared statements after each transaction. Turn them off \

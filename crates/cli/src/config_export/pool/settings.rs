@@ -18,15 +18,12 @@ const PREPARED_STATEMENTS_SINCE: Version = (1, 21);
 
 /// `--set` can change these.
 const DEFAULTS: &[(&str, &str)] = &[
-    ("default_pool_size", "8"),
     ("max_client_conn", "10000"),
     ("server_idle_timeout", "30"),
     // How long a query waits for a new primary.
     ("query_wait_timeout", "30"),
     // After a failed login, PgBouncer refuses the tenant's queries for this long.
     ("server_login_retry", "1"),
-    // JDBC sends it. Its default has printed exact values since PostgreSQL 12.
-    ("ignore_startup_parameters", "extra_float_digits"),
     ("log_connections", "0"),
     ("log_disconnections", "0"),
     ("log_stats", "0"),
@@ -86,10 +83,17 @@ pub(super) fn ini(args: &Pool, version: Version, folder: &Path) -> String {
             .iter()
             .map(|(name, value)| (name.as_str(), value.clone())),
     );
-    let mode = match args.mode {
-        Mode::Transaction => "transaction",
-        Mode::Session => "session",
+    // JDBC sends it. Its default has printed exact values since PostgreSQL 12.
+    let ignored = all.entry("ignore_startup_parameters").or_default();
+    *ignored = format!("extra_float_digits,{ignored}")
+        .trim_end_matches(',')
+        .to_owned();
+    let (mode, size) = match args.mode {
+        Mode::Transaction => ("transaction", "8"),
+        // The application's own pool is the limit.
+        Mode::Session => ("session", "100"),
     };
+    all.entry("default_pool_size").or_insert_with(|| size.into());
     all.extend([
         ("admin_users", admin::USER.into()),
         ("auth_file", path(USERS_FILE)),

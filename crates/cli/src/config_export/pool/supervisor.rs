@@ -13,14 +13,16 @@ use super::process::{Installation, Process};
 use crate::failure::Failure;
 use crate::session::Session;
 
-/// Between checks while a tenant is paused or has old connections.
+/// Between checks while a tenant changes its primary.
 const BUSY_PERIOD: Duration = Duration::from_millis(200);
-const IDLE_PERIOD: Duration = Duration::from_secs(5);
+const IDLE_PERIOD: Duration = Duration::from_secs(1);
 /// A query on a frozen host never ends, and would keep its place in the pool.
 const FORMER_PRIMARY_TIMEOUT: Duration = Duration::from_secs(3);
 /// A PgBouncer that cannot be updated for this long is stopped, so that it does not serve from old addresses.
 const FAILING_MAX: Duration = Duration::from_secs(30);
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
+const LOGINS_TIMEOUT: Duration = Duration::from_secs(2);
+const LOGINS_POLL: Duration = Duration::from_millis(10);
 
 /// What the tenants' file holds. Tenants are named by slug.
 #[derive(Clone, Default)]
@@ -181,9 +183,37 @@ impl Follower<'_> {
         }
     }
 
+    /// Pauses the tenants whose password rotates, and waits for their logins in progress. Newer PgBouncers abort those
+    /// at a reload, and then refuse queries as if the server were down.
+    async fn finish_logins(&mut self, routes: &Routes) -> Result<()> {
+        let mut rotating = self.console.databases().await?;
+        rotating.retain(|slug, loaded| {
+            routes
+                .targets
+                .get(slug)
+                .is_some_and(|new| new.role != loaded.target.role)
+        });
+        for slug in rotating.keys() {
+            self.console.pause(slug).await?;
+        }
+        let deadline = Instant::now() + LOGINS_TIMEOUT;
+        while Instant::now() < deadline
+            && self
+                .console
+                .with_logins()
+                .await?
+                .iter()
+                .any(|slug| rotating.contains_key(slug))
+        {
+            sleep(LOGINS_POLL).await;
+        }
+        Ok(())
+    }
+
     /// Returns how soon to check again.
     async fn apply(&mut self, routes: Routes) -> Result<Duration> {
         if routes.generation != self.loaded.generation {
+            self.finish_logins(&routes).await?;
             self.console.reload().await?;
         }
         // Some versions answer RELOAD with success although they could not read the file.
@@ -220,7 +250,7 @@ impl Follower<'_> {
                 _ => {}
             }
         }
-        let is_idle = with_old_connections.is_empty() && self.loaded.changing_primary.is_empty();
+        let is_idle = self.moved.is_empty() && self.loaded.changing_primary.is_empty();
         self.applied.send_replace(Applied {
             generation: self.loaded.generation,
             with_old_connections,

@@ -4,9 +4,10 @@ import java.sql.PreparedStatement;
 import java.sql.ResultSet;
 import java.sql.SQLException;
 
-/** Inserts rows over one JDBC connection, and prints "ok ROW LOGIN" or "error MESSAGE" for each. Arguments: URL, password. */
+/** Inserts rows, and prints "ok ROW ISOLATION LOGIN" or "error MESSAGE" for each. Arguments: URL, password. */
 public class PoolWriter {
-    private static final String INSERT = "INSERT INTO patient (name) VALUES (?) RETURNING session_user";
+    private static final String INSERT = "INSERT INTO patient (name) VALUES (?) "
+            + "RETURNING current_setting('transaction_isolation') || ' ' || session_user";
 
     public static void main(String[] args) throws InterruptedException {
         int row = 0;
@@ -14,7 +15,9 @@ public class PoolWriter {
             try (Connection connection = DriverManager.getConnection(args[0], "app", args[1]);
                     PreparedStatement insert = connection.prepareStatement(INSERT)) {
                 connection.setAutoCommit(false);
-                while (true) {
+                connection.setTransactionIsolation(Connection.TRANSACTION_SERIALIZABLE);
+                // As a pool does, it replaces its connection now and then.
+                for (int use = 0; use < 40; use++) {
                     insert.setString(1, Integer.toString(++row));
                     try (ResultSet result = insert.executeQuery()) {
                         result.next();

@@ -29,7 +29,7 @@ async fn jdbc_keeps_one_url_through_a_rotation_failovers_and_a_move() -> Result<
         folder: tempfile::tempdir()?,
     };
     // The pool starts before there is a tenant.
-    let mut pool = pod.start_pool().await?;
+    let mut pool = pod.start_pool(&[]).await?;
     app.expect(
         "tenant create cho-ray --region vn --allow-region eu --channel app",
         0,
@@ -37,13 +37,10 @@ async fn jdbc_keeps_one_url_through_a_rotation_failovers_and_a_move() -> Result<
     )?;
     fleet.wait_replicated("vn-1").await?;
     let _writer = pod.start_writer()?;
-    ensure!(pod.next_write().await?.ends_with("_a"));
+    ensure!(pod.next_write().await?.contains(" serializable "));
 
-    // The grace period is longer than the timeout, so the pool must acknowledge.
-    let errors = pod.lines("error ")?;
-    app.expect("secret rotate cho-ray", 0, &[])?;
-    ensure!(pod.next_write().await?.ends_with("_b"));
-    ensure!(pod.lines("error ")? == errors, "{:?}", pod.lines("error ")?);
+    kill_process(pid(pool.id())?, Signal::HUP)?;
+    pod.rotate(&app, "_b").await?;
 
     app.expect("group switchover vn-1", 0, &[])?;
     pod.next_write().await.context("after a switchover")?;
@@ -72,8 +69,16 @@ async fn jdbc_keeps_one_url_through_a_rotation_failovers_and_a_move() -> Result<
         0,
         &["keep their access"],
     )?;
-    let mut pool = pod.start_pool().await?;
+    let mut pool = pod
+        .start_pool(&[
+            "--mode",
+            "transaction",
+            "--set",
+            "ignore_startup_parameters=search_path",
+        ])
+        .await?;
     pod.next_write().await?;
+    pod.rotate(&app, "_a").await?;
 
     kill_process(pid(pool.id())?, Signal::TERM)?;
     ensure!(pool.wait().await?.success());
@@ -103,9 +108,10 @@ struct Pod<'a> {
 }
 
 impl Pod<'_> {
-    async fn start_pool(&self) -> Result<Child> {
+    async fn start_pool(&self, flags: &[&str]) -> Result<Child> {
         let pool = Command::new(env!("CARGO_BIN_EXE_reeve"))
             .args(["pool", "--listen", &self.port.to_string()])
+            .args(flags)
             .env("REEVE_NODES", self.fleet.addresses().join(","))
             .env("REEVE_IDENTITY", self.folder.path().join("identity"))
             .env("REEVE_JOIN_TOKEN", &self.token)
@@ -118,6 +124,15 @@ impl Pod<'_> {
             .spawn()?;
         self.wait_listening(true).await?;
         Ok(pool)
+    }
+
+    /// The grace period is longer than the command's timeout, so the pool must acknowledge.
+    async fn rotate(&self, app: &Channel<'_>, next_login: &str) -> Result<()> {
+        let errors = self.lines("error ")?;
+        app.expect("secret rotate cho-ray", 0, &[])?;
+        ensure!(self.next_write().await?.ends_with(next_login));
+        ensure!(self.lines("error ")? == errors, "{:?}", self.lines("error ")?);
+        Ok(())
     }
 
     async fn wait_listening(&self, is_open: bool) -> Result<()> {

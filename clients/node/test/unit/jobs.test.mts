@@ -7,6 +7,7 @@ import { after, test } from "node:test";
 import { BullModule, getFlowProducerToken, getQueueToken, Processor, WorkerHost } from "@nestjs/bullmq";
 import { Test } from "@nestjs/testing";
 import { type FlowProducer, type Job, Queue } from "bullmq";
+import { Queue as Queue5 } from "bullmq5";
 import { jobTenant, tenantQueue } from "../../dist/bullmq.js";
 import { Reeve } from "../../dist/index.js";
 import { ReeveModule } from "../../dist/nestjs.js";
@@ -88,4 +89,43 @@ test("a tenant finds and removes only its own jobs", async (t) => {
   assert.deepEqual(await reeve.runAs("a", count), [3, 2]);
   await reeve.runAs("a", () => exports.remove("report"));
   assert.deepEqual(await reeve.runAs("a", count), [1, 1]);
+});
+
+test("a tenant finds only its own flows, also by the id that it gave", async (t) => {
+  const [flows, queueName] = [module.get<FlowProducer>(getFlowProducerToken("flows")), "reports"];
+  const reports = tenantQueue(new Queue(queueName, { connection }));
+  t.after(() => reports.close());
+  const flow = { name: "root", queueName, opts: { jobId: "root" }, children: [{ name: "part", queueName }] };
+  const { job } = await reeve.runAs("a", () => flows.add(flow));
+  for (const id of ["root", job.id ?? ""]) {
+    const find = async () => [
+      Boolean(await flows.getFlow({ id, queueName })),
+      (await reports.getDependencies(id, "pending", 0, -1)).total,
+      await reports.addJobLog(id, "read").then(Boolean, () => false),
+    ];
+    assert.deepEqual(await reeve.runAs("a", find), [true, 1, true]);
+    assert.deepEqual(await reeve.runAs("b", find), [false, 0, false]);
+  }
+});
+
+/* eslint-disable @typescript-eslint/no-deprecated -- applications on BullMQ 5 still use these */
+test("each tenant has its own repeatable and debounced jobs of BullMQ 5", async (t) => {
+  const daily = tenantQueue(new Queue5("daily", { connection }));
+  t.after(() => daily.close());
+  const repeat = { pattern: "0 0 29 2 *" };
+  for (const slug of ["a", "b", "a"]) {
+    await reeve.runAs(slug, async () => {
+      await daily.add("plain", {}, { repeat });
+      await daily.add("keyed", {}, { repeat: { ...repeat, key: "keyed" } });
+      await daily.add("debounced", {}, { delay: 600_000, debounce: { id: "one" } });
+    });
+  }
+  const names = async () => (await daily.getDelayed()).map(({ name }) => name).toSorted();
+  await reeve.runAs("a", async () => {
+    await daily.removeRepeatable("plain", repeat);
+    assert.deepEqual(await names(), ["debounced", "keyed"]);
+    for (const { key } of await daily.getRepeatableJobs()) await daily.removeRepeatableByKey(key);
+    assert.deepEqual(await names(), ["debounced"]);
+  });
+  assert.deepEqual(await reeve.runAs("b", names), ["debounced", "keyed", "plain"]);
 });

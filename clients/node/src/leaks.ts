@@ -25,7 +25,7 @@ export interface LeakCheck {
   plant: (mark: string, tenant: Tenant) => unknown;
   /** Returns the headers of a signed-in user. They are also tried at the other tenant. */
   signIn?: (client: TenantClient) => Promise<Headers>;
-  /** Paths to get, or functions that send requests. */
+  /** Paths to get, each of which must show the mark, or functions that send requests. */
   requests: readonly (string | ((client: TenantClient) => Promise<unknown>))[];
   /** Paths of event streams, or functions that subscribe, pass events to `client.see`, and return how to stop. */
   subscriptions?: readonly (string | ((client: TenantClient) => Promise<() => unknown>))[];
@@ -143,6 +143,12 @@ class Search {
     if (this.leaks.size > 0) throw new LeakError([...this.leaks]);
     const blind = this.sides.find(({ marked }) => [...marked].every((name) => name === "signIn"));
     if (blind) throw new Error(`no response to ${blind.tenant.slug} held its own mark; plant it where a request reads`);
+    // A shared cache that was filled before the check returns neither tenant's mark.
+    for (const path of this.check.requests.filter((given) => typeof given === "string")) {
+      const slug = this.sides.find(({ marked }) => !marked.has(`request ${path}`))?.tenant.slug;
+      if (slug)
+        throw new Error(`${path} never showed ${slug} its own mark; plant it there, and start with empty caches`);
+    }
   }
 
   /** Returns the subscriptions' names. */

@@ -197,6 +197,8 @@ test("the leak check finds each kind of shared state, and passes its remedy", as
   const cases: [Pick<LeakCheck, "requests" | "subscriptions" | "signIn" | "timeoutMs">, RegExp?][] = [
     [{ requests: ["/unsplit"] }, /request \/unsplit: b got data of a/],
     [{ requests: ["/cached"] }],
+    // The first case has filled this cache.
+    [{ requests: ["/queued/bound", "/unsplit"] }, /unsplit never showed a its own mark/],
     [{ requests: ["/queued/plain"] }, /request \/queued\/plain: . got data of/],
     [{ requests: ["/queued/bound"] }],
     [{ requests: [admitLater] }, /table "Patient" of . holds data of/],

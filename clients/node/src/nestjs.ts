@@ -46,7 +46,7 @@ import { wrapMethod } from "./methods";
 import { bindFastifySessions, type Fastify } from "./nest/fastify";
 import { bindGraphqlFields } from "./nest/graphql";
 import { restoreInInterceptors } from "./nest/interceptors";
-import { carryTenantInJobs, providersOf, splitSharedState } from "./nest/shared-state";
+import { carryTenantInJobs, providersOf, splitApolloCaches, splitSharedState } from "./nest/shared-state";
 import { bindGateways, bindUpgrades, type Choose } from "./nest/sockets";
 import { bindTokens } from "./nest/tokens";
 import { refuseOtherTenants } from "./observables";
@@ -382,7 +382,9 @@ export class ReeveModule implements NestModule, OnModuleInit, OnApplicationBoots
   }
 
   onApplicationBootstrap(): void {
-    bindGraphqlFields(providersOf(this.modules));
+    const providers = providersOf(this.modules);
+    bindGraphqlFields(providers);
+    splitApolloCaches(providers);
   }
 
   /** A wrong setup stops the application. An unreachable registry does not. */

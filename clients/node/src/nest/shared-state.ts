@@ -2,11 +2,12 @@
 import type { ModulesContainer } from "@nestjs/core";
 import { tenantFlows, tenantProcessor, tenantQueue } from "../bullmq";
 import type { Logger } from "../config";
-import { tenantIfAny, tenantKey } from "../context";
+import { storage, tenantIfAny, tenantKey } from "../context";
 import { ConfigError } from "../errors";
 import { hasMethods, type Method, wrapMethod } from "../methods";
 import type { Reeve } from "../reeve";
 import { isTenantDataSource } from "../typeorm";
+import { splitSagas } from "./sagas";
 
 /** A provider's instance, and the names of its token and of its classes. Names spare us importing the modules. */
 export interface Provided {
@@ -40,9 +41,29 @@ export function splitSharedState(providers: Provided[], logger: Logger): void {
     if (changed.has(instance)) continue;
     changed.add(instance);
     if (names.includes("CACHE_MANAGER")) splitCache(instance);
+    if (names.includes("EventBus")) splitSagas(instance);
     if (names.includes("ThrottlerStorage")) wrapMethod(instance, "increment", withOwnKey);
     if (names.includes("DataSource") && hasMethods(instance, "createQueryRunner") && !isTenantDataSource(instance)) {
       logger.warn("all tenants share a TypeORM data source; if it holds their data, pass its options to tenantTypeOrm");
+    }
+  }
+}
+
+/** Apollo's server, and so its cache, exists only after the modules have started. */
+export function splitApolloCaches(providers: Provided[]): void {
+  for (const { names, instance } of providers) {
+    if (!names.includes("AbstractGraphQLDriver")) continue;
+    const cache = (instance as { apolloServer?: { cache?: object } }).apolloServer?.cache;
+    if (!cache || changed.has(cache)) continue;
+    changed.add(cache);
+    for (const name of ["get", "set", "delete"]) {
+      wrapMethod(cache, name, (call, key: string, ...rest) => {
+        // A persisted query is a query's text under its hash.
+        if (key.startsWith("apq:")) return call(key, ...rest);
+        // The response to a request without a tenant may still hold a tenant's data, from a field with @HostOnly().
+        if (key.startsWith("fqc:") && storage.getStore()?.refusal) return Promise.resolve(undefined);
+        return call(ownKey(key), ...rest);
+      });
     }
   }
 }

@@ -198,13 +198,14 @@ def test_a_view_never_runs_as_another_requests_tenant(leak_test: LeakTest, setti
         leak_test.check(lambda tenant: client.get("/notes", headers={"host": tenant.host}))
 
 
-def test_a_channels_group_belongs_to_one_tenant(leak_test: LeakTest) -> None:
+@pytest.mark.parametrize("group", ["ward", "w" * 99])
+def test_a_channels_group_belongs_to_one_tenant(leak_test: LeakTest, group: str) -> None:
     class Ward(AsyncWebsocketConsumer):
-        groups = ("ward",)
+        groups = (group,)
 
         async def receive(self, text_data: Any = None, bytes_data: Any = None) -> None:
             text = await database_sync_to_async(views.texts)()
-            await self.channel_layer.group_send("ward", {"type": "news", "text": text})
+            await self.channel_layer.group_send(group, {"type": "news", "text": text})
 
         async def news(self, event: dict[str, str]) -> None:
             await self.send(event["text"])

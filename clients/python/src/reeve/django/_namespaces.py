@@ -1,6 +1,7 @@
 """Puts the tenant's id into cache keys and Channels' group names."""
 
 from collections.abc import Callable
+from hashlib import sha256
 from importlib.util import find_spec
 from typing import Any
 
@@ -8,6 +9,9 @@ from django.core.cache import CacheHandler, caches
 
 from .._context import current_tenant, tenant_id_or_none
 from ._client import shared
+
+# Channels refuses longer names.
+GROUP_LENGTH_MAX = 99
 
 
 def split_caches() -> None:
@@ -60,7 +64,10 @@ def _split_layer(layer: Any, alias: str) -> Any:
         async def call(group: str, *args: Any, **options: Any) -> Any:
             prefix = f"{current_tenant().id}."
             # The in-memory layer calls its own methods.
-            return await method(prefix + group.removeprefix(prefix), *args, **options)
+            own = prefix + group.removeprefix(prefix)
+            if len(own) > GROUP_LENGTH_MAX:
+                own = prefix + sha256(own.encode()).hexdigest()[:40]
+            return await method(own, *args, **options)
 
         return call
 

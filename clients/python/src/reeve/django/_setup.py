@@ -4,7 +4,7 @@ from collections.abc import Callable
 from functools import wraps
 from threading import RLock
 
-from . import _files, _guards, _handlers, _logins, _namespaces, _types
+from . import _cacheops, _files, _guards, _handlers, _logins, _namespaces, _types
 from ._client import shared
 
 _lock = RLock()
@@ -30,6 +30,7 @@ def install_before_models() -> None:
     """The part that imports no model. Django creates the database backend while it defines its first model."""
     shared("caches")
     _namespaces.split_caches()
+    _cacheops.split_keys()
     _files.split_uploads()
     _files.split_storages()
     _namespaces.split_channel_groups()

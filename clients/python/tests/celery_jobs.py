@@ -6,6 +6,7 @@ from typing import Any
 
 import django
 from celery import Celery, chord
+from celery.exceptions import WorkerLostError
 from django.db import connection
 
 import reeve.celery
@@ -36,6 +37,12 @@ def without_queries() -> str:
     return "ran"
 
 
+@app.task(name="crash")
+def crash() -> None:
+    get_reeve().close()
+    os._exit(1)
+
+
 def fail_once() -> None:
     """The first task for `late` finds it unavailable, as during a move."""
     run_as, errors = get_reeve().run_as, [Unavailable("being moved")]
@@ -51,6 +58,10 @@ def fail_once() -> None:
 
 def send() -> None:
     check, expected = unittest.TestCase(), []
+    # The worker's main process starts its own client to report this, and forks the next process from it.
+    with get_reeve().run_as("b"):
+        for _ in range(2):
+            check.assertRaises(WorkerLostError, crash.delay().get, 120)
     for slug in "bcbc":
         with get_reeve().run_as(slug) as tenant:
             own = tenant.id

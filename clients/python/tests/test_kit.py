@@ -1,4 +1,4 @@
-"""Runs two projects' own tests with the pytest plugin and with Django's runner, on an ordinary PostgreSQL."""
+"""Runs sample projects' own tests with the pytest plugin and with Django's runner, on an ordinary PostgreSQL."""
 
 import os
 import shutil
@@ -7,6 +7,7 @@ import sys
 import tempfile
 import unittest
 from pathlib import Path
+from unittest import mock
 
 import psycopg
 
@@ -31,6 +32,7 @@ class Kit(unittest.TestCase):
         control("init", "-o", "--username postgres --auth trust --no-sync --encoding UTF8 --locale C")
         control("start", "-o", f"-c listen_addresses= -c fsync=off -k {folder} -p 5432")
         cls.addClassCleanup(control, "stop", "-m", "immediate")
+        cls.folder = folder
         cls.server = f"host={folder} port=5432 user=postgres"
 
     def run_in(self, project: str, *command: str, database: str | None = "postgres") -> tuple[int, str]:
@@ -70,3 +72,15 @@ class Kit(unittest.TestCase):
         with psycopg.connect(self.server, dbname="api") as connection:
             connection.execute("CREATE TABLE visits_visit (id serial, mrn text, reason text)")
         self.check("fastapi_project", *PYTEST, database="api")
+
+    def test_celery_results_and_cacheops(self) -> None:
+        command = ["redis-server", "--port", "0", "--unixsocket", f"{self.folder}/redis", "--save", ""]
+        redis = self.enterContext(subprocess.Popen(command, stdout=subprocess.PIPE, text=True))
+        self.addCleanup(redis.terminate)
+        self.assertTrue(any("eady to accept connections" in line for line in redis.stdout))
+        with psycopg.connect(self.server, autocommit=True) as connection:
+            for name in ("a", "b", "shared"):
+                connection.execute(f"CREATE DATABASE {name}")
+        with mock.patch.dict(os.environ, SOCKET_FOLDER=self.folder):
+            code, output = self.run_in("redis_project", "unittest", "checks", database=None)
+        self.assertEqual(code, 0, output)

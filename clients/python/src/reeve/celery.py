@@ -1,12 +1,15 @@
 """Runs each Celery task as the tenant that sent it."""
 
+import logging
 from collections.abc import Callable
 from contextlib import ExitStack
 from typing import Any
 
 from celery import Celery, signals
 from celery.exceptions import Retry
+from celery.worker.request import Request
 
+from ._celery_results import guard_results, refuse_shared_ids
 from ._context import RequestContext, tenant_id_or_none
 from .client import Reeve, close_all
 from .errors import Unavailable
@@ -39,7 +42,11 @@ def install(app: Celery, reeve: Reeve | None = None) -> None:
     def guard_tasks(**_: Any) -> None:
         for task in app.tasks.values():
             _fail_before_start(task)
+        for method in ("on_timeout", "on_failure", "_announce_revoked", "_announce_cancelled"):
+            _report_as_tenant(method, app, reeve)
 
+    guard_results()
+    refuse_shared_ids(app)
     signals.before_task_publish.connect(_add_header)
     signals.worker_init.connect(guard_tasks, weak=False)
     # These two also enclose the task's handlers, and the sending of its callbacks and the rest of its chain.
@@ -67,6 +74,24 @@ def _leave(task: Any, **_: Any) -> None:
 
 def _close(**_: Any) -> None:
     close_all()
+
+
+def _report_as_tenant(method: str, app: Celery, reeve: Reeve | None) -> None:
+    """The worker's main process stores the result, and calls the errbacks, of a task that was killed or revoked."""
+    original = getattr(Request, method)
+
+    def report(request: Any, *args: Any, **options: Any) -> Any:
+        name = request.request_dict.get(HEADER)
+        with ExitStack() as context:
+            # With `return_ok`, the task's own process has reported the failure.
+            if name and request.app is app and not options.get("return_ok"):
+                try:
+                    context.enter_context((reeve or _django_client()).run_as(name))
+                except Exception as error:  # noqa: BLE001 (the worker must still acknowledge the task)
+                    logging.getLogger("reeve").warning("task %s ends without its tenant: %s", request.id, error)
+            return original(request, *args, **options)
+
+    setattr(Request, method, report)
 
 
 def _fail_before_start(task: Any) -> None:

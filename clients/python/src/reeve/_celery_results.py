@@ -1,0 +1,61 @@
+"""Keeps tenants apart in a Celery result backend that they share."""
+
+import re
+from functools import cache, wraps
+from typing import Any
+
+from celery import Celery
+from celery.backends.base import Backend, DisabledBackend
+from celery.result import AsyncResult
+
+from ._context import tenant_id_or_none
+from .errors import ConfigError, WrongTenant
+
+OWNER = "reeve_tenant"
+# Not versions 3 and 5, which are hashes of a name.
+UNIQUE_UUID = re.compile(r"[\da-f]{8}-?[\da-f]{4}-?[1467][\da-f]{3}-?[89ab][\da-f]{3}-?[\da-f]{12}", re.IGNORECASE)
+
+
+@cache
+def guard_results() -> None:
+    """Records the tenant in each result, and refuses it to other tenants. Code without a tenant reads them all."""
+    make, read, unwrap = Backend._get_result_meta, AsyncResult._get_task_meta, AsyncResult.maybe_throw
+
+    def make_owned(*args: Any, **options: Any) -> Any:
+        meta, tenant_id = make(*args, **options), tenant_id_or_none()
+        return {**meta, OWNER: tenant_id} if tenant_id else meta
+
+    def read_own(result: Any) -> Any:
+        meta, tenant_id = read(result), tenant_id_or_none()
+        if tenant_id and meta and meta.get(OWNER, tenant_id) != tenant_id:
+            raise WrongTenant(f"the result of task {result.id} belongs to another tenant")
+        return meta
+
+    # `get` ends here, and would use the result that it waited for without reading it again.
+    def unwrap_own(result: Any, *args: Any, **options: Any) -> Any:
+        read_own(result)
+        return unwrap(result, *args, **options)
+
+    Backend._get_result_meta, AsyncResult._get_task_meta, AsyncResult.maybe_throw = make_owned, read_own, unwrap_own
+
+
+def refuse_shared_ids(app: Celery) -> None:
+    """Two tenants both have a `report-1`, and the backend would keep only one of their results."""
+    send = app.send_task
+
+    @wraps(send)
+    def send_task(*args: Any, **options: Any) -> Any:
+        task_id, tenant_id = str(options.get("task_id") or ""), tenant_id_or_none()
+        if task_id and tenant_id and tenant_id not in task_id and not UNIQUE_UUID.search(task_id):
+            # A retry keeps its id, which a sender without a tenant may have chosen.
+            is_retry = app.current_task and app.current_task.request.id == task_id
+            if not is_retry and not options.get("ignore_result") and _is_shared(app.backend):
+                raise ConfigError(f"all tenants would share the task id {task_id}; put current_tenant().id into it")
+        return send(*args, **options)
+
+    app.send_task = send_task
+
+
+def _is_shared(backend: Any) -> bool:
+    """Django's database and caches are split by tenant already."""
+    return not isinstance(backend, DisabledBackend) and not backend.__module__.startswith("django_celery_results.")

@@ -25,8 +25,8 @@ pub(super) async fn run() -> Result<()> {
     let visits = root().join("tests/interop/visits");
     let fleet = Fleet::builder()
         .regions(["vn"])
-        .schema("visits", &visits)
-        .schema("other", &visits)
+        .schema("visits", visits)
+        .builtin_examples()
         .start()
         .await?;
     let issuer = Issuer::start().await?;
@@ -161,7 +161,7 @@ async fn jobs_select_tenants(fleet: &Fleet, drivers: &[Driver]) -> Result<()> {
         ensure!(ended.state() == v1::operation::State::Done, "{ended:?}");
         Ok(())
     };
-    for (slug, channel, plan) in [("a", "visits", "gold"), ("b", "other", "basic")] {
+    for (slug, channel, plan) in [("a", "visits", "gold"), ("b", "ehr", "basic")] {
         let mut order = tenants::order(slug, &format!("{slug}.example"), "vn", channel);
         order.labels.insert("plan".into(), plan.into());
         done(Some(tenants::create(api, order).await?)).await?;

@@ -1,11 +1,12 @@
 // Middleware for Express and Connect.
-import type { IncomingMessage, ServerResponse } from "node:http";
+import type { IncomingMessage, Server, ServerResponse } from "node:http";
 import { type Context, storage } from "./context";
 import { ReeveError } from "./errors";
 import { outageOf } from "./outage";
 import type { Reeve } from "./reeve";
 import { beginRequest } from "./request";
 import { type SelectOptions, tenantSelector } from "./select";
+import { bindUpgrades } from "./upgrades";
 
 type Next = (error?: unknown) => void;
 
@@ -20,6 +21,12 @@ export function tenantMiddleware(reeve: Reeve, options?: SelectOptions) {
       (error: unknown) => tenantErrors(error, request, response, next),
     );
   };
+}
+
+/** Runs each `ws` client of this server as the tenant of its upgrade, which no middleware sees, or refuses it. */
+export function tenantUpgrades(reeve: Reeve, server: Server, options?: Omit<SelectOptions, "bindLogins">): void {
+  const select = tenantSelector(reeve, options);
+  bindUpgrades(server, async (request) => ({ tenant: await select(request), isSocket: true }));
 }
 
 /** An error handler that answers for a `ReeveError` or a lost database connection, and passes on other errors. */

@@ -47,7 +47,7 @@ import { bindFastifySessions, type Fastify } from "./nest/fastify";
 import { bindGraphqlFields } from "./nest/graphql";
 import { restoreInInterceptors } from "./nest/interceptors";
 import { carryTenantInJobs, providersOf, splitApolloCaches, splitSharedState } from "./nest/shared-state";
-import { bindGateways, bindUpgrades, type Choose } from "./nest/sockets";
+import { bindGateways, type Choose, socketAdmission } from "./nest/sockets";
 import { bindTokens } from "./nest/tokens";
 import { refuseOtherTenants } from "./observables";
 import { outageOf } from "./outage";
@@ -57,6 +57,7 @@ import { beginRequest, contextOf } from "./request";
 import { type Request, type SelectOptions, tenantSelector } from "./select";
 import { bindSession } from "./sessions";
 import type { Tenant } from "./tenant";
+import { type Admit, bindUpgrades } from "./upgrades";
 
 export { asSubscriber, sameTenant } from "./observables";
 export type { Tenant } from "./tenant";
@@ -67,6 +68,8 @@ export interface ReeveModuleOptions extends ReeveOptions, SelectOptions {
   userTenant?: (user: any) => string | readonly string[] | null | undefined;
   /** Runs the jobs of `@nestjs/bullmq` as the tenant that added them. */
   bullmq?: boolean;
+  /** Refuses a WebSocket whose first request selects no tenant. Otherwise its handlers run without one. */
+  requireSocketTenant?: boolean;
 }
 
 /** `PrismaClient`, or a subclass that passes its constructor's argument on. */
@@ -315,6 +318,7 @@ export class ReeveModule implements NestModule, OnModuleInit, OnApplicationBoots
   }
 
   private readonly choose: Choose;
+  private readonly admit: Admit;
 
   constructor(
     @Inject(Reeve) private readonly reeve: Reeve,
@@ -333,11 +337,12 @@ export class ReeveModule implements NestModule, OnModuleInit, OnApplicationBoots
         (refusal: unknown) => void (context.refusal = refusal as Error),
       );
     };
+    this.admit = socketAdmission(this.choose, options.requireSocketTenant, logger);
     // The module must start before any other uses a cache or starts a worker, and stop after they have finished.
     for (const module of modules.values()) if (module.metatype === ReeveModule) module.distance = Infinity;
     restoreInInterceptors(contextCreator);
     wrapMethod(config, "setIoAdapter", (set, adapter: object) => {
-      bindGateways(adapter, this.choose);
+      bindGateways(adapter, this.admit);
       return set(adapter);
     });
     // A testing module gets its adapter later, and early versions of NestJS 11 do not report when.
@@ -372,7 +377,7 @@ export class ReeveModule implements NestModule, OnModuleInit, OnApplicationBoots
       if (context.tenant ?? context.refusal) storage.run(context, next);
       else void this.choose(request, context).then(() => storage.run(context, next));
     });
-    bindUpgrades(http.httpAdapter.getHttpServer() as Server, this.choose);
+    bindUpgrades(http.httpAdapter.getHttpServer() as Server, this.admit);
     // First, because a caching interceptor answers without calling those after it.
     if (options.userTenant) config.getGlobalInterceptors().unshift(userCheck(options.userTenant, http));
     // NestJS asks the last filter first. One that catches everything would answer an outage with 500.

@@ -1,13 +1,15 @@
-// Chooses a WebSocket's tenant from its first request, and runs all its events as that tenant.
+// Admits the sockets of a NestJS application, and runs their gateways and rooms as the socket's tenant.
 import type { EventEmitter } from "node:events";
-import type { IncomingMessage, Server } from "node:http";
-import type { Duplex } from "node:stream";
+import type { IncomingMessage } from "node:http";
 import { Observable } from "rxjs";
+import type { Logger } from "../config";
 import { bindContext, type Context, currentOr, storage, tenantIfAny } from "../context";
+import { ReeveError } from "../errors";
 import { hasMethods, type Method, wrapMethod } from "../methods";
 import { contextOf, setContext, tenantOf } from "../request";
 import { bindSocketSession } from "../sessions";
 import type { Tenant } from "../tenant";
+import { type Admit, bindEvents } from "../upgrades";
 
 /** Stores the request's tenant in the context, or the reason why it has none. It never rejects. */
 export type Choose = (request: IncomingMessage, context: Context) => Promise<void>;
@@ -17,7 +19,7 @@ type Transform = (result: unknown) => Observable<unknown>;
 
 interface Namespace {
   adapter: object;
-  use(middleware: (socket: IoSocket, next: () => void) => void): void;
+  use(middleware: (socket: IoSocket, next: (error?: Error) => void) => void): void;
 }
 
 interface IoSocket extends EventEmitter {
@@ -28,44 +30,51 @@ interface IoSocket extends EventEmitter {
 
 interface WsClient extends EventEmitter {
   readyState: number;
+  close(code: number, reason: string): void;
   pause(): void;
   resume(): void;
 }
 
 const WS_OPEN = 1;
+const WS_POLICY_VIOLATION = 1008;
 const TWIN = /^reeve\/t_\w+\//;
 
 const changed = new WeakSet<object>();
 
-/** For GraphQL subscriptions, and whatever else listens for upgrades on the application's server. */
-export function bindUpgrades(server: Server, choose: Choose): void {
-  wrapMethod(server, "emit", (emit, event: string, ...args: [IncomingMessage, Duplex]) => {
-    if (event !== "upgrade") return emit(event, ...args);
-    const [request, socket] = args;
-    // Node has removed its own listener, and an error without one would end the process.
-    socket.on("error", () => socket.destroy());
-    void socketContext(request, choose).then((context) => {
-      if (socket.destroyed) return;
-      bindEvents(socket, context);
-      storage.run(context, emit, event, ...args);
-    });
-    return true;
-  });
+/** A socket without a tenant is admitted unless one is required, because its handlers may choose one with `runAs`. */
+export function socketAdmission(choose: Choose, isRequired: boolean | undefined, logger: Logger): Admit {
+  let shouldWarn = isRequired === undefined;
+  return async (request) => {
+    const known = contextOf(request);
+    const context = known ?? { isSocket: true };
+    if (!known) await choose(request, context);
+    setContext(request, context);
+    if (context.tenant) return context;
+    if (isRequired) throw context.refusal ?? new ReeveError("NO_TENANT");
+    if (shouldWarn) {
+      logger.warn(
+        `a WebSocket without a tenant (${reasonOf(context.refusal)}) can call resolvers and gateways; ` +
+          "set requireSocketTenant to true to refuse such sockets, or to false if your handlers check them",
+      );
+    }
+    shouldWarn = false;
+    return context;
+  };
 }
 
 /** For gateways, which may have their own port, and with socket.io may never upgrade. */
-export function bindGateways(adapter: object, choose: Choose): void {
+export function bindGateways(adapter: object, admit: Admit): void {
   wrapMethod(adapter, "create", (create, ...args) => {
     const server = create(...args);
     // Added before `afterInit` runs, so that the application's socket.io middleware has the tenant.
     const namespace = namespaceOf(server);
-    if (namespace) bindNamespace(namespace, choose);
+    if (namespace) bindNamespace(namespace, admit);
     return server;
   });
   wrapMethod(adapter, "bindClientConnect", (bind, server: unknown, connect: Method) => {
     const namespace = namespaceOf(server);
     if (namespace) {
-      bindNamespace(namespace, choose);
+      bindNamespace(namespace, admit);
       splitRooms(namespace.adapter);
     }
     return bind(server, (client: WsClient, request?: IncomingMessage, ...rest: unknown[]) => {
@@ -80,10 +89,16 @@ export function bindGateways(adapter: object, choose: Choose): void {
         return;
       }
       client.pause();
-      void socketContext(request, choose).then((context) => {
-        if (client.readyState === WS_OPEN) start(context);
-        client.resume();
-      });
+      admit(request).then(
+        (context) => {
+          if (client.readyState === WS_OPEN) start(context);
+          client.resume();
+        },
+        (error: unknown) => {
+          client.close(WS_POLICY_VIOLATION, reasonOf(error));
+          client.resume();
+        },
+      );
     });
   });
   // socket.io calls listeners through its own middleware, which may continue from a shared callback.
@@ -97,22 +112,9 @@ export function bindGateways(adapter: object, choose: Choose): void {
   });
 }
 
-async function socketContext(request: IncomingMessage, choose: Choose): Promise<Context> {
-  const known = contextOf(request);
-  if (known) return known;
-  const context = { isSocket: true };
-  await choose(request, context);
-  setContext(request, context);
-  return context;
-}
-
-function bindEvents(socket: EventEmitter, context: Context): void {
-  if (changed.has(socket)) return;
-  changed.add(socket);
-  setContext(socket, context);
-  // socket.io's `emit` sends to the client. It delivers events with these methods.
-  const names = hasMethods(socket, "emitUntyped") ? ["emitUntyped", "emitReserved", "_onpacket"] : ["emit"];
-  for (const name of names) wrapMethod(socket, name, (emit, ...args) => storage.run(context, emit, ...args));
+/** For the client, which must not see the message of an error in the application's `resolve`. */
+function reasonOf(error: unknown): string {
+  return error instanceof ReeveError ? error.reason : "NO_TENANT";
 }
 
 /** The application may run its session middleware on the socket's first request. */
@@ -126,20 +128,23 @@ function namespaceOf(server: unknown): Namespace | undefined {
   return ("of" in server ? (server as { sockets?: unknown }).sockets : server) as Namespace;
 }
 
-function bindNamespace(namespace: Namespace, choose: Choose): void {
+function bindNamespace(namespace: Namespace, admit: Admit): void {
   if (changed.has(namespace)) return;
   changed.add(namespace);
   namespace.use((socket, next) => {
-    void socketContext(socket.request, choose).then((context) => {
-      bindEvents(socket, context);
-      splitRooms(socket.nsp.adapter);
-      wrapMethod(socket, "join", (join, rooms: string | string[]) => join(withTwins(socket, [rooms].flat())));
-      wrapMethod(socket, "leave", async (leave, room: string) => {
-        const names = [...socket.rooms].filter((name) => name.replace(TWIN, "") === room);
-        await Promise.all(names.map((name) => leave(name)));
-      });
-      storage.run(context, next);
-    });
+    admit(socket.request).then(
+      (context) => {
+        bindEvents(socket, context);
+        splitRooms(socket.nsp.adapter);
+        wrapMethod(socket, "join", (join, rooms: string | string[]) => join(withTwins(socket, [rooms].flat())));
+        wrapMethod(socket, "leave", async (leave, room: string) => {
+          const names = [...socket.rooms].filter((name) => name.replace(TWIN, "") === room);
+          await Promise.all(names.map((name) => leave(name)));
+        });
+        storage.run(context, next);
+      },
+      (error: unknown) => next(new Error(reasonOf(error))),
+    );
   });
   wrapMethod(namespace, "use", (use, middleware: Method) =>
     use((socket: IoSocket, next: Method) => {

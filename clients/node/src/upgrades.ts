@@ -1,0 +1,59 @@
+// Chooses a WebSocket's tenant from its first request, and runs all its events as that tenant.
+import type { EventEmitter } from "node:events";
+import { type IncomingMessage, type Server, STATUS_CODES } from "node:http";
+import type { Duplex } from "node:stream";
+import { type Context, storage } from "./context";
+import { ReeveError } from "./errors";
+import { hasMethods, wrapMethod } from "./methods";
+import { setContext } from "./request";
+
+/** Returns the context of the socket that this request opens. Rejects if the socket must be refused. */
+export type Admit = (request: IncomingMessage) => Promise<Context>;
+
+const bound = new WeakSet<object>();
+
+/** For GraphQL subscriptions, and whatever else listens for upgrades on the application's server. */
+export function bindUpgrades(server: Server, admit: Admit): void {
+  wrapMethod(server, "emit", (emit, event: string, ...args: [IncomingMessage, Duplex]) => {
+    if (event !== "upgrade") return emit(event, ...args);
+    const [request, socket] = args;
+    // Node has removed its own listener, and an error without one would end the process.
+    socket.on("error", () => socket.destroy());
+    admit(request).then(
+      (context) => {
+        if (socket.destroyed) return;
+        setContext(request, context);
+        bindEvents(socket, context);
+        bindWsClient(socket, context);
+        storage.run(context, emit, event, ...args);
+      },
+      (error: unknown) => refuse(socket, error),
+    );
+    return true;
+  });
+}
+
+export function bindEvents(socket: EventEmitter, context: Context): void {
+  if (bound.has(socket)) return;
+  bound.add(socket);
+  setContext(socket, context);
+  // socket.io's `emit` sends to the client. It delivers events with these methods.
+  const names = hasMethods(socket, "emitUntyped") ? ["emitUntyped", "emitReserved", "_onpacket"] : ["emit"];
+  for (const name of names) wrapMethod(socket, name, (emit, ...args) => storage.run(context, emit, ...args));
+}
+
+/** `ws` emits compressed messages from a queue that all clients share, so binding the TCP socket is not enough. */
+function bindWsClient(socket: Duplex, context: Context): void {
+  // `ws` stores its client on the socket just before it adds its listeners.
+  socket.on("newListener", () => {
+    const key = Object.getOwnPropertySymbols(socket).find(({ description }) => description === "websocket");
+    const client: unknown = key && Reflect.get(socket, key);
+    if (hasMethods(client, "emit")) bindEvents(client as EventEmitter, context);
+  });
+}
+
+function refuse(socket: Duplex, error: unknown): void {
+  const status = error instanceof ReeveError ? error.status : 500;
+  const head = `HTTP/1.1 ${status} ${STATUS_CODES[status] ?? ""}\r\nConnection: close\r\nContent-Length: 0\r\n\r\n`;
+  socket.end(head, () => socket.destroy());
+}

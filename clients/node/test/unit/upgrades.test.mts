@@ -1,0 +1,139 @@
+// Plain `ws` servers, and sockets whose first request selects no tenant.
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { createServer, type Server } from "node:http";
+import type { AddressInfo } from "node:net";
+import { test, type TestContext } from "node:test";
+import { ApolloDriver } from "@nestjs/apollo";
+import { Logger, type ModuleMetadata } from "@nestjs/common";
+import { GraphQLModule, Query, Resolver } from "@nestjs/graphql";
+import { JwtService } from "@nestjs/jwt";
+import { WsAdapter } from "@nestjs/platform-ws";
+import { Test } from "@nestjs/testing";
+import { WebSocketGateway } from "@nestjs/websockets";
+import { io } from "socket.io-client";
+import { WebSocket, WebSocketServer } from "ws";
+import { tenantUpgrades } from "../../dist/express.js";
+import { Reeve, tenantOf } from "../../dist/index.js";
+import { ReeveModule, type ReeveModuleOptions } from "../../dist/nestjs.js";
+import { FakeReeve } from "../../dist/testing.js";
+import { graphqlClient } from "../graphql.mjs";
+import { who } from "../support.mjs";
+
+const secret = "0123456789abcdef0123456789abcdef";
+const fake = () => new FakeReeve({ tenants: ["a", "b"].map((slug) => ({ slug, domains: [`${slug}.example`] })) });
+const portOf = (server: Server) => (server.address() as AddressInfo).port;
+const urlOf = (server: Server) => `http://127.0.0.1:${portOf(server)}`;
+
+async function nest(t: TestContext, options: ReeveModuleOptions = {}, metadata: ModuleMetadata = {}, ws = false) {
+  const imports = [ReeveModule.forRoot(options), ...(metadata.imports ?? [])];
+  const module = await Test.createTestingModule({ ...metadata, imports })
+    .overrideProvider(Reeve)
+    .useValue(fake())
+    .compile();
+  const app = module.createNestApplication();
+  if (ws) app.useWebSocketAdapter(new WsAdapter(app));
+  t.after(() => app.close());
+  return (await app.listen(0, "127.0.0.1")) as Server;
+}
+
+async function plain(t: TestContext) {
+  const server = createServer().listen(0, "127.0.0.1");
+  t.after(() => server.close());
+  tenantUpgrades(fake(), server);
+  await once(server, "listening");
+  return server;
+}
+
+for (const start of [nest, plain]) {
+  test(`a ws server's clients keep their tenant through the shared compression queue: ${start.name}`, async (t) => {
+    const server = await start(t);
+    const perMessageDeflate = { threshold: 0, concurrencyLimit: 1 };
+    new WebSocketServer({ server, perMessageDeflate }).on("connection", (client) =>
+      client.on("message", () => client.send(`${who()} ${tenantOf(client)?.slug ?? "none"}`)),
+    );
+    const slugs = Array.from({ length: 20 }, (_, index) => (index % 2 ? "a" : "b"));
+    const sockets = slugs.map(
+      (slug) => new WebSocket(urlOf(server), { headers: { host: `${slug}.example` }, perMessageDeflate }),
+    );
+    await Promise.all(sockets.map((socket) => once(socket, "open")));
+    for (const socket of sockets) socket.send("who");
+    const answers = await Promise.all(sockets.map((socket) => once(socket, "message")));
+    for (const socket of sockets) socket.close();
+    assert.deepEqual(
+      answers.map(([text]) => String(text)),
+      slugs.map((slug) => `${slug} ${slug}`),
+    );
+  });
+}
+
+test("tenantUpgrades refuses an unknown host", async (t) => {
+  const server = await plain(t);
+  new WebSocketServer({ server });
+  await assert.rejects(once(new WebSocket(urlOf(server), { headers: { host: "c.example" } }), "open"), /404/);
+});
+
+@Resolver()
+class Who {
+  @Query("who")
+  who() {
+    return who();
+  }
+}
+
+const graphql = {
+  imports: [
+    GraphQLModule.forRoot({
+      driver: ApolloDriver,
+      subscriptions: { "graphql-ws": true },
+      typeDefs: "type Query { who: String }",
+    }),
+  ],
+  providers: [Who],
+};
+
+async function ask(server: Server, headers = {}): Promise<unknown> {
+  const client = graphqlClient(urlOf(server), headers);
+  try {
+    return (await client.iterate({ query: "{ who }" }).next()).value;
+  } finally {
+    await client.dispose();
+  }
+}
+
+test("a socket without a tenant is served by default, with one warning", async (t) => {
+  const server = await nest(t, { token: { secret } }, graphql);
+  const warn = t.mock.method(Logger.prototype, "warn");
+  for (const answer of [await ask(server), await ask(server)]) assert.deepEqual(answer, { data: { who: "none" } });
+  assert.equal(warn.mock.callCount(), 1);
+});
+
+test("with requireSocketTenant, GraphQL over a WebSocket needs the token", async (t) => {
+  const server = await nest(t, { token: { secret }, requireSocketTenant: true }, graphql);
+  await assert.rejects(once(new WebSocket(`${urlOf(server)}/graphql`, "graphql-transport-ws"), "open"), /401/);
+  const token = new JwtService({ secret }).sign({ reeve_tenant: "b" }, { expiresIn: 600 });
+  assert.deepEqual(await ask(server, { authorization: `Bearer ${token}` }), { data: { who: "b" } });
+});
+
+test("requireSocketTenant covers socket.io's polling, and a gateway's own port", async (t) => {
+  const probe = await plain(t);
+  const port = portOf(probe);
+  await once(probe.close(), "close");
+  const connected = t.mock.fn();
+  @WebSocketGateway()
+  class Polling {
+    handleConnection = connected;
+  }
+  @WebSocketGateway(port, { host: "127.0.0.1" })
+  class Separate extends Polling {}
+
+  const server = await nest(t, { requireSocketTenant: true }, { providers: [Polling] });
+  const socket = io(urlOf(server), { transports: ["polling"] });
+  const error = await new Promise<Error>((done) => socket.on("connect_error", done));
+  socket.close();
+  assert.equal(error.message, "HOST_IS_ADDRESS");
+
+  await nest(t, { requireSocketTenant: true }, { providers: [Separate] }, true);
+  assert.equal((await once(new WebSocket(`ws://127.0.0.1:${port}`), "close")).join(), "1008,HOST_IS_ADDRESS");
+  assert.equal(connected.mock.callCount(), 0);
+});

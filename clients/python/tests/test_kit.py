@@ -61,6 +61,9 @@ class Kit(unittest.TestCase):
         files = ("test_files.py", "test_tenants.py", "ward/tests.py")
         self.check("django_project", *PYTEST, "--ds=settings", "--no-migrations", *files)
 
+    def test_wagtail_and_stock_middleware(self) -> None:
+        self.check("cms_project", *PYTEST, "--ds=settings", "--no-migrations")
+
     def test_django_with_its_own_runner(self) -> None:
         command = ("django", "test", "--settings=settings", "--parallel=2", "ward")
         self.check("django_project", *command)

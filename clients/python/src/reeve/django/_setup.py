@@ -4,7 +4,7 @@ from collections.abc import Callable
 from functools import wraps
 from threading import RLock
 
-from . import _cacheops, _files, _guards, _handlers, _logins, _namespaces, _types
+from . import _cacheops, _excluded, _files, _guards, _handlers, _logins, _namespaces, _types, _wagtail
 from ._client import shared
 
 _lock = RLock()
@@ -42,5 +42,7 @@ def install() -> None:
     install_before_models()
     _guards.install()
     _handlers.install()
+    _excluded.install()
     _logins.bind_users()
     _types.install()
+    _wagtail.install()

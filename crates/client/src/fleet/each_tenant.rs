@@ -56,6 +56,7 @@ impl TenantFilter {
 
 /// Why [`Fleet::for_each_tenant`] did not succeed for every tenant.
 #[derive(Debug)]
+#[non_exhaustive]
 pub enum JobError<E> {
     /// The job ran for no tenant.
     NotListed(Error),

@@ -250,7 +250,6 @@ pub fn commands() -> Vec<(&'static str, Command)> {
             "Backup.SetCopyExpiry",
             super::mask::set_expiry(7, Some(DAY), "copy"),
         ),
-        ("Backup.go_live", super::mask::go_live(7, "copy")),
         ("Backup.ExpireCopy", super::mask::expire(7, operation())),
         ("Backup.ReportWalArchive", wal_report()),
         (
@@ -287,6 +286,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     let accepting = Vec::from_iter(orders.iter().filter_map(|(_, order)| accepting(order.clone())));
     let mut commands = Vec::from(orders.map(|(file, order)| (file, Command::Backup(order))));
     commands.extend(accepting);
+    commands.push(("Backup.go_live", Command::Backup(super::mask::go_live(7, "copy"))));
 
     let delete = Delete {
         tenant: tenant(),

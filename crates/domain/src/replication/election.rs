@@ -17,6 +17,8 @@ const GRACE_MS: u64 = LEASE_EXPIRED_MS;
 const REQUESTED_GRACE_MS: u64 = 20_000;
 /// How long a forced failover waits for the standbys that it does not promote to stop receiving WAL.
 const FORCED_WAIT_MAX_MS: u64 = 3 * LEASE_EXPIRED_MS;
+/// How long a switchover waits for a second standby to report.
+const FOLLOWER_WAIT_MS: u64 = 500;
 
 type Choice<'a> = Result<(&'a Name, Lsn), Blocker>;
 
@@ -24,6 +26,9 @@ impl<'a> Planner<'a> {
     /// The step that ends an election.
     pub(super) fn elect(&self, election: &Election) -> Result<Transition, Blocker> {
         let (candidate, position) = self.choose(election)?;
+        if self.is_first_follower_expected(election, candidate) {
+            return Err(Blocker::FinalWalMissing);
+        }
         let distrusted = self.members_to_distrust(candidate);
         if !distrusted.is_empty() {
             return Ok(Transition::Distrust(distrusted));
@@ -170,6 +175,20 @@ impl<'a> Planner<'a> {
         };
         self.waited_ms(election) < grace_ms
             && self.standbys().any(|name| is_late(name) && could_be_chosen(name))
+    }
+
+    /// A switchover needs only its target's report. But a primary that is promoted without a quorum must finish a
+    /// checkpoint to take one up, and that delays its opening by more than this wait does.
+    fn is_first_follower_expected(&self, election: &Election, candidate: &Name) -> bool {
+        let others = || {
+            self.standbys()
+                .filter(|name| *name != candidate && self.is_in_quorum(name))
+        };
+        election.cause == Cause::Switchover
+            && self.replication.is_synchronous()
+            && self.waited_ms(election) < FOLLOWER_WAIT_MS
+            && others().any(|name| self.is_standby(name))
+            && others().all(|name| self.position(name).is_none())
     }
 
     /// Since the election began, or since its last promotion was abandoned.

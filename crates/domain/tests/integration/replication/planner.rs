@@ -91,6 +91,9 @@ fn a_switchover_needs_only_a_standby_with_the_final_wal() {
     #[rustfmt::skip]
     check(|| electing(Cause::Switchover, Some("c"), Some(5)), &[
         ("the target has it", |s| s.stopped("a").standby("c", 6), "promote c with async "),
+        ("a follower is about to report", |s| s.stopped("a").standby("c", 6).late("b"), "FinalWalMissing"),
+        ("it has", |s| s.stopped("a").standby("c", 6).standby("b", 6), "promote c with b"),
+        ("it does not", |s| s.stopped("a").standby("c", 6).late("b").wait(500), "promote c with async "),
         ("another has it", |s| s.stopped("a").standby("b", 6).standby("c", 5), "FinalWalMissing"),
         ("the old primary is back", |s| s.standby("a", 6).standby("b", 6), "promote a with b"),
         ("neither comes back", |s| s.stopped("a").standby("b", 6).expire(), "promote b with async "),

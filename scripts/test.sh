@@ -87,7 +87,13 @@ check() {
         return 0
     fi
     echo "== $name"
-    if "$@"; then rm -f "$failures/$name"; else failed+=("$name") && touch "$failures/$name"; fi
+    if "$@" 2>&1 | tee "$scratch/output"; then
+        rm -f "$failures/$name"
+    else
+        failed+=("$name") && touch "$failures/$name"
+        # Repeated at the end, where a long log is read.
+        tail -n 12 "$scratch/output" >>"$scratch/last-lines"
+    fi
     echo "== $name: $((SECONDS - began)) s"
 }
 # The oldest PostgreSQL that is served, where it is installed, for agents in tests and for those that fleets start: the newest
@@ -259,6 +265,7 @@ if [ -s "$REEVE_NOT_PLAYED" ]; then
     sort -u "$REEVE_NOT_PLAYED"
 fi
 if [ ${#failed[@]} -gt 0 ]; then
+    [ ! -e "$scratch/last-lines" ] || cat "$scratch/last-lines"
     echo "== failed: ${failed[*]}"
     echo "== to run only the failures, repeat the command with FAILED=1, and without SHARD and ARGS"
     exit 1

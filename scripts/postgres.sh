@@ -4,10 +4,6 @@
 set -euo pipefail
 
 major=18
-cache=$HOME/.cache/reeve
-# Under root the server runs as another user, who cannot read root's home.
-[ "$(id -u)" != 0 ] || cache=/opt/reeve
-prefix=$cache/postgres-$major
 
 is_complete() {
     [ -x "$1/initdb" ] && [ -x "$1/pg_basebackup" ] && [ -x "$1/pg_dump" ] &&
@@ -28,16 +24,6 @@ for bin in "/usr/lib/postgresql/$major/bin" "/usr/pgsql-$major/bin" "${on_path%/
     fi
 done
 
-# A conda environment cannot be moved into place, so a marker file tells a finished installation from an interrupted one.
-if [ ! -e "$prefix/.installed" ]; then
-    command -v micromamba >/dev/null || unavailable "micromamba is missing"
-    echo "postgres: installing PostgreSQL $major from conda-forge in $prefix" >&2
-    rm -rf "$prefix"
-    umask 022
-    mkdir -p "$cache"
-    micromamba create --yes --quiet --prefix "$prefix" --override-channels --channel conda-forge "postgresql=$major" >&2 ||
-        unavailable "micromamba could not install it"
-    touch "$prefix/.installed"
-fi
-is_complete "$prefix/bin" || { echo "postgres: $prefix is damaged; remove it and run this again" >&2 && exit 1; }
-echo "$prefix/bin"
+bin=$("$(dirname "$0")/conda_package.sh" "postgres-$major" "postgresql=$major") || unavailable "micromamba is missing or failed"
+is_complete "$bin" || { echo "postgres: ${bin%/bin} is damaged; remove it and run this again" >&2 && exit 1; }
+echo "$bin"

@@ -79,6 +79,10 @@ if [ "$purpose" = test ] || [ "$purpose" = ci ]; then
     command -v nft >/dev/null || [ -x /usr/sbin/nft ] || missing+=(nftables)
     command -v psql >/dev/null || missing+=(postgresql-client)
     command -v pgbouncer >/dev/null || [ -x /usr/sbin/pgbouncer ] || missing+=(pgbouncer)
+    if [ -x /usr/lib/postgresql/15/bin/postgres ] || ! postgres_found; then
+        [ -e /usr/share/postgresql/15/extension/postgis.control ] || wanted+=(postgresql-15-postgis-3)
+        [ -e /usr/share/postgresql/15/extension/pg_partman.control ] || wanted+=(postgresql-15-partman)
+    fi
     command -v javac >/dev/null || missing+=(default-jdk-headless)
     [ -e /usr/share/java/postgresql.jar ] || missing+=(libpostgresql-jdbc-java)
     command -v haproxy >/dev/null || [ -x /usr/sbin/haproxy ] || missing+=(haproxy)

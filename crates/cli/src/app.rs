@@ -392,6 +392,7 @@ mod tests {
             "schema show",
             "schema status",
             "schema drift",
+            "schema delete",
             "rollout start",
             "rollout exec",
             "rollout ls",

@@ -67,6 +67,8 @@ pub enum Status {
     Ready,
     /// Why PostgreSQL does not admit it for now.
     Disabled(String),
+    /// It is read-only, but may be able to write through the functions that the text names.
+    ReadyWithWarning(String),
 }
 
 /// The commands about logins.

@@ -95,6 +95,19 @@ pub fn reads_entry(known: Versions, format: u16) -> bool {
 pub fn since(command: &Command) -> u32 {
     match command {
         Command::Found(order) => order.version,
+        Command::PushSchema(order) if order.settings.options.is_some() => RELEASE_0_3,
+        Command::Migration(
+            migration::Order::TryPush(_)
+            | migration::Order::TryImport(_)
+            | migration::Order::DeleteChannel(_),
+        ) => RELEASE_0_3,
+        Command::Login(crate::login::Order::Report { statuses, .. })
+            if statuses
+                .values()
+                .any(|status| matches!(status, crate::login::Status::ReadyWithWarning(_))) =>
+        {
+            RELEASE_0_3
+        }
         Command::ReportSilence(_) => RELEASE_0_3,
         Command::ReportDamage(_) => RELEASE_0_3,
         Command::ReportAlerts(order) if order.raised.iter().any(|alert| alert.kind.is_about_integrity()) => {

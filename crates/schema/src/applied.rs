@@ -9,6 +9,10 @@ use crate::{Layout, Migration, flyway, history, namesakes};
 
 /// The name of Reeve's own table, without its schema.
 pub const LEDGER_TABLE: &str = "schema_migrations";
+/// Where Hasura keeps its history, if its metadata is in the same database: schema and table.
+pub const HASURA_TABLE: (&str, &str) = ("hdb_catalog", "hdb_version");
+/// Ends the error for a history that has two meanings, because a squash took the name of an earlier file.
+pub const AMBIGUOUS: &str = "or the baseline that replaced it";
 /// Migrations that one message names.
 const NAMED_MAX: usize = 3;
 const KEY_CHARS_MAX: usize = 60;
@@ -69,6 +73,22 @@ pub fn query(layout: Layout, table: &str) -> Option<String> {
             "CASE WHEN is_applied THEN 'applied' ELSE 'undone' END",
             "''",
             "WHERE version_id <> 0 ORDER BY version_id, id",
+        ),
+        // Atlas runs nothing that is older than its first row, which may be a baseline or a checkpoint. Type 4: resolved.
+        Layout::Atlas => (
+            "version",
+            "CASE WHEN applied < total AND type & 4 = 0 THEN 'failed' \
+             WHEN version = pg_catalog.min(version COLLATE \"C\") OVER () THEN 'baseline' ELSE 'applied' END",
+            "''",
+            "WHERE version NOT LIKE '.%' ORDER BY version COLLATE \"C\"",
+        ),
+        // With several databases, nothing says which of the lists is this one's.
+        Layout::Hasura => (
+            "one.key",
+            "CASE one.value WHEN 'true' THEN 'failed' ELSE 'applied' END",
+            "''",
+            ", pg_catalog.jsonb_each(cli_state -> 'migrations') AS source, pg_catalog.jsonb_each_text(source.value) AS one \
+             WHERE (cli_state -> 'migrations') - source.key = '{}' ORDER BY one.key::bigint",
         ),
         Layout::Numbered | Layout::Dump | Layout::Manifest => return None,
     };
@@ -302,7 +322,7 @@ impl Reader<'_> {
             }
             if applied.len() == 1 && squashed.first() == Some(namesake) {
                 return Err(format!(
-                    "its only migration, {}, may be the first file or the baseline that replaced it",
+                    "its only migration, {}, may be the first file {AMBIGUOUS}",
                     names([key])
                 ));
             }
@@ -319,6 +339,8 @@ impl Reader<'_> {
         };
         let mut known = self.keys.iter().chain(self.baseline.iter().map(|(key, _)| key));
         let is_known = match self.layout {
+            // The channel does not list a checkpoint that a later one has replaced.
+            Layout::Atlas => known.any(|key| key >= mark) && self.keys.first() <= Some(mark),
             Layout::Flyway => known.any(|key| number(key) >= number(mark)),
             _ => known.any(|key| key == mark),
         };
@@ -326,14 +348,18 @@ impl Reader<'_> {
             return Err(lacking([mark]));
         }
         let squashed = self.baseline.as_ref().filter(|(key, _)| key == mark);
-        let numbered = (1..)
-            .zip(&self.keys)
-            .filter(|(_, key)| number(key) <= number(mark));
+        let numbered = (1..).zip(&self.keys).filter(|(_, key)| {
+            if self.layout == Layout::Atlas {
+                *key <= mark
+            } else {
+                number(key) <= number(mark)
+            }
+        });
         let mut applied: Vec<u32> = numbered.map(|(version, _)| version).collect();
         if let Some((key, versions)) = squashed {
             if versions.iter().any(|version| !applied.contains(version)) && self.keys.contains(key) {
                 return Err(format!(
-                    "its version, {}, may be an early file or the baseline that replaced it",
+                    "its version, {}, may be an early file {AMBIGUOUS}",
                     names([key])
                 ));
             }

@@ -35,7 +35,7 @@ pub fn phase(name: &str) -> Option<Phase> {
 }
 
 pub(crate) fn order(name: &str) -> Option<(Phase, usize)> {
-    let event = name.split("__").next()?;
+    let event = name.rsplit('/').next()?.split("__").next()?;
     let at = EVENTS.iter().position(|(known, _)| *known == event)?;
     Some((EVENTS[at].1, at))
 }
@@ -61,25 +61,28 @@ pub fn arrange(
         take(Phase::BeforeEach),
         take(Phase::AfterEach),
     );
-    // Flyway keeps one session, and Reeve resets it after each file.
-    let settings = statements(&start).filter(Statement::is_setting);
-    let before: Vec<Statement> = settings.chain(statements(&before)).collect();
     let files = repeatables.iter_mut().filter(|one| phase(&one.name).is_none());
     for file in versions.iter_mut().chain(files) {
+        // Flyway keeps one session, and Reeve resets it after each file.
+        let settings = statements(&start, &file.history).filter(Statement::is_setting);
+        let before: Vec<Statement> = settings.chain(statements(&before, &file.history)).collect();
         let own = std::mem::take(&mut file.up.statements);
         // SET TRANSACTION has to come first.
         let (modes, rest) = own.split_at(usize::from(own.first().is_some_and(Statement::sets_transaction)));
         file.up.statements = [modes, before.as_slice(), rest].concat();
-        file.up.statements.extend(statements(&after));
+        file.up.statements.extend(statements(&after, &file.history));
     }
     start
 }
 
-fn statements(callbacks: &[Migration]) -> impl Iterator<Item = Statement> {
-    callbacks.iter().flat_map(|callback| {
-        callback.up.statements.iter().map(move |statement| Statement {
-            callback: Some(callback.file.path.clone()),
-            ..statement.clone()
+fn statements(callbacks: &[Migration], history: &Option<String>) -> impl Iterator<Item = Statement> {
+    callbacks
+        .iter()
+        .filter(move |callback| callback.history == *history)
+        .flat_map(|callback| {
+            callback.up.statements.iter().map(move |statement| Statement {
+                callback: Some(callback.file.path.clone()),
+                ..statement.clone()
+            })
         })
-    })
 }

@@ -10,10 +10,18 @@ use crate::error::clip;
 use crate::flyway::{self, Prefix};
 use crate::setup::{create_schema, quoted};
 use crate::version_number::{diesel_version, leading_digits, number_and_title};
-use crate::{Kind, Layout, Migration, Setup, notes};
+use crate::{Kind, Layout, Migration, Setup, atlas, notes};
 
-/// Creates the history table unless it exists. `None` for a layout without one.
+/// Creates each history's table unless it exists. `None` for a layout without one.
 pub fn create_table(setup: &Setup) -> Option<String> {
+    let tables: Option<Vec<String>> = setup
+        .each_history()
+        .map(|(_, own)| create_one_table(&own))
+        .collect();
+    Some(tables?.join("; "))
+}
+
+fn create_one_table(setup: &Setup) -> Option<String> {
     let (table, (schema, name)) = (setup.history_table()?, setup.history_names()?);
     let (flyway_columns, flyway_index, goose_row);
     let (columns, then) = match setup.layout {
@@ -58,6 +66,14 @@ pub fn create_table(setup: &Setup) -> Option<String> {
             "version pg_catalog.text NOT NULL PRIMARY KEY, statements pg_catalog.text[], name pg_catalog.text",
             "",
         ),
+        Layout::Atlas => (
+            "version varchar NOT NULL PRIMARY KEY, description varchar NOT NULL, type bigint NOT NULL DEFAULT 2, \
+             applied bigint NOT NULL DEFAULT 0, total bigint NOT NULL DEFAULT 0, \
+             executed_at timestamp with time zone NOT NULL, execution_time bigint NOT NULL, error pg_catalog.text, \
+             error_stmt pg_catalog.text, hash varchar NOT NULL, partial_hashes pg_catalog.jsonb, \
+             operator_version varchar NOT NULL",
+            "",
+        ),
         Layout::Goose => {
             goose_row = format!(
                 "; INSERT INTO {table} (version_id, is_applied) SELECT 0, true WHERE NOT EXISTS (SELECT FROM {table})"
@@ -68,7 +84,7 @@ pub fn create_table(setup: &Setup) -> Option<String> {
                 goose_row.as_str(),
             )
         }
-        Layout::Numbered | Layout::Dump | Layout::Manifest => return None,
+        Layout::Hasura | Layout::Numbered | Layout::Dump | Layout::Manifest => return None,
     };
     let schema = create_schema(schema).map(|sql| sql + "; ").unwrap_or_default();
     Some(format!(
@@ -78,6 +94,10 @@ pub fn create_table(setup: &Setup) -> Option<String> {
 
 /// Records a migration as applied. `None` for a seed or a callback, and for a layout without a history table.
 pub fn record(setup: &Setup, migration: &Migration, took: Duration) -> Option<String> {
+    let (setup, migration) = (
+        &setup.of_history(migration.history.as_ref()),
+        &*migration.in_its_history(),
+    );
     let Migration { kind, name, file, .. } = migration;
     if *kind == Kind::Seed {
         return None;
@@ -144,6 +164,16 @@ pub fn record(setup: &Setup, migration: &Migration, took: Duration) -> Option<St
             "INSERT INTO {table} (version) VALUES ({}) ON CONFLICT DO NOTHING",
             literal(&diesel_version(name)),
         ),
+        // Atlas reads the hashes only to resume a file that it has applied in part.
+        Layout::Atlas => format!(
+            "INSERT INTO {table} (version, description, applied, total, executed_at, execution_time, hash, operator_version) \
+             VALUES ({}, {}, {count}, {count}, pg_catalog.now(), {}, '{}', 'Reeve') ON CONFLICT DO NOTHING",
+            literal(atlas::parts(name).0),
+            literal(atlas::parts(name).1),
+            i64::try_from(took.as_nanos()).unwrap_or(i64::MAX),
+            atlas::encode(Sha256::new_with_prefix(&file.bytes)),
+            count = migration.up.statements.len(),
+        ),
         Layout::Supabase => {
             let (version, title) = name.split_once('_')?;
             let own = migration.up.statements.iter().map(|one| literal(&one.sql));
@@ -155,12 +185,16 @@ pub fn record(setup: &Setup, migration: &Migration, took: Duration) -> Option<St
                 own.collect::<Vec<_>>().join(", "),
             )
         }
-        Layout::Numbered | Layout::Dump | Layout::Manifest => return None,
+        Layout::Hasura | Layout::Numbered | Layout::Dump | Layout::Manifest => return None,
     })
 }
 
 /// Removes the record of a version that was rolled back to `previous`. `None` for a layout without a history table.
 pub fn remove(setup: &Setup, migration: &Migration, previous: Option<&Migration>) -> Option<String> {
+    let (setup, migration) = (
+        &setup.of_history(migration.history.as_ref()),
+        &*migration.in_its_history(),
+    );
     let name = &migration.name;
     let condition = match setup.layout {
         Layout::Prisma => format!("migration_name = {}", literal(name)),
@@ -173,7 +207,9 @@ pub fn remove(setup: &Setup, migration: &Migration, previous: Option<&Migration>
             key(Layout::Drizzle, migration)?,
             drizzle_hash(migration)
         ),
-        Layout::Diesel | Layout::Supabase => format!("version = {}", literal(&key(setup.layout, migration)?)),
+        Layout::Diesel | Layout::Supabase | Layout::Atlas => {
+            format!("version = {}", literal(&key(setup.layout, migration)?))
+        }
         // Its table holds the highest version only.
         Layout::GolangMigrate => match previous {
             Some(previous) => format!(
@@ -183,7 +219,7 @@ pub fn remove(setup: &Setup, migration: &Migration, previous: Option<&Migration>
             ),
             None => "true".to_owned(),
         },
-        Layout::Numbered | Layout::Dump | Layout::Manifest => return None,
+        Layout::Hasura | Layout::Numbered | Layout::Dump | Layout::Manifest => return None,
     };
     let table = setup.history_table()?;
     Some(format!("DELETE FROM {table} WHERE {condition}"))
@@ -191,6 +227,10 @@ pub fn remove(setup: &Setup, migration: &Migration, previous: Option<&Migration>
 
 /// Gives a repaired version's row the checksum of its new text, so that the tool's own validation passes.
 pub fn update_checksum(setup: &Setup, migration: &Migration) -> Option<String> {
+    let (setup, migration) = (
+        &setup.of_history(migration.history.as_ref()),
+        &*migration.in_its_history(),
+    );
     let (key, file) = (literal(&key(setup.layout, migration)?), &migration.file);
     let (checksum, condition) = match setup.layout {
         Layout::Prisma => (
@@ -219,7 +259,9 @@ pub fn key(layout: Layout, migration: &Migration) -> Option<String> {
     match layout {
         Layout::Prisma => Some(name.clone()),
         Layout::Flyway => Some(flyway::Name::parse(name)?.version),
-        Layout::Sqlx | Layout::GolangMigrate | Layout::Goose => Some(number_and_title(name)?.0.to_string()),
+        Layout::Sqlx | Layout::GolangMigrate | Layout::Goose | Layout::Hasura => {
+            Some(number_and_title(name)?.0.to_string())
+        }
         Layout::Dbmate | Layout::Supabase => Some(leading_digits(name).to_owned()),
         Layout::Drizzle => Some(
             notes::get(&migration.file, notes::WHEN)?
@@ -228,6 +270,7 @@ pub fn key(layout: Layout, migration: &Migration) -> Option<String> {
                 .to_string(),
         ),
         Layout::Diesel => Some(diesel_version(name)),
+        Layout::Atlas => Some(atlas::parts(name).0.to_owned()),
         Layout::Numbered | Layout::Dump | Layout::Manifest => None,
     }
 }

@@ -16,6 +16,8 @@ pub enum Layout {
     Drizzle,
     Diesel,
     Supabase,
+    Atlas,
+    Hasura,
     /// Numbered files of no known tool.
     Numbered,
     /// One SQL file, as pg_dump writes it.
@@ -25,7 +27,7 @@ pub enum Layout {
 }
 
 impl Layout {
-    pub const ALL: [Layout; 12] = [
+    pub const ALL: [Layout; 14] = [
         Layout::Prisma,
         Layout::Flyway,
         Layout::Sqlx,
@@ -35,6 +37,8 @@ impl Layout {
         Layout::Drizzle,
         Layout::Diesel,
         Layout::Supabase,
+        Layout::Atlas,
+        Layout::Hasura,
         Layout::Numbered,
         Layout::Dump,
         Layout::Manifest,
@@ -51,6 +55,8 @@ impl Layout {
             Layout::Drizzle => "drizzle",
             Layout::Diesel => "diesel",
             Layout::Supabase => "supabase",
+            Layout::Atlas => "atlas",
+            Layout::Hasura => "hasura",
             Layout::Numbered => "numbered",
             Layout::Dump => "pg_dump",
             Layout::Manifest => "versions.toml",
@@ -61,7 +67,7 @@ impl Layout {
     pub fn allows_out_of_order(self) -> bool {
         matches!(
             self,
-            Layout::Prisma | Layout::Sqlx | Layout::Dbmate | Layout::Diesel
+            Layout::Prisma | Layout::Sqlx | Layout::Dbmate | Layout::Diesel | Layout::Hasura
         )
     }
 
@@ -70,6 +76,7 @@ impl Layout {
         match self {
             Layout::Drizzle => "drizzle",
             Layout::Supabase => "supabase_migrations",
+            Layout::Atlas => "atlas_schema_revisions",
             _ => "public",
         }
     }
@@ -84,7 +91,9 @@ impl Layout {
             Layout::Drizzle => Some("__drizzle_migrations"),
             Layout::Diesel => Some("__diesel_schema_migrations"),
             Layout::Goose => Some("goose_db_version"),
-            Layout::Numbered | Layout::Dump | Layout::Manifest => None,
+            Layout::Atlas => Some("atlas_schema_revisions"),
+            // Hasura keeps its history among its metadata, which is its server's to write.
+            Layout::Hasura | Layout::Numbered | Layout::Dump | Layout::Manifest => None,
         }
     }
 }

@@ -4,6 +4,7 @@
 //! files that were stored elsewhere. Nothing here connects to a database.
 
 pub mod applied;
+mod atlas;
 pub mod callbacks;
 pub mod chunks;
 mod error;
@@ -16,6 +17,7 @@ mod migration;
 mod namesakes;
 mod notes;
 mod placeholders;
+pub mod roles;
 mod sections;
 mod setup;
 mod sql;
@@ -27,8 +29,11 @@ pub use file::File;
 pub use folder::{Folder, Options};
 pub use layout::Layout;
 pub use migration::{Kind, Migration};
-pub use setup::Setup;
-pub use sql::{Action, Extension, Harm, Interruption, Script, Statement, Unit, Warning, lexer, lint, split};
+pub use setup::{Grants, Setup, WithoutPolicies};
+pub use sql::{
+    Action, Extension, Harm, Interruption, Mapped, RoleNote, Script, Statement, Unit, Warning, lexer, lint,
+    map_roles, split, syntax_errors,
+};
 
 /// The most that one folder may hold, with its down scripts and seeds.
 pub mod limits {

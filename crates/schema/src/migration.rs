@@ -1,11 +1,14 @@
 //! One migration: its files and the statements to run.
 
+use std::borrow::Cow;
+
 use crate::callbacks::{self, Phase};
 use crate::flyway::{self, Settings};
 use crate::limits::FILE_BYTES_MAX;
+use crate::roles::RoleMap;
 use crate::sections::{Markers, Section, UpDownSections};
 use crate::version_number::Version;
-use crate::{Error, File, Layout, Script, notes, placeholders, sql};
+use crate::{Error, File, Layout, Script, atlas, notes, placeholders, sql};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -28,6 +31,9 @@ pub struct Migration {
     pub up: Script,
     /// Of the texts that a pushed version had before it was repaired.
     pub former_checksums: Vec<String>,
+    /// The schema of the further history that it belongs to. Its name and its paths then begin with that and a slash.
+    pub history: Option<String>,
+    roles: RoleMap,
 }
 
 impl Migration {
@@ -39,13 +45,30 @@ impl Migration {
         file: File,
         down_file: Option<File>,
     ) -> Result<Migration, Error> {
+        Migration::parse_with(&RoleMap::default(), layout, kind, name, file, down_file)
+    }
+
+    /// The same, for a channel that maps role names.
+    pub fn parse_with(
+        roles: &RoleMap,
+        layout: Layout,
+        kind: Kind,
+        name: String,
+        file: File,
+        down_file: Option<File>,
+    ) -> Result<Migration, Error> {
         let rules = rules(layout, kind);
+        let (history, own_name) = name
+            .split_once('/')
+            .filter(|_| rules.history_table().is_some())
+            .unzip();
+        let (history, own_name) = (history.map(str::to_owned), own_name.unwrap_or(&name));
         let phase = callbacks::phase(&name).filter(|_| rules == Layout::Flyway && kind == Kind::Repeatable);
         let has_version = match rules {
-            Layout::Flyway => phase.is_some() || flyway::Name::parse(&name).is_some(),
-            Layout::Drizzle | Layout::Diesel => true,
+            Layout::Flyway => phase.is_some() || flyway::Name::parse(own_name).is_some(),
+            Layout::Drizzle | Layout::Diesel | Layout::Atlas | Layout::Hasura => true,
             Layout::Sqlx | Layout::GolangMigrate | Layout::Dbmate | Layout::Goose | Layout::Supabase => {
-                Version::of(rules, &name).is_some()
+                Version::of(rules, own_name).is_some()
             }
             Layout::Prisma | Layout::Numbered | Layout::Dump | Layout::Manifest => true,
         };
@@ -57,7 +80,7 @@ impl Migration {
         }
         let halves = halves(rules, &file)?;
         let has_down = down_file.is_some() || !halves.down.is_empty();
-        let up = script(rules, &file, &halves.up)?;
+        let up = script(rules, &file, &halves.up, roles)?;
         if matches!(phase, Some(Phase::BeforeEach | Phase::AfterEach)) && !up.in_transaction {
             return Err(Error::new(
                 &file.path,
@@ -73,18 +96,33 @@ impl Migration {
             has_down,
             up,
             former_checksums: Vec::new(),
+            history,
+            roles: roles.clone(),
         })
+    }
+
+    /// As its own tool knows it: without the schema of its history in its name and path.
+    pub fn in_its_history(&self) -> Cow<'_, Migration> {
+        let Some(prefix) = self.history.as_ref().map(|schema| format!("{schema}/")) else {
+            return Cow::Borrowed(self);
+        };
+        let mut own = self.clone();
+        own.history = None;
+        for text in [&mut own.name, &mut own.file.path] {
+            *text = text.replacen(&prefix, "", 1);
+        }
+        Cow::Owned(own)
     }
 
     /// Parses the down script, if there is one.
     pub fn down(&self, layout: Layout) -> Result<Option<Script>, Error> {
         let rules = rules(layout, self.kind);
         if let Some(file) = &self.down_file {
-            return script(rules, file, &[whole(rules, file)?]).map(Some);
+            return script(rules, file, &[whole(rules, file)?], &self.roles).map(Some);
         }
         let sections = halves(rules, &self.file)?.down;
         (!sections.is_empty())
-            .then(|| script(rules, &self.file, &sections))
+            .then(|| script(rules, &self.file, &sections, &self.roles))
             .transpose()
     }
 }
@@ -107,7 +145,7 @@ fn halves(layout: Layout, file: &File) -> Result<UpDownSections<'_>, Error> {
         // Without this, a file that came from such a tool would run its down section too.
         Layout::Numbered | Layout::Manifest | Layout::Dump => Markers::find(file.text()?),
         Layout::Prisma | Layout::Flyway | Layout::Sqlx | Layout::GolangMigrate => None,
-        Layout::Drizzle | Layout::Diesel | Layout::Supabase => None,
+        Layout::Drizzle | Layout::Diesel | Layout::Supabase | Layout::Atlas | Layout::Hasura => None,
     };
     match markers {
         Some(markers) => markers.split(&file.path, file.text()?),
@@ -127,7 +165,8 @@ fn whole(layout: Layout, file: &File) -> Result<Section<'_>, Error> {
         }
         Layout::Prisma | Layout::GolangMigrate | Layout::Dbmate | Layout::Goose => false,
         Layout::Diesel => notes::get(file, notes::RUN_IN_TRANSACTION) == Some("false"),
-        Layout::Drizzle | Layout::Supabase => false,
+        Layout::Atlas => atlas::directive(file, "txmode") == Some("none"),
+        Layout::Drizzle | Layout::Supabase | Layout::Hasura => false,
     };
     let mut section = Section::whole(text, no_transaction);
     if layout == Layout::Drizzle {
@@ -137,13 +176,13 @@ fn whole(layout: Layout, file: &File) -> Result<Section<'_>, Error> {
     Ok(section)
 }
 
-fn script(layout: Layout, file: &File, sections: &[Section<'_>]) -> Result<Script, Error> {
+fn script(layout: Layout, file: &File, sections: &[Section<'_>], roles: &RoleMap) -> Result<Script, Error> {
     match (layout, sections) {
         (Layout::Flyway, [whole]) => {
             let text = placeholders::replace(file)?;
-            sql::parse(&file.path, &[Section::whole(&text, whole.no_transaction)])
+            sql::parse(&file.path, &[Section::whole(&text, whole.no_transaction)], roles)
         }
-        _ => sql::parse(&file.path, sections),
+        _ => sql::parse(&file.path, sections, roles),
     }
 }
 
@@ -167,6 +206,7 @@ pub(crate) fn misnamed(layout: Layout, path: &str) -> Error {
         Layout::Flyway => "V1.2__name.sql or R__name.sql",
         Layout::Supabase => "20240611120000_name.sql",
         Layout::GolangMigrate => "000001_name.up.sql",
+        Layout::Hasura => "1718107200000_name/up.sql",
         _ => "001_name.sql",
     };
     Error::new(

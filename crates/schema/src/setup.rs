@@ -1,6 +1,9 @@
-//! Where a channel's migrations put their objects, and where their tool keeps its history.
+//! Where a channel's migrations put their objects, who may use those, and where their tool keeps its history.
 
-use crate::{Action, Layout, Migration};
+use std::collections::BTreeSet;
+
+use crate::roles::RoleMap;
+use crate::{Action, Layout, Migration, Script, Statement};
 
 /// A channel's layout with its settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -10,6 +13,28 @@ pub struct Setup {
     search_path: Vec<String>,
     /// Schema and name, if they are not the tool's defaults.
     history: Option<(String, String)>,
+    /// The schemas of its further histories.
+    pub histories: BTreeSet<String>,
+    pub roles: RoleMap,
+    /// `None`: automatic, without an operator having said so.
+    pub grants: Option<Grants>,
+    /// `None`: such a table is refused.
+    pub without_policies: Option<WithoutPolicies>,
+}
+
+/// Which privileges the application has on a new object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Grants {
+    Automatic,
+    /// Only those that a file grants.
+    Stated,
+}
+
+/// What the application sees of a table that has row-level security, and no policy for it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WithoutPolicies {
+    Allow,
+    Deny,
 }
 
 impl From<Layout> for Setup {
@@ -26,7 +51,60 @@ impl Setup {
             layout,
             search_path,
             history: history.map(|(schema, name)| (schema.to_owned(), name.to_owned())),
+            histories: BTreeSet::new(),
+            roles: RoleMap::default(),
+            grants: None,
+            without_policies: None,
         }
+    }
+
+    /// The setup of one history alone: a further one's, or the main one's.
+    pub fn of_history(&self, schema: Option<&String>) -> Setup {
+        let mut own = Setup {
+            histories: BTreeSet::new(),
+            ..self.clone()
+        };
+        if let Some(schema) = schema {
+            own.history = self
+                .history_names()
+                .map(|(_, table)| (schema.clone(), table.to_owned()));
+            if own.search_path.is_empty() {
+                own.search_path.push("public".to_owned());
+            }
+            own.search_path.insert(0, schema.clone());
+        }
+        own
+    }
+
+    /// The main history and the further ones, each with its setup.
+    pub fn each_history(&self) -> impl Iterator<Item = (Option<&String>, Setup)> {
+        [None]
+            .into_iter()
+            .chain(self.histories.iter().map(Some))
+            .map(|schema| (schema, self.of_history(schema)))
+    }
+
+    /// The tables of all histories, as SQL.
+    pub fn history_tables(&self) -> Vec<String> {
+        self.each_history()
+            .filter_map(|(_, own)| own.history_table())
+            .collect()
+    }
+
+    /// Makes a script of a further history run in that history's schema.
+    pub fn enter_history(&self, schema: Option<&String>, script: &mut Script) {
+        if let Some(sql) = schema.and_then(|_| self.of_history(schema).set_search_path()) {
+            script.statements.insert(0, Statement::execute(1, &sql));
+        }
+    }
+
+    /// Where an extension goes that the agent creates, unless its statement names a schema.
+    pub fn extension_schema(&self) -> &str {
+        let first = self
+            .search_path
+            .first()
+            .filter(|_| self.search_path.iter().all(|name| name != "public"));
+        first.map_or("public", String::as_str)
     }
 
     /// The history table with its schema, as SQL. `None` for a layout without one.
@@ -56,6 +134,7 @@ impl Setup {
         let statements: Vec<String> = self
             .search_path
             .iter()
+            .chain(&self.histories)
             .filter_map(|name| create_schema(name))
             .collect();
         (!statements.is_empty()).then(|| statements.join("; "))
@@ -64,7 +143,12 @@ impl Setup {
     /// Lets a file's own `CREATE SCHEMA` fail for a schema that Reeve has created before it.
     pub fn allow_existing_schemas(&self, migration: &mut Migration) {
         let history = self.history_names().map(|(schema, _)| schema);
-        let created = self.search_path.iter().map(String::as_str).chain(history);
+        let created = self
+            .search_path
+            .iter()
+            .chain(&self.histories)
+            .map(String::as_str)
+            .chain(history);
         let created: Vec<&str> = created.filter(|name| *name != "public").collect();
         if created.is_empty() {
             return;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::flyway::{Name, Prefix};
-use crate::{Error, Folder, Layout, Migration};
+use crate::{Error, Folder, Layout, Migration, atlas};
 
 /// One file that a new database runs in place of several versions.
 #[derive(Clone, Debug)]
@@ -39,6 +39,15 @@ pub fn plan<'a>(
     stood_for: &[String],
     is_asked: bool,
 ) -> Result<Option<Squash<'a>>, Error> {
+    if folder.layout == Layout::Atlas
+        && folder
+            .versions
+            .first()
+            .is_some_and(|first| atlas::is_checkpoint(&first.file))
+    {
+        let is_pushed = baseline.is_some_and(|old| old.name == folder.versions[0].name);
+        return of_atlas(folder, versions, is_pushed.then_some(stood_for));
+    }
     let Some((first, rest)) = folder.versions.split_first().filter(|_| !versions.is_empty()) else {
         return Ok(None);
     };
@@ -81,6 +90,42 @@ pub fn plan<'a>(
         baseline: first,
         stands_for,
         versions: rest.iter().collect(),
+    }))
+}
+
+/// The files before a checkpoint are stored from the first push on, for databases that are imported without them.
+fn of_atlas<'a>(
+    folder: &'a Folder,
+    stored: &[Stored<'_>],
+    stood_for: Option<&[String]>,
+) -> Result<Option<Squash<'a>>, Error> {
+    let baseline = &folder.versions[0];
+    let mut stands_for: BTreeSet<&str> = stored
+        .iter()
+        .map(|one| one.name)
+        .filter(|name| *name <= baseline.name.as_str())
+        .collect();
+    let mut versions = Vec::new();
+    for (name, parsed) in &folder.squashed {
+        let version = parsed.as_ref().map_err(Error::clone)?;
+        // An earlier checkpoint is a version only if the channel begins with it.
+        if stored.is_empty() || !atlas::is_checkpoint(&version.file) {
+            versions.push(version);
+            stands_for.insert(name);
+        }
+    }
+    if stands_for.is_empty() || stands_for.contains(baseline.name.as_str()) {
+        return Ok(None);
+    }
+    versions.extend(&folder.versions[1..]);
+    let stands_for = stood_for.map_or_else(
+        || stands_for.into_iter().map(str::to_owned).collect(),
+        <[String]>::to_vec,
+    );
+    Ok(Some(Squash {
+        baseline,
+        stands_for,
+        versions,
     }))
 }
 

@@ -83,6 +83,12 @@ pub fn spec(state: &State, tenant: &Tenant) -> v1::TenantSpec {
     if let Some(path) = pushed.and_then(|channel| channel.settings.search_path_value()) {
         database_settings.entry("search_path".to_owned()).or_insert(path);
     }
+    let options = pushed.and_then(|channel| channel.options());
+    for (name, value) in options.into_iter().flat_map(|options| &options.database_settings) {
+        database_settings
+            .entry(name.clone())
+            .or_insert_with(|| value.clone());
+    }
     v1::TenantSpec {
         tenant_id: tenant.id.to_string(),
         connection_limit: tenant.connections_max,

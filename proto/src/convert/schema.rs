@@ -1,8 +1,11 @@
 //! Converts schema channels and pushes between the wire and the domain.
 
 use reeve_domain::State;
+use reeve_domain::migration::versions;
+use reeve_domain::schema::options::{self, Options};
 use reeve_domain::schema::settings::{self, Settings};
 use reeve_domain::schema::{Baseline, Channel, ChunkHash, File, Migration, Push};
+use reeve_domain::tenant::database_settings;
 use reeve_domain::values::Name;
 
 use crate::convert::{BadField, line, time};
@@ -10,6 +13,7 @@ use crate::v1;
 
 const LAYOUT_BYTES_MAX: usize = 32;
 const NAME_BYTES_MAX: usize = 255;
+const ROLE_BYTES_MAX: usize = 63;
 const PATH_BYTES_MAX: usize = 1024;
 const FILE_BYTES_MAX: u64 = 64 << 20;
 /// Agents named in a summary.
@@ -40,6 +44,8 @@ pub fn schema_channel(name: &Name, from: &Channel) -> v1::SchemaChannel {
         large_objects: from.large_objects,
         search_path: from.settings.search_path.clone(),
         history_table: from.settings.history_table.clone(),
+        options: from.options().map(options_to_wire),
+        new_tenant_limit: from.new_tenant_limit,
     }
 }
 
@@ -65,6 +71,7 @@ pub fn schema_summary(state: &State, name: &Name, tenant_count: u32) -> v1::Sche
     };
     v1::SchemaSummary {
         pushed: true,
+        new_tenant_version: Some(versions::for_new_tenants(state, name)),
         layout: channel.layout.clone(),
         newest_version: channel.versions.len() as u32,
         newest_version_name: channel
@@ -138,7 +145,90 @@ fn settings_from_wire(wire: &v1::PushSchemaRequest) -> Result<Settings, BadField
     Ok(Settings {
         search_path: wire.search_path.clone(),
         history_table: wire.history_table.clone(),
+        options: wire
+            .options
+            .as_ref()
+            .map(options_from_wire)
+            .transpose()
+            .map_err(|bad| within("options", bad))?,
     })
+}
+
+fn options_from_wire(wire: &v1::ChannelOptions) -> Result<Box<Options>, BadField> {
+    let one_of = |field: &str, text: &str, choices: &[&str]| match choices.contains(&text) {
+        true => Ok(()),
+        false => Err(BadField::new(
+            field,
+            format!("must be one of {}", choices.join(", ")),
+        )),
+    };
+    for (field, count, max) in [
+        ("roles", wire.roles.len(), options::ROLES_MAX),
+        ("drift_ignore", wire.drift_ignore.len(), options::DRIFT_IGNORE_MAX),
+    ] {
+        if count > max {
+            return Err(BadField::new(
+                field,
+                format!("has {count}; at most {max} are allowed"),
+            ));
+        }
+    }
+    for (name, role) in &wire.roles {
+        required_line("roles", name, ROLE_BYTES_MAX)?;
+        one_of("roles", role, &options::ROLES)?;
+        if ["public", "none"].contains(&name.as_str()) || name.starts_with("pg_") {
+            return Err(BadField::new(
+                "roles",
+                "has a name that PostgreSQL reserves; leave it out",
+            ));
+        }
+    }
+    for (field, text, choices) in [
+        ("grants", &wire.grants, options::GRANTS),
+        (
+            "tables_without_policies",
+            &wire.tables_without_policies,
+            options::WITHOUT_POLICIES,
+        ),
+    ] {
+        if !text.is_empty() {
+            one_of(field, text, &choices)?;
+        }
+    }
+    let setting = |(name, value): (&String, &String)| match database_settings::check(name, value) {
+        Ok(name) if name == "search_path" => Err(BadField::new(
+            "database_settings",
+            "cannot hold the search_path; use --search-path",
+        )),
+        Ok(name) => Ok((name, value.clone())),
+        Err(error) => Err(BadField::new("database_settings", error)),
+    };
+    let bootstrap = wire.bootstrap.as_ref().map(migration_from_wire).transpose();
+    Ok(Box::new(Options {
+        roles: wire.roles.clone().into_iter().collect(),
+        grants: wire.grants.clone(),
+        tables_without_policies: wire.tables_without_policies.clone(),
+        bootstrap: bootstrap.map_err(|bad| within("bootstrap", bad))?,
+        hold_until_rollout: wire.hold_until_rollout,
+        drift_ignore: names_from_wire("drift_ignore", &wire.drift_ignore)?,
+        database_settings: wire
+            .database_settings
+            .iter()
+            .map(setting)
+            .collect::<Result<_, _>>()?,
+    }))
+}
+
+fn options_to_wire(from: &Options) -> v1::ChannelOptions {
+    v1::ChannelOptions {
+        roles: from.roles.clone().into_iter().collect(),
+        grants: from.grants.clone(),
+        tables_without_policies: from.tables_without_policies.clone(),
+        bootstrap: from.bootstrap.as_ref().map(migration),
+        hold_until_rollout: from.hold_until_rollout,
+        drift_ignore: from.drift_ignore.clone(),
+        database_settings: from.database_settings.clone().into_iter().collect(),
+    }
 }
 
 fn migration(from: &Migration) -> v1::SchemaMigration {

@@ -6,6 +6,7 @@ use reeve_domain::backup::restore::{Loaded, Restore, Source};
 use reeve_domain::backup::take::{Take, Taken};
 use reeve_domain::backup::whole_server::{self, ServerRestore};
 use reeve_domain::backup::{self, BackupRef, deleted, differences, former};
+use reeve_domain::migration::trial::Trial;
 use reeve_domain::operation::{Goal, StepResult, Task};
 use reeve_domain::{Operation, Stamp, State};
 
@@ -62,6 +63,13 @@ pub(super) fn input(state: &State, operation: &Operation, goal: Goal) -> Option<
             client: operation.actor.clone(),
             extensions: task.extensions.clone(),
             ..Default::default()
+        }),
+        (Task::Trial(Trial::Import(load)), Goal::LoadDatabase) => Input::LoadDatabase(v1::LoadDatabase {
+            database: staged(),
+            source: Some(v1::load_database::Source::Upload(transfer(operation))),
+            schema_version: load.schema_version,
+            allow_gaps: true,
+            accept_differences: load.accept_differences,
         }),
         (Task::Migrate(task), _) => Input::ChangeSchema(migration::change_schema(state, operation, task)),
         (Task::CheckDrift(_), _) => Input::CheckDrift(migration::check_drift(

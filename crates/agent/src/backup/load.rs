@@ -11,10 +11,10 @@ use reeve_storage::backup::{Manifest, Repository};
 use sqlx::{Connection, PgConnection};
 use tracing::warn;
 
-use super::archive::{Archive, Chunks};
+use super::archive::{Archive, Chunks, Entry};
 use super::differences::{self, Differences};
 use super::restore::session::attempt;
-use super::restore::{Restore, Restored};
+use super::restore::{self, Restore, Restored};
 use super::{Services, SideDatabase, access, bad_order, compare, contents, masked, transfer, verify};
 use crate::failpoint::{self, Failpoint};
 use crate::postgres::Error;
@@ -87,7 +87,7 @@ async fn load_into(
     differences.is_masked = masker.is_some();
     let restored = restore.run(archive, masker, &mut differences).await?;
     let mut session = loader.session().await?;
-    prepare_for_use(context, order, &mut session, &mut differences).await?;
+    prepare_for_use(context, order, &mut session, &restored.entries, &mut differences).await?;
     failpoint::at("load_database", false, Failpoint::Midway).await;
 
     context.progress.note("verifying");
@@ -129,6 +129,7 @@ async fn prepare_for_use(
     context: &Context<'_>,
     order: &LoadDatabase,
     session: &mut PgConnection,
+    entries: &[Entry],
     differences: &mut Differences,
 ) -> Result<(), Error> {
     let tenant = &context.tenant.id;
@@ -137,14 +138,17 @@ async fn prepare_for_use(
         let setup = channel(context)
             .await
             .map_or(Layout::Numbered.into(), |channel| channel.setup.clone());
-        return privileges::grant(session, tenant, &setup).await;
+        if restore::privileges::options(entries).is_none() {
+            privileges::prepare(context.host, session, tenant, &setup).await?;
+        }
+        return privileges::grant(session, &setup).await;
     }
     // A table that is missing may be the migration history, and is the better reason.
     differences.check(order.accept_differences)?;
     let channel = channel(context).await?;
     baseline::record(session, &channel, order).await?;
-    privileges::grant(session, tenant, &channel.setup).await?;
-    match privileges::check_policies(session, tenant.as_str()).await {
+    restore::imported::grant(context, &channel, session, entries, differences).await?;
+    match privileges::check_policies(session, tenant.as_str(), &channel.setup).await {
         Err(error) if error.is_permanent() && order.accept_differences => {
             differences.add("a table", format!("cannot be read: {error}"));
             Ok(())

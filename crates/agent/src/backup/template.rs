@@ -41,5 +41,10 @@ pub(crate) async fn dump(host: &Instance, template: &TenantId) -> Result<Vec<u8>
         );
         return Err(Error::permanent("TEMPLATE", why));
     }
+    sql.extend(
+        crate::schema::privileges::revoked(host, template)
+            .await?
+            .into_bytes(),
+    );
     Ok(sql)
 }

@@ -26,6 +26,7 @@ use super::dump::{QUOTE_ALL, Server, dump_failed};
 use super::{Services, roles};
 use crate::executor::progress::Progress;
 use crate::postgres::config::listen;
+use crate::postgres::identifiers::literal;
 use crate::postgres::{Error, TlsFiles};
 use crate::steps::{Context, Outcome, Proof, StepResult};
 
@@ -39,8 +40,40 @@ static FIXED_PORT: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 /// The step `export_database`. The client receives only once, so every failure is final.
 pub(super) async fn export(services: &Services, context: &Context<'_>, order: &Transfer) -> StepResult {
+    let warnings = left_to_do(context).await?;
     let bytes = send(services, context, order).await.map_err(Error::for_good)?;
-    Ok(Outcome::Done(Proof::of(format!("sent a dump of {bytes} bytes"))))
+    Ok(Outcome::Done(
+        Proof::of(format!("sent a dump of {bytes} bytes")).with_warnings(&warnings),
+    ))
+}
+
+/// What a database lacks into which an export is restored. Only `pg_restore --create` applies a dump's settings.
+pub(super) async fn left_to_do(context: &Context<'_>) -> Result<Vec<String>, Error> {
+    let tenant = context.tenant;
+    let mut warnings = Vec::new();
+    if !tenant.locale.is_empty() {
+        warnings.push(format!("without pg_restore --create, create the database with: TEMPLATE template0 LOCALE_PROVIDER icu ICU_LOCALE {}", literal(&tenant.locale)));
+    }
+    for (name, value) in &tenant.database_settings {
+        let value = if name == "search_path" {
+            value.clone()
+        } else {
+            literal(value)
+        };
+        warnings.push(format!(
+            "without pg_restore --create, also run: ALTER DATABASE NAME SET {name} = {value}"
+        ));
+    }
+    let query = "SELECT string_agg(DISTINCT role::regrole::text, ', ') FROM pg_policy, unnest(polroles) AS role WHERE role <> 0";
+    let roles: Option<String> = sqlx::query_scalar(query)
+        .fetch_one(&mut context.host.control(tenant.id.as_str()).await?)
+        .await?;
+    warnings.extend(
+        roles.map(|roles| {
+            format!("policies name these roles, which must exist before pg_restore runs: {roles}")
+        }),
+    );
+    Ok(warnings)
 }
 
 async fn send(services: &Services, context: &Context<'_>, order: &Transfer) -> Result<u64, Error> {

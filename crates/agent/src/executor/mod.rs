@@ -413,7 +413,7 @@ impl StepExecutor {
         let undo = key.direction() == Direction::Undo;
         wait_until_due(order).await;
 
-        let queue = self.lock_for(kind.spec().lock, key, &tenant.id);
+        let queue = self.lock_for(kind.lock(order.input.as_ref()), key, &tenant.id);
         let _guard = queue.mutex.lock().await;
         let _noting = StepEndGuard(&queue);
         // While this attempt waited, the operation may have started a rollback or another attempt.

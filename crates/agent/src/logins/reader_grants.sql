@@ -1,13 +1,19 @@
 -- The statements that let a tenant's reader role read what its application can, and nothing more. None if it has no such role.
 -- A SECURITY DEFINER function runs with its owner's privileges, and so do those that an aggregate calls.
--- Only volatile ones are withheld: row policies and views need the others, which are declared not to write.
+-- Volatile ones are withheld. So are others that name a volatile function, unless a row policy or a view needs them.
+-- Where the channel maps a role name to the reader, its files alone say which tables that reads.
 WITH schemas AS (
-    SELECT oid, nspname, nspowner, reader, app
+    SELECT oid, nspname, nspowner, reader, app, $state -> 'reader' IS DISTINCT FROM 'true' AS follows_app
     FROM pg_namespace, CAST(to_regrole(left(current_database(), 14) || '_read') AS oid) AS reader,
         CAST(to_regrole(left(current_database(), 14)) AS oid) AS app
     WHERE reader IS NOT NULL AND nspname <> 'information_schema' AND NOT starts_with(nspname, 'pg_')
 ), routines AS (
-    SELECT f.oid, f.proowner, f.proacl, s.reader, s.app, f.prosecdef AND f.provolatile = 'v' OR f.prokind = 'a' AND EXISTS (
+    SELECT f.oid, f.proowner, f.proacl, s.follows_app, s.reader, s.app, f.prosecdef AND (f.provolatile = 'v' OR EXISTS (
+            SELECT FROM pg_proc called WHERE called.provolatile = 'v' AND (called.oid >= 16384 OR called.proname IN ('nextval', 'setval'))
+                AND strpos(translate(lower(concat(f.prosrc, pg_get_function_sqlbody(f.oid))), '" ', ''), lower(called.proname) || '(') > 0)
+        AND NOT EXISTS (SELECT FROM pg_depend d WHERE d.refclassid = 'pg_proc'::regclass AND d.refobjid = f.oid
+            AND d.classid IN ('pg_policy'::regclass, 'pg_rewrite'::regclass))
+    ) OR f.prokind = 'a' AND EXISTS (
         SELECT FROM pg_depend d JOIN pg_proc called ON called.oid = d.refobjid AND called.prosecdef AND called.provolatile = 'v'
         WHERE d.classid = 'pg_proc'::regclass AND d.objid = f.oid AND d.refclassid = 'pg_proc'::regclass) AS writes_as_owner
     FROM pg_proc f JOIN schemas s ON s.oid = f.pronamespace
@@ -19,13 +25,23 @@ WITH schemas AS (
     UNION ALL
     SELECT format('GRANT SELECT ON %I.%I TO %s', s.nspname, c.relname, s.reader::regrole), c.relowner
     FROM pg_class c JOIN schemas s ON s.oid = c.relnamespace
-    WHERE c.relkind IN ('r', 'p', 'v', 'm', 'S')
+    WHERE s.follows_app AND c.relkind IN ('r', 'p', 'v', 'm', 'S')
         AND has_table_privilege(s.app, c.oid, 'SELECT') AND NOT has_table_privilege(s.reader, c.oid, 'SELECT')
+    UNION ALL
+    SELECT format('REVOKE SELECT ON %I.%I FROM %s', s.nspname, c.relname, s.reader::regrole), c.relowner
+    FROM pg_class c JOIN schemas s ON s.oid = c.relnamespace
+    WHERE s.follows_app AND s.reader IN (SELECT grantee FROM aclexplode(c.relacl)) AND NOT has_table_privilege(s.app, c.oid, 'SELECT')
+    UNION ALL
+    SELECT format(CASE WHEN should THEN 'GRANT SELECT (%I) ON %I.%I TO %s' ELSE 'REVOKE SELECT (%I) ON %I.%I FROM %s' END,
+        attname, s.nspname, c.relname, s.reader::regrole), c.relowner
+    FROM pg_attribute JOIN pg_class c ON c.oid = attrelid JOIN schemas s ON s.oid = c.relnamespace,
+        LATERAL (SELECT attacl @> makeaclitem(s.app, c.relowner, 'SELECT', false)) AS a (should)
+    WHERE s.follows_app AND NOT attisdropped AND should <> (attacl @> makeaclitem(s.reader, c.relowner, 'SELECT', false))
     UNION ALL
     SELECT format('GRANT EXECUTE ON ROUTINE %s TO %s', oid::regprocedure, reader::regrole), proowner FROM routines
     WHERE NOT writes_as_owner AND has_function_privilege(app, oid, 'EXECUTE') AND NOT has_function_privilege(reader, oid, 'EXECUTE')
     UNION ALL
     SELECT format('REVOKE ALL ON ROUTINE %s FROM %s', oid::regprocedure, reader::regrole), proowner FROM routines
-    WHERE writes_as_owner AND reader IN (SELECT grantee FROM aclexplode(proacl))
+    WHERE (writes_as_owner OR follows_app AND NOT has_function_privilege(app, oid, 'EXECUTE')) AND reader IN (SELECT grantee FROM aclexplode(proacl))
 )
 SELECT statement FROM changes WHERE pg_has_role(owner, 'USAGE')

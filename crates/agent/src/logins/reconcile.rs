@@ -112,7 +112,11 @@ impl Reconciler {
             let role = existing.get(login.role.as_str()).copied();
             let is_frozen = frozen.contains(login.tenant.as_str());
             match in_time(self.apply(login, role, is_frozen)).await {
-                Ok(Some(status)) if status != login.status => {
+                // A warning alone is no news: an older registry does not store it.
+                Ok(Some(status))
+                    if (status.ready, &status.disabled_because)
+                        != (login.status.ready, &login.status.disabled_because) =>
+                {
                     statuses.insert(login.id.to_string(), status);
                 }
                 Ok(_) => {}
@@ -152,13 +156,17 @@ impl Reconciler {
         role: Option<&Role>,
         is_frozen: bool,
     ) -> Result<Option<LoginStatus>, Error> {
+        let mut warning = String::new();
         let disabled_because = match login.access {
             Access::ReadWrite if is_frozen => {
                 "the database is read-only while it moves; try again afterwards".to_owned()
             }
             Access::ReadWrite => String::new(),
             Access::ReadOnly => match self.reader(&login.tenant, role.is_none()).await? {
-                Readiness::Ready => String::new(),
+                Readiness::Ready(found) => {
+                    warning = reeve_domain::login::printable(&found);
+                    String::new()
+                }
                 Readiness::Waiting => return Ok(None),
                 Readiness::CanWrite(privilege) => {
                     format!("it could change data, because {privilege}; revoke that in a migration")
@@ -175,6 +183,7 @@ impl Reconciler {
         Ok(Some(LoginStatus {
             ready,
             disabled_because: reeve_domain::login::printable(&disabled_because),
+            warning,
         }))
     }
 

@@ -22,7 +22,8 @@ pub(crate) fn enable(role: &Ident, verifier: &str, until: &str) -> Statement {
 /// Takes a role's login away, and ends its sessions.
 pub(crate) async fn disable(host: &Instance, role: &Ident, connection_limit: u32) -> Result<(), Error> {
     let name = role.quoted();
-    let disabled = format!("ALTER ROLE {name} NOLOGIN PASSWORD NULL CONNECTION LIMIT {connection_limit}");
+    let disabled =
+        format!("ALTER ROLE {name} NOLOGIN PASSWORD NULL CONNECTION LIMIT {connection_limit} NOBYPASSRLS");
     // A session may have changed its own role, and hold that row.
     host.execute_ending_blockers("postgres", &[disabled]).await?;
     for attempt in 1..=ENDINGS_MAX {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use reeve_proto::v1::LoadDatabase;
-use reeve_schema::{Migration, applied};
+use reeve_schema::{Layout, Migration, Setup, applied};
 use sqlx::{PgConnection, Row};
 
 use super::Channel;
@@ -21,7 +21,7 @@ pub(crate) enum Found<'a> {
     },
 }
 
-/// Takes the migrations from the order, from Reeve's own ledger in the dump, or from the migration tool's history table.
+/// Takes the migrations from the order, or from Reeve's own ledger in the dump and the tool's history table.
 /// It changes nothing, and needs no other table's rows.
 pub(crate) async fn read<'a>(
     session: &mut PgConnection,
@@ -45,30 +45,33 @@ pub(crate) async fn read<'a>(
     }
     let ledger = Ledger::read_existing(session).await?;
     let own = ledger.versions(&channel.versions).map_err(unknown)?;
-    let (has, found) = match own.highest() {
-        0 => {
-            let rows = history(session, channel).await?;
-            let versions = applied::versions(
-                channel.layout,
-                &rows,
-                &channel.versions,
-                channel.baseline.as_ref(),
-            );
-            let versions = versions.map_err(unknown)?;
-            let repeatables = channel.repeatables.iter();
-            let repeatables = repeatables
-                .filter(|one| applied::has_repeatable(&rows, one))
-                .collect();
-            (
+    if own.highest() > newest {
+        return Err(beyond(own.highest()));
+    }
+    let of_tool = match read_histories(session, channel).await {
+        Err(error) if own.highest() > 0 && error.to_string().contains(applied::AMBIGUOUS) => None,
+        result => result?,
+    };
+    let (has, found) = match of_tool.filter(|(versions, _)| *versions != own.0) {
+        None if own.highest() == 0 => return Err(unknown("it has no migration history")),
+        None => (own, Found::Ledger(ledger)),
+        Some((versions, repeatables)) => match own.0.difference(&versions).next() {
+            // A database that left Reeve has been migrated by its tool since.
+            None => (
                 Versions(versions.clone()),
                 Found::Files {
                     versions,
                     repeatables,
                 },
-            )
-        }
-        highest if highest > newest => return Err(beyond(highest)),
-        _ => (own, Found::Ledger(ledger)),
+            ),
+            Some(version) => {
+                return Err(unknown(format!(
+                    "its two histories disagree: _reeve.schema_migrations has {}, and the history of {} does not",
+                    channel.label(*version),
+                    channel.layout
+                )));
+            }
+        },
     };
     if !order.allow_gaps && !has.later().is_empty() {
         let missing = &channel.versions[has.version() as usize].name;
@@ -104,18 +107,59 @@ pub(crate) async fn record(
     Ok(())
 }
 
-async fn history(session: &mut PgConnection, channel: &Channel) -> Result<Vec<applied::Row>, Error> {
-    let none = || unknown("it has no migration history");
-    let table = channel.setup.history_table().ok_or_else(none)?;
-    let query = applied::query(channel.layout, &table).ok_or_else(none)?;
+/// The versions and the repeatable files that the tool has recorded. `None` if the dump has no table of the tool's.
+async fn read_histories<'a>(
+    session: &mut PgConnection,
+    channel: &'a Channel,
+) -> Result<Option<(BTreeSet<u32>, Vec<&'a Migration>)>, Error> {
+    let (mut versions, mut repeatables) = (BTreeSet::new(), Vec::new());
+    for (schema, setup) in channel.setup.each_history() {
+        let rows = match (history(session, &setup).await?, schema) {
+            (Some(rows), _) => rows,
+            (None, None) => return Ok(None),
+            (None, Some(schema)) => return Err(unknown(format!("schema {schema} has no history table"))),
+        };
+        let is_own = |one: &Migration| one.history.as_ref() == schema;
+        let own = (1u32..).zip(&channel.versions).filter(|(_, one)| is_own(one));
+        let (numbers, files): (Vec<u32>, Vec<Migration>) = own
+            .map(|(number, one)| (number, one.in_its_history().into_owned()))
+            .unzip();
+        let baseline = channel
+            .baseline
+            .as_ref()
+            .filter(|_| channel.setup.histories.is_empty());
+        let applied = applied::versions(channel.layout, &rows, &files, baseline).map_err(unknown)?;
+        versions.extend(
+            applied
+                .iter()
+                .filter_map(|place| numbers.get(*place as usize - 1)),
+        );
+        repeatables.extend(
+            channel
+                .repeatables
+                .iter()
+                .filter(|one| is_own(one) && applied::has_repeatable(&rows, &one.in_its_history())),
+        );
+    }
+    Ok(Some((versions, repeatables)))
+}
+
+async fn history(session: &mut PgConnection, setup: &Setup) -> Result<Option<Vec<applied::Row>>, Error> {
+    let table = match setup.layout {
+        Layout::Hasura => format!("{}.{}", applied::HASURA_TABLE.0, applied::HASURA_TABLE.1),
+        _ => setup.history_table().unwrap_or_default(),
+    };
+    let Some(query) = applied::query(setup.layout, &table) else {
+        return Ok(None);
+    };
     if !ledger::has_table(session, &table).await? {
-        return Err(none());
+        return Ok(None);
     }
     let rows = sqlx::raw_sql(tenants_own(query)).fetch_all(session).await;
     let unreadable = |error| {
         unknown(format!(
             "{table} is not a history table of {}: {error}",
-            channel.layout
+            setup.layout
         ))
     };
     let mut history = Vec::new();
@@ -128,10 +172,7 @@ async fn history(session: &mut PgConnection, channel: &Channel) -> Result<Vec<ap
             script: row.try_get(4)?,
         });
     }
-    if history.is_empty() {
-        return Err(none());
-    }
-    Ok(history)
+    Ok(Some(history))
 }
 
 fn unknown(why: impl std::fmt::Display) -> Error {

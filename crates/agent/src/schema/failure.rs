@@ -69,7 +69,12 @@ fn message(refusal: &PgDatabaseError, file: &File) -> String {
         false => without_values(code, refusal.message()),
     };
     message.push_str(&format!(" (SQLSTATE {code})"));
-    if !is_raised && is_in(code, &OBJECT_CLASSES) {
+    if super::row_security::would_hide_rows(refusal) {
+        message.push_str(
+            "; the statement would miss rows. To reach all rows, put it between ALTER TABLE ... NO FORCE and FORCE ROW LEVEL \
+             SECURITY. If it is meant to see only what the policies allow, put SET row_security = on before it",
+        );
+    } else if !is_raised && is_in(code, &OBJECT_CLASSES) {
         for (label, text) in [("DETAIL", refusal.detail()), ("HINT", refusal.hint())] {
             message.extend(text.map(|text| format!(" {label}: {text}")));
         }

@@ -30,6 +30,8 @@ pub fn read(path: &Path, channel: &str) -> Result<Channel, Error> {
         layout: folder.layout,
         setup: folder.layout.into(),
         start_callbacks: Vec::new(),
+        bootstrap: None,
+        drift_ignore: Vec::new(),
         versions: folder.versions,
         baseline: None,
         repeatables: folder.repeatables,

@@ -285,7 +285,7 @@ fn insert(kind: &str, name: &str, migration: &Migration) -> String {
 }
 
 /// The E prefix makes the literal mean the same whatever a file did to standard_conforming_strings.
-fn text(text: &str) -> String {
+pub(super) fn text(text: &str) -> String {
     format!("E{}", literal(&text.replace('\\', "\\\\")))
 }
 

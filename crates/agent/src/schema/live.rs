@@ -98,7 +98,12 @@ impl LiveRunner<'_> {
         }
         self.reset().await?;
         let checkpoint = Checkpoint::new(change.version, change.down.is_some(), &change.file().path);
-        self.execute(&checkpoint.insert()).await?;
+        self.execute(&format!(
+            "{}; REVOKE INSERT, UPDATE, DELETE ON _reeve.migration_progress FROM {}",
+            checkpoint.insert(),
+            self.tenant
+        ))
+        .await?;
         self.apply_units(change, checkpoint).await
     }
 
@@ -272,7 +277,8 @@ impl LiveRunner<'_> {
     /// Runs statements inside a transaction.
     async fn run_all(&mut self, change: &Change<'_>, statements: &[Statement]) -> Result<(), Error> {
         for statement in statements {
-            let may_fail = matches!(statement.action, Action::Optional | Action::CreateExtension(_));
+            let may_fail = matches!(statement.action, Action::Optional | Action::CreateExtension(_))
+                || statement.created_schema().is_some();
             if may_fail {
                 self.execute("SAVEPOINT reeve_statement").await?;
             }
@@ -325,10 +331,10 @@ impl LiveRunner<'_> {
             }
             sql.push(checkpoint::DELETE.to_owned());
         }
-        sql.push(privileges::grant_statements(self.tenant, &setup));
+        sql.push(privileges::grant_statements(&setup));
         self.runner.execute(sql.join(";\n")).await.map_err(whole_file)?;
         if change.is_last {
-            let checked = privileges::check_policies(self.runner.session, self.tenant.as_str()).await;
+            let checked = privileges::check_policies(self.runner.session, self.tenant.as_str(), &setup).await;
             checked.map_err(|error| error.of(&change.file().path))?;
         }
         self.runner.execute("COMMIT".to_owned()).await.map_err(whole_file)
@@ -355,6 +361,7 @@ impl LiveRunner<'_> {
     }
 
     async fn reset(&mut self) -> Result<(), Error> {
+        self.runner.row_security.earlier = Some(String::new());
         self.runner.reset().await?;
         self.execute(&self.set_lock_timeout()).await
     }

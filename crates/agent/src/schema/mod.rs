@@ -15,6 +15,7 @@ pub(crate) mod objects;
 pub(crate) mod pending;
 pub(crate) mod privileges;
 mod pushed;
+mod row_security;
 pub(crate) mod runner;
 pub(crate) mod templates;
 
@@ -38,6 +39,10 @@ pub struct Channel {
     pub baseline: Option<Baseline>,
     pub repeatables: Vec<Migration>,
     pub seeds: Vec<Migration>,
+    /// Runs in a new database before everything else.
+    pub bootstrap: Option<Migration>,
+    /// Patterns of the objects that drift checks leave out.
+    pub drift_ignore: Vec<String>,
     /// Set if the migrations are code. The versions then hold no SQL.
     pub(crate) templates: Option<templates::Templates>,
     /// The objects that each version builds, as far as a drift check has needed them.
@@ -53,15 +58,44 @@ impl Channel {
         found.map_or(version.to_string(), |found| found.name.clone())
     }
 
+    /// Whether its files may leave the application with other privileges than the automatic ones.
+    pub(crate) fn states_privileges(&self) -> bool {
+        let dumps = self.templates.iter().flat_map(templates::Templates::dumps);
+        let files = self
+            .versions
+            .iter()
+            .chain(&self.repeatables)
+            .chain(&self.bootstrap)
+            .chain(dumps);
+        let mut statements = files.flat_map(|file| &file.up.statements);
+        self.setup.grants == Some(reeve_schema::Grants::Stated)
+            || !self.setup.roles.is_empty()
+            || statements.any(|one| {
+                one.sql
+                    .split(|c: char| !c.is_alphanumeric() && c != '_')
+                    .any(|word| word.eq_ignore_ascii_case("revoke"))
+            })
+    }
+
     /// Makes the files ready to run: sorts out the callbacks, and allows for the schemas that the agent creates.
     fn prepared(mut self) -> Channel {
+        self.setup.histories = self
+            .versions
+            .iter()
+            .filter_map(|version| version.history.clone())
+            .collect();
         // The baseline runs as a version does.
         let baseline = self.baseline.take();
         let (file, squashed) = baseline.map(|one| (one.migration, one.versions)).unzip();
         self.versions.extend(file);
         self.start_callbacks = callbacks::arrange(self.layout, &mut self.versions, &mut self.repeatables);
         let files = self.versions.iter_mut().chain(&mut self.repeatables);
-        for file in files.chain(&mut self.start_callbacks).chain(&mut self.seeds) {
+        for file in files
+            .chain(&mut self.start_callbacks)
+            .chain(&mut self.seeds)
+            .chain(&mut self.bootstrap)
+        {
+            self.setup.enter_history(file.history.as_ref(), &mut file.up);
             self.setup.allow_existing_schemas(file);
         }
         self.baseline = squashed.and_then(|versions| {

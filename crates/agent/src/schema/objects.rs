@@ -36,7 +36,7 @@ impl Objects {
     /// Reads a tenant's database. The query calls none of the tenant's code.
     pub(crate) async fn read(host: &Instance, tenant: &TenantId, setup: &Setup) -> Result<Objects, Error> {
         let mut session = host.control(tenant.as_str()).await?;
-        let history = setup.history_table();
+        let history = setup.history_tables();
         let rows: Vec<(String, String, String)> = sqlx::query_as(OBJECTS)
             .bind(history)
             .fetch_all(&mut session)
@@ -74,7 +74,44 @@ impl Objects {
             .collect()
     }
 
+    /// The objects that a pattern names, with or without their kind, and all that belongs to those.
+    pub(crate) fn matching(&self, patterns: &[String]) -> impl Iterator<Item = String> {
+        let is_named = move |name: &String| {
+            let name = name.replace('"', "");
+            let bare = name
+                .trim_start_matches("materialized ")
+                .split_once(' ')
+                .unwrap_or_default()
+                .1;
+            let forms = [name.as_str(), bare, bare.trim_start_matches("public.")];
+            patterns
+                .iter()
+                .any(|pattern| forms.iter().any(|form| matches(&pattern.replace('"', ""), form)))
+        };
+        let parent = |name: &&String| {
+            self.0
+                .get(*name)
+                .map(|object| &object.parent)
+                .filter(|parent| !parent.is_empty())
+        };
+        self.0
+            .keys()
+            .filter(move |name| std::iter::successors(Some(*name), parent).any(is_named))
+            .cloned()
+    }
+
     fn has_parent_of(&self, object: &Object) -> bool {
         object.parent.is_empty() || self.0.contains_key(&object.parent)
     }
+}
+
+/// A `*` stands for any text.
+fn matches(pattern: &str, text: &str) -> bool {
+    let mut parts = pattern.split('*');
+    let rest = text.strip_prefix(parts.next().unwrap_or_default());
+    let Some(last) = parts.next_back() else {
+        return rest == Some("");
+    };
+    let rest = rest.and_then(|rest| parts.try_fold(rest, |rest, part| Some(rest.split_once(part)?.1)));
+    rest.is_some_and(|rest| rest.ends_with(last))
 }

@@ -14,13 +14,17 @@ WITH extension_members AS (
     WHERE c.relkind IN ('r', 'p', 'f', 'v', 'm', 'S', 'c') AND NOT c.relispartition
         AND (c.tableoid, c.oid) NOT IN (TABLE extension_members)
         AND ('pg_type'::regclass::oid, c.reltype) NOT IN (TABLE extension_members)
-        AND c.oid IS DISTINCT FROM to_regclass($1)
+        AND NOT EXISTS (SELECT FROM unnest($1::text[]) AS history WHERE to_regclass(history) = c.oid)
 )
 SELECT name, '', '' FROM schemas
 UNION ALL
 SELECT 'extension ' || quote_ident(extname), '', '' FROM pg_extension
 UNION ALL
-SELECT r.name, r.schema, concat_ws('|', r.relpersistence, r.relrowsecurity, r.relforcerowsecurity,
+-- The sequence of a serial or identity column belongs to its table.
+SELECT r.name, coalesce((SELECT t.name FROM pg_depend d JOIN relations t ON t.oid = d.refobjid
+        WHERE r.relkind = 'S' AND (d.classid, d.objid, d.refclassid) = ('pg_class'::regclass, r.oid, 'pg_class'::regclass)
+        LIMIT 1), r.schema),
+    concat_ws('|', r.relpersistence, r.relrowsecurity, r.relforcerowsecurity,
     CASE WHEN r.relkind IN ('v', 'm') THEN pg_get_viewdef(r.oid, true) END,
     CASE WHEN r.relkind = 'v' THEN r.reloptions END,
     CASE WHEN r.relkind = 'p' THEN pg_get_partkeydef(r.oid) END,
@@ -50,9 +54,10 @@ SELECT format('rule %I on %s', w.rulename, r.qualified), r.name, pg_get_ruledef(
 FROM relations r JOIN pg_rewrite w ON w.ev_class = r.oid WHERE w.rulename <> '_RETURN'
 UNION ALL
 SELECT format('policy %I on %s', p.polname, r.qualified), r.name,
-    concat(p.polcmd, p.polpermissive, p.polroles::regrole[], pg_get_expr(p.polqual, r.oid, true), '|',
+    concat(p.polcmd, p.polpermissive, ARRAY(SELECT DISTINCT unnest(p.polroles)::regrole::text ORDER BY 1),
+    pg_get_expr(p.polqual, r.oid, true), '|',
         pg_get_expr(p.polwithcheck, r.oid, true))
-FROM relations r JOIN pg_policy p ON p.polrelid = r.oid
+FROM relations r JOIN pg_policy p ON p.polrelid = r.oid WHERE p.polname <> 'reeve_all_rows'
 UNION ALL
 SELECT 'function ' || f.oid::regprocedure::text, s.name,
     concat_ws('|', f.prokind, f.provolatile, f.prosecdef, f.proisstrict, f.proconfig, pg_get_function_arguments(f.oid),

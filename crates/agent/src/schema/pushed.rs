@@ -5,9 +5,11 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use reeve_client::grpc::Api;
+use reeve_domain::migration::trial;
 use reeve_proto::v1::{GetSchemaChunksRequest, GetSchemaRequest, SchemaChannel, SchemaFile, SchemaMigration};
+use reeve_schema::roles::RoleMap;
 use reeve_schema::squash::Baseline;
-use reeve_schema::{File, Kind, Layout, Migration, Setup, chunks};
+use reeve_schema::{File, Grants, Kind, Layout, Migration, Setup, WithoutPolicies, chunks};
 
 use super::Channel;
 use crate::postgres::Error;
@@ -45,6 +47,10 @@ impl PushedChannels {
 
     /// The channel as of the push at `revision`, or of a later one.
     pub async fn get(&self, name: &str, revision: u64) -> Result<Arc<Channel>, Error> {
+        // A trial's channel exists only during that trial.
+        let is_kept = |other: &String| other == name || !other.starts_with(trial::PREFIX);
+        self.cache.lock().retain(|other, _| is_kept(other));
+        self.newest.lock().retain(|other, _| is_kept(other));
         let entry = self.cache.lock().entry(name.to_owned()).or_default().clone();
         let mut cached = entry.lock().await;
         if let Some(channel) = cached.channel.as_ref().filter(|_| cached.revision == revision) {
@@ -87,6 +93,7 @@ impl PushedChannels {
     async fn download(&self, listing: &SchemaChannel, chunks: &mut Chunks) -> Result<(), Error> {
         let migrations = [&listing.versions, &listing.repeatables, &listing.seeds];
         let files = migrations.into_iter().flatten().chain(&listing.baseline);
+        let files = files.chain(listing.options.iter().flat_map(|options| &options.bootstrap));
         let files = files.flat_map(|migration| migration.file.iter().chain(&migration.down_file));
         let wanted: BTreeSet<&Vec<u8>> = files.flat_map(|file| &file.chunk_hashes).collect();
         chunks.retain(|hash, _| wanted.contains(hash));
@@ -122,12 +129,26 @@ fn parse(listing: &SchemaChannel, chunks: &Chunks) -> Result<Channel, Error> {
         ))
     };
     let layout: Layout = listing.layout.parse().map_err(unknown)?;
+    let options = listing.options.clone().unwrap_or_default();
+    let mut setup = Setup::new(layout, listing.search_path.clone(), &listing.history_table);
+    setup.roles = RoleMap::new(&options.roles);
+    setup.grants = match options.grants.as_str() {
+        "" => None,
+        "automatic" => Some(Grants::Automatic),
+        _ => Some(Grants::Stated),
+    };
+    setup.without_policies = match options.tables_without_policies.as_str() {
+        "allow" => Some(WithoutPolicies::Allow),
+        "deny" => Some(WithoutPolicies::Deny),
+        _ => None,
+    };
     let parse_one = |kind, listed: &SchemaMigration| {
         let file = listed.file.as_ref();
         let file = file.ok_or_else(|| invalid(format!("migration {} has no file", listed.name)))?;
         let down_file = listed.down_file.as_ref().map(|file| unpack(file, chunks));
         let (file, down_file) = (unpack(file, chunks)?, down_file.transpose()?);
-        Migration::parse(layout, kind, listed.name.clone(), file, down_file).map_err(invalid)
+        Migration::parse_with(&setup.roles, layout, kind, listed.name.clone(), file, down_file)
+            .map_err(invalid)
     };
     let parse_all = |kind, listed: &[SchemaMigration]| -> Result<Vec<Migration>, Error> {
         listed.iter().map(|one| parse_one(kind, one)).collect()
@@ -145,7 +166,13 @@ fn parse(listing: &SchemaChannel, chunks: &Chunks) -> Result<Channel, Error> {
     let baseline = listing.baseline.as_ref().map(|one| parse_one(Kind::Version, one));
     Ok(Channel {
         layout,
-        setup: Setup::new(layout, listing.search_path.clone(), &listing.history_table),
+        setup: setup.clone(),
+        bootstrap: options
+            .bootstrap
+            .as_ref()
+            .map(|one| parse_one(Kind::Seed, one))
+            .transpose()?,
+        drift_ignore: options.drift_ignore,
         start_callbacks: Vec::new(),
         versions,
         baseline: baseline.transpose()?.map(|migration| Baseline {

@@ -7,10 +7,12 @@
 use std::time::Instant;
 
 use reeve_domain::TenantId;
+use reeve_schema::roles::TENANT;
 use reeve_schema::{Action, Migration, Setup, Statement, history};
 use sqlx::PgConnection;
 
 use super::extensions::Created;
+use super::row_security::RowSecurity;
 use super::{failure, ledger};
 use crate::postgres::identifiers::{Ident, RoleSuffix, tenants_own};
 use crate::postgres::{Error, sqlstate_of};
@@ -26,6 +28,8 @@ const COPY_MESSAGE_BYTES: usize = 1 << 20;
 pub(crate) struct Runner<'a> {
     pub(crate) session: &'a mut PgConnection,
     pub(super) setup: Setup,
+    pub(super) tenant: TenantId,
+    pub(super) row_security: RowSecurity,
     pub(crate) created: Created,
     /// Switches to the role that owns the tenant's objects, and to the channel's `search_path`.
     pub(super) set_role: String,
@@ -47,6 +51,8 @@ impl<'a> Runner<'a> {
         Runner {
             session,
             setup: setup.clone(),
+            tenant: tenant.clone(),
+            row_security: RowSecurity::default(),
             created,
             set_role,
             defers_flush: false,
@@ -191,9 +197,11 @@ impl<'a> Runner<'a> {
         }
     }
 
-    pub(super) async fn send(&mut self, statement: &Statement) -> sqlx::Result<()> {
+    pub(super) async fn send_as_written(&mut self, statement: &Statement) -> sqlx::Result<()> {
         let Action::CopyIn { data, .. } = &statement.action else {
-            return self.execute(statement.sql.clone()).await;
+            return self
+                .execute(statement.sql.replace(TENANT, self.tenant.as_str()))
+                .await;
         };
         let mut copy = self.session.copy_in_raw(&statement.sql).await?;
         for piece in data.chunks(COPY_MESSAGE_BYTES) {

@@ -13,6 +13,16 @@ use crate::postgres::Error;
 #[derive(Debug)]
 pub(crate) struct Templates(BTreeMap<usize, Migration>);
 
+impl Templates {
+    pub(crate) fn at(&self, version: usize) -> Option<&Migration> {
+        self.0.get(&version)
+    }
+
+    pub(super) fn dumps(&self) -> impl Iterator<Item = &Migration> {
+        self.0.values()
+    }
+}
+
 /// The versions get files without SQL, so a database's ledger does not depend on which dumps are kept.
 pub(super) fn parse(
     listing: &SchemaChannel,
@@ -64,6 +74,8 @@ fn channel(versions: Vec<Migration>, dumps: BTreeMap<usize, Migration>) -> Chann
         layout: Layout::Numbered,
         setup: Layout::Numbered.into(),
         start_callbacks: Vec::new(),
+        bootstrap: None,
+        drift_ignore: Vec::new(),
         baseline: None,
         versions,
         repeatables: Vec::new(),

@@ -114,6 +114,8 @@ impl Migrator<'_> {
     async fn next(&mut self) -> Result<bool, Error> {
         let ledger = Ledger::read(self.session()).await?;
         let applied = ledger.versions(&self.channel.versions)?;
+        let (context, setup) = (self.context, &self.channel.setup);
+        privileges::prepare(context.host, self.session(), &context.tenant.id, setup).await?;
         self.catch_up(&ledger).await?;
         let (version, target) = (applied.version(), self.order.target_version);
         if version != self.order.current_version {
@@ -194,13 +196,13 @@ impl Migrator<'_> {
 
     /// Updates the database's records of versions that the channel has renumbered, renamed or repaired.
     async fn catch_up(&mut self, ledger: &Ledger) -> Result<(), Error> {
-        let (channel, context) = (self.channel, self.context);
+        let channel = self.channel;
         let mut sql = ledger
             .catch_up(self.session(), &channel.setup, &channel.versions)
             .await?;
         if !sql.is_empty() {
             // The tool's history table may be new.
-            sql.push(privileges::grant_statements(&context.tenant.id, &channel.setup));
+            sql.push(privileges::grant_statements(&channel.setup));
             let script = sqlx::raw_sql(tenants_own(sql.join(";\n")));
             script.execute(self.session()).await?;
         }
@@ -294,7 +296,14 @@ impl Migrator<'_> {
             allowed,
             ..
         } = self.context;
-        let created = extensions::prepare(host, &tenant.id, &allowed.extensions, migrations).await?;
+        let created = extensions::prepare(
+            host,
+            &tenant.id,
+            &allowed.extensions,
+            &self.channel.setup,
+            migrations,
+        )
+        .await?;
         self.live.runner.created = created;
         Ok(())
     }
@@ -308,7 +317,11 @@ impl Migrator<'_> {
             .down(self.channel.layout)
             .map_err(|error| Error::permanent("SCHEMA_FOLDER", error))?;
         let missing = || Error::permanent("SCHEMA_FOLDER", format!("{} has no down script", migration.name));
-        script.ok_or_else(missing).map(Some)
+        let mut script = script.ok_or_else(missing)?;
+        self.channel
+            .setup
+            .enter_history(migration.history.as_ref(), &mut script);
+        Ok(Some(script))
     }
 
     async fn mark_half_applied(&mut self, error: Error) -> Error {
@@ -375,10 +388,13 @@ fn change<'a>(
     is_last: bool,
 ) -> Result<Change<'a>, Error> {
     let migration = version(channel, number)?;
+    let previous = channel.versions[..number as usize - 1]
+        .iter()
+        .rfind(|one| one.history == migration.history);
     Ok(Change {
         migration,
         version: number,
-        down: down.map(|script| (script, version(channel, number - 1).ok())),
+        down: down.map(|script| (script, previous)),
         is_last,
     })
 }

@@ -48,16 +48,23 @@ pub(crate) async fn apply(context: &Context<'_>, database: &str) -> Result<(), E
     Ok(())
 }
 
-/// Gives the tenant's database the `search_path` and the large objects that its channel has got since it was created.
+/// Gives the tenant's database the settings and the large objects that its channel has got since it was created.
 pub(super) async fn catch_up(context: &Context<'_>) -> Result<(), Error> {
     let tenant = context.tenant;
-    if let Some(path) = tenant.database_settings.get("search_path") {
-        let query = "SELECT EXISTS (SELECT FROM pg_db_role_setting s JOIN pg_database d ON d.oid = s.setdatabase \
-            WHERE d.datname = $1 AND s.setrole = 0 AND 'search_path=' || $2 = ANY (s.setconfig))";
-        let is_set = sqlx::query_scalar::<_, bool>(query)
+    let query = "SELECT lower(split_part(one, '=', 1)), substr(one, strpos(one, '=') + 1) \
+        FROM pg_db_role_setting s JOIN pg_database d ON d.oid = s.setdatabase, unnest(s.setconfig) AS one \
+        WHERE d.datname = $1 AND s.setrole = 0";
+    if !tenant.database_settings.is_empty() {
+        let found: Vec<(String, String)> = sqlx::query_as(query)
             .bind(tenant.id.as_str())
-            .bind(path);
-        if !is_set.fetch_one(context.host).await? {
+            .fetch_all(context.host)
+            .await?;
+        if !tenant
+            .database_settings
+            .clone()
+            .into_iter()
+            .all(|wanted| found.contains(&wanted))
+        {
             return apply(context, tenant.id.as_str()).await;
         }
     }

@@ -12,7 +12,7 @@ use reeve_proto::v1::step_order::Input;
 use reeve_schema::{Migration, Statement};
 use sqlx::PgConnection;
 
-use super::migrate::{apply_unversioned, channel, runner};
+use super::migrate::{apply_unversioned, begin, channel, runner};
 use super::{Context, Outcome, Proof, StepResult, TenantSpec, database, hba, migration_role, roles};
 use crate::credentials::{Login, Slot};
 use crate::postgres::{Error, random_password};
@@ -36,6 +36,9 @@ pub(super) async fn forward(context: &Context<'_>) -> StepResult {
     let expected = expected(context, &channel, order).await?;
     let found = Objects::read(context.host, &context.tenant.id, &channel.setup).await?;
     let mut ignored = expected.of_seeds.clone();
+    for objects in [&found, &expected.objects] {
+        ignored.extend(objects.matching(&channel.drift_ignore));
+    }
     if order.skip_repeatables {
         ignored.extend(expected.of_repeatables.iter().cloned());
     }
@@ -129,10 +132,7 @@ async fn apply(
     let files = versions.iter().map(|file| file.migration);
     let files = files.chain(&channel.repeatables).chain(seeds);
     let mut runner = runner(shadow, session, channel, files.collect()).await?;
-    runner.create_history_table().await?;
-    for callback in &channel.start_callbacks {
-        runner.apply(callback).await?;
-    }
+    begin(&mut runner, &ledger, channel).await?;
     for file in &versions {
         file.apply(&mut runner).await?;
         shadow.progress.keep_alive();

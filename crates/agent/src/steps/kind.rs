@@ -5,6 +5,8 @@ use std::fmt;
 use reeve_domain::backup::differences;
 use reeve_domain::operation::Goal;
 use reeve_domain::tenant::database_settings;
+use reeve_proto::v1::load_database::Source;
+use reeve_proto::v1::step_order::Input;
 
 use crate::postgres::Error;
 
@@ -81,6 +83,7 @@ impl StepKind {
             differences::CAPABILITY,
             database_settings::CAPABILITY,
             reeve_domain::schema::CAPABILITY,
+            reeve_domain::schema::options::CAPABILITY,
             reeve_domain::mask::CAPABILITY,
         ];
         let names = kinds.map(StepKind::name).chain(capabilities);
@@ -102,6 +105,14 @@ impl StepKind {
 
     pub fn spec(self) -> StepSpec {
         self.spec
+    }
+
+    /// An import may run the channel's files in the tenant's own database, which is not in use yet.
+    pub fn lock(self, input: Option<&Input>) -> Lock {
+        match input {
+            Some(Input::LoadDatabase(load)) if matches!(load.source, Some(Source::Upload(_))) => Lock::Tenant,
+            _ => self.spec.lock,
+        }
     }
 
     /// Whether it runs the tenant's own SQL, which takes as long as it takes.

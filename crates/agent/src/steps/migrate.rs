@@ -37,7 +37,7 @@ impl Progress {
 }
 
 /// Brings a new tenant's schema to its target version.
-pub(super) async fn migrate(context: &Context<'_>) -> StepResult {
+pub(crate) async fn migrate(context: &Context<'_>) -> StepResult {
     let channel = channel(context).await?;
     let (name, newest) = (&context.tenant.channel, channel.versions.len());
     let target = match context.tenant.target_version as usize {
@@ -110,19 +110,27 @@ async fn apply_versions(
     let files = pending.iter().map(|file| file.migration);
     let files = files.chain(&channel.repeatables).chain(&channel.seeds);
     let mut runner = runner(context, session, channel, files.collect()).await?;
-    runner.create_history_table().await?;
-    for callback in &channel.start_callbacks {
-        runner.apply(callback).await?;
-    }
+    begin(&mut runner, &ledger, channel).await?;
     for (done, file) in (1..).zip(&pending) {
         runner.defers_flush = done < pending.len();
         file.apply(&mut runner).await?;
+        context.progress.keep_alive();
     }
     let is_newest = target == channel.versions.len();
     let mut progress = apply_unversioned(&mut runner, &ledger, &channel.repeatables, is_newest).await?;
     progress.applied += pending.len();
-    privileges::grant(session, &context.tenant.id, &channel.setup).await?;
+    privileges::grant(session, &channel.setup).await?;
     Ok(Some(progress))
+}
+
+/// Does what comes before the first version in a new database.
+pub(super) async fn begin(runner: &mut Runner<'_>, ledger: &Ledger, channel: &Channel) -> Result<(), Error> {
+    runner.create_history_table().await?;
+    apply_unversioned(runner, ledger, channel.bootstrap.as_slice(), true).await?;
+    for callback in &channel.start_callbacks {
+        runner.apply(callback).await?;
+    }
+    Ok(())
 }
 
 async fn apply_seeds(
@@ -138,7 +146,7 @@ async fn apply_seeds(
     let is_newest = ledger.version(&channel.versions)? >= channel.versions.len();
     let mut runner = runner(context, session, channel, channel.seeds.iter().collect()).await?;
     let progress = apply_unversioned(&mut runner, &ledger, &channel.seeds, is_newest).await?;
-    privileges::grant(session, &context.tenant.id, &channel.setup).await?;
+    privileges::grant(session, &channel.setup).await?;
     Ok(progress)
 }
 
@@ -174,8 +182,21 @@ pub(super) async fn runner<'a>(
     files: Vec<&Migration>,
 ) -> Result<Runner<'a>, Error> {
     let tenant = &context.tenant.id;
-    let files: Vec<&Migration> = channel.start_callbacks.iter().chain(files).collect();
-    let created = extensions::prepare(context.host, tenant, &context.allowed.extensions, &files).await?;
+    let files: Vec<&Migration> = channel
+        .bootstrap
+        .iter()
+        .chain(&channel.start_callbacks)
+        .chain(files)
+        .collect();
+    privileges::prepare(context.host, session, tenant, &channel.setup).await?;
+    let created = extensions::prepare(
+        context.host,
+        tenant,
+        &context.allowed.extensions,
+        &channel.setup,
+        &files,
+    )
+    .await?;
     Ok(Runner::new(session, tenant, &channel.setup, created))
 }
 

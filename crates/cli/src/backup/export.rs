@@ -72,7 +72,7 @@ pub async fn run(args: Export, session: &Session) -> Result<(), Failure> {
     let Some(partial) = partial else {
         let to_stdout = async |agent| receive(session, agent, tokio::io::stdout()).await.map(drop);
         transfer::run(session, &operation.id, to_stdout).await?;
-        return say_how_it_was_masked(&args, session, &operation.id).await;
+        return say_what_it_lacks(&args, session, &operation.id).await;
     };
     let file = partial.as_file().try_clone().map_err(cannot_write)?;
     let mut size_bytes = 0;
@@ -85,7 +85,7 @@ pub async fn run(args: Export, session: &Session) -> Result<(), Failure> {
     partial
         .persist_noclobber(&args.file)
         .map_err(|error| cannot_write(error.error))?;
-    say_how_it_was_masked(&args, session, &operation.id).await?;
+    say_what_it_lacks(&args, session, &operation.id).await?;
     session.print(&Exported {
         tenant: operation.tenant_slug,
         file: args.file.display().to_string(),
@@ -124,12 +124,21 @@ async fn start(
         .operation)
 }
 
-/// The agent's proof names the constraints that it could not check.
-async fn say_how_it_was_masked(args: &Export, session: &Session, operation: &str) -> Result<(), Failure> {
+/// The agent's proof names what a plain `pg_restore` leaves out, and the constraints that masking could not check.
+async fn say_what_it_lacks(args: &Export, session: &Session, operation: &str) -> Result<(), Failure> {
+    let ended = crate::wait::quietly(session, operation).await?;
+    let proof = ended
+        .steps
+        .iter()
+        .flat_map(|step| &step.proof)
+        .map(String::as_str);
+    let (warnings, others): (Vec<&str>, Vec<&str>) =
+        proof.partition(|line| line.starts_with(reeve_domain::operation::WARNING));
+    for warning in warnings {
+        session.complain(warning);
+    }
     if args.masking.mask.is_some() {
-        let ended = crate::wait::quietly(session, operation).await?;
-        let proof = ended.steps.iter().flat_map(|step| &step.proof);
-        for line in mask::warn_of_unchecked(session, proof.map(String::as_str)).1 {
+        for line in mask::warn_of_unchecked(session, others.into_iter()).1 {
             session.say(&line);
         }
     }

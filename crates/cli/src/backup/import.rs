@@ -17,6 +17,7 @@ use super::dump::{Dump, Encoding};
 use super::transfer::{self, Connection, FRAME_BYTES_MAX, Stopped};
 use crate::args::differences::DifferencesArgs;
 use crate::failure::{Exit, Failure};
+use crate::schema::trial;
 use crate::session::Session;
 use crate::tenant::create::{self, Create};
 use crate::wait::{self, ExpectedOutcome};
@@ -35,7 +36,7 @@ const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(60);
     mut_arg("locale", |arg| arg.help(
         "ICU locale by which its database sorts text, such as vi-VN, or C for code points; by default the dump's"
     )),
-    after_help = "Examples:\n  reeve tenant import cho-ray --region vn --from cho-ray.dump --schema-version 3\n  reeve tenant import cho-ray --region vn --from cho-ray.sql.gz --dry-run\n  PGPASSWORD=... reeve tenant import cho-ray --region vn --from postgresql://app@old.example/ehr\n\nThe dump is loaded as the tenant's own migration role, without its owners and privileges. --dry-run reads all of it, and says what would not be kept. A live database is read with this machine's pg_dump and is not changed; what is written to it afterwards is not imported."
+    after_help = "Examples:\n  reeve tenant import cho-ray --region vn --from cho-ray.dump --schema-version 3\n  reeve tenant import cho-ray --region vn --from cho-ray.sql.gz --dry-run\n  PGPASSWORD=... reeve tenant import cho-ray --region vn --from postgresql://app@old.example/ehr\n\nThe dump is loaded as the tenant's own migration role. --dry-run reads all of it, loads it without its rows into a scratch database, and says what would not be kept. A live database is read with this machine's pg_dump and is not changed; what is written to it afterwards is not imported."
 )]
 pub struct Import {
     /// A dump in any of pg_dump's formats, also gzipped; - for standard input; or a postgresql:// URL
@@ -67,7 +68,8 @@ pub async fn run(import: Import, session: &Session) -> Result<(), Failure> {
         .next()
         .unwrap_or_default()
         .to_owned();
-    let dump = on_thread(move || open(&from, encoding, &table))
+    let history_table = table.clone();
+    let dump = on_thread(move || open(&from, encoding, &history_table))
         .await
         .map_err(refused)?;
 
@@ -91,15 +93,20 @@ pub async fn run(import: Import, session: &Session) -> Result<(), Failure> {
         schema_version: args.version(session).await?,
         accept_differences: import.differences.accept_differences,
         database_settings: properties.settings.into_iter().collect(),
+        trial: false,
     };
     if args.trial.dry_run {
-        let read = on_thread(move || dump.write(&mut io::sink()).map_err(cannot_read));
-        read.await.map_err(refused)?;
+        let archive = on_thread(move || dump.without_rows(&table).map_err(cannot_read))
+            .await
+            .map_err(refused)?;
+        try_without_rows(&args, import.clone(), archive, session)
+            .await
+            .map_err(refused)?;
         return create::start(&args, 0, Some(import), session).await.map(drop);
     }
     let operation = wait::started(create::start(&args, 0, Some(import), session).await?)?;
     let sent = transfer::run(session, &operation.id, async |agent| {
-        send(dump, session, agent).await
+        send(|out| dump.write(out), session, agent).await
     });
     match sent.await {
         Ok(()) => wait::answer(session, Some(operation), &args.wait, ExpectedOutcome::Done).await,
@@ -109,6 +116,35 @@ pub async fn run(import: Import, session: &Session) -> Result<(), Failure> {
         }
         Err(failure) => Err(failure),
     }
+}
+
+/// Loads the definitions and the history into a scratch database, if a server can take one.
+async fn try_without_rows(
+    args: &Create,
+    import: v1::Import,
+    archive: Vec<u8>,
+    session: &Session,
+) -> Result<(), Failure> {
+    let request = v1::CreateTenantRequest {
+        import: Some(v1::Import {
+            trial: true,
+            ..import
+        }),
+        ..create::order(args, 0, reeve_client::request_id())?
+    };
+    let response = session.api()?.tenants().create_tenant(session.ask(request)).await;
+    match trial::started(response.map(|response| response.into_inner().trial_operation))? {
+        Ok(id) => {
+            let write = move |out: &mut dyn Write| out.write_all(&archive).and_then(|()| out.flush());
+            transfer::run(session, &id, async |agent| send(write, session, agent).await).await?;
+            trial::verdict(session, &id).await?;
+            session.say("the definitions and the migration history loaded into a scratch database; not checked: whether the rows load");
+        }
+        Err(why) => session.complain(&format!(
+            "warning: the definitions and the migration history were not checked: {why}"
+        )),
+    }
+    Ok(())
 }
 
 fn open(from: &str, encoding: Option<Encoding>, history_table: &str) -> Result<Dump, Failure> {
@@ -158,12 +194,16 @@ async fn check_large_objects(session: &Session, channel: &str) -> Result<(), Fai
     )))
 }
 
-async fn send(dump: Dump, session: &Session, mut agent: Connection) -> Result<(), Stopped> {
+async fn send(
+    write: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'static,
+    session: &Session,
+    mut agent: Connection,
+) -> Result<(), Stopped> {
     let bar = transfer::bar(session, "sent", None);
     let (sender, mut frames) = mpsc::channel(FRAMES_AHEAD);
     let converted = on_thread(move || {
         let mut out = BufWriter::with_capacity(FRAME_BYTES_MAX, Frames(sender));
-        dump.write(&mut out).map_err(cannot_read)
+        write(&mut out).map_err(cannot_read)
     });
     while let Some(frame) = frames.recv().await {
         agent

@@ -78,6 +78,11 @@ pub(super) async fn read_only(
         .create_read_only_login(waiting(session, request))
         .await?
         .into_inner();
+    if let Some(login) = &created.login
+        && let Some(status) = login.status.as_ref().filter(|status| !status.warning.is_empty())
+    {
+        session.complain(&format!("warning: {}: {}", login.slug, status.warning));
+    }
     Personal::new(created.login, created.password, created.resolution)
 }
 

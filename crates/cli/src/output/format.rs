@@ -85,6 +85,7 @@ const SHOWING: &[&str] = &[
     "tenant resume",
     "tenant delete",
     "schema push",
+    "schema delete",
     "schema status",
     "schema drift",
     "tenant migrate",

@@ -2,10 +2,12 @@
 
 mod drift;
 mod history;
+mod option_args;
 mod push;
 mod show;
 mod status;
 mod tool_args;
+pub(crate) mod trial;
 mod upload;
 mod versions;
 mod views;
@@ -15,6 +17,8 @@ pub(crate) mod way_back;
 use clap::{Args, Subcommand};
 use reeve_client::v1;
 
+use crate::args::confirm::{Confirmation, confirmed};
+use crate::args::dry_run::DryRunArgs;
 use crate::failure::Failure;
 use crate::output::Freshness;
 use crate::session::Session;
@@ -22,7 +26,7 @@ pub(crate) use push::{layout_parser, read};
 pub(crate) use status::of_tenant;
 pub(crate) use upload::{PushOptions, push_folder, upload_file};
 pub(crate) use versions::{Versions, label, version_number};
-use views::{Channels, Summary};
+use views::{Channels, Deleted, Summary};
 
 #[derive(Debug, Args)]
 pub struct Schema {
@@ -32,22 +36,41 @@ pub struct Schema {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    Push(push::Push),
+    Push(Box<push::Push>),
     /// List the schema channels: pushed ones, and folders on agents
     #[command(after_help = "Examples:\n  reeve schema ls\n  reeve schema ls -o json")]
     Ls,
     Show(show::Show),
     Status(status::Status),
     Drift(drift::Drift),
+    /// Delete a pushed channel that no tenant uses
+    #[command(
+        alias = "rm",
+        after_help = "Examples:\n  reeve schema delete beta --confirm beta"
+    )]
+    Delete {
+        /// The channel's name
+        channel: String,
+        /// The channel's name again; asked for on a terminal
+        #[arg(long, value_name = "CHANNEL")]
+        confirm: Option<String>,
+        #[command(flatten)]
+        trial: DryRunArgs,
+    },
 }
 
 pub async fn run(schema: Schema, session: &Session) -> Result<(), Failure> {
     match schema.verb {
-        Verb::Push(args) => push::run(args, session).await,
+        Verb::Push(args) => push::run(*args, session).await,
         Verb::Ls => ls(session).await,
         Verb::Show(args) => show::run(args, session).await,
         Verb::Status(args) => status::run(args, session).await,
         Verb::Drift(args) => drift::run(args, session).await,
+        Verb::Delete {
+            channel,
+            confirm,
+            trial,
+        } => delete(channel, confirm, trial, session).await,
     }
 }
 
@@ -71,6 +94,37 @@ async fn ls(session: &Session) -> Result<(), Failure> {
             let freshness = Freshness::of(response.freshness);
             return session.print(&Channels { schemas, freshness });
         }
+    }
+}
+
+async fn delete(
+    channel: String,
+    confirm: Option<String>,
+    trial: DryRunArgs,
+    session: &Session,
+) -> Result<(), Failure> {
+    let stake = Confirmation {
+        expected: &channel,
+        stays: format!("{channel} was not deleted"),
+        warning: format!("this deletes the files and the rollouts of {channel} from the registry"),
+    };
+    if confirmed(confirm, &stake, trial)? != channel {
+        return Err(Failure::usage(stake.stays, "--confirm is not the channel's name"));
+    }
+    let request = v1::DeleteSchemaRequest {
+        request_id: session.request_id(),
+        channel: channel.clone(),
+        validate_only: trial.dry_run,
+    };
+    let response = session.api()?.schemas().delete_schema(session.ask(request)).await;
+    response.map_err(|status| refused(status, &stake.stays))?;
+    match trial.dry_run {
+        true => crate::args::dry_run::tell(
+            session,
+            format!("{channel} would be deleted"),
+            Deleted { deleted: channel },
+        ),
+        false => session.print(&Deleted { deleted: channel }),
     }
 }
 

@@ -5,12 +5,15 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use reeve_client::v1::ErrorReason;
+use reeve_schema::roles::RoleMap;
 use reeve_schema::{Folder, Layout, Options};
 
 use super::history::HistoryArgs;
+use super::option_args::OptionArgs;
 use super::tool_args::ToolArgs;
+use super::trial::{self, Check};
+use super::upload::{self, Planned, PushOptions};
 use super::views::PushResult;
-use super::{PushOptions, push_folder};
 use crate::args::dry_run::DryRunArgs;
 use crate::failure::Failure;
 use crate::session::Session;
@@ -18,7 +21,7 @@ use crate::session::Session;
 /// Store a migration folder in the registry, or add its new versions
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve schema push shop prisma/migrations\n  reeve schema push shop db/migrations --seed db/seed.sql\n  reeve schema push shop db/migrations --dry-run\n  reeve schema push stock db/migration --default-schema stock --placeholder currency=VND\n  reeve schema push legacy schema.sql\n\nNew tenants of the channel get the pushed versions. Existing tenants get them from `reeve rollout start`."
+    after_help = "Examples:\n  reeve schema push shop prisma/migrations\n  reeve schema push shop db/migrations --seed db/seed.sql\n  reeve schema push shop db/migrations --dry-run\n  reeve schema push stock db/migration --default-schema stock --placeholder currency=VND\n  reeve schema push legacy schema.sql\n  reeve schema push ward db/migrations --role app=application,readonly=reader\n\nThe files first run on an empty scratch database, also with --dry-run, and are stored only if that works. New tenants of the channel get the pushed versions. Existing tenants get them from `reeve rollout start`."
 )]
 pub struct Push {
     /// The channel's name: a-z, 0-9 and '-'
@@ -46,6 +49,11 @@ pub struct Push {
     #[command(flatten)]
     tool: ToolArgs,
     #[command(flatten)]
+    options: OptionArgs,
+    /// Do not run the files on a scratch database first; a dry run then checks only their syntax
+    #[arg(long)]
+    no_trial: bool,
+    #[command(flatten)]
     trial: DryRunArgs,
 }
 
@@ -72,18 +80,33 @@ pub async fn run(args: Push, session: &Session) -> Result<(), Failure> {
         Some(_) => None,
         None => channel_layout(&before.layout).map_err(not_pushed)?,
     };
+    let merged = args.options.merged(&before);
     let options = Options {
         layout: args.layout.or(inherited),
         seed: args.seed.clone(),
+        roles: RoleMap::new(&merged.roles),
+        bootstrap: args.options.bootstrap.clone(),
         ..args.tool.options(&before)
     };
-    let folder = read(&args.dir, &options).map_err(|failure| match inherited {
+    let mut folder = read(&args.dir, &options).map_err(|failure| match inherited {
         Some(layout) => Failure {
             what: format!("{} as {layout}, the layout of channel {channel}", failure.what),
             ..failure
         },
         None => failure,
     })?;
+    let pushed: Vec<&str> = before
+        .versions
+        .iter()
+        .map(|version| version.name.as_str())
+        .collect();
+    folder.follow_order(&pushed);
+    // Options also keep the channel away from agents that cannot read it.
+    let needs_options = before.options.is_some()
+        || merged != Default::default()
+        || folder.bootstrap.is_some()
+        || !options.histories.is_empty()
+        || matches!(folder.layout, Layout::Atlas | Layout::Hasura);
     for warning in &folder.warnings {
         session.say(&format!("warning: {warning}"));
     }
@@ -103,15 +126,33 @@ pub async fn run(args: Push, session: &Session) -> Result<(), Failure> {
         large_objects: args.large_objects,
         search_path,
         history_table,
-        dry_run: args.trial.dry_run,
+        channel: needs_options.then(|| merged.clone()),
     };
-    let pushed = push_folder(session.api()?, channel, &folder, &options).await;
-    let (response, uploaded_bytes) = pushed.map_err(not_pushed)?;
+    let mut planned = upload::plan(session.api()?, channel, &folder, &options)
+        .await
+        .map_err(not_pushed)?;
+    if planned.plan.changed {
+        super::warnings::about_roles(session, &folder, &planned.plan.added_versions, &merged)
+            .map_err(not_pushed)?;
+    }
+    let check = check(&args, session, &folder, &mut planned).await;
+    let check = check.map_err(|failure| {
+        Failure {
+            what: format!("{channel} was not pushed: {}", failure.what),
+            ..failure
+        }
+        .fix("remove the cause and push again; --no-trial pushes without this check")
+    })?;
+    let uploaded_bytes = planned.upload_bytes;
+    let response = match args.trial.dry_run {
+        true => planned.plan,
+        false => planned.commit().await.map_err(not_pushed)?,
+    };
     let warnings = super::warnings::report(session, &folder, &response.added_versions);
     for warning in args.history.warnings(&folder, &before) {
         session.complain(&format!("warning: {warning}"));
     }
-    let mut result = PushResult::new(response, warnings, uploaded_bytes, args.trial.dry_run);
+    let mut result = PushResult::new(response, check, warnings, uploaded_bytes, args.trial.dry_run);
     result.history = options.changes.report(&before);
     if let Some(baseline) = &result.history.baseline {
         session.say(&format!(
@@ -129,6 +170,33 @@ pub async fn run(args: Push, session: &Session) -> Result<(), Failure> {
         false => format!("{channel} is up to date"),
     };
     args.trial.print(session, would, result)
+}
+
+/// Runs the files on a scratch database, or else parses the new ones.
+async fn check(
+    args: &Push,
+    session: &Session,
+    folder: &Folder,
+    planned: &mut Planned<'_>,
+) -> Result<Check, Failure> {
+    let started = match (args.no_trial, args.trial.dry_run) {
+        _ if !planned.plan.changed => return Ok(Check::not_needed()),
+        (true, false) => return Ok(Check::skipped()),
+        (true, true) => Err("you passed --no-trial".to_owned()),
+        (false, _) => trial::started(planned.start_trial().await)?,
+    };
+    match started {
+        Ok(id) => trial::verdict(session, &id).await.map(|()| Check::trial()),
+        Err(why) => {
+            let new = folder.versions.iter().filter(|one| planned.stores(&one.name));
+            Check::syntax(
+                new.chain(&folder.repeatables)
+                    .chain(&folder.seeds)
+                    .chain(&folder.bootstrap),
+                &why,
+            )
+        }
+    }
 }
 
 /// Reads and checks a migration folder; what is wrong with it is a usage error.

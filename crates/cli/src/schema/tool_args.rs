@@ -19,6 +19,9 @@ pub(super) struct ToolArgs {
     /// The tool's history table, if it is not the default one. The channel keeps it
     #[arg(long, value_name = "[SCHEMA.]NAME")]
     history_table: Option<String>,
+    /// A further folder of the same tool, with a schema and a history table of its own, which runs before DIR; may be repeated
+    #[arg(long = "history", value_parser = history, value_name = "SCHEMA=DIR")]
+    histories: Vec<(String, PathBuf)>,
     /// Flyway: a further folder of migrations; may be repeated
     #[arg(long, value_name = "DIR", value_hint = clap::ValueHint::DirPath)]
     location: Vec<PathBuf>,
@@ -31,9 +34,15 @@ pub(super) struct ToolArgs {
 }
 
 /// As in `SET search_path`: lower case, unless it is in double quotes.
-fn sql_name(text: &str) -> String {
+pub(super) fn sql_name(text: &str) -> String {
     let quoted = text.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
     quoted.map_or(text.to_ascii_lowercase(), str::to_owned)
+}
+
+fn history(text: &str) -> Result<(String, PathBuf), &'static str> {
+    let (schema, dir) = text.split_once('=').ok_or("write a history as SCHEMA=DIR")?;
+    reeve_domain::schema::settings::check_schema(schema)?;
+    Ok((schema.to_owned(), dir.into()))
 }
 
 fn placeholder(text: &str) -> Result<(String, String), &'static str> {
@@ -66,6 +75,7 @@ impl ToolArgs {
         ];
         Options {
             locations: self.location.clone(),
+            histories: self.histories.clone(),
             placeholders: built_in.into_iter().chain(self.placeholder.clone()).collect(),
             no_placeholders: self.no_placeholders,
             ..Options::default()
@@ -86,6 +96,15 @@ impl ToolArgs {
             return Err(failure.fix("leave out the flag, or pass --layout flyway"));
         }
         let history = self.history(layout, channel);
+        if let Some((main, _)) = &history
+            && self.histories.iter().any(|(schema, _)| schema == main)
+        {
+            return Err(Failure::usage(
+                format!("schema {main} holds the history of the main folder already"),
+                "",
+            )
+            .fix("give each history a schema of its own"));
+        }
         if history.is_none() && self.history_table.is_some() {
             let failure = Failure::usage(format!("the {layout} layout has no history table"), "");
             return Err(failure.fix("leave out --history-table, or name the tool with --layout"));

@@ -30,7 +30,8 @@ pub(crate) struct PushOptions<'a> {
     pub large_objects: bool,
     pub search_path: Vec<String>,
     pub history_table: String,
-    pub dry_run: bool,
+    /// `None` keeps the channel's.
+    pub channel: Option<v1::ChannelOptions>,
 }
 
 impl PushOptions<'_> {
@@ -41,16 +42,36 @@ impl PushOptions<'_> {
     }
 }
 
-/// Pushes a folder. Returns what changed, and how many compressed bytes were uploaded (in a dry run: would be).
+/// A push that the registry would accept.
+pub(super) struct Planned<'a> {
+    api: &'a Api,
+    options: &'a PushOptions<'a>,
+    request: v1::PushSchemaRequest,
+    /// The chunks that the registry lacks.
+    missing: Vec<Vec<u8>>,
+    pub(super) upload_bytes: u64,
+    pub(super) plan: v1::PushSchemaResponse,
+}
+
+/// Pushes a folder without a trial.
 pub(crate) async fn push_folder(
     api: &Api,
     channel: &str,
     folder: &Folder,
     options: &PushOptions<'_>,
-) -> Result<(v1::PushSchemaResponse, u64), Failure> {
+) -> Result<v1::PushSchemaResponse, Failure> {
+    plan(api, channel, folder, options).await?.commit().await
+}
+
+pub(super) async fn plan<'a>(
+    api: &'a Api,
+    channel: &str,
+    folder: &Folder,
+    options: &'a PushOptions<'a>,
+) -> Result<Planned<'a>, Failure> {
     let mut packed = Packed::default();
     let squash = options.changes.squash.as_ref();
-    let mut push = v1::PushSchemaRequest {
+    let push = v1::PushSchemaRequest {
         request_id: options
             .request_id
             .clone()
@@ -73,6 +94,11 @@ pub(crate) async fn push_folder(
         search_path: options.search_path.clone(),
         history_table: options.history_table.clone(),
         validate_only: true,
+        trial: false,
+        options: options.channel.clone().map(|channel| v1::ChannelOptions {
+            bootstrap: packed.list(&folder.bootstrap).pop().or(channel.bootstrap),
+            ..channel
+        }),
     };
     let plan = api
         .schemas()
@@ -81,11 +107,86 @@ pub(crate) async fn push_folder(
         .into_inner();
     let missing = plan.missing_chunk_hashes.iter();
     let missing: Vec<Vec<u8>> = missing.filter_map(|hash| packed.chunks.remove(hash)).collect();
-    let bytes = missing.iter().map(|chunk| chunk.len() as u64).sum();
-    if options.dry_run || !plan.changed {
-        return Ok((plan, bytes));
+    if push.options.is_some()
+        && plan
+            .schema
+            .as_ref()
+            .is_some_and(|schema| schema.new_tenant_version.is_none())
+    {
+        return Err(
+            Failure::error("the registry is too old for this layout or these flags", "").fix("upgrade it"),
+        );
     }
-    for chunks in batches(missing) {
+    let upload_bytes = missing.iter().map(|chunk| chunk.len() as u64).sum();
+    Ok(Planned {
+        api,
+        options,
+        request: push,
+        missing,
+        upload_bytes,
+        plan,
+    })
+}
+
+impl Planned<'_> {
+    /// Whether the push stores a text for this version or baseline.
+    pub(super) fn stores(&self, name: &String) -> bool {
+        self.plan.added_versions.contains(name)
+            || self.request.repair.contains(name)
+            || self
+                .request
+                .baseline
+                .iter()
+                .any(|baseline| baseline.name == *name)
+    }
+
+    /// Returns the id of the trial's operation.
+    pub(super) async fn start_trial(&mut self) -> Result<String, tonic::Status> {
+        upload(self.api, &self.missing, self.options).await?;
+        self.missing.clear();
+        let trial = v1::PushSchemaRequest {
+            request_id: reeve_client::request_id(),
+            trial: true,
+            ..self.request.clone()
+        };
+        let response = self
+            .api
+            .schemas()
+            .push_schema(self.options.request(trial))
+            .await?;
+        Ok(response.into_inner().trial_operation)
+    }
+
+    pub(super) async fn commit(mut self) -> Result<v1::PushSchemaResponse, Failure> {
+        if !self.plan.changed {
+            return Ok(self.plan);
+        }
+        upload(self.api, &self.missing, self.options).await?;
+        self.request.validate_only = false;
+        Ok(self
+            .api
+            .schemas()
+            .push_schema(self.options.request(self.request))
+            .await?
+            .into_inner())
+    }
+}
+
+/// Uploads one file's chunks, and returns how a request names it.
+pub(crate) async fn upload_file(api: &Api, file: &File) -> Result<v1::SchemaFile, Failure> {
+    let mut packed = Packed::default();
+    let listed = packed.file(file);
+    upload(
+        api,
+        &Vec::from_iter(packed.chunks.into_values()),
+        &PushOptions::default(),
+    )
+    .await?;
+    Ok(listed)
+}
+
+async fn upload(api: &Api, chunks: &[Vec<u8>], options: &PushOptions<'_>) -> Result<(), tonic::Status> {
+    for chunks in batches(chunks.to_vec()) {
         let upload = v1::UploadSchemaChunksRequest {
             request_id: reeve_client::request_id(),
             chunks,
@@ -95,25 +196,7 @@ pub(crate) async fn push_folder(
             .upload_schema_chunks(options.request(upload))
             .await?;
     }
-    push.validate_only = false;
-    let pushed = api.schemas().push_schema(options.request(push)).await?;
-    Ok((pushed.into_inner(), bytes))
-}
-
-/// Uploads one file's chunks, and returns how a request names it.
-pub(crate) async fn upload_file(api: &Api, file: &File) -> Result<v1::SchemaFile, Failure> {
-    let mut packed = Packed::default();
-    let listed = packed.file(file);
-    for chunks in batches(packed.chunks.into_values().collect()) {
-        let upload = v1::UploadSchemaChunksRequest {
-            request_id: reeve_client::request_id(),
-            chunks,
-            validate_only: false,
-        };
-        let request = PushOptions::default().request(upload);
-        api.schemas().upload_schema_chunks(request).await?;
-    }
-    Ok(listed)
+    Ok(())
 }
 
 fn batches(chunks: Vec<Vec<u8>>) -> Vec<Vec<Vec<u8>>> {

@@ -1,9 +1,12 @@
 //! Output of the `reeve schema` commands.
 
+use std::collections::BTreeMap;
+
 use reeve_client::v1;
 use serde::Serialize;
 
 use super::history::{Report, describe_baseline};
+use super::trial::Check;
 use super::warnings::Warning;
 use crate::output::{Freshness, Page, Show, bytes, col, cut, lines, pairs, table, time, to_the_second, wide};
 
@@ -19,6 +22,8 @@ pub struct Summary {
     layout: String,
     newest_version: u32,
     newest_version_name: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    new_tenant_version: Option<u32>,
     repeatables: u32,
     seeds: u32,
     tenants: u32,
@@ -36,6 +41,7 @@ impl From<v1::SchemaSummary> for Summary {
             layout: wire.layout,
             newest_version: wire.newest_version,
             newest_version_name: wire.newest_version_name,
+            new_tenant_version: wire.new_tenant_version,
             repeatables: wire.repeatable_count,
             seeds: wire.seed_count,
             tenants: wire.tenant_count,
@@ -109,14 +115,17 @@ pub struct PushResult {
     seeds_changed: bool,
     /// Compressed.
     upload_bytes: u64,
+    #[serde(flatten)]
+    check: Check,
     warnings: Vec<Warning>,
     #[serde(skip)]
     dry_run: bool,
 }
 
 impl PushResult {
-    pub fn new(
+    pub(super) fn new(
         wire: v1::PushSchemaResponse,
+        check: Check,
         warnings: Vec<Warning>,
         upload_bytes: u64,
         dry_run: bool,
@@ -133,6 +142,7 @@ impl PushResult {
             repeatables_changed: wire.repeatables_changed,
             seeds_changed: wire.seeds_changed,
             upload_bytes,
+            check,
             warnings,
             dry_run,
         }
@@ -172,6 +182,15 @@ impl Show for PushResult {
             ("repeatables", list(schema.repeatables, self.repeatables_changed)),
             ("seeds", list(schema.seeds, self.seeds_changed)),
             ("upload", unless_zero(self.upload_bytes, bytes(self.upload_bytes))),
+            ("check", self.check.check_detail.clone()),
+            (
+                "new tenants",
+                held_at(
+                    schema
+                        .new_tenant_version
+                        .filter(|version| *version < schema.newest_version),
+                ),
+            ),
         ]);
         match (self.dry_run, self.changed) {
             (true, _) => details,
@@ -193,7 +212,7 @@ impl Show for PushResult {
 /// One migration of a channel.
 #[derive(Debug, Serialize)]
 pub struct Entry {
-    /// "version", "baseline", "repeatable", "callback" or "seed".
+    /// "version", "baseline", "repeatable", "callback", "seed" or "bootstrap".
     kind: &'static str,
     /// Only versions have one.
     pub number: Option<u32>,
@@ -224,6 +243,13 @@ impl Entry {
             .chain(baseline)
             .chain(repeatables)
             .chain(seeds)
+            .chain(
+                schema
+                    .options
+                    .iter()
+                    .flat_map(|options| &options.bootstrap)
+                    .map(|one| ("bootstrap", None, one)),
+            )
             .map(|(kind, number, migration)| {
                 let file = migration.file.clone().unwrap_or_default();
                 let entry = Entry {
@@ -258,6 +284,26 @@ pub struct Channel {
     /// Left out if it is the tool's default.
     #[serde(skip_serializing_if = "String::is_empty")]
     history_table: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    new_tenant_limit: Option<u32>,
+    #[serde(flatten)]
+    options: Option<Options>,
+}
+
+#[derive(Clone, Debug, Default, Serialize)]
+struct Options {
+    roles: BTreeMap<String, String>,
+    grants: String,
+    tables_without_policies: String,
+    hold_until_rollout: bool,
+    drift_ignore: Vec<String>,
+    database_settings: BTreeMap<String, String>,
+}
+
+fn held_at(version: Option<u32>) -> String {
+    version
+        .map(|version| format!("get version {version} until a rollout of a later one has finished"))
+        .unwrap_or_default()
 }
 
 impl From<&v1::SchemaChannel> for Channel {
@@ -282,6 +328,15 @@ impl From<&v1::SchemaChannel> for Channel {
             large_objects: wire.large_objects,
             search_path: wire.search_path.clone(),
             history_table: wire.history_table.clone(),
+            new_tenant_limit: wire.new_tenant_limit,
+            options: wire.options.clone().map(|wire| Options {
+                roles: wire.roles.into_iter().collect(),
+                grants: wire.grants,
+                tables_without_policies: wire.tables_without_policies,
+                hold_until_rollout: wire.hold_until_rollout,
+                drift_ignore: wire.drift_ignore,
+                database_settings: wire.database_settings.into_iter().collect(),
+            }),
             migrations: Entry::all(wire).map(|(entry, _)| entry).collect(),
         }
     }
@@ -313,11 +368,28 @@ impl Show for Channel {
                 entry.checksum.clone(),
             ]
         };
+        let options = self.options.clone().unwrap_or_default();
+        let list = |map: &BTreeMap<String, String>| {
+            map.iter()
+                .map(|(name, value)| format!("{name}={value}"))
+                .collect::<Vec<_>>()
+                .join(", ")
+        };
+        let new_tenants = match self.new_tenant_limit {
+            None if options.hold_until_rollout => "get a version after its rollout".to_owned(),
+            limit => held_at(limit),
+        };
         pairs([
             ("channel", self.name.clone()),
             ("layout", self.layout.clone()),
             ("search path", self.search_path.join(", ")),
             ("history table", self.history_table.clone()),
+            ("roles", list(&options.roles)),
+            ("grants", options.grants),
+            ("without policies", options.tables_without_policies),
+            ("settings", list(&options.database_settings)),
+            ("drift ignores", options.drift_ignore.join(", ")),
+            ("new tenants", new_tenants),
             (
                 "baseline",
                 describe_baseline(self.history.baseline.as_ref(), &self.history.baseline_versions),
@@ -350,5 +422,17 @@ pub struct Source {
 impl Show for Source {
     fn page(&self) -> Page {
         Page::from(self.sql.clone())
+    }
+}
+
+/// The result of `schema delete`.
+#[derive(Debug, Serialize)]
+pub struct Deleted {
+    pub deleted: String,
+}
+
+impl Show for Deleted {
+    fn page(&self) -> Page {
+        format!("deleted channel {}", self.deleted).into()
     }
 }

@@ -29,7 +29,7 @@ pub(crate) async fn down_scripts(
     for version in numbers {
         let listed = versions.get(version).cloned().unwrap_or_default();
         let file = listed.down_file.as_ref().or(listed.file.as_ref());
-        let drops = drops(session, &versions.0.layout, &listed).await;
+        let drops = drops(session, &versions.0, &listed).await;
         scripts.push(DownScript {
             version,
             path: file.map_or(format!("version {version}"), |file| file.path.clone()),
@@ -39,7 +39,11 @@ pub(crate) async fn down_scripts(
     scripts
 }
 
-async fn drops(session: &Session, layout: &str, listed: &v1::SchemaMigration) -> Result<Vec<String>, String> {
+async fn drops(
+    session: &Session,
+    channel: &v1::SchemaChannel,
+    listed: &v1::SchemaMigration,
+) -> Result<Vec<String>, String> {
     let file = download_file(session, listed.file.as_ref())
         .await
         .map_err(|failure| failure.what)?;
@@ -48,8 +52,17 @@ async fn drops(session: &Session, layout: &str, listed: &v1::SchemaMigration) ->
         .await
         .map_err(|failure| failure.what)?;
     let parse = || -> Result<Vec<String>, reeve_schema::Error> {
-        let layout: Layout = layout.parse()?;
-        let migration = Migration::parse(layout, Kind::Version, listed.name.clone(), file, down_file)?;
+        let layout: Layout = channel.layout.parse()?;
+        let roles =
+            reeve_schema::roles::RoleMap::new(channel.options.iter().flat_map(|options| &options.roles));
+        let migration = Migration::parse_with(
+            &roles,
+            layout,
+            Kind::Version,
+            listed.name.clone(),
+            file,
+            down_file,
+        )?;
         Ok(migration
             .down(layout)?
             .map(|script| script.drops())

@@ -166,7 +166,11 @@ fn unborn(tenant: v1::Tenant) -> v1::Tenant {
     }
 }
 
-fn order(args: &Create, schema_version: u32, request_id: String) -> Result<v1::CreateTenantRequest, Failure> {
+pub(crate) fn order(
+    args: &Create,
+    schema_version: u32,
+    request_id: String,
+) -> Result<v1::CreateTenantRequest, Failure> {
     let mut allowed = vec![args.region.clone()];
     allowed.extend(
         args.allow_region

@@ -294,7 +294,8 @@ impl Consensus {
             return LeaderDecision::Again;
         };
         let bytes_max = match entry.command {
-            reeve_domain::Command::PushSchema(_) => PUSH_BYTES_MAX,
+            reeve_domain::Command::PushSchema(_)
+            | reeve_domain::Command::Migration(reeve_domain::migration::Order::TryPush(_)) => PUSH_BYTES_MAX,
             _ => ENTRY_BYTES_MAX,
         };
         if bytes.len() > bytes_max {

@@ -92,13 +92,13 @@ pub fn tenants_of<'a>(state: &'a State, source: &Source) -> Vec<&'a Tenant> {
         Source::Tenant(id) => return state.tenant(id).into_iter().collect(),
         Source::Channel(channel) => channel,
     };
-    let is_template = |id: &TenantId| {
+    let is_scratch = |id: &TenantId| {
         let task = state.holder(id).and_then(|operation| operation.task.as_deref());
-        matches!(task, Some(Task::Template(_)))
+        matches!(task, Some(Task::Template(_) | Task::Trial(_)))
     };
     let all = state.tenants.values().map(Arc::as_ref);
     all.filter(|tenant| tenant.schema.channel == *channel)
-        .filter(|tenant| !state.cdc.copies.contains(&tenant.id) && !is_template(&tenant.id))
+        .filter(|tenant| !state.cdc.copies.contains(&tenant.id) && !is_scratch(&tenant.id))
         .collect()
 }
 

@@ -8,7 +8,7 @@ use crate::encryption;
 use crate::refusal::Refusal;
 use crate::schema;
 use crate::state::State;
-use crate::tenant::{Class, Create, Tenant, database_settings};
+use crate::tenant::{Class, Create, Tenant};
 use crate::values::Name;
 
 /// Chooses where a new database goes: in its home region, ready, not silent, unfenced, with room, with no member in a region
@@ -34,7 +34,8 @@ pub fn place<'a>(state: &'a State, region: &'a Name, order: &Create) -> Result<&
     let has_settings = !order.database_settings.is_empty()
         || schema::allows_large_objects(state, channel)
         || schema::settings::are_set(state, channel);
-    let lacks_settings = |group: &Group| has_settings.then(|| database_settings::obstacle(group))?;
+    let lacks_settings =
+        |group: &Group| has_settings.then(|| schema::settings::obstacle(state, channel, group))?;
     let fit = of_region(state, region).filter(|group| obstacle(state, group, class).is_none());
     let lacks_zone =
         |group: &Group| order.zone.is_some() && group.zone_of(&group.primary) != order.zone.as_ref();
@@ -121,7 +122,9 @@ pub fn check_fits(state: &State, tenant: &Tenant, name: &Name) -> Result<(), Str
     let has_settings = state.database_settings.contains_key(&tenant.id)
         || schema::allows_large_objects(state, &tenant.schema.channel)
         || schema::settings::are_set(state, &tenant.schema.channel);
-    if let Some(why) = database_settings::obstacle(group).filter(|_| has_settings) {
+    if let Some(why) =
+        schema::settings::obstacle(state, &tenant.schema.channel, group).filter(|_| has_settings)
+    {
         return Err(why);
     }
     let members = state

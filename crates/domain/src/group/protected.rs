@@ -4,8 +4,10 @@
 pub const VALUE_BYTES_MAX: usize = 255;
 const NAME_BYTES_MAX: usize = 63;
 
-/// The one library that may be preloaded. It runs no commands and writes nothing to the log.
-const HARMLESS_LIBRARY: &str = "pg_stat_statements";
+/// The libraries that may be preloaded. They run no commands, log no data, and start no worker that connects to a database.
+const HARMLESS_LIBRARIES: [&str; 5] = ["pg_stat_statements", "pg_trgm", "plpgsql", "postgis-3", "vector"];
+pub const ABOUT_PG_CRON: &str = "pg_cron keeps the jobs of a whole server in one database and can run them in any other, \
+    so it cannot be confined to a tenant; schedule jobs in the application";
 
 /// Exceptions to the patterns of `PROTECTED`.
 const ALLOWED: &str = "log_autovacuum_min_duration log_checkpoints log_lock_waits log_temp_files recovery_prefetch \
@@ -109,12 +111,29 @@ pub fn check_setting(name: &str, value: &str) -> Result<(), SettingError> {
 pub fn protection(name: &str, value: &str) -> Option<&'static str> {
     let name = name.to_ascii_lowercase();
     if name == "shared_preload_libraries" {
-        let is_harmless = ["", HARMLESS_LIBRARY].contains(&value.trim());
-        return (!is_harmless).then_some("the only library that may be loaded is pg_stat_statements");
+        return value
+            .split(',')
+            .map(str::trim)
+            .find_map(library_protection)
+            .filter(|_| !value.trim().is_empty());
     }
     let is_among = |patterns: &str| patterns.split_whitespace().any(|pattern| matches(pattern, &name));
     let found = PROTECTED.iter().find(|(_, patterns)| is_among(patterns));
     found.filter(|_| !is_among(ALLOWED)).map(|(reason, _)| *reason)
+}
+
+fn library_protection(library: &str) -> Option<&'static str> {
+    match library {
+        _ if HARMLESS_LIBRARIES.contains(&library) => None,
+        "pg_cron" => Some(ABOUT_PG_CRON),
+        "pg_partman_bgw" => Some(
+            "pg_partman's worker would run all tenants' code as one role; call run_maintenance() from the application, \
+             through a SECURITY DEFINER function",
+        ),
+        _ => Some(
+            "the only libraries that may be loaded are pg_stat_statements, pg_trgm, plpgsql, postgis-3 and vector",
+        ),
+    }
 }
 
 fn matches(pattern: &str, name: &str) -> bool {

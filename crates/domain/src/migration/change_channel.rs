@@ -127,7 +127,10 @@ fn check_settings(old: &Channel, new: &Channel) -> Result<(), String> {
             new.layout, old.layout
         ));
     }
-    if old.settings != new.settings && old.layout != schema::DUMP_LAYOUT {
+    let (ours, theirs) = (&old.settings, &new.settings);
+    if (&ours.search_path, &ours.history_table) != (&theirs.search_path, &theirs.history_table)
+        && old.layout != schema::DUMP_LAYOUT
+    {
         let why = "its search_path or history table differs; choose a channel that has the same ones";
         return Err(why.to_owned());
     }

@@ -9,6 +9,7 @@ pub mod migrate;
 pub mod names;
 pub mod rollout;
 pub mod template;
+pub mod trial;
 pub mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -75,6 +76,9 @@ pub enum Order {
     AdvanceRollout(rollout::Advance),
     BuildTemplate(Box<template::Build>),
     ExecRollout(Box<rollout::Exec>),
+    TryPush(Box<trial::TryPush>),
+    TryImport(Box<trial::TryImport>),
+    DeleteChannel(crate::values::Name),
 }
 
 impl Order {
@@ -92,6 +96,12 @@ impl Order {
             Order::AdvanceRollout(order) => order.summary(),
             Order::BuildTemplate(order) => ("rollout.build_template", order.summary()),
             Order::ExecRollout(order) => ("rollout.exec", order.start.summary()),
+            Order::TryPush(order) => (
+                "schema.try",
+                format!("{}: {}", order.push.channel, order.push.summary()),
+            ),
+            Order::TryImport(order) => ("schema.try", format!("{}: an import", order.create.channel)),
+            Order::DeleteChannel(_) => ("schema.delete", String::new()),
         }
     }
 }
@@ -121,12 +131,18 @@ pub(crate) fn apply(
         Order::RequestDriftChecks(order) => Ok((drift::request(state, &order)?, Answer::Done)),
         Order::StartDriftCheck(order) => Ok((drift::start(state, at, actor, order)?, Answer::Done)),
         Order::BuildTemplate(order) => {
-            let answer = Answer::Operation {
-                operation: order.create.operation.clone(),
-                tenant: order.create.id.clone(),
-            };
+            let answer = onboarding_of(&order.create);
             Ok((template::build(state, at, actor, *order)?, answer))
         }
+        Order::TryPush(order) => {
+            let answer = onboarding_of(&order.create);
+            Ok((trial::try_push(state, at, actor, *order)?, answer))
+        }
+        Order::TryImport(order) => {
+            let answer = onboarding_of(&order.create);
+            Ok((trial::try_import(state, at, actor, *order)?, answer))
+        }
+        Order::DeleteChannel(name) => Ok((crate::schema::delete::delete(state, at, &name)?, Answer::Done)),
         Order::ExecRollout(order) => {
             let (change, id) = rollout::exec(state, at, actor, *order)?;
             Ok((change, Answer::Rollout(id)))
@@ -144,6 +160,13 @@ pub(crate) fn apply(
             ))
         }
         Order::AdvanceRollout(order) => Ok((rollout::advance(state, at, order)?, Answer::Done)),
+    }
+}
+
+fn onboarding_of(create: &crate::tenant::Create) -> Answer {
+    Answer::Operation {
+        operation: create.operation.clone(),
+        tenant: create.id.clone(),
     }
 }
 

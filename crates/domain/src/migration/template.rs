@@ -64,7 +64,7 @@ pub(super) fn build(state: &mut State, at: Stamp, actor: &str, order: Build) -> 
     }
     rollout::check_none_open(state, &channel)?;
     templates::ensure(state, at, actor, &channel)?;
-    create.regions = regions(state, &create)?;
+    create.regions = regions(state, &create, &channel)?;
     let new = NewTask {
         id: create.operation.clone(),
         kind: Kind::Onboard,
@@ -78,7 +78,7 @@ pub(super) fn build(state: &mut State, at: Stamp, actor: &str, order: Build) -> 
 }
 
 /// The home region, then all others: a standby may be anywhere.
-fn regions(state: &State, create: &Create) -> Result<Vec<Name>, Refusal> {
+pub(super) fn regions(state: &State, create: &Create, channel: &Name) -> Result<Vec<Name>, Refusal> {
     let anywhere = Create {
         regions: state.regions.keys().cloned().collect(),
         ..create.clone()
@@ -86,7 +86,7 @@ fn regions(state: &State, create: &Create) -> Result<Vec<Name>, Refusal> {
     let all = &anywhere.regions;
     let is_used = |region: &&Name| {
         let mut tenants = state.tenants.values();
-        tenants.any(|t| t.schema.channel == create.channel && t.regions.first() == Some(*region))
+        tenants.any(|t| t.schema.channel == *channel && t.regions.first() == Some(*region))
     };
     let mut candidates = all.iter().filter(is_used).chain(all);
     let fitting = candidates.find(|region| group::place(state, region, &anywhere).is_ok());

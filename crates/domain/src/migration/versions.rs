@@ -104,10 +104,20 @@ pub fn for_onboarding(state: &State, tenant: &Tenant) -> u32 {
     if let Some(base) = base.filter(|_| tenant.schema.target == 0) {
         return base;
     }
-    match state.schemas.contains_key(&tenant.schema.channel) {
-        true => wanted(state, tenant),
-        false => tenant.schema.target,
+    match (state.schemas.get(&tenant.schema.channel), tenant.schema.target) {
+        (Some(channel), 0) => wanted(state, tenant).min(channel.new_tenant_limit.unwrap_or(u32::MAX)),
+        (_, target) => target,
     }
+}
+
+/// The version that a channel's new tenants get, unless they are pinned or an open rollout selects them.
+pub fn for_new_tenants(state: &State, name: &Name) -> u32 {
+    let limit = state
+        .schemas
+        .get(name)
+        .and_then(|channel| channel.new_tenant_limit);
+    schema::templates::base(state, name)
+        .unwrap_or_else(|| current(state, name).min(limit.unwrap_or(u32::MAX)))
 }
 
 /// Whether a tenant lacks a version or a changed repeatable file that it should have.

@@ -26,6 +26,7 @@ pub enum Task {
     CheckDrift(migration::drift::CheckDrift),
     Template(migration::template::Template),
     Erase(backup::erase::Erase),
+    Trial(migration::trial::Trial),
 }
 
 /// What a step returns.
@@ -57,6 +58,7 @@ macro_rules! with_workflow {
             Task::CheckDrift($workflow) => $call,
             Task::Template($workflow) => $call,
             Task::Erase($workflow) => $call,
+            Task::Trial($workflow) => $call,
         }
     };
 }

@@ -4,6 +4,8 @@
 
 mod amend;
 mod chunk;
+pub(crate) mod delete;
+pub mod options;
 mod push;
 pub mod settings;
 pub mod templates;
@@ -16,6 +18,7 @@ pub use chunk::{
     CHUNK_BYTES_MAX, Chunk, ChunkHash, STORED_BYTES_MAX, STORED_CHUNKS_MAX, StoredChunk, UNUSED_KEEP_MS,
     Upload, upload,
 };
+pub(crate) use push::push_copy;
 pub use push::{CHANNELS_MAX, LIST_BYTES_MAX, Push, Pushed, missing_chunks, push};
 use serde::{Deserialize, Serialize};
 
@@ -54,7 +57,7 @@ pub struct Channel {
     /// The version that its tenants should have, if a rollout since the last new version chose an earlier one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub current: Option<u32>,
-    /// When a push after the first last changed the repeatable files.
+    /// When a push after the first last changed the repeatable files, or options that a migration applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub repeatables_changed: Option<Stamp>,
     /// Its tenants may have large objects. This is never turned off, because their backups could not be loaded.
@@ -62,6 +65,9 @@ pub struct Channel {
     pub large_objects: bool,
     #[serde(default, skip_serializing_if = "settings::Settings::is_empty")]
     pub settings: settings::Settings,
+    /// The highest version that new tenants get, while later ones wait for a rollout to finish.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub new_tenant_limit: Option<u32>,
 }
 
 /// A version, a repeatable migration or a seed.
@@ -98,7 +104,17 @@ impl Channel {
     fn migrations(&self) -> impl Iterator<Item = &Migration> {
         let baseline = self.baseline.iter().map(|baseline| &baseline.migration);
         let others = self.repeatables.iter().chain(&self.seeds).chain(baseline);
-        self.versions.iter().chain(others)
+        let bootstrap = self.options().and_then(|options| options.bootstrap.as_ref());
+        self.versions.iter().chain(others).chain(bootstrap)
+    }
+
+    /// Keeps the versions after this one from new tenants. To an agent, 0 would mean the newest.
+    pub(crate) fn hold_back_after(&mut self, version: u32) {
+        let limit = self
+            .new_tenant_limit
+            .map_or(version, |limit| limit.min(version))
+            .max(1);
+        self.new_tenant_limit = Some(limit).filter(|limit| (*limit as usize) < self.versions.len());
     }
 
     /// Of every text that a version has had.

@@ -103,13 +103,30 @@ pub fn push(state: &mut State, at: Stamp, actor: &str, order: &Push) -> Result<(
     channel.revision = state.revision.next();
     channel.pushed_at = at;
     channel.pushed_by = actor.to_owned();
-    if pushed.repeatables_changed && state.schemas.contains_key(&order.channel) {
+    let has_work = |before: &Arc<Channel>| {
+        pushed.repeatables_changed || before.applied_options() != channel.applied_options()
+    };
+    if state.schemas.get(&order.channel).is_some_and(has_work) {
         channel.repeatables_changed = Some(at);
     }
     state.schemas.insert(order.channel.clone(), Arc::new(channel));
     rollout::channel_replaced(state, &order.channel);
     chunk::update_references(state, at);
     Ok((Change::of(format!("{RESOURCE_PREFIX}{}", order.channel)), pushed))
+}
+
+/// Stores what the channel would be after the push under another name, for a trial.
+pub(crate) fn push_copy(state: &mut State, at: Stamp, order: &Push, name: &Name) -> Result<(), Refusal> {
+    let mut after = state.clone();
+    push(&mut after, at, "", order)?;
+    let copy = Channel {
+        current: None,
+        new_tenant_limit: None,
+        ..versions::pushed(&after, &order.channel)?.clone()
+    };
+    state.schemas.insert(name.clone(), Arc::new(copy));
+    chunk::update_references(state, at);
+    Ok(())
 }
 
 /// The chunks to upload before this push; none if it would be refused anyway.
@@ -140,6 +157,7 @@ fn merge(state: &State, order: &Push) -> Result<(Channel, Pushed), Refusal> {
         repeatables_changed: None,
         large_objects: false,
         settings: Settings::default(),
+        new_tenant_limit: None,
     };
     let stored = state.schemas.get(&order.channel).map_or(&empty, Arc::as_ref);
     let can_amend = state.cluster.version >= RELEASE_0_2;
@@ -200,7 +218,12 @@ fn merge(state: &State, order: &Push) -> Result<(Channel, Pushed), Refusal> {
         repeatables_changed: before.repeatables_changed,
         large_objects: before.large_objects || order.large_objects,
         settings: before.settings.merge(state, &order.channel, &order.settings)?,
+        // It ends when every version that it held back is replaced.
+        new_tenant_limit: before.new_tenant_limit.filter(|limit| (*limit as usize) < kept),
     };
+    if kept > 0 && pushed.added > 0 && after.options().is_some_and(|options| options.hold_until_rollout) {
+        after.hold_back_after(before.current.unwrap_or(pushed.kept).min(pushed.kept));
+    }
     amend::finish(&mut after, kept)?;
     check_size(&after)?;
     pushed.repeatables_changed = after.repeatables != before.repeatables;

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::options::{self, Options};
 use crate::refusal::Refusal;
 use crate::state::State;
 use crate::tenant::{Tenant, database_settings};
@@ -20,6 +21,8 @@ pub struct Settings {
     pub search_path: Vec<String>,
     /// `SCHEMA.NAME`, without quotes.
     pub history_table: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub options: Option<Box<Options>>,
 }
 
 impl Settings {
@@ -52,6 +55,7 @@ impl Settings {
         pushed: &Settings,
     ) -> Result<Settings, Refusal> {
         let mut merged = self.clone();
+        merged.options = pushed.options.clone().or(merged.options);
         if !pushed.search_path.is_empty() {
             merged.search_path = pushed.search_path.clone();
         }
@@ -111,8 +115,13 @@ pub(crate) fn are_set(state: &State, channel: &Name) -> bool {
 pub(crate) fn check_agents(state: &State, tenant: &Tenant) -> Result<(), Refusal> {
     let group = state.groups.get(&tenant.placement.group);
     let group = group.filter(|_| are_set(state, &tenant.schema.channel));
-    match group.and_then(database_settings::obstacle) {
+    match group.and_then(|group| obstacle(state, &tenant.schema.channel, group)) {
         Some(why) => Err(Refusal::field("channel", why)),
         None => Ok(()),
     }
+}
+
+/// Why a group cannot hold a database that has settings, of its own or of this channel.
+pub(crate) fn obstacle(state: &State, channel: &Name, group: &crate::group::Group) -> Option<String> {
+    database_settings::obstacle(group).or_else(|| options::obstacle(state.schemas.get(channel)?, group))
 }

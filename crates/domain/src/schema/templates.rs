@@ -90,6 +90,7 @@ pub(crate) fn ensure(state: &mut State, at: Stamp, actor: &str, name: &Name) -> 
         repeatables_changed: None,
         large_objects: false,
         settings: Default::default(),
+        new_tenant_limit: None,
     };
     state.schemas.insert(name.clone(), Arc::new(channel));
     Ok(())

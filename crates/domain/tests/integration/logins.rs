@@ -87,6 +87,10 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         ("Login.signed_in", create(signed_in)),
         ("Login.ready", report("vn-1", 1, Status::Ready)),
         (
+            "Login.warning",
+            report("vn-1", 1, Status::ReadyWithWarning("f()".into())),
+        ),
+        (
             "Login.disabled",
             report("vn-1", 1, Status::Disabled("why".to_owned())),
         ),

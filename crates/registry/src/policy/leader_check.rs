@@ -418,6 +418,8 @@ fn for_migration(order: &migration::Order) -> Requirement<'_> {
         Migrate(order) => Some(&order.tenant),
         Pin(order) => Some(&order.tenant),
         ChangeChannel(order) => Some(&order.tenant),
+        TryPush(_) | DeleteChannel(_) => return Requirement::Action(Action::PushSchema, None),
+        TryImport(_) => return Requirement::Action(Action::CreateTenant, None),
         BuildTemplate(_) | ExecRollout(_) => return Requirement::Action(Action::ExportTenant, None),
         RequestDriftChecks(drift::Request::Tenant(tenant)) => Some(tenant),
         RequestDriftChecks(drift::Request::Channel(_)) | StartRollout(_) | ManageRollout(_) => None,

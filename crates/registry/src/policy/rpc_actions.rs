@@ -169,6 +169,7 @@ fn row(rpc: Rpc) -> (Action, &'static str) {
         Rpc::SchemaListSchemas | Rpc::SchemaGetSchema | Rpc::SchemaGetSchemaChunks => plain(ReadSchema),
         Rpc::SchemaUploadSchemaChunks => (PushSchema, "schema.upload"),
         Rpc::SchemaPushSchema => (PushSchema, "schema.push"),
+        Rpc::SchemaDeleteSchema => (PushSchema, "schema.delete"),
 
         Rpc::BackupListBackups | Rpc::BackupListSummaries | Rpc::BackupGetEvacuation => plain(ReadTenant),
         Rpc::BackupListStores | Rpc::BackupGetStoreCheck => plain(ReadGroup),

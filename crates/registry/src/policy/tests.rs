@@ -194,6 +194,7 @@ const MATRIX: &str = "\
 /reeve.v1.ResolverService/AcknowledgeCredential -gs---
 /reeve.v1.SchemaService/UploadSchemaChunks     ---o-a
 /reeve.v1.SchemaService/PushSchema             ---o-a
+/reeve.v1.SchemaService/DeleteSchema           ---o-a
 /reeve.v1.SchemaService/ListSchemas            -g-o-a
 /reeve.v1.SchemaService/GetSchema              -g-o-a
 /reeve.v1.SchemaService/GetSchemaChunks        -g-o-a

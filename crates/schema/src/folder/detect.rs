@@ -5,10 +5,10 @@ use std::fs;
 use std::path::Path;
 
 use super::listing::{Entry, check_limits};
-use super::{MANIFEST, PRISMA_LOCK, Plan, diesel, drizzle, tools};
+use super::{MANIFEST, PRISMA_LOCK, Plan, diesel, drizzle, hasura, tools};
 use crate::sections::Markers;
 use crate::version_number::{leading_digits, number_and_title, without_suffix};
-use crate::{Error, Layout, flyway};
+use crate::{Error, Layout, atlas, flyway};
 
 /// How far above the folder a project file is looked for.
 const PARENTS_MAX: usize = 5;
@@ -36,10 +36,23 @@ pub(super) fn detect(root: &Path, entries: &[Entry], warnings: &mut Vec<String>)
 
     if has(MANIFEST) {
         Ok(Layout::Manifest)
+    } else if let Some(tool) = unsupported_tool(root, entries) {
+        let what = format!("this is a folder of {tool}, whose order and history Reeve does not read");
+        Err(Error::new(
+            &root.display().to_string(),
+            what,
+            format!("run {tool} itself with `reeve rollout exec`"),
+        ))
     } else if has(drizzle::JOURNAL) {
         Ok(Layout::Drizzle)
     } else if has(PRISMA_LOCK) || entries.iter().any(is_prisma) {
+        if !has(PRISMA_LOCK) && entries.iter().any(|entry| entry.name() == "snapshot.json") {
+            warnings.push("these files seem to be Drizzle's, and are read as Prisma's: Drizzle's history table is not filled".to_owned());
+        }
         Ok(Layout::Prisma)
+    } else if 2 * entries.iter().filter(|entry| hasura::is_up(entry)).count() > diesel_files + numbered.len()
+    {
+        Ok(Layout::Hasura)
     } else if diesel_files > numbered.len() + flyway_files.clone().count() {
         Ok(Layout::Diesel)
     } else if flyway_files.any(|entry| numbered.is_empty() || !entry.is_nested()) {
@@ -49,6 +62,8 @@ pub(super) fn detect(root: &Path, entries: &[Entry], warnings: &mut Vec<String>)
     } else if !numbered.is_empty() {
         check_limits(root, numbered.iter().copied())?;
         numbered_layout(root, &numbered, warnings)
+    } else if has(atlas::SUM) {
+        Ok(Layout::Atlas)
     } else if top.len() > 1 {
         Ok(Layout::Numbered)
     } else {
@@ -59,7 +74,10 @@ pub(super) fn detect(root: &Path, entries: &[Entry], warnings: &mut Vec<String>)
 /// Refuses a guess by which most of the folder's scripts would not run.
 pub(super) fn check_guess(root: &Path, entries: &[Entry], plan: &Plan) -> Result<(), Error> {
     // These list their files, or refuse one that they cannot place.
-    if matches!(plan.layout, Layout::Manifest | Layout::Drizzle | Layout::Flyway) {
+    if matches!(
+        plan.layout,
+        Layout::Manifest | Layout::Drizzle | Layout::Flyway | Layout::Atlas
+    ) {
         return Ok(());
     }
     let used: HashSet<&str> = plan.entries().map(|entry| entry.path.as_str()).collect();
@@ -80,8 +98,38 @@ pub(super) fn check_guess(root: &Path, entries: &[Entry], plan: &Plan) -> Result
             "read as {layout}, {count} of its {} scripts would not run, such as {first}",
             count + used.len()
         ),
-        format!("name the folder that holds the migrations, or pass --layout {layout}"),
+        match tools::is_code(left_out[0]) {
+            true => format!("run code with `reeve rollout exec`, or pass --layout {layout}"),
+            false => format!("name the folder that holds the migrations, or pass --layout {layout}"),
+        },
     ))
+}
+
+/// A tool whose files may look like those of a known layout.
+fn unsupported_tool(root: &Path, entries: &[Entry]) -> Option<&'static str> {
+    let is_scripts = root.canonicalize().is_ok_and(|real| real.ends_with("deploy"))
+        && root.join("../sqitch.plan").is_file();
+    if is_scripts
+        || entries
+            .iter()
+            .any(|entry| ["sqitch.plan", "sqitch.conf"].contains(&entry.name()))
+    {
+        return Some("sqitch");
+    }
+    let has = |entry: &Entry, sign: &str| {
+        entry
+            .read()
+            .is_ok_and(|file| memchr::memmem::find(&file.bytes, sign.as_bytes()).is_some())
+    };
+    let first_script = entries.iter().find(|entry| entry.stem().is_some());
+    let mut lists = entries.iter().filter(|entry| {
+        [".xml", ".yaml", ".yml"]
+            .iter()
+            .any(|ending| entry.path.ends_with(ending))
+    });
+    (first_script.is_some_and(|entry| has(entry, "liquibase formatted sql"))
+        || lists.any(|entry| has(entry, "databaseChangeLog")))
+    .then_some("Liquibase")
 }
 
 fn is_supabase(root: &Path) -> bool {
@@ -115,6 +163,14 @@ fn numbered_layout(root: &Path, entries: &[&Entry], warnings: &mut Vec<String>) 
             "-- Add up migration script here",
         ];
         has_sqlx_comment |= comments.iter().any(|comment| text.starts_with(comment));
+    }
+    // Atlas also writes folders in the formats of other tools, which then run them.
+    if root.join(atlas::SUM).is_file() && !has_other_markers {
+        return Ok(if stems.iter().any(is_half) {
+            Layout::GolangMigrate
+        } else {
+            Layout::Atlas
+        });
     }
     if stems.iter().all(|stem| flyway::Name::lacks_prefix(stem)) {
         warnings.push("if these are Flyway's files without a prefix, use --layout flyway".to_owned());

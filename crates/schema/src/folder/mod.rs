@@ -1,8 +1,11 @@
 //! Reads a migration folder: lists it, chooses its files by its layout, checks the limits, then parses each file.
 
+mod atlas;
 mod detect;
 mod diesel;
 mod drizzle;
+mod hasura;
+mod histories;
 mod listing;
 mod manifest;
 mod tools;
@@ -13,12 +16,15 @@ use std::path::{Path, PathBuf};
 use self::listing::{Entry, check_limits, list, unreadable};
 use crate::error::Problems;
 use crate::flyway::Settings;
+use crate::roles::RoleMap;
 use crate::version_number::{natural_key, without_suffix};
 use crate::{Error, File, Kind, Layout, Migration, notes, placeholders};
 
 const MANIFEST: &str = "versions.toml";
 const PRISMA_LOCK: &str = "migration_lock.toml";
 const WARNINGS_MAX: usize = 20;
+/// No seed has this name, because hidden files are not read.
+const BOOTSTRAP: &str = ".bootstrap";
 
 #[derive(Clone, Debug)]
 pub struct Folder {
@@ -27,7 +33,9 @@ pub struct Folder {
     pub versions: Vec<Migration>,
     pub repeatables: Vec<Migration>,
     pub seeds: Vec<Migration>,
-    /// By name, the versions that Flyway's baseline replaces. Only a channel that is older than the baseline needs them.
+    /// Runs before the first version. It is read and recorded as a seed is.
+    pub bootstrap: Option<Migration>,
+    /// By name, the versions that a baseline or checkpoint replaces. Only a channel that is older than the baseline needs them.
     pub squashed: Vec<(String, Result<Migration, Error>)>,
     /// `channel` in versions.toml.
     pub manifest_channel: Option<String>,
@@ -47,6 +55,11 @@ pub struct Options {
     pub placeholders: Vec<(String, String)>,
     /// `${...}` in a Flyway file is plain text.
     pub no_placeholders: bool,
+    pub roles: RoleMap,
+    /// An SQL file.
+    pub bootstrap: Option<PathBuf>,
+    /// Further folders of the same tool, each with the schema that holds its objects and its history table.
+    pub histories: Vec<(String, PathBuf)>,
 }
 
 impl Folder {
@@ -89,7 +102,22 @@ impl Folder {
             plan.add_seeds(seed)?;
         }
         check_limits(path, plan.entries())?;
-        plan.read(options)
+        let mut folder = plan.read(options)?;
+        for (schema, path) in options.histories.iter().rev() {
+            folder.add_history(schema, path, options)?;
+        }
+        if let Some(path) = &options.bootstrap {
+            let (name, file) = (BOOTSTRAP.to_owned(), Entry::single(path)?.read()?);
+            folder.bootstrap = Some(Migration::parse_with(
+                &options.roles,
+                folder.layout,
+                Kind::Seed,
+                name,
+                file,
+                None,
+            )?);
+        }
+        Ok(folder)
     }
 }
 
@@ -178,6 +206,23 @@ impl Plan {
                     .filter(|entry| !known.contains(&real(entry))),
             );
         }
+        let others = options
+            .histories
+            .iter()
+            .map(|(_, path)| path)
+            .chain(&options.bootstrap);
+        let is_inside = |other: &PathBuf| root.canonicalize().is_ok_and(|root| other.starts_with(root));
+        for other in others
+            .filter_map(|path| path.canonicalize().ok())
+            .filter(is_inside)
+        {
+            entries.retain(|entry| {
+                !entry
+                    .location
+                    .canonicalize()
+                    .is_ok_and(|real| real.starts_with(&other))
+            });
+        }
         let mut warnings = Vec::new();
         let layout = chosen.map_or_else(|| detect::detect(root, &entries, &mut warnings), Ok)?;
         let mut plan = Plan::new(layout, warnings);
@@ -187,6 +232,9 @@ impl Plan {
             Layout::Flyway => tools::flyway(&entries, &mut plan),
             Layout::Drizzle => drizzle::plan(&entries, &mut plan),
             Layout::Diesel => diesel::plan(&entries, &mut plan),
+            Layout::Atlas => check_limits(root, entries.iter().filter(|entry| entry.stem().is_some()))
+                .and_then(|()| atlas::plan(&entries, &mut plan)),
+            Layout::Hasura => hasura::plan(&entries, &mut plan),
             Layout::Dump => tools::dump(&entries, &mut plan),
             Layout::Sqlx
             | Layout::GolangMigrate
@@ -212,6 +260,9 @@ impl Plan {
                     "name the folder that holds the migrations; {} is not read from here",
                     nested.path
                 ),
+                None if entries.iter().any(tools::is_code) => {
+                    "if the migrations are code, run their own tool with `reeve rollout exec`".to_owned()
+                }
                 None => "name the folder that holds the .sql files, or a pg_dump file".to_owned(),
             };
             return Err(Error::new(
@@ -223,9 +274,9 @@ impl Plan {
         if chosen.is_none() {
             detect::check_guess(root, &entries, &plan)?;
         }
-        if layout == Layout::Supabase {
-            let skipped =
-                "privileges and ownership for Supabase's own roles, such as anon and postgres, are skipped";
+        if layout == Layout::Supabase && options.roles.is_empty() {
+            let skipped = "privileges and ownership for Supabase's own roles, such as anon and postgres, are skipped; \
+                 --role authenticated=application applies those of one";
             plan.warnings.insert(0, skipped.to_owned());
         }
         if layout != Layout::Drizzle && entries.iter().any(|entry| entry.path == drizzle::JOURNAL) {
@@ -341,6 +392,7 @@ impl Plan {
             versions,
             repeatables,
             seeds,
+            bootstrap: None,
             squashed,
             manifest_channel,
             warnings,
@@ -358,7 +410,14 @@ impl Plan {
             return Err(manifest::changed(&file.path, planned.kind));
         }
         let down = planned.down.as_ref().map(read).transpose()?;
-        Migration::parse(self.layout, planned.kind, planned.name.clone(), file, down)
+        Migration::parse_with(
+            &options.roles,
+            self.layout,
+            planned.kind,
+            planned.name.clone(),
+            file,
+            down,
+        )
     }
 
     fn file(&self, entry: &Entry, planned: &Planned, options: &Options) -> Result<File, Error> {

@@ -80,7 +80,11 @@ pub(super) fn prisma(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> {
             problems.add(Error::new(
                 &entry.path,
                 "its folder has no migration.sql",
-                "add that file, or move the folder out",
+                if is_code(entry) {
+                    "run the folder's own tool with `reeve rollout exec`"
+                } else {
+                    "add that file, or move the folder out"
+                },
             ));
         }
     }
@@ -332,7 +336,7 @@ fn code_step(entry: &Entry) -> Error {
     Error::new(
         &entry.path,
         "this migration is a program, and only SQL can be run",
-        "write it as SQL, or move it out of the folder if a new database does not need it",
+        "write it as SQL, or run the folder's own tool with `reeve rollout exec`",
     )
 }
 
@@ -385,6 +389,9 @@ fn duplicate(entry: &Entry, other: &Entry) -> Error {
     Error::new(
         &entry.path,
         format!("it has the same version as {}", other.path),
-        "rename the newer of the two",
+        match entry.name() != "up.sql" && entry.location.parent() != other.location.parent() {
+            true => "rename the newer of the two, or pass a separate history as --history SCHEMA=DIR",
+            false => "rename the newer of the two",
+        },
     )
 }

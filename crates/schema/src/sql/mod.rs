@@ -5,12 +5,15 @@ mod keywords;
 pub mod lexer;
 mod lint;
 mod refusals;
+mod role_names;
 mod split;
 mod squawk;
 mod transactions;
 mod units;
 
 pub use self::lint::{Harm, Warning, lint};
+pub use self::role_names::{Mapped, RoleNote, map_roles};
+pub use self::squawk::syntax_errors;
 pub use self::units::{Interruption, Unit};
 
 use self::keywords::KeywordMatcher;
@@ -20,6 +23,7 @@ use self::transactions::Transactions;
 use crate::Error;
 use crate::error::Problems;
 use crate::file::newlines;
+use crate::roles::RoleMap;
 use crate::sections::{Piece, Section};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,6 +35,8 @@ pub struct Script {
     pub in_transaction: bool,
     /// The script is one `BEGIN ... COMMIT` block, or has a statement such as `SET LOCAL` whose effect a commit ends.
     pub must_be_atomic: bool,
+    /// With their lines.
+    pub role_notes: Vec<(u32, RoleNote)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,7 +73,7 @@ pub struct Extension {
 }
 
 impl Statement {
-    fn execute(line: u32, sql: &str) -> Statement {
+    pub(crate) fn execute(line: u32, sql: &str) -> Statement {
         Statement {
             line,
             sql: sql.to_owned(),
@@ -90,14 +96,14 @@ pub fn split(path: &str, text: &str) -> Result<Vec<Statement>, Error> {
     Ok(statements)
 }
 
-pub(crate) fn parse(path: &str, sections: &[Section<'_>]) -> Result<Script, Error> {
+pub(crate) fn parse(path: &str, sections: &[Section<'_>], roles: &RoleMap) -> Result<Script, Error> {
     if let [section] = sections {
-        return parse_section(path, section);
+        return parse_section(path, section, roles);
     }
     // dbmate commits each of a file's sections by itself.
-    let mut statements = Vec::new();
+    let (mut statements, mut role_notes) = (Vec::new(), Vec::new());
     for section in sections {
-        let script = parse_section(path, section)?;
+        let script = parse_section(path, section, roles)?;
         let line = script
             .statements
             .first()
@@ -105,16 +111,18 @@ pub(crate) fn parse(path: &str, sections: &[Section<'_>]) -> Result<Script, Erro
             .map(|first| first.line);
         statements.extend(line.map(|line| Statement::execute(line, "BEGIN")));
         statements.extend(script.statements);
+        role_notes.extend(script.role_notes);
         statements.extend(line.map(|line| Statement::execute(line, "COMMIT")));
     }
     Ok(Script {
         statements,
         in_transaction: false,
         must_be_atomic: false,
+        role_notes,
     })
 }
 
-fn parse_section(path: &str, section: &Section<'_>) -> Result<Script, Error> {
+fn parse_section(path: &str, section: &Section<'_>, roles: &RoleMap) -> Result<Script, Error> {
     if let Some(line) = section.substitution {
         let what = "goose's ENVSUB would put an environment variable here";
         return Err(Error::at(
@@ -128,14 +136,34 @@ fn parse_section(path: &str, section: &Section<'_>) -> Result<Script, Error> {
     let mut transactions = Transactions::default();
     let mut statements = Vec::new();
     let mut standard_strings = true;
+    let mut role_notes = Vec::new();
+    let mut roles = roles.clone();
+    roles.knows_supabase = section.skips_supabase_roles && !roles.is_empty();
     for piece in &section.pieces {
         let mut splitter = Splitter::new(path, *piece);
         splitter.lexer.standard_strings = standard_strings;
         while let Some(raw) = problems.keep(splitter.next_statement()).flatten() {
-            if section.skips_supabase_roles && refusals::is_for_supabase_role(raw.words()) {
+            if section.skips_supabase_roles && roles.is_empty() && refusals::is_for_supabase_role(raw.words())
+            {
                 continue;
             }
-            problems.keep(refusals::check(path, &raw));
+            // A dump may have a million of these.
+            let mapped = (!raw.words().starts(&["insert"])).then(|| map_roles(raw.sql, &roles));
+            if let Some(mapped) = &mapped {
+                let unmapped = mapped.unknown.iter().cloned().map(RoleNote::Unmapped);
+                role_notes.extend(
+                    mapped
+                        .notes
+                        .iter()
+                        .cloned()
+                        .chain(unmapped)
+                        .map(|note| (raw.line, note)),
+                );
+                if mapped.sql.is_empty() {
+                    continue;
+                }
+                problems.keep(refusals::check(path, &raw, &roles));
+            }
             problems.keep(transactions.observe(path, &raw, statements.is_empty()));
             let words = raw.words();
             let action = if refusals::is_copy_in(words) {
@@ -157,12 +185,13 @@ fn parse_section(path: &str, section: &Section<'_>) -> Result<Script, Error> {
             splitter.lexer.standard_strings = standard_strings;
             statements.push(Statement {
                 action,
-                ..Statement::execute(raw.line, raw.sql)
+                ..Statement::execute(raw.line, mapped.as_ref().map_or(raw.sql, |mapped| &mapped.sql))
             });
         }
     }
     problems.finish()?;
-    transactions.finish(path, statements, section.no_transaction)
+    let script = transactions.finish(path, statements, section.no_transaction)?;
+    Ok(Script { role_notes, ..script })
 }
 
 /// `None` also for a malformed statement, which PostgreSQL then reports.

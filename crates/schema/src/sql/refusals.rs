@@ -6,9 +6,10 @@ use super::keywords::KeywordMatcher;
 use super::split::RawStatement;
 use crate::Error;
 use crate::error::clip;
+use crate::roles::{RoleMap, is_of_supabase};
 
-const FOREIGN_ROLE: &str = "remove the statement, or dump again with pg_dump --no-owner --no-privileges";
-const ROLES: &str = "remove it; Reeve creates each tenant's roles";
+const FOREIGN_ROLE: &str = "map it with --role, or dump again with pg_dump --no-owner --no-privileges";
+const ROLES: &str = "remove it, or map its roles with --role; Reeve creates each tenant's roles";
 const SUPERUSER: &str = "remove it; migrations do not run as a superuser";
 
 /// What `CREATE`, `ALTER` and `DROP` may not be used on.
@@ -36,12 +37,8 @@ const OBJECTS: &[(&[&str], &str)] = &[
     (&["foreign", "data", "wrapper"], SUPERUSER),
 ];
 
-pub(super) fn check(path: &str, statement: &RawStatement<'_>) -> Result<(), Error> {
+pub(super) fn check(path: &str, statement: &RawStatement<'_>, map: &RoleMap) -> Result<(), Error> {
     let words = statement.words();
-    // A dump may have a million of these.
-    if words.starts(&["insert"]) {
-        return Ok(());
-    }
     let refuse = |what: &str, advice: &str| {
         let start = clip(statement.sql, 400)
             .split_whitespace()
@@ -103,7 +100,7 @@ pub(super) fn check(path: &str, statement: &RawStatement<'_>) -> Result<(), Erro
     if words.after_any(&["grant", "revoke"]).is_some() && !words.has(&["on"]) {
         return refuse("changes the members of a role", ROLES);
     }
-    if let Some((clause, role)) = foreign_role(words) {
+    if let Some((clause, role)) = foreign_role(words, map) {
         let what = format!(
             "{clause} names the role {}, which a tenant does not have",
             clip(&role, 63)
@@ -121,21 +118,12 @@ pub(super) fn check(path: &str, statement: &RawStatement<'_>) -> Result<(), Erro
 
 /// Whether the statement only gives privileges or ownership to a role of Supabase's platform, or takes them away.
 pub(super) fn is_for_supabase_role(words: KeywordMatcher<'_>) -> bool {
-    const ROLES: [&str; 6] = [
-        "postgres",
-        "anon",
-        "authenticated",
-        "authenticator",
-        "service_role",
-        "dashboard_user",
-    ];
     let is_privilege = words.after_any(&["grant", "revoke"]).is_some() && words.has(&["on"]);
     let is_default = words.starts(&["alter", "default", "privileges"]);
     // ALTER TABLE may list other actions with it.
     let is_owner = words.starts(&["alter"]) && words.has(&["owner", "to"]) && !words.has(&[","]);
     (is_privilege || is_default || is_owner)
-        && foreign_role(words)
-            .is_some_and(|(_, role)| ROLES.contains(&role.as_str()) || role.starts_with("supabase_"))
+        && foreign_role(words, &RoleMap::default()).is_some_and(|(_, role)| is_of_supabase(&role))
 }
 
 /// PostgreSQL reads `FROM stdout` as `FROM stdin`.
@@ -157,12 +145,18 @@ fn is_harmless_drop(words: KeywordMatcher<'_>) -> bool {
 }
 
 /// The clause that names a role other than the tenant's own, and that role.
-fn foreign_role(words: KeywordMatcher<'_>) -> Option<(&'static str, String)> {
-    let own = |clause, list: Option<KeywordMatcher<'_>>| Some((clause, roles(list?).next()?));
+fn foreign_role(words: KeywordMatcher<'_>, map: &RoleMap) -> Option<(&'static str, String)> {
+    let own = |clause: &'static str, list: Option<KeywordMatcher<'_>>| {
+        Some((
+            clause,
+            roles(list?).find(|role| map.get(role).is_none() || clause == "SET SESSION AUTHORIZATION")?,
+        ))
+    };
     let grantee = |clause, list: Option<KeywordMatcher<'_>>| {
         Some((
             clause,
-            roles(list?).find(|role| role != "public" && !role.starts_with("pg_"))?,
+            roles(list?)
+                .find(|role| role != "public" && !role.starts_with("pg_") && map.get(role).is_none())?,
         ))
     };
     let defaults = words.after(&["alter", "default", "privileges"]);

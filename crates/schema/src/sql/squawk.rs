@@ -55,17 +55,42 @@ pub(super) fn check(statements: &[&Statement], rules: &[Rule], in_transaction: b
         remaining -= tokens;
     }
     for batch in &batches {
-        let found = thread::scope(|scope| {
-            let parser = thread::Builder::new().stack_size(STACK_BYTES);
-            let running = parser.spawn_scoped(scope, || violations(batch, rules, in_transaction));
-            running.ok()?.join().ok()
-        });
+        let found = on_large_stack(|| violations(batch, rules, in_transaction));
         match found {
             Some(found) => findings.violations.extend(found),
             None => findings.unchecked.extend(batch.iter().map(|(index, _)| *index)),
         }
     }
     findings
+}
+
+/// The first syntax error of each statement, as `PATH:LINE: message`. The parser is not PostgreSQL's own, and it reads
+/// neither function bodies nor statements above the limits.
+pub fn syntax_errors(path: &str, statements: &[Statement]) -> Vec<String> {
+    let first_error = |statement: &Statement| {
+        size(&statement.sql)?;
+        let errors = SourceFile::parse(&format!("{}\n;", statement.sql)).errors();
+        let error = errors.first()?;
+        let before = statement
+            .sql
+            .get(..usize::from(error.range().start()))
+            .unwrap_or(&statement.sql);
+        let line = statement.line + crate::file::newlines(before.as_bytes());
+        Some(format!("{path}:{line}: syntax error: {}", error.message()))
+    };
+    on_large_stack(|| statements.iter().filter_map(first_error).collect()).unwrap_or_default()
+}
+
+/// `None` if the parser panics.
+fn on_large_stack<T: Send>(work: impl FnOnce() -> T + Send) -> Option<T> {
+    thread::scope(|scope| {
+        thread::Builder::new()
+            .stack_size(STACK_BYTES)
+            .spawn_scoped(scope, work)
+            .ok()?
+            .join()
+            .ok()
+    })
 }
 
 /// At least as many tokens as Squawk sees. `None` above the limits.

@@ -114,6 +114,7 @@ impl Transactions {
                 self.needs_autocommit || (self.uses_new_label && !self.expects_transaction);
             let in_transaction = self.controls == 0 && !needs_autocommit && !no_transaction;
             return Ok(Script {
+                role_notes: Vec::new(),
                 statements,
                 in_transaction,
                 must_be_atomic: in_transaction && self.expects_transaction,
@@ -126,6 +127,7 @@ impl Transactions {
             statements[0].sql = format!("SET TRANSACTION {modes}");
         }
         Ok(Script {
+            role_notes: Vec::new(),
             statements,
             in_transaction: true,
             must_be_atomic: true,

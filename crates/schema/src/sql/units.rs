@@ -82,10 +82,26 @@ impl Statement {
     }
 
     /// The name in a plain `CREATE SCHEMA name`.
-    pub(crate) fn created_schema(&self) -> Option<String> {
+    pub fn created_schema(&self) -> Option<String> {
         let tokens = self.leading_words();
         let (name, rest) = KeywordMatcher(&tokens).after(&["create", "schema"])?.value()?;
-        rest.0.is_empty().then_some(name)
+        (rest.0.is_empty()
+            || rest
+                .after(&["authorization"])
+                .is_some_and(|role| role.0.len() == 1))
+        .then_some(name)
+    }
+
+    /// Whether its first word is one of these.
+    pub fn has_verb(&self, verbs: &[&str]) -> bool {
+        KeywordMatcher(&self.leading_words()).after_any(verbs).is_some()
+    }
+
+    /// Whether it defines a routine or fills a materialized view. Their queries run as their owner later on too.
+    pub fn stores_query(&self) -> bool {
+        let tokens = self.leading_words();
+        let words = KeywordMatcher(&tokens);
+        words.creates_routine() || words.starts(&["refresh"]) || words.starts(&["create", "materialized"])
     }
 
     /// Whether it creates, alters or drops an object.

@@ -6,6 +6,7 @@ mod history;
 mod lint;
 mod properties;
 mod refusals;
+mod roles;
 mod statements;
 mod storage;
 mod tools;

@@ -458,3 +458,18 @@ fn no_depth_of_nesting_overflows_the_stack() {
         }
     }
 }
+
+#[test]
+fn a_folder_that_only_its_own_tool_can_run_is_refused_with_the_way_to_do_that() {
+    let folders: [super::Files<'_>; 5] = [
+        &[("sqitch.plan", ""), ("deploy/a.sql", "SELECT 1")],
+        &[("1_a.sql", "--liquibase formatted sql\nSELECT 1")],
+        &[("1_a.sql", "SELECT 1"), ("2_b.go", "")],
+        &[("versions/ab12_init.py", "")],
+        &[("1718107200000_a/up.yaml", "")],
+    ];
+    for files in folders {
+        let error = super::read(files).unwrap_err().to_string();
+        assert!(error.contains("reeve rollout exec"), "{error}");
+    }
+}

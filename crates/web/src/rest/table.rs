@@ -119,6 +119,7 @@ pub(super) const ROUTES: &[(Rpc, &str)] = &[
     (SchemaListSchemas, "GET /v1/schemas"),
     (SchemaGetSchema, "GET /v1/schemas/{channel}"),
     (SchemaPushSchema, "PUT /v1/schemas/{channel} required=versions,repeatables"),
+    (SchemaDeleteSchema, "DELETE /v1/schemas/{channel}"),
     (SchemaUploadSchemaChunks, "POST /v1/schema-chunks"),
     (SchemaGetSchemaChunks, "POST /v1/schema-chunks/read"),
 

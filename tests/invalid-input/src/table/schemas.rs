@@ -53,6 +53,8 @@ pub(super) fn rpc_specs() -> Vec<RpcSpec> {
                         FieldKind::OnlyBad(&FieldKind::Text(is_name)),
                     ),
                     ("large_objects", ANY),
+                    ("options.*", ANY),
+                    ("trial", ANY),
                     ("search_path", ANY),
                     ("search_path[]", FieldKind::Text(is_schema)),
                     (
@@ -71,6 +73,17 @@ pub(super) fn rpc_specs() -> Vec<RpcSpec> {
                 migrations("seeds"),
                 migration("baseline", "baseline"),
             ]),
+        },
+        RpcSpec {
+            call: "SchemaService/DeleteSchema",
+            who: Caller::Admin,
+            base: json!({"requestId": "bad-1", "channel": "shop", "validateOnly": true}),
+            ends: BaselineOutcome::Refused(Reason::SchemaNotFound),
+            fields: vec![
+                ("request_id", REQUEST_ID),
+                ("channel", NEVER),
+                ("validate_only", ANY),
+            ],
         },
         RpcSpec {
             call: "SchemaService/ListSchemas",

@@ -39,8 +39,11 @@ pub(in crate::backup) async fn dump(
     context: &Context<'_>,
     order: &MaskedExport,
 ) -> StepResult {
+    let warnings = crate::backup::transfer::left_to_do(context).await?;
     let proof = send_dump(services, context, order).await;
-    proof.map(Outcome::Done).map_err(Error::for_good)
+    proof
+        .map(|proof| Outcome::Done(proof.with_warnings(&warnings)))
+        .map_err(Error::for_good)
 }
 
 pub(in crate::backup) async fn draft(

@@ -4,9 +4,10 @@
 
 mod checks;
 mod computed;
+pub(super) mod imported;
 mod large_objects;
 mod plan;
-mod privileges;
+pub(super) mod privileges;
 mod rows;
 mod search_path;
 pub(super) mod session;
@@ -14,7 +15,7 @@ pub(super) mod session;
 use std::collections::{BTreeMap, BTreeSet};
 
 use reeve_proto::v1::LoadDatabase;
-use reeve_schema::{Action, applied};
+use reeve_schema::{Action, Setup, applied};
 use reeve_storage::backup::RowSet;
 use sqlx::PgConnection;
 
@@ -32,6 +33,8 @@ use super::masked::{self, Plan};
 use super::side::Loader;
 use crate::mask::Masker;
 use crate::postgres::Error;
+use crate::postgres::identifiers::Ident;
+use crate::schema::privileges::{clear_defaults, create_reader};
 use crate::schema::{baseline, extensions};
 use crate::steps::Context;
 use crate::steps::migrate::channel;
@@ -43,9 +46,9 @@ const DUPLICATE_SCHEMA: &str = "42P06";
 const SETTINGS: &str =
     "SET check_function_bodies = off; SET xmloption = content; SET lock_timeout = 0; SET row_security = on";
 
-/// Grants or revokes the right to fill extensions' configuration tables, whose rows a dump holds.
-const CONFIGURATION_TABLES: &str = "DO $reeve$ DECLARE one regclass; BEGIN \
-    FOR one IN SELECT unnest(extconfig) FROM pg_extension LOOP EXECUTE format('$statement', one); END LOOP; END $reeve$";
+/// Lets the owner fill extensions' configuration tables, whose rows a dump holds.
+const CONFIGURATION_TABLES: &str = "DO $reeve$ DECLARE one regclass; BEGIN FOR one IN SELECT unnest(extconfig) FROM pg_extension \
+    LOOP EXECUTE format('GRANT SELECT, INSERT, UPDATE ON %s TO %I', one, left(current_database(), 14) || '_ddl'); END LOOP; END $reeve$";
 
 pub(super) struct Restore<'a> {
     pub(super) context: &'a Context<'a>,
@@ -66,6 +69,7 @@ pub(super) struct Restored {
     pub(super) cleanup: Vec<String>,
     /// How many rows were loaded, if they were masked.
     pub(super) masked_rows: Option<u64>,
+    pub(super) entries: Vec<Entry>,
 }
 
 /// A dump's table of contents, and how to run it.
@@ -90,6 +94,12 @@ impl Restore<'_> {
         entries.retain(|entry| masker.is_none() || !masked::is_left_out(entry));
         let (first, second) = tokio::try_join!(self.session(&entries), self.session(&entries))?;
         let sessions = &mut [first, second];
+        if self.is_backup && privileges::options(&entries).is_some() {
+            // A dump states privileges as changes to PostgreSQL's own defaults.
+            sqlx::raw_sql(sqlx::AssertSqlSafe(clear_defaults()))
+                .execute(&mut sessions[0])
+                .await?;
+        }
         self.create_extensions(&mut sessions[0], &entries, differences)
             .await?;
         let mut script = Script {
@@ -129,10 +139,7 @@ impl Restore<'_> {
         let session = &mut sessions[0];
         failed = retry(session, failed).await?;
 
-        let mut policies = script.jobs(Phase::Policies);
-        for policy in &mut policies {
-            policy.sql = plan::with_roles_of(tenant, &policy.sql);
-        }
+        let policies = self.policies(&script, differences).await?;
         let failed_policies = in_order(session, policies).await?;
         if self.is_backup {
             privileges::restore(session, tenant, &script.entries, differences).await?;
@@ -163,6 +170,7 @@ impl Restore<'_> {
             set_path: script.path.set_for(""),
             cleanup,
             masked_rows: script.masking.as_ref().map(Plan::rows),
+            entries: script.entries,
         })
     }
 
@@ -252,13 +260,14 @@ impl Restore<'_> {
             progress: self.context.progress,
             reported: Default::default(),
         };
-        let owner = self.side.owner().quoted();
-        self.on_configuration_tables(&format!("GRANT ALL ON %s TO {owner}"))
+        self.context
+            .host
+            .in_one_transaction(self.side.name(), &[CONFIGURATION_TABLES.to_owned()])
             .await?;
         if !self.is_backup {
             let channel = channel(self.context).await?;
             // The client sends these first if it can.
-            let history = script.history_blocks(channel.setup.history_names());
+            let history = script.history_blocks(&channel.setup);
             rows.load(archive, sessions, Some(history), differences).await?;
             // Otherwise the history itself may be incomplete, and what is missing is the better reason.
             if has_all_tables && differences.all().is_empty() {
@@ -266,17 +275,41 @@ impl Restore<'_> {
             }
         }
         rows.load(archive, sessions, None, differences).await?;
-        self.on_configuration_tables(&format!("REVOKE ALL ON %s FROM {owner} CASCADE"))
-            .await?;
         computed.finish(&mut sessions[0], differences).await
     }
 
-    async fn on_configuration_tables(&self, statement: &str) -> Result<(), Error> {
-        let statements = [CONFIGURATION_TABLES.replace("$statement", statement)];
-        self.context
-            .host
-            .in_one_transaction(self.side.name(), &statements)
-            .await
+    /// The dump's policies, with this tenant's roles.
+    async fn policies(&self, script: &Script, differences: &mut Differences) -> Result<Vec<Job>, Error> {
+        let tenant = &self.context.tenant.id;
+        let roles = match self.is_backup {
+            true => None,
+            false => Some(imported::with_owners(
+                &channel(self.context).await?.setup.roles,
+                &script.entries,
+            )),
+        };
+        let mut policies = script.jobs(Phase::Policies);
+        for policy in &mut policies {
+            policy.sql = plan::with_roles_of(tenant, &policy.sql);
+            match roles
+                .as_ref()
+                .map(|roles| imported::policy(&policy.sql, roles, tenant))
+            {
+                Some(Ok(sql)) => policy.sql = sql,
+                Some(Err(role)) => differences.add(
+                    &policy.object,
+                    format!("names the role {role}; map it with `reeve schema push --role`"),
+                ),
+                None => {}
+            }
+        }
+        let reader = Ident::reader(tenant);
+        if privileges::names_reader(&script.entries)
+            || policies.iter().any(|policy| policy.sql.contains(reader.as_str()))
+        {
+            create_reader(self.context.host, tenant).await?;
+        }
+        Ok(policies)
     }
 }
 
@@ -297,11 +330,15 @@ impl Script {
         self.of_phase(phase).map(job).collect()
     }
 
-    /// The rows of Reeve's ledger, and of the migration tool's table, which is given by its schema and name.
-    fn history_blocks(&self, table: Option<(&str, &str)>) -> BTreeSet<i64> {
+    /// The rows of Reeve's ledger, and of the migration tool's tables.
+    fn history_blocks(&self, setup: &Setup) -> BTreeSet<i64> {
         let is_history = |entry: &&Entry| {
             let name = (entry.schema.as_str(), entry.name.as_str());
-            entry.kind == "TABLE DATA" && (name == ("_reeve", applied::LEDGER_TABLE) || Some(name) == table)
+            entry.kind == "TABLE DATA"
+                && ([("_reeve", applied::LEDGER_TABLE), applied::HASURA_TABLE].contains(&name)
+                    || setup
+                        .each_history()
+                        .any(|(_, own)| own.history_names() == Some(name)))
         };
         self.of_phase(Phase::Rows)
             .filter(is_history)

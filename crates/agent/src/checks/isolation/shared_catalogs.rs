@@ -109,7 +109,9 @@ const CHECK_QUERIES: [(Rule, &str); 11] = [
                     CASE WHEN rolcreatedb THEN 'CREATEDB' END, CASE WHEN rolreplication THEN 'REPLICATION' END,
                     CASE WHEN rolbypassrls THEN 'BYPASSRLS' END))
              FROM pg_authid
-             WHERE (rolsuper OR rolcreaterole OR rolcreatedb OR rolreplication OR rolbypassrls)
+             WHERE (rolsuper OR rolcreaterole OR rolcreatedb OR rolreplication
+                    -- An enabled migration login has it. One that should not be enabled is a finding of its own.
+                    OR rolbypassrls AND NOT (rolcanlogin AND rolname ~ '^t_[0-9a-f]{12}_mig$'))
                AND (rolname <> ALL ($1) OR rolname IN ('ctl_owner', 'ctl_load')
                     OR rolname = 'ctl_dump' AND (rolsuper OR rolcreaterole OR rolcreatedb OR rolreplication)
                     OR rolname IN ('ctl_standby', 'ctl_replicator')

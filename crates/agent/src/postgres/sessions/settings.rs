@@ -96,7 +96,8 @@ impl SessionSettings {
 
     /// For a tenant's migrations, which mean what they mean in the application's sessions.
     pub(crate) fn migration(major: u32) -> SessionSettings {
-        SessionSettings::common(major).with([("synchronous_commit", "on")])
+        // With `row_security` off, a statement fails instead of missing the rows that a policy hides.
+        SessionSettings::common(major).with([("synchronous_commit", "on"), ("row_security", "off")])
     }
 
     fn common(major: u32) -> SessionSettings {

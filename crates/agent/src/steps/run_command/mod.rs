@@ -44,6 +44,21 @@ pub(super) async fn forward(context: &Context<'_>) -> StepResult {
         return Ok(Outcome::AlreadyTrue(proof(&channel, version, true, Vec::new())));
     }
     create_extensions(context, &order.extensions).await?;
+    // The version's template shows which extensions the command needs.
+    let template = Vec::from_iter(
+        channel
+            .templates
+            .as_ref()
+            .and_then(|templates| templates.at(target)),
+    );
+    extensions::prepare(
+        context.host,
+        &context.tenant.id,
+        &context.allowed.extensions,
+        &channel.setup,
+        &template,
+    )
+    .await?;
 
     let client = v1::Transfer {
         client: order.client.clone(),
@@ -190,7 +205,7 @@ async fn create_extensions(context: &Context<'_>, names: &[String]) -> Result<()
 async fn grant(context: &Context<'_>, channel: &Channel) -> Result<(), Error> {
     let (host, tenant) = (context.host, &context.tenant.id);
     let mut session = migration_role::open(host, tenant).await?;
-    let granted = privileges::grant(&mut session, tenant, &channel.setup).await;
+    let granted = privileges::grant(&mut session, &channel.setup).await;
     migration_role::close(host, tenant, session, granted).await
 }
 
@@ -198,7 +213,11 @@ async fn grant(context: &Context<'_>, channel: &Channel) -> Result<(), Error> {
 async fn record(context: &Context<'_>, channel: &Channel, target: usize) -> Result<usize, Error> {
     let (host, tenant) = (context.host, &context.tenant.id);
     let mut session = migration_role::open(host, tenant).await?;
-    let recorded = record_in(&mut session, channel, target).await;
+    let recorded = async {
+        privileges::prepare(host, &mut session, tenant, &channel.setup).await?;
+        record_in(&mut session, channel, target).await
+    }
+    .await;
     migration_role::close(host, tenant, session, recorded).await
 }
 

@@ -118,8 +118,29 @@ impl Dump {
 
     /// After an error, what was written must not be loaded.
     pub(super) fn write(self, out: &mut dyn Write) -> io::Result<()> {
-        toc::write(out, &self.entries)?;
+        self.write_rows_of(None, out)
+    }
+
+    /// Reads all of it, and returns an archive without rows, except for those of the history `table` or a default one.
+    pub(super) fn without_rows(self, table: &str) -> io::Result<Vec<u8>> {
+        let histories = history::history_entries(&self.entries, table);
+        let mut archive = Vec::new();
+        self.write_rows_of(
+            Some(histories.iter().map(|entry| entry.id).collect()),
+            &mut archive,
+        )?;
+        Ok(archive)
+    }
+
+    fn write_rows_of(self, only: Option<Vec<i64>>, out: &mut dyn Write) -> io::Result<()> {
+        // A materialized view's query may fail on empty tables.
+        let listed = self
+            .entries
+            .iter()
+            .filter(|entry| only.is_none() || entry.kind != "MATERIALIZED VIEW DATA");
+        toc::write(out, &listed.cloned().collect::<Vec<_>>())?;
         let mut writer = Writer::new(out);
+        writer.only = only;
         for (entry, rows) in &self.history {
             writer.begin(ROWS_BLOCK, *entry)?;
             writer.write_all(rows)?;

@@ -153,7 +153,7 @@ impl Properties {
             }
         }
         if entries.iter().any(|entry| entry.kind.ends_with("ACL")) {
-            self.warn("owners and privileges are not kept: the tenant's logins can use every table");
+            self.warn("owners and privileges are not kept, except those of roles that the channel maps");
         }
         let finds_own_schema = self
             .settings

@@ -20,6 +20,9 @@ pub(super) struct Writer<'a> {
     aside: BTreeMap<i64, Vec<u8>>,
     /// The one of those that has begun and not ended.
     current_aside: Option<i64>,
+    /// If set, only these entries keep their rows; the blocks of the others are empty.
+    pub(super) only: Option<Vec<i64>>,
+    is_discarding: bool,
 }
 
 struct InvalidRows {
@@ -37,6 +40,8 @@ impl<'a> Writer<'a> {
             invalid: Vec::new(),
             aside: BTreeMap::new(),
             current_aside: None,
+            only: None,
+            is_discarding: false,
         }
     }
 
@@ -47,6 +52,7 @@ impl<'a> Writer<'a> {
 
     /// Rows follow, or for each large object its OID and its bytes. An OID of 0 ends those.
     pub(super) fn begin(&mut self, block: u8, entry: i64) -> io::Result<()> {
+        self.is_discarding = self.only.as_ref().is_some_and(|only| !only.contains(&entry));
         self.current_aside =
             Some(entry).filter(|entry| block == ROWS_BLOCK && self.aside.contains_key(entry));
         if self.current_aside.is_some() {
@@ -110,6 +116,9 @@ impl Write for Writer<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if let Some(entry) = self.current_aside {
             self.aside.entry(entry).or_default().extend_from_slice(bytes);
+            return Ok(bytes.len());
+        }
+        if self.is_discarding {
             return Ok(bytes.len());
         }
         let length = bytes.len().min(CHUNK_BYTES);

@@ -41,7 +41,7 @@ pub struct Exec {
     /// How long a statement may wait for a lock, and so block the tenant's queries, before it fails
     #[arg(long, default_value = "10s", value_parser = duration, value_name = "TIME")]
     lock_timeout: Duration,
-    /// Extensions that need a superuser, for the agent to create before a channel's first version
+    /// Extensions that need a superuser, for the agent to create in the template and in each tenant
     #[arg(long = "extension", value_delimiter = ',', value_name = "NAME")]
     extensions: Vec<String>,
     /// When resuming, skip the failed tenants instead of retrying them

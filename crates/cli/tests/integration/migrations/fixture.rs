@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
 use reeve_client::v1::operation::State;
 use reeve_client::{Access, Selector};
@@ -44,7 +44,7 @@ impl<'a> Channel<'a> {
         })
     }
 
-    /// Adds or replaces files, pushes the folder, and returns the output.
+    /// Adds or replaces files, pushes the folder, and returns the output. There is no trial, so a file may be one that fails.
     pub fn push(&self, files: &[(&str, &str)]) -> Result<String> {
         self.push_expecting(files, 0, &[])
     }
@@ -61,11 +61,80 @@ impl<'a> Channel<'a> {
     pub fn push_expecting(&self, files: &[(&str, &str)], code: i32, texts: &[&str]) -> Result<String> {
         self.write(files)?;
         let push = format!(
-            "schema push {} {} --replace",
+            "schema push {} {} --replace --no-trial",
             self.name,
             self.dir.path().display()
         );
         self.expect(&push, code, texts)
+    }
+
+    /// Writes files, and pushes the folder with these flags only.
+    pub fn push_with(
+        &self,
+        files: &[(&str, &str)],
+        flags: &str,
+        code: i32,
+        texts: &[&str],
+    ) -> Result<String> {
+        self.write(files)?;
+        self.expect(
+            format!("schema push {} {} {flags}", self.name, self.folder()).trim_end(),
+            code,
+            texts,
+        )
+    }
+
+    /// Runs SQL with the application's privileges.
+    pub async fn as_application(&self, slug: &str, sql: &str) -> Result<String> {
+        let switch = "DO $$ BEGIN EXECUTE format('SET ROLE %I', current_database()); END $$";
+        self.sql(slug, &format!("{switch}; {sql}")).await
+    }
+
+    /// Exports a tenant, and returns the flags that import the dump.
+    pub fn export(&self, slug: &str) -> Result<String> {
+        let dump = format!("{}/.{}.dump", self.folder(), reeve_client::request_id());
+        self.expect(&format!("tenant export {slug} {dump}"), 0, &[])?;
+        Ok(format!("--region vn --channel {} --from {dump}", self.name))
+    }
+
+    /// Restores a tenant, moves it to `eu`, and imports its export as `SLUG-copy`, with the check after each.
+    pub async fn through_copies(&self, slug: &str, check: impl AsyncFn(&str) -> Result<()>) -> Result<()> {
+        self.expect("backup policy --every off", 0, &[])?;
+        self.fleet.add_backup_stores(0).await?;
+        self.expect(&format!("backup create {slug}"), 0, &[])?;
+        for command in [
+            format!("restore {slug} --backup latest --confirm {slug}"),
+            format!("tenant move {slug} --to eu-1"),
+        ] {
+            self.expect(&command, 0, &[])?;
+            check(slug).await.context(command)?;
+        }
+        self.expect(
+            &format!("tenant import {slug}-copy {}", self.export(slug)?),
+            0,
+            &[],
+        )?;
+        check(&format!("{slug}-copy")).await.context("after the import")?;
+        self.expect(&format!("schema drift {}", self.name), 0, &[])
+            .map(drop)
+    }
+
+    /// Creates a tenant in `vn` that may move to `eu`.
+    pub fn create(&self, slug: &str) -> Result<String> {
+        self.expect(
+            &format!(
+                "tenant create {slug} --region vn --allow-region eu --channel {}",
+                self.name
+            ),
+            0,
+            &[],
+        )
+    }
+
+    /// Pushes these files with a trial, and rolls them out.
+    pub fn roll_out(&self, files: &[(&str, &str)], flags: &str, code: i32, texts: &[&str]) -> Result<String> {
+        self.push_with(files, flags, 0, &[])?;
+        self.expect(&format!("rollout start {} --wait", self.name), code, texts)
     }
 
     /// Where the channel's files are.
@@ -167,4 +236,21 @@ pub async fn pool(service: &reeve_client::Fleet, slug: &str) -> Result<PgPool> {
 
 fn domain(slug: &str) -> String {
     format!("{slug}.example")
+}
+
+/// The bin folder of a conda-forge environment. `None` if it cannot be installed here.
+pub fn conda(name_and_packages: &[&str]) -> Result<Option<String>> {
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/conda_package.sh");
+    let found = std::process::Command::new(script)
+        .args(name_and_packages)
+        .output()?;
+    ensure!(matches!(found.status.code(), Some(0 | 3)), "{found:?}");
+    Ok(Some(String::from_utf8(found.stdout)?.trim().to_owned()).filter(|_| found.status.success()))
+}
+
+/// Fails with all errors, so that one case does not hide the others.
+pub fn all_of(results: impl IntoIterator<Item = Result<()>>) -> Result<()> {
+    let failures: Vec<_> = results.into_iter().filter_map(Result::err).collect();
+    ensure!(failures.is_empty(), "{failures:?}");
+    Ok(())
 }

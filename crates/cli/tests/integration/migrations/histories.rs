@@ -20,11 +20,9 @@ fn import(slug: &str, channel: &str, from: &str) -> String {
     format!("tenant import {slug} --region vn --channel {channel} --from {from}")
 }
 
-/// Writes files, and pushes the folder with these flags only.
+/// Writes files, and pushes the folder with these flags and without a trial.
 fn push(app: &Channel<'_>, files: &[(&str, &str)], flags: &str, code: i32, texts: &[&str]) -> Result<String> {
-    app.write(files)?;
-    let command = format!("schema push {} {} {flags}", app.name, app.folder());
-    app.expect(command.trim_end(), code, texts)
+    app.push_with(files, &format!("--no-trial {flags}"), code, texts)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,13 +1,17 @@
 //! Tests of migrations, rollouts and drift checks, through the CLI and against real PostgreSQL.
 
+mod atlas;
 mod drift;
 mod exec;
+mod extensions;
 mod faults;
 pub(crate) mod fixture;
 mod histories;
 mod layouts;
 mod one_tenant;
+mod privileges;
 mod rollouts;
+mod trials;
 mod under_load;
 
 use anyhow::{Context, Result};
@@ -63,7 +67,5 @@ async fn folders_run_as_their_tools_run_them_and_versions_keep_their_names(fleet
             .context("Flyway's configuration"),
         layouts::versions_go_by_name(fleet).await.context("version names"),
     ];
-    let failures: Vec<_> = results.into_iter().filter_map(Result::err).collect();
-    anyhow::ensure!(failures.is_empty(), "{failures:?}");
-    Ok(())
+    fixture::all_of(results)
 }

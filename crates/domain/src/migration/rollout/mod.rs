@@ -10,6 +10,7 @@
 mod advance;
 mod exec;
 mod manage;
+mod new_tenants;
 mod progress;
 mod start;
 mod waves;
@@ -168,6 +169,7 @@ impl Rollout {
     }
 
     fn store(self, state: &mut State) -> Change {
+        new_tenants::follow(state, &self);
         let change = Change::of(format!("{RESOURCE_PREFIX}{}", self.id));
         state.migrations.rollouts.insert(self.id.clone(), Arc::new(self));
         change

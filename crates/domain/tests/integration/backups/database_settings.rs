@@ -40,6 +40,7 @@ fn with_large_objects() -> Push {
 fn with_channel_settings(search_path: &[&str], history_table: &str) -> Push {
     Push {
         settings: Settings {
+            options: None,
             search_path: search_path.iter().map(ToString::to_string).collect(),
             history_table: history_table.to_owned(),
         },

@@ -74,7 +74,9 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     ];
     orders
         .map(|(file, order)| (file, Command::Migration(order)))
-        .into()
+        .into_iter()
+        .chain(super::new_tenants::commands())
+        .collect()
 }
 
 #[test]

@@ -5,4 +5,5 @@ pub mod exec;
 pub mod fixture;
 pub mod golden;
 pub mod histories;
+mod new_tenants;
 mod rollouts;

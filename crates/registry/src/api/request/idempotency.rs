@@ -109,6 +109,7 @@ canonical!(
     DecideApprovalRequest,
     UploadSchemaChunksRequest,
     PushSchemaRequest,
+    DeleteSchemaRequest,
     MigrateTenantRequest,
     PinTenantRequest,
     SetTenantChannelRequest,

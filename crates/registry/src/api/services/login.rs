@@ -145,8 +145,12 @@ impl LoginService for LoginHandler {
                 .await
                 .map(Response::new);
         }
+        let keeps_warnings = self.ctx.state().cluster.version >= reeve_domain::version::RELEASE_0_3;
         let statuses = wire.statuses.into_iter().filter_map(|(id, status)| {
             let status = match status.ready {
+                true if keeps_warnings && !status.warning.is_empty() => {
+                    login::Status::ReadyWithWarning(login::printable(&status.warning))
+                }
                 true => login::Status::Ready,
                 false => login::Status::Disabled(login::printable(&status.disabled_because)),
             };
@@ -323,14 +327,16 @@ fn usable(
         .filter(|login| login.is_open(state, controllers::now(state)));
     let resolution = resolve::of(state, tenant);
     let why = match open.map(|login| (login, &login.status)) {
-        Some((login, login::Status::Ready))
+        Some((login, login::Status::Ready | login::Status::ReadyWithWarning(_)))
             if resolution.serves() && resolution.endpoint(network).is_some() =>
         {
             let mut resolution = convert::resolution(&resolution, network, &state.cluster.root_ca_pem);
             resolution.role = login.role();
             return Ok((shown(state, login), resolution));
         }
-        Some((_, login::Status::Ready)) => "it has no primary on that network now; see `reeve tenant status`",
+        Some((_, login::Status::Ready | login::Status::ReadyWithWarning(_))) => {
+            "it has no primary on that network now; see `reeve tenant status`"
+        }
         Some((_, login::Status::Disabled(why))) => why.as_str(),
         Some((_, login::Status::Pending)) => {
             "its primary has not set it up in time, perhaps because a migration is running; see `reeve tenant status`"
@@ -361,12 +367,16 @@ fn shown(state: &State, login: &Login) -> v1::DatabaseLogin {
 }
 
 fn wire_status(status: &login::Status) -> v1::LoginStatus {
+    let (ready, disabled_because, warning) = match status {
+        login::Status::Pending => (false, "", ""),
+        login::Status::Ready => (true, "", ""),
+        login::Status::ReadyWithWarning(warning) => (true, "", warning.as_str()),
+        login::Status::Disabled(why) => (false, why.as_str(), ""),
+    };
     v1::LoginStatus {
-        ready: *status == login::Status::Ready,
-        disabled_because: match status {
-            login::Status::Disabled(why) => why.clone(),
-            login::Status::Pending | login::Status::Ready => String::new(),
-        },
+        ready,
+        disabled_because: disabled_because.to_owned(),
+        warning: warning.to_owned(),
     }
 }
 

@@ -29,6 +29,7 @@ pub(super) mod operation;
 pub(super) mod replication;
 pub(super) mod resolver;
 pub(super) mod schema;
+mod scratch;
 pub(super) mod tenant;
 mod tenant_search;
 pub(super) mod usage;

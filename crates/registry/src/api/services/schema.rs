@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use reeve_domain::migration::{Order, trial};
 use reeve_domain::schema::{self, Chunk, ChunkHash, Push, Pushed, StoredChunk, Upload};
 use reeve_domain::values::Name;
 use reeve_domain::{Answer, Command, State, digest};
@@ -11,6 +12,7 @@ use reeve_proto::v1;
 use reeve_proto::v1::schema_service_server::SchemaService;
 use tonic::{Request, Response, Status};
 
+use super::scratch;
 use crate::api::context::HandlerContext;
 use crate::api::middleware::admission::AdmittedCall;
 use crate::api::request::pagination::{self, Page};
@@ -53,6 +55,25 @@ impl SchemaService for SchemaHandler {
         let push = convert::push_from_wire(&wire)?;
         let mut permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
         let channel = push.channel.clone();
+        if wire.trial {
+            if !wire.validate_only {
+                return Err(
+                    BadField::new("trial", "needs validate_only; push when the trial has passed").into(),
+                );
+            }
+            let mut create = scratch::tenant(&self.ctx, trial::PREFIX, channel)?;
+            create.channel =
+                Name::parse(create.slug.as_str()).map_err(|error| BadField::new("channel", error))?;
+            let order = Order::TryPush(Box::new(trial::TryPush { create, push }));
+            let answered = self
+                .ctx
+                .propose(&call, permit, Intent::new(Command::Migration(order)).once(key))
+                .await?;
+            return Ok(Response::new(v1::PushSchemaResponse {
+                trial_operation: scratch::operation_id(&answered.answer)?,
+                ..Default::default()
+            }));
+        }
         if !wire.validate_only {
             let intent = Intent::new(Command::PushSchema(push)).once(key);
             let answered = self.ctx.propose(&call, permit, intent).await?;
@@ -69,6 +90,28 @@ impl SchemaService for SchemaHandler {
             missing_chunk_hashes: missing.iter().map(|hash| hash.0.to_vec()).collect(),
             ..push_response(&after, &call, &channel, &answer)?
         }))
+    }
+
+    async fn delete_schema(
+        &self,
+        request: Request<v1::DeleteSchemaRequest>,
+    ) -> Result<Response<v1::DeleteSchemaResponse>, Status> {
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
+        let name = Name::parse(&wire.channel).map_err(|error| BadField::new("channel", error))?;
+        let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
+        let intent = Intent::new(Command::Migration(Order::DeleteChannel(name.clone()))).once(key);
+        self.ctx
+            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
+            .await
+            .map_err(|refused| {
+                let state = self.ctx.state();
+                match refused.code() == tonic::Code::InvalidArgument && !state.schemas.contains_key(&name) {
+                    true => not_pushed(&state, &name),
+                    false => refused,
+                }
+            })?;
+        Ok(Response::new(v1::DeleteSchemaResponse {}))
     }
 
     async fn list_schemas(
@@ -184,6 +227,7 @@ fn push_response(
         repeatables_changed: pushed.repeatables_changed,
         seeds_changed: pushed.seeds_changed,
         missing_chunk_hashes: Vec::new(),
+        trial_operation: String::new(),
     })
 }
 

@@ -2,6 +2,7 @@
 
 use reeve_domain::backup::give_up::GiveUp;
 use reeve_domain::backup::{self, restore::Import};
+use reeve_domain::migration::{self, trial};
 use reeve_domain::operation::SetAllowlist;
 use reeve_domain::tenant::{Delete, Update};
 use reeve_domain::values::Name;
@@ -37,6 +38,28 @@ impl TenantService for TenantHandler {
         let state = self.ctx.state();
         let permit = policy::decide(&state, &call.caller, call.action(), None)?;
         let order = generate::tenant(&self.ctx.node.authority, wanted)?;
+        if let Some(import) = wire.import.as_ref().filter(|import| import.trial) {
+            if !wire.validate_only {
+                return Err(convert::BadField::new(
+                    "import.trial",
+                    "needs validate_only; import when the trial has passed",
+                )
+                .into());
+            }
+            let load = trial::Load {
+                schema_version: import.schema_version,
+                accept_differences: import.accept_differences,
+            };
+            let order = migration::Order::TryImport(Box::new(trial::TryImport { create: order, load }));
+            let answered = self
+                .ctx
+                .propose(&call, permit, Intent::new(Command::Migration(order)).once(key))
+                .await?;
+            return Ok(Response::new(v1::CreateTenantResponse {
+                trial_operation: crate::api::services::scratch::operation_id(&answered.answer)?,
+                ..Default::default()
+            }));
+        }
         let command = match wire.import {
             Some(import) => Command::Backup(backup::Command::Import(Box::new(Import {
                 create: order,
@@ -55,6 +78,7 @@ impl TenantService for TenantHandler {
         Ok(Response::new(v1::CreateTenantResponse {
             operation: self.shown_operation(&answered.state, &operation).await?,
             tenant: shown(&answered.state, &tenant),
+            trial_operation: String::new(),
         }))
     }
 

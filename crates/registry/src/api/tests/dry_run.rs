@@ -445,6 +445,16 @@ async fn what_was_only_tried_changes_nothing_and_can_be_meant_under_the_same_id(
     try_and_mean!(world, seen, schemas.upload_schema_chunks(upload));
     let (would, did) = try_and_mean!(world, seen, schemas.push_schema(push));
     assert_eq!(would.added_versions, did.added_versions);
+    let unused = v1::PushSchemaRequest {
+        channel: "unused".into(),
+        ..super::services::schema::push_of(&[vec![1]])
+    };
+    try_and_mean!(world, seen, schemas.push_schema(unused));
+    let delete = v1::DeleteSchemaRequest {
+        channel: "unused".into(),
+        ..Default::default()
+    };
+    try_and_mean!(world, seen, schemas.delete_schema(delete));
 
     let mut migrations = MigrationServiceClient::new(world.channel_as(ADMIN));
     let pin = v1::PinTenantRequest {

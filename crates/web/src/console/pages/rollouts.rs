@@ -4,6 +4,7 @@ use reeve_domain::policy::Action;
 use reeve_proto::v1;
 use reeve_proto::v1::migration_service_client::MigrationServiceClient;
 use reeve_proto::v1::rollout::State;
+use reeve_proto::v1::schema_service_client::SchemaServiceClient;
 use tonic::Status;
 
 use crate::console::format::{self, path};
@@ -52,7 +53,42 @@ pub(super) async fn list_page(visit: &Visit) -> Result<Page, Status> {
     ];
     let none = visit.t("There has been no rollout. Start one with reeve rollout start.");
     let rows = table(headings, list.rollouts.iter().map(row), none);
-    Ok(Page::live(visit.t("Rollouts"), vec![markup::block("card", rows)]))
+    let body = [markup::block("card", rows)]
+        .into_iter()
+        .chain(held_back(visit).await);
+    Ok(Page::live(visit.t("Rollouts"), body.collect()))
+}
+
+/// The channels whose new tenants do not get the newest version. A visitor who may not list channels sees none.
+async fn held_back(visit: &Visit) -> Option<Markup> {
+    let request = v1::ListSchemasRequest {
+        page_size: 1000,
+        read: local(),
+        ..Default::default()
+    };
+    let list = SchemaServiceClient::new(visit.channel())
+        .list_schemas(read(request))
+        .await
+        .ok()?
+        .into_inner();
+    let row = |schema: &v1::SchemaSummary| {
+        let version = schema
+            .new_tenant_version
+            .filter(|version| *version < schema.newest_version)?;
+        Some([
+            text(&schema.name),
+            text(format!("{version} / {}", schema.newest_version)),
+        ])
+    };
+    let rows: Vec<_> = list.schemas.iter().filter_map(row).collect();
+    let headings = [visit.t("Schema channel"), visit.t("Version")];
+    (!rows.is_empty()).then(|| {
+        markup::section(
+            visit.t("New tenants get an earlier version"),
+            nothing(),
+            table(headings, rows, ""),
+        )
+    })
 }
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {

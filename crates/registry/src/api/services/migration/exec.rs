@@ -4,8 +4,7 @@ use reeve_domain::Answer;
 use reeve_domain::migration::template::{Build, Template};
 use reeve_domain::migration::{Order, rollout};
 use reeve_domain::schema::File;
-use reeve_domain::tenant::{Class, Create};
-use reeve_domain::values::Slug;
+use reeve_domain::tenant::Create;
 use reeve_proto::convert::{self, BadField};
 use reeve_proto::v1;
 use tonic::Status;
@@ -14,7 +13,8 @@ use super::{intent, rollouts};
 use crate::api::context::HandlerContext;
 use crate::api::middleware::admission::AdmittedCall;
 use crate::api::request::parse;
-use crate::api::{generate, status};
+use crate::api::services::scratch;
+use crate::api::status;
 use crate::policy;
 
 const JOBS_DEFAULT: u32 = 8;
@@ -41,30 +41,10 @@ pub(super) async fn build_template(
         check_word(&format!("extensions[{at}]"), name, EXTENSION_BYTES_MAX)?;
     }
     let permit = policy::decide(&ctx.state(), &call.caller, call.action(), None)?;
-    let identity = generate::identity(&ctx.node.authority)?;
-    let slug = Slug::parse(&identity.id.as_str().replacen("t_", "template-", 1));
     let create = Create {
-        slug: slug.map_err(|error| BadField::new("channel", error))?,
-        id: identity.id,
-        operation: identity.operation,
         display_name: format!("Template of {channel}"),
         regions: region.into_iter().collect(),
-        class: Class::Shared,
-        claims: Vec::new(),
-        channel,
-        target: 0,
-        allowlist: Vec::new(),
-        connections_max: 1,
-        settings: Default::default(),
-        labels: Default::default(),
-        credential_a: identity.credential_a,
-        credential_b: identity.credential_b,
-        audit_key: identity.audit_key,
-        turn: Default::default(),
-        locale: None,
-        zone: None,
-        encrypted: false,
-        database_settings: Default::default(),
+        ..scratch::tenant(ctx, "template-", channel)?
     };
     let template = Template {
         version: wire.version,

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use reeve_domain::TenantId;
-use reeve_schema::{Action, Extension, Migration};
+use reeve_domain::group::protected::ABOUT_PG_CRON;
+use reeve_schema::{Action, Extension, Migration, Setup};
 use sqlx::PgConnection;
 
 use crate::postgres::identifiers::{Ident, RoleSuffix, literal, quoted};
@@ -19,12 +20,8 @@ const AVAILABLE: &str = "
         UNION SELECT a.* FROM available a JOIN needed n ON $2 AND a.name = ANY (n.requires))
     SELECT name::text, superuser AND NOT trusted, schema::text FROM needed ORDER BY name <> $1";
 
-/// Whether the tenant has made anything that an extension's script could call or refer to.
-const HAS_OWN_OBJECTS: &str = "
-    SELECT EXISTS (SELECT FROM pg_proc WHERE starts_with(pg_get_userbyid(proowner), left(current_database(), 14)))
-        OR EXISTS (SELECT FROM pg_operator WHERE starts_with(pg_get_userbyid(oprowner), left(current_database(), 14)))
-        OR EXISTS (SELECT FROM pg_type WHERE starts_with(pg_get_userbyid(typowner), left(current_database(), 14))
-            AND typnamespace <> '_reeve'::regnamespace)";
+const SET_ASIDE: &str = include_str!("set_aside.sql");
+const PUT_BACK: &str = include_str!("put_back.sql");
 
 /// What the agent created in advance, so that the files' own statements find it there.
 #[derive(Default)]
@@ -45,13 +42,11 @@ impl Created {
 }
 
 /// Refuses extensions that are not allowed or not installed, and creates those that PostgreSQL does not mark as trusted.
-///
-/// Their scripts run as superuser and are not hardened against objects planted in their way, so they are created only
-/// while the database holds none of the tenant's objects.
 pub(crate) async fn prepare(
     host: &Instance,
     tenant: &TenantId,
     allowed: &[String],
+    setup: &Setup,
     migrations: &[&Migration],
 ) -> Result<Created, Error> {
     let mut created = Created::default();
@@ -71,11 +66,11 @@ pub(crate) async fn prepare(
     }
     let mut session = host.control(tenant.as_str()).await?;
     for (extension, location) in wanted {
-        let schema = check(&mut session, extension, allowed).await;
+        let schema = check(&mut session, extension, allowed, setup.extension_schema()).await;
         let Some(schema) = schema.map_err(|error| error.of(&location))? else {
             continue;
         };
-        let made = create(host, &mut session, tenant.as_str(), tenant, extension, &schema).await;
+        let made = create(&mut session, tenant, extension, &schema).await;
         made.map_err(|error| error.of(&location))?;
         created.extensions.insert(extension.name.clone());
         created.schemas.insert(schema);
@@ -92,8 +87,8 @@ pub(crate) async fn create_if_privileged(
     extension: &Extension,
 ) -> Result<(), Error> {
     let mut session = host.control(database).await?;
-    match check(&mut session, extension, allowed).await? {
-        Some(schema) => create(host, &mut session, database, tenant, extension, &schema).await,
+    match check(&mut session, extension, allowed, "public").await? {
+        Some(schema) => create(&mut session, tenant, extension, &schema).await,
         None => Ok(()),
     }
 }
@@ -103,7 +98,11 @@ async fn check(
     session: &mut PgConnection,
     extension: &Extension,
     allowed: &[String],
+    default_schema: &str,
 ) -> Result<Option<String>, Error> {
+    if extension.name == "pg_cron" {
+        return Err(refused(ABOUT_PG_CRON.to_owned()));
+    }
     let query = sqlx::query_as(AVAILABLE)
         .bind(&extension.name)
         .bind(extension.cascade);
@@ -122,13 +121,11 @@ async fn check(
     }
     let needs_superuser = needed.iter().any(|(_, needs_superuser, _)| *needs_superuser);
     let schema = fixed_schema.as_ref().or(extension.schema.as_ref());
-    Ok(needs_superuser.then(|| schema.map_or("public", String::as_str).to_owned()))
+    Ok(needs_superuser.then(|| schema.map_or(default_schema, String::as_str).to_owned()))
 }
 
 async fn create(
-    host: &Instance,
     session: &mut PgConnection,
-    database: &str,
     tenant: &TenantId,
     extension: &Extension,
     schema: &str,
@@ -137,14 +134,8 @@ async fn create(
     if exists.bind(&extension.name).fetch_one(&mut *session).await? {
         return Ok(());
     }
-    if sqlx::query_scalar(HAS_OWN_OBJECTS).fetch_one(session).await? {
-        return Err(refused(format!(
-            "extension {} needs a superuser, and the agent creates such extensions only in an empty database; \
-             have a superuser create it in this one, or create the tenant again",
-            extension.name
-        )));
-    }
-    let mut statements = Vec::new();
+    // PostGIS refuses to install while pgaudit would log each statement of its script.
+    let mut statements = vec!["SET LOCAL pgaudit.log = 'none'; SET LOCAL statement_timeout = '10min'; SET LOCAL lock_timeout = '1500ms'".to_owned()];
     if !schema.starts_with("pg_") {
         let owner = Ident::role(tenant, RoleSuffix::Ddl).quoted();
         statements.push(format!(
@@ -166,9 +157,33 @@ async fn create(
     if extension.cascade {
         create.push_str(" CASCADE");
     }
-    statements.push(create);
-    let created = host.in_one_transaction(database, &statements).await;
-    created.map_err(|error| error.of(format!("extension {}", extension.name)))
+    statements.extend([
+        SET_ASIDE.replace("$schema", &literal(schema)),
+        create,
+        PUT_BACK.to_owned(),
+    ]);
+    // Several statements in one message are one transaction.
+    let created = sqlx::raw_sql(sqlx::AssertSqlSafe(statements.join(";\n")))
+        .execute(session)
+        .await;
+    created
+        .map(drop)
+        .map_err(|error| describe(error).of(format!("extension {}", extension.name)))
+}
+
+/// An extension's script reads none of the tenant's rows, so PostgreSQL's message holds none.
+fn describe(error: sqlx::Error) -> Error {
+    let message = error
+        .as_database_error()
+        .map(|error| error.message().replace(char::is_control, " "));
+    match (Error::from(error), message) {
+        // A library or a script is missing.
+        (error, Some(message)) if error.is_permanent() || error.code() == "58P01" => {
+            refused(format!("{message} (SQLSTATE {})", error.code()))
+        }
+        (error, Some(message)) => Error::retry(error.code(), message),
+        (error, None) => error,
+    }
 }
 
 fn refused(why: String) -> Error {

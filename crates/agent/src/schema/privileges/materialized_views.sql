@@ -14,7 +14,12 @@ BEGIN
             EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisunique) AS has_unique_index
         FROM pg_class c WHERE c.relkind = 'm' AND pg_has_role(c.relowner, 'USAGE')
     LOOP
-        IF current_setting('server_version_num')::integer >= 170000 THEN
+        IF NOT has_table_privilege(logins, matview.name, 'SELECT') THEN
+            -- A file has revoked that. As the owner, the logins could grant it to themselves again.
+            IF matview.owner = logins THEN
+                EXECUTE format('ALTER MATERIALIZED VIEW %1$s OWNER TO CURRENT_USER; GRANT ALL ON %1$s TO CURRENT_USER', matview.name);
+            END IF;
+        ELSIF current_setting('server_version_num')::integer >= 170000 THEN
             EXECUTE format('GRANT MAINTAIN ON %s TO %I', matview.name, logins);
         ELSIF matview.has_unique_index OR has_row_security OR NOT pg_has_role(logins, 'USAGE') THEN
             EXECUTE format('ALTER MATERIALIZED VIEW %s OWNER TO CURRENT_USER', matview.name);

@@ -10,7 +10,7 @@ WITH schemas AS (
         format('%s %I.%I', CASE c.relkind WHEN 'S' THEN 'SEQUENCE' ELSE 'TABLE' END, s.nspname, c.relname),
         p.privilege, c.relowner
     FROM pg_class c JOIN schemas s ON s.oid = c.relnamespace, unnest(CASE
-        WHEN c.relkind = 'm' OR c.oid = $history THEN ARRAY['SELECT']
+        WHEN c.relkind = 'm' OR c.oid = ANY ($history) THEN ARRAY['SELECT']
         WHEN c.relkind = 'S' THEN ARRAY['USAGE', 'SELECT', 'UPDATE']
         WHEN c.relkind IN ('r', 'p', 'v') THEN ARRAY['SELECT', 'INSERT', 'UPDATE', 'DELETE']
     END) AS p (privilege)

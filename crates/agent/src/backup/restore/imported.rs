@@ -1,0 +1,183 @@
+//! Gives an imported database its owners and privileges.
+//!
+//! If the dump grants something to a role that the channel maps to the application, the dump decides. Otherwise the
+//! channel's files do, so that a table which they make append-only is so in an imported tenant too.
+
+use reeve_domain::TenantId;
+use reeve_schema::roles::{Role, RoleMap, TENANT};
+use reeve_schema::{Mapped, Setup, map_roles};
+use sqlx::PgConnection;
+
+use super::plan::{self, Phase};
+use super::privileges::{self as restored, OWNABLE};
+use super::search_path::SET_CATALOG_ONLY;
+use super::session::attempt;
+use crate::backup::archive::Entry;
+use crate::backup::differences::Differences;
+use crate::postgres::Error;
+use crate::postgres::identifiers::quoted;
+use crate::schema::ledger::Ledger;
+use crate::schema::{Channel, privileges};
+use crate::steps::{Context, TenantSpec, migrate};
+
+const REVOKE_TABLES: &str = "DO $reeve$ DECLARE one regclass; BEGIN \
+    FOR one IN SELECT oid FROM pg_class WHERE relowner = current_user::regrole AND relkind IN ('r', 'p', 'v', 'm') LOOP \
+    EXECUTE format('REVOKE ALL ON %s FROM %I', one, left(current_database(), 14)); END LOOP; END $reeve$";
+
+pub(in crate::backup) async fn grant(
+    context: &Context<'_>,
+    channel: &Channel,
+    session: &mut PgConnection,
+    entries: &[Entry],
+    differences: &mut Differences,
+) -> Result<(), Error> {
+    let (tenant, setup) = (&context.tenant.id, &channel.setup);
+    // An export has its tenant's comment, without the privileges that it describes.
+    attempt(
+        session,
+        format!("{SET_CATALOG_ONLY}; COMMENT ON SCHEMA _reeve IS NULL"),
+    )
+    .await?;
+    privileges::prepare(context.host, session, tenant, setup).await?;
+
+    let roles = with_owners(&setup.roles, entries);
+    let of_dump = entries
+        .iter()
+        .filter(|entry| !roles.is_empty() && plan::phase(entry) == Phase::Privileges);
+    let of_dump = of_dump
+        .flat_map(|entry| restored::grants(&entry.create, false))
+        .filter(|sql| is_kept(sql));
+    let of_dump: Vec<Mapped> = of_dump
+        .map(|sql| map_roles(&sql, &roles))
+        .filter(|one| one.unknown.is_empty())
+        .collect();
+    let dump_decides = of_dump
+        .iter()
+        .any(|one| one.grantees.contains(&Role::Application) && one.sql.contains(" ON TABLE "));
+
+    let mut statements = match dump_decides {
+        true => vec![REVOKE_TABLES.to_owned()],
+        false => of_files(context, channel, session, differences).await?,
+    };
+    statements.extend(
+        entries
+            .iter()
+            .filter_map(|entry| give_to_application(entry, setup)),
+    );
+    statements.extend(of_dump.into_iter().map(|one| {
+        // The application had a routine through PUBLIC there, and has it by an automatic grant here.
+        let is_routine =
+            one.sql.starts_with("REVOKE ALL ON FUNCTION") || one.sql.starts_with("REVOKE ALL ON PROCEDURE");
+        match dump_decides && is_routine && one.sql.ends_with(" FROM PUBLIC") {
+            true => format!("{}, {TENANT}", one.sql),
+            false => one.sql,
+        }
+    }));
+    for sql in statements {
+        restored::grant(
+            session,
+            sql.replace(TENANT, tenant.as_str()),
+            "a privilege",
+            differences,
+        )
+        .await?;
+    }
+    privileges::grant(session, setup).await
+}
+
+/// The dump's owners stand for the tenant's, unless the channel maps them. A channel without a map gets none.
+pub(super) fn with_owners(roles: &RoleMap, entries: &[Entry]) -> RoleMap {
+    let mut all = roles.clone();
+    for entry in entries
+        .iter()
+        .filter(|entry| entry.kind == "TABLE" && !roles.is_empty())
+    {
+        all.add(&entry.owner, Role::Owner);
+    }
+    all
+}
+
+/// A policy with the tenant's roles. The error is a name that the map lacks, and that this server may know as another role.
+pub(super) fn policy(sql: &str, roles: &RoleMap, tenant: &TenantId) -> Result<String, String> {
+    let mapped = map_roles(sql, roles);
+    match mapped
+        .unknown
+        .into_iter()
+        .find(|name| !name.starts_with(tenant.as_str()))
+    {
+        Some(name) => Err(name),
+        None => Ok(mapped.sql.replace(TENANT, tenant.as_str())),
+    }
+}
+
+/// The others could break an isolation rule.
+fn is_kept(sql: &str) -> bool {
+    !(sql.contains(" ON SCHEMA ")
+        || sql.contains(" ON DATABASE ")
+        || (sql.starts_with("ALTER") && sql.contains(" TO PUBLIC")))
+}
+
+fn give_to_application(entry: &Entry, setup: &Setup) -> Option<String> {
+    let mut roles = setup.roles.clone();
+    // In an export, the application's role has its tenant's id as its name.
+    if TenantId::parse(&entry.owner).is_ok() {
+        roles.add(&entry.owner, Role::Application);
+    }
+    let is_history = entry.schema == "_reeve"
+        || setup
+            .history_names()
+            .is_some_and(|(_, table)| table == entry.name);
+    if is_history
+        || !OWNABLE.contains(&entry.kind.as_str())
+        || roles.get(&entry.owner) != Some(Role::Application)
+    {
+        return None;
+    }
+    let (name, arguments) = entry
+        .name
+        .split_at(entry.name.find('(').unwrap_or(entry.name.len()));
+    let sql = format!(
+        "ALTER {} {}.{}{arguments} OWNER TO {}",
+        entry.kind,
+        quoted(&entry.schema),
+        quoted(name),
+        quoted(&entry.owner)
+    );
+    Some(map_roles(&sql, &roles).sql)
+}
+
+/// Runs the files up to the dump's version in the tenant's own empty database, which the imported one then replaces.
+async fn of_files(
+    context: &Context<'_>,
+    channel: &Channel,
+    session: &mut PgConnection,
+    differences: &mut Differences,
+) -> Result<Vec<String>, Error> {
+    let target_version = Ledger::read(session)
+        .await?
+        .versions(&channel.versions)?
+        .highest();
+    if target_version == 0 || !channel.states_privileges() {
+        return Ok(Vec::new());
+    }
+    let tenant = TenantSpec {
+        target_version,
+        ..context.tenant.clone()
+    };
+    let context = Context {
+        tenant: &tenant,
+        pushed: context.pushed.clone(),
+        ..*context
+    };
+    match Box::pin(migrate::migrate(&context)).await {
+        Ok(_) => privileges::current(context.host, &tenant.id).await,
+        Err(error) if error.is_permanent() => {
+            differences.add(
+                "what the channel's files revoke",
+                format!("is not revoked, because they fail on an empty database: {error}"),
+            );
+            Ok(Vec::new())
+        }
+        Err(error) => Err(error),
+    }
+}

@@ -1,0 +1,73 @@
+-- Does what default privileges cannot, after a file has run. It never grants what a file has revoked.
+DO $reeve$
+DECLARE
+    app text := left(current_database(), 14);
+    state jsonb := $state;
+    is_automatic boolean := state ->> 'grants' <> 'stated';
+    lacked text[] := ARRAY(SELECT jsonb_array_elements_text(state -> 'owner_lacks'));
+    lacks text[] := ARRAY($owner_lacks);
+    change text;
+BEGIN
+    -- Files that were written for a single role revoke from CURRENT_USER what the application must not do.
+    IF is_automatic AND NOT (lacks @> lacked AND lacks <@ lacked) THEN
+        FOREACH change IN ARRAY lacks || lacked LOOP
+            BEGIN
+                IF change <> ALL (lacked) THEN EXECUTE format('REVOKE %s FROM %I', change, app); END IF;
+                IF change <> ALL (lacks) THEN EXECUTE format('GRANT %s TO %I', change, app); END IF;
+            EXCEPTION WHEN undefined_table OR undefined_function OR undefined_object OR invalid_schema_name THEN
+                -- The object was dropped or renamed.
+            END;
+        END LOOP;
+        EXECUTE format('COMMENT ON SCHEMA _reeve IS %L', state || jsonb_build_object('owner_lacks', lacks));
+    END IF;
+    IF is_automatic AND lacks <> '{}' THEN
+        FOR change IN SELECT format('GRANT %s (%I) ON %s TO %I', a.privilege_type, attname, attrelid::regclass, app)
+            FROM pg_attribute, aclexplode(attacl) AS a
+            WHERE attrelid >= 16384 AND NOT attisdropped AND a.grantee = current_user::regrole
+                AND NOT has_column_privilege(app, attrelid, attnum, a.privilege_type)
+        LOOP EXECUTE change; END LOOP;
+    END IF;
+
+    FOR change IN
+        -- The application only reads the histories.
+        SELECT format('REVOKE ALL ON %1$s FROM %2$I; GRANT SELECT ON %1$s TO %2$I; GRANT USAGE ON SCHEMA %3$s TO %2$I',
+            c.oid::regclass, app, c.relnamespace::regnamespace)
+        FROM pg_class c
+        WHERE c.oid >= 16384 AND c.relkind = 'r' AND c.relowner = current_user::regrole
+            AND (c.relnamespace = '_reeve'::regnamespace OR c.oid = ANY ($history))
+            AND (has_table_privilege(app, c.oid, 'INSERT, UPDATE, DELETE, TRUNCATE') OR NOT has_table_privilege(app, c.oid, 'SELECT'))
+        UNION ALL
+        -- A partition must not be a way around what its table withholds.
+        SELECT format('REVOKE %s ON %s FROM %I', p, inhrelid::regclass, app)
+        FROM pg_inherits JOIN pg_class c ON c.oid = inhrelid, unnest(ARRAY['SELECT', 'INSERT', 'UPDATE', 'DELETE']) AS p
+        WHERE is_automatic AND c.relowner = current_user::regrole AND c.relkind IN ('r', 'p')
+            AND has_table_privilege(app, c.oid, p) AND NOT has_table_privilege(app, pg_partition_root(c.oid), p)
+        UNION ALL
+        -- Only migrations create objects.
+        SELECT format('REVOKE CREATE ON SCHEMA %I FROM %s CASCADE', nspname, a.grantee::regrole)
+        FROM pg_namespace, aclexplode(nspacl) AS a
+        WHERE state -> 'roles' = 'true' AND nspowner = current_user::regrole AND a.privilege_type = 'CREATE'
+            AND pg_get_userbyid(a.grantee) IN (app, app || '_read')
+    LOOP EXECUTE change; END LOOP;
+
+    IF state -> 'all_rows' = 'true' OR EXISTS (SELECT FROM pg_policy WHERE polname = 'reeve_all_rows') THEN
+        FOR change IN
+            -- Read-only logins share the policy only while the table has no other.
+            WITH wanted AS (
+                SELECT c.oid, ARRAY[CASE WHEN count(p.oid) = 0 THEN 0 ELSE app::regrole::oid END] AS roles
+                FROM pg_class c LEFT JOIN pg_policy p ON p.polrelid = c.oid AND p.polname <> 'reeve_all_rows'
+                WHERE state -> 'all_rows' = 'true' AND c.relrowsecurity AND NOT c.relforcerowsecurity
+                    AND c.relowner = current_user::regrole
+                GROUP BY c.oid
+                HAVING NOT EXISTS (SELECT FROM pg_policy own
+                    WHERE own.polrelid IN (c.oid, pg_partition_root(c.oid)) AND own.polname <> 'reeve_all_rows'
+                        AND own.polpermissive AND own.polroles && ARRAY[0, app::regrole::oid])
+            ), found AS (SELECT polrelid AS oid, polroles AS roles FROM pg_policy WHERE polname = 'reeve_all_rows')
+            SELECT format('DROP POLICY reeve_all_rows ON %s', oid::regclass) FROM (TABLE found EXCEPT TABLE wanted) AS gone
+            UNION ALL
+            SELECT format('CREATE POLICY reeve_all_rows ON %s TO %s USING (true)', oid::regclass,
+                CASE roles[1] WHEN 0 THEN 'PUBLIC' ELSE app END) FROM (TABLE wanted EXCEPT TABLE found) AS added
+            ORDER BY 1 DESC
+        LOOP EXECUTE change; END LOOP;
+    END IF;
+END $reeve$

@@ -1,0 +1,42 @@
+-- Sets the default privileges that the channel asks for, and records its options in the comment on schema _reeve.
+DO $reeve$
+DECLARE
+    app text := left(current_database(), 14);
+    wanted jsonb := $wanted;
+    state jsonb := $state;
+    is_stated boolean := wanted ->> 'grants' = 'stated';
+    one record;
+BEGIN
+    -- Grants and policies may still name the reader after the role map has stopped doing so.
+    IF state -> 'reader' = 'true' THEN wanted := wanted || '{"reader": true}'; END IF;
+    IF state @> wanted THEN RETURN; END IF;
+    IF state IS NULL THEN
+        -- The database is new, imported, or of a release that granted everything after each file.
+        FOR one IN SELECT target, string_agg(privilege, ', ') AS privileges FROM ($missing) AS m
+            WHERE pg_has_role(owner, 'USAGE') GROUP BY target
+        LOOP
+            EXECUTE format('GRANT %s ON %s TO %I', one.privileges, one.target, app);
+        END LOOP;
+    END IF;
+    FOR one IN SELECT * FROM (VALUES ('TABLES', 'SELECT, INSERT, UPDATE, DELETE'), ('SEQUENCES', 'ALL'),
+        ('FUNCTIONS', 'EXECUTE'), ('TYPES', 'USAGE'), ('SCHEMAS', 'USAGE')) AS usual (kind, privileges)
+        WHERE is_stated IS DISTINCT FROM (state ->> 'grants' = 'stated')
+    LOOP
+        IF state IS NULL AND one.kind NOT IN ('TYPES', 'SCHEMAS') AND to_regnamespace('public') IS NOT NULL THEN
+            EXECUTE format('ALTER DEFAULT PRIVILEGES IN SCHEMA public REVOKE ALL ON %s FROM %I', one.kind, app);
+        END IF;
+        EXECUTE format('ALTER DEFAULT PRIVILEGES '
+            || CASE WHEN is_stated THEN 'REVOKE %s ON %s FROM %I' ELSE 'GRANT %s ON %s TO %I' END, one.privileges, one.kind, app);
+        IF one.kind = 'FUNCTIONS' AND is_stated THEN
+            -- PostgreSQL's own default, for which the files were written.
+            ALTER DEFAULT PRIVILEGES GRANT EXECUTE ON FUNCTIONS TO PUBLIC;
+        ELSIF one.kind = 'FUNCTIONS' THEN
+            ALTER DEFAULT PRIVILEGES REVOKE EXECUTE ON FUNCTIONS FROM PUBLIC;
+        END IF;
+    END LOOP;
+    -- What is listed here is not taken from the application by after.sql, until an operator chooses the channel's grants.
+    EXECUTE format('COMMENT ON SCHEMA _reeve IS %L', wanted || jsonb_build_object('owner_lacks', CASE
+        WHEN state -> 'grants' = wanted -> 'grants' THEN state -> 'owner_lacks'
+        WHEN wanted ->> 'grants' = 'default' THEN to_jsonb(ARRAY($owner_lacks))
+        ELSE '[]' END));
+END $reeve$

@@ -1,0 +1,102 @@
+//! Follows the trial of a push or an import on a scratch database, and says which check was made.
+
+use std::time::Duration;
+
+use reeve_client::v1::{self, ErrorReason};
+use reeve_schema::{Migration, syntax_errors};
+use serde::Serialize;
+
+use crate::failure::{Exit, Failure};
+use crate::session::Session;
+use crate::wait::{self, ExpectedOutcome};
+
+/// How often a trial that lasts is mentioned.
+const REMINDER: Duration = Duration::from_secs(30);
+const ERRORS_SHOWN_MAX: usize = 10;
+
+/// The check that a push has passed.
+#[derive(Debug, Serialize)]
+pub(super) struct Check {
+    /// "trial", "syntax" or "none".
+    check: &'static str,
+    pub(super) check_detail: String,
+}
+
+/// The id of a trial's operation, or why no trial can be made. Any other refusal is a failure.
+pub(crate) fn started(response: Result<String, tonic::Status>) -> Result<Result<String, String>, Failure> {
+    match response.map_err(Failure::from) {
+        Ok(id) if id.is_empty() => Ok(Err("the registry is too old for a trial".to_owned())),
+        Ok(id) => Ok(Ok(id)),
+        Err(failure) => match (failure.reason, failure.field.as_deref()) {
+            (Some(ErrorReason::NoCapacity), _) | (_, Some("region")) => {
+                Ok(Err("no server can take a scratch database".to_owned()))
+            }
+            (Some(ErrorReason::ClusterVersionTooLow), _) => {
+                Ok(Err("a trial needs cluster version 11".to_owned()))
+            }
+            (Some(ErrorReason::PermissionDenied), _) => Ok(Err("a policy denies you schema.try".to_owned())),
+            _ => Err(failure),
+        },
+    }
+}
+
+/// Waits for the end of a trial, and fails unless it passed.
+pub(crate) async fn verdict(session: &Session, id: &str) -> Result<(), Failure> {
+    let mut ending = std::pin::pin!(wait::quietly(session, id));
+    let ended = loop {
+        match tokio::time::timeout(REMINDER, &mut ending).await {
+            Ok(ended) => break ended?,
+            Err(_) => session.say(&format!("the trial is still running; see `reeve op get {id}`")),
+        }
+    };
+    match ended.state() {
+        v1::operation::State::Undone => Err(Failure::new(
+            Exit::RolledBack,
+            "the trial on a scratch database failed",
+            format!("{}: {}", ended.reason, ended.detail),
+        )),
+        _ => wait::verdict(&ended, ExpectedOutcome::Done),
+    }
+}
+
+impl Check {
+    pub(super) fn not_needed() -> Check {
+        Check {
+            check: "none",
+            check_detail: String::new(),
+        }
+    }
+
+    pub(super) fn trial() -> Check {
+        Check {
+            check: "trial",
+            check_detail: "the files ran on an empty scratch database".to_owned(),
+        }
+    }
+
+    /// Parses the files in place of a trial, which was not made for this reason.
+    pub(super) fn syntax<'a>(
+        files: impl Iterator<Item = &'a Migration>,
+        why: &str,
+    ) -> Result<Check, Failure> {
+        let errors = files.flat_map(|one| syntax_errors(&one.file.path, &one.up.statements));
+        let errors: Vec<String> = errors.take(ERRORS_SHOWN_MAX).collect();
+        match errors.is_empty() {
+            true => Ok(Check {
+                check: "syntax",
+                check_detail: format!("syntax only, the files were not run: {why}"),
+            }),
+            false => Err(Failure::usage(
+                "a file is not valid SQL",
+                errors.join("\n  also: "),
+            )),
+        }
+    }
+
+    pub(super) fn skipped() -> Check {
+        Check {
+            check: "none",
+            check_detail: "not checked, because of --no-trial".to_owned(),
+        }
+    }
+}

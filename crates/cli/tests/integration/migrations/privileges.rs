@@ -1,0 +1,184 @@
+//! Privileges and row-level security do what the files say.
+
+use anyhow::{Context, Result, ensure};
+use reeve_local::Fleet;
+
+use super::fixture::{Channel, all_of};
+
+/// Each table with the first letters of the application's privileges on it.
+const PRIVILEGES: &str = "SELECT string_agg(relname || '=' || (SELECT concat(string_agg(left(p, 1), '')) \
+    FROM unnest('{SELECT,INSERT,UPDATE,DELETE}'::text[]) AS p WHERE has_table_privilege(current_database(), c.oid, p)), ' ' ORDER BY relname) \
+    FROM pg_class c WHERE relkind IN ('r', 'p') AND relnamespace = 'public'::regnamespace";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_a_file_states_about_access_holds() -> Result<()> {
+    let fleet = Fleet::builder()
+        .nodes(1)
+        .regions(["vn", "eu"])
+        .direct()
+        .start()
+        .await?;
+    all_of([
+        revoked_stays_revoked(&fleet).await.context("revoked"),
+        only_stated_grants(&fleet).await.context("stated grants"),
+        older_tenants_wait_for_an_operator(&fleet)
+            .await
+            .context("an older tenant"),
+        no_row_is_missed(&fleet).await.context("forced row security"),
+        readers_change_nothing(&fleet).await.context("read-only logins"),
+    ])?;
+    fleet.shutdown().await
+}
+
+async fn revoked_stays_revoked(fleet: &Fleet) -> Result<()> {
+    let app = Channel::unpushed(fleet, "log").await?;
+    let first = [("1_a.sql", "CREATE ROLE app; GRANT ALL ON SCHEMA public TO app;
+        CREATE TABLE a (id int) PARTITION BY LIST (id); CREATE TABLE a1 PARTITION OF a DEFAULT; REVOKE UPDATE, DELETE ON a FROM app;
+        CREATE TABLE b (id int); REVOKE DELETE ON b FROM CURRENT_USER;
+        CREATE TABLE c AS SELECT generate_series(1, 3) AS id; ALTER TABLE c ENABLE ROW LEVEL SECURITY;
+        CREATE POLICY own ON c TO app USING (id = 1); CREATE POLICY all_rows ON c TO readonly, anon USING (true);
+        GRANT SELECT ON c TO readonly; CREATE VIEW v AS TABLE c; ALTER VIEW v OWNER TO app;
+        CREATE TABLE d AS SELECT 1 AS id; ALTER TABLE d ENABLE ROW LEVEL SECURITY;")];
+    let roles = "--role app=application,readonly=reader,anon=none";
+    app.push_with(&first, "", 2, &["--role"])?;
+    app.push_with(&[], roles, 8, &["--tables-without-policies"])?;
+    app.push_with(
+        &[],
+        &format!("{roles} --tables-without-policies allow"),
+        0,
+        &["skipped", "CREATE on a schema"],
+    )?;
+    app.create("log")?;
+    app.roll_out(&[("2_b.sql", "CREATE TABLE e (id int);")], "", 0, &[])?;
+    let check = async |slug: &str| {
+        app.expect_sql(slug, PRIVILEGES, "a=SI a1=SI b=SIU c=SIUD d=SIUD e=SIUD")
+            .await?;
+        let seen = app
+            .as_application(
+                slug,
+                "SELECT concat((SELECT count(*) FROM c), (SELECT count(*) FROM v), (SELECT count(*) FROM d))",
+            )
+            .await?;
+        ensure!(seen == "111", "{seen}");
+        let reader = "SELECT string_agg(t, '') FROM unnest('{b,c}'::text[]) AS t WHERE has_table_privilege(current_database() || '_read', t, 'SELECT')";
+        app.expect_sql(slug, reader, "c").await
+    };
+    check("log").await?;
+    app.through_copies("log", check).await?;
+    app.roll_out(&[("3_c.sql", "CREATE TABLE f (id int); GRANT DELETE ON b TO CURRENT_USER; CREATE POLICY none ON d USING (false);")], "", 0, &[])?;
+    for slug in ["log", "log-copy"] {
+        app.expect_sql(slug, PRIVILEGES, "a=SI a1=SI b=SIUD c=SIUD d=SIUD e=SIUD f=SIUD")
+            .await?;
+        ensure!(app.as_application(slug, "SELECT count(*) FROM d").await? == "0");
+    }
+    Ok(())
+}
+
+async fn only_stated_grants(fleet: &Fleet) -> Result<()> {
+    let app = Channel::unpushed(fleet, "stated").await?;
+    let tables = "CREATE TABLE public.a (id int);\nCREATE TABLE public.b (id int);\n";
+    let (file, dump) = (
+        format!("{tables}GRANT SELECT, INSERT ON a TO app;"),
+        format!("{tables}GRANT SELECT ON TABLE public.b TO app;\n"),
+    );
+    app.push_with(
+        &[("1_a.sql", &file), (".dump.sql", &dump)],
+        "--role app=application --grants stated",
+        0,
+        &[],
+    )?;
+    app.create("stated")?;
+    app.expect_sql("stated", PRIVILEGES, "a=SI b=").await?;
+    app.expect(
+        &format!(
+            "tenant import dumped --region vn --channel stated --schema-version 1 --from {}/.dump.sql",
+            app.folder()
+        ),
+        0,
+        &[],
+    )?;
+    app.expect_sql("dumped", PRIVILEGES, "a= b=S").await
+}
+
+async fn older_tenants_wait_for_an_operator(fleet: &Fleet) -> Result<()> {
+    let app = Channel::new(
+        fleet,
+        "old",
+        &[(
+            "1_a.sql",
+            "CREATE TABLE a (id int); REVOKE DELETE ON a FROM CURRENT_USER;",
+        )],
+    )
+    .await?;
+    app.create("old")?;
+    // As release 0.2 left it.
+    app.sql("old", "COMMENT ON SCHEMA _reeve IS NULL; DO $$ BEGIN EXECUTE format('GRANT DELETE ON a TO %I', current_database()); END $$").await?;
+    app.roll_out(
+        &[(
+            "2_b.sql",
+            "CREATE TABLE b (id int); REVOKE DELETE ON b FROM CURRENT_USER;",
+        )],
+        "--no-trial",
+        0,
+        &[],
+    )?;
+    app.expect_sql("old", PRIVILEGES, "a=SIUD b=SIU").await?;
+    app.roll_out(&[], "--grants automatic --no-trial", 0, &[])?;
+    app.expect_sql("old", PRIVILEGES, "a=SIU b=SIU").await
+}
+
+async fn no_row_is_missed(fleet: &Fleet) -> Result<()> {
+    let first = "CREATE TABLE visit (id int PRIMARY KEY, ward text, fee int);
+        ALTER TABLE visit ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
+        CREATE POLICY own ON visit USING (ward = current_setting('app.ward', true));";
+    let app = Channel::new(fleet, "rows", &[("1_a.sql", first)]).await?;
+    app.create("rows")?;
+    app.sql(
+        "rows",
+        "INSERT INTO visit VALUES (1, 'north', 1), (2, 'south', 2)",
+    )
+    .await?;
+    let files = [
+        ("2_b.sql", "UPDATE visit SET fee = fee * 10; CREATE TABLE old AS TABLE visit; ALTER TABLE old ADD FOREIGN KEY (id) REFERENCES visit;
+            DO $$ BEGIN UPDATE visit SET fee = fee * 10; EXCEPTION WHEN OTHERS THEN NULL; END $$;
+            CREATE FUNCTION seen() RETURNS bigint SECURITY DEFINER LANGUAGE sql AS 'SELECT count(*) FROM visit';"),
+        ("3_c.sql", "DO $$ BEGIN UPDATE visit SET fee = fee * 10; COMMIT; END $$;"),
+    ];
+    app.roll_out(&files, "", 0, &[])?;
+    app.expect_sql("rows", "SELECT sum(fee) FROM visit", "3000")
+        .await?;
+    ensure!(
+        app.as_application("rows", "SELECT concat(sum(fee), ' ', seen()) FROM old")
+            .await?
+            == "30 0"
+    );
+
+    let one_ward = "SET app.ward = 'north'; UPDATE visit SET fee = 0;";
+    app.roll_out(&[("4_d.sql", one_ward)], "--no-trial", 9, &["row-level security"])?;
+    app.push(&[("4_d.sql", &format!("SET row_security = on; {one_ward}"))])?;
+    app.expect("rollout resume rows --wait", 0, &[])?;
+    app.expect_sql("rows", "SELECT sum(fee) FROM visit", "2000").await
+}
+
+async fn readers_change_nothing(fleet: &Fleet) -> Result<()> {
+    let first = "CREATE TABLE t (id int);
+        CREATE FUNCTION add_row() RETURNS int LANGUAGE sql AS 'INSERT INTO t VALUES (1) RETURNING id';
+        CREATE FUNCTION mislabelled() RETURNS int STABLE SECURITY DEFINER LANGUAGE sql AS 'SELECT add_row()';
+        CREATE FUNCTION in_view() RETURNS int STABLE SECURITY DEFINER LANGUAGE sql AS 'SELECT add_row()';
+        CREATE VIEW v AS SELECT in_view();";
+    let script = "SELECT mislabelled(); ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO PUBLIC;";
+    let app = Channel::new(fleet, "read", &[("1_a.sql", first), (".script", script)]).await?;
+    app.create("read")?;
+    let (_, output) = app.admin.code_and_output(&format!(
+        "psql read --read-only --reason test -- -f {}/.script",
+        app.folder()
+    ))?;
+    for text in [
+        "permission denied for function mislabelled",
+        "cannot run ALTER DEFAULT PRIVILEGES",
+        "public.in_view()",
+    ] {
+        ensure!(output.contains(text), "{output}");
+    }
+    app.expect_sql("read", "SELECT count(*) FROM t", "0").await
+}

@@ -1,0 +1,60 @@
+//! How a channel's files are run and checked: its role map, its grants, its bootstrap script and the like.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Channel, Migration};
+use crate::group::Group;
+use crate::tenant::database_settings::DatabaseSettings;
+
+/// An agent lists this with its steps if it follows a channel's options, and reads the layouts of release 0.3.
+pub const CAPABILITY: &str = "channel_options";
+
+pub const ROLES_MAX: usize = 64;
+pub const DRIFT_IGNORE_MAX: usize = 100;
+/// The roles of a tenant that a name in the files can stand for.
+pub const ROLES: [&str; 4] = ["application", "reader", "owner", "none"];
+pub const GRANTS: [&str; 2] = ["automatic", "stated"];
+pub const WITHOUT_POLICIES: [&str; 2] = ["allow", "deny"];
+
+/// `ChannelOptions` in `schema.proto` describes the fields. Only agents interpret the texts.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Options {
+    pub roles: BTreeMap<String, String>,
+    pub grants: String,
+    pub tables_without_policies: String,
+    pub bootstrap: Option<Migration>,
+    pub hold_until_rollout: bool,
+    pub drift_ignore: Vec<String>,
+    pub database_settings: DatabaseSettings,
+}
+
+impl Channel {
+    pub fn options(&self) -> Option<&Options> {
+        self.settings.options.as_deref()
+    }
+
+    /// The options that a migration applies to an existing tenant, even if no file has to run.
+    pub(super) fn applied_options(&self) -> Options {
+        Options {
+            bootstrap: None,
+            hold_until_rollout: false,
+            drift_ignore: Vec::new(),
+            ..self.options().cloned().unwrap_or_default()
+        }
+    }
+}
+
+/// Why a group cannot hold a tenant of this channel. An older agent would grant again what a file has revoked.
+pub(crate) fn obstacle(channel: &Channel, group: &Group) -> Option<String> {
+    channel.options()?;
+    let mut members = group.members.iter();
+    let agent = &members
+        .find(|member| !member.facts.steps.contains(CAPABILITY))?
+        .name;
+    Some(format!(
+        "agent {agent} is too old for the options of this channel; upgrade agent {agent}"
+    ))
+}

@@ -1,0 +1,70 @@
+//! Which version new tenants get: trials, and versions that are held back.
+
+use reeve_domain::Command;
+use reeve_domain::ids::RolloutId;
+use reeve_domain::migration::Order;
+use reeve_domain::migration::rollout::{Action, Start};
+use reeve_domain::migration::trial::{Load, TryImport, TryPush};
+use reeve_domain::migration::versions::for_new_tenants;
+use reeve_domain::schema::Push;
+use reeve_domain::schema::options::Options;
+
+use super::fixture::*;
+use crate::fixture::name;
+use crate::fixture::schema::{migrations, push_of};
+
+/// One command for each order, by the name of its golden file.
+pub fn commands() -> Vec<(&'static str, Command)> {
+    let create = cluster().order(50, "trial-50", "vn", None);
+    let mut push: Push = push_of("a");
+    push.settings.options = Some(Box::new(Options {
+        bootstrap: migrations("b").pop(),
+        ..Options::default()
+    }));
+    let load = Load {
+        schema_version: Some(1),
+        accept_differences: false,
+    };
+    vec![
+        ("PushSchema.options", Command::PushSchema(push.clone())),
+        (
+            "Migration.TryPush",
+            Command::Migration(Order::TryPush(Box::new(TryPush {
+                create: create.clone(),
+                push,
+            }))),
+        ),
+        (
+            "Migration.TryImport",
+            Command::Migration(Order::TryImport(Box::new(TryImport { create, load }))),
+        ),
+        (
+            "Migration.DeleteChannel",
+            Command::Migration(Order::DeleteChannel(name("ehr"))),
+        ),
+    ]
+}
+
+#[test]
+fn a_version_whose_rollout_failed_is_held_back_until_one_for_most_tenants_finishes() {
+    let (mut world, ehr) = (cluster(), name("ehr"));
+    start(&mut world, one_wave());
+    assert_eq!(for_new_tenants(&world.state, &ehr), 7);
+    for tenant in round(&mut world) {
+        fail(&mut world, &tenant);
+    }
+    assert_eq!(for_new_tenants(&world.state, &ehr), 6);
+    manage(&mut world, Action::Abort);
+    assert_eq!(for_new_tenants(&world.state, &ehr), 6);
+
+    for (serial, region, version) in [(71, "vn", 6), (72, "eu", 7)] {
+        let mut order = Start {
+            id: RolloutId::from_random(serial),
+            ..one_wave()
+        };
+        order.selection.regions = vec![name(region)];
+        start(&mut world, order).outcome.unwrap();
+        run_to_end(&mut world);
+        assert_eq!(for_new_tenants(&world.state, &ehr), version, "after {region}");
+    }
+}

@@ -1,0 +1,107 @@
+//! A channel's role map: which of a tenant's own roles each role name in its files stands for.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Stands for the tenant's id in a statement whose roles were mapped. The agent replaces it.
+pub const TENANT: &str = "_reeve_tenant_";
+
+/// Supabase's platform has these, and those whose names begin with `supabase_`.
+const OF_SUPABASE: [&str; 6] = [
+    "postgres",
+    "anon",
+    "authenticated",
+    "authenticator",
+    "service_role",
+    "dashboard_user",
+];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    Application,
+    /// The role of read-only logins.
+    Reader,
+    /// The role that runs the migrations and owns the objects.
+    Owner,
+    /// No client has what is granted to it.
+    None,
+}
+
+impl Role {
+    pub fn parse(text: &str) -> Option<Role> {
+        match text {
+            "application" => Some(Role::Application),
+            "reader" => Some(Role::Reader),
+            "owner" => Some(Role::Owner),
+            "none" => Some(Role::None),
+            _ => None,
+        }
+    }
+
+    /// Its name in PostgreSQL, with [`TENANT`] for the tenant's id.
+    pub(crate) fn sql(self) -> String {
+        let suffix = match self {
+            Role::Application => "",
+            Role::Reader => "_read",
+            Role::Owner => "_ddl",
+            // The login of migrations has no members, and has the owner's privileges anyway.
+            Role::None => "_mig",
+        };
+        format!("{TENANT}{suffix}")
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RoleMap {
+    names: Arc<BTreeMap<String, Role>>,
+    /// Supabase's roles need not all be mapped.
+    pub(crate) knows_supabase: bool,
+}
+
+impl RoleMap {
+    /// From pairs of a name and a [`Role`] as text. A name whose role this release does not know stays unmapped.
+    pub fn new<'a>(pairs: impl IntoIterator<Item = (&'a String, &'a String)>) -> RoleMap {
+        let known = pairs
+            .into_iter()
+            .filter_map(|(name, role)| Some((name.clone(), Role::parse(role)?)));
+        RoleMap {
+            names: Arc::new(known.collect()),
+            knows_supabase: false,
+        }
+    }
+
+    /// Maps a name, unless it is mapped already.
+    pub fn add(&mut self, name: &str, role: Role) {
+        Arc::make_mut(&mut self.names)
+            .entry(name.to_owned())
+            .or_insert(role);
+    }
+
+    pub fn get(&self, name: &str) -> Option<Role> {
+        let of_supabase = match name {
+            "postgres" | "supabase_admin" => Some(Role::Owner),
+            _ => is_of_supabase(name).then_some(Role::None),
+        };
+        self.names
+            .get(name)
+            .copied()
+            .or(of_supabase.filter(|_| self.knows_supabase))
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.names.is_empty()
+    }
+
+    /// The names that stand for a role.
+    pub fn names_of(&self, role: Role) -> Vec<&str> {
+        self.names
+            .iter()
+            .filter(|(_, one)| **one == role)
+            .map(|(name, _)| name.as_str())
+            .collect()
+    }
+}
+
+pub(crate) fn is_of_supabase(name: &str) -> bool {
+    OF_SUPABASE.contains(&name) || name.starts_with("supabase_")
+}

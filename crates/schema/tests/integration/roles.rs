@@ -1,0 +1,77 @@
+//! The role map.
+
+use reeve_schema::roles::{Role, RoleMap, TENANT};
+use reeve_schema::{RoleNote, map_roles};
+
+fn roles() -> RoleMap {
+    let mut roles = RoleMap::default();
+    for (name, role) in [
+        ("app", Role::Application),
+        ("Ro", Role::Reader),
+        ("boss", Role::Owner),
+        ("anon", Role::None),
+    ] {
+        roles.add(name, role);
+    }
+    roles
+}
+
+#[test]
+fn only_the_names_of_roles_are_replaced() {
+    for (sql, expected) in [
+        (
+            "GRANT SELECT (app) ON app.app TO APP, \"Ro\", anon",
+            "GRANT SELECT (app) ON app.app TO T, T_read, T_mig",
+        ),
+        (
+            "REVOKE ALL ON app FROM PUBLIC, app CASCADE",
+            "REVOKE ALL ON app FROM PUBLIC, T CASCADE",
+        ),
+        (
+            "CREATE POLICY app ON t TO app USING (kind = 'app')",
+            "CREATE POLICY app ON t TO T USING (kind = 'app')",
+        ),
+        (
+            "ALTER POLICY p ON t RENAME TO app",
+            "ALTER POLICY p ON t RENAME TO app",
+        ),
+        ("ALTER TYPE app OWNER TO app", "ALTER TYPE app OWNER TO T_ddl"),
+        (
+            "CREATE SCHEMA AUTHORIZATION app",
+            "CREATE SCHEMA app AUTHORIZATION T_ddl",
+        ),
+        ("UPDATE t SET role = 'app'", "UPDATE t SET role = 'app'"),
+        ("CREATE ROLE app LOGIN", ""),
+        ("GRANT CONNECT ON DATABASE ehr TO app", ""),
+        (
+            "DO $a$ BEGIN IF NOT EXISTS (SELECT FROM pg_roles WHERE rolname = 'app') THEN CREATE ROLE app; END IF; END $a$",
+            "DO $a$ BEGIN IF NOT EXISTS (SELECT FROM pg_roles WHERE rolname = 'T') THEN NULL; END IF; END $a$",
+        ),
+        (
+            "DO $$ BEGIN EXECUTE format('REVOKE ALL ON %I FROM app', t); INSERT INTO t VALUES ('app'); END $$",
+            "DO $$ BEGIN EXECUTE format('REVOKE ALL ON %I FROM T', t); INSERT INTO t VALUES ('app'); END $$",
+        ),
+        (
+            "CREATE FUNCTION f() RETURNS void AS 'GRANT ALL ON t TO app'",
+            "CREATE FUNCTION f() RETURNS void AS 'GRANT ALL ON t TO app'",
+        ),
+    ] {
+        assert_eq!(map_roles(sql, &roles()).sql.replace(TENANT, "T"), expected);
+    }
+}
+
+#[test]
+fn a_statement_that_does_less_than_it_says_is_noted() {
+    for (sql, note) in [
+        ("ALTER ROLE app BYPASSRLS", RoleNote::Skipped),
+        ("GRANT ALL ON SCHEMA public TO app", RoleNote::GrantsCreate),
+        ("GRANT SELECT, INSERT ON log TO app", RoleNote::PartialGrant),
+        (
+            "ALTER DEFAULT PRIVILEGES IN SCHEMA log REVOKE DELETE ON TABLES FROM app",
+            RoleNote::RevokesDefaultInSchema,
+        ),
+        ("ALTER VIEW v OWNER TO anon", RoleNote::WiderOwner("anon".into())),
+    ] {
+        assert_eq!(map_roles(sql, &roles()).notes, [note], "{sql}");
+    }
+}

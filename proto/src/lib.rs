@@ -5,6 +5,7 @@ pub mod codec;
 pub mod convert;
 pub mod error;
 mod message_fields;
+pub mod people;
 mod redacted;
 mod rpc;
 pub mod server_ca;

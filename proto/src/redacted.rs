@@ -156,6 +156,7 @@ mod tests {
                 }
             ),
             format!("{:?}", v1::FinishBrowserSignInResponse { token: secret() }),
+            format!("{:?}", v1::BackChannelLogoutRequest { token: secret() }),
             format!(
                 "{:?}",
                 v1::EnrollRequest {

@@ -511,6 +511,7 @@ mod tests {
             "key check",
             "key export",
             "principal ls",
+            "principal edit",
             "principal revoke",
             "principal reinstate",
             "policy apply",

@@ -1,4 +1,4 @@
-//! `reeve principal` and `reeve whoami`: list and revoke principals, and show the caller's permissions.
+//! `reeve principal` and `reeve whoami`: list, edit and revoke principals, and show the caller's permissions.
 
 use clap::{Args, Subcommand};
 use reeve_client::v1;
@@ -7,7 +7,7 @@ use crate::args::confirm::{Confirmation, confirmed};
 use crate::args::dry_run::DryRunArgs;
 use crate::failure::Failure;
 use crate::output::Freshness;
-use crate::output::views::principal::{CurrentPrincipal, Principal as Shown, Principals};
+use crate::output::views::principal::{CurrentPrincipal, Principal as Shown, Principals, Revoked};
 use crate::session::Session;
 
 #[derive(Debug, Args)]
@@ -21,17 +21,36 @@ enum Verb {
     /// List the cluster's identities
     #[command(after_help = "Examples:\n  reeve principal ls\n  reeve principal ls -o jsonl")]
     Ls,
+    Edit(Edit),
     Revoke(Revoke),
     Reinstate(Reinstate),
+}
+
+/// Set a person's name and e-mail address
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  reeve principal edit vera --name Vera --email vera@clinic.example\n\nIdentities that have had the same address cannot approve each other's requests.\nSingle sign-on sets both at each sign-in."
+)]
+struct Edit {
+    /// Its name, or its id as `reeve principal ls` shows it
+    principal: String,
+    /// The person's full name, in any script
+    #[arg(long = "name", value_name = "TEXT", required_unless_present = "email")]
+    display_name: Option<String>,
+    /// The address that the person has at the identity provider
+    #[arg(long, value_name = "ADDRESS")]
+    email: Option<String>,
+    #[command(flatten)]
+    trial: DryRunArgs,
 }
 
 /// Revoke an identity's access immediately
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve principal revoke vera --reason 'her laptop was stolen'\n  reeve principal revoke svc/ehr --confirm svc/ehr\n\nIts calls are refused and its streams closed immediately, for all of its certificates.\nAn admin can enroll it again."
+    after_help = "Examples:\n  reeve principal revoke vera --reason 'her laptop was stolen'\n  reeve principal revoke svc/ehr --confirm svc/ehr\n\nIts calls are refused and its streams closed immediately, for all of its certificates.\nThe tokens that it created stay valid, and are listed. An admin can enroll it again."
 )]
 struct Revoke {
-    /// Its name (vera), kind and name (person/vera), or id as `reeve principal ls` shows it
+    /// Its name (vera), kind and name (person/vera), e-mail address, or id as `reeve principal ls` shows it
     principal: String,
     /// The reason, in one line, for the audit log
     #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]
@@ -66,6 +85,7 @@ pub struct WhoAmI {}
 pub async fn run(principal: Principal, session: &Session) -> Result<(), Failure> {
     match principal.verb {
         Verb::Ls => session.print(&list(session).await?),
+        Verb::Edit(args) => edit(args, session).await,
         Verb::Revoke(args) => revoke(args, session).await,
         Verb::Reinstate(args) => reinstate(args, session).await,
     }
@@ -116,8 +136,17 @@ async fn id_of(name: &str, session: &Session) -> Result<String, Failure> {
         return Ok(name.to_owned());
     }
     let ending = format!("/{name}");
-    let ids = list(session).await?.principals.into_iter().map(|one| one.id);
-    let mut ids: Vec<String> = ids.filter(|id| id.ends_with(&ending)).collect();
+    let mut found = list(session).await?.principals;
+    // People may choose their own names, so an id counts first.
+    let (is_id, lower) = (
+        found.iter().any(|one| one.id.ends_with(&ending)),
+        name.to_lowercase(),
+    );
+    found.retain(|one| match is_id {
+        true => one.id.ends_with(&ending),
+        false => !name.is_empty() && (one.email == lower || one.display_name.to_lowercase() == lower),
+    });
+    let mut ids: Vec<String> = found.into_iter().map(|one| one.id).collect();
     match ids.len() {
         1 => Ok(ids.remove(0)),
         0 => {
@@ -151,13 +180,24 @@ async fn revoke(args: Revoke, session: &Session) -> Result<(), Failure> {
         .revoke_principal(session.ask(request))
         .await;
     let answer = answer.map_err(|status| Failure::from(status).doing(stake.stays))?;
-    match answer.into_inner().principal {
-        Some(principal) => {
-            let would = format!("{id} would lose access immediately");
-            args.trial.print(session, would, Shown::from(principal))
-        }
-        None => Ok(()),
-    }
+    let would = format!("{id} would lose access immediately");
+    args.trial
+        .print(session, would, Revoked::from(answer.into_inner()))
+}
+
+async fn edit(args: Edit, session: &Session) -> Result<(), Failure> {
+    let id = id_of(&args.principal, session).await?;
+    let would = format!("{id} would be changed");
+    let request = session.ask(v1::UpdatePersonRequest {
+        request_id: session.request_id(),
+        principal_id: id,
+        display_name: args.display_name.unwrap_or_default(),
+        email: args.email.unwrap_or_default(),
+        validate_only: args.trial.dry_run,
+    });
+    let answer = session.api()?.identities().update_person(request).await?;
+    let principal = answer.into_inner().principal.unwrap_or_default();
+    args.trial.print(session, would, Shown::from(principal))
 }
 
 async fn reinstate(args: Reinstate, session: &Session) -> Result<(), Failure> {

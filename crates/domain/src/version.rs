@@ -105,6 +105,10 @@ pub fn since(command: &Command) -> u32 {
         Command::Identity(
             identity::Command::CreateEnrollmentToken(_)
             | identity::Command::Enroll(_)
+            | identity::Command::UpdateProfile(_)
+            | identity::Command::Withdraw(_)
+            | identity::Command::Refresh(_)
+            | identity::Command::SignIn(identity::sso::SignIn { details: Some(_), .. })
             | identity::Command::RevokeEnrollmentToken(_),
         ) => RELEASE_0_3,
         _ if has_field_of_0_2(command) => RELEASE_0_2,

@@ -37,7 +37,13 @@ pub fn role_from_wire(wire: v1::Role) -> Result<Role, BadField> {
 }
 
 /// A principal as the wire writes it.
-pub fn principal(from: &Principal) -> v1::Principal {
+pub fn principal(state: &reeve_domain::State, from: &Principal) -> v1::Principal {
+    let profile = state
+        .identities
+        .profiles
+        .get(&from.id)
+        .cloned()
+        .unwrap_or_default();
     let tenant_ids = match &from.scope {
         Scope::Fleet => Vec::new(),
         Scope::Tenants(tenants) => tenants.iter().map(ToString::to_string).collect(),
@@ -51,5 +57,7 @@ pub fn principal(from: &Principal) -> v1::Principal {
         mod_revision: from.modified.0,
         certificate_issue_time: None,
         certificate_expire_time: None,
+        display_name: profile.display_name,
+        email: profile.email,
     }
 }

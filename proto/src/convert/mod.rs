@@ -58,7 +58,7 @@ pub use tenant::{
     DISPLAY_NAME_BYTES_MAX, NewTenantSpec, allowlist_from_wire, class_from_wire, settings, status_from_wire,
     tenant, wanted_from_wire,
 };
-pub use text::{labels_from_wire, line, setting_from_wire, settings_from_wire};
+pub use text::{is_odd, labels_from_wire, line, setting_from_wire, settings_from_wire};
 
 use reeve_domain::Revision;
 

@@ -37,7 +37,7 @@ fn is_plain(text: &str) -> bool {
 }
 
 /// Control characters, and those that turn the direction of what stands behind them.
-fn is_odd(c: char) -> bool {
+pub fn is_odd(c: char) -> bool {
     c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 

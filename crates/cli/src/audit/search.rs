@@ -20,7 +20,7 @@ pub struct Args {
     /// The id or slug of a tenant, even a deleted one
     #[arg(long)]
     tenant: Option<String>,
-    /// A principal's name, os:USER, or a PostgreSQL role
+    /// A person's name or e-mail address, a principal, os:USER, or role:POSTGRES_ROLE
     #[arg(long, visible_alias = "actor")]
     person: Option<String>,
     /// An action or its first word (drop, grant, tenant.create), or a kind (ddl, role, refused, login, statement)

@@ -151,12 +151,13 @@ async fn stream(session: &Session, shard: &str, next: &mut u64) -> Result<(), St
 }
 
 /// Writes a record; says whether somebody still reads.
-fn tell(session: &Session, entry: Entry) -> Result<bool, Failure> {
+fn tell(session: &Session, mut entry: Entry) -> Result<bool, Failure> {
     let text = match session.form() {
         OutputFormat::Json | OutputFormat::Jsonl => serde_json::to_string(&entry).unwrap_or_default(),
         OutputFormat::Yaml => format!("---\n{}", Entries { records: vec![entry] }.yaml()?),
         OutputFormat::Table | OutputFormat::Wide | OutputFormat::Name | OutputFormat::Env => {
             let options = session.page_options();
+            session.add_name(&mut entry.actor);
             entry.line(options.width.filter(|_| !options.wide))
         }
     };

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::args::dry_run::{self, DryRunArgs};
 use crate::failure::Failure;
-use crate::output::{Freshness, Page, Show, col, lines, pairs, plain, table, time, to_the_second, wide};
+use crate::output::{Freshness, Page, Show, col, cut, lines, pairs, plain, table, time, to_the_second, wide};
 use crate::session::Session;
 
 #[derive(Debug, Args)]
@@ -138,6 +138,9 @@ pub(super) struct SignIn {
     create_time: String,
     expire_time: String,
     last_use_time: String,
+    display_name: String,
+    email: String,
+    confirm_time: String,
 }
 
 impl From<v1::Session> for SignIn {
@@ -151,6 +154,9 @@ impl From<v1::Session> for SignIn {
             create_time: time(session.create_time),
             expire_time: time(session.expire_time),
             last_use_time: time(session.last_use_time),
+            display_name: session.display_name,
+            email: session.email,
+            confirm_time: time(session.confirm_time),
         }
     }
 }
@@ -159,6 +165,8 @@ impl Show for SignIn {
     fn page(&self) -> Page {
         pairs([
             ("you are", self.principal_id.clone()),
+            ("name", self.display_name.clone()),
+            ("e-mail", self.email.clone()),
             ("role", self.role.clone()),
             ("groups", self.groups.join(", ")),
             ("until", to_the_second(&self.expire_time)),
@@ -188,8 +196,11 @@ impl Show for SignIns {
                 one.principal_id.clone(),
                 one.role.clone(),
                 one.kind.clone(),
+                one.display_name.clone(),
+                one.email.clone(),
                 to_the_second(&one.expire_time),
                 to_the_second(&one.last_use_time),
+                to_the_second(&one.confirm_time),
                 one.groups.join(","),
             ]
         };
@@ -198,8 +209,11 @@ impl Show for SignIns {
             col("PRINCIPAL"),
             col("ROLE"),
             col("KIND"),
-            col("EXPIRES"),
+            cut("NAME"),
+            cut("EMAIL"),
+            cut("EXPIRES"),
             wide("USED"),
+            wide("CONFIRMED"),
             wide("GROUPS"),
         ];
         table(head, self.sessions.iter().map(row))

@@ -141,6 +141,7 @@ const SHOWING: &[&str] = &[
     "group set-member",
     "group maintenance",
     "region create",
+    "principal edit",
     "principal revoke",
     "principal reinstate",
     "login",

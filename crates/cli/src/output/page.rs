@@ -219,6 +219,25 @@ impl Page {
         self
     }
 
+    /// Edits the cells of tables and the values of pairs, except under the heading "principal": that id is for copying.
+    pub fn edit_values(&mut self, edit: impl Fn(&mut String)) {
+        let edit = |heading: &str, value: &mut String| {
+            if !heading.eq_ignore_ascii_case("principal") {
+                edit(value);
+            }
+        };
+        for part in &mut self.0 {
+            match &mut part.body {
+                Body::Pairs(pairs) => pairs.iter_mut().for_each(|(name, value)| edit(name, value)),
+                Body::Table(table) => {
+                    let cells = table.rows.iter_mut().flat_map(|row| table.head.iter().zip(row));
+                    cells.for_each(|(column, cell)| edit(column.name, cell));
+                }
+                Body::Text(_) | Body::Sentences(_) => {}
+            }
+        }
+    }
+
     /// As a file shows it.
     pub fn plain(&self) -> String {
         self.laid_out(&PageOptions::default())

@@ -327,10 +327,8 @@ impl Show for Channel {
                 "large objects",
                 if self.large_objects { "allowed" } else { "" }.to_owned(),
             ),
-            (
-                "pushed",
-                format!("{} by {}", to_the_second(&self.push_time), self.pushed_by),
-            ),
+            ("pushed", to_the_second(&self.push_time)),
+            ("by", self.pushed_by.clone()),
         ])
         .and(table(head, self.migrations.iter().map(row)))
     }

@@ -1,5 +1,6 @@
 //! State of one run of the program: global options, the registry connection and the output streams.
 
+mod people;
 pub(crate) mod quorum;
 pub(crate) mod renewal;
 
@@ -78,6 +79,7 @@ pub struct Session {
     globals: GlobalArgs,
     nodes: Vec<String>,
     connection: OnceLock<Connection>,
+    people: OnceLock<reeve_proto::people::People>,
     request_id: OnceLock<String>,
 }
 
@@ -99,6 +101,7 @@ impl Session {
             globals,
             nodes: link.nodes,
             connection: OnceLock::new(),
+            people: OnceLock::new(),
             request_id: OnceLock::new(),
         }
     }
@@ -174,7 +177,11 @@ impl Session {
     /// Writes a result.
     pub fn print(&self, result: &impl Show) -> Result<(), Failure> {
         let text = match self.form() {
-            OutputFormat::Table | OutputFormat::Wide => result.page().shown(&self.page_options())?,
+            OutputFormat::Table | OutputFormat::Wide => {
+                let mut page = result.page();
+                page.edit_values(|value| self.add_name(value));
+                page.shown(&self.page_options())?
+            }
             OutputFormat::Json => result.json(),
             OutputFormat::Jsonl => result.lines().join("\n"),
             OutputFormat::Yaml => result.yaml()?,

@@ -181,6 +181,7 @@ pub(super) fn decide(state: &mut State, at: Stamp, actor: &str, order: Decide) -
     }
     if order.approve {
         check_second_person(state, actor, &approval.requester)?;
+        identity::profile::check_other_person(state, actor, &approval.requester)?;
         approval.expires = at.plus_millis(APPROVED_MS);
     }
     approval.status = if order.approve {

@@ -1,10 +1,12 @@
 //! The records of both audit logs in one form, the filter of a search, and the page that its sources fill.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use imbl::OrdMap;
 use serde::{Serialize, Serializer};
 
 use crate::audit::RecordFields;
+use crate::identity::profile::{self, Profile};
 use crate::ids::{Revision, Stamp, TenantId};
 
 /// The log of changes made through Reeve.
@@ -24,6 +26,10 @@ pub struct Event {
     pub tenant_id: String,
     pub tenant: String,
     pub actor: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub actor_name: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub actor_email: String,
     pub action: String,
     pub kind: String,
     pub outcome: String,
@@ -80,12 +86,29 @@ impl Event {
         (self.time, self.id.clone())
     }
 
+    /// The actor, or the person who signed in: a sign-in's caller has no identity yet.
+    fn principal(&self) -> &str {
+        let signed_in = self.session_owner().filter(|_| self.action == "session.sign_in");
+        signed_in.unwrap_or(&self.actor)
+    }
+
+    fn session_owner(&self) -> Option<&str> {
+        self.resource
+            .strip_prefix("principal/")
+            .filter(|_| self.action.starts_with("session."))
+    }
+
+    /// Adds the name and the address that its person has now.
+    pub fn add_name(&mut self, profiles: &OrdMap<String, Profile>) {
+        if let Some(profile) = profiles.get(self.principal()) {
+            self.actor_name.clone_from(&profile.display_name);
+            self.actor_email.clone_from(&profile.email);
+        }
+    }
+
     /// For people: the person without the cluster's name, or else the operation, the role or the member.
     pub fn by(&self) -> &str {
-        let id = self.actor.strip_prefix("spiffe://");
-        let person = id
-            .and_then(|id| id.split_once('/'))
-            .map_or(self.actor.as_str(), |(_, own)| own);
+        let person = profile::short_id(self.principal());
         let known = [person, &self.operation_id, &self.role, &self.member];
         known
             .into_iter()
@@ -106,9 +129,11 @@ impl Event {
         parts.join("; ")
     }
 
-    fn texts(&self) -> [&str; 16] {
+    fn texts(&self) -> [&str; 18] {
         [
             &self.actor,
+            &self.actor_name,
+            &self.actor_email,
             &self.action,
             &self.kind,
             &self.outcome,
@@ -135,6 +160,8 @@ pub struct Filter {
     person: String,
     action: String,
     text: String,
+    /// The principals that `person` names.
+    principals: BTreeSet<String>,
 }
 
 impl Filter {
@@ -149,6 +176,7 @@ impl Filter {
             person: plain(person),
             action: plain(action),
             text: plain(text),
+            ..Filter::default()
         }
     }
 
@@ -159,6 +187,15 @@ impl Filter {
     /// `ann` and `person/ann` match `spiffe://hospital/person/ann`, and `root` matches `os:root`.
     fn has_person(&self, event: &Event) -> bool {
         if self.person.is_empty() {
+            return true;
+        }
+        if let Some(role) = self.person.strip_prefix("role:") {
+            return event.role.to_lowercase() == role;
+        }
+        if self
+            .principals
+            .contains(event.session_owner().unwrap_or(&event.actor))
+        {
             return true;
         }
         let actor = event.actor.to_lowercase();
@@ -189,6 +226,7 @@ impl Filter {
 #[derive(Clone, Debug)]
 pub struct Hits {
     filter: Filter,
+    profiles: OrdMap<String, Profile>,
     since: Stamp,
     before: Key,
     size: usize,
@@ -202,12 +240,19 @@ impl Hits {
     pub fn new(filter: Filter, since: Stamp, before: Key, size: usize) -> Hits {
         Hits {
             filter,
+            profiles: OrdMap::new(),
             since,
             before,
             size,
             events: BTreeMap::new(),
             floor: None,
         }
+    }
+
+    /// Sets the principals that the filter's person names, and the names to add to events.
+    pub fn set_people(&mut self, principals: BTreeSet<String>, profiles: OrdMap<String, Profile>) {
+        self.filter.principals = principals;
+        self.profiles = profiles;
     }
 
     pub fn since(&self) -> Stamp {
@@ -219,7 +264,8 @@ impl Hits {
     }
 
     /// A later offer of the same event replaces the earlier one.
-    pub fn offer(&mut self, event: Event) {
+    pub fn offer(&mut self, mut event: Event) {
+        event.add_name(&self.profiles);
         let key = event.key();
         if key < self.before && event.time >= self.since && self.filter.matches(&event) {
             self.events.insert(key, event);

@@ -7,9 +7,11 @@
 //! | `token/NAME` | one bearer token | an admin |
 //!
 //! The kinds are separate namespaces, so neither a token nor a provider's user can take an enrolled name. Only hashes of
-//! secrets are stored.
+//! their secrets are stored. The provider's refresh tokens are stored encrypted.
 
 pub mod enrollment;
+pub mod profile;
+pub mod provider_session;
 pub mod session;
 pub mod sso;
 pub mod token;
@@ -42,6 +44,15 @@ pub struct Identities {
     /// Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub enrollment_tokens: OrdMap<TokenId, enrollment::EnrollmentToken>,
+    /// People's names and addresses, by principal. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub profiles: OrdMap<String, profile::Profile>,
+    /// The addresses that each principal had before. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub former_emails: OrdMap<String, BTreeSet<String>>,
+    /// For the sessions that single sign-on started. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub provider_sessions: OrdMap<SessionId, provider_session::ProviderSession>,
 }
 
 impl Identities {
@@ -69,6 +80,9 @@ pub enum Command {
     CreateEnrollmentToken(Box<enrollment::Create>),
     Enroll(enrollment::Enroll),
     RevokeEnrollmentToken(TokenId),
+    UpdateProfile(profile::Update),
+    Withdraw(provider_session::Withdraw),
+    Refresh(provider_session::Refresh),
 }
 
 impl Command {
@@ -90,6 +104,9 @@ impl Command {
             Command::CreateEnrollmentToken(order) => enrollment::create(state, at, actor, *order)?,
             Command::Enroll(order) => enrollment::enroll(state, at, &order)?,
             Command::RevokeEnrollmentToken(id) => enrollment::revoke(state, &id)?,
+            Command::UpdateProfile(order) => profile::update(state, order)?,
+            Command::Withdraw(order) => order.apply(state),
+            Command::Refresh(order) => order.apply(state, at),
         };
         Ok((change, Answer::Done))
     }
@@ -109,6 +126,9 @@ impl Command {
             Command::CreateEnrollmentToken(order) => ("enrollment_token.create", order.summary()),
             Command::Enroll(order) => ("enrollment_token.use", order.summary()),
             Command::RevokeEnrollmentToken(_) => ("enrollment_token.revoke", String::new()),
+            Command::UpdateProfile(order) => ("principal.update", order.profile.to_string()),
+            Command::Withdraw(order) => ("session.withdraw", order.summary()),
+            Command::Refresh(_) => ("session.refresh", String::new()),
         }
     }
 }

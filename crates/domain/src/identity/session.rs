@@ -200,7 +200,7 @@ pub(super) fn start(state: &mut State, at: Stamp, session: Session) -> Change {
     let mut own = Vec::new();
     for (id, known) in state.identities.sessions.clone() {
         if !is_open(state, &known, at) {
-            state.identities.sessions.remove(&id);
+            end(state, &id);
         } else if known.principal == session.principal {
             // The new session's parent goes last.
             own.push((session.parent.as_ref() == Some(&id), known.last_used, id));
@@ -208,7 +208,7 @@ pub(super) fn start(state: &mut State, at: Stamp, session: Session) -> Change {
     }
     own.sort();
     for (_, _, id) in own.iter().rev().skip(PER_PERSON_MAX - 1) {
-        state.identities.sessions.remove(id);
+        end(state, id);
     }
     let change = Change::of(format!("principal/{}", session.principal));
     state
@@ -243,6 +243,7 @@ pub(super) fn sign_out(state: &mut State, actor: &str, only: Option<&SessionId>)
 }
 
 pub(super) fn end(state: &mut State, id: &SessionId) -> Change {
+    state.identities.provider_sessions.remove(id);
     match state.identities.sessions.remove(id) {
         Some(_) => Change::of(format!("session/{id}")),
         None => Change::none(),

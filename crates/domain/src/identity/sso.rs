@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::profile::{self, Profile};
+use super::provider_session::ProviderSession;
 use super::session::{self, Kind, Limits, Session};
 use crate::access;
 use crate::audit::summarize;
@@ -35,6 +37,17 @@ pub struct SignIn {
     pub kind: Kind,
     pub secret_hash: Hash,
     pub limits: Limits,
+    /// Left out below cluster version 11.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub details: Option<Box<Details>>,
+}
+
+/// What else the provider sent with a sign-in.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Details {
+    pub profile: Profile,
+    pub session: ProviderSession,
 }
 
 impl SignIn {
@@ -45,7 +58,14 @@ impl SignIn {
         };
         let groups = summarize(self.person.groups.iter().cloned());
         let (id, role) = (session::id_of(&self.secret_hash), self.role.as_str());
-        format!("{id} in {place}, by single sign-on, as {role}, groups: {groups}")
+        let name = self
+            .details
+            .as_ref()
+            .map(|details| format!(", name: {}", details.profile));
+        format!(
+            "{id} in {place}, by single sign-on, as {role}, groups: {groups}{}",
+            name.unwrap_or_default()
+        )
     }
 }
 
@@ -79,7 +99,8 @@ pub fn principal(state: &State, subject: &Hash, user_name: &str) -> String {
     format!("spiffe://{}/sso/{name}-{suffix}", state.cluster.name)
 }
 
-fn known_principal<'a>(state: &'a State, subject: &Hash) -> Option<&'a String> {
+/// The principal of a subject that has signed in before.
+pub fn known_principal<'a>(state: &'a State, subject: &Hash) -> Option<&'a String> {
     let mut people = state.identities.people.iter();
     people
         .find(|(_, person)| person.subject == *subject)
@@ -113,6 +134,14 @@ pub(super) fn sign_in(state: &mut State, at: Stamp, order: SignIn) -> Result<Cha
         // This ends the person's earlier sessions, which were granted for other groups.
         access::admit(state, at, &id, order.role, Scope::Fleet);
         state.identities.people.insert(id.clone(), order.person);
+    }
+    if let Some(details) = order.details {
+        profile::store(state, &id, details.profile);
+        let session_id = session::id_of(&order.secret_hash);
+        state
+            .identities
+            .provider_sessions
+            .insert(session_id, details.session);
     }
     let session = Session {
         principal_rev: state.principals.get(&id).map_or(0, |known| known.rev),

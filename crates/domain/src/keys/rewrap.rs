@@ -61,6 +61,9 @@ fn visit_others(state: &mut State, visit: &mut dyn FnMut(&mut Sealed)) {
         visit(&mut hook.spec.secret);
     });
     each(&mut state.masks.keys, &mut *visit);
+    each(&mut state.identities.provider_sessions, |session| {
+        session.refresh_token.iter_mut().for_each(&mut *visit);
+    });
     each(&mut state.cdc.definitions, |definition| {
         visit(&mut Arc::make_mut(definition).spec.secrets);
     });

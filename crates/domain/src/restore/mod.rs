@@ -130,6 +130,7 @@ pub fn restore(state: &mut State, now: Stamp, order: Restore) -> Result<Restored
     state.tokens = Default::default();
     // Sessions may have been ended after the copy was made.
     state.identities.sessions.clear();
+    state.identities.provider_sessions.clear();
     // They may have been revoked after the copy was made.
     state.logins.clear();
     // An approval may have been used after the copy was made.

@@ -42,7 +42,7 @@ fn redeem(link: u8, secret: u8) -> Order {
     })
 }
 
-fn vera(secret: u8, role: Role) -> sso::SignIn {
+pub fn vera(secret: u8, role: Role) -> sso::SignIn {
     sso::SignIn {
         principal: "spiffe://hospital/sso/vera-01010101".into(),
         person: sso::Person {
@@ -51,6 +51,7 @@ fn vera(secret: u8, role: Role) -> sso::SignIn {
         },
         role,
         kind: Kind::Certificate,
+        details: None,
         secret_hash: [secret; 32],
         limits: LIMITS,
     }

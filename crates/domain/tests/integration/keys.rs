@@ -290,6 +290,8 @@ fn every_field_of_a_secret_is_known() {
         ("state/mod.rs", 2),      // visit_others
         ("tenant/mod.rs", 4),     // The tenant's row, and a command
         ("webhook/mod.rs", 2),    // visit_others
+        // visit_others, and a command
+        ("identity/provider_session.rs", 2),
     ];
     let root = std::path::Path::new("src");
     let (mut paths, mut found) = (vec![root.to_owned()], BTreeSet::new());

@@ -38,6 +38,7 @@ mod isolation;
 mod keys;
 mod logins;
 mod model;
+mod people;
 mod scenarios;
 mod schemas;
 mod webhooks;

@@ -98,6 +98,7 @@ async fn round(node: &NodeContext, receiver: &Receiver, progress: &mut Progress)
         }
     }
     for event in &mut events {
+        event.add_name(&state.identities.profiles);
         let tenant = TenantId::parse(&event.tenant_id).ok();
         let slug = tenant.and_then(|id| tenants::slug(state, &id));
         event.tenant = slug.unwrap_or_default().to_owned();

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use reeve_domain::identity::profile;
 use reeve_domain::policy::Role;
 use serde::{Deserialize, Serialize};
 
@@ -19,9 +20,22 @@ pub struct Sso {
     pub client_id: String,
     /// A file with the client's secret, which is read for each sign-in. Empty: a public client.
     pub client_secret_file: PathBuf,
+    /// The client id for `reeve login`. It may equal `client_id`, to use that client without its secret. Empty: the
+    /// console's client and secret.
+    pub cli_client_id: String,
+    /// A file with the secret of `cli_client_id`. Empty: a public client.
+    pub cli_client_secret_file: PathBuf,
+    /// Sends a client's id and secret in the form (`client_secret_post`) instead of the Authorization header.
+    pub secret_in_form: bool,
+    /// Uses PKCE in the device flow if the provider announces PKCE. The console always uses it.
+    pub device_pkce: bool,
+    /// More parameters for the provider's sign-in page, as a query string.
+    pub authorization_parameters: String,
+    /// How often the provider is asked again about each session that has a refresh token. 0: never.
+    pub recheck_ms: u64,
     /// A PEM file with the only CAs to trust for the provider. Empty: the default CAs.
     pub ca_file: PathBuf,
-    /// The scopes to request, separated by spaces. Some providers need `groups` as well.
+    /// The scopes to request, separated by spaces. Some providers need `groups` and `offline_access` as well.
     pub scopes: String,
     /// The claim that a person's principal is named after.
     pub name_claim: String,
@@ -33,6 +47,12 @@ pub struct Sso {
     pub operator_groups: Vec<String>,
     /// The groups whose members are auditors, unless they have one of the other roles.
     pub auditor_groups: Vec<String>,
+    /// The e-mail addresses of further admins. The provider must report an address as verified.
+    pub admin_emails: Vec<String>,
+    /// The e-mail addresses of further operators. The provider must report an address as verified.
+    pub operator_emails: Vec<String>,
+    /// The e-mail addresses of further auditors. The provider must report an address as verified.
+    pub auditor_emails: Vec<String>,
 }
 
 impl Default for Sso {
@@ -41,6 +61,12 @@ impl Default for Sso {
             issuer: String::new(),
             client_id: String::new(),
             client_secret_file: PathBuf::new(),
+            cli_client_id: String::new(),
+            cli_client_secret_file: PathBuf::new(),
+            secret_in_form: false,
+            device_pkce: true,
+            authorization_parameters: String::new(),
+            recheck_ms: 15 * 60_000,
             ca_file: PathBuf::new(),
             scopes: "openid profile email".to_owned(),
             name_claim: "preferred_username".to_owned(),
@@ -48,6 +74,9 @@ impl Default for Sso {
             admin_groups: Vec::new(),
             operator_groups: Vec::new(),
             auditor_groups: Vec::new(),
+            admin_emails: Vec::new(),
+            operator_emails: Vec::new(),
+            auditor_emails: Vec::new(),
         }
     }
 }
@@ -57,18 +86,29 @@ impl Sso {
         !self.issuer.is_empty()
     }
 
-    /// The role of a member of these groups.
-    pub fn role(&self, groups: &[String]) -> Option<Role> {
-        let mut mapping = self.mapping().into_iter();
-        let found = mapping.find(|(_, mapped)| mapped.iter().any(|group| groups.contains(group)));
-        found.map(|(role, _)| role)
+    /// The role of a member of these groups who has this verified address.
+    pub fn role(&self, groups: &[String], email: Option<&str>) -> Option<Role> {
+        // Unicode's lower case would let a look-alike address match.
+        let is_own = |mapped: &String| email.is_some_and(|email| email.eq_ignore_ascii_case(mapped));
+        let found = self.mapping().into_iter().find(|(_, mapped, emails)| {
+            mapped.iter().any(|group| groups.contains(group)) || emails.iter().any(is_own)
+        });
+        found.map(|(role, ..)| role)
     }
 
-    fn mapping(&self) -> [(Role, &Vec<String>); 3] {
+    pub fn maps_groups(&self) -> bool {
+        self.mapping().iter().any(|(_, groups, _)| !groups.is_empty())
+    }
+
+    pub fn maps_emails(&self) -> bool {
+        self.mapping().iter().any(|(.., emails)| !emails.is_empty())
+    }
+
+    fn mapping(&self) -> [(Role, &[String], &[String]); 3] {
         [
-            (Role::Admin, &self.admin_groups),
-            (Role::Operator, &self.operator_groups),
-            (Role::Auditor, &self.auditor_groups),
+            (Role::Admin, &self.admin_groups, &self.admin_emails),
+            (Role::Operator, &self.operator_groups, &self.operator_emails),
+            (Role::Auditor, &self.auditor_groups, &self.auditor_emails),
         ]
     }
 
@@ -76,6 +116,14 @@ impl Sso {
         if *self == Sso::default() {
             return Ok(());
         }
+        let emails = |field, listed: &[String]| {
+            let are_valid = listed.iter().all(|email| profile::is_email(email));
+            (
+                are_valid,
+                field,
+                "must list complete e-mail addresses, without patterns",
+            )
+        };
         let checks = [
             (
                 issuer::is_valid_url(&self.issuer),
@@ -98,10 +146,23 @@ impl Sso {
                 "must name a claim",
             ),
             (
-                self.mapping().iter().any(|(_, groups)| !groups.is_empty()),
+                self.maps_groups() || self.maps_emails(),
                 "sso.admin_groups",
-                "is empty, as are sso.operator_groups and sso.auditor_groups, so no person could sign in",
+                "is empty, as are the other lists of groups and addresses, so no person could sign in",
             ),
+            (
+                !self.cli_client_id.is_empty() || self.cli_client_secret_file.as_os_str().is_empty(),
+                "sso.cli_client_id",
+                "is required with sso.cli_client_secret_file",
+            ),
+            (
+                self.recheck_ms == 0 || self.recheck_ms >= 1_000,
+                "sso.recheck_ms",
+                "must be 0, or at least one second",
+            ),
+            emails("sso.admin_emails", &self.admin_emails),
+            emails("sso.operator_emails", &self.operator_emails),
+            emails("sso.auditor_emails", &self.auditor_emails),
         ];
         match checks.into_iter().find(|(holds, ..)| !holds) {
             Some((_, field, why)) => Err(Error::field(field, why)),
@@ -127,7 +188,8 @@ mod tests {
 
     #[test]
     fn the_first_role_with_a_matching_group_applies() {
-        let role = |groups: &str| valid().role(&groups.split(' ').map(str::to_owned).collect::<Vec<_>>());
+        let role =
+            |groups: &str| valid().role(&groups.split(' ').map(str::to_owned).collect::<Vec<_>>(), None);
         assert_eq!(role("audit support dba"), Some(Role::Admin));
         assert_eq!(role("audit support"), Some(Role::Operator));
         assert_eq!(role("audit staff"), Some(Role::Auditor));
@@ -175,6 +237,27 @@ mod tests {
                 "sso.scopes",
             ),
             (no_groups, "sso.admin_groups"),
+            (
+                Sso {
+                    auditor_emails: vec!["*@clinic.example".into()],
+                    ..valid()
+                },
+                "sso.auditor_emails",
+            ),
+            (
+                Sso {
+                    cli_client_secret_file: "cli.secret".into(),
+                    ..valid()
+                },
+                "sso.cli_client_id",
+            ),
+            (
+                Sso {
+                    recheck_ms: 15,
+                    ..valid()
+                },
+                "sso.recheck_ms",
+            ),
         ] {
             assert!(sso.validate().unwrap_err().to_string().contains(field), "{field}");
         }

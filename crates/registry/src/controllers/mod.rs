@@ -3,7 +3,8 @@
 //! ```text
 //! State + heartbeats + now ──► plan ──► leadership confirmed? ──► propose
 //! ```
-//! A controller only proposes, except that `checkpoints` also writes to the store. Audit records name it as the actor `pilot`.
+//! A controller only proposes, except that `checkpoints` also writes to the store, and `sessions` asks the identity
+//! provider. Audit records name it as the actor `pilot`.
 
 mod alerts;
 mod backups;
@@ -21,6 +22,7 @@ pub(crate) mod partial_streams;
 mod replication;
 mod replication_reports;
 mod rotation;
+mod sessions;
 mod silence;
 mod usage;
 
@@ -54,6 +56,7 @@ pub fn spawn(node: &NodeContext, rotation: Rotation, tasks: &TaskTracker, stop: 
     tasks.spawn(operations::run(node.clone(), stop.clone()));
     tasks.spawn(replication::run(node.clone(), stop.clone()));
     tasks.spawn(rotation::run(node.clone(), rotation, stop.clone()));
+    tasks.spawn(sessions::run(node.clone(), stop.clone()));
     tasks.spawn(silence::run(node.clone(), stop.clone()));
     tasks.spawn(usage::run(node.clone(), stop.clone()));
     tasks.spawn(cluster_version::run(node.clone(), stop.clone()));

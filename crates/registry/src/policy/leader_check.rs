@@ -84,6 +84,7 @@ pub(super) fn covers(permit: &Permit, command: &Command) -> bool {
         Requirement::Founding | Requirement::Nobody => false,
         Requirement::Pilot => permit.actor == Actor::Pilot,
         Requirement::Token => permit.action == Action::Join,
+        Requirement::Provider => permit.action == Action::Join || permit.actor == Actor::Pilot,
         Requirement::Action(action, tenant) => permit.action == action && permit.tenant.as_ref() == tenant,
         Requirement::PilotOr(action, tenant) => {
             permit.actor == Actor::Pilot || (permit.action == action && permit.tenant.as_ref() == tenant)
@@ -118,6 +119,8 @@ enum Requirement<'a> {
     Pilot,
     /// A join token, which the state machine verifies itself.
     Token,
+    /// An answer of the identity provider, which a sign-in call or a controller has verified.
+    Provider,
     Action(Action, Option<&'a TenantId>),
     /// The leader's controllers, or a caller who may do this action.
     PilotOr(Action, Option<&'a TenantId>),
@@ -159,6 +162,7 @@ impl LeaderCheck {
             (Actor::Founder, Requirement::Founding)
             | (Actor::Pilot, Requirement::Pilot | Requirement::PilotOr(..)) => Ok(()),
             (Actor::Joiner, Requirement::Token | Requirement::Certificate) => Ok(()),
+            (Actor::Joiner | Actor::Pilot, Requirement::Provider) => Ok(()),
             (
                 Actor::Principal(id),
                 Requirement::Action(action, tenant) | Requirement::PilotOr(action, tenant),
@@ -339,11 +343,14 @@ fn for_identity(command: &reeve_domain::identity::Command) -> Requirement<'_> {
         CreateToken(_)
         | EndSession(_)
         | Reinstate(_)
+        | UpdateProfile(_)
         | CreateEnrollmentToken(_)
         | RevokeEnrollmentToken(_) => Requirement::Action(Action::ChangeAccess, None),
         CreateLink(_) | Touch(_) | SignOut(_) => Requirement::Action(Action::KnowSelf, None),
         // The state machine verifies a link, and the proposing node has verified an ID token.
         RedeemLink(_) | SignIn(_) | Enroll(_) => Requirement::Token,
+        Withdraw(_) => Requirement::Provider,
+        Refresh(_) => Requirement::Pilot,
     }
 }
 

@@ -132,6 +132,9 @@ fn row(rpc: Rpc) -> (Action, &'static str) {
         }
         Rpc::IdentityEndSession => (ChangeAccess, "session.end"),
         Rpc::IdentityReinstatePerson => (ChangeAccess, "principal.reinstate"),
+        Rpc::IdentityUpdatePerson => (ChangeAccess, "principal.update"),
+        Rpc::IdentityListPeople => plain(ReadCluster),
+        Rpc::IdentityBackChannelLogout => (Join, "session.withdraw"),
         Rpc::IdentitySignOut | Rpc::IdentityCheckSession | Rpc::IdentityCreateSignInLink => plain(KnowSelf),
         Rpc::IdentityRedeemSignInLink
         | Rpc::IdentityStartDeviceSignIn

@@ -33,6 +33,8 @@ const MATRIX: &str = "\
 /reeve.v1.IdentityService/CreateEnrollmentToken -----a
 /reeve.v1.IdentityService/ListEnrollmentTokens ----ua
 /reeve.v1.IdentityService/RevokeEnrollmentToken -----a
+/reeve.v1.IdentityService/ListPeople           n--oua
+/reeve.v1.IdentityService/UpdatePerson         -----a
 /reeve.v1.IdentityService/ListSessions         ----ua
 /reeve.v1.IdentityService/EndSession           -----a
 /reeve.v1.IdentityService/ReinstatePerson      -----a
@@ -44,6 +46,7 @@ const MATRIX: &str = "\
 /reeve.v1.IdentityService/FinishDeviceSignIn   ------
 /reeve.v1.IdentityService/StartBrowserSignIn   ------
 /reeve.v1.IdentityService/FinishBrowserSignIn  ------
+/reeve.v1.IdentityService/BackChannelLogout    ------
 /reeve.v1.AgentService/Join                    ------
 /reeve.v1.AgentService/Session                 -g----
 /reeve.v1.AgentService/Renew                   -g----

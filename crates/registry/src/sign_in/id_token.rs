@@ -1,8 +1,10 @@
-//! Verifies an ID token as OpenID Connect Core section 3.1.3.7 requires, and reads the person's groups.
+//! Verifies ID tokens (OpenID Connect Core 3.1.3.7) and logout tokens (Back-Channel Logout 2.6), and reads claims.
 
 use jsonwebtoken::errors::ErrorKind;
 use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, Jwk, PublicKeyUse};
 use jsonwebtoken::{AlgorithmFamily, DecodingKey, Validation, decode, decode_header};
+use reeve_domain::identity::provider_session::Logout;
+use reeve_domain::identity::sso;
 use reeve_proto::convert;
 use serde::Deserialize;
 use serde_json::Value;
@@ -12,14 +14,21 @@ use crate::config::Sso;
 
 /// How far the provider's clock may differ.
 const LEEWAY_S: u64 = 60;
-const GROUPS_MAX: usize = 500;
+const GROUPS_MAX: usize = 1_000;
 const GROUP_BYTES_MAX: usize = 256;
+const LOGOUT_EVENT: &str = "http://schemas.openid.net/event/backchannel-logout";
 
 /// Returns the claims. `keys` is the provider's JWKS document, and `nonce` the one that the flow sent.
-pub(super) fn verify(token: &str, keys: &Value, sso: &Sso, nonce: Option<&str>) -> Result<Value, Error> {
-    let claims = verified_claims(token, keys, &sso.issuer, &sso.client_id).map_err(invalid)?;
+pub(super) fn verify(
+    token: &str,
+    keys: &Value,
+    issuer: &str,
+    client_id: &str,
+    nonce: Option<&str>,
+) -> Result<Value, Error> {
+    let claims = verified_claims(token, keys, issuer, client_id).map_err(invalid)?;
     let is_shared = claims["aud"].as_array().is_some_and(|all| all.len() > 1);
-    if (is_shared || !claims["azp"].is_null()) && claims["azp"].as_str() != Some(sso.client_id.as_str()) {
+    if (is_shared || !claims["azp"].is_null()) && claims["azp"].as_str() != Some(client_id) {
         return Err(invalid("was issued to another client"));
     }
     if nonce.is_some() && claims["nonce"].as_str() != nonce {
@@ -31,6 +40,30 @@ pub(super) fn verify(token: &str, keys: &Value, sso: &Sso, nonce: Option<&str>) 
     }
 }
 
+/// Accepts a token for either of Reeve's clients. It need not expire, because it ends only sessions that are older.
+pub(super) fn verify_logout(token: &str, keys: &Value, sso: &Sso) -> Result<Logout, Error> {
+    let invalid = |why: &str| Error::Refused(format!("the logout token {why}"));
+    let mut clients = vec![sso.client_id.as_str(), &sso.cli_client_id];
+    clients.retain(|id| !id.is_empty());
+    let claims = decode_claims(token, keys, &sso.issuer, &clients, &["iss", "aud"]).map_err(invalid)?;
+    if !claims["events"][LOGOUT_EVENT].is_object() || !claims["nonce"].is_null() {
+        return Err(invalid("is another kind of token"));
+    }
+    let hash = |name: &str| {
+        claims[name]
+            .as_str()
+            .map(|value| sso::subject(&sso.issuer, value))
+    };
+    match (hash("sub"), hash("sid"), claims["iat"].as_u64()) {
+        (None, None, _) | (.., None) => Err(invalid("lacks the claim iat, or both sub and sid")),
+        (subject, sid, Some(issued_s)) => Ok(Logout {
+            subject,
+            sid,
+            issued_s,
+        }),
+    }
+}
+
 /// Checks a JWT's signature, issuer, audience and times. The error completes a sentence about the token.
 pub(super) fn verified_claims(
     token: &str,
@@ -38,14 +71,28 @@ pub(super) fn verified_claims(
     issuer: &str,
     audience: &str,
 ) -> Result<Value, &'static str> {
+    decode_claims(token, keys, issuer, &[audience], &["exp", "iss", "aud", "sub"])
+}
+
+fn decode_claims(
+    token: &str,
+    keys: &Value,
+    issuer: &str,
+    audiences: &[&str],
+    required: &[&str],
+) -> Result<Value, &'static str> {
     let header = decode_header(token).map_err(|_| "is malformed")?;
     if header.alg.family() == AlgorithmFamily::Hmac {
         return Err("is not signed with a public-key algorithm");
     }
     let mut validation = Validation::new(header.alg);
-    validation.set_required_spec_claims(&["exp", "iss", "aud", "sub"]);
-    validation.set_issuer(&[issuer]);
-    validation.set_audience(&[audience]);
+    validation.set_required_spec_claims(required);
+    match issuer {
+        // Google's tokens have either form.
+        "https://accounts.google.com" => validation.set_issuer(&[issuer, "accounts.google.com"]),
+        _ => validation.set_issuer(&[issuer]),
+    }
+    validation.set_audience(audiences);
     validation.validate_nbf = true;
     validation.leeway = LEEWAY_S;
 
@@ -74,10 +121,13 @@ pub(super) fn signing_key(keys: &Value, id: Option<&str>) -> Option<DecodingKey>
         .find_map(|key| DecodingKey::from_jwk(&key).ok())
 }
 
-/// A claim by its name, or else by its dotted path.
+/// A claim by its name, or else by its dotted path. A key on the path may have dots too, as a client id does.
 pub(super) fn claim<'a>(claims: &'a Value, name: &str) -> Option<&'a Value> {
-    let nested = || name.split('.').try_fold(claims, |value, key| value.get(key));
-    claims.get(name).or_else(nested)
+    let nested = || {
+        name.match_indices('.')
+            .find_map(|(dot, _)| claim(claims.get(&name[..dot])?, &name[dot + 1..]))
+    };
+    claims.get(name).filter(|value| !value.is_null()).or_else(nested)
 }
 
 /// The groups in a claim, sorted. None is skipped, because a policy may forbid something to that group.
@@ -119,6 +169,7 @@ mod tests {
         let claims = json!({
             "https://id.example/groups": "dba",
             "realm": {"roles": ["b", "a", "b"]},
+            "resource_access": {"reeve.example": {"roles": ["c"]}},
             "mixed": ["a", 1],
             "odd": ["a\n"],
             "many": vec!["a"; GROUPS_MAX + 1],
@@ -126,6 +177,10 @@ mod tests {
         let read = |name: &str| claim(&claims, name).map(|found| groups(found).ok().map(|all| all.join(" ")));
         assert_eq!(read("https://id.example/groups"), Some(Some("dba".to_owned())));
         assert_eq!(read("realm.roles"), Some(Some("a b".to_owned())));
+        assert_eq!(
+            read("resource_access.reeve.example.roles"),
+            Some(Some("c".to_owned()))
+        );
         assert_eq!(read("realm.groups"), None);
         for refused in ["mixed", "odd", "many", "realm"] {
             assert_eq!(read(refused), Some(None), "{refused}");

@@ -13,6 +13,7 @@ use super::{Error, unavailable};
 /// For each request to the issuer.
 const TIMEOUT: Duration = Duration::from_secs(8);
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
+const DESCRIPTION_BYTES_MAX: usize = 500;
 
 /// An issuer whose discovery document was just read.
 pub(super) struct Issuer {
@@ -53,6 +54,13 @@ impl Issuer {
         }
     }
 
+    /// Whether a list in the discovery document has this value.
+    pub fn supports(&self, list: &str, value: &str) -> bool {
+        self.discovery[list]
+            .as_array()
+            .is_some_and(|all| all.iter().any(|one| one == value))
+    }
+
     /// Its JWKS document.
     pub async fn keys(&self) -> Result<Value, Error> {
         let url = self.endpoint("jwks_uri")?;
@@ -87,7 +95,7 @@ pub(super) async fn send(url: &Url, request: RequestBuilder) -> Result<Value, Er
     }
     let answer = serde_json::from_slice::<Value>(&body).ok();
     let is_usable =
-        |answer: &Value| status.is_success() || (status.is_client_error() && answer["error"].is_string());
+        |answer: &Value| status.is_success() || (status.is_client_error() && error_in(answer).is_some());
     let unusable = || {
         unavailable(format!(
             "it responded to {} with {status} and no usable JSON",
@@ -95,4 +103,29 @@ pub(super) async fn send(url: &Url, request: RequestBuilder) -> Result<Value, Er
         ))
     };
     answer.filter(is_usable).ok_or_else(unusable)
+}
+
+/// The error in an answer, with its description. Microsoft Graph nests both.
+pub(super) fn error_in(answer: &Value) -> Option<String> {
+    let error = &answer["error"];
+    let code = error.as_str().or(error["code"].as_str())?;
+    let description = answer["error_description"].as_str().or(error["message"].as_str());
+    Some(describe(code, description.unwrap_or_default()))
+}
+
+/// A provider's error as one line. Entra ID's descriptions have several.
+pub fn describe(code: &str, description: &str) -> String {
+    let line = printable(&format!("{code}: {description}"), DESCRIPTION_BYTES_MAX);
+    line.trim_matches([':', ' ', '.']).to_owned()
+}
+
+/// The start of a provider's text, without what would control a terminal.
+pub(super) fn printable(text: &str, bytes_max: usize) -> String {
+    let words = text.split(|c: char| c.is_whitespace() || reeve_proto::convert::is_odd(c));
+    let mut line = words
+        .filter(|word| !word.is_empty())
+        .collect::<Vec<_>>()
+        .join(" ");
+    line.truncate(line.floor_char_boundary(bytes_max));
+    line
 }

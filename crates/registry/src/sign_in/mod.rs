@@ -1,7 +1,10 @@
 //! What a node needs to sign people in: its settings, the identity provider, and when it last saw each session in use.
 
+pub mod account;
+mod client;
 mod id_token;
 pub mod issuer;
+pub mod names;
 pub mod provider;
 pub mod workload;
 
@@ -31,6 +34,9 @@ pub enum Error {
     /// The provider cannot be reached, or does not work as configured.
     #[error("{0}")]
     Unavailable(String),
+    /// The provider rejected Reeve's own request. The text is the provider's, and may be shown to the person.
+    #[error("{0}")]
+    Rejected(String),
     /// The provider did not confirm the person, or its confirmation is not acceptable.
     #[error("{0}")]
     Refused(String),
@@ -38,6 +44,10 @@ pub enum Error {
 
 fn unavailable(why: impl ToString) -> Error {
     Error::Unavailable(why.to_string())
+}
+
+fn refused(why: impl ToString) -> Error {
+    Error::Refused(why.to_string())
 }
 
 impl SignIns {

@@ -7,23 +7,27 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use reeve_domain::digest;
-use reeve_domain::identity::sso::{self, Person};
-use reeve_domain::policy::Role;
+use reeve_domain::digest::{self, Hash};
+use reeve_domain::identity::provider_session::Logout;
+use reeve_domain::identity::session::Kind;
+use reeve_domain::identity::sso;
 use reeve_proto::convert;
 use reeve_storage::http_client;
-use reqwest::header::CONTENT_TYPE;
 use serde_json::Value;
 use url::{Url, form_urlencoded};
 use zeroize::Zeroizing;
 
-use super::issuer::{Issuer, send};
-use super::{Error, id_token, unavailable};
+use super::account::{self, Account};
+use super::client::Client;
+use super::issuer::{Issuer, error_in};
+use super::{Error, id_token, refused, unavailable};
 use crate::config::Sso;
 
-/// The longest code, URL or error name that is passed on from the provider.
+/// The longest code or URL that is passed on from the provider.
 pub const TEXT_BYTES_MAX: usize = 4 << 10;
 const DEVICE_GRANT: &str = "urn:ietf:params:oauth:grant-type:device_code";
+/// Starts a device flow's secret if the PKCE verifier and a dot come before the device code.
+const WITH_VERIFIER: &str = "pkce.";
 
 /// A provider whose discovery document was just read.
 pub struct Provider<'a> {
@@ -33,9 +37,20 @@ pub struct Provider<'a> {
 
 /// A person whom the provider has confirmed.
 pub struct Confirmed {
-    pub person: Person,
-    pub user_name: String,
-    pub role: Role,
+    pub account: Account,
+    /// These three are as in `ProviderSession`.
+    pub client: Hash,
+    pub sid: Option<Hash>,
+    pub issued_s: u64,
+    pub refresh_token: Option<Zeroizing<String>>,
+}
+
+/// The answer to a refresh token that the provider accepted.
+pub struct Refreshed {
+    /// Set if the provider replaced it. It must be stored even if the account could not be read.
+    pub refresh_token: Option<Zeroizing<String>>,
+    /// `None` if the provider does not describe the person again.
+    pub account: Result<Option<Account>, Error>,
 }
 
 /// The start of a device flow.
@@ -51,7 +66,7 @@ pub struct DeviceCode {
 pub enum DevicePoll {
     Pending,
     SlowDown,
-    Approved(Confirmed),
+    Approved(Box<Confirmed>),
 }
 
 /// The values of one code flow. All derive from a secret in the browser's cookie, so any node can finish the flow.
@@ -77,42 +92,68 @@ impl<'a> Provider<'a> {
         Ok(Provider { sso, issuer })
     }
 
-    pub async fn start_device(&self) -> Result<DeviceCode, Error> {
-        let answer = self
-            .post(
-                "device_authorization_endpoint",
-                &[("scope", self.sso.scopes.as_str())],
-            )
-            .await?;
-        if let Some(error) = text(&answer, "error") {
-            return Err(unavailable(format!("it refused the device flow with {error}")));
+    /// `verifier` is a random text for PKCE. It travels in the flow's secret, so any node can finish the flow.
+    pub async fn start_device(&self, verifier: Option<&str>) -> Result<DeviceCode, Error> {
+        let uses_pkce =
+            self.sso.device_pkce && self.issuer.supports("code_challenge_methods_supported", "S256");
+        let verifier = verifier.filter(|_| uses_pkce);
+        let challenge = verifier.map(challenge);
+        let mut form = vec![("scope", self.sso.scopes.as_str())];
+        if let Some(challenge) = &challenge {
+            form.extend([
+                ("code_challenge", challenge.as_str()),
+                ("code_challenge_method", "S256"),
+            ]);
         }
+        let client = Client::of(self.sso, Kind::Certificate);
+        let answer = client
+            .post(&self.issuer, "device_authorization_endpoint", &form)
+            .await?;
+        if let Some(error) = error_in(&answer) {
+            return Err(Error::Rejected(format!("it refused the device flow ({error})")));
+        }
+        let prefix = verifier.map(|verifier| format!("{WITH_VERIFIER}{verifier}."));
+        // The last is Google's name for it.
+        let url = [
+            "verification_uri_complete",
+            "verification_uri",
+            "verification_url",
+        ]
+        .into_iter()
+        .find_map(|key| text(&answer, key));
         let required = |key: &str| text(&answer, key).ok_or_else(|| unavailable(format!("it sent no {key}")));
         let seconds = |key: &str, default: u64| {
             Duration::from_secs(answer[key].as_u64().unwrap_or(default).clamp(1, 3_600))
         };
         Ok(DeviceCode {
-            secret: required("device_code")?,
-            url: required("verification_uri_complete").or_else(|_| required("verification_uri"))?,
+            secret: prefix.unwrap_or_default() + &required("device_code")?,
+            url: url.ok_or_else(|| unavailable("it sent no verification_uri"))?,
             user_code: required("user_code")?,
             interval: seconds("interval", 5),
             ttl: seconds("expires_in", 600),
         })
     }
 
-    pub async fn poll_device(&self, device_code: &str) -> Result<DevicePoll, Error> {
-        let form = [("grant_type", DEVICE_GRANT), ("device_code", device_code)];
-        let answer = self.post("token_endpoint", &form).await?;
+    pub async fn poll_device(&self, secret: &str) -> Result<DevicePoll, Error> {
+        let mut form = vec![("grant_type", DEVICE_GRANT)];
+        match secret
+            .strip_prefix(WITH_VERIFIER)
+            .and_then(|rest| rest.split_once('.'))
+        {
+            Some((verifier, code)) => form.extend([("device_code", code), ("code_verifier", verifier)]),
+            None => form.push(("device_code", secret)),
+        }
+        let client = Client::of(self.sso, Kind::Certificate);
+        let answer = client.post(&self.issuer, "token_endpoint", &form).await?;
         Ok(match answer["error"].as_str() {
             Some("authorization_pending") => DevicePoll::Pending,
             Some("slow_down") => DevicePoll::SlowDown,
-            _ => DevicePoll::Approved(self.confirm(&answer, None).await?),
+            _ => DevicePoll::Approved(Box::new(self.confirm(&client, &answer, None).await?)),
         })
     }
 
     /// The provider's sign-in page for this flow.
     pub fn authorization_url(&self, flow: &CodeFlow<'_>) -> Result<String, Error> {
-        let challenge = digest::of_bytes(&[flow.derive("verifier").as_bytes()]);
         let mut url = self.issuer.endpoint("authorization_endpoint")?;
         url.query_pairs_mut()
             .append_pair("response_type", "code")
@@ -121,8 +162,11 @@ impl<'a> Provider<'a> {
             .append_pair("scope", &self.sso.scopes)
             .append_pair("state", &flow.state())
             .append_pair("nonce", &flow.derive("nonce"))
-            .append_pair("code_challenge", &URL_SAFE_NO_PAD.encode(challenge))
-            .append_pair("code_challenge_method", "S256");
+            .append_pair("code_challenge", &challenge(&flow.derive("verifier")))
+            .append_pair("code_challenge_method", "S256")
+            .extend_pairs(form_urlencoded::parse(
+                self.sso.authorization_parameters.as_bytes(),
+            ));
         Ok(url.into())
     }
 
@@ -134,82 +178,95 @@ impl<'a> Provider<'a> {
             ("redirect_uri", flow.redirect_uri.as_str()),
             ("code_verifier", verifier.as_str()),
         ];
-        let answer = self.post("token_endpoint", &form).await?;
-        self.confirm(&answer, Some(nonce.as_str())).await
+        let client = Client::of(self.sso, Kind::Browser);
+        let answer = client.post(&self.issuer, "token_endpoint", &form).await?;
+        self.confirm(&client, &answer, Some(nonce.as_str())).await
     }
 
-    /// Verifies the token endpoint's answer, and maps the person's groups to a role.
-    async fn confirm(&self, answer: &Value, nonce: Option<&str>) -> Result<Confirmed, Error> {
-        match text(answer, "error").as_deref() {
-            None => {}
-            Some("access_denied") => return Err(refused("the sign-in was declined at the provider")),
-            Some("invalid_grant" | "expired_token") => {
-                return Err(refused(
-                    "the provider's code is unknown, has expired or was already used",
-                ));
-            }
-            Some(error) => return Err(unavailable(format!("it refused Reeve's request with {error}"))),
+    /// Asks about a session's person again. `Error::Refused` means that the session must end.
+    pub async fn refresh(&self, kind: Kind, issued_to: &Hash, token: &str) -> Result<Refreshed, Error> {
+        let client = Client::of(self.sso, kind);
+        if client.hash() != *issued_to {
+            return Err(refused("the issuer or the client in [sso] has changed"));
         }
-        let token = answer["id_token"].as_str();
-        let token = token.ok_or_else(|| unavailable("it sent no ID token"))?;
-        let keys = self.issuer.keys().await?;
-        let mut claims = id_token::verify(token, &keys, self.sso, nonce)?;
-        let name = &self.sso.groups_claim;
-        if id_token::claim(&claims, name).is_none() && self.issuer.discovery["userinfo_endpoint"].is_string()
-        {
-            claims = self.user_info(answer, &claims["sub"]).await?;
-        }
-        let groups = id_token::claim(&claims, name);
-        let groups = groups.ok_or_else(|| refused(format!("the provider sent no claim {name}")))?;
-        let groups = id_token::groups(groups)?;
-        let role = self.sso.role(&groups);
-        let user_name = id_token::claim(&claims, &self.sso.name_claim).or(claims.get("email"));
-        let user_name = user_name.and_then(Value::as_str).unwrap_or_default();
-        let subject = claims["sub"].as_str().unwrap_or_default();
-        let shown: String = user_name.chars().take(64).collect();
-        Ok(Confirmed {
-            role: role
-                .ok_or_else(|| refused(format!("none of the groups of {shown:?} has a role in Reeve")))?,
-            user_name: user_name.to_owned(),
-            person: Person {
-                subject: sso::subject(&self.sso.issuer, subject),
-                groups,
-            },
+        let form = [("grant_type", "refresh_token"), ("refresh_token", token)];
+        let answer = client.post(&self.issuer, "token_endpoint", &form).await?;
+        check_granted(&answer)?;
+        let account = if answer["id_token"].is_string() {
+            let confirmed = self.confirm(&client, &answer, None).await;
+            confirmed.map(|confirmed| Some(confirmed.account))
+        } else if self.issuer.discovery["userinfo_endpoint"].is_string() {
+            // This provider may list groups only in ID tokens, so their absence here proves nothing.
+            let claims = account::user_info(&self.issuer, access_token(&answer)).await;
+            claims.map(|claims| {
+                id_token::claim(&claims, &self.sso.groups_claim).map(|_| Account::of(self.sso, &claims))
+            })
+        } else {
+            Ok(None)
+        };
+        Ok(Refreshed {
+            refresh_token: refresh_token(&answer).filter(|new| new.as_str() != token),
+            account,
         })
     }
 
-    /// Many providers keep their ID tokens small, and list the groups only here.
-    async fn user_info(&self, answer: &Value, subject: &Value) -> Result<Value, Error> {
-        let url = self.issuer.endpoint("userinfo_endpoint")?;
-        let token = answer["access_token"].as_str().unwrap_or_default();
-        let claims = send(&url, self.issuer.client.get(url.clone()).bearer_auth(token)).await?;
-        match claims["sub"] == *subject {
-            true => Ok(claims),
-            false => Err(refused(
-                "the provider's user info is not about the ID token's subject",
-            )),
-        }
+    pub async fn verify_logout(&self, token: &str) -> Result<Logout, Error> {
+        id_token::verify_logout(token, &self.issuer.keys().await?, self.sso)
     }
 
-    /// Posts a form as Reeve's client.
-    async fn post(&self, endpoint: &str, form: &[(&str, &str)]) -> Result<Value, Error> {
-        let url = self.issuer.endpoint(endpoint)?;
-        let body = form_urlencoded::Serializer::new(String::new())
-            .extend_pairs(form)
-            .append_pair("client_id", &self.sso.client_id)
-            .finish();
-        let request = self.issuer.client.post(url.clone()).body(body);
-        let mut request = request.header(CONTENT_TYPE, "application/x-www-form-urlencoded");
-        if !self.sso.client_secret_file.as_os_str().is_empty() {
-            let secret = tokio::fs::read_to_string(&self.sso.client_secret_file).await;
-            let secret = secret.map_err(|error| unavailable(format!("sso.client_secret_file: {error}")))?;
-            let secret = Zeroizing::new(secret);
-            // RFC 6749 section 2.3.1 has both parts encoded like form values.
-            let encode = |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
-            request = request.basic_auth(encode(&self.sso.client_id), Some(encode(secret.trim())));
-        }
-        send(&url, request).await
+    /// Verifies the token endpoint's answer, and reads the person's account.
+    async fn confirm(
+        &self,
+        client: &Client<'_>,
+        answer: &Value,
+        nonce: Option<&str>,
+    ) -> Result<Confirmed, Error> {
+        check_granted(answer)?;
+        let token = answer["id_token"].as_str();
+        let token = token.ok_or_else(|| unavailable("it sent no ID token"))?;
+        let keys = self.issuer.keys().await?;
+        let claims = id_token::verify(token, &keys, &self.sso.issuer, client.id, nonce)?;
+        Ok(Confirmed {
+            client: client.hash(),
+            sid: claims["sid"]
+                .as_str()
+                .map(|sid| sso::subject(&self.sso.issuer, sid)),
+            issued_s: claims["iat"].as_u64().unwrap_or_default(),
+            refresh_token: refresh_token(answer),
+            account: Account::read(self.sso, &self.issuer, claims, access_token(answer)).await?,
+        })
     }
+}
+
+/// Separates the token endpoint's errors about the person from those about Reeve's client.
+fn check_granted(answer: &Value) -> Result<(), Error> {
+    let Some(error) = error_in(answer) else {
+        return Ok(());
+    };
+    Err(match answer["error"].as_str().unwrap_or_default() {
+        "access_denied" | "authorization_declined" | "admin_policy_enforced" | "org_internal" => {
+            refused(format!("the sign-in was declined at the provider ({error})"))
+        }
+        "invalid_grant"
+        | "expired_token"
+        | "bad_verification_code"
+        | "interaction_required"
+        | "consent_required" => refused(format!("the provider no longer accepts this sign-in ({error})")),
+        _ => Error::Rejected(format!("it refused Reeve's request ({error})")),
+    })
+}
+
+fn challenge(verifier: &str) -> String {
+    URL_SAFE_NO_PAD.encode(digest::of_bytes(&[verifier.as_bytes()]))
+}
+
+fn access_token(answer: &Value) -> &str {
+    answer["access_token"].as_str().unwrap_or_default()
+}
+
+fn refresh_token(answer: &Value) -> Option<Zeroizing<String>> {
+    let token = answer["refresh_token"].as_str().filter(|token| !token.is_empty());
+    token.map(|token| Zeroizing::new(token.to_owned()))
 }
 
 /// A string of an answer, if it is safe to print on a terminal.
@@ -218,8 +275,4 @@ fn text(answer: &Value, key: &str) -> Option<String> {
     convert::line(key, found, TEXT_BYTES_MAX)
         .ok()
         .map(|()| found.to_owned())
-}
-
-fn refused(why: impl ToString) -> Error {
-    Error::Refused(why.to_string())
 }

@@ -33,13 +33,12 @@ use self::language::Language;
 use self::page::Page;
 use self::visit::{Address, Parameters, Visit};
 use crate::Gateway;
-use crate::session::{Notice, SIGN_IN_PAGE, Sessions, SignedIn};
+use crate::session::{self, Destination, Notice, SIGN_IN_PAGE, Sessions, SignedIn};
 
 const FORM_BYTES_MAX: usize = 128 << 10;
 
 /// The console's routes, and the page for unknown paths. Requests must carry a `ConnectInfo<SocketAddr>`.
 pub fn router(gateway: Gateway, sessions: Sessions) -> Router {
-    let offers_sso = sessions.offers_sso();
     let console = Console { gateway, sessions };
     let handler = |needs: Action, work: Work| {
         let console = console.clone();
@@ -56,7 +55,7 @@ pub fn router(gateway: Gateway, sessions: Sessions) -> Router {
     router
         .route(
             SIGN_IN_PAGE,
-            get(move |request: Request| show_sign_in(request, offers_sso)),
+            get(move |request: Request| show_sign_in(request, console.sessions.clone())),
         )
         .fallback(not_found)
         .layer(map_response(headers::secure))
@@ -140,7 +139,7 @@ fn respond(address: &Address, visit: Option<&Visit>, page: Page) -> Response {
 
 fn failure(address: &Address, visit: Option<&Visit>, work: Work, status: &Status) -> Response {
     if status.code() == Code::Unauthenticated {
-        return Redirect::to(&Notice::Ended.page()).into_response();
+        return Redirect::to(&Destination::parse(&address.path).after(&Notice::Ended.page())).into_response();
     }
     let mut page = Page::failed(address, status);
     // The cause may pass, as when this node has yet to learn of a new operation. A refusal is not asked for again.
@@ -150,17 +149,23 @@ fn failure(address: &Address, visit: Option<&Visit>, work: Work, status: &Status
     respond(address, visit, page)
 }
 
-async fn show_sign_in(request: Request, offers_sso: bool) -> Response {
+async fn show_sign_in(request: Request, sessions: Sessions) -> Response {
     let (parts, _) = request.into_parts();
     let address = address_of(&parts);
-    respond(
-        &address,
-        None,
-        sign_in::page(
-            address.language,
-            Notice::from_query(parts.uri.query()),
-            offers_sso,
-        ),
+    session::sign_in_page(
+        &sessions,
+        &parts.uri,
+        &parts.headers,
+        |notice, failure, destination| {
+            let sso_link = sessions
+                .offers_sso()
+                .then(|| destination.after(session::SSO_PATH));
+            respond(
+                &address,
+                None,
+                sign_in::page(address.language, notice, failure, sso_link),
+            )
+        },
     )
 }
 

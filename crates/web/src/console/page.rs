@@ -153,7 +153,10 @@ pub(super) fn render(address: &Address, visit: Option<&Visit>, page: Page) -> Re
             .map(|cluster| cluster.cluster.clone())
             .unwrap_or_default();
         layout.menu = menu(visit);
-        let name = markup::strong(format::short_name(&visit.principal.id));
+        let name = markup::strong(match visit.principal.display_name.as_str() {
+            "" => format::short_name(&visit.principal.id),
+            name => name,
+        });
         let role = markup::muted(visit.word(visit.principal.role().as_str_name()));
         layout.account = markup::block("person", join([name, role]));
         layout.sign_out = form::post(

@@ -3,16 +3,20 @@
 use super::language::Language;
 use super::markup::{self, Emphasis, Markup, Tone, join, nothing, paragraph, text};
 use super::page::Page;
-use crate::session::{Notice, SSO_PATH};
+use crate::session::Notice;
 
-pub(super) fn page(language: Language, notice: Option<Notice>, offers_sso: bool) -> Page {
+pub(super) fn page(
+    language: Language,
+    notice: Option<Notice>,
+    failure: &str,
+    sso_link: Option<String>,
+) -> Page {
     let mut body = vec![notice.map_or_else(nothing, |notice| explain(language, notice))];
-    if offers_sso {
-        let button = markup::button(
-            Emphasis::Primary,
-            SSO_PATH,
-            language.t("Sign in with single sign-on"),
-        );
+    if !failure.is_empty() {
+        body.push(markup::alert(markup::message(failure)));
+    }
+    if let Some(link) = sso_link {
+        let button = markup::button(Emphasis::Primary, link, language.t("Sign in with single sign-on"));
         body.push(markup::section(
             language.t("With your organization's account"),
             nothing(),
@@ -43,7 +47,7 @@ fn explain(language: Language, notice: Notice) -> Markup {
         }
         Notice::BadLink => language.t("This sign-in link was used already, or has expired."),
         Notice::SsoFailed => language.t("Single sign-on did not succeed, or none of your groups has a role."),
-        Notice::SsoUnavailable => language.t("The identity provider cannot be reached."),
+        Notice::SsoUnavailable => language.t("The identity provider cannot be used."),
         Notice::RateLimited => language.t("There were too many attempts. Try again in a minute."),
         Notice::Unavailable => language.t("The registry has no quorum, which a sign-in needs."),
     };

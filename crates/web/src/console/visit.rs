@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use reeve_domain::policy::Action;
 use reeve_proto::error::{self, Reason};
+use reeve_proto::people::People;
 use reeve_proto::v1;
 use reeve_proto::v1::access_service_client::AccessServiceClient;
 use reeve_proto::v1::cluster_service_client::ClusterServiceClient;
+use reeve_proto::v1::identity_service_client::IdentityServiceClient;
 use tonic::{Request, Status};
 
 use super::format;
@@ -59,6 +61,7 @@ pub struct Visit {
     channel: GatewayChannel,
     pub principal: v1::Principal,
     actions: Vec<String>,
+    people: People,
     /// `None` if the role may not read it.
     pub cluster: Option<v1::GetClusterResponse>,
     pub has_quorum: bool,
@@ -103,6 +106,7 @@ impl Visit {
             channel,
             principal: who.principal.unwrap_or_default(),
             actions: who.actions,
+            people: People::default(),
             cluster: None,
             has_quorum: who.freshness.is_some_and(|freshness| !freshness.stale),
         };
@@ -110,11 +114,31 @@ impl Visit {
             let mut cluster = ClusterServiceClient::new(visit.channel());
             let response = cluster.get_cluster(read(v1::GetClusterRequest::default())).await;
             visit.cluster = response.ok().map(tonic::Response::into_inner);
+            let mut identities = IdentityServiceClient::new(visit.channel());
+            let mut next = Some(People::first_page());
+            while let Some(request) = next {
+                let page = identities.list_people(read(request)).await.ok();
+                next = page.and_then(|page| visit.people.add_page(page.into_inner()));
+            }
         }
         if let Some(vitals) = visit.cluster.as_ref().and_then(|cluster| cluster.vitals.as_ref()) {
             visit.has_quorum = vitals.hears_quorum;
         }
         Ok(visit)
+    }
+
+    /// A principal with its person's name and address, or else the last part of its id.
+    pub fn name(&self, id: &str) -> String {
+        self.people
+            .label(id)
+            .unwrap_or_else(|| format::short_name(id).to_owned())
+    }
+
+    /// The same, where a person must not be taken for a token of the same name.
+    pub fn kind_and_name(&self, id: &str) -> String {
+        self.people
+            .label(id)
+            .unwrap_or_else(|| format::kind_and_name(id).to_owned())
     }
 
     /// A transport for a generated client.
@@ -210,6 +234,7 @@ impl Visit {
             },
             channel: crate::Gateway::new(axum::Router::new()).channel(caller),
             principal: v1::Principal::default(),
+            people: People::default(),
             actions: allowed.map(|action| action.as_str().to_owned()).collect(),
             cluster: None,
             has_quorum: true,

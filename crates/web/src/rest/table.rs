@@ -169,6 +169,8 @@ pub(super) const ROUTES: &[(Rpc, &str)] = &[
     (IdentityListEnrollmentTokens, "GET /v1/enrollment-tokens"),
     (IdentityCreateEnrollmentToken, "POST /v1/enrollment-tokens"),
     (IdentityRevokeEnrollmentToken, "POST /v1/enrollment-tokens/{id}/revoke"),
+    (IdentityListPeople, "GET /v1/people"),
+    (IdentityUpdatePerson, "POST /v1/principals/{principal=principal_id}/profile"),
     (IdentityListSessions, "GET /v1/sessions"),
     (IdentityEndSession, "DELETE /v1/sessions/{session=session_id}"),
     (IdentityReinstatePerson, "POST /v1/principals/{principal=principal_id}/reinstate"),
@@ -236,6 +238,7 @@ pub(super) const INTERNAL: &[Rpc] = &[
     IdentityFinishDeviceSignIn,
     IdentityStartBrowserSignIn,
     IdentityFinishBrowserSignIn,
+    IdentityBackChannelLogout,
     IdentityCheckSession,
     IdentitySignOut,
     // It is about the certificate that the caller presented.

@@ -1,5 +1,7 @@
-//! Reads and writes the cookies that hold secrets.
+//! Reads and writes the cookies of sessions and sign-ins.
 
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http::HeaderMap;
 use http::header::COOKIE;
 
@@ -20,6 +22,18 @@ pub(super) const SSO: Kind = Kind {
     name: "reeve_sso",
     attributes: "SameSite=Lax; Max-Age=600",
 };
+/// The page that a link from `reeve console` leads to.
+pub(super) const DESTINATION: Kind = Kind {
+    name: "reeve_next",
+    attributes: "SameSite=Lax; Max-Age=600",
+};
+/// Why single sign-on failed. In a URL, another site could make the sign-in page show any text.
+pub(super) const FAILURE: Kind = Kind {
+    name: "reeve_failure",
+    attributes: "SameSite=Lax; Max-Age=60",
+};
+/// For the cookies of unfinished sign-ins together. nginx refuses a request whose cookies exceed 8 kB.
+const FLOW_BYTES_MAX: usize = 3_000;
 
 pub(super) struct Cookie {
     name: String,
@@ -41,15 +55,55 @@ impl Cookie {
         }
     }
 
+    /// Each sign-in has a cookie of its own, named after its `state`, so that several tabs can sign in at once.
+    pub(super) fn of_flow(self, state: &str) -> Cookie {
+        let id: String = state
+            .chars()
+            .filter(char::is_ascii_alphanumeric)
+            .take(12)
+            .collect();
+        Cookie {
+            name: format!("{}_{id}", self.name),
+            ..self
+        }
+    }
+
+    /// `Set-Cookie` values that delete the oldest sign-ins' cookies if there are too many. Browsers send those first.
+    pub(super) fn clear_old_flows(&self, headers: &HeaderMap) -> Vec<String> {
+        let flows: Vec<_> = pairs(headers)
+            .filter(|(name, _)| name.starts_with(&self.name))
+            .collect();
+        let mut bytes = 0;
+        let old = flows.into_iter().rev().skip_while(|(name, value)| {
+            bytes += name.len() + value.len();
+            bytes <= FLOW_BYTES_MAX
+        });
+        old.map(|(name, _)| {
+            Cookie {
+                name: name.to_owned(),
+                ..*self
+            }
+            .clear()
+        })
+        .collect()
+    }
+
+    /// Like `set`, for any text.
+    pub(super) fn set_text(&self, text: &str) -> String {
+        self.set(&URL_SAFE_NO_PAD.encode(text))
+    }
+
+    /// What `set_text` stored, or an empty text.
+    pub(super) fn read_text(&self, headers: &HeaderMap) -> String {
+        let bytes = self
+            .read(headers)
+            .and_then(|value| URL_SAFE_NO_PAD.decode(value).ok());
+        String::from_utf8(bytes.unwrap_or_default()).unwrap_or_default()
+    }
+
     /// The cookie's value. If the name occurs twice, one of them was planted, and neither counts.
     pub(super) fn read(&self, headers: &HeaderMap) -> Option<String> {
-        // Bytes, because another program's cookie on this host need not be ASCII.
-        let lines = headers.get_all(COOKIE).into_iter();
-        let pairs = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
-        let mut values = pairs.filter_map(|pair| {
-            let (name, value) = std::str::from_utf8(pair).ok()?.trim().split_once('=')?;
-            (name == self.name).then_some(value)
-        });
+        let mut values = pairs(headers).filter_map(|(name, value)| (name == self.name).then_some(value));
         let value = values.next().filter(|value| !value.is_empty())?;
         values.next().is_none().then(|| value.to_owned())
     }
@@ -66,9 +120,27 @@ impl Cookie {
     }
 }
 
+fn pairs(headers: &HeaderMap) -> impl Iterator<Item = (&str, &str)> {
+    // Bytes, because another program's cookie on this host need not be ASCII.
+    let lines = headers.get_all(COOKIE).into_iter();
+    let pairs = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+    pairs.filter_map(|pair| std::str::from_utf8(pair).ok()?.trim().split_once('='))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn abandoned_sign_ins_do_not_pile_up() {
+        let line = format!(
+            "reeve_session=s; reeve_sso_old={0}; reeve_sso_new={0}",
+            "a".repeat(2_000)
+        );
+        let headers = HeaderMap::from_iter([(COOKIE, line.parse().unwrap())]);
+        let cleared = Cookie::new(SSO, false).clear_old_flows(&headers);
+        assert_eq!(cleared, [Cookie::new(SSO, false).of_flow("old").clear()]);
+    }
 
     #[test]
     fn over_https_the_cookie_is_bound_to_the_host() {

@@ -20,6 +20,11 @@ pub(super) fn is_page_load(headers: &HeaderMap) -> bool {
     matches!(header(headers, "sec-fetch-mode"), None | Some(b"navigate"))
 }
 
+/// Whether another site started the request, so that the browser held back the session's cookie.
+pub(super) fn is_from_other_site(headers: &HeaderMap) -> bool {
+    matches!(header(headers, "sec-fetch-site"), Some(b"cross-site"))
+}
+
 fn header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a [u8]> {
     headers.get(name).map(|value| value.as_bytes())
 }

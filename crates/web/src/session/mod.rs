@@ -1,14 +1,16 @@
 //! Browser sessions: the cookie, the check against cross-site requests, and the routes that sign in and out.
 //!
 //! ```text
-//! GET  /session/link?code=…  a link from `reeve console` ─► cookie ─► /
-//! GET  /session/sso          ─► the identity provider ─► GET /session/callback ─► cookie ─► /
+//! GET  /session/link?code=…  a link from `reeve console` ─► cookie ─► the page
+//! GET  /session/sso          ─► the identity provider ─► GET /session/callback ─► cookie ─► the page
 //! POST /session/sign-out     ─► /sign-in
+//! POST /session/back-channel-logout, from the identity provider
 //! ```
 //! The registry verifies every secret. The console draws the page at [`SIGN_IN_PAGE`], where each failure leads.
 
 mod cookie;
 mod cross_site;
+mod destination;
 mod routes;
 
 use std::net::SocketAddr;
@@ -25,6 +27,8 @@ use reeve_proto::v1::identity_service_client::IdentityServiceClient;
 use tonic::Status;
 
 use self::cookie::Cookie;
+pub use self::destination::Destination;
+pub(crate) use self::routes::sign_in_page;
 use crate::gateway::{Credential, Gateway, GatewayChannel, WebCaller};
 
 /// The console's page for people who are not signed in. Its query may hold a [`Notice`].
@@ -37,6 +41,8 @@ pub const CALLBACK_PATH: &str = "/session/callback";
 pub const LINK_PATH: &str = "/session/link";
 /// Ends the session, on POST.
 pub const SIGN_OUT_PATH: &str = "/session/sign-out";
+/// Where the identity provider posts a logout token.
+const BACK_CHANNEL_PATH: &str = "/session/back-channel-logout";
 
 /// What the session routes and the [`SignedIn`] extractor need. Cheap to clone.
 #[derive(Clone)]
@@ -88,6 +94,7 @@ pub fn router(sessions: Sessions) -> Router {
         .route(SSO_PATH, get(routes::start_sso))
         .route(CALLBACK_PATH, get(routes::finish_sso))
         .route(SIGN_OUT_PATH, post(routes::sign_out))
+        .route(BACK_CHANNEL_PATH, post(routes::back_channel_logout))
         .with_state(sessions)
 }
 
@@ -114,8 +121,9 @@ where
         let sessions = Sessions::from_ref(state);
         let credential = sessions.credential(&parts.method, &parts.headers)?;
         let is_page_load = cross_site::is_page_load(&parts.headers);
+        let page = parts.uri.path_and_query().map_or("", |page| page.as_str());
         let refuse = |notice: Option<Notice>| match is_page_load {
-            true => Rejection::SignIn(notice),
+            true => Rejection::SignIn(notice, Destination::parse(page)),
             false => Rejection::Script(notice),
         };
         let address = parts.extensions.get::<ConnectInfo<SocketAddr>>();
@@ -137,12 +145,12 @@ where
 }
 
 /// Why a request is not served.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Rejection {
     /// Another site made the browser send it: 403.
     CrossSite,
     /// A page load without a valid session, which is redirected to the sign-in page.
-    SignIn(Option<Notice>),
+    SignIn(Option<Notice>, Destination),
     /// A script's request without a valid session: 401, or 503 if the session could not be checked.
     Script(Option<Notice>),
 }
@@ -153,8 +161,10 @@ impl IntoResponse for Rejection {
             Rejection::CrossSite => {
                 (StatusCode::FORBIDDEN, "Requests from other sites are refused.\n").into_response()
             }
-            Rejection::SignIn(None) => Redirect::to(SIGN_IN_PAGE).into_response(),
-            Rejection::SignIn(Some(notice)) => Redirect::to(&notice.page()).into_response(),
+            Rejection::SignIn(notice, destination) => {
+                let page = notice.map_or(SIGN_IN_PAGE.to_owned(), Notice::page);
+                Redirect::to(&destination.after(&page)).into_response()
+            }
             Rejection::Script(Some(Notice::Unavailable | Notice::RateLimited)) => {
                 (StatusCode::SERVICE_UNAVAILABLE, "Try again shortly.\n").into_response()
             }

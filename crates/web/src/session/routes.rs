@@ -3,18 +3,37 @@
 use std::net::SocketAddr;
 
 use axum::extract::{ConnectInfo, State};
-use axum::response::{AppendHeaders, Html, IntoResponse, Redirect, Response};
-use http::header::{CACHE_CONTROL, REFERRER_POLICY, SET_COOKIE};
+use axum::response::{AppendHeaders, IntoResponse, Redirect, Response};
+use http::header::{CACHE_CONTROL, CONTENT_TYPE, REFERRER_POLICY, SET_COOKIE};
 use http::{HeaderMap, Method, StatusCode, Uri};
 use reeve_proto::v1;
 
-use super::{Notice, Rejection, Sessions, cookie, parameter};
+use super::{Destination, Notice, Rejection, Sessions, cookie, cross_site, parameter};
 use crate::gateway::Credential;
 
-/// Leads on to the console. After a redirect, the navigation would still count as coming from the other site, and the
-/// browser would hold back the `SameSite=Strict` cookie.
-const CONTINUE: &str = "<!doctype html><html lang=\"en\"><meta charset=\"utf-8\">\
-    <meta http-equiv=\"refresh\" content=\"0; url=/\"><title>Reeve</title><a href=\"/\">Continue</a></html>";
+/// Serves the sign-in page. `draw` gets the reason for which single sign-on just failed, or an empty text.
+pub(crate) fn sign_in_page(
+    sessions: &Sessions,
+    uri: &Uri,
+    headers: &HeaderMap,
+    draw: impl FnOnce(Option<Notice>, &str, &Destination) -> Response,
+) -> Response {
+    let (notice, destination) = (Notice::from_query(uri.query()), Destination::from_query(uri));
+    // The person may have a session, which the next request will carry.
+    if notice.is_none() && cross_site::is_from_other_site(headers) {
+        return destination.page().into_response();
+    }
+    let failure = match notice {
+        Some(Notice::SsoFailed | Notice::SsoUnavailable) => {
+            sessions.cookie(cookie::FAILURE).read_text(headers)
+        }
+        _ => String::new(),
+    };
+    let cookie = sessions
+        .cookie(cookie::DESTINATION)
+        .set_text(destination.as_str());
+    with_cookies(vec![cookie], draw(notice, &failure, &destination))
+}
 
 pub(super) async fn open_link(
     State(sessions): State<Sessions>,
@@ -33,15 +52,19 @@ pub(super) async fn open_link(
     };
     let mut client = sessions.client(Credential::None, address);
     let redeemed = client.redeem_sign_in_link(request).await;
-    let redeemed = redeemed.map_err(|status| failed(&status, Notice::BadLink))?;
+    let remembered = sessions.cookie(cookie::DESTINATION);
+    let destination = Destination::parse(&remembered.read_text(&headers));
+    let failed = |status| Rejection::SignIn(Some(Notice::of(&status, Notice::BadLink)), destination.clone());
+    let redeemed = redeemed.map_err(failed)?;
     let cookie = sessions.cookie(cookie::SESSION).set(&redeemed.get_ref().token);
-    Ok(with_cookies(vec![cookie], Html(CONTINUE)))
+    Ok(with_cookies(vec![cookie, remembered.clear()], destination.page()))
 }
 
 pub(super) async fn start_sso(
     State(sessions): State<Sessions>,
     ConnectInfo(address): ConnectInfo<SocketAddr>,
     method: Method,
+    uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, Rejection> {
     sessions.credential(&method, &headers)?;
@@ -49,10 +72,20 @@ pub(super) async fn start_sso(
     let started = client
         .start_browser_sign_in(v1::StartBrowserSignInRequest {})
         .await;
-    let started = started.map_err(|status| failed(&status, Notice::SsoFailed))?;
-    let started = started.into_inner();
-    let cookie = sessions.cookie(cookie::SSO).set(&started.token);
-    Ok(with_cookies(vec![cookie], Redirect::to(&started.url)))
+    let destination = Destination::from_query(&uri);
+    let started = match started {
+        Ok(started) => started.into_inner(),
+        Err(status) => return Ok(sso_failed(&sessions, &status, destination)),
+    };
+    let state = parameter(started.url.split_once('?').map(|(_, query)| query), "state");
+    let flows = sessions.cookie(cookie::SSO);
+    let mut cookies = flows.clear_old_flows(&headers);
+    cookies.push(
+        flows
+            .of_flow(&state)
+            .set_text(&format!("{} {}", started.token, destination.as_str())),
+    );
+    Ok(with_cookies(cookies, Redirect::to(&started.url)))
 }
 
 pub(super) async fn finish_sso(
@@ -60,18 +93,52 @@ pub(super) async fn finish_sso(
     ConnectInfo(address): ConnectInfo<SocketAddr>,
     uri: Uri,
     headers: HeaderMap,
-) -> Result<Response, Rejection> {
-    let flow = sessions.cookie(cookie::SSO);
+) -> Response {
+    let state = parameter(uri.query(), "state");
+    let flow = sessions.cookie(cookie::SSO).of_flow(&state);
+    let stored = flow.read_text(&headers);
+    let (token, destination) = stored.split_once(' ').unwrap_or_default();
+    let destination = Destination::parse(destination);
     let request = v1::FinishBrowserSignInRequest {
-        token: flow.read(&headers).unwrap_or_default(),
-        state: parameter(uri.query(), "state"),
+        token: token.to_owned(),
+        state,
         code: parameter(uri.query(), "code"),
+        error: parameter(uri.query(), "error"),
+        error_description: parameter(uri.query(), "error_description"),
     };
     let mut client = sessions.client(Credential::None, address);
-    let finished = client.finish_browser_sign_in(request).await;
-    let finished = finished.map_err(|status| failed(&status, Notice::SsoFailed))?;
-    let cookie = sessions.cookie(cookie::SESSION).set(&finished.get_ref().token);
-    Ok(with_cookies(vec![cookie, flow.clear()], Html(CONTINUE)))
+    match client.finish_browser_sign_in(request).await {
+        Ok(finished) => {
+            let session = sessions.cookie(cookie::SESSION).set(&finished.get_ref().token);
+            let remembered = sessions.cookie(cookie::DESTINATION);
+            with_cookies(
+                vec![session, flow.clear(), remembered.clear()],
+                destination.page(),
+            )
+        }
+        Err(status) => sso_failed(&sessions, &status, destination),
+    }
+}
+
+/// The token's signature authenticates the provider. The specification has every failure answered with 400.
+pub(super) async fn back_channel_logout(
+    State(sessions): State<Sessions>,
+    ConnectInfo(address): ConnectInfo<SocketAddr>,
+    form: String,
+) -> Response {
+    let request = v1::BackChannelLogoutRequest {
+        token: parameter(Some(&form), "logout_token"),
+    };
+    let mut client = sessions.client(Credential::None, address);
+    let (status, body) = match client.back_channel_logout(request).await {
+        Ok(_) => (StatusCode::OK, serde_json::json!({})),
+        Err(status) => (
+            StatusCode::BAD_REQUEST,
+            serde_json::json!({"error": "invalid_request", "error_description": status.message()}),
+        ),
+    };
+    let headers = [(CACHE_CONTROL, "no-store"), (CONTENT_TYPE, "application/json")];
+    (status, headers, body.to_string()).into_response()
 }
 
 pub(super) async fn sign_out(
@@ -89,8 +156,10 @@ pub(super) async fn sign_out(
     Ok(with_cookies(vec![cookie], Redirect::to(&notice.page())))
 }
 
-fn failed(status: &tonic::Status, refused: Notice) -> Rejection {
-    Rejection::SignIn(Some(Notice::of(status, refused)))
+fn sso_failed(sessions: &Sessions, status: &tonic::Status, destination: Destination) -> Response {
+    let cookie = sessions.cookie(cookie::FAILURE).set_text(status.message());
+    let notice = Notice::of(status, Notice::SsoFailed);
+    with_cookies(vec![cookie], Rejection::SignIn(Some(notice), destination))
 }
 
 /// The URL or the cookies hold secrets, so the response is neither cached nor named as a referrer.

@@ -87,7 +87,7 @@ impl Show for Alerts {
 
     fn page(&self) -> Page {
         let row = |alert: &Alert| {
-            let by = alert.acknowledged_by.rsplit('/').next().unwrap_or_default();
+            let by = reeve_domain::identity::profile::short_id(&alert.acknowledged_by);
             let after = match (by.is_empty(), alert.note.is_empty()) {
                 (true, _) => "none".to_owned(),
                 (false, true) => by.to_owned(),

@@ -13,6 +13,8 @@ pub struct Principal {
     pub tenant_ids: Vec<String>,
     pub revoked: bool,
     pub create_time: String,
+    pub display_name: String,
+    pub email: String,
 }
 
 impl From<v1::Principal> for Principal {
@@ -20,6 +22,8 @@ impl From<v1::Principal> for Principal {
         Principal {
             role: plain(principal.role().as_str_name(), "ROLE_"),
             id: principal.id,
+            display_name: principal.display_name,
+            email: principal.email,
             tenant_ids: principal.tenant_ids,
             revoked: principal.revoked,
             create_time: time(principal.create_time),
@@ -42,9 +46,11 @@ impl Principal {
         }
     }
 
-    fn pairs(&self) -> [(&'static str, String); 5] {
+    fn pairs(&self) -> [(&'static str, String); 7] {
         [
             ("principal", self.id.clone()),
+            ("name", self.display_name.clone()),
+            ("e-mail", self.email.clone()),
             ("role", self.role.clone()),
             ("state", self.state().to_owned()),
             ("tenants", self.tenants()),
@@ -56,6 +62,61 @@ impl Principal {
 impl Show for Principal {
     fn page(&self) -> Page {
         pairs(self.pairs())
+    }
+}
+
+/// A revoked principal, and what it may still hold.
+#[derive(Debug, Serialize)]
+pub struct Revoked {
+    #[serde(flatten)]
+    principal: Principal,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    remaining_access: Vec<RemainingAccess>,
+}
+
+#[derive(Debug, Serialize)]
+struct RemainingAccess {
+    kind: String,
+    id: String,
+    role: String,
+    expire_time: String,
+    revoke_command: String,
+}
+
+impl From<v1::RevokePrincipalResponse> for Revoked {
+    fn from(response: v1::RevokePrincipalResponse) -> Revoked {
+        let remaining = response.remaining_access.into_iter().map(|one| RemainingAccess {
+            role: plain(one.role().as_str_name(), "ROLE_"),
+            kind: one.kind,
+            id: one.id,
+            expire_time: time(one.expire_time),
+            revoke_command: one.revoke_command,
+        });
+        Revoked {
+            principal: response.principal.unwrap_or_default().into(),
+            remaining_access: remaining.collect(),
+        }
+    }
+}
+
+impl Show for Revoked {
+    fn page(&self) -> Page {
+        if self.remaining_access.is_empty() {
+            return self.principal.page();
+        }
+        let rows = self.remaining_access.iter().map(|one| {
+            vec![
+                one.kind.replace('_', " "),
+                one.id.clone(),
+                one.role.clone(),
+                to_the_second(&one.expire_time),
+                one.revoke_command.clone(),
+            ]
+        });
+        let remaining = table(["KIND", "ID", "ROLE", "EXPIRES", "TO REVOKE"], rows);
+        self.principal
+            .page()
+            .and(remaining.under("Its tokens and other identities stay valid:"))
     }
 }
 
@@ -80,6 +141,8 @@ impl Show for Principals {
                 one.id.clone(),
                 one.role.clone(),
                 one.state().to_owned(),
+                one.display_name.clone(),
+                one.email.clone(),
                 to_the_second(&one.create_time),
                 one.tenants(),
             ]
@@ -88,6 +151,8 @@ impl Show for Principals {
             col("PRINCIPAL"),
             col("ROLE"),
             col("STATE"),
+            cut("NAME"),
+            cut("EMAIL"),
             cut("CREATED"),
             wide("TENANTS"),
         ];

@@ -547,6 +547,7 @@ fn grown() -> Vec<(&'static str, Command)> {
     grown.extend(crate::approvals::commands().into_iter().skip(1));
     grown.extend(crate::keys::commands().into_iter().skip(1));
     grown.extend(crate::enrollment::commands());
+    grown.extend(crate::people::commands());
     grown.extend(crate::identity::commands().into_iter().skip(1));
     grown.extend(crate::logins::commands().into_iter().skip(1));
     grown.extend(commands().into_iter().find_map(|command| match command {

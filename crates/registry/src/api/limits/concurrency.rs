@@ -74,6 +74,7 @@ impl CallKind {
             Rpc::IdentityRedeemSignInLink
             | Rpc::IdentityStartDeviceSignIn
             | Rpc::IdentityFinishDeviceSignIn
+            | Rpc::IdentityBackChannelLogout
             | Rpc::IdentityStartBrowserSignIn
             | Rpc::IdentityFinishBrowserSignIn => CallKind::Join,
             Rpc::AgentRenew | Rpc::ClusterRenewNode => CallKind::Renewal,
@@ -96,6 +97,7 @@ impl CallKind {
             | Rpc::GroupListRegions
             | Rpc::IdentityListApiTokens
             | Rpc::IdentityListEnrollmentTokens
+            | Rpc::IdentityListPeople
             | Rpc::IdentityListSessions
             | Rpc::LoginListLogins
             | Rpc::KeyListKeys

@@ -83,6 +83,7 @@ canonical!(
     RevokeEnrollmentTokenRequest,
     EndSessionRequest,
     ReinstatePersonRequest,
+    UpdatePersonRequest,
     FenceGroupRequest,
     UnfenceGroupRequest,
     UpdateGroupConfigRequest,

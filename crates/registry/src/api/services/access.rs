@@ -139,7 +139,7 @@ impl AccessService for AccessHandler {
             v1::Principal {
                 certificate_issue_time: newest.map(|newest| time::timestamp(newest.issued)),
                 certificate_expire_time: newest.map(|newest| time::timestamp(newest.expires)),
-                ..convert::principal(principal)
+                ..convert::principal(&reading.state, principal)
             }
         };
         let principals = shown.into_iter().map(with_certificate).collect();
@@ -177,7 +177,12 @@ impl AccessService for AccessHandler {
             return Err(status::odd_answer("a principal"));
         };
         Ok(Response::new(v1::RevokePrincipalResponse {
-            principal: answered.state.principals.get(id).map(convert::principal),
+            principal: answered
+                .state
+                .principals
+                .get(id)
+                .map(|known| convert::principal(&answered.state, known)),
+            remaining_access: super::identity::people::remaining_access(&answered.state, id),
         }))
     }
 
@@ -207,7 +212,7 @@ impl AccessService for AccessHandler {
         Ok(Response::new(v1::WhoAmIResponse {
             certificate_lifetime: (!offline_groups.is_empty()).then(|| time::duration(lifetime)),
             offline_groups,
-            principal: Some(convert::principal(principal)),
+            principal: Some(convert::principal(&reading.state, principal)),
             actions: allowed.map(|action| action.as_str().to_owned()).collect(),
             freshness: Some(reading.freshness),
         }))

@@ -5,7 +5,7 @@ use std::time::Duration;
 use reeve_domain::audit_store::search::{Filter, Hits, Key, POSTGRES, REGISTRY, start_of};
 use reeve_domain::audit_store::tenants::{self, Origin};
 use reeve_domain::audit_store::{self, alerts};
-use reeve_domain::{Refusal, Stamp, State, TenantId, version};
+use reeve_domain::{Actor, Refusal, Stamp, State, TenantId, version};
 use reeve_proto::convert::BadField;
 use reeve_proto::convert::audit_event::{event, event_from_wire};
 use reeve_proto::error::{self, Reason};
@@ -24,8 +24,11 @@ use crate::audit_log::search::{self, Chain};
 use crate::audit_log::{self, intake, time_range};
 use crate::controllers;
 use crate::policy::{self, RoleGrant};
+use crate::sign_in::names;
 
 const FILTER_BYTES_MAX: usize = 500;
+/// Ends a page token while neither a principal nor a record has had the name that is searched for.
+const UNKNOWN_NAME: &str = " ?";
 const LEADER_TIME: Duration = Duration::from_secs(2);
 /// The most time for the store, and the time that is left for the registry's own records. Clients wait ten seconds.
 const STORE_TIME: Duration = Duration::from_secs(6);
@@ -75,6 +78,14 @@ pub(crate) async fn list(
     let state = &reading.state;
     let grant = policy::authorize_role(state, &call.caller, call.action())?;
     let ids = tenant_ids(ctx, state, &grant, &wire.tenant).await?;
+    let principals = names::find(state, &wire.person);
+    let was_unknown = principals.is_empty()
+        && !is_other_actor(&wire.person)
+        && page
+            .after
+            .as_ref()
+            .is_none_or(|after| after.ends_with(UNKNOWN_NAME));
+    hits.set_people(principals, state.identities.profiles.clone());
     let is_visible = |tenant: Option<&TenantId>| sees(&grant, tenant);
     let mut not_searched = Vec::new();
     if wire.log != REGISTRY {
@@ -105,12 +116,22 @@ pub(crate) async fn list(
         hits = search_archive(ctx, call, state, ids, hits).await?;
     }
     let (mut events, next) = hits.finish();
+    let is_unknown = was_unknown && events.is_empty() && !call.is_forwarded;
+    if is_unknown && next.is_none() {
+        let message = format!(
+            "no person or principal is named {:?}; write os:NAME for an operating system user, or role:NAME for a \
+         PostgreSQL role",
+            wire.person
+        );
+        return Err(error::status(Reason::PrincipalNotFound, message, &[]));
+    }
     for event in &mut events {
         let tenant = TenantId::parse(&event.tenant_id).ok();
         let slug = tenant.and_then(|id| tenants::slug(state, &id));
         event.tenant = slug.unwrap_or_default().to_owned();
     }
-    let token = |(time, id): Key| page.token(&format!("{} {} {id}", since.0, time.0));
+    let mark = if is_unknown { UNKNOWN_NAME } else { "" };
+    let token = |(time, id): Key| page.token(&format!("{} {} {id}{mark}", since.0, time.0));
     Ok(v1::ListAuditEventsResponse {
         events: events.into_iter().map(event).collect(),
         next_page_token: next.map(token).unwrap_or_default(),
@@ -171,8 +192,24 @@ fn parse(wire: &v1::ListAuditEventsRequest) -> Result<(Page, Hits), BadField> {
     Ok((page, hits))
 }
 
+/// Whether the filter is empty, or names an actor that is no principal.
+fn is_other_actor(person: &str) -> bool {
+    let person = person.trim().to_lowercase();
+    let fixed = [
+        "",
+        "anonymous",
+        "postgres",
+        Actor::Pilot.name(),
+        Actor::Joiner.name(),
+    ];
+    fixed.contains(&person.as_str())
+        || ["os:", "role:", "t_", "reeve_"]
+            .iter()
+            .any(|start| person.starts_with(start))
+}
+
 fn read_token(text: &str) -> Option<(Stamp, Key)> {
-    let (since, rest) = text.split_once(' ')?;
+    let (since, rest) = text.trim_end_matches(UNKNOWN_NAME).split_once(' ')?;
     let (time, id) = rest.split_once(' ')?;
     Some((
         Stamp(since.parse().ok()?),

@@ -93,6 +93,7 @@ const NOT_TRIED: &[(&str, &str)] = &[
     ("IdentityService/FinishDeviceSignIn", "the caller's own session"),
     ("IdentityService/StartBrowserSignIn", "the caller's own session"),
     ("IdentityService/FinishBrowserSignIn", "the caller's own session"),
+    ("IdentityService/BackChannelLogout", "the identity provider's"),
     (
         "AccessService/RenewCertificate",
         "nothing but a certificate comes of it",
@@ -596,6 +597,13 @@ async fn what_was_only_tried_changes_nothing_and_can_be_meant_under_the_same_id(
         ..Default::default()
     };
     try_and_mean!(world, seen, identity.end_session(end));
+    let update = v1::UpdatePersonRequest {
+        request_id: id(),
+        principal_id: ADMIN.into(),
+        email: "admin@clinic.example".into(),
+        ..Default::default()
+    };
+    try_and_mean!(world, seen, identity.update_person(update));
     // No person uses single sign-on here. A dry run reports that too.
     let reinstate = v1::ReinstatePersonRequest {
         request_id: id(),

@@ -1,4 +1,4 @@
-//! Revokes a principal or a token, or ends a session.
+//! Edits a person, revokes a principal or a token, or ends a session.
 
 use reeve_proto::v1;
 use reeve_proto::v1::access_service_client::AccessServiceClient;
@@ -6,9 +6,57 @@ use reeve_proto::v1::identity_service_client::IdentityServiceClient;
 use tonic::Status;
 
 use super::{Attempt, Change, Dialog, Outcome, arguments, reason_field};
+use crate::console::form::Field;
 use crate::console::format::{path, short_name};
-use crate::console::markup::{code, text};
+use crate::console::markup::{code, lines, text};
 use crate::console::visit::{Visit, change, local, read};
+
+pub(super) struct EditPerson;
+
+#[tonic::async_trait]
+impl Change for EditPerson {
+    async fn dialog(&self, visit: &Visit) -> Result<Dialog, Status> {
+        let field = |name: &'static str, label: String| Field::text(name, label, visit.field(name));
+        Ok(Dialog {
+            title: visit.fill("Edit {}", &[&visit.name(visit.target())]),
+            effect: visit
+                .t("Identities that have had the same address cannot approve each other's requests."),
+            verb: visit.t("Save"),
+            back: path(&["access"]),
+            fields: vec![
+                field("display_name", visit.t("Name")),
+                field("email", visit.t("E-mail")),
+            ],
+            ..Dialog::default()
+        })
+    }
+
+    async fn call(&self, visit: &Visit, attempt: Attempt) -> Result<Outcome, Status> {
+        let (id, name, email) = (visit.target(), visit.field("display_name"), visit.field("email"));
+        let request = v1::UpdatePersonRequest {
+            request_id: attempt.request_id,
+            principal_id: id.to_owned(),
+            display_name: name.to_owned(),
+            email: email.to_owned(),
+            validate_only: attempt.validate_only,
+        };
+        let response = IdentityServiceClient::new(visit.channel())
+            .update_person(change(request))
+            .await?;
+        let person = response.into_inner().principal.unwrap_or_default();
+        Ok(Outcome {
+            command: arguments(
+                &["principal", "edit", id],
+                &[("--name", name), ("--email", email)],
+            ),
+            facts: vec![
+                (visit.t("Name"), text(person.display_name)),
+                (visit.t("E-mail"), text(person.email)),
+            ],
+            next: path(&["access"]),
+        })
+    }
+}
 
 pub(super) struct RevokePrincipal;
 
@@ -17,7 +65,7 @@ impl Change for RevokePrincipal {
     async fn dialog(&self, visit: &Visit) -> Result<Dialog, Status> {
         let name = short_name(visit.target());
         Ok(Dialog {
-            title: visit.fill("Revoke {}", &[name]),
+            title: visit.fill("Revoke {}", &[&visit.name(visit.target())]),
             effect: visit.t("Its certificates and sessions stop working at once."),
             verb: visit.t("Revoke"),
             back: path(&["access"]),
@@ -39,16 +87,26 @@ impl Change for RevokePrincipal {
         let response = AccessServiceClient::new(visit.channel())
             .revoke_principal(change(request))
             .await?;
-        let principal = response.into_inner().principal.unwrap_or_default();
+        let response = response.into_inner();
+        let principal = response.principal.unwrap_or_default();
+        let mut facts = vec![
+            (visit.t("Principal"), code(&principal.id)),
+            (visit.t("Role"), text(visit.word(principal.role().as_str_name()))),
+        ];
+        for access in &response.remaining_access {
+            let role = visit.word(access.role().as_str_name());
+            let what = text(format!("{} {} ({role})", access.kind, access.id));
+            facts.push((
+                visit.t("Still valid"),
+                lines([what, code(&access.revoke_command)]),
+            ));
+        }
         Ok(Outcome {
             command: arguments(
                 &["principal", "revoke", id],
                 &[("--reason", reason), ("--confirm", id)],
             ),
-            facts: vec![
-                (visit.t("Principal"), code(&principal.id)),
-                (visit.t("Role"), text(visit.word(principal.role().as_str_name()))),
-            ],
+            facts,
             next: path(&["access"]),
         })
     }

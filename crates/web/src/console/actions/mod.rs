@@ -106,6 +106,11 @@ pub(super) fn all() -> Vec<ChangeRoute> {
             &access::RevokePrincipal,
         ),
         route(
+            "/access/principals/{principal}/edit",
+            Action::ChangeAccess,
+            &access::EditPerson,
+        ),
+        route(
             "/access/tokens/{token}/revoke",
             Action::ChangeAccess,
             &access::RevokeToken,

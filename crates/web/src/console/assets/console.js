@@ -61,7 +61,7 @@ async function fetchPage() {
     const response = await fetch(location.href, { signal: AbortSignal.timeout(TIMEOUT_MS) });
     if (response.status === 401 || response.redirected) {
       document.getElementById("page")?.replaceChildren();
-      location.replace("/sign-in?notice=ended");
+      location.replace(`/sign-in?notice=ended&next=${encodeURIComponent(location.pathname + location.search)}`);
       return null;
     }
     const page = new DOMParser().parseFromString(await response.text(), "text/html");

@@ -1,12 +1,13 @@
 //! Who has access: principals, tokens and sessions.
 
+use reeve_domain::identity::profile;
 use reeve_domain::policy::Action;
 use reeve_proto::v1;
 use reeve_proto::v1::access_service_client::AccessServiceClient;
 use reeve_proto::v1::identity_service_client::IdentityServiceClient;
 use tonic::Status;
 
-use crate::console::format::{kind_and_name, path, short_name, with_query};
+use crate::console::format::{path, with_query};
 use crate::console::markup::{self, Markup, Tone, badge, join, link, nothing, table, text};
 use crate::console::page::Page;
 use crate::console::visit::{Visit, local, read};
@@ -55,7 +56,7 @@ async fn principals(visit: &Visit) -> Result<Markup, Status> {
         .into_inner();
     let row = |principal: &v1::Principal| {
         [
-            markup::strong(kind_and_name(&principal.id)),
+            markup::strong(visit.kind_and_name(&principal.id)),
             text(visit.word(principal.role().as_str_name())),
             scope(visit, &principal.tenant_ids),
             visit.relative(principal.certificate_expire_time),
@@ -63,6 +64,13 @@ async fn principals(visit: &Visit) -> Result<Markup, Status> {
                 true => badge(Tone::Neutral, visit.t("revoked")),
                 // A node is removed from the cluster instead.
                 false if principal.role() == v1::Role::Node => nothing(),
+                false if profile::is_person(&principal.id) && visit.may(Action::ChangeAccess) => join([
+                    link(
+                        path(&["access", "principals", &principal.id, "edit"]),
+                        visit.t("Edit"),
+                    ),
+                    revoke_link(visit, "principals", &principal.id, visit.t("Revoke")),
+                ]),
                 false => revoke_link(visit, "principals", &principal.id, visit.t("Revoke")),
             },
         ]
@@ -95,7 +103,7 @@ async fn tokens(visit: &Visit) -> Result<Markup, Status> {
             markup::strong(&token.name),
             text(visit.word(token.role().as_str_name())),
             scope(visit, &token.tenant_ids),
-            text(short_name(&token.creator)),
+            text(visit.name(&token.creator)),
             visit.relative(token.expire_time),
             match token.state() {
                 v1::api_token::State::Active => revoke_link(visit, "tokens", &token.name, visit.t("Revoke")),
@@ -131,7 +139,7 @@ async fn enrollment_tokens(visit: &Visit) -> Result<Markup, Status> {
     let row = |token: &v1::EnrollmentToken| {
         [
             markup::code(&token.id),
-            markup::strong(kind_and_name(&token.principal_id)),
+            markup::strong(visit.kind_and_name(&token.principal_id)),
             scope(visit, &token.tenant_ids),
             token
                 .oidc
@@ -171,10 +179,11 @@ async fn sessions(visit: &Visit) -> Result<Markup, Status> {
         .into_inner();
     let row = |session: &v1::Session| {
         [
-            markup::strong(short_name(&session.principal_id)),
+            markup::strong(visit.name(&session.principal_id)),
             text(visit.word(session.role().as_str_name())),
             text(visit.word(session.kind().as_str_name())),
             visit.relative(session.create_time),
+            visit.relative(session.confirm_time),
             visit.relative(session.expire_time),
             revoke_link(visit, "sessions", &session.id, visit.t("End session")),
         ]
@@ -184,6 +193,7 @@ async fn sessions(visit: &Visit) -> Result<Markup, Status> {
         visit.t("Role"),
         visit.t("Kind"),
         visit.t("Started"),
+        visit.t("Confirmed by the provider"),
         visit.t("Expires"),
         visit.t("Action"),
     ];

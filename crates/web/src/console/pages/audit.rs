@@ -124,7 +124,7 @@ fn rows(visit: &Visit, events: &[Event]) -> Markup {
         };
         [
             format::date(Some(time::timestamp(event.time))),
-            lines([text(event.by()), muted(&event.member)]),
+            lines([text(visit.kind_and_name(event.by())), muted(&event.member)]),
             join([code(&event.action), outcome]),
             lines([tenant, muted(event.details())]),
         ]

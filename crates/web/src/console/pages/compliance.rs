@@ -6,7 +6,7 @@ use reeve_proto::v1::compliance_service_client::ComplianceServiceClient;
 use tonic::Status;
 
 use crate::console::form::{self, Field};
-use crate::console::format::{self, kind_and_name};
+use crate::console::format::{self};
 use crate::console::markup::{self, Markup, Tone, badge, code, join, nothing, table, text};
 use crate::console::page::{self as layout, Page};
 use crate::console::visit::{Visit, local, read};
@@ -68,7 +68,7 @@ fn tenant(visit: &Visit, tenant: &v1::TenantCompliance) -> Markup {
         .map(|place| [&place.kind, &place.name, &place.region, &place.detail].map(text));
     let accesses = tenant.accesses.iter().map(|access| {
         [
-            text(kind_and_name(&access.actor)),
+            text(visit.kind_and_name(&access.actor)),
             code(&access.action),
             text(visit.count(access.count)),
             format::date(access.last_time),
@@ -77,7 +77,7 @@ fn tenant(visit: &Visit, tenant: &v1::TenantCompliance) -> Markup {
     let authorized = tenant
         .authorized
         .iter()
-        .map(|one| [text(kind_and_name(&one.actor)), text(visit.t(&one.role))]);
+        .map(|one| [text(visit.kind_and_name(&one.actor)), text(visit.t(&one.role))]);
     let body = join([
         checks(visit, &tenant.checks),
         markup::subheading(text(visit.t("Where its data is"))),

@@ -375,7 +375,7 @@ fn history(visit: &Visit, status: &v1::ReplicationStatus) -> Markup {
             format::date(promotion.began),
             text(format!("{} → {}", promotion.from, promotion.to)),
             text(visit.word(promotion.cause().as_str_name())),
-            text(format::short_name(&promotion.actor)),
+            text(visit.name(&promotion.actor)),
             text(&promotion.reason),
         ]
     };

@@ -81,7 +81,7 @@ pub(super) fn rows(visit: &Visit, operations: &[v1::Operation], if_empty: String
             text(&operation.tenant_slug),
             state_badge(visit, operation),
             current_step(visit, operation),
-            text(format::short_name(&operation.actor)),
+            text(visit.name(&operation.actor)),
             visit.relative(operation.create_time),
         ]
     };
@@ -138,7 +138,7 @@ fn describe(visit: &Visit, operation: &v1::Operation) -> Page {
     ));
     let details = markup::facts(vec![
         (visit.t("Id"), code(&operation.id)),
-        (visit.t("By"), text(format::short_name(&operation.actor))),
+        (visit.t("By"), text(visit.name(&operation.actor))),
         (visit.t("Started"), format::date(operation.create_time)),
         (visit.t("Ended"), format::date(operation.end_time)),
         (visit.t("Backup"), code(&operation.backup_id)),

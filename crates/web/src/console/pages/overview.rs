@@ -11,7 +11,7 @@ use reeve_proto::v1::operation::State;
 use tonic::Status;
 
 use super::{groups, operations};
-use crate::console::format::{path, short_name};
+use crate::console::format::path;
 use crate::console::markup::{
     self, Markup, Tone, badge, join, lines, link, message, muted, nothing, table, text,
 };
@@ -143,9 +143,9 @@ fn alert_rows(visit: &Visit, alerts: &[v1::Alert]) -> Findings {
         let handler = alert
             .acknowledgement
             .as_ref()
-            .map(|acknowledged| short_name(&acknowledged.principal));
+            .map(|acknowledged| visit.name(&acknowledged.principal));
         let handler = handler
-            .map(|name| visit.fill("Acknowledged by {}", &[name]))
+            .map(|name| visit.fill("Acknowledged by {}", &[&name]))
             .unwrap_or_default();
         [
             badge(tone, visit.word(alert.severity().as_str_name())),

@@ -91,7 +91,7 @@ fn describe(visit: &Visit, rollout: &v1::Rollout) -> Page {
     }
     let details = markup::facts(vec![
         (visit.t("Id"), code(&rollout.id)),
-        (visit.t("By"), text(format::short_name(&rollout.actor))),
+        (visit.t("By"), text(visit.name(&rollout.actor))),
         (visit.t("Started"), format::date(rollout.create_time)),
         (visit.t("Ended"), format::date(rollout.end_time)),
         (

@@ -4,7 +4,6 @@ use reeve_proto::v1;
 use reeve_proto::v1::webhook_service_client::WebhookServiceClient;
 use tonic::Status;
 
-use crate::console::format::short_name;
 use crate::console::markup::{self, Markup, Tone, badge, code, muted, nothing, text};
 use crate::console::page::Page;
 use crate::console::visit::{Visit, local, read};
@@ -70,7 +69,7 @@ fn row(visit: &Visit, hook: &v1::Webhook) -> [Markup; 6] {
     [
         markup::lines([markup::strong(&hook.name), code(&hook.origin)]),
         events,
-        text(short_name(&hook.creator)),
+        text(visit.name(&hook.creator)),
         text(visit.count(hook.delivered)),
         text(visit.count(hook.pending)),
         markup::lines(state),

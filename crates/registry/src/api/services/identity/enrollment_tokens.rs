@@ -181,7 +181,7 @@ fn parse_rule(wire: v1::OidcRule) -> Result<OidcRule, BadField> {
 
 fn view(state: &State, id: &TokenId) -> Option<v1::EnrollmentToken> {
     let token = state.identities.enrollment_tokens.get(id)?;
-    let principal = convert::principal(state.principals.get(&token.principal)?);
+    let principal = convert::principal(state, state.principals.get(&token.principal)?);
     Some(v1::EnrollmentToken {
         id: id.to_string(),
         principal_id: principal.id,

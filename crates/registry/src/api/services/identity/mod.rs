@@ -1,6 +1,7 @@
 //! IdentityService: API tokens, enrollment tokens, sessions and single sign-on.
 
 mod enrollment_tokens;
+pub(super) mod people;
 mod sessions;
 mod sign_in;
 mod tokens;
@@ -50,6 +51,8 @@ service! {
     create_enrollment_token(CreateEnrollmentTokenRequest) -> CreateEnrollmentTokenResponse = enrollment_tokens::create;
     list_enrollment_tokens(ListEnrollmentTokensRequest) -> ListEnrollmentTokensResponse = enrollment_tokens::list;
     revoke_enrollment_token(RevokeEnrollmentTokenRequest) -> RevokeEnrollmentTokenResponse = enrollment_tokens::revoke;
+    list_people(ListPeopleRequest) -> ListPeopleResponse = people::list;
+    update_person(UpdatePersonRequest) -> UpdatePersonResponse = people::update;
     list_sessions(ListSessionsRequest) -> ListSessionsResponse = sessions::list;
     end_session(EndSessionRequest) -> EndSessionResponse = sessions::end;
     reinstate_person(ReinstatePersonRequest) -> ReinstatePersonResponse = sessions::reinstate;
@@ -61,6 +64,7 @@ service! {
     finish_device_sign_in(FinishDeviceSignInRequest) -> FinishDeviceSignInResponse = sign_in::finish_device;
     start_browser_sign_in(StartBrowserSignInRequest) -> StartBrowserSignInResponse = sign_in::start_browser;
     finish_browser_sign_in(FinishBrowserSignInRequest) -> FinishBrowserSignInResponse = sign_in::finish_browser;
+    back_channel_logout(BackChannelLogoutRequest) -> BackChannelLogoutResponse = sign_in::log_out;
 }
 
 /// Refuses a command that would give the holder of a token or a session lasting access.

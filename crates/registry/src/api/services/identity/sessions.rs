@@ -84,7 +84,11 @@ pub(super) async fn reinstate(
         .propose_or_dry_run(call, permit, intent, wire.validate_only)
         .await?;
     Ok(v1::ReinstatePersonResponse {
-        principal: answered.state.principals.get(&id).map(convert::principal),
+        principal: answered
+            .state
+            .principals
+            .get(&id)
+            .map(|known| convert::principal(&answered.state, known)),
     })
 }
 
@@ -153,8 +157,23 @@ pub(super) fn view(state: &State, session: &Session) -> v1::Session {
         Kind::Browser => v1::session::Kind::Browser,
         Kind::Certificate => v1::session::Kind::Cli,
     };
+    let id = session::id_of(&session.secret_hash);
+    let profile = state
+        .identities
+        .profiles
+        .get(&session.principal)
+        .cloned()
+        .unwrap_or_default();
+    let remote = state
+        .identities
+        .provider_sessions
+        .get(session.parent.as_ref().unwrap_or(&id));
+    let checked = remote.filter(|remote| remote.refresh_token.is_some());
     v1::Session {
-        id: session::id_of(&session.secret_hash).to_string(),
+        id: id.to_string(),
+        display_name: profile.display_name,
+        email: profile.email,
+        confirm_time: checked.map(|remote| time::timestamp(remote.confirmed)),
         principal_id: session.principal.clone(),
         role: role.unwrap_or_default().into(),
         kind: kind.into(),

@@ -1,8 +1,11 @@
-//! Starts sessions: by a single-use link, or by single sign-on from a terminal or a browser.
+//! Starts sessions: by a single-use link, or by single sign-on from a terminal or a browser. Ends those that the
+//! provider withdraws.
 
 use reeve_domain::digest::{self, Hash};
+use reeve_domain::identity::provider_session::{self, ProviderSession, Withdraw};
 use reeve_domain::identity::session::{self, CreateLink, Kind, RedeemLink};
 use reeve_domain::identity::{self, sso};
+use reeve_domain::policy::Role;
 use reeve_domain::{Command, State, version};
 use reeve_proto::convert::{self, time};
 use reeve_proto::error::{self, Reason};
@@ -16,10 +19,12 @@ use crate::api::enrollment::certificate;
 use crate::api::middleware::admission::AdmittedCall;
 use crate::api::request::parse;
 use crate::api::request::read_level::ReadConsistency;
+use crate::api::status;
 use crate::controllers;
 use crate::policy::{self, Intent};
-use crate::sign_in::Error;
+use crate::sign_in::account::Account;
 use crate::sign_in::provider::{CodeFlow, Confirmed, DevicePoll, Provider, TEXT_BYTES_MAX};
+use crate::sign_in::{Error, issuer};
 
 const LINK_TTL_MS_DEFAULT: u64 = 120_000;
 
@@ -84,7 +89,10 @@ pub(super) async fn start_device(
     _: &AdmittedCall,
     _: v1::StartDeviceSignInRequest,
 ) -> Result<v1::StartDeviceSignInResponse, Status> {
-    let code = provider(ctx).await?.start_device().await?;
+    let (verifier, _) = super::new_secret(ctx, "")?;
+    // A node of an earlier release could not finish the flow.
+    let verifier = (ctx.state().cluster.version >= version::RELEASE_0_3).then_some(verifier.as_str());
+    let code = provider(ctx).await?.start_device(verifier).await?;
     Ok(v1::StartDeviceSignInResponse {
         token: code.secret,
         url: code.url,
@@ -105,7 +113,7 @@ pub(super) async fn finish_device(
     // The provider answers only once, so find out first whether the session could be stored.
     let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
     let confirmed = match provider.poll_device(&wire.token).await? {
-        DevicePoll::Approved(confirmed) => confirmed,
+        DevicePoll::Approved(confirmed) => *confirmed,
         waiting => {
             return Ok(v1::FinishDeviceSignInResponse {
                 slow_down: matches!(waiting, DevicePoll::SlowDown),
@@ -113,9 +121,9 @@ pub(super) async fn finish_device(
             });
         }
     };
-    let principal = principal(&state, &confirmed)?;
+    let (principal, role) = admit(ctx, call, &state, &confirmed.account).await?;
     let (chain, hash) = certificate::for_session(ctx, call, &principal, &wire.csr_pem).await?;
-    let state = sign_in(ctx, call, principal, confirmed, Kind::Certificate, hash).await?;
+    let state = sign_in(ctx, call, principal, role, confirmed, Kind::Certificate, hash).await?;
     let started = state.identities.sessions.get(&session::id_of(&hash));
     let started = started.ok_or_else(|| failed("the session was ended at once"))?;
     Ok(v1::FinishDeviceSignInResponse {
@@ -152,17 +160,42 @@ pub(super) async fn finish_browser(
         ));
     }
     if wire.code.is_empty() {
-        return Err(failed("the sign-in was declined at the provider"));
+        let error = issuer::describe(&wire.error, &wire.error_description);
+        let error = if error.is_empty() {
+            "it sent no code"
+        } else {
+            &error
+        };
+        return Err(failed(&format!(
+            "the sign-in was declined at the provider ({error})"
+        )));
     }
     check_code("code", &wire.code)?;
     let confirmed = provider(ctx).await?.exchange_code(&flow, &wire.code).await?;
     let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
-    let principal = principal(&state, &confirmed)?;
+    let (principal, role) = admit(ctx, call, &state, &confirmed.account).await?;
     let (secret, hash) = super::new_secret(ctx, "")?;
-    sign_in(ctx, call, principal, confirmed, Kind::Browser, hash).await?;
+    sign_in(ctx, call, principal, role, confirmed, Kind::Browser, hash).await?;
     Ok(v1::FinishBrowserSignInResponse {
         token: secret.to_string(),
     })
+}
+
+pub(super) async fn log_out(
+    ctx: &HandlerContext,
+    call: &AdmittedCall,
+    wire: v1::BackChannelLogoutRequest,
+) -> Result<v1::BackChannelLogoutResponse, Status> {
+    check_code("token", &wire.token)?;
+    let logout = match provider(ctx).await?.verify_logout(&wire.token).await {
+        Err(Error::Refused(why)) => return Err(error::status(Reason::SignInFailed, why, &[])),
+        verified => verified?,
+    };
+    let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
+    for withdrawal in logout.withdrawals(&state) {
+        propose(ctx, call, identity::Command::Withdraw(withdrawal)).await?;
+    }
+    Ok(v1::BackChannelLogoutResponse {})
 }
 
 fn check_code(field: &str, code: &str) -> Result<(), Status> {
@@ -198,30 +231,73 @@ async fn provider(ctx: &HandlerContext) -> Result<Provider<'_>, Status> {
     Err(error::status(Reason::WrongState, why, &[]))
 }
 
-/// The person's principal, unless it is revoked.
-fn principal(state: &State, confirmed: &Confirmed) -> Result<String, Status> {
-    let id = sso::principal(state, &confirmed.person.subject, &confirmed.user_name);
-    match state.principals.get(&id).is_some_and(|known| known.revoked) {
-        true => {
-            let message = format!("{id} was revoked; an admin can run `reeve principal reinstate`");
-            Err(error::status(Reason::SignInFailed, message, &[]))
+/// The person's principal and role. A person who is refused loses their earlier sessions too.
+async fn admit(
+    ctx: &HandlerContext,
+    call: &AdmittedCall,
+    state: &State,
+    account: &Account,
+) -> Result<(String, Role), Status> {
+    let id = sso::principal(state, &account.person.subject, &account.user_name);
+    let (why, remedy) = match &account.role {
+        _ if state.principals.get(&id).is_some_and(|known| known.revoked) => (
+            format!("{id} was revoked"),
+            "an admin can run `reeve principal reinstate`",
+        ),
+        Err(why) => (why.clone(), "ask an admin for access"),
+        Ok(role) => return Ok((id, *role)),
+    };
+    if sso::known_principal(state, &account.person.subject).is_some() {
+        // Admission records the refusal as an anonymous caller's, which a search for the person does not find.
+        policy::audit_refusal(&ctx.node, &id, call.caller.address, "session.sign_in", &why);
+        let withdrawal = Withdraw::all(state, &id, why.clone());
+        if !withdrawal.sessions.is_empty() && state.cluster.version >= version::RELEASE_0_3 {
+            propose(ctx, call, identity::Command::Withdraw(withdrawal)).await?;
         }
-        false => Ok(id),
     }
+    Err(error::status(
+        Reason::SignInFailed,
+        format!("{why}; {remedy}"),
+        &[],
+    ))
 }
 
 async fn sign_in(
     ctx: &HandlerContext,
     call: &AdmittedCall,
     principal: String,
+    role: Role,
     confirmed: Confirmed,
     kind: Kind,
     secret_hash: Hash,
 ) -> Result<StateView, Status> {
+    let is_rechecked = ctx.node.sign_ins.sso.recheck_ms > 0;
+    if is_rechecked && confirmed.refresh_token.is_none() {
+        tracing::warn!(
+            principal,
+            "the identity provider issued no refresh token, so this session cannot be checked again; see sso.scopes"
+        );
+    }
+    let aad = provider_session::aad(&session::id_of(&secret_hash));
+    let token = confirmed.refresh_token.filter(|_| is_rechecked);
+    let sealed = token
+        .map(|token| ctx.node.authority.seal(&aad, token.as_bytes()))
+        .transpose();
+    let details = sso::Details {
+        profile: confirmed.account.profile,
+        session: ProviderSession {
+            client: confirmed.client,
+            sid: confirmed.sid,
+            issued_s: confirmed.issued_s,
+            refresh_token: sealed.map_err(|error| status::internal("encrypting a refresh token", &error))?,
+            confirmed: controllers::now(&ctx.state()),
+        },
+    };
     let command = identity::Command::SignIn(sso::SignIn {
         principal,
-        person: confirmed.person,
-        role: confirmed.role,
+        person: confirmed.account.person,
+        details: (ctx.state().cluster.version >= version::RELEASE_0_3).then(|| Box::new(details)),
+        role,
         kind,
         secret_hash,
         limits: ctx.node.sign_ins.limits,
@@ -254,6 +330,11 @@ impl From<Error> for Status {
     fn from(failure: Error) -> Status {
         match failure {
             Error::Refused(why) => failed(&why),
+            Error::Rejected(why) => {
+                tracing::warn!(error = %why, "the identity provider cannot be used");
+                let message = format!("the identity provider cannot be used: {why}");
+                error::status(Reason::SsoUnavailable, message, &[])
+            }
             // The caller is anonymous, so addresses and file names stay in the log.
             Error::Unavailable(why) => {
                 tracing::warn!(error = %why, "the identity provider cannot be used");

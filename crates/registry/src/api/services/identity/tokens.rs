@@ -97,7 +97,7 @@ pub(super) async fn revoke(
 
 fn view(state: &State, id: &str) -> Option<v1::ApiToken> {
     let token = state.identities.tokens.get(id)?;
-    let principal = convert::principal(state.principals.get(id)?);
+    let principal = convert::principal(state, state.principals.get(id)?);
     let token_state = match principal.revoked {
         true => TokenState::Revoked,
         false if token.expires <= controllers::now(state) => TokenState::Expired,

@@ -1,0 +1,127 @@
+//! Asks the identity provider again about open sessions, on the leader only, because a refresh token may work only once.
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result};
+use futures::future::join_all;
+use reeve_domain::identity::provider_session::{self, ProviderSession, Refresh, Withdraw};
+use reeve_domain::identity::session::Session;
+use reeve_domain::ids::SessionId;
+use reeve_domain::{Command, State, identity};
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+use crate::sign_in::Error;
+use crate::sign_in::account::Account;
+use crate::sign_in::provider::Provider;
+use crate::{NodeContext, policy};
+
+const ROUND: Duration = Duration::from_secs(1);
+const SESSIONS_PER_ROUND: usize = 8;
+/// The pause after a failed check, unless `sso.recheck_ms` is shorter.
+const RETRY: Duration = Duration::from_secs(300);
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
+    let sso = &node.sign_ins.sso;
+    if !sso.is_enabled() || sso.recheck_ms == 0 {
+        return;
+    }
+    let rounds = async {
+        let mut tried = HashMap::new();
+        loop {
+            tokio::time::sleep(ROUND).await;
+            if node.consensus.is_leader()
+                && let Err(error) = round(&node, &mut tried).await
+            {
+                warn!(%error, "a session was not checked with the identity provider, and stays open");
+            }
+        }
+    };
+    stop.run_until_cancelled(rounds).await;
+}
+
+async fn round(node: &NodeContext, tried: &mut HashMap<SessionId, Instant>) -> Result<()> {
+    let sso = &node.sign_ins.sso;
+    let now = super::now(&node.consensus.published().state);
+    tried.retain(|_, at| at.elapsed() < RETRY.min(Duration::from_millis(sso.recheck_ms)));
+    if provider_session::due(&node.consensus.published().state, sso.recheck_ms, now)
+        .all(|(id, ..)| tried.contains_key(id))
+    {
+        return Ok(());
+    }
+    // A new leader must have applied its predecessor's last refresh, and a former one could not store the next token.
+    policy::for_controller(&node.consensus).await?;
+    let published = node.consensus.published();
+    let state = &published.state;
+    let due = provider_session::due(state, sso.recheck_ms, now).filter(|(id, ..)| !tried.contains_key(*id));
+    let due: Vec<_> = due.take(SESSIONS_PER_ROUND).collect();
+    tried.extend(due.iter().map(|(id, ..)| ((*id).clone(), Instant::now())));
+    let provider = Provider::discover(sso).await?;
+    let mut checks = Vec::new();
+    for (id, own, remote) in due {
+        checks.push(check(node, &provider, state, id, own, remote));
+    }
+    join_all(checks).await.into_iter().collect()
+}
+
+async fn check(
+    node: &NodeContext,
+    provider: &Provider<'_>,
+    state: &State,
+    id: &SessionId,
+    own: &Session,
+    remote: &ProviderSession,
+) -> Result<()> {
+    let aad = provider_session::aad(id);
+    let sealed = remote.refresh_token.as_ref().context("it has no refresh token")?;
+    let token = node.authority.open(sealed, &aad)?;
+    let (next_token, account) = match provider
+        .refresh(own.kind, &remote.client, std::str::from_utf8(&token)?)
+        .await
+    {
+        Ok(refreshed) => (refreshed.refresh_token, refreshed.account),
+        Err(error) => (None, Err(error)),
+    };
+    let withdrawal = match &account {
+        Err(Error::Refused(why)) => Some(Withdraw {
+            principal: own.principal.clone(),
+            sessions: vec![id.clone()],
+            why: why.clone(),
+        }),
+        Ok(Some(account)) => change_of_rights(state, &own.principal, account)
+            .map(|why| Withdraw::all(state, &own.principal, why)),
+        _ => None,
+    };
+    if let Some(withdrawal) = withdrawal {
+        return propose(node, identity::Command::Withdraw(withdrawal)).await;
+    }
+    if account.is_ok() || next_token.is_some() {
+        let sealed = next_token.map(|token| node.authority.seal(&aad, token.as_bytes()));
+        let refresh = Refresh {
+            session: id.clone(),
+            refresh_token: sealed.transpose()?,
+            is_confirmed: account.is_ok(),
+        };
+        propose(node, identity::Command::Refresh(refresh)).await?;
+    }
+    Ok(account.map(drop)?)
+}
+
+/// Policies can name any group, so each change counts.
+fn change_of_rights(state: &State, principal: &str, account: &Account) -> Option<String> {
+    let role = state.principals.get(principal).map(|known| known.role);
+    let has_same_groups = state.identities.people.get(principal) == Some(&account.person);
+    match &account.role {
+        Ok(now) if Some(*now) == role && has_same_groups => None,
+        Ok(_) => Some("the person's groups or role have changed".to_owned()),
+        Err(why) => Some(why.clone()),
+    }
+}
+
+async fn propose(node: &NodeContext, command: identity::Command) -> Result<()> {
+    let permit = policy::for_controller(&node.consensus).await?;
+    let committed = policy::propose(node, permit, Command::Identity(command), PROPOSE_TIMEOUT).await?;
+    Ok(committed.outcome.map(drop)?)
+}

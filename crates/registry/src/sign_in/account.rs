@@ -1,0 +1,225 @@
+//! Reads a person's name, address and groups from the provider, and maps them to a role.
+
+use reeve_domain::identity::profile::{self, Profile};
+use reeve_domain::identity::sso::{self, Person};
+use reeve_domain::policy::Role;
+use reqwest::header::CONTENT_TYPE;
+use serde_json::Value;
+use unicode_normalization::UnicodeNormalization;
+
+use super::id_token::{self, claim};
+use super::issuer::{Issuer, error_in, printable, send};
+use super::{Error, refused, unavailable};
+use crate::config::Sso;
+
+/// A person whom the provider has identified.
+pub struct Account {
+    pub person: Person,
+    pub user_name: String,
+    pub profile: Profile,
+    /// Or why the person has none.
+    pub role: Result<Role, String>,
+}
+
+impl Account {
+    /// Completes the claims of a verified ID token. Groups that cannot be fetched are an error, never "no groups".
+    pub(super) async fn read(
+        sso: &Sso,
+        issuer: &Issuer,
+        mut claims: Value,
+        access_token: &str,
+    ) -> Result<Account, Error> {
+        let name = sso.groups_claim.as_str();
+        let has_overage =
+            !claims["_claim_names"][name].is_null() || (name == "groups" && is_true(&claims["hasgroups"]));
+        if has_overage && claim(&claims, name).is_none() {
+            claims[name] = graph_groups(issuer, access_token).await?;
+        }
+        let decides_role =
+            claim(&claims, name).is_none() || (sso.maps_emails() && claims["email_verified"].is_null());
+        let lacks_name = claims["name"].is_null() || claims["email"].is_null();
+        if (decides_role || lacks_name) && issuer.discovery["userinfo_endpoint"].is_string() {
+            match user_info(issuer, access_token).await {
+                Ok(more) if more["sub"] == claims["sub"] => merge(&mut claims, &more, sso),
+                _ if !decides_role => {}
+                Ok(_) => {
+                    return Err(refused(
+                        "the provider's user info is not about the ID token's subject",
+                    ));
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(Account::of(sso, &claims))
+    }
+
+    pub(super) fn of(sso: &Sso, claims: &Value) -> Account {
+        let text = |name: &str| claim(claims, name).and_then(Value::as_str).unwrap_or_default();
+        let first = |texts: &[&str]| {
+            let found = texts.iter().find(|text| !text.trim().is_empty());
+            let composed: String = found.copied().unwrap_or_default().nfc().collect();
+            printable(&composed, profile::TEXT_BYTES_MAX)
+        };
+        let user_name = first(&[text(&sso.name_claim), text("email")]);
+        let full_name = format!("{} {}", text("given_name"), text("family_name"));
+        // Entra ID often sends the address only as the user name.
+        let emails = [text("email"), &user_name].map(|email| first(&[&email.to_lowercase()]));
+        let profile = Profile {
+            display_name: first(&[text("name"), &full_name, text(&sso.name_claim)]),
+            email: emails
+                .into_iter()
+                .find(|email| profile::is_email(email))
+                .unwrap_or_default(),
+        };
+        // Providers leave the claim out for a person in no group.
+        let groups = claim(claims, &sso.groups_claim).map_or(Ok(Vec::new()), id_token::groups);
+        let verified = is_true(&claims["email_verified"]).then(|| text("email"));
+        let role = match &groups {
+            Ok(groups) => sso
+                .role(groups, verified)
+                .ok_or_else(|| no_role(sso, claims, &profile)),
+            Err(error) => Err(error.to_string()),
+        };
+        let person = Person {
+            subject: sso::subject(&sso.issuer, text("sub")),
+            groups: groups.unwrap_or_default(),
+        };
+        Account {
+            person,
+            user_name,
+            profile,
+            role,
+        }
+    }
+}
+
+fn no_role(sso: &Sso, claims: &Value, profile: &Profile) -> String {
+    let mut why = format!("no group or address of \"{profile}\" has a role in Reeve");
+    if sso.maps_groups() && claim(claims, &sso.groups_claim).is_none() {
+        why += &format!(", and the provider sent no claim {}", sso.groups_claim);
+    }
+    if sso.maps_emails() && !is_true(&claims["email_verified"]) {
+        why += ", and the provider has not verified the address";
+    }
+    why
+}
+
+/// Some providers send a boolean as a string.
+fn is_true(value: &Value) -> bool {
+    *value == true || *value == "true"
+}
+
+/// Adds what the ID token lacks. An address and its verification come from the same source.
+fn merge(claims: &mut Value, more: &Value, sso: &Sso) {
+    for name in [
+        sso.groups_claim.as_str(),
+        &sso.name_claim,
+        "name",
+        "given_name",
+        "family_name",
+    ] {
+        if let (None, Some(value), false) = (claim(claims, name), claim(more, name), name == "email") {
+            claims[name] = value.clone();
+        }
+    }
+    let pair = ["email", "email_verified"];
+    if more["email"].is_string() && pair.iter().any(|name| claims[name].is_null()) {
+        for name in pair {
+            claims[name] = more[name].clone();
+        }
+    }
+}
+
+/// Many providers keep their ID tokens small, and list the other claims only here.
+pub(super) async fn user_info(issuer: &Issuer, access_token: &str) -> Result<Value, Error> {
+    let url = issuer.endpoint("userinfo_endpoint")?;
+    let claims = send(&url, issuer.client.get(url.clone()).bearer_auth(access_token)).await?;
+    match error_in(&claims) {
+        Some(error) => Err(Error::Rejected(format!(
+            "it refused to send the user info ({error})"
+        ))),
+        None => Ok(claims),
+    }
+}
+
+/// Entra ID leaves the groups out of a token if there are more than 200. Microsoft Graph lists them, at the host of the
+/// userinfo endpoint. The link in the token is not followed, so the access token goes to no further host.
+async fn graph_groups(issuer: &Issuer, access_token: &str) -> Result<Value, Error> {
+    let failed = |cause: String| {
+        Error::Rejected(format!(
+            "the person has too many groups for an ID token, and Microsoft Graph did not list them ({cause}); add \
+             User.Read to sso.scopes, or have the provider send only the groups that are assigned to the application"
+        ))
+    };
+    let mut url = issuer.endpoint("userinfo_endpoint")?;
+    url.set_path("/v1.0/me/getMemberGroups");
+    let request = issuer.client.post(url.clone()).bearer_auth(access_token);
+    let request = request
+        .header(CONTENT_TYPE, "application/json")
+        .body(r#"{"securityEnabledOnly":false}"#);
+    let answer = send(&url, request).await;
+    let answer = answer.map_err(|error| unavailable(failed(error.to_string())))?;
+    match &answer["value"] {
+        groups @ Value::Array(_) => Ok(groups.clone()),
+        _ => Err(failed(
+            error_in(&answer).unwrap_or_else(|| "it sent no list".to_owned()),
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_the_address_that_was_verified_gives_a_role() {
+        let sso = Sso {
+            admin_emails: vec!["kim@a.example".into()],
+            ..Sso::default()
+        };
+        let claims = |email: &str, verified: Value| json!({"email": email, "email_verified": verified});
+        for (mut token, user_info, is_admin) in [
+            (claims("Kim@A.example", json!(true)), json!({}), true),
+            (json!({}), claims("kim@a.example", json!("true")), true),
+            (claims("kim@a.example", json!("false")), json!({}), false),
+            (claims("\u{212a}im@a.example", json!(true)), json!({}), false),
+            (
+                json!({"email": "kim@a.example"}),
+                claims("x@a.example", json!(true)),
+                false,
+            ),
+            (
+                json!({"email_verified": true}),
+                json!({"email": "kim@a.example"}),
+                false,
+            ),
+            (
+                json!({"preferred_username": "kim@a.example", "email_verified": true}),
+                json!({}),
+                false,
+            ),
+        ] {
+            merge(&mut token, &user_info, &sso);
+            assert_eq!(Account::of(&sso, &token).role.is_ok(), is_admin, "{token}");
+        }
+    }
+
+    #[test]
+    fn names_keep_their_script_and_cannot_control_a_terminal() {
+        for (claims, shown) in [
+            (
+                json!({"name": "田中\n太郎\u{202e}", "email": "T@a.example"}),
+                "田中 太郎 <t@a.example>",
+            ),
+            (
+                json!({"given_name": "Le\u{302}", "preferred_username": "l@a.example"}),
+                "Lê <l@a.example>",
+            ),
+            (json!({"name": "田".repeat(200)}), &"田".repeat(85)),
+        ] {
+            assert_eq!(Account::of(&Sso::default(), &claims).profile.to_string(), shown);
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! Finds the principals that someone means by a name or an e-mail address.
+
+use std::collections::BTreeSet;
+
+use reeve_domain::State;
+use reeve_domain::identity::profile;
+use unicode_normalization::UnicodeNormalization;
+
+/// The principals with this id, user name, full name or address, or else those whose name has all of its words.
+pub fn find(state: &State, text: &str) -> BTreeSet<String> {
+    let wanted = fold(text);
+    if wanted.is_empty() {
+        return BTreeSet::new();
+    }
+    let is_exact = |id: &&String| {
+        let short = profile::short_id(id);
+        let mut names = profile::emails(state, id);
+        names.extend([id.as_str(), short]);
+        names.extend(short.rsplit('/').next());
+        if let Some((stem, _suffix)) = short.rsplit_once('-')
+            && let Some(user) = stem.strip_prefix("sso/")
+        {
+            names.extend([stem, user]);
+        }
+        if let Some(known) = state.identities.profiles.get(*id) {
+            names.insert(&known.display_name);
+            names.extend(known.email.split('@').next());
+        }
+        names.iter().any(|name| fold(name) == wanted)
+    };
+    let exact: BTreeSet<String> = state.principals.keys().filter(is_exact).cloned().collect();
+    if !exact.is_empty() {
+        return exact;
+    }
+    let profiles = state.identities.profiles.iter();
+    let similar = profiles.filter(|(_, known)| has_words(&known.display_name, text));
+    similar.map(|(id, _)| id.clone()).collect()
+}
+
+/// Keyboards and providers compose the same letter in different ways.
+fn fold(text: &str) -> String {
+    text.trim().nfkd().flat_map(char::to_lowercase).collect()
+}
+
+/// Ignores accents and the order of words. In other scripts than Latin a part is enough, since some have no spaces.
+fn has_words(name: &str, wanted: &str) -> bool {
+    let plain = |text: &str| {
+        let text = fold(text).replace(|c| matches!(c, '\u{300}'..='\u{36f}'), "");
+        text.replace('đ', "d").replace([',', '.', '-'], " ")
+    };
+    let (name, wanted) = (plain(name), plain(wanted));
+    let has = |word: &str| match word.is_ascii() {
+        true => name.split(' ').any(|own| own == word),
+        false => name.replace(' ', "").contains(word),
+    };
+    !wanted.trim().is_empty() && wanted.split_whitespace().all(has)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_is_found_as_people_type_it() {
+        for (name, typed, expected) in [
+            ("Đặng Thị Lan", "lan DANG", true),
+            ("Lê, Lan", "Le\u{302}", true),
+            ("Ольга Иванова", "ольга", true),
+            ("田中 太郎", "田中太郎", true),
+            ("Alan Roy", "lan", false),
+            ("Alan Roy", ".", false),
+        ] {
+            assert_eq!(has_words(name, typed), expected, "{name}, {typed}");
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! The console page that a person asked for, which they reach after signing in.
+
+use axum::response::Html;
+use http::Uri;
+use url::form_urlencoded;
+
+use super::{SIGN_IN_PAGE, parameter};
+
+/// Encoded in a redirect or a cookie, it must fit the 4 kB that nginx allows a response's headers.
+const BYTES_MAX: usize = 800;
+
+/// A path on this site, with its query. The default is the overview.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Destination(Option<String>);
+
+impl Destination {
+    /// Gives the default for anything that could lead to another site, or into another sign-in.
+    pub fn parse(text: &str) -> Destination {
+        let path = text.split('?').next().unwrap_or_default();
+        let first = path.strip_prefix('/').and_then(|rest| rest.split('/').next());
+        let is_page = first.is_some_and(|first| !matches!(first, "" | "session")) && path != SIGN_IN_PAGE;
+        let has_dot_segment = path.contains("/.") || path.to_ascii_lowercase().contains("/%2e");
+        let is_plain = text
+            .bytes()
+            .all(|byte| byte.is_ascii_graphic() && !br#"\"<>#"#.contains(&byte));
+        Destination(
+            (is_page && is_plain && !has_dot_segment && text.len() <= BYTES_MAX).then(|| text.to_owned()),
+        )
+    }
+
+    /// Reads the parameter `next`.
+    pub fn from_query(uri: &Uri) -> Destination {
+        Destination::parse(&parameter(uri.query(), "next"))
+    }
+
+    pub fn as_str(&self) -> &str {
+        self.0.as_deref().unwrap_or("/")
+    }
+
+    /// Adds the parameter `next` to a URL.
+    pub fn after(&self, url: &str) -> String {
+        let Some(next) = &self.0 else {
+            return url.to_owned();
+        };
+        let separator = if url.contains('?') { '&' } else { '?' };
+        let next: String = form_urlencoded::byte_serialize(next.as_bytes()).collect();
+        format!("{url}{separator}next={next}")
+    }
+
+    /// A page that leads there. After a redirect, the navigation would still count as coming from another site, and the
+    /// browser would hold back the `SameSite=Strict` cookie.
+    pub(super) fn page(&self) -> Html<String> {
+        let url = self.as_str().replace('&', "&amp;");
+        Html(format!(
+            "<!doctype html><html lang=\"en\"><meta charset=\"utf-8\">\
+             <meta http-equiv=\"refresh\" content=\"0; url={url}\"><title>Reeve</title><a href=\"{url}\">Continue</a></html>"
+        ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_page_of_this_site_is_kept() {
+        let page = "/audit?person=a%40b.example&since=2h";
+        let uri = Destination::parse(page)
+            .after("/sign-in?notice=ended")
+            .parse()
+            .unwrap();
+        assert_eq!(Destination::from_query(&uri).as_str(), page);
+        for text in [
+            "",
+            "https://other.example",
+            "//other.example",
+            "/\\other.example",
+            "/\t/other.example",
+            "/a\"><b>",
+            "/session/link?code=a",
+            "/a/../session/sso",
+            "/a/%2E%2E/session/sso",
+            "/sign-in",
+            &"/a".repeat(BYTES_MAX),
+        ] {
+            assert_eq!(Destination::parse(text).as_str(), "/", "{text}");
+        }
+    }
+}

@@ -82,6 +82,7 @@ if [ "$purpose" = test ] || [ "$purpose" = ci ]; then
     command -v javac >/dev/null || missing+=(default-jdk-headless)
     [ -e /usr/share/java/postgresql.jar ] || missing+=(libpostgresql-jdbc-java)
     command -v haproxy >/dev/null || [ -x /usr/sbin/haproxy ] || missing+=(haproxy)
+    command -v nginx >/dev/null || [ -x /usr/sbin/nginx ] || missing+=(nginx)
     command -v nats-server >/dev/null || [ -x /usr/sbin/nats-server ] || missing+=(nats-server)
     command -v redis-server >/dev/null || missing+=(redis-server)
     command -v tinyproxy >/dev/null || missing+=(tinyproxy-bin)

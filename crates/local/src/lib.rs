@@ -19,6 +19,7 @@ mod fault_proxy;
 mod fleet;
 pub mod http;
 pub mod leak_scan;
+pub mod nginx;
 mod node;
 mod poll;
 mod port_plan;

@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::io;
+use std::time::Duration;
 
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
@@ -25,6 +26,10 @@ use crate::gateway::GatewayChannel;
 pub(super) const JSON: &str = "application/json";
 pub(super) const JSON_LINES: &str = "application/x-ndjson";
 pub(super) const BINARY: &str = "application/octet-stream";
+/// Makes nginx pass each part of a response on at once.
+const UNBUFFERED: [(&str, &str); 1] = [("x-accel-buffering", "no")];
+/// Proxies close a response that is silent for long, nginx after a minute.
+const KEEP_ALIVE: Duration = Duration::from_secs(15);
 
 pub(super) async fn call(
     route: &'static Route,
@@ -81,7 +86,17 @@ fn json_lines(route: &'static Route, stream: Streaming<DynamicMessage>) -> Respo
         let failed = |status| format!("{}\n", ApiError::of_call(route, status).to_json()).into_bytes();
         Ok::<_, Infallible>(text.unwrap_or_else(failed))
     });
-    ([(CONTENT_TYPE, JSON_LINES)], Body::from_stream(lines)).into_response()
+    // JSON allows spaces before a value, whereas an empty line would fail in a client that parses each line.
+    let lines = futures::stream::unfold(lines, |mut lines| async move {
+        let next = tokio::time::timeout(KEEP_ALIVE, lines.next()).await;
+        Some((next.unwrap_or_else(|_| Some(Ok(b" ".to_vec())))?, lines))
+    });
+    (
+        [(CONTENT_TYPE, JSON_LINES)],
+        UNBUFFERED,
+        Body::from_stream(lines.fuse()),
+    )
+        .into_response()
 }
 
 /// An error ends the connection before the last chunk, so that no client takes a part for the file.
@@ -91,7 +106,7 @@ fn download(stream: Streaming<DynamicMessage>) -> Response {
         let data: Option<Bytes> = data.and_then(|value| value.as_bytes().cloned());
         data.unwrap_or_default()
     });
-    ([(CONTENT_TYPE, BINARY)], Body::from_stream(chunks)).into_response()
+    ([(CONTENT_TYPE, BINARY)], UNBUFFERED, Body::from_stream(chunks)).into_response()
 }
 
 fn internal(cause: impl std::fmt::Display) -> Status {

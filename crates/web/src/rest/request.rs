@@ -75,6 +75,10 @@ impl<'a> Builder<'a> {
         for parameter in route.parameters_in(Place::Header) {
             let text = match headers.get(parameter.name.as_str()).map(|value| value.to_str()) {
                 Some(Ok("*")) if parameter.name == IF_MATCH => continue,
+                // A proxy that compresses a response marks its ETag as weak. It still names the tenant's exact version.
+                Some(Ok(text)) if parameter.name == IF_MATCH => {
+                    text.trim_start_matches("W/").trim_matches('"').to_owned()
+                }
                 Some(Ok(text)) => text.trim_matches('"').to_owned(),
                 Some(Err(_)) => return Err(error::field(&parameter.name, "must be ASCII")),
                 None if parameter.name == IDEMPOTENCY_KEY => uuid::Uuid::new_v4().to_string(),

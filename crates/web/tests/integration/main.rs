@@ -7,4 +7,5 @@ mod documents;
 mod fixture;
 mod fuzz;
 mod listener;
+mod proxy;
 mod rest;

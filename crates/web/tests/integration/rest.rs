@@ -21,6 +21,7 @@ async fn a_portal_manages_tenants_over_rest() -> Result<()> {
         .context("idempotency")?;
     lists_have_pages(&admin).await.context("pages")?;
     a_stale_etag_changes_nothing(&admin).await.context("etags")?;
+    crate::proxy::check(&admin, files.path()).await.context("nginx")?;
     tokens_have_the_rights_of_their_role(&fleet, &admin)
         .await
         .context("roles")?;

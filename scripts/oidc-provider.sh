@@ -6,7 +6,7 @@ set -euo pipefail
 cd "$(dirname "$0")/../tests/sso"
 
 command -v npm >/dev/null || { echo "oidc-provider: npm is missing; try: scripts/setup.sh test" >&2 && exit 1; }
-files=(package.json package-lock.json provider.js eslint.config.js tsconfig.json)
+files=(package.json package-lock.json provider.js dialects.js eslint.config.js tsconfig.json)
 kept=$HOME/.cache/reeve/oidc-provider/$(cat "${files[@]}" | sha256sum | cut -c 1-16)
 mkdir -p "${kept%/*}"
 exec 9>"${kept%/*}/lock"
@@ -23,7 +23,7 @@ fi
 
 if [ "${1-}" = lint ]; then
     cd "$kept"
-    node_modules/.bin/eslint --max-warnings 0 provider.js
+    node_modules/.bin/eslint --max-warnings 0 provider.js dialects.js
     node_modules/.bin/tsc
 else
     echo "$kept"

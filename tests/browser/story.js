@@ -188,7 +188,21 @@ async function beRevokedHalfWay(page) {
   assert.equal(await ask("sql SELECT count(*) FROM patient"), "2");
 }
 
+/**
+ * The browser holds back the session's cookie from such a link.
+ * @param {import("playwright-core").Page} page
+ */
+async function followLinkFromAnotherSite(page) {
+  const tab = await page.context().newPage();
+  await tab.setContent(`<a href="${new URL("/audit?since=2h", page.url()).href}">Open</a>`);
+  await Promise.all([tab.waitForRequest(/sign-in/), tab.getByRole("link").click()]);
+  await heading(tab, "Audit log");
+  assert.equal(new URL(tab.url()).search, "?since=2h");
+  await tab.close();
+}
+
 await run(async (page) => {
+  await followLinkFromAnotherSite(page);
   for (const part of [createByKeyboard, backUpAndRestore, watchSwitchover, failRollout, checkEveryPage, loseLeaderAndQuorum, beRevokedHalfWay]) {
     console.error(part.name);
     await part(page);

@@ -32,6 +32,7 @@ const OF_PROGRAMS: &[(&str, &str)] = &[
     ("RedeemSignInLink", "the web listener"),
     ("StartBrowserSignIn", "the web listener"),
     ("FinishBrowserSignIn", "the web listener"),
+    ("BackChannelLogout", "the web listener"),
     ("RecoverTenant", "`reeve group recover` of release 0.1"),
     ("GetBackupStore", "the agent"),
     ("GetBackupKey", "the agent"),

@@ -171,7 +171,43 @@ pub(super) fn specs(world: &TestFleet) -> Vec<RpcSpec> {
             Caller::Nobody,
             json!({"token": "unknown", "state": "unknown", "code": "unknown"}),
             refused(Reason::SignInFailed),
-            vec![("token", secret()), ("state", secret()), ("code", secret())],
+            vec![
+                ("token", secret()),
+                ("state", secret()),
+                ("code", secret()),
+                ("error", secret()),
+                ("error_description", secret()),
+            ],
+        ),
+        spec(
+            "IdentityService/BackChannelLogout",
+            Caller::Nobody,
+            json!({"token": "unknown"}),
+            refused(Reason::WrongState),
+            vec![(
+                "token",
+                FieldKind::Text(|text| !text.is_empty() && is_line(text, 4 << 10)),
+            )],
+        ),
+        spec(
+            "IdentityService/ListPeople",
+            Caller::Admin,
+            json!({}),
+            BaselineOutcome::Done,
+            all([page(), read()]),
+        ),
+        spec(
+            "IdentityService/UpdatePerson",
+            Caller::Admin,
+            json!({"requestId": "bad-1", "principalId": "spiffe://hospital/sso/unknown"}),
+            refused(Reason::PrincipalNotFound),
+            vec![
+                ("request_id", REQUEST_ID),
+                ("principal_id", NEVER),
+                ("display_name", FieldKind::Text(|text| is_line(text, 256))),
+                ("email", EMPTY_OR_NOT),
+                ("validate_only", ANY),
+            ],
         ),
     ]
 }

@@ -95,7 +95,11 @@ fn nodes(csr: &str) -> Vec<RpcSpec> {
             fields: all([
                 vec![
                     ("tenant", EMPTY_OR_NOT),
-                    ("person", FieldKind::Text(|text| text.len() <= 500)),
+                    // A legal name that no principal has is refused with another reason.
+                    (
+                        "person",
+                        FieldKind::OnlyBad(&FieldKind::Text(|text| text.len() <= 500)),
+                    ),
                     ("action", FieldKind::Text(|text| text.len() <= 500)),
                     ("text", FieldKind::Text(|text| text.len() <= 500)),
                     ("since", EMPTY_OR_NOT),

@@ -63,7 +63,9 @@ async fn strangers_get_nothing(admin: &Person<'_>) -> Result<()> {
         );
         ensure!(!policy.contains("unsafe") && response.headers()["x-content-type-options"] == "nosniff");
     }
-    ensure!(location(&stranger.post("/new-tenant", &[("step", "run")]).await?) == "/sign-in");
+    ensure!(
+        location(&stranger.post("/new-tenant", &[("step", "run")]).await?) == "/sign-in?next=%2Fnew-tenant"
+    );
     let foreign = admin
         .console
         .post_from("http://other.example", "/new-tenant", &[("step", "run")])
@@ -335,7 +337,16 @@ async fn roles_limit_what_is_shown(admin: &Person<'_>) -> Result<()> {
     admin
         .changes(&find(&sessions, ">auditing<.*?href=\"([^\"]*)")?, &[], "", &[])
         .await?;
-    let principals = admin.sees("/access", 200, &[]).await?;
+    let edit = find(
+        &admin.sees("/access", 200, &[]).await?,
+        "href=\"([^\"]*auditing/edit)",
+    )?;
+    admin
+        .changes(&edit, &[("display_name", "Kiểm toán")], "", &[])
+        .await?;
+    let principals = admin
+        .sees("/access", 200, &["Kiểm toán (person/auditing)"])
+        .await?;
     admin
         .changes(
             &find(&principals, "href=\"([^\"]*operating/revoke)")?,
@@ -345,7 +356,7 @@ async fn roles_limit_what_is_shown(admin: &Person<'_>) -> Result<()> {
         )
         .await?;
     for person in [auditor, operator] {
-        ensure!(location(&person.console.get("/tenants").await?) == "/sign-in?notice=ended");
+        ensure!(location(&person.console.get("/tenants").await?) == "/sign-in?notice=ended&next=%2Ftenants");
     }
     Ok(())
 }

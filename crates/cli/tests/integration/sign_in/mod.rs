@@ -1,6 +1,8 @@
 //! Single sign-on against a real provider, sign-in links and API tokens, on one registry of three nodes.
 
 mod fixture;
+mod people;
+mod providers;
 
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -28,12 +30,16 @@ struct World {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn people_sign_in_and_scripts_use_tokens() -> Result<()> {
-    let mut world = World::start().await?;
+    let mut world = World::start(3).await?;
     world.tokens().await.context("tokens")?;
     world.links().await.context("links")?;
     world.login().await.context("reeve login")?;
     world.invalid_id_tokens().await.context("invalid ID tokens")?;
     world.code_flow().await.context("the code flow")?;
+    world.names().await.context("names")?;
+    world.refused_sign_in().await.context("a refused sign-in")?;
+    world.back_channel_logout().await.context("back-channel logout")?;
+    world.revocation().await.context("revocation")?;
     world.audit().await.context("the audit log")?;
     world.outages().await.context("outages")?;
     world.fleet.shutdown().await
@@ -52,7 +58,7 @@ fn text(value: &Value) -> &str {
 }
 
 impl World {
-    async fn start() -> Result<World> {
+    async fn start(nodes: u64) -> Result<World> {
         let provider = Provider::start().await?;
         let home = tempfile::tempdir()?;
         let secret = home.path().join("client.secret");
@@ -63,7 +69,7 @@ impl World {
             provider.issuer,
             secret.display()
         );
-        let builder = Fleet::builder().nodes(3).regions::<String>([]).direct();
+        let builder = Fleet::builder().nodes(nodes).regions::<String>([]).direct();
         let fleet = builder.node_settings(settings.parse()?).start().await?;
         let web = fleet.node(1)?.web_url();
         provider
@@ -126,7 +132,12 @@ impl World {
     /// Makes the device flow's calls, and then the last one again. Returns the role or the error of each.
     async fn device_flow(&self, settings: Value) -> Result<[String; 2]> {
         self.provider.set(settings).await?;
-        let mut client = self.fleet.node(2)?.api().identities();
+        let mut client = self
+            .fleet
+            .node(2)
+            .or_else(|_| self.fleet.node(1))?
+            .api()
+            .identities();
         let started = client
             .start_device_sign_in(v1::StartDeviceSignInRequest {})
             .await?
@@ -392,7 +403,8 @@ impl World {
         let failed = async |browser: &mut Browser, url: &str| -> Result<()> {
             let page = browser.get(url).await?;
             ensure!(
-                page.location.ends_with("notice=sso-failed") && page.set_cookies.is_empty(),
+                page.location.ends_with("notice=sso-failed")
+                    && !browser.cookies.contains_key("reeve_session"),
                 "{page:?}"
             );
             Ok(())

@@ -148,7 +148,7 @@ async fn graph_groups(issuer: &Issuer, access_token: &str) -> Result<Value, Erro
     let failed = |cause: String| {
         Error::Rejected(format!(
             "the person has too many groups for an ID token, and Microsoft Graph did not list them ({cause}); add \
-             User.Read to sso.scopes, or have the provider send only the groups that are assigned to the application"
+             User.Read and GroupMember.Read.All to sso.scopes, or have the provider send fewer groups"
         ))
     };
     let mut url = issuer.endpoint("userinfo_endpoint")?;

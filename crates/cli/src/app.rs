@@ -512,6 +512,7 @@ mod tests {
             "key check",
             "key export",
             "principal ls",
+            "principal edit",
             "principal revoke",
             "principal reinstate",
             "policy apply",

@@ -109,6 +109,11 @@ pub(super) fn render(
                     ("repo1-s3-key", keys.access_key),
                     ("repo1-s3-key-secret", keys.secret_key),
                 ]),
+                None if options.instance_role
+                    && std::env::var("AWS_WEB_IDENTITY_TOKEN_FILE").is_ok_and(|file| !file.is_empty()) =>
+                {
+                    global.push(("repo1-s3-key-type", "web-id".to_owned()));
+                }
                 None if options.instance_role => global.push(("repo1-s3-key-type", "auto".to_owned())),
                 None => return Err(unsupported(format!("store {} has no keys", store.name))),
             }

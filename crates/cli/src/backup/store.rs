@@ -67,7 +67,7 @@ pub(crate) struct Bucket {
     /// A file with the secret key; by default AWS_SECRET_ACCESS_KEY is used
     #[arg(long, requires = "access_key_file", value_name = "FILE")]
     secret_key_file: Option<PathBuf>,
-    /// Let each agent use the role of its EC2 instance, instead of keys
+    /// Let each agent use the role of its pod, container or EC2 instance, instead of keys
     #[arg(long, conflicts_with = "access_key_file")]
     instance_role: bool,
     /// A PEM file with the only CAs to trust for the endpoint

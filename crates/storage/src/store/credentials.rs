@@ -26,7 +26,8 @@ pub(super) fn provider(
     settings: &S3Settings,
     inline: &Inline,
 ) -> Result<AwsCredentialProvider, StoreError> {
-    if settings.instance_role {
+    let has_keys = inline.keys.is_some() || !settings.access_key_file.as_os_str().is_empty();
+    if settings.instance_role || (!has_keys && instance_role::is_in_environment()) {
         return instance_role::provider(bucket, settings);
     }
     let keys = match inline.keys.clone() {

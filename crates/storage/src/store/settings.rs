@@ -25,7 +25,7 @@ pub struct S3Settings {
     pub secret_key_file: PathBuf,
     /// A file with the session token, for temporary keys.
     pub session_token_file: PathBuf,
-    /// Uses the keys of the EC2 instance's role, instead of files or the environment.
+    /// Uses the role of the pod, the container or the EC2 instance, instead of access keys.
     pub instance_role: bool,
     /// The URL of the instance metadata service. It is contacted only with `instance_role`.
     pub metadata_endpoint: String,

@@ -95,6 +95,15 @@ pub fn reads_entry(known: Versions, format: u16) -> bool {
 pub fn since(command: &Command) -> u32 {
     match command {
         Command::Found(order) => order.version,
+        Command::Keys(order) if order.needs_release_0_3() => RELEASE_0_3,
+        Command::ReportAlerts(order)
+            if order
+                .raised
+                .iter()
+                .any(|alert| alert.kind == alert::Kind::KeyProviderFailing) =>
+        {
+            RELEASE_0_3
+        }
         Command::ReportSilence(_) => RELEASE_0_3,
         Command::ReportDamage(_) => RELEASE_0_3,
         Command::ReportAlerts(order) if order.raised.iter().any(|alert| alert.kind.is_about_integrity()) => {

@@ -119,6 +119,17 @@ impl KeyRing {
         KeyRing::load(KeyFile::read(path)?, None, None)
     }
 
+    /// Opens a ring as a starting node would, but never with a recovery key. It calls the provider.
+    pub fn check_provider(mut file: KeyFile, ring: &Ring) -> Result<(), Error> {
+        let Err(error) = provider::unwrap_key(&ring.provider, &file.roots, &ring.wrapped_key) else {
+            return Ok(());
+        };
+        // An exported ring in the key file may have a corrected address.
+        file.provider.take_if(|provider| *provider == ring.provider);
+        file.recovery.clear();
+        KeyRing::new(file).unlock(ring, None).map(drop).map_err(|_| error)
+    }
+
     /// The active ring, encrypted.
     pub fn ring(&self) -> Option<Arc<Ring>> {
         self.inner.read().active.as_ref().map(|(ring, _)| ring.clone())
@@ -396,8 +407,11 @@ fn first_ring(key: &RootKey) -> (Ring, Body) {
 }
 
 fn replace_provider(ring: &mut Ring, mut provider: Provider) -> Result<(), Error> {
-    if provider.kind == ProviderKind::File {
-        provider.key = provider::read_file(&provider)?.kid();
+    match provider.kind {
+        ProviderKind::File => provider.key = provider::read_file(&provider)?.kid(),
+        // An alias can be pointed at a key that does not open the ring.
+        ProviderKind::AwsKms => provider.key = provider::kms_arn(&provider)?,
+        ProviderKind::Vault => {}
     }
     let former = std::mem::replace(&mut ring.provider, provider);
     if former.kind == ProviderKind::File {

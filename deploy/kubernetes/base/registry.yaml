@@ -1,3 +1,9 @@
+# The nodes' identity for Vault or AWS. It has no rights in Kubernetes.
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: reeve-registry
+---
 # The admin pod fills it.
 apiVersion: v1
 kind: Secret
@@ -45,6 +51,7 @@ spec:
     metadata:
       labels: { app.kubernetes.io/name: reeve-registry }
     spec:
+      serviceAccountName: reeve-registry
       automountServiceAccountToken: false
       terminationGracePeriodSeconds: 60
       enableServiceLinks: false
@@ -98,11 +105,17 @@ spec:
             - { name: data, mountPath: /var/lib/reeve }
             - { name: invitations, mountPath: /invitations, readOnly: true }
             - { name: tmp, mountPath: /tmp }
+            - { name: vault-token, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true }
       volumes:
         - name: invitations
           secret: { secretName: reeve-registry-invitations }
         - name: tmp
           emptyDir: { medium: Memory }
+        # For Vault's Kubernetes login. The Kubernetes API does not accept a token with this audience.
+        - name: vault-token
+          projected:
+            sources:
+              - serviceAccountToken: { path: token, audience: vault, expirationSeconds: 3600 }
   volumeClaimTemplates:
     - metadata:
         name: data

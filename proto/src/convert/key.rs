@@ -4,7 +4,7 @@ use reeve_domain::digest;
 
 use crate::v1;
 
-/// For a new provider: its settings in the order of their field numbers, each on a line.
+/// For a new provider: its settings in the order of their field numbers, each on a line. An empty `ca_file` has none.
 pub fn provider_subject(provider: &v1::KeyProviderSettings) -> String {
     let v1::KeyProviderSettings {
         kind,
@@ -19,8 +19,9 @@ pub fn provider_subject(provider: &v1::KeyProviderSettings) -> String {
         role,
         region,
         access_key_file,
+        ca_file,
     } = provider.clone();
-    [
+    let mut lines = vec![
         kind,
         key,
         secret_file,
@@ -33,8 +34,9 @@ pub fn provider_subject(provider: &v1::KeyProviderSettings) -> String {
         role,
         region,
         access_key_file,
-    ]
-    .join("\n")
+    ];
+    lines.extend(Some(ca_file).filter(|path| !path.is_empty()));
+    lines.join("\n")
 }
 
 /// For a new recovery key: its public half in hex.

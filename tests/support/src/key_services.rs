@@ -201,21 +201,50 @@ impl Vault {
 
 /// The requests to the transit engine in Vault's audit log.
 pub fn transit_calls(audit: &Path) -> Result<usize> {
-    let is_call = |line: &&str| line.contains(r#""type":"request""#) && line.contains(r#""path":"transit/"#);
+    calls(audit, "transit/")
+}
+
+/// The requests in Vault's audit log whose path begins like this.
+pub fn calls(audit: &Path, path: &str) -> Result<usize> {
+    let path = format!(r#""path":"{path}"#);
+    let is_call = |line: &&str| line.contains(r#""type":"request""#) && line.contains(&path);
     Ok(fs::read_to_string(audit)?.lines().filter(is_call).count())
 }
 
-/// Answers as Kubernetes' TokenReview API does. Only [`JWT`] is valid.
-fn review_token(mut stream: TcpStream) -> Result<()> {
-    let (mut reader, mut line, mut length) = (BufReader::new(stream.try_clone()?), String::new(), 0);
+/// Starts a server that redirects each request to `active`, as a standby does, and returns its address.
+pub fn standby_of(active: String) -> Result<String> {
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let address = format!("http://{}", listener.local_addr()?);
+    let redirect = move |mut stream: TcpStream| -> Result<()> {
+        let (path, _) = read_request(&stream)?;
+        Ok(write!(
+            stream,
+            "HTTP/1.1 307 Temporary Redirect\r\nLocation: {active}{path}\r\nContent-Length: 0\r\n\r\n"
+        )?)
+    };
+    std::thread::spawn(move || listener.incoming().flatten().try_for_each(redirect));
+    Ok(address)
+}
+
+/// The path and the body.
+fn read_request(stream: &TcpStream) -> Result<(String, Vec<u8>)> {
+    let (mut reader, mut first, mut line, mut length) =
+        (BufReader::new(stream), String::new(), String::new(), 0);
+    reader.read_line(&mut first)?;
     while reader.read_line(&mut line)? > 2 {
         if let Some(value) = line.to_ascii_lowercase().strip_prefix("content-length:") {
             length = value.trim().parse()?;
         }
         line.clear();
     }
-    let mut request = vec![0; length];
-    reader.read_exact(&mut request)?;
+    let mut body = vec![0; length];
+    reader.read_exact(&mut body)?;
+    Ok((first.split(' ').nth(1).context("no path")?.to_owned(), body))
+}
+
+/// Answers as Kubernetes' TokenReview API does. Only [`JWT`] is valid.
+fn review_token(mut stream: TcpStream) -> Result<()> {
+    let (_, request) = read_request(&stream)?;
     let status = json!({
         "authenticated": String::from_utf8_lossy(&request).contains(JWT),
         "audiences": ["vault"],
@@ -267,11 +296,18 @@ impl Kms {
         Ok(response)
     }
 
+    /// Makes a call of the KMS API.
+    pub fn call(&self, action: &str, body: Value) -> Result<Value> {
+        let headers = format!(
+            "X-Amz-Target: TrentService.{action}\r\nContent-Type: application/x-amz-json-1.1\r\n\
+            Authorization: AWS4-HMAC-SHA256 Credential=testing/20250101/us-east-1/kms/aws4_request, SignedHeaders=host, Signature=0\r\n"
+        );
+        self.process.post("/", &headers, &body)
+    }
+
     /// Returns the new key's id.
     pub fn create_key(&self) -> Result<String> {
-        let headers = "X-Amz-Target: TrentService.CreateKey\r\nContent-Type: application/x-amz-json-1.1\r\n\
-            Authorization: AWS4-HMAC-SHA256 Credential=testing/20250101/us-east-1/kms/aws4_request, SignedHeaders=host, Signature=0\r\n";
-        let created = self.process.post("/", headers, &json!({}))?;
+        let created = self.call("CreateKey", json!({}))?;
         Ok(created["KeyMetadata"]["KeyId"]
             .as_str()
             .context("no key id")?

@@ -34,7 +34,7 @@ const LOWER_CASE: [&str; 20] = [
 const LOWER_CASE_NAME: [&str; 3] = ["create", "init", "join-token"];
 
 /// Fields of the API, and the arguments that fill them. Other fields are matched by the last part of their name.
-const ARGUMENTS: [(&str, &[&str]); 25] = [
+const ARGUMENTS: [(&str, &[&str]); 26] = [
     ("rules", &["mask", "rules"]),
     ("secret_key", &["mask_key_file", "secret_key"]),
     ("expire_after", &["expire_after", "after"]),
@@ -57,6 +57,7 @@ const ARGUMENTS: [(&str, &[&str]); 25] = [
     ("tenant.settings", &["setting"]),
     ("s3.region", &["s3_region"]),
     ("s3.ca_pem", &["ca_file"]),
+    ("provider.ca_file", &["node_ca_file"]),
     ("keys.access_key", &["access_key_file"]),
     ("keys.secret_key", &["secret_key_file"]),
     ("to_group", &["to"]),

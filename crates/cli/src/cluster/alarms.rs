@@ -47,6 +47,7 @@ pub struct Alarm {
 pub fn alarms(picture: &ClusterView) -> Vec<Alarm> {
     let mut found = AlarmList(super::expiry::alarms(&picture.holders, picture.now));
     found.0.extend_from_slice(&picture.group_alarms);
+    found.0.extend_from_slice(&picture.key_alarms);
     found.group(picture);
     found.alike(picture);
     for node in &picture.best.nodes {

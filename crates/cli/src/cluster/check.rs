@@ -13,7 +13,7 @@ use crate::output::{Page, Show};
 use crate::session::Session;
 
 /// Each question, and the alarms that answer it with no.
-const QUESTIONS: [(&str, &[&str]); 18] = [
+const QUESTIONS: [(&str, &[&str]); 19] = [
     ("a node answers and accepts your identity", &[]),
     ("every node answers", &["unreachable", "silent"]),
     ("a quorum follows a leader", &["no_leader", "quorum_lost"]),
@@ -39,6 +39,10 @@ const QUESTIONS: [(&str, &[&str]); 18] = [
         &["backup_overdue", "backup_failing", "backup_unknown", "no_backup"],
     ),
     ("no certificate expires soon", &["certificate_ends"]),
+    (
+        "no node reports a failing key provider",
+        &["key_provider_failing", "key_provider_unchecked"],
+    ),
     ("all clocks agree", &["clock_skew"]),
     (
         "every group has a primary, and a safe standby if it has standbys",
@@ -136,6 +140,7 @@ pub async fn fetch_view(session: &Session) -> Result<ClusterView, Failure> {
     }
     picture.holders = super::expiry::holders(session).await?;
     picture.group_alarms = super::groups::alarms(session, picture.leader().is_some()).await?;
+    picture.key_alarms = super::key_provider::alarms(session, picture.leader().is_some()).await?;
     Ok(picture)
 }
 

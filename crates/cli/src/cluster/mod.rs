@@ -8,6 +8,7 @@ mod expiry;
 mod groups;
 pub(crate) mod init;
 mod join_token;
+mod key_provider;
 mod membership;
 pub(crate) mod node_status;
 mod remove_node;

@@ -25,6 +25,7 @@ pub struct ClusterView {
     pub holders: Vec<super::expiry::Holder>,
     /// Problems of groups. Only `cluster check` looks for them.
     pub group_alarms: Vec<super::alarms::Alarm>,
+    pub key_alarms: Vec<super::alarms::Alarm>,
 }
 
 /// What one node said of itself, or why it did not.
@@ -91,6 +92,7 @@ impl ClusterView {
             now,
             holders: Vec::new(),
             group_alarms: Vec::new(),
+            key_alarms: Vec::new(),
         }
     }
 

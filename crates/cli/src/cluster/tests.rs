@@ -281,7 +281,7 @@ fn a_check_ticks_what_is_well_and_says_what_to_do_about_the_rest() {
     let well = CheckReport::of(&picture(|_, _| {}, &[]));
     assert!(well.passed);
     let text = well.table();
-    assert_eq!(text.matches("✓ ").count(), 18, "{text}");
+    assert_eq!(text.matches("✓ ").count(), 19, "{text}");
     assert!(text.ends_with("\nhealthy"), "{text}");
 
     let full = |id, response: &mut v1::GetClusterResponse| {

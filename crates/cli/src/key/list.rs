@@ -18,6 +18,7 @@ pub(super) struct Keys {
     waiting_for: Vec<String>,
     key_files: Vec<String>,
     warnings: Vec<String>,
+    provider_failures: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -60,6 +61,7 @@ impl From<v1::ListKeysResponse> for Keys {
             waiting_for: wire.waiting_for,
             key_files: wire.key_files,
             warnings: wire.warnings,
+            provider_failures: wire.provider_failures,
         }
     }
 }
@@ -94,6 +96,7 @@ impl Show for Keys {
         facts.extend(self.waiting_for.iter().map(|what| ("waiting for", what.clone())));
         facts.extend(self.key_files.iter().map(|file| ("remove", file.clone())));
         facts.extend(self.warnings.iter().map(|warning| ("warning", warning.clone())));
+        facts.extend(self.provider_failures.iter().map(|why| ("failure", why.clone())));
         let head = ["ID", "KIND", "STATE", "CREATED", "NEEDED BY"].map(col);
         table(head, self.keys.iter().map(row)).and(pairs(facts))
     }

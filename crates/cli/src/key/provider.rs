@@ -36,10 +36,13 @@ pub(super) struct Provider {
     /// The URL of Vault, or of KMS if it is not the region's
     #[arg(long, value_name = "URL")]
     address: Option<String>,
-    /// A PEM file on this machine with the only CAs to trust for the address
+    /// A PEM file on this machine with the only CAs to trust for the address; the ring keeps a copy
     #[arg(long, value_name = "FILE")]
     ca_file: Option<PathBuf>,
-    /// How nodes log in; `token` also stands for AWS access keys
+    /// On every node: such a PEM file, which is read for each call and so may be renewed
+    #[arg(long, value_name = "PATH", conflicts_with = "ca_file")]
+    node_ca_file: Option<String>,
+    /// How nodes log in; `token` also stands for AWS access keys, and `instance-role` for the role of a pod or task
     #[arg(long, default_value = "token", value_parser = ["token", "approle", "kubernetes", "instance-role"])]
     auth: String,
     /// AppRole's role id, or the role of the Kubernetes login
@@ -113,6 +116,7 @@ pub(super) async fn run(args: Provider, session: &Session) -> Result<(), Failure
             .map(read_ca)
             .transpose()?
             .unwrap_or_default(),
+        ca_file: args.node_ca_file.unwrap_or_default(),
         namespace: args.namespace.unwrap_or_default(),
         mount: args.mount.unwrap_or_default(),
         auth: args.auth,

@@ -95,16 +95,19 @@ pub enum Kind {
     DataDamaged,
     /// Databases on a member have not been checked for damage for two intervals.
     IntegrityCheckOverdue,
+    /// The provider does not open the key ring for a running node.
+    KeyProviderFailing,
 }
 
 impl Kind {
     /// All of them; the worst are the first.
-    pub const ALL: [Kind; 44] = [
+    pub const ALL: [Kind; 45] = [
         Kind::GroupWithoutPrimary,
         Kind::AgentSilent,
         Kind::PostgresDown,
         Kind::TenantsNotReady,
         Kind::DataDamaged,
+        Kind::KeyProviderFailing,
         Kind::IsolationFindingCritical,
         Kind::IsolationAuditStale,
         Kind::AuditLoggingChanged,
@@ -160,6 +163,7 @@ impl Kind {
             Kind::OperationStuck => "OperationStuck",
             Kind::CredentialOverdue => "CredentialOverdue",
             Kind::KeyChangeStalled => "KeyChangeStalled",
+            Kind::KeyProviderFailing => "KeyProviderFailing",
             Kind::Test => "Test",
             Kind::DataDamaged => "DataDamaged",
             Kind::IntegrityCheckOverdue => "IntegrityCheckOverdue",
@@ -269,6 +273,7 @@ impl Kind {
             | Kind::PostgresDown
             | Kind::TenantsNotReady
             | Kind::DataDamaged
+            | Kind::KeyProviderFailing
             | Kind::IsolationFindingCritical
             | Kind::IsolationAuditStale
             | Kind::AuditLoggingChanged
@@ -351,6 +356,9 @@ impl Kind {
                 "a group's members may sort text differently: a standby may give wrong results"
             }
             Kind::KeyChangeStalled => "a change of keys is overdue or incomplete",
+            Kind::KeyProviderFailing => {
+                "the key provider does not open the key ring: a node could not start again"
+            }
             Kind::AuditCheckpointOverdue => "the audit logs have not been signed on schedule",
             Kind::DataDamaged => "databases on a member are damaged: queries may fail or give wrong results",
             Kind::IntegrityCheckOverdue => "databases on a member have not been checked on schedule",

@@ -122,8 +122,29 @@ pub(super) fn providers(state: &State) -> BTreeSet<String> {
         .iter()
         .map(|ring| &ring.provider)
         .chain([active]);
-    all.map(|provider| format!("{} {}", provider.kind.as_str(), provider.key))
-        .collect()
+    all.map(provider_name).collect()
+}
+
+fn provider_name(provider: &Provider) -> String {
+    format!("{} {}", provider.kind.as_str(), provider.key)
+}
+
+/// Called when a rotation is staged. An ARN in place of an alias is the same key, which still opens earlier rings.
+pub(crate) fn note_resolved_alias(state: &mut State) {
+    let aliased = state
+        .keys
+        .ring
+        .as_ref()
+        .filter(|ring| ring.provider.is_kms_alias());
+    let Some((active, pending)) = aliased.zip(state.keys.pending.as_ref()) else {
+        return;
+    };
+    let (alias, arn) = (provider_name(&active.provider), provider_name(&pending.provider));
+    for (id, mut erasure) in state.erasures.clone() {
+        if erasure.providers.contains(&alias) && erasure.providers.insert(arn.clone()) {
+            state.erasures.insert(id, erasure);
+        }
+    }
 }
 
 /// The ids of the recovery keys that open those rings.

@@ -9,6 +9,7 @@
 
 pub mod envelopes;
 pub mod needs;
+pub mod provider_check;
 pub mod rewrap;
 mod ring;
 
@@ -129,6 +130,11 @@ pub enum Order {
     SetSchedule {
         every_ms: u64,
     },
+    /// Why the provider does not open the ring for a node. Empty: it does again.
+    ReportProvider {
+        node: NodeId,
+        error: String,
+    },
 }
 
 impl Keys {
@@ -163,10 +169,25 @@ impl Keys {
 }
 
 impl Order {
+    pub(crate) fn needs_release_0_3(&self) -> bool {
+        match self {
+            Order::Stage { ring, .. } => ring.provider.ca_file().is_some(),
+            order => matches!(order, Order::ReportProvider { .. }),
+        }
+    }
+
     pub(crate) fn apply(self, state: &mut State, at: Stamp) -> Result<Change, Refusal> {
         let before = state.keys.clone();
         match self {
-            Order::Stage { ring, .. } => stage(state, ring)?,
+            Order::Stage { ring, purpose } => {
+                stage(state, ring)?;
+                if purpose == Purpose::Rotate {
+                    crate::backup::erase::note_resolved_alias(state);
+                }
+            }
+            Order::ReportProvider { node, error } => {
+                return provider_check::report(state, node, error).map(change_if);
+            }
             Order::Activate { generation } => activate(state, at, generation),
             Order::Cancel => state.keys.pending = None,
             Order::Rewrap(order) => {
@@ -210,6 +231,10 @@ impl Order {
                 false => ("key.report_store", format!("store {store}: {error}")),
             },
             Order::SetSchedule { .. } => ("key.schedule", String::new()),
+            Order::ReportProvider { node, error } => match error.is_empty() {
+                true => ("key.report_provider", format!("node {node} can open the ring")),
+                false => ("key.report_provider", format!("node {node}: {error}")),
+            },
         }
     }
 }

@@ -34,6 +34,29 @@ pub fn secrets(state: &State) -> BTreeMap<String, u64> {
     })
 }
 
+/// Like [`secrets`], without serializing every tenant. It is for showing progress, and never decides on retiring a key.
+pub fn secrets_quickly(state: &State) -> BTreeMap<String, u64> {
+    let mut counts = secrets(&State {
+        tenants: Default::default(),
+        placed: Default::default(),
+        ..state.clone()
+    });
+    for sealed in state
+        .tenants
+        .values()
+        .flat_map(|tenant| super::rewrap::of_tenant(tenant))
+    {
+        let id = sealed.parts().kid;
+        match counts.get_mut(id) {
+            Some(count) => *count += 1,
+            None => {
+                counts.insert(id.to_owned(), 1);
+            }
+        }
+    }
+    counts
+}
+
 /// Like [`all`], for a caller that has counted the secrets.
 pub fn with_secrets(state: &State, secrets: &BTreeMap<String, u64>) -> Vec<(KeyInfo, Vec<String>)> {
     let keys = keys(state);

@@ -87,7 +87,7 @@ fn each<K: Ord + Clone, V: Clone>(map: &mut OrdMap<K, V>, mut edit: impl FnMut(&
     }
 }
 
-fn of_tenant(tenant: &Tenant) -> [&Sealed; 3] {
+pub(super) fn of_tenant(tenant: &Tenant) -> [&Sealed; 3] {
     [&tenant.credential.a, &tenant.credential.b, &tenant.audit_key]
 }
 

@@ -72,7 +72,8 @@ pub struct FormerFile {
 #[serde(deny_unknown_fields, default)]
 pub struct Provider {
     pub kind: ProviderKind,
-    /// The id of the key in the file, the name of the transit key, or the id, alias or ARN of the KMS key.
+    /// The id of the key in the file, the name of the transit key, or the ARN of the KMS key. Rings of release 0.2
+    /// may have a KMS key's id or alias.
     pub key: String,
     /// The key file, Vault's token, secret id or JWT, or AWS's secret access key. An empty key file is `keys.path`.
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -80,6 +81,7 @@ pub struct Provider {
     /// Of Vault, or of KMS if it is not Amazon's.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub address: String,
+    /// PEM text, or the absolute path of a file with it. One field holds both, because older agents reject a new one.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub ca_pem: String,
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -199,6 +201,16 @@ impl ProviderKind {
 }
 
 impl Provider {
+    /// The file on the nodes with the CAs to trust, if the ring does not hold them itself.
+    pub fn ca_file(&self) -> Option<&str> {
+        Some(self.ca_pem.as_str()).filter(|text| text.starts_with('/') && !text.contains("-----BEGIN"))
+    }
+
+    /// Whether it names a KMS key by an alias or by an alias's ARN.
+    pub fn is_kms_alias(&self) -> bool {
+        self.kind == ProviderKind::AwsKms && (self.key.starts_with("alias/") || self.key.contains(":alias/"))
+    }
+
     /// The file that `keys.path` names, with the cluster's first key.
     pub fn first_file(id: &str) -> Provider {
         Provider {

@@ -33,6 +33,8 @@ const NOT_READY_MS: u64 = 60_000;
 /// An automatic restart after an update normally takes less.
 const RESTART_MS: u64 = 30_000;
 const KEY_CHANGE_MS: u64 = 3_600_000;
+/// A failing node checks every ten seconds, and an election in Vault takes less than this.
+const KEY_PROVIDER_MS: u64 = 30_000;
 /// The first change after a quiet time is overdue at once, and is normally signed within seconds.
 const CHECKPOINT_MS: u64 = 60_000;
 /// A stream pauses briefly for a switchover, or while its sink restarts.
@@ -84,6 +86,10 @@ pub fn evaluate(state: &State, seen: AlertInputs<'_>, terms: AgeLimits, now: Sta
     let stalled = crate::keys::needs::overdue(state, now);
     if !stalled.is_empty() {
         evaluation.say_all(Kind::KeyChangeStalled, crate::keys::RESOURCE, &stalled);
+    }
+    let failures = crate::keys::provider_check::failures(state);
+    if !failures.is_empty() {
+        evaluation.say_all(Kind::KeyProviderFailing, crate::keys::RESOURCE, &failures);
     }
     for (webhook, detail) in crate::webhook::alerts(state, now) {
         evaluation.say(Kind::WebhookFailing, webhook.as_str(), detail);
@@ -389,6 +395,7 @@ pub fn delta(
             Kind::StreamDown => STREAM_MS,
             Kind::RestartPending => RESTART_MS,
             Kind::KeyChangeStalled => KEY_CHANGE_MS,
+            Kind::KeyProviderFailing => KEY_PROVIDER_MS,
             Kind::PostgresDown | Kind::GroupWithoutPrimary => DOWN_MS,
             Kind::ConnectionsNearLimit => CROWDED_MS,
             Kind::AuditCheckpointOverdue => CHECKPOINT_MS,

@@ -123,6 +123,9 @@ pub struct State {
     /// The groups that get no new databases for lack of disk space or connections. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub shortages: OrdMap<Name, crate::usage::shortage::Shortage>,
+    /// Why the provider does not open the key ring, for each node where it does not. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub key_failures: OrdMap<NodeId, String>,
     /// The members whose agents send no heartbeats. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdSet::is_empty")]
     pub silent: OrdSet<Name>,

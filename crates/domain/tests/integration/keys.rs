@@ -228,6 +228,13 @@ pub fn commands() -> Vec<(&'static str, Command)> {
             },
         ),
         ("Keys.store", store),
+        (
+            "Keys.provider",
+            Order::ReportProvider {
+                node: NodeId(1),
+                error: "sealed".into(),
+            },
+        ),
         ("Keys.schedule", Order::SetSchedule { every_ms: 60_000 }),
     ];
     orders.map(|(name, order)| (name, Command::Keys(order))).into()

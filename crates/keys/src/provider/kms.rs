@@ -6,20 +6,41 @@ use reeve_domain::keys::{Auth, Provider};
 use reeve_storage::store::{S3Settings, aws_credentials, error_chain};
 use serde_json::{Value, json};
 
-use super::{field, one_line, post, url_of};
+use super::{Reply, field, one_line, post, url_of};
 
 pub(super) async fn encrypt(provider: &Provider, plain: &str) -> Result<String, String> {
-    field(
-        &call(provider, "Encrypt", ("Plaintext", plain)).await?,
-        "/CiphertextBlob",
+    let reply = send(
+        provider,
+        "Encrypt",
+        json!({ "KeyId": provider.key, "Plaintext": plain }),
     )
+    .await?;
+    result("Encrypt", &reply, "/CiphertextBlob")
+}
+
+/// Encrypts one byte, because `DescribeKey` would need another permission.
+pub(super) async fn arn(provider: &Provider) -> Result<String, String> {
+    let reply = send(
+        provider,
+        "Encrypt",
+        json!({ "KeyId": provider.key, "Plaintext": "AA==" }),
+    )
+    .await?;
+    result("Encrypt", &reply, "/KeyId")
 }
 
 pub(super) async fn decrypt(provider: &Provider, wrapped: &str) -> Result<String, String> {
-    field(
-        &call(provider, "Decrypt", ("CiphertextBlob", wrapped)).await?,
-        "/Plaintext",
+    let mut reply = send(
+        provider,
+        "Decrypt",
+        json!({ "KeyId": provider.key, "CiphertextBlob": wrapped }),
     )
+    .await?;
+    if (400..500).contains(&reply.status) && provider.is_kms_alias() {
+        // The alias may have moved. The ciphertext names the key that made it.
+        reply = send(provider, "Decrypt", json!({ "CiphertextBlob": wrapped })).await?;
+    }
+    result("Decrypt", &reply, "/Plaintext")
 }
 
 pub(super) fn default_address(region: &str) -> String {
@@ -27,8 +48,9 @@ pub(super) fn default_address(region: &str) -> String {
     format!("https://kms.{region}.amazonaws.com{suffix}")
 }
 
-async fn call(provider: &Provider, action: &str, (name, value): (&str, &str)) -> Result<Value, String> {
+async fn send(provider: &Provider, action: &str, mut body: Value) -> Result<Reply, String> {
     let mut settings = S3Settings {
+        region: provider.region.clone(),
         instance_role: provider.auth == Auth::InstanceRole,
         ..S3Settings::default()
     };
@@ -56,8 +78,7 @@ async fn call(provider: &Provider, action: &str, (name, value): (&str, &str)) ->
     }
 
     let url = url_of(provider)?;
-    let mut body = json!({ "KeyId": provider.key, "EncryptionContext": { "reeve": "key-ring" } });
-    body[name] = value.into();
+    body["EncryptionContext"] = json!({ "reeve": "key-ring" });
     let body = body.to_string();
     let mut request = http::Request::post(url.as_str())
         .header("content-type", "application/x-amz-json-1.1")
@@ -66,15 +87,17 @@ async fn call(provider: &Provider, action: &str, (name, value): (&str, &str)) ->
         .map_err(|error| error.to_string())?;
     let signed = AwsAuthorizer::new(&credential, "kms", &provider.region).try_authorize(&mut request, None);
     signed.map_err(|error| error_chain(&error))?;
-    match post(provider, url, request.headers().clone(), body).await? {
-        (200, response) => Ok(response),
-        (status, response) => {
-            let why =
-                ["/__type", "/message", "/Message"].map(|name| field(&response, name).unwrap_or_default());
-            let why = why.join(" ");
-            Err(one_line(&format!(
-                "{action} was refused with status {status}: {why}"
-            )))
-        }
+    post(provider, url, request.headers().clone(), body).await
+}
+
+fn result(action: &str, reply: &Reply, pointer: &str) -> Result<String, String> {
+    if reply.status == 200 {
+        return field(&reply.body, pointer);
     }
+    let why = ["/__type", "/message", "/Message"].map(|name| field(&reply.body, name).unwrap_or_default());
+    Err(one_line(&format!(
+        "{action} was refused with status {}: {}",
+        reply.status,
+        why.join(" ")
+    )))
 }

@@ -28,9 +28,11 @@ const FILE_AAD: &[u8] = b"key_ring/file";
 /// Checks a provider's settings without contacting it. An error names the field.
 pub fn validate(provider: &Provider) -> Result<(), (&'static str, String)> {
     let wrong = |field, why: &str| Err((field, why.to_owned()));
+    let ca_file = provider.ca_file().unwrap_or_default().to_owned();
     let files = [
         ("secret_file", &provider.secret_file),
         ("access_key_file", &provider.access_key_file),
+        ("ca_file", &ca_file),
     ];
     let names = [
         ("key", &provider.key),
@@ -81,9 +83,18 @@ pub fn validate(provider: &Provider) -> Result<(), (&'static str, String)> {
     }
     if provider.kind != ProviderKind::File {
         let url = url_of(provider).map_err(|why| ("address", why))?;
-        client(provider, &url).map_err(|why| ("ca_pem", why))?;
+        if ca_file.is_empty() {
+            http_client::builder_with_pem(&url, &provider.ca_pem, TIMEOUT)
+                .map(drop)
+                .map_err(|why| ("ca_pem", why))?;
+        }
     }
     Ok(())
+}
+
+/// The ARN of the KMS key that a provider's id or alias stands for now.
+pub(crate) fn kms_arn(provider: &Provider) -> Result<String, Error> {
+    block_on(provider, kms::arn(provider))
 }
 
 /// `files` are the keys of key files that were read already.
@@ -165,9 +176,8 @@ fn url_of(provider: &Provider) -> Result<Url, String> {
     };
     let url =
         Url::parse(&address).map_err(|_| "must be a URL such as https://vault.example:8200".to_owned())?;
-    let is_private = url.scheme() == "https" || (url.scheme() == "http" && is_loopback(url.host()));
     let is_bare = url.username().is_empty() && url.password().is_none();
-    match is_private && is_bare && url.query().is_none() && url.fragment().is_none() {
+    match is_private(&url) && is_bare && url.query().is_none() && url.fragment().is_none() {
         true => Ok(url),
         false => Err(
             "must be an https URL without a user or a query; plain http works on loopback only".to_owned(),
@@ -175,21 +185,52 @@ fn url_of(provider: &Provider) -> Result<Url, String> {
     }
 }
 
+fn is_private(url: &Url) -> bool {
+    url.scheme() == "https" || (url.scheme() == "http" && is_loopback(url.host()))
+}
+
+/// The CAs to trust, as PEM. Files are read for each request, so that a renewed CA needs no change of the ring.
+fn trusted_cas(provider: &Provider) -> Result<String, String> {
+    let read =
+        |path: &str| std::fs::read_to_string(path).map_err(|error| format!("cannot read {path}: {error}"));
+    let own = provider
+        .ca_file()
+        .map_or_else(|| Ok(provider.ca_pem.clone()), read);
+    let has_private_ca = provider.kind == ProviderKind::Vault && !provider.ca_pem.is_empty();
+    let more = std::env::var("VAULT_CACERT").ok().filter(|_| has_private_ca);
+    let pem = match more.and_then(|path| read(&path).ok()) {
+        // An operator's machine has none of the nodes' files.
+        Some(more) => format!("{}\n{more}", own.unwrap_or_default()),
+        None => own?,
+    };
+    match provider.ca_file() {
+        // Empty text would stand for the public CAs.
+        Some(path) if pem.is_empty() => Err(format!("{path} is empty")),
+        _ => Ok(pem),
+    }
+}
+
 fn client(provider: &Provider, url: &Url) -> Result<reqwest::Client, String> {
-    let builder = http_client::builder_with_pem(url, &provider.ca_pem, TIMEOUT)?;
+    let builder = http_client::builder_with_pem(url, &trusted_cas(provider)?, TIMEOUT)?;
     builder
         .timeout(TIMEOUT)
         .build()
         .map_err(|error| error.to_string())
 }
 
-/// Returns the status, and the body if it is JSON.
+struct Reply {
+    status: u16,
+    /// Null unless it is JSON.
+    body: Value,
+    location: Option<Url>,
+}
+
 async fn post(
     provider: &Provider,
     url: Url,
     headers: http::HeaderMap,
     body: String,
-) -> Result<(u16, Value), String> {
+) -> Result<Reply, String> {
     let unanswered = |error: reqwest::Error| RequestError::new(&url, &error).to_string();
     let request = client(provider, &url)?
         .post(url.clone())
@@ -203,10 +244,12 @@ async fn post(
             return Err("its response is too large; check the address".to_owned());
         }
     }
-    Ok((
-        response.status().as_u16(),
-        serde_json::from_slice(&bytes).unwrap_or_default(),
-    ))
+    let location = response.headers().get(http::header::LOCATION);
+    Ok(Reply {
+        status: response.status().as_u16(),
+        body: serde_json::from_slice(&bytes).unwrap_or_default(),
+        location: location.and_then(|location| url.join(location.to_str().ok()?).ok()),
+    })
 }
 
 fn field(response: &Value, pointer: &str) -> Result<String, String> {

@@ -1,13 +1,31 @@
-//! Vault's transit engine. Each call logs in anew, since calls are rare and a kept token would have to be renewed.
+//! Vault's transit engine. Each call logs in anew and revokes its token, since a kept token would have to be renewed.
 
+use std::collections::BTreeMap;
 use std::io::ErrorKind;
+use std::time::Duration;
 
 use http::{HeaderMap, HeaderValue};
+use parking_lot::Mutex;
+use reeve_domain::digest::{self, Hash};
 use reeve_domain::keys::{Auth, Provider};
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
-use super::{field, one_line, post, url_of};
+use super::{Reply, field, is_private, one_line, post, url_of};
+
+/// Requests for one call, with redirects and retries.
+const REQUESTS_MAX: usize = 4;
+/// For a performance standby that has yet to learn of a new token.
+const CATCH_UP: Duration = Duration::from_millis(250);
+
+/// The AppRole logins that Vault refused, and why. Five failures lock the role for every node, so none is repeated.
+static REFUSED: Mutex<BTreeMap<Hash, String>> = Mutex::new(BTreeMap::new());
+
+struct Token {
+    text: Zeroizing<String>,
+    /// Otherwise it is the operator's, and must not be revoked.
+    is_from_login: bool,
+}
 
 pub(super) async fn encrypt(provider: &Provider, plain: &str) -> Result<String, String> {
     let response = transit(provider, "encrypt", json!({ "plaintext": plain })).await?;
@@ -22,7 +40,12 @@ pub(super) async fn decrypt(provider: &Provider, wrapped: &str) -> Result<String
 async fn transit(provider: &Provider, verb: &str, body: Value) -> Result<Value, String> {
     let token = token(provider).await?;
     let path = format!("{}/{verb}/{}", mount(&provider.mount, "transit"), provider.key);
-    call(provider, &path, Some(token.as_str()), body).await
+    let reply = send(provider, &path, Some(&token), &body).await;
+    if token.is_from_login {
+        // A token that cannot be revoked, such as a batch token, expires.
+        let _ = send(provider, "auth/token/revoke-self", Some(&token), &json!({})).await;
+    }
+    accepted(&path, reply?)
 }
 
 fn mount<'a>(given: &'a str, default: &'a str) -> &'a str {
@@ -32,7 +55,11 @@ fn mount<'a>(given: &'a str, default: &'a str) -> &'a str {
     }
 }
 
-async fn token(provider: &Provider) -> Result<Zeroizing<String>, String> {
+async fn token(provider: &Provider) -> Result<Token, String> {
+    let given = |text: String| Token {
+        text: Zeroizing::new(text),
+        is_from_login: false,
+    };
     let path = &provider.secret_file;
     let text = match std::fs::read_to_string(path) {
         Ok(text) => Zeroizing::new(text),
@@ -42,7 +69,7 @@ async fn token(provider: &Provider) -> Result<Zeroizing<String>, String> {
                 .ok()
                 .filter(|token| !token.is_empty());
             let missing = || format!("{path:?} does not exist, and VAULT_TOKEN is not set");
-            return token.map(Zeroizing::new).ok_or_else(missing);
+            return token.map(given).ok_or_else(missing);
         }
         Err(error) => return Err(format!("cannot read {path}: {error}")),
     };
@@ -50,14 +77,44 @@ async fn token(provider: &Provider) -> Result<Zeroizing<String>, String> {
     let (method, body) = match provider.auth {
         Auth::Approle => ("approle", json!({ "role_id": role, "secret_id": secret })),
         Auth::Kubernetes => ("kubernetes", json!({ "role": role, "jwt": secret })),
-        Auth::Token | Auth::InstanceRole => return Ok(Zeroizing::new(secret.to_owned())),
+        Auth::Token | Auth::InstanceRole => return Ok(given(secret.to_owned())),
     };
-    let path = format!("auth/{}/login", mount(&provider.auth_mount, method));
-    let response = call(provider, &path, None, body).await?;
-    field(&response, "/auth/client_token").map(Zeroizing::new)
+    Ok(Token {
+        text: Zeroizing::new(log_in(provider, method, &body).await?),
+        is_from_login: true,
+    })
 }
 
-async fn call(provider: &Provider, path: &str, token: Option<&str>, body: Value) -> Result<Value, String> {
+async fn log_in(provider: &Provider, method: &str, body: &Value) -> Result<String, String> {
+    let path = format!("auth/{}/login", mount(&provider.auth_mount, method));
+    let file = &provider.secret_file;
+    let modified = std::fs::metadata(file).and_then(|about| about.modified()).ok();
+    let login = digest::of(&(
+        &provider.address,
+        &provider.namespace,
+        &path,
+        body.to_string(),
+        format!("{modified:?}"),
+    ));
+    if let Some(why) = REFUSED.lock().get(&login) {
+        return Err(why.clone());
+    }
+    let reply = send(provider, &path, None, body).await?;
+    // A role that is locked already answers 403, and that passes.
+    let counts_towards_lockout = provider.auth == Auth::Approle && reply.status == 400;
+    match accepted(&path, reply) {
+        Err(why) if counts_towards_lockout => {
+            let why = format!("{why}; the login is not tried again until {file} is replaced or touched");
+            REFUSED.lock().insert(login, why.clone());
+            Err(why)
+        }
+        response => field(&response?, "/auth/client_token"),
+    }
+}
+
+/// Follows a standby's redirect to the active node.
+async fn send(provider: &Provider, path: &str, token: Option<&Token>, body: &Value) -> Result<Reply, String> {
+    let token = token.map(|token| token.text.as_str());
     let mut url = url_of(provider)?;
     url.set_path(&format!("{}/v1/{path}", url.path().trim_end_matches('/')));
     let mut headers = HeaderMap::new();
@@ -68,13 +125,31 @@ async fn call(provider: &Provider, path: &str, token: Option<&str>, body: Value)
             headers.insert(name, value);
         }
     }
-    match post(provider, url, headers, body.to_string()).await? {
-        (200, response) => Ok(response),
-        (status, response) => {
-            let why = field(&response, "/errors/0").unwrap_or_default();
-            Err(one_line(&format!(
-                "{path} was refused with status {status}: {why}"
-            )))
+    for _ in 1..REQUESTS_MAX {
+        let reply = post(provider, url.clone(), headers.clone(), body.to_string()).await?;
+        match (reply.status, &reply.location) {
+            (307 | 308, Some(next))
+                if next.scheme() == "https" || (url.scheme() == "http" && is_private(next)) =>
+            {
+                url = next.clone();
+            }
+            (307 | 308, Some(_)) => {
+                return Err("it redirects to an address without https; correct Vault's api_addr".to_owned());
+            }
+            (412, _) => tokio::time::sleep(CATCH_UP).await,
+            _ => return Ok(reply),
         }
     }
+    post(provider, url, headers, body.to_string()).await
+}
+
+fn accepted(path: &str, reply: Reply) -> Result<Value, String> {
+    if reply.status == 200 {
+        return Ok(reply.body);
+    }
+    let why = field(&reply.body, "/errors/0").unwrap_or_default();
+    Err(one_line(&format!(
+        "{path} was refused with status {}: {why}",
+        reply.status
+    )))
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use reeve_domain::keys::{Auth, Provider, ProviderKind};
 use reeve_keys::provider::validate;
 use reeve_keys::{Error, KeyProvider};
-use reeve_support::key_services::{Kms, Vault};
+use reeve_support::key_services::{Kms, Vault, calls, standby_of};
 use serde_json::json;
 
 use super::*;
@@ -108,6 +108,38 @@ fn vault_protects_the_ring_with_each_login() {
     for ring in rings {
         KeyRing::load(KeyFile::default(), Some(ring), None).unwrap();
     }
+
+    let standby = standby_of(server.address()).unwrap();
+    let ring = move_to(&keys, &vault(&standby, Auth::Approle, &logins[1].1));
+    logs_in_once_with_a_refused_secret_and_revokes_its_tokens(&server, &ring);
+
+    server.write("transit/keys/reeve/rotate", json!({})).unwrap();
+    server
+        .write("transit/keys/reeve/config", json!({"min_decryption_version": 3}))
+        .unwrap();
+    let error = error_of(KeyRing::check_provider(KeyFile::parse(&recovery).unwrap(), &ring));
+    assert!(error.contains("too old"), "{error}");
+    let mut ring = Ring::clone(&change(&keys, add(&[Kind::Root])));
+    KeyRing::check_provider(KeyFile::default(), &ring).unwrap();
+
+    ring.provider.ca_pem = folder.path().join("ca.crt").display().to_string();
+    assert!(error_of(keys.stage(&ring)).contains("cannot read"));
+    std::fs::write(&ring.provider.ca_pem, "").unwrap();
+    assert!(error_of(keys.stage(&ring)).contains("is empty"));
+}
+
+fn logs_in_once_with_a_refused_secret_and_revokes_its_tokens(server: &Vault, ring: &Ring) {
+    let (audit, path) = (server.audit().unwrap(), &ring.provider.secret_file);
+    let valid = std::fs::read(path).unwrap();
+    std::fs::write(path, "stale").unwrap();
+    for _ in 0..8 {
+        let error = error_of(KeyRing::check_provider(KeyFile::default(), ring));
+        assert!(error.contains("not tried again"), "{error}");
+    }
+    std::fs::write(path, valid).unwrap();
+    KeyRing::check_provider(KeyFile::default(), ring).unwrap();
+    assert_eq!(calls(&audit, "auth/approle/login").unwrap(), 2);
+    assert_eq!(calls(&audit, "auth/token/revoke-self").unwrap(), 1);
 }
 
 #[test]
@@ -117,9 +149,17 @@ fn kms_protects_the_ring() {
     };
     let keys = given(file(1));
     let recovery = set_recovery_key(&keys);
+    let point_alias = |action| {
+        let key = server.create_key().unwrap();
+        server
+            .call(action, json!({"AliasName": "alias/reeve", "TargetKeyId": key}))
+            .unwrap();
+        format!(":key/{key}")
+    };
+    let first = point_alias("CreateAlias");
     let mut provider = Provider {
         kind: ProviderKind::AwsKms,
-        key: server.create_key().unwrap(),
+        key: "alias/reeve".into(),
         address: server.address(),
         region: "us-east-1".into(),
         access_key_file: server.access_key_file.display().to_string(),
@@ -127,6 +167,16 @@ fn kms_protects_the_ring() {
         ..Provider::default()
     };
     let ring = move_to(&keys, &provider);
+    assert!(ring.provider.key.ends_with(&first), "{}", ring.provider);
+    let second = point_alias("UpdateAlias");
+    KeyRing::check_provider(KeyFile::default(), &ring).unwrap();
+    let of_release_0_2 = Ring {
+        provider: provider.clone(),
+        ..ring.clone()
+    };
+    let node = KeyRing::load(KeyFile::default(), Some(of_release_0_2), None).unwrap();
+    assert!(change(&node, to(&provider)).provider.key.ends_with(&second));
+
     provider.key = "alias/none".into();
     let error = error_of(keys.next(99, Stamp(1), to(&provider)));
     assert!(error.contains("NotFoundException"), "{error}");

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use reeve_domain::keys::{self, Kind, Order, Purpose, rewrap};
-use reeve_domain::{Command, State, TenantId};
+use reeve_domain::{Command, State, TenantId, version};
 use reeve_keys::{Edit, KeyProvider};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
@@ -64,7 +64,28 @@ async fn round(node: &NodeContext, progress: &mut Progress) -> anyhow::Result<()
         && is_over(progress.next_attempt)
     {
         progress.next_attempt = Some(Instant::now() + SCHEDULE_RETRY);
-        return rotate(node, state).await.context("the scheduled rotation failed");
+        let edit = Edit {
+            add: vec![Kind::Root],
+            ..Edit::default()
+        };
+        return stage(node, state, edit, "scheduled")
+            .await
+            .context("the scheduled rotation failed");
+    } else if let Some(ring) = state
+        .keys
+        .ring
+        .as_ref()
+        .filter(|ring| ring.provider.is_kms_alias())
+        && state.cluster.version >= version::RELEASE_0_3
+        && is_over(progress.next_attempt)
+    {
+        progress.next_attempt = Some(Instant::now() + SCHEDULE_RETRY);
+        let edit = Edit {
+            provider: Some(ring.provider.clone()),
+            ..Edit::default()
+        };
+        let staged = stage(node, state, edit, "to name the KMS key by its ARN").await;
+        return staged.context("the KMS key's alias was not replaced with its ARN");
     }
     let Some(ring) = &state.keys.ring else {
         return Ok(());
@@ -94,7 +115,7 @@ async fn round(node: &NodeContext, progress: &mut Progress) -> anyhow::Result<()
     Ok(())
 }
 
-async fn rotate(node: &NodeContext, state: &State) -> anyhow::Result<()> {
+async fn stage(node: &NodeContext, state: &State, edit: Edit, reason: &str) -> anyhow::Result<()> {
     keys::check_idle(state)?;
     let own = node.authority.ring();
     ensure!(
@@ -102,17 +123,13 @@ async fn rotate(node: &NodeContext, state: &State) -> anyhow::Result<()> {
         "this node does not use the current key ring yet"
     );
     let (generation, now) = (state.keys.generation + 1, super::now(state));
-    let edit = Edit {
-        add: vec![Kind::Root],
-        ..Edit::default()
-    };
     let ring = tokio::task::spawn_blocking(move || own.next(generation, now, edit)).await??;
-    info!(generation, "rotating the root key on schedule");
+    info!(generation, reason, "staging a new key ring");
     let order = Order::Stage {
         purpose: Purpose::Rotate,
         ring: Arc::new(ring),
     };
-    propose(node, order, "scheduled").await
+    propose(node, order, reason).await
 }
 
 async fn propose(node: &NodeContext, order: Order, reason: &str) -> anyhow::Result<()> {

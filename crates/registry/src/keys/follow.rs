@@ -83,16 +83,22 @@ async fn report(node: &NodeContext, report: &NodeReport) -> anyhow::Result<()> {
     if published.state.keys.nodes.get(&node.node_id) == Some(report) {
         return Ok(());
     }
+    let order = Order::ReportNode {
+        node: node.node_id,
+        report: report.clone(),
+    };
+    propose(node, order).await
+}
+
+/// Proposes this node's report about itself.
+pub(super) async fn propose(node: &NodeContext, order: Order) -> anyhow::Result<()> {
+    let published = node.consensus.published();
     let caller = Caller::new(
         Some(node.signer.spiffe()),
         None,
         SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
     );
     let permit = policy::decide(&published.state, &caller, Action::KnowSelf, None)?;
-    let order = Order::ReportNode {
-        node: node.node_id,
-        report: report.clone(),
-    };
     policy::propose(node, permit, Command::Keys(order), TIMEOUT)
         .await?
         .outcome?;

@@ -8,6 +8,7 @@
 pub mod failpoint;
 pub mod follow;
 mod node_key;
+pub mod provider_check;
 pub mod restore;
 pub mod saved;
 

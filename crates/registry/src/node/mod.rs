@@ -132,6 +132,11 @@ fn spawn_loops(
     tasks.spawn(audit_log::run(node.clone(), stop.clone()));
     tasks.spawn(audit_log::forward::run(node.clone(), stop.clone()));
     tasks.spawn(keys::follow::run(node.clone(), config.clone(), stop.clone()));
+    tasks.spawn(keys::provider_check::run(
+        node.clone(),
+        config.keys.path.clone(),
+        stop.clone(),
+    ));
     controllers::spawn(node, config.rotation, tasks, stop);
     tasks.spawn(crate::webhooks::run(node.clone(), stop.clone()));
     tasks.spawn(notify::run(node.clone(), config.alerts.clone(), stop.clone()));

@@ -407,7 +407,9 @@ fn for_keys(order: &reeve_domain::keys::Order) -> Requirement<'_> {
         Stage { .. } => Requirement::PilotOr(Action::ChangeCluster, None),
         Cancel | SetSchedule { .. } => Requirement::Action(Action::ChangeCluster, None),
         Activate { .. } | Rewrap(_) => Requirement::Pilot,
-        ReportNode { node, .. } => Requirement::ActionOrNode(Action::ChangeCluster, *node),
+        ReportNode { node, .. } | ReportProvider { node, .. } => {
+            Requirement::ActionOrNode(Action::ChangeCluster, *node)
+        }
         ReportStore { agent, .. } => Requirement::Agent(agent),
     }
 }

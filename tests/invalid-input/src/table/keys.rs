@@ -35,6 +35,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
         "provider.role",
         "provider.region",
         "provider.access_key_file",
+        "provider.ca_file",
     ];
     let mut provider = vec![
         ("provider", FieldKind::Part(Some("provider"))),

@@ -276,6 +276,7 @@ fn a_state_with_every_noun_in_it_is_read_as_it_was_written() {
         erasures: _,
         // Covered by the replayed log.
         masks: _,
+        key_failures: _,
         silent: _,
         damage: _,
         policies: _,

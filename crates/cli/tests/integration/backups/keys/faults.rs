@@ -131,6 +131,16 @@ async fn a_cluster_moves_to_vault_and_outlasts_its_outage() -> Result<()> {
     app.back_up("vinh").await?;
     password(&fleet, &backup.owner_id).await?;
     app.expect("key rotate", 4, &["Vault is sealed"])?;
+    until("the alert", 3 * TIMEOUT, async || {
+        Ok(app
+            .admin
+            .json("alert ls", 0)?
+            .to_string()
+            .contains("KeyProviderFailing")
+            .then_some(()))
+    })
+    .await?;
+    app.expect("cluster check", 10, &["cannot open the key ring"])?;
     late.stop().await?;
     let with_recovery_key = format!("keys.path={recovery}");
     run_on(late.config(), &["--set", &with_recovery_key, "renew-certificate"])?;
@@ -143,6 +153,8 @@ async fn a_cluster_moves_to_vault_and_outlasts_its_outage() -> Result<()> {
     ensure!(late.is_running());
     vault.unseal()?;
     fleet.wait_whole().await?;
+    app.eventually("key ls", |listed| listed["provider_failures"][0].is_null())
+        .await?;
 
     drop(app);
     fleet.add_node().await?;

@@ -8,7 +8,7 @@ use reeve_proto::convert::time;
 use reeve_proto::v1;
 
 pub(super) fn of(state: &State) -> v1::ListKeysResponse {
-    let (ring, secrets) = (state.keys.ring.as_deref(), needs::secrets(state));
+    let (ring, secrets) = (state.keys.ring.as_deref(), needs::secrets_quickly(state));
     let all = needs::with_secrets(state, &secrets);
     let listed = all.iter().enumerate().map(|(at, (key, needs))| v1::RingKey {
         id: key.id.clone(),
@@ -61,6 +61,7 @@ pub(super) fn of(state: &State) -> v1::ListKeysResponse {
         generation: ring.map_or(0, |ring| ring.generation),
         pending_generation: state.keys.pending.as_ref().map_or(0, |ring| ring.generation),
         waiting_for: needs::waiting_for(state, &secrets),
+        provider_failures: keys::provider_check::failures(state),
         key_files: needs::key_files(state),
         warnings: unknown
             .chain(unreadable)

@@ -338,7 +338,11 @@ fn provider(wire: Option<v1::KeyProviderSettings>) -> Result<Provider, BadField>
         key: wire.key,
         secret_file: wire.secret_file,
         address: wire.address,
-        ca_pem: wire.ca_pem,
+        ca_pem: if wire.ca_file.is_empty() {
+            wire.ca_pem.clone()
+        } else {
+            wire.ca_file.clone()
+        },
         namespace: wire.namespace,
         mount: wire.mount,
         auth_mount: wire.auth_mount,
@@ -346,6 +350,18 @@ fn provider(wire: Option<v1::KeyProviderSettings>) -> Result<Provider, BadField>
         region: wire.region,
         access_key_file: wire.access_key_file,
     };
+    if wire.ca_file.is_empty() && provider.ca_file().is_some() {
+        return Err(BadField::new(
+            "provider.ca_pem",
+            "must be PEM text; a path belongs in ca_file",
+        ));
+    }
+    if !wire.ca_file.is_empty() && (provider.ca_file().is_none() || !wire.ca_pem.is_empty()) {
+        return Err(BadField::new(
+            "provider.ca_file",
+            "must be an absolute path, and cannot be combined with ca_pem",
+        ));
+    }
     reeve_keys::provider::validate(&provider)
         .map_err(|(field, why)| BadField::new(format!("provider.{field}"), why))?;
     Ok(provider)

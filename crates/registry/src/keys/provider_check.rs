@@ -1,0 +1,112 @@
+//! Regularly opens the key ring through its provider, and reports if this node could not start again.
+
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use reeve_domain::keys::{self, Order, Provider, Ring};
+use reeve_domain::{State, version};
+use reeve_storage::store::error_chain;
+use tokio_util::sync::CancellationToken;
+use tracing::{debug, warn};
+
+use super::{Error, KeyFile, KeyRing, follow};
+use crate::NodeContext;
+
+const TICK: Duration = Duration::from_secs(1);
+const EVERY: Duration = Duration::from_secs(60);
+const WHILE_FAILING: Duration = Duration::from_secs(10);
+/// Between two nodes' checks, so that each knows the result of the one before.
+const STAGGER: Duration = Duration::from_secs(3);
+/// While this many nodes fail, the others do not try: five refused logins lock an AppRole.
+const FAILING_MAX: usize = 3;
+/// An error's text may differ each time, and each report is an audit record.
+const REWORD_AFTER: Duration = Duration::from_secs(600);
+
+pub async fn run(node: NodeContext, key_path: PathBuf, stop: CancellationToken) {
+    stop.run_until_cancelled(check_regularly(&node, &key_path)).await;
+}
+
+async fn check_regularly(node: &NodeContext, key_path: &Path) {
+    let mut ring = node.authority.ring().ring();
+    let (mut due, mut reported_at) = (Instant::now(), Instant::now());
+    loop {
+        tokio::time::sleep(TICK).await;
+        let published = node.consensus.published();
+        let state = &published.state;
+        let Some(position) = state.nodes.keys().position(|id| *id == node.node_id) else {
+            continue;
+        };
+        let reported = state.key_failures.get(&node.node_id).cloned().unwrap_or_default();
+        let current = node.authority.ring().ring();
+        if current != ring {
+            // The node has just opened the new ring.
+            let pause = if reported.is_empty() {
+                EVERY + STAGGER * position as u32
+            } else {
+                Duration::ZERO
+            };
+            (ring, due) = (current, Instant::now() + pause);
+        }
+        if Instant::now() < due {
+            continue;
+        }
+        due = Instant::now() + EVERY;
+        if reported.is_empty() && keys::provider_check::failures(state).len() >= FAILING_MAX {
+            continue;
+        }
+        let (path, checked, view) = (key_path.to_owned(), ring.clone(), published.clone());
+        let result = tokio::task::spawn_blocking(move || check(&path, checked.as_deref(), &view.state)).await;
+        // A change of provider removes the former key file.
+        let Some(result) = result.ok().filter(|_| node.authority.ring().ring() == ring) else {
+            continue;
+        };
+        let error = result.err().map(|error| error_chain(&error)).unwrap_or_default();
+        if !error.is_empty() {
+            warn!(
+                error,
+                "the key provider does not open the key ring; do not restart this node"
+            );
+            due = Instant::now() + WHILE_FAILING;
+        }
+        let is_news = error.is_empty() != reported.is_empty()
+            || (error != reported && reported_at.elapsed() > REWORD_AFTER);
+        if is_news && state.cluster.version >= version::RELEASE_0_3 {
+            (reported_at, due) = (Instant::now(), Instant::now() + WHILE_FAILING);
+            if let Err(error) = follow::propose(
+                node,
+                Order::ReportProvider {
+                    node: node.node_id,
+                    error,
+                },
+            )
+            .await
+            {
+                debug!(
+                    error = format!("{error:#}"),
+                    "the key provider's check was not reported"
+                );
+            }
+        }
+    }
+}
+
+/// Reads the key file anew, as a start does.
+fn check(key_path: &Path, ring: Option<&Ring>, state: &State) -> Result<(), Error> {
+    let Some(ring) = ring else {
+        let first = keys::first_id(state);
+        return match KeyRing::read(key_path)?.has(first) {
+            true => Ok(()),
+            false => Err(Error::Locked(format!(
+                "{} does not hold key {first}",
+                key_path.display()
+            ))),
+        };
+    };
+    let file = match KeyFile::read(key_path) {
+        Err(Error::Read { .. } | Error::NoKey(_)) if ring.provider != Provider::first_file(&ring.first) => {
+            KeyFile::default()
+        }
+        file => file?,
+    };
+    KeyRing::check_provider(file, ring)
+}

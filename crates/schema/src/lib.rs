@@ -6,6 +6,7 @@
 pub mod applied;
 pub mod callbacks;
 pub mod chunks;
+mod data_loss;
 mod error;
 mod file;
 mod flyway;

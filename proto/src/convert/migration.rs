@@ -220,5 +220,6 @@ pub fn rollout(state: &State, from: &Rollout) -> v1::Rollout {
         create_time: Some(time::timestamp(from.created)),
         end_time: from.ended.map(time::timestamp),
         exec: from.jobs.is_some(),
+        drops_data: Vec::new(),
     }
 }

@@ -63,6 +63,27 @@ pub struct Request {
 }
 
 impl Request {
+    /// The version that it takes the tenant to.
+    pub fn target(&self, state: &State, tenant: &Tenant) -> Result<u32, Refusal> {
+        let (name, applied) = (&tenant.schema.channel, tenant.schema.applied);
+        let channel = versions::pushed(state, name)?;
+        Ok(
+            match (
+                self.version.as_str(),
+                self.repair,
+                state.migrations.half_applied(&tenant.id),
+            ) {
+                ("", Some(Repair::Retry | Repair::MarkApplied), Some(half)) => {
+                    half.version - u32::from(half.down)
+                }
+                ("", Some(_), _) => applied,
+                // Only an explicit version runs down scripts.
+                ("", None, _) => versions::wanted(state, tenant).max(applied),
+                (text, ..) => names::resolve(state, name, channel, text)?,
+            },
+        )
+    }
+
     pub(super) fn summary(&self) -> String {
         let version = (!self.version.is_empty()).then(|| format!("to {}", self.version));
         let repair = self.repair.map(|repair| format!("{repair:?}"));
@@ -99,19 +120,7 @@ pub struct Changed {
 pub(super) fn request(state: &mut State, at: Stamp, actor: &str, order: Request) -> Result<Change, Refusal> {
     let tenant = state.tenant(&order.tenant)?;
     templates::refuse_exec(state, &tenant.schema.channel)?;
-    let (name, applied) = (&tenant.schema.channel, tenant.schema.applied);
-    let channel = versions::pushed(state, name)?;
-    let target = match (
-        order.version.as_str(),
-        order.repair,
-        state.migrations.half_applied(&tenant.id),
-    ) {
-        ("", Some(Repair::Retry | Repair::MarkApplied), Some(half)) => half.version - u32::from(half.down),
-        ("", Some(_), _) => applied,
-        // Only an explicit version runs down scripts.
-        ("", None, _) => versions::wanted(state, tenant).max(applied),
-        (text, ..) => names::resolve(state, name, channel, text)?,
-    };
+    let (applied, target) = (tenant.schema.applied, order.target(state, tenant)?);
     let migrate = Migrate {
         repair: order.repair,
         ..Migrate::new(applied, target, order.locks)

@@ -91,7 +91,7 @@ pub fn find(channel: &str, versions: &[Version<'_>], text: &str) -> Result<Found
 }
 
 /// The version that a command names. Before cluster version 10, `V3` was the third version.
-pub(super) fn resolve(state: &State, name: &Name, channel: &Channel, text: &str) -> Result<u32, Refusal> {
+pub fn resolve(state: &State, name: &Name, channel: &Channel, text: &str) -> Result<u32, Refusal> {
     if state.cluster.version < RELEASE_0_2 {
         return super::versions::parse(name, channel, text);
     }

@@ -1,6 +1,6 @@
 //! Schema channels that were pushed to the registry: their lists of migrations, and the chunks that hold the files.
 //!
-//! The registry never reads SQL. The CLI checks a folder before it pushes it, and agents parse the files again.
+//! The state machine never reads SQL. The CLI checks a folder before it pushes it, and agents parse the files again.
 
 mod amend;
 mod chunk;

@@ -1,22 +1,30 @@
 //! Lists what a command does to which tenants, in the terms of policies.
 //!
 //! A bulk command is checked for each tenant that it touches, and also as the single-tenant action that it amounts to.
+//! The matches are exhaustive, so a new command fails the build until its effects are stated here.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use reeve_domain::access_policy::{Order, Resource, approval};
 use reeve_domain::backup::evacuation::{self, Plan};
 use reeve_domain::cdc;
 use reeve_domain::migration::rollout::{self, Rollout};
-use reeve_domain::migration::{self, drift};
+use reeve_domain::migration::{self, drift, names, versions};
 use reeve_domain::policy::Role;
+use reeve_domain::replication::Durability;
 use reeve_domain::replication::commands::Action as Replication;
 use reeve_domain::tenant::{Create, Update};
 use reeve_domain::values::Name;
 use reeve_domain::{Command, State, TenantId, backup, encryption, identity, usage};
 use reeve_proto::Rpc;
 
+use super::data_loss::{self, Losses};
 use super::policy_action;
+
+const ACCEPT_DATA_LOSS: &str = "group.accept_data_loss";
+const DROP_DATA: &str = "tenant.drop_data";
+const MIGRATE_BACK: &str = "tenant.migrate_back";
+const SHORTEN_WINDOW: &str = "store.shorten_window";
 
 /// Further actions of calls that make several kinds of change.
 pub(super) const VARIANTS: &[(&str, Rpc)] = &[
@@ -31,6 +39,10 @@ pub(super) const VARIANTS: &[(&str, Rpc)] = &[
     ("rollout.resume", Rpc::MigrationManageRollout),
     ("rollout.abort", Rpc::MigrationManageRollout),
     ("rollout.rollback", Rpc::MigrationManageRollout),
+    (ACCEPT_DATA_LOSS, Rpc::GroupManageReplication),
+    (DROP_DATA, Rpc::MigrationMigrateTenant),
+    (MIGRATE_BACK, Rpc::MigrationMigrateTenant),
+    (SHORTEN_WINDOW, Rpc::BackupAddStore),
     ("approval.reject", Rpc::PolicyDecideApproval),
 ];
 
@@ -45,12 +57,14 @@ pub(super) struct Effects {
     pub tenants: Vec<TenantId>,
     /// Whether the response names those tenants, so that the caller must be able to see them.
     pub shows_tenants: bool,
-    /// Resources that are not existing tenants, each with its action.
+    /// Further resources, each with its action.
     pub others: Vec<(&'static str, Resource)>,
     /// Tenants before and after a change of their attributes.
     pub changes: Vec<(Resource, Resource)>,
     /// Tenants and the copies that get their data.
     pub copies: Vec<(Resource, Resource)>,
+    /// The files that drop data, among those that it runs.
+    pub losses: Losses,
 }
 
 /// `tenant` is the one that the caller's permit names.
@@ -83,11 +97,28 @@ pub(super) fn of(state: &State, rpc: Rpc, command: &Command, tenant: Option<&Ten
                 Replication::Failover { .. } => "group.failover",
                 Replication::RemoveMember(_) => "group.remove_member",
                 Replication::Reinit(_) => "group.reinit",
-                _ => effects.action,
+                Replication::Pause { .. }
+                | Replication::Resume
+                | Replication::SetDurability(_)
+                | Replication::ForceDurability(_)
+                | Replication::SetLease { .. }
+                | Replication::DismissWal { .. } => effects.action,
             };
+            if let Replication::Failover {
+                accept_data_loss: true,
+                ..
+            }
+            | Replication::ForceDurability(_)
+            | Replication::SetDurability(Some(Durability::Async)) = order.action
+            {
+                effects.implied.push(ACCEPT_DATA_LOSS);
+            }
             effects.group(state, &order.group);
         }
-        Command::PushSchema(order) => effects.tenants = on_channel(state, &order.channel),
+        Command::PushSchema(order) => {
+            effects.tenants = on_channel(state, &order.channel);
+            effects.drop_data(data_loss::of_push(state, order));
+        }
         Command::MintToken(order) if order.role == Role::Agent => {
             // A standby receives every database of its group.
             let tenants = placed(state, order.group.as_ref().unwrap_or(&order.name));
@@ -127,7 +158,49 @@ pub(super) fn of(state: &State, rpc: Rpc, command: &Command, tenant: Option<&Ten
                 .others
                 .extend(resources.map(|resource| (action, resource.clone())));
         }
-        _ => {}
+        // These do only what their action says, to the permit's tenant or to the fleet.
+        Command::AcknowledgeAlert(_)
+        | Command::AcknowledgeCredential(_)
+        | Command::AdvanceReplication(_)
+        | Command::AuditStore(_)
+        | Command::BeginOperation(_)
+        | Command::Ca(_)
+        | Command::Checkpoint(_)
+        | Command::ConfirmAdmission(_)
+        | Command::CreateRegion(_)
+        | Command::DeleteTenant(_)
+        | Command::Found(_)
+        | Command::Identity(_)
+        | Command::Keys(_)
+        | Command::Login(_)
+        | Command::NoteTold(_)
+        | Command::Policy(_)
+        | Command::RaiseVersion(_)
+        | Command::ReadCredential(_)
+        | Command::RedeemToken(_)
+        | Command::RemoveNode { .. }
+        | Command::ReportAlerts(_)
+        | Command::ReportDamage(_)
+        | Command::ReportFindings(_)
+        | Command::ReportMember(_)
+        | Command::ReportReadiness(_)
+        | Command::ReportSilence(_)
+        | Command::ReportStep(_)
+        | Command::ResumeTenant { .. }
+        | Command::RevokePrincipal { .. }
+        | Command::RotateCredential(_)
+        | Command::ScanTenant(_)
+        | Command::SetAllowlist(_)
+        | Command::SetOperationLimits(_)
+        | Command::SuspendTenant { .. }
+        | Command::TestAlert(_)
+        | Command::TimeoutStep(_)
+        | Command::UploadSchemaChunks(_)
+        | Command::Usage(_)
+        | Command::Webhook(_)
+        | Command::Witness(_) => {}
+        #[cfg(feature = "mutants")]
+        Command::Rehearse(_) => {}
     }
     if effects.tenants.is_empty() && effects.others.is_empty() {
         effects.others.push((effects.action, Resource::default()));
@@ -152,8 +225,11 @@ impl Effects {
     }
 
     fn update(&mut self, state: &State, order: &Update) {
+        let Some(labels) = &order.labels else {
+            return;
+        };
         let before = Resource::of_id(state, &order.tenant);
-        if let Some(labels) = order.labels.as_ref().filter(|labels| **labels != before.labels) {
+        if *labels != before.labels {
             let after = Resource {
                 labels: labels.clone(),
                 ..before.clone()
@@ -261,6 +337,24 @@ impl Effects {
     fn backup(&mut self, state: &State, order: &backup::Command) {
         use backup::Command::*;
         match order {
+            RemoveStore(order) => {
+                self.others.push((self.action, Resource::default()));
+                self.tenants = stored_with(state, &order.name).into_iter().collect();
+            }
+            AddStore(order) | CheckStore(order) => {
+                let known = state.backup_stores.get(&order.name);
+                if known
+                    .zip(order.pitr_days)
+                    .is_some_and(|(known, days)| days < known.pitr_days)
+                {
+                    self.hand_over(
+                        state,
+                        SHORTEN_WINDOW,
+                        &Vec::from_iter(stored_with(state, &order.name)),
+                    );
+                    self.others.push((SHORTEN_WINDOW, Resource::default()));
+                }
+            }
             SetHold(order) if !order.hold => self.action = "tenant.unhold",
             UpdatePolicy(order) if order.tenant.is_none() => {
                 self.others.push((self.action, Resource::default()));
@@ -316,7 +410,10 @@ impl Effects {
                 self.tenants = entries.map(|entry| entry.tenant.clone()).collect();
                 self.shows_tenants = true;
             }
-            _ => {}
+            AdvanceEvacuation(_) | Create(_) | Discard(_) | DraftMaskRules(_) | Erase(_) | Expire(_)
+            | ExpireCopy(_) | Export(_) | ExportMasked(_) | GiveUp(_) | Remove(_) | ReportStoreCheck(_)
+            | ReportStoreCopy(_) | ReportWalArchive(_) | Restore(_) | SetCopyExpiry(_) | SetHold(_)
+            | UndoRestore(_) | UpdatePolicy(_) | Verify(_) => {}
         }
     }
 
@@ -324,7 +421,30 @@ impl Effects {
         use migration::Order::*;
         match order {
             RequestDriftChecks(drift::Request::Channel(channel)) => self.tenants = on_channel(state, channel),
-            StartRollout(order) => self.start_rollout(state, order),
+            Migrate(order) => {
+                if let Ok(tenant) = state.tenant(&order.tenant)
+                    && let Ok(target) = order.target(state, tenant)
+                {
+                    self.implied
+                        .extend((target < tenant.schema.applied).then_some(MIGRATE_BACK));
+                    self.drop_data(data_loss::of_tenant(state, tenant, target));
+                }
+            }
+            ChangeChannel(order) => {
+                if let Some(channel) = state.schemas.get(&order.channel) {
+                    self.drop_data(data_loss::of_channel(state, channel, [], true));
+                }
+            }
+            StartRollout(order) => {
+                self.start_rollout(state, order);
+                let name = &order.channel;
+                let named = state
+                    .schemas
+                    .get(name)
+                    .filter(|_| !order.version.is_empty())
+                    .and_then(|channel| names::resolve(state, name, channel, &order.version).ok());
+                self.migrate_forward(state, named.unwrap_or_else(|| versions::newest(state, name)));
+            }
             ExecRollout(order) => {
                 self.start_rollout(state, &order.start);
                 self.implied.push("tenant.export");
@@ -338,14 +458,49 @@ impl Effects {
                 };
                 self.action = action;
                 self.implied.extend(migrates.then_some("tenant.migrate"));
-                let found = rollout::find(state, &order.rollout);
-                self.tenants = found
-                    .map(|found| rollout_tenants(state, found))
-                    .unwrap_or_default();
                 self.shows_tenants = true;
+                let Ok(found) = rollout::find(state, &order.rollout) else {
+                    return;
+                };
+                self.tenants = rollout_tenants(state, found);
+                if order.action == rollout::Action::Rollback || (migrates && found.is_rolling_back) {
+                    self.implied.push(MIGRATE_BACK);
+                } else if migrates {
+                    self.migrate_forward(state, found.to);
+                }
             }
-            _ => {}
+            Pin(_) | RequestDriftChecks(_) | StartDriftCheck(_) | AdvanceRollout(_) | BuildTemplate(_) => {}
         }
+    }
+
+    fn drop_data(&mut self, losses: Losses) {
+        self.implied.extend((!losses.is_empty()).then_some(DROP_DATA));
+        self.losses = losses;
+    }
+
+    /// Only the tenants that have yet to run a file lose data by it. Pinned ones count, since a pin can be lifted.
+    fn migrate_forward(&mut self, state: &State, target: u32) {
+        let mut known = BTreeMap::new();
+        for tenant in self.tenants.iter().filter_map(|id| state.tenants.get(id)) {
+            let later = state
+                .migrations
+                .tenants
+                .get(&tenant.id)
+                .map(|schema| &schema.later);
+            let position = (
+                tenant.schema.applied,
+                later,
+                versions::lacks_repeatables(state, tenant),
+            );
+            if !known
+                .entry(position)
+                .or_insert_with(|| data_loss::of_tenant(state, tenant, target))
+                .is_empty()
+            {
+                self.others.push((DROP_DATA, Resource::of(state, tenant)));
+            }
+        }
+        self.losses = known.into_values().flatten().collect();
     }
 
     /// `rollout exec` may resume the open rollout instead.
@@ -378,6 +533,30 @@ fn selected<'a>(
     tenants
         .filter(move |tenant| selection.holds(state, tenant))
         .map(|tenant| tenant.id.clone())
+}
+
+/// The tenants, also deleted ones, whose backups or WAL a store may hold, as the original or as a copy.
+fn stored_with(state: &State, store: &Name) -> BTreeSet<TenantId> {
+    let holds = |name: &Name| {
+        name == store || backup::store_copy::copy_of(state, name).is_some_and(|copy| copy.name == *store)
+    };
+    let backed_up = state
+        .backups
+        .iter()
+        .filter(|(_, catalog)| catalog.backups.iter().any(|backup| holds(&backup.at.store)));
+    let archived = state
+        .wal_archives
+        .iter()
+        .filter(|(_, archives)| archives.iter().any(|archive| holds(&archive.at.store)));
+    let next = state
+        .tenants
+        .values()
+        .filter(|tenant| backup::store::for_tenant(state, tenant).is_some_and(|next| holds(&next.name)));
+    backed_up
+        .map(|(id, _)| id.clone())
+        .chain(archived.flat_map(|(group, _)| placed(state, group)))
+        .chain(next.map(|tenant| tenant.id.clone()))
+        .collect()
 }
 
 fn on_channel(state: &State, channel: &Name) -> Vec<TenantId> {

@@ -13,7 +13,7 @@ use reeve_proto::Rpc;
 use serde::{Deserialize, Serialize};
 
 use super::effects::{self, Effects};
-use super::{Caller, Denied, Permit, action, policy_action, rules, visibility};
+use super::{Caller, Denied, Permit, action, action_groups, policy_action, rules, visibility};
 
 /// The most kinds of tenant in one approval.
 const RESOURCES_MAX: usize = 200;
@@ -233,7 +233,7 @@ impl Tally<'_> {
             self.check_escape(before, after, |_| true)?;
         }
         for (before, after) in &effects.copies {
-            self.check_escape(before, after, |groups| groups.contains(&rules::DATA))?;
+            self.check_escape(before, after, |groups| groups.contains(&action_groups::DATA))?;
         }
         Ok(())
     }

@@ -6,8 +6,10 @@
 //! ```
 //! Deliberately absent: another way to make a `Permit`. It has no public field and no other constructor.
 
+mod action_groups;
 mod caller;
 mod credential;
+pub mod data_loss;
 mod effects;
 mod enforce;
 mod leader_check;
@@ -22,6 +24,7 @@ mod visibility;
 #[cfg(test)]
 pub(crate) mod tests;
 
+pub use action_groups::in_words;
 pub use caller::{Caller, SignIn};
 pub use credential::{check_credential, check_escalation, check_temporary};
 pub use effects::rollout_tenants;

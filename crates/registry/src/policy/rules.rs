@@ -14,13 +14,11 @@ use reeve_policy::{ActionSpec, Engine, Scope, Subject};
 use reeve_proto::Rpc;
 
 use super::effects::VARIANTS;
-use super::{Caller, action, is_change, policy_action};
+use super::{Caller, action, action_groups, policy_action};
 use crate::controllers::wall;
 
 pub const POLICY_APPLY: &str = "policy.apply";
 pub const POLICY_REMOVE: &str = "policy.remove";
-/// The group of the actions that give the caller a tenant's data.
-pub(super) const DATA: &str = "data";
 /// Older sets of policies stay parsed for the reads that still use them.
 const ENGINES_KEPT: usize = 8;
 
@@ -36,16 +34,7 @@ static PERMISSIONS: LazyLock<BTreeMap<&'static str, Action>> = LazyLock::new(|| 
 
 static ACTIONS: LazyLock<Vec<ActionSpec>> = LazyLock::new(|| {
     let spec = |(name, permission): (&&'static str, &Action)| {
-        let groups = match permission {
-            Action::CreateReadOnlyLogin => vec![DATA],
-            Action::ReadCredential => vec!["read", DATA],
-            Action::ExportTenant | Action::CreateReadWriteLogin => vec!["change", DATA],
-            Action::DeleteTenant => vec!["change", "destroy"],
-            _ if name.starts_with("tenant.clone") => vec!["change", DATA],
-            _ if *name == "key.export" => vec!["read"],
-            _ if is_change(*permission) => vec!["change"],
-            _ => vec!["read"],
-        };
+        let groups = action_groups::groups(name, *permission).to_vec();
         ActionSpec { name, groups }
     };
     PERMISSIONS.iter().map(spec).collect()

@@ -21,7 +21,7 @@ const CRATES: [(&str, &str); 26] = [
     ("crates/web", "domain proto"),
     (
         "crates/registry",
-        "domain keys pki storage proto audit config consensus policy web",
+        "domain keys pki storage proto audit config consensus policy schema web",
     ),
     ("crates/agent", "domain pki storage proto config client schema"),
     ("crates/load", "pki proto client"),

@@ -69,6 +69,13 @@ fn describe(visit: &Visit, rollout: &v1::Rollout) -> Page {
         };
         body.push(markup::notice(tone, message(&rollout.detail)));
     }
+    if !rollout.drops_data.is_empty() {
+        let title = markup::strong(visit.t("Its files drop data."));
+        body.push(markup::notice(
+            Tone::Warning,
+            join([title, markup::lines(rollout.drops_data.iter().map(code))]),
+        ));
+    }
     let (failed, running): (Vec<_>, Vec<_>) = rollout.tenants.iter().partition(|tenant| tenant.failed);
     if !failed.is_empty() {
         body.push(markup::section(

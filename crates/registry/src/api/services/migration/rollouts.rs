@@ -196,12 +196,18 @@ pub(super) async fn list(
     let mut rollouts: Vec<&Rollout> = rollout::all(state).filter(is_wanted).filter(is_visible).collect();
     rollouts.sort_by_key(|one| Reverse(one.started));
     Ok(v1::ListRolloutsResponse {
-        rollouts: rollouts
-            .into_iter()
-            .map(|one| migration::rollout(state, one))
-            .collect(),
+        rollouts: rollouts.into_iter().map(|one| marked(state, one)).collect(),
         freshness: Some(reading.freshness),
     })
+}
+
+fn marked(state: &State, rollout: &Rollout) -> v1::Rollout {
+    v1::Rollout {
+        drops_data: policy::data_loss::of_rollout(state, rollout)
+            .into_iter()
+            .collect(),
+        ..migration::rollout(state, rollout)
+    }
 }
 
 /// A rollout is hidden if one of its tenants is.
@@ -238,7 +244,7 @@ async fn detailed(
         found,
     )?;
     let liveness = ctx.liveness().await.liveness;
-    let mut shown = migration::rollout(state, found);
+    let mut shown = marked(state, found);
     if found.status == rollout::Status::Running
         && let Decision::Wait(reason) = migrations::plan(state, found, &liveness, controllers::now(state))
     {

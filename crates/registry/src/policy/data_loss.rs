@@ -1,0 +1,164 @@
+//! Finds the pushed files that drop data, among those that a migration or a rollout runs.
+//!
+//! The registry reads the files itself, because a mark that the pusher set could not be trusted.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use parking_lot::Mutex;
+use reeve_domain::digest::{self, Hash};
+use reeve_domain::migration::migrate::Migrate;
+use reeve_domain::migration::rollout::{self, Rollout};
+use reeve_domain::migration::versions;
+use reeve_domain::schema::{Channel, Migration, Push};
+use reeve_domain::{State, Tenant};
+use reeve_schema::{Kind, callbacks, chunks};
+
+/// The leader reads files while it checks a proposal, so a larger one counts as dropping data.
+const FILE_BYTES_MAX: u64 = 4 << 20;
+const CACHED_MAX: usize = 50_000;
+
+/// A cache by content.
+static FOUND: Mutex<BTreeMap<Hash, Option<String>>> = Mutex::new(BTreeMap::new());
+
+/// One line for each file, such as `3_tidy.sql:2: DROP TABLE`.
+pub type Losses = BTreeSet<String>;
+
+/// Of the files that take a tenant forward to a version.
+pub(super) fn of_tenant(state: &State, tenant: &Tenant, target: u32) -> Losses {
+    let Some(channel) = state.schemas.get(&tenant.schema.channel) else {
+        return Losses::new();
+    };
+    let lacking =
+        (tenant.schema.applied + 1..=target).filter(|version| !versions::has(state, tenant, *version));
+    of_channel(
+        state,
+        channel,
+        lacking,
+        versions::lacks_repeatables(state, tenant),
+    )
+}
+
+/// Of the files that a rollout runs on its way forward. Repeatable files count while a tenant lacks them.
+pub fn of_rollout(state: &State, rollout: &Rollout) -> Losses {
+    let Some(channel) = state
+        .schemas
+        .get(&rollout.channel)
+        .filter(|_| rollout.jobs.is_none())
+    else {
+        return Losses::new();
+    };
+    let from = rollout
+        .members
+        .values()
+        .map(|member| member.from)
+        .fold(rollout.from, u32::min);
+    let mut tenants = rollout.members.keys().filter_map(|id| state.tenants.get(id));
+    let repeats = rollout.is_open() && tenants.any(|tenant| versions::lacks_repeatables(state, tenant));
+    of_channel(state, channel, from + 1..=rollout.to, repeats)
+}
+
+/// Of the changed files in a push that an open rollout or migration would run without another call.
+pub(super) fn of_push(state: &State, push: &Push) -> Losses {
+    let on_channel = state.open_operations().filter(|operation| {
+        state
+            .tenants
+            .get(&operation.tenant)
+            .is_some_and(|tenant| tenant.schema.channel == push.channel)
+    });
+    let targets = on_channel.filter_map(Migrate::of).map(|migrate| migrate.target);
+    let target = targets
+        .chain(rollout::open(state, &push.channel).map(|open| open.to))
+        .max();
+    let Some((channel, target)) = state.schemas.get(&push.channel).zip(target) else {
+        return Losses::new();
+    };
+    let due = || channel.versions.iter().take(target as usize);
+    // A new version comes after the target, unless it replaces others.
+    let versions = push
+        .versions
+        .iter()
+        .filter(|new| push.replace || due().any(|old| old.name == new.name));
+    let is_new = |file: &Migration, old: &[Migration]| old.iter().all(|old| old.file != file.file);
+    let versions = versions.filter(|file| is_new(file, &channel.versions));
+    let repeatables = push
+        .repeatables
+        .iter()
+        .filter(|file| is_new(file, &channel.repeatables));
+    of_files(state, &push.layout, versions, repeatables)
+}
+
+/// Of these versions, of the callbacks, which run with every migration, and if `repeats` of the repeatable files.
+pub(super) fn of_channel(
+    state: &State,
+    channel: &Channel,
+    numbers: impl IntoIterator<Item = u32>,
+    repeats: bool,
+) -> Losses {
+    let versions = numbers
+        .into_iter()
+        .filter_map(|number| channel.versions.get(number as usize - 1));
+    let repeatables = channel
+        .repeatables
+        .iter()
+        .filter(|file| repeats || callbacks::phase(&file.name).is_some());
+    of_files(state, &channel.layout, versions, repeatables)
+}
+
+fn of_files<'a>(
+    state: &State,
+    layout: &str,
+    versions: impl Iterator<Item = &'a Migration>,
+    repeatables: impl Iterator<Item = &'a Migration>,
+) -> Losses {
+    let all = versions
+        .map(|file| (Kind::Version, file))
+        .chain(repeatables.map(|file| (Kind::Repeatable, file)));
+    all.filter_map(|(kind, file)| of_file(state, layout, kind, file))
+        .collect()
+}
+
+fn of_file(state: &State, layout: &str, kind: Kind, migration: &Migration) -> Option<String> {
+    let key = digest::of(&(layout, kind == Kind::Version, migration));
+    if let Some(known) = FOUND.lock().get(&key) {
+        return known.clone();
+    }
+    let path = &migration.file.path;
+    let stored = migration
+        .file
+        .chunks
+        .iter()
+        .map(|hash| Some(state.schema_chunks.get(hash)?.chunk.bytes()));
+    // Only a push's dry run lacks chunks: the push itself is refused without them.
+    let stored = stored.collect::<Option<_>>()?;
+    let found = match parse(layout, kind, migration, stored) {
+        Some(parsed) => parsed
+            .up
+            .data_loss()
+            .map(|(line, what)| format!("{path}:{line}: {what}")),
+        None => Some(format!("{path}: too large or malformed to be checked")),
+    };
+    let mut cache = FOUND.lock();
+    if cache.len() >= CACHED_MAX {
+        cache.clear();
+    }
+    cache.insert(key, found.clone());
+    found
+}
+
+fn parse(
+    layout: &str,
+    kind: Kind,
+    migration: &Migration,
+    stored: Vec<&[u8]>,
+) -> Option<reeve_schema::Migration> {
+    if migration.file.size_bytes > FILE_BYTES_MAX {
+        return None;
+    }
+    let file = reeve_schema::File {
+        path: migration.file.path.clone(),
+        bytes: chunks::unpack(stored)
+            .ok()
+            .filter(|bytes| bytes.len() as u64 <= FILE_BYTES_MAX)?,
+    };
+    reeve_schema::Migration::parse(layout.parse().ok()?, kind, migration.name.clone(), file, None).ok()
+}

@@ -1,0 +1,143 @@
+//! Finds the statements of a script that drop tables, columns or rows, for access policies.
+
+use crate::Script;
+use crate::lexer::{Class, Lexer, Token};
+
+/// Code in strings is read to this depth, as in an `EXECUTE` inside a `DO`.
+const DEPTH_MAX: usize = 4;
+/// What `ALTER TABLE` can drop without losing values.
+const HARMLESS_DROPS: [&str; 5] = ["constraint", "default", "expression", "identity", "not"];
+/// With `CASCADE`, these take tables or columns along.
+const CONTAINERS: [&str; 5] = ["collation", "domain", "extension", "schema", "type"];
+/// A statement begins after these in PL/pgSQL.
+const BLOCK_WORDS: [&str; 5] = ["atomic", "begin", "else", "loop", "then"];
+
+impl Script {
+    /// The line and the kind of the first statement that can drop data.
+    pub fn data_loss(&self) -> Option<(u32, &'static str)> {
+        // The script's own routines that drop data when they are called.
+        let mut routines: Vec<(String, &'static str)> = Vec::new();
+        for statement in &self.statements {
+            let words = tokens(&statement.sql);
+            let starts = |choices: &[&str]| is_any(words.first(), choices);
+            let is_routine = words
+                .iter()
+                .take(4)
+                .any(|word| word.is("function") || word.is("procedure"));
+            if starts(&["create"]) && is_routine {
+                let name = words
+                    .windows(2)
+                    .find(|pair| pair[1].is("("))
+                    .map(|pair| pair[0].value().to_lowercase());
+                routines.extend(name.zip(in_code(&words, DEPTH_MAX)));
+                continue;
+            }
+            let direct = in_code(&words, if starts(&["do"]) { DEPTH_MAX } else { 0 });
+            let called = || {
+                let text = starts(&["do", "select", "with"]).then(|| statement.sql.to_lowercase())?;
+                routines
+                    .iter()
+                    .find(|(name, _)| text.contains(name.as_str()))
+                    .map(|(_, kind)| *kind)
+            };
+            if let Some(kind) = direct.or_else(called) {
+                return Some((statement.line, kind));
+            }
+        }
+        None
+    }
+}
+
+fn tokens(text: &str) -> Vec<Token<'_>> {
+    Lexer::new(text)
+        .filter(|token| token.class != Class::Comment)
+        .collect()
+}
+
+fn is_any(word: Option<&Token<'_>>, choices: &[&str]) -> bool {
+    word.is_some_and(|word| choices.iter().any(|choice| word.is(choice)))
+}
+
+fn in_code(words: &[Token<'_>], depth: usize) -> Option<&'static str> {
+    let mut strings = words
+        .iter()
+        .filter(|word| depth > 0 && matches!(word.class, Class::String | Class::DollarString));
+    let direct = words.split(|word| word.is(";")).find_map(in_statement);
+    direct.or_else(|| strings.find_map(|text| in_code(&tokens(&text.value()), depth - 1)))
+}
+
+fn in_statement(words: &[Token<'_>]) -> Option<&'static str> {
+    let cascades = is_any(words.last(), &["cascade"]);
+    let mut altered = None;
+    for (at, word) in words.iter().enumerate() {
+        let (previous, next) = (words[..at].last(), words.get(at + 1));
+        let is_first = previous.is_none() || is_any(previous, &BLOCK_WORDS);
+        if word.is("alter") && altered.is_none() {
+            altered = next;
+        } else if word.is("drop") {
+            if altered.is_none() && is_any(next, &["table", "owned"]) {
+                return Some("DROP TABLE");
+            } else if is_any(next, &["column"])
+                || (is_any(altered, &["table", "type"]) && !is_any(next, &HARMLESS_DROPS))
+            {
+                return Some("DROP COLUMN");
+            } else if cascades && is_any(next, &CONTAINERS) {
+                return Some("DROP with CASCADE");
+            }
+        } else if word.is("delete") && (is_any(next, &["from"]) || is_any(previous, &["then"])) {
+            return Some("DELETE");
+        } else if is_first && word.is("truncate") {
+            return Some("TRUNCATE");
+        } else if is_first && word.is("call") {
+            return Some("CALL of a procedure, which is not checked");
+        }
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{File, Kind, Layout, Migration};
+
+    #[test]
+    fn only_statements_that_drop_data_are_found() {
+        let purge = "CREATE FUNCTION purge() RETURNS void LANGUAGE sql AS 'DELETE FROM t';";
+        for (sql, expected) in [
+            ("drop /* old */ table if exists t", "DROP TABLE"),
+            ("ALTER TABLE t ADD b int, DROP a", "DROP COLUMN"),
+            ("DROP SCHEMA lab CASCADE", "DROP with CASCADE"),
+            ("-- squawk-ignore-file\nTRUNCATE t", "TRUNCATE"),
+            ("WITH d AS (DELETE FROM t RETURNING 1) SELECT 1", "DELETE"),
+            ("MERGE INTO t USING s ON true WHEN MATCHED THEN DELETE", "DELETE"),
+            (
+                "DO $$ BEGIN EXECUTE format('DROP TABLE %I', 't'); END $$",
+                "DROP TABLE",
+            ),
+            (&format!("{purge} SELECT purge()"), "DELETE"),
+            (purge, ""),
+            (
+                "ALTER TABLE t DROP CONSTRAINT c, ALTER a DROP NOT NULL, ALTER a DROP DEFAULT",
+                "",
+            ),
+            ("CREATE TABLE t (a int REFERENCES u ON DELETE CASCADE)", ""),
+            ("DROP INDEX i; DROP VIEW v CASCADE; DROP TYPE mood", ""),
+            ("CREATE TRIGGER g BEFORE TRUNCATE ON t EXECUTE FUNCTION f()", ""),
+            ("INSERT INTO t VALUES ('DROP TABLE t')", ""),
+            (
+                "-- migrate:up\nCREATE TABLE t ();\n-- migrate:down\nDROP TABLE t;",
+                "",
+            ),
+        ] {
+            let file = File {
+                path: "1_a.sql".into(),
+                bytes: sql.into(),
+            };
+            let parsed = Migration::parse(Layout::Numbered, Kind::Version, "1_a".into(), file, None).unwrap();
+            assert_eq!(
+                parsed.up.data_loss().map_or("", |(_, kind)| kind),
+                expected,
+                "{sql}"
+            );
+        }
+    }
+}

@@ -1,5 +1,6 @@
 //! Generated gRPC code, and conversions between wire and domain types.
 
+pub mod audit_reason;
 pub mod audit_segment;
 pub mod codec;
 pub mod convert;

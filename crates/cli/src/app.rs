@@ -191,6 +191,7 @@ const ASKING: &[&str] = &[
 /// The whole command line.
 pub fn command() -> Command {
     let command = Cli::command().mut_arg("nodes", |nodes| nodes.global(false));
+    let command = crate::args::reason::add(command, "");
     let command = command.mut_subcommands(|noun| match ASKING.contains(&noun.get_name()) {
         true => with_nodes(noun),
         false => noun,
@@ -248,8 +249,9 @@ pub async fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
 }
 
 fn read(matches: &ArgMatches) -> Result<Cli, clap::Error> {
-    let cli = Cli::from_arg_matches(matches)?;
+    let mut cli = Cli::from_arg_matches(matches)?;
     let verb = verb(matches);
+    cli.globals.reason = crate::args::reason::given(&verb, matches).unwrap_or_default();
     match format::refuse(&verb, cli.globals.output, &cli.globals.columns) {
         Some(why) => Err(command().error(ErrorKind::InvalidValue, why)),
         None => Ok(cli),

@@ -113,6 +113,9 @@ fn check_still_authorized(state: &State, entry: &Entry) -> Result<(), Refusal> {
             }
             Some(_) => match &entry.seed.approval {
                 Some(used) => approval::check_usable(state, id, used),
+                None if approval::is_access_request(state, id, &entry.command) => Err(Refusal::Forbidden(
+                    "your role gets a login only with an admin's approval".to_owned(),
+                )),
                 None => Ok(()),
             },
         },
@@ -453,10 +456,13 @@ fn record(
         resource: change.resource.clone(),
         outcome: outcome.to_owned(),
         reason: {
-            let summary = if detail.is_empty() {
-                &entry.seed.reason
-            } else {
-                &detail
+            let given = &entry.seed.reason;
+            // Records from before release 0.3 must come out the same when their log is replayed.
+            let has_both = state.cluster.version >= version::RELEASE_0_3 && !detail.ends_with(given.as_str());
+            let summary = match detail.is_empty() {
+                true => given.clone(),
+                false if has_both => format!("{detail}; {given}"),
+                false => detail,
             };
             let summary = format!("{summary}{}{approved}", beside(turned));
             summary.trim_start_matches("; ").to_owned()

@@ -103,6 +103,13 @@ pub struct Create {
     pub session: Option<SessionId>,
 }
 
+impl Create {
+    /// Returns the refusal that the actor would get now.
+    pub fn check(&self, state: &State, actor: &str) -> Result<(), Refusal> {
+        create(&mut state.clone(), state.clock, actor, self.clone()).map(drop)
+    }
+}
+
 impl Access {
     /// As in the flags of `reeve psql`.
     pub fn as_str(self) -> &'static str {

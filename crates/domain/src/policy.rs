@@ -201,6 +201,11 @@ pub fn allows(role: Role, action: Action) -> bool {
     }
 }
 
+/// Whether a role that lacks a permission may ask an admin for it, one request at a time.
+pub fn may_request(role: Role, action: Action) -> bool {
+    action == Action::CreateReadOnlyLogin && matches!(role, Role::Operator | Role::Auditor)
+}
+
 /// Which tenants a principal may see.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

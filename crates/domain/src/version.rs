@@ -95,6 +95,16 @@ pub fn reads_entry(known: Versions, format: u16) -> bool {
 pub fn since(command: &Command) -> u32 {
     match command {
         Command::Found(order) => order.version,
+        Command::Policy(crate::access_policy::Order::RequestApproval(order))
+            if !order.summary.is_empty() || !order.reason.is_empty() =>
+        {
+            RELEASE_0_3
+        }
+        Command::Webhook(crate::webhook::Order::Create(spec))
+            if spec.types.iter().any(|kind| kind.is_about_approvals()) =>
+        {
+            RELEASE_0_3
+        }
         Command::Keys(order) if order.needs_release_0_3() => RELEASE_0_3,
         Command::ReportAlerts(order)
             if order

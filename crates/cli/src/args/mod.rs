@@ -7,5 +7,6 @@ pub(crate) mod dry_run;
 pub(crate) mod flags;
 pub(crate) mod locks;
 pub(crate) mod question;
+pub(crate) mod reason;
 pub(crate) mod scheduling;
 pub(crate) mod timestamp;

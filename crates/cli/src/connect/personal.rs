@@ -21,7 +21,7 @@ const CREATE_TIMEOUT: Duration = Duration::from_secs(30);
 #[group(skip)]
 #[command(group(ArgGroup::new("access").args(["read_only", "read_write"]).requires("reason")))]
 pub(super) struct PersonalArgs {
-    /// Use a login of your own that can only read
+    /// Use a login of your own that can only read; an operator or auditor asks an admin with this
     #[arg(long)]
     read_only: bool,
     /// Use a login of your own that can do what the application can

@@ -62,6 +62,9 @@ pub struct GlobalArgs {
     /// Idempotency key: a change that is repeated with the same id is applied only once
     #[arg(long, global = true, value_name = "ID")]
     pub request_id: Option<String>,
+    /// Sent with each call; see `args::reason`.
+    #[arg(skip)]
+    pub reason: String,
 }
 
 /// Which nodes to ask.
@@ -145,7 +148,7 @@ impl Session {
     pub fn ask<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         request.set_timeout(self.globals.timeout.unwrap_or(CALL_TIMEOUT));
-        request
+        reeve_proto::audit_reason::with(request, &self.globals.reason)
     }
 
     /// How long an operation is waited for.

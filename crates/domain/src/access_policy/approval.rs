@@ -10,9 +10,11 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::Resource;
+use crate::command::Command;
 use crate::digest::Hash;
 use crate::identity;
 use crate::ids::{ApprovalId, Stamp, TenantId};
+use crate::login;
 use crate::policy::{self, Action};
 use crate::refusal::Refusal;
 use crate::state::{Change, State};
@@ -49,6 +51,12 @@ pub struct Request {
     pub resources: Vec<Resource>,
     /// The request's fields as JSON, without secrets.
     pub fields: String,
+    /// What it would do, in words that complete "asks to". Empty before release 0.3.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub summary: String,
+    /// The requester's reason.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub reason: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -116,6 +124,15 @@ pub struct Decide {
     pub id: ApprovalId,
     pub approve: bool,
     pub reason: String,
+}
+
+/// Whether the principal needs an approval for this command whatever the policies say, because its role may only ask.
+pub fn is_access_request(state: &State, principal: &str, command: &Command) -> bool {
+    matches!(command, Command::Login(login::Order::Create(_)))
+        && state
+            .principals
+            .get(principal)
+            .is_some_and(|known| policy::may_request(known.role, Action::CreateReadOnlyLogin))
 }
 
 /// A requester's approvals of this content.

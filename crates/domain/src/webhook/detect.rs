@@ -3,6 +3,7 @@
 use imbl::ordmap::DiffItem;
 
 use super::event::{Data, Event, EventType};
+use crate::access_policy::approval::{self, Approval};
 use crate::backup::restore::{Purpose, Restore};
 use crate::ids::Stamp;
 use crate::operation::{self, Goal, Kind, Operation, Status, Task};
@@ -63,6 +64,11 @@ pub(crate) fn record(before: &State, state: &mut State, at: Stamp) {
         } = item
         {
             found.extend(of_group(state, group, old, new));
+        }
+    }
+    for item in before.policies.approvals.diff(&state.policies.approvals) {
+        if let DiffItem::Add(_, new) | DiffItem::Update { new: (_, new), .. } = item {
+            found.extend(of_approval(state, new));
         }
     }
     state.webhooks.migrating = migrating;
@@ -206,6 +212,29 @@ fn of_operation(
         }
         _ => {}
     }
+}
+
+/// A request without a summary is from before release 0.3, whose nodes do not know these events.
+fn of_approval(state: &State, approval: &Approval) -> Option<(EventType, Data)> {
+    use approval::Status::*;
+    let request = Some(&approval.request).filter(|request| !request.summary.is_empty())?;
+    let (event_type, cause) = match approval.status {
+        Pending => (EventType::ApprovalRequested, ""),
+        Approved | Rejected => (EventType::ApprovalDecided, approval.status.as_str()),
+        Used | Expired => return None,
+    };
+    let tenant = request.tenant.as_ref().and_then(|id| state.tenants.get(id));
+    let data = Data {
+        tenant_id: request.tenant.clone(),
+        approval_id: Some(request.id.clone()),
+        action: request.action.clone(),
+        requester: approval.requester.clone(),
+        decider: approval.decider.clone(),
+        summary: request.summary.clone(),
+        cause: cause.to_owned(),
+        ..tenant.map(|tenant| describe(state, tenant)).unwrap_or_default()
+    };
+    Some((event_type, data))
 }
 
 /// A fenced group may still hold the tenant after the operation.

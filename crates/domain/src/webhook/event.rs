@@ -5,7 +5,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{OperationId, Revision, Stamp, TenantId};
+use crate::ids::{ApprovalId, OperationId, Revision, Stamp, TenantId};
 use crate::values::{Name, Slug};
 
 /// The most events that the log keeps.
@@ -26,10 +26,12 @@ pub enum EventType {
     BackupFailed,
     GroupFailover,
     GroupSwitchover,
+    ApprovalRequested,
+    ApprovalDecided,
 }
 
 impl EventType {
-    pub const ALL: [EventType; 12] = [
+    pub const ALL: [EventType; 14] = [
         EventType::TenantCreated,
         EventType::TenantChanged,
         EventType::TenantSuspended,
@@ -42,7 +44,13 @@ impl EventType {
         EventType::BackupFailed,
         EventType::GroupFailover,
         EventType::GroupSwitchover,
+        EventType::ApprovalRequested,
+        EventType::ApprovalDecided,
     ];
+
+    pub(crate) fn is_about_approvals(self) -> bool {
+        matches!(self, EventType::ApprovalRequested | EventType::ApprovalDecided)
+    }
 
     /// Its CloudEvents type, without `reeve.` in front.
     pub fn as_str(self) -> &'static str {
@@ -59,6 +67,8 @@ impl EventType {
             EventType::BackupFailed => "backup.failed",
             EventType::GroupFailover => "group.failover",
             EventType::GroupSwitchover => "group.switchover",
+            EventType::ApprovalRequested => "approval.requested",
+            EventType::ApprovalDecided => "approval.decided",
         }
     }
 
@@ -117,14 +127,26 @@ pub struct Data {
     pub primary: Option<Name>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub previous_primary: Option<Name>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub approval_id: Option<ApprovalId>,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub action: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub requester: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub decider: String,
+    /// A request in words, without its reason.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub summary: String,
 }
 
 impl Event {
-    /// The tenant's id, or else the group's name. Events of one subject are delivered in order.
+    /// The tenant's id, or else the group's name or the approval's id. Events of one subject are delivered in order.
     pub fn subject(&self) -> &str {
         let tenant = self.data.tenant_id.as_ref().map(TenantId::as_str);
         tenant
             .or(self.data.group.as_ref().map(Name::as_str))
+            .or(self.data.approval_id.as_ref().map(ApprovalId::as_str))
             .unwrap_or_default()
     }
 }

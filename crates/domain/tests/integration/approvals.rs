@@ -37,7 +37,17 @@ fn request(serial: u64, permission: Action) -> Command {
             labels: [("env".into(), "prod".into())].into(),
         }],
         fields: "{}".into(),
+        summary: String::new(),
+        reason: String::new(),
     })))
+}
+
+pub fn request_in_words() -> Command {
+    let mut command = request(1, Action::DeleteTenant);
+    if let Command::Policy(Order::RequestApproval(order)) = &mut command {
+        (order.summary, order.reason) = ("delete cho-ray".into(), "ticket 7".into());
+    }
+    command
 }
 
 fn decide(serial: u64, approve: bool) -> Command {

@@ -24,7 +24,8 @@ fn create(hook: &str) -> Order {
         url: sealed("webhook/billing/url"),
         secret: sealed("webhook/billing/secret"),
         ca_pem: String::new(),
-        types: EventType::ALL.into(),
+        // Those of release 0.2, as in the golden file.
+        types: EventType::ALL[..12].iter().copied().collect(),
         source: "192.0.2.1".into(),
         groups: vec!["finance".into()],
         single_sign_on: false,

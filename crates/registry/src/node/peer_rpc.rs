@@ -57,6 +57,9 @@ pub struct ForwardedCall {
     /// How long somebody waits for the answer.
     pub patience_ms: u64,
     pub trace_id: String,
+    /// Left out while empty, because older nodes reject unknown fields.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub reason: String,
 }
 
 /// Its answer.
@@ -361,6 +364,7 @@ mod tests {
                 message: vec![3, 4],
                 patience_ms: 5,
                 trace_id: "4bf92f3577b34da6a3ce929d0e0e4736".to_owned(),
+                reason: String::new(),
             }),
             LeaderRequest::Measured(vec![measured]),
             LeaderRequest::Vitals(TenantId::from_random(1)),

@@ -9,7 +9,7 @@ use super::is_change;
 const READ: &str = "read";
 const CHANGE: &str = "change";
 /// Can lose a tenant's data or its backups.
-pub(super) const DESTROY: &str = "destroy";
+const DESTROY: &str = "destroy";
 /// Gives the caller a tenant's data.
 pub(super) const DATA: &str = "data";
 
@@ -143,6 +143,10 @@ pub(super) fn groups(name: &str, permission: Action) -> &'static [&'static str] 
         None if is_change(permission) => &[CHANGE, DESTROY, DATA],
         None => &[READ],
     }
+}
+
+pub(super) fn is_destructive(name: &str) -> bool {
+    row(name).is_some_and(|(_, groups, _)| groups.contains(&DESTROY))
 }
 
 /// Completes "asks to".

@@ -19,7 +19,7 @@ use reeve_domain::{Command, State, TenantId, backup, encryption, identity, usage
 use reeve_proto::Rpc;
 
 use super::data_loss::{self, Losses};
-use super::policy_action;
+use super::{action_groups, policy_action};
 
 const ACCEPT_DATA_LOSS: &str = "group.accept_data_loss";
 const DROP_DATA: &str = "tenant.drop_data";
@@ -209,6 +209,14 @@ pub(super) fn of(state: &State, rpc: Rpc, command: &Command, tenant: Option<&Ten
 }
 
 impl Effects {
+    /// The actions in `destroy` that it amounts to, in addition to its own.
+    pub fn destructive(&self) -> BTreeSet<&'static str> {
+        let others = self.others.iter().map(|(action, _)| action);
+        let mut all: BTreeSet<&str> = self.implied.iter().chain(others).copied().collect();
+        all.retain(|action| *action != self.action && action_groups::is_destructive(action));
+        all
+    }
+
     /// A new tenant may be placed in any of its regions.
     fn create(&mut self, order: &Create) {
         for region in &order.regions {

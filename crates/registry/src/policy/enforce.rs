@@ -7,16 +7,21 @@ use reeve_domain::access_policy::{Order, Resource, approval};
 use reeve_domain::digest::{self, Hash};
 use reeve_domain::ids::ApprovalId;
 use reeve_domain::policy::Action;
-use reeve_domain::{Command, Entry, Refusal, State, TenantId};
+use reeve_domain::{Command, Entry, Refusal, State, TenantId, login};
 use reeve_policy::{ResourceKey, Scope, Verdict};
 use reeve_proto::Rpc;
 use serde::{Deserialize, Serialize};
 
+use super::data_loss::Losses;
 use super::effects::{self, Effects};
 use super::{Caller, Denied, Permit, action, action_groups, policy_action, rules, visibility};
 
 /// The most kinds of tenant in one approval.
 const RESOURCES_MAX: usize = 200;
+/// The most files that a request's summary names.
+const LOSSES_MAX: usize = 10;
+/// Stands for the policy where the caller's role may only ask. No stored policy can have this name.
+pub const ACCESS_REQUEST: &str = "(access request)";
 
 /// The call that a proposal comes from, for the leader's check.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -38,12 +43,42 @@ pub struct Need {
     /// Whether the requester must not learn one of the slugs.
     has_hidden: bool,
     resources: HashMap<ResourceKey, Resource>,
+    /// The destructive actions that the call amounts to, in addition to its own.
+    destructive: BTreeSet<&'static str>,
+    losses: Losses,
 }
 
 impl Need {
-    /// What an approval is bound to: the request's fields, and the tenants that they stand for now.
+    /// What an approval is bound to: the request's fields, and the tenants and the losses that they stand for now.
     pub fn content(&self, fields: &Hash) -> Hash {
-        digest::of(&(fields, self.action, &self.tenants, &self.slugs))
+        let content = digest::of(&(fields, self.action, &self.tenants, &self.slugs));
+        match self.destructive.is_empty() {
+            true => content,
+            false => digest::of(&(content, &self.destructive, &self.losses)),
+        }
+    }
+
+    /// What the command would do, in words that complete "asks to".
+    pub fn summary(&self, target: &str, command: &Command) -> String {
+        let actions = std::iter::once(&self.action).chain(&self.destructive);
+        let parts: Vec<String> = actions
+            .map(|action| action_groups::in_words(action, target))
+            .collect();
+        let mut words = parts.join(", and so to ");
+        if let Command::Login(login::Order::Create(order)) = command {
+            words += &match order.duration_ms.div_ceil(60_000) {
+                minutes if minutes.is_multiple_of(60) => format!(" for {} h", minutes / 60),
+                minutes => format!(" for {minutes} min"),
+            };
+        }
+        if !self.losses.is_empty() {
+            let mut named: Vec<String> = self.losses.iter().take(LOSSES_MAX).cloned().collect();
+            named.extend(
+                (self.losses.len() > LOSSES_MAX).then(|| format!("{} more", self.losses.len() - LOSSES_MAX)),
+            );
+            words += &format!(" ({})", named.join("; "));
+        }
+        words
     }
 
     pub fn request(&self, id: ApprovalId, content: Hash, fields: String) -> approval::Request {
@@ -63,6 +98,8 @@ impl Need {
             },
             resources: self.resources.values().cloned().collect(),
             fields,
+            summary: String::new(),
+            reason: String::new(),
         }
     }
 }
@@ -87,7 +124,10 @@ impl Permit {
     ) -> Result<Option<Need>, Denied> {
         self.policy_rev = state.policy_rev;
         (self.call, self.approval) = (None, None);
-        let Some(caller) = self.caller.as_ref().filter(|_| self.is_governed(state)) else {
+        let is_checked = |caller: &&Caller| {
+            self.is_governed(state) || approval::is_access_request(state, caller.id(), command)
+        };
+        let Some(caller) = self.caller.as_ref().filter(is_checked) else {
             return Ok(None);
         };
         let need = evaluate(state, caller, rpc, command, self.tenant.as_ref())?;
@@ -130,6 +170,7 @@ pub(super) fn check_again(
         .principals
         .get(&**caller.id())
         .is_some_and(|known| rules::governs(state, known))
+        && !approval::is_access_request(state, caller.id(), &entry.command)
     {
         return Ok(());
     }
@@ -172,9 +213,10 @@ fn evaluate(
     let is_free = rules::is_exempt(name)
         || matches!(command, Command::AcknowledgeCredential(_))
         || rules::is_safeguarded(state, &principal.id, name);
-    let Some(scope) = rules::scope(state, principal, caller).filter(|_| !is_free) else {
+    if is_free {
         return Ok(None);
-    };
+    }
+    let scope = rules::engine(state).scope(rules::subject(principal, caller));
     let effects = effects::of(state, rpc, command, tenant);
     let mut tally = Tally {
         scope: &scope,
@@ -184,6 +226,10 @@ fn evaluate(
         need: None,
     };
     tally.check_all(state)?;
+    if approval::is_access_request(state, &principal.id, command) {
+        let resource = tenant.map(|id| Resource::of_id(state, id)).unwrap_or_default();
+        tally.count(Verdict::NeedsApproval(ACCESS_REQUEST.into()), name, &resource)?;
+    }
     match tally.need {
         // A decision is itself the second person's act.
         _ if matches!(command, Command::Policy(Order::Decide(_))) => Ok(None),
@@ -293,6 +339,8 @@ impl Tally<'_> {
             slugs: BTreeSet::new(),
             has_hidden: false,
             resources: HashMap::new(),
+            destructive: effects.destructive(),
+            losses: effects.losses.clone(),
         });
         need.has_hidden |= visibility::refusing(self.scope, self.seeing, resource).is_some();
         need.slugs.insert(resource.slug.clone());

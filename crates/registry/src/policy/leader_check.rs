@@ -140,7 +140,12 @@ impl LeaderCheck {
     pub fn admit(&self, state: &State, proposal: &ForwardedProposal) -> Result<(), Refusal> {
         self.check_role(state, proposal)?;
         match &proposal.entry.actor {
-            Actor::Principal(id) if state.policies.are_in_force() => check_policies(state, id, proposal),
+            Actor::Principal(id)
+                if state.policies.are_in_force()
+                    || access_policy::approval::is_access_request(state, id, &proposal.entry.command) =>
+            {
+                check_policies(state, id, proposal)
+            }
             _ => Ok(()),
         }
     }

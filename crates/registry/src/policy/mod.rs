@@ -28,7 +28,7 @@ pub use action_groups::in_words;
 pub use caller::{Caller, SignIn};
 pub use credential::{check_credential, check_escalation, check_temporary};
 pub use effects::rollout_tenants;
-pub use enforce::Need;
+pub use enforce::{ACCESS_REQUEST, Need};
 pub use leader_check::{LeaderCheck, read_caller, write_caller};
 pub use permit::{
     Denied, Permit, RoleGrant, authorize_role, decide, for_controller, for_joiner, for_node_removal,

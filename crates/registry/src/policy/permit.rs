@@ -7,7 +7,7 @@ use reeve_domain::access_policy::Resource;
 use reeve_domain::ids::ApprovalId;
 use reeve_domain::operation::{self, Report};
 use reeve_domain::policy::{self, Action, Decision, Role, Scope};
-use reeve_domain::{Actor, NodeId, State, Tenant, TenantId};
+use reeve_domain::{Actor, NodeId, State, Tenant, TenantId, version};
 
 use tokio::time::{Duration, Instant};
 
@@ -108,7 +108,9 @@ pub fn authorize_role<'a>(
     if principal.revoked || principal.anew.is_some_and(|then| caller.is_from_before(then)) {
         return Err(Denied::Revoked(principal.id.clone()));
     }
-    if !policy::allows(principal.role, action) {
+    let may_request =
+        policy::may_request(principal.role, action) && state.cluster.version >= version::RELEASE_0_3;
+    if !policy::allows(principal.role, action) && !may_request {
         return Err(Denied::WrongRole {
             role: principal.role,
             action,
@@ -196,7 +198,13 @@ impl<'a> RoleGrant<'a> {
 
     fn in_scope(&self, tenant: Option<&TenantId>) -> bool {
         let Principal { role, scope, .. } = self.principal;
-        policy::decide(*role, scope, self.action, tenant) == Decision::Permit
+        // A role may ask for access to the tenants that it may read.
+        let action = if policy::may_request(*role, self.action) {
+            Action::ReadTenant
+        } else {
+            self.action
+        };
+        policy::decide(*role, scope, action, tenant) == Decision::Permit
     }
 
     /// An agent sees the tenants of its group, and those for which it has an open step.

@@ -44,6 +44,14 @@ impl Intent {
         self
     }
 
+    /// Sets the reason from the call's metadata, unless the request has one of its own.
+    pub fn or_because(mut self, reason: &str) -> Intent {
+        if self.reason.is_empty() {
+            reason.clone_into(&mut self.reason);
+        }
+        self
+    }
+
     pub fn command(&self) -> &Command {
         &self.command
     }

@@ -150,7 +150,7 @@ const MATRIX: &str = "\
 /reeve.v1.KeyService/CancelKeyChange           -----a
 /reeve.v1.KeyService/SyncStoreKeys             -g----
 /reeve.v1.KeyService/RewrapBackupKeys          -g----
-/reeve.v1.LoginService/CreateReadOnlyLogin     --s--a
+/reeve.v1.LoginService/CreateReadOnlyLogin     --soua
 /reeve.v1.LoginService/CreateReadWriteLogin    -----a
 /reeve.v1.LoginService/ListLogins              ---oua
 /reeve.v1.LoginService/ReleaseLogin            ngsoua
@@ -277,6 +277,7 @@ fn state() -> State {
     state.cluster.name = "hospital".into();
     state.cluster.id = "c1".into();
     state.policy_rev = 1;
+    state.cluster.version = reeve_domain::version::RELEASE_0_3;
     for role in Role::ALL {
         access::admit(&mut state, Stamp(1), id(role), role, Scope::Fleet);
     }
@@ -606,6 +607,9 @@ fn the_api_page_lists_who_may_make_each_call() {
         let who = match action {
             Action::Join if service == "IdentityService" => "anyone".to_owned(),
             Action::Join => "anyone with a join token".to_owned(),
+            Action::CreateReadOnlyLogin => {
+                format!("{}; operator and auditor with approval", roles.join(", "))
+            }
             _ if roles.len() == Role::ALL.len() => "every role".to_owned(),
             _ => roles.join(", "),
         };

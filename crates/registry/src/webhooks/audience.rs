@@ -3,7 +3,8 @@
 use std::net::Ipv4Addr;
 
 use reeve_domain::access::Principal;
-use reeve_domain::access_policy::Resource;
+use reeve_domain::access_policy::{Resource, approval};
+use reeve_domain::ids::ApprovalId;
 use reeve_domain::policy::{self, Action};
 use reeve_domain::webhook::Webhook;
 use reeve_domain::webhook::delivery::Progress;
@@ -53,10 +54,38 @@ impl<'a> Audience<'a> {
 
     pub fn wants(&self, event: &Event) -> bool {
         self.hook.subscribes_to(event.event_type)
+            && event
+                .data
+                .approval_id
+                .as_ref()
+                .is_none_or(|id| self.sees_approval(id))
             && match &event.data.tenant_id {
                 Some(tenant) => self.sees(tenant),
                 None => self.may(Action::ReadGroup, &Resource::default()),
             }
+    }
+
+    /// As in the list of approvals. Of one that has left State, the tenants are no longer known.
+    fn sees_approval(&self, id: &ApprovalId) -> bool {
+        let allows = |action| policy::allows(self.creator.role, action);
+        let Ok(known) = approval::get(self.state, id) else {
+            return allows(Action::ReadAccess)
+                && self
+                    .policies
+                    .as_ref()
+                    .is_none_or(|scope| !scope.restricts(Action::ReadTenant.as_str()));
+        };
+        let mut tenants = known
+            .request
+            .resources
+            .iter()
+            .filter(|resource| !resource.is_fleet());
+        let is_readable = allows(known.request.permission)
+            || allows(Action::ReadAccess)
+            || known.requester == self.creator.id;
+        is_readable
+            && self.may(Action::ReadOperation, &Resource::default())
+            && tenants.all(|tenant| self.may(Action::ReadTenant, tenant))
     }
 
     fn sees(&self, tenant: &TenantId) -> bool {

@@ -78,6 +78,10 @@ impl Field {
         Field { hint, ..self }
     }
 
+    pub(super) fn is_named(&self, name: &str) -> bool {
+        self.name == name
+    }
+
     pub(super) fn is_visible(&self) -> bool {
         !self.is_hidden
     }

@@ -92,6 +92,7 @@ struct Layout {
     assets_version: &'static str,
     cluster: String,
     menu: Vec<MenuItem>,
+    pending_approvals: Markup,
     account: Markup,
     other_language: &'static str,
     other_language_name: &'static str,
@@ -127,6 +128,7 @@ pub(super) fn render(address: &Address, visit: Option<&Visit>, page: Page) -> Re
         assets_version: assets::version(),
         cluster: String::new(),
         menu: Vec::new(),
+        pending_approvals: nothing(),
         account: nothing(),
         other_language: other.tag(),
         other_language_name,
@@ -153,6 +155,9 @@ pub(super) fn render(address: &Address, visit: Option<&Visit>, page: Page) -> Re
             .map(|cluster| cluster.cluster.clone())
             .unwrap_or_default();
         layout.menu = menu(visit);
+        if visit.pending_approvals > 0 {
+            layout.pending_approvals = markup::badge(Tone::Warning, visit.pending_approvals.to_string());
+        }
         let name = markup::strong(format::short_name(&visit.principal.id));
         let role = markup::muted(visit.word(visit.principal.role().as_str_name()));
         layout.account = markup::block("person", join([name, role]));

@@ -8,6 +8,7 @@ use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;
 use reeve_proto::v1::access_service_client::AccessServiceClient;
 use reeve_proto::v1::cluster_service_client::ClusterServiceClient;
+use reeve_proto::v1::policy_service_client::PolicyServiceClient;
 use tonic::{Request, Status};
 
 use super::format;
@@ -62,6 +63,8 @@ pub struct Visit {
     /// `None` if the role may not read it.
     pub cluster: Option<v1::GetClusterResponse>,
     pub has_quorum: bool,
+    /// Other people's requests that this person could decide.
+    pub pending_approvals: usize,
 }
 
 impl Deref for Visit {
@@ -105,6 +108,7 @@ impl Visit {
             actions: who.actions,
             cluster: None,
             has_quorum: who.freshness.is_some_and(|freshness| !freshness.stale),
+            pending_approvals: 0,
         };
         if visit.may(Action::ReadCluster) {
             let mut cluster = ClusterServiceClient::new(visit.channel());
@@ -114,7 +118,29 @@ impl Visit {
         if let Some(vitals) = visit.cluster.as_ref().and_then(|cluster| cluster.vitals.as_ref()) {
             visit.has_quorum = vitals.hears_quorum;
         }
+        if visit.may(Action::CancelOperation) {
+            visit.pending_approvals = visit.count_pending_approvals().await.unwrap_or_default();
+        }
         Ok(visit)
+    }
+
+    async fn count_pending_approvals(&self) -> Result<usize, Status> {
+        let request = v1::ListApprovalsRequest {
+            include_ended: false,
+            read: local(),
+        };
+        let listed = PolicyServiceClient::new(self.channel())
+            .list_approvals(read(request))
+            .await?;
+        let waits = |approval: &&v1::Approval| {
+            approval.state() == v1::approval::State::Pending && approval.requester != self.principal.id
+        };
+        Ok(listed.get_ref().approvals.iter().filter(waits).count())
+    }
+
+    /// Like [`change`], with the form's reason, for a request that has no field for one.
+    pub fn change_with_reason<T>(&self, message: T) -> Request<T> {
+        reeve_proto::audit_reason::with(change(message), self.field("reason"))
     }
 
     /// A transport for a generated client.
@@ -213,6 +239,7 @@ impl Visit {
             actions: allowed.map(|action| action.as_str().to_owned()).collect(),
             cluster: None,
             has_quorum: true,
+            pending_approvals: 0,
         }
     }
 }

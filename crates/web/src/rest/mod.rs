@@ -134,7 +134,12 @@ impl Transcoder {
         let key = message.get_field_by_name("request_id");
         let key = key.and_then(|key| HeaderValue::from_str(key.as_str()?).ok());
 
-        let mut request = tonic::Request::new(message);
+        let reason = head
+            .headers
+            .get("reeve-audit-reason")
+            .map_or(&[][..], HeaderValue::as_bytes);
+        let reason: Vec<u8> = percent_encoding::percent_decode(reason).collect();
+        let mut request = reeve_proto::audit_reason::with(tonic::Request::new(message), reason);
         let trace = head.headers.get("traceparent");
         if let Some(trace) = trace.and_then(|value| value.to_str().ok()?.parse().ok()) {
             request.metadata_mut().insert("traceparent", trace);

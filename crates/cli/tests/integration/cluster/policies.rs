@@ -90,7 +90,7 @@ async fn deleting_a_production_tenant_takes_two_people() -> Result<()> {
         "the role operator lacks",
     )?;
 
-    let delete = "tenant delete cho-ray --confirm cho-ray --no-backup";
+    let delete = "tenant delete cho-ray --confirm cho-ray --no-backup --reason hết-hạn";
     for node in &nodes {
         as_bob(delete, node, 5, "reeve approval approve ap_")?;
     }
@@ -101,6 +101,7 @@ async fn deleting_a_production_tenant_takes_two_people() -> Result<()> {
     );
     let id = listed["approvals"][0]["id"].as_str().context("no id")?;
     as_admin("approval ls", 0, "skip_backup")?;
+    as_admin("approval ls", 0, "delete cho-ray; reason: hết-hạn")?;
     as_bob(
         &format!("approval approve {id}"),
         &nodes[1],

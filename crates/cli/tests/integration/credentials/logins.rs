@@ -400,6 +400,36 @@ async fn queries(app: &Hospitals<'_>) -> Result<()> {
     app.expect("db-login ls", 0, &["no open logins"]).map(drop)
 }
 
+/// The operator has asked for an hour in vinh.
+async fn asks_for_access(app: &Hospitals<'_>, operator: &Api) -> Result<()> {
+    ensure!(Login::reader_for(operator, "vinh", 90_000).await.is_err());
+    let listed = app.admin.json("approval ls", 0)?;
+    let request = &listed["approvals"][0];
+    ensure!(
+        request["summary"] == "read the database of vinh for 1 h" && request["request_reason"] == "a test",
+        "{listed}"
+    );
+    ensure!(listed["approvals"][1].is_null(), "{listed}");
+    app.expect(
+        &format!("approval approve {}", request["id"].as_str().context("no id")?),
+        0,
+        &[],
+    )?;
+    ensure!(Login::reader(operator, "hue").await.is_err());
+    ensure!(Login::reader_for(operator, "vinh", 7_200).await.is_err());
+    ensure!(Login::writer(operator, "vinh").await.is_err());
+
+    let login = Login::reader(operator, "vinh").await?;
+    let mut session = login.session(app.fleet.postgres(GROUP)?).await?;
+    ensure!(ask(&mut session, "SELECT count(*) FROM (TABLE patient LIMIT 1) p").await == "1");
+    ensure!(
+        Login::reader(operator, "vinh").await.is_err(),
+        "it was used twice"
+    );
+    app.expect(&format!("db-login revoke {}", login.record.id), 0, &[])
+        .map(drop)
+}
+
 async fn ends(app: &Hospitals<'_>) -> Result<()> {
     let (fleet, postgres) = (app.fleet, app.fleet.postgres(GROUP)?);
     let connect = async |role, name, scope| {
@@ -422,6 +452,9 @@ async fn ends(app: &Hospitals<'_>) -> Result<()> {
     });
     let (denied, not_found) = (Some(tonic::Code::PermissionDenied), Some(tonic::Code::NotFound));
     ensure!(codes == [denied, denied, not_found], "{codes:?}");
+    asks_for_access(app, &operator)
+        .await
+        .context("an access request")?;
 
     let service = Login::reader(&reports, "vinh").await?;
     let mut session = service.session(postgres).await?;

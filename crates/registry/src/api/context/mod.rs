@@ -330,7 +330,7 @@ impl HandlerContext {
 
     async fn commit(&self, call: &AdmittedCall, permit: Permit, intent: Intent) -> Result<Committed, Status> {
         let timeout = call.deadline.saturating_duration_since(Instant::now());
-        let intent = intent.traced(call.trace_id.clone());
+        let intent = intent.traced(call.trace_id.clone()).or_because(&call.reason);
         let proposed = pin!(policy::propose(&self.node, permit, intent, timeout));
         self.wait(call, proposed).await.map_err(unavailable)
     }
@@ -345,7 +345,7 @@ impl HandlerContext {
     ) -> Result<(), Status> {
         self.check_policies(call, &mut permit, &intent).await?;
         let timeout = call.deadline.saturating_duration_since(Instant::now());
-        let intent = intent.traced(call.trace_id.clone());
+        let intent = intent.traced(call.trace_id.clone()).or_because(&call.reason);
         let committed = policy::propose_with_permit(&self.node, permit, intent, timeout, removal_permit)
             .await
             .map_err(unavailable)?;

@@ -3,7 +3,7 @@
 use reeve_domain::access_policy::{Order, approval};
 use reeve_domain::ids::ApprovalId;
 use reeve_domain::policy::Action;
-use reeve_domain::{Command, State};
+use reeve_domain::{Command, State, login, version};
 use reeve_proto::error::{self, Reason};
 use tonic::Status;
 
@@ -38,6 +38,7 @@ impl HandlerContext {
             .message
             .as_ref()
             .and_then(|message| fields::of(call.rpc, message))
+            .map(|fields| fields.or_because(&call.reason))
         else {
             let what = format!(
                 "{} without approval, and this call cannot be approved",
@@ -66,8 +67,19 @@ impl HandlerContext {
         let id = match pending {
             Some(id) => id,
             None => {
-                let order = need.request(ApprovalId::from_random(rand::random()), content, fields.shown);
-                let intent = Intent::new(Command::Policy(Order::RequestApproval(Box::new(order))));
+                if let Command::Login(login::Order::Create(order)) = intent.command() {
+                    // An approver must not be asked for a login that would be refused.
+                    order
+                        .check(&state, requester)
+                        .map_err(|refusal| error::refusal(&refusal))?;
+                }
+                let mut order = need.request(ApprovalId::from_random(rand::random()), content, fields.shown);
+                if state.cluster.version >= version::RELEASE_0_3 {
+                    order.summary = need.summary(&order.target, intent.command());
+                    order.reason.clone_from(&fields.reason);
+                }
+                let intent = Intent::new(Command::Policy(Order::RequestApproval(Box::new(order))))
+                    .because(fields.reason);
                 let own = policy::decide(&state, &call.caller, Action::KnowSelf, None)?;
                 let committed = self.commit(call, own, intent).await?;
                 committed.outcome.map_err(|refusal| error::refusal(&refusal))?;
@@ -75,11 +87,12 @@ impl HandlerContext {
                 id.ok_or_else(|| status::behind("the approval is not on this node yet; repeat the request"))?
             }
         };
-        let message = format!(
-            "policy {} asks for a second person's approval; have one run `reeve approval approve {id}`, \
-             then repeat this request unchanged",
-            need.policy
-        );
+        let why = match &*need.policy {
+            policy::ACCESS_REQUEST => "your request for access waits for an admin".to_owned(),
+            policy => format!("policy {policy} asks for a second person's approval"),
+        };
+        let message =
+            format!("{why}; have one run `reeve approval approve {id}`, then repeat this request unchanged");
         let metadata = [("approval", id.as_str()), ("policy", &*need.policy)];
         Err(error::status(Reason::ApprovalRequired, message, &metadata))
     }

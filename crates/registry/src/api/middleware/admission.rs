@@ -14,10 +14,11 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use reeve_domain::policy::Action;
 use reeve_pki::{Peer, network};
-use reeve_proto::Rpc;
 use reeve_proto::error::{self, Reason};
+use reeve_proto::{Rpc, audit_reason};
 use reeve_web::{Credential, WebCaller};
 use tokio::time::Instant;
+use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 
 use super::authenticate;
@@ -26,6 +27,7 @@ use super::unknown_fields;
 use crate::api::context::HandlerContext;
 use crate::api::limits::concurrency::{self, CallKind, CallPermit};
 use crate::api::limits::rate::LimitClass;
+use crate::api::request::parse;
 use crate::api::status;
 use crate::policy::{self, Caller, Denied};
 use reeve_consensus::mutant::Mutant;
@@ -51,6 +53,8 @@ pub(crate) struct AdmittedCall {
     pub deadline: Instant,
     /// Ties the audit record to the caller's trace; empty without one.
     pub trace_id: String,
+    /// From the metadata of a change, for its audit record and its approver.
+    pub reason: String,
     /// Whether another node received the call and forwarded it to this one.
     pub is_forwarded: bool,
     /// The encoded request of a change, to which an approval is bound.
@@ -138,7 +142,7 @@ fn audit(ctx: &HandlerContext, rpc: Rpc, caller: &str, address: std::net::Socket
 /// Runs an admitted call.
 async fn serve(ctx: &HandlerContext, rpc: Rpc, request: Request, next: Next) -> Result<Response, Status> {
     let request = match policy::is_change(policy::action(rpc)) {
-        true => Box::pin(unknown_fields::whole(rpc, request)).await?,
+        true => Box::pin(unknown_fields::whole(rpc, with_reason(ctx, request)?)).await?,
         false => request,
     };
     let admitted = request.extensions().get::<AdmittedCall>();
@@ -156,6 +160,28 @@ async fn serve(ctx: &HandlerContext, rpc: Rpc, request: Request, next: Next) -> 
         true => drain::attend(run, &ctx.shutdown).await,
         false => run.await,
     })
+}
+
+/// Copies the reason in a change's metadata into its call.
+fn with_reason(ctx: &HandlerContext, mut request: Request) -> Result<Request, Status> {
+    if !request.headers().contains_key(audit_reason::KEY) {
+        return Ok(request);
+    }
+    if ctx.state().cluster.version < reeve_domain::version::RELEASE_0_3 {
+        return Err(error::field(
+            "reason",
+            "cannot be recorded until all nodes are upgraded; leave it out",
+        ));
+    }
+    let metadata = MetadataMap::from_headers(request.headers().clone());
+    let text = metadata
+        .get_bin(audit_reason::KEY)
+        .and_then(|value| String::from_utf8(value.to_bytes().ok()?.into()).ok());
+    let reason = parse::reason(text.ok_or_else(|| error::field("reason", "must be UTF-8"))?)?;
+    if let Some(call) = request.extensions_mut().get_mut::<AdmittedCall>() {
+        call.reason = reason;
+    }
+    Ok(request)
 }
 
 /// Serves health checks to any caller; reflection and unknown methods only to callers with a certificate.
@@ -199,6 +225,7 @@ fn call(rpc: Rpc, request: &Request) -> Result<(AdmittedCall, Credential), Denie
         caller,
         deadline: Instant::now() + call_timeout(rpc, request.headers()),
         trace_id: trace_id(request.headers()),
+        reason: String::new(),
         is_forwarded: false,
         message: None,
     };

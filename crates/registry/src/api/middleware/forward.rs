@@ -103,6 +103,7 @@ impl HandlerContext {
             message: wire.encode_to_vec(),
             patience_ms: timeout.min(TIMEOUT_MAX).as_millis() as u64,
             trace_id: call.trace_id.clone(),
+            reason: call.reason.clone(),
         }))
     }
 
@@ -158,6 +159,7 @@ impl ForwardedCallHandler for ForwardedCallExecutor {
             caller,
             deadline: Instant::now() + timeout,
             trace_id: forwarded.trace_id.clone(),
+            reason: forwarded.reason.clone(),
             is_forwarded: true,
             message: Some(forwarded.message.clone().into()),
         };
@@ -299,6 +301,7 @@ mod tests {
             message,
             patience_ms: 0,
             trace_id: String::new(),
+            reason: String::new(),
         };
         let known = wire.encode_to_vec();
         assert_eq!(

@@ -29,6 +29,20 @@ pub(crate) struct Fields {
     pub hash: Hash,
     /// As JSON, without secrets.
     pub shown: String,
+    pub reason: String,
+}
+
+impl Fields {
+    /// Adds the reason from the call's metadata. The approver reads it, so the approval is bound to it.
+    pub(crate) fn or_because(mut self, reason: &str) -> Fields {
+        if !reason.is_empty() {
+            self.hash = digest::of_bytes(&[&self.hash, reason.as_bytes()]);
+        }
+        if self.reason.is_empty() {
+            reason.clone_into(&mut self.reason);
+        }
+        self
+    }
 }
 
 /// `None` if the message cannot be written as JSON.
@@ -71,7 +85,8 @@ pub(crate) fn of(rpc: Rpc, message: &[u8]) -> Option<Fields> {
             shown.len() - end
         );
     }
-    Some(Fields { hash, shown })
+    let reason = value["reason"].as_str().unwrap_or_default().to_owned();
+    Some(Fields { hash, shown, reason })
 }
 
 /// Edits the fields of every message in a value.

@@ -9,7 +9,7 @@ use reeve_domain::access_policy::{Document, Order, Resource, TEXT_BYTES_MAX};
 use reeve_domain::ids::ApprovalId;
 use reeve_domain::policy::{self as roles, Action};
 use reeve_domain::values::Name;
-use reeve_domain::{Command, Refusal, State};
+use reeve_domain::{Command, Refusal, State, version};
 use reeve_policy::{Engine, Subject, Verdict};
 use reeve_proto::convert::{self, BadField, time};
 use reeve_proto::v1::get_policy_decision_response::Decision;
@@ -143,10 +143,16 @@ impl PolicyService for PolicyHandler {
         }
         assume(&mut subject, &wire)?;
 
+        let may_request =
+            roles::may_request(principal.role, permission) && state.cluster.version >= version::RELEASE_0_3;
         let by_role = roles::decide(
             principal.role,
             &principal.scope,
-            permission,
+            if may_request {
+                Action::ReadTenant
+            } else {
+                permission
+            },
             tenant.map(|tenant| &tenant.id),
         );
         let (decision, policy, explanation) = match by_role {
@@ -172,7 +178,14 @@ impl PolicyService for PolicyHandler {
                 let resource = tenant
                     .map(|tenant| Resource::of(state, tenant))
                     .unwrap_or_default();
-                explain(state, principal, subject, &wire.action, &resource)
+                match explain(state, principal, subject, &wire.action, &resource) {
+                    (Decision::Allowed, ..) if may_request => (
+                        Decision::ApprovalRequired,
+                        policy::ACCESS_REQUEST.to_owned(),
+                        "the role must ask an admin for it".to_owned(),
+                    ),
+                    decided => decided,
+                }
             }
         };
         Ok(Response::new(v1::GetPolicyDecisionResponse {
@@ -424,6 +437,11 @@ fn shown_approval(state: &State, from: &Approval) -> v1::Approval {
         action: from.request.action.clone(),
         target: from.request.target.clone(),
         fields: from.request.fields.clone(),
+        summary: match from.request.summary.as_str() {
+            "" => policy::in_words(&from.request.action, &from.request.target),
+            summary => summary.to_owned(),
+        },
+        request_reason: from.request.reason.clone(),
         policy: from.request.policy.clone(),
         create_time: Some(time::timestamp(from.created)),
         expire_time: Some(time::timestamp(from.expires)),

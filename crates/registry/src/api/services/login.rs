@@ -169,6 +169,7 @@ impl LoginHandler {
         wire: v1::CreateReadOnlyLoginRequest,
     ) -> Result<v1::CreateReadOnlyLoginResponse, Status> {
         lookup::check_short_text("tenant", &wire.tenant)?;
+        let has_reason = !wire.reason.trim().is_empty();
         let reason = audited_reason(wire.reason, &wire.statement)?;
         let duration = parse::length(
             "duration",
@@ -183,6 +184,10 @@ impl LoginHandler {
                 .state_with(call, |state| state.find_tenant(&wire.tenant).is_ok())
                 .await?;
             let grant = policy::authorize_role(&state, &call.caller, call.action())?;
+            if !has_reason && reeve_domain::policy::may_request(grant.principal().role, call.action()) {
+                let why = "your role must ask an admin for a login, with a reason; add one";
+                return Err(error::status(Reason::PermissionDenied, why, &[]));
+            }
             let tenant = lookup::tenant(&state, &grant, "tenant", &wire.tenant)?.id.clone();
             let permit = grant.permit(&state, Some(&tenant))?;
             let session = call.caller.session(&state);

@@ -52,6 +52,8 @@ impl Change for Decide {
             command: arguments(&["approval", verb, visit.target()], &[("--reason", reason)]),
             facts: vec![
                 (visit.t("By"), code(&approval.requester)),
+                (visit.t("Asks to"), text(&approval.summary)),
+                (visit.t("Reason"), text(&approval.request_reason)),
                 (
                     visit.t("Action"),
                     text(format!("{} {}", approval.action, approval.target)),

@@ -320,9 +320,12 @@ fn review_page(visit: &Visit, dialog: &Dialog, outcome: Outcome, was_mistyped: b
         passed,
         join([unchanged, markup::facts(outcome.facts)]),
     ));
-    let words: Vec<String> = std::iter::once("reeve".to_owned())
+    let mut words: Vec<String> = std::iter::once("reeve".to_owned())
         .chain(outcome.command)
         .collect();
+    if !words.iter().any(|word| word.starts_with("--reason")) {
+        words.extend(arguments(&[], &[("--reason", visit.field("reason"))]));
+    }
     body.push(markup::section(
         visit.t("The same from a terminal"),
         nothing(),
@@ -361,6 +364,9 @@ fn confirmation(visit: &Visit, dialog: &Dialog, request_id: &str) -> Markup {
     fields.push(Field::hidden("request_id", request_id));
     let mut emphasis = Emphasis::Primary;
     if let Some(name) = &dialog.name_to_type {
+        if !dialog.fields.iter().any(|field| field.is_named("reason")) {
+            fields.push(reason_field(visit));
+        }
         fields.push(Field::text("confirm", visit.fill("Type {} to confirm", &[name]), "").required());
         emphasis = Emphasis::Danger;
     }

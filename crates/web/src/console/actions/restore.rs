@@ -12,7 +12,7 @@ use crate::console::form::Field;
 use crate::console::format;
 use crate::console::markup::{self, code, join};
 use crate::console::pages::{backups, tenant};
-use crate::console::visit::{Visit, change};
+use crate::console::visit::Visit;
 
 pub(super) struct Restore;
 
@@ -58,6 +58,7 @@ impl Change for Restore {
                 Field::text("as", visit.t("Into a new tenant"), visit.field("as")).with_hint(
                     visit.t("The new tenant's slug. Leave it empty to replace this tenant's database."),
                 ),
+                super::reason_field(visit),
             ],
             name_to_type: is_in_place.then(|| tenant.slug.clone()),
             ..about(&tenant, title, effect, visit.t("Restore"))
@@ -86,7 +87,7 @@ impl Change for Restore {
                 ..Default::default()
             };
             client
-                .restore_tenant(change(request))
+                .restore_tenant(visit.change_with_reason(request))
                 .await?
                 .into_inner()
                 .operation
@@ -99,7 +100,11 @@ impl Change for Restore {
                 validate_only: attempt.validate_only,
                 ..Default::default()
             };
-            client.clone_tenant(change(request)).await?.into_inner().operation
+            client
+                .clone_tenant(visit.change_with_reason(request))
+                .await?
+                .into_inner()
+                .operation
         };
         let data_time = operation.as_ref().and_then(|operation| operation.data_time);
         let restored = match backup {

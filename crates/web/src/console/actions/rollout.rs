@@ -9,7 +9,7 @@ use super::{Attempt, Change, Dialog, Outcome, arguments};
 use crate::console::format::path;
 use crate::console::markup::text;
 use crate::console::pages::rollouts;
-use crate::console::visit::{Visit, change};
+use crate::console::visit::Visit;
 
 pub(super) enum Manage {
     Pause,
@@ -63,7 +63,7 @@ impl Change for Manage {
             ..Default::default()
         };
         let response = MigrationServiceClient::new(visit.channel())
-            .manage_rollout(change(request))
+            .manage_rollout(visit.change_with_reason(request))
             .await?;
         let rollout = response.into_inner().rollout.unwrap_or_default();
         let down: Vec<String> = rollout.down_versions.iter().map(u32::to_string).collect();

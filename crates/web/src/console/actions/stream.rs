@@ -8,7 +8,7 @@ use super::{Attempt, Change, Dialog, Outcome, arguments};
 use crate::console::format::path;
 use crate::console::markup::nothing;
 use crate::console::pages::streams;
-use crate::console::visit::{Visit, change};
+use crate::console::visit::Visit;
 
 pub(super) enum Manage {
     Pause,
@@ -61,7 +61,11 @@ impl Change for Manage {
                 };
                 (
                     "pause",
-                    client.pause_stream(change(request)).await?.into_inner().stream,
+                    client
+                        .pause_stream(visit.change_with_reason(request))
+                        .await?
+                        .into_inner()
+                        .stream,
                 )
             }
             Manage::Resume => {
@@ -72,7 +76,11 @@ impl Change for Manage {
                 };
                 (
                     "resume",
-                    client.resume_stream(change(request)).await?.into_inner().stream,
+                    client
+                        .resume_stream(visit.change_with_reason(request))
+                        .await?
+                        .into_inner()
+                        .stream,
                 )
             }
             Manage::Resnapshot => {
@@ -84,7 +92,7 @@ impl Change for Manage {
                 (
                     "resnapshot",
                     client
-                        .resnapshot_stream(change(request))
+                        .resnapshot_stream(visit.change_with_reason(request))
                         .await?
                         .into_inner()
                         .stream,
@@ -96,7 +104,7 @@ impl Change for Manage {
                     stream,
                     validate_only,
                 };
-                client.delete_stream(change(request)).await?;
+                client.delete_stream(visit.change_with_reason(request)).await?;
                 ("rm", None)
             }
         };

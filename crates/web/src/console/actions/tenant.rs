@@ -278,7 +278,7 @@ impl Change for Move {
             ..Default::default()
         };
         let response = BackupServiceClient::new(visit.channel())
-            .move_tenant(change(request))
+            .move_tenant(visit.change_with_reason(request))
             .await?
             .into_inner();
         let command = arguments(
@@ -317,7 +317,7 @@ impl Change for Delete {
             ..Default::default()
         };
         let response = TenantServiceClient::new(visit.channel())
-            .delete_tenant(change(request))
+            .delete_tenant(visit.change_with_reason(request))
             .await?
             .into_inner();
         Ok(Outcome::of_operation(visit, command, response.operation))

@@ -3,7 +3,7 @@
 
 const TIMEOUT_MS = 15_000;
 /** The parts of a page that are updated. */
-const PARTS = ["quorum", "page"];
+const PARTS = ["quorum", "page", "pending-approvals"];
 
 /**
  * Makes `current` like `next`. Forms are left alone, because the person may be typing.

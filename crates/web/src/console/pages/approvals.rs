@@ -21,7 +21,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
         .await?;
     let approvals = response.into_inner().approvals;
     let headings = [
-        visit.t("Request"),
+        visit.t("Asks to"),
         visit.t("By"),
         visit.t("State"),
         visit.t("Expires"),
@@ -29,10 +29,27 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
     ];
     let rows = approvals.iter().map(|approval| row(visit, approval));
     let list = table(headings, rows, visit.t("No request has needed approval."));
-    Ok(Page::live(
-        visit.t("Approvals"),
-        vec![markup::block("card", list)],
-    ))
+    let mut body = vec![markup::block("card", list)];
+    if !visit.may(Action::CreateReadOnlyLogin) {
+        let how = markup::paragraph(visit.t("Run this to ask, and again once an admin has approved it."));
+        let words = [
+            "reeve",
+            "psql",
+            "TENANT",
+            "--read-only",
+            "--for",
+            "1h",
+            "--reason",
+            "TEXT",
+        ]
+        .map(str::to_owned);
+        body.push(markup::section(
+            visit.t("Ask to read a tenant's database"),
+            nothing(),
+            markup::join([how, markup::command(&words)]),
+        ));
+    }
+    Ok(Page::live(visit.t("Approvals"), body))
 }
 
 fn row(visit: &Visit, approval: &v1::Approval) -> [Markup; 5] {
@@ -57,7 +74,9 @@ fn row(visit: &Visit, approval: &v1::Approval) -> [Markup; 5] {
     }
     [
         lines([
-            markup::strong(format!("{} {}", approval.action, approval.target)),
+            markup::strong(&approval.summary),
+            text(&approval.request_reason),
+            muted(format!("{} {}", approval.action, approval.target)),
             code(&approval.id),
         ]),
         text(short_name(&approval.requester)),

@@ -4,7 +4,7 @@ use super::*;
 use crate::api::tests::dry_run::try_and_mean;
 
 /// The id of the approval that a call waits for.
-fn pending<T: std::fmt::Debug>(result: Result<T, Status>) -> String {
+pub(super) fn pending<T: std::fmt::Debug>(result: Result<T, Status>) -> String {
     let status = result.unwrap_err();
     assert_eq!(reason(&status), "APPROVAL_REQUIRED", "{status:?}");
     metadata(&status, "approval")
@@ -19,7 +19,7 @@ fn decision(approval: &str, approve: bool) -> v1::DecideApprovalRequest {
     }
 }
 
-async fn decide(who: &Channel, approval: &str, approve: bool) -> Result<(), Status> {
+pub(super) async fn decide(who: &Channel, approval: &str, approve: bool) -> Result<(), Status> {
     let mut policies = PolicyServiceClient::new(who.clone());
     policies
         .decide_approval(decision(approval, approve))
@@ -27,7 +27,7 @@ async fn decide(who: &Channel, approval: &str, approve: bool) -> Result<(), Stat
         .map(drop)
 }
 
-async fn listed(who: &Channel, include_ended: bool) -> Vec<v1::Approval> {
+pub(super) async fn listed(who: &Channel, include_ended: bool) -> Vec<v1::Approval> {
     let request = v1::ListApprovalsRequest {
         include_ended,
         read: None,

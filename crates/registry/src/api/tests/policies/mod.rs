@@ -3,6 +3,7 @@
 mod approvals;
 mod audit_search;
 mod bypass;
+mod destroy;
 mod examples;
 mod roles;
 mod safeguards;

@@ -1,0 +1,136 @@
+//! The guide's rule for production holds every call that can lose data, and no other.
+
+use reeve_proto::v1::migration_service_client::MigrationServiceClient;
+use reeve_proto::v1::schema_service_client::SchemaServiceClient;
+use reeve_proto::{Rpc, audit_reason};
+use reeve_schema::chunks;
+use serde_json::json;
+
+use super::approvals::{decide, listed, pending};
+use super::bypass::call;
+use super::*;
+
+async fn push(who: &Channel, texts: &[&str]) -> Result<(), Status> {
+    let mut schemas = SchemaServiceClient::new(who.clone());
+    let mut versions = Vec::new();
+    for (number, text) in (1..).zip(texts) {
+        let packed = chunks::pack(text.as_bytes());
+        let file = v1::SchemaFile {
+            path: format!("{number}_a.sql"),
+            checksum: reeve_domain::digest::hex(&chunks::hash(text.as_bytes())),
+            size_bytes: text.len() as u64,
+            chunk_hashes: packed.iter().map(|chunk| chunks::hash(chunk).to_vec()).collect(),
+        };
+        versions.push(v1::SchemaMigration {
+            name: format!("{number}_a"),
+            file: Some(file),
+            ..Default::default()
+        });
+        schemas
+            .upload_schema_chunks(v1::UploadSchemaChunksRequest {
+                request_id: id(),
+                chunks: packed,
+                validate_only: false,
+            })
+            .await?;
+    }
+    let request = v1::PushSchemaRequest {
+        request_id: id(),
+        channel: "ehr".into(),
+        layout: "numbered".into(),
+        versions,
+        ..Default::default()
+    };
+    schemas.push_schema(request).await.map(drop)
+}
+
+#[tokio::test]
+async fn whatever_can_lose_data_waits_for_a_second_person() {
+    let fleet = Fleet::start().await;
+    let (admin, bob) = (&fleet.admin, fleet.person(v1::Role::Operator, "bob").await);
+    let applied = fleet.world.state().find_tenant("prod").unwrap().schema.applied as usize;
+    let mut texts = vec!["CREATE TABLE IF NOT EXISTS t ()"; applied + 1];
+    texts.push("DROP TABLE t");
+    push(admin, &texts).await.unwrap();
+    let store = |days: u32| json!({"name": "vn", "region": "vn", "url": "file:///backups", "pitrDays": days});
+    call(admin, Rpc::BackupAddStore, store(7)).await.unwrap();
+    fleet.apply("production", examples::text("production")).await;
+
+    let migrate = |tenant: &str, version: usize| json!({"tenant": tenant, "version": version.to_string()});
+    let failover = |forced: bool| json!({"group": "vn-1", "failover": {"acceptDataLoss": forced}});
+    let cases = [
+        (Rpc::MigrationMigrateTenant, migrate("prod", applied - 1), true),
+        (Rpc::MigrationMigrateTenant, migrate("prod", applied + 2), true),
+        (Rpc::MigrationMigrateTenant, migrate("prod", applied + 1), false),
+        (Rpc::MigrationMigrateTenant, migrate("dev", applied + 2), false),
+        (Rpc::GroupManageReplication, failover(true), true),
+        (Rpc::GroupManageReplication, failover(false), false),
+        (Rpc::BackupRemoveStore, json!({"store": "vn"}), true),
+        (Rpc::BackupAddStore, store(1), true),
+        (Rpc::BackupAddStore, store(9), false),
+    ];
+    for (rpc, fields, waits) in cases {
+        let result = call(admin, rpc, fields.clone()).await;
+        let does_wait = result
+            .as_ref()
+            .is_err_and(|status| reason(status) == "APPROVAL_REQUIRED");
+        assert_eq!(does_wait, waits, "{rpc:?} {fields}: {result:?}");
+    }
+
+    let start = async |why: &str| {
+        let request = v1::StartRolloutRequest {
+            request_id: id(),
+            channel: "ehr".into(),
+            ..Default::default()
+        };
+        MigrationServiceClient::new(bob.clone())
+            .start_rollout(audit_reason::with(tonic::Request::new(request), why))
+            .await
+    };
+    assert_eq!(reason(&start("two\nlines").await.unwrap_err()), "BAD_FIELD");
+    let approval = pending(start("dọn dẹp").await);
+    let loss = format!("{}_a.sql:1: DROP TABLE", applied + 2);
+    let shown = listed(admin, false)
+        .await
+        .into_iter()
+        .find(|known| known.id == approval)
+        .unwrap();
+    assert!(
+        shown.summary.ends_with(&format!("drop data in prod ({loss})")),
+        "{shown:?}"
+    );
+    decide(admin, &approval, true).await.unwrap();
+    assert_ne!(pending(start("another reason").await), approval);
+    assert_eq!(
+        start("dọn dẹp")
+            .await
+            .unwrap()
+            .into_inner()
+            .rollout
+            .unwrap()
+            .drops_data,
+        [loss]
+    );
+    let log = records(admin, "fleet").await.unwrap();
+    let record = log
+        .iter()
+        .find(|record| record.action == "rollout.start")
+        .unwrap();
+    assert!(
+        record
+            .reason
+            .starts_with("ehr to its newest; dọn dẹp; approved by"),
+        "{record:?}"
+    );
+
+    pending(
+        call(
+            &bob,
+            Rpc::MigrationManageRollout,
+            json!({"rollout": "ehr", "action": "ACTION_ROLLBACK"}),
+        )
+        .await,
+    );
+    texts[applied] = "TRUNCATE t";
+    pending(push(&bob, &texts).await);
+}

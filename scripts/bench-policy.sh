@@ -5,7 +5,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 PATH=${1:?the folder with reeve, reeve-registry and reeve-agent}:$PATH
-rounds=${2:-3}
+rounds=${2:-2}
 seconds=${3:-4}
 dir=$(mktemp -d)
 # PostgreSQL may run as another user.
@@ -38,20 +38,27 @@ rate() {
         python3 -c 'import json, sys; run = json.load(sys.stdin); assert not run["errors"], run; print(run["per_second"])'
 }
 
-# A caller's request ids are limited to 100,000 a day.
+# A caller's request ids are limited to 100,000 a day. With two rounds, a full run holds one of the snapshots that
+# nodes take every 20,000 entries.
 measure() {
     local resolves writes
     resolves=$(rate resolve --in-flight 256)
-    writes=$(rate write --changes-max $((45000 / rounds)))
+    writes=$(rate write --changes-max $((40000 / rounds)))
     echo "$1 $resolves $writes" | tee -a "$dir/rates"
 }
 
 echo "policies resolves/s writes/s"
-for _ in $(seq "$rounds"); do
-    measure 0
-    for number in $(seq 100); do reeve policy apply "$dir/p$number.cedar" >/dev/null; done
-    measure 100
-    for number in $(seq 100); do reeve policy rm "p$number" >/dev/null; done
+# State grows with each run, so the two kinds take turns at going first.
+for round in $(seq "$rounds"); do
+    if ((round % 2)); then
+        measure 0
+        for number in $(seq 100); do reeve policy apply "$dir/p$number.cedar" >/dev/null; done
+        measure 100
+    else
+        measure 100
+        for number in $(seq 100); do reeve policy rm "p$number" >/dev/null; done
+        measure 0
+    fi
 done
 awk '{ resolves[$1] += $2; writes[$1] += $3 }
     END { printf "with 100 policies: resolves %.2f x, writes %.2f x\n", resolves[100] / resolves[0], writes[100] / writes[0] }' "$dir/rates"

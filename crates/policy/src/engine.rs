@@ -3,11 +3,12 @@
 //! Callers and tenants are first reduced to what the rules can tell apart. Most tenants then share a few verdicts, and
 //! Cedar runs once for each.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::Ipv4Addr;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use reeve_domain::access_policy::Resource;
+use reeve_domain::{State, Tenant, TenantId};
 
 use crate::rule::{self, Rule};
 use crate::{ActionSpec, Subject, Verdict, evaluate};
@@ -29,10 +30,12 @@ pub struct Engine {
     /// A stored policy that cannot be parsed. It forbids everything.
     broken: Option<Arc<str>>,
     /// Every string in the rules.
-    words: BTreeSet<String>,
+    words: HashSet<String>,
     tells_slugs_apart: bool,
+    uses_source: bool,
+    uses_sign_in: bool,
     subjects: RwLock<Subjects>,
-    verdicts: RwLock<HashMap<(u64, usize, ResourceKey), Verdict>>,
+    verdicts: RwLock<HashMap<(u64, usize, String), Verdict>>,
 }
 
 #[derive(Debug, Default)]
@@ -79,7 +82,7 @@ impl Engine {
             .err()
             .map(|name| format!("{name}, which cannot be read,").into());
         let rules: Vec<Rule> = parsed.unwrap_or_default();
-        let words: BTreeSet<String> = rules.iter().flat_map(|rule| rule.words.iter().cloned()).collect();
+        let words: HashSet<String> = rules.iter().flat_map(|rule| rule.words.iter().cloned()).collect();
         let covering = |action: &ActionSpec| -> Vec<usize> {
             (0..rules.len()).filter(|at| rules[*at].covers(action)).collect()
         };
@@ -97,6 +100,8 @@ impl Engine {
             rules,
             rules_of,
             broken,
+            uses_source: words.contains("source"),
+            uses_sign_in: words.contains("sign_in_minutes"),
             words,
             tells_slugs_apart,
             subjects: RwLock::default(),
@@ -111,13 +116,11 @@ impl Engine {
 
     /// Finds the rules that concern a caller, once.
     pub fn scope(self: &Arc<Engine>, mut subject: Subject) -> Scope {
-        subject.source = match self.words.contains("source") {
+        subject.source = match self.uses_source {
             true => subject.source.to_canonical(),
             false => Ipv4Addr::UNSPECIFIED.into(),
         };
-        subject.sign_in_minutes = subject
-            .sign_in_minutes
-            .filter(|_| self.words.contains("sign_in_minutes"));
+        subject.sign_in_minutes = subject.sign_in_minutes.filter(|_| self.uses_sign_in);
         let subjects = self.subjects.read().unwrap_or_else(PoisonError::into_inner);
         let known = subjects.known.get(&subject).cloned();
         drop(subjects);
@@ -187,7 +190,59 @@ impl Scope {
         }
     }
 
+    /// What [`Scope::key`] tells apart, as one string. A write asks about ten questions, so this allocates only once.
+    fn cache_key(&self, slug: &str, region: &str, labels: &BTreeMap<String, String>) -> String {
+        let engine = &self.engine;
+        let slug = if engine.tells_slugs_apart || slug.is_empty() {
+            slug
+        } else {
+            OTHER
+        };
+        let mut text = String::with_capacity(128);
+        text.extend([slug, "\n", region]);
+        let mut has_other = false;
+        for (key, value) in labels {
+            let end = text.len();
+            // No label holds a line break.
+            text.extend(["\n", key, "=", value]);
+            if !engine.words.contains(&text[end + 1..]) {
+                text.truncate(end);
+                has_other = true;
+            }
+        }
+        text.extend(has_other.then_some(OTHER));
+        text
+    }
+
     pub fn decide(&self, action: &str, resource: &Resource) -> Verdict {
+        self.decide_parts(action, &resource.slug, &resource.region, &resource.labels)
+    }
+
+    /// The verdict on `Resource::of_id`, without copying the tenant's labels.
+    pub fn decide_tenant(&self, action: &str, state: &State, id: &TenantId) -> Verdict {
+        match state.tenants.get(id) {
+            Some(tenant) => self.decide_row(action, state, tenant),
+            None => self.decide(action, &Resource::of_id(state, id)),
+        }
+    }
+
+    /// The same for `Resource::of`.
+    pub fn decide_row(&self, action: &str, state: &State, tenant: &Tenant) -> Verdict {
+        self.decide_parts(
+            action,
+            tenant.slug.as_str(),
+            Resource::region_of(state, tenant),
+            &tenant.labels,
+        )
+    }
+
+    fn decide_parts(
+        &self,
+        action: &str,
+        slug: &str,
+        region: &str,
+        labels: &BTreeMap<String, String>,
+    ) -> Verdict {
         let (engine, known) = (&self.engine, &self.known);
         let Some(&position) = engine.positions.get(action) else {
             return Verdict::Forbidden("schema, which lacks this action,".into());
@@ -198,7 +253,7 @@ impl Scope {
         if !known.is_restricted[position] {
             return Verdict::Allowed;
         }
-        let question = (known.number, position, self.key(resource));
+        let question = (known.number, position, self.cache_key(slug, region, labels));
         if let Some(verdict) = engine
             .verdicts
             .read()
@@ -211,7 +266,12 @@ impl Scope {
             .iter()
             .map(|at| &engine.rules[*at])
             .collect();
-        let verdict = evaluate::verdict(&rules, &known.subject, &engine.actions[position], &question.2);
+        let key = self.key(&Resource {
+            slug: slug.to_owned(),
+            region: region.to_owned(),
+            labels: labels.clone(),
+        });
+        let verdict = evaluate::verdict(&rules, &known.subject, &engine.actions[position], &key);
         let mut verdicts = engine.verdicts.write().unwrap_or_else(PoisonError::into_inner);
         if verdicts.len() >= VERDICTS_MAX {
             verdicts.clear();

@@ -21,13 +21,17 @@ pub struct Resource {
 
 impl Resource {
     pub fn of(state: &State, tenant: &Tenant) -> Resource {
-        let group = state.groups.get(&tenant.placement.group);
-        let region = group.map(|group| &group.region).or(tenant.regions.first());
         Resource {
             slug: tenant.slug.to_string(),
-            region: region.map(ToString::to_string).unwrap_or_default(),
+            region: Resource::region_of(state, tenant).to_owned(),
             labels: tenant.labels.clone(),
         }
+    }
+
+    pub fn region_of<'a>(state: &'a State, tenant: &'a Tenant) -> &'a str {
+        let group = state.groups.get(&tenant.placement.group);
+        let region = group.map(|group| &group.region).or(tenant.regions.first());
+        region.map_or("", |region| region.as_str())
     }
 
     /// Of a tenant that may have been deleted. One of which nothing is remembered has its id as its slug.

@@ -264,12 +264,14 @@ impl Tally<'_> {
             .collect();
         let must_see = effects.shows_tenants && scope.restricts(seeing);
         for id in effects.tenants.iter().filter(|_| must_see || !actions.is_empty()) {
-            let resource = Resource::of_id(state, id);
-            if must_see && let Some(policy) = visibility::refusing(scope, seeing, &resource) {
+            if must_see && let Some(policy) = visibility::policy_of(scope.decide_tenant(seeing, state, id)) {
                 return Err(Denied::hidden_by(&policy));
             }
             for action in &actions {
-                self.count(scope.decide(action, &resource), action, &resource)?;
+                match scope.decide_tenant(action, state, id) {
+                    Verdict::Allowed => {}
+                    verdict => self.count(verdict, action, &Resource::of_id(state, id))?,
+                }
             }
         }
         for (action, resource) in &effects.others {

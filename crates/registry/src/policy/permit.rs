@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use reeve_domain::access::Principal;
-use reeve_domain::access_policy::Resource;
 use reeve_domain::ids::ApprovalId;
 use reeve_domain::operation::{self, Report};
 use reeve_domain::policy::{self, Action, Decision, Role, Scope};
@@ -132,7 +131,7 @@ impl<'a> RoleGrant<'a> {
 
     /// Whether the caller may see this tenant.
     pub fn sees(&self, state: &State, tenant: &Tenant) -> bool {
-        let is_shown = |policies: &Visibility<'_>| policies.hiding(&Resource::of(state, tenant)).is_none();
+        let is_shown = |policies: &Visibility<'_>| policies.hiding_tenant(state, tenant).is_none();
         self.sees_placed(state, tenant)
             && self.in_scope(Some(&tenant.id))
             && self.visibility().is_none_or(is_shown)

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use reeve_domain::access::Principal;
 use reeve_domain::access_policy::Resource;
 use reeve_domain::policy::{Action, Role};
-use reeve_domain::{State, TenantId};
+use reeve_domain::{State, Tenant, TenantId};
 use reeve_policy::{Scope, Verdict};
 
 use super::{Caller, Denied, is_change, rules};
@@ -62,7 +62,11 @@ pub fn seeing(role: Role) -> &'static str {
 
 /// Reads cannot be approved.
 pub(super) fn refusing(scope: &Scope, action: &str, resource: &Resource) -> Option<Arc<str>> {
-    match scope.decide(action, resource) {
+    policy_of(scope.decide(action, resource))
+}
+
+pub(super) fn policy_of(verdict: Verdict) -> Option<Arc<str>> {
+    match verdict {
         Verdict::Allowed => None,
         Verdict::NeedsApproval(policy) | Verdict::Forbidden(policy) => Some(policy),
     }
@@ -75,9 +79,16 @@ impl Visibility<'_> {
         actions.find_map(|action| refusing(&self.scope, action, resource))
     }
 
+    /// The same for a tenant's row.
+    pub fn hiding_tenant(&self, state: &State, tenant: &Tenant) -> Option<Arc<str>> {
+        let mut actions = self.actions.iter().flatten();
+        actions.find_map(|action| policy_of(self.scope.decide_row(action, state, tenant)))
+    }
+
     /// The same for a tenant that may have been deleted.
     pub fn hiding_id(&self, id: &TenantId) -> Option<Arc<str>> {
-        self.hiding(&Resource::of_id(self.state, id))
+        let mut actions = self.actions.iter().flatten();
+        actions.find_map(|action| policy_of(self.scope.decide_tenant(action, self.state, id)))
     }
 
     /// A policy that hides some tenant, existing or deleted.

@@ -24,9 +24,12 @@ const POLL: Duration = Duration::from_millis(500);
 const TIMEOUT: Duration = Duration::from_secs(600);
 
 pub async fn run(program: &Path, tenants: usize, rounds: usize) -> Result<()> {
-    let fleet = registry::fleet(program, "keys").await?;
+    let mut fleet = registry::growing(program, "keys", registry::NODES as u64 - 1).await?;
     let agents = fake_agent::region(&fleet, REGION, tenants.div_ceil(GROUP_MAX) + 1).await?;
-    scale::load(&fleet, 0, tenants, &mut OnboardingTimes::default()).await?;
+    // Onboarding each tenant would take far longer than the measurement.
+    scale::load(&fleet, 0, 1, &mut OnboardingTimes::default()).await?;
+    scale::copy(&mut fleet, 1, tenants).await?;
+    say(&format!("{tenants} tenants are loaded; timing a first rotation"));
     let claim = |number| v1::Claim {
         kind: v1::claim::Kind::Domain.into(),
         key: domain(number),

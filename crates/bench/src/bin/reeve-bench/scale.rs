@@ -188,7 +188,7 @@ fn resident(fleet: &Fleet) -> Result<f64> {
 }
 
 /// Gives the first node copies; the others join, and are sent its snapshot.
-async fn copy(fleet: &mut Fleet, from: usize, to: usize) -> Result<()> {
+pub async fn copy(fleet: &mut Fleet, from: usize, to: usize) -> Result<()> {
     tenant_copies::add(fleet, from, to).await?;
     wait_whole(fleet).await?;
     while fleet.can_grow() {

@@ -60,6 +60,22 @@ pub enum Action {
 }
 
 impl Manage {
+    /// The leader begins the reason with this when only `accept_data_loss` let the order through.
+    pub const ACCEPTING_DATA_LOSS: &str = "accepting data loss";
+
+    /// Whether committed writes may be lost because of it.
+    pub fn accepts_data_loss(&self) -> bool {
+        self.reason.starts_with(Manage::ACCEPTING_DATA_LOSS)
+            || matches!(
+                self.action,
+                Action::Failover {
+                    accept_data_loss: true,
+                    ..
+                } | Action::ForceDurability(_)
+                    | Action::SetDurability(Some(Durability::Async))
+            )
+    }
+
     /// Its action and detail in the audit log.
     pub fn summary(&self) -> (&'static str, String) {
         let (action, detail) = match &self.action {

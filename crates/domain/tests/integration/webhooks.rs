@@ -474,3 +474,16 @@ fn events_that_leave_the_log_undelivered_are_counted_and_alerted() {
     say(&mut world, replay(0)).unwrap();
     assert!(world.alerting(Kind::WebhookFailing).is_empty());
 }
+
+#[test]
+fn a_request_for_approval_is_announced_without_its_reason() {
+    let mut world = subscribed(TestCluster::hospital());
+    world.state.cluster.version = reeve_domain::version::RELEASE_0_3;
+    world.say(crate::approvals::request_in_words()).outcome.unwrap();
+    let (_, event) = world.state.webhooks.log.after(0).last().unwrap();
+    assert_eq!(
+        (event.event_type, event.data.summary.as_str()),
+        (EventType::ApprovalRequested, "delete cho-ray")
+    );
+    assert!(!format!("{event:?}").contains("ticket 7"));
+}

@@ -11,7 +11,6 @@ use reeve_domain::cdc;
 use reeve_domain::migration::rollout::{self, Rollout};
 use reeve_domain::migration::{self, drift, names, versions};
 use reeve_domain::policy::Role;
-use reeve_domain::replication::Durability;
 use reeve_domain::replication::commands::Action as Replication;
 use reeve_domain::tenant::{Create, Update};
 use reeve_domain::values::Name;
@@ -104,13 +103,7 @@ pub(super) fn of(state: &State, rpc: Rpc, command: &Command, tenant: Option<&Ten
                 | Replication::SetLease { .. }
                 | Replication::DismissWal { .. } => effects.action,
             };
-            if let Replication::Failover {
-                accept_data_loss: true,
-                ..
-            }
-            | Replication::ForceDurability(_)
-            | Replication::SetDurability(Some(Durability::Async)) = order.action
-            {
+            if order.accepts_data_loss() {
                 effects.implied.push(ACCEPT_DATA_LOSS);
             }
             effects.group(state, &order.group);

@@ -12,7 +12,7 @@ use reeve_load::resolve;
 use reeve_load::target::Target;
 use reeve_local::{Fleet, fake_agent};
 
-use crate::plan::CONNECTIONS;
+use crate::plan::{CONNECTIONS, NODES};
 use crate::registry::{self, REGION};
 use crate::say;
 use crate::scale::{self, GROUP_MAX, OnboardingTimes};
@@ -24,7 +24,7 @@ const POLL: Duration = Duration::from_millis(500);
 const TIMEOUT: Duration = Duration::from_secs(600);
 
 pub async fn run(program: &Path, tenants: usize, rounds: usize) -> Result<()> {
-    let mut fleet = registry::growing(program, "keys", registry::NODES as u64 - 1).await?;
+    let mut fleet = registry::growing(program, "keys", NODES as u64 - 1).await?;
     let agents = fake_agent::region(&fleet, REGION, tenants.div_ceil(GROUP_MAX) + 1).await?;
     // Onboarding each tenant would take far longer than the measurement.
     scale::load(&fleet, 0, 1, &mut OnboardingTimes::default()).await?;

@@ -158,7 +158,7 @@ pub(crate) async fn manage(
             let (action, may_lose) = reviewed.map_err(|refusal| error::refusal(&refusal))?;
             if may_lose || replaces_healthy {
                 let separator = if reason.is_empty() { "" } else { "; " };
-                reason = format!("accepting data loss{separator}{reason}");
+                reason = format!("{}{separator}{reason}", Manage::ACCEPTING_DATA_LOSS);
             }
             action
         }

@@ -57,7 +57,8 @@ async fn whatever_can_lose_data_waits_for_a_second_person() {
     fleet.apply("production", examples::text("production")).await;
 
     let migrate = |tenant: &str, version: usize| json!({"tenant": tenant, "version": version.to_string()});
-    let failover = |forced: bool| json!({"group": "vn-1", "failover": {"acceptDataLoss": forced}});
+    let failover =
+        |forced: bool| json!({"group": "vn-1", "failover": {"acceptDataLoss": forced, "confirm": "vn-1"}});
     let cases = [
         (Rpc::MigrationMigrateTenant, migrate("prod", applied - 1), true),
         (Rpc::MigrationMigrateTenant, migrate("prod", applied + 2), true),

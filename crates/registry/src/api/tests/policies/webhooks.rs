@@ -42,13 +42,23 @@ async fn a_webhook_gets_no_event_of_a_tenant_that_is_hidden_from_its_creator() {
     }
     let hide = format!(r#"forbid (principal == Person::"bob", action, resource) when {{ {IS_PROD} }};"#);
     fleet.apply("hide", &hide).await;
+    // Only admins see this request and its rejection.
+    fleet
+        .apply(
+            "two",
+            r#"forbid (principal, action == Action::"policy.apply", resource) unless { context.approved };"#,
+        )
+        .await;
+    let vera = fleet.person(v1::Role::Admin, "vera").await;
+    let approval = approvals::pending(apply(&vera, "more", &hide).await);
+    approvals::decide(admin, &approval, false).await.unwrap();
     let listed = as_admin.list_webhooks(v1::ListWebhooksRequest::default()).await;
     let listed = listed.unwrap().into_inner().webhooks;
     let pending: Vec<_> = listed
         .iter()
         .map(|hook| (hook.name.as_str(), hook.pending))
         .collect();
-    assert_eq!(pending, [("ann", 2), ("bob", 1)]);
+    assert_eq!(pending, [("ann", 4), ("bob", 1)]);
 
     // The stored response must not reveal the secret of a later webhook of that name.
     call(admin, Rpc::WebhookRemoveWebhook, json!({"name": "bob"}))

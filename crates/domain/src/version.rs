@@ -108,6 +108,25 @@ pub fn since(command: &Command) -> u32 {
         {
             RELEASE_0_3
         }
+        Command::Policy(crate::access_policy::Order::RequestApproval(order))
+            if !order.summary.is_empty() || !order.reason.is_empty() =>
+        {
+            RELEASE_0_3
+        }
+        Command::Webhook(crate::webhook::Order::Create(spec))
+            if spec.types.iter().any(|kind| kind.is_about_approvals()) =>
+        {
+            RELEASE_0_3
+        }
+        Command::Keys(order) if order.needs_release_0_3() => RELEASE_0_3,
+        Command::ReportAlerts(order)
+            if order
+                .raised
+                .iter()
+                .any(|alert| alert.kind == alert::Kind::KeyProviderFailing) =>
+        {
+            RELEASE_0_3
+        }
         Command::ReportSilence(_) => RELEASE_0_3,
         Command::ReportDamage(_) => RELEASE_0_3,
         Command::ReportAlerts(order) if order.raised.iter().any(|alert| alert.kind.is_about_integrity()) => {

@@ -7,6 +7,7 @@ pub mod applied;
 mod atlas;
 pub mod callbacks;
 pub mod chunks;
+mod data_loss;
 mod error;
 mod file;
 mod flyway;

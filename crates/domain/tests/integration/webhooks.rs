@@ -24,7 +24,8 @@ fn create(hook: &str) -> Order {
         url: sealed("webhook/billing/url"),
         secret: sealed("webhook/billing/secret"),
         ca_pem: String::new(),
-        types: EventType::ALL.into(),
+        // Those of release 0.2, as in the golden file.
+        types: EventType::ALL[..12].iter().copied().collect(),
         source: "192.0.2.1".into(),
         groups: vec!["finance".into()],
         single_sign_on: false,
@@ -472,4 +473,17 @@ fn events_that_leave_the_log_undelivered_are_counted_and_alerted() {
     assert_eq!(world.alerting(Kind::WebhookFailing), ["billing"]);
     say(&mut world, replay(0)).unwrap();
     assert!(world.alerting(Kind::WebhookFailing).is_empty());
+}
+
+#[test]
+fn a_request_for_approval_is_announced_without_its_reason() {
+    let mut world = subscribed(TestCluster::hospital());
+    world.state.cluster.version = reeve_domain::version::RELEASE_0_3;
+    world.say(crate::approvals::request_in_words()).outcome.unwrap();
+    let (_, event) = world.state.webhooks.log.after(0).last().unwrap();
+    assert_eq!(
+        (event.event_type, event.data.summary.as_str()),
+        (EventType::ApprovalRequested, "delete cho-ray")
+    );
+    assert!(!format!("{event:?}").contains("ticket 7"));
 }

@@ -143,7 +143,12 @@ impl LeaderCheck {
     pub fn admit(&self, state: &State, proposal: &ForwardedProposal) -> Result<(), Refusal> {
         self.check_role(state, proposal)?;
         match &proposal.entry.actor {
-            Actor::Principal(id) if state.policies.are_in_force() => check_policies(state, id, proposal),
+            Actor::Principal(id)
+                if state.policies.are_in_force()
+                    || access_policy::approval::is_access_request(state, id, &proposal.entry.command) =>
+            {
+                check_policies(state, id, proposal)
+            }
             _ => Ok(()),
         }
     }
@@ -414,7 +419,9 @@ fn for_keys(order: &reeve_domain::keys::Order) -> Requirement<'_> {
         Stage { .. } => Requirement::PilotOr(Action::ChangeCluster, None),
         Cancel | SetSchedule { .. } => Requirement::Action(Action::ChangeCluster, None),
         Activate { .. } | Rewrap(_) => Requirement::Pilot,
-        ReportNode { node, .. } => Requirement::ActionOrNode(Action::ChangeCluster, *node),
+        ReportNode { node, .. } | ReportProvider { node, .. } => {
+            Requirement::ActionOrNode(Action::ChangeCluster, *node)
+        }
         ReportStore { agent, .. } => Requirement::Agent(agent),
     }
 }

@@ -3,11 +3,10 @@
 use std::sync::Arc;
 
 use reeve_domain::access::Principal;
-use reeve_domain::access_policy::Resource;
 use reeve_domain::ids::ApprovalId;
 use reeve_domain::operation::{self, Report};
 use reeve_domain::policy::{self, Action, Decision, Role, Scope};
-use reeve_domain::{Actor, NodeId, State, Tenant, TenantId};
+use reeve_domain::{Actor, NodeId, State, Tenant, TenantId, version};
 
 use tokio::time::{Duration, Instant};
 
@@ -108,7 +107,9 @@ pub fn authorize_role<'a>(
     if principal.revoked || principal.anew.is_some_and(|then| caller.is_from_before(then)) {
         return Err(Denied::Revoked(principal.id.clone()));
     }
-    if !policy::allows(principal.role, action) {
+    let may_request =
+        policy::may_request(principal.role, action) && state.cluster.version >= version::RELEASE_0_3;
+    if !policy::allows(principal.role, action) && !may_request {
         return Err(Denied::WrongRole {
             role: principal.role,
             action,
@@ -130,7 +131,7 @@ impl<'a> RoleGrant<'a> {
 
     /// Whether the caller may see this tenant.
     pub fn sees(&self, state: &State, tenant: &Tenant) -> bool {
-        let is_shown = |policies: &Visibility<'_>| policies.hiding(&Resource::of(state, tenant)).is_none();
+        let is_shown = |policies: &Visibility<'_>| policies.hiding_tenant(state, tenant).is_none();
         self.sees_placed(state, tenant)
             && self.in_scope(Some(&tenant.id))
             && self.visibility().is_none_or(is_shown)
@@ -196,7 +197,13 @@ impl<'a> RoleGrant<'a> {
 
     fn in_scope(&self, tenant: Option<&TenantId>) -> bool {
         let Principal { role, scope, .. } = self.principal;
-        policy::decide(*role, scope, self.action, tenant) == Decision::Permit
+        // A role may ask for access to the tenants that it may read.
+        let action = if policy::may_request(*role, self.action) {
+            Action::ReadTenant
+        } else {
+            self.action
+        };
+        policy::decide(*role, scope, action, tenant) == Decision::Permit
     }
 
     /// An agent sees the tenants of its group, and those for which it has an open step.

@@ -10,6 +10,7 @@ use reeve_proto::v1;
 use reeve_proto::v1::access_service_client::AccessServiceClient;
 use reeve_proto::v1::cluster_service_client::ClusterServiceClient;
 use reeve_proto::v1::identity_service_client::IdentityServiceClient;
+use reeve_proto::v1::policy_service_client::PolicyServiceClient;
 use tonic::{Request, Status};
 
 use super::format;
@@ -65,6 +66,8 @@ pub struct Visit {
     /// `None` if the role may not read it.
     pub cluster: Option<v1::GetClusterResponse>,
     pub has_quorum: bool,
+    /// Other people's requests that this person could decide.
+    pub pending_approvals: usize,
 }
 
 impl Deref for Visit {
@@ -109,6 +112,7 @@ impl Visit {
             people: People::default(),
             cluster: None,
             has_quorum: who.freshness.is_some_and(|freshness| !freshness.stale),
+            pending_approvals: 0,
         };
         if visit.may(Action::ReadCluster) {
             let mut cluster = ClusterServiceClient::new(visit.channel());
@@ -123,6 +127,9 @@ impl Visit {
         }
         if let Some(vitals) = visit.cluster.as_ref().and_then(|cluster| cluster.vitals.as_ref()) {
             visit.has_quorum = vitals.hears_quorum;
+        }
+        if visit.may(Action::CancelOperation) {
+            visit.pending_approvals = visit.count_pending_approvals().await.unwrap_or_default();
         }
         Ok(visit)
     }
@@ -139,6 +146,25 @@ impl Visit {
         self.people
             .label(id)
             .unwrap_or_else(|| format::kind_and_name(id).to_owned())
+    }
+
+    async fn count_pending_approvals(&self) -> Result<usize, Status> {
+        let request = v1::ListApprovalsRequest {
+            include_ended: false,
+            read: local(),
+        };
+        let listed = PolicyServiceClient::new(self.channel())
+            .list_approvals(read(request))
+            .await?;
+        let waits = |approval: &&v1::Approval| {
+            approval.state() == v1::approval::State::Pending && approval.requester != self.principal.id
+        };
+        Ok(listed.get_ref().approvals.iter().filter(waits).count())
+    }
+
+    /// Like [`change`], with the form's reason, for a request that has no field for one.
+    pub fn change_with_reason<T>(&self, message: T) -> Request<T> {
+        reeve_proto::audit_reason::with(change(message), self.field("reason"))
     }
 
     /// A transport for a generated client.
@@ -238,6 +264,7 @@ impl Visit {
             actions: allowed.map(|action| action.as_str().to_owned()).collect(),
             cluster: None,
             has_quorum: true,
+            pending_approvals: 0,
         }
     }
 }

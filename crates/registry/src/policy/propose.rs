@@ -141,7 +141,8 @@ async fn say(
 pub fn dry_run(permit: Permit, intent: impl Into<Intent>, state: &State) -> (State, Applied) {
     let mut copy = state.clone();
     let mut entry = entry(permit, intent.into());
-    entry.stamp = copy.clock;
+    // The state's clock stands still while nothing is written, so a time that has passed would lie in its future.
+    entry.stamp = crate::controllers::now(state);
     let applied = apply(&mut copy, &entry);
     (copy, applied)
 }

@@ -46,6 +46,15 @@ pub fn schema_channel(name: &Name, from: &Channel) -> v1::SchemaChannel {
         history_table: from.settings.history_table.clone(),
         options: from.options().map(options_to_wire),
         new_tenant_limit: from.new_tenant_limit,
+        earlier_files: from
+            .earlier_files
+            .iter()
+            .map(|files| v1::EarlierFiles {
+                version: files.version,
+                repeatables: list(&files.repeatables),
+                seeds: list(&files.seeds),
+            })
+            .collect(),
     }
 }
 

@@ -50,10 +50,22 @@ pub(crate) async fn read<'a>(
     }
     let of_tool = match read_histories(session, channel).await {
         Err(error) if own.highest() > 0 && error.to_string().contains(applied::AMBIGUOUS) => None,
+        // Reeve does not write Hasura's history, so each of the two has its part.
+        Ok(Some((versions, repeatables))) if channel.layout == Layout::Hasura => {
+            Some((&versions | &own.0, repeatables))
+        }
         result => result?,
     };
     let (has, found) = match of_tool.filter(|(versions, _)| *versions != own.0) {
-        None if own.highest() == 0 => return Err(unknown("it has no migration history")),
+        None if own.highest() == 0 => {
+            let place = channel.setup.history_table().map(|table| {
+                format!(" in {table} (`reeve schema push --history-table` names another table)")
+            });
+            return Err(unknown(format!(
+                "it has no migration history{}",
+                place.unwrap_or_default()
+            )));
+        }
         None => (own, Found::Ledger(ledger)),
         Some((versions, repeatables)) => match own.0.difference(&versions).next() {
             // A database that left Reeve has been migrated by its tool since.

@@ -31,6 +31,7 @@ pub fn read(path: &Path, channel: &str) -> Result<Channel, Error> {
         setup: folder.layout.into(),
         start_callbacks: Vec::new(),
         bootstrap: None,
+        earlier: BTreeMap::new(),
         drift_ignore: Vec::new(),
         versions: folder.versions,
         baseline: None,

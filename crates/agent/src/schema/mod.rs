@@ -39,6 +39,8 @@ pub struct Channel {
     pub baseline: Option<Baseline>,
     pub repeatables: Vec<Migration>,
     pub seeds: Vec<Migration>,
+    /// The repeatable files and the seeds of earlier versions, by the highest version that they are for.
+    pub earlier: BTreeMap<u32, [Vec<Migration>; 2]>,
     /// Runs in a new database before everything else.
     pub bootstrap: Option<Migration>,
     /// Patterns of the objects that drift checks leave out.
@@ -56,6 +58,14 @@ impl Channel {
             .checked_sub(1)
             .and_then(|index| self.versions.get(index));
         found.map_or(version.to_string(), |found| found.name.clone())
+    }
+
+    /// The repeatable files and the seeds for a database at this version.
+    pub(crate) fn unversioned(&self, version: u32) -> [&[Migration]; 2] {
+        match self.earlier.range(version..).next() {
+            Some((_, [repeatables, seeds])) => [repeatables, seeds],
+            None => [&self.repeatables, &self.seeds],
+        }
     }
 
     /// Whether its files may leave the application with other privileges than the automatic ones.
@@ -89,7 +99,14 @@ impl Channel {
         let (file, squashed) = baseline.map(|one| (one.migration, one.versions)).unzip();
         self.versions.extend(file);
         self.start_callbacks = callbacks::arrange(self.layout, &mut self.versions, &mut self.repeatables);
-        let files = self.versions.iter_mut().chain(&mut self.repeatables);
+        for [repeatables, _] in self.earlier.values_mut() {
+            callbacks::arrange(self.layout, &mut [], repeatables);
+        }
+        let files = self
+            .versions
+            .iter_mut()
+            .chain(&mut self.repeatables)
+            .chain(self.earlier.values_mut().flatten().flatten());
         for file in files
             .chain(&mut self.start_callbacks)
             .chain(&mut self.seeds)

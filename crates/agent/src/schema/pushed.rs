@@ -1,6 +1,6 @@
 //! Fetches pushed channels from the registry and caches them in memory.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -92,7 +92,15 @@ impl PushedChannels {
     /// Leaves exactly the listing's chunks in `chunks`.
     async fn download(&self, listing: &SchemaChannel, chunks: &mut Chunks) -> Result<(), Error> {
         let migrations = [&listing.versions, &listing.repeatables, &listing.seeds];
-        let files = migrations.into_iter().flatten().chain(&listing.baseline);
+        let earlier = listing
+            .earlier_files
+            .iter()
+            .flat_map(|files| [&files.repeatables, &files.seeds]);
+        let files = migrations
+            .into_iter()
+            .chain(earlier)
+            .flatten()
+            .chain(&listing.baseline);
         let files = files.chain(listing.options.iter().flat_map(|options| &options.bootstrap));
         let files = files.flat_map(|migration| migration.file.iter().chain(&migration.down_file));
         let wanted: BTreeSet<&Vec<u8>> = files.flat_map(|file| &file.chunk_hashes).collect();
@@ -164,7 +172,18 @@ fn parse(listing: &SchemaChannel, chunks: &Chunks) -> Result<Channel, Error> {
         .filter(|(_, one)| listing.baseline_versions.contains(&one.name));
     let squashed: BTreeSet<u32> = squashed.map(|(number, _)| number).collect();
     let baseline = listing.baseline.as_ref().map(|one| parse_one(Kind::Version, one));
+    let mut earlier = BTreeMap::new();
+    for files in &listing.earlier_files {
+        earlier.insert(
+            files.version,
+            [
+                parse_all(Kind::Repeatable, &files.repeatables)?,
+                parse_all(Kind::Seed, &files.seeds)?,
+            ],
+        );
+    }
     Ok(Channel {
+        earlier,
         layout,
         setup: setup.clone(),
         bootstrap: options

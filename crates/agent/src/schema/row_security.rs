@@ -21,18 +21,7 @@ const OTHER_READERS: [&str; 10] = [
 const NO_TRANSACTION: &str = "25P01";
 const IS_FORCED: &str =
     "SELECT EXISTS (SELECT FROM pg_catalog.pg_class WHERE oid >= 16384 AND relforcerowsecurity)";
-/// See [`Facts`]. Each text is searched together with the bodies of the functions that it names.
-const FACTS: &str = r"
-    WITH texts AS (
-        SELECT is_own, lower(concat(sql, ' ', (SELECT string_agg(concat(prosrc, ' set ' || array_to_string(proconfig, ' set ')), ' ')
-            FROM pg_proc WHERE oid >= 16384 AND pg_has_role(proowner, 'USAGE') AND strpos(lower(sql), lower(proname)) > 0))) AS sql
-        FROM (VALUES $texts) AS given (is_own, sql))
-    SELECT current_user ~ '_ddl$',
-        EXISTS (SELECT FROM texts WHERE sql ~ E'set_config\\s*\\(\\s*(?!''search_path)|\\mset\\s+((local|session)\\s+)?\\W?\\w+\\W?\\.'),
-        (SELECT min(oid::regclass::text) FROM pg_class WHERE relforcerowsecurity AND relrowsecurity
-            AND current_setting('row_security') = 'off' AND strpos(sql, lower(relname)) > 0),
-        sql ~ E'when\\s+(others|insufficient_privilege)'
-    FROM texts WHERE is_own";
+const FACTS: &str = include_str!("row_security.sql");
 
 /// What a runner has learned about its database and its current file.
 #[derive(Default)]
@@ -47,9 +36,13 @@ struct Facts {
     /// False if the file has switched roles, or sets a value that a policy may read. It may then count on the policy to
     /// choose its rows, and would change too many without it.
     may_bypass: bool,
-    /// A table with forced row security that the statement names.
-    table: Option<String>,
     catches_errors: bool,
+    /// A table with forced row security that the statement may reach.
+    table: Option<String>,
+    /// One that it reaches through a view or a `SECURITY DEFINER` function, where `BYPASSRLS` does not help.
+    table_as_owner: Option<String>,
+    /// One that it reaches through a materialized view, which holds only the rows that the policies allow.
+    table_as_stored: Option<String>,
 }
 
 pub(super) fn would_hide_rows(error: &PgDatabaseError) -> bool {
@@ -81,14 +74,26 @@ impl Runner<'_> {
 
     async fn send_and_repeat(&mut self, statement: &Statement, in_transaction: bool) -> sqlx::Result<()> {
         let may_commit = !in_transaction && statement.has_verb(&["do", "call"]);
-        if statement.has_verb(&CALLS) {
+        let is_in_use = self.row_security.earlier.is_some();
+        if statement.has_verb(&CALLS)
+            || (is_in_use
+                && (!statement.has_verb(&["create", "alter", "refresh"])
+                    || statement.creates_table_from_query()))
+        {
             let facts = self.facts(statement).await?;
-            // Here the error would come too late, or never.
-            match facts.table.filter(|_| may_commit || facts.catches_errors) {
-                Some(_) if facts.may_bypass => return self.send_bypassing(statement).await,
-                // This raises PostgreSQL's own error about the table.
-                Some(table) => self.execute(format!("SELECT FROM {table} LIMIT 0")).await?,
-                None => {}
+            // PostgreSQL's error would come too late here, or never.
+            let unnoticed = facts.table.filter(|_| may_commit || facts.catches_errors);
+            let only_refreshes = statement.sql.to_ascii_lowercase().contains("materialized");
+            let missed = [
+                unnoticed.as_ref().filter(|_| !facts.may_bypass),
+                facts.table_as_owner.as_ref().filter(|_| facts.catches_errors),
+                facts.table_as_stored.as_ref().filter(|_| !only_refreshes),
+            ];
+            if let Some(table) = missed.iter().flatten().next().filter(|_| is_in_use) {
+                // This raises that error.
+                self.execute(format!("SELECT FROM {table} LIMIT 0")).await?;
+            } else if unnoticed.is_some() && facts.may_bypass {
+                return self.send_bypassing(statement).await;
             }
         }
         let Err(error) = self.send_as_written(statement).await else {
@@ -174,8 +179,10 @@ impl Runner<'_> {
         let relies_on_policy = earlier.is_some() && row.try_get(1)? && !statement.has_verb(&["alter"]);
         Ok(Facts {
             may_bypass: row.try_get(0)? && !relies_on_policy,
-            table: row.try_get(2)?,
-            catches_errors: row.try_get(3)?,
+            catches_errors: row.try_get(2)?,
+            table: row.try_get(3)?,
+            table_as_owner: row.try_get(4)?,
+            table_as_stored: row.try_get(5)?,
         })
     }
 }

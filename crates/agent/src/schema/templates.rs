@@ -75,6 +75,7 @@ fn channel(versions: Vec<Migration>, dumps: BTreeMap<usize, Migration>) -> Chann
         setup: Layout::Numbered.into(),
         start_callbacks: Vec::new(),
         bootstrap: None,
+        earlier: BTreeMap::new(),
         drift_ignore: Vec::new(),
         baseline: None,
         versions,

@@ -144,7 +144,8 @@ impl Migrator<'_> {
         if checkpoint.is_none() && !self.order.down {
             self.start().await?;
         }
-        let repeatables = self.channel.repeatables.iter().filter(|_| !self.order.down);
+        let [repeatables, _] = self.channel.unversioned(target);
+        let repeatables = repeatables.iter().filter(|_| !self.order.down);
         let pending: Vec<&Migration> = repeatables
             .filter(|one| matches!(ledger.is_pending(one), Ok(true)))
             .collect();

@@ -124,13 +124,14 @@ async fn apply(
     let later = order.later_versions.iter();
     versions.extend(later.filter_map(|number| pending::version(channel, *number)));
     let defines = |seed: &&Migration| seed.up.statements.iter().any(Statement::is_definition);
-    let seeds = match channel.seeds.iter().any(|seed| defines(&seed)) {
-        true => channel.seeds.as_slice(),
+    let [repeatables, seeds] = channel.unversioned(version);
+    let seeds = match seeds.iter().any(|seed| defines(&seed)) {
+        true => seeds,
         false => &[],
     };
     let ledger = Ledger::read(session).await?;
     let files = versions.iter().map(|file| file.migration);
-    let files = files.chain(&channel.repeatables).chain(seeds);
+    let files = files.chain(repeatables).chain(seeds);
     let mut runner = runner(shadow, session, channel, files.collect()).await?;
     begin(&mut runner, &ledger, channel).await?;
     for file in &versions {
@@ -139,10 +140,7 @@ async fn apply(
     }
     let mut objects = Objects::read(shadow.host, &shadow.tenant.id, &channel.setup).await?;
     let mut changed = [BTreeSet::new(), BTreeSet::new()];
-    for (files, changed) in [channel.repeatables.as_slice(), seeds]
-        .into_iter()
-        .zip(&mut changed)
-    {
+    for (files, changed) in [repeatables, seeds].into_iter().zip(&mut changed) {
         apply_unversioned(&mut runner, &ledger, files, false).await?;
         let after = Objects::read(shadow.host, &shadow.tenant.id, &channel.setup).await?;
         *changed = after.unequal(&objects);

@@ -73,7 +73,7 @@ pub(super) async fn seed(context: &Context<'_>) -> StepResult {
     let channel = channel(context).await?;
     let (host, tenant) = (context.host, context.tenant);
     let mut progress = Progress::default();
-    if !channel.seeds.is_empty() {
+    if !channel.seeds.is_empty() || !channel.earlier.is_empty() {
         let mut session = migration_role::open(host, &tenant.id).await?;
         let result = apply_seeds(context, &mut session, &channel).await;
         progress = migration_role::close(host, &tenant.id, session, result).await?;
@@ -108,7 +108,8 @@ async fn apply_versions(
     }
     let pending = pending::up_to(channel, &applied, target as u32);
     let files = pending.iter().map(|file| file.migration);
-    let files = files.chain(&channel.repeatables).chain(&channel.seeds);
+    let [repeatables, seeds] = channel.unversioned(target as u32);
+    let files = files.chain(repeatables).chain(seeds);
     let mut runner = runner(context, session, channel, files.collect()).await?;
     begin(&mut runner, &ledger, channel).await?;
     for (done, file) in (1..).zip(&pending) {
@@ -117,7 +118,7 @@ async fn apply_versions(
         context.progress.keep_alive();
     }
     let is_newest = target == channel.versions.len();
-    let mut progress = apply_unversioned(&mut runner, &ledger, &channel.repeatables, is_newest).await?;
+    let mut progress = apply_unversioned(&mut runner, &ledger, repeatables, is_newest).await?;
     progress.applied += pending.len();
     privileges::grant(session, &channel.setup).await?;
     Ok(Some(progress))
@@ -143,9 +144,13 @@ async fn apply_seeds(
         let why = format!("{path} was interrupted outside a transaction; create the tenant again");
         return Err(Error::permanent("SCHEMA_DRIFT", why));
     }
-    let is_newest = ledger.version(&channel.versions)? >= channel.versions.len();
-    let mut runner = runner(context, session, channel, channel.seeds.iter().collect()).await?;
-    let progress = apply_unversioned(&mut runner, &ledger, &channel.seeds, is_newest).await?;
+    let version = ledger.version(&channel.versions)?;
+    let (is_newest, [_, seeds]) = (
+        version >= channel.versions.len(),
+        channel.unversioned(version as u32),
+    );
+    let mut runner = runner(context, session, channel, seeds.iter().collect()).await?;
+    let progress = apply_unversioned(&mut runner, &ledger, seeds, is_newest).await?;
     privileges::grant(session, &channel.setup).await?;
     Ok(progress)
 }

@@ -183,12 +183,21 @@ async fn check(
         _ if !planned.plan.changed => return Ok(Check::not_needed()),
         (true, false) => return Ok(Check::skipped()),
         (true, true) => Err("you passed --no-trial".to_owned()),
-        (false, _) => trial::started(planned.start_trial().await)?,
+        (false, _) => trial::started(planned.start_trial(false).await)?,
     };
     match started {
-        Ok(id) => trial::verdict(session, &id).await.map(|()| Check::trial()),
+        Ok(id) => {
+            trial::verdict(session, &id).await?;
+            if planned.stores_squashed() {
+                trial::verdict(session, &planned.start_trial(true).await?).await?;
+            }
+            Ok(Check::trial())
+        }
         Err(why) => {
-            let new = folder.versions.iter().filter(|one| planned.stores(&one.name));
+            let squashed = folder.squashed.iter().flat_map(|(_, parsed)| parsed);
+            let new = squashed
+                .chain(&folder.versions)
+                .filter(|one| planned.stores(&one.name));
             Check::syntax(
                 new.chain(&folder.repeatables)
                     .chain(&folder.seeds)

@@ -95,6 +95,7 @@ pub(super) async fn plan<'a>(
         history_table: options.history_table.clone(),
         validate_only: true,
         trial: false,
+        trial_without_baseline: false,
         options: options.channel.clone().map(|channel| v1::ChannelOptions {
             bootstrap: packed.list(&folder.bootstrap).pop().or(channel.bootstrap),
             ..channel
@@ -140,13 +141,28 @@ impl Planned<'_> {
                 .any(|baseline| baseline.name == *name)
     }
 
+    /// Whether existing tenants get a new text that new tenants skip, because the baseline stands for it.
+    pub(super) fn stores_squashed(&self) -> bool {
+        let is_new = |name| self.plan.added_versions.contains(name) || self.request.repair.contains(name);
+        let is_first_push = self
+            .plan
+            .schema
+            .as_ref()
+            .is_some_and(|schema| schema.newest_version as usize == self.plan.added_versions.len());
+        !is_first_push && self.request.baseline_versions.iter().any(is_new)
+    }
+
     /// Returns the id of the trial's operation.
-    pub(super) async fn start_trial(&mut self) -> Result<String, tonic::Status> {
+    pub(super) async fn start_trial(
+        &mut self,
+        trial_without_baseline: bool,
+    ) -> Result<String, tonic::Status> {
         upload(self.api, &self.missing, self.options).await?;
         self.missing.clear();
         let trial = v1::PushSchemaRequest {
             request_id: reeve_client::request_id(),
             trial: true,
+            trial_without_baseline,
             ..self.request.clone()
         };
         let response = self

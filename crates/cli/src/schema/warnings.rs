@@ -96,7 +96,7 @@ pub(super) fn about_roles(
         for (line, note) in &file.up.role_notes {
             let place = format!("{}:{line}", file.file.path);
             let warning = match note {
-                RoleNote::PartialGrant | RoleNote::RevokesDefaultInSchema if options.grants == "stated" => continue,
+                RoleNote::PartialGrant | RoleNote::RevokesColumn | RoleNote::RevokesDefaultInSchema if options.grants == "stated" => continue,
                 RoleNote::RevokesDefaultInSchema => {
                     let failure = Failure::usage(place, "automatic grants are for all schemas, so revoking default privileges in one has no effect");
                     return Err(failure.fix("push with --grants stated"));
@@ -106,6 +106,8 @@ pub(super) fn about_roles(
                     return Err(failure.fix(format!("if that is acceptable, push with --role {role}=owner")));
                 }
                 RoleNote::PartialGrant => "the application is granted some privileges, and has the others automatically; to give it only what the files grant, push with --grants stated".to_owned(),
+                RoleNote::RevokesColumn => "revoking a column has no effect while the application has the whole table; revoke the table, and grant the other columns".to_owned(),
+                RoleNote::NameInText(role) => format!("'{role}' is text here, and is not mapped: no role of a tenant has that name"),
                 RoleNote::Skipped => "skipped: Reeve sets the attributes, settings and members of a tenant's roles, and their privileges on the database".to_owned(),
                 RoleNote::GrantsCreate => "CREATE on a schema is not granted: only migrations create objects".to_owned(),
                 RoleNote::Unmapped(role) => format!("this block names the role {}, which a tenant does not have; map it with --role", role.escape_debug()),

@@ -3,6 +3,8 @@
 //! The scratch database is that of a tenant which never becomes active, and is removed however the trial ends. For a
 //! push, that tenant is on a copy of the channel, so no other tenant can get the files before they have passed.
 
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize};
 
 use super::template;
@@ -34,6 +36,8 @@ pub struct TryPush {
     /// Its channel is the name for the copy.
     pub create: Create,
     pub push: Push,
+    /// Runs the versions that the baseline stands for in its place.
+    pub without_baseline: bool,
 }
 
 /// An order to load a dump that the actor sends.
@@ -62,11 +66,22 @@ pub enum Trial {
 }
 
 pub(super) fn try_push(state: &mut State, at: Stamp, actor: &str, order: TryPush) -> Result<Change, Refusal> {
-    let TryPush { mut create, push } = order;
+    let TryPush {
+        mut create,
+        push,
+        without_baseline,
+    } = order;
     if state.schemas.contains_key(&create.channel) {
         return Err(Refusal::AlreadyExists(format!("channel {}", create.channel)));
     }
     schema::push_copy(state, at, &push, &create.channel)?;
+    if let Some(copy) = state
+        .schemas
+        .get_mut(&create.channel)
+        .filter(|_| without_baseline)
+    {
+        Arc::make_mut(copy).baseline = None;
+    }
     create.regions = template::regions(state, &create, &push.channel)?;
     let trial = Trial::Push(create.channel.clone());
     start(state, at, actor, create, trial)

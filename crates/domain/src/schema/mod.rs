@@ -5,6 +5,7 @@
 mod amend;
 mod chunk;
 pub(crate) mod delete;
+mod earlier;
 pub mod options;
 mod push;
 pub mod settings;
@@ -68,6 +69,9 @@ pub struct Channel {
     /// The highest version that new tenants get, while later ones wait for a rollout to finish.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub new_tenant_limit: Option<u32>,
+    /// Oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub earlier_files: Vec<earlier::EarlierFiles>,
 }
 
 /// A version, a repeatable migration or a seed.
@@ -105,7 +109,11 @@ impl Channel {
         let baseline = self.baseline.iter().map(|baseline| &baseline.migration);
         let others = self.repeatables.iter().chain(&self.seeds).chain(baseline);
         let bootstrap = self.options().and_then(|options| options.bootstrap.as_ref());
-        self.versions.iter().chain(others).chain(bootstrap)
+        let earlier = self
+            .earlier_files
+            .iter()
+            .flat_map(|files| files.repeatables.iter().chain(&files.seeds));
+        self.versions.iter().chain(others).chain(bootstrap).chain(earlier)
     }
 
     /// Keeps the versions after this one from new tenants. To an agent, 0 would mean the newest.

@@ -14,7 +14,7 @@ use crate::refusal::Refusal;
 use crate::state::{Change, State};
 use crate::tenant::{Status, Tenant};
 use crate::values::Name;
-use crate::version::RELEASE_0_2;
+use crate::version::{RELEASE_0_2, RELEASE_0_3};
 
 /// The most pushed channels.
 pub const CHANNELS_MAX: usize = 256;
@@ -122,6 +122,7 @@ pub(crate) fn push_copy(state: &mut State, at: Stamp, order: &Push, name: &Name)
     let copy = Channel {
         current: None,
         new_tenant_limit: None,
+        earlier_files: Vec::new(),
         ..versions::pushed(&after, &order.channel)?.clone()
     };
     state.schemas.insert(name.clone(), Arc::new(copy));
@@ -158,6 +159,7 @@ fn merge(state: &State, order: &Push) -> Result<(Channel, Pushed), Refusal> {
         large_objects: false,
         settings: Settings::default(),
         new_tenant_limit: None,
+        earlier_files: Vec::new(),
     };
     let stored = state.schemas.get(&order.channel).map_or(&empty, Arc::as_ref);
     let can_amend = state.cluster.version >= RELEASE_0_2;
@@ -218,11 +220,15 @@ fn merge(state: &State, order: &Push) -> Result<(Channel, Pushed), Refusal> {
         repeatables_changed: before.repeatables_changed,
         large_objects: before.large_objects || order.large_objects,
         settings: before.settings.merge(state, &order.channel, &order.settings)?,
+        earlier_files: before.earlier_files.clone(),
         // It ends when every version that it held back is replaced.
         new_tenant_limit: before.new_tenant_limit.filter(|limit| (*limit as usize) < kept),
     };
     if kept > 0 && pushed.added > 0 && after.options().is_some_and(|options| options.hold_until_rollout) {
         after.hold_back_after(before.current.unwrap_or(pushed.kept).min(pushed.kept));
+    }
+    if pushed.added + pushed.replaced > 0 && state.cluster.version >= RELEASE_0_3 {
+        super::earlier::update(state, &order.channel, before, &mut after, pushed.kept);
     }
     amend::finish(&mut after, kept)?;
     check_size(&after)?;

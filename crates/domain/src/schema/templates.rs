@@ -91,6 +91,7 @@ pub(crate) fn ensure(state: &mut State, at: Stamp, actor: &str, name: &Name) -> 
         large_objects: false,
         settings: Default::default(),
         new_tenant_limit: None,
+        earlier_files: Vec::new(),
     };
     state.schemas.insert(name.clone(), Arc::new(channel));
     Ok(())

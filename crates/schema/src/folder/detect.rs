@@ -145,6 +145,7 @@ fn numbered_layout(root: &Path, entries: &[&Entry], warnings: &mut Vec<String>) 
             .is_some()
     };
     let are_pairs = stems.iter().all(is_half);
+    let mut is_of_atlas = root.join(atlas::SUM).is_file();
     let (mut has_sqlx_comment, mut has_other_markers) = (false, false);
     for entry in entries {
         let file = entry.read()?;
@@ -156,6 +157,9 @@ fn numbered_layout(root: &Path, entries: &[&Entry], warnings: &mut Vec<String>) 
             Some(Markers::Other) => has_other_markers = true,
             None => {}
         }
+        is_of_atlas |= ["checkpoint", "txmode"]
+            .iter()
+            .any(|name| atlas::directive(&file, name).is_some());
         // The last two are what `sqlx migrate add` writes into a new file.
         let comments = [
             "-- no-transaction",
@@ -165,7 +169,7 @@ fn numbered_layout(root: &Path, entries: &[&Entry], warnings: &mut Vec<String>) 
         has_sqlx_comment |= comments.iter().any(|comment| text.starts_with(comment));
     }
     // Atlas also writes folders in the formats of other tools, which then run them.
-    if root.join(atlas::SUM).is_file() && !has_other_markers {
+    if is_of_atlas && !has_other_markers {
         return Ok(if stems.iter().any(is_half) {
             Layout::GolangMigrate
         } else {

@@ -48,6 +48,10 @@ pub enum RoleNote {
     PartialGrant,
     /// It revokes the application's default privileges in one schema. Automatic grants are for all schemas.
     RevokesDefaultInSchema,
+    /// It revokes a column from the application, whose automatic grant is for the whole table.
+    RevokesColumn,
+    /// It compares a role with this mapped name where that is only text, as in a function's body.
+    NameInText(String),
     /// A view or a function would run with more privileges than this role, its stated owner, has.
     WiderOwner(String),
     /// A `DO` block names this role, which is not mapped.
@@ -61,6 +65,7 @@ pub fn map_roles(sql: &str, roles: &RoleMap) -> Mapped {
         gives_ownership: false,
     };
     let mut sql = mapper.text(sql, 0);
+    mapper.found.notes.extend(name_in_text(&sql, roles));
     if mapper.gives_ownership {
         // PostgreSQL requires that a new owner may create objects in the schema.
         sql = format!(
@@ -70,6 +75,30 @@ pub fn map_roles(sql: &str, roles: &RoleMap) -> Mapped {
         );
     }
     Mapped { sql, ..mapper.found }
+}
+
+fn name_in_text(sql: &str, roles: &RoleMap) -> Option<RoleNote> {
+    let names = [Role::Application, Role::Reader]
+        .into_iter()
+        .flat_map(|role| roles.names_of(role));
+    let mut quoted = names.filter(|name| {
+        [
+            format!("'{name}'"),
+            format!("{{{name},"),
+            format!(",{name}}}"),
+            format!("{{{name}}}"),
+        ]
+        .iter()
+        .any(|text| sql.contains(text))
+    });
+    let (name, lower) = (quoted.next()?, sql.to_ascii_lowercase());
+    let mut signs =
+        LOOKS_UP_ROLES
+            .iter()
+            .chain(&["current_user", "current_role", "session_user", "pg_has_role"]);
+    signs
+        .any(|sign| lower.contains(sign))
+        .then(|| RoleNote::NameInText(name.to_owned()))
 }
 
 fn on_schemas(verb: &str, direction: &str) -> String {
@@ -270,6 +299,7 @@ impl Mapper<'_> {
             false if is_application && words.starts(&["alter"]) && has("schema") => {
                 Some(RoleNote::RevokesDefaultInSchema)
             }
+            false if is_application && has("(") => Some(RoleNote::RevokesColumn),
             _ => None,
         });
         self.found

@@ -97,6 +97,23 @@ impl Statement {
         KeywordMatcher(&self.leading_words()).after_any(verbs).is_some()
     }
 
+    /// Whether it is `CREATE TABLE ... AS`.
+    pub fn creates_table_from_query(&self) -> bool {
+        let tokens = self.leading_words();
+        let object = KeywordMatcher(&tokens).after(&["create"]);
+        let rest = object.and_then(|rest| {
+            rest.skip_any(&["temp", "temporary", "unlogged"])
+                .after(&["table"])?
+                .find(&["as"])
+        });
+        rest.is_some_and(|query| {
+            query
+                .skip(&["("])
+                .after_any(&["select", "table", "with"])
+                .is_some()
+        })
+    }
+
     /// Whether it defines a routine or fills a materialized view. Their queries run as their owner later on too.
     pub fn stores_query(&self) -> bool {
         let tokens = self.leading_words();

@@ -124,14 +124,15 @@ fn noise() -> impl Strategy<Value = String> {
 fn written_by(layout: Layout, number: u32) -> (String, String) {
     let name = match layout {
         Layout::Flyway => format!("V{number}__a"),
-        Layout::Prisma | Layout::Dbmate | Layout::Supabase => format!("{number:014}_a"),
+        Layout::Prisma | Layout::Dbmate | Layout::Supabase | Layout::Atlas => format!("{number:014}_a"),
+        Layout::Hasura => format!("{number:013}_a"),
         Layout::Diesel if number.is_multiple_of(2) => format!("0000-00-00-{number:06}_a"),
         Layout::Diesel => format!("{number:014}_a"),
         _ => format!("{number}_a"),
     };
     let ending = match layout {
         Layout::Prisma => "/migration.sql",
-        Layout::Diesel => "/up.sql",
+        Layout::Diesel | Layout::Hasura => "/up.sql",
         Layout::GolangMigrate => ".up.sql",
         _ => ".sql",
     };

@@ -63,6 +63,11 @@ fn only_the_names_of_roles_are_replaced() {
 #[test]
 fn a_statement_that_does_less_than_it_says_is_noted() {
     for (sql, note) in [
+        ("REVOKE SELECT (ssn) ON patient FROM app", RoleNote::RevokesColumn),
+        (
+            "CREATE POLICY p ON t USING (current_user <> 'app')",
+            RoleNote::NameInText("app".into()),
+        ),
         ("ALTER ROLE app BYPASSRLS", RoleNote::Skipped),
         ("GRANT ALL ON SCHEMA public TO app", RoleNote::GrantsCreate),
         ("GRANT SELECT, INSERT ON log TO app", RoleNote::PartialGrant),

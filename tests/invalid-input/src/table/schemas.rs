@@ -55,6 +55,7 @@ pub(super) fn rpc_specs() -> Vec<RpcSpec> {
                     ("large_objects", ANY),
                     ("options.*", ANY),
                     ("trial", ANY),
+                    ("trial_without_baseline", ANY),
                     ("search_path", ANY),
                     ("search_path[]", FieldKind::Text(is_schema)),
                     (

@@ -55,15 +55,14 @@ pub(in crate::backup) async fn grant(
         .iter()
         .any(|one| one.grantees.contains(&Role::Application) && one.sql.contains(" ON TABLE "));
 
-    let mut statements = match dump_decides {
-        true => vec![REVOKE_TABLES.to_owned()],
-        false => of_files(context, channel, session, differences).await?,
-    };
-    statements.extend(
-        entries
-            .iter()
-            .filter_map(|entry| give_to_application(entry, setup)),
-    );
+    let mut statements: Vec<String> = entries
+        .iter()
+        .filter_map(|entry| give_to_application(entry, setup))
+        .collect();
+    match dump_decides {
+        true => statements.push(REVOKE_TABLES.to_owned()),
+        false => statements.extend(of_files(context, channel, session, differences).await?),
+    }
     statements.extend(of_dump.into_iter().map(|one| {
         // The application had a routine through PUBLIC there, and has it by an automatic grant here.
         let is_routine =

@@ -134,6 +134,12 @@ async fn create(
     if exists.bind(&extension.name).fetch_one(&mut *session).await? {
         return Ok(());
     }
+    if ["postgis_topology", "postgis_tiger_geocoder"].contains(&extension.name.as_str()) {
+        return Err(refused(format!(
+            "extension {} is not supported, because it sets the database's search_path, which Reeve manages",
+            extension.name
+        )));
+    }
     // PostGIS refuses to install while pgaudit would log each statement of its script.
     let mut statements = vec!["SET LOCAL pgaudit.log = 'none'; SET LOCAL statement_timeout = '10min'; SET LOCAL lock_timeout = '1500ms'".to_owned()];
     if !schema.starts_with("pg_") {

@@ -37,11 +37,13 @@ BEGIN
             AND (c.relnamespace = '_reeve'::regnamespace OR c.oid = ANY ($history))
             AND (has_table_privilege(app, c.oid, 'INSERT, UPDATE, DELETE, TRUNCATE') OR NOT has_table_privilege(app, c.oid, 'SELECT'))
         UNION ALL
-        -- A partition must not be a way around what its table withholds.
+        -- A partition must not be a way around what its table withholds, or around its policies.
         SELECT format('REVOKE %s ON %s FROM %I', p, inhrelid::regclass, app)
         FROM pg_inherits JOIN pg_class c ON c.oid = inhrelid, unnest(ARRAY['SELECT', 'INSERT', 'UPDATE', 'DELETE']) AS p
         WHERE is_automatic AND c.relowner = current_user::regrole AND c.relkind IN ('r', 'p')
-            AND has_table_privilege(app, c.oid, p) AND NOT has_table_privilege(app, pg_partition_root(c.oid), p)
+            AND has_table_privilege(app, c.oid, p) AND (NOT has_table_privilege(app, pg_partition_root(c.oid), p)
+                OR (state -> 'roles' = 'true' OR state ->> 'grants' = 'automatic') AND NOT c.relrowsecurity
+                    AND (SELECT relrowsecurity FROM pg_class WHERE oid = pg_partition_root(c.oid)))
         UNION ALL
         -- Only migrations create objects.
         SELECT format('REVOKE CREATE ON SCHEMA %I FROM %s CASCADE', nspname, a.grantee::regrole)

@@ -51,7 +51,8 @@ impl Entry {
     /// The others describe the source's server or database, or need a newer PostgreSQL only to speed up planning.
     fn is_sent(&self) -> bool {
         match self.kind.as_str() {
-            "DATABASE" | "DATABASE PROPERTIES" | "ACL" | "DEFAULT ACL" | "SECURITY LABEL" => false,
+            "DATABASE" | "DATABASE PROPERTIES" | "SECURITY LABEL" => false,
+            "ACL" => !self.definition.contains(" ON LARGE OBJECT "),
             "STATISTICS DATA" | "EXTENDED STATISTICS DATA" => false,
             "PROCEDURAL LANGUAGE" => self.name != "plpgsql",
             "COMMENT" => !self.definition.starts_with("COMMENT ON DATABASE "),

@@ -34,7 +34,7 @@ async fn atlas_finds_nothing_pending_with_or_without_a_checkpoint() -> Result<()
     ])?;
     atlas(&["hash"])?;
     app.push_with(&[], "", 0, &["layout atlas"])?;
-    app.create("early")?;
+    app.onboard("vn", &["early"]).await?;
     let before_checkpoint = app.export("early")?;
 
     let later = [
@@ -50,7 +50,7 @@ async fn atlas_finds_nothing_pending_with_or_without_a_checkpoint() -> Result<()
     app.push_with(&later, "", 2, &["atlas.sum does not list"])?;
     atlas(&["hash"])?;
     app.push_with(&[], "", 0, &["baseline 20260103000000_checkpoint"])?;
-    app.create("late")?;
+    app.onboard("vn", &["late"]).await?;
     app.expect(&format!("tenant import early-copy {before_checkpoint}"), 0, &[])?;
     app.expect(
         &format!("tenant import late-copy {}", app.export("late")?),

@@ -86,7 +86,7 @@ impl<'a> Channel<'a> {
 
     /// Runs SQL with the application's privileges.
     pub async fn as_application(&self, slug: &str, sql: &str) -> Result<String> {
-        let switch = "DO $$ BEGIN EXECUTE format('SET ROLE %I', current_database()); END $$";
+        let switch = "DO $$ BEGIN EXECUTE 'SET ROLE ' || current_database(); END $$";
         self.sql(slug, &format!("{switch}; {sql}")).await
     }
 

@@ -153,8 +153,20 @@ async fn no_row_is_missed(fleet: &Fleet) -> Result<()> {
             == "30 0"
     );
 
+    for unnoticed in [
+        "CREATE VIEW v AS TABLE visit; DO $$ BEGIN UPDATE v SET fee = 0; EXCEPTION WHEN OTHERS THEN NULL; END $$;",
+        "CREATE MATERIALIZED VIEW m AS TABLE visit; UPDATE old SET fee = m.fee FROM m WHERE m.id = old.id;",
+    ] {
+        app.push(&[("4_d.sql", unnoticed)])?;
+        app.expect("tenant migrate rows", 8, &["would miss rows"])?;
+    }
     let one_ward = "SET app.ward = 'north'; UPDATE visit SET fee = 0;";
-    app.roll_out(&[("4_d.sql", one_ward)], "--no-trial", 9, &["row-level security"])?;
+    app.roll_out(
+        &[("4_d.sql", one_ward)],
+        "--no-trial --replace",
+        9,
+        &["row-level security"],
+    )?;
     app.push(&[("4_d.sql", &format!("SET row_security = on; {one_ward}"))])?;
     app.expect("rollout resume rows --wait", 0, &[])?;
     app.expect_sql("rows", "SELECT sum(fee) FROM visit", "2000").await
@@ -169,10 +181,12 @@ async fn readers_change_nothing(fleet: &Fleet) -> Result<()> {
     let script = "SELECT mislabelled(); ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO PUBLIC;";
     let app = Channel::new(fleet, "read", &[("1_a.sql", first), (".script", script)]).await?;
     app.create("read")?;
-    let (_, output) = app.admin.code_and_output(&format!(
-        "psql read --read-only --reason test -- -f {}/.script",
-        app.folder()
-    ))?;
+    let mut psql = app.admin.command("psql read --read-only --reason test");
+    let output = String::from_utf8(
+        psql.args(["--", "-f", &format!("{}/.script", app.folder())])
+            .output()?
+            .stderr,
+    )?;
     for text in [
         "permission denied for function mislabelled",
         "cannot run ALTER DEFAULT PRIVILEGES",

@@ -10,6 +10,9 @@ async fn files_and_dumps_are_tried_before_a_tenant_gets_them() -> Result<()> {
     let fleet = Fleet::builder().nodes(1).regions(["vn"]).direct().start().await?;
     all_of([
         a_push_is_tried(&fleet).await.context("a push"),
+        a_held_version_keeps_its_repeatable_files(&fleet)
+            .await
+            .context("repeatable files"),
         two_histories_are_compared(&fleet).await.context("two histories"),
         each_schema_has_its_history(&fleet)
             .await
@@ -81,6 +84,41 @@ async fn a_push_is_tried(fleet: &Fleet) -> Result<()> {
         "{drift}"
     );
     Ok(())
+}
+
+async fn a_held_version_keeps_its_repeatable_files(fleet: &Fleet) -> Result<()> {
+    let view = |columns| format!("CREATE OR REPLACE VIEW v AS SELECT {columns} FROM patient;");
+    let app = Channel::new(
+        fleet,
+        "held",
+        &[("V1__a.sql", PATIENT), ("R__v.sql", &view("id"))],
+    )
+    .await?;
+    app.push_with(
+        &[
+            ("V2__b.sql", "ALTER TABLE patient ADD x int;"),
+            ("R__v.sql", &view("id, x")),
+        ],
+        "--new-tenants after-rollout --no-trial",
+        0,
+        &[],
+    )?;
+    app.onboard("vn", &["held"]).await?;
+    app.expect_sql("held", "SELECT count(id) FROM v", "0").await?;
+    app.expect("rollout start held --wait", 0, &[])?;
+    app.expect_sql("held", "SELECT count(x) FROM v", "0").await?;
+
+    // A baseline does not hide a new file from the trial.
+    app.push_with(
+        &[
+            ("V3__c.sql", "DROP TABLE absent;"),
+            ("B3__all.sql", "CREATE TABLE patient (id int, x int);"),
+        ],
+        "",
+        8,
+        &["V3__c.sql:1"],
+    )
+    .map(drop)
 }
 
 async fn two_histories_are_compared(fleet: &Fleet) -> Result<()> {

@@ -30,6 +30,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         (
             "Migration.TryPush",
             Command::Migration(Order::TryPush(Box::new(TryPush {
+                without_baseline: true,
                 create: create.clone(),
                 push,
             }))),

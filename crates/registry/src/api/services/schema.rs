@@ -64,7 +64,11 @@ impl SchemaService for SchemaHandler {
             let mut create = scratch::tenant(&self.ctx, trial::PREFIX, channel)?;
             create.channel =
                 Name::parse(create.slug.as_str()).map_err(|error| BadField::new("channel", error))?;
-            let order = Order::TryPush(Box::new(trial::TryPush { create, push }));
+            let order = Order::TryPush(Box::new(trial::TryPush {
+                create,
+                push,
+                without_baseline: wire.trial_without_baseline,
+            }));
             let answered = self
                 .ctx
                 .propose(&call, permit, Intent::new(Command::Migration(order)).once(key))

@@ -51,7 +51,7 @@ impl Change for Decide {
         Ok(Outcome {
             command: arguments(&["approval", verb, visit.target()], &[("--reason", reason)]),
             facts: vec![
-                (visit.t("By"), code(&approval.requester)),
+                (visit.t("By"), code(visit.kind_and_name(&approval.requester))),
                 (visit.t("Asks to"), text(&approval.summary)),
                 (visit.t("Reason"), text(&approval.request_reason)),
                 (

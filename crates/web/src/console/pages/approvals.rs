@@ -6,7 +6,7 @@ use reeve_proto::v1::approval::State;
 use reeve_proto::v1::policy_service_client::PolicyServiceClient;
 use tonic::Status;
 
-use crate::console::format::{path, short_name};
+use crate::console::format::path;
 use crate::console::markup::{self, Markup, Tone, badge, code, lines, link, muted, nothing, table, text};
 use crate::console::page::Page;
 use crate::console::visit::{Visit, local, read};
@@ -79,10 +79,10 @@ fn row(visit: &Visit, approval: &v1::Approval) -> [Markup; 5] {
             muted(format!("{} {}", approval.action, approval.target)),
             code(&approval.id),
         ]),
-        text(short_name(&approval.requester)),
+        text(visit.name(&approval.requester)),
         lines([
             badge(tone, visit.word(state.as_str_name())),
-            muted(format!("{} {}", short_name(&approval.decider), approval.reason)),
+            muted(format!("{} {}", visit.name(&approval.decider), approval.reason)),
         ]),
         if is_open {
             visit.relative(approval.expire_time)

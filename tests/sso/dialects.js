@@ -15,8 +15,9 @@ const challenges = new Map();
 
 /** @type {Record<string, (exchange: Exchange) => string | undefined>} */
 export const dialects = {
-  okta({ form, hasHeader }) {
-    if (hasHeader && form.client_id) return "the client is named twice";
+  okta({ route, form, hasHeader }) {
+    // oidc-provider itself adds client_id to the form of a device authorization.
+    if (route === "token" && hasHeader && form.client_id) return "the client is named twice";
   },
   keycloak({ route, form, body }) {
     if (route === "device_authorization") {

@@ -144,7 +144,9 @@ fn a_logout_ends_the_sessions_that_it_names_and_no_later_ones() {
 
 #[test]
 fn a_replaced_refresh_token_is_kept_even_if_the_check_must_be_repeated() {
-    let mut world = cluster_after([sign_in(1, ""), refresh(false)]);
+    let mut world = cluster_after([sign_in(1, "")]);
+    world.now += 60_000;
+    world.say(refresh(false));
     let due = |world: &TestCluster| {
         let first = provider_session::due(&world.state, 60_000, Stamp(world.now)).next();
         first.and_then(|(.., remote)| remote.refresh_token.clone())

@@ -79,7 +79,7 @@ impl World {
         self.expect("whoami", 5, "SIGN_IN_REQUIRED").await?;
         self.admin_sees(
             "audit search --person ld7",
-            &["session.withdraw", "session.sign_in (refused)"],
+            &["session.withdraw", "action/session.sign_in; no group"],
         )
     }
 

@@ -115,7 +115,7 @@ impl World {
 
     pub(super) async fn revocation(&self) -> Result<()> {
         self.admin_sees(
-            &format!("principal revoke {EMAIL} --dry-run"),
+            &format!("principal revoke {EMAIL} --confirm {EMAIL} --dry-run"),
             &["reeve token revoke nightly"],
         )?;
         self.admin_sees(&format!("principal edit admin --email {EMAIL}"), &[EMAIL])?;

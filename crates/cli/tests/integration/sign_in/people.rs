@@ -79,7 +79,7 @@ impl World {
         self.expect("whoami", 5, "SIGN_IN_REQUIRED").await?;
         self.admin_sees(
             "audit search --person ld7",
-            &["session.withdraw", "session.sign_in (refused)"],
+            &["session.withdraw", "action/session.sign_in; no group"],
         )
     }
 
@@ -115,7 +115,7 @@ impl World {
 
     pub(super) async fn revocation(&self) -> Result<()> {
         self.admin_sees(
-            &format!("principal revoke {EMAIL} --dry-run"),
+            &format!("principal revoke {EMAIL} --confirm {EMAIL} --dry-run"),
             &["reeve token revoke nightly"],
         )?;
         self.admin_sees(&format!("principal edit admin --email {EMAIL}"), &[EMAIL])?;

@@ -25,6 +25,8 @@ const VERBS: &[&str] = &[
     "rollout resume",
     "rollout rollback",
     "rollout start",
+    "schema delete",
+    "schema push",
     "tenant apply",
     "tenant delete",
     "tenant erase",

@@ -120,6 +120,7 @@ pub async fn run(args: Push, session: &Session) -> Result<(), Failure> {
     let options = PushOptions {
         request_id: Some(session.request_id()),
         timeout: session.flags().timeout,
+        reason: &session.flags().reason,
         replace: args.replace,
         changes: args.history.changes(&folder, &before)?,
         remove_seeds: args.remove_seeds,

@@ -24,6 +24,7 @@ pub(crate) struct PushOptions<'a> {
     pub request_id: Option<String>,
     /// For each call.
     pub timeout: Option<Duration>,
+    pub reason: &'a str,
     pub replace: bool,
     pub changes: Changes<'a>,
     pub remove_seeds: bool,
@@ -38,7 +39,7 @@ impl PushOptions<'_> {
     fn request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         request.set_timeout(self.timeout.unwrap_or(CALL_TIMEOUT));
-        request
+        reeve_proto::audit_reason::with(request, self.reason)
     }
 }
 

@@ -11,6 +11,8 @@ const HARMLESS_DROPS: [&str; 5] = ["constraint", "default", "expression", "ident
 const CONTAINERS: [&str; 5] = ["collation", "domain", "extension", "schema", "type"];
 /// A statement begins after these in PL/pgSQL.
 const BLOCK_WORDS: [&str; 5] = ["atomic", "begin", "else", "loop", "then"];
+/// Stands for a part of a statement that is computed at run time, as in `format`.
+const COMPUTED: &str = "%";
 
 impl Script {
     /// The line and the kind of the first statement that can drop data.
@@ -59,15 +61,46 @@ fn is_any(word: Option<&Token<'_>>, choices: &[&str]) -> bool {
 }
 
 fn in_code(words: &[Token<'_>], depth: usize) -> Option<&'static str> {
-    let mut strings = words
-        .iter()
-        .filter(|word| depth > 0 && matches!(word.class, Class::String | Class::DollarString));
+    let mut strings = words.iter().filter(|word| depth > 0 && is_string(word));
     let direct = words.split(|word| word.is(";")).find_map(in_statement);
-    direct.or_else(|| strings.find_map(|text| in_code(&tokens(&text.value()), depth - 1)))
+    direct
+        .or_else(|| strings.find_map(|text| in_code(&tokens(&text.value()), depth - 1)))
+        .or_else(|| {
+            let deeper = depth.checked_sub(1)?;
+            words
+                .split(|word| word.is(";"))
+                .filter_map(concatenated)
+                .find_map(|text| in_code(&tokens(&text), deeper))
+        })
+}
+
+fn is_string(word: &Token<'_>) -> bool {
+    matches!(word.class, Class::String | Class::DollarString)
+}
+
+/// The text that a statement builds from several strings.
+fn concatenated(words: &[Token<'_>]) -> Option<String> {
+    if !words
+        .iter()
+        .any(|word| is_any(Some(word), &["|", "concat", "concat_ws"]))
+    {
+        return None;
+    }
+    let mut text = String::new();
+    for word in words.iter().skip_while(|word| !is_string(word)) {
+        if is_string(word) {
+            text += &word.value();
+        } else if word.class != Class::Symbol {
+            text.extend([" ", COMPUTED, " "]);
+        } else if word.is(",") {
+            text.push(' ');
+        }
+    }
+    Some(text)
 }
 
 fn in_statement(words: &[Token<'_>]) -> Option<&'static str> {
-    let cascades = is_any(words.last(), &["cascade"]);
+    let cascades = words.iter().any(|word| word.is("cascade"));
     let mut altered = None;
     for (at, word) in words.iter().enumerate() {
         let (previous, next) = (words[..at].last(), words.get(at + 1));
@@ -83,11 +116,18 @@ fn in_statement(words: &[Token<'_>]) -> Option<&'static str> {
                 return Some("DROP COLUMN");
             } else if cascades && is_any(next, &CONTAINERS) {
                 return Some("DROP with CASCADE");
+            } else if is_first && is_any(next, &[COMPUTED]) {
+                return Some("DROP of a computed kind of object");
             }
         } else if word.is("delete") && (is_any(next, &["from"]) || is_any(previous, &["then"])) {
             return Some("DELETE");
         } else if is_first && word.is("truncate") {
             return Some("TRUNCATE");
+        } else if is_any(Some(word), &["lo_unlink", "lo_truncate", "lo_truncate64"])
+            && is_any(next, &["("])
+            && !is_any(previous, &["function"])
+        {
+            return Some("removal of large objects");
         } else if is_first && word.is("call") {
             return Some("CALL of a procedure, which is not checked");
         }
@@ -115,6 +155,23 @@ mod tests {
             ),
             (&format!("{purge} SELECT purge()"), "DELETE"),
             (purge, ""),
+            (
+                "do $$ begin execute 'drop schema ' || quote_ident('old') || ' cascade'; end $$",
+                "DROP with CASCADE",
+            ),
+            (
+                "do $$ begin execute 'alter table '||t||' drop '||'body'; end $$",
+                "DROP COLUMN",
+            ),
+            (
+                "do $$ begin execute 'alter table '||t||' drop constraint '||c; end $$",
+                "",
+            ),
+            (
+                "do $$ begin execute 'drop '||kind||' old'; end $$",
+                "DROP of a computed kind of object",
+            ),
+            ("select lo_unlink(oid) from t", "removal of large objects"),
             (
                 "ALTER TABLE t DROP CONSTRAINT c, ALTER a DROP NOT NULL, ALTER a DROP DEFAULT",
                 "",

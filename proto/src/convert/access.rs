@@ -50,6 +50,7 @@ pub fn principal(state: &reeve_domain::State, from: &Principal) -> v1::Principal
     };
     v1::Principal {
         id: from.id.clone(),
+        sign_in_refused: state.identities.refused.contains_key(&from.id),
         role: role(from.role) as i32,
         tenant_ids,
         revoked: from.revoked,

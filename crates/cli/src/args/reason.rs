@@ -18,6 +18,7 @@ const VERBS: &[&str] = &[
     "group upgrade",
     "mask check",
     "mask init",
+    "principal edit",
     "restore",
     "restore discard",
     "restore undo",

@@ -18,6 +18,7 @@ use crate::login;
 use crate::policy::{self, Action};
 use crate::refusal::Refusal;
 use crate::state::{Change, State};
+use crate::version;
 
 /// How long a request waits for a decision.
 pub const PENDING_MS: u64 = 24 * 3_600_000;
@@ -99,9 +100,15 @@ impl Status {
 }
 
 impl Approval {
-    /// An approval also expires when its approver is revoked.
+    /// An approval also expires when its approver is revoked, or loses the role for it.
     pub fn status_at(&self, state: &State, now: Stamp) -> Status {
-        let is_active = |id: &String| state.principals.get(id).is_some_and(|known| !known.revoked);
+        let is_active = |id: &String| {
+            state.principals.get(id).is_some_and(|known| {
+                !known.revoked
+                    && (state.cluster.version < version::RELEASE_0_3
+                        || policy::allows(known.role, self.request.permission))
+            })
+        };
         match self.status {
             status if status.is_open() && self.expires <= now => Status::Expired,
             Status::Approved if !is_active(&self.decider) => Status::Expired,
@@ -249,11 +256,29 @@ pub(crate) fn spend(state: &mut State, id: &ApprovalId) {
     }
 }
 
+/// Ends the unused approvals that a person gave.
+pub(crate) fn expire_given_by(state: &mut State, approver: &str) {
+    let all = state.policies.approvals.values();
+    let given: Vec<ApprovalId> = all
+        .filter(|known| known.status == Status::Approved && known.decider == approver)
+        .map(|known| known.request.id.clone())
+        .collect();
+    for id in &given {
+        if let Some(approval) = state.policies.approvals.get_mut(id) {
+            Arc::make_mut(approval).status = Status::Expired;
+        }
+    }
+}
+
 /// What the audit record of an approved change says in addition.
 pub(crate) fn note(state: &State, id: Option<&ApprovalId>) -> String {
     let approval = id.and_then(|id| get(state, id).ok());
     approval.map_or_else(String::new, |known| {
-        format!("; approved by {} in {}", known.decider, known.request.id)
+        let approver = match state.identities.profiles.get(&known.decider) {
+            Some(profile) => format!("{profile} ({})", known.decider),
+            None => known.decider.clone(),
+        };
+        format!("; approved by {approver} in {}", known.request.id)
     })
 }
 

@@ -15,6 +15,7 @@ use crate::values::Name;
 pub const STORES_MAX: usize = 256;
 /// The longest window for point-in-time recovery.
 pub const PITR_DAYS_MAX: u32 = 366;
+const PITR_DAYS_DEFAULT: u32 = 7;
 
 /// Where a region's backups go.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,6 +78,19 @@ pub fn current<'a>(state: &'a State, region: &Name) -> Option<&'a Store> {
         .max_by_key(|store| store.revision)
 }
 
+/// The store whose point-in-time window an order shortens, by changing that store or by taking its place.
+pub fn shortened_by<'a>(state: &'a State, order: &Add) -> Option<&'a Store> {
+    let (store, days) = match state.backup_stores.get(&order.name) {
+        Some(known) => (known, order.pitr_days?),
+        None if order.copy_of.is_some() => return None,
+        None => (
+            current(state, &order.region)?,
+            order.pitr_days.unwrap_or(PITR_DAYS_DEFAULT),
+        ),
+    };
+    (days < store.pitr_days).then_some(store)
+}
+
 /// The store for a tenant's next backup: that of the region it is in, or else of another region that it allows.
 pub fn for_tenant<'a>(state: &'a State, tenant: &Tenant) -> Option<&'a Store> {
     let group = state.groups.get(&tenant.placement.group);
@@ -131,7 +145,7 @@ pub(super) fn validate(state: &State, at: Stamp, order: Add) -> Result<(Store, O
     }
     let original = store_copy::validate(state, &order)?;
     let inherited = original.or(known).map(|store| store.pitr_days);
-    let pitr_days = order.pitr_days.or(inherited).unwrap_or(7);
+    let pitr_days = order.pitr_days.or(inherited).unwrap_or(PITR_DAYS_DEFAULT);
     if pitr_days > PITR_DAYS_MAX {
         let why = format!("is {pitr_days}; at most {PITR_DAYS_MAX} are allowed");
         return Err(Refusal::field("pitr_days", why));

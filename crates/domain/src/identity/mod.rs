@@ -53,6 +53,12 @@ pub struct Identities {
     /// For the sessions that single sign-on started. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub provider_sessions: OrdMap<SessionId, provider_session::ProviderSession>,
+    /// Who entered each principal's present address, unless the provider sent it. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub email_setters: OrdMap<String, BTreeSet<String>>,
+    /// When each person was refused, until they sign in again. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub refused: OrdMap<String, Stamp>,
 }
 
 impl Identities {
@@ -104,8 +110,8 @@ impl Command {
             Command::CreateEnrollmentToken(order) => enrollment::create(state, at, actor, *order)?,
             Command::Enroll(order) => enrollment::enroll(state, at, &order)?,
             Command::RevokeEnrollmentToken(id) => enrollment::revoke(state, &id)?,
-            Command::UpdateProfile(order) => profile::update(state, order)?,
-            Command::Withdraw(order) => order.apply(state),
+            Command::UpdateProfile(order) => profile::update(state, actor, order)?,
+            Command::Withdraw(order) => order.apply(state, at),
             Command::Refresh(order) => order.apply(state, at),
         };
         Ok((change, Answer::Done))

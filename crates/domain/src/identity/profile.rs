@@ -86,6 +86,15 @@ pub(crate) fn check_other_person(state: &State, approver: &str, requester: &str)
     let unknown = [approver, person]
         .into_iter()
         .find(|id| emails(state, id).is_empty());
+    let pair = [approver, person];
+    let is_party = |id: &String| {
+        pair.iter()
+            .any(|party| id.as_str() == *party || is_same_person(state, id, party))
+    };
+    let self_declared = pair.into_iter().find(|id| {
+        let setters = state.identities.email_setters.get(*id);
+        setters.is_some_and(|setters| setters.iter().all(is_party))
+    });
     let mut inviters = super::creators(state, approver).into_iter();
     let why = if is_same_person(state, approver, person) {
         format!(
@@ -96,8 +105,13 @@ pub(crate) fn check_other_person(state: &State, approver: &str, requester: &str)
         "another identity of the requester enrolled yours; ask another person".to_owned()
     } else if let Some(id) = unknown.filter(|_| may_be_one).map(short_id) {
         format!(
-            "{id} has no e-mail address, so you and the requester may be one person; an admin can run \
+            "{id} has no e-mail address, so you and the requester may be one person; a third admin can run \
              `reeve principal edit {id} --email ADDRESS`"
+        )
+    } else if let Some(id) = self_declared.filter(|_| may_be_one).map(short_id) {
+        format!(
+            "you or the requester entered the address of {id}, so you may be one person; a third admin can \
+             confirm it with `reeve principal edit {id} --email ADDRESS`"
         )
     } else {
         return Ok(());
@@ -105,14 +119,40 @@ pub(crate) fn check_other_person(state: &State, approver: &str, requester: &str)
     Err(Refusal::Forbidden(why))
 }
 
-pub(super) fn update(state: &mut State, order: Update) -> Result<Change, Refusal> {
+pub(super) fn update(state: &mut State, actor: &str, order: Update) -> Result<Change, Refusal> {
     if !state.principals.contains_key(&order.principal) {
         return Err(Refusal::PrincipalNotFound(order.principal));
     }
     if !is_person(&order.principal) {
         return Err(Refusal::field("principal_id", "is not a person"));
     }
-    Ok(store(state, &order.principal, order.profile))
+    let is_noted = note_setter(state, actor, &order);
+    let change = store(state, &order.principal, order.profile);
+    Ok(match is_noted {
+        true => Change::of(format!("principal/{}", order.principal)),
+        false => change,
+    })
+}
+
+/// Records who entered or confirmed an address, and returns whether that is new. A token stands for its creator.
+fn note_setter(state: &mut State, actor: &str, order: &Update) -> bool {
+    let (id, email) = (&order.principal, &order.profile.email);
+    if email.is_empty() {
+        return false;
+    }
+    let known = &mut state.identities;
+    let setter = known
+        .tokens
+        .get(actor)
+        .map_or(actor, |token| &token.creator)
+        .to_owned();
+    if known.profiles.get(id).is_none_or(|before| before.email != *email) {
+        known.email_setters.insert(id.clone(), BTreeSet::new());
+    }
+    known
+        .email_setters
+        .get_mut(id)
+        .is_some_and(|setters| setters.insert(setter))
 }
 
 /// An empty field keeps its value.

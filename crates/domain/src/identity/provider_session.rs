@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::session::{self, Session};
+use crate::access_policy::approval;
 use crate::digest::Hash;
 use crate::ids::{SessionId, Stamp};
 use crate::secret::Sealed;
@@ -22,6 +23,9 @@ pub struct ProviderSession {
     pub refresh_token: Option<Sealed>,
     /// When the provider last confirmed the person.
     pub confirmed: Stamp,
+    /// The user info listed groups at the sign-in, so a later answer without them means that there are none.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub groups_in_user_info: bool,
 }
 
 /// Ends sessions because of the provider's answer. Their database logins end with them.
@@ -31,6 +35,9 @@ pub struct Withdraw {
     pub principal: String,
     pub sessions: Vec<SessionId>,
     pub why: String,
+    /// The person is refused, not only signed out. The approvals that they gave expire.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_refused: bool,
 }
 
 /// Records that the provider accepted a session's refresh token.
@@ -94,6 +101,7 @@ impl Logout {
                 principal: own.principal.clone(),
                 sessions: vec![id.clone()],
                 why: "the provider signed the person out".to_owned(),
+                is_refused: false,
             })
             .collect()
     }
@@ -101,7 +109,7 @@ impl Logout {
 
 impl Withdraw {
     /// Ends every session that a person has in this State.
-    pub fn all(state: &State, principal: &str, why: String) -> Withdraw {
+    pub fn all(state: &State, principal: &str, why: String, is_refused: bool) -> Withdraw {
         let own = state
             .identities
             .sessions
@@ -111,11 +119,17 @@ impl Withdraw {
             principal: principal.to_owned(),
             sessions: own.map(|(id, _)| id.clone()).collect(),
             why,
+            is_refused,
         }
     }
 
-    pub(super) fn apply(&self, state: &mut State) -> Change {
+    pub(super) fn apply(&self, state: &mut State, at: Stamp) -> Change {
         let mut change = Change::none();
+        if self.is_refused {
+            state.identities.refused.insert(self.principal.clone(), at);
+            approval::expire_given_by(state, &self.principal);
+            change = Change::of(format!("principal/{}", self.principal));
+        }
         for id in &self.sessions {
             if session::end(state, id).happened {
                 change = Change::of(format!("principal/{}", self.principal));

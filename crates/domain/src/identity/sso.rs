@@ -135,7 +135,11 @@ pub(super) fn sign_in(state: &mut State, at: Stamp, order: SignIn) -> Result<Cha
         access::admit(state, at, &id, order.role, Scope::Fleet);
         state.identities.people.insert(id.clone(), order.person);
     }
+    state.identities.refused.remove(&id);
     if let Some(details) = order.details {
+        if !details.profile.email.is_empty() {
+            state.identities.email_setters.remove(&id);
+        }
         profile::store(state, &id, details.profile);
         let session_id = session::id_of(&order.secret_hash);
         state

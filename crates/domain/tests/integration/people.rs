@@ -1,6 +1,6 @@
 //! People's profiles, and sessions that the identity provider ends.
 
-use reeve_domain::access_policy::Order as PolicyOrder;
+use reeve_domain::access_policy::{Order as PolicyOrder, approval};
 use reeve_domain::identity::profile::{Profile, Update};
 use reeve_domain::identity::provider_session::{self, Logout, ProviderSession, Refresh, Withdraw};
 use reeve_domain::identity::{Command as Order, session, sso};
@@ -26,6 +26,7 @@ fn sign_in(number: u8, email: &str) -> Command {
         issued_s: number.into(),
         refresh_token: Some(sealed("first")),
         confirmed: Stamp(1),
+        groups_in_user_info: false,
     };
     Command::Identity(Order::SignIn(sso::SignIn {
         details: Some(Box::new(sso::Details {
@@ -57,6 +58,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         principal: VERA.into(),
         sessions: vec![session::id_of(&[1; 32])],
         why: "left".into(),
+        is_refused: false,
     };
     vec![
         ("Identity.details", sign_in(1, "v@a.example")),
@@ -81,6 +83,7 @@ fn one_person_with_two_identities_cannot_approve_their_own_request() {
     let (own, other) = ("v@a.example", "a@a.example");
     let cases = [
         (vec![describe_admin(other)], "Ok"),
+        (vec![], "entered the address"),
         (vec![], "has no e-mail address"),
         (vec![describe_admin(own)], "your own request"),
         (
@@ -99,6 +102,19 @@ fn one_person_with_two_identities_cannot_approve_their_own_request() {
     for (commands, expected) in cases {
         for (requester, approver) in [(ADMIN, VERA), (VERA, ADMIN)] {
             let mut world = cluster_after([sign_in(1, own)].into_iter().chain(commands.clone()));
+            if expected == "Ok" {
+                let third = "spiffe://hospital/person/third".to_owned();
+                world
+                    .state
+                    .identities
+                    .email_setters
+                    .insert(ADMIN.into(), [third].into());
+            } else if expected == "entered the address" {
+                world
+                    .say_as(Actor::Principal(approver.into()), describe_admin(other))
+                    .outcome
+                    .unwrap();
+            }
             world
                 .say_as(Actor::Principal(requester.into()), of_approvals("Policy.request"))
                 .outcome
@@ -112,6 +128,15 @@ fn one_person_with_two_identities_cannot_approve_their_own_request() {
                 format!("{outcome:?}").contains(expected),
                 "{expected}: {outcome:?}"
             );
+            if outcome.is_ok() && approver == VERA {
+                let refusal = Withdraw::all(&world.state, VERA, "left".into(), true);
+                world.say(Command::Identity(Order::Withdraw(refusal)));
+                assert!(world.state.identities.refused.contains_key(VERA));
+                world.say(sign_in(3, own));
+                assert!(world.state.identities.refused.is_empty());
+                let given = world.state.policies.approvals.values().next().unwrap();
+                assert_eq!(given.status, approval::Status::Expired);
+            }
         }
     }
 }

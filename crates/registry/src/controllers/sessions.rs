@@ -77,8 +77,10 @@ async fn check(
     let aad = provider_session::aad(id);
     let sealed = remote.refresh_token.as_ref().context("it has no refresh token")?;
     let token = node.authority.open(sealed, &aad)?;
+    let person = state.identities.people.get(&own.principal);
+    let had_groups = person.is_some_and(|person| !person.groups.is_empty());
     let (next_token, account) = match provider
-        .refresh(own.kind, &remote.client, std::str::from_utf8(&token)?)
+        .refresh(own.kind, remote, had_groups, std::str::from_utf8(&token)?)
         .await
     {
         Ok(refreshed) => (refreshed.refresh_token, refreshed.account),
@@ -89,9 +91,16 @@ async fn check(
             principal: own.principal.clone(),
             sessions: vec![id.clone()],
             why: why.clone(),
+            // An older session may only have expired at the provider, so the person's newest one decides.
+            is_refused: !state.identities.sessions.iter().any(|(other, known)| {
+                other != id
+                    && known.principal == own.principal
+                    && known.created > own.created
+                    && known.parent.is_none()
+            }),
         }),
-        Ok(Some(account)) => change_of_rights(state, &own.principal, account)
-            .map(|why| Withdraw::all(state, &own.principal, why)),
+        Ok(account) => change_of_rights(state, &own.principal, account)
+            .map(|why| Withdraw::all(state, &own.principal, why, account.role.is_err())),
         _ => None,
     };
     if let Some(withdrawal) = withdrawal {

@@ -18,6 +18,9 @@ use reeve_schema::{Kind, callbacks, chunks};
 /// The leader reads files while it checks a proposal, so a larger one counts as dropping data.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 const CACHED_MAX: usize = 50_000;
+/// The most objects that one file's line names, and the most characters of each.
+const OBJECTS_MAX: usize = 10;
+const OBJECT_CHARS_MAX: usize = 160;
 
 /// A cache by content.
 static FOUND: Mutex<BTreeMap<Hash, Option<String>>> = Mutex::new(BTreeMap::new());
@@ -25,8 +28,18 @@ static FOUND: Mutex<BTreeMap<Hash, Option<String>>> = Mutex::new(BTreeMap::new()
 /// The layout and the options by which a file is parsed.
 type Rules<'a> = (&'a str, Option<&'a Options>);
 
-/// One line for each file, such as `3_tidy.sql:2: DROP TABLE`.
+/// One line for each file, such as `3_tidy.sql:2: DROP TABLE [table note]`.
 pub type Losses = BTreeSet<String>;
+
+/// Identifies a channel's migrations, with their down scripts, and the rules by which they are read.
+pub(super) fn fingerprint(channel: &Channel) -> Hash {
+    digest::of(&(
+        &channel.layout,
+        channel.options(),
+        &channel.versions,
+        &channel.repeatables,
+    ))
+}
 
 /// Of the files that take a tenant forward to a version.
 pub(super) fn of_tenant(state: &State, tenant: &Tenant, target: u32) -> Losses {
@@ -147,7 +160,7 @@ fn of_file(state: &State, rules: Rules<'_>, kind: Kind, migration: &Migration) -
         Some(parsed) => parsed
             .up
             .data_loss()
-            .map(|(line, what)| format!("{path}:{line}: {what}")),
+            .map(|(line, what)| format!("{path}:{line}: {what}{}", objects(&parsed.up.drops()))),
         None => Some(format!("{path}: too large or malformed to be checked")),
     };
     let mut cache = FOUND.lock();
@@ -156,6 +169,26 @@ fn of_file(state: &State, rules: Rules<'_>, kind: Kind, migration: &Migration) -
     }
     cache.insert(key, found.clone());
     found
+}
+
+fn objects(dropped: &[String]) -> String {
+    if dropped.is_empty() {
+        return String::new();
+    }
+    let mut named: Vec<String> = dropped
+        .iter()
+        .take(OBJECTS_MAX)
+        .map(|name| {
+            name.chars()
+                .filter(|c| !c.is_control())
+                .take(OBJECT_CHARS_MAX)
+                .collect()
+        })
+        .collect();
+    if dropped.len() > OBJECTS_MAX {
+        named.push(format!("{} more", dropped.len() - OBJECTS_MAX));
+    }
+    format!(" [{}]", named.join(", "))
 }
 
 fn parse(

@@ -65,6 +65,8 @@ pub(super) struct Effects {
     pub copies: Vec<(Resource, Resource)>,
     /// The files that drop data, among those that it runs.
     pub losses: Losses,
+    /// The channel whose files it runs.
+    pub channel: Option<Name>,
 }
 
 /// `tenant` is the one that the caller's permit names.
@@ -344,15 +346,11 @@ impl Effects {
                 self.tenants = stored_with(state, &order.name).into_iter().collect();
             }
             AddStore(order) | CheckStore(order) => {
-                let known = state.backup_stores.get(&order.name);
-                if known
-                    .zip(order.pitr_days)
-                    .is_some_and(|(known, days)| days < known.pitr_days)
-                {
+                if let Some(store) = backup::store::shortened_by(state, order) {
                     self.hand_over(
                         state,
                         SHORTEN_WINDOW,
-                        &Vec::from_iter(stored_with(state, &order.name)),
+                        &Vec::from_iter(stored_with(state, &store.name)),
                     );
                     self.others.push((SHORTEN_WINDOW, Resource::default()));
                 }
@@ -430,9 +428,11 @@ impl Effects {
                     self.implied
                         .extend((target < tenant.schema.applied).then_some(MIGRATE_BACK));
                     self.drop_data(data_loss::of_tenant(state, tenant, target));
+                    self.channel = Some(tenant.schema.channel.clone());
                 }
             }
             ChangeChannel(order) => {
+                self.channel = Some(order.channel.clone());
                 if let Some(channel) = state.schemas.get(&order.channel) {
                     self.drop_data(data_loss::of_channel(state, channel, [], true));
                 }
@@ -440,6 +440,7 @@ impl Effects {
             StartRollout(order) => {
                 self.start_rollout(state, order);
                 let name = &order.channel;
+                self.channel = Some(name.clone());
                 let named = state
                     .schemas
                     .get(name)
@@ -465,6 +466,7 @@ impl Effects {
                     return;
                 };
                 self.tenants = rollout_tenants(state, found);
+                self.channel = migrates.then(|| found.channel.clone());
                 if order.action == rollout::Action::Rollback || (migrates && found.is_rolling_back) {
                     self.implied.push(MIGRATE_BACK);
                 } else if migrates {

@@ -7,12 +7,12 @@ use reeve_domain::access_policy::{Order, Resource, approval};
 use reeve_domain::digest::{self, Hash};
 use reeve_domain::ids::ApprovalId;
 use reeve_domain::policy::Action;
-use reeve_domain::{Command, Entry, Refusal, State, TenantId, login};
+use reeve_domain::{Command, Entry, Refusal, State, TenantId, identity, login, version};
 use reeve_policy::{ResourceKey, Scope, Verdict};
 use reeve_proto::Rpc;
 use serde::{Deserialize, Serialize};
 
-use super::data_loss::Losses;
+use super::data_loss::{self, Losses};
 use super::effects::{self, Effects};
 use super::{Caller, Denied, Permit, action, action_groups, policy_action, rules, visibility};
 
@@ -46,12 +46,17 @@ pub struct Need {
     /// The destructive actions that the call amounts to, in addition to its own.
     destructive: BTreeSet<&'static str>,
     losses: Losses,
+    /// Identifies the migrations of the channel whose files the call runs.
+    files: Option<Hash>,
+    /// Such as `remove the label env=prod`.
+    label_changes: BTreeSet<String>,
 }
 
 impl Need {
-    /// What an approval is bound to: the request's fields, and the tenants and the losses that they stand for now.
+    /// What an approval is bound to: the request's fields, and the tenants, files and losses that they stand for now.
     pub fn content(&self, fields: &Hash) -> Hash {
         let content = digest::of(&(fields, self.action, &self.tenants, &self.slugs));
+        let content = self.files.map_or(content, |files| digest::of(&(content, files)));
         match self.destructive.is_empty() {
             true => content,
             false => digest::of(&(content, &self.destructive, &self.losses)),
@@ -70,6 +75,14 @@ impl Need {
                 minutes if minutes.is_multiple_of(60) => format!(" for {} h", minutes / 60),
                 minutes => format!(" for {minutes} min"),
             };
+        }
+        if let Command::Identity(identity::Command::UpdateProfile(order)) = command {
+            let id = identity::profile::short_id(&order.principal);
+            words += &format!(" ({id} becomes {})", order.profile);
+        }
+        if !self.label_changes.is_empty() {
+            let changes: Vec<&str> = self.label_changes.iter().map(String::as_str).collect();
+            words += &format!(" ({})", changes.join("; "));
         }
         if !self.losses.is_empty() {
             let mut named: Vec<String> = self.losses.iter().take(LOSSES_MAX).cloned().collect();
@@ -230,6 +243,13 @@ fn evaluate(
         let resource = tenant.map(|id| Resource::of_id(state, id)).unwrap_or_default();
         tally.count(Verdict::NeedsApproval(ACCESS_REQUEST.into()), name, &resource)?;
     }
+    // A leader of an earlier release would compute another content.
+    if let Some(need) = &mut tally.need
+        && state.cluster.version >= version::RELEASE_0_3
+        && let Some(channel) = effects.channel.as_ref().and_then(|name| state.schemas.get(name))
+    {
+        need.files = Some(data_loss::fingerprint(channel));
+    }
     match tally.need {
         // A decision is itself the second person's act.
         _ if matches!(command, Command::Policy(Order::Decide(_))) => Ok(None),
@@ -242,6 +262,20 @@ fn evaluate(
         }),
         need => Ok(need),
     }
+}
+
+fn label_changes(effects: &Effects) -> BTreeSet<String> {
+    let mut all = BTreeSet::new();
+    for (before, after) in &effects.changes {
+        for (verb, with, without) in [("remove", before, after), ("add", after, before)] {
+            let changed = with
+                .labels
+                .iter()
+                .filter(|(key, value)| without.labels.get(*key) != Some(*value));
+            all.extend(changed.map(|(key, value)| format!("{verb} the label {key}={value}")));
+        }
+    }
+    all
 }
 
 /// Collects the verdicts on a command's effects.
@@ -343,6 +377,8 @@ impl Tally<'_> {
             resources: HashMap::new(),
             destructive: effects.destructive(),
             losses: effects.losses.clone(),
+            files: None,
+            label_changes: label_changes(effects),
         });
         need.has_hidden |= visibility::refusing(self.scope, self.seeing, resource).is_some();
         need.slugs.insert(resource.slug.clone());

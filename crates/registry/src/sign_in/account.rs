@@ -19,6 +19,8 @@ pub struct Account {
     pub profile: Profile,
     /// Or why the person has none.
     pub role: Result<Role, String>,
+    /// As in `ProviderSession`.
+    pub groups_in_user_info: bool,
 }
 
 impl Account {
@@ -38,9 +40,16 @@ impl Account {
         let decides_role =
             claim(&claims, name).is_none() || (sso.maps_emails() && claims["email_verified"].is_null());
         let lacks_name = claims["name"].is_null() || claims["email"].is_null();
-        if (decides_role || lacks_name) && issuer.discovery["userinfo_endpoint"].is_string() {
+        let mut groups_in_user_info = false;
+        let is_incomplete = decides_role || lacks_name;
+        if (is_incomplete || sso.recheck_ms > 0) && issuer.discovery["userinfo_endpoint"].is_string() {
             match user_info(issuer, access_token).await {
-                Ok(more) if more["sub"] == claims["sub"] => merge(&mut claims, &more, sso),
+                Ok(more) if more["sub"] == claims["sub"] => {
+                    groups_in_user_info = claim(&more, name).is_some();
+                    if is_incomplete {
+                        merge(&mut claims, &more, sso);
+                    }
+                }
                 _ if !decides_role => {}
                 Ok(_) => {
                     return Err(refused(
@@ -50,7 +59,27 @@ impl Account {
                 Err(error) => return Err(error),
             }
         }
-        Ok(Account::of(sso, &claims))
+        Ok(Account {
+            groups_in_user_info,
+            ..Account::of(sso, &claims)
+        })
+    }
+
+    /// For a check without an ID token. Absent groups prove nothing if the provider lists them only in ID tokens.
+    pub(super) fn of_user_info(
+        sso: &Sso,
+        claims: &Value,
+        listed_groups: bool,
+        had_groups: bool,
+    ) -> Result<Account, Error> {
+        let shows_groups = listed_groups || claim(claims, &sso.groups_claim).is_some();
+        let address_decides = !had_groups && !claims["email_verified"].is_null();
+        match shows_groups || address_decides {
+            true => Ok(Account::of(sso, claims)),
+            false => Err(unavailable(
+                "it sent no ID token, and its user info does not show the role",
+            )),
+        }
     }
 
     pub(super) fn of(sso: &Sso, claims: &Value) -> Account {
@@ -89,6 +118,7 @@ impl Account {
             user_name,
             profile,
             role,
+            groups_in_user_info: false,
         }
     }
 }
@@ -172,6 +202,13 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn user_info_without_groups_never_confirms_a_member() {
+        let check = |listed| Account::of_user_info(&Sso::default(), &json!({"sub": "1"}), listed, true);
+        assert!(check(true).is_ok_and(|account| account.role.is_err()));
+        assert!(matches!(check(false), Err(Error::Unavailable(_))));
+    }
 
     #[test]
     fn only_the_address_that_was_verified_gives_a_role() {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use reeve_domain::digest::{self, Hash};
-use reeve_domain::identity::provider_session::Logout;
+use reeve_domain::identity::provider_session::{Logout, ProviderSession};
 use reeve_domain::identity::session::Kind;
 use reeve_domain::identity::sso;
 use reeve_proto::convert;
@@ -49,8 +49,8 @@ pub struct Confirmed {
 pub struct Refreshed {
     /// Set if the provider replaced it. It must be stored even if the account could not be read.
     pub refresh_token: Option<Zeroizing<String>>,
-    /// `None` if the provider does not describe the person again.
-    pub account: Result<Option<Account>, Error>,
+    /// An error if the provider does not describe the person again.
+    pub account: Result<Account, Error>,
 }
 
 /// The start of a device flow.
@@ -184,9 +184,15 @@ impl<'a> Provider<'a> {
     }
 
     /// Asks about a session's person again. `Error::Refused` means that the session must end.
-    pub async fn refresh(&self, kind: Kind, issued_to: &Hash, token: &str) -> Result<Refreshed, Error> {
+    pub async fn refresh(
+        &self,
+        kind: Kind,
+        session: &ProviderSession,
+        had_groups: bool,
+        token: &str,
+    ) -> Result<Refreshed, Error> {
         let client = Client::of(self.sso, kind);
-        if client.hash() != *issued_to {
+        if client.hash() != session.client {
             return Err(refused("the issuer or the client in [sso] has changed"));
         }
         let form = [("grant_type", "refresh_token"), ("refresh_token", token)];
@@ -194,15 +200,14 @@ impl<'a> Provider<'a> {
         check_granted(&answer)?;
         let account = if answer["id_token"].is_string() {
             let confirmed = self.confirm(&client, &answer, None).await;
-            confirmed.map(|confirmed| Some(confirmed.account))
+            confirmed.map(|confirmed| confirmed.account)
         } else if self.issuer.discovery["userinfo_endpoint"].is_string() {
-            // This provider may list groups only in ID tokens, so their absence here proves nothing.
             let claims = account::user_info(&self.issuer, access_token(&answer)).await;
-            claims.map(|claims| {
-                id_token::claim(&claims, &self.sso.groups_claim).map(|_| Account::of(self.sso, &claims))
+            claims.and_then(|claims| {
+                Account::of_user_info(self.sso, &claims, session.groups_in_user_info, had_groups)
             })
         } else {
-            Ok(None)
+            Err(unavailable("it sent no ID token, and has no userinfo endpoint"))
         };
         Ok(Refreshed {
             refresh_token: refresh_token(&answer).filter(|new| new.as_str() != token),

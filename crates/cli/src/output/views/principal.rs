@@ -15,6 +15,8 @@ pub struct Principal {
     pub create_time: String,
     pub display_name: String,
     pub email: String,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub sign_in_refused: bool,
 }
 
 impl From<v1::Principal> for Principal {
@@ -26,6 +28,7 @@ impl From<v1::Principal> for Principal {
             email: principal.email,
             tenant_ids: principal.tenant_ids,
             revoked: principal.revoked,
+            sign_in_refused: principal.sign_in_refused,
             create_time: time(principal.create_time),
         }
     }
@@ -35,6 +38,7 @@ impl Principal {
     fn state(&self) -> &'static str {
         match self.revoked {
             true => "revoked",
+            false if self.sign_in_refused => "refused",
             false => "valid",
         }
     }

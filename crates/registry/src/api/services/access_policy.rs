@@ -27,12 +27,13 @@ use crate::policy::{self, Intent, RoleGrant, names, rules};
 const GROUPS_MAX: usize = 200;
 const NAME_BYTES_MAX: usize = 256;
 /// An admin who can do one of these alone can avoid every approval.
-const WAYS_AROUND: [&str; 5] = [
+const WAYS_AROUND: [&str; 6] = [
     rules::POLICY_APPLY,
     rules::POLICY_REMOVE,
     "join_token.create",
     "api_token.create",
     "principal.revoke",
+    "principal.update",
 ];
 
 pub(crate) struct PolicyHandler {

@@ -250,8 +250,9 @@ async fn admit(
     if sso::known_principal(state, &account.person.subject).is_some() {
         // Admission records the refusal as an anonymous caller's, which a search for the person does not find.
         policy::audit_refusal(&ctx.node, &id, call.caller.address, "session.sign_in", &why);
-        let withdrawal = Withdraw::all(state, &id, why.clone());
-        if !withdrawal.sessions.is_empty() && state.cluster.version >= version::RELEASE_0_3 {
+        let withdrawal = Withdraw::all(state, &id, why.clone(), account.role.is_err());
+        let is_news = withdrawal.is_refused && !state.identities.refused.contains_key(&id);
+        if (is_news || !withdrawal.sessions.is_empty()) && state.cluster.version >= version::RELEASE_0_3 {
             propose(ctx, call, identity::Command::Withdraw(withdrawal)).await?;
         }
     }
@@ -291,6 +292,7 @@ async fn sign_in(
             issued_s: confirmed.issued_s,
             refresh_token: sealed.map_err(|error| status::internal("encrypting a refresh token", &error))?,
             confirmed: controllers::now(&ctx.state()),
+            groups_in_user_info: confirmed.account.groups_in_user_info,
         },
     };
     let command = identity::Command::SignIn(sso::SignIn {

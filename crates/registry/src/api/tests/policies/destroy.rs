@@ -68,6 +68,11 @@ async fn whatever_can_lose_data_waits_for_a_second_person() {
         (Rpc::GroupManageReplication, failover(false), false),
         (Rpc::BackupRemoveStore, json!({"store": "vn"}), true),
         (Rpc::BackupAddStore, store(1), true),
+        (
+            Rpc::BackupAddStore,
+            json!({"name": "n2", "region": "vn", "url": "file:///other", "pitrDays": 0}),
+            true,
+        ),
         (Rpc::BackupAddStore, store(9), false),
     ];
     for (rpc, fields, waits) in cases {
@@ -89,8 +94,13 @@ async fn whatever_can_lose_data_waits_for_a_second_person() {
             .await
     };
     assert_eq!(reason(&start("two\nlines").await.unwrap_err()), "BAD_FIELD");
+    let stale = pending(start("dọn dẹp").await);
+    decide(admin, &stale, true).await.unwrap();
+    // The summary stays the same, but the files are no longer the approved ones.
+    texts.push("SELECT 1");
+    push(admin, &texts).await.unwrap();
     let approval = pending(start("dọn dẹp").await);
-    let loss = format!("{}_a.sql:1: DROP TABLE", applied + 2);
+    let loss = format!("{}_a.sql:1: DROP TABLE [table t]", applied + 2);
     let shown = listed(admin, false)
         .await
         .into_iter()

@@ -47,6 +47,7 @@ async fn each_example_decides_as_described() {
             ApprovalRequired,
         ),
         ("personal-logins", "credential.read", "prod", "", Forbidden),
+        ("two-admins", "principal.update", "", "", ApprovalRequired),
         ("two-admins", "policy.remove", "", "", ApprovalRequired),
     ];
     let mut policies = PolicyServiceClient::new(fleet.admin.clone());

@@ -1,14 +1,18 @@
 -- The statements that let a tenant's reader role read what its application can, and nothing more. None if it has no such role.
 -- A SECURITY DEFINER function runs with its owner's privileges, and so do those that an aggregate calls.
 -- Volatile ones are withheld. So are others that name a volatile function, unless a row policy or a view needs them.
--- Where the channel maps a role name to the reader, its files alone say which tables that reads.
+-- Where the channel maps a role name to the reader, its files alone say which schemas and tables that reads.
 WITH schemas AS (
-    SELECT oid, nspname, nspowner, reader, app, $state -> 'reader' IS DISTINCT FROM 'true' AS follows_app
+    SELECT oid, nspname, nspowner, nspacl, reader, app, $state -> 'reader' IS DISTINCT FROM 'true' AS follows_app
     FROM pg_namespace, CAST(to_regrole(left(current_database(), 14) || '_read') AS oid) AS reader,
         CAST(to_regrole(left(current_database(), 14)) AS oid) AS app
     WHERE reader IS NOT NULL AND nspname <> 'information_schema' AND NOT starts_with(nspname, 'pg_')
+), restricted AS (
+    -- A restrictive policy for the application would not hold the reader back.
+    SELECT polrelid FROM pg_policy
+    WHERE NOT polpermissive AND polcmd IN ('r', '*') AND to_regrole(left(current_database(), 14)) = ANY (polroles)
 ), routines AS (
-    SELECT f.oid, f.proowner, f.proacl, s.follows_app, s.reader, s.app, f.prosecdef AND (f.provolatile = 'v' OR EXISTS (
+    SELECT f.oid, f.proowner, f.proacl, f.prosecdef, s.follows_app, s.reader, s.app, f.prosecdef AND (f.provolatile = 'v' OR EXISTS (
             SELECT FROM pg_proc called WHERE called.provolatile = 'v' AND (called.oid >= 16384 OR called.proname IN ('nextval', 'setval'))
                 AND strpos(translate(lower(concat(f.prosrc, pg_get_function_sqlbody(f.oid))), '" ', ''), lower(called.proname) || '(') > 0)
         AND NOT EXISTS (SELECT FROM pg_depend d WHERE d.refclassid = 'pg_proc'::regclass AND d.refobjid = f.oid
@@ -21,25 +25,32 @@ WITH schemas AS (
         SELECT FROM pg_depend d WHERE d.classid = 'pg_proc'::regclass AND d.objid = f.oid AND d.deptype = 'e')
 ), changes (statement, owner) AS (
     SELECT format('GRANT USAGE ON SCHEMA %I TO %s', nspname, reader::regrole), nspowner FROM schemas
-    WHERE has_schema_privilege(app, oid, 'USAGE') AND NOT has_schema_privilege(reader, oid, 'USAGE')
+    WHERE (follows_app OR nspname IN ('public', '_reeve'))
+        AND has_schema_privilege(app, oid, 'USAGE') AND NOT has_schema_privilege(reader, oid, 'USAGE')
+    UNION ALL
+    SELECT format('REVOKE USAGE ON SCHEMA %I FROM %s', nspname, reader::regrole), nspowner FROM schemas
+    WHERE follows_app AND reader IN (SELECT grantee FROM aclexplode(nspacl)) AND NOT has_schema_privilege(app, oid, 'USAGE')
     UNION ALL
     SELECT format('GRANT SELECT ON %I.%I TO %s', s.nspname, c.relname, s.reader::regrole), c.relowner
     FROM pg_class c JOIN schemas s ON s.oid = c.relnamespace
-    WHERE s.follows_app AND c.relkind IN ('r', 'p', 'v', 'm', 'S')
+    WHERE s.follows_app AND c.relkind IN ('r', 'p', 'v', 'm', 'S') AND c.oid NOT IN (TABLE restricted)
         AND has_table_privilege(s.app, c.oid, 'SELECT') AND NOT has_table_privilege(s.reader, c.oid, 'SELECT')
     UNION ALL
     SELECT format('REVOKE SELECT ON %I.%I FROM %s', s.nspname, c.relname, s.reader::regrole), c.relowner
     FROM pg_class c JOIN schemas s ON s.oid = c.relnamespace
-    WHERE s.follows_app AND s.reader IN (SELECT grantee FROM aclexplode(c.relacl)) AND NOT has_table_privilege(s.app, c.oid, 'SELECT')
+    WHERE s.follows_app AND s.reader IN (SELECT grantee FROM aclexplode(c.relacl))
+        AND (NOT has_table_privilege(s.app, c.oid, 'SELECT') OR c.oid IN (TABLE restricted))
     UNION ALL
     SELECT format(CASE WHEN should THEN 'GRANT SELECT (%I) ON %I.%I TO %s' ELSE 'REVOKE SELECT (%I) ON %I.%I FROM %s' END,
         attname, s.nspname, c.relname, s.reader::regrole), c.relowner
     FROM pg_attribute JOIN pg_class c ON c.oid = attrelid JOIN schemas s ON s.oid = c.relnamespace,
-        LATERAL (SELECT attacl @> makeaclitem(s.app, c.relowner, 'SELECT', false)) AS a (should)
+        LATERAL (SELECT attacl @> makeaclitem(s.app, c.relowner, 'SELECT', false) AND c.oid NOT IN (TABLE restricted)) AS a (should)
     WHERE s.follows_app AND NOT attisdropped AND should <> (attacl @> makeaclitem(s.reader, c.relowner, 'SELECT', false))
     UNION ALL
     SELECT format('GRANT EXECUTE ON ROUTINE %s TO %s', oid::regprocedure, reader::regrole), proowner FROM routines
-    WHERE NOT writes_as_owner AND has_function_privilege(app, oid, 'EXECUTE') AND NOT has_function_privilege(reader, oid, 'EXECUTE')
+    WHERE NOT writes_as_owner AND (follows_app OR NOT prosecdef OR oid IN (
+            SELECT refobjid FROM pg_depend WHERE classid IN ('pg_policy'::regclass, 'pg_rewrite'::regclass)))
+        AND has_function_privilege(app, oid, 'EXECUTE') AND NOT has_function_privilege(reader, oid, 'EXECUTE')
     UNION ALL
     SELECT format('REVOKE ALL ON ROUTINE %s FROM %s', oid::regprocedure, reader::regrole), proowner FROM routines
     WHERE (writes_as_owner OR follows_app AND NOT has_function_privilege(app, oid, 'EXECUTE')) AND reader IN (SELECT grantee FROM aclexplode(proacl))

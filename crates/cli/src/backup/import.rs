@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use clap::Args;
 use reeve_client::v1::{self, ErrorReason};
+use reeve_schema::roles::RoleMap;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{mpsc, oneshot};
 
@@ -82,6 +83,11 @@ pub async fn run(import: Import, session: &Session) -> Result<(), Failure> {
     }
     for warning in &properties.warnings {
         session.complain(&format!("warning: {warning}"));
+    }
+    if let Some(options) = channel.options.filter(|options| !options.roles.is_empty()) {
+        for role in dump.unmapped_roles(&RoleMap::new(&options.roles)) {
+            session.complain(&format!("warning: grants to {} are left out; if the application is its member, map it with `reeve schema push --role`", role.escape_debug()));
+        }
     }
     if dump.has_large_objects() {
         check_large_objects(session, &args.channel)

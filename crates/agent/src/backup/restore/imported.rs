@@ -3,6 +3,8 @@
 //! If the dump grants something to a role that the channel maps to the application, the dump decides. Otherwise the
 //! channel's files do, so that a table which they make append-only is so in an imported tenant too.
 
+use std::collections::BTreeSet;
+
 use reeve_domain::TenantId;
 use reeve_schema::roles::{Role, RoleMap, TENANT};
 use reeve_schema::{Mapped, Setup, map_roles};
@@ -20,8 +22,11 @@ use crate::schema::ledger::Ledger;
 use crate::schema::{Channel, privileges};
 use crate::steps::{Context, TenantSpec, migrate};
 
-const REVOKE_TABLES: &str = "DO $reeve$ DECLARE one regclass; BEGIN \
-    FOR one IN SELECT oid FROM pg_class WHERE relowner = current_user::regrole AND relkind IN ('r', 'p', 'v', 'm') LOOP \
+/// Takes the automatic grants away, except on routines: a dump's grants are changes to PostgreSQL's own defaults.
+const REVOKE_AUTOMATIC: &str = "DO $reeve$ DECLARE one text; BEGIN FOR one IN \
+    SELECT 'TABLE ' || oid::regclass FROM pg_class WHERE relowner = current_user::regrole AND relkind IN ('r', 'p', 'v', 'm', 'S') \
+    UNION ALL SELECT 'SCHEMA ' || oid::regnamespace FROM pg_namespace \
+    WHERE nspowner = current_user::regrole AND nspname NOT IN ('public', '_reeve') LOOP \
     EXECUTE format('REVOKE ALL ON %s FROM %I', one, left(current_database(), 14)); END LOOP; END $reeve$";
 
 pub(in crate::backup) async fn grant(
@@ -40,13 +45,13 @@ pub(in crate::backup) async fn grant(
     .await?;
     privileges::prepare(context.host, session, tenant, setup).await?;
 
-    let roles = with_owners(&setup.roles, entries);
+    let roles = for_grants(&setup.roles, entries);
     let of_dump = entries
         .iter()
         .filter(|entry| !roles.is_empty() && plan::phase(entry) == Phase::Privileges);
     let of_dump = of_dump
         .flat_map(|entry| restored::grants(&entry.create, false))
-        .filter(|sql| is_kept(sql));
+        .filter_map(|sql| without_create(&sql));
     let of_dump: Vec<Mapped> = of_dump
         .map(|sql| map_roles(&sql, &roles))
         .filter(|one| one.unknown.is_empty())
@@ -57,10 +62,28 @@ pub(in crate::backup) async fn grant(
 
     let mut statements: Vec<String> = entries
         .iter()
-        .filter_map(|entry| give_to_application(entry, setup))
+        .filter_map(|entry| give_to_application(entry, setup, roles.clone()))
         .collect();
     match dump_decides {
-        true => statements.push(REVOKE_TABLES.to_owned()),
+        true => {
+            statements.push(REVOKE_AUTOMATIC.to_owned());
+            // The owner takes the place of the application for these.
+            let owned = entries
+                .iter()
+                .filter(|entry| roles.get(&entry.owner) == Some(Role::Application));
+            statements.extend(owned.filter_map(|entry| match entry.kind.as_str() {
+                "SCHEMA" => Some(format!(
+                    "GRANT USAGE ON SCHEMA {} TO {TENANT}",
+                    quoted(&entry.name)
+                )),
+                "MATERIALIZED VIEW" => Some(format!(
+                    "GRANT SELECT ON {}.{} TO {TENANT}",
+                    quoted(&entry.schema),
+                    quoted(&entry.name)
+                )),
+                _ => None,
+            }));
+        }
         false => statements.extend(of_files(context, channel, session, differences).await?),
     }
     statements.extend(of_dump.into_iter().map(|one| {
@@ -109,15 +132,39 @@ pub(super) fn policy(sql: &str, roles: &RoleMap, tenant: &TenantId) -> Result<St
     }
 }
 
-/// The others could break an isolation rule.
-fn is_kept(sql: &str) -> bool {
-    !(sql.contains(" ON SCHEMA ")
-        || sql.contains(" ON DATABASE ")
-        || (sql.starts_with("ALTER") && sql.contains(" TO PUBLIC")))
+/// `None` for a statement that could only break an isolation rule, or take a schema from its owner.
+fn without_create(sql: &str) -> Option<String> {
+    if sql.contains(" ON SCHEMA ") {
+        return Some(sql.replacen("GRANT ALL ", "GRANT USAGE ", 1))
+            .filter(|sql| sql.starts_with("GRANT USAGE ON"));
+    }
+    let is_too_wide =
+        sql.contains(" ON DATABASE ") || (sql.starts_with("ALTER") && sql.contains(" TO PUBLIC"));
+    (!is_too_wide).then(|| sql.to_owned())
 }
 
-fn give_to_application(entry: &Entry, setup: &Setup) -> Option<String> {
-    let mut roles = setup.roles.clone();
+/// The map for owners and grants. A role that owns every table ran the migrations, so there it stands for the owner,
+/// even if it was the application too.
+fn for_grants(mapped: &RoleMap, entries: &[Entry]) -> RoleMap {
+    let owners: BTreeSet<&String> = entries
+        .iter()
+        .filter(|entry| entry.kind == "TABLE")
+        .map(|entry| &entry.owner)
+        .collect();
+    let mut roles = RoleMap::default();
+    if let Some(only) = owners.first().filter(|_| owners.len() == 1 && !mapped.is_empty()) {
+        roles.add(only, Role::Owner);
+    }
+    for role in [Role::Application, Role::Reader, Role::Owner, Role::None] {
+        mapped
+            .names_of(role)
+            .into_iter()
+            .for_each(|name| roles.add(name, role));
+    }
+    with_owners(&roles, entries)
+}
+
+fn give_to_application(entry: &Entry, setup: &Setup, mut roles: RoleMap) -> Option<String> {
     // In an export, the application's role has its tenant's id as its name.
     if TenantId::parse(&entry.owner).is_ok() {
         roles.add(&entry.owner, Role::Application);

@@ -54,22 +54,15 @@ BEGIN
 
     IF state -> 'all_rows' = 'true' OR EXISTS (SELECT FROM pg_policy WHERE polname = 'reeve_all_rows') THEN
         FOR change IN
-            -- Read-only logins share the policy only while the table has no other.
             WITH wanted AS (
-                SELECT c.oid, ARRAY[CASE WHEN count(p.oid) = 0 THEN 0 ELSE app::regrole::oid END] AS roles
-                FROM pg_class c LEFT JOIN pg_policy p ON p.polrelid = c.oid AND p.polname <> 'reeve_all_rows'
+                SELECT c.oid FROM pg_class c
                 WHERE state -> 'all_rows' = 'true' AND c.relrowsecurity AND NOT c.relforcerowsecurity
-                    AND c.relowner = current_user::regrole
-                GROUP BY c.oid
-                HAVING NOT EXISTS (SELECT FROM pg_policy own
-                    WHERE own.polrelid IN (c.oid, pg_partition_root(c.oid)) AND own.polname <> 'reeve_all_rows'
-                        AND own.polpermissive AND own.polroles && ARRAY[0, app::regrole::oid])
-            ), found AS (SELECT polrelid AS oid, polroles AS roles FROM pg_policy WHERE polname = 'reeve_all_rows')
-            SELECT format('DROP POLICY reeve_all_rows ON %s', oid::regclass) FROM (TABLE found EXCEPT TABLE wanted) AS gone
+                    AND c.relowner = current_user::regrole AND NOT EXISTS (SELECT FROM pg_policy
+                        WHERE polrelid IN (c.oid, pg_partition_root(c.oid)) AND polname <> 'reeve_all_rows')
+            ), present AS (SELECT polrelid AS oid FROM pg_policy WHERE polname = 'reeve_all_rows')
+            SELECT format('DROP POLICY reeve_all_rows ON %s', oid::regclass) FROM (TABLE present EXCEPT TABLE wanted) AS gone
             UNION ALL
-            SELECT format('CREATE POLICY reeve_all_rows ON %s TO %s USING (true)', oid::regclass,
-                CASE roles[1] WHEN 0 THEN 'PUBLIC' ELSE app END) FROM (TABLE wanted EXCEPT TABLE found) AS added
-            ORDER BY 1 DESC
+            SELECT format('CREATE POLICY reeve_all_rows ON %s USING (true)', oid::regclass) FROM (TABLE wanted EXCEPT TABLE present) AS added
         LOOP EXECUTE change; END LOOP;
     END IF;
 END $reeve$

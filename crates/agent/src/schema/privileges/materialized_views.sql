@@ -36,6 +36,7 @@ BEGIN
         BEGIN
             EXECUTE 'REFRESH MATERIALIZED VIEW ' || CASE WHEN concurrent THEN 'CONCURRENTLY ' ELSE '' END || name::text;
         END $function$;
+        REVOKE ALL ON FUNCTION _reeve.refresh_materialized_view FROM PUBLIC;
         EXECUTE format('GRANT EXECUTE ON FUNCTION _reeve.refresh_materialized_view TO %I', logins);
     END IF;
 END $reeve$

@@ -26,7 +26,8 @@ pub(crate) const STATE: &str =
     "substring(obj_description(to_regnamespace('_reeve'), 'pg_namespace') FROM '^[{].*')::jsonb";
 const OWN_PATH: &str = "SET LOCAL search_path = pg_catalog, pg_temp";
 
-/// Tables on which row-level security hides every row from the role `$1`, because no policy applies to it.
+/// Tables on which row-level security hides every row from the role `$1`, because no policy applies to it. With `$2`, only
+/// those without any policy.
 const WITHOUT_POLICY: &str = "
     SELECT c.oid::regclass::text FROM pg_class c WHERE c.relrowsecurity AND NOT c.relispartition
         AND (c.relforcerowsecurity OR NOT pg_has_role($1, c.relowner, 'USAGE'))
@@ -206,7 +207,11 @@ pub(crate) async fn check_policies(
     if setup.without_policies == Some(WithoutPolicies::Deny) {
         return Ok(());
     }
-    let rows = sqlx::raw_sql(tenants_own(WITHOUT_POLICY.replace("$1", &literal(role))));
+    let rows = sqlx::raw_sql(tenants_own(
+        WITHOUT_POLICY
+            .replace("$1", &literal(role))
+            .replace("$2", &setup.without_policies.is_some().to_string()),
+    ));
     let rows = rows.fetch_all(session).await?;
     let hidden = rows
         .iter()

@@ -20,10 +20,12 @@ mod tests;
 mod toc;
 mod writer;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::path::Path;
+
+use reeve_schema::roles::RoleMap;
 
 use self::archive::Files;
 pub(super) use self::encoding::Encoding;
@@ -114,6 +116,21 @@ impl Dump {
 
     pub(super) fn has_large_objects(&self) -> bool {
         self.entries.iter().any(|entry| entry.kind.starts_with("BLOB"))
+    }
+
+    /// The roles that its grants name, and that neither the map has nor own a table.
+    pub(super) fn unmapped_roles(&self, roles: &RoleMap) -> BTreeSet<String> {
+        let grants = self.entries.iter().filter(|entry| entry.kind == "ACL");
+        let mut names: BTreeSet<String> = grants
+            .flat_map(|entry| reeve_schema::map_roles(&entry.definition, roles).unknown)
+            .collect();
+        names.retain(|name| {
+            !self
+                .entries
+                .iter()
+                .any(|entry| entry.kind == "TABLE" && entry.owner == *name)
+        });
+        names
     }
 
     /// After an error, what was written must not be loaded.

@@ -76,7 +76,7 @@ async fn revoked_stays_revoked(fleet: &Fleet) -> Result<()> {
 
 async fn only_stated_grants(fleet: &Fleet) -> Result<()> {
     let app = Channel::unpushed(fleet, "stated").await?;
-    let tables = "CREATE TABLE public.a (id int);\nCREATE TABLE public.b (id int);\n";
+    let tables = "CREATE TABLE public.a (id int);\nCREATE TABLE public.b (id int);\nCREATE SCHEMA private;\nCREATE MATERIALIZED VIEW public.m AS SELECT 1;\n";
     let (file, dump) = (
         format!("{tables}GRANT SELECT, INSERT ON a TO app;"),
         format!("{tables}GRANT SELECT ON TABLE public.b TO app;\n"),
@@ -97,7 +97,12 @@ async fn only_stated_grants(fleet: &Fleet) -> Result<()> {
         0,
         &[],
     )?;
-    app.expect_sql("dumped", PRIVILEGES, "a= b=S").await
+    app.expect_sql("dumped", PRIVILEGES, "a= b=S").await?;
+    let more = "SELECT has_schema_privilege(current_database(), 'private', 'USAGE') OR has_function_privilege('public', '_reeve.refresh_materialized_view(regclass, boolean)', 'EXECUTE')";
+    for slug in ["stated", "dumped"] {
+        app.expect_sql(slug, more, "f").await?;
+    }
+    Ok(())
 }
 
 async fn older_tenants_wait_for_an_operator(fleet: &Fleet) -> Result<()> {
@@ -177,8 +182,9 @@ async fn readers_change_nothing(fleet: &Fleet) -> Result<()> {
         CREATE FUNCTION add_row() RETURNS int LANGUAGE sql AS 'INSERT INTO t VALUES (1) RETURNING id';
         CREATE FUNCTION mislabelled() RETURNS int STABLE SECURITY DEFINER LANGUAGE sql AS 'SELECT add_row()';
         CREATE FUNCTION in_view() RETURNS int STABLE SECURITY DEFINER LANGUAGE sql AS 'SELECT add_row()';
-        CREATE VIEW v AS SELECT in_view();";
-    let script = "SELECT mislabelled(); ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO PUBLIC;";
+        CREATE VIEW v AS SELECT in_view();
+        DO $$ BEGIN EXECUTE format('CREATE POLICY p ON t AS RESTRICTIVE TO %I USING (false)', current_database()); END $$;";
+    let script = "TABLE t; SELECT mislabelled(); ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO PUBLIC;";
     let app = Channel::new(fleet, "read", &[("1_a.sql", first), (".script", script)]).await?;
     app.create("read")?;
     let mut psql = app.admin.command("psql read --read-only --reason test");
@@ -188,6 +194,7 @@ async fn readers_change_nothing(fleet: &Fleet) -> Result<()> {
             .stderr,
     )?;
     for text in [
+        "permission denied for table t",
         "permission denied for function mislabelled",
         "cannot run ALTER DEFAULT PRIVILEGES",
         "public.in_view()",

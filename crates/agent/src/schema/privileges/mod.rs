@@ -33,8 +33,8 @@ const WITHOUT_POLICY: &str = "
         AND (c.relforcerowsecurity OR NOT pg_has_role($1, c.relowner, 'USAGE'))
         AND (has_any_column_privilege($1, c.oid, 'SELECT, INSERT, UPDATE') OR has_table_privilege($1, c.oid, 'DELETE'))
         AND NOT EXISTS (
-        SELECT FROM pg_policy p, unnest(p.polroles) AS r (role) WHERE p.polrelid = c.oid AND p.polpermissive
-            AND CASE r.role WHEN 0 THEN true ELSE pg_has_role($1, r.role, 'USAGE') END)
+        SELECT FROM pg_policy p, unnest(p.polroles) AS r (role) WHERE p.polrelid = c.oid AND ($2 OR p.polpermissive
+            AND CASE r.role WHEN 0 THEN true ELSE pg_has_role($1, r.role, 'USAGE') END))
     ORDER BY 1";
 
 /// Puts the channel's options in force. Call it before any file runs, in a session that acts as the owner.

@@ -57,10 +57,14 @@ async fn check_regularly(node: &NodeContext, key_path: &Path) {
         let (path, checked, view) = (key_path.to_owned(), ring.clone(), published.clone());
         let result = tokio::task::spawn_blocking(move || check(&path, checked.as_deref(), &view.state)).await;
         // A change of provider removes the former key file.
-        let Some(result) = result.ok().filter(|_| node.authority.ring().ring() == ring) else {
+        if node.authority.ring().ring() != ring {
             continue;
+        }
+        let error = match result {
+            Ok(result) => result.err().map(|error| error_chain(&error)).unwrap_or_default(),
+            // A panic's message may quote a credential.
+            Err(_) => "the check crashed; see the node's log".to_owned(),
         };
-        let error = result.err().map(|error| error_chain(&error)).unwrap_or_default();
         if !error.is_empty() {
             warn!(
                 error,

@@ -21,6 +21,7 @@ const STS_TIMEOUT: Duration = Duration::from_secs(10);
 const TOKEN_FILE: &str = "AWS_WEB_IDENTITY_TOKEN_FILE";
 const RELATIVE_URI: &str = "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI";
 const FULL_URI: &str = "AWS_CONTAINER_CREDENTIALS_FULL_URI";
+const HEADER_FILE: &str = "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE";
 /// The agents of ECS and of EKS Pod Identity, which use plain HTTP.
 const CONTAINER_HOSTS: [&str; 3] = ["169.254.170.2", "169.254.170.23", "[fd00:ec2::23]"];
 
@@ -78,6 +79,7 @@ fn provider_in(
     Ok(Arc::new(InstanceRole {
         keys: store.credentials().clone(),
         service,
+        header_file: environment(HEADER_FILE).filter(|_| setting == FULL_URI),
     }))
 }
 
@@ -110,8 +112,7 @@ fn task(path: String) -> Result<AmazonS3Builder, String> {
 
 fn container(environment: Environment<'_>, address: String) -> Result<AmazonS3Builder, String> {
     // Without the file, `object_store` would take the instance's role instead.
-    let file = environment("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE")
-        .ok_or("it needs AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE")?;
+    let file = environment(HEADER_FILE).ok_or("it needs AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE")?;
     Ok(AmazonS3Builder::new()
         .with_http_connector(Transport::direct(
             private_url(&address, &CONTAINER_HOSTS)?,
@@ -143,6 +144,8 @@ fn private_url(address: &str, local_hosts: &[&str]) -> Result<Url, String> {
 struct InstanceRole {
     keys: AwsCredentialProvider,
     service: &'static str,
+    /// Holds the value of the Authorization header.
+    header_file: Option<String>,
 }
 
 #[async_trait]
@@ -150,9 +153,22 @@ impl CredentialProvider for InstanceRole {
     type Credential = AwsCredential;
 
     async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
-        self.keys.get_credential().await.map_err(|error| {
-            let why = StoreError::of_store(&error).what;
-            let why = why.replace("the store", self.service);
+        let header = self
+            .header_file
+            .as_ref()
+            .and_then(|path| std::fs::read(path).ok());
+        let keys = match header.is_some_and(|header| header.iter().any(u8::is_ascii_control)) {
+            // `object_store` would panic.
+            true => Err(format!(
+                "the file of {HEADER_FILE} has a line break or another control character; remove it"
+            )),
+            false => self.keys.get_credential().await.map_err(|error| {
+                StoreError::of_store(&error)
+                    .what
+                    .replace("the store", self.service)
+            }),
+        };
+        keys.map_err(|why| {
             let what = format!("the instance role gave no keys: {why}");
             object_store::Error::Generic {
                 store: "S3",
@@ -174,6 +190,27 @@ mod tests {
         <Expiration>2999-01-01T00:00:00Z</Expiration></Credentials></AssumeRoleWithWebIdentityResult>\
         </AssumeRoleWithWebIdentityResponse>";
     const OF_CONTAINER: &str = r#"{"AccessKeyId":"id","SecretAccessKey":"secret","Token":"session","Expiration":"2999-01-01T00:00:00Z"}"#;
+
+    #[tokio::test]
+    async fn a_token_with_a_line_break_is_an_error() {
+        let token = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&token, "jwt\n").unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let environment = |name: &str| match name {
+            FULL_URI => Some(format!("http://{}", listener.local_addr().unwrap())),
+            HEADER_FILE => Some(token.path().display().to_string()),
+            _ => None,
+        };
+        let provider = provider_in(&environment, "b", &S3Settings::default()).unwrap();
+        assert!(
+            provider
+                .get_credential()
+                .await
+                .unwrap_err()
+                .to_string()
+                .contains("line break")
+        );
+    }
 
     #[tokio::test]
     async fn a_pods_token_is_exchanged_for_keys() {

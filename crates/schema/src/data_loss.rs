@@ -8,7 +8,17 @@ const DEPTH_MAX: usize = 4;
 /// What `ALTER TABLE` can drop without losing values.
 const HARMLESS_DROPS: [&str; 5] = ["constraint", "default", "expression", "identity", "not"];
 /// With `CASCADE`, these take tables or columns along.
-const CONTAINERS: [&str; 5] = ["collation", "domain", "extension", "schema", "type"];
+const CONTAINERS: [&str; 9] = [
+    "collation",
+    "domain",
+    "extension",
+    "function",
+    "materialized",
+    "routine",
+    "schema",
+    "type",
+    "view",
+];
 /// A statement begins after these in PL/pgSQL.
 const BLOCK_WORDS: [&str; 5] = ["atomic", "begin", "else", "loop", "then"];
 /// Stands for a part of a statement that is computed at run time, as in `format`.
@@ -121,6 +131,8 @@ fn in_statement(words: &[Token<'_>]) -> Option<&'static str> {
             }
         } else if word.is("delete") && (is_any(next, &["from"]) || is_any(previous, &["then"])) {
             return Some("DELETE");
+        } else if word.is("unlogged") && is_any(previous, &["set"]) {
+            return Some("SET UNLOGGED");
         } else if is_first && word.is("truncate") {
             return Some("TRUNCATE");
         } else if is_any(Some(word), &["lo_unlink", "lo_truncate", "lo_truncate64"])
@@ -177,7 +189,9 @@ mod tests {
                 "",
             ),
             ("CREATE TABLE t (a int REFERENCES u ON DELETE CASCADE)", ""),
-            ("DROP INDEX i; DROP VIEW v CASCADE; DROP TYPE mood", ""),
+            ("DROP INDEX i; DROP VIEW v; DROP TYPE mood", ""),
+            ("DROP VIEW v CASCADE", "DROP with CASCADE"),
+            ("ALTER TABLE t SET UNLOGGED", "SET UNLOGGED"),
             ("CREATE TRIGGER g BEFORE TRUNCATE ON t EXECUTE FUNCTION f()", ""),
             ("INSERT INTO t VALUES ('DROP TABLE t')", ""),
             (

@@ -99,7 +99,7 @@ const ROWS: &[Row] = &[
     ("snapshot.save", &[CHANGE], "download a backup of the registry"),
     ("store.add", &[CHANGE], "add or change a backup store"),
     ("store.remove", &[CHANGE, DESTROY], "remove a backup store of {}"),
-    ("store.shorten_window", &[CHANGE, DESTROY], "shorten the point-in-time window of {}"),
+    ("store.shorten_window", &[CHANGE, DESTROY], "replace the store or shorten the point-in-time window of {}"),
     ("tenant.clone", &[CHANGE, DATA], "copy {}"),
     ("tenant.clone_masked", &[CHANGE, DATA], "make a masked copy of {}"),
     ("tenant.create", &[CHANGE], "create {}"),

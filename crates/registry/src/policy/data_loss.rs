@@ -153,8 +153,8 @@ fn of_file(state: &State, rules: Rules<'_>, kind: Kind, migration: &Migration) -
         .file
         .chunks
         .iter()
-        .map(|hash| Some(state.schema_chunks.get(hash)?.chunk.bytes()));
-    // Only a push's dry run lacks chunks: the push itself is refused without them.
+        .map(|hash| Some(state.schema_chunks.get(hash)?.chunk.bytes()).filter(|bytes| !bytes.is_empty()));
+    // Only a push's dry run lacks chunks, or has empty stand-ins: the push itself is refused without them.
     let stored = stored.collect::<Option<_>>()?;
     let found = match parse(rules, kind, migration, stored) {
         Some(parsed) => parsed

@@ -346,7 +346,10 @@ impl Effects {
                 self.tenants = stored_with(state, &order.name).into_iter().collect();
             }
             AddStore(order) | CheckStore(order) => {
-                if let Some(store) = backup::store::shortened_by(state, order) {
+                // The window ends too if a store that does not work takes the place of the region's.
+                let takes_over = order.copy_of.is_none() && !state.backup_stores.contains_key(&order.name);
+                let replaced = backup::store::current(state, &order.region).filter(|_| takes_over);
+                if let Some(store) = backup::store::shortened_by(state, order).or(replaced) {
                     self.hand_over(
                         state,
                         SHORTEN_WINDOW,

@@ -51,7 +51,9 @@ fn every_format_and_version_becomes_the_same_kind_of_archive() {
         let archive = written(Ok(dump)).unwrap();
         assert!(ROWS.iter().all(|row| contains(&archive, row)), "{name}");
         assert!(contains(&archive, b"client_encoding = 'UTF8'"), "{name}");
-        for left_out in ["hunter2", "GRANT", "CREATE DATABASE", "pg_restore_relation_stats"] {
+        // The agent applies those of the roles that the channel maps.
+        assert!(contains(&archive, b"GRANT"), "{name}");
+        for left_out in ["hunter2", "CREATE DATABASE", "pg_restore_relation_stats"] {
             assert!(!contains(&archive, left_out.as_bytes()), "{name}: {left_out}");
         }
         assert_eq!(

@@ -45,6 +45,7 @@ async fn the_page_is_carried_out_from_the_first_node_to_the_loss_of_all() -> Res
     ensure!(operator.voters().await? == [1, 2, 3].into(), "three nodes vote");
     operator.play("Add a PostgreSQL server", &[]).await?;
     operator.play("Enroll services and people", &[]).await?;
+    operator.play("People's names", &[]).await?;
 
     // One node at a time, the leader last.
     let leader = operator.status().await?["leader_id"]

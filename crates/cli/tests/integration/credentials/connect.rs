@@ -131,7 +131,8 @@ fn a_running_agent_follows_pushes(home: &Home) -> Result<()> {
 
     let second = "lab/20240202_notes/migration.sql";
     home.write(second, "-- Notes\nALTER TABLE smaple ADD note text;")?;
-    home.ok("schema push lab lab")?;
+    fails(&mut home.command("schema push lab lab")?, 8)?;
+    home.ok("schema push lab lab --no-trial")?;
     let failed = home.command(&create("second"))?.output()?;
     let shown = String::from_utf8([failed.stdout, failed.stderr].concat())?;
     ensure!(

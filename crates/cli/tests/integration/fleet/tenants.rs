@@ -443,7 +443,7 @@ fn a_failed_tenant_does_not_stop_the_others(lists: &Lists) -> Result<()> {
     std::fs::write(broken.path().join("001_broken.sql"), "SELECT * FROM missing;\n")?;
     expect(
         &lists.admin,
-        &format!("schema push broken {}", broken.path().display()),
+        &format!("schema push broken {} --no-trial", broken.path().display()),
         0,
         &[],
     )?;

@@ -85,10 +85,11 @@ async fn new_and_restored_tenants_during_a_pause(app: &Channel<'_>) -> Result<()
     long.rollback().await?;
     app.expect("rollout status shop --wait", 9, &["1 of 5 done"])?;
     app.onboard("eu", &["f-eu"]).await?;
-    app.expect_versions("a-vn=2 b-vn=1 c-eu=1 d-eu=1 e-vn=1 f-eu=2")?;
+    // The version was rolled back before, so the new tenant gets it from the rollout.
+    app.expect_versions("a-vn=2 b-vn=1 c-eu=1 d-eu=1 e-vn=1 f-eu=1")?;
     app.expect("restore a-vn --backup latest --confirm a-vn", 0, &[])?;
-    app.expect("rollout status shop", 0, &["0 of 5 done"])?;
-    app.expect("rollout resume shop --wait", 0, &["5 of 5 done"])
+    app.expect("rollout status shop", 0, &["0 of 6 done"])?;
+    app.expect("rollout resume shop --wait", 0, &["6 of 6 done"])
         .map(drop)
 }
 

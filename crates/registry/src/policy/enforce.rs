@@ -7,7 +7,7 @@ use reeve_domain::access_policy::{Order, Resource, approval};
 use reeve_domain::digest::{self, Hash};
 use reeve_domain::ids::ApprovalId;
 use reeve_domain::policy::Action;
-use reeve_domain::{Command, Entry, Refusal, State, TenantId, identity, login, version};
+use reeve_domain::{Command, Entry, Refusal, Stamp, State, TenantId, identity, login, version};
 use reeve_policy::{ResourceKey, Scope, Verdict};
 use reeve_proto::Rpc;
 use serde::{Deserialize, Serialize};
@@ -50,6 +50,10 @@ pub struct Need {
     files: Option<Hash>,
     /// Such as `remove the label env=prod`.
     label_changes: BTreeSet<String>,
+    /// Whether the change frees the tenant from a rule. The approval is then for exactly these label changes.
+    lifts_rule: bool,
+    /// Since when the requester has its name, if someone else may have had it before.
+    requester_since: Option<Stamp>,
 }
 
 impl Need {
@@ -57,6 +61,13 @@ impl Need {
     pub fn content(&self, fields: &Hash) -> Hash {
         let content = digest::of(&(fields, self.action, &self.tenants, &self.slugs));
         let content = self.files.map_or(content, |files| digest::of(&(content, files)));
+        let content = self
+            .requester_since
+            .map_or(content, |since| digest::of(&(content, since)));
+        let content = match self.lifts_rule {
+            true => digest::of(&(content, &self.label_changes)),
+            false => content,
+        };
         match self.destructive.is_empty() {
             true => content,
             false => digest::of(&(content, &self.destructive, &self.losses)),
@@ -75,6 +86,9 @@ impl Need {
                 minutes if minutes.is_multiple_of(60) => format!(" for {} h", minutes / 60),
                 minutes => format!(" for {minutes} min"),
             };
+        }
+        if matches!(command, Command::DeleteTenant(order) if order.skip_backup) {
+            words += " without a final backup";
         }
         if let Command::Identity(identity::Command::UpdateProfile(order)) = command {
             let id = identity::profile::short_id(&order.principal);
@@ -237,6 +251,7 @@ fn evaluate(
         permission: action(rpc),
         seeing: visibility::seeing(principal.role),
         need: None,
+        lifts_rule: false,
     };
     tally.check_all(state)?;
     if approval::is_access_request(state, &principal.id, command) {
@@ -246,9 +261,15 @@ fn evaluate(
     // A leader of an earlier release would compute another content.
     if let Some(need) = &mut tally.need
         && state.cluster.version >= version::RELEASE_0_3
-        && let Some(channel) = effects.channel.as_ref().and_then(|name| state.schemas.get(name))
     {
-        need.files = Some(data_loss::fingerprint(channel));
+        if let Some(channel) = effects.channel.as_ref().and_then(|name| state.schemas.get(name)) {
+            need.files = Some(data_loss::fingerprint(channel));
+        }
+        need.lifts_rule = tally.lifts_rule;
+        need.requester_since = match state.identities.tokens.contains_key(&principal.id) {
+            true => Some(principal.created),
+            false => principal.anew,
+        };
     }
     match tally.need {
         // A decision is itself the second person's act.
@@ -286,6 +307,7 @@ struct Tally<'a> {
     /// The action without which a tenant is hidden from the caller.
     seeing: &'static str,
     need: Option<Need>,
+    lifts_rule: bool,
 }
 
 impl Tally<'_> {
@@ -349,6 +371,7 @@ impl Tally<'_> {
                 );
                 return Err(Denied::Policy { policy, message });
             }
+            self.lifts_rule = true;
             self.count(verdict, action.name, before)?;
         }
         Ok(())
@@ -379,6 +402,8 @@ impl Tally<'_> {
             losses: effects.losses.clone(),
             files: None,
             label_changes: label_changes(effects),
+            lifts_rule: false,
+            requester_since: None,
         });
         need.has_hidden |= visibility::refusing(self.scope, self.seeing, resource).is_some();
         need.slugs.insert(resource.slug.clone());

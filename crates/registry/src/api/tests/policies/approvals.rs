@@ -177,3 +177,17 @@ async fn removing_a_policy_can_need_a_second_admin() {
     try_and_mean!(world, seen, policies.remove_policy(request));
     assert_eq!(seen.len(), 3);
 }
+
+#[tokio::test]
+async fn an_approval_does_not_remove_a_label_that_was_added_after_it() {
+    let fleet = Fleet::start().await;
+    let bob = fleet.person(v1::Role::Operator, "bob").await;
+    fleet.apply("two", &needs_approval("tenant.delete")).await;
+    let approval = pending(relabel(&bob, "prod", labels("dev")).await);
+    decide(&fleet.admin, &approval, true).await.unwrap();
+
+    let mut more = labels("prod");
+    more.insert("legal".into(), "keep".into());
+    relabel(&fleet.admin, "prod", more).await.unwrap();
+    assert_ne!(pending(relabel(&bob, "prod", labels("dev")).await), approval);
+}

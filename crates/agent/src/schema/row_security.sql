@@ -22,8 +22,17 @@ WITH RECURSIVE objects (name, kind, body) AS MATERIALIZED (
     -- EXECUTE may build any name.
     WHERE is_own AND relforcerowsecurity AND relrowsecurity AND word IN (lower(relname), 'execute')
         AND current_setting('row_security') = 'off'
+), forced_meanwhile AS (
+    -- One block may force row security and then use the table.
+    SELECT c.oid::regclass::text AS name
+    FROM reached r, regexp_split_to_table(r.body, '[][[:space:]"''(),.;:=<>|*+-]+') AS word, pg_class c
+    WHERE is_own AND relkind IN ('r', 'p') AND pg_has_role(relowner, 'USAGE') AND word IN (lower(relname), 'execute')
+        AND current_setting('row_security') = 'off'
+        AND EXISTS (SELECT FROM reached WHERE is_own AND body ~ E'(force|enable)\\s+row\\s')
+        AND EXISTS (SELECT FROM reached WHERE is_own AND body ~ E'\\m(update|from|into)\\s')
 )
 SELECT current_user ~ '_ddl$',
     EXISTS (SELECT FROM reached WHERE body ~ E'set_config\\s*\\(\\s*(?!''search_path)|\\mset\\s+((local|session)\\s+)?\\W?\\w+\\W?\\.'),
     EXISTS (SELECT FROM reached WHERE is_own AND body ~ E'(when|or)\\s+(others|insufficient_privilege|sqlstate\\s+.42(501|000))'),
-    (SELECT min(name) FROM forced), (SELECT min(name) FROM forced WHERE as_owner), (SELECT min(name) FROM forced WHERE is_stored)
+    coalesce((SELECT min(name) FROM forced), (SELECT min(name) FROM forced_meanwhile)),
+    (SELECT min(name) FROM forced WHERE as_owner), (SELECT min(name) FROM forced WHERE is_stored)

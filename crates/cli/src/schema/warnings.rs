@@ -34,6 +34,10 @@ pub(super) fn report(session: &Session, folder: &Folder, added: &[String]) -> Ve
         warnings.extend(lint(&version.file, &version.up));
         let path = &version.down_file.as_ref().unwrap_or(&version.file).path;
         let errors = match version.down(folder.layout) {
+            Ok(Some(script)) if script.statements.is_empty() => {
+                session.say(&format!("warning: {path}: the down script is empty, so after a rollback this version runs a second time"));
+                Vec::new()
+            }
             Ok(script) => script
                 .map(|script| syntax_errors(path, &script.statements))
                 .unwrap_or_default(),

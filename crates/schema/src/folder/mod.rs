@@ -416,7 +416,7 @@ impl Plan {
             planned.kind,
             planned.name.clone(),
             file,
-            down,
+            down.filter(|file| !is_unwritten(file)),
         )
     }
 
@@ -456,4 +456,21 @@ fn is_code_or_data(entry: &Entry) -> bool {
 fn is_cut_short(dump: &File) -> bool {
     dump.has_dump_header()
         && memchr::memmem::rfind(&dump.bytes, b"-- PostgreSQL database dump complete").is_none()
+}
+
+/// Whether a down script is still the comment that Hasura, sqlx or Diesel generated. Running it would count as a
+/// rollback, and the next rollout would apply the version a second time.
+fn is_unwritten(down: &crate::File) -> bool {
+    let generated = [
+        "Could not auto-generate a down migration",
+        "Add down migration script here",
+        "This file should undo anything",
+    ];
+    down.text().is_ok_and(|text| {
+        generated.iter().any(|comment| text.contains(comment))
+            && text
+                .lines()
+                .map(str::trim)
+                .all(|line| line.is_empty() || line.starts_with("--"))
+    })
 }

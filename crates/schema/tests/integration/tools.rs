@@ -473,3 +473,25 @@ fn a_folder_that_only_its_own_tool_can_run_is_refused_with_the_way_to_do_that() 
         assert!(error.contains("reeve rollout exec"), "{error}");
     }
 }
+
+#[test]
+fn a_generated_comment_is_no_down_script() {
+    for (down, has_down) in [
+        (
+            "-- Could not auto-generate a down migration.\n-- UPDATE t SET a = 1;\n",
+            false,
+        ),
+        (
+            "-- Could not auto-generate a down migration.\nDROP TABLE t;\n",
+            true,
+        ),
+        ("-- Nothing to undo.\n", true),
+    ] {
+        let folder = super::read(&[
+            ("1718107200000_a/up.sql", "SELECT 1"),
+            ("1718107200000_a/down.sql", down),
+        ])
+        .unwrap();
+        assert_eq!(folder.versions[0].has_down, has_down, "{down}");
+    }
+}

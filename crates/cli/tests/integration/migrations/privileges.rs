@@ -146,6 +146,8 @@ async fn no_row_is_missed(fleet: &Fleet) -> Result<()> {
     let files = [
         ("2_b.sql", "UPDATE visit SET fee = fee * 10; CREATE TABLE old AS TABLE visit; ALTER TABLE old ADD FOREIGN KEY (id) REFERENCES visit;
             DO $$ BEGIN UPDATE visit SET fee = fee * 10; EXCEPTION WHEN OTHERS THEN NULL; END $$;
+            ALTER TABLE visit NO FORCE ROW LEVEL SECURITY; UPDATE visit SET fee = -fee;
+            DO $$ BEGIN ALTER TABLE visit FORCE ROW LEVEL SECURITY; BEGIN UPDATE visit SET fee = -fee; EXCEPTION WHEN OTHERS THEN NULL; END; END $$;
             CREATE FUNCTION seen() RETURNS bigint SECURITY DEFINER LANGUAGE sql AS 'SELECT count(*) FROM visit';"),
         ("3_c.sql", "DO $$ BEGIN UPDATE visit SET fee = fee * 10; COMMIT; END $$;"),
     ];

@@ -101,7 +101,11 @@ async fn deleting_a_production_tenant_takes_two_people() -> Result<()> {
     );
     let id = listed["approvals"][0]["id"].as_str().context("no id")?;
     as_admin("approval ls", 0, "skip_backup")?;
-    as_admin("approval ls", 0, "delete cho-ray; reason: hết-hạn")?;
+    as_admin(
+        "approval ls",
+        0,
+        "delete cho-ray without a final backup; reason: hết-hạn",
+    )?;
     as_bob(
         &format!("approval approve {id}"),
         &nodes[1],

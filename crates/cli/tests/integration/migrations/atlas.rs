@@ -60,7 +60,7 @@ async fn atlas_finds_nothing_pending_with_or_without_a_checkpoint() -> Result<()
     app.expect("rollout start atlas --wait", 0, &[])?;
     app.expect("schema drift atlas", 0, &[])?;
     for slug in ["early-copy", "late-copy"] {
-        let url = app.admin.run(&format!("url {slug}"))?;
+        let url = app.admin.run(&format!("url {slug} --read-write --reason test"))?;
         let status = atlas(&["status", "--url", String::from_utf8(url.stdout)?.trim()])?;
         ensure!(status.contains("Migration Status: OK"), "{status}");
     }

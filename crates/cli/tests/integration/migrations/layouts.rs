@@ -157,7 +157,8 @@ pub async fn flyway_has_its_configuration(fleet: &Fleet) -> Result<()> {
         other.path().join("V4__d.sql"),
         "ALTER TABLE event RENAME TO events;",
     )?;
-    push("--placeholder unit=kg", 0, "V4__d")?;
+    push("--placeholder unit=kg", 8, "afterEachMigrate.sql:1")?;
+    push("--placeholder unit=kg --no-trial", 0, "V4__d")?;
     app.expect(
         "tenant migrate can-tho",
         8,

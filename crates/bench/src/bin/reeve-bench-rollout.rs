@@ -195,7 +195,12 @@ async fn onboard(fleet: &Fleet, numbers: Range<usize>, at_once: usize) -> Result
 }
 
 async fn push(fleet: &Fleet, dir: &Path) -> Result<Value> {
-    reeve(fleet, ["schema", "push", CHANNEL, &dir.to_string_lossy()]).await
+    // Fake agents cannot run a trial.
+    reeve(
+        fleet,
+        ["schema", "push", "--no-trial", CHANNEL, &dir.to_string_lossy()],
+    )
+    .await
 }
 
 /// Runs the command line as the fleet's admin, and returns its JSON output.

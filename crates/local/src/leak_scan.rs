@@ -126,7 +126,12 @@ fn is_secret(word: &[u8]) -> bool {
     let count = |kind: fn(&u8) -> bool| word.iter().filter(|byte| kind(byte)).count();
     // A name may be as long, or a piece of a checksum, but is not written like that.
     let is_mixed = count(u8::is_ascii_lowercase).min(count(u8::is_ascii_uppercase)) >= CASE_MIN;
-    is_mixed && count(u8::is_ascii_digit) > 0 && count(|byte| b"+/".contains(byte)) == 0
+    // Capitalized words with underscores, as PostGIS names its datums. Fewer than one in 5,000 secrets look like that.
+    let inner_capitals = word
+        .windows(2)
+        .filter(|pair| pair[0].is_ascii_lowercase() && pair[1].is_ascii_uppercase());
+    let is_name = count(|byte| *byte == b'_') >= inner_capitals.count() + 3;
+    is_mixed && !is_name && count(u8::is_ascii_digit) > 0 && count(|byte| b"+/".contains(byte)) == 0
 }
 
 #[cfg(test)]
@@ -169,6 +174,7 @@ mod tests {
         for log in [
             String::new(),
             "a_name_that_is_as_long_as_a_secret_of_reeve".to_owned(),
+            "A_Name_That_Is_As_Long_As_A_Secret_Of_2011X".to_owned(),
             format!("/{}", &SECRET[1..]),
             format!("{SECRET}="),
             format!("SCRAM-SHA-256$4096:c2FsdA==${SECRET}"),

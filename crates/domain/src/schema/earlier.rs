@@ -1,6 +1,6 @@
 //! Keeps the repeatable files and seeds of versions that new tenants may still get.
 //!
-//! A text that is pushed together with a version may need it. Without the earlier text, a tenant from which that
+//! A text that is pushed with or after a version may need it. Without the earlier text, a tenant from which that
 //! version is held back would lack the file's views, policies or rows.
 
 use serde::{Deserialize, Serialize};
@@ -20,11 +20,14 @@ pub struct EarlierFiles {
     pub seeds: Vec<Migration>,
 }
 
-/// After a push that left the first `kept` versions as they were, and added or removed others.
+/// After a push that left the first `kept` versions as they were.
 pub(super) fn update(state: &State, name: &Name, before: &Channel, after: &mut Channel, kept: u32) {
     let (newest, earlier) = (after.versions.len() as u32, &mut after.earlier_files);
-    earlier.retain(|files| files.version <= kept);
     let has_changed = (&before.repeatables, &before.seeds) != (&after.repeatables, &after.seeds);
+    if !has_changed && kept == newest && kept as usize == before.versions.len() {
+        return;
+    }
+    earlier.retain(|files| files.version <= kept);
     if has_changed && earlier.last().is_none_or(|last| last.version < kept) {
         earlier.push(EarlierFiles {
             version: kept,
@@ -32,6 +35,11 @@ pub(super) fn update(state: &State, name: &Name, before: &Channel, after: &mut C
             seeds: before.seeds.clone(),
         });
     }
+    // The newest version always gets the newest files. Its former ones serve the version before it, if that has none.
+    if let Some(last) = earlier.last_mut() {
+        last.version = last.version.min(newest.saturating_sub(1));
+    }
+    earlier.dedup_by_key(|files| files.version);
     let tenants = state
         .tenants
         .values()

@@ -227,7 +227,7 @@ fn merge(state: &State, order: &Push) -> Result<(Channel, Pushed), Refusal> {
     if kept > 0 && pushed.added > 0 && after.options().is_some_and(|options| options.hold_until_rollout) {
         after.hold_back_after(before.current.unwrap_or(pushed.kept).min(pushed.kept));
     }
-    if pushed.added + pushed.replaced > 0 && state.cluster.version >= RELEASE_0_3 {
+    if state.cluster.version >= RELEASE_0_3 {
         super::earlier::update(state, &order.channel, before, &mut after, pushed.kept);
     }
     amend::finish(&mut after, kept)?;

@@ -13,6 +13,7 @@ async fn files_and_dumps_are_tried_before_a_tenant_gets_them() -> Result<()> {
         a_held_version_keeps_its_repeatable_files(&fleet)
             .await
             .context("repeatable files"),
+        a_held_version_keeps_its_seeds(&fleet).await.context("seeds"),
         two_histories_are_compared(&fleet).await.context("two histories"),
         each_schema_has_its_history(&fleet)
             .await
@@ -119,6 +120,29 @@ async fn a_held_version_keeps_its_repeatable_files(fleet: &Fleet) -> Result<()> 
         &["V3__c.sql:1"],
     )
     .map(drop)
+}
+
+async fn a_held_version_keeps_its_seeds(fleet: &Fleet) -> Result<()> {
+    let app = Channel::unpushed(fleet, "seeded").await?;
+    let flags = format!(
+        "--seed {}/seed.sql --new-tenants after-rollout --no-trial",
+        app.folder()
+    );
+    let first = [
+        ("1_a.sql", "CREATE TABLE ward (beds int);"),
+        ("seed.sql", "INSERT INTO ward VALUES (1);"),
+    ];
+    app.push_with(&first, &flags, 0, &[])?;
+    app.push_with(&[("2_b.sql", "ALTER TABLE ward ADD floor int;")], &flags, 0, &[])?;
+    for beds in [2, 3] {
+        let seed = format!("INSERT INTO ward (beds, floor) VALUES ({beds}, 1);");
+        app.push_with(&[("seed.sql", &seed)], &flags, 0, &[])?;
+    }
+    app.onboard("vn", &["early"]).await?;
+    app.expect_sql("early", "SELECT beds FROM ward", "1").await?;
+    app.expect("rollout start seeded --wait", 0, &[])?;
+    app.onboard("vn", &["late"]).await?;
+    app.expect_sql("late", "SELECT beds FROM ward", "3").await
 }
 
 async fn two_histories_are_compared(fleet: &Fleet) -> Result<()> {

@@ -65,6 +65,9 @@ fn message(refusal: &PgDatabaseError, file: &File) -> String {
     let code = refusal.code();
     let is_raised = matches!(refusal.routine(), Some("exec_stmt_raise" | "exec_stmt_assert"));
     let mut message = match is_raised {
+        true if super::row_security::would_hide_rows(refusal) => {
+            "the block turns forced row-level security on and then writes rows".to_owned()
+        }
         true => constant_part(refusal.message(), &String::from_utf8_lossy(&file.bytes)),
         false => without_values(code, refusal.message()),
     };

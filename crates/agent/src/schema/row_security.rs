@@ -19,6 +19,8 @@ const OTHER_READERS: [&str; 10] = [
     "insert", "update", "delete", "merge", "with", "copy", "execute", "create", "alter", "refresh",
 ];
 const NO_TRANSACTION: &str = "25P01";
+/// Stands in for PostgreSQL's error, which cannot be raised before the table is forced.
+const REFUSE_BLOCK: &str = "DO $$ BEGIN RAISE insufficient_privilege USING COLUMN = 'reeve_rows'; END $$";
 const IS_FORCED: &str =
     "SELECT EXISTS (SELECT FROM pg_catalog.pg_class WHERE oid >= 16384 AND relforcerowsecurity)";
 const FACTS: &str = include_str!("row_security.sql");
@@ -43,10 +45,14 @@ struct Facts {
     table_as_owner: Option<String>,
     /// One that it reaches through a materialized view, which holds only the rows that the policies allow.
     table_as_stored: Option<String>,
+    /// Whether the statement itself may force row security on a table, and then use that table.
+    forces_meanwhile: bool,
+    /// If it also writes rows: whether it may reach that table as its owner.
+    writes_meanwhile_as_owner: Option<bool>,
 }
 
 pub(super) fn would_hide_rows(error: &PgDatabaseError) -> bool {
-    error.routine() == Some("check_enable_rls")
+    error.routine() == Some("check_enable_rls") || error.column() == Some("reeve_rows")
 }
 
 impl Runner<'_> {
@@ -82,7 +88,8 @@ impl Runner<'_> {
         {
             let facts = self.facts(statement).await?;
             // PostgreSQL's error would come too late here, or never.
-            let unnoticed = facts.table.filter(|_| may_commit || facts.catches_errors);
+            let hides_error = may_commit || facts.catches_errors;
+            let unnoticed = facts.table.filter(|_| hides_error);
             let only_refreshes = statement.sql.to_ascii_lowercase().contains("materialized");
             let missed = [
                 unnoticed.as_ref().filter(|_| !facts.may_bypass),
@@ -92,7 +99,12 @@ impl Runner<'_> {
             if let Some(table) = missed.iter().flatten().next().filter(|_| is_in_use) {
                 // This raises that error.
                 self.execute(format!("SELECT FROM {table} LIMIT 0")).await?;
-            } else if unnoticed.is_some() && facts.may_bypass {
+            } else if let Some(as_owner) = facts.writes_meanwhile_as_owner
+                && is_in_use
+                && ((hides_error && !facts.may_bypass) || (facts.catches_errors && as_owner))
+            {
+                return self.execute(REFUSE_BLOCK.to_owned()).await;
+            } else if facts.may_bypass && (unnoticed.is_some() || (hides_error && facts.forces_meanwhile)) {
                 return self.send_bypassing(statement).await;
             }
         }
@@ -183,6 +195,8 @@ impl Runner<'_> {
             table: row.try_get(3)?,
             table_as_owner: row.try_get(4)?,
             table_as_stored: row.try_get(5)?,
+            forces_meanwhile: row.try_get(6)?,
+            writes_meanwhile_as_owner: row.try_get(7)?,
         })
     }
 }

@@ -24,15 +24,21 @@ WITH RECURSIVE objects (name, kind, body) AS MATERIALIZED (
         AND current_setting('row_security') = 'off'
 ), forced_meanwhile AS (
     -- One block may force row security and then use the table.
-    SELECT c.oid::regclass::text AS name
+    SELECT as_owner, relforcerowsecurity
     FROM reached r, regexp_split_to_table(r.body, '[][[:space:]"''(),.;:=<>|*+-]+') AS word, pg_class c
     WHERE is_own AND relkind IN ('r', 'p') AND pg_has_role(relowner, 'USAGE') AND word IN (lower(relname), 'execute')
         AND current_setting('row_security') = 'off'
         AND EXISTS (SELECT FROM reached WHERE is_own AND body ~ E'(force|enable)\\s+row\\s')
         AND EXISTS (SELECT FROM reached WHERE is_own AND body ~ E'\\m(update|from|into)\\s')
+), written_meanwhile AS (
+    -- These can fail a statement, so blocks that only define policies are left out.
+    SELECT as_owner FROM forced_meanwhile
+    WHERE (relforcerowsecurity OR EXISTS (SELECT FROM reached WHERE is_own AND body ~ E'(?<!\\mno\\s+)force\\s+row\\s'))
+        AND EXISTS (SELECT FROM reached WHERE is_own
+            AND body ~ E'\\m(update\\s[^;]*\\sset\\s|delete\\s+from\\s|(insert|merge)\\s+into\\s|create\\s+table\\s[^;]*\\sas\\s)')
 )
 SELECT current_user ~ '_ddl$',
     EXISTS (SELECT FROM reached WHERE body ~ E'set_config\\s*\\(\\s*(?!''search_path)|\\mset\\s+((local|session)\\s+)?\\W?\\w+\\W?\\.'),
     EXISTS (SELECT FROM reached WHERE is_own AND body ~ E'(when|or)\\s+(others|insufficient_privilege|sqlstate\\s+.42(501|000))'),
-    coalesce((SELECT min(name) FROM forced), (SELECT min(name) FROM forced_meanwhile)),
-    (SELECT min(name) FROM forced WHERE as_owner), (SELECT min(name) FROM forced WHERE is_stored)
+    (SELECT min(name) FROM forced), (SELECT min(name) FROM forced WHERE as_owner), (SELECT min(name) FROM forced WHERE is_stored),
+    EXISTS (SELECT FROM forced_meanwhile), (SELECT bool_or(as_owner) FROM written_meanwhile)

@@ -163,6 +163,10 @@ async fn no_row_is_missed(fleet: &Fleet) -> Result<()> {
     for unnoticed in [
         "CREATE VIEW v AS TABLE visit; DO $$ BEGIN UPDATE v SET fee = 0; EXCEPTION WHEN OTHERS THEN NULL; END $$;",
         "CREATE MATERIALIZED VIEW m AS TABLE visit; UPDATE old SET fee = m.fee FROM m WHERE m.id = old.id;",
+        "ALTER TABLE visit NO FORCE ROW LEVEL SECURITY; CREATE VIEW v AS TABLE visit;
+            DO $$ BEGIN ALTER TABLE visit FORCE ROW LEVEL SECURITY; BEGIN UPDATE v SET fee = 0; EXCEPTION WHEN OTHERS THEN NULL; END; END $$;",
+        "ALTER TABLE visit NO FORCE ROW LEVEL SECURITY; SET app.ward = 'north';
+            DO $$ BEGIN ALTER TABLE visit FORCE ROW LEVEL SECURITY; BEGIN UPDATE visit SET fee = 0; EXCEPTION WHEN OTHERS THEN NULL; END; END $$;",
     ] {
         app.push(&[("4_d.sql", unnoticed)])?;
         app.expect("tenant migrate rows", 8, &["would miss rows"])?;

@@ -73,13 +73,18 @@ pub fn is_same_person(state: &State, one: &str, other: &str) -> bool {
     !emails(state, one).is_disjoint(&emails(state, other))
 }
 
+/// The creator of an API token, or else the principal itself.
+pub fn holder<'a>(state: &'a State, id: &'a str) -> &'a str {
+    let token = state.identities.tokens.get(id);
+    token.map_or(id, |token| &token.creator)
+}
+
 /// Refuses an approver who is, or may be, the requester under another identity.
 pub(crate) fn check_other_person(state: &State, approver: &str, requester: &str) -> Result<(), Refusal> {
     if state.cluster.version < version::RELEASE_0_3 {
         return Ok(());
     }
-    let token = state.identities.tokens.get(requester);
-    let person = token.map_or(requester, |token| &token.creator);
+    let person = holder(state, requester);
     let uses_sso = |id: &str| state.identities.people.contains_key(id);
     // Most holders of an enrolled certificate also have an account at the provider.
     let may_be_one = is_person(person) && uses_sso(approver) != uses_sso(person);
@@ -140,12 +145,8 @@ fn note_setter(state: &mut State, actor: &str, order: &Update) -> bool {
     if email.is_empty() {
         return false;
     }
+    let setter = holder(state, actor).to_owned();
     let known = &mut state.identities;
-    let setter = known
-        .tokens
-        .get(actor)
-        .map_or(actor, |token| &token.creator)
-        .to_owned();
     if known.profiles.get(id).is_none_or(|before| before.email != *email) {
         known.email_setters.insert(id.clone(), BTreeSet::new());
     }

@@ -1,7 +1,7 @@
 //! Evaluates the policies before a call's command is proposed, and finds or requests its approval.
 
 use reeve_domain::access_policy::{Order, approval};
-use reeve_domain::identity::profile::is_same_person;
+use reeve_domain::identity::profile::{holder, is_same_person};
 use reeve_domain::ids::ApprovalId;
 use reeve_domain::policy::Action;
 use reeve_domain::{Command, State, login, version};
@@ -62,7 +62,7 @@ impl HandlerContext {
         if let Some(id) = usable {
             if !is_retry
                 && approval::get(&state, &id)
-                    .is_ok_and(|known| is_same_person(&state, requester, &known.decider))
+                    .is_ok_and(|known| is_same_person(&state, holder(&state, requester), &known.decider))
             {
                 let why = format!(
                     "you and the approver of {id} now count as one person; have it rejected, and ask again"

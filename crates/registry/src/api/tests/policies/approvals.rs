@@ -1,7 +1,11 @@
 //! A request that needs a second person.
 
+use reeve_proto::v1::identity_service_client::IdentityServiceClient;
+
 use super::*;
+use crate::api::Options;
 use crate::api::tests::dry_run::try_and_mean;
+use crate::api::tests::services::identity::{Web, api_token};
 
 /// The id of the approval that a call waits for.
 pub(super) fn pending<T: std::fmt::Debug>(result: Result<T, Status>) -> String {
@@ -190,4 +194,68 @@ async fn an_approval_does_not_remove_a_label_that_was_added_after_it() {
     more.insert("legal".into(), "keep".into());
     relabel(&fleet.admin, "prod", more).await.unwrap();
     assert_ne!(pending(relabel(&bob, "prod", labels("dev")).await), approval);
+}
+
+/// Suspends `prod` with a new operator token of this name.
+async fn token_caller(fleet: &Fleet, name: &str) -> impl AsyncFn() -> Result<(), Status> + use<> {
+    let token = api_token(&fleet.world, name, v1::Role::Operator, &[]).await;
+    let channel = Web::of(&fleet.world, Options::default()).channel(&token);
+    async move || {
+        let mut tenants = TenantServiceClient::new(channel.clone());
+        tenants.suspend_tenant(suspension("prod")).await.map(drop)
+    }
+}
+
+#[tokio::test]
+async fn an_approval_does_not_pass_to_a_later_token_of_the_same_name() {
+    let fleet = Fleet::start().await;
+    let cam = fleet.person(v1::Role::Operator, "cam").await;
+    fleet.apply("two", &needs_approval("tenant.suspend")).await;
+    let first = token_caller(&fleet, "ci").await;
+    let approval = pending(first().await);
+    decide(&cam, &approval, true).await.unwrap();
+
+    let revoke = v1::RevokeApiTokenRequest {
+        request_id: id(),
+        name: "ci".into(),
+        ..Default::default()
+    };
+    let mut identities = IdentityServiceClient::new(fleet.admin.clone());
+    identities.revoke_api_token(revoke).await.unwrap();
+    let later = token_caller(&fleet, "ci").await;
+    let own = pending(later().await);
+    assert_ne!(own, approval);
+    decide(&cam, &own, true).await.unwrap();
+    later().await.unwrap();
+}
+
+#[tokio::test]
+async fn an_approval_is_unusable_once_both_turn_out_to_be_one_person() {
+    let fleet = Fleet::start().await;
+    let bob = fleet.person(v1::Role::Operator, "bob").await;
+    let cam = fleet.person(v1::Role::Operator, "cam").await;
+    let admins_token = token_caller(&fleet, "ci").await;
+    fleet.apply("two", &needs_approval("tenant.suspend")).await;
+    for waiting in [suspend(&bob, suspension("prod")).await, admins_token().await] {
+        decide(&cam, &pending(waiting), true).await.unwrap();
+    }
+
+    for person in [
+        "spiffe://hospital/person/bob",
+        "spiffe://hospital/person/cam",
+        ADMIN,
+    ] {
+        let request = v1::UpdatePersonRequest {
+            request_id: id(),
+            principal_id: person.into(),
+            email: "one@example.org".into(),
+            ..Default::default()
+        };
+        let mut identities = IdentityServiceClient::new(fleet.admin.clone());
+        identities.update_person(request).await.unwrap();
+    }
+    for result in [suspend(&bob, suspension("prod")).await, admins_token().await] {
+        let refused = result.unwrap_err();
+        assert!(refused.message().contains("count as one person"), "{refused:?}");
+    }
 }

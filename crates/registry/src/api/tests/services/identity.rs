@@ -13,10 +13,10 @@ use crate::config::{Rate, Rates};
 use crate::policy::{self, Caller, SignIn};
 
 /// A node's web side.
-struct Web(Gateway);
+pub(in crate::api::tests) struct Web(Gateway);
 
 impl Web {
-    fn of(world: &TestNode, options: Options) -> Web {
+    pub fn of(world: &TestNode, options: Options) -> Web {
         let routes = routes(world.node.clone(), options, world.shutdown.clone()).unwrap();
         Web(Gateway::new(routes.into_axum_router()))
     }
@@ -28,7 +28,7 @@ impl Web {
         })
     }
 
-    fn channel(&self, credential: &Credential) -> GatewayChannel {
+    pub fn channel(&self, credential: &Credential) -> GatewayChannel {
         self.at("127.0.0.1:1", credential)
     }
 
@@ -64,7 +64,12 @@ fn token_request(name: &str, role: v1::Role, tenants: &[&str]) -> v1::CreateApiT
     }
 }
 
-async fn api_token(world: &TestNode, name: &str, role: v1::Role, tenants: &[&str]) -> Credential {
+pub(in crate::api::tests) async fn api_token(
+    world: &TestNode,
+    name: &str,
+    role: v1::Role,
+    tenants: &[&str],
+) -> Credential {
     let mut admin = IdentityServiceClient::new(world.channel_as(ADMIN));
     let created = admin.create_api_token(token_request(name, role, tenants)).await;
     Credential::Token(created.unwrap().into_inner().token)

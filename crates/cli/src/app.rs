@@ -368,6 +368,7 @@ mod tests {
             "tenant get",
             "tenant status",
             "tenant activity",
+            "tenant errors",
             "tenant set",
             "tenant allowlist",
             "tenant migrate",

@@ -38,6 +38,7 @@ pub mod migration;
 pub mod operation;
 pub mod plan;
 pub mod policy;
+pub mod redact;
 pub mod refusal;
 pub mod replication;
 pub mod request;

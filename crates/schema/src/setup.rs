@@ -20,6 +20,8 @@ pub struct Setup {
     pub grants: Option<Grants>,
     /// `None`: such a table is refused.
     pub without_policies: Option<WithoutPolicies>,
+    /// Patterns of the tables whose reads and writes are audited. `None`: not known, so a database stays as it is.
+    pub audited_tables: Option<Vec<String>>,
 }
 
 /// Which privileges the application has on a new object.
@@ -55,6 +57,7 @@ impl Setup {
             roles: RoleMap::default(),
             grants: None,
             without_policies: None,
+            audited_tables: None,
         }
     }
 

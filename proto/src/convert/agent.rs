@@ -62,6 +62,9 @@ pub fn order(state: &State, from: &Order, operation: &Operation) -> v1::StepOrde
         not_before: Some(time::timestamp(from.not_before)),
         leaked: from.leaked,
         ends_all: from.ends_all,
+        requester: Some(operation.actor.clone())
+            .filter(|id| id.starts_with("spiffe://"))
+            .unwrap_or_default(),
         input: step_input::input(state, operation, from.goal),
     }
 }

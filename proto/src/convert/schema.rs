@@ -174,6 +174,11 @@ fn options_from_wire(wire: &v1::ChannelOptions) -> Result<Box<Options>, BadField
     for (field, count, max) in [
         ("roles", wire.roles.len(), options::ROLES_MAX),
         ("drift_ignore", wire.drift_ignore.len(), options::DRIFT_IGNORE_MAX),
+        (
+            "audited_tables",
+            wire.audited_tables.len(),
+            options::AUDITED_TABLES_MAX,
+        ),
     ] {
         if count > max {
             return Err(BadField::new(
@@ -220,6 +225,7 @@ fn options_from_wire(wire: &v1::ChannelOptions) -> Result<Box<Options>, BadField
         bootstrap: bootstrap.map_err(|bad| within("bootstrap", bad))?,
         hold_until_rollout: wire.hold_until_rollout,
         drift_ignore: names_from_wire("drift_ignore", &wire.drift_ignore)?,
+        audited_tables: names_from_wire("audited_tables", &wire.audited_tables)?,
         database_settings: wire
             .database_settings
             .iter()
@@ -236,6 +242,7 @@ fn options_to_wire(from: &Options) -> v1::ChannelOptions {
         bootstrap: from.bootstrap.as_ref().map(migration),
         hold_until_rollout: from.hold_until_rollout,
         drift_ignore: from.drift_ignore.clone(),
+        audited_tables: from.audited_tables.clone(),
         database_settings: from.database_settings.clone().into_iter().collect(),
     }
 }

@@ -16,6 +16,7 @@ use super::{Auditing, Problem, Record, Scope, tenant_of};
 use crate::checks::round_robin::RoundRobin;
 use crate::executor::StepExecutor;
 use crate::postgres::Error;
+use crate::postgres::redact::catalog_names;
 
 const SHARED: &str = include_str!("catalog_shared.sql");
 const INSIDE: &str = include_str!("catalog_inside.sql");
@@ -136,6 +137,13 @@ impl Comparison {
         let mut session = executor.host.control(tenant.as_str()).await?;
         let (taken, since_ms) = (Instant::now(), oldest_work(&mut session, false).await?);
         let state: (i64, String) = sqlx::query_as(INSIDE).fetch_one(&mut session).await?;
+        if self.inside.get(tenant).is_none_or(|before| before.state != state) {
+            executor
+                .host
+                .auditing()
+                .names
+                .add(catalog_names(&mut session).await?);
+        }
         // A restore replaces the database, and a migration's DO blocks are not logged without pgaudit.
         if let Some(before) = self.inside.get(tenant)
             && before.state.0 == state.0

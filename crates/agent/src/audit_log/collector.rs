@@ -18,6 +18,7 @@ use tracing::warn;
 
 use super::follow::{Batch, Cursor};
 use super::interpret::{Found, Interpreter};
+use super::names::{self, Redactor};
 use super::spool::Spool;
 use super::{Auditing, Problem, Record, now, now_ms, own};
 use crate::disk;
@@ -161,6 +162,7 @@ impl Collector {
         self.round_in(
             &|| host.own_log_folder(),
             &current.unwrap_or_default(),
+            &|database| names::read_catalog(host, database),
             host.auditing(),
         )
     }
@@ -169,10 +171,17 @@ impl Collector {
         &mut self,
         logs: &dyn Fn() -> PathBuf,
         current: &str,
+        read_catalog: &dyn Fn(&str) -> Vec<String>,
         auditing: &Auditing,
     ) -> bool {
         let is_full = self.spool.bytes() >= self.spool_bytes_max;
-        let result = self.collect(logs, current, is_full, auditing);
+        let result = self.collect(
+            logs,
+            current,
+            is_full,
+            Redactor::new(&auditing.names, read_catalog),
+            auditing,
+        );
         let obstacle = match &result {
             Err(error) => Some(format!("the log cannot be read into the spool: {}", error.kind())),
             Ok(_) if is_full => Some("the spool is full; PostgreSQL's log files are kept unread".to_owned()),
@@ -193,6 +202,7 @@ impl Collector {
         logs: &dyn Fn() -> PathBuf,
         current: &str,
         is_full: bool,
+        mut redactor: Redactor<'_>,
         auditing: &Auditing,
     ) -> io::Result<bool> {
         let (began, mut next, mut found) = (Instant::now(), self.state.clone(), Found::default());
@@ -209,16 +219,19 @@ impl Collector {
         // After the lines, since a login's owner is known before its first line is written.
         let (owners, reported) = {
             let shared = auditing.shared.lock();
-            (shared.owners.clone().unwrap_or_default(), shared.reported.clone())
+            let mut owners = shared.owners.clone().unwrap_or_default();
+            owners.extend(shared.requesters.clone());
+            (owners, shared.reported.clone())
         };
         let (has_new_owner, has_more) = (next.interpreter.learn_owners(&owners), batch.has_more);
         if std::mem::take(&mut next.was_lost) {
             let detail = "the agent lost its position in PostgreSQL's log, and goes on at its end";
             found.records.push(Problem::LogLost.record(detail));
         }
+        auditing.names.learn_from(batch.lines.iter().flatten());
         for line in batch.lines {
             match line {
-                Ok(line) => next.interpreter.read(&line, &mut found),
+                Ok(line) => next.interpreter.read(&line, &mut redactor, &mut found),
                 Err(why) => found.push_counted(Problem::LogLost.record(why)),
             }
         }
@@ -241,6 +254,9 @@ impl Collector {
         if let Some(unsaved) = &mut shared.owners {
             unsaved.retain(|role, _| !owners.contains_key(role));
         }
+        shared
+            .requesters
+            .retain(|id, requester| owners.get(id) != Some(requester));
         shared.changed.extend(found.changed);
         shared.read_until_ms = next.interpreter.last_ms;
         if !is_full && !has_more {

@@ -173,7 +173,7 @@ mod tests {
             ("alice", Statement, "OTHER"),
             ("1", Statement, "OTHER"),
         ] {
-            let command = statements(text, true).remove(0).command;
+            let command = statements(text, true, &|_| true).remove(0).command;
             assert_eq!((command.kind, command.action.as_str()), (kind, action), "{text}");
         }
     }

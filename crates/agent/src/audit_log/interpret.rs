@@ -9,10 +9,12 @@ use serde::{Deserialize, Serialize};
 
 use super::command::{Command, Kind};
 use super::line::{Event, Line, PgauditEntry};
+use super::names::Redactor;
 use super::sql::{self, Statement};
-use super::{Owners, Problem, Record, Scope, own, settings, tenant_of};
+use super::{Owners, Problem, Record, Scope, own, runs_files, settings, tenant_of};
 use crate::postgres::identifiers::Ident;
 use crate::postgres::{REPLICATOR, STANDBY};
+use crate::schema::audited_tables::AUDIT_ROLE;
 
 /// A login's last session may outlive its expiry a little.
 const OWNER_KEPT_MS: i64 = 3_600_000;
@@ -42,6 +44,7 @@ pub(super) struct Interpreter {
     pub last_ms: i64,
     pub marks: own::Seen,
     sessions: BTreeMap<String, Session>,
+    /// Of personal logins by their role, and of operations by their id.
     owners: Owners,
     /// The operation that last enabled each role of a migration or a restore.
     operations: BTreeMap<String, String>,
@@ -71,19 +74,35 @@ struct Session {
 pub(super) struct Found {
     pub records: Vec<Record>,
     pub changed: HashMap<Scope, i64>,
-    /// The index and the count of each distinct refusal and gap.
+    /// The index and the count of each distinct refusal, gap and use of a table.
     repeats: HashMap<u64, (usize, u32)>,
 }
 
 impl Found {
     /// Counts equal records instead of repeating them, since any client can cause thousands.
     pub(super) fn push_counted(&mut self, record: Record) {
-        let who = (&record.role, &record.database, &record.client);
-        let key = hash((who, &record.action, &record.statement, &record.detail));
+        let who = (
+            &record.role,
+            &record.database,
+            &record.client,
+            &record.application_user,
+            &record.operation_id,
+        );
+        let key = hash((
+            who,
+            &record.action,
+            &record.object,
+            &record.statement,
+            &record.detail,
+        ));
         let (index, count) = self.repeats.entry(key).or_insert((self.records.len(), 0));
         *count += 1;
         match self.records.get_mut(*index) {
-            Some(first) => first.detail = format!("{} ({count} times)", record.detail),
+            Some(first) => {
+                first.detail = format!("{} ({count} times)", record.detail)
+                    .trim_start()
+                    .to_owned()
+            }
             None => self.records.push(record),
         }
     }
@@ -109,7 +128,7 @@ impl Interpreter {
         self.owners.len() > known
     }
 
-    pub(super) fn read(&mut self, line: &Line, found: &mut Found) {
+    pub(super) fn read(&mut self, line: &Line, redactor: &mut Redactor<'_>, found: &mut Found) {
         self.last_ms = line.time_ms;
         let event = match &line.lost {
             Some(why) => {
@@ -144,7 +163,7 @@ impl Interpreter {
         let mut session = known.unwrap_or_default();
         session.line_num = line.line_num;
         match is_authenticated {
-            true => self.read_sessions(line, event, &mut session, found),
+            true => self.read_sessions(line, event, &mut session, redactor, found),
             false if matches!(event, Event::Refused) => refuse_stranger(line, found),
             false => {}
         }
@@ -171,15 +190,31 @@ impl Interpreter {
         }
     }
 
-    fn read_sessions(&mut self, line: &Line, event: Event<'_>, session: &mut Session, found: &mut Found) {
+    fn read_sessions(
+        &mut self,
+        line: &Line,
+        event: Event<'_>,
+        session: &mut Session,
+        redactor: &mut Redactor<'_>,
+        found: &mut Found,
+    ) {
         let is_agent = session.is_own && line.user == own::SUPERUSER;
         // It tries what a tenant must not be able to do.
         let is_probe = session.is_own && is_application(&line.user);
         match event {
             Event::Authenticated(os_user) => session.os_user = printable(os_user.unwrap_or_default()),
-            Event::Authorized(application_name) => self.log_in(line, application_name, session, found),
+            Event::Authorized(application_name) => {
+                self.log_in(line, application_name, session, found);
+                // While the objects that this person may drop still exist.
+                if !session.is_own && is_fully_logged(&line.user) && !is_routine(&line.user) {
+                    redactor.refresh(&line.dbname, true);
+                }
+            }
             Event::Statement(text) => {
-                let statements = sql::statements(text, true);
+                let statements = match session.is_own || runs_files(&line.user) {
+                    true => redactor.trusted_statements(text),
+                    false => redactor.statements(&line.dbname, text, true, is_application(&line.user)),
+                };
                 session.logged = statements.iter().map(identity).collect();
                 session.logged_texts = HashSet::from([hash(text)]);
                 if is_agent {
@@ -193,24 +228,37 @@ impl Interpreter {
                 let Some(text) = line.message.strip_prefix(own::ANNOUNCED) else {
                     return;
                 };
-                let statements = sql::statements(text, true);
+                let statements = redactor.trusted_statements(text);
                 self.note_script(text, &statements, session);
                 record_all(&self.base(line, session), session, text, &statements, found);
             }
-            Event::Pgaudit(entry) => record_nested(self.base(line, session), &entry, session, found),
+            Event::Pgaudit(entry) if entry.is_access && !session.is_own => {
+                found.push_counted(access(self.base(line, session), &entry, redactor));
+            }
+            Event::Pgaudit(entry) if !entry.is_access => {
+                record_nested(self.base(line, session), &entry, session, redactor, found)
+            }
+            Event::Cascade(objects) => {
+                let base = self.base(line, session);
+                found.records.extend(objects.into_iter().map(|object| Record {
+                    kind: Kind::Ddl.name().to_owned(),
+                    action: "DROP CASCADE".to_owned(),
+                    object: printable(object),
+                    ..base.clone()
+                }));
+            }
             Event::Refused if !is_probe => {
-                let detail = sql::statements(&line.message, false).into_iter().next();
                 found.push_counted(Record {
                     kind: "refused".to_owned(),
-                    detail: detail.unwrap_or_default().text,
-                    ..failure(self.base(line, session), line)
+                    detail: redactor.message(line),
+                    ..failure(self.base(line, session), line, redactor)
                 });
             }
             Event::Failed if !session.is_own && is_fully_logged(&line.user) => {
                 found.records.push(Record {
                     kind: Kind::Statement.name().to_owned(),
                     detail: "it failed before it ran".to_owned(),
-                    ..failure(self.base(line, session), line)
+                    ..failure(self.base(line, session), line, redactor)
                 });
             }
             Event::Ambiguous => self.record_by_tag(line, session, found),
@@ -234,8 +282,7 @@ impl Interpreter {
         if let Some(operation) = self.operations.get(&line.user) {
             session.operation.clone_from(operation);
         }
-        let is_routine = is_application(&line.user) || [REPLICATOR, STANDBY].contains(&line.user.as_str());
-        if !session.is_own && !is_routine {
+        if !session.is_own && !is_routine(&line.user) {
             found.records.push(Record {
                 kind: "login".to_owned(),
                 action: "LOGIN".to_owned(),
@@ -280,7 +327,11 @@ impl Interpreter {
     fn base(&self, line: &Line, session: &Session) -> Record {
         let tenant = tenant_of(&line.user).or_else(|| tenant_of(&line.dbname));
         let login = Ident::parse_login(&line.user).and_then(|_| line.user.get(17..));
-        let person = match self.owners.get(&line.user) {
+        let person = match self
+            .owners
+            .get(&line.user)
+            .or_else(|| self.owners.get(&session.operation))
+        {
             Some((owner, _)) => owner.clone(),
             None if session.is_own || session.os_user.is_empty() => String::new(),
             None => format!("os:{}", session.os_user),
@@ -293,6 +344,10 @@ impl Interpreter {
             person,
             login_id: login.map(|digits| format!("l_{digits}")).unwrap_or_default(),
             operation_id: session.operation.clone(),
+            application_user: match is_application(&line.user) {
+                true => printable(&line.application_user()),
+                false => String::new(),
+            },
             client: line.remote_host.clone(),
             session: line.session_id.clone(),
             source: "postgres".to_owned(),
@@ -332,8 +387,8 @@ fn refuse_stranger(line: &Line, found: &mut Found) {
     });
 }
 
-fn failure(base: Record, line: &Line) -> Record {
-    let mut statements = sql::statements(&line.statement, false);
+fn failure(base: Record, line: &Line, redactor: &mut Redactor<'_>) -> Record {
+    let mut statements = redactor.statements(&line.dbname, &line.statement, false, false);
     // Which of several statements failed is not known, and each has a record already.
     let statement = statements.pop().filter(|_| statements.is_empty());
     let action = match &statement {
@@ -349,15 +404,40 @@ fn failure(base: Record, line: &Line) -> Record {
     }
 }
 
+/// A read or a write of an audited table.
+fn access(base: Record, entry: &PgauditEntry, redactor: &mut Redactor<'_>) -> Record {
+    let statements = redactor.statements(&base.database, &entry.text, false, true);
+    let texts: Vec<String> = statements.into_iter().map(|one| one.text).collect();
+    Record {
+        kind: "access".to_owned(),
+        action: printable(&entry.command),
+        object: printable(&entry.object),
+        statement: sql::without_middle(texts.join("; ")),
+        source: "pgaudit".to_owned(),
+        ..base
+    }
+}
+
 /// Records what pgaudit logged, except what PostgreSQL has just logged itself.
-fn record_nested(base: Record, entry: &PgauditEntry, session: &mut Session, found: &mut Found) {
+fn record_nested(
+    base: Record,
+    entry: &PgauditEntry,
+    session: &mut Session,
+    redactor: &mut Redactor<'_>,
+    found: &mut Found,
+) {
     let (text, this) = (entry.text.as_str(), hash((&entry.statement_id, &entry.text)));
     if std::mem::replace(&mut session.last_entry, this) == this || session.logged_texts.contains(&hash(text))
     {
         return;
     }
     // pgaudit cuts a text after the word "password".
-    let mut statements = sql::statements(text, !text.ends_with("<REDACTED>"));
+    let is_valid = !text.ends_with("<REDACTED>");
+    let mut statements = match session.is_own {
+        true => sql::statements(text, is_valid, &|_| true),
+        // A migration's block may have built this text from rows.
+        false => redactor.statements(&base.database, text, is_valid, runs_files(&base.role)),
+    };
     // Some versions repeat a whole script for each of its statements.
     if statements.len() > 1 {
         session.logged_texts.insert(hash(text));
@@ -418,6 +498,13 @@ fn record_all(base: &Record, session: &Session, text: &str, statements: &[Statem
             let detail = format!("a statement of {} changes {name}", base.role);
             Problem::LoggingChanged.record_from(record.clone(), detail)
         });
+        // A migration's marks are set again in its own transaction.
+        let unmarks = *kind == Kind::Role && !session.is_own && !runs_files(&base.role);
+        let tampering = tampering.or_else(|| {
+            let detail = format!("a statement of {} may change which tables are audited", base.role);
+            let names_role = unmarks && text.to_ascii_lowercase().contains(AUDIT_ROLE);
+            names_role.then(|| Problem::LoggingChanged.record_from(record.clone(), detail))
+        });
         for action in std::iter::once(action).chain(&statement.other_actions) {
             record.action.clone_from(action);
             found.records.extend(tenants.iter().map(|tenant| Record {
@@ -477,14 +564,19 @@ fn is_application(role: &str) -> bool {
     tenant_of(role).is_some() && matches!(role.get(14..), Some("_a" | "_b"))
 }
 
+/// Whether its logins are too common to record.
+fn is_routine(role: &str) -> bool {
+    is_application(role) || [REPLICATOR, STANDBY].contains(&role)
+}
+
 /// Whether all its statements are recorded, and not only its DDL.
 fn is_fully_logged(role: &str) -> bool {
     tenant_of(role).is_none() || Ident::parse_login(role).is_some()
 }
 
-/// The same for a statement as PostgreSQL logs it, and as pgaudit does.
+/// The same for a statement as PostgreSQL logs it, and as pgaudit does, whichever of its names are known.
 fn identity(statement: &Statement) -> u64 {
-    hash(statement.text.to_ascii_lowercase().split("password").next())
+    hash(statement.words.split(|word| word.contains("password")).next())
 }
 
 fn hash(value: impl Hash) -> u64 {

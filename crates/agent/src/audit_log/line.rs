@@ -23,7 +23,7 @@ const OTHER_TAGS: [&str; 6] = ["with", "values", "table", "end", "abort", "analy
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Line {
+pub(crate) struct Line {
     timestamp: String,
     #[serde(skip)]
     pub time_ms: i64,
@@ -40,6 +40,11 @@ pub(super) struct Line {
     error_severity: String,
     pub state_code: String,
     pub message: String,
+    pub detail: String,
+    pub hint: String,
+    pub context: String,
+    /// The session's own choice, when it wrote this line.
+    application_name: String,
     /// The statement that failed, for roles that log it.
     pub statement: String,
     func_name: String,
@@ -60,6 +65,8 @@ pub(super) enum Event<'a> {
     Ambiguous,
     FunctionCall,
     Pgaudit(PgauditEntry),
+    /// CASCADE drops these objects, as PostgreSQL describes them.
+    Cascade(Vec<&'a str>),
     Refused,
     /// A statement failed before it ran, and so was not logged.
     Failed,
@@ -73,13 +80,17 @@ pub(super) enum Event<'a> {
 }
 
 pub(super) struct PgauditEntry {
+    /// It is about an audited table, and not about DDL.
+    pub is_access: bool,
+    /// Such as "SELECT".
+    pub command: String,
     pub statement_id: String,
     pub object: String,
     pub text: String,
 }
 
 impl Line {
-    pub(super) fn parse(bytes: &[u8]) -> Option<Line> {
+    pub(crate) fn parse(bytes: &[u8]) -> Option<Line> {
         // A client can get bytes into the log that are not UTF-8.
         let mut line: Line = serde_json::from_str(&String::from_utf8_lossy(bytes)).ok()?;
         let time: DateTime = line.timestamp.get(..23)?.parse().ok()?;
@@ -88,18 +99,30 @@ impl Line {
     }
 
     /// Reads whose line it is from its start. PostgreSQL writes that before the message.
-    pub(super) fn parse_start(bytes: &[u8], why: String) -> Option<Line> {
+    pub(crate) fn parse_start(bytes: &[u8], why: String) -> Option<Line> {
         let end = memchr::memmem::find(bytes, b",\"message\":")?;
         let mut line = Line::parse(&[&bytes[..end], b"}".as_slice()].concat())?;
         line.lost = Some(why);
         Some(line)
     }
 
+    pub(crate) fn is_error(&self) -> bool {
+        matches!(self.error_severity.as_str(), "ERROR" | "FATAL")
+    }
+
+    /// The user that an application has put into `application_name`, as `user:` and the percent-encoded id.
+    pub(super) fn application_user(&self) -> String {
+        let encoded = self.application_name.strip_prefix("user:").unwrap_or_default();
+        percent_encoding::percent_decode_str(encoded)
+            .decode_utf8_lossy()
+            .into_owned()
+    }
+
     pub(super) fn ends_session(&self) -> bool {
         self.error_severity == "FATAL" || self.func_name == "log_disconnections"
     }
 
-    pub(super) fn is_logging_in(&self) -> bool {
+    pub(crate) fn is_logging_in(&self) -> bool {
         matches!(self.ps.as_str(), "authentication" | "startup")
     }
 
@@ -109,9 +132,10 @@ impl Line {
     }
 
     pub(super) fn event(&self) -> Event<'_> {
-        let event = match self.error_severity.as_str() {
-            "ERROR" | "FATAL" => self.error(),
-            _ => self.notice(),
+        let event = if self.is_error() {
+            self.error()
+        } else {
+            self.notice()
         };
         event.unwrap_or(Event::Other)
     }
@@ -142,12 +166,29 @@ impl Line {
             ("postgres.c", "exec_execute_message") => self.executed(message.strip_prefix("execute ")?),
             ("fastpath.c", "HandleFunctionRequest") => Event::FunctionCall,
             ("pgaudit.c", "log_audit_event") => {
-                let [_, statement_id, _, _, _, _, object, text] = csv(message).first_chunk::<8>()?.clone();
+                let [kind, statement_id, _, _, command, _, object, text] =
+                    csv(message).first_chunk::<8>()?.clone();
                 Event::Pgaudit(PgauditEntry {
+                    is_access: kind.ends_with("OBJECT"),
+                    command,
                     statement_id,
                     object,
                     text,
                 })
+            }
+            // Several objects are listed in the detail.
+            ("dependency.c", "reportDependentObjects") => {
+                let list = if self.detail.is_empty() {
+                    message
+                } else {
+                    &self.detail
+                };
+                Event::Cascade(
+                    list.split("drop cascades to ")
+                        .skip(1)
+                        .map(str::trim_end)
+                        .collect(),
+                )
             }
             ("pl_exec.c", "exec_stmt_raise") => Event::Raised,
             ("xlog.c", "StartupXLOG") if message.starts_with("database system was ") => Event::Started,

@@ -1,22 +1,23 @@
 //! Turns PostgreSQL's log into audit records, and sends them to the registry.
 //!
 //! ```text
-//! jsonlog ─► follow ─► line ─► interpret (sql, command) ─┬─► collector ─► spool ─► sync ─► the registry's leader
-//! settings and catalogs ─► watch, catalog ───────────────┘
+//! jsonlog ─► follow ─► line ─► interpret (sql, command, names) ─┬─► collector ─► spool ─► sync ─► the registry's leader
+//! settings and catalogs ─► watch, catalog ──────────────────────┘
 //! ```
 //! PostgreSQL's own logging is always on. pgaudit, where it is loaded, adds the DDL that runs inside functions and DO
-//! blocks. `own` tells the agent's sessions from those of a person who uses the same role.
+//! blocks, and the use of audited tables. `own` tells the agent's sessions from those of a person who uses the same role.
 
 mod catalog;
 mod collector;
 mod command;
 mod follow;
 mod interpret;
-mod line;
+pub(crate) mod line;
+mod names;
 pub(crate) mod own;
 pub(crate) mod settings;
 mod spool;
-mod sql;
+pub(crate) mod sql;
 mod sync;
 #[cfg(test)]
 mod tests;
@@ -39,8 +40,10 @@ use tracing::warn;
 
 pub use self::collector::Collector;
 pub(crate) use self::collector::{prepare, unread_files};
+pub(crate) use self::names::Names;
 pub use self::spool::Spool;
 pub use self::watch::Watcher;
+use crate::backup::roles::DUMP_ROLE;
 use crate::executor::StepExecutor;
 use crate::postgres::Instance;
 
@@ -167,6 +170,7 @@ pub(crate) struct Auditing {
     wants_pgaudit: AtomicBool,
     /// Whether the running server has loaded it.
     has_pgaudit: AtomicBool,
+    pub(crate) names: Names,
     shared: Mutex<Shared>,
 }
 
@@ -178,6 +182,8 @@ struct Shared {
     problems: BTreeMap<String, (String, i64)>,
     /// Those that are not saved yet. `None` until the registry has answered.
     owners: Option<Owners>,
+    /// Who started each operation, by its id, until that is saved.
+    requesters: Owners,
     /// When a logged statement last concerned each scope.
     changed: HashMap<Scope, i64>,
     /// The time of the last line that was read.
@@ -190,6 +196,17 @@ impl Auditing {
     /// A login may begin and end between two rounds.
     pub(crate) fn add_owners(&self, owners: Owners) {
         self.shared.lock().owners.get_or_insert_default().extend(owners);
+    }
+
+    /// Names a person in the records of an operation's step, which may take this long.
+    pub(crate) fn add_requester(&self, operation: &str, requester: &str, timeout: Duration) {
+        if !requester.is_empty() {
+            let (requesters, now) = (&mut self.shared.lock().requesters, now());
+            // An instance without an audit folder saves none.
+            requesters.retain(|_, (_, until)| *until >= now);
+            let until = now.plus_millis(timeout.as_millis() as u64);
+            requesters.insert(operation.to_owned(), (requester.to_owned(), until));
+        }
     }
 
     /// Records a problem, and reports it to the registry.
@@ -232,10 +249,23 @@ impl Auditing {
 }
 
 /// The tenant that a role or a database belongs to, by its name.
-fn tenant_of(name: &str) -> Option<TenantId> {
+pub(crate) fn tenant_of(name: &str) -> Option<TenantId> {
     let (id, suffix) = name.split_at_checked(14)?;
     let is_whole = suffix.is_empty() || suffix.starts_with('_');
     TenantId::parse(id).ok().filter(|_| is_whole)
+}
+
+/// Whether it is a role of a migration or a restore, which runs only the SQL of files.
+fn runs_files(role: &str) -> bool {
+    tenant_of(role).is_some()
+        && role
+            .get(14..)
+            .is_some_and(|end| end == "_mig" || end.starts_with("_new_"))
+}
+
+/// Whether Reeve logs in as this role to work in a tenant's database.
+pub(crate) fn is_reeves_role(role: &str) -> bool {
+    runs_files(role) || [own::SUPERUSER, DUMP_ROLE].contains(&role)
 }
 
 fn now_ms() -> i64 {

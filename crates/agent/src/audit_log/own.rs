@@ -138,7 +138,7 @@ pub(crate) fn announcement(script: &str) -> Option<String> {
     if !script.contains("PASSWORD '") {
         return None;
     }
-    let statements = sql::statements(script, true);
+    let statements = sql::statements(script, true, &|_| true);
     let changes = statements
         .iter()
         .filter(|one| one.command.kind != Kind::Statement);

@@ -7,12 +7,13 @@ use super::{AuditSettings, Auditing, Problem};
 use crate::postgres::Statement;
 use crate::postgres::config::files::{has_library, quote_setting};
 use crate::postgres::identifiers::{Ident, quoted};
+use crate::schema::audited_tables::AUDIT_ROLE;
 
 pub(super) const PRELOADED: &str = "shared_preload_libraries";
 const PGAUDIT: &str = "pgaudit";
 
 /// Written to postgresql.conf. Any other value is reported.
-pub(super) const WANTED: [(&str, &str); 17] = [
+pub(super) const WANTED: [(&str, &str); 18] = [
     ("logging_collector", "on"),
     ("log_destination", "jsonlog"),
     ("log_directory", "log"),
@@ -22,7 +23,8 @@ pub(super) const WANTED: [(&str, &str); 17] = [
     ("lc_messages", "C"),
     // Each line then names the function that wrote it, which no client can choose.
     ("log_error_verbosity", "verbose"),
-    ("log_min_messages", "warning"),
+    // A notice lists what CASCADE drops.
+    ("log_min_messages", "notice"),
     ("log_connections", "on"),
     ("log_disconnections", "on"),
     ("log_statement", "ddl"),
@@ -30,6 +32,7 @@ pub(super) const WANTED: [(&str, &str); 17] = [
     // Each line then has the tag of the running command.
     ("update_process_title", "on"),
     ("pgaudit.log", "ddl,role"),
+    ("pgaudit.role", AUDIT_ROLE),
     ("pgaudit.log_parameter", "off"),
     ("pgaudit.log_statement", "on"),
 ];

@@ -1,4 +1,4 @@
-//! Splits SQL into statements, replaces their literals by `?`, and removes comments.
+//! Splits SQL into statements, replaces their literals and unknown names by `?`, and removes comments.
 //!
 //! The log does not show a session's `standard_conforming_strings`, which decides whether `\'` ends a string. Text with
 //! such a pair is read both ways, and only what is code in both is kept.
@@ -31,7 +31,11 @@ pub(super) struct Statement {
     pub range: Range<usize>,
     /// Part of it is a literal in the other reading.
     pub is_ambiguous: bool,
+    pub has_unknown_name: bool,
 }
+
+/// Whether a keyword or a name, with its quotes if it has any, may be shown.
+type IsKnown<'a> = &'a dyn Fn(&str) -> bool;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Class {
@@ -46,7 +50,7 @@ enum Class {
 }
 
 /// `is_valid`: PostgreSQL has parsed this very text, which rules out a reading that leaves a quote open.
-pub(super) fn statements(text: &str, is_valid: bool) -> Vec<Statement> {
+pub(super) fn statements(text: &str, is_valid: bool, is_known: IsKnown<'_>) -> Vec<Statement> {
     let is_possible =
         |escapes: &bool| !is_valid || tokens(text, *escapes).all(|(class, _)| class != Class::Unfinished);
     let readings: Vec<bool> = match text.contains("\\'") {
@@ -54,11 +58,11 @@ pub(super) fn statements(text: &str, is_valid: bool) -> Vec<Statement> {
         false => vec![false],
     };
     if let [escapes] = readings[..] {
-        return split(text, escapes, &[]);
+        return split(text, escapes, &[], is_known);
     }
-    let mut all = split(text, false, &hidden(text, true));
+    let mut all = split(text, false, &hidden(text, true), is_known);
     let starts: HashSet<usize> = all.iter().map(|one| one.range.start).collect();
-    let others = split(text, true, &hidden(text, false)).into_iter();
+    let others = split(text, true, &hidden(text, false), is_known).into_iter();
     all.extend(others.filter(|one| !starts.contains(&one.range.start)));
     all
 }
@@ -72,7 +76,7 @@ fn hidden(text: &str, escapes: bool) -> Vec<bool> {
     hidden
 }
 
-fn split(text: &str, escapes: bool, hidden: &[bool]) -> Vec<Statement> {
+fn split(text: &str, escapes: bool, hidden: &[bool], is_known: IsKnown<'_>) -> Vec<Statement> {
     let (mut all, mut builder) = (Vec::new(), Builder::default());
     for (class, range) in tokens(text, escapes) {
         let token = &text[range.clone()];
@@ -85,7 +89,8 @@ fn split(text: &str, escapes: bool, hidden: &[bool]) -> Vec<Statement> {
             let is_hidden = hidden
                 .get(range.clone())
                 .is_some_and(|bytes| bytes.contains(&true));
-            builder.add(class, token, range, is_hidden);
+            let is_unknown = matches!(class, Class::Word | Class::QuotedName) && !is_known(token);
+            builder.add(class, token, range, is_hidden, is_unknown);
         }
     }
     all.extend(builder.finish());
@@ -120,12 +125,13 @@ struct Builder {
 }
 
 impl Builder {
-    fn add(&mut self, class: Class, token: &str, range: Range<usize>, is_hidden: bool) {
+    fn add(&mut self, class: Class, token: &str, range: Range<usize>, is_hidden: bool, is_unknown: bool) {
         let is_word = |word: &str| class == Class::Word && token.eq_ignore_ascii_case(word);
         let is_literal =
             matches!(class, Class::Literal | Class::Unfinished) || is_word("true") || is_word("false");
         self.statement.is_ambiguous |= is_hidden && !is_literal;
-        let shown = match is_literal || is_hidden || self.is_value {
+        self.statement.has_unknown_name |= is_unknown && !self.is_value;
+        let shown = match is_literal || is_hidden || is_unknown || self.is_value {
             true => "?",
             false => token,
         };
@@ -219,7 +225,7 @@ impl Builder {
 }
 
 /// Keeps the start and the end of a text that is too long.
-fn without_middle(text: String) -> String {
+pub(super) fn without_middle(text: String) -> String {
     if text.len() <= TEXT_BYTES_MAX {
         return text;
     }
@@ -232,7 +238,7 @@ fn without_middle(text: String) -> String {
 }
 
 /// Replaces what could move a terminal's cursor or reorder its text.
-pub(super) fn visible(c: char) -> char {
+pub(crate) fn visible(c: char) -> char {
     match c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
         true => char::REPLACEMENT_CHARACTER,
         false => c,
@@ -364,6 +370,10 @@ fn number(text: &[u8]) -> usize {
 mod tests {
     use super::*;
 
+    fn statements(text: &str, is_valid: bool) -> Vec<Statement> {
+        super::statements(text, is_valid, &|token| !token.contains("Lan"))
+    }
+
     fn redacted(text: &str) -> String {
         let all: Vec<String> = statements(text, true).into_iter().map(|one| one.text).collect();
         all.join(" | ")
@@ -379,6 +389,7 @@ mod tests {
             (r"SELECT E'a\'; b', e'\\', c", "SELECT ?, ?, c"),
             ("SELECT E'a' -- c\n 'b\\' hidden', d", "SELECT ?, d"),
             ("SELECT 'a' x, 'b' 'c'", "SELECT ? x, ?"),
+            ("SELECT a = Lan, b = \"Lan Vu\", c", "SELECT a = ?, b = ?, c"),
             (
                 "SELECT $$a'$$, $t$ $$ é $t$, a$b$, $1, $ x",
                 "SELECT ?, ?, a$b$, $1, $ x",

@@ -137,9 +137,10 @@ impl Member {
 
     fn collect(&mut self) {
         let logs = self.path("log");
+        let catalog = |_: &str| "a b c d e f g h i j note".split(' ').map(str::to_owned).collect();
         while self
             .collector
-            .round_in(&|| logs.clone(), self.current, &self.auditing)
+            .round_in(&|| logs.clone(), self.current, &catalog, &self.auditing)
         {}
     }
 

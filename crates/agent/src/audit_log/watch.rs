@@ -14,6 +14,7 @@ use super::interpret::printable;
 use super::settings::{self, EVERY_STATEMENT, FAILED_STATEMENTS, PRELOADED, WANTED};
 use crate::executor::StepExecutor;
 use crate::postgres::{Error, Instance, Mode};
+use crate::schema::audited_tables::AUDIT_ROLE;
 
 const CHECK_EVERY: Duration = Duration::from_secs(5);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
@@ -33,6 +34,7 @@ const IN_CATALOG: &str = "SELECT lower(split_part(v, '=', 1)), \
 const ROLES: &str = "SELECT r.rolname::text, coalesce($1 = ANY (s.setconfig) AND (r.rolname !~ '^t_' OR $2 = ANY (s.setconfig)), false) \
     FROM pg_authid r LEFT JOIN pg_db_role_setting s ON s.setrole = r.oid AND s.setdatabase = 0 \
     WHERE r.rolcanlogin AND (r.rolsuper AND r.rolname !~ '^t_' OR r.rolname ~ '^t_[0-9a-f]{12}_r[ow][0-9a-f]{12}$')";
+const HAS_AUDITED_TABLES: &str = "SELECT EXISTS (SELECT FROM pg_shdepend WHERE refclassid = 'pg_authid'::regclass AND refobjid = to_regrole($1))";
 
 /// Looks for what the log cannot show.
 pub struct Watcher {
@@ -104,6 +106,14 @@ impl Watcher {
         reopen_removed_log(&host).await?;
 
         let mut wrong = wrong_settings(&host).await?;
+        if !settings::has_pgaudit(&loaded)
+            && sqlx::query_scalar(HAS_AUDITED_TABLES)
+                .bind(AUDIT_ROLE)
+                .fetch_one(&host)
+                .await?
+        {
+            wrong.insert("a channel audits tables on this server, which runs without pgaudit".to_owned());
+        }
         let roles = sqlx::query_as(ROLES)
             .bind(EVERY_STATEMENT)
             .bind(FAILED_STATEMENTS);

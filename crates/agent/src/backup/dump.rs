@@ -101,7 +101,7 @@ impl Server {
             ])
             .args(args);
         command.env("PGOPTIONS", SessionSettings::unprivileged(self.major).text());
-        let (program, _, stdout) = Program::spawn(&mut command)?;
+        let (program, _, stdout) = Program::spawn(&mut command, host.auditing().names.clone())?;
         Ok((program, stdout))
     }
 }

@@ -20,7 +20,7 @@ use crate::failpoint::{self, Failpoint};
 use crate::postgres::Error;
 use crate::postgres::identifiers::tenants_own;
 use crate::schema::ledger::Ledger;
-use crate::schema::{baseline, privileges};
+use crate::schema::{audited_tables, baseline, privileges};
 use crate::steps::migrate::channel;
 use crate::steps::{Context, Outcome, Proof, StepResult};
 
@@ -138,6 +138,7 @@ async fn prepare_for_use(
         let setup = channel(context)
             .await
             .map_or(Layout::Numbered.into(), |channel| channel.setup.clone());
+        audited_tables::prepare(context.host, &setup).await?;
         if restore::privileges::options(entries).is_none() {
             privileges::prepare(context.host, session, tenant, &setup).await?;
         }

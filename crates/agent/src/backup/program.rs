@@ -6,25 +6,11 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::task::JoinHandle;
 
+use crate::audit_log::Names;
 use crate::postgres::{Error, Instance};
 
 const LINE_BYTES_MAX: u64 = 1_024;
 const SHOWN_CHARS_MAX: usize = 200;
-/// A message from the server that has one of these names objects. Any other may quote a row.
-const ABOUT_OBJECTS: [&str; 12] = [
-    "does not exist",
-    "already exists",
-    "permission denied",
-    "must be superuser",
-    "must be owner",
-    "violates",
-    "could not create unique index",
-    "unrecognized configuration parameter",
-    "canceling statement",
-    "terminating connection",
-    "out of shared memory",
-    "No space left on device",
-];
 
 /// A running program. Dropping it kills the program.
 pub(super) struct Program {
@@ -54,7 +40,10 @@ pub(super) fn command(host: &Instance, program: &str) -> Command {
 }
 
 impl Program {
-    pub(super) fn spawn(command: &mut Command) -> Result<(Program, ChildStdin, ChildStdout), Error> {
+    pub(super) fn spawn(
+        command: &mut Command,
+        names: Names,
+    ) -> Result<(Program, ChildStdin, ChildStdout), Error> {
         command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -78,7 +67,7 @@ impl Program {
                 .read_until(b'\n', &mut line)
                 .await
             {
-                failure.observe(&String::from_utf8_lossy(&line));
+                failure.observe(&String::from_utf8_lossy(&line), &names);
                 line.clear();
             }
             failure
@@ -101,8 +90,10 @@ impl Program {
 }
 
 impl Failure {
-    fn observe(&mut self, line: &str) {
-        let Some((_, text)) = line.trim_end().split_once(": ") else {
+    fn observe(&mut self, line: &str, names: &Names) {
+        // A line that does not begin with the program's name continues a message from the server.
+        let own = line.trim_end().split_once(": ");
+        let Some((_, text)) = own.filter(|(program, _)| program.starts_with("pg_")) else {
             return;
         };
         let shown = |text: &str| {
@@ -114,21 +105,12 @@ impl Failure {
         let from_server = text.split_once("ERROR:  ").map(|(_, message)| message);
         if let Some(message) = from_server.filter(|_| !self.is_rejection) {
             self.is_rejection = true;
-            self.message = shown(without_values(message));
+            self.message = shown(&names.with(|known| known.message("", message)));
         } else if !self.message.is_empty() {
             // What follows the first error may quote rows.
         } else if let Some(message) = text.strip_prefix("error: ") {
             self.message = shown(message);
         }
-    }
-}
-
-/// A message from the server, if it is of a kind that quotes no row.
-pub(super) fn without_values(message: &str) -> &str {
-    let before_value = message.split_once(": \"").map_or(message, |(start, _)| start);
-    match ABOUT_OBJECTS.iter().any(|words| before_value.contains(words)) {
-        true => before_value,
-        false => "PostgreSQL rejected it; the reason may quote a row, and is in PostgreSQL's log",
     }
 }
 
@@ -144,7 +126,9 @@ mod tests {
 
     fn failure(stderr: &str) -> Failure {
         let mut failure = Failure::default();
-        stderr.lines().for_each(|line| failure.observe(line));
+        let names = Names::default();
+        names.add(["app"]);
+        stderr.lines().for_each(|line| failure.observe(line, &names));
         failure
     }
 

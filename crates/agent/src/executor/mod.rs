@@ -428,6 +428,9 @@ impl StepExecutor {
         if key.step == 0 && key.attempt == 1 {
             mutant::panic_if_active(mutant::PANIC_IN_STEP);
         }
+        self.host
+            .auditing()
+            .add_requester(&key.operation_id, &order.requester, limit);
         let work = self.run_with_retries(kind, order, &tenant, undo, limit, &progress);
         let result = tokio::select! {
             result = own::for_operation(&key.operation_id, work) => result,

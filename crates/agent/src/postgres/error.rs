@@ -117,7 +117,9 @@ impl From<sqlx::Error> for Error {
             return Error::retry("CONNECTION", "PostgreSQL does not answer: see its log");
         };
         let code = db_error.code().map(|c| c.into_owned()).unwrap_or_default();
-        refused(code, db_error.table())
+        // RAISE can put any text into that field.
+        let is_raised = db_error.try_downcast_ref().is_some_and(super::redact::is_raised);
+        refused(code, db_error.table().filter(|_| !is_raised))
     }
 }
 

@@ -15,6 +15,7 @@ mod logins;
 pub(crate) mod members;
 mod mode;
 mod process;
+pub(crate) mod redact;
 mod scram;
 mod sessions;
 mod standby;

@@ -2,21 +2,27 @@
 //!
 //! The message is stored in the registry and shown to operators, who may not be allowed to see a tenant's rows.
 
+use reeve_domain::redact::{Allowlist, WITHHELD};
 use reeve_schema::{Action, File, Statement};
+use sqlx::PgConnection;
 use sqlx::postgres::{PgDatabaseError, PgErrorPosition};
 
-use crate::postgres::Error;
+use crate::postgres::{Error, redact};
 
-const WITHHELD: &str = "[value withheld]";
 /// Connections, resources and shutdowns: the file is not at fault, and the general message says what to do.
 const SERVER_CLASSES: [&str; 3] = ["08", "53", "57"];
 /// In a migration it is the file's own transaction that uses the object, so a retry would fail the same way.
 const IN_USE: &str = "55006";
-/// Classes whose DETAIL and HINT name objects and never rows.
+/// Classes whose DETAIL and HINT name objects. Others list a row's values.
 const OBJECT_CLASSES: [&str; 6] = ["0A", "25", "2B", "3F", "42", "55"];
 
-/// Describes the failure of a statement, or of the file's commit.
-pub(super) fn describe(error: sqlx::Error, file: &File, statement: Option<&Statement>) -> Error {
+/// Describes the failure of a statement, or of the file's commit. It may roll the session's transaction back.
+pub(super) async fn describe(
+    session: &mut PgConnection,
+    error: sqlx::Error,
+    file: &File,
+    statement: Option<&Statement>,
+) -> Error {
     let refusal = error.as_database_error();
     let refusal = refusal.and_then(|refusal| refusal.try_downcast_ref::<PgDatabaseError>());
     let location = match statement {
@@ -26,9 +32,10 @@ pub(super) fn describe(error: sqlx::Error, file: &File, statement: Option<&State
         }
         None => file.path.clone(),
     };
-    let message = refusal
-        .filter(|refusal| !is_in(refusal.code(), &SERVER_CLASSES))
-        .map(|refusal| message(refusal, file));
+    let message = match refusal.filter(|refusal| !is_in(refusal.code(), &SERVER_CLASSES)) {
+        Some(refusal) => Some(safe_message(session, refusal, file).await),
+        None => None,
+    };
     let general = Error::from(error);
     let described = match message {
         Some(message) if general.is_permanent() || general.code() == IN_USE => {
@@ -61,61 +68,44 @@ fn copy_row(context: &str) -> Option<usize> {
     rest.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
 }
 
-fn message(refusal: &PgDatabaseError, file: &File) -> String {
-    let code = refusal.code();
-    let is_raised = matches!(refusal.routine(), Some("exec_stmt_raise" | "exec_stmt_assert"));
+/// Reads the catalog only if the file's own words are not enough.
+async fn safe_message(session: &mut PgConnection, refusal: &PgDatabaseError, file: &File) -> String {
+    let source = String::from_utf8_lossy(&file.bytes);
+    let mut known = redact::names_of(refusal, &source);
+    let mut shown = message(refusal, &source, &known);
+    if shown.contains(WITHHELD) && !redact::is_raised(refusal) {
+        let _ = sqlx::raw_sql("ROLLBACK").execute(&mut *session).await;
+        known.add_names(redact::catalog_names(session).await.unwrap_or_default());
+        shown = message(refusal, &source, &known);
+    }
+    if shown.contains(WITHHELD) {
+        shown.push_str("; `reeve tenant errors` shows it in full");
+    }
+    shown
+}
+
+fn message(refusal: &PgDatabaseError, source: &str, known: &Allowlist) -> String {
+    let (code, is_raised) = (refusal.code(), redact::is_raised(refusal));
+    let would_hide_rows = super::row_security::would_hide_rows(refusal);
     let mut message = match is_raised {
-        true if super::row_security::would_hide_rows(refusal) => {
+        true if would_hide_rows => {
             "the block turns forced row-level security on and then writes rows".to_owned()
         }
-        true => constant_part(refusal.message(), &String::from_utf8_lossy(&file.bytes)),
-        false => without_values(code, refusal.message()),
+        true => Allowlist::raised(refusal.message(), source),
+        false => known.message(code, refusal.message()),
     };
     message.push_str(&format!(" (SQLSTATE {code})"));
-    if super::row_security::would_hide_rows(refusal) {
+    if would_hide_rows {
         message.push_str(
             "; the statement would miss rows. To reach all rows, put it between ALTER TABLE ... NO FORCE and FORCE ROW LEVEL \
              SECURITY. If it is meant to see only what the policies allow, put SET row_security = on before it",
         );
     } else if !is_raised && is_in(code, &OBJECT_CLASSES) {
         for (label, text) in [("DETAIL", refusal.detail()), ("HINT", refusal.hint())] {
-            message.extend(text.map(|text| format!(" {label}: {text}")));
+            message.extend(text.map(|text| format!(" {label}: {}", known.message(code, text))));
         }
     }
-    message.replace(char::is_control, " ")
-}
-
-/// PostgreSQL quotes the offending value in data exceptions, and the offending token in syntax errors.
-fn without_values(code: &str, message: &str) -> String {
-    if code == "42601"
-        && let Some((start, token)) = message.split_once(" at or near ")
-        && token.contains('\'')
-    {
-        return format!("{start} at or near {WITHHELD}");
-    }
-    if !code.starts_with("22") || message.starts_with("missing data for column") {
-        return message.to_owned();
-    }
-    let quoted = message.find('"').zip(message.rfind('"'));
-    // In `invalid input value for enum "Shift": "x"` the first quotes hold a type's name.
-    let colon = message.find(": ");
-    let colon = colon.filter(|at| message.starts_with("invalid input") || !message[..*at].contains('"'));
-    match (colon, quoted) {
-        (Some(at), _) => format!("{}: {WITHHELD}", &message[..at]),
-        (None, Some((first, last))) => format!("{}{WITHHELD}{}", &message[..first], &message[last + 1..]),
-        (None, None) => message.to_owned(),
-    }
-}
-
-/// The words at the start of a `RAISE` message that a string in the file starts with; the rest may come from rows.
-fn constant_part(message: &str, source: &str) -> String {
-    let is_constant = |text: &str| source.contains(&format!("'{}", text.replace('\'', "''")));
-    if is_constant(message) {
-        return message.to_owned();
-    }
-    let word_ends = message.match_indices(' ').map(|(at, _)| at + 1).take(64);
-    let end = word_ends.take_while(|end| is_constant(&message[..*end])).last();
-    format!("{}{WITHHELD}", &message[..end.unwrap_or(0)])
+    message
 }
 
 fn is_in(code: &str, classes: &[&str]) -> bool {

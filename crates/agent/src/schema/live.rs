@@ -41,10 +41,6 @@ impl Change<'_> {
     pub(crate) fn is_of(&self, checkpoint: &Checkpoint) -> bool {
         (self.version, self.down.is_some()) == (checkpoint.version, checkpoint.down)
     }
-
-    fn describe(&self, error: sqlx::Error, statement: Option<&Statement>) -> Error {
-        failure::describe(error, self.file(), statement)
-    }
 }
 
 /// Runs files in a session of the migration role.
@@ -145,7 +141,7 @@ impl LiveRunner<'_> {
             if let Err(error) = repeated
                 && !self.runner.is_harmless(setting, &error)
             {
-                return Err(change.describe(error, Some(setting)));
+                return Err(self.describe(change, error, Some(setting)).await);
             }
         }
         self.apply_units(change, checkpoint).await
@@ -214,7 +210,9 @@ impl LiveRunner<'_> {
                     .runner
                     .execute(format!("{end}{}; COMMIT", next.update()))
                     .await;
-                committed.map_err(|error| change.describe(error, unit.statements.last()))?;
+                if let Err(error) = committed {
+                    return Err(self.describe(change, error, unit.statements.last()).await);
+                }
             }
             (Err(error), [statement]) if unit.begin.is_none() && NEEDS_COMMIT.contains(&error.code()) => {
                 self.execute("ROLLBACK").await?;
@@ -258,12 +256,12 @@ impl LiveRunner<'_> {
                 self.execute(&checkpoint.update()).await?;
             }
             Interruption::Unknown if error.as_database_error().is_some() => {
-                let error = change.describe(error, Some(statement));
+                let error = self.describe(change, error, Some(statement)).await;
                 return Err(Error::permanent("HALF_APPLIED", error));
             }
             _ => {}
         }
-        Err(change.describe(error, Some(statement)))
+        Err(self.describe(change, error, Some(statement)).await)
     }
 
     async fn settle_indexes(&mut self, checkpoint: &mut Checkpoint) -> Result<(), Error> {
@@ -287,7 +285,7 @@ impl LiveRunner<'_> {
                 Err(error) if may_fail && self.runner.is_harmless(statement, &error) => {
                     self.execute("ROLLBACK TO reeve_statement").await?;
                 }
-                Err(error) => return Err(change.describe(error, Some(statement))),
+                Err(error) => return Err(self.describe(change, error, Some(statement)).await),
             }
         }
         Ok(())
@@ -301,14 +299,13 @@ impl LiveRunner<'_> {
         has_checkpoint: bool,
     ) -> Result<(), Error> {
         let (setup, migration) = (self.runner.setup.clone(), change.migration);
-        let whole_file = |error| change.describe(error, None);
         // Deferred triggers run with the file's settings; the records are written without them.
         let reset = format!(
             "SET CONSTRAINTS ALL IMMEDIATE; RESET ALL; {}; {}",
             self.runner.set_role,
             self.set_lock_timeout()
         );
-        self.runner.execute(reset).await.map_err(whole_file)?;
+        self.runner.execute_for(change.file(), reset).await?;
         let (history_row, ledger_row) = match change.down {
             None => (
                 history::record(&setup, migration, took),
@@ -332,12 +329,21 @@ impl LiveRunner<'_> {
             sql.push(checkpoint::DELETE.to_owned());
         }
         sql.push(privileges::grant_statements(&setup));
-        self.runner.execute(sql.join(";\n")).await.map_err(whole_file)?;
+        self.runner.execute_for(change.file(), sql.join(";\n")).await?;
         if change.is_last {
             let checked = privileges::check_policies(self.runner.session, self.tenant.as_str(), &setup).await;
             checked.map_err(|error| error.of(&change.file().path))?;
         }
-        self.runner.execute("COMMIT".to_owned()).await.map_err(whole_file)
+        self.runner.execute_for(change.file(), "COMMIT".to_owned()).await
+    }
+
+    async fn describe(
+        &mut self,
+        change: &Change<'_>,
+        error: sqlx::Error,
+        statement: Option<&Statement>,
+    ) -> Error {
+        failure::describe(self.runner.session, error, change.file(), statement).await
     }
 
     async fn roll_back_and_wait(&mut self, error: Error, began: Instant) -> Result<(), Error> {

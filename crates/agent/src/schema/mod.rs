@@ -3,6 +3,7 @@
 //! Files run in a session of the tenant's migration role, never in a superuser session: `SET ROLE` is no sandbox,
 //! because a trigger may `RESET ROLE`.
 
+pub(crate) mod audited_tables;
 pub(crate) mod baseline;
 pub(crate) mod checkpoint;
 pub(crate) mod extensions;

@@ -150,6 +150,10 @@ fn parse(listing: &SchemaChannel, chunks: &Chunks) -> Result<Channel, Error> {
         "deny" => Some(WithoutPolicies::Deny),
         _ => None,
     };
+    setup.audited_tables = listing
+        .options
+        .as_ref()
+        .map(|options| options.audited_tables.clone());
     let parse_one = |kind, listed: &SchemaMigration| {
         let file = listed.file.as_ref();
         let file = file.ok_or_else(|| invalid(format!("migration {} has no file", listed.name)))?;

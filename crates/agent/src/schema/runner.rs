@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use reeve_domain::TenantId;
 use reeve_schema::roles::TENANT;
-use reeve_schema::{Action, Migration, Setup, Statement, history};
+use reeve_schema::{Action, File, Migration, Setup, Statement, history};
 use sqlx::PgConnection;
 
 use super::extensions::Created;
@@ -90,14 +90,13 @@ impl<'a> Runner<'a> {
         ledger_rows: String,
     ) -> Result<(), Error> {
         let began = Instant::now();
-        let whole_file = |error| failure::describe(error, &migration.file, None);
         self.in_transaction = migration.up.in_transaction;
         let mut start = match self.in_transaction {
             true => "BEGIN".to_owned(),
             false => ledger::record_start(migration),
         };
         start.extend(self.setup.set_search_path().map(|sql| format!("; {sql}")));
-        self.execute(start).await.map_err(whole_file)?;
+        self.execute_for(&migration.file, start).await?;
 
         let statements = &migration.up.statements;
         // Releasing a savepoint of ours would release the file's own.
@@ -106,8 +105,9 @@ impl<'a> Runner<'a> {
             // SET TRANSACTION is refused inside a savepoint.
             let is_guarded = !has_savepoints
                 && (matches!(statement.action, Action::Optional) || !starts_with(statement, "SET"));
-            let result = self.run(migration, statement, is_guarded).await;
-            result.map_err(|error| failure::describe(error, &migration.file, Some(statement)))?;
+            if let Err(error) = self.run(migration, statement, is_guarded).await {
+                return Err(failure::describe(self.session, error, &migration.file, Some(statement)).await);
+            }
         }
 
         let mut finish = Vec::new();
@@ -119,7 +119,7 @@ impl<'a> Runner<'a> {
             "SET CONSTRAINTS ALL IMMEDIATE; RESET ALL; {}",
             self.set_role
         ));
-        self.execute(finish.join("; ")).await.map_err(whole_file)?;
+        self.execute_for(&migration.file, finish.join("; ")).await?;
         let mut record = Vec::new();
         if let Some(row) = history::record(&self.setup, migration, began.elapsed()) {
             // The file may have dropped the table.
@@ -130,7 +130,7 @@ impl<'a> Runner<'a> {
             record.push("SET LOCAL synchronous_commit = off".to_owned());
         }
         record.extend([ledger_rows, "COMMIT".to_owned()]);
-        self.execute(record.join(";\n")).await.map_err(whole_file)?;
+        self.execute_for(&migration.file, record.join(";\n")).await?;
         self.reset().await
     }
 
@@ -208,6 +208,14 @@ impl<'a> Runner<'a> {
             copy.send(piece).await?;
         }
         copy.finish().await.map(drop)
+    }
+
+    /// Runs SQL whose failure is the whole file's, such as its commit.
+    pub(super) async fn execute_for(&mut self, file: &File, sql: String) -> Result<(), Error> {
+        match self.execute(sql).await {
+            Ok(()) => Ok(()),
+            Err(error) => Err(failure::describe(self.session, error, file, None).await),
+        }
     }
 
     /// Uses the simple query protocol only: `DISCARD ALL` would invalidate cached prepared statements.

@@ -21,7 +21,7 @@ use crate::schema::ledger::{self, Ledger};
 use crate::schema::live::{Change, LiveRunner};
 use crate::schema::lock_retry::{LockLimits, LockRetry};
 use crate::schema::runner::Runner;
-use crate::schema::{Channel, extensions, privileges};
+use crate::schema::{Channel, audited_tables, extensions, privileges};
 
 const HALF_APPLIED: &str = "HALF_APPLIED";
 /// How long the undo waits to drop an invalid index. What it cannot drop, the next migration drops.
@@ -94,11 +94,27 @@ struct Migrator<'a> {
 impl Migrator<'_> {
     async fn advance(&mut self) -> StepResult {
         match self.next().await {
-            Ok(complete) => self.report(complete).await,
+            Ok(false) => self.report(false).await,
+            Ok(true) => self.complete().await,
             Err(error) if error.is_permanent() => Err(self.mark_half_applied(error).await),
             // Under its own code a lost connection costs no try, and a file that crashes the server would run for ever.
             Err(error) => Err(Error::retry("STEP_FAILED", error)),
         }
+    }
+
+    async fn complete(&mut self) -> StepResult {
+        let (host, channel) = (self.context.host, self.channel);
+        let is_newest = self.order.target_version as usize == channel.versions.len();
+        let warnings = match audited_tables::settle(host, self.session(), &channel.setup, is_newest).await {
+            Ok(audited) => audited.warnings(),
+            Err(error) if self.lines.is_empty() => return Err(error.of("marking the audited tables")),
+            // The new version must be reported first. The next attempt only marks the tables.
+            Err(_) => return self.report(false).await,
+        };
+        Ok(match self.report(true).await? {
+            Outcome::Done(proof) => Outcome::Done(proof.with_warnings(&warnings)),
+            Outcome::AlreadyTrue(proof) => Outcome::AlreadyTrue(proof.with_warnings(&warnings)),
+        })
     }
 
     async fn clean_up(&mut self) -> StepResult {

@@ -11,7 +11,7 @@ use crate::postgres::Error;
 use crate::postgres::identifiers::Ident;
 use crate::schema::ledger::Ledger;
 use crate::schema::runner::Runner;
-use crate::schema::{Channel, extensions, folders, pending, privileges, templates};
+use crate::schema::{Channel, audited_tables, extensions, folders, pending, privileges, templates};
 
 /// Skipped files that a step's report names.
 const SKIPPED_SHOWN_MAX: usize = 20;
@@ -22,6 +22,7 @@ pub(super) struct Progress {
     applied: usize,
     /// One line for each file that needs a later version than the tenant's.
     skipped: Vec<String>,
+    warnings: Vec<String>,
 }
 
 impl Progress {
@@ -29,6 +30,7 @@ impl Progress {
         proof
             .lines
             .extend(self.skipped.into_iter().take(SKIPPED_SHOWN_MAX));
+        let proof = proof.with_warnings(&self.warnings);
         match self.applied {
             0 => Outcome::AlreadyTrue(proof),
             _ => Outcome::Done(proof),
@@ -121,6 +123,11 @@ async fn apply_versions(
     let mut progress = apply_unversioned(&mut runner, &ledger, repeatables, is_newest).await?;
     progress.applied += pending.len();
     privileges::grant(session, &channel.setup).await?;
+    let audited = audited_tables::settle(context.host, session, &channel.setup, is_newest).await?;
+    if let Some(why) = audited.missing_tables() {
+        return Err(Error::permanent("UNUSABLE", why));
+    }
+    progress.warnings = audited.warnings();
     Ok(Some(progress))
 }
 

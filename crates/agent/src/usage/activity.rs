@@ -3,15 +3,16 @@
 use std::time::Duration;
 
 use reeve_domain::TenantId;
-use reeve_domain::usage::redact::redact;
+use reeve_domain::redact::Allowlist;
 use reeve_proto::v1::{ActivityQuestion, DatabaseSession, MemberActivity, StatementStatistics};
 use sqlx::Row;
 
-use super::unsigned;
-use crate::postgres::{Error, Instance, Mode};
+use super::{errors, unsigned};
+use crate::postgres::{Error, Instance, Mode, redact};
 
 /// The registry waits no longer.
 const TIMEOUT: Duration = Duration::from_secs(4);
+const NAMES_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The statements of the agent and of backups are not shown. A blocker in another database is shown only by its pid.
 const SESSIONS: &str = "
@@ -50,6 +51,13 @@ pub(super) async fn answer(host: &Instance, question: &ActivityQuestion) -> Memb
     let work = async {
         let tenant = TenantId::parse(&question.tenant_id).map_err(|error| error.to_string())?;
         match question.cancel_pid {
+            _ if question.errors => {
+                let found = errors::find(host, tenant).await;
+                Ok(MemberActivity {
+                    logged_errors: Some(found.map_err(|error| error.to_string())?),
+                    ..Default::default()
+                })
+            }
             0 => activity(host, &tenant).await.map_err(|error| error.to_string()),
             pid => signal(host, &tenant, pid, question.terminate).await,
         }
@@ -64,6 +72,14 @@ pub(super) async fn answer(host: &Instance, question: &ActivityQuestion) -> Memb
 
 async fn activity(host: &Instance, tenant: &TenantId) -> Result<MemberActivity, Error> {
     let mut activity = MemberActivity::default();
+    // If its catalog is locked, the names that are known already have to do.
+    let names =
+        async { Ok::<_, Error>(redact::catalog_names(&mut host.control(tenant.as_str()).await?).await?) };
+    let known = &host.auditing().names;
+    if let Ok(Ok(names)) = tokio::time::timeout(NAMES_TIMEOUT, names).await {
+        known.add(names);
+    }
+    let redact = |text: &str| known.with(|known: &Allowlist| known.statement(text));
     for row in sqlx::query(SESSIONS)
         .bind(tenant.as_str())
         .fetch_all(host)
@@ -84,7 +100,7 @@ async fn activity(host: &Instance, tenant: &TenantId) -> Result<MemberActivity, 
             statement: redact(&row.try_get::<String, _>(9)?),
         });
     }
-    match statements(host, tenant).await {
+    match statements(host, tenant, &redact).await {
         Ok(Ok(statements)) => activity.statements = statements,
         Ok(Err(why)) => why.clone_into(&mut activity.statements_error),
         Err(error) => activity.statements_error = error.to_string(),
@@ -96,6 +112,7 @@ async fn activity(host: &Instance, tenant: &TenantId) -> Result<MemberActivity, 
 async fn statements(
     host: &Instance,
     tenant: &TenantId,
+    redact: &(dyn Fn(&str) -> String + Sync),
 ) -> Result<Result<Vec<StatementStatistics>, &'static str>, Error> {
     let (is_loaded, has_view): (bool, bool) = sqlx::query_as(IS_READY).fetch_one(host).await?;
     if !is_loaded {

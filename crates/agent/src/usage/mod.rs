@@ -9,6 +9,7 @@
 
 mod activity;
 mod disks;
+mod errors;
 mod limits;
 mod load;
 mod sizes;

@@ -369,7 +369,7 @@ async fn people_are_recorded(audited: &mut Audited, pgaudit: bool) {
         "statement|SELECT|SELECT ? FROM patient",
         "statement|UPDATE|UPDATE patient SET name = $1 WHERE name = ?",
         "refused|SELECT|SELECT ? FROM pg_authid",
-        "statement|SELECT|SELECT ? FROM nowhere",
+        "statement|SELECT|SELECT ? FROM ?",
     ];
     assert_eq!(audited.summary().await, expected);
 }

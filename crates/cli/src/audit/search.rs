@@ -20,10 +20,10 @@ pub struct Args {
     /// The id or slug of a tenant, even a deleted one
     #[arg(long)]
     tenant: Option<String>,
-    /// A person's name or e-mail address, a principal, os:USER, or role:POSTGRES_ROLE
+    /// A person's name or e-mail address, a principal, os:USER, role:POSTGRES_ROLE, or user:ID for your application's user
     #[arg(long, visible_alias = "actor")]
     person: Option<String>,
-    /// An action or its first word (drop, grant, tenant.create), or a kind (ddl, role, refused, login, statement)
+    /// An action or its first word (drop, grant, tenant.create), or a kind (ddl, role, refused, login, statement, access)
     #[arg(long)]
     action: Option<String>,
     /// The earliest time: a date, an RFC 3339 time, today, yesterday, or an age such as 2h or 7d

@@ -79,6 +79,7 @@ const SHOWING: &[&str] = &[
     "tenant get",
     "tenant status",
     "tenant activity",
+    "tenant errors",
     "tenant allowlist",
     "tenant set",
     "tenant suspend",

@@ -14,6 +14,8 @@ mod views;
 mod warnings;
 pub(crate) mod way_back;
 
+pub(crate) use show::words_of;
+
 use clap::{Args, Subcommand};
 use reeve_client::v1;
 

@@ -32,6 +32,9 @@ pub(super) struct OptionArgs {
     /// An object that drift checks leave out, such as 'table public.tmp_*'; may be repeated. It replaces the channel's list, and '' empties that
     #[arg(long, value_name = "OBJECT")]
     drift_ignore: Vec<String>,
+    /// Tables whose reads and writes are audited, such as patient,clinical.*; needs pgaudit. It replaces the channel's list, and '' empties that
+    #[arg(long, value_delimiter = ',', value_name = "TABLE", alias = "audit-table")]
+    audit_tables: Vec<String>,
     /// A PostgreSQL setting of the tenants' databases, such as intervalstyle=iso_8601; NAME= removes one. The channel keeps it
     #[arg(long, value_parser = label, value_name = "NAME=VALUE")]
     database_setting: Vec<(String, String)>,
@@ -64,6 +67,10 @@ impl OptionArgs {
         if !self.drift_ignore.is_empty() {
             let patterns = self.drift_ignore.iter().map(|pattern| pattern.trim().to_owned());
             options.drift_ignore = patterns.filter(|pattern| !pattern.is_empty()).collect();
+        }
+        if !self.audit_tables.is_empty() {
+            let patterns = self.audit_tables.iter().map(|pattern| pattern.trim().to_owned());
+            options.audited_tables = patterns.filter(|pattern| !pattern.is_empty()).collect();
         }
         options.database_settings.extend(
             self.database_setting

@@ -1,7 +1,11 @@
 //! `reeve schema show`: a pushed channel's migrations, or the SQL of one.
 
+use std::collections::BTreeSet;
+
 use clap::Args;
+use futures::{StreamExt, stream};
 use reeve_client::v1;
+use reeve_domain::redact::Allowlist;
 use reeve_schema::{File, chunks};
 
 use super::Versions;
@@ -48,6 +52,27 @@ pub async fn run(args: Show, session: &Session) -> Result<(), Failure> {
         sql,
         down_sql: download(session, migration.down_file.as_ref()).await?,
     })
+}
+
+/// The words of these channels' migrations, without their seeds. A file that cannot be read adds none.
+pub(crate) async fn words_of(session: &Session, channels: BTreeSet<&str>) -> Allowlist {
+    let mut known = Allowlist::default();
+    for channel in channels {
+        let schema = super::get(session, channel).await.unwrap_or_default();
+        let migrations = schema
+            .versions
+            .iter()
+            .chain(&schema.repeatables)
+            .chain(&schema.baseline);
+        let downloads: Vec<_> = migrations
+            .map(|one| download(session, one.file.as_ref()))
+            .collect();
+        let mut texts = stream::iter(downloads).buffer_unordered(8);
+        while let Some(text) = texts.next().await {
+            known.add_sql(&text.ok().flatten().unwrap_or_default());
+        }
+    }
+    known
 }
 
 fn no_version(channel: &str, version: &str) -> Failure {

@@ -297,6 +297,7 @@ struct Options {
     tables_without_policies: String,
     hold_until_rollout: bool,
     drift_ignore: Vec<String>,
+    audited_tables: Vec<String>,
     database_settings: BTreeMap<String, String>,
 }
 
@@ -335,6 +336,7 @@ impl From<&v1::SchemaChannel> for Channel {
                 tables_without_policies: wire.tables_without_policies,
                 hold_until_rollout: wire.hold_until_rollout,
                 drift_ignore: wire.drift_ignore,
+                audited_tables: wire.audited_tables,
                 database_settings: wire.database_settings.into_iter().collect(),
             }),
             migrations: Entry::all(wire).map(|(entry, _)| entry).collect(),
@@ -389,6 +391,7 @@ impl Show for Channel {
             ("without policies", options.tables_without_policies),
             ("settings", list(&options.database_settings)),
             ("drift ignores", options.drift_ignore.join(", ")),
+            ("audited tables", options.audited_tables.join(", ")),
             ("new tenants", new_tenants),
             (
                 "baseline",

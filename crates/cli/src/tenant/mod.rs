@@ -7,6 +7,7 @@ pub(crate) mod create;
 mod delete;
 mod edit;
 mod erase;
+mod errors;
 mod limits;
 mod migrate;
 mod set;
@@ -50,6 +51,7 @@ enum Verb {
     #[command(after_help = "Examples:\n  reeve tenant status cho-ray")]
     Status(TenantArg),
     Activity(activity::Activity),
+    Errors(errors::Errors),
     Set(set::Set),
     Allowlist(allowlist::Allowlist),
     Migrate(migrate::Migrate),
@@ -127,6 +129,7 @@ pub async fn run(tenant: Tenant, session: &Session) -> Result<(), Failure> {
         }
         Verb::Status(named) => status(&named.tenant, session).await,
         Verb::Activity(args) => activity::run(args, session).await,
+        Verb::Errors(args) => errors::run(args, session).await,
         Verb::Set(args) => set::run(args, session).await,
         Verb::Allowlist(args) => allowlist::run(args, session).await,
         Verb::Migrate(args) => migrate::migrate(args, session).await,

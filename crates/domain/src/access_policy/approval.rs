@@ -133,9 +133,16 @@ pub struct Decide {
     pub reason: String,
 }
 
+/// The audit action of reading a tenant's errors in full. They may quote rows.
+pub const READ_ERRORS: &str = "tenant.read_errors";
+
 /// Whether the principal needs an approval for this command whatever the policies say, because its role may only ask.
 pub fn is_access_request(state: &State, principal: &str, command: &Command) -> bool {
-    matches!(command, Command::Login(login::Order::Create(_)))
+    let reads_rows = match command {
+        Command::Witness(record) => record.action == READ_ERRORS,
+        command => matches!(command, Command::Login(login::Order::Create(_))),
+    };
+    reads_rows
         && state
             .principals
             .get(principal)

@@ -43,6 +43,8 @@ pub struct Event {
     pub session: String,
     pub sqlstate: String,
     pub login_id: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub application_user: String,
     pub operation_id: String,
     pub request_id: String,
     pub waiting: bool,
@@ -124,12 +126,24 @@ impl Event {
             &self.statement
         };
         let is_tenant = subject.strip_prefix("tenant/") == Some(self.tenant_id.as_str());
-        let parts = [if is_tenant { "" } else { subject.as_str() }, &self.detail];
+        let user = format!("for user:{}", self.application_user);
+        // A statement may reach a table through a view.
+        let names_object = !self.statement.is_empty() && self.kind == "access";
+        let parts = [
+            if self.application_user.is_empty() {
+                ""
+            } else {
+                user.as_str()
+            },
+            if names_object { self.resource.as_str() } else { "" },
+            if is_tenant { "" } else { subject.as_str() },
+            &self.detail,
+        ];
         let parts: Vec<&str> = parts.into_iter().filter(|part| !part.is_empty()).collect();
         parts.join("; ")
     }
 
-    fn texts(&self) -> [&str; 18] {
+    fn texts(&self) -> [&str; 19] {
         [
             &self.actor,
             &self.actor_name,
@@ -147,6 +161,7 @@ impl Event {
             &self.session,
             &self.sqlstate,
             &self.login_id,
+            &self.application_user,
             &self.operation_id,
             &self.request_id,
         ]
@@ -191,6 +206,9 @@ impl Filter {
         }
         if let Some(role) = self.person.strip_prefix("role:") {
             return event.role.to_lowercase() == role;
+        }
+        if let Some(user) = self.person.strip_prefix("user:") {
+            return !user.is_empty() && event.application_user.to_lowercase() == user;
         }
         if self
             .principals

@@ -13,6 +13,7 @@ pub const CAPABILITY: &str = "channel_options";
 
 pub const ROLES_MAX: usize = 64;
 pub const DRIFT_IGNORE_MAX: usize = 100;
+pub const AUDITED_TABLES_MAX: usize = 100;
 /// The roles of a tenant that a name in the files can stand for.
 pub const ROLES: [&str; 4] = ["application", "reader", "owner", "none"];
 pub const GRANTS: [&str; 2] = ["automatic", "stated"];
@@ -29,6 +30,8 @@ pub struct Options {
     pub hold_until_rollout: bool,
     pub drift_ignore: Vec<String>,
     pub database_settings: DatabaseSettings,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub audited_tables: Vec<String>,
 }
 
 impl Channel {

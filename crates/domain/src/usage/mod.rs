@@ -6,7 +6,6 @@ pub mod alerts;
 pub mod copies;
 pub mod disk;
 pub mod limits;
-pub mod redact;
 pub mod shortage;
 pub mod top;
 

@@ -144,6 +144,7 @@ pub(super) fn events(name: &PartName, part: &v1::AuditPart) -> Vec<Event> {
         session: record.session,
         sqlstate: record.sqlstate,
         login_id: record.login_id,
+        application_user: record.application_user,
         operation_id: record.operation_id,
         ..Event::default()
     };

@@ -87,6 +87,9 @@ impl Need {
                 minutes => format!(" for {minutes} min"),
             };
         }
+        if matches!(command, Command::Witness(record) if record.action == approval::READ_ERRORS) {
+            words += " (only its errors, which may quote rows)";
+        }
         if matches!(command, Command::DeleteTenant(order) if order.skip_backup) {
             words += " without a final backup";
         }

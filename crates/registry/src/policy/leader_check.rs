@@ -449,6 +449,9 @@ fn witnessed(witness: &AuditOnly) -> Requirement<'_> {
     match (witness.action.as_str(), &witness.tenant) {
         (super::CREDENTIAL_READ, Some(tenant)) => Requirement::Action(Action::ReadCredential, Some(tenant)),
         (super::SESSION_CANCEL, Some(tenant)) => Requirement::Action(Action::ChangeTenant, Some(tenant)),
+        (access_policy::approval::READ_ERRORS, Some(tenant)) => {
+            Requirement::Action(Action::CreateReadOnlyLogin, Some(tenant))
+        }
         (super::INTEGRITY_CHECK, tenant) => Requirement::Action(Action::ChangeTenant, tenant.as_ref()),
         (super::CERTIFICATE_ISSUE, None) => Requirement::Certificate,
         (super::LEADER_TRANSFER | super::SNAPSHOT_SAVE, None) => {

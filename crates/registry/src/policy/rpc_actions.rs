@@ -230,6 +230,8 @@ fn row(rpc: Rpc) -> (Action, &'static str) {
 
         Rpc::UsageGetGroupUsage => plain(ReadGroup),
         Rpc::UsageListTenantLoad | Rpc::UsageGetActivity => plain(ReadTenant),
+        // An error may quote rows, so every rule about reading them applies.
+        Rpc::UsageReadErrors => plain(CreateReadOnlyLogin),
         Rpc::UsageCancelSession => (ChangeTenant, "session.cancel"),
 
         Rpc::AuditTailRecords | Rpc::AuditListShards | Rpc::AuditListAuditEvents => plain(ReadAudit),

@@ -216,6 +216,7 @@ const MATRIX: &str = "\
 /reeve.v1.UsageService/ListTenantLoad          ---oua
 /reeve.v1.UsageService/GetActivity             ---oua
 /reeve.v1.UsageService/CancelSession           ---o-a
+/reeve.v1.UsageService/ReadErrors              --soua
 /reeve.v1.UsageService/SyncUsage               -g----
 ";
 

@@ -114,6 +114,7 @@ pub(super) const ROUTES: &[(Rpc, &str)] = &[
     (UsageGetGroupUsage, "GET /v1/groups/{group}/usage"),
     (UsageListTenantLoad, "GET /v1/tenant-load"),
     (UsageGetActivity, "GET /v1/tenants/{tenant}/activity"),
+    (UsageReadErrors, "POST /v1/tenants/{tenant}/read-errors"),
     (UsageCancelSession, "POST /v1/tenants/{tenant}/sessions/{pid}/cancel"),
 
     (SchemaListSchemas, "GET /v1/schemas"),

@@ -11,7 +11,7 @@ from schemathesis.cli import schemathesis as main
 
 REAL_CHANGES = {"CreateTenant", "UpdateTenant", "CreateBackup"}
 # They have no dry run, and change nothing that another request needs.
-HARMLESS = {"BatchResolve", "GetSchemaChunks", "Enroll", "CancelSession", "CheckIntegrity", "AcknowledgeCredential", "SaveSnapshot"}
+HARMLESS = {"BatchResolve", "GetSchemaChunks", "Enroll", "CancelSession", "ReadErrors", "CheckIntegrity", "AcknowledgeCredential", "SaveSnapshot"}
 # The first never ends. The dry run of the second connects to the provider that it names.
 SKIPPED = {"WatchResolutions", "SetKeyProvider"}
 

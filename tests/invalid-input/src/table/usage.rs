@@ -45,6 +45,20 @@ pub(super) fn specs() -> Vec<RpcSpec> {
             ],
         },
         RpcSpec {
+            call: "UsageService/ReadErrors",
+            who: Caller::Admin,
+            base: json!({"tenant": "nobody", "reason": "why"}),
+            ends: BaselineOutcome::Refused(Reason::TenantNotFound),
+            fields: vec![
+                ("tenant", NEVER),
+                (
+                    "reason",
+                    FieldKind::Text(|text| is_line(text, 500) && !text.trim().is_empty()),
+                ),
+                ("member", EMPTY_OR_NOT),
+            ],
+        },
+        RpcSpec {
             call: "IntegrityService/GetIntegrity",
             who: Caller::Admin,
             base: json!({"tenant": "nobody"}),

@@ -115,6 +115,7 @@ impl RpcRunner<'_> {
         let call = self.spec.call;
         if !self.is_change()
             && call != "UsageService/CancelSession"
+            && call != "UsageService/ReadErrors"
             && call != "IntegrityService/CheckIntegrity"
             && call != "KeyService/ExportKeyRing"
             && !call.starts_with("LoginService/Create")

@@ -34,6 +34,7 @@ use super::side::Loader;
 use crate::mask::Masker;
 use crate::postgres::Error;
 use crate::postgres::identifiers::Ident;
+use crate::schema::audited_tables::{self, AUDIT_ROLE};
 use crate::schema::privileges::{clear_defaults, create_reader};
 use crate::schema::{baseline, extensions};
 use crate::steps::Context;
@@ -308,6 +309,10 @@ impl Restore<'_> {
             || policies.iter().any(|policy| policy.sql.contains(reader.as_str()))
         {
             create_reader(self.context.host, tenant).await?;
+        }
+        let marks_table = |entry: &Entry| entry.kind == "ACL" && entry.create.contains(AUDIT_ROLE);
+        if self.is_backup && script.entries.iter().any(marks_table) {
+            audited_tables::create_role(self.context.host).await?;
         }
         Ok(policies)
     }

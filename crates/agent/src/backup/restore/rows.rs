@@ -17,7 +17,7 @@ use crate::backup::masked::Plan;
 use crate::backup::side::Loader;
 use crate::executor::progress::Progress;
 use crate::postgres::Error;
-use crate::postgres::identifiers::literal;
+use crate::postgres::identifiers::{literal, tenants_own};
 
 const BATCH_BYTES: usize = 4 << 20;
 /// PostgreSQL's own limit for a line of `COPY`.
@@ -223,12 +223,16 @@ impl Rows<'_> {
         );
         let mut copy = match session.copy_in_raw(&statement).await {
             Ok(copy) => copy,
-            Err(error) => return Rejection::of(error).map(Some),
+            Err(error) => return Rejection::of(error, &statement).map(Some),
         };
         for message in rows.chunks(MESSAGE_BYTES) {
             copy.send(message).await?;
         }
-        copy.finish().await.err().map(Rejection::of).transpose()
+        copy.finish()
+            .await
+            .err()
+            .map(|error| Rejection::of(error, &statement))
+            .transpose()
     }
 
     /// PostgreSQL converts the statements, and refuses bytes that are not valid.
@@ -241,10 +245,11 @@ impl Rows<'_> {
         let convert = convert
             .bind(statements)
             .bind(self.encoding.as_deref().unwrap_or("UTF8"));
-        match convert.fetch_one(&mut *session).await {
-            Ok(sql) => attempt(session, sql).await,
-            Err(error) => Rejection::of(error).map(Some),
-        }
+        let inserted = match convert.fetch_one(&mut *session).await {
+            Ok(sql) => sqlx::raw_sql(tenants_own(sql)).execute(session).await.map(drop),
+            Err(error) => Err(error),
+        };
+        inserted.err().map(|error| Rejection::of(error, "")).transpose()
     }
 }
 

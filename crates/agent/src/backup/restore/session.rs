@@ -4,16 +4,12 @@ use std::collections::VecDeque;
 
 use parking_lot::Mutex;
 use sqlx::PgConnection;
+use sqlx::postgres::PgDatabaseError;
 
-use crate::backup::program::without_values;
-use crate::postgres::Error;
 use crate::postgres::identifiers::tenants_own;
+use crate::postgres::{Error, redact};
 
 const DEADLOCK: &str = "40P01";
-const RAISED: &str = "P0001";
-const NOT_SUPPORTED: &str = "0A000";
-/// Of a column, a table or another object. Their messages quote no row.
-const INVALID_DEFINITION: [&str; 3] = ["42611", "42P16", "42P17"];
 const INVALID_BYTES: [&str; 2] = ["22021", "22P05"];
 
 /// Why PostgreSQL rejected a statement, without row data.
@@ -26,22 +22,27 @@ pub(in crate::backup) struct Rejection {
 
 impl Rejection {
     /// Fails if the connection or the server is at fault, so that the step is tried again.
-    pub(super) fn of(error: sqlx::Error) -> Result<Rejection, Error> {
-        let Some(rejected) = error.as_database_error() else {
+    ///
+    /// The reason may show words of `definition`.
+    pub(super) fn of(error: sqlx::Error, definition: &str) -> Result<Rejection, Error> {
+        let rejected = error.as_database_error();
+        let Some(rejected) = rejected.and_then(|error| error.try_downcast_ref::<PgDatabaseError>()) else {
             return Err(error.into());
         };
-        let code = rejected.code().unwrap_or_default().into_owned();
-        let reason = match code.as_str() {
-            RAISED => "a function raised an error, which is in PostgreSQL's log",
-            NOT_SUPPORTED => "PostgreSQL does not support that",
-            code if INVALID_DEFINITION.contains(&code) => rejected.message(),
-            code if INVALID_BYTES.contains(&code) => "it has bytes that are not valid in the encoding UTF-8",
-            _ => without_values(rejected.message()),
+        let code = rejected.code();
+        let reason = match code {
+            _ if redact::is_raised(rejected) => {
+                "a function raised an error, which is in PostgreSQL's log".to_owned()
+            }
+            _ if INVALID_BYTES.contains(&code) => {
+                "it has bytes that are not valid in the encoding UTF-8".to_owned()
+            }
+            _ => redact::names_of(rejected, definition).message(code, rejected.message()),
         };
         let rejection = Rejection {
             constraint: rejected.constraint().map(str::to_owned),
-            reason: reason.to_owned(),
-            code,
+            reason,
+            code: code.to_owned(),
         };
         match Error::from(error) {
             error if error.is_permanent() || rejection.code == DEADLOCK => Ok(rejection),
@@ -56,14 +57,14 @@ impl std::fmt::Display for Rejection {
     }
 }
 
-/// Several statements succeed or fail together.
+/// Several statements succeed or fail together. They must hold no rows.
 pub(in crate::backup) async fn attempt(
     session: &mut PgConnection,
     sql: String,
 ) -> Result<Option<Rejection>, Error> {
-    match sqlx::raw_sql(tenants_own(sql)).execute(session).await {
+    match sqlx::raw_sql(tenants_own(sql.clone())).execute(session).await {
         Ok(_) => Ok(None),
-        Err(error) => Rejection::of(error).map(Some),
+        Err(error) => Rejection::of(error, &sql).map(Some),
     }
 }
 

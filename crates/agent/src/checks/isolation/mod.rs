@@ -28,6 +28,7 @@ pub(crate) use database::rights_to_revoke;
 use crate::backup::roles::{DUMP_ROLE, LOAD_ROLE};
 use crate::postgres::identifiers::{Ident, RoleSuffix};
 use crate::postgres::{Error, Instance, REPLICATOR};
+use crate::schema::audited_tables::AUDIT_ROLE;
 
 /// What an instance may hold besides what Reeve made.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -39,7 +40,14 @@ pub struct AllowedObjects {
 }
 
 /// The roles that the agent creates.
-const CONTROL_ROLES: [&str; 5] = ["ctl_agent", "ctl_owner", REPLICATOR, DUMP_ROLE, LOAD_ROLE];
+const CONTROL_ROLES: [&str; 6] = [
+    "ctl_agent",
+    "ctl_owner",
+    REPLICATOR,
+    DUMP_ROLE,
+    LOAD_ROLE,
+    AUDIT_ROLE,
+];
 
 impl AllowedObjects {
     /// Whether anything that is named as this tenant's is of the house.

@@ -79,10 +79,10 @@ const CHECK_QUERIES: [(Rule, &str); 11] = [
                 UNION SELECT c.m, a.roleid FROM c JOIN pg_auth_members a ON a.member = c.g)
              SELECT coalesce(g.tenant, m.tenant), format('role %s: member of %s', m.name, g.name)
              FROM c JOIN roles m ON m.oid = c.m JOIN roles g ON g.oid = c.g
-             WHERE m.tenant IS DISTINCT FROM g.tenant AND (m.name <> ALL ($1) OR m.name IN ('ctl_replicator', 'ctl_dump', 'ctl_load'))
+             WHERE m.tenant IS DISTINCT FROM g.tenant AND (m.name <> ALL ($1) OR m.name IN ('ctl_replicator', 'ctl_dump', 'ctl_load', 'ctl_audit'))
                     AND (m.name, g.name) <> ('ctl_dump', 'pg_read_all_data')
                     AND NOT (g.name = 'ctl_load' AND m.name ~ '^t_[0-9a-f]{12}_new_[0-9a-f]{16}$')
-                OR g.name IN ('ctl_replicator', 'ctl_dump')
+                OR g.name IN ('ctl_replicator', 'ctl_dump', 'ctl_audit')
                 OR m.name ~ '^t_[0-9a-f]{12}_(read|login)$'
                 OR m.name ~ '^t_[0-9a-f]{12}_ro[0-9a-f]{12}$' AND g.name !~ '_(read|login)$'
                 OR m.name ~ '^t_[0-9a-f]{12}_rw[0-9a-f]{12}$' AND g.name !~ '^t_[0-9a-f]{12}(_login)?$'
@@ -112,7 +112,7 @@ const CHECK_QUERIES: [(Rule, &str); 11] = [
              WHERE (rolsuper OR rolcreaterole OR rolcreatedb OR rolreplication
                     -- An enabled migration login has it. One that should not be enabled is a finding of its own.
                     OR rolbypassrls AND NOT (rolcanlogin AND rolname ~ '^t_[0-9a-f]{12}_mig$'))
-               AND (rolname <> ALL ($1) OR rolname IN ('ctl_owner', 'ctl_load')
+               AND (rolname <> ALL ($1) OR rolname IN ('ctl_owner', 'ctl_load', 'ctl_audit')
                     OR rolname = 'ctl_dump' AND (rolsuper OR rolcreaterole OR rolcreatedb OR rolreplication)
                     OR rolname IN ('ctl_standby', 'ctl_replicator')
                         AND (rolsuper OR rolcreaterole OR rolcreatedb OR rolbypassrls))"

@@ -80,6 +80,14 @@ impl Instance {
         Ok(())
     }
 
+    /// Those that have its messages, newest first.
+    pub(crate) fn json_logs(&self) -> io::Result<Vec<PathBuf>> {
+        let paths = self.log_files()?.into_iter().map(|file| file.path);
+        Ok(paths
+            .filter(|path| path.extension().is_some_and(|end| end == "json"))
+            .collect())
+    }
+
     /// The files that PostgreSQL wrote, newest first.
     fn log_files(&self) -> io::Result<Vec<LogFile>> {
         let entries = match fs::read_dir(self.inner.settings.data_dir.join("log")) {
@@ -156,12 +164,10 @@ impl Instance {
             let cause = line.filter(|(severity, message)| is_cause(severity, message));
             causes.extend(cause.map(|(_, message)| message.to_owned()));
         }
-        let files = self.log_files().unwrap_or_default();
-        let json = files
-            .iter()
-            .find(|file| file.path.extension().is_some_and(|e| e == "json"));
-        for line in json
-            .and_then(|file| tail(&file.path).ok())
+        let files = self.json_logs().unwrap_or_default();
+        for line in files
+            .first()
+            .and_then(|path| tail(path).ok())
             .unwrap_or_default()
             .lines()
         {

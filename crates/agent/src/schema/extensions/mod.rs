@@ -177,7 +177,7 @@ async fn create(
         .map_err(|error| describe(error).of(format!("extension {}", extension.name)))
 }
 
-/// An extension's script reads none of the tenant's rows, so PostgreSQL's message holds none.
+/// An extension's script reads none of the tenant's rows, so all of PostgreSQL's message is safe to show.
 fn describe(error: sqlx::Error) -> Error {
     let message = error
         .as_database_error()

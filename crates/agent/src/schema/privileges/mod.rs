@@ -8,6 +8,7 @@ use reeve_schema::roles::{Role, TENANT};
 use reeve_schema::{Grants, Setup, WithoutPolicies};
 use sqlx::{PgConnection, Row};
 
+use super::audited_tables;
 use crate::backup::roles::create_if_missing;
 use crate::postgres::identifiers::{Ident, RoleSuffix, literal, tenants_own};
 use crate::postgres::{Error, Instance};
@@ -44,6 +45,7 @@ pub(crate) async fn prepare(
     tenant: &TenantId,
     setup: &Setup,
 ) -> Result<(), Error> {
+    audited_tables::prepare(host, setup).await?;
     let names_reader = !setup.roles.names_of(Role::Reader).is_empty();
     let wanted = serde_json::json!({
         "version": 1,
@@ -96,11 +98,13 @@ pub(crate) async fn grant(session: &mut PgConnection, setup: &Setup) -> Result<(
 
 /// The same as SQL, for a transaction that is open.
 pub(crate) fn grant_statements(setup: &Setup) -> String {
-    format!(
+    let mut sql = format!(
         "{OWN_PATH}; {}; {MATERIALIZED_VIEWS}; {}",
         filled(AFTER, setup),
         crate::logins::grant_statement()
-    )
+    );
+    sql.extend(audited_tables::mark_statement(setup).map(|mark| format!(";\n{mark}")));
+    sql
 }
 
 /// Several statements in one message are one transaction.

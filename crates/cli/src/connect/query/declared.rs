@@ -1,15 +1,16 @@
 //! The text that a query declares to the registry, for approvers and the audit log.
 
 use reeve_domain::digest;
+use reeve_domain::redact::Allowlist;
 use reeve_schema::lexer::{Class, Lexer};
 
 /// The registry accepts 32 KiB, and a character has up to four bytes.
 const CHARS_MAX: usize = 7_000;
 
-/// The statement without its constants, which may identify a patient, and the SHA-256 of all of it. The digest binds an
-/// approval to this statement. It is a comment, so the audit log leaves it out.
-pub(super) fn text(statement: &str) -> String {
-    let masked = mask(statement);
+/// The statement without its constants and unknown names, which may identify a patient, and the SHA-256 of all of it. The
+/// digest binds an approval to this statement. It is a comment, so the audit log leaves it out.
+pub(super) fn text(statement: &str, known: &Allowlist) -> String {
+    let masked = mask(statement, known);
     let mut shown: String = masked.chars().take(CHARS_MAX).collect();
     if shown.len() < masked.len() {
         let omitted = masked.chars().count() - CHARS_MAX;
@@ -19,8 +20,8 @@ pub(super) fn text(statement: &str) -> String {
     format!("{shown} /* sha256:{sum} */")
 }
 
-/// One line, with `?` for each constant and without comments.
-fn mask(statement: &str) -> String {
+/// One line, with `?` for each constant and unknown name, and without comments.
+fn mask(statement: &str, known: &Allowlist) -> String {
     let mut masked = String::new();
     let (mut end, mut previous) = (0, Class::Comment);
     for token in Lexer::new(statement).filter(|token| token.class != Class::Comment) {
@@ -37,10 +38,15 @@ fn mask(statement: &str) -> String {
         match token.class {
             Class::String | Class::DollarString | Class::Number => masked.push('?'),
             Class::Unterminated => masked.push_str("… (shortened: a quote or comment has no end)"),
+            _ if is_name(token.text) && !known.allows_token(token.text) => masked.push('?'),
             _ => masked.extend(token.text.chars().map(visible)),
         }
     }
     masked
+}
+
+fn is_name(token: &str) -> bool {
+    token.contains(|c: char| c.is_alphabetic() || c == '"' || c == '_' || !c.is_ascii())
 }
 
 /// Replaces what could move a terminal's cursor or reorder its text.
@@ -56,7 +62,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_constants_and_comments_are_masked() {
+    fn constants_comments_and_unknown_names_are_masked() {
+        let mut known = Allowlist::default();
+        known.add_sql("x body note t a$b t1 a n");
+        known.add_names(["it's\u{1b}\u{202e}"]);
         for (statement, expected) in [
             (
                 r"select E'O\'Brien' x, body from note",
@@ -65,6 +74,10 @@ mod tests {
             (r"select 'a\', 'O''Neil' from t", "select ?, ? from t"),
             ("select $$it's$$, $a$ $$ $a$, a$b", "select ?, ?, a$b"),
             ("/* a /* b */ c */ select-- it's\n\tt1.a", "select t1.a"),
+            (
+                "select body = \"Lan\", Lan from note",
+                "select body = ?, ? from note",
+            ),
             ("select 0xFF, 1_000, 1.5e3 n", "select ?, ?, ? n"),
             ("select \"it's\u{1b}\u{202e}\"", "select \"it's\u{fffd}\u{fffd}\""),
             (
@@ -72,14 +85,15 @@ mod tests {
                 "select … (shortened: a quote or comment has no end)",
             ),
         ] {
-            assert_eq!(mask(statement), expected);
+            assert_eq!(mask(statement, &known), expected);
         }
     }
 
     #[test]
     fn different_statements_declare_different_texts() {
+        let text = |statement: &str| text(statement, &Allowlist::default());
         assert_ne!(text("select 1 limit 0"), text("select 1 limit 10000"));
-        let long = |table: &str| text(&format!("select {} from {table}", "a".repeat(CHARS_MAX)));
+        let long = |table: &str| text(&format!("select {} from {table}", "*".repeat(CHARS_MAX)));
         assert_ne!(long("a"), long("b"));
         assert!(long("a").contains("(shortened: 14 more characters are not shown) /* sha256:"));
     }

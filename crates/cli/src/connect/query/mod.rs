@@ -100,7 +100,10 @@ pub async fn run(args: Query, session: &Session) -> Result<(), Failure> {
     }
     let tenants = select(&args, session).await?;
     let mut results = Results::default();
-    let outcomes = stream::iter(&tenants).map(|tenant| query(&args, session, tenant));
+    let channels = tenants.iter().filter_map(|tenant| tenant.schema.as_ref());
+    let known = crate::schema::words_of(session, channels.map(|schema| &*schema.channel).collect()).await;
+    let declared = declared::text(&args.statement, &known);
+    let outcomes = stream::iter(&tenants).map(|tenant| query(&args, session, tenant, &declared));
     let mut outcomes = outcomes.buffered(args.jobs.into()).zip(stream::iter(&tenants));
     while let Some((outcome, tenant)) = outcomes.next().await {
         results.add(&tenant.slug, outcome);
@@ -155,13 +158,13 @@ async fn select(args: &Query, session: &Session) -> Result<Vec<v1::Tenant>, Fail
     Ok(tenants)
 }
 
-async fn query(args: &Query, session: &Session, tenant: &v1::Tenant) -> Result<Rows, String> {
+async fn query(args: &Query, session: &Session, tenant: &v1::Tenant, declared: &str) -> Result<Rows, String> {
     let request = v1::CreateReadOnlyLoginRequest {
         tenant: tenant.id.clone(),
         reason: args.reason.clone(),
         duration: Some(time::duration(args.statement_timeout + LOGIN_MARGIN)),
         network: args.network.clone(),
-        statement: declared::text(&args.statement),
+        statement: declared.to_owned(),
     };
     let personal = personal::read_only(session, request).await;
     let personal = personal

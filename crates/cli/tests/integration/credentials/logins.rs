@@ -365,7 +365,7 @@ async fn queries(app: &Hospitals<'_>) -> Result<()> {
     let audited = app.expect(
         "audit tail --tenant vinh -o json",
         0,
-        &["query: SELECT count(*), max(sex), bool_or(name = ?)"],
+        &["query: SELECT count(*), max(?), ?(name = ?)"],
     )?;
     ensure!(!audited.contains("Secret Name"));
 

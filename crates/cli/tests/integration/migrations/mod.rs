@@ -9,6 +9,7 @@ pub(crate) mod fixture;
 mod histories;
 mod layouts;
 mod one_tenant;
+mod privacy;
 mod privileges;
 mod rollouts;
 mod trials;

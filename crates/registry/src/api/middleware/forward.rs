@@ -203,6 +203,10 @@ impl ForwardedCallHandler for ForwardedCallExecutor {
                 .cancel_session(request(call, read(rpc, &forwarded)?))
                 .await
                 .map(written),
+            Rpc::UsageReadErrors => usage()
+                .read_errors(request(call, read(rpc, &forwarded)?))
+                .await
+                .map(written),
             Rpc::UsageSyncUsage => usage()
                 .sync_usage(request(call, decode(&forwarded)?))
                 .await

@@ -119,8 +119,8 @@ pub(crate) async fn list(
     let is_unknown = was_unknown && events.is_empty() && !call.is_forwarded;
     if is_unknown && next.is_none() {
         let message = format!(
-            "no person or principal is named {:?}; write os:NAME for an operating system user, or role:NAME for a \
-         PostgreSQL role",
+            "no person or principal is named {:?}; write os:NAME for an operating system user, role:NAME for a \
+         PostgreSQL role, or user:ID for a user of your application",
             wire.person
         );
         return Err(error::status(Reason::PrincipalNotFound, message, &[]));
@@ -203,7 +203,7 @@ fn is_other_actor(person: &str) -> bool {
         Actor::Joiner.name(),
     ];
     fixed.contains(&person.as_str())
-        || ["os:", "role:", "t_", "reeve_"]
+        || ["os:", "role:", "user:", "t_", "reeve_"]
             .iter()
             .any(|start| person.starts_with(start))
 }

@@ -11,7 +11,7 @@ use reeve_domain::identity::session;
 use reeve_domain::ids::LoginId;
 use reeve_domain::login::{self, Access, Login, Order};
 use reeve_domain::policy::Action;
-use reeve_domain::usage::redact::redact;
+use reeve_domain::redact::Allowlist;
 use reeve_domain::values::Name;
 use reeve_domain::{Command, Refusal, State, TenantId, digest, resolve};
 use reeve_proto::convert::{self, BadField, time};
@@ -394,7 +394,8 @@ fn login_id(text: &str) -> Result<LoginId, BadField> {
     })
 }
 
-/// A statement's constants may identify a patient, and the audit log cannot be erased.
+/// The audit log cannot be erased, and the registry has no catalog to tell a name from a value. So only keywords stay;
+/// PostgreSQL's own record of the statement has the names.
 fn audited_reason(reason: String, statement: &str) -> Result<String, BadField> {
     let reason = parse::reason(reason)?;
     if statement.len() > STATEMENT_BYTES_MAX {
@@ -403,7 +404,7 @@ fn audited_reason(reason: String, statement: &str) -> Result<String, BadField> {
             format!("may have at most {STATEMENT_BYTES_MAX} bytes"),
         ));
     }
-    let masked = redact(statement);
+    let masked = Allowlist::default().statement(statement);
     let mut statement: String = masked.chars().take(STATEMENT_CHARS_SHOWN).collect();
     if statement.len() < masked.len() || masked.ends_with('…') {
         statement = format!("{}… (shortened)", statement.trim_end_matches('…'));
@@ -446,8 +447,8 @@ mod tests {
     #[test]
     fn the_audited_reason_has_no_constants() {
         let audited = |reason: &str, statement: &str| audited_reason(reason.to_owned(), statement).ok();
-        let statement = "SELECT * FROM patient WHERE name = 'An'";
-        let shape = "query: SELECT * FROM patient WHERE name = ?";
+        let statement = "SELECT * FROM patient WHERE name IN ('An', \"Lan\")";
+        let shape = "query: SELECT * FROM ? WHERE name IN (?, ?)";
         assert_eq!(audited("ticket 7", "").as_deref(), Some("ticket 7"));
         assert_eq!(audited("", statement).as_deref(), Some(shape));
         assert_eq!(audited("ticket 7", statement), Some(format!("ticket 7; {shape}")));

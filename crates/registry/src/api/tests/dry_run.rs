@@ -67,6 +67,7 @@ const NOT_TRIED: &[(&str, &str)] = &[
     ("CaService/CheckCertificate", "a program's: which roots it trusts"),
     ("IntegrityService/SyncIntegrity", "a program's: what it has found"),
     ("IntegrityService/CheckIntegrity", "a check only reads"),
+    ("UsageService/ReadErrors", "it only reads"),
     ("UsageService/SyncUsage", "a program's: what it has measured"),
     (
         "UsageService/CancelSession",

@@ -1,8 +1,9 @@
-//! Passes questions about a tenant's sessions to its group's agents, and waits for their answers.
+//! Passes questions about a tenant's sessions and errors to its group's agents, and waits for their answers.
 
 use std::time::Duration;
 
 use futures::future::join_all;
+use reeve_domain::access_policy::approval::READ_ERRORS;
 use reeve_domain::command::AuditOnly;
 use reeve_domain::group::Member;
 use reeve_domain::{Command, usage};
@@ -21,6 +22,7 @@ use crate::policy::{self, Intent};
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
 /// Time for the response to reach the caller.
 const MARGIN: Duration = Duration::from_millis(300);
+const TOO_OLD: &str = "its agent is too old for this, and must be upgraded";
 
 pub(super) async fn get(
     ctx: &HandlerContext,
@@ -85,10 +87,10 @@ pub(super) async fn cancel(
     ctx.propose(call, permit, Intent::new(Command::Witness(record)))
         .await?;
     let question = v1::ActivityQuestion {
-        id: 0,
         tenant_id: tenant.id.to_string(),
         cancel_pid: wire.pid,
         terminate: wire.terminate,
+        ..Default::default()
     };
     let answer = ask(ctx, call, member, question).await;
     if !answer.error.is_empty() {
@@ -104,6 +106,82 @@ pub(super) async fn cancel(
     }
     Ok(v1::CancelSessionResponse {
         member: answer.member,
+    })
+}
+
+/// The errors pass through the leader's memory, and are stored nowhere.
+pub(super) async fn read_errors(
+    ctx: &HandlerContext,
+    call: &AdmittedCall,
+    wire: &v1::ReadErrorsRequest,
+) -> Result<v1::ReadErrorsResponse, Status> {
+    lookup::check_short_text("tenant", &wire.tenant)?;
+    let named = parse::name_or_none("member", &wire.member)?;
+    let reason = parse::reason(wire.reason.clone())?;
+    if reason.trim().is_empty() {
+        return Err(BadField::new(
+            "reason",
+            "is required; the errors may quote rows, so say why they are needed",
+        )
+        .into());
+    }
+    let Some(state) = state_if_leader(ctx, call).await? else {
+        return ctx.at_leader_once(call, wire).await;
+    };
+    let grant = policy::authorize_role(&state, &call.caller, call.action())?;
+    let tenant = lookup::tenant(&state, &grant, "tenant", &wire.tenant)?;
+    let permit = grant.permit(&state, Some(&tenant.id))?;
+    let members: Vec<&Member> = match &named {
+        Some(name) => {
+            let mut all = state.groups.values().flat_map(|group| &group.members);
+            let unknown = || BadField::new("member", format!("no group has a member {name}"));
+            vec![all.find(|member| member.name == *name).ok_or_else(unknown)?]
+        }
+        None => {
+            let group = state.group(&tenant.placement.group);
+            let group = group.map_err(|refusal| error::refusal(&refusal))?;
+            group
+                .primary_member()
+                .into_iter()
+                .chain(group.standbys())
+                .collect()
+        }
+    };
+    let record = AuditOnly {
+        action: READ_ERRORS.to_owned(),
+        resource: format!("tenant/{}", tenant.id),
+        tenant: Some(tenant.id.clone()),
+        detail: reason,
+        validity: None,
+    };
+    ctx.propose(call, permit, Intent::new(Command::Witness(record)))
+        .await?;
+    let question = v1::ActivityQuestion {
+        tenant_id: tenant.id.to_string(),
+        errors: true,
+        ..Default::default()
+    };
+    let answers = join_all(
+        members
+            .into_iter()
+            .map(|member| ask(ctx, call, member, question.clone())),
+    );
+    let of_member = |answer: v1::MemberActivity| {
+        let unanswered = || v1::MemberErrors {
+            not_checked: if answer.error.is_empty() {
+                TOO_OLD.to_owned()
+            } else {
+                answer.error
+            },
+            ..Default::default()
+        };
+        v1::MemberErrors {
+            member: answer.member,
+            ..answer.logged_errors.unwrap_or_else(unanswered)
+        }
+    };
+    Ok(v1::ReadErrorsResponse {
+        members: answers.await.into_iter().map(of_member).collect(),
     })
 }
 
@@ -124,7 +202,7 @@ async fn ask(
             _ => failed("its agent did not answer in time"),
         }
     } else {
-        failed("its agent is too old for this, and must be upgraded")
+        failed(TOO_OLD)
     };
     activity.member = member.name.to_string();
     activity

@@ -133,6 +133,16 @@ impl UsageService for UsageHandler {
         activity::cancel(&self.ctx, &call, &wire).await.map(Response::new)
     }
 
+    async fn read_errors(
+        &self,
+        request: Request<v1::ReadErrorsRequest>,
+    ) -> Result<Response<v1::ReadErrorsResponse>, Status> {
+        let (call, wire) = self.ctx.admit(request)?;
+        activity::read_errors(&self.ctx, &call, &wire)
+            .await
+            .map(Response::new)
+    }
+
     async fn sync_usage(
         &self,
         request: Request<v1::SyncUsageRequest>,
@@ -152,12 +162,16 @@ async fn state_if_leader(ctx: &HandlerContext, call: &AdmittedCall) -> Result<Op
 
 /// Until then, the leader may run a release that does not know these calls.
 fn check_version(state: &State, call: &AdmittedCall) -> Result<(), Status> {
-    if state.cluster.version >= version::RELEASE_0_2 {
+    let needs = match call.rpc {
+        reeve_proto::Rpc::UsageReadErrors => version::RELEASE_0_3,
+        _ => version::RELEASE_0_2,
+    };
+    if state.cluster.version >= needs {
         return Ok(());
     }
     Err(error::refusal(&Refusal::ClusterVersionTooLow {
         command: call.rpc.path().rsplit('/').next().unwrap_or_default().to_owned(),
-        needs: version::RELEASE_0_2,
+        needs,
         is: state.cluster.version,
         behind: String::new(),
     }))

@@ -1,24 +1,34 @@
-//! Removes literals and comments from a statement, which may be invalid or cut off anywhere.
+//! Removes literals, comments and unknown names from a statement, which may be invalid or cut off anywhere.
+
+use super::{Allowlist, is_in_word, is_printable};
 
 /// Characters of the result. PostgreSQL cuts the text of a running statement at about this length too.
 const LENGTH_MAX: usize = 1_000;
 
-/// Each string and number becomes `?`, and the result is one line. Where the end of a literal is in doubt, the rest is
-/// left out.
-pub fn redact(statement: &str) -> String {
-    let mut out = String::new();
-    let mut rest = statement;
-    while let Some(first) = rest.chars().next() {
-        let Some((length, shown)) = token(rest, first).filter(|_| out.len() < LENGTH_MAX) else {
-            out.push('…');
-            break;
-        };
-        if shown != " " || !out.ends_with(' ') {
-            out.extend(shown.chars().filter(|c| is_printable(*c)).take(LENGTH_MAX));
+impl Allowlist {
+    /// Each string, number and unknown name becomes `?`, and the result is one line. Where the end of a literal is in
+    /// doubt, the rest is left out.
+    pub fn statement(&self, statement: &str) -> String {
+        let mut out = String::new();
+        let mut rest = statement;
+        while let Some(first) = rest.chars().next() {
+            let Some((length, mut shown)) = token(rest, first).filter(|_| out.len() < LENGTH_MAX) else {
+                out.push('…');
+                break;
+            };
+            let is_name = shown.starts_with(|c| c == '"' || c != '$' && is_in_word(c));
+            // The E of E'…', and the mark of a text that was shortened before.
+            let is_mark = length == 1 && rest[1..].starts_with('\'') || shown == "…";
+            if is_name && !is_mark && !self.allows_token(shown) {
+                shown = "?";
+            }
+            if shown != " " || !out.ends_with(' ') {
+                out.extend(shown.chars().filter(|c| is_printable(*c)).take(LENGTH_MAX));
+            }
+            rest = &rest[length..];
         }
-        rest = &rest[length..];
+        out.trim().to_owned()
     }
-    out.trim().to_owned()
 }
 
 /// The length of the token at the start of `rest`, and what is shown of it. `None`: its end is not known.
@@ -55,15 +65,6 @@ fn token(rest: &str, first: char) -> Option<(usize, &str)> {
     }
 }
 
-fn is_in_word(c: char) -> bool {
-    c.is_ascii_alphanumeric() || c == '_' || c == '$' || !c.is_ascii()
-}
-
-/// Without what could move a terminal's cursor or reorder its text.
-fn is_printable(c: char) -> bool {
-    !c.is_control() && !matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-}
-
 /// Comments nest.
 fn comment_length(rest: &str) -> Option<usize> {
     let (mut depth, mut at) = (0, 0);
@@ -82,7 +83,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_literal_or_comment_is_left() {
+    fn no_literal_comment_or_unknown_name_is_left() {
+        let mut known = Allowlist::default();
+        known.add_names([
+            "a1",
+            "b 2",
+            "t",
+            "x",
+            "n",
+            "h",
+            "a$b",
+            "tên",
+            "a\u{1b}[2J\u{202e}",
+        ]);
         for (statement, expected) in [
             (
                 "SELECT a1, \"b 2\" FROM t WHERE x = $12",
@@ -107,9 +120,13 @@ mod tests {
             ("SELECT /* cut off", "SELECT …"),
             ("SELECT \"a\u{1b}[2J\u{202e}\" -- end", "SELECT \"a[2J\""),
             ("SELECT $1", "SELECT $1"),
+            (
+                "SELECT A1 FROM t WHERE name IN (Lan, \"Lan Vu\", \"all\")",
+                "SELECT A1 FROM t WHERE name IN (?, ?, ?)",
+            ),
         ] {
-            assert_eq!(redact(statement), expected);
+            assert_eq!(known.statement(statement), expected);
         }
-        assert!(redact(&"column_name, ".repeat(1_000)).len() < LENGTH_MAX + 20);
+        assert!(known.statement(&"column_name, ".repeat(1_000)).len() < LENGTH_MAX + 20);
     }
 }

@@ -1,0 +1,170 @@
+//! Keeps the names that a record may show: those that are in a catalog of this server, or were.
+//!
+//! The log is read after its statements have run, so a name that was dropped meanwhile must be known from before.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use reeve_domain::redact::Allowlist;
+use tracing::debug;
+
+use super::command::Kind;
+use super::line::{Event, Line};
+use super::sql::{self, Statement};
+use crate::postgres::redact::{SHARED_NAMES, catalog_names};
+use crate::postgres::{Error, Instance};
+
+/// All are forgotten at this count, and are then read again as statements need them.
+const NAMES_MAX: usize = 500_000;
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// An application's statements have unknown names all the time, in their aliases.
+const READ_EVERY: Duration = Duration::from_secs(60);
+/// After one of these, a statement can succeed with a word that names no object.
+const ENDS_PROOF: [&str; 6] = ["exists", "select", "with", "values", "options", "do"];
+
+/// The names of one server. Its tenants mostly have the same.
+#[derive(Clone, Default)]
+pub(crate) struct Names(Arc<Mutex<Known>>);
+
+#[derive(Default)]
+struct Known {
+    allowlist: Allowlist,
+    /// When each database's catalog was last read for the log.
+    read: HashMap<String, Instant>,
+}
+
+impl Names {
+    pub(crate) fn add(&self, names: impl IntoIterator<Item = impl Into<String>>) {
+        let mut known = self.0.lock();
+        if known.allowlist.name_count() >= NAMES_MAX {
+            *known = Known::default();
+        }
+        known.allowlist.add_names(names);
+    }
+
+    pub(crate) fn with<T>(&self, work: impl FnOnce(&Allowlist) -> T) -> T {
+        work(&self.0.lock().allowlist)
+    }
+
+    /// Learns the names that the lines themselves prove: PostgreSQL names an object, or DDL ends without an error.
+    pub(super) fn learn_from<'a>(&self, lines: impl Iterator<Item = &'a Line>) {
+        let mut running: HashMap<&str, Vec<String>> = HashMap::new();
+        for line in lines {
+            let session = line.session_id.as_str();
+            match line.event() {
+                _ if line.is_error() => drop(running.remove(session)),
+                Event::Statement(text) => {
+                    let words = sql::statements(text, true, &|_| false)
+                        .into_iter()
+                        .flat_map(proven_words);
+                    self.add(running.insert(session, words.collect()).unwrap_or_default());
+                }
+                Event::Pgaudit(entry) if !entry.is_access => {
+                    self.add(entry.object.split(['.', '(']).map(|name| name.trim_matches('"')));
+                }
+                _ if line.ends_session() => self.add(running.remove(session).unwrap_or_default()),
+                _ => {}
+            }
+        }
+    }
+}
+
+fn proven_words(statement: Statement) -> impl Iterator<Item = String> {
+    let is_ddl = statement.command.kind != Kind::Statement && !statement.is_ambiguous;
+    let words = statement.words.into_iter();
+    words.take_while(move |word| is_ddl && !ENDS_PROOF.contains(&word.as_str()))
+}
+
+/// Reads a database's names, or none if PostgreSQL does not answer. Blocks.
+pub(super) fn read_catalog(host: &Instance, database: &str) -> Vec<String> {
+    let read = async {
+        let mut session = host.control(database).await?;
+        let mut names = catalog_names(&mut session).await?;
+        names.extend(
+            sqlx::query_scalar::<_, String>(SHARED_NAMES)
+                .fetch_all(&mut session)
+                .await?,
+        );
+        let _ = sqlx::Connection::close(session).await;
+        Ok::<_, Error>(names)
+    };
+    let runtime = tokio::runtime::Handle::current();
+    match tokio::task::block_in_place(|| runtime.block_on(tokio::time::timeout(READ_TIMEOUT, read))) {
+        Ok(Ok(names)) => names,
+        _ => {
+            debug!(
+                database,
+                "the catalog was not read, so audit records may lack names"
+            );
+            Vec::new()
+        }
+    }
+}
+
+/// Redacts the texts of one round of reading the log.
+pub(super) struct Redactor<'a> {
+    names: &'a Names,
+    read_catalog: &'a dyn Fn(&str) -> Vec<String>,
+    /// The databases whose catalog was read in this round, and so after all of its lines.
+    fresh: HashSet<String>,
+}
+
+impl<'a> Redactor<'a> {
+    pub(super) fn new(names: &'a Names, read_catalog: &'a dyn Fn(&str) -> Vec<String>) -> Redactor<'a> {
+        Redactor {
+            names,
+            read_catalog,
+            fresh: HashSet::new(),
+        }
+    }
+
+    /// For the agent's scripts, migration files and dumps, whose names are no data.
+    pub(super) fn trusted_statements(&self, text: &str) -> Vec<Statement> {
+        let statements = sql::statements(text, true, &|_| true);
+        let changes = statements
+            .iter()
+            .filter(|one| one.command.kind != Kind::Statement);
+        self.names.add(changes.flat_map(|one| &one.words));
+        statements
+    }
+
+    /// `is_frequent`: an unknown name is expected, so the catalog is read again only now and then.
+    pub(super) fn statements(
+        &mut self,
+        database: &str,
+        text: &str,
+        is_valid: bool,
+        is_frequent: bool,
+    ) -> Vec<Statement> {
+        let names = self.names;
+        let split =
+            || names.with(|known| sql::statements(text, is_valid, &|token| known.allows_token(token)));
+        let statements = split();
+        match statements.iter().any(|one| one.has_unknown_name) && self.refresh(database, is_frequent) {
+            true => split(),
+            false => statements,
+        }
+    }
+
+    pub(super) fn message(&mut self, line: &Line) -> String {
+        self.refresh(&line.dbname, true);
+        self.names
+            .with(|known| known.message(&line.state_code, &line.message))
+    }
+
+    /// Returns whether it has read the catalog now.
+    pub(super) fn refresh(&mut self, database: &str, is_frequent: bool) -> bool {
+        let is_recent = |at: &Instant| at.elapsed() < READ_EVERY;
+        let was_read = self.names.0.lock().read.get(database).is_some_and(is_recent);
+        if database.is_empty() || (is_frequent && was_read) || !self.fresh.insert(database.to_owned()) {
+            return false;
+        }
+        self.names.add((self.read_catalog)(database));
+        let read = &mut self.names.0.lock().read;
+        read.retain(|_, at| is_recent(at));
+        read.insert(database.to_owned(), Instant::now());
+        true
+    }
+}

@@ -1,0 +1,97 @@
+//! Decides which text of a statement, or of a message from PostgreSQL, may leave the database's host.
+//!
+//! It is an allowlist. Anything else may be a value from a row, whatever form it has.
+
+mod message;
+mod statement;
+
+use std::collections::BTreeSet;
+use std::sync::LazyLock;
+
+pub use message::WITHHELD;
+
+/// PostgreSQL's keywords up to version 18, the names of its commands' options, and the standard aggregates.
+static KEYWORDS: LazyLock<BTreeSet<&str>> = LazyLock::new(|| words(include_str!("keywords.txt")));
+/// The words of PostgreSQL 15's own messages, in lower case.
+static MESSAGE_WORDS: LazyLock<BTreeSet<&str>> = LazyLock::new(|| words(include_str!("message_words.txt")));
+
+fn words(list: &str) -> BTreeSet<&str> {
+    list.split_ascii_whitespace().collect()
+}
+
+/// The names that are known to be no data: those in a catalog, and the words of migration files.
+#[derive(Clone, Debug, Default)]
+pub struct Allowlist {
+    names: BTreeSet<String>,
+}
+
+/// Where a word was found, which decides what it can be.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Place {
+    /// In SQL, without quotes. PostgreSQL folds it to lower case.
+    Code,
+    /// In double quotes.
+    Quoted,
+    /// In the wording of one of PostgreSQL's own messages.
+    Wording { begins_sentence: bool },
+}
+
+impl Allowlist {
+    pub fn add_names(&mut self, names: impl IntoIterator<Item = impl Into<String>>) {
+        self.names.extend(names.into_iter().map(Into::into));
+    }
+
+    /// Adds the words, the quoted names and the punctuation of a migration file or a definition.
+    pub fn add_sql(&mut self, sql: &str) {
+        let words: BTreeSet<&str> = sql.split(|c| !is_in_word(c)).collect();
+        for word in words {
+            self.add_names([word.to_ascii_lowercase(), word.to_owned()]);
+        }
+        self.add_names(
+            sql.split('"')
+                .filter(|part| part.len() < 64 && !part.contains('\'')),
+        );
+        let marks: BTreeSet<char> = sql.chars().filter(char::is_ascii_punctuation).collect();
+        self.add_names(marks);
+    }
+
+    pub fn name_count(&self) -> usize {
+        self.names.len()
+    }
+
+    /// Whether a word of a statement may be shown. A quoted name comes with its quotes.
+    pub fn allows_token(&self, token: &str) -> bool {
+        match token.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
+            Some(name) => self.allows(&name.replace("\"\"", "\""), Place::Quoted),
+            None => self.allows(token, Place::Code),
+        }
+    }
+
+    /// The one decision, for statements and for messages.
+    fn allows(&self, word: &str, place: Place) -> bool {
+        if self.names.contains(word) {
+            return true;
+        }
+        let lower = word.to_ascii_lowercase();
+        match place {
+            Place::Quoted => false,
+            Place::Code => KEYWORDS.contains(lower.as_str()) || self.names.contains(&lower),
+            // People's names begin with a capital, and some are English words.
+            Place::Wording { begins_sentence } => {
+                let is_upper = word == word.to_ascii_uppercase();
+                let is_listed = KEYWORDS.contains(lower.as_str()) || MESSAGE_WORDS.contains(lower.as_str());
+                (is_listed && (word == lower || begins_sentence))
+                    || (is_upper && KEYWORDS.contains(lower.as_str()))
+            }
+        }
+    }
+}
+
+fn is_in_word(c: char) -> bool {
+    c.is_ascii_alphanumeric() || c == '_' || c == '$' || !c.is_ascii()
+}
+
+/// Not what could move a terminal's cursor or reorder its text.
+fn is_printable(c: char) -> bool {
+    !c.is_control() && !matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}

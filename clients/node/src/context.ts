@@ -12,6 +12,8 @@ export interface Context {
   /** A socket is served even without a tenant, because its handlers may choose one with `runAs`. */
   isSocket?: boolean;
   bindsSession?: boolean;
+  /** Reads the user for the database audit. `runAs` drops it: the job may be another user's, or another tenant's. */
+  user?: (() => unknown) | undefined;
 }
 
 export const storage = new AsyncLocalStorage<Context | undefined>();
@@ -65,7 +67,7 @@ export function withoutTenant<T>(run: () => T): T {
 export function bindTenant<This, Args extends unknown[], Result>(
   run: (this: This, ...args: Args) => Result,
 ): (this: This, ...args: Args) => Result {
-  return bindContext(run, contextFor(currentTenant()));
+  return bindContext(run, { ...contextFor(currentTenant()), user: storage.getStore()?.user });
 }
 
 /** @internal */

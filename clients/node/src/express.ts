@@ -7,14 +7,16 @@ import type { Reeve } from "./reeve";
 import { beginRequest } from "./request";
 import { type SelectOptions, tenantSelector } from "./select";
 import { bindUpgrades } from "./upgrades";
+import { requestUser, type UserOptions } from "./user";
 
 type Next = (error?: unknown) => void;
 
 /** Makes the request's tenant the current one for the handlers after it, or answers with the reason why not. */
-export function tenantMiddleware(reeve: Reeve, options?: SelectOptions) {
+export function tenantMiddleware(reeve: Reeve, options?: SelectOptions & UserOptions) {
   const select = tenantSelector(reeve, options);
   return (request: IncomingMessage, response: ServerResponse, next: Next): void => {
     const context: Context = { bindsSession: options?.bindLogins ?? true };
+    context.user = requestUser(options ?? {}, request, response);
     beginRequest(request, response, context);
     select(request).then(
       (tenant) => storage.run(Object.assign(context, { tenant }), next),

@@ -10,3 +10,4 @@ export { tenantOf } from "./request";
 export { type SelectOptions, tenantSelector } from "./select";
 export type { Settings, Tenant, TenantFilter, TenantState } from "./tenant";
 export type { SecretTokenOptions, TokenOptions } from "./token";
+export { runAsUser, type UserId, type UserOptions } from "./user";

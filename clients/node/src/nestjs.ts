@@ -43,7 +43,7 @@ import { ConfigError, hasReason, ReeveError } from "./errors";
 import { assertTenant } from "./logins";
 import { Management } from "./management";
 import { wrapMethod } from "./methods";
-import { bindFastifySessions, type Fastify } from "./nest/fastify";
+import { bindFastifySessions, bindFastifyUser, type Fastify } from "./nest/fastify";
 import { bindGraphqlFields } from "./nest/graphql";
 import { restoreInInterceptors } from "./nest/interceptors";
 import { carryTenantInJobs, providersOf, splitApolloCaches, splitSharedState } from "./nest/shared-state";
@@ -58,11 +58,12 @@ import { type Request, type SelectOptions, tenantSelector } from "./select";
 import { bindSession } from "./sessions";
 import type { Tenant } from "./tenant";
 import { type Admit, bindUpgrades } from "./upgrades";
+import { requestUser, type UserOptions } from "./user";
 
 export { asSubscriber, sameTenant } from "./observables";
 export type { Tenant } from "./tenant";
 
-export interface ReeveModuleOptions extends ReeveOptions, SelectOptions {
+export interface ReeveModuleOptions extends ReeveOptions, SelectOptions, UserOptions {
   /** The id or slug of the tenants that `request.user` belongs to. At any other tenant the request gets 403. */
   // eslint-disable-next-line @typescript-eslint/no-explicit-any -- the user's type is the application's
   userTenant?: (user: any) => string | readonly string[] | null | undefined;
@@ -354,7 +355,10 @@ export class ReeveModule implements NestModule, OnModuleInit, OnApplicationBoots
   /** Runs before `main.ts` can add middleware. `resolve` may need that middleware's cookies or session, so it waits. */
   private precedeMiddleware(): void {
     const { httpAdapter } = this.http as Partial<HttpAdapterHost>;
-    if (httpAdapter?.getType() === "fastify") bindFastifySessions(httpAdapter.getInstance<Fastify>());
+    if (httpAdapter?.getType() === "fastify") {
+      bindFastifySessions(httpAdapter.getInstance<Fastify>());
+      bindFastifyUser(httpAdapter.getInstance<Fastify>(), this.options);
+    }
     if (httpAdapter?.getType() !== "express") return;
     httpAdapter.use((request: IncomingMessage, response: ServerResponse, next: () => void) => {
       const context = this.begin(request, response);
@@ -364,7 +368,8 @@ export class ReeveModule implements NestModule, OnModuleInit, OnApplicationBoots
   }
 
   private begin(request: IncomingMessage, response: ServerResponse): Context {
-    const context = { bindsSession: this.options.bindLogins ?? true };
+    const context: Context = { bindsSession: this.options.bindLogins ?? true };
+    context.user = requestUser(this.options, request, response);
     beginRequest(request, response, context);
     return context;
   }

@@ -5,6 +5,7 @@ import { currentTenant, withoutTenant } from "./context";
 import { ConfigError, ReeveError } from "./errors";
 import { TenantPool } from "./pools/tenant-pool";
 import { callOwned, isClient, isModel, type Members } from "./prisma-owner";
+import { batchByUser } from "./prisma-user";
 import { internals, type Reeve } from "./reeve";
 import { now } from "./time";
 
@@ -45,7 +46,9 @@ export function tenantPrisma<Client extends PrismaLike>(
     const adapter = new PrismaPg(pool, options.schema === undefined ? undefined : { schema: options.schema });
     // The adapter takes a pool from another copy of `pg` for settings, and would connect to PGHOST.
     Object.assign(adapter, { externalPool: pool, config: pool.options });
-    return { client: withoutTenant(() => create(adapter)), pool };
+    const client = withoutTenant(() => create(adapter));
+    pool.knowsUser = batchByUser(client);
+    return { client, pool };
   }
 
   function current(): Client {

@@ -65,6 +65,7 @@ function restoreInLayers(app: { _router?: Router; router?: Router }): void {
       // A middleware may choose another tenant on purpose, with `runAs(tenant, next)`.
       const context = currentOr(own);
       if (context !== own) contexts.set(request, context);
+      context.user ??= own.user;
       bindSession(request, context, args[at + 1] as ServerResponse);
       return storage.run(context, () => handle.apply(this, args));
     };

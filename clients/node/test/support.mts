@@ -100,8 +100,9 @@ export class DevFleet {
   }
 
   /** Runs SQL as the server's owner. */
-  async sql(statement: string): Promise<string> {
+  async sql(statement: string, database?: string): Promise<string> {
     const [psql = "", ...args] = /^ +(.*psql -h .*)$/m.exec(this.child.output)?.[1]?.split(" ") ?? [];
+    if (database) args.push("-d", database);
     return (await run(psql, [...args, "-XAtc", statement], { cwd: "/" })).stdout.trim();
   }
 

@@ -58,7 +58,7 @@ class Kit(unittest.TestCase):
         self.assertEqual(left, [])
 
     def test_django_with_pytest(self) -> None:
-        files = ("test_files.py", "test_tenants.py", "ward/tests.py")
+        files = ("test_files.py", "test_tenants.py", "test_users.py", "ward/tests.py")
         self.check("django_project", *PYTEST, "--ds=settings", "--no-migrations", *files)
 
     def test_wagtail_and_stock_middleware(self) -> None:

@@ -1,6 +1,8 @@
 // Binds Fastify's sessions, which its plugins load and save in hooks, where middleware cannot see them.
+import type { ServerResponse } from "node:http";
 import { contextOf } from "../request";
 import { bindSession, markSession } from "../sessions";
+import { requestUser, type UserOptions } from "../user";
 
 export interface Fastify {
   addHook(name: string, hook: (request: object, reply: unknown, payload: unknown, done: () => void) => void): void;
@@ -15,6 +17,16 @@ export function bindFastifySessions(fastify: Fastify): void {
   });
   fastify.addHook("onSend", (request, _reply, _payload, done) => {
     markSession(request);
+    done();
+  });
+}
+
+/** Guards put the user on Fastify's request, and middleware gets only Node's. */
+export function bindFastifyUser(fastify: Fastify, options: UserOptions): void {
+  if (!options.auditUser) return;
+  fastify.addHook("preParsing", (request, reply, _payload, done) => {
+    const context = contextOf(request);
+    if (context) context.user = requestUser(options, request, (reply as { raw: ServerResponse }).raw);
     done();
   });
 }

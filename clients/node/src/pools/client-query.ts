@@ -1,9 +1,9 @@
 // The `query` method of a client that is checked out.
 import { AsyncResource } from "node:async_hooks";
 import { EventEmitter } from "node:events";
-import type { Client } from "pg";
 import { wrongTenant } from "../context";
 import { bindListeners } from "../listeners";
+import type { Connection } from "./connection";
 
 type Callback = (error: Error) => void;
 type Config = { submit?: unknown; callback?: unknown } | null | undefined;
@@ -16,7 +16,7 @@ export function bindCallback(value: unknown): unknown {
 }
 
 /** Keeps the caller's tenant in callbacks. With an `ownerId`, it refuses to run for another tenant. */
-export function clientQuery(client: Client, ownerId: string | undefined) {
+export function clientQuery({ client, user }: Connection, ownerId: string | undefined, knowsUser: boolean) {
   return (config: Config, ...rest: unknown[]): unknown => {
     const isQueryObject = typeof config?.submit === "function";
     const error = ownerId === undefined ? undefined : wrongTenant("pg client", ownerId);
@@ -34,6 +34,22 @@ export function clientQuery(client: Client, ownerId: string | undefined) {
       Object.defineProperty(config, "callback", { value: bindCallback(config.callback), writable: true });
     }
     const { query } = Object.getPrototypeOf(client) as { query: (...args: unknown[]) => unknown };
-    return query.call(client, config, ...rest.map(bindCallback));
+    const args = [config, ...rest.map(bindCallback)];
+    // `pg` throws for a missing query.
+    if (!user?.isNeeded() || config === null || config === undefined) return query.apply(client, args);
+    const result = new Promise((resolve, reject: Callback) => {
+      user.enqueue(knowsUser, () => {
+        try {
+          resolve(query.apply(client, args));
+        } catch (thrown) {
+          reject(thrown as Error);
+        }
+      });
+    });
+    if (isQueryObject) return config;
+    const callback = [config.callback, ...args].findLast(isCallback);
+    if (!callback) return result;
+    result.catch(callback);
+    return undefined;
   };
 }

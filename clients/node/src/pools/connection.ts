@@ -7,6 +7,7 @@ import { noteConnectionError } from "../outage";
 import { type Resolution, serves, type Serving } from "../tenant";
 import { within } from "../time";
 import type { Pooled } from "./budget";
+import { SessionUser } from "./session-user";
 
 /** A server that is frozen never confirms the end of a session. */
 const GOODBYE_MS = 2_000;
@@ -23,6 +24,7 @@ export class Connection implements Pooled {
   retired = false;
   inTransaction = false;
   isOpen = false;
+  user: SessionUser | undefined;
   private pgClient: Client | undefined;
   private readonly parameters = new Map<string, string>();
   private isSetToUtc = false;
@@ -66,6 +68,7 @@ export class Connection implements Pooled {
       this.events.onBroken(this);
     });
     client.on("end", () => this.events.onBroken(this));
+    this.user = new SessionUser(client, parameters, (reason) => this.abort(reason));
     await withoutTenant(() => client.connect());
     if (this.abortReason) throw this.abortReason;
     if (this.address === this.resolution.write && parameters.get("in_hot_standby") === "on") {

@@ -19,6 +19,8 @@ export class TenantPool extends Pool {
   /** Callers that wait for a connection or hold one. */
   borrowers = 0;
   lastUsed = now();
+  /** False if a statement may be sent in another caller's context. It then names no user. */
+  knowsUser = true;
 
   constructor(
     private readonly connections: Connections,
@@ -79,7 +81,7 @@ export class TenantPool extends Pool {
       this.lastUsed = now();
       this.connections.release(connection, Boolean(discard));
     };
-    const query = clientQuery(connection.client, this.traits.followsContext ? connection.tenantId : undefined);
+    const query = clientQuery(connection, this.traits.followsContext ? connection.tenantId : undefined, this.knowsUser);
     return Object.assign(connection.client, { release, query });
   }
 }

@@ -3,6 +3,7 @@
 from ._context import Tenant, bind_tenant, current_tenant
 from ._logins import require_tenant, tenant_secret
 from ._token import TokenOptions
+from ._user import UserId, run_as_user
 from .client import Health, Reeve
 from .errors import (
     BadRequest,
@@ -31,9 +32,11 @@ __all__ = [
     "TokenOptions",
     "Unauthorized",
     "Unavailable",
+    "UserId",
     "WrongTenant",
     "bind_tenant",
     "current_tenant",
     "require_tenant",
+    "run_as_user",
     "tenant_secret",
 ]

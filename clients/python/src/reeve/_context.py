@@ -36,6 +36,10 @@ class Scope:
     on_exit: set[Callable[[], None]] = field(default_factory=set)
     conflicts: int = 0
     """Open `run_as` blocks for other tenants in Starlette's sync generators, which lose their context at `yield`."""
+    user: Callable[[], object] | None = None
+    """Reads the user for the database audit. `run_as` drops it: the job may be another user's, or another tenant's."""
+    user_conflicts: int = 0
+    """Open `run_as_user` blocks in such generators. While there is one, the user is unknown."""
 
 
 _scope: ContextVar[Scope | None] = ContextVar("reeve_scope", default=None)
@@ -70,14 +74,15 @@ def current_tenant() -> Tenant:
 
 def bind_tenant(function: F) -> F:
     """Returns a function that runs as the current tenant, whichever thread, task or queue calls it."""
-    tenant = current_tenant()
+    tenant, scope = current_tenant(), _scope.get()
+    user = scope.user if scope and not scope.user_conflicts else None
 
     def call(*args: Any, **options: Any) -> Any:
-        with enter(tenant):
+        with enter(tenant, user):
             return function(*args, **options)
 
     async def acall(*args: Any, **options: Any) -> Any:
-        with enter(tenant):
+        with enter(tenant, user):
             return await function(*args, **options)
 
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
@@ -112,9 +117,9 @@ def use_default(tenant: Tenant | None) -> Iterator[None]:
 
 
 @contextmanager
-def enter(tenant: Tenant) -> Iterator[Tenant]:
+def enter(tenant: Tenant, user: Callable[[], object] | None = None) -> Iterator[Tenant]:
     outer = _scope.get()
-    scope = Scope(tenant, outer.request if outer else None, threading.get_ident())
+    scope = Scope(tenant, outer.request if outer else None, threading.get_ident(), user=user)
     is_discarded = is_generator_step()
     contested = outer if is_discarded and outer and outer.tenant not in (None, tenant) else None
     if contested:
@@ -141,9 +146,9 @@ class RequestContext:
     A streamed body enters it once for each chunk. A `run_as` block that spans chunks is resumed with it.
     """
 
-    def __init__(self, tenant: Tenant | None) -> None:
+    def __init__(self, tenant: Tenant | None, user: Callable[[], object] | None = None) -> None:
         self.tenant = tenant
-        self._scope: Scope | None = Scope(tenant, self)
+        self._scope: Scope | None = Scope(tenant, self, user=user)
 
     def foreign_tenant(self) -> Tenant | None:
         """The running code's tenant, if that is another one and the code is not part of this request."""

@@ -4,15 +4,17 @@ import inspect
 import logging
 import sys
 from collections.abc import Awaitable, Callable, Collection, MutableMapping
+from functools import partial
 from typing import Any
 
 from ._context import RequestContext
 from ._failures import log_refusal, refusal
 from ._routing import Paths, Request
 from ._starlette import ResolverScope, bind_sessions
+from ._user import RequestUser, UserId
 from ._waiting import suspending
 from .client import Reeve
-from .errors import ReeveError, WrongTenant
+from .errors import ConfigError, ReeveError, WrongTenant
 
 Message = MutableMapping[str, Any]
 Receive = Callable[[], Awaitable[Message]]
@@ -27,7 +29,8 @@ class TenantMiddleware:
     """Runs each request and WebSocket as its tenant, and closes the client when the server shuts down.
 
     Paths in `exclude` have no tenant, and those in `host_only` need no token. `resolver` gets the ASGI scope, and
-    returns a tenant's slug, id or domain.
+    returns a tenant's slug, id or domain. `audit_user` gets the scope before each statement, and returns the id of the
+    user whom the database audit names.
     """
 
     def __init__(
@@ -38,12 +41,16 @@ class TenantMiddleware:
         *,
         host_only: Collection[str] = (),
         resolver: Resolver | None = None,
+        audit_user: Callable[[Message], UserId] | None = None,
     ) -> None:
+        if inspect.iscoroutinefunction(audit_user):
+            raise ConfigError("audit_user must not be async; let it read an id that your authentication has stored")
         self._app: App = bind_sessions(app)
         self._reeve = reeve
         self._exclude = Paths(exclude)
         self._host_only = Paths(host_only)
         self._resolver = resolver
+        self._audit_user = audit_user
 
     async def __call__(self, scope: Message, receive: Receive, send: Send) -> None:
         if scope["type"] == "lifespan":
@@ -55,14 +62,18 @@ class TenantMiddleware:
             if scope["path"] in self._exclude:
                 return await self._app(scope, receive, send)
             response = _Response(scope, send)
+            user = RequestUser(partial(self._audit_user, scope)) if self._audit_user else None
             try:
                 tenant = scope["reeve.tenant"] = await self._reeve._route(await self._request(scope), suspending)
-                response.context = RequestContext(tenant)
+                response.context = RequestContext(tenant, user)
                 with response.context:
                     await self._app(scope, receive, response.send)
             except Exception as error:
                 if not await response.refuse(error):
                     raise
+            finally:
+                if user:
+                    user.end()
 
     async def _request(self, scope: Message) -> Request:
         def headers(name: str) -> list[str]:

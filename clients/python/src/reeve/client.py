@@ -22,6 +22,7 @@ from . import _claims, _gevent
 from ._budget import Budget
 from ._catalog import TenantFilter
 from ._claims import Claim
+from ._connection import AsyncConnection, Connection
 from ._context import Tenant, current_tenant, default_tenant, enter
 from ._identity import Folder
 from ._pool import Driver, Lease, Pool, serving
@@ -41,7 +42,7 @@ __all__ = ["Health", "Reeve", "TenantContext"]
 T = TypeVar("T")
 OpenSource = Callable[[Background, Callable[[str], None]], Source]
 
-_SYNC = Driver.sync("psycopg", psycopg.Connection)
+_SYNC = Driver.sync("psycopg", Connection)
 _clients: "weakref.WeakSet[Reeve]" = weakref.WeakSet()
 
 
@@ -139,7 +140,7 @@ class Reeve:
 
     @asynccontextmanager
     async def aconnection(self, *, read: bool = False) -> AsyncIterator[psycopg.AsyncConnection[TupleRow]]:
-        lease = await self._borrow(read, Driver.asynchronous("psycopg", psycopg.AsyncConnection))
+        lease = await self._borrow(read, Driver.asynchronous("psycopg", AsyncConnection))
         try:
             await _arestore_defaults(lease.connection)
             yield lease.connection

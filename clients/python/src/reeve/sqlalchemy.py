@@ -9,6 +9,7 @@ from sqlalchemy import Connection, Engine, NullPool, event, inspect, orm
 from sqlalchemy import create_engine as _create_engine
 from sqlalchemy.ext import asyncio as orm_asyncio
 
+from . import _connection
 from ._context import check_tenant, current_tenant
 from ._pool import Driver, Lease
 from ._waiting import run_blocking
@@ -65,7 +66,7 @@ class _LentAsync(_Lent):
 
 def create_engine(reeve: Reeve, *, read: bool = False, **options: Any) -> Engine:
     """One engine for all tenants. Each connection belongs to the tenant that was current when it was opened."""
-    driver = Driver.sync(object(), psycopg.Connection)
+    driver = Driver.sync(object(), _connection.Connection)
 
     def connect() -> _Lent:
         return _LentSync(run_blocking(reeve._borrow(read, driver)))
@@ -77,7 +78,7 @@ def create_async_engine(reeve: Reeve, *, read: bool = False, **options: Any) -> 
     kind = object()
 
     async def connect() -> _Lent:
-        return _LentAsync(await reeve._borrow(read, Driver.asynchronous(kind, psycopg.AsyncConnection)))
+        return _LentAsync(await reeve._borrow(read, Driver.asynchronous(kind, _connection.AsyncConnection)))
 
     engine = orm_asyncio.create_async_engine(
         URL, async_creator=connect, poolclass=NullPool, use_native_hstore=False, **options

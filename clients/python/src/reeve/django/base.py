@@ -12,6 +12,7 @@ from django.db import OperationalError
 from django.db.backends.postgresql import base, client, features
 from django.utils.asyncio import async_unsafe
 
+from .._connection import Connection
 from .._context import bind_tenant, call_on_exit, current_tenant, tenant_id_or_none
 from .._pool import Driver, Lease
 from .._waiting import run_blocking
@@ -80,7 +81,7 @@ class DatabaseWrapper(base.DatabaseWrapper):
         if _tenant_id() is None:
             return psycopg.connect(os.environ["DATABASE_URL"], **options)
         _setup.install()
-        driver = Driver.sync(("django", self.alias), psycopg.Connection, **options)
+        driver = Driver.sync(("django", self.alias), Connection, **options)
         self._lease = run_blocking(get_reeve()._borrow(self._read, driver))
         connection: psycopg.Connection[Any] = self._lease.connection
         connection.isolation_level = self.isolation_level if level else None

@@ -14,10 +14,12 @@ from .. import _gevent
 from .._context import RequestContext, Tenant, tenant_or_none
 from .._failures import log_refusal, refusal
 from .._routing import Paths, Request
+from .._user import RequestUser
 from .._waiting import blocking, run_blocking, suspending
 from ..errors import ReeveError, WrongTenant
 from . import _setup
 from ._client import get_reeve
+from ._user import request_user, user_reader
 
 SESSIONS = "django.contrib.sessions.middleware.SessionMiddleware"
 # Outside the tenant's context, these would use cache keys and signatures that all tenants share.
@@ -46,6 +48,7 @@ class TenantMiddleware:
         if refused := sorted(outer & NEED_TENANT - ({SESSIONS} if resolver else set())):
             raise ImproperlyConfigured(f"tenants would share a middleware's data; {_list_before(refused[0])}")
         self._get_response = get_response
+        self._read_user = user_reader()
         self._is_async = iscoroutinefunction(get_response)
         if self._is_async:
             markcoroutinefunction(self)
@@ -66,8 +69,9 @@ class TenantMiddleware:
             except ReeveError as error:
                 return _refuse(error)
         request.tenant = tenant  # type: ignore[attr-defined]
-        with (context := RequestContext(tenant)):
-            return _finish(request, self._get_response(request), context)
+        user = request_user(self._read_user, request) if self._read_user else None
+        with (context := RequestContext(tenant, user)):
+            return _end_user(user, _finish(request, self._get_response(request), context))
 
     async def _call_async(self, request: HttpRequest) -> Any:
         with RequestContext(None):
@@ -79,8 +83,9 @@ class TenantMiddleware:
             except ReeveError as error:
                 return _refuse(error)
         request.tenant = tenant  # type: ignore[attr-defined]
-        with (context := RequestContext(tenant)):
-            return _finish(request, await self._get_response(request), context)
+        user = request_user(self._read_user, request) if self._read_user else None
+        with (context := RequestContext(tenant, user)):
+            return _end_user(user, _finish(request, await self._get_response(request), context))
 
     def process_exception(self, request: HttpRequest, error: Exception) -> HttpResponse | None:
         refused = refusal(error)
@@ -148,6 +153,15 @@ def _finish(request: HttpRequest, response: Any, context: RequestContext) -> Any
         closers[:] = [partial(_close, close, context) for close in closers]
         content: Any = response.streaming_content
         response.streaming_content = (_stream_async if response.is_async else _stream)(content, context)
+    return response
+
+
+def _end_user(user: RequestUser | None, response: Any) -> Any:
+    """A streamed body still has the user, so that ends only when the server closes the response."""
+    if user and response.streaming:
+        response._resource_closers.append(user.end)
+    elif user:
+        user.end()
     return response
 
 

@@ -204,7 +204,7 @@ impl Masker {
         for source in schema.sources_of(key) {
             match rule_of(source) {
                 Some(Rule::Fake(Fake::Email | Fake::Phone)) => {}
-                Some(Rule::Constant(_) | Rule::Fake(_)) => checked.problems.unfit.push(format!(
+                Some(Rule::Constant(_) | Rule::Fake(_) | Rule::Noise { .. }) => checked.problems.unfit.push(format!(
                     "{table}.{source}: a column of a unique key is generated from it, and its rule can give two \
                      rows the same value; use hash, or a fake email or phone"
                 )),
@@ -264,12 +264,20 @@ impl Masker {
 fn keeps_joining(key: &ForeignKey, own: &Rule, other: &Rule) -> bool {
     match (own, other) {
         (
-            Rule::Shift { days, by: Some(by) },
+            Rule::Shift {
+                days,
+                by: Some(by),
+                bounded,
+            },
             Rule::Shift {
                 days: other_days,
                 by: Some(other_by),
+                bounded: other_bounded,
             },
-        ) => days == other_days && key.columns.contains(&(by.clone(), other_by.clone())),
+        ) => {
+            (days, bounded) == (other_days, other_bounded)
+                && key.columns.contains(&(by.clone(), other_by.clone()))
+        }
         _ => own == other,
     }
 }

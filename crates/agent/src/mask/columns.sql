@@ -8,13 +8,14 @@ WITH RECURSIVE tables AS (
 ), steps AS (
     -- Follows domains, and one array, down to the base type.
     SELECT a.attrelid, a.attnum, a.atttypid AS type, a.atttypmod AS modifier, a.attnotnull AS not_null,
-        false AS is_array, false AS has_check, 0 AS depth
+        false AS is_array, '{}'::text[] AS checks, 0 AS depth
     FROM tables t JOIN pg_attribute a ON a.attrelid = t.oid AND a.attnum > 0 AND NOT a.attisdropped
     UNION ALL
     SELECT s.attrelid, s.attnum, CASE t.typtype WHEN 'd' THEN t.typbasetype ELSE t.typelem END,
         CASE t.typtype WHEN 'd' THEN t.typtypmod ELSE s.modifier END, s.not_null OR (t.typnotnull AND NOT s.is_array),
         s.is_array OR t.typtype <> 'd',
-        s.has_check OR EXISTS (SELECT FROM pg_constraint c WHERE c.contypid = t.oid AND c.contype = 'c'), s.depth + 1
+        s.checks || ARRAY(SELECT pg_get_constraintdef(c.oid) FROM pg_constraint c WHERE c.contypid = t.oid AND c.contype = 'c'),
+        s.depth + 1
     FROM steps s JOIN pg_type t ON t.oid = s.type
     WHERE t.typtype = 'd' OR (t.typcategory = 'A' AND t.typelem <> 0 AND t.typstorage <> 'p' AND NOT s.is_array)
 ), bases AS (
@@ -39,7 +40,7 @@ SELECT t.schema, t.name, r.schema, r.name, a.attname::text,
     coalesce(format_type(b.type, b.modifier) || CASE WHEN b.is_array THEN '[]' ELSE '' END, ''),
     coalesce(b.not_null, false), coalesce(a.attgenerated <> '', false), coalesce(y.typtype = 'e', false),
     coalesce(y.typnamespace = 'pg_catalog'::regnamespace, false),
-    coalesce(b.has_check, false)
+    coalesce(b.checks <> '{}', false)
         OR EXISTS (SELECT FROM pg_constraint c WHERE c.conrelid = t.oid AND c.contype IN ('c', 'x') AND a.attnum = ANY (c.conkey))
         OR EXISTS (SELECT FROM pg_partitioned_table p WHERE p.partrelid = t.oid AND p.partstrat <> 'h'
             AND (a.attnum = ANY (p.partattrs) OR p.partexprs IS NOT NULL)),
@@ -51,7 +52,9 @@ SELECT t.schema, t.name, r.schema, r.name, a.attname::text,
         JOIN pg_class s ON s.oid = used.id AND s.relkind = 'S' JOIN pg_namespace n ON n.oid = s.relnamespace),
     coalesce((t.oid, a.attnum::int) IN (TABLE inputs) OR (t.oid, 0) IN (TABLE inputs), false),
     CASE WHEN a.attgenerated <> '' THEN ARRAY(SELECT s.name FROM sources s WHERE (s.adrelid, s.adnum) = (t.oid, a.attnum))
-        ELSE '{}' END
+        ELSE '{}' END,
+    b.checks || ARRAY(SELECT pg_get_constraintdef(c.oid) FROM pg_constraint c
+        WHERE c.conrelid = t.oid AND c.contype = 'c' AND c.conkey = ARRAY[a.attnum])
 FROM tables t JOIN tables r ON r.oid = t.root
 LEFT JOIN bases b ON b.attrelid = t.oid
 LEFT JOIN pg_attribute a ON (a.attrelid, a.attnum) = (b.attrelid, b.attnum)

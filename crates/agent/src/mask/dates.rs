@@ -4,6 +4,24 @@ use std::fmt::Write;
 
 /// The calendar repeats after 400 years, so any year can be computed as one that `jiff` has.
 const CYCLE_YEARS: i64 = 400;
+/// Applications write these dates, and those beyond them, for "unknown" and "no end".
+const PLACEHOLDERS: [&str; 2] = ["1900-01-01", "2099-12-31"];
+
+/// A shifted placeholder would reveal its subject's offset, and may have a year that drivers cannot read.
+pub(super) fn is_placeholder(value: &str) -> bool {
+    let date = value.get(..10).unwrap_or_default();
+    let has_long_year = value.bytes().take_while(u8::is_ascii_digit).count() > 4;
+    let is_outside = date <= PLACEHOLDERS[0] || date >= PLACEHOLDERS[1];
+    let is_date = date.starts_with(|c: char| c.is_ascii_digit()) && date.contains('-');
+    is_date && (is_outside || has_long_year || value.ends_with(" BC"))
+}
+
+/// Whether a text of unknown origin is a date or a timestamp of ISO 8601, and nothing else.
+pub(super) fn is_iso(text: &str) -> bool {
+    text.get(4..5) == Some("-")
+        && !text.contains('[')
+        && (text.parse::<jiff::civil::DateTime>().is_ok() || text.parse::<jiff::Timestamp>().is_ok())
+}
 
 pub(super) fn shift(value: &str, days: i64, out: &mut String) -> Option<()> {
     if value.ends_with("infinity") {
@@ -13,7 +31,7 @@ pub(super) fn shift(value: &str, days: i64, out: &mut String) -> Option<()> {
     let (value, is_bc) = value
         .strip_suffix(" BC")
         .map_or((value, false), |rest| (rest, true));
-    let (date, time) = value.split_at(value.find(' ').unwrap_or(value.len()));
+    let (date, time) = value.split_at(value.find([' ', 'T']).unwrap_or(value.len()));
     let mut parts = date.split('-');
     let year = i64::from(parts.next()?.parse::<u32>().ok()?);
     let year = if is_bc { 1 - year } else { year };

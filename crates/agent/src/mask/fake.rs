@@ -36,6 +36,24 @@ const WORDS: [&str; 16] = [
     "veniam", "quis", "nisi",
 ];
 
+#[rustfmt::skip]
+const VI_FAMILY_NAMES: [&str; 20] = [
+    "Nguyễn", "Trần", "Lê", "Phạm", "Hoàng", "Huỳnh", "Phan", "Vũ", "Võ", "Đặng", "Bùi", "Đỗ", "Hồ", "Ngô", "Dương", "Lý",
+    "Đinh", "Trịnh", "Đoàn", "Lâm",
+];
+/// Middle names and given names that go together: those of women, and those of men.
+#[rustfmt::skip]
+const VI_NAMES: [([&str; 6], [&str; 20]); 2] = [
+    (["Thị", "Ngọc", "Thu", "Thanh", "Kim", "Mỹ"], [
+        "Anh", "Chi", "Diệp", "Dung", "Giang", "Hà", "Hạnh", "Hoa", "Hương", "Lan", "Linh", "Mai", "Nga", "Nhung", "Oanh",
+        "Phương", "Thảo", "Trang", "Vân", "Yến",
+    ]),
+    (["Văn", "Hữu", "Đức", "Minh", "Quốc", "Công"], [
+        "Bình", "Cường", "Dũng", "Đạt", "Hải", "Hiếu", "Hùng", "Huy", "Khoa", "Kiên", "Long", "Nam", "Phong", "Phúc",
+        "Quân", "Sơn", "Thắng", "Trung", "Tuấn", "Việt",
+    ]),
+];
+
 /// Values that differ only in case or in trailing spaces get the same fake. It is cut to `length` characters.
 pub(super) fn write(key: &Key, kind: Fake, value: &str, length: Option<usize>, out: &mut String) {
     let (value, start) = (value.trim_end_matches(' '), out.len());
@@ -45,6 +63,14 @@ pub(super) fn write(key: &Key, kind: Fake, value: &str, length: Option<usize>, o
         Fake::Name => out.extend([draws.pick(&FIRST_NAMES), " ", draws.pick(&LAST_NAMES)]),
         Fake::FirstName => out.push_str(draws.pick(&FIRST_NAMES)),
         Fake::LastName => out.push_str(draws.pick(&LAST_NAMES)),
+        Fake::ViName | Fake::ViFirstName => {
+            let (middle, given) = &VI_NAMES[draws.below(2) as usize];
+            if kind == Fake::ViName {
+                out.extend([draws.pick(&VI_FAMILY_NAMES), " ", draws.pick(middle), " "]);
+            }
+            out.push_str(draws.pick(given));
+        }
+        Fake::ViLastName => out.push_str(draws.pick(&VI_FAMILY_NAMES)),
         Fake::City => out.extend([draws.pick(&PLACES), draws.pick(&TOWNS)]),
         Fake::Address => {
             let number = (1 + draws.below(999)).to_string();
@@ -69,8 +95,9 @@ pub(super) fn write(key: &Key, kind: Fake, value: &str, length: Option<usize>, o
             }
         }
     }
-    // Every fake is ASCII.
-    out.truncate(length.map_or(usize::MAX, |length| start + length));
+    if let Some((end, _)) = length.and_then(|length| out[start..].char_indices().nth(length)) {
+        out.truncate(start + end);
+    }
 }
 
 /// Keeps the layout and a prefix such as `+8` or `0`, and permutes the rest.

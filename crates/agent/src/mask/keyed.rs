@@ -180,6 +180,15 @@ impl Key {
         let sign = i64::from(draws.below(2)) * 2 - 1;
         sign * i64::from(1 + draws.below(days))
     }
+
+    /// Which of `count` results a subject's number gets.
+    pub(super) fn step(&self, subject: &str, value: &str, count: u128) -> u128 {
+        let mut hasher = self.hasher(b'z');
+        hasher.write(value.as_bytes());
+        hasher.write_u8(0);
+        hasher.write(subject.trim_end_matches(' ').as_bytes());
+        hasher.finish128().as_u128() % count
+    }
 }
 
 impl Draws {

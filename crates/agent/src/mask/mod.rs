@@ -8,7 +8,9 @@ pub(crate) mod check;
 mod dates;
 pub(crate) mod draft;
 mod fake;
+mod json;
 mod keyed;
+mod noise;
 mod rows;
 pub(crate) mod schema;
 #[cfg(test)]
@@ -50,8 +52,10 @@ struct ColumnMasker {
     name: String,
     rule: Rule,
     of_type: Type,
-    /// The position of the column that decides how far a date moves.
+    /// The position of the column that decides how far a date or a number moves.
     by: Option<usize>,
+    /// Of the rule `json`.
+    paths: Option<json::Node>,
 }
 
 /// Why rules cannot be used. Columns are named `schema.table.column`.
@@ -111,7 +115,7 @@ impl TableMasker {
         self.columns.is_none()
     }
 
-    /// The position of the column that decides how far the date at `position` moves.
+    /// The position of the column that decides how far the value at `position` moves.
     pub fn subject_of(&self, position: usize) -> Option<usize> {
         self.columns.as_ref()?.get(position)?.by
     }
@@ -139,7 +143,10 @@ impl TableMasker {
         subject: &str,
         out: &mut String,
     ) -> Result<(), Error> {
-        let one = |value: &str, out: &mut String| column.write_one(&self.key, value, subject, out);
+        let one = |value: &str, out: &mut String| match &column.paths {
+            Some(paths) => paths.write(&self.key, value, subject, out),
+            None => write_value(&self.key, &column.rule, &column.of_type, value, subject, out),
+        };
         let written = match &column.rule {
             Rule::Keep | Rule::Null | Rule::Constant(_) => one(value, out),
             _ if column.of_type.is_array => array::map(value, out, one),
@@ -161,39 +168,48 @@ impl ColumnMasker {
         of_type
             .check(rule)
             .map_err(|why| format!("it is {}, and {why}", column.type_name))?;
-        let by = match rule {
-            Rule::Shift { by: Some(by), .. } => {
-                let position = all.iter().position(|other| other.name == *by);
-                Some(position.ok_or_else(|| {
-                    format!("it is shifted by {by}, which is not a stored column of its table")
-                })?)
-            }
-            _ => None,
+        let position = |by: &str| {
+            let position = all.iter().position(|other| other.name == by);
+            position
+                .ok_or_else(|| format!("it is shifted by {by}, which is not a stored column of its table"))
         };
         Ok(ColumnMasker {
             name: column.name.clone(),
             rule: rule.clone(),
             of_type,
-            by,
+            by: rule.by().map(position).transpose()?,
+            paths: match rule {
+                Rule::Json { paths, .. } => Some(json::Node::new(paths)),
+                _ => None,
+            },
         })
     }
+}
 
-    /// `None`: the value does not have the form of its type.
-    fn write_one(&self, key: &Key, value: &str, subject: &str, out: &mut String) -> Option<()> {
-        match (&self.rule, self.of_type.kind) {
-            (Rule::Keep, _) => out.push_str(value),
-            (Rule::Null, _) => return None,
-            (Rule::Constant(constant), _) => out.push_str(constant),
-            (Rule::Hash, Kind::Integer) => key.integer(value, out)?,
-            (Rule::Hash, Kind::Uuid) => key.uuid(value, out),
-            (Rule::Hash, Kind::Bytes) => key.bytes(value, out)?,
-            (Rule::Hash, _) => key.text(value, out),
-            (Rule::Fake(Fake::Phone), _) => fake::phone(key, value, out),
-            (Rule::Fake(kind), _) => fake::write(key, *kind, value, self.of_type.length, out),
-            (Rule::Shift { days, .. }, _) => dates::shift(value, key.offset(subject, *days), out)?,
-        }
-        Some(())
+/// Masks one value of a column, an array or a document. `None`: it does not have the form of its type.
+fn write_value(
+    key: &Key,
+    rule: &Rule,
+    of_type: &Type,
+    value: &str,
+    subject: &str,
+    out: &mut String,
+) -> Option<()> {
+    match (rule, of_type.kind) {
+        (Rule::Keep, _) => out.push_str(value),
+        (Rule::Null | Rule::Json { .. }, _) => return None,
+        (Rule::Constant(constant), _) => out.push_str(constant),
+        (Rule::Hash, Kind::Integer) => key.integer(value, out)?,
+        (Rule::Hash, Kind::Uuid) => key.uuid(value, out),
+        (Rule::Hash, Kind::Bytes) => key.bytes(value, out)?,
+        (Rule::Hash, _) => key.text(value, out),
+        (Rule::Fake(Fake::Phone), _) => fake::phone(key, value, out),
+        (Rule::Fake(kind), _) => fake::write(key, *kind, value, of_type.length, out),
+        (Rule::Shift { bounded: true, .. }, _) if dates::is_placeholder(value) => out.push_str(value),
+        (Rule::Shift { days, .. }, _) => dates::shift(value, key.offset(subject, *days), out)?,
+        (Rule::Noise { noise, .. }, _) => noise::write(key, noise, of_type.capacity?, value, subject, out)?,
     }
+    Some(())
 }
 
 impl Problems {

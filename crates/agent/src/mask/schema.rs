@@ -43,6 +43,8 @@ pub(super) struct Attribute {
     pub(super) is_built_in: bool,
     /// A `CHECK` or exclusion constraint, or the bounds of partitions, limit its values.
     pub(super) has_check: bool,
+    /// The definitions of the `CHECK` constraints on it alone, including those of its domain.
+    pub(super) checks: Vec<String>,
     pub(super) sequences: Vec<String>,
     /// A generated column, an index on an expression or a materialized view is computed from it.
     pub(super) is_input: bool,
@@ -85,6 +87,7 @@ type Row = (
     Vec<String>,
     bool,
     Vec<String>,
+    Vec<String>,
 );
 
 impl Schema {
@@ -98,8 +101,8 @@ impl Schema {
         };
         for row in rows {
             let (schema, name, root_schema, root_name, column, type_name, ..) = row;
-            let (.., not_null, is_generated, is_enum, is_built_in, has_check, _, _, _) = row;
-            let (.., sequences, is_input, sources) = row;
+            let (.., not_null, is_generated, is_enum, is_built_in, has_check, _, _, _, _) = row;
+            let (.., sequences, is_input, sources, checks) = row;
             let (own, root) = (format!("{schema}.{name}"), format!("{root_schema}.{root_name}"));
             let table = found.tables.entry(root.clone()).or_default();
             if own != root {
@@ -124,6 +127,7 @@ impl Schema {
                 is_enum,
                 is_built_in,
                 has_check,
+                checks,
                 sequences,
                 is_input,
                 sources,

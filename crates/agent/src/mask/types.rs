@@ -3,6 +3,7 @@
 use reeve_domain::mask::rules::{Fake, Rule};
 
 use super::fake::EMAIL_CHARS_MAX;
+use super::noise::Capacity;
 
 /// The digits of the narrowest band of integers.
 const NUMERIC_DIGITS_MIN: usize = 4;
@@ -14,6 +15,7 @@ pub(super) enum Kind {
     Uuid,
     Bytes,
     Date,
+    Json,
     Other,
 }
 
@@ -23,6 +25,8 @@ pub(super) struct Type {
     pub(super) kind: Kind,
     /// Of text, in characters.
     pub(super) length: Option<usize>,
+    /// `None`: it is not a number.
+    pub(super) capacity: Option<Capacity>,
     pub(super) is_array: bool,
 }
 
@@ -45,11 +49,27 @@ impl Type {
             "uuid" => Kind::Uuid,
             "bytea" => Kind::Bytes,
             "date" | "timestamp" | "timestamp with time zone" | "timestamp without time zone" => Kind::Date,
+            "json" | "jsonb" => Kind::Json,
             _ => Kind::Other,
+        };
+        let fixed = modifier.split_once(',').and_then(|(precision, scale)| {
+            let (precision, scale) = (precision.parse().ok()?, scale.parse().ok()?);
+            Some(Capacity::Fixed { precision, scale })
+        });
+        let capacity = match base {
+            _ if element_name.ends_with("[]") => None,
+            "smallint" => Some(Capacity::Whole(i16::MAX.into())),
+            "integer" => Some(Capacity::Whole(i32::MAX.into())),
+            "bigint" => Some(Capacity::Whole(i64::MAX)),
+            "real" => Some(Capacity::Float(f32::MAX.into())),
+            "double precision" => Some(Capacity::Float(f64::MAX)),
+            "numeric" => fixed.or(Some(Capacity::Unlimited)),
+            _ => None,
         };
         Type {
             kind,
             length: modifier.parse().ok().filter(|_| kind == Kind::Text),
+            capacity,
             is_array: element.is_some(),
         }
     }
@@ -61,12 +81,19 @@ impl Type {
             (Rule::Constant(value), _) if !self.is_array && has_less_than(value.chars().count()) => {
                 "the constant is longer".to_owned()
             }
-            (Rule::Hash, Kind::Date | Kind::Other) => "hash takes integers, text, uuid and bytea".to_owned(),
+            (Rule::Hash, Kind::Date | Kind::Json | Kind::Other) => {
+                "hash takes integers, text, uuid and bytea".to_owned()
+            }
             (Rule::Fake(Fake::Email), Kind::Text) if has_less_than(EMAIL_CHARS_MAX) => {
                 format!("a fake e-mail address needs {EMAIL_CHARS_MAX} characters; use hash")
             }
             (Rule::Fake(_), kind) if kind != Kind::Text => "fake takes text".to_owned(),
             (Rule::Shift { .. }, kind) if kind != Kind::Date => "shift takes dates and timestamps".to_owned(),
+            (Rule::Noise { noise, .. }, _) => {
+                let capacity = self.capacity.ok_or("noise takes integers, numeric and floats")?;
+                return Ok(capacity.check(noise)?);
+            }
+            (Rule::Json { .. }, kind) if kind != Kind::Json => "json takes json and jsonb".to_owned(),
             _ => return Ok(()),
         };
         Err(why)

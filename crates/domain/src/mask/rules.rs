@@ -1,12 +1,20 @@
 //! Masking rules: what becomes of each column's values.
 
+mod noise;
+mod paths;
+
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::noise::{Decimal, Noise};
+pub use self::paths::Paths;
+
 /// Of all names and constants together. The rules travel in one Raft command.
 pub const BYTES_MAX: usize = 256 << 10;
 pub const SHIFT_DAYS_MAX: u32 = 36_500;
+/// The `value` of a shift that leaves placeholder dates alone.
+const BOUNDED: &str = "bounded";
 
 /// An allowlist of tables, each named `schema.table` without quotes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,6 +44,19 @@ pub enum Rule {
     Shift {
         days: u32,
         by: Option<String>,
+        /// Placeholders such as 9999-12-31 stay, so that no date leaves the years that drivers can read.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        bounded: bool,
+    },
+    /// Equal numbers move alike only in rows with the same value in the column `by`.
+    Noise {
+        noise: Noise,
+        by: Option<String>,
+    },
+    /// An allowlist of paths in a JSON document. `by` applies to each shift and noise among them.
+    Json {
+        paths: Paths,
+        by: Option<String>,
     },
 }
 
@@ -50,11 +71,17 @@ pub enum Fake {
     Address,
     City,
     Text,
+    ViName,
+    ViFirstName,
+    ViLastName,
 }
 
 impl Rule {
     /// Parses the fields of a `MaskColumn`. Those that the rule does not use must be empty.
+    ///
+    /// Every setting is in a field that release 0.2 has. So it refuses a newer rule, and cannot drop a part of one.
     pub fn parse(rule: &str, value: &str, days: u32, by: &str) -> Result<Rule, String> {
+        let subject = (!by.is_empty()).then(|| by.to_owned());
         let parsed = match rule {
             "keep" => Rule::Keep,
             "null" => Rule::Null,
@@ -64,32 +91,76 @@ impl Rule {
             "fake" => Rule::Fake(Fake::parse(value)?),
             "shift" if (1..=SHIFT_DAYS_MAX).contains(&days) => Rule::Shift {
                 days,
-                by: (!by.is_empty()).then(|| by.to_owned()),
+                by: subject,
+                bounded: value == BOUNDED,
             },
             "shift" => return Err(format!("shift takes 1 to {SHIFT_DAYS_MAX} days")),
-            _ => return Err("the rule must be keep, null, constant, hash, fake or shift".to_owned()),
+            "noise" => Rule::Noise {
+                noise: Noise::parse(value)?,
+                by: subject,
+            },
+            "json" => Rule::Json {
+                paths: paths::parse(value)?,
+                by: subject,
+            },
+            _ => {
+                let why = "the rule must be keep, null, constant, hash, fake, shift, noise or json";
+                return Err(why.to_owned());
+            }
         };
-        match parsed.fields() == (rule, value, days, by) {
+        let (_, used_value, used_days, used_by) = parsed.fields();
+        match (used_value.is_empty(), used_days, used_by) == (value.is_empty(), days, by) {
             true => Ok(parsed),
             false => Err(format!("it has a setting that the rule {rule} does not take")),
         }
     }
 
     /// The inverse of [`Rule::parse`].
-    pub fn fields(&self) -> (&'static str, &str, u32, &str) {
+    pub fn fields(&self) -> (&'static str, String, u32, &str) {
+        let (rule, value, days) = match self {
+            Rule::Keep => ("keep", String::new(), 0),
+            Rule::Null => ("null", String::new(), 0),
+            Rule::Hash => ("hash", String::new(), 0),
+            Rule::Constant(value) => ("constant", value.clone(), 0),
+            Rule::Fake(fake) => ("fake", fake.as_str().to_owned(), 0),
+            Rule::Shift { days, bounded, .. } => {
+                ("shift", if *bounded { BOUNDED } else { "" }.to_owned(), *days)
+            }
+            Rule::Noise { noise, .. } => ("noise", noise.to_string(), 0),
+            Rule::Json { paths, .. } => ("json", paths::text(paths), 0),
+        };
+        (rule, value, days, self.by().unwrap_or_default())
+    }
+
+    /// The column that decides how far a date or a number moves.
+    pub fn by(&self) -> Option<&str> {
         match self {
-            Rule::Keep => ("keep", "", 0, ""),
-            Rule::Null => ("null", "", 0, ""),
-            Rule::Hash => ("hash", "", 0, ""),
-            Rule::Constant(value) => ("constant", value, 0, ""),
-            Rule::Fake(fake) => ("fake", fake.as_str(), 0, ""),
-            Rule::Shift { days, by } => ("shift", "", *days, by.as_deref().unwrap_or_default()),
+            Rule::Shift { by, .. } | Rule::Noise { by, .. } | Rule::Json { by, .. } => by.as_deref(),
+            Rule::Keep | Rule::Null | Rule::Constant(_) | Rule::Hash | Rule::Fake(_) => None,
+        }
+    }
+
+    /// Noise can be too small to change a value, and kept paths can be all that a document has.
+    fn may_keep_all(&self) -> bool {
+        match self {
+            Rule::Keep | Rule::Noise { .. } => true,
+            Rule::Json { paths, .. } => paths.values().all(Rule::may_keep_all),
+            Rule::Null | Rule::Constant(_) | Rule::Hash | Rule::Fake(_) | Rule::Shift { .. } => false,
+        }
+    }
+
+    fn needs_release_0_3(&self) -> bool {
+        match self {
+            Rule::Keep | Rule::Null | Rule::Constant(_) | Rule::Hash => false,
+            Rule::Fake(fake) => matches!(fake, Fake::ViName | Fake::ViFirstName | Fake::ViLastName),
+            Rule::Shift { bounded, .. } => *bounded,
+            Rule::Noise { .. } | Rule::Json { .. } => true,
         }
     }
 }
 
 impl Fake {
-    pub const ALL: [Fake; 8] = [
+    pub const ALL: [Fake; 11] = [
         Fake::Name,
         Fake::FirstName,
         Fake::LastName,
@@ -98,6 +169,9 @@ impl Fake {
         Fake::Address,
         Fake::City,
         Fake::Text,
+        Fake::ViName,
+        Fake::ViFirstName,
+        Fake::ViLastName,
     ];
 
     fn parse(name: &str) -> Result<Fake, String> {
@@ -115,14 +189,28 @@ impl Fake {
             Fake::Address => "address",
             Fake::City => "city",
             Fake::Text => "text",
+            Fake::ViName => "vi_name",
+            Fake::ViFirstName => "vi_first_name",
+            Fake::ViLastName => "vi_last_name",
         }
     }
 }
 
 impl Rules {
-    /// Whether a copy with these rules would be a plain one.
+    /// Whether a copy with these rules could be a plain one.
     pub fn keep_everything(&self) -> bool {
-        matches!(self.counts(), (_, 0, 0))
+        self.tables.values().all(|table| match table {
+            TableRule::Empty => false,
+            TableRule::Columns(columns) => columns.values().all(Rule::may_keep_all),
+        })
+    }
+
+    /// Whether a node of release 0.2 could not read them in the log.
+    pub fn needs_release_0_3(&self) -> bool {
+        self.tables.values().any(|table| match table {
+            TableRule::Empty => false,
+            TableRule::Columns(columns) => columns.values().any(Rule::needs_release_0_3),
+        })
     }
 
     /// For the audit log.

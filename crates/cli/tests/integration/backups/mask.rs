@@ -31,6 +31,11 @@ CREATE TABLE ward.visit_0 PARTITION OF ward.visit FOR VALUES WITH (MODULUS 2, RE
 CREATE TABLE ward.visit_1 PARTITION OF ward.visit FOR VALUES WITH (MODULUS 2, REMAINDER 1);
 CREATE TABLE "Ghi chú; ""x""" ("Nội dung" text NOT NULL);
 CREATE TABLE letter (token uuid REFERENCES patient (token)) INHERITS ("Ghi chú; ""x""");
+CREATE DOMAIN percent AS numeric(4,1) CHECK (VALUE BETWEEN 50 AND 100);
+CREATE TABLE unit (id integer PRIMARY KEY, code text NOT NULL, label text NOT NULL);
+CREATE TABLE reading (
+    whose integer NOT NULL REFERENCES patient, unit integer NOT NULL REFERENCES unit, until date NOT NULL, oxygen percent,
+    systolic integer NOT NULL CHECK (systolic > 117), arm varchar(5) CHECK (arm IN ('left', 'right')), nurse varchar(9));
 CREATE TABLE session (secret text);
 CREATE TABLE _prisma_migrations (migration_name text NOT NULL, logs text);
 "#;
@@ -38,16 +43,28 @@ CREATE TABLE _prisma_migrations (migration_name text NOT NULL, logs text);
 const ROWS: &str = r#"
 INSERT INTO patient (mrn, name, email, phone, sex, born, aliases, chart, scan)
     SELECT 'Zebulon' || (100 + n), E'Quỳnh Xyzzy\t\\N\n' || n, 'zebulon' || n || '@clinic.test', '0917355501', 'female',
-        date '1980-01-01' + n, ARRAY['Zebulon, "Jr"', NULL], '{"name": "Zebulon"}', 'Zebulon' FROM generate_series(1, 200) n;
+        date '1980-01-01' + n, ARRAY['Zebulon, "Jr"', NULL], '{"name": "Zebulon", "Zebulon": 1, "tests": [{"code": "K", "note": "Zebulon"}]}', 'Zebulon' FROM generate_series(1, 200) n;
 INSERT INTO ward.visit SELECT id, mrn, (born + 1000)::timestamp AT TIME ZONE 'UTC' FROM patient;
 INSERT INTO "Ghi chú; ""x""" VALUES ('Zebulon has a cough');
 INSERT INTO letter SELECT 'Dear Zebulon', token FROM patient;
+INSERT INTO unit VALUES (1, 'mm[Hg]', 'pressure');
+INSERT INTO reading SELECT id, 1, '9999-12-31', 99.5, 120, 'left', 'Zebulon' FROM patient;
 INSERT INTO session VALUES ('Zebulon');
 INSERT INTO _prisma_migrations VALUES ('init', 'Key (name)=(Zebulon) is duplicated');
 SELECT lo_from_bytea(0, 'Zebulon')"#;
 
 const RULES: &str = r#"
 empty = ["public.session"]
+[keep]
+"public.unit" = ["id", "code", "label"]
+[tables."public.reading"]
+whose = "hash"
+unit = "keep"
+until = { shift = 90, by = "whose", bounded = true }
+oxygen = { noise = 2.5, max = 100, by = "whose" }
+systolic = { noise = "5%", min = 118, by = "whose" }
+arm = "keep"
+nurse = { fake = "vi_name" }
 [tables."public._prisma_migrations"]
 migration_name = "keep"
 logs = "null"
@@ -70,7 +87,7 @@ phone = { fake = "phone" }
 sex = "keep"
 born = { shift = 90, by = "id" }
 aliases = "hash"
-chart = { constant = "{}" }
+chart = { json = { name = { fake = "vi_name" }, "tests[*].code" = "keep" } }
 scan = "hash"
 "#;
 
@@ -80,6 +97,10 @@ const FACTS: &str = "SELECT count(*), count(DISTINCT email), bool_and((v.at AT T
     (SELECT count(*) FROM session), (SELECT count(*) FROM pg_largeobject_metadata), nextval('patient_id_seq') > max(id) \
     FROM patient p JOIN ward.visit v ON (v.patient_id, v.mrn) = (p.id, p.mrn) JOIN letter USING (token)";
 const EXPECTED: &str = "200|200|t|t|0|0|t";
+/// Measurements vary and stay plausible, and codes and placeholders stay.
+const READINGS: &str = "SELECT count(*), min(systolic) >= 118 AND max(systolic) <= 126 AND count(DISTINCT systolic) > 4, \
+    min(oxygen) > 94 AND count(DISTINCT oxygen) > 4, min(until), min(arm), min(code) FROM reading JOIN unit u ON u.id = unit";
+const PLAUSIBLE: &str = "200|t|t|9999-12-31|left|mm[Hg]";
 const DIGEST: &str = "SELECT md5(string_agg(p::text, ',' ORDER BY id)) FROM patient p";
 
 struct Clinic<'a> {
@@ -153,11 +174,13 @@ impl Clinic<'_> {
         let bad = RULES
             .replace("phone = { fake = \"phone\" }\n", "")
             .replace("scan =", "scans =")
+            .replace(", \"label\"]", "]")
             .replace("sex = \"keep\"", "sex = { constant = \"none\" }");
         let bad = self.file("bad.toml", &bad)?;
         let problems = [
             "public.patient.phone has no rule",
             "public.patient.scan has no rule",
+            "public.unit.label has no rule",
             "public.patient.scans: there is no such column",
             "public.patient.sex: the constant is not a value of the type public.sex",
         ];
@@ -190,6 +213,12 @@ impl Clinic<'_> {
         let copy = format!("restore hue --as test {mask} --expire-after 7d");
         self.expect(&copy, 0, &["the rows are masked, so they were not compared"])?;
         self.app.expect_sql("test", FACTS, EXPECTED).await?;
+        self.app.expect_sql("test", READINGS, PLAUSIBLE).await?;
+        let charts =
+            "SELECT DISTINCT chart - 'name', label FROM patient, unit WHERE chart ->> 'name' LIKE '% % %'";
+        self.app
+            .expect_sql("test", charts, r#"{"tests": [{"code": "K"}]}|pressure"#)
+            .await?;
         self.app.expect_versions("hue=1 test=1")?;
 
         let dump = self.path("masked.dump");
@@ -228,10 +257,11 @@ impl Clinic<'_> {
 
     async fn a_draft_works(&self) -> Result<()> {
         let draft = self.path("draft.toml");
-        self.expect(&format!("mask init hue {draft}"), 0, &["6 tables", "REVIEW"])?;
+        self.expect(&format!("mask init hue {draft}"), 0, &["8 tables", "REVIEW"])?;
         self.expect(&format!("mask init hue {draft}"), 4, &["exists"])?;
         println!("{}", fs::read_to_string(&draft)?);
         self.expect(&format!("restore hue --as drafted --mask {draft}"), 0, &[])?;
+        self.app.expect_sql("drafted", READINGS, PLAUSIBLE).await?;
         let tokens = "SELECT min(token::text) FROM patient";
         ensure!(
             self.app.sql("drafted", tokens).await? != self.app.sql("test", tokens).await?,

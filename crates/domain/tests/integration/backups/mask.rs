@@ -9,7 +9,7 @@ use reeve_domain::mask::rules::{Fake, Rule, Rules, TableRule};
 use reeve_domain::operation::{Goal, Status};
 use reeve_domain::secret::{Parts, Sealed};
 use reeve_domain::values::Slug;
-use reeve_domain::{Command, OperationId, Refusal, Stamp, mask, restore};
+use reeve_domain::{Command, OperationId, Refusal, Stamp, mask, restore, version};
 
 use super::fixture::*;
 use super::wal_archive;
@@ -26,11 +26,12 @@ pub fn announce_capability(world: &mut TestCluster, agent: &str) {
         .unwrap();
 }
 
-/// With every kind of rule.
+/// With every kind of rule that release 0.2 has.
 fn request() -> mask::Request {
     let shift = Rule::Shift {
         days: 30,
         by: Some("id".to_owned()),
+        bounded: false,
     };
     let rules = [
         Rule::Keep,
@@ -39,7 +40,9 @@ fn request() -> mask::Request {
         Rule::Hash,
         shift,
     ];
-    let rules = rules.into_iter().chain(Fake::ALL.map(Rule::Fake));
+    let rules = rules
+        .into_iter()
+        .chain(Fake::ALL.map(Rule::Fake).into_iter().take(8));
     let columns = rules
         .enumerate()
         .map(|(number, rule)| (format!("c{number}"), rule));
@@ -114,6 +117,76 @@ fn able_to_mask() -> TestCluster {
     world.back_up(1);
     announce_capability(&mut world, "vn-1");
     world
+}
+
+#[test]
+fn new_rules_need_release_0_3_and_count_as_plain_if_they_may_hide_nothing() {
+    for (word, value, days, is_new, is_plain) in [
+        ("keep", "", 0, false, true),
+        ("shift", "", 9, false, false),
+        ("shift", "bounded", 9, true, false),
+        ("fake", "vi_name", 0, true, false),
+        ("noise", "0.5% min -1.25 max 100", 0, true, true),
+        ("json", "a=keep\nb.c=noise 1\n", 0, true, true),
+        ("json", "a=keep\nb=shift 9\nc=constant x = y\n", 0, true, false),
+    ] {
+        let rule = Rule::parse(word, value, days, "").unwrap();
+        assert_eq!(rule.fields(), (word, value.to_owned(), days, ""));
+        let table = TableRule::Columns([("c".to_owned(), rule)].into());
+        let rules = Rules {
+            tables: [("s.t".to_owned(), table)].into(),
+        };
+        assert_eq!(
+            (rules.needs_release_0_3(), rules.keep_everything()),
+            (is_new, is_plain),
+            "{value}"
+        );
+        let operation = cluster().next_operation();
+        let mut commands = [
+            make_copy(1, 7, Point::Latest),
+            export_masked(1, operation.clone()),
+            draft(1, operation),
+        ];
+        for command in &mut commands {
+            match command {
+                Backup::MakeCopy(order) => order.mask.as_mut().unwrap().rules = rules.clone(),
+                Backup::ExportMasked(order) => order.mask.rules = rules.clone(),
+                Backup::DraftMaskRules(order) => order.rules = Some(rules.clone()),
+                other => panic!("{other:?}"),
+            }
+        }
+        let needs = commands.map(|command| version::since(&Command::Backup(command)));
+        assert_eq!(
+            needs,
+            [if is_new {
+                version::RELEASE_0_3
+            } else {
+                version::RELEASE_0_2
+            }; 3]
+        );
+    }
+}
+
+#[test]
+fn bad_noise_and_bad_paths_are_refused() {
+    for (word, value, expected) in [
+        ("noise", "0", "above 0"),
+        ("noise", "101%", "at most 100%"),
+        ("noise", "NaN", "above 0"),
+        ("noise", "0.0000001", "6 decimals"),
+        ("noise", "1 min 2 max 1", "min is above max"),
+        ("json", "", "at least one path"),
+        ("json", "$=keep", "keys joined by dots"),
+        ("json", "a.*=keep", "without wildcards"),
+        ("json", "a[0]=keep", "positions"),
+        ("json", "a=keep\n$.a=null", "listed twice"),
+        ("json", "a=null\na.b=keep", "a path inside it"),
+        ("json", "a=json b=keep", "cannot be nested"),
+        ("json", "a=keep x", "does not take"),
+    ] {
+        let error = Rule::parse(word, value, 0, "").unwrap_err();
+        assert!(error.contains(expected), "{value}: {error}");
+    }
 }
 
 #[test]

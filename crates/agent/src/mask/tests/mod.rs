@@ -1,3 +1,6 @@
+mod drafts;
+mod values;
+
 use std::collections::BTreeSet;
 
 use super::check::raise_sequence;
@@ -306,6 +309,10 @@ fn rules_are_checked_against_columns_and_keys() {
             &[PATIENT, "visit patient_id=hash day=shift:9:who"],
             "shifted by who",
         ),
+        (
+            &["patient id=noise:5 code=hash", "visit empty"],
+            "s.patient.id: it is in a unique key",
+        ),
         (&["patient id=hash code=shift:9", VISIT], "shift takes dates"),
         (&["patient id=hash code=fake:email", VISIT], "needs 35 characters"),
         (
@@ -410,10 +417,14 @@ fn a_draft_keeps_nothing_unmarked() {
         ("chart", "jsonb", r#"chart = { constant = "{}" }"#),
         ("scan", "bytea", r#"scan = { constant = "" }"#),
         ("ip", "inet", r#"ip = { constant = "0.0.0.0" }"#),
-        ("kg", "real", r#"kg = { constant = "0" }"#),
-        ("fee", "numeric(8,2)", r#"fee = { constant = "0" }"#),
+        ("kg", "real", r#"kg = { noise = "5%", by = "id" }"#),
+        ("fee", "numeric(8,2)", r#"fee = { noise = "5%", by = "id" }"#),
         ("at", "time without time zone", r#"at = { constant = "00:00" }"#),
-        ("born", "date", r#"born = { shift = 180, by = "id" }"#),
+        (
+            "born",
+            "date",
+            r#"born = { shift = 180, by = "id", bounded = true }"#,
+        ),
         ("home", "point", "# home = ?"),
     ];
     let columns = &mut schema.tables.get_mut("s.patient").unwrap().columns;
@@ -424,7 +435,7 @@ fn a_draft_keeps_nothing_unmarked() {
     }));
     let draft = draft::write(&schema);
     for expected in cases.map(|(.., line)| line).into_iter().chain([
-        "day = { shift = 180 }  # date; REVIEW: it does not move",
+        "day = { shift = 180, by = \"patient_id\", bounded = true }  # date; REVIEW: rows without",
         "code = \"hash\"",
     ]) {
         assert!(draft.contains(&format!("\n{expected}")), "{expected}: {draft}");

@@ -1,0 +1,172 @@
+//! Guesses from the name of a column or a table what it holds.
+
+use reeve_domain::mask::rules::Fake;
+
+/// The first row with a word of the name counts.
+#[rustfmt::skip]
+const FAKES: [(&[&str], Fake); 10] = [
+    (&["email", "emails"], Fake::Email),
+    (&["phone", "phones", "telephone", "mobile", "fax", "dienthoai", "sdt"], Fake::Phone),
+    (&["hoten", "hovaten"], Fake::ViName),
+    (&["firstname", "givenname", "middlename"], Fake::FirstName),
+    (&["lastname", "familyname", "surname"], Fake::LastName),
+    (&["fullname"], Fake::Name),
+    (&["address", "street", "diachi"], Fake::Address),
+    (&["city", "town"], Fake::City),
+    (&["name", "username", "nickname"], Fake::Name),
+    (&["ten"], Fake::ViName),
+];
+/// As the last word, these name a value from a short list.
+#[rustfmt::skip]
+const STATUSES: [&str; 24] = [
+    "status", "type", "kind", "category", "class", "gender", "sex", "unit", "units", "level", "role", "priority",
+    "severity", "stage", "size", "frequency", "currency", "locale", "language", "timezone", "trangthai", "gioitinh",
+    "loai", "donvi",
+];
+const CODE_SYSTEMS: [&str; 9] = [
+    "icd", "loinc", "snomed", "rxnorm", "rxcui", "atc", "cpt", "ndc", "drg",
+];
+/// Before `code`, these name a classification. Any other code may be a person's, such as `patient_code`.
+const CLASSIFIED: [&str; 7] = [
+    "diagnosis",
+    "procedure",
+    "drug",
+    "country",
+    "error",
+    "reason",
+    "result",
+];
+const BIRTH: [&str; 7] = [
+    "birth",
+    "born",
+    "dob",
+    "birthday",
+    "birthdate",
+    "ngaysinh",
+    "namsinh",
+];
+const SEX: [&str; 3] = ["gender", "sex", "gioitinh"];
+#[rustfmt::skip]
+const IDENTIFIERS: [&str; 24] = [
+    "ssn", "mrn", "npi", "nhs", "cccd", "cmnd", "bhyt", "passport", "license", "iban", "card", "account", "zip",
+    "zipcode", "postal", "postcode", "pin", "otp", "token", "password", "secret", "identifier", "serial", "ip",
+];
+const COORDINATES: [&str; 6] = ["latitude", "longitude", "lat", "lon", "lng", "long"];
+#[rustfmt::skip]
+const PEOPLE: [&str; 16] = [
+    "user", "person", "people", "patient", "staff", "employee", "doctor", "nurse", "provider", "practitioner",
+    "customer", "client", "member", "contact", "benhnhan", "nhanvien",
+];
+/// Free text, and the roles that a person has in a row.
+#[rustfmt::skip]
+const ABOUT_SOMEBODY: [&str; 9] = [
+    "message", "note", "notes", "comment", "body", "recipient", "sender", "subject", "owner",
+];
+
+/// The words of a name in lower case, without digits: `icd10Code` has `icd` and `code`.
+pub(super) struct Name(Vec<String>);
+
+impl Name {
+    pub(super) fn new(name: &str) -> Name {
+        let (mut spaced, mut is_after_lower) = (String::new(), false);
+        for c in name.chars() {
+            spaced.extend((c.is_uppercase() && is_after_lower).then_some(' '));
+            spaced.push(if c.is_alphabetic() { c } else { ' ' });
+            is_after_lower = !c.is_uppercase();
+        }
+        Name(spaced.split_whitespace().map(str::to_lowercase).collect())
+    }
+
+    /// The words without anything between them.
+    pub(super) fn joined(&self) -> String {
+        self.0.concat()
+    }
+
+    /// Each way to end the name, longest first: `unitconceptid`, `conceptid`, `id`.
+    pub(super) fn endings(&self) -> impl Iterator<Item = String> {
+        (0..self.0.len()).map(|start| self.0[start..].concat())
+    }
+
+    /// A wanted word may be spelled as up to three: `first_name` has `firstname`.
+    pub(super) fn has(&self, wanted: &[&str]) -> bool {
+        let mut runs = (1..=3).flat_map(|length| self.0.windows(length));
+        runs.any(|run| wanted.contains(&run.concat().as_str()))
+    }
+
+    pub(super) fn ends_with(&self, wanted: &[&str]) -> bool {
+        self.endings().any(|ending| wanted.contains(&ending.as_str()))
+    }
+
+    /// What a table with this name might call one row.
+    pub(super) fn singulars(&self) -> Vec<String> {
+        let plural = self.joined();
+        let endings = [
+            ("", ""),
+            ("s", ""),
+            ("es", ""),
+            ("ies", "y"),
+            ("people", "person"),
+        ];
+        let singular = |(ending, instead)| Some(format!("{}{instead}", plural.strip_suffix::<&str>(ending)?));
+        endings.into_iter().filter_map(singular).collect()
+    }
+
+    pub(super) fn fake(&self) -> Option<Fake> {
+        let found = FAKES.iter().find(|(words, _)| self.has(words));
+        found.map(|(_, fake)| *fake)
+    }
+
+    pub(super) fn is_id(&self) -> bool {
+        self.ends_with(&["id", "ids", "uuid"])
+    }
+
+    /// A status, or a code of a classification.
+    pub(super) fn is_code(&self) -> bool {
+        let is_classified = self.has(&CLASSIFIED) || self.has(&STATUSES) || self.has(&CODE_SYSTEMS);
+        self.ends_with(&STATUSES)
+            || self.ends_with(&CODE_SYSTEMS)
+            || (self.ends_with(&["code"]) && is_classified && !self.is_personal())
+    }
+
+    /// A number or a text that names somebody or something, and measures nothing.
+    pub(super) fn is_identifier(&self) -> bool {
+        self.has(&IDENTIFIERS)
+            || self.ends_with(&["number", "no", "code", "key"]) && !self.has(&["value"])
+            || self.fake() == Some(Fake::Phone)
+    }
+
+    pub(super) fn is_coordinate(&self) -> bool {
+        self.ends_with(&COORDINATES)
+    }
+
+    pub(super) fn is_birth(&self) -> bool {
+        self.has(&BIRTH)
+    }
+
+    /// Only a table of people has such a column.
+    pub(super) fn describes_a_person(&self) -> bool {
+        self.is_birth() || self.has(&SEX)
+    }
+
+    /// A table with such a column is not a list of codes. A plain `name` says nothing: codes have names too.
+    pub(super) fn is_personal(&self) -> bool {
+        self.describes_a_person()
+            || self.is_coordinate()
+            || self.has(&IDENTIFIERS)
+            || self.has(&PEOPLE)
+            || self.has(&ABOUT_SOMEBODY)
+            || FAKES[..8].iter().any(|(words, _)| self.has(words))
+    }
+
+    /// For a table.
+    pub(super) fn names_people(&self) -> bool {
+        let is_people = |one: &String| PEOPLE.iter().any(|word| one.ends_with(word));
+        self.singulars().iter().any(is_people)
+    }
+
+    /// For a table.
+    pub(super) fn names_codes(&self) -> bool {
+        let is_list = |one: &String| STATUSES.iter().any(|word| one.ends_with(word));
+        self.has(&CODE_SYSTEMS) || self.singulars().iter().any(is_list)
+    }
+}

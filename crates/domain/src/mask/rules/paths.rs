@@ -1,0 +1,60 @@
+//! The settings of the rule `json`, and their text: one line for each path, such as `contact.name=fake name`.
+
+use std::collections::BTreeMap;
+
+use super::{BOUNDED, Rule};
+
+/// The rule of each path. A path is the keys that lead to a value, joined by dots; arrays do not appear in it.
+pub type Paths = BTreeMap<String, Rule>;
+
+pub(super) fn parse(text: &str) -> Result<Paths, String> {
+    let mut paths = Paths::new();
+    for line in text.lines() {
+        let (path, rule) = line
+            .split_once('=')
+            .ok_or("json takes one line for each path, such as contact.name=fake name")?;
+        let bad = |why: &str| format!("path {:.100}: {why}", path.replace(char::is_control, "?"));
+        let path = normalize(path).ok_or_else(|| {
+            bad("write keys joined by dots, such as contact.name, without wildcards or positions in arrays")
+        })?;
+        let rule = match rule.split_once(' ').unwrap_or((rule, "")) {
+            ("json", _) => Err("json cannot be nested; write the whole path".to_owned()),
+            ("shift", days) => Rule::parse("shift", BOUNDED, days.parse().unwrap_or_default(), ""),
+            (rule, value) => Rule::parse(rule, value, 0, ""),
+        };
+        if paths.insert(path, rule.map_err(|why| bad(&why))?).is_some() {
+            return Err(bad("it is listed twice"));
+        }
+    }
+    for path in paths.keys() {
+        let mut parents = path.match_indices('.').map(|(dot, _)| &path[..dot]);
+        if let Some(parent) = parents.find(|parent| paths.contains_key(*parent)) {
+            return Err(format!(
+                "path {parent:.100}: it has a rule, and so has a path inside it"
+            ));
+        }
+    }
+    match paths.is_empty() {
+        true => Err("json needs at least one path".to_owned()),
+        false => Ok(paths),
+    }
+}
+
+/// The inverse of [`parse`].
+pub(super) fn text(paths: &Paths) -> String {
+    let line = |(path, rule): (&String, &Rule)| match rule.fields() {
+        ("shift", _, days, _) => format!("{path}=shift {days}\n"),
+        (word, value, ..) if value.is_empty() => format!("{path}={word}\n"),
+        (word, value, ..) => format!("{path}={word} {value}\n"),
+    };
+    paths.iter().map(line).collect()
+}
+
+/// Also accepts the spelling of SQL/JSON, `$.phones[*].number`.
+fn normalize(path: &str) -> Option<String> {
+    let path = path.replace("[*]", "").replace("[]", "");
+    let path = path.strip_prefix("$.").unwrap_or(&path);
+    let is_reserved = |c: char| c.is_control() || matches!(c, '*' | '[' | ']');
+    let is_key = |key: &str| !matches!(key, "" | "$") && !key.contains(is_reserved);
+    path.split('.').all(is_key).then(|| path.to_owned())
+}

@@ -257,6 +257,25 @@ groups:
           description: This node has not finished verifying its audit log for more than 25 hours.
           runbook_url: docs/runbooks/AuditVerifyStale.md
 
+      - alert: AuditStoreDamaged
+        expr: max by (job) (reeve_audit_store_problems) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: Signed audit records of {{ $labels.job }} are missing or were changed
+          description: "Problems that the last verification found: {{ $value }}. `reeve audit status` names the first."
+          runbook_url: docs/runbooks/AuditStoreDamaged.md
+
+      - alert: AuditStoreNotVerified
+        expr: max by (job) (reeve_audit_store_unverified) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: The audit stores of {{ $labels.job }} cannot be verified
+          description: "A loss of records would go unnoticed. `reeve audit status` shows why."
+          runbook_url: docs/runbooks/AuditStoreNotVerified.md
+
       # Only if backups are scheduled. A node that cannot list the backup store exports 0, so the newest value counts.
       - alert: RegistryBackupStale
         expr: |

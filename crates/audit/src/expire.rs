@@ -12,7 +12,7 @@ use crate::write::read_own;
 /// Whether a shard is under a legal hold now. It is asked before each deletion, since a hold may be newer than the checkpoint.
 pub type IsHeld<'a> = &'a (dyn Fn(&str) -> bool + Sync);
 
-/// Returns how many objects it removed. `stores` are all that have been the audit store.
+/// Returns how many objects it removed. `stores` are all that hold audit records. One that fails holds up no other.
 pub async fn run(stores: &[Store], newest: &Checkpoint, is_held: IsHeld<'_>) -> Result<u64, StoreError> {
     let expiry = &newest.expiry;
     if expiry.through == 0 {
@@ -20,9 +20,14 @@ pub async fn run(stores: &[Store], newest: &Checkpoint, is_held: IsHeld<'_>) -> 
     }
     let numbers: BTreeSet<u64> = expiry.held.values().copied().chain([expiry.through]).collect();
     let mut last_entries = BTreeMap::new();
+    let mut result = Ok(());
     for number in numbers {
         for store in stores {
-            let old = read_own(store, number, newest.key).await?.unwrap_or_default();
+            let old = read_own(store, number, newest.key).await.unwrap_or_else(|error| {
+                result = Err(error);
+                None
+            });
+            let old = old.unwrap_or_default();
             for (member, head) in old.members {
                 last_entries.insert((number, member), head.entry);
             }
@@ -35,10 +40,13 @@ pub async fn run(stores: &[Store], newest: &Checkpoint, is_held: IsHeld<'_>) -> 
         removed: 0,
     };
     for store in stores {
-        sweep.records(store).await?;
-        sweep.segments(store).await?;
+        let swept = match sweep.records(store).await {
+            Ok(()) => sweep.segments(store).await,
+            failed => failed,
+        };
+        result = result.and(swept);
     }
-    Ok(sweep.removed)
+    result.map(|()| sweep.removed)
 }
 
 struct Sweep<'a> {

@@ -268,7 +268,7 @@ fn dispatch(state: &mut State, at: Stamp, entry: &Entry) -> Result<(Change, Answ
         Command::Cdc(order) => order.apply(state, at, actor).map(plain),
         Command::Ca(order) => crate::ca::apply(state, at, actor, order).map(plain),
         Command::Encryption(order) => crate::encryption::apply(state, at, actor, order).map(plain),
-        Command::Checkpoint(order) => order.apply(state).map(plain),
+        Command::Checkpoint(order) => order.apply(state, at).map(plain),
         Command::CordonGroup { group, cordoned } => {
             Ok((group::cordon::set(state, &group, cordoned)?, Answer::Group(group)))
         }

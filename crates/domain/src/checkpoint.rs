@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use crate::audit_store;
 use crate::backup::{DAY_MS, policy};
 use crate::digest::{self, Hash};
 use crate::ids::{Revision, Stamp, TenantId};
@@ -85,6 +86,8 @@ pub enum Order {
     Configure {
         retention_days: Option<u32>,
         every_ms: Option<u64>,
+        #[serde(default, skip_serializing_if = "audit_store::Settings::is_empty")]
+        stores: audit_store::Settings,
     },
     Request,
     CreateKey(SigningKey),
@@ -151,15 +154,20 @@ impl Order {
         }
     }
 
-    pub(crate) fn apply(self, state: &mut State) -> Result<Change, Refusal> {
+    pub(crate) fn apply(self, state: &mut State, at: Stamp) -> Result<Change, Refusal> {
         let (before, revision) = (state.checkpoints.clone(), state.revision.next());
         self.validate()
             .map_err(|(field, why)| Refusal::field(field, why))?;
+        let has_changed_stores = match &self {
+            Order::Configure { stores, .. } => stores.apply(state, at)?,
+            _ => false,
+        };
         let known = &mut state.checkpoints;
         match self {
             Order::Configure {
                 retention_days,
                 every_ms,
+                ..
             } => {
                 let old = known.settings();
                 let new = Settings {
@@ -192,7 +200,7 @@ impl Order {
                 known.failure.get_or_insert(crate::operation::clip(&error));
             }
         }
-        Ok(match *known == before {
+        Ok(match *known == before && !has_changed_stores {
             true => Change::none(),
             false => Change::of(RESOURCE.to_owned()),
         })
@@ -204,10 +212,15 @@ impl Order {
             Order::Configure {
                 retention_days,
                 every_ms,
+                stores,
             } => {
                 let retention = retention_days.map(|days| format!("retention {days} days"));
                 let every = every_ms.map(|ms| format!("checkpoint every {} s", ms / 1_000));
-                let parts: Vec<String> = retention.into_iter().chain(every).collect();
+                let parts: Vec<String> = retention
+                    .into_iter()
+                    .chain(every)
+                    .chain(stores.summary())
+                    .collect();
                 ("audit.configure", parts.join(", "))
             }
             Order::Request => ("audit.request_checkpoint", String::new()),

@@ -32,6 +32,7 @@ pub mod ids;
 pub mod integrity;
 pub mod isolation;
 pub mod keys;
+pub mod lineage;
 pub mod login;
 pub mod mask;
 pub mod migration;

@@ -128,11 +128,28 @@ pub fn since(command: &Command) -> u32 {
             RELEASE_0_3
         }
         Command::ReportSilence(_) => RELEASE_0_3,
+        Command::AuditStore(
+            crate::audit_store::Order::UseRegional(_) | crate::audit_store::Order::Verified(_),
+        ) => RELEASE_0_3,
+        Command::Checkpoint(crate::checkpoint::Order::Configure { stores, .. }) if !stores.is_empty() => {
+            RELEASE_0_3
+        }
+        Command::ReportAlerts(order)
+            if order
+                .raised
+                .iter()
+                .any(|alert| alert.kind.is_about_verification()) =>
+        {
+            RELEASE_0_3
+        }
         Command::ReportDamage(_) => RELEASE_0_3,
         Command::ReportAlerts(order) if order.raised.iter().any(|alert| alert.kind.is_about_integrity()) => {
             RELEASE_0_3
         }
         Command::Backup(order) if order.restores_latest_time() => RELEASE_0_3,
+        Command::Backup(order) if mask::rules_of(order).is_some_and(|rules| rules.needs_release_0_3()) => {
+            RELEASE_0_3
+        }
         Command::Backup(backup::Command::SetCopyExpiry(order)) if order.go_live => RELEASE_0_3,
         Command::Identity(
             identity::Command::CreateEnrollmentToken(_)

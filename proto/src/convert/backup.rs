@@ -159,6 +159,7 @@ fn backup(
     let state = match from.status {
         Status::Verified => v1::backup::State::Verified,
         Status::Damaged => v1::backup::State::Damaged,
+        Status::NoKey => v1::backup::State::NoKey,
         Status::Expiring => v1::backup::State::Expiring,
     };
     v1::Backup {

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use reeve_client::grpc::{Api, reason};
 use reeve_domain::TenantId;
-use reeve_domain::backup::DAMAGED;
+use reeve_domain::backup::{DAMAGED, NO_KEY};
 use reeve_domain::ids::BackupId;
 use reeve_proto::v1::{self, BackupRef, ErrorReason};
-use reeve_storage::backup::{Repository, both_failed, check_mounted, create_key, missing, read_key};
+use reeve_storage::backup::{Repository, both_failed, check_mounted, create_key, missing_key, read_key};
 use reeve_storage::store::{Inline, Location, Reason, S3Settings, Store, StoreError};
 use zeroize::Zeroizing;
 
@@ -23,6 +23,10 @@ impl From<StoreError> for Error {
         let what = error.what.replace("backup.s3.", "");
         match error.reason {
             Reason::Damaged => Error::permanent(DAMAGED, format!("the backup is damaged: {what}")),
+            Reason::NoKey => Error::permanent(
+                NO_KEY,
+                format!("the tenant's backup key is not available: {what}"),
+            ),
             Reason::Registry => Error::retry("CREDENTIAL", what),
             _ => Error::retry("BACKUP_STORE", format!("cannot use the backup store: {what}")),
         }
@@ -94,8 +98,8 @@ pub(super) async fn named_store(
 pub(super) async fn existing(api: &Api, backup: &BackupRef) -> Result<Repository, Error> {
     let (first, copy) = stores_of(api, backup).await?;
     let unlocked = |access: v1::StoreAccess| {
-        let (api, tenant) = (api.clone(), backup.tenant_id.clone());
-        async move { unlock_stored(&api, open(&access)?, &tenant).await }
+        let (api, tenant, id) = (api.clone(), backup.tenant_id.clone(), backup.backup_id.clone());
+        async move { unlock_stored(&api, open(&access)?, &tenant, &id).await }
     };
     let Some(copy) = copy.map(unlocked) else {
         return Ok(unlocked(first).await?);
@@ -163,10 +167,15 @@ async fn unlock_or_create(
     unlock(api, store, tenant, wrapped).await
 }
 
-pub(super) async fn unlock_stored(api: &Api, store: Store, tenant: &str) -> Result<Repository, StoreError> {
+pub(super) async fn unlock_stored(
+    api: &Api,
+    store: Store,
+    tenant: &str,
+    backup: &str,
+) -> Result<Repository, StoreError> {
     match read_key(&store, tenant).await? {
         Some(wrapped) => unlock(api, store, tenant, wrapped).await,
-        None => Err(missing(&store, &format!("tenants/{tenant}/key")).await),
+        None => Err(missing_key(&store, tenant, backup).await),
     }
 }
 
@@ -178,14 +187,14 @@ pub(super) async fn unlock(
 ) -> Result<Repository, StoreError> {
     // To the registry, an empty key would mean "make a new one".
     if wrapped.is_empty() {
-        return Err(damaged_key(tenant));
+        return Err(unusable_key(tenant));
     }
     let response = key(api, tenant, wrapped).await?;
     let (secret, others) = (
         Zeroizing::new(response.secret_key),
         Zeroizing::new(response.other_secret_keys),
     );
-    let secret = secret.as_slice().try_into().map_err(|_| damaged_key(tenant))?;
+    let secret = secret.as_slice().try_into().map_err(|_| unusable_key(tenant))?;
     let others = others
         .iter()
         .filter_map(|key| <&[u8; 32]>::try_from(key.as_slice()).ok());
@@ -200,17 +209,17 @@ async fn key(api: &Api, tenant: &str, wrapped_key: Vec<u8>) -> Result<v1::GetBac
     };
     match api.agents().get_backup_key(request).await {
         Ok(response) => Ok(response.into_inner()),
-        Err(status) if reason(&status) == Some(ErrorReason::BadField) => Err(damaged_key(tenant)),
+        Err(status) if reason(&status) == Some(ErrorReason::BadField) => Err(unusable_key(tenant)),
         Err(status) => Err(unavailable(status)),
     }
 }
 
-fn damaged_key(tenant: &str) -> StoreError {
+fn unusable_key(tenant: &str) -> StoreError {
     let why = format!(
-        "tenants/{tenant}/key in the store is damaged, another tenant's, or under another root key. Put a copy of it \
-         back; or move it away, and later backups get a new key"
+        "tenants/{tenant}/key in the store cannot be decrypted: it was changed, is another tenant's, or is under \
+         another root key. Put a copy of it back; or move it away, and later backups get a new key"
     );
-    StoreError::new(Reason::Damaged, why)
+    StoreError::new(Reason::NoKey, why)
 }
 
 fn unavailable(status: tonic::Status) -> StoreError {

@@ -11,7 +11,7 @@ use reeve_proto::audit_segment::{Checked, Head};
 use reeve_storage::store::{Store, StoreError};
 
 use super::checkpoints::History;
-use super::{Kind, Object, Report, list, range};
+use super::{Kind, Object, Report, Trust, list, range};
 use crate::checkpoint::{Expiry, FLEET, MemberHead};
 use crate::objects::{self, PARALLEL};
 
@@ -21,6 +21,7 @@ type Parts<'a> = HashMap<String, Vec<(PartName, &'a Object<'a>)>>;
 pub(super) async fn verify(
     stores: &[Store],
     history: &History,
+    trust: &Trust,
     report: &mut Report,
 ) -> Result<(), StoreError> {
     let listed = list(stores, layout::MEMBERS).await?;
@@ -38,8 +39,27 @@ pub(super) async fn verify(
             parts.entry(name.id.clone()).or_default().push((name, object));
         }
     }
+    let unknown = trust
+        .members
+        .iter()
+        .flatten()
+        .filter(|member| !history.members.contains_key(*member));
+    for member in unknown {
+        report
+            .not_checked
+            .push(format!("member {member}, which no checkpoint names"));
+    }
     let mut unsigned = 0;
     for (member, heads) in &history.members {
+        if trust
+            .members
+            .as_ref()
+            .is_some_and(|wanted| !wanted.contains(member))
+        {
+            entries.remove(member);
+            report.not_checked.push(format!("the records of member {member}"));
+            continue;
+        }
         let chain = Chain::new(member, heads, &history.expiry, &parts);
         let mut stored = entries.remove(member).unwrap_or_default();
         stored.retain(|entry, _| *entry > chain.expired);

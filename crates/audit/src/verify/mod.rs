@@ -25,6 +25,8 @@ pub struct Trust {
     pub accepted: BTreeSet<u64>,
     /// No younger record may have expired.
     pub retention_days: u32,
+    /// Only these members' records are verified, since the others' stores are not given. `None`: all.
+    pub members: Option<BTreeSet<String>>,
 }
 
 /// The result. The store is intact if there are no problems.
@@ -107,7 +109,7 @@ impl Report {
     }
 }
 
-/// Reads several stores as one, for a fleet that has changed its audit store. An error means that reading failed.
+/// Reads several stores as one, for a fleet that has regional stores or has changed its own. An error means that reading failed.
 pub async fn stores(stores: &[Store], trust: &Trust, now: Stamp) -> Result<Report, StoreError> {
     let mut report = Report {
         not_checked: trust.not_checked(),
@@ -115,7 +117,7 @@ pub async fn stores(stores: &[Store], trust: &Trust, now: Stamp) -> Result<Repor
     };
     let history = checkpoints::verify(stores, trust, now, &mut report).await?;
     shards::verify(stores, &history, &mut report).await?;
-    members::verify(stores, &history, &mut report).await?;
+    members::verify(stores, &history, trust, &mut report).await?;
     report
         .problems
         .sort_by_key(|problem| (problem.kind, problem.checkpoint));

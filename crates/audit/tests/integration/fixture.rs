@@ -207,6 +207,7 @@ impl Registry {
             checkpoint: own.cloned(),
             accepted: BTreeSet::new(),
             retention_days: RETENTION_DAYS_DEFAULT,
+            members: None,
         }
     }
 

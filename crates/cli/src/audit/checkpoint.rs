@@ -14,7 +14,7 @@ use serde::Serialize;
 
 use crate::args::dry_run::DryRunArgs;
 use crate::failure::{Exit, Failure};
-use crate::output::{Page, Show, pairs, plain, rough, time, to_the_second};
+use crate::output::{Page, Show, pairs, plain, rough, table, time, to_the_second};
 use crate::session::{self, Session};
 
 const POLL: Duration = Duration::from_millis(200);
@@ -35,11 +35,11 @@ pub struct Save {
     file: PathBuf,
 }
 
-/// Set the retention of audit records, or the interval of checkpoints
+/// Set the retention of audit records, a region's audit store, or how often they are signed and verified
 #[derive(Debug, Args)]
 #[command(
-    group(ArgGroup::new("settings").required(true).multiple(true).args(["retention_days", "checkpoint_every"])),
-    after_help = "Examples:\n  reeve audit set --retention-days 3653\n  reeve audit set --checkpoint-every 15m"
+    group(ArgGroup::new("settings").required(true).multiple(true).args(["retention_days", "checkpoint_every", "regional_store", "clear_region", "verify_every", "accept_problems"])),
+    after_help = "Examples:\n  reeve audit set --retention-days 3653\n  reeve audit set --checkpoint-every 15m\n  reeve audit set --regional-store vn"
 )]
 pub struct Set {
     /// Keep records in the store for this many days; a shorter time also applies to those that are there
@@ -48,6 +48,18 @@ pub struct Set {
     /// The time between two checkpoints, from 1s to 1d
     #[arg(long, value_parser = session::duration, value_name = "TIME")]
     checkpoint_every: Option<Duration>,
+    /// Keep PostgreSQL's records of this backup store's region in it, and nowhere else
+    #[arg(long, value_name = "STORE")]
+    regional_store: Option<String>,
+    /// Send this region's records to the fleet's audit store again, which may be in another region
+    #[arg(long, value_name = "REGION")]
+    clear_region: Option<String>,
+    /// The time between two verifications of the stores, from 1s to 90d
+    #[arg(long, value_parser = session::duration, value_name = "TIME")]
+    verify_every: Option<Duration>,
+    /// Accept what the last verification found lost, so that only other problems raise the alert
+    #[arg(long)]
+    accept_problems: bool,
     #[command(flatten)]
     trial: DryRunArgs,
 }
@@ -134,6 +146,10 @@ pub async fn set(args: Set, session: &Session) -> Result<(), Failure> {
         request_id: session.request_id(),
         retention_days: args.retention_days.unwrap_or(0),
         checkpoint_every: args.checkpoint_every.map(convert::time::duration),
+        regional_store: args.regional_store.unwrap_or_default(),
+        clear_region: args.clear_region.unwrap_or_default(),
+        verify_every: args.verify_every.map(convert::time::duration),
+        accept_problems: args.accept_problems,
         validate_only: args.trial.dry_run,
     };
     let response = session
@@ -172,6 +188,66 @@ struct Status {
     public_key: Option<String>,
     overdue: bool,
     error: Option<String>,
+    stores: Vec<Store>,
+    /// `None` from a registry of release 0.2.
+    verification: Option<Verification>,
+}
+
+#[derive(Serialize)]
+struct Store {
+    name: String,
+    url: String,
+    /// `None`: it was removed from the registry.
+    region: Option<String>,
+    for_fleet: bool,
+    for_region: Option<String>,
+}
+
+#[derive(Serialize)]
+struct Verification {
+    every_ms: u64,
+    complete_time: Option<String>,
+    problems: u32,
+    first_problem: Option<String>,
+    accepted: bool,
+    error: Option<String>,
+}
+
+impl Store {
+    fn row(&self) -> Vec<String> {
+        let fleet = self.for_fleet.then(|| "the fleet".to_owned());
+        let region = self.for_region.as_ref().map(|region| format!("region {region}"));
+        let users: Vec<String> = fleet.into_iter().chain(region).collect();
+        vec![
+            self.name.clone(),
+            self.region.clone().unwrap_or_else(|| "removed".to_owned()),
+            if users.is_empty() {
+                "earlier records".to_owned()
+            } else {
+                users.join(", ")
+            },
+            self.url.clone(),
+        ]
+    }
+}
+
+impl Verification {
+    fn lines(&self) -> Vec<(&'static str, String)> {
+        let last = self
+            .complete_time
+            .as_deref()
+            .map_or_else(|| "not yet".to_owned(), to_the_second);
+        let mut lines = vec![("verified", format!("{last}; every {}", rough(self.every_ms)))];
+        let heading = if self.accepted {
+            "accepted problems"
+        } else {
+            "problems"
+        };
+        let first = self.first_problem.as_ref();
+        lines.extend(first.map(|first| (heading, format!("{}, the first: {first}", self.problems))));
+        lines.extend(self.error.clone().map(|error| ("not verified", error)));
+        lines
+    }
 }
 
 /// Identifies a checkpoint.
@@ -198,7 +274,23 @@ impl From<&Signed> for Shown {
 impl From<v1::CheckpointStatus> for Status {
     fn from(status: v1::CheckpointStatus) -> Status {
         let unless_empty = |text: String| Some(text).filter(|text| !text.is_empty());
+        let store = |store: &v1::checkpoint_status::Store| Store {
+            name: store.name.clone(),
+            url: store.url.clone(),
+            region: unless_empty(store.region.clone()),
+            for_fleet: store.for_fleet,
+            for_region: unless_empty(store.for_region.clone()),
+        };
         Status {
+            stores: status.stores.iter().map(store).collect(),
+            verification: status.verification.clone().map(|found| Verification {
+                every_ms: found.every.map_or(0, crate::output::ago_ms),
+                complete_time: unless_empty(time(found.complete_time)),
+                problems: found.problems,
+                first_problem: unless_empty(found.first_problem),
+                accepted: found.accepted,
+                error: unless_empty(found.error),
+            }),
             object_lock: plain(status.object_lock().as_str_name(), "OBJECT_LOCK_STATUS_"),
             store: status.last.as_ref().map(|last| last.store.clone()),
             last: status.last.map(|last| Shown {
@@ -253,6 +345,13 @@ impl Show for Status {
         lines.extend(self.public_key.clone().map(|key| ("public key", key)));
         lines.extend(self.overdue.then(|| ("overdue", "yes".to_owned())));
         lines.extend(self.error.clone().map(|error| ("error", error)));
-        pairs(lines)
+        lines.extend(self.verification.iter().flat_map(Verification::lines));
+        match self.stores.is_empty() {
+            true => pairs(lines),
+            false => pairs(lines).and(table(
+                ["STORE", "REGION", "FOR", "URL"],
+                self.stores.iter().map(Store::row),
+            )),
+        }
     }
 }

@@ -41,7 +41,7 @@ enum Verb {
     Tail(tail::Args),
     Export(ExportArgs),
     Verify(verify_command::Args),
-    /// Show the last signed checkpoint, Object Lock and the retention
+    /// Show the last signed checkpoint, the audit stores and their last verification
     #[command(after_help = "Examples:\n  reeve audit status")]
     Status,
     /// Print the public key that verifies checkpoints

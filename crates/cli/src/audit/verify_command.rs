@@ -29,7 +29,7 @@ const LISTED_MAX: usize = 20;
 pub struct Args {
     /// A file that `reeve audit export` wrote, or a store's folder or s3://bucket/prefix
     file: PathBuf,
-    /// The later audit stores, if the fleet has changed its store
+    /// The fleet's later audit stores, and the regions' own; `reeve audit status` lists them
     #[arg(value_name = "STORE")]
     later: Vec<PathBuf>,
     /// What `reeve audit key` printed, or a file with it; repeat it for several keys
@@ -47,6 +47,9 @@ pub struct Args {
     /// Fail if a store's records expired before they were this old
     #[arg(long, value_name = "N", default_value_t = RETENTION_DAYS_DEFAULT)]
     retention_days: u32,
+    /// Of PostgreSQL's records, verify only this member's, so that other regions' stores are not needed; can be repeated
+    #[arg(long, value_name = "NAME")]
+    member: Vec<String>,
     #[command(flatten)]
     bucket: Bucket,
 }
@@ -61,6 +64,7 @@ pub async fn run(args: Args, session: &Session) -> Result<(), Failure> {
         checkpoint: args.checkpoint.as_deref().map(read_checkpoint).transpose()?,
         accepted: args.accept.iter().copied().collect(),
         retention_days: args.retention_days,
+        members: (!args.member.is_empty()).then(|| args.member.iter().cloned().collect()),
     };
     if let Some(own) = trust
         .checkpoint
@@ -77,8 +81,12 @@ pub async fn run(args: Args, session: &Session) -> Result<(), Failure> {
 }
 
 fn export(args: &Args, trust: &Trust, session: &Session) -> Result<(), Failure> {
-    if !args.later.is_empty() || !args.accept.is_empty() || args.save_checkpoint.is_some() {
-        let why = "several sources, --accept and --save-checkpoint are for stores";
+    if !args.later.is_empty()
+        || !args.accept.is_empty()
+        || !args.member.is_empty()
+        || args.save_checkpoint.is_some()
+    {
+        let why = "several sources, --accept, --member and --save-checkpoint are for stores";
         return Err(Failure::usage(
             format!("{} is not a store", args.file.display()),
             why,
@@ -150,7 +158,7 @@ fn failure_of(source: &Path, problems: &[Problem]) -> Failure {
         .iter()
         .find(|one| !matches!(one.kind, Kind::Fork | Kind::Gap))
     {
-        Some(_) => "keep the store as evidence; if the fleet has had several audit stores, name them all",
+        Some(_) => "keep the store as evidence; if the fleet has or had several audit stores, name them all",
         None => "if a restore or a lost disk explains it, add --accept with the checkpoint's number",
     };
     failed(source, details.join("; ")).fix(fix)

@@ -55,7 +55,9 @@ struct Found {
 #[derive(Default)]
 struct Search {
     backups: Vec<Found>,
-    damage: Vec<String>,
+    warnings: Vec<String>,
+    /// The store has no key of the tenant.
+    has_no_key: bool,
     /// The root key does not open the tenant's key.
     is_locked: bool,
     /// Why not, if the key's ring says what would.
@@ -137,14 +139,18 @@ async fn search(
     {
         return Err(Failure::error("the backups cannot be decrypted", why));
     }
+    if !searches.is_empty() && searches.iter().all(|search| search.has_no_key) {
+        let failure = Failure::error("the store has no tenant's key", "the backups were not read");
+        return Err(failure.fix("put tenants/TENANT/key back from a copy of the store"));
+    }
     if !searches.is_empty() && searches.iter().all(|search| search.is_locked) {
         let failure = Failure::error("the root key decrypts no tenant's key in this store", "");
         return Err(failure.fix("give the root.key of the cluster that wrote these backups"));
     }
     let mut backups = Vec::new();
     for search in searches {
-        for damage in search.damage {
-            session.complain(&format!("warning: {damage}"));
+        for warning in search.warnings {
+            session.complain(&format!("warning: {warning}"));
         }
         backups.extend(search.backups);
     }
@@ -159,27 +165,25 @@ async fn search_tenant(
     wanted: Option<&str>,
 ) -> Result<Search, StoreError> {
     let wrapped = match backup::read_key(store, tenant.as_str()).await {
-        Err(error) if error.reason == Reason::Damaged => None,
+        Err(error) if error.reason == Reason::NoKey => Some(Vec::new()),
         wrapped => wrapped?,
     };
     let mut search = Search::default();
     let keys = match wrapped.map(|wrapped| tenant_key::open(root_key, tenant, &wrapped)) {
         Some(Ok(keys)) => keys,
         failed => {
-            if let Some(Err(error @ (reeve_keys::Error::Locked(_) | reeve_keys::Error::Provider { .. }))) =
-                failed
-            {
-                search.needs = Some(error.to_string());
-            }
-            let why = search
-                .needs
-                .as_deref()
-                .unwrap_or("is missing, damaged or encrypted under another root key");
-            let separator = if search.needs.is_some() { ":" } else { "" };
+            let why = match &failed {
+                None => " is missing from the store".to_owned(),
+                Some(Err(error @ (reeve_keys::Error::Locked(_) | reeve_keys::Error::Provider { .. }))) => {
+                    search.needs = Some(error.to_string());
+                    format!(": {error}")
+                }
+                Some(_) => " cannot be decrypted with this root key".to_owned(),
+            };
             search
-                .damage
-                .push(format!("the key of {tenant}{separator} {why}"));
-            search.is_locked = true;
+                .warnings
+                .push(format!("the key of {tenant}{why}; its backups were not read"));
+            (search.is_locked, search.has_no_key) = (true, failed.is_none());
             return Ok(search);
         }
     };
@@ -203,7 +207,7 @@ async fn search_tenant(
                 manifest,
             }),
             Ok(None) => {}
-            Err(error) if error.reason == Reason::Damaged => search.damage.push(error.what),
+            Err(error) if error.reason == Reason::Damaged => search.warnings.push(error.what),
             Err(error) => return Err(error),
         }
     }

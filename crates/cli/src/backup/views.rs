@@ -271,6 +271,7 @@ impl Backup {
             "verified" if !self.load_failure_time.is_empty() => "failed to load",
             "verified" if !self.drill_time.is_empty() => "restored in a drill",
             "verified" => "read back",
+            "no_key" => "no key",
             other => other,
         }
         .to_owned()

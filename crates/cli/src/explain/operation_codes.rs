@@ -122,10 +122,16 @@ pub(super) const CODES: &[Row] = &[
     ),
     (
         "BACKUP_DAMAGED",
-        "An object of the backup, or the tenant's key in the store, is missing or was changed. Nothing was \
-         restored from it.",
+        "An object of the backup is missing or was changed. Nothing was restored from it.",
         "Put the object back from a copy and run `reeve backup verify TENANT --backup ID`, or use another \
          backup. Take a new one with `reeve backup create TENANT`.",
+    ),
+    (
+        "BACKUP_KEY",
+        "The tenant's key in the store is missing, or the registry cannot decrypt it. The backup itself was not \
+         read, and may be intact.",
+        "Put `tenants/TENANT/key` back from a copy of the store before the next backup creates a new key. Then run \
+         `reeve backup verify TENANT ID`.",
     ),
     (
         "BACKUP_STORE",

@@ -1,7 +1,7 @@
 //! `reeve tenant erase` and `reeve tenant erasure`: erases a deleted tenant, and prints the receipt.
 
 use clap::Args;
-use reeve_client::v1::{self, erasure_entry};
+use reeve_client::v1::{self, ErrorReason, erasure_entry};
 use serde::Serialize;
 
 use crate::args::confirm::{Confirmation, confirmed};
@@ -16,7 +16,7 @@ const NOT_ERASED: &str = "the tenant was not erased";
 /// Destroy what is left of a deleted tenant: its kept databases, backups and key
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve tenant erase cho-ray --dry-run\n  reeve tenant erase cho-ray --confirm cho-ray\n\nIt cannot be undone, and is refused under a legal hold. The receipt says what is gone, what remains until when, and what was not checked."
+    after_help = "Examples:\n  reeve tenant erase cho-ray --dry-run\n  reeve tenant erase cho-ray --confirm cho-ray\n  reeve tenant erase cho-ray --with-copies --dry-run\n\nIt cannot be undone, and is refused under a legal hold. The receipt says what is gone, what remains until when, and what was not checked."
 )]
 pub struct Erase {
     /// The deleted tenant's id or slug
@@ -24,6 +24,9 @@ pub struct Erase {
     /// The tenant's slug, to confirm; prompted for on a terminal
     #[arg(long, value_name = "SLUG")]
     confirm: Option<String>,
+    /// First delete and erase its unmasked copies and their copies, except those that have gone live
+    #[arg(long, conflicts_with = "no_wait")]
+    with_copies: bool,
     #[command(flatten)]
     trial: DryRunArgs,
     #[command(flatten)]
@@ -48,6 +51,17 @@ struct Receipt {
     request_time: String,
     operation_id: String,
     entries: Vec<Entry>,
+    /// Those that still have a database or backups.
+    copies: Vec<TenantCopy>,
+}
+
+#[derive(Clone, Serialize)]
+struct TenantCopy {
+    tenant_id: String,
+    slug: String,
+    deleted: bool,
+    masked: bool,
+    gone_live: bool,
 }
 
 #[derive(Serialize)]
@@ -71,13 +85,32 @@ impl From<v1::Erasure> for Receipt {
             time: time(entry.time),
             detail: entry.detail,
         });
+        let copies = wire.copies.into_iter().map(|copy| TenantCopy {
+            tenant_id: copy.tenant_id,
+            slug: copy.slug,
+            deleted: copy.deleted,
+            masked: copy.masked,
+            gone_live: copy.gone_live,
+        });
         Receipt {
+            copies: copies.collect(),
             tenant_id: wire.tenant_id,
             slug: wire.slug,
             requested_by: wire.actor,
             request_time: time(wire.request_time),
             operation_id: wire.operation_id,
             entries: entries.collect(),
+        }
+    }
+}
+
+impl Receipt {
+    /// What must be typed to confirm.
+    fn name(&self) -> &str {
+        if self.slug.is_empty() {
+            &self.tenant_id
+        } else {
+            &self.slug
         }
     }
 }
@@ -110,30 +143,40 @@ pub(super) async fn erase(args: Erase, session: &Session) -> Result<(), Failure>
         confirm: args.confirm.clone().unwrap_or_default(),
         validate_only: true,
     };
-    if args.trial.dry_run || args.confirm.is_none() {
+    if args.trial.dry_run || args.confirm.is_none() || args.with_copies {
         let tried = erasures.erase_tenant(session.ask(request.clone())).await;
         let receipt = Receipt::from(tried.map_err(refused)?.into_inner().erasure.unwrap_or_default());
-        let name = if receipt.slug.is_empty() {
-            &receipt.tenant_id
-        } else {
-            &receipt.slug
+        let mut copies = receipt.copies.clone();
+        copies.retain(|copy| args.with_copies && !copy.masked && !copy.gone_live);
+        for copy in &copies {
+            check_copy(session, copy).await.map_err(|failure| {
+                failure.doing(format!(
+                    "nothing was erased, because copy {} cannot be",
+                    copy.slug
+                ))
+            })?;
         }
-        .clone();
+        let also = match copies.is_empty() {
+            true => String::new(),
+            false => format!(", with its copies {}", slugs(&copies)),
+        };
+        let name = receipt.name().to_owned();
         if args.trial.dry_run {
             return args
                 .trial
-                .print(session, format!("{name} would be erased"), receipt);
+                .print(session, format!("{name} would be erased{also}"), receipt);
         }
         let confirmation = Confirmation {
             expected: &name,
             stays: NOT_ERASED.to_owned(),
             warning: format!(
-                "this destroys every backup of {name} ({}) and its key",
+                "this destroys every backup of {name} ({}) and its key{also}",
                 receipt.tenant_id
             ),
         };
-        request.confirm = confirmed(None, &confirmation, args.trial)?;
+        request.confirm = confirmed(args.confirm, &confirmation, args.trial)?;
         request.tenant = receipt.tenant_id;
+        erase_copies(session, &copies).await?;
     }
     request.validate_only = false;
     let started = erasures.erase_tenant(session.ask(request)).await;
@@ -150,6 +193,110 @@ pub(super) async fn erase(args: Erase, session: &Session) -> Result<(), Failure>
     })
 }
 
+/// Tries what [`erase_copy`] does, so that a legal hold or a policy stops the command before anything is destroyed.
+async fn check_copy(session: &Session, copy: &TenantCopy) -> Result<(), Failure> {
+    if !copy.deleted {
+        delete_copy(session, copy, true).await?;
+    }
+    match request_erasure(session, copy, None).await {
+        // Policies are evaluated before the tenant's state.
+        Err(failure) if !copy.deleted && failure.reason == Some(ErrorReason::WrongState) => Ok(()),
+        tried => tried.map(drop),
+    }
+}
+
+/// Each deletion and erasure is a call of its own, which policies judge and the copy's audit chain records. The
+/// tenant comes last, so that repeating the command after an approval does not need the tenant's approval again.
+async fn erase_copies(session: &Session, copies: &[TenantCopy]) -> Result<(), Failure> {
+    let mut waiting: Option<Failure> = None;
+    for copy in copies {
+        let erased = erase_copy(session, copy).await;
+        match erased
+            .map_err(|failure| failure.doing(format!("copy {} and the tenant were not erased", copy.slug)))
+        {
+            Ok(()) => session.say(&format!("copy {} was erased", copy.slug)),
+            // All approvals are requested in one run.
+            Err(failure) if failure.reason == Some(ErrorReason::ApprovalRequired) => {
+                if let Some(earlier) = waiting.replace(failure) {
+                    session.complain(&format!("{}: {}", earlier.what, earlier.why));
+                }
+            }
+            Err(failure) => return Err(failure),
+        }
+    }
+    waiting.map_or(Ok(()), Err)
+}
+
+async fn erase_copy(session: &Session, copy: &TenantCopy) -> Result<(), Failure> {
+    if !copy.deleted {
+        finish(session, delete_copy(session, copy, false).await?).await?;
+    }
+    // The registry forgets the slug of a tenant without backups, and then wants its id.
+    let tried = request_erasure(session, copy, None).await?;
+    let receipt = Receipt::from(tried.erasure.unwrap_or_default());
+    finish(
+        session,
+        request_erasure(session, copy, Some(receipt.name()))
+            .await?
+            .operation,
+    )
+    .await
+}
+
+async fn delete_copy(
+    session: &Session,
+    copy: &TenantCopy,
+    validate_only: bool,
+) -> Result<Option<v1::Operation>, Failure> {
+    let request = v1::DeleteTenantRequest {
+        request_id: reeve_client::request_id(),
+        tenant: copy.tenant_id.clone(),
+        confirm: copy.slug.clone(),
+        skip_backup: true,
+        validate_only,
+        ..Default::default()
+    };
+    let response = session
+        .api()?
+        .tenants()
+        .delete_tenant(session.ask(request))
+        .await?;
+    Ok(response.into_inner().operation)
+}
+
+/// A dry run, unless it is confirmed.
+async fn request_erasure(
+    session: &Session,
+    copy: &TenantCopy,
+    confirm: Option<&str>,
+) -> Result<v1::EraseTenantResponse, Failure> {
+    let request = v1::EraseTenantRequest {
+        request_id: reeve_client::request_id(),
+        tenant: copy.tenant_id.clone(),
+        confirm: confirm.unwrap_or_default().to_owned(),
+        validate_only: confirm.is_none(),
+    };
+    Ok(session
+        .api()?
+        .erasures()
+        .erase_tenant(session.ask(request))
+        .await?
+        .into_inner())
+}
+
+async fn finish(session: &Session, operation: Option<v1::Operation>) -> Result<(), Failure> {
+    let ended = wait::quietly(session, &wait::started(operation)?.id).await?;
+    wait::verdict(&ended, ExpectedOutcome::Done)
+}
+
+fn slugs(copies: &[TenantCopy]) -> String {
+    copies
+        .iter()
+        .map(|copy| copy.slug.as_str())
+        .collect::<Vec<_>>()
+        .join(", ")
+}
+
 pub(super) async fn erasure(args: Erasure, session: &Session) -> Result<(), Failure> {
     print(session, args.tenant).await
 }
@@ -157,5 +304,15 @@ pub(super) async fn erasure(args: Erasure, session: &Session) -> Result<(), Fail
 async fn print(session: &Session, tenant: String) -> Result<(), Failure> {
     let request = session.ask(v1::GetErasureRequest { tenant });
     let response = session.api()?.erasures().get_erasure(request).await?;
-    session.print(&Receipt::from(response.into_inner().erasure.unwrap_or_default()))
+    let receipt = Receipt::from(response.into_inner().erasure.unwrap_or_default());
+    session.print(&receipt)?;
+    let mut unmasked = receipt.copies;
+    unmasked.retain(|copy| !copy.masked);
+    if !unmasked.is_empty() {
+        session.complain(&format!(
+            "warning: these copies still hold its rows: {}",
+            slugs(&unmasked)
+        ));
+    }
+    Ok(())
 }

@@ -97,11 +97,15 @@ pub enum Kind {
     IntegrityCheckOverdue,
     /// The provider does not open the key ring for a running node.
     KeyProviderFailing,
+    /// Signed audit records are missing from the audit stores, or were changed.
+    AuditStoreDamaged,
+    /// The scheduled verification cannot read an audit store, or does not finish.
+    AuditStoreNotVerified,
 }
 
 impl Kind {
     /// All of them; the worst are the first.
-    pub const ALL: [Kind; 45] = [
+    pub const ALL: [Kind; 47] = [
         Kind::GroupWithoutPrimary,
         Kind::AgentSilent,
         Kind::PostgresDown,
@@ -112,6 +116,7 @@ impl Kind {
         Kind::IsolationAuditStale,
         Kind::AuditLoggingChanged,
         Kind::AuditLogGap,
+        Kind::AuditStoreDamaged,
         Kind::TransactionIdsEnding,
         Kind::DiskAlmostFull,
         Kind::QuotaReached,
@@ -145,6 +150,7 @@ impl Kind {
         Kind::SchemaDrift,
         Kind::CredentialOverdue,
         Kind::AuditCheckpointOverdue,
+        Kind::AuditStoreNotVerified,
         Kind::KeyChangeStalled,
         Kind::Test,
     ];
@@ -164,6 +170,8 @@ impl Kind {
             Kind::CredentialOverdue => "CredentialOverdue",
             Kind::KeyChangeStalled => "KeyChangeStalled",
             Kind::KeyProviderFailing => "KeyProviderFailing",
+            Kind::AuditStoreDamaged => "AuditStoreDamaged",
+            Kind::AuditStoreNotVerified => "AuditStoreNotVerified",
             Kind::Test => "Test",
             Kind::DataDamaged => "DataDamaged",
             Kind::IntegrityCheckOverdue => "IntegrityCheckOverdue",
@@ -250,6 +258,11 @@ impl Kind {
         )
     }
 
+    /// Whether it follows from the verification of the audit stores.
+    pub(crate) fn is_about_verification(self) -> bool {
+        matches!(self, Kind::AuditStoreDamaged | Kind::AuditStoreNotVerified)
+    }
+
     /// Whether it follows from integrity checks.
     pub(crate) fn is_about_integrity(self) -> bool {
         matches!(self, Kind::DataDamaged | Kind::IntegrityCheckOverdue)
@@ -278,6 +291,7 @@ impl Kind {
             | Kind::IsolationAuditStale
             | Kind::AuditLoggingChanged
             | Kind::AuditLogGap
+            | Kind::AuditStoreDamaged
             | Kind::BackupOverdue
             | Kind::RestoreDrillFailed
             | Kind::DiskAlmostFull
@@ -308,6 +322,7 @@ impl Kind {
             | Kind::IntegrityCheckOverdue
             | Kind::CredentialOverdue
             | Kind::AuditCheckpointOverdue
+            | Kind::AuditStoreNotVerified
             | Kind::BackupStoreMissing
             | Kind::BackupCopyBehind
             | Kind::WalSegmentMissing
@@ -362,6 +377,10 @@ impl Kind {
             Kind::AuditCheckpointOverdue => "the audit logs have not been signed on schedule",
             Kind::DataDamaged => "databases on a member are damaged: queries may fail or give wrong results",
             Kind::IntegrityCheckOverdue => "databases on a member have not been checked on schedule",
+            Kind::AuditStoreDamaged => {
+                "signed audit records are missing from the audit stores, or were changed"
+            }
+            Kind::AuditStoreNotVerified => "the audit stores cannot be verified: a loss would go unnoticed",
             Kind::Test => "this is a test of alert delivery",
             Kind::GroupWithoutPrimary => "a group has no primary: its tenants cannot write",
             Kind::NoSafeStandby => "a group cannot fail over automatically if it loses its primary",

@@ -21,6 +21,16 @@ pub(crate) fn object(state: &State, change: &Change) -> Hash {
         let channel = Name::parse(name).ok().and_then(|name| state.schemas.get(&name));
         return digest::of(&(&change.resource, channel));
     }
+    let is_about_auditing =
+        [crate::audit_store::RESOURCE, crate::checkpoint::RESOURCE].contains(&change.resource.as_str());
+    if is_about_auditing && !(state.audit_regions.is_empty() && state.audit_verification.is_empty()) {
+        let stores = (
+            &state.audit_store,
+            &state.audit_regions,
+            &state.audit_verification,
+        );
+        return digest::of(&(&change.resource, stores, &state.checkpoints));
+    }
     if change.resource == crate::audit_store::RESOURCE {
         return digest::of(&(&change.resource, &state.audit_store));
     }

@@ -2,8 +2,10 @@
 
 pub mod alerts;
 pub mod layout;
+pub mod regional;
 pub mod search;
 pub mod tenants;
+pub mod verification;
 
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
@@ -11,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::backup::Store;
 use crate::digest::Hash;
 use crate::ids::{Revision, Stamp};
+use crate::refusal::Refusal;
 use crate::state::{Change, State};
 use crate::values::Name;
 
@@ -21,7 +24,7 @@ pub const RESOURCE: &str = "audit";
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AuditStore {
-    /// The backup stores that have been the audit store. The last one is in use.
+    /// The backup stores that have been the fleet's audit store. The last one is in use.
     pub used: Vec<UsedStore>,
     /// Each member's last stored segment, also after the member was removed. It lags by up to a minute.
     pub members: OrdMap<Name, MemberHead>,
@@ -109,6 +112,66 @@ pub enum Order {
     Heads(OrdMap<Name, MemberHead>),
     Break { member: Name, detail: String },
     Forwarded(Position),
+    UseRegional(UsedStore),
+    Verified(verification::Attempt),
+}
+
+/// What an admin changes about the stores. What is `None` or false stays as it is.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Settings {
+    /// This backup store becomes the audit store of its region.
+    pub regional_store: Option<Name>,
+    /// This region uses the fleet's store again.
+    pub clear_region: Option<Name>,
+    pub verify_every_ms: Option<u64>,
+    /// Accepts the problems that the last verification found.
+    pub accept_problems: bool,
+}
+
+impl Settings {
+    pub fn is_empty(&self) -> bool {
+        *self == Settings::default()
+    }
+
+    /// Returns whether anything has changed.
+    pub(crate) fn apply(&self, state: &mut State, at: Stamp) -> Result<bool, Refusal> {
+        let before = (state.audit_regions.clone(), state.audit_verification.clone());
+        if self
+            .verify_every_ms
+            .is_some_and(|ms| !verification::EVERY_MS.contains(&ms))
+        {
+            return Err(Refusal::field(
+                "verify_every",
+                "must be from one second to 90 days",
+            ));
+        }
+        if let Some(region) = &self.clear_region {
+            regional::clear(state, at, region)?;
+        }
+        if let Some(store) = &self.regional_store {
+            regional::assign(state, at, store)?;
+        }
+        let known = &mut state.audit_verification;
+        known.every_ms = self.verify_every_ms.or(known.every_ms);
+        if self.accept_problems {
+            known.accepted = known.problems.as_ref().map(|problems| problems.digest);
+        }
+        Ok(before.0 != state.audit_regions || before.1 != state.audit_verification)
+    }
+
+    /// For its audit record.
+    pub(crate) fn summary(&self) -> impl Iterator<Item = String> + use<> {
+        let parts = [
+            (self.clear_region.as_ref()).map(|region| format!("region {region} uses the fleet's store")),
+            (self.regional_store.as_ref()).map(|store| format!("store {store} keeps its region's records")),
+            self.verify_every_ms
+                .map(|ms| format!("verify every {} s", ms / 1_000)),
+            self.accept_problems
+                .then(|| "the last verification's problems are accepted".to_owned()),
+        ];
+        parts.into_iter().flatten()
+    }
 }
 
 impl Order {
@@ -137,6 +200,15 @@ impl Order {
                 }
             }
             Order::Forwarded(position) => known.forwarded.advance(&position),
+            Order::UseRegional(store) if state.audit_regions.has_used(&store.url) => {}
+            Order::UseRegional(store) => {
+                state.audit_regions.used.push(store);
+                return Change::of(RESOURCE.to_owned());
+            }
+            Order::Verified(attempt) => {
+                state.audit_verification.record(attempt, at);
+                return Change::of(RESOURCE.to_owned());
+            }
         }
         match *known == before {
             true => Change::none(),
@@ -147,7 +219,8 @@ impl Order {
     /// The action and the reason of its audit record.
     pub(crate) fn summary(&self) -> (&'static str, String) {
         match self {
-            Order::Use(store) => ("audit.use_store", store.name.to_string()),
+            Order::Use(store) | Order::UseRegional(store) => ("audit.use_store", store.name.to_string()),
+            Order::Verified(attempt) => ("audit.verify", attempt.summary()),
             Order::Heads(heads) => {
                 let heads = heads
                     .iter()
@@ -162,7 +235,7 @@ impl Order {
     }
 }
 
-/// The audit store: the backup store that `setting` names, or else the one in use, or else the oldest that is no copy.
+/// The fleet's audit store: the backup store that `setting` names, or else the one in use, or else the oldest that is no copy.
 pub fn choose<'a>(state: &'a State, setting: &str) -> Result<&'a Store, String> {
     let mut stores = state.backup_stores.values();
     if !setting.is_empty() {

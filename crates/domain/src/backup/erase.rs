@@ -46,6 +46,16 @@ pub struct Erasure {
     pub providers: BTreeSet<String>,
 }
 
+impl Erasure {
+    /// Whether every group and store was verified. A fenced group may still hold the tenant after the operation.
+    pub fn is_complete(&self) -> bool {
+        self.groups
+            .values()
+            .chain(self.stores.values())
+            .all(Option::is_some)
+    }
+}
+
 /// The inputs of the operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -293,16 +303,21 @@ fn ids_in(catalog: &Catalog) -> impl Iterator<Item = &TenantId> {
     owners.chain(catalog.former.iter().map(|stay| &stay.database))
 }
 
-fn check(state: &State, tenant: &TenantId, ids: &BTreeSet<TenantId>) -> Result<(), Refusal> {
+/// The tenant that was undeleted from one of these ids, and has its backups.
+pub(super) fn successor<'a>(state: &'a State, ids: &BTreeSet<TenantId>) -> Option<&'a TenantId> {
     let mut others = state.backups.iter().filter(|(id, _)| !ids.contains(*id));
-    let successor = others.find(|(_, catalog)| ids_in(catalog).any(|id| ids.contains(id)));
+    let found = others.find(|(_, catalog)| ids_in(catalog).any(|id| ids.contains(id)));
+    found.map(|(id, _)| id)
+}
+
+fn check(state: &State, tenant: &TenantId, ids: &BTreeSet<TenantId>) -> Result<(), Refusal> {
     let mut open = state.open_operations();
     let user = open.find(|o| ids.contains(&o.tenant) || o.backups().iter().any(|b| ids.contains(&b.owner)));
     let next = if ids.iter().any(|id| policy::is_held(state, id)) {
         "it is under a legal hold; lift that first".to_owned()
     } else if let Some(live) = ids.iter().find(|id| state.tenants.contains_key(*id)) {
         format!("it shares backups with {live}, which exists; delete that one first")
-    } else if let Some((successor, _)) = successor {
+    } else if let Some(successor) = successor(state, ids) {
         format!("it was undeleted as {successor}, which has its backups; erase that one")
     } else if let Some(user) = user {
         format!("operation {} is using it; wait for that, or cancel it", user.id)

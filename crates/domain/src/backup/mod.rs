@@ -49,6 +49,8 @@ use crate::values::Name;
 pub(crate) const RESOURCE_PREFIX: &str = "backup/";
 /// The code with which an agent reports a missing or changed object.
 pub const DAMAGED: &str = "BACKUP_DAMAGED";
+/// The code with which an agent reports that the tenant's key in the store is missing, or cannot be decrypted.
+pub const NO_KEY: &str = "BACKUP_KEY";
 /// Backups of one tenant. No policy keeps as many; a legal hold reaches it after ten years of daily backups.
 pub const BACKUPS_MAX: usize = 4_000;
 pub(crate) const DAY_MS: u64 = 86_400_000;
@@ -143,6 +145,19 @@ pub enum Status {
     Damaged,
     /// Its objects are being deleted.
     Expiring,
+    /// It cannot be read without the tenant's key, and may well be intact.
+    NoKey,
+}
+
+impl Status {
+    /// What the failure of an operation that read a backup says about that backup.
+    fn after_failure(state: &State, operation: &Operation) -> Option<Status> {
+        match operation.reason.as_str() {
+            DAMAGED => Some(Status::Damaged),
+            NO_KEY if state.cluster.version >= crate::version::RELEASE_0_3 => Some(Status::NoKey),
+            _ => None,
+        }
+    }
 }
 
 /// A database that was replaced, and is kept for a while under another name.
@@ -197,11 +212,11 @@ impl Catalog {
     }
 
     /// Records the outcome of reading a backup in full.
-    fn set_verified(&mut self, backup: &BackupRef, is_intact: bool, at: Stamp) {
+    fn set_verified(&mut self, backup: &BackupRef, status: Status, at: Stamp) {
         let known = self.backups.iter_mut().find(|known| known.at == *backup);
         match known.filter(|known| known.status != Status::Expiring) {
-            Some(known) if is_intact => (known.status, known.verified) = (Status::Verified, at),
-            Some(known) => known.status = Status::Damaged,
+            Some(known) if status == Status::Verified => (known.status, known.verified) = (status, at),
+            Some(known) => known.status = status,
             None => {}
         }
     }

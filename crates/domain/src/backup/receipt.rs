@@ -2,15 +2,20 @@
 //!
 //! It is computed from the present State, so an entry changes to "gone" only when that has been reported.
 
+use std::collections::BTreeSet;
+
 use super::erase::{self, Erasure};
 use super::wal_archive::{self, Archive};
-use super::{DAY_MS, store_copy};
+use super::{DAY_MS, deleted, policy, store_copy};
 use crate::ids::Stamp;
+use crate::lineage::{Family, Relative};
 use crate::state::State;
 use crate::values::Name;
 
 /// A primary takes a full base backup at least this often, and checks daily whether one is due.
 const FULL_EVERY_DAYS: u32 = 7;
+/// The tenants that one line names.
+const NAMED_MAX: usize = 20;
 
 /// One line of a receipt.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,16 +44,18 @@ fn entry(subject: impl Into<String>, fate: Fate, detail: impl Into<String>) -> E
 }
 
 /// The entries of a receipt. `keep_ms` is for how long a scheduled backup of the registry is kept, if any are taken.
-pub fn of(state: &State, erasure: &Erasure, keep_ms: Option<u64>, now: Stamp) -> Vec<Entry> {
+pub fn of(state: &State, erasure: &Erasure, family: &Family, keep_ms: Option<u64>, now: Stamp) -> Vec<Entry> {
     let mut entries = databases(state, erasure);
     entries.extend(stores(state, erasure));
     entries.extend(wal_archives(state, erasure));
+    entries.extend(copies(state, erasure, family));
+    entries.extend(outside(family));
     if state.was_restored() {
         entries.push(entry(
             "what a restore has forgotten",
             Fate::NotChecked,
-            "the registry was restored from a backup, and does not know the WAL archives, backups, stores, moves \
-             and keys from after that backup; such an archive holds the tenant's rows and does not expire; \
+            "the registry was restored from a backup, and does not know the WAL archives, backups, stores, moves, \
+             exports and keys from after that backup; such an archive holds the tenant's rows and does not expire; \
              `reeve backup restore-server STORE --root-key FILE` lists the archives that a store really has",
         ));
     }
@@ -74,7 +81,7 @@ pub fn of(state: &State, erasure: &Erasure, keep_ms: Option<u64>, now: Stamp) ->
         entry(
             "other copies",
             Fate::NotChecked,
-            "exports, extracted backups, clones, restored servers, and stores that were removed from the registry",
+            "extracted backups, dumps made with a login, restored servers, and stores that were removed from the registry",
         ),
     ]);
     entries
@@ -144,6 +151,146 @@ fn stores(state: &State, erasure: &Erasure) -> Vec<Entry> {
         }
     }
     entries
+}
+
+/// The relatives that still have a database or backups, and that this erasure does not cover.
+pub fn remaining<'a>(state: &State, erasure: &Erasure, family: &'a Family) -> Vec<&'a Relative> {
+    let holds_data = |one: &&Relative| {
+        let id = &one.id;
+        let is_unfinished = state.erasures.get(id).is_some_and(|own| !own.is_complete());
+        // The erasure of an undeleted tenant covers the ids that its backups are stored under.
+        let has_backups = || {
+            state.backups.contains_key(id) && erase::successor(state, &BTreeSet::from([id.clone()])).is_none()
+        };
+        !erasure.ids.contains(id) && (state.tenants.contains_key(id) || is_unfinished || has_backups())
+    };
+    family.relatives.iter().filter(holds_data).collect()
+}
+
+fn copies(state: &State, erasure: &Erasure, family: &Family) -> Vec<Entry> {
+    let remaining = remaining(state, erasure, family);
+    let mut entries: Vec<Entry> = remaining.iter().map(|one| remaining_copy(state, one)).collect();
+    let mut forgotten = Vec::new();
+    let others = family
+        .relatives
+        .iter()
+        .filter(|one| !one.is_earlier_id && !remaining.contains(one));
+    for one in others {
+        match state.erasures.get(&one.id).filter(|_| !one.hidden) {
+            Some(own) => {
+                let verified = own.groups.values().chain(own.stores.values()).flatten().max();
+                let why = format!(
+                    "it was erased; `reeve tenant erasure {}` says what remains of it",
+                    one.id
+                );
+                entries.push(entry(
+                    format!("copy {}", one.name),
+                    Fate::Gone(verified.copied()),
+                    why,
+                ));
+            }
+            None => forgotten.push(one.name.as_str()),
+        }
+    }
+    if !forgotten.is_empty() {
+        let why = format!(
+            "the registry lists no database or backup under their ids, but their groups' WAL archives hold their rows \
+             until those expire: {}",
+            listed(&forgotten)
+        );
+        entries.push(entry("deleted copies", Fate::NotChecked, why));
+    }
+    entries
+}
+
+fn remaining_copy(state: &State, one: &Relative) -> Entry {
+    let id = &one.id;
+    let subject = match (one.is_earlier_id, one.masked) {
+        (true, _) => format!("earlier id {id}"),
+        (false, true) => format!("masked copy {}", one.name),
+        (false, false) => format!("copy {}", one.name),
+    };
+    let (what, until) = match state.tenants.get(id) {
+        Some(tenant) => (
+            format!("tenant {id} exists on group {}", tenant.placement.group),
+            state.masks.copies.get(id).and_then(|copy| copy.expires),
+        ),
+        None => (
+            format!("tenant {id} is deleted, and not yet erased"),
+            deleted::undelete_until(state, id),
+        ),
+    };
+    let is_held = policy::is_held(state, id);
+    let next = if one.masked {
+        "whether masked data still identifies people depends on its rules"
+    } else if is_held {
+        "it is under a legal hold"
+    } else if one.is_earlier_id {
+        "erase it by that id"
+    } else if one.gone_live {
+        "it has gone live, or descends from a copy that has, so --with-copies leaves it; delete and erase it yourself"
+    } else {
+        "erase it with --with-copies"
+    };
+    let fate = match one.masked {
+        true => Fate::NotChecked,
+        false => Fate::Remains(until.filter(|_| !is_held && !one.hidden)),
+    };
+    match one.hidden {
+        true => entry(subject, fate, "you may not see this tenant; ask an admin"),
+        false => entry(subject, fate, format!("{what}; {next}")),
+    }
+}
+
+/// What has left the fleet, and the tenants that cannot be traced.
+fn outside(family: &Family) -> Vec<Entry> {
+    let prefix = |masked: bool| if masked { "masked " } else { "" };
+    let mut lines = Vec::new();
+    for ((name, masked), exports) in &family.exports {
+        let (count, last, actor) = (exports.count, exports.last.rfc3339(), &exports.last_actor);
+        lines.push((
+            format!("{}exports of {name}", prefix(*masked)),
+            format!("{count}, the last at {last} by {actor}; Reeve cannot see the files"),
+        ));
+    }
+    for (name, sink) in &family.sinks {
+        lines.push((
+            format!("{}stream of {name}", prefix(sink.masked)),
+            format!(
+                "to {} in {}; Reeve cannot see what the sink has kept",
+                sink.url, sink.region
+            ),
+        ));
+    }
+    let imports = family.possible_imports();
+    if !imports.is_empty() {
+        let why = format!(
+            "these were imported after an export, and may have been made from it: {}",
+            listed(&imports)
+        );
+        lines.push(("imported tenants".to_owned(), why));
+    }
+    if !family.untraced.is_empty() {
+        let names: Vec<&str> = family.untraced.iter().map(String::as_str).collect();
+        let why = format!(
+            "these are newer than the registry's restored backup, and may be copies: {}",
+            listed(&names)
+        );
+        lines.push(("tenants of unknown origin".to_owned(), why));
+    }
+    let incomplete = family.incomplete.clone();
+    lines.extend(incomplete.map(|why| ("further copies, exports and streams".to_owned(), why)));
+    lines
+        .into_iter()
+        .map(|(subject, why)| entry(subject, Fate::NotChecked, why))
+        .collect()
+}
+
+fn listed(names: &[&str]) -> String {
+    match names.split_at_checked(NAMED_MAX) {
+        Some((first, rest)) if !rest.is_empty() => format!("{} and {} more", first.join(", "), rest.len()),
+        _ => names.join(", "),
+    }
 }
 
 /// A WAL archive holds all tenants of its group, under one passphrase.

@@ -15,7 +15,7 @@ use super::deleted::{self, Identity, Profile};
 use super::take::Take;
 use super::wal_archive::ArchiveRef;
 use super::whole_server::ServerRestore;
-use super::{Backup, BackupRef, DAMAGED, KeptDatabase, differences, former, policy, verify, window};
+use super::{Backup, BackupRef, KeptDatabase, differences, former, policy, verify, window};
 use crate::encryption;
 use crate::group;
 use crate::ids::{BackupId, OperationId, Stamp, TenantId};
@@ -662,9 +662,13 @@ impl Workflow for Restore {
             Purpose::NewTenant(Some(tenant)) | Purpose::Undelete(tenant) => tenant,
             _ => &operation.tenant,
         };
-        if let Some(backup) = self.backups().first().filter(|_| operation.reason == DAMAGED) {
+        if let Some((backup, status)) = self
+            .backups()
+            .first()
+            .zip(super::Status::after_failure(state, operation))
+        {
             super::edit(state, listed_under, |catalog| {
-                catalog.set_verified(backup, false, at)
+                catalog.set_verified(backup, status, at)
             });
         }
         // A masked load is not compared with its backup, and may fail by its rules: it says nothing about the backup.

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{RESOURCE_PREFIX, policy, store_copy, wal_archive};
+use crate::audit_store::regional;
 use crate::ids::{Revision, Stamp, TenantId};
 use crate::operation::Operation;
 use crate::refusal::Refusal;
@@ -178,6 +179,14 @@ pub(super) fn remove(state: &mut State, order: &Remove) -> Result<Change, Refusa
         let why = format!(
             "store {} is its copy; use --force to let that take its place, with what has been copied so far",
             copy.name
+        );
+        return Err(Refusal::field("store", why));
+    }
+    let audited = regional::present(state).find(|(_, used)| used.url == store.url);
+    if let Some((region, _)) = audited.filter(|_| !order.force) {
+        let why = format!(
+            "it is the audit store of region {region}; choose another with `reeve audit set --regional-store`, or use \
+             --force to let that region's records wait"
         );
         return Err(Refusal::field("store", why));
     }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{BackupRef, DAMAGED, Failure, former, take};
+use super::{BackupRef, Failure, former, take};
 use crate::ids::{BackupId, OperationId, Stamp, TenantId};
 use crate::operation::task::{self, NewTask, Workflow};
 use crate::operation::{Executor, Goal, Kind, Operation, Status, Task};
@@ -102,9 +102,13 @@ pub(super) fn record(state: &mut State, at: Stamp, operation: &Operation, backup
     let load = operation.step(Goal::LoadDatabase);
     let took_ms = load.and_then(|step| Some(step.ended?.millis_since(step.started?)));
     let marks_backups = state.cluster.version >= version::RELEASE_0_2;
+    let status = match passed {
+        true => Some(super::Status::Verified),
+        false => super::Status::after_failure(state, operation),
+    };
     super::edit(state, &operation.tenant, |catalog| {
-        if passed || operation.reason == DAMAGED {
-            catalog.set_verified(backup, passed, at);
+        if let Some(status) = status {
+            catalog.set_verified(backup, status, at);
         }
         let failure = catalog.failure_of(operation, at);
         if load.is_none() || !(passed || failure.is_some()) {
@@ -118,7 +122,7 @@ pub(super) fn record(state: &mut State, at: Stamp, operation: &Operation, backup
             schema_version: None,
         };
         let known = catalog.backups.iter_mut().find(|known| known.at == *backup);
-        if let Some(known) = known.filter(|_| marks_backups) {
+        if let Some(known) = known.filter(|_| marks_backups && status != Some(super::Status::NoKey)) {
             known.load = Some(drill.load());
             drill.schema_version = Some(known.tenant_version());
         }
@@ -138,7 +142,8 @@ pub(super) fn record_restore(state: &mut State, at: Stamp, operation: &Operation
     let mut tried = operation.steps.iter().filter(|step| step.attempt > 0);
     let last = tried.rfind(|step| step.goal != Goal::ProveAbsence);
     // These say nothing about the backup.
-    let is_outage = ["BACKUP_STORE", "CREDENTIAL", "NO_SPACE"].contains(&operation.reason.as_str());
+    let is_outage = ["BACKUP_STORE", "CREDENTIAL", "NO_SPACE"].contains(&operation.reason.as_str())
+        || super::Status::after_failure(state, operation) == Some(super::Status::NoKey);
     let load_failed =
         failure.is_some() && !is_outage && last.is_some_and(|step| step.goal == Goal::LoadDatabase);
     let tenant = former::current_id(state, tenant).clone();

@@ -227,6 +227,9 @@ fn check_tenants(state: &State, spec: &Spec, tenants: &[&Tenant]) -> Result<(), 
 }
 
 fn manage(state: &mut State, order: Manage) -> Result<Change, Refusal> {
+    if order.action == Action::Delete {
+        crate::lineage::remember_sinks(state, |stream| stream.definition == order.stream);
+    }
     let (cdc, id) = (&mut state.cdc, &order.stream);
     let is_known = cdc.definitions.contains_key(id) || cdc.streams.contains_key(id);
     if !is_known || cdc.tenant_of(id) != order.tenant.as_ref() {

@@ -266,12 +266,21 @@ pub(crate) fn follow_channel(state: &mut State, id: &TenantId) {
     let Some(tenant) = state.tenants.get(id).filter(|_| !state.cdc.copies.contains(id)) else {
         return;
     };
-    let (cdc, arrived) = (&mut state.cdc, state.revision.next());
     let of_channel =
         |definition: &&Arc<Definition>| definition.spec.source.channel() == Some(&tenant.schema.channel);
-    let wanted: Vec<Arc<Definition>> = cdc.definitions.values().filter(of_channel).cloned().collect();
+    let wanted: Vec<Arc<Definition>> = state
+        .cdc
+        .definitions
+        .values()
+        .filter(of_channel)
+        .cloned()
+        .collect();
     let is_wanted = |stream: &Stream| wanted.iter().any(|known| known.spec.id == stream.definition);
-    cdc.remove_streams(|stream| stream.tenant == *id && stream.id != stream.definition && !is_wanted(stream));
+    let is_removed =
+        |stream: &Stream| stream.tenant == *id && stream.id != stream.definition && !is_wanted(stream);
+    crate::lineage::remember_sinks(state, is_removed);
+    let (cdc, arrived) = (&mut state.cdc, state.revision.next());
+    cdc.remove_streams(is_removed);
     for definition in &wanted {
         if !cdc.named(&definition.spec.id).any(|stream| stream.tenant == *id) {
             let stream = Stream::new(&definition.spec, id, arrived);

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::access::Principal;
+use crate::access_policy::approval::READ_ERRORS;
 use crate::audit::RecordFields;
 use crate::backup::former;
 use crate::identity::token;
@@ -10,16 +11,17 @@ use crate::ids::{Stamp, TenantId};
 use crate::policy::Role;
 use crate::state::State;
 
-const CLONES: [&str; 2] = ["tenant.clone", "tenant.clone_masked"];
-/// The other audit actions that hand out a password, a login or rows.
-const ACTIONS: [&str; 5] = [
+/// The audit actions that hand out a password, a login or rows.
+const ACTIONS: [&str; 8] = [
     "credential.read",
     "login.create",
-    EXPORT,
+    "tenant.clone",
+    "tenant.clone_masked",
+    "tenant.export",
     "tenant.export_masked",
     "cdc.create",
+    READ_ERRORS,
 ];
-pub(super) const EXPORT: &str = "tenant.export";
 
 /// One tenant's access in a period.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -42,11 +44,7 @@ pub struct Access {
 impl AccessLog {
     /// Counts a record if it gave access. Records may come in any order.
     pub fn add(&mut self, record: &RecordFields) {
-        let gave_access = ACTIONS
-            .iter()
-            .chain(&CLONES)
-            .any(|action| record.action == *action);
-        if record.outcome != "done" || !gave_access {
+        if record.outcome != "done" || !ACTIONS.contains(&record.action.as_str()) {
             return;
         }
         let key = (record.actor.clone(), record.action.clone());
@@ -68,16 +66,6 @@ impl AccessLog {
         all.sort_by_key(|access| std::cmp::Reverse(access.last));
         all
     }
-}
-
-/// The tenant that was cloned, if this is the first record of a clone.
-pub fn original_of(record: &RecordFields) -> Option<TenantId> {
-    let (_, rest) = record
-        .reason
-        .split_once(" of ")
-        .filter(|_| CLONES.contains(&record.action.as_str()))?;
-    rest.split([' ', ',', ';'])
-        .find_map(|word| TenantId::parse(word).ok())
 }
 
 /// Why a tenant's chain cannot hold all access since a time, if it cannot.

@@ -1,6 +1,7 @@
 //! The checks that hold for all tenants at once.
 
 use super::{AGE_MAX_MS, Check, Observation, Outcome, age, limit_of, passed_if};
+use crate::audit_store::{regional, verification};
 use crate::checkpoint::{self, Lock};
 use crate::ids::Stamp;
 use crate::keys::{self, Kind};
@@ -19,7 +20,11 @@ pub fn fleet(state: &State, founded: Option<Stamp>, now: Stamp) -> Vec<Check> {
     vec![
         Check::of("key_age", key_ages(state, founded, now)),
         Check::of("audit_checkpoints", [checkpoints(state, now)]),
-        Check::of("audit_object_lock", [object_lock(state)]),
+        Check::of("audit_verification", [verified(state, now)]),
+        Check::of(
+            "audit_object_lock",
+            std::iter::once(object_lock(state)).chain(regional_locks(state)),
+        ),
         Check::of("audit_retention", [retention]),
     ]
 }
@@ -39,6 +44,41 @@ fn checkpoints(state: &State, now: Stamp) -> Observation {
             )
         }
     }
+}
+
+fn verified(state: &State, now: Stamp) -> Observation {
+    let known = &state.audit_verification;
+    if let Some(problems) = known.open_problems() {
+        return (Outcome::Failed, problems.summary());
+    }
+    match (verification::unverified(state, now), known.completed) {
+        (Some(why), _) => (Outcome::NotChecked, why),
+        (None, None) => (
+            Outcome::NotChecked,
+            "the audit stores have not been verified yet".to_owned(),
+        ),
+        (None, Some(at)) => {
+            let accepted = known.problems.as_ref().map_or_else(String::new, |problems| {
+                format!(", except for what an admin has accepted: {}", problems.summary())
+            });
+            (
+                Outcome::Passed,
+                format!("the audit stores were intact at {}{accepted}", at.rfc3339()),
+            )
+        }
+    }
+}
+
+fn regional_locks(state: &State) -> impl Iterator<Item = Observation> {
+    regional::present(state).map(|(region, used)| {
+        let lock = state.audit_verification.locks.get(&used.name);
+        let (outcome, what) = match lock.unwrap_or(&Lock::NotChecked) {
+            Lock::Locked => (Outcome::Passed, "has Object Lock"),
+            Lock::NotLocked => (Outcome::Failed, "has no Object Lock"),
+            Lock::NotChecked => (Outcome::NotChecked, "has not been checked for Object Lock"),
+        };
+        (outcome, format!("store {} of region {region} {what}", used.name))
+    })
 }
 
 fn object_lock(state: &State) -> Observation {

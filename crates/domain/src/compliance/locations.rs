@@ -2,13 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::audit_store::UsedStore;
+use crate::audit_store::regional::{self, region_of};
 use crate::backup::{Store, former, store_copy, wal_archive, window};
 use crate::cdc;
-use crate::group::{Group, Member};
-use crate::ids::TenantId;
+use crate::group::Member;
+use crate::ids::{Stamp, TenantId};
+use crate::lineage::Family;
 use crate::state::State;
 use crate::tenant::Tenant;
 use crate::values::Name;
+
+const ARCHIVE: &str = "WAL archive";
 
 /// One place that holds a tenant's data.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,27 +25,59 @@ pub struct Location {
     pub detail: String,
 }
 
-pub(super) fn of(state: &State, tenant: &Tenant, clones: &[TenantId]) -> Vec<Location> {
-    let mut all = on_group(
-        state,
-        &tenant.placement.group,
-        None,
-        &format!("database {}", tenant.id),
-    );
-    for kept in state
-        .backups
-        .get(&tenant.id)
-        .iter()
-        .flat_map(|catalog| &catalog.kept)
-    {
+pub(super) fn of(state: &State, tenant: &Tenant, family: &Family, now: Stamp) -> Vec<Location> {
+    let database = format!("database {}", tenant.id);
+    let mut all = on_group(state, &tenant.placement.group, None, &database);
+    all.extend(besides_database(state, &tenant.id));
+    for one in &family.relatives {
+        let mut own = Vec::new();
+        if let Some(clone) = state.tenants.get(&one.id) {
+            let kind = if one.masked { "masked clone" } else { "clone" };
+            let detail = format!("tenant {}, which has a report of its own", one.name);
+            own = on_group(state, &clone.placement.group, Some(kind), &detail);
+        }
+        let owner = match one.is_earlier_id {
+            true => format!("of its earlier id {}", one.id),
+            false => format!("of copy {}", one.name),
+        };
+        for mut place in besides_database(state, &one.id) {
+            // An archive holds a whole group, and is listed once.
+            if place.kind != ARCHIVE {
+                place.detail = format!("{owner}: {}", place.detail);
+            }
+            if !all.contains(&place) {
+                own.push(place);
+            }
+        }
+        for place in own.iter_mut().filter(|_| one.hidden) {
+            (place.name, place.detail) = (one.name.clone(), "of a copy that you may not see".to_owned());
+        }
+        all.append(&mut own);
+    }
+    for (name, sink) in &family.sinks {
+        let mut present = all.iter().filter(|place| place.kind == "sink");
+        let suffix = format!(" to {}", sink.url);
+        if !present
+            .any(|place| place.region.as_ref() == Some(&sink.region) && place.detail.ends_with(&suffix))
+        {
+            all.push(Location {
+                kind: "former sink",
+                name: sink.url.clone(),
+                region: Some(sink.region.clone()),
+                detail: format!("it got rows of {name}, and may have kept them"),
+            });
+        }
+    }
+    all.extend(audit_records(state, tenant, family, now));
+    all
+}
+
+/// The replaced databases, backups, WAL and sinks of a tenant, which may have been deleted.
+fn besides_database(state: &State, tenant: &TenantId) -> Vec<Location> {
+    let mut all = Vec::new();
+    for kept in state.backups.get(tenant).iter().flat_map(|catalog| &catalog.kept) {
         let detail = format!("database {}, kept until {}", kept.name, kept.until.rfc3339());
         all.extend(on_group(state, &kept.group, Some("replaced database"), &detail));
-    }
-    for clone in clones.iter().filter_map(|id| state.tenants.get(id)) {
-        let detail = format!("tenant {}, which has a report of its own", clone.slug);
-        let is_masked = state.masks.copies.get(&clone.id).is_some_and(|copy| copy.masked);
-        let kind = if is_masked { "masked clone" } else { "clone" };
-        all.extend(on_group(state, &clone.placement.group, Some(kind), &detail));
     }
     for (kind, name, detail) in stored(state, tenant) {
         let store = state.backup_stores.get(name);
@@ -57,13 +94,50 @@ pub(super) fn of(state: &State, tenant: &Tenant, clones: &[TenantId]) -> Vec<Loc
             detail: format!("a copy of store {name} in {}", copy.url),
         }));
     }
-    all.extend(cdc::sinks_of(state, &tenant.id).map(|(id, sink)| Location {
+    all.extend(cdc::sinks_of(state, tenant).map(|(id, sink)| Location {
         kind: "sink",
         name: sink.host.clone(),
         region: Some(sink.region.clone()),
         detail: format!("stream {id} to {}", sink.url),
     }));
     all
+}
+
+/// The stores that the members of its present and former groups have sent PostgreSQL's audit records to.
+fn audit_records(state: &State, tenant: &Tenant, family: &Family, now: Stamp) -> Vec<Location> {
+    let was_undeleted = family.relatives.iter().any(|one| one.is_earlier_id);
+    let created = if was_undeleted { Stamp(0) } else { tenant.created };
+    let expired = Stamp(now.0.saturating_sub(state.checkpoints.retention_ms()));
+    let since = if tenant.legal_hold {
+        created
+    } else {
+        created.max(expired)
+    };
+    let mut stores = BTreeMap::new();
+    for group in groups(state, &tenant.id).filter_map(|name| state.groups.get(name)) {
+        for member in &group.members {
+            let written = regional::written_since(state, region_of(state, group, &member.name), since);
+            stores.extend(written.into_iter().map(|used| (&used.url, used)));
+        }
+    }
+    let location = |used: &UsedStore| Location {
+        kind: "audit store",
+        name: used.name.to_string(),
+        region: used.find(state).map(|store| store.region.clone()),
+        detail: format!("PostgreSQL's audit records in {}", used.url),
+    };
+    stores.into_values().map(location).collect()
+}
+
+/// The groups that a tenant is or was on.
+fn groups<'a>(state: &'a State, id: &TenantId) -> impl Iterator<Item = &'a Name> + use<'a> {
+    let earlier = former::stays(state, id).iter().map(|stay| &stay.group);
+    let stays = state
+        .tenants
+        .get(id)
+        .into_iter()
+        .flat_map(|tenant| window::stays(state, tenant));
+    stays.map(|(group, ..)| group).chain(earlier)
 }
 
 /// The members whose disks hold the tenant's database, or one that it replaced.
@@ -85,7 +159,7 @@ pub(super) fn members<'a>(state: &'a State, tenant: &'a Tenant) -> impl Iterator
 
 /// The stores that hold its backups or WAL, with their copies.
 pub(super) fn stores<'a>(state: &'a State, tenant: &'a Tenant) -> impl Iterator<Item = &'a Store> {
-    let names: BTreeSet<&Name> = stored(state, tenant)
+    let names: BTreeSet<&Name> = stored(state, &tenant.id)
         .into_iter()
         .map(|(_, name, _)| name)
         .collect();
@@ -112,22 +186,16 @@ fn on_group(state: &State, name: &Name, kind: Option<&'static str>, detail: &str
             "standby"
         }),
         name: member.name.to_string(),
-        region: Some(region_of(state, group, member).clone()),
+        region: Some(region_of(state, group, &member.name).clone()),
         detail: detail.to_owned(),
     };
     group.members.iter().map(one).collect()
 }
 
-fn region_of<'a>(state: &'a State, group: &'a Group, member: &Member) -> &'a Name {
-    let replication = state.replication.get(&group.name);
-    let own = replication.and_then(|replication| replication.regions.get(&member.name));
-    own.unwrap_or(&group.region)
-}
-
 /// What stores hold of it: the kind, the store, and a description.
-fn stored<'a>(state: &'a State, tenant: &'a Tenant) -> Vec<(&'static str, &'a Name, String)> {
+fn stored<'a>(state: &'a State, tenant: &TenantId) -> Vec<(&'static str, &'a Name, String)> {
     let mut counts: BTreeMap<&Name, usize> = BTreeMap::new();
-    if let Some(catalog) = state.backups.get(&tenant.id) {
+    if let Some(catalog) = state.backups.get(tenant) {
         for backup in catalog
             .backups
             .iter()
@@ -142,16 +210,12 @@ fn stored<'a>(state: &'a State, tenant: &'a Tenant) -> Vec<(&'static str, &'a Na
         ("backups", store, format!("{count} backup{plural}"))
     });
     // An archive holds a whole server, so it counts although it may have nothing left that restores this tenant.
-    let earlier = former::stays(state, &tenant.id).iter().map(|stay| &stay.group);
-    let groups = window::stays(state, tenant)
-        .map(|(group, ..)| group)
-        .chain(earlier);
-    let archives: BTreeSet<(&Name, &Name)> = groups
+    let archives: BTreeSet<(&Name, &Name)> = groups(state, tenant)
         .flat_map(|group| wal_archive::of(state, group))
         .map(|archive| (&archive.at.store, &archive.at.group))
         .collect();
     let archives = archives
         .into_iter()
-        .map(|(store, group)| ("WAL archive", store, format!("the archive of group {group}")));
+        .map(|(store, group)| (ARCHIVE, store, format!("the archive of group {group}")));
     backups.chain(archives).collect()
 }

@@ -8,8 +8,9 @@ use crate::backup::verify::Load;
 use crate::backup::{self, schedule};
 use crate::group::Member;
 use crate::health::{self, AgeLimits, Condition, DatabaseMeasurements, Grade};
-use crate::ids::{Stamp, TenantId};
+use crate::ids::Stamp;
 use crate::isolation::{Finding, Rule};
+use crate::lineage::Family;
 use crate::plan::AgentLiveness;
 use crate::state::State;
 use crate::stored_text;
@@ -23,8 +24,8 @@ pub struct Observed<'a> {
     pub measurements: Option<&'a DatabaseMeasurements>,
     pub limits: AgeLimits,
     pub access: &'a AccessLog,
-    /// The tenants that were cloned from it. `None`: they could not be looked for.
-    pub clones: Option<&'a [TenantId]>,
+    /// Its copies, and their exports and streams in the period.
+    pub family: &'a Family,
     pub now: Stamp,
 }
 
@@ -41,7 +42,7 @@ pub struct TenantReport<'a> {
 pub fn tenant<'a>(state: &'a State, tenant: &Tenant, seen: Observed<'_>) -> TenantReport<'a> {
     let now = seen.now;
     let conditions = health::conditions(state, tenant, seen.liveness, seen.measurements, seen.limits, now);
-    let locations = locations::of(state, tenant, seen.clones.unwrap_or_default());
+    let locations = locations::of(state, tenant, seen.family, now);
     let accesses = seen.access.accesses();
     let password = age(
         "the password",
@@ -60,7 +61,7 @@ pub fn tenant<'a>(state: &'a State, tenant: &Tenant, seen: Observed<'_>) -> Tena
         Check::of("backup_age", [backup_age(state, tenant, now)]),
         Check::of("restore_drill", [drill(state, tenant, now)]),
         Check::of("password_age", [password]),
-        Check::of("residency", residency(tenant, &locations, &accesses, seen)),
+        Check::of("residency", residency(state, tenant, &locations, seen)),
         Check::of("database_audit", database_audit(state, tenant, seen)),
         Check::of("access", [access_record(seen.access, &accesses)]),
     ];
@@ -226,12 +227,7 @@ fn drill(state: &State, tenant: &Tenant, now: Stamp) -> Observation {
     age("the last drill passed. It", drill.at, limit_ms, now)
 }
 
-fn residency(
-    tenant: &Tenant,
-    locations: &[Location],
-    accesses: &[Access],
-    seen: Observed<'_>,
-) -> Vec<Observation> {
+fn residency(state: &State, tenant: &Tenant, locations: &[Location], seen: Observed<'_>) -> Vec<Observation> {
     let problem = |place: &Location| match &place.region {
         Some(region) if tenant.regions.contains(region) => None,
         Some(region) => Some((
@@ -247,18 +243,27 @@ fn residency(
         )),
     };
     let mut all: Vec<_> = locations.iter().filter_map(problem).collect();
+    all.sort();
+    all.dedup();
     if all.is_empty() {
         let evidence = format!("all {} locations are in allowed regions", locations.len());
         all.push((Outcome::Passed, evidence));
     }
-    if accesses.iter().any(|access| access.action == access::EXPORT) {
-        let evidence = "it was exported in the period, and Reeve cannot see where the files are";
-        all.push((Outcome::NotChecked, evidence.to_owned()));
+    for (name, _) in seen.family.exports.keys().filter(|(_, masked)| !masked) {
+        let evidence = format!("{name} was exported in the period, and Reeve cannot see where the files are");
+        all.push((Outcome::NotChecked, evidence));
     }
-    if seen.clones.is_none() || seen.access.incomplete.is_some() {
+    if seen.family.incomplete.is_some() || seen.access.incomplete.is_some() {
         let evidence = "the audit log was not searched in full for clones and exports";
         all.push((Outcome::NotChecked, evidence.to_owned()));
     }
+    let fleet = state.audit_store.used.last().and_then(|used| used.find(state));
+    let fleet = fleet.map_or_else(String::new, |store| {
+        format!(" and in store {} in region {}", store.name, store.region)
+    });
+    let evidence =
+        format!("not counted: the registry's own records of it, which are on every registry node{fleet}");
+    all.push((Outcome::Passed, evidence));
     all
 }
 

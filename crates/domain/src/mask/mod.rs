@@ -93,3 +93,13 @@ pub(crate) fn is_used_by(command: &backup::Command) -> bool {
         MakeCopy(_) | ExportMasked(_) | DraftMaskRules(_) | SetCopyExpiry(_) | ExpireCopy(_)
     )
 }
+
+/// The masking rules that a command carries.
+pub(crate) fn rules_of(command: &backup::Command) -> Option<&Rules> {
+    match command {
+        backup::Command::MakeCopy(order) => order.mask.as_ref().map(|mask| &mask.rules),
+        backup::Command::ExportMasked(order) => Some(&order.mask.rules),
+        backup::Command::DraftMaskRules(order) => order.rules.as_ref(),
+        _ => None,
+    }
+}

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::access;
 use crate::alert::{self, Alert, Kind, OPEN_MAX, RaisedAlert, ReportAlerts};
+use crate::audit_store;
 use crate::backup;
 use crate::group::{Group, MemberStatus, failover};
 use crate::health::check_schedule::PROVED_MS;
@@ -96,6 +97,12 @@ pub fn evaluate(state: &State, seen: AlertInputs<'_>, terms: AgeLimits, now: Sta
     }
     if let Some(detail) = crate::checkpoint::overdue(state, now) {
         evaluation.say(Kind::AuditCheckpointOverdue, crate::checkpoint::RESOURCE, detail);
+    }
+    if let Some(problems) = state.audit_verification.open_problems() {
+        evaluation.say(Kind::AuditStoreDamaged, audit_store::RESOURCE, problems.summary());
+    }
+    if let Some(why) = audit_store::verification::unverified(state, now) {
+        evaluation.say(Kind::AuditStoreNotVerified, audit_store::RESOURCE, why);
     }
     findings(&mut evaluation, state);
     not_ready(&mut evaluation, seen.census, &explained, now);
@@ -398,7 +405,7 @@ pub fn delta(
             Kind::KeyProviderFailing => KEY_PROVIDER_MS,
             Kind::PostgresDown | Kind::GroupWithoutPrimary => DOWN_MS,
             Kind::ConnectionsNearLimit => CROWDED_MS,
-            Kind::AuditCheckpointOverdue => CHECKPOINT_MS,
+            Kind::AuditCheckpointOverdue | Kind::AuditStoreNotVerified => CHECKPOINT_MS,
             Kind::IsolationAuditStale => FIRST_ROUND_MS,
             Kind::BackupStoreMissing => FIRST_STORE_MS,
             _ => 0,

@@ -135,6 +135,21 @@ pub struct State {
     /// The audit store, and the heads of members' chains. Left out while empty.
     #[serde(default, skip_serializing_if = "crate::audit_store::AuditStore::is_empty")]
     pub audit_store: crate::audit_store::AuditStore,
+    /// The regions' own audit stores. Left out while empty.
+    #[serde(
+        default,
+        skip_serializing_if = "crate::audit_store::regional::Regions::is_empty"
+    )]
+    pub audit_regions: crate::audit_store::regional::Regions,
+    /// The scheduled verification of the audit stores. Left out while empty.
+    #[serde(
+        default,
+        skip_serializing_if = "crate::audit_store::verification::Verification::is_empty"
+    )]
+    pub audit_verification: crate::audit_store::verification::Verification,
+    /// The sinks of each tenant's removed streams, also after the tenant was deleted. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub former_sinks: OrdMap<TenantId, OrdSet<crate::lineage::Destination>>,
     /// Personal and read-only database logins. Some may have ended. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub logins: OrdMap<crate::ids::LoginId, crate::login::Login>,
@@ -466,6 +481,7 @@ impl State {
             self.placed.insert(tenant.placement.group.clone(), placed);
         }
         self.holders.remove(id);
+        crate::lineage::remember_sinks(self, |stream| stream.tenant == *id);
         self.cdc.remove_tenant(id);
         self.tenant_limits.remove(id);
         let logins = std::mem::take(&mut self.logins).into_iter();

@@ -237,16 +237,9 @@ fn of_approval(state: &State, approval: &Approval) -> Option<(EventType, Data)> 
     Some((event_type, data))
 }
 
-/// A fenced group may still hold the tenant after the operation.
 fn is_fully_erased(state: &State, operation: &Operation) -> bool {
     let erasure = state.erasures.get(&operation.tenant);
-    erasure.is_some_and(|known| {
-        known
-            .groups
-            .values()
-            .chain(known.stores.values())
-            .all(Option::is_some)
-    })
+    erasure.is_some_and(|known| known.is_complete())
 }
 
 /// True when the failure is known, since the undo may take long. The backups of a deletion and of a move count.

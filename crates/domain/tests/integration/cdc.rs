@@ -276,6 +276,40 @@ fn a_stream_needs_an_allowed_host_and_region_new_agents_and_room() {
 }
 
 #[test]
+fn a_sink_counts_after_its_stream_and_its_tenant_are_gone() {
+    use crate::backups::lineage::family;
+
+    let mut world = world();
+    let mut other = own(2);
+    other.sink.url = "http://localhost:10".to_owned();
+    done(&mut world, create(of_channel(1)));
+    done(&mut world, create(other));
+    done(&mut world, manage(&id(1), None, Action::Delete));
+    let checked = crate::compliance::report(&world, true, &Default::default(), &family(&world, 1));
+    let sinks = checked
+        .locations
+        .iter()
+        .filter(|place| place.kind.contains("sink"));
+    assert_eq!(
+        sinks.map(|place| place.kind).collect::<Vec<_>>(),
+        ["sink", "former sink"]
+    );
+
+    crate::backups::erase::delete(&mut world, 1, true);
+    let urls = |world: &TestCluster| -> Vec<String> {
+        family(world, 1)
+            .sinks
+            .into_iter()
+            .map(|(_, sink)| sink.url)
+            .collect()
+    };
+    assert_eq!(urls(&world), ["http://localhost:10", "http://localhost:9"]);
+    // Release 0.2 left only the audit record of a tenant's own stream.
+    world.state.former_sinks.clear();
+    assert_eq!(urls(&world), ["http://localhost:10"]);
+}
+
+#[test]
 fn table_names_are_normalized() {
     let parse =
         |names: &[&str]| command::parse_tables(&Vec::from_iter(names.iter().map(|name| name.to_string())));

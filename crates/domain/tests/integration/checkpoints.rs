@@ -12,6 +12,7 @@ fn configure(retention_days: Option<u32>, every_ms: Option<u64>) -> Order {
     Order::Configure {
         retention_days,
         every_ms,
+        stores: Default::default(),
     }
 }
 

@@ -9,19 +9,21 @@ use reeve_domain::compliance::{self, Check, Observed, TenantReport};
 use reeve_domain::encryption::{Folder, Order, Report, Status};
 use reeve_domain::health::{AgeLimits, DatabaseMeasurements};
 use reeve_domain::isolation::{ObservedFinding, Rule};
+use reeve_domain::lineage::{self, Family};
 use reeve_domain::operation::Goal;
 use reeve_domain::values::Slug;
 use reeve_domain::{Actor, Command, Stamp, TenantId, alert, audit, audit_store};
 
 use crate::backups::fixture::{DAY, announce, cluster, identity, tenant};
+use crate::backups::lineage::family;
 use crate::fixture::{TestCluster, name};
 
 /// Tenant 1's report. With `is_observed`, its agent has just checked it.
-fn report<'a>(
+pub fn report<'a>(
     world: &'a TestCluster,
     is_observed: bool,
     access: &AccessLog,
-    clones: Option<&[TenantId]>,
+    family: &Family,
 ) -> TenantReport<'a> {
     let now = Stamp(world.now);
     let mut liveness = world.liveness_of(if is_observed { &["vn-1"] } else { &[] });
@@ -42,14 +44,21 @@ fn report<'a>(
             credential_ms: 90 * DAY,
         },
         access,
-        clones,
+        family,
         now,
     };
     compliance::tenant(&world.state, &world.state.tenants[&tenant(1)], seen)
 }
 
+fn unread() -> Family {
+    Family {
+        incomplete: Some("not read".to_owned()),
+        ..Family::default()
+    }
+}
+
 #[track_caller]
-fn assert_line(checks: &[Check], name: &str, outcome: Outcome, evidence: &str) {
+pub fn assert_line(checks: &[Check], name: &str, outcome: Outcome, evidence: &str) {
     let check = checks.iter().find(|check| check.name == name).unwrap();
     assert!(
         check.outcome == outcome && check.evidence.contains(evidence),
@@ -58,15 +67,15 @@ fn assert_line(checks: &[Check], name: &str, outcome: Outcome, evidence: &str) {
 }
 
 #[track_caller]
-fn expect(world: &TestCluster, name: &str, outcome: Outcome, evidence: &str) {
-    let checks = report(world, true, &AccessLog::default(), Some(&[])).checks;
+pub fn expect(world: &TestCluster, name: &str, outcome: Outcome, evidence: &str) {
+    let checks = report(world, true, &AccessLog::default(), &Family::default()).checks;
     assert_line(&checks, name, outcome, evidence);
 }
 
 #[test]
 fn what_no_agent_has_seen_is_not_checked_and_a_finding_fails() {
     let mut world = cluster();
-    let silent = report(&world, false, &AccessLog::default(), None).checks;
+    let silent = report(&world, false, &AccessLog::default(), &unread()).checks;
     for line in [
         "tls",
         "encryption_at_rest",
@@ -119,7 +128,7 @@ fn an_attestation_is_not_a_check() {
     expect(&world, "encryption_at_rest", NotChecked, "vol-1");
     detect(&mut world, Status::Encrypted);
     expect(&world, "encryption_at_rest", Passed, "dm-crypt");
-    let silent = report(&world, false, &AccessLog::default(), None).checks;
+    let silent = report(&world, false, &AccessLog::default(), &unread()).checks;
     assert_line(&silent, "encryption_at_rest", NotChecked, "silent");
 }
 
@@ -172,12 +181,12 @@ fn every_copy_is_listed_and_must_be_in_an_allowed_region() {
     };
     let cloned = world.say(Command::Backup(backup::Command::Clone(Box::new(clone))));
     let mut record = audit::decode(&cloned.record.unwrap().canonical).unwrap();
-    assert_eq!(access::original_of(&record), Some(tenant(1)));
+    assert_eq!(lineage::original_of(&record), Some(tenant(1)));
 
     let mut log = AccessLog::default();
     log.add(&record);
     log.add(&record);
-    let listed = report(&world, true, &log, Some(&[tenant(20)]));
+    let listed = report(&world, true, &log, &family(&world, 1));
     for kind in ["primary", "standby", "clone", "backups"] {
         assert!(listed.locations.iter().any(|place| place.kind == kind), "{kind}");
     }
@@ -193,18 +202,22 @@ fn every_copy_is_listed_and_must_be_in_an_allowed_region() {
         "{authorized:?}"
     );
 
-    record.action = "tenant.export".into();
+    record.action = "tenant.read_errors".into();
     log.add(&record);
+    assert_eq!(log.accesses().len(), 2);
+    record.action = "tenant.export".into();
+    let mut exported = family(&world, 1);
+    exported.add(&record);
     assert_line(
-        &report(&world, true, &log, Some(&[])).checks,
+        &report(&world, true, &log, &exported).checks,
         "residency",
         NotChecked,
-        "exported",
+        "copy was exported",
     );
     world.state.cluster.holders_since = Some(Stamp(world.now));
     log.incomplete = access::missing_history(&world.state, &tenant(1), Stamp(0));
     assert_line(
-        &report(&world, true, &log, Some(&[])).checks,
+        &report(&world, true, &log, &Family::default()).checks,
         "access",
         NotChecked,
         "restored",

@@ -28,6 +28,7 @@ mod gold;
 mod alerts;
 mod approvals;
 mod audit;
+mod audit_regions;
 mod audit_store;
 mod cdc;
 mod group_config;

@@ -1,12 +1,13 @@
 //! Appends members' segments to the audit store, and commits their heads. It runs on the leader.
 
-use std::collections::BTreeSet;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use imbl::OrdMap;
-use reeve_domain::audit_store::{MemberHead, Order, layout};
+use reeve_domain::audit_store::{MemberHead, Order, UsedStore, layout, regional};
 use reeve_domain::values::Name;
 use reeve_proto::v1;
 use tokio::time::{Instant, sleep};
@@ -25,29 +26,87 @@ const PARALLEL_WRITES: usize = 16;
 /// How many entries that the registry did not write are skipped in the search for a head.
 const FOREIGN_MAX: usize = 64;
 
-/// The stores that hold entries.
+/// The stores that hold the entries of one region's members.
 pub(super) struct Stores {
-    pub current: AuditStore,
-    former: Vec<AuditStore>,
+    current: AuditStore,
+    /// The earlier ones that are still registered.
+    former: Vec<Result<AuditStore, String>>,
+}
+
+/// Opens each region's stores once, and remembers the regions whose stores have failed.
+#[derive(Default)]
+pub(super) struct StoresByRegion(BTreeMap<Option<Name>, Result<Stores, String>>);
+
+impl StoresByRegion {
+    pub(super) async fn of(&mut self, node: &NodeContext, member: &Name) -> Result<&Stores, String> {
+        let region = region_of(node, member);
+        let opened = match self.0.entry(region.clone()) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => new.insert(Stores::open(node, region.as_ref()).await),
+        };
+        opened.as_ref().map_err(Clone::clone)
+    }
+
+    /// The other members of its region then do not wait for the same failure.
+    pub(super) fn note_failure(&mut self, node: &NodeContext, member: &Name, why: String) {
+        self.0.insert(region_of(node, member), Err(why));
+    }
+
+    /// The first failure.
+    pub(super) fn result(self) -> Result<(), String> {
+        self.0.into_values().try_for_each(|opened| opened.map(drop))
+    }
+}
+
+fn region_of(node: &NodeContext, member: &Name) -> Option<Name> {
+    regional::region_of_member(&node.consensus.published().state, member).cloned()
 }
 
 impl Stores {
-    pub(super) async fn open(node: &NodeContext) -> Result<Stores, String> {
-        let current = store::current(node).await?;
-        let all = store::all(node, &node.consensus.published().state);
-        let former = all.into_iter().skip(1).flatten().collect();
+    /// `None` is for reading the entries of a member that was removed, which may be in any store.
+    async fn open(node: &NodeContext, region: Option<&Name>) -> Result<Stores, String> {
+        let current = match region {
+            Some(region) => store::of_region(node, region).await?,
+            None => store::current(node).await?,
+        };
+        let published = node.consensus.published();
+        let state = &published.state;
+        let is_former = |used: &&UsedStore| {
+            used.find(state)
+                .is_some_and(|store| store.name.as_str() != current.name)
+        };
+        let former = regional::holding(state, region).into_iter().filter(is_former);
+        let former = former.map(|used| store::open_used(node, state, used)).collect();
         Ok(Stores { current, former })
     }
 
     /// Reads an object. A former store that is lost must not stop new records.
-    pub(super) async fn get(&self, name: &str) -> Result<Found, String> {
+    async fn get(&self, name: &str) -> Result<Found, String> {
         let mut found = self.current.get(name).await?;
-        for store in &self.former {
+        for store in self.former.iter().flatten() {
             if matches!(found, Found::Missing) {
                 found = store.get(name).await.unwrap_or(Found::Missing);
             }
         }
         Ok(found)
+    }
+
+    /// Reads an object, and returns the store that has it. It fails if a store that may have it cannot be read.
+    pub(super) async fn locate(&self, name: &str) -> Result<(&AuditStore, Found), String> {
+        let mut found = Ok((&self.current, self.current.get(name).await?));
+        for store in &self.former {
+            if !matches!(found, Ok((_, Found::Missing)) | Err(_)) {
+                break;
+            }
+            let read = match store {
+                Ok(store) => store.get(name).await.map(|found| (store, found)),
+                Err(why) => Err(why.clone()),
+            };
+            if !matches!(read, Ok((_, Found::Missing))) {
+                found = read;
+            }
+        }
+        found
     }
 
     async fn has_entry(&self, member: &Name, entry: u64) -> Result<bool, String> {
@@ -69,7 +128,8 @@ pub(super) async fn append(
     member: &Name,
     segments: &[Arc<Segment>],
 ) -> Result<(), String> {
-    let stores = Stores::open(node).await?;
+    let region = region_of(node, member).ok_or("the member is in no group, so its region is not known")?;
+    let stores = Stores::open(node, Some(&region)).await?;
     let mut head = head(node, &stores, member).await?;
     for segment in segments {
         let is_recent = memory(node).member(member).is_stored(segment);
@@ -232,15 +292,18 @@ async fn find_heads(node: &NodeContext) -> Result<(), String> {
         unknown.extend(group.members.iter().map(|member| member.name.clone()));
     }
     unknown.retain(|name| memory(node).member(name).head.is_none());
-    if unknown.is_empty() || state.audit_store.used.is_empty() {
+    if unknown.is_empty() || regional::all(state).is_empty() {
         return Ok(());
     }
-    let stores = Stores::open(node).await?;
+    let mut stores = StoresByRegion::default();
     for name in unknown {
         let writing = memory(node).member(&name).writing.clone();
-        if let Ok(_held) = writing.try_lock_owned() {
-            head(node, &stores, &name).await?;
+        if let Ok(opened) = stores.of(node, &name).await
+            && let Ok(_held) = writing.try_lock_owned()
+            && let Err(why) = head(node, opened, &name).await
+        {
+            stores.note_failure(node, &name, why);
         }
     }
-    Ok(())
+    stores.result()
 }

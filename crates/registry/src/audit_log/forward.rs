@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use super::chain::{self, Stores};
+use super::chain::{self, Stores, StoresByRegion};
 use super::search::Chain;
 use super::store::Found;
 use super::{memory, propose, receiver, segment};
@@ -134,18 +134,29 @@ async fn read_members(
     }
     let after_last = due.partition_point(|(member, _)| Some(member) <= last_member.as_ref());
     due.rotate_left(after_last);
-    let stores = Stores::open(node).await?;
+    // A region whose store is down holds up no other.
+    let mut stores = StoresByRegion::default();
     for (member, entries) in due {
         *last_member = Some(member.clone());
         for entry in entries {
-            events.extend(read_entry(&stores, &member, entry).await?);
+            let read = match stores.of(node, &member).await {
+                Ok(opened) => read_entry(opened, &member, entry).await,
+                Err(why) => Err(why),
+            };
+            match read {
+                Ok(read) => events.extend(read),
+                Err(why) => {
+                    stores.note_failure(node, &member, why);
+                    break;
+                }
+            }
             next.entries.insert(member.clone(), entry);
             if events.len() >= BATCH {
                 return Ok(());
             }
         }
     }
-    Ok(())
+    stores.result()
 }
 
 /// An object that is gone or altered becomes an event that says so.
@@ -162,7 +173,8 @@ async fn read_entry(stores: &Stores, member: &Name, entry: u64) -> Result<Vec<Ev
         ..Event::default()
     };
     let object = layout::entry(member, entry);
-    let stored = match stores.get(&object).await? {
+    let (store, found) = stores.locate(&object).await?;
+    let stored = match found {
         Found::Intact(segment) => segment::head_of(entry, &segment),
         Found::Missing | Found::Altered => None,
     };
@@ -172,10 +184,10 @@ async fn read_entry(stores: &Stores, member: &Name, entry: u64) -> Result<Vec<Ev
     let mut events = Vec::new();
     for mut name in segment::part_names(member, &header, &head.hash) {
         let object = name.object();
-        let mut found = stores.get(&object).await?;
+        let mut found = store.get(&object).await?;
         if matches!(found, Found::Missing) && name.tenant.is_some() {
             name = PartName { tenant: None, ..name };
-            found = stores.get(&name.object()).await?;
+            found = store.get(&name.object()).await?;
         }
         match found {
             Found::Intact(stored) => {

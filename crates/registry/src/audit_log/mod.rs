@@ -5,7 +5,7 @@
 //!                               └──────────────► search ◄──────────────┘        ▲
 //!                                                   ▲───────── archive ─────────┘
 //! ```
-//! Only the leader writes and forwards. Any node searches.
+//! Only the leader writes, forwards and verifies. Any node searches.
 
 pub(crate) mod chain;
 pub(crate) mod forward;
@@ -17,6 +17,7 @@ pub(crate) mod search;
 mod segment;
 pub(crate) mod store;
 pub(crate) mod time_range;
+pub(crate) mod verify;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,9 +1,11 @@
 //! Looks whether the audit store still has what State says was written to it last.
 
+use std::collections::BTreeMap;
+
 use reeve_audit::checkpoint::Signed;
 use reeve_audit::objects;
 use reeve_domain::alert::{Kind, RaisedAlert};
-use reeve_domain::audit_store::{Break, MemberHead, Order, layout};
+use reeve_domain::audit_store::{Break, MemberHead, Order, UsedStore, layout, regional};
 use reeve_domain::plan::alerts::AlertEvaluation;
 use reeve_domain::values::Name;
 use reeve_domain::{Stamp, State};
@@ -27,25 +29,38 @@ pub(crate) enum Fault {
     NotChecked(String),
 }
 
-/// The stores that have been the audit store.
+/// The stores that hold audit records.
 pub(crate) struct Probe {
     state: State,
-    stores: Vec<AuditStore>,
-    /// Why one of them could not be opened.
-    unopened: Option<String>,
+    /// By URL.
+    stores: BTreeMap<String, Result<AuditStore, String>>,
 }
 
 impl Probe {
-    pub(crate) async fn open(node: &NodeContext, state: &State) -> Probe {
+    /// Opens these of the stores. What may be in another counts as not checked.
+    pub(crate) async fn open(node: &NodeContext, state: &State, stores: Vec<UsedStore>) -> Probe {
         let (node, all) = (node.clone(), state.clone());
         // Opening a folder blocks while its mount hangs.
-        let opened = tokio::task::spawn_blocking(move || store::all(&node, &all)).await;
-        let opened = opened.unwrap_or_else(|error| vec![Err(error.to_string())]);
+        let opened = tokio::task::spawn_blocking(move || {
+            let open = |used: &UsedStore| (used.url.clone(), store::open_used(&node, &all, used));
+            stores.iter().map(open).collect()
+        });
         Probe {
             state: state.clone(),
-            unopened: opened.iter().find_map(|store| store.as_ref().err().cloned()),
-            stores: opened.into_iter().flatten().collect(),
+            stores: opened.await.unwrap_or_default(),
         }
+    }
+
+    fn opened(&self, used: &UsedStore) -> Result<&AuditStore, Fault> {
+        match self.stores.get(&used.url) {
+            Some(opened) => opened.as_ref().map_err(|why| Fault::NotChecked(why.clone())),
+            None => Err(Fault::NotChecked(format!("store {} was not opened", used.name))),
+        }
+    }
+
+    /// The stores that have had checkpoints, the present one first.
+    fn fleet(&self) -> Vec<&UsedStore> {
+        self.state.audit_store.used.iter().rev().collect()
     }
 
     pub(crate) async fn last_checkpoint(&self) -> Result<(), Fault> {
@@ -55,8 +70,13 @@ impl Probe {
         let name = objects::checkpoint(last.number);
         match self.checkpoint(&name).await? {
             Some(signed) if signed.hash == last.hash => Ok(()),
-            None if !self.stores.iter().any(|store| store.name == last.store.as_str()) => {
-                Err(self.absent(&name))
+            None if !self
+                .stores
+                .values()
+                .flatten()
+                .any(|store| store.name == last.store.as_str()) =>
+            {
+                Err(self.absent(&self.fleet(), &name))
             }
             _ => Err(lost(&name)),
         }
@@ -69,7 +89,7 @@ impl Probe {
         };
         match self.checkpoint(name).await? {
             Some(signed) if objects::checkpoint(signed.checkpoint.number) == name => Ok(()),
-            _ => Err(self.absent(name)),
+            _ => Err(self.absent(&self.fleet(), name)),
         }
     }
 
@@ -86,10 +106,11 @@ impl Probe {
 
     async fn entry_and_parts(&self, member: &Name, head: &MemberHead) -> Result<(), Fault> {
         let entry = layout::entry(member, head.entry);
-        let stored = match self.get(&entry).await? {
+        let stores = regional::holding(&self.state, regional::region_of_member(&self.state, member));
+        let stored = match self.get(&stores, &entry).await? {
             Found::Intact(stored) => segment::head_of(head.entry, &stored),
             Found::Altered => None,
-            Found::Missing => return Err(self.absent(&entry)),
+            Found::Missing => return Err(self.absent(&stores, &entry)),
         };
         let stored = stored.filter(|(stored, _)| stored.hash == head.hash);
         let (_, header) = stored.ok_or_else(|| lost(&entry))?;
@@ -98,15 +119,15 @@ impl Probe {
             .take(PARTS_MAX)
         {
             let object = name.object();
-            let mut found = self.get(&object).await?;
+            let mut found = self.get(&stores, &object).await?;
             // It is filed under the server if the member could not report on its tenant.
             if matches!(found, Found::Missing) && name.tenant.take().is_some() {
-                found = self.get(&name.object()).await?;
+                found = self.get(&stores, &name.object()).await?;
             }
             match found {
                 Found::Intact(_) => {}
                 Found::Altered => return Err(lost(&object)),
-                Found::Missing => return Err(self.absent(&object)),
+                Found::Missing => return Err(self.absent(&stores, &object)),
             }
         }
         Ok(())
@@ -124,7 +145,10 @@ impl Probe {
     /// `None` unless a store has it with the fleet's signature.
     async fn checkpoint(&self, name: &str) -> Result<Option<Signed>, Fault> {
         let key = self.state.checkpoints.key.as_ref().map(|key| key.public);
-        for opened in &self.stores {
+        for used in self.fleet() {
+            let Ok(opened) = self.opened(used) else {
+                continue;
+            };
             let read = objects::read(&opened.store, name).await;
             let bytes = read.map_err(|error| Fault::NotChecked(format!("store {}: {error}", opened.name)))?;
             if let Ok(signed) = Signed::parse(&bytes.unwrap_or_default())
@@ -136,8 +160,11 @@ impl Probe {
         Ok(None)
     }
 
-    async fn get(&self, name: &str) -> Result<Found, Fault> {
-        for store in &self.stores {
+    async fn get(&self, stores: &[&UsedStore], name: &str) -> Result<Found, Fault> {
+        for used in stores {
+            let Ok(store) = self.opened(used) else {
+                continue;
+            };
             let found = store.get(name).await.map_err(Fault::NotChecked)?;
             if !matches!(found, Found::Missing) {
                 return Ok(found);
@@ -147,10 +174,9 @@ impl Probe {
     }
 
     /// It may be in a store that could not be opened.
-    fn absent(&self, name: &str) -> Fault {
-        self.unopened
-            .clone()
-            .map_or_else(|| lost(name), Fault::NotChecked)
+    fn absent(&self, stores: &[&UsedStore], name: &str) -> Fault {
+        let unopened = stores.iter().find_map(|used| self.opened(used).err());
+        unopened.unwrap_or_else(|| lost(name))
     }
 }
 
@@ -165,7 +191,8 @@ fn last_loss(state: &State) -> Option<&Break> {
 /// Records it as a gap if the last checkpoint is lost. The next one is written all the same.
 pub(crate) async fn record_lost_checkpoint(node: &NodeContext) -> Result<(), String> {
     let state = node.consensus.published().state.clone();
-    let Err(Fault::Lost(detail)) = Probe::open(node, &state).await.last_checkpoint().await else {
+    let probe = Probe::open(node, &state, state.audit_store.used.clone()).await;
+    let Err(Fault::Lost(detail)) = probe.last_checkpoint().await else {
         return Ok(());
     };
     let member = Name::parse(CHECKPOINTS).map_err(|error| error.to_string())?;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use futures::future::try_join_all;
+use futures::future::{join_all, try_join_all};
 use reeve_domain::audit::{self, RecordFields};
 use reeve_domain::audit_store::layout::{self, PartName};
 use reeve_domain::audit_store::search::{Event, Hits, registry_id, start_of};
@@ -82,10 +82,27 @@ pub(crate) async fn stored(
     hits: &mut Hits,
     deadline: Instant,
 ) -> Vec<String> {
-    let mut missing = Vec::new();
-    for opened in store::all(node, state) {
-        let searched = match opened {
-            Ok(store) => one_store(&store, tenants, sees, hits, deadline).await,
+    // All at once, so that the stores that are down cost one timeout together.
+    let listings = store::all(node, state).into_iter().map(|opened| async move {
+        let store = opened?;
+        let days = timeout(FIRST_ANSWER, store.folders(layout::DAYS)).await;
+        let days = days.map_err(|_| format!("store {}: it does not answer", store.name))??;
+        Ok::<_, String>((store, days))
+    });
+    let listings = join_all(listings).await;
+    let (pause, mut missing) = (Instant::now() + SOURCE_TIME, Vec::new());
+    for listing in listings {
+        let searched = match listing {
+            Ok((store, days)) => {
+                let scan = Scan {
+                    store: &store,
+                    tenants,
+                    sees,
+                    pause,
+                    altered: Vec::new(),
+                };
+                one_store(scan, &days, hits, deadline).await
+            }
             Err(why) => Err(why),
         };
         missing.extend(searched.unwrap_or_else(|why| vec![format!("PostgreSQL's records in {why}")]));
@@ -94,20 +111,13 @@ pub(crate) async fn stored(
 }
 
 async fn one_store(
-    store: &AuditStore,
-    tenants: &[TenantId],
-    sees: Sees<'_>,
+    mut scan: Scan<'_>,
+    days: &[String],
     hits: &mut Hits,
     deadline: Instant,
 ) -> Result<Vec<String>, String> {
-    let mut scan = Scan {
-        store,
-        tenants,
-        sees,
-        pause: Instant::now() + SOURCE_TIME,
-        altered: Vec::new(),
-    };
-    let scanned = timeout_at(deadline, scan.days(hits)).await;
+    let store = scan.store;
+    let scanned = timeout_at(deadline, scan.days(days, hits)).await;
     scanned.map_err(|_| {
         format!(
             "store {}: it did not answer in time; retry, or name a tenant",
@@ -133,9 +143,7 @@ struct Scan<'a> {
 
 impl Scan<'_> {
     /// Lists only the folders of the wanted days and tenants, so the rest of the log costs nothing.
-    async fn days(&mut self, hits: &mut Hits) -> Result<(), String> {
-        let days = timeout(FIRST_ANSWER, self.store.folders(layout::DAYS)).await;
-        let days = days.map_err(|_| format!("store {}: it does not answer", self.store.name))??;
+    async fn days(&mut self, days: &[String], hits: &mut Hits) -> Result<(), String> {
         let starts = days
             .iter()
             .filter_map(|day| super::time_range::parse(day, Stamp(0)).ok());

@@ -7,10 +7,12 @@ use bytes::Bytes;
 use futures::TryStreamExt;
 use object_store::ObjectStoreExt;
 use prost::Message;
-use reeve_domain::audit_store::{self, Order, UsedStore, layout};
+use reeve_domain::audit_store::{self, Order, UsedStore, layout, regional};
+use reeve_domain::checkpoint::Lock;
+use reeve_domain::values::Name;
 use reeve_domain::{State, backup};
 use reeve_proto::v1;
-use reeve_storage::store::{Inline, Location, Put, S3Settings, Store, StoreError};
+use reeve_storage::store::{Inline, Location, ObjectLock, Put, S3Settings, Store, StoreError};
 
 use crate::NodeContext;
 use crate::api::store_message;
@@ -39,30 +41,56 @@ pub(crate) enum Found {
     Intact(v1::AuditSegment),
 }
 
-/// Opens the store to write to, on the leader. Its first use is recorded in State.
+/// Opens the fleet's store to write to, on the leader. Its first use is recorded in State.
 pub(crate) async fn current(node: &NodeContext) -> Result<AuditStore, String> {
     let published = node.consensus.published();
     let state = &published.state;
     let chosen = audit_store::choose(state, &node.audit_log.settings.store)?;
-    let (store, used) = (open(node, state, chosen)?, UsedStore::of(chosen));
-    match state.audit_store.used.iter().any(|known| known.url == used.url) {
-        true => store.check_mounted()?,
-        false => drop(store.create(layout::MARKER, MARKER_TEXT.into()).await?),
-    }
+    let (store, used) = (open_to_write(node, state, chosen).await?, UsedStore::of(chosen));
     if state.audit_store.used.last() != Some(&used) {
         super::propose(node, Order::Use(used)).await?;
     }
     Ok(store)
 }
 
-/// Opens every store that has been written to, the current one first.
-pub(crate) fn all(node: &NodeContext, state: &State) -> Vec<Result<AuditStore, String>> {
-    let one = |used: &UsedStore| {
-        let removed = || format!("store {} was removed; add {} again", used.name, used.url);
-        let store = open(node, state, used.find(state).ok_or_else(removed)?)?;
-        store.check_mounted().map(|()| store)
+/// The same for the records of a region's members. A region that has a store of its own never gets another.
+pub(super) async fn of_region(node: &NodeContext, region: &Name) -> Result<AuditStore, String> {
+    let published = node.consensus.published();
+    let state = &published.state;
+    let Some(own) = regional::choose(state, region)? else {
+        return current(node).await;
     };
-    state.audit_store.used.iter().rev().map(one).collect()
+    let store = open_to_write(node, state, own).await?;
+    if !state.audit_regions.has_used(&own.url) {
+        super::propose(node, Order::UseRegional(UsedStore::of(own))).await?;
+    }
+    Ok(store)
+}
+
+async fn open_to_write(
+    node: &NodeContext,
+    state: &State,
+    chosen: &backup::Store,
+) -> Result<AuditStore, String> {
+    let store = open(node, state, chosen)?;
+    match regional::all(state).iter().any(|known| known.url == chosen.url) {
+        true => store.check_mounted()?,
+        false => drop(store.create(layout::MARKER, MARKER_TEXT.into()).await?),
+    }
+    Ok(store)
+}
+
+/// Opens every store that has been written to, the fleet's first.
+pub(crate) fn all(node: &NodeContext, state: &State) -> Vec<Result<AuditStore, String>> {
+    let stores = regional::all(state).into_iter();
+    stores.map(|used| open_used(node, state, used)).collect()
+}
+
+/// Opens a store that has been written to.
+pub(crate) fn open_used(node: &NodeContext, state: &State, used: &UsedStore) -> Result<AuditStore, String> {
+    let removed = || format!("store {} was removed; add {} again", used.name, used.url);
+    let store = open(node, state, used.find(state).ok_or_else(removed)?)?;
+    store.check_mounted().map(|()| store)
 }
 
 fn open(node: &NodeContext, state: &State, store: &backup::Store) -> Result<AuditStore, String> {
@@ -136,6 +164,15 @@ impl AuditStore {
             )),
             _ => Ok(()),
         }
+    }
+
+    /// Whether its objects are written under Object Lock.
+    pub(crate) async fn lock(&self) -> Result<Lock, StoreError> {
+        Ok(match self.store.object_lock().await? {
+            ObjectLock::Locked => Lock::Locked,
+            ObjectLock::NotLocked => Lock::NotLocked,
+            ObjectLock::NotChecked => Lock::NotChecked,
+        })
     }
 
     /// Writes a segment's object. Returns false if other bytes have the name, and then changes nothing.

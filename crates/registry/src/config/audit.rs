@@ -13,8 +13,8 @@ use super::Error;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Audit {
-    /// The name of the backup store that holds audit records. Every node must be able to reach it. Empty: the one in
-    /// use, which at first is the oldest.
+    /// The name of the backup store that holds audit records, except PostgreSQL's in regions that have their own. Every
+    /// node must be able to reach it. Empty: the one in use, which at first is the oldest.
     pub store: String,
     /// Forwarding of both audit logs to a SIEM.
     pub forward: Forward,

@@ -1,4 +1,5 @@
-//! Writes signed checkpoints to the audit store when they are due or requested, and then removes expired records.
+//! Writes signed checkpoints to the audit store when they are due or requested, removes expired records, and
+//! verifies the stores on a schedule.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,10 +9,10 @@ use anyhow::{Context, anyhow};
 use parking_lot::Mutex;
 use reeve_audit::checkpoint::{Checkpoint, Signer};
 use reeve_audit::write::{self, Writer};
-use reeve_domain::checkpoint::{self, KEY_AAD, Lock, Order, SigningKey, Written};
+use reeve_domain::audit_store::verification;
+use reeve_domain::checkpoint::{self, KEY_AAD, Order, SigningKey, Written};
 use reeve_domain::values::Name;
 use reeve_domain::{Command, Revision, Stamp};
-use reeve_storage::store::ObjectLock;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
@@ -28,8 +29,37 @@ const EXPIRE_EVERY: Duration = Duration::from_secs(24 * 3_600);
 
 pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
     let (send, receive) = watch::channel(Checkpoint::default());
-    let both = futures::future::join(write_when_due(&node, send), expire_after_each(&node, receive));
-    stop.run_until_cancelled(both).await;
+    // A verification would report what expires meanwhile as missing.
+    let reading = tokio::sync::Mutex::new(());
+    let all = futures::future::join3(
+        write_when_due(&node, send),
+        expire_after_each(&node, receive, &reading),
+        verify_when_due(&node, &reading, &stop),
+    );
+    stop.run_until_cancelled(all).await;
+}
+
+async fn verify_when_due(node: &NodeContext, reading: &tokio::sync::Mutex<()>, stop: &CancellationToken) {
+    loop {
+        tokio::time::sleep(RETRY_MIN).await;
+        let is_due = {
+            let published = node.consensus.published();
+            verification::is_due(&published.state, super::now(&published.state))
+        };
+        if !is_due || !node.consensus.is_leader() {
+            continue;
+        }
+        let held = reading.lock().await;
+        let result = audit_log::verify::run(node, stop).await;
+        drop(held);
+        if let Err(error) = result {
+            warn!(
+                error,
+                "the verification of the audit stores was not recorded; retrying"
+            );
+            tokio::time::sleep(TIMEOUT).await;
+        }
+    }
 }
 
 async fn write_when_due(node: &NodeContext, written: watch::Sender<Checkpoint>) {
@@ -97,11 +127,7 @@ async fn write_one(node: &NodeContext) -> anyhow::Result<Checkpoint> {
         revision: state.revision,
         hash: signed.hash,
         store: Name::parse(&opened.name)?,
-        lock: match opened.store.object_lock().await? {
-            ObjectLock::Locked => Lock::Locked,
-            ObjectLock::NotLocked => Lock::NotLocked,
-            ObjectLock::NotChecked => Lock::NotChecked,
-        },
+        lock: opened.lock().await?,
     };
     info!(
         number = written.number,
@@ -126,13 +152,18 @@ async fn signer(node: &NodeContext) -> anyhow::Result<Signer> {
 }
 
 /// Runs apart from the writing, so that a long expiry delays no checkpoint.
-async fn expire_after_each(node: &NodeContext, mut written: watch::Receiver<Checkpoint>) {
+async fn expire_after_each(
+    node: &NodeContext,
+    mut written: watch::Receiver<Checkpoint>,
+    reading: &tokio::sync::Mutex<()>,
+) {
     let mut next = Instant::now();
     while written.changed().await.is_ok() {
         let checkpoint = written.borrow_and_update().clone();
         if checkpoint.expiry.through == 0 || Instant::now() < next {
             continue;
         }
+        let _held = reading.lock().await;
         match expire(node, &checkpoint).await {
             Ok(removed) => {
                 info!(removed, "expired audit records were removed");

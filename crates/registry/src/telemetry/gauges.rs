@@ -224,6 +224,7 @@ fn count(node: &NodeContext, state: &State, now: Stamp, leads_since: Option<Stam
     });
     metrics.encryption_missing.show(unencrypted.collect());
     metrics.alerts.show(alerts(state));
+    metrics.audit_stores.update(state, now);
     metrics
         .webhooks
         .update(state, &node.webhooks, leads_since.is_some(), now);

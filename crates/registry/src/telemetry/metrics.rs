@@ -12,6 +12,7 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::{Metric, Registry};
 
+use crate::telemetry::audit_stores::AuditStoreMetrics;
 use crate::telemetry::backups::BackupMetrics;
 use crate::telemetry::flush_latency::RecentFlushes;
 use crate::telemetry::gauge_table::{GaugeTable, Labels};
@@ -120,6 +121,7 @@ pub struct Metrics {
     pub alerts: GaugeTable<2>,
     pub alerts_untold: Gauge,
     pub webhooks: WebhookMetrics,
+    pub audit_stores: AuditStoreMetrics,
     alert_deliveries: Family<SingleLabel, Counter>,
     pub backup_every_seconds: Gauge,
     pub backup_last_success: Gauge,
@@ -359,6 +361,7 @@ impl Metrics {
                 "Alert state changes not yet delivered to the webhook; 0 if there have been none",
             ),
             webhooks: WebhookMetrics::new(to),
+            audit_stores: AuditStoreMetrics::new(to),
             alert_deliveries: each(
                 to,
                 "alert_deliveries",

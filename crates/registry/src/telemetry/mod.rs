@@ -7,6 +7,7 @@
 //! ```
 
 mod audit_chains;
+mod audit_stores;
 mod backups;
 mod disk;
 mod flush_latency;

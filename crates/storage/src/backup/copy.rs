@@ -142,9 +142,9 @@ impl Repository {
 
 /// A backup counts as damaged only if it is so in both stores; otherwise a later attempt may succeed.
 pub fn both_failed(first: StoreError, copy: StoreError) -> StoreError {
-    let reason = match first.reason {
-        Reason::Damaged => copy.reason,
-        reason => reason,
+    let reason = match (first.reason, copy.reason) {
+        (Reason::NoKey, Reason::Damaged) => Reason::NoKey,
+        (Reason::Damaged | Reason::NoKey, reason) | (reason, _) => reason,
     };
     StoreError::new(reason, format!("{}; and in its copy: {}", first.what, copy.what))
 }

@@ -2,18 +2,38 @@
 
 use object_store::ObjectStoreExt;
 
-use super::{ROOT, create, delete_object, failed, get, header, other, without_header};
-use crate::store::{Store, StoreError};
+use super::{ROOT, create, delete_object, failed, get, header, missing, other, without_header};
+use crate::store::{Reason, Store, StoreError};
 
 const KIND: &str = "key";
 
 /// The tenant's encrypted key, if it has one.
 pub async fn read_key(store: &Store, tenant: &str) -> Result<Option<Vec<u8>>, StoreError> {
     let name = name(tenant);
-    let object = get(store, &name).await?;
-    object
-        .map(|object| Ok(without_header(&name, KIND, &object)?.to_vec()))
-        .transpose()
+    let read = get(store, &name).await.and_then(|object| {
+        let key = object.map(|object| Ok(without_header(&name, KIND, &object)?.to_vec()));
+        key.transpose()
+    });
+    read.map_err(|error| match error.reason {
+        Reason::Damaged => StoreError::new(
+            Reason::NoKey,
+            format!("{name} is not a key that this release reads"),
+        ),
+        _ => error,
+    })
+}
+
+/// The error for a backup whose tenant has no key in the store. The backup is damaged only if it is gone too.
+pub async fn missing_key(store: &Store, tenant: &str, backup: &str) -> StoreError {
+    let manifest = format!("{ROOT}/{tenant}/{backup}/manifest");
+    match get(store, &manifest).await {
+        Ok(Some(_)) => StoreError::new(
+            Reason::NoKey,
+            format!("{} is missing; put a copy of it back", name(tenant)),
+        ),
+        Ok(None) => missing(store, &manifest).await,
+        Err(error) => error,
+    }
 }
 
 /// Stores an encrypted key unless the tenant has one. Returns the one that is stored.

@@ -21,7 +21,7 @@ use futures::{StreamExt, TryStreamExt};
 use object_store::{ObjectStoreExt, PutMode};
 
 pub use self::copy::{both_failed, holds, start_copy};
-pub use self::key::{create_key, delete_ring, read_key, read_ring, replace_key, write_ring};
+pub use self::key::{create_key, delete_ring, missing_key, read_key, read_ring, replace_key, write_ring};
 pub use self::manifest::{Contents, Definition, Digest, Manifest, RowSet, Table};
 pub use self::parts::Parts;
 use crate::envelope::EnvelopeKey;

@@ -39,6 +39,8 @@ pub enum Reason {
     Folder,
     /// An object differs from what was written.
     Damaged,
+    /// A tenant's key is missing or cannot be decrypted. Its backups may be intact.
+    NoKey,
     /// An object that should exist does not.
     Missing,
     Other,
@@ -64,6 +66,7 @@ impl Reason {
             Reason::Settings => "settings",
             Reason::Folder => "folder",
             Reason::Damaged => "damaged",
+            Reason::NoKey => "no_key",
             Reason::Missing => "missing",
             Reason::Other => "other",
         }

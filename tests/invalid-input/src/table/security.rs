@@ -40,6 +40,13 @@ pub(super) fn specs() -> Vec<RpcSpec> {
                     "checkpoint_every",
                     FieldKind::Length(|seconds, nanos| (1..=86_400).contains(&seconds) && nanos == 0),
                 ),
+                ("regional_store", EMPTY_OR_NOT),
+                ("clear_region", EMPTY_OR_NOT),
+                (
+                    "verify_every",
+                    FieldKind::Length(|seconds, nanos| (1..=90 * 86_400).contains(&seconds) && nanos == 0),
+                ),
+                ("accept_problems", ANY),
             ]),
         },
         RpcSpec {

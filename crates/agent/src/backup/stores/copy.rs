@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use reeve_client::grpc::Api;
 use reeve_proto::v1::{BackupRef, StoreCopyOrder, StoreCopyReport};
-use reeve_storage::backup::{check_mounted, create_key, holds, missing, read_key, start_copy};
+use reeve_storage::backup::{check_mounted, create_key, holds, missing_key, read_key, start_copy};
 use reeve_storage::store::{Store, StoreError};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -192,7 +192,7 @@ async fn copy_backup(
 ) -> Result<(), StoreError> {
     let (tenant, id) = (&backup.tenant_id, &backup.backup_id);
     if holds(copy, tenant, id).await? {
-        return access::unlock_stored(api, copy.clone(), tenant)
+        return access::unlock_stored(api, copy.clone(), tenant, id)
             .await?
             .manifest(id)
             .await
@@ -200,7 +200,7 @@ async fn copy_backup(
     }
     let original = access::open(&order.original.clone().unwrap_or_default())?;
     let Some(wrapped) = read_key(&original, tenant).await? else {
-        return Err(missing(&original, "its key").await);
+        return Err(missing_key(&original, tenant, id).await);
     };
     // The key is copied only after it has been decrypted, and never replaces another.
     let from = access::unlock(api, original, tenant, wrapped.clone()).await?;

@@ -119,7 +119,7 @@ async fn update(
 /// A damaged object is returned as an empty one, which the registry cannot decrypt either.
 async fn read(store: &Store, tenant: &str) -> Result<Option<TenantKeyObject>, StoreError> {
     let wrapped_key = match read_key(store, tenant).await {
-        Err(error) if error.reason == Reason::Damaged => Some(Vec::new()),
+        Err(error) if error.reason == Reason::NoKey => Some(Vec::new()),
         read => read?,
     };
     Ok(wrapped_key.map(|wrapped_key| TenantKeyObject {

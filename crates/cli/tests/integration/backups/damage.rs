@@ -28,7 +28,6 @@ pub async fn is_never_restored(app: &Hospitals<'_>) -> Result<()> {
         (last, None),
         (first, Some(fs::read(last)?)),
         (manifest, Some(fs::read(&others[1])?)),
-        (&key_of(manifest), Some(fs::read(key_of(&others[1]))?)),
     ] {
         let intact = fs::read(object)?;
         bytes.map_or_else(|| fs::remove_file(object), |bytes| fs::write(object, bytes))?;
@@ -36,6 +35,31 @@ pub async fn is_never_restored(app: &Hospitals<'_>) -> Result<()> {
             .await?;
         ensure!(app.list("hue").await?.backups[0].state() == State::Damaged);
         fs::write(object, intact)?;
+        app.expect(&format!("backup verify hue {}", own.id), 0, &[])?;
+    }
+    // A backup that only lacks its key is not damaged.
+    let key = key_of(manifest);
+    let intact = fs::read(&key)?;
+    for bytes in [None, Some(fs::read(key_of(&others[1]))?), Some(b"text".to_vec())] {
+        bytes.map_or_else(|| fs::remove_file(&key), |bytes| fs::write(&key, bytes))?;
+        app.undone(app.start_restore("hue", &own.id).await?, "BACKUP_KEY", "/key")
+            .await?;
+        ensure!(app.list("hue").await?.backups[0].state() == State::NoKey);
+        let (store, root_key) = (app.fleet.backup_dir("vn"), app.fleet.dir().join("root.key"));
+        let extract = format!(
+            "backup extract {} --root-key {}",
+            store.display(),
+            root_key.display()
+        );
+        for (command, code, text) in [
+            (extract, 0, "its backups were not read"),
+            (format!("backup verify hue {}", own.id), 8, "BACKUP_KEY"),
+            ("backup ls hue".to_owned(), 0, "no key"),
+        ] {
+            let output = app.expect(&command, code, &[text])?;
+            ensure!(!output.to_lowercase().contains("damaged"), "{output}");
+        }
+        fs::write(&key, &intact)?;
         app.expect(&format!("backup verify hue {}", own.id), 0, &[])?;
     }
     app.expect_digest("hue", &live).await?;

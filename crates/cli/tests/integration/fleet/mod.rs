@@ -13,6 +13,7 @@ pub(crate) mod maintenance;
 pub(crate) mod networks;
 pub(crate) mod offline;
 mod replication;
+mod residency;
 pub(crate) mod scheduling;
 pub(crate) mod schema;
 mod silence;

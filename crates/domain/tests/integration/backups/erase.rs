@@ -21,12 +21,12 @@ pub fn start(world: &mut TestCluster, number: u64) -> Result<OperationId, Refusa
     })
 }
 
-fn delete(world: &mut TestCluster, number: u64, skip_backup: bool) {
+pub fn delete(world: &mut TestCluster, number: u64, skip_backup: bool) {
     let delete = world.start_delete(number, skip_backup).unwrap();
     assert_eq!(world.finish(&delete), Status::Done);
 }
 
-fn run(world: &mut TestCluster, number: u64) {
+pub fn run(world: &mut TestCluster, number: u64) {
     let operation = start(world, number).unwrap();
     assert_eq!(world.finish(&operation), Status::Done);
 }
@@ -36,6 +36,7 @@ fn fate(world: &TestCluster, number: u64, subject: &str) -> Fate {
     let entries = receipt::of(
         &world.state,
         &world.state.erasures[&tenant(number)],
+        &Default::default(),
         Some(DAY),
         Stamp(world.now),
     );

@@ -9,6 +9,7 @@ pub mod evacuation;
 pub mod fixture;
 mod former;
 pub mod golden;
+pub mod lineage;
 mod locks;
 pub mod mask;
 mod relocate;

@@ -181,6 +181,28 @@ fn an_unreachable_store_marks_nothing_as_damaged_and_a_repaired_backup_counts_ag
 }
 
 #[test]
+fn a_backup_that_lacks_its_key_is_neither_damaged_nor_counted() {
+    use reeve_domain::backup::restore::Point;
+    use reeve_domain::backup::{NO_KEY, Status};
+
+    let mut world = cluster();
+    let backup = world.back_up(1);
+    for is_drill in [true, false] {
+        let operation = match is_drill {
+            true => world.start_verify(1, Some(&backup), true),
+            false => world.start_restore(1, Point::Latest).unwrap(),
+        };
+        world.fail_at(&operation, Goal::LoadDatabase, NO_KEY);
+        let known = &world.catalog(1).backups[0];
+        assert_eq!((known.status, known.load), (Status::NoKey, None));
+        assert!(world.catalog(1).latest().is_none());
+        let verify = world.start_verify(1, Some(&backup), false);
+        world.finish(&verify);
+        assert!(world.catalog(1).latest().is_some());
+    }
+}
+
+#[test]
 fn a_hold_stops_expiry_that_has_begun_and_keeps_replaced_databases() {
     let mut world = cluster();
     world.set_policy(keep_nothing()).unwrap();

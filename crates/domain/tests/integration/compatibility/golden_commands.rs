@@ -547,6 +547,7 @@ fn grown() -> Vec<(&'static str, Command)> {
     grown.extend(crate::approvals::commands().into_iter().skip(1));
     grown.push(("Policy.request_in_words", crate::approvals::request_in_words()));
     grown.extend(crate::keys::commands().into_iter().skip(1));
+    grown.extend(crate::audit_regions::commands());
     grown.extend(crate::enrollment::commands());
     grown.extend(crate::people::commands());
     grown.extend(crate::identity::commands().into_iter().skip(1));

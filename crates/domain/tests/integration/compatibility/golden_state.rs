@@ -272,6 +272,9 @@ fn a_state_with_every_noun_in_it_is_read_as_it_was_written() {
         tenant_limits: _,
         shortages: _,
         audit_store: _,
+        audit_regions: _,
+        audit_verification: _,
+        former_sinks: _,
         logins: _,
         erasures: _,
         // Covered by the replayed log.

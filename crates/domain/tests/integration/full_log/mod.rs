@@ -48,6 +48,9 @@ pub fn entries() -> Vec<Entry> {
     crate::webhooks::add_to_log(&mut world);
     crate::usage::add_to_log(&mut world);
     crate::audit_store::add_to_log(&mut world);
+    for (_, command) in crate::audit_regions::commands() {
+        world.say(command);
+    }
     crate::identity::add_to_log(&mut world);
     crate::logins::add_to_log(&mut world);
     for (_, command) in crate::backups::database_settings::commands() {

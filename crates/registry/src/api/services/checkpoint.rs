@@ -1,11 +1,13 @@
-//! CheckpointService: shows and requests signed checkpoints, and sets the retention of audit records.
+//! CheckpointService: shows and requests signed checkpoints, and has the settings of the audit stores.
 
 use std::time::Duration;
 
 use reeve_audit::objects;
+use reeve_domain::audit_store::{self, UsedStore, regional, verification};
 use reeve_domain::checkpoint::{self, Lock, Order, Written};
+use reeve_domain::values::Name;
 use reeve_domain::{Command, State, digest};
-use reeve_proto::convert::time;
+use reeve_proto::convert::{BadField, time};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;
 use reeve_proto::v1::checkpoint_service_server::CheckpointService;
@@ -77,9 +79,19 @@ impl CheckpointService for CheckpointHandler {
         // What is no length of time is refused as too short.
         let millis =
             |every| time::length(every).map_or(0, |every| u64::try_from(every.as_millis()).unwrap_or(0));
+        let name = |field: &'static str, text: &str| {
+            let name = (!text.is_empty()).then(|| Name::parse(text)).transpose();
+            name.map_err(|error| BadField::new(field, error))
+        };
         let order = Order::Configure {
             retention_days: Some(wire.retention_days).filter(|days| *days > 0),
             every_ms: wire.checkpoint_every.as_ref().map(millis),
+            stores: audit_store::Settings {
+                regional_store: name("regional_store", &wire.regional_store)?,
+                clear_region: name("clear_region", &wire.clear_region)?,
+                verify_every_ms: wire.verify_every.as_ref().map(millis),
+                accept_problems: wire.accept_problems,
+            },
         };
         let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
         order
@@ -102,8 +114,8 @@ impl CheckpointHandler {
         let last = last.ok_or("there is no checkpoint yet; an admin can run `reeve audit checkpoint`")?;
         let name = objects::checkpoint(last.number);
         let mut why = format!("{name} is missing from the audit store, or was altered");
-        for store in audit_log::store::all(&self.ctx.node, state) {
-            let read = match store {
+        for used in state.audit_store.used.iter().rev() {
+            let read = match audit_log::store::open_used(&self.ctx.node, state, used) {
                 Ok(opened) => objects::read(&opened.store, &name)
                     .await
                     .map_err(|error| error.to_string()),
@@ -151,5 +163,46 @@ fn status_of(state: &State) -> v1::CheckpointStatus {
         requested_revision: known.requested.map_or(0, |revision| revision.0),
         error: known.failure.clone().or(loss).unwrap_or_default(),
         overdue: checkpoint::overdue(state, controllers::now(state)).is_some(),
+        stores: stores_of(state),
+        verification: Some(verification_of(state)),
+    }
+}
+
+fn stores_of(state: &State) -> Vec<v1::checkpoint_status::Store> {
+    let chosen = regional::present(state).map(|(_, own)| own);
+    let mut all = regional::all(state);
+    for own in chosen {
+        if !all.iter().any(|used| used.url == own.url) {
+            all.push(own);
+        }
+    }
+    let shown = |used: &UsedStore| {
+        let region = regional::present(state).find(|(_, own)| own.url == used.url);
+        v1::checkpoint_status::Store {
+            name: used.name.to_string(),
+            url: used.url.clone(),
+            region: used
+                .find(state)
+                .map(|store| store.region.to_string())
+                .unwrap_or_default(),
+            for_fleet: state.audit_store.used.last() == Some(used),
+            for_region: region.map(|(region, _)| region.to_string()).unwrap_or_default(),
+        }
+    };
+    all.into_iter().map(shown).collect()
+}
+
+fn verification_of(state: &State) -> v1::checkpoint_status::Verification {
+    let known = &state.audit_verification;
+    let problems = known.problems.as_ref();
+    v1::checkpoint_status::Verification {
+        every: Some(time::duration(Duration::from_millis(known.interval_ms()))),
+        complete_time: known.completed.map(time::timestamp),
+        problems: problems.map_or(0, |problems| problems.count),
+        first_problem: problems
+            .map(|problems| problems.first.clone())
+            .unwrap_or_default(),
+        accepted: problems.is_some() && known.open_problems().is_none(),
+        error: verification::unverified(state, controllers::now(state)).unwrap_or_default(),
     }
 }

@@ -2,14 +2,17 @@
 
 use reeve_domain::backup::receipt::{self, Fate};
 use reeve_domain::backup::{self, erase};
-use reeve_domain::{Answer, Command, OperationId, State, TenantId};
+use reeve_domain::lineage::{Family, Lineage};
+use reeve_domain::{Answer, Command, OperationId, Stamp, State, TenantId};
 use reeve_proto::convert::{BadField, time};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;
 use reeve_proto::v1::erasure_service_server::ErasureService;
 use tonic::{Request, Response, Status};
 
-use crate::api::context::HandlerContext;
+use super::history;
+use crate::api::context::{HandlerContext, StateView};
+use crate::api::middleware::admission::AdmittedCall;
 use crate::api::request::lookup;
 use crate::api::request::read_level::ReadConsistency;
 use crate::api::status;
@@ -52,10 +55,17 @@ impl ErasureService for ErasureHandler {
             return Err(status::odd_answer("an operation"));
         };
         let found = self.ctx.find_operation(&outcome.state, operation).await?;
+        // The State of a dry run counts a record that the archive will never have.
+        let recorded = if wire.validate_only {
+            &state
+        } else {
+            &outcome.state
+        };
+        let family = self.family(&call, recorded, tenant).await?;
         let liveness = self.ctx.liveness().await;
         Ok(Response::new(v1::EraseTenantResponse {
             operation: found.map(|operation| liveness.operation(&operation)),
-            erasure: shown(&outcome.state, tenant, self.backups_kept_ms),
+            erasure: shown(&outcome.state, tenant, &family, self.backups_kept_ms),
         }))
     }
 
@@ -74,8 +84,45 @@ impl ErasureService for ErasureHandler {
             );
             return Err(error::status(Reason::TenantNotFound, why, &[]));
         };
+        let family = self.family(&call, &state, tenant).await?;
         Ok(Response::new(v1::GetErasureResponse {
-            erasure: shown(&state, tenant, self.backups_kept_ms),
+            erasure: shown(&state, tenant, &family, self.backups_kept_ms),
+        }))
+    }
+}
+
+impl ErasureHandler {
+    /// An audit log that cannot be read does not stop an erasure. The receipt then says so.
+    async fn family(
+        &self,
+        call: &AdmittedCall,
+        state: &StateView,
+        tenant: &TenantId,
+    ) -> Result<Family, Status> {
+        let unread = |status: Status| Some(format!("the audit log could not be read: {}", status.message()));
+        let (archive, all) = (self.ctx.node.archive.clone(), state.clone());
+        let lineage = match self.ctx.archived(move || history::origins(&archive, &all)).await {
+            Ok(origins) => origins.lineage,
+            Err(status) => {
+                let mut listed = Lineage::of(state);
+                listed.incomplete = unread(status);
+                listed
+            }
+        };
+        let mut family = {
+            let grant = policy::authorize_role(state, &call.caller, call.action())?;
+            lineage.family(state, tenant, &|id| grant.sees_id(id))
+        };
+        let (archive, all, id, mut whole) = (
+            self.ctx.node.archive.clone(),
+            state.clone(),
+            tenant.clone(),
+            family.clone(),
+        );
+        let read = move || history::read(&archive, &all, &id, Stamp(0), &mut whole).map(|_| whole);
+        Ok(self.ctx.archived(read).await.unwrap_or_else(|status| {
+            family.incomplete = unread(status);
+            family
         }))
     }
 }
@@ -104,9 +151,14 @@ fn only_tenant(state: &State, grant: &RoleGrant<'_>, text: &str) -> Result<Tenan
     }
 }
 
-fn shown(state: &State, tenant: &TenantId, backups_kept_ms: Option<u64>) -> Option<v1::Erasure> {
+fn shown(
+    state: &State,
+    tenant: &TenantId,
+    family: &Family,
+    backups_kept_ms: Option<u64>,
+) -> Option<v1::Erasure> {
     let erasure = state.erasures.get(tenant)?;
-    let entries = receipt::of(state, erasure, backups_kept_ms, controllers::now(state))
+    let entries = receipt::of(state, erasure, family, backups_kept_ms, controllers::now(state))
         .into_iter()
         .map(|entry| {
             let (fate, at) = match entry.fate {
@@ -121,6 +173,16 @@ fn shown(state: &State, tenant: &TenantId, backups_kept_ms: Option<u64>) -> Opti
                 detail: entry.detail,
             }
         });
+    let copies = receipt::remaining(state, erasure, family).into_iter();
+    let copies = copies
+        .filter(|one| !one.hidden && !one.is_earlier_id)
+        .map(|one| v1::ErasureCopy {
+            tenant_id: one.id.to_string(),
+            slug: one.name.clone(),
+            deleted: !state.tenants.contains_key(&one.id),
+            masked: one.masked,
+            gone_live: one.gone_live,
+        });
     Some(v1::Erasure {
         tenant_id: tenant.to_string(),
         slug: erasure.slug.as_ref().map(ToString::to_string).unwrap_or_default(),
@@ -128,5 +190,6 @@ fn shown(state: &State, tenant: &TenantId, backups_kept_ms: Option<u64>) -> Opti
         request_time: Some(time::timestamp(erasure.requested)),
         operation_id: erasure.operation.to_string(),
         entries: entries.collect(),
+        copies: copies.collect(),
     })
 }

@@ -18,6 +18,7 @@ pub(super) mod encryption;
 pub(super) mod erasure;
 pub(super) mod group;
 pub(super) mod health;
+mod history;
 pub(super) mod identity;
 pub(super) mod integrity;
 pub(super) mod key;

@@ -89,6 +89,6 @@ fn fix_for_store(reason: Reason) -> &'static str {
             "check the store's disks and this node's memory and archive; the backup will be retried"
         }
         Reason::Missing => "find out what deletes objects under the prefix; the next backup will be complete",
-        Reason::Other | Reason::Registry => "see the node's log",
+        Reason::NoKey | Reason::Other | Reason::Registry => "see the node's log",
     }
 }

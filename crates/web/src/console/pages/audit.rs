@@ -1,4 +1,4 @@
-//! Both audit logs, newest first, with a search.
+//! Both audit logs, newest first, with a search, and the stores that hold them.
 
 use reeve_domain::audit;
 use reeve_domain::audit_store::search::Event;
@@ -6,6 +6,7 @@ use reeve_proto::convert::audit_event::event_from_wire;
 use reeve_proto::convert::time;
 use reeve_proto::v1;
 use reeve_proto::v1::audit_service_client::AuditServiceClient;
+use reeve_proto::v1::checkpoint_service_client::CheckpointServiceClient;
 use tonic::Status;
 
 use crate::console::form::{self, Field};
@@ -32,10 +33,69 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
         field("q", visit.t("Words")),
     ];
     let filters = form::filters("/audit", &fields, &visit.t("Search"));
+    let mut body = vec![filters, markup::block("card", found)];
+    // Whoever may not read the status has been told so by the search.
+    body.extend(stores(visit).await.ok());
     Ok(Page {
         refresh_ms: 15_000,
-        ..Page::live(visit.t("Audit log"), vec![filters, markup::block("card", found)])
+        ..Page::live(visit.t("Audit log"), body)
     })
+}
+
+async fn stores(visit: &Visit) -> Result<Markup, Status> {
+    let request = v1::GetCheckpointStatusRequest { read: local() };
+    let mut client = CheckpointServiceClient::new(visit.channel());
+    let response = client.get_checkpoint_status(read(request)).await?;
+    let status = response.into_inner().status.unwrap_or_default();
+    let row = |store: &v1::checkpoint_status::Store| {
+        let region = match store.region.as_str() {
+            "" => badge(Tone::Bad, visit.t("removed")),
+            region => text(region),
+        };
+        let fleet = store.for_fleet.then(|| text(visit.t("Fleet")));
+        let own = (!store.for_region.is_empty()).then(|| text(visit.fill("Region {}", &[&store.for_region])));
+        [
+            text(&store.name),
+            region,
+            lines(fleet.into_iter().chain(own)),
+            code(&store.url),
+        ]
+    };
+    let headings = [
+        visit.t("Name"),
+        visit.t("Region"),
+        visit.t("Receives the records of"),
+        visit.t("Details"),
+    ];
+    let found = status.verification.unwrap_or_default();
+    let mut parts = Vec::new();
+    if found.problems > 0 && !found.accepted {
+        parts.push(markup::notice(
+            Tone::Bad,
+            text(visit.fill("Verification failed: {}", &[&found.first_problem])),
+        ));
+    }
+    if !found.error.is_empty() {
+        parts.push(markup::notice(
+            Tone::Warning,
+            text(visit.fill("Not verified: {}", &[&found.error])),
+        ));
+    }
+    parts.push(table(
+        headings,
+        status.stores.iter().map(row),
+        visit.t("There is no audit store."),
+    ));
+    let verified = match found.complete_time {
+        Some(_) => format::date(found.complete_time),
+        None => badge(Tone::Warning, visit.t("not checked")),
+    };
+    parts.push(markup::facts(vec![(visit.t("Last verified"), verified)]));
+    Ok(markup::section(
+        visit.t("Audit stores"),
+        markup::nothing(),
+        join(parts),
+    ))
 }
 
 /// A table of a tenant's newest records in the registry's log. Programs' routine ones would crowd out the changes, so

@@ -131,6 +131,7 @@ fn row(visit: &Visit, slug: &str, backup: &v1::Backup) -> [Markup; 5] {
         State::Verified if backup.drill_time.is_some() => badge(Tone::Good, visit.t("restore tested")),
         State::Verified => badge(Tone::Good, visit.t("read back")),
         State::Damaged => badge(Tone::Bad, visit.t("damaged")),
+        State::NoKey => badge(Tone::Bad, visit.t("no key")),
         state => badge(Tone::Neutral, visit.word(state.as_str_name())),
     };
     let restore = with_query(&path(&["tenants", slug, "restore"]), &[("backup", &backup.id)]);

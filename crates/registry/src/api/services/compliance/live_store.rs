@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
+use reeve_domain::audit_store::regional;
 use reeve_domain::compliance::{Check, Outcome};
 use reeve_domain::values::Name;
 use reeve_domain::{State, Tenant};
@@ -26,7 +27,8 @@ impl Faults {
     /// Looks for the last checkpoint, and for the last segments of these tenants' members.
     pub(super) async fn find(node: &NodeContext, state: &State, tenants: &[&Tenant]) -> Faults {
         let deadline = Instant::now() + TIMEOUT;
-        let opened = timeout_at(deadline, Probe::open(node, state)).await;
+        let stores = regional::all(state).into_iter().cloned().collect();
+        let opened = timeout_at(deadline, Probe::open(node, state, stores)).await;
         let probe = opened.as_ref().ok();
         let (mut names, mut reads) = (BTreeSet::new(), Vec::new());
         for tenant in tenants {

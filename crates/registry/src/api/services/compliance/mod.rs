@@ -1,6 +1,5 @@
 //! ComplianceService: gathers what the leader and the audit log know, and has `domain` judge it.
 
-mod history;
 mod live_store;
 
 use std::sync::Arc;
@@ -13,6 +12,7 @@ use reeve_proto::v1;
 use reeve_proto::v1::compliance_service_server::ComplianceService;
 use tonic::{Request, Response, Status};
 
+use super::history;
 use crate::api::context::HandlerContext;
 use crate::api::middleware::admission::AdmittedCall;
 use crate::api::request::lookup;
@@ -76,7 +76,7 @@ impl ComplianceHandler {
         let (archive, all) = (self.ctx.node.archive.clone(), state.clone());
         let origins = self
             .ctx
-            .archived(move || history::origins(&archive, &all, since))
+            .archived(move || history::origins(&archive, &all))
             .await?;
 
         let faults = live_store::Faults::find(&self.ctx.node, state, &candidates).await;
@@ -84,18 +84,21 @@ impl ComplianceHandler {
         let (began, mut bytes, mut tenants) = (Instant::now(), 0, Vec::new());
         for tenant in candidates.iter().take(page.size) {
             let (archive, all, id) = (self.ctx.node.archive.clone(), state.clone(), tenant.id.clone());
-            let mut access = self
-                .ctx
-                .archived(move || history::access(&archive, &all, &id, since))
-                .await?;
-            let clones = origins.clones_of(&tenant.id, since, &mut access);
+            let mut family = {
+                let grant = policy::authorize_role(state, &call.caller, call.action())?;
+                origins.lineage.family(state, &id, &|id| grant.sees_id(id))
+            };
+            let read =
+                move || history::read(&archive, &all, &id, since, &mut family).map(|access| (access, family));
+            let (mut access, family) = self.ctx.archived(read).await?;
+            origins.add_clonings(&tenant.id, since, &mut access);
             let measurements = self.ctx.node.database_stats.read(&tenant.id).await;
             let seen = Observed {
                 liveness: &liveness.liveness,
                 measurements: measurements.as_ref(),
                 limits: self.ctx.node.terms,
                 access: &access,
-                clones: clones.as_deref(),
+                family: &family,
                 now,
             };
             let mut report = compliance::tenant(state, tenant, seen);

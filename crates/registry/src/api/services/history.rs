@@ -1,0 +1,138 @@
+//! Reads from the audit log what compliance reports and receipts of erasures need.
+
+use std::collections::BTreeMap;
+
+use reeve_domain::audit::{self, RecordFields};
+use reeve_domain::compliance::access::{self, AccessLog};
+use reeve_domain::lineage::{self, Family, Lineage};
+use reeve_domain::{Stamp, State, TenantId};
+
+use crate::archive::{Archive, ArchiveError};
+
+/// Records read at once.
+const CHUNK: u64 = 512;
+/// The most records of one tenant that a call reads.
+const RECORDS_MAX: u64 = 200_000;
+/// A fleet that has had more tenants has only those traced that State marks as copies.
+const TENANTS_MAX: usize = 50_000;
+
+/// What the first records of the chains say.
+#[derive(Debug)]
+pub(super) struct Origins {
+    /// When the cluster was created.
+    pub founded: Option<Stamp>,
+    pub lineage: Lineage,
+    /// The records that created each tenant's clones. Its own chain does not have them.
+    clonings: BTreeMap<TenantId, Vec<RecordFields>>,
+}
+
+impl Origins {
+    /// Adds the clones that were made of a tenant since a time to its accesses.
+    pub(super) fn add_clonings(&self, tenant: &TenantId, since: Stamp, access: &mut AccessLog) {
+        let records = self.clonings.get(tenant).into_iter().flatten();
+        records
+            .filter(|record| record.stamp >= since)
+            .for_each(|record| access.add(record));
+    }
+}
+
+/// Reads the first record of the fleet, and of each tenant that it has or had.
+pub(super) fn origins(archive: &Archive, state: &State) -> Result<Origins, ArchiveError> {
+    let first = |shard: &str| -> Result<Option<RecordFields>, ArchiveError> {
+        let record = archive
+            .records(shard, 1, 1)?
+            .pop()
+            .filter(|record| record.sequence == 1);
+        Ok(record.and_then(|record| audit::decode(&record.canonical).ok()))
+    };
+    let mut origins = Origins {
+        founded: first("fleet")?.map(|record| record.stamp),
+        lineage: Lineage::of(state),
+        clonings: BTreeMap::new(),
+    };
+    let ids: Vec<&TenantId> = if state.tenants.len() + state.tombstones.len() > TENANTS_MAX {
+        origins.lineage.incomplete = Some(format!(
+            "the fleet has had more than {TENANTS_MAX} tenants, so copies that have gone live, undeleted tenants and \
+             imports were not traced"
+        ));
+        state.cdc.copies.iter().take(TENANTS_MAX).collect()
+    } else {
+        state.tenants.keys().chain(state.tombstones.keys()).collect()
+    };
+    for id in ids.into_iter().filter(|id| state.heads.contains_key(id.as_str())) {
+        let Some(record) = first(id.as_str())? else {
+            origins.lineage.incomplete = Some("this node lacks some tenants' first audit records".to_owned());
+            continue;
+        };
+        origins.lineage.add(id, &record);
+        if let Some(original) = lineage::original_of(&record) {
+            origins.clonings.entry(original).or_default().push(record);
+        }
+    }
+    Ok(origins)
+}
+
+/// Returns who had access to a tenant since a time, and adds its family's exports and streams of that time.
+pub(super) fn read(
+    archive: &Archive,
+    state: &State,
+    tenant: &TenantId,
+    since: Stamp,
+    family: &mut Family,
+) -> Result<AccessLog, ArchiveError> {
+    let mut log = AccessLog::default();
+    let cut = scan(archive, state, tenant, since, |record| {
+        // A clone's first record is access to its original.
+        if lineage::original_of(record).is_none() {
+            log.add(record);
+        }
+        family.add(record);
+    })?;
+    family.incomplete = family.incomplete.take().or(cut.clone());
+    log.incomplete = cut.or_else(|| access::missing_history(state, tenant, since));
+    let relatives: Vec<TenantId> = family.relatives.iter().map(|one| one.id.clone()).collect();
+    for id in relatives {
+        if state.tombstones.get(&id).is_none_or(|deleted| *deleted >= since) {
+            let cut = scan(archive, state, &id, since, |record| family.add(record))?;
+            family.incomplete = family.incomplete.take().or(cut);
+        }
+    }
+    Ok(log)
+}
+
+/// Reads a tenant's chain backwards until `since`. Returns why it stopped earlier, if it did.
+fn scan(
+    archive: &Archive,
+    state: &State,
+    tenant: &TenantId,
+    since: Stamp,
+    mut each: impl FnMut(&RecordFields),
+) -> Result<Option<String>, ArchiveError> {
+    let head = state.heads.get(tenant.as_str()).map_or(0, |head| head.sequence);
+    let mut last = head;
+    while last > 0 {
+        if head - last >= RECORDS_MAX {
+            return Ok(Some(format!(
+                "only a tenant's newest {RECORDS_MAX} audit records are read"
+            )));
+        }
+        let count = CHUNK.min(last);
+        let records = archive.records(tenant.as_str(), last - count + 1, count as usize)?;
+        let readable = records
+            .iter()
+            .filter_map(|record| audit::decode(&record.canonical).ok());
+        let records: Vec<_> = readable.filter(|record| record.sequence <= last).collect();
+        records
+            .iter()
+            .filter(|record| record.stamp >= since)
+            .for_each(&mut each);
+        if (records.len() as u64) < count {
+            return Ok(Some("this node lacks some of its audit records".to_owned()));
+        }
+        if records.first().is_some_and(|oldest| oldest.stamp < since) {
+            break;
+        }
+        last -= count;
+    }
+    Ok(None)
+}

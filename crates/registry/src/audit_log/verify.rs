@@ -1,0 +1,106 @@
+//! Verifies the audit stores as `reeve audit verify` does, and compares their last checkpoint with State's.
+
+use std::collections::BTreeSet;
+
+use reeve_audit::checkpoint::Hex;
+use reeve_audit::objects;
+use reeve_audit::verify::{self, Report, Trust};
+use reeve_domain::State;
+use reeve_domain::audit_store::verification::{Attempt, Problems};
+use reeve_domain::audit_store::{Order, UsedStore, layout, regional};
+use reeve_domain::checkpoint::Lock;
+use reeve_domain::values::Name;
+use reeve_storage::store::StoreError;
+use tokio_util::sync::CancellationToken;
+use tracing::info;
+
+use super::store::{self, AuditStore};
+use crate::{NodeContext, controllers};
+
+/// Reads every store, and records the result. Nothing may expire meanwhile.
+pub(crate) async fn run(node: &NodeContext, stop: &CancellationToken) -> Result<(), String> {
+    let (own, stop, term) = (node.clone(), stop.clone(), node.consensus.term());
+    // Checking signatures and hashes would keep a request thread busy for as long.
+    let reading = tokio::task::spawn_blocking(move || {
+        let state = own.consensus.published().state.clone();
+        let runtime = own.audit_log.runtime.clone();
+        runtime.block_on(stop.run_until_cancelled(attempt(&own, &state)))
+    });
+    let attempt = reading.await.map_err(|error| error.to_string())?;
+    // Another leader may have removed expired records meanwhile.
+    let attempt = attempt.filter(|_| node.consensus.term() == term);
+    let attempt = attempt.ok_or("this node has stopped leading")?;
+    let problems = attempt.problems.as_ref().map_or(0, |problems| problems.count);
+    info!(problems, error = attempt.error, "the audit stores were read");
+    super::propose(node, Order::Verified(attempt)).await
+}
+
+async fn attempt(node: &NodeContext, state: &State) -> Attempt {
+    let (mut attempt, mut stores, mut down) = (Attempt::default(), Vec::new(), Vec::new());
+    // What was in a store that has been removed from the registry counts as missing.
+    let registered = regional::all(state)
+        .into_iter()
+        .filter(|used| used.find(state).is_some());
+    for used in registered.rev() {
+        match reach(node, state, used).await {
+            Ok((opened, lock)) => {
+                attempt.locks.insert(used.name.clone(), lock);
+                stores.push(opened.store);
+            }
+            Err(why) => {
+                attempt.error = Some(why);
+                down.push(used.url.as_str());
+            }
+        }
+    }
+    let is_down = |used: &UsedStore| down.contains(&used.url.as_str());
+    if state.audit_store.used.iter().any(is_down) {
+        return attempt;
+    }
+    let is_readable = |member: &&Name| {
+        let holding = regional::holding(state, regional::region_of_member(state, member));
+        !holding.into_iter().any(is_down)
+    };
+    let readable = state.audit_store.members.keys().filter(is_readable);
+    let readable: BTreeSet<String> = readable.map(ToString::to_string).collect();
+    let trust = Trust {
+        keys: state.checkpoints.key.iter().map(|key| Hex(key.public)).collect(),
+        members: (!down.is_empty()).then_some(readable),
+        ..Trust::default()
+    };
+    match verify::stores(&stores, &trust, controllers::now(state)).await {
+        Ok(report) => attempt.problems = Problems::of(&details(state, report)),
+        Err(error) => attempt.error = Some(format!("an audit store could not be read: {error}")),
+    }
+    attempt
+}
+
+/// Opening a bucket sends no request, so this reads an object too.
+async fn reach(node: &NodeContext, state: &State, used: &UsedStore) -> Result<(AuditStore, Lock), String> {
+    let opened = store::open_used(node, state, used)?;
+    let failed = |error: StoreError| format!("store {}: {error}", used.name);
+    objects::read(&opened.store, layout::MARKER)
+        .await
+        .map_err(failed)?;
+    let lock = opened.lock().await.map_err(failed)?;
+    Ok((opened, lock))
+}
+
+/// A store that was cut off at a checkpoint is consistent in itself.
+fn details(state: &State, report: Report) -> Vec<String> {
+    let newest = report
+        .newest
+        .map(|newest| (newest.checkpoint.number, newest.hash));
+    let lost = state.checkpoints.last.as_ref().filter(|last| {
+        newest.is_some_and(|(number, hash)| {
+            number < last.number || (number == last.number && hash != last.hash)
+        })
+    });
+    let lost = lost.map(|last| format!("the store lacks checkpoint {}", last.number));
+    report
+        .problems
+        .into_iter()
+        .map(|problem| problem.detail)
+        .chain(lost)
+        .collect()
+}

@@ -1,0 +1,39 @@
+//! What the scheduled verification of the audit stores has found. Every node exports it from State.
+
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+use reeve_domain::audit_store::verification;
+use reeve_domain::{Stamp, State};
+
+use super::metrics::add;
+
+/// Part of a node's [`Metrics`](super::Metrics).
+pub struct AuditStoreMetrics {
+    problems: Gauge,
+    unverified: Gauge,
+}
+
+impl AuditStoreMetrics {
+    pub(super) fn new(to: &mut Registry) -> AuditStoreMetrics {
+        AuditStoreMetrics {
+            problems: add(
+                to,
+                "audit_store_problems",
+                "Things that the last verification found missing or changed in the audit stores; 0 once they are accepted",
+            ),
+            unverified: add(
+                to,
+                "audit_store_unverified",
+                "1 if the last verification could not read an audit store, or none has ended for two intervals",
+            ),
+        }
+    }
+
+    pub(super) fn update(&self, state: &State, now: Stamp) {
+        let problems = state.audit_verification.open_problems();
+        self.problems
+            .set(problems.map_or(0, |problems| problems.count.into()));
+        self.unverified
+            .set(verification::unverified(state, now).is_some().into());
+    }
+}

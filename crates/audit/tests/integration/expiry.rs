@@ -3,9 +3,10 @@
 use std::fs;
 
 use reeve_audit::expire;
-use reeve_audit::verify::Kind;
+use reeve_audit::verify::{self, Kind};
 use reeve_domain::TenantId;
 use reeve_domain::checkpoint::Settings;
+use reeve_storage::store::{Location, S3Settings, Store};
 
 use crate::fixture::{A, B, DAY, Registry, kinds};
 
@@ -89,4 +90,32 @@ async fn a_retention_shorter_than_the_auditors_is_reported() {
     assert_eq!(kinds(&registry.verify(&trust).await), [Kind::ExpiredEarly]);
     trust.retention_days = 1;
     assert_eq!(kinds(&registry.verify(&trust).await), []);
+}
+
+#[tokio::test]
+async fn segments_in_a_regions_store_verify_and_expire_by_the_fleets_checkpoints() {
+    let mut registry = Registry::new();
+    let own = registry.day("ann").await;
+    let (fleet, folder) = (
+        registry.store.folder().unwrap().to_owned(),
+        tempfile::tempdir().unwrap(),
+    );
+    fs::create_dir(folder.path().join("audit")).unwrap();
+    for name in ["audit/members", "audit/postgres"] {
+        fs::rename(fleet.join(name), folder.path().join(name)).unwrap();
+    }
+    let regional = Store::open(&Location::Folder(folder.path().into()), &S3Settings::default()).unwrap();
+    let (stores, trust) = ([registry.store.clone(), regional], registry.trust(Some(&own)));
+    assert_eq!(kinds(&registry.verify(&trust).await), [Kind::Missing]);
+    let report = verify::stores(&stores, &trust, registry.now).await.unwrap();
+    assert!(report.problems.is_empty() && report.database_records > 0);
+
+    registry.now = registry.now.plus_millis(2_193 * DAY);
+    let newest = registry.checkpoint().await.checkpoint;
+    let removed = expire::run(&stores[..1], &newest, &|_| false).await.unwrap();
+    assert!(removed > 0, "the registry's records");
+    // Two segments, each with its entry and the parts of two tenants.
+    assert!(expire::run(&stores, &newest, &|_| false).await.unwrap() >= 6);
+    let report = verify::stores(&stores, &trust, registry.now).await.unwrap();
+    assert_eq!((kinds(&report), report.segments), (Vec::new(), 0));
 }

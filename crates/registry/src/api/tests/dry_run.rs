@@ -181,33 +181,37 @@ fn every_change_can_be_tried_or_says_why_not() {
 
 /// Does a dry run, then the real call with the same request id. Returns both responses.
 macro_rules! try_and_mean {
-    ($world:expr, $seen:expr, $client:ident.$call:ident($request:expr)) => {{
-        let mut request = $request;
-        request.request_id = id();
-        request.validate_only = true;
-        let before = $world.node.consensus.published();
-        let would = $client.$call(request.clone()).await.unwrap().into_inner();
-        let after = $world.node.consensus.published();
-        assert_eq!(
-            (after.applied_index, after.state.hash()),
-            (before.applied_index, before.state.hash()),
-            "{} was only tried",
-            stringify!($call)
-        );
-        request.validate_only = false;
-        let did = $client.$call(request.clone()).await.unwrap().into_inner();
-        let changed = $world.state();
-        assert!(
-            changed.revision > after.state.revision,
-            "{} was meant",
-            stringify!($call)
-        );
-        request.validate_only = true;
-        // The request was executed under this id, so it gets its original response.
-        assert!($client.$call(request).await.is_ok());
-        $seen.insert(stringify!($call));
-        (would, did)
-    }};
+    ($world:expr, $seen:expr, $client:ident.$call:ident($request:expr)) => {
+        // Unoptimized, the values of all calls in one frame would overflow the stack.
+        Box::pin(async {
+            let mut request = $request;
+            request.request_id = id();
+            request.validate_only = true;
+            let before = $world.node.consensus.published();
+            let would = $client.$call(request.clone()).await.unwrap().into_inner();
+            let after = $world.node.consensus.published();
+            assert_eq!(
+                (after.applied_index, after.state.hash()),
+                (before.applied_index, before.state.hash()),
+                "{} was only tried",
+                stringify!($call)
+            );
+            request.validate_only = false;
+            let did = $client.$call(request.clone()).await.unwrap().into_inner();
+            let changed = $world.state();
+            assert!(
+                changed.revision > after.state.revision,
+                "{} was meant",
+                stringify!($call)
+            );
+            request.validate_only = true;
+            // The request was executed under this id, so it gets its original response.
+            assert!($client.$call(request).await.is_ok());
+            $seen.insert(stringify!($call));
+            (would, did)
+        })
+        .await
+    };
 }
 pub(super) use try_and_mean;
 

@@ -135,7 +135,7 @@ async fn no_planted_value_is_written(fleet: &Fleet, seed: u64) -> Result<()> {
     let first = format!("{PATIENT} CREATE TYPE shift AS ENUM ('day'); CREATE TABLE plan (sql text);");
     let app = Channel::new(fleet, "planted", &[("1_a.sql", &first)]).await?;
     app.expect("backup policy --every off", 0, &[])?;
-    app.create("planted")?;
+    app.onboard("vn", &["planted"]).await?;
     app.push(&[("2_b.sql", "DO $$ BEGIN EXECUTE (SELECT sql FROM plan); END $$;")])?;
     let mut planter = Planter {
         random: StdRng::seed_from_u64(seed),
@@ -226,7 +226,9 @@ async fn reads_and_writes_are_audited(fleet: &Fleet) -> Result<()> {
         CREATE TABLE others PARTITION OF \"Patient\" DEFAULT;
         CREATE VIEW names AS SELECT name FROM \"Patient\"; CREATE TABLE ward (id int);";
     let app = Channel::new(fleet, "audited", &[("1_a.sql", first)]).await?;
-    app.create("audited")?;
+    let create =
+        "tenant create audited --region vn --allow-region eu --domain audited.example --channel audited";
+    app.expect(create, 0, &[])?;
     app.push_with(&[], "--audit-tables patinet", 8, &["no table matches patinet"])?;
     app.roll_out(&[], "--audit-tables public.patient", 0, &[])?;
 

@@ -24,7 +24,7 @@ mapfile -t tenants < <(reeve tenant ls --columns id --no-headers)
 # Runs so many statements as a superuser, each of which is a record, and waits until the last is in the store.
 record() {
     local tenant=$1 count=$2 last=last_$2 deadline=$((SECONDS + 900))
-    { echo "\\c $tenant" && seq -f 'SELECT %.0f;' "$count" && echo "SELECT 1 AS $last;"; } |
+    { echo "\\c $tenant" && seq -f 'SELECT %.0f;' "$count" && echo "CREATE TEMP TABLE $last ();"; } |
         (cd / && "${psql[@]}" -Xq -v ON_ERROR_STOP=1 >/dev/null)
     until [[ $(reeve audit search --tenant "$tenant" --log postgres --limit 20 -o jsonl) =~ ${last}[^$'\n']*\"waiting\":false ]]; do
         ((SECONDS < deadline)) || { echo "the records did not arrive" >&2 && exit 1; }

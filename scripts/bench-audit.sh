@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# What auditing costs an application: pgbench on its login, as Reeve runs PostgreSQL and with neither pgaudit nor
-# log_statement. Rounds alternate on one PostgreSQL, which restarts before each. Keep the machine quiet.
+# What auditing costs an application: pgbench on its login, as Reeve runs PostgreSQL, with one table audited, and with
+# neither pgaudit nor log_statement. Rounds alternate on one PostgreSQL, which restarts before each. Keep the machine quiet.
 #   scripts/bench-audit.sh BIN_DIR [ROUNDS [SECONDS]]
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -35,12 +35,15 @@ superuser=(-U ctl_agent -h "$dir/fleet/vn-1/sock" -p "$(sed -n 4p "$dir/fleet/vn
 reeve backup policy --every off >/dev/null
 reeve schema push pgbench "$dir/schema" >/dev/null
 reeve tenant create load --region vn --channel pgbench --quiet >/dev/null
-url=$(reeve url load)
+reeve schema push audited "$dir/schema" --audit-tables pgbench_history >/dev/null
+reeve tenant create audited --region vn --channel audited --quiet >/dev/null
 
 sql() { psql -XAtq -v ON_ERROR_STOP=1 "${superuser[@]}" -c "$1" postgres; }
 
-# Appends the transactions per second to the file $1, "on" or "off".
+# Appends the transactions per second to the file $1, "on", "table" or "off".
 measure() {
+    local url
+    url=$(reeve url "$([ "$1" = table ] && echo audited || echo load)")
     sql 'ALTER SYSTEM RESET ALL'
     if [ "$1" = off ]; then
         sql "ALTER SYSTEM SET shared_preload_libraries = 'pg_stat_statements'"
@@ -53,10 +56,11 @@ measure() {
     echo "auditing $1, with $(sql 'SHOW shared_preload_libraries'): $(tail -n 1 "$dir/$1") tps"
 }
 
-# Each goes first in half of the rounds, since tables age as they are used.
+# The order is reversed in half of the rounds, since tables age as they are used.
 for ((round = 0; round < rounds; round++)); do
-    if ((round % 2)); then order=(off on); else order=(on off); fi
+    if ((round % 2)); then order=(off table on); else order=(on table off); fi
     for state in "${order[@]}"; do measure "$state"; done
 done
-paste "$dir/on" "$dir/off" | awk '{ on += $1; off += $2 } END {
+paste "$dir/on" "$dir/off" "$dir/table" | awk '{ on += $1; off += $2; table += $3 } END {
+    printf "== pgbench: %.0f tps with one table audited, ratio %.3f\n", table / NR, table / on
     printf "== pgbench: %.0f tps with auditing, %.0f without, ratio %.3f\n", on / NR, off / NR, on / off }'

@@ -24,6 +24,7 @@ pub struct Lineage {
     children: BTreeMap<TenantId, BTreeMap<TenantId, Link>>,
     /// The id that each undeleted tenant had before.
     earlier: BTreeMap<TenantId, TenantId>,
+    created: BTreeMap<TenantId, Stamp>,
     imported: BTreeMap<TenantId, Stamp>,
     /// They came back from agents' records in a restore of the registry, which do not say how they were made.
     untraced: BTreeSet<TenantId>,
@@ -43,6 +44,8 @@ struct Link {
 pub struct Family {
     /// The tenant's slug, or its id if that is forgotten.
     pub name: String,
+    /// When it was created under its first id, if that is known.
+    pub created: Option<Stamp>,
     /// Its earlier ids, and all its copies. Each comes after the one that it was made from.
     pub relatives: Vec<Relative>,
     /// By the name of the tenant that was exported, and whether the rows were masked.
@@ -102,6 +105,7 @@ impl Lineage {
 
     /// Adds a tenant by the first record of its chain.
     pub fn add(&mut self, id: &TenantId, first: &RecordFields) {
+        self.created.insert(id.clone(), first.stamp);
         if let Some(original) = original_of(first) {
             let masked = first.action == "tenant.clone_masked" && masks_something(first);
             self.link(&original, id, first.reason.split(' ').next(), masked);
@@ -139,6 +143,7 @@ impl Lineage {
                 hidden: false,
             });
         }
+        let created = all.last().and_then(|first| self.created.get(&first.id)).copied();
         let mut next = 0;
         while let Some(parent) = all.get(next).cloned() {
             next += 1;
@@ -159,6 +164,7 @@ impl Lineage {
         let imported = self.imported.iter().filter(|(id, _)| exists(id));
         let untraced = self.untraced.iter().filter(|id| exists(id));
         let mut family = Family {
+            created,
             name: name_of(tenant, tenant.as_str()),
             imported: imported.map(|(id, at)| (name_of(id, ""), *at)).collect(),
             untraced: untraced.map(|id| name_of(id, "")).collect(),

@@ -57,7 +57,7 @@ pub fn rules(from: &Rules) -> v1::MaskRules {
         v1::MaskColumn {
             column: name.clone(),
             rule: rule.to_owned(),
-            value: value.to_owned(),
+            value,
             days,
             by: by.to_owned(),
         }

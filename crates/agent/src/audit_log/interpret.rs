@@ -406,7 +406,12 @@ fn failure(base: Record, line: &Line, redactor: &mut Redactor<'_>) -> Record {
 
 /// A read or a write of an audited table.
 fn access(base: Record, entry: &PgauditEntry, redactor: &mut Redactor<'_>) -> Record {
-    let statements = redactor.statements(&base.database, &entry.text, false, true);
+    let statements = redactor.statements(
+        &base.database,
+        &entry.text,
+        !entry.text.ends_with("<REDACTED>"),
+        true,
+    );
     let texts: Vec<String> = statements.into_iter().map(|one| one.text).collect();
     Record {
         kind: "access".to_owned(),

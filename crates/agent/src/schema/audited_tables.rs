@@ -11,6 +11,10 @@ use crate::postgres::identifiers::{literal, tenants_own};
 use crate::postgres::{Error, Instance};
 
 pub(crate) const AUDIT_ROLE: &str = "ctl_audit";
+const UNSEEN: &str = include_str!("audited_tables_unseen.sql");
+/// Its comment holds, as JSON, the list that was last applied.
+const LEDGER: &str = "_reeve.schema_migrations";
+const NAMED_MAX: usize = 10;
 const MATCHED: &str = include_str!("audited_tables.sql");
 
 /// The role is created only where it is needed, because an agent of release 0.2 reports it as unknown.
@@ -43,7 +47,8 @@ pub(super) fn mark_statement(setup: &Setup) -> Option<String> {
 
 /// Makes the marks match the channel's list, and returns warnings about what is not audited.
 ///
-/// The list is written for the newest version. At an earlier one a table may have another name, so no mark is removed.
+/// A table that a migration has renamed or detached keeps its mark. Marks are removed only when the list has lost a
+/// name, and only at the newest version, for which the list is written.
 pub(crate) async fn settle(
     host: &Instance,
     session: &mut PgConnection,
@@ -58,24 +63,37 @@ pub(crate) async fn settle(
     script.extend(mark_statement(setup));
     if is_newest {
         let matched = matched(setup);
+        let list = literal(&serde_json::json!({"version": 1, "audited_tables": patterns(setup)}).to_string());
+        let applied =
+            format!("substring(obj_description(to_regclass('{LEDGER}'), 'pg_class') FROM '^[{{].*')");
+        let has_shrunk = format!(
+            "coalesce(NOT {list}::jsonb @> {applied}::jsonb, {})",
+            patterns(setup).is_empty()
+        );
         let surplus = format!(
             "SELECT objid FROM pg_shdepend WHERE refclassid = 'pg_authid'::regclass AND refobjid = to_regrole('{AUDIT_ROLE}') \
              AND dbid = (SELECT oid FROM pg_database WHERE datname = current_database()) \
-             AND classid = 'pg_class'::regclass EXCEPT SELECT id FROM ({matched}) AS m"
+             AND classid = 'pg_class'::regclass AND {has_shrunk} EXCEPT SELECT id FROM ({matched}) AS m"
         );
         script.push(for_each(&surplus, &format!("REVOKE ALL ON %s FROM {AUDIT_ROLE}")));
+        let is_new = format!("coalesce({applied} <> {list}, {})", !patterns(setup).is_empty());
+        let note = format!("BEGIN IF {is_new} THEN COMMENT ON TABLE {LEDGER} IS {list}; END IF; END");
+        script.push(format!("DO {}", literal(&note)));
         script.push(format!(
             "SELECT unnest({}) EXCEPT SELECT pattern FROM ({matched}) AS m",
             array(setup)
         ));
     }
     for row in sqlx::raw_sql(tenants_own(script.join(";\n")))
-        .fetch_all(session)
+        .fetch_all(&mut *session)
         .await?
     {
         settled.unmatched.push(row.try_get(0)?);
     }
     if !patterns(setup).is_empty() {
+        for row in sqlx::raw_sql(UNSEEN).fetch_all(session).await? {
+            settled.unseen.push(row.try_get(0)?);
+        }
         let is_loaded = sqlx::query_scalar("SELECT current_setting('shared_preload_libraries') ~ 'pgaudit'");
         settled.lacks_pgaudit = !is_loaded.fetch_one(host).await.unwrap_or(true);
     }
@@ -86,6 +104,7 @@ pub(crate) async fn settle(
 #[derive(Default)]
 pub(crate) struct Settled {
     unmatched: Vec<String>,
+    unseen: Vec<String>,
     lacks_pgaudit: bool,
 }
 
@@ -100,7 +119,19 @@ impl Settled {
     pub(crate) fn warnings(&self) -> Vec<String> {
         let inactive = "no read or write is audited, because this server runs without pgaudit; install it";
         let inactive = self.lacks_pgaudit.then(|| inactive.to_owned());
-        self.missing_tables().into_iter().chain(inactive).collect()
+        let unseen = (!self.unseen.is_empty()).then(|| {
+            let named = self.unseen[..self.unseen.len().min(NAMED_MAX)].join(", ");
+            format!(
+                "pgaudit does not record what SECURITY DEFINER functions and foreign keys do to audited tables. {} may \
+                 use them: {named}",
+                self.unseen.len()
+            )
+        });
+        self.missing_tables()
+            .into_iter()
+            .chain(inactive)
+            .chain(unseen)
+            .collect()
     }
 }
 

@@ -1,9 +1,9 @@
-/* Each table and view of the tenant that one of the patterns names, with its partitions and children. */
+/* Each table of the tenant that one of the patterns names, with its partitions and children. */
 WITH RECURSIVE matched (pattern, id) AS (
     SELECT p.pattern, c.oid
     FROM unnest($patterns) AS p (pattern), pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace,
         lower(replace(replace(replace(replace(replace(p.pattern, '"', ''), '!', '!!'), '%', '!%'), '_', '!_'), '*', '%')) AS shape
-    WHERE c.oid >= 16384 AND relkind IN ('r', 'p', 'v', 'm') AND relpersistence <> 't' AND nspname <> '_reeve'
+    WHERE c.oid >= 16384 AND relkind IN ('r', 'p', 'm') AND relpersistence <> 't' AND nspname <> '_reeve'
         AND pg_has_role(relowner, 'USAGE')
         AND (lower(relname) LIKE shape ESCAPE '!' OR lower(nspname || '.' || relname) LIKE shape ESCAPE '!')
     UNION

@@ -72,6 +72,10 @@ pub(super) async fn answer(host: &Instance, question: &ActivityQuestion) -> Memb
 
 async fn activity(host: &Instance, tenant: &TenantId) -> Result<MemberActivity, Error> {
     let mut activity = MemberActivity::default();
+    let sessions = sqlx::query(SESSIONS)
+        .bind(tenant.as_str())
+        .fetch_all(host)
+        .await?;
     // If its catalog is locked, the names that are known already have to do.
     let names =
         async { Ok::<_, Error>(redact::catalog_names(&mut host.control(tenant.as_str()).await?).await?) };
@@ -80,11 +84,7 @@ async fn activity(host: &Instance, tenant: &TenantId) -> Result<MemberActivity, 
         known.add(names);
     }
     let redact = |text: &str| known.with(|known: &Allowlist| known.statement(text));
-    for row in sqlx::query(SESSIONS)
-        .bind(tenant.as_str())
-        .fetch_all(host)
-        .await?
-    {
+    for row in sessions {
         let blockers: Vec<i32> = row.try_get(8)?;
         activity.session_count = unsigned(row.try_get(10)?) as u32;
         activity.sessions.push(DatabaseSession {

@@ -128,9 +128,9 @@ pub(super) const CODES: &[Row] = &[
     ),
     (
         "BACKUP_KEY",
-        "The tenant's key in the store is missing, or the registry cannot decrypt it. The backup itself was not \
+        "The tenant's key in the store is missing, cannot be decrypted, or is not this backup's. The backup itself was not \
          read, and may be intact.",
-        "Put `tenants/TENANT/key` back from a copy of the store before the next backup creates a new key. Then run \
+        "Put `tenants/TENANT/key` back from a copy of the store. If a later backup has created a new key there, save that first. Then run \
          `reeve backup verify TENANT ID`.",
     ),
     (

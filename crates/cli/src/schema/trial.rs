@@ -49,6 +49,9 @@ pub(crate) async fn verdict(session: &Session, id: &str) -> Result<(), Failure> 
             Err(_) => session.say(&format!("the trial is still running; see `reeve op get {id}`")),
         }
     };
+    for warning in &ended.warnings {
+        session.complain(&format!("warning: {warning}"));
+    }
     match ended.state() {
         v1::operation::State::Undone => Err(Failure::new(
             Exit::RolledBack,

@@ -91,6 +91,11 @@ pub(crate) fn health(state: &State, tenant: &Tenant, now: Stamp) -> (Grade, Stri
         }
         None => (Grade::Unknown, "no backup yet".to_owned()),
     };
+    if catalog.is_some_and(|catalog| catalog.lacks_key()) {
+        grade = Grade::Warning;
+        text = "the last backup cannot be read without the tenant's key; see `reeve explain BACKUP_KEY`"
+            .to_owned();
+    }
     if schedule::is_overdue(state, tenant, now) {
         grade = Grade::Warning;
         text.push_str(", overdue");

@@ -211,6 +211,19 @@ impl Catalog {
         !(self.backups.is_empty() && self.incomplete.is_empty() && self.kept.is_empty())
     }
 
+    /// The newest backup that lacks its key, unless a later one has been read. Earlier ones probably lack it too.
+    fn without_key(&self) -> Option<&Backup> {
+        let newest = self
+            .backups
+            .iter()
+            .rfind(|backup| backup.protects() || backup.status == Status::NoKey);
+        newest.filter(|backup| backup.status == Status::NoKey)
+    }
+
+    pub(crate) fn lacks_key(&self) -> bool {
+        self.without_key().is_some()
+    }
+
     /// Records the outcome of reading a backup in full.
     fn set_verified(&mut self, backup: &BackupRef, status: Status, at: Stamp) {
         let known = self.backups.iter_mut().find(|known| known.at == *backup);

@@ -63,9 +63,13 @@ impl Drill {
 }
 
 pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Change, Refusal> {
-    let backup = super::find(state, &order.tenant, order.backup.as_ref())?
-        .at
-        .clone();
+    // The key may have been put back.
+    let without_key = state
+        .backups
+        .get(&order.tenant)
+        .and_then(|catalog| catalog.without_key());
+    let id = order.backup.as_ref().or(without_key.map(|backup| &backup.at.id));
+    let backup = super::find(state, &order.tenant, id)?.at.clone();
     let (kind, goals): (_, &[Goal]) = match order.drill {
         true => (Kind::Drill, &[Goal::LoadDatabase, Goal::DropSideDatabase]),
         false => (Kind::Verify, &[Goal::VerifyBackup]),

@@ -106,7 +106,11 @@ fn besides_database(state: &State, tenant: &TenantId) -> Vec<Location> {
 /// The stores that the members of its present and former groups have sent PostgreSQL's audit records to.
 fn audit_records(state: &State, tenant: &Tenant, family: &Family, now: Stamp) -> Vec<Location> {
     let was_undeleted = family.relatives.iter().any(|one| one.is_earlier_id);
-    let created = if was_undeleted { Stamp(0) } else { tenant.created };
+    let created = if was_undeleted {
+        family.created.unwrap_or(Stamp(0))
+    } else {
+        tenant.created
+    };
     let expired = Stamp(now.0.saturating_sub(state.checkpoints.retention_ms()));
     let since = if tenant.legal_hold {
         created

@@ -11,6 +11,7 @@ use crate::health::{self, AgeLimits, Condition, DatabaseMeasurements, Grade};
 use crate::ids::Stamp;
 use crate::isolation::{Finding, Rule};
 use crate::lineage::Family;
+use crate::migration::versions;
 use crate::plan::AgentLiveness;
 use crate::state::State;
 use crate::stored_text;
@@ -190,6 +191,8 @@ fn backup_age(state: &State, tenant: &Tenant, now: Stamp) -> Observation {
     let every_ms = backup::policy::of(state, &tenant.id).every_ms;
     let problem = if matches!(catalog.last_load(latest), Some(Load::Failed(_))) {
         "failed to load"
+    } else if catalog.lacks_key() {
+        "a later one cannot be read without the tenant's key"
     } else if catalog.replaced.is_some() {
         "is from before a restore replaced the database"
     } else if every_ms == 0 || backup::store::for_tenant(state, tenant).is_none() {
@@ -304,7 +307,21 @@ fn database_audit(state: &State, tenant: &Tenant, seen: Observed<'_>) -> Vec<Obs
         }
     };
     let group = state.groups.get(&tenant.placement.group);
-    group.iter().flat_map(|group| &group.members).map(one).collect()
+    let mut all: Vec<_> = group.iter().flat_map(|group| &group.members).map(one).collect();
+    let options = state
+        .schemas
+        .get(&tenant.schema.channel)
+        .and_then(|channel| channel.options());
+    if options.is_some_and(|options| !options.audited_tables.is_empty())
+        && versions::lacks_repeatables(state, tenant)
+    {
+        let evidence = format!(
+            "its channel audits tables, and the latest push has not reached it; run `reeve tenant migrate {}`",
+            tenant.slug
+        );
+        all.push((Outcome::Failed, evidence));
+    }
+    all
 }
 
 /// Reeve can say who had access. Whether they should have is for the auditor to judge.

@@ -6,7 +6,7 @@ use super::{
     Parts, ROOT, Repository, create, damaged, delete_folder, folders, get, header, missing, other,
     without_header,
 };
-use crate::store::StoreError;
+use crate::store::{Reason, StoreError};
 
 pub(super) const KIND: &str = "manifest";
 
@@ -101,8 +101,34 @@ impl Repository {
         let Some(object) = get(&self.store, &name).await? else {
             return Ok(None);
         };
-        let json = self.open(&name, without_header(&name, KIND, &object)?)?;
+        let json = match self.open(&name, without_header(&name, KIND, &object)?) {
+            Ok(json) => json,
+            Err(_) if self.has_other_key(backup).await? => {
+                let why = format!(
+                    "the tenant's present key opens no object of backup {backup}, so it was made with another one. Keep \
+                     a copy of {ROOT}/{}/key, which other backups may need, and put the other key in its place",
+                    self.tenant
+                );
+                return Err(StoreError::new(Reason::NoKey, why));
+            }
+            Err(error) => return Err(error),
+        };
         serde_json::from_slice(&json).map_err(|_| damaged(&name, "cannot be parsed"))
+    }
+
+    /// For a backup whose manifest cannot be decrypted. Damage to that one object would leave its first part readable.
+    async fn has_other_key(&self, backup: &str) -> Result<bool, StoreError> {
+        let mut has_part = false;
+        for attempt in folders(&self.store, &format!("{ROOT}/{}/{backup}", self.tenant)).await? {
+            let name = self.name(backup, &format!("{attempt}/{:08}", 0));
+            if let Some(part) = get(&self.store, &name).await? {
+                if self.open(&name, &part).is_ok() {
+                    return Ok(false);
+                }
+                has_part = true;
+            }
+        }
+        Ok(has_part)
     }
 
     /// The manifest of a backup that was committed.

@@ -164,6 +164,16 @@ impl Name {
         self.singulars().iter().any(is_people)
     }
 
+    /// For a table, such as `insurance_cards`, whose codes are people's. `card_types` is a list of codes.
+    pub(super) fn names_identifiers(&self) -> bool {
+        let is_identifier = |one: &String| {
+            IDENTIFIERS
+                .iter()
+                .any(|word| word.len() > 3 && one.ends_with(word))
+        };
+        !self.names_codes() && (self.has(&IDENTIFIERS) || self.singulars().iter().any(is_identifier))
+    }
+
     /// For a table.
     pub(super) fn names_codes(&self) -> bool {
         let is_list = |one: &String| STATUSES.iter().any(|word| one.ends_with(word));

@@ -238,7 +238,9 @@ impl<'a> Relations<'a> {
 
     fn find_impersonal(&self) -> BTreeSet<&'a str> {
         let is_personal = |table: &&str| {
-            Name::new(&self.schema.tables[*table].name).names_people()
+            let name = Name::new(&self.schema.tables[*table].name);
+            name.names_people()
+                || name.names_identifiers()
                 || self.names(table).any(|name| name.is_personal())
         };
         let tables = || self.links.keys().copied();

@@ -131,6 +131,11 @@ impl Facts<'_> {
         if name.is_birth() && name.has(&["month", "day"]) {
             return Some((self.null_or("1"), None));
         }
+        // A date as a number, such as 19840213. A weight at birth is a measurement.
+        let is_date = name.has(&["date", "dob", "birthday", "birthdate", "ngay"]);
+        if is_date && is_integer && !name.has(&["year"]) {
+            return self.blank();
+        }
         let (column, decimals) = (&self.attribute.column.name, capacity.decimals().unwrap_or(2));
         let (mut min, mut max) = constraints::bounds(&self.attribute.checks, column, decimals);
         let usual_max = match name.joined().as_str() {

@@ -162,6 +162,17 @@ async fn no_planted_value_is_written(fleet: &Fleet, seed: u64) -> Result<()> {
         &["rollout"],
     )?;
 
+    let dump = format!("{}/.dump.sql", app.folder());
+    let row = planter.word();
+    std::fs::write(
+        &dump,
+        format!("CREATE TABLE public.t (id int);\nCOPY public.t (id) FROM stdin;\n{row}\n\\.\n"),
+    )?;
+    let import =
+        format!("tenant import refused --region vn --channel planted --schema-version 1 --from {dump}");
+    output += &app.expect(&import, 8, &["invalid input syntax for type integer"])?;
+    app.expect("tenant errors refused --reason import", 0, &[&row])?;
+
     for template in STATEMENTS {
         // Most fail. A superuser's are logged before they run, and a query's with their error.
         let _ = app.sql("planted", &planter.fill(template)).await;
@@ -224,13 +235,25 @@ async fn a_rollout_names_its_person_and_what_cascade_dropped(fleet: &Fleet) -> R
 async fn reads_and_writes_are_audited(fleet: &Fleet) -> Result<()> {
     let first = "CREATE TABLE \"Patient\" (id int, name text) PARTITION BY LIST (id);
         CREATE TABLE others PARTITION OF \"Patient\" DEFAULT;
-        CREATE VIEW names AS SELECT name FROM \"Patient\"; CREATE TABLE ward (id int);";
+        CREATE VIEW names AS SELECT name FROM \"Patient\"; CREATE TABLE ward (id int);
+        CREATE FUNCTION unseen() RETURNS bigint SECURITY DEFINER LANGUAGE sql AS 'SELECT count(*) FROM \"Patient\"';";
     let app = Channel::new(fleet, "audited", &[("1_a.sql", first)]).await?;
     let create =
         "tenant create audited --region vn --allow-region eu --domain audited.example --channel audited";
     app.expect(create, 0, &[])?;
     app.push_with(&[], "--audit-tables patinet", 8, &["no table matches patinet"])?;
-    app.roll_out(&[], "--audit-tables public.patient", 0, &[])?;
+    app.push_with(
+        &[],
+        "--audit-tables public.patient",
+        0,
+        &["1 may use them: function unseen()"],
+    )?;
+    app.expect(
+        "compliance report audited",
+        10,
+        &["the latest push has not reached it"],
+    )?;
+    app.expect("rollout start audited --wait", 0, &[])?;
 
     let uses = async |slug: &str| {
         let user = reeve_client::request_id();
@@ -270,12 +293,10 @@ async fn reads_and_writes_are_audited(fleet: &Fleet) -> Result<()> {
         app.expect_sql(slug, marked, "Patient others").await
     })
     .await?;
-    app.push_with(
-        &[("2_b.sql", "ALTER TABLE \"Patient\" RENAME TO person;")],
-        "",
-        8,
-        &["no table matches"],
-    )?;
+    let rename = "ALTER TABLE \"Patient\" RENAME TO person; CREATE VIEW patient AS TABLE person;";
+    app.push_with(&[("2_b.sql", rename)], "", 8, &["no table matches"])?;
+    app.roll_out(&[], "--no-trial", 0, &[])?;
+    app.expect_sql("audited", marked, "others person").await?;
     app.roll_out(&[], "--audit-tables ward", 0, &[])?;
     app.expect_sql("audited", marked, "ward").await?;
     app.sql("audited", "REVOKE ALL ON ward FROM ctl_audit").await?;

@@ -4,9 +4,12 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use reeve_domain::access_policy::approval::READ_ERRORS;
+use reeve_domain::backup::restore::Purpose;
 use reeve_domain::command::AuditOnly;
 use reeve_domain::group::Member;
-use reeve_domain::{Command, usage};
+use reeve_domain::operation::{Executor, Task};
+use reeve_domain::values::Name;
+use reeve_domain::{Command, State, TenantId, usage};
 use reeve_proto::convert::BadField;
 use reeve_proto::{error, v1};
 use tokio::time::{Instant, timeout_at};
@@ -16,6 +19,7 @@ use super::state_if_leader;
 use crate::api::context::HandlerContext;
 use crate::api::middleware::admission::AdmittedCall;
 use crate::api::request::{lookup, parse};
+use crate::api::status;
 use crate::policy::{self, Intent};
 
 /// Agents call every second. A forwarded call has five in all.
@@ -129,8 +133,16 @@ pub(super) async fn read_errors(
         return ctx.at_leader_once(call, wire).await;
     };
     let grant = policy::authorize_role(&state, &call.caller, call.action())?;
-    let tenant = lookup::tenant(&state, &grant, "tenant", &wire.tenant)?;
-    let permit = grant.permit(&state, Some(&tenant.id))?;
+    let subject = match lookup::tenant(&state, &grant, "tenant", &wire.tenant) {
+        Ok(tenant) => Subject {
+            database: &tenant.id,
+            owner: &tenant.id,
+            group: &tenant.placement.group,
+        },
+        Err(unknown) => failed_load(&state, &wire.tenant).ok_or(unknown)?,
+    };
+    let hidden = |_| status::no_tenant(&wire.tenant);
+    let permit = grant.permit(&state, Some(subject.owner)).map_err(hidden)?;
     let members: Vec<&Member> = match &named {
         Some(name) => {
             let mut all = state.groups.values().flat_map(|group| &group.members);
@@ -138,7 +150,7 @@ pub(super) async fn read_errors(
             vec![all.find(|member| member.name == *name).ok_or_else(unknown)?]
         }
         None => {
-            let group = state.group(&tenant.placement.group);
+            let group = state.group(subject.group);
             let group = group.map_err(|refusal| error::refusal(&refusal))?;
             group
                 .primary_member()
@@ -149,15 +161,15 @@ pub(super) async fn read_errors(
     };
     let record = AuditOnly {
         action: READ_ERRORS.to_owned(),
-        resource: format!("tenant/{}", tenant.id),
-        tenant: Some(tenant.id.clone()),
+        resource: format!("tenant/{}", subject.owner),
+        tenant: Some(subject.owner.clone()),
         detail: reason,
         validity: None,
     };
     ctx.propose(call, permit, Intent::new(Command::Witness(record)))
         .await?;
     let question = v1::ActivityQuestion {
-        tenant_id: tenant.id.to_string(),
+        tenant_id: subject.database.to_string(),
         errors: true,
         ..Default::default()
     };
@@ -182,6 +194,40 @@ pub(super) async fn read_errors(
     };
     Ok(v1::ReadErrorsResponse {
         members: answers.await.into_iter().map(of_member).collect(),
+    })
+}
+
+/// Whose errors are read.
+struct Subject<'a> {
+    database: &'a TenantId,
+    /// The tenant whose rows they may quote. Its policies apply, and its audit log records the call.
+    owner: &'a TenantId,
+    group: &'a Name,
+}
+
+/// The last copy, undelete or import of this name that failed, and so left no tenant.
+fn failed_load<'a>(state: &'a State, name: &str) -> Option<Subject<'a>> {
+    let named = state.operations.values().filter(|one| {
+        (one.slug.as_str() == name || one.tenant.as_str() == name) && !state.tenants.contains_key(&one.tenant)
+    });
+    let operation = named.max_by_key(|one| one.created)?;
+    let Some(Task::Restore(restore)) = operation.task.as_deref() else {
+        return None;
+    };
+    let owner = match &restore.purpose {
+        Purpose::NewTenant(original) => original.as_ref().unwrap_or(&operation.tenant),
+        Purpose::Undelete(former) => former,
+        Purpose::Replace | Purpose::Recover { .. } => return None,
+    };
+    let group = operation.steps.iter().find_map(|step| match &step.executor {
+        Executor::PrimaryOf(group) => Some(group),
+        _ => None,
+    })?;
+    let is_erased = state.erasures.values().any(|erasure| erasure.ids.contains(owner));
+    (!is_erased).then_some(Subject {
+        database: &operation.tenant,
+        owner,
+        group,
     })
 }
 

@@ -600,6 +600,7 @@ mod tests {
                 "webhook ls",
                 "allowed-host ls",
                 "query",
+                "tenant errors",
                 "db-login ls",
                 "schema ls",
                 "cdc ls",

@@ -33,19 +33,9 @@ pub(crate) fn is_raised(error: &PgDatabaseError) -> bool {
     matches!(error.routine(), Some("exec_stmt_raise" | "exec_stmt_assert"))
 }
 
-/// The objects that PostgreSQL attached to an error, and the words of `sql`, which must hold no customer's rows.
+/// The words of `sql`, which must hold no customer's rows, as far as they may be shown of this error.
 pub(crate) fn names_of(error: &PgDatabaseError, sql: &str) -> Allowlist {
     let mut known = Allowlist::default();
-    if !is_raised(error) {
-        let attached = [
-            error.schema(),
-            error.table(),
-            error.column(),
-            error.data_type(),
-            error.constraint(),
-        ];
-        known.add_names(attached.into_iter().flatten());
-    }
     if !error.code().starts_with(DATA_EXCEPTION) {
         known.add_sql(sql);
     }

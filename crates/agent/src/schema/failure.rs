@@ -68,7 +68,8 @@ fn copy_row(context: &str) -> Option<usize> {
     rest.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
 }
 
-/// Reads the catalog only if the file's own words are not enough.
+/// Reads the catalog only if the file's own words are not enough. It rolls back first: the file may have made names
+/// from rows.
 async fn safe_message(session: &mut PgConnection, refusal: &PgDatabaseError, file: &File) -> String {
     let source = String::from_utf8_lossy(&file.bytes);
     let mut known = redact::names_of(refusal, &source);
@@ -76,6 +77,7 @@ async fn safe_message(session: &mut PgConnection, refusal: &PgDatabaseError, fil
     if shown.contains(WITHHELD) && !redact::is_raised(refusal) {
         let _ = sqlx::raw_sql("ROLLBACK").execute(&mut *session).await;
         known.add_names(redact::catalog_names(session).await.unwrap_or_default());
+        known.add_generated(refusal.constraint().unwrap_or_default());
         shown = message(refusal, &source, &known);
     }
     if shown.contains(WITHHELD) {

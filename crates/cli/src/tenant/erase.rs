@@ -230,6 +230,10 @@ async fn erase_copies(session: &Session, copies: &[TenantCopy]) -> Result<(), Fa
 async fn erase_copy(session: &Session, copy: &TenantCopy) -> Result<(), Failure> {
     if !copy.deleted {
         finish(session, delete_copy(session, copy, false).await?).await?;
+        session.say(&format!(
+            "copy {} was deleted; until it is erased, `reeve tenant undelete` brings it back",
+            copy.slug
+        ));
     }
     // The registry forgets the slug of a tenant without backups, and then wants its id.
     let tried = request_erasure(session, copy, None).await?;
@@ -252,7 +256,8 @@ async fn delete_copy(
         request_id: reeve_client::request_id(),
         tenant: copy.tenant_id.clone(),
         confirm: copy.slug.clone(),
-        skip_backup: true,
+        // Its erasure may still be rejected. The final backup then lets it be undeleted.
+        skip_drill: true,
         validate_only,
         ..Default::default()
     };

@@ -111,6 +111,12 @@ pub(super) fn record(state: &mut State, at: Stamp, operation: &Operation, backup
         false => super::Status::after_failure(state, operation),
     };
     super::edit(state, &operation.tenant, |catalog| {
+        // A drill that only lacked the key says nothing about the backup, once the key is back.
+        if passed && catalog.without_key().is_some_and(|known| known.at == *backup) {
+            catalog
+                .drill
+                .take_if(|drill| drill.backup == backup.id && drill.error.is_some());
+        }
         if let Some(status) = status {
             catalog.set_verified(backup, status, at);
         }

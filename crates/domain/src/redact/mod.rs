@@ -14,6 +14,7 @@ pub use message::WITHHELD;
 static KEYWORDS: LazyLock<BTreeSet<&str>> = LazyLock::new(|| words(include_str!("keywords.txt")));
 /// The words of PostgreSQL 15's own messages, in lower case.
 static MESSAGE_WORDS: LazyLock<BTreeSet<&str>> = LazyLock::new(|| words(include_str!("message_words.txt")));
+const GENERATED_ENDINGS: [&str; 8] = ["pkey", "key", "fkey", "check", "idx", "excl", "expr", "not_null"];
 
 fn words(list: &str) -> BTreeSet<&str> {
     list.split_ascii_whitespace().collect()
@@ -53,6 +54,28 @@ impl Allowlist {
         );
         let marks: BTreeSet<char> = sql.chars().filter(char::is_ascii_punctuation).collect();
         self.add_names(marks);
+    }
+
+    /// Adds a name that PostgreSQL made of known ones for a constraint or an index, such as `ward_name_key`.
+    pub fn add_generated(&mut self, name: &str) {
+        let parts: Vec<&str> = name
+            .trim_end_matches(|c: char| c.is_ascii_digit())
+            .split('_')
+            .collect();
+        // The counts of parts from the start that are known names.
+        let mut ends = vec![0];
+        for end in 1..=parts.len() {
+            let is_known = |start: &usize| {
+                let word = parts[*start..end].join("_");
+                self.names.contains(&word) || GENERATED_ENDINGS.contains(&word.as_str())
+            };
+            if ends.iter().any(is_known) {
+                ends.push(end);
+            }
+        }
+        if ends.last() == Some(&parts.len()) {
+            self.add_names([name]);
+        }
     }
 
     pub fn name_count(&self) -> usize {

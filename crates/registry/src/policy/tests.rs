@@ -244,11 +244,12 @@ pub(crate) fn may_call(role: Role, rpc: Rpc) -> bool {
 #[test]
 fn each_kind_of_change_is_an_action_of_its_own() {
     let mut seen = BTreeSet::new();
-    // These have the effect of creating a join token or revoking a principal, so the same policies guard them.
+    // These have the effect of creating a join token, revoking a principal or reading rows, so the same policies guard them.
     let shared = [
         Rpc::IdentityRevokeApiToken,
         Rpc::IdentityCreateEnrollmentToken,
         Rpc::IdentityRevokeEnrollmentToken,
+        Rpc::UsageReadErrors,
     ];
     for rpc in Rpc::ALL
         .iter()

@@ -88,7 +88,7 @@ async fn a_flipped_cut_swapped_or_missing_object_is_detected() {
     }
     assert!(read(&own, "b_1").await.unwrap() == dump);
     let wrong_key = Repository::new(store(folder.path()), "t_1", &[2; 32]);
-    assert_eq!(read(&wrong_key, "b_1").await.unwrap_err().reason, Reason::Damaged);
+    assert_eq!(read(&wrong_key, "b_1").await.unwrap_err().reason, Reason::NoKey);
 }
 
 #[tokio::test]

@@ -37,7 +37,18 @@ impl Rejection {
             _ if INVALID_BYTES.contains(&code) => {
                 "it has bytes that are not valid in the encoding UTF-8".to_owned()
             }
-            _ => redact::names_of(rejected, definition).message(code, rejected.message()),
+            _ => {
+                let mut known = redact::names_of(rejected, definition);
+                // The dump defines every object, so these were in its source's catalog.
+                let attached = [
+                    rejected.table(),
+                    rejected.column(),
+                    rejected.data_type(),
+                    rejected.constraint(),
+                ];
+                known.add_names(attached.into_iter().flatten());
+                known.message(code, rejected.message())
+            }
         };
         let rejection = Rejection {
             constraint: rejected.constraint().map(str::to_owned),

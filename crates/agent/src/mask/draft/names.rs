@@ -57,6 +57,15 @@ const PEOPLE: [&str; 16] = [
     "user", "person", "people", "patient", "staff", "employee", "doctor", "nurse", "provider", "practitioner",
     "customer", "client", "member", "contact", "benhnhan", "nhanvien",
 ];
+const STAFF: [&str; 7] = [
+    "staff",
+    "employee",
+    "doctor",
+    "nurse",
+    "provider",
+    "practitioner",
+    "nhanvien",
+];
 /// Free text, and the roles that a person has in a row.
 #[rustfmt::skip]
 const ABOUT_SOMEBODY: [&str; 9] = [
@@ -162,6 +171,12 @@ impl Name {
     pub(super) fn names_people(&self) -> bool {
         let is_people = |one: &String| PEOPLE.iter().any(|word| one.ends_with(word));
         self.singulars().iter().any(is_people)
+    }
+
+    /// For a table.
+    pub(super) fn names_staff(&self) -> bool {
+        let is_staff = |one: &String| STAFF.iter().any(|word| one.ends_with(word));
+        self.singulars().iter().any(is_staff)
     }
 
     /// For a table, such as `insurance_cards`, whose codes are people's. `card_types` is a list of codes.

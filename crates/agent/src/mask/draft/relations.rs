@@ -224,9 +224,13 @@ impl<'a> Relations<'a> {
         };
         let candidates = scores.into_iter().filter(|(place, _)| is_own(place));
         let ranked = candidates.map(|(place, score)| {
-            let is_named = Name::new(&self.schema.tables[place.0].name).names_people();
+            let name = Name::new(&self.schema.tables[place.0].name);
+            let is_named = name.names_people();
             let signs = 2 * usize::from(self.describes_people(place.0)) + usize::from(is_named);
-            ((signs > 0 && score > 0, score * (1 + signs), signs), place)
+            let is_person = signs > 0 && score > 0;
+            // Many rows refer to the few who work there, so shifting by them would hide little.
+            let rank = usize::from(is_person) + usize::from(is_person && !name.names_staff());
+            ((rank, score * (1 + signs), signs), place)
         });
         let best = ranked.max().filter(|((_, score, signs), _)| score + signs > 0);
         best.map(|(_, place)| place)

@@ -81,6 +81,20 @@ fn the_person_is_found_from_foreign_keys_alone() {
 }
 
 #[test]
+fn staff_are_not_the_person_and_personal_numbers_are_not_kept() {
+    let draft = draft_of(&[
+        "staff: k integer!",
+        "customer: k integer!, dob integer",
+        "insurance_card: number_code text!",
+        "shift: k integer!, who integer!>staff, d0 date",
+        "sale: k integer!, seller integer!>staff, buyer integer!>customer, paid_by text>insurance_card, d1 date",
+    ]);
+    assert_line(&draft, r#"d1 = { shift = 180, by = "buyer""#, "");
+    assert_line(&draft, r#"dob = "null""#, "");
+    assert_line(&draft, r#"paid_by = "hash""#, "");
+}
+
+#[test]
 fn codes_are_kept_and_measurements_get_noise() {
     let draft = draft_of(&[
         "members: id uuid!, born date, ho_ten text, member_code text, birth_year integer!, birth_month integer!",

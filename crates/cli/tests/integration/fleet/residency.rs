@@ -214,6 +214,9 @@ async fn erases_copies(app: &Channel<'_>) -> Result<()> {
     )?;
     app.expect(erase, 5, &["copy between was erased", "reeve approval approve"])?;
     app.expect("tenant get second", 0, &[])?;
+    apply("tenant.erase", "unless { context.approved }")?;
+    app.expect(erase, 5, &["copy second was deleted", "reeve approval approve"])?;
+    app.expect("tenant undelete second --dry-run", 0, &[])?;
     app.expect("policy rm copies", 0, &[])?;
     app.expect(
         erase,

@@ -12,7 +12,7 @@ use sqlx::Executor;
 use super::fixture::{Channel, PATIENT, all_of};
 
 /// Statements that fail on the patient's name.
-const ERRORS: [&str; 26] = [
+const ERRORS: [&str; 28] = [
     "SELECT name::int FROM patient",
     "SELECT name::date FROM patient",
     "SELECT name::json FROM patient",
@@ -35,6 +35,8 @@ const ERRORS: [&str; 26] = [
     "DO $$ BEGIN EXECUTE (SELECT name FROM patient); END $$",
     "DO $$ BEGIN EXECUTE (SELECT format('SELECT %I FROM patient', name) FROM patient); END $$",
     "DO $$ BEGIN EXECUTE (SELECT format('CREATE VIEW v AS SELECT %I()', name) FROM patient); END $$",
+    "DO $$ BEGIN EXECUTE (SELECT format('ALTER TABLE patient ADD %I int NOT NULL', name) FROM patient); END $$",
+    "DO $$ BEGIN EXECUTE (SELECT format('ALTER TABLE patient ADD CONSTRAINT %I CHECK (false)', name) FROM patient); END $$",
     "DO $$ BEGIN RAISE 'taken by %', (SELECT name FROM patient); END $$",
     "DO $$ BEGIN ASSERT false, (SELECT name FROM patient); END $$",
     "DO $$ DECLARE n text := name FROM patient; BEGIN RAISE undefined_table USING MESSAGE = n, DETAIL = n, HINT = n, TABLE = n; END $$",
@@ -150,6 +152,7 @@ async fn no_planted_value_is_written(fleet: &Fleet, seed: u64) -> Result<()> {
         plant.bind(planter.name()).bind(sql).execute(&pool).await?;
         output += &app.expect("tenant migrate planted", 8, &["2_b.sql:1", "SQLSTATE"])?;
     }
+    ensure!(output.contains("could not create unique index \"patient_name_idx\""));
     let last = planter.planted.last().context("nothing was planted")?;
     app.expect(
         "tenant errors planted --reason rollout",

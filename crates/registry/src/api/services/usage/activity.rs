@@ -7,7 +7,7 @@ use reeve_domain::access_policy::approval::READ_ERRORS;
 use reeve_domain::backup::restore::Purpose;
 use reeve_domain::command::AuditOnly;
 use reeve_domain::group::Member;
-use reeve_domain::operation::{Executor, Task};
+use reeve_domain::operation::{Goal, StepAssignee, Task};
 use reeve_domain::values::Name;
 use reeve_domain::{Command, State, TenantId, usage};
 use reeve_proto::convert::BadField;
@@ -219,10 +219,14 @@ fn failed_load<'a>(state: &'a State, name: &str) -> Option<Subject<'a>> {
         Purpose::Undelete(former) => former,
         Purpose::Replace | Purpose::Recover { .. } => return None,
     };
-    let group = operation.steps.iter().find_map(|step| match &step.executor {
-        Executor::PrimaryOf(group) => Some(group),
-        _ => None,
-    })?;
+    let load = operation
+        .steps
+        .iter()
+        .find(|step| step.goal == Goal::LoadDatabase)?;
+    let StepAssignee::Agent(agent) = &load.addressee else {
+        return None;
+    };
+    let group = &state.group_of_agent(agent)?.name;
     let is_erased = state.erasures.values().any(|erasure| erasure.ids.contains(owner));
     (!is_erased).then_some(Subject {
         database: &operation.tenant,

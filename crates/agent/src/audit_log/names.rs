@@ -48,27 +48,49 @@ impl Names {
         work(&self.0.lock().allowlist)
     }
 
-    /// Learns the names that the lines themselves prove: PostgreSQL names an object, or DDL ends without an error.
+    /// Learns the names of DDL that ended without an error. Its session went on, or pgaudit logged it, which it does
+    /// afterwards. The catalog may no longer have those names, or not yet.
     pub(super) fn learn_from<'a>(&self, lines: impl Iterator<Item = &'a Line>) {
-        let mut running: HashMap<&str, Vec<String>> = HashMap::new();
+        let mut last: HashMap<&str, Unproven<'_>> = HashMap::new();
         for line in lines {
             let session = line.session_id.as_str();
-            match line.event() {
-                _ if line.is_error() => drop(running.remove(session)),
+            let succeeded = match line.event() {
+                _ if line.is_error() => {
+                    last.remove(session);
+                    None
+                }
                 Event::Statement(text) => {
-                    let words = sql::statements(text, true, &|_| false)
-                        .into_iter()
-                        .flat_map(proven_words);
-                    self.add(running.insert(session, words.collect()).unwrap_or_default());
+                    let statements = sql::statements(text, true, &|_| false);
+                    let next = Unproven {
+                        single: (statements.len() == 1).then_some(text),
+                        words: statements.into_iter().flat_map(proven_words).collect(),
+                        has_ended: false,
+                    };
+                    last.insert(session, next)
                 }
                 Event::Pgaudit(entry) if !entry.is_access => {
-                    self.add(entry.object.split(['.', '(']).map(|name| name.trim_matches('"')));
+                    let bare = |text: &str| text.trim().trim_end_matches(';').to_owned();
+                    if let Some(one) = last.get_mut(session) {
+                        one.has_ended |= one.single.map(bare) == Some(bare(&entry.text));
+                    }
+                    None
                 }
-                _ if line.ends_session() => self.add(running.remove(session).unwrap_or_default()),
-                _ => {}
-            }
+                _ if line.ends_session() => last.remove(session),
+                _ => None,
+            };
+            self.add(succeeded.into_iter().flat_map(|one| one.words));
         }
+        let ended = last.into_values().filter(|one| one.has_ended);
+        self.add(ended.flat_map(|one| one.words));
     }
+}
+
+/// A session's last query.
+struct Unproven<'a> {
+    /// Its text, if that is one statement.
+    single: Option<&'a str>,
+    words: Vec<String>,
+    has_ended: bool,
 }
 
 fn proven_words(statement: Statement) -> impl Iterator<Item = String> {

@@ -48,91 +48,92 @@ pub(super) fn mark_statement(setup: &Setup) -> Option<String> {
 /// Makes the marks match the channel's list, and returns warnings about what is not audited.
 ///
 /// A table that a migration has renamed or detached keeps its mark. Marks are removed only when the list has lost a
-/// name, and only at the newest version, for which the list is written.
+/// name, and only at the newest version, for which the list is written. There, a name without a table is an error.
 pub(crate) async fn settle(
     host: &Instance,
     session: &mut PgConnection,
     setup: &Setup,
     is_newest: bool,
-) -> Result<Settled, Error> {
-    let mut settled = Settled::default();
+) -> Result<Vec<String>, Error> {
     if setup.audited_tables.is_none() {
-        return Ok(settled);
+        return Ok(Vec::new());
     }
-    let mut script = vec!["SET LOCAL search_path = pg_catalog, pg_temp".to_owned()];
-    script.extend(mark_statement(setup));
+    if let Some(mark) = mark_statement(setup) {
+        run(session, &mark).await?;
+    }
     if is_newest {
-        let matched = matched(setup);
-        let list = literal(&serde_json::json!({"version": 1, "audited_tables": patterns(setup)}).to_string());
-        let applied =
-            format!("substring(obj_description(to_regclass('{LEDGER}'), 'pg_class') FROM '^[{{].*')");
-        let has_shrunk = format!(
-            "coalesce(NOT {list}::jsonb @> {applied}::jsonb, {})",
-            patterns(setup).is_empty()
+        let unmatched = format!(
+            "SELECT unnest({}) EXCEPT SELECT pattern FROM ({}) AS m",
+            array(setup),
+            matched(setup)
         );
-        let surplus = format!(
-            "SELECT objid FROM pg_shdepend WHERE refclassid = 'pg_authid'::regclass AND refobjid = to_regrole('{AUDIT_ROLE}') \
-             AND dbid = (SELECT oid FROM pg_database WHERE datname = current_database()) \
-             AND classid = 'pg_class'::regclass AND {has_shrunk} EXCEPT SELECT id FROM ({matched}) AS m"
+        let unmatched = match patterns(setup).is_empty() {
+            true => Vec::new(),
+            false => run(session, &unmatched).await?,
+        };
+        if !unmatched.is_empty() {
+            let why = format!(
+                "no table matches {} of the channel's audited tables; push with --audit-tables and the present names",
+                unmatched.join(", ")
+            );
+            return Err(Error::permanent("UNUSABLE", why));
+        }
+        run(session, &unmark_statements(setup)).await?;
+    }
+    match patterns(setup).is_empty() {
+        true => Ok(Vec::new()),
+        false => warnings(host, session).await,
+    }
+}
+
+/// Also notes the list.
+fn unmark_statements(setup: &Setup) -> String {
+    let is_empty = patterns(setup).is_empty();
+    let list = literal(&serde_json::json!({"version": 1, "audited_tables": patterns(setup)}).to_string());
+    let applied = format!("substring(obj_description(to_regclass('{LEDGER}'), 'pg_class') FROM '^[{{].*')");
+    let surplus = format!(
+        "SELECT objid FROM pg_shdepend WHERE refclassid = 'pg_authid'::regclass AND refobjid = to_regrole('{AUDIT_ROLE}') \
+         AND dbid = (SELECT oid FROM pg_database WHERE datname = current_database()) AND classid = 'pg_class'::regclass \
+         AND coalesce(NOT {list}::jsonb @> {applied}::jsonb, {is_empty}) EXCEPT SELECT id FROM ({}) AS m",
+        matched(setup)
+    );
+    let note = format!(
+        "BEGIN IF coalesce({applied} <> {list}, NOT {is_empty}) THEN COMMENT ON TABLE {LEDGER} IS {list}; END IF; END"
+    );
+    format!(
+        "{}; DO {}",
+        for_each(&surplus, &format!("REVOKE ALL ON %s FROM {AUDIT_ROLE}")),
+        literal(&note)
+    )
+}
+
+async fn warnings(host: &Instance, session: &mut PgConnection) -> Result<Vec<String>, Error> {
+    let mut warnings = Vec::new();
+    let is_loaded =
+        sqlx::query_scalar::<_, bool>("SELECT current_setting('shared_preload_libraries') ~ 'pgaudit'");
+    if !is_loaded.fetch_one(host).await? {
+        warnings.push(
+            "no read or write is audited, because this server runs without pgaudit; install it".to_owned(),
         );
-        script.push(for_each(&surplus, &format!("REVOKE ALL ON %s FROM {AUDIT_ROLE}")));
-        let is_new = format!("coalesce({applied} <> {list}, {})", !patterns(setup).is_empty());
-        let note = format!("BEGIN IF {is_new} THEN COMMENT ON TABLE {LEDGER} IS {list}; END IF; END");
-        script.push(format!("DO {}", literal(&note)));
-        script.push(format!(
-            "SELECT unnest({}) EXCEPT SELECT pattern FROM ({matched}) AS m",
-            array(setup)
+    }
+    let unseen = run(session, UNSEEN).await?;
+    if !unseen.is_empty() {
+        warnings.push(format!(
+            "pgaudit does not record what SECURITY DEFINER functions and foreign keys do to audited tables. {} may use \
+             them: {}",
+            unseen.len(),
+            unseen[..unseen.len().min(NAMED_MAX)].join(", ")
         ));
     }
-    for row in sqlx::raw_sql(tenants_own(script.join(";\n")))
-        .fetch_all(&mut *session)
-        .await?
-    {
-        settled.unmatched.push(row.try_get(0)?);
-    }
-    if !patterns(setup).is_empty() {
-        for row in sqlx::raw_sql(UNSEEN).fetch_all(session).await? {
-            settled.unseen.push(row.try_get(0)?);
-        }
-        let is_loaded = sqlx::query_scalar("SELECT current_setting('shared_preload_libraries') ~ 'pgaudit'");
-        settled.lacks_pgaudit = !is_loaded.fetch_one(host).await.unwrap_or(true);
-    }
-    Ok(settled)
+    Ok(warnings)
 }
 
-/// What is not audited, although the channel asks for it.
-#[derive(Default)]
-pub(crate) struct Settled {
-    unmatched: Vec<String>,
-    unseen: Vec<String>,
-    lacks_pgaudit: bool,
-}
-
-impl Settled {
-    pub(crate) fn missing_tables(&self) -> Option<String> {
-        let names = self.unmatched.join(", ");
-        (!names.is_empty()).then(|| {
-            format!("no table matches {names} of the channel's audited tables; push with --audit-tables and the present names")
-        })
-    }
-
-    pub(crate) fn warnings(&self) -> Vec<String> {
-        let inactive = "no read or write is audited, because this server runs without pgaudit; install it";
-        let inactive = self.lacks_pgaudit.then(|| inactive.to_owned());
-        let unseen = (!self.unseen.is_empty()).then(|| {
-            let named = self.unseen[..self.unseen.len().min(NAMED_MAX)].join(", ");
-            format!(
-                "pgaudit does not record what SECURITY DEFINER functions and foreign keys do to audited tables. {} may \
-                 use them: {named}",
-                self.unseen.len()
-            )
-        });
-        self.missing_tables()
-            .into_iter()
-            .chain(inactive)
-            .chain(unseen)
-            .collect()
-    }
+/// Runs SQL in one transaction, and returns the first column of its rows.
+async fn run(session: &mut PgConnection, sql: &str) -> Result<Vec<String>, Error> {
+    let script = tenants_own(format!("SET LOCAL search_path = pg_catalog, pg_temp; {sql}"));
+    let rows = sqlx::raw_sql(script).fetch_all(session).await;
+    let rows = rows.map_err(|error| Error::from(error).of("marking the audited tables"))?;
+    Ok(rows.iter().map(|row| row.try_get(0)).collect::<Result<_, _>>()?)
 }
 
 fn patterns(setup: &Setup) -> &[String] {

@@ -106,8 +106,8 @@ impl Migrator<'_> {
         let (host, channel) = (self.context.host, self.channel);
         let is_newest = self.order.target_version as usize == channel.versions.len();
         let warnings = match audited_tables::settle(host, self.session(), &channel.setup, is_newest).await {
-            Ok(audited) => audited.warnings(),
-            Err(error) if self.lines.is_empty() => return Err(error.of("marking the audited tables")),
+            Ok(warnings) => warnings,
+            Err(error) if self.order.current_version == self.order.target_version => return Err(error),
             // The new version must be reported first. The next attempt only marks the tables.
             Err(_) => return self.report(false).await,
         };

@@ -123,11 +123,7 @@ async fn apply_versions(
     let mut progress = apply_unversioned(&mut runner, &ledger, repeatables, is_newest).await?;
     progress.applied += pending.len();
     privileges::grant(session, &channel.setup).await?;
-    let audited = audited_tables::settle(context.host, session, &channel.setup, is_newest).await?;
-    if let Some(why) = audited.missing_tables() {
-        return Err(Error::permanent("UNUSABLE", why));
-    }
-    progress.warnings = audited.warnings();
+    progress.warnings = audited_tables::settle(context.host, session, &channel.setup, is_newest).await?;
     Ok(Some(progress))
 }
 

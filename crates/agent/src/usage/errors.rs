@@ -68,7 +68,7 @@ fn read(path: &Path, tenant: &TenantId) -> io::Result<(Option<i64>, Vec<Database
             first_ms.get_or_insert(line.time_ms);
             // A client that has not logged in may claim any name.
             let owner = tenant_of(&line.user).or_else(|| tenant_of(&line.dbname));
-            if line.is_error()
+            if is_failure(&line)
                 && !line.is_logging_in()
                 && is_reeves_role(&line.user)
                 && owner.as_ref() == Some(tenant)
@@ -80,6 +80,16 @@ fn read(path: &Path, tenant: &TenantId) -> io::Result<(Option<i64>, Vec<Database
         bytes.clear();
     }
     Ok((first_ms, errors))
+}
+
+/// Leaves out what every load causes: its probes of large objects, Reeve's own schema, and the end of its sessions.
+fn is_failure(line: &Line) -> bool {
+    let expected = [
+        "permission denied for function lo_",
+        "schema \"_reeve\" already exists",
+        "terminating connection due to admin",
+    ];
+    line.is_error() && !expected.iter().any(|start| line.message.starts_with(start))
 }
 
 fn to_wire(line: Line) -> DatabaseError {

@@ -344,6 +344,16 @@ async fn people_are_recorded(audited: &mut Audited, pgaudit: bool) {
     assert_eq!(actions, expected[..5 + usize::from(pgaudit)]);
     assert_eq!(audited.problems().await, [""; 0]);
 
+    if pgaudit {
+        for sql in ["BEGIN", "CREATE TABLE uncommitted_table (uncommitted_column int)"] {
+            run(&mut admin, sql).await.unwrap();
+        }
+        let created = "ddl|CREATE TABLE|CREATE TABLE uncommitted_table (uncommitted_column int)";
+        assert_eq!(audited.summary().await, ["statement|BEGIN|BEGIN", created]);
+        run(&mut admin, "ROLLBACK").await.unwrap();
+        audited.records().await;
+    }
+
     let mut person = audited.log_in(&role, "Hidden").await.unwrap();
     run(&mut person, "RESET ALL; SET standard_conforming_strings = off")
         .await

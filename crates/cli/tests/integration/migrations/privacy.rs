@@ -238,7 +238,7 @@ async fn a_rollout_names_its_person_and_what_cascade_dropped(fleet: &Fleet) -> R
 async fn reads_and_writes_are_audited(fleet: &Fleet) -> Result<()> {
     let first = "CREATE TABLE \"Patient\" (id int, name text) PARTITION BY LIST (id);
         CREATE TABLE others PARTITION OF \"Patient\" DEFAULT;
-        CREATE VIEW names AS SELECT name FROM \"Patient\"; CREATE TABLE ward (id int);
+        CREATE VIEW names AS SELECT name FROM \"Patient\"; CREATE TABLE ward (id int); CREATE TABLE \"Đơn\" ();
         CREATE FUNCTION unseen() RETURNS bigint SECURITY DEFINER LANGUAGE sql AS 'SELECT count(*) FROM \"Patient\"';";
     let app = Channel::new(fleet, "audited", &[("1_a.sql", first)]).await?;
     let create =
@@ -249,7 +249,7 @@ async fn reads_and_writes_are_audited(fleet: &Fleet) -> Result<()> {
         &[],
         "--audit-tables public.patient",
         0,
-        &["1 may use them: function unseen()"],
+        &["1 may use them: function public.unseen()"],
     )?;
     app.expect(
         "compliance report audited",
@@ -298,10 +298,11 @@ async fn reads_and_writes_are_audited(fleet: &Fleet) -> Result<()> {
     .await?;
     let rename = "ALTER TABLE \"Patient\" RENAME TO person; CREATE VIEW patient AS TABLE person;";
     app.push_with(&[("2_b.sql", rename)], "", 8, &["no table matches"])?;
-    app.roll_out(&[], "--no-trial", 0, &[])?;
+    app.push_with(&[], "--no-trial", 0, &[])?;
+    app.expect("tenant migrate audited", 8, &["no table matches public.patient"])?;
     app.expect_sql("audited", marked, "others person").await?;
-    app.roll_out(&[], "--audit-tables ward", 0, &[])?;
-    app.expect_sql("audited", marked, "ward").await?;
+    app.roll_out(&[], "--audit-tables ward,Đơn", 0, &[])?;
+    app.expect_sql("audited", marked, "ward Đơn").await?;
     app.sql("audited", "REVOKE ALL ON ward FROM ctl_audit").await?;
     app.eventually("audit search --action tampering", |found| {
         matches!(events(found), [one] if one["detail"].to_string().contains("which tables are audited"))

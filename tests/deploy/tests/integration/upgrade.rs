@@ -232,13 +232,15 @@ fn upgrade(site: &Site<'_>, load: &Load, nodes: &mut [Service], agent: &mut Serv
     })?;
     site.create_tenant("by-the-old-agent")?;
 
+    // A scan changes its tenant's etag, so scanning the load's tenant could refuse the load's next change.
+    site.create_tenant("idle")?;
     // The signal of `systemctl restart`. It leaves PostgreSQL running.
     let data_dir = site.dir.join("db/postgres");
     let before = postmaster(&data_dir)?;
     agent.end(Signal::USR1)?;
     site.install("db", &program("reeve-agent")?)?;
     agent.respawn()?;
-    wait("the new agent", || site.current("isolation scan before"))?;
+    wait("the new agent", || site.current("isolation scan idle"))?;
     load.wait_progress()?;
     ensure!(postmaster(&data_dir)? == before, "PostgreSQL was restarted");
     Ok(())

@@ -137,7 +137,7 @@ impl Name {
             || (self.ends_with(&["code"]) && is_classified && !self.is_personal())
     }
 
-    /// A number or a text that names somebody or something, and measures nothing.
+    /// A number or a text that identifies a person or a thing, and measures nothing.
     pub(super) fn is_identifier(&self) -> bool {
         self.has(&IDENTIFIERS)
             || self.ends_with(&["number", "no", "code", "key"]) && !self.has(&["value"])

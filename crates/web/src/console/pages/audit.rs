@@ -34,7 +34,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
     ];
     let filters = form::filters("/audit", &fields, &visit.t("Search"));
     let mut body = vec![filters, markup::block("card", found)];
-    // Whoever may not read the status has been told so by the search.
+    // The search has already shown the refusal to a caller who may not read the status.
     body.extend(stores(visit).await.ok());
     Ok(Page {
         refresh_ms: 15_000,

@@ -1,16 +1,17 @@
-//! `reeve webhook`: subscribes URLs to lifecycle events, and lists, tests, replays and removes them.
+//! `reeve webhook`: subscribes URLs to lifecycle events, and lists, changes, tests, replays and removes them.
 
-use std::path::PathBuf;
+use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::{ArgGroup, Args, Subcommand};
 use reeve_client::v1;
 use serde::Serialize;
 
 use crate::args::dry_run::{self, DryRunArgs};
+use crate::args::sink::CredentialArgs;
 use crate::args::timestamp::TimeArg;
 use crate::failure::{Exit, Failure};
 use crate::output::{Freshness, Page, Show, col, cut, lines, table, time, to_the_second, wide};
-use crate::session::Session;
+use crate::session::{self, Session};
 
 #[derive(Debug, Args)]
 pub struct WebhookArgs {
@@ -28,6 +29,12 @@ enum Verb {
     /// List webhooks and the state of their deliveries
     #[command(after_help = "Examples:\n  reeve webhook ls\n  reeve webhook ls -o wide")]
     Ls,
+    /// Change a webhook's URL, event types or credentials, or rotate its secret; it keeps its position
+    #[command(
+        alias = "edit",
+        after_help = "Examples:\n  reeve webhook set billing --url https://billing.example.com/v2/reeve\n  reeve webhook set billing --client-cert reeve.crt --client-key reeve.key\n  reeve webhook set billing --rotate-secret --overlap 2h"
+    )]
+    Set(Set),
     /// Remove a webhook; its undelivered events are not sent
     #[command(after_help = "Examples:\n  reeve webhook rm billing")]
     Rm(Named),
@@ -51,9 +58,48 @@ struct Add {
     /// The event types to send, such as tenant.created; all by default
     #[arg(long = "event", value_delimiter = ',', value_name = "TYPES")]
     event_types: Vec<String>,
-    /// A PEM file with the CAs to trust instead of the public ones
-    #[arg(long, value_name = "FILE")]
-    ca_file: Option<PathBuf>,
+    #[command(flatten)]
+    credentials: CredentialArgs,
+}
+
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("change").required(true).multiple(true).args([
+    "url", "event_types", "all_events", "ca_pem", "client_cert_pem", "bearer_token", "no_credentials", "rotate_secret",
+    "take_over",
+]))]
+struct Set {
+    #[command(flatten)]
+    webhook: Named,
+    /// Where to post the events, including those that are pending
+    #[arg(long, value_name = "URL", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    url: Option<String>,
+    /// Replace the event types to send
+    #[arg(long = "event", value_delimiter = ',', value_name = "TYPES")]
+    event_types: Vec<String>,
+    /// Send all event types
+    #[arg(long, conflicts_with = "event_types")]
+    all_events: bool,
+    #[command(flatten)]
+    credentials: CredentialArgs,
+    /// Remove the stored CA, client certificate and token, except those that are given again
+    #[arg(long)]
+    no_credentials: bool,
+    /// Make a new signing secret, and print it once
+    #[arg(long)]
+    rotate_secret: bool,
+    /// How long the former secret also signs each request, up to 30d [default: 24h]
+    #[arg(long, value_name = "DURATION", requires = "rotate_secret", value_parser = overlap)]
+    overlap: Option<Duration>,
+    /// Become its creator: it then gets the events that you may see
+    #[arg(long)]
+    take_over: bool,
+}
+
+fn overlap(text: &str) -> Result<Duration, String> {
+    match text.trim() {
+        "0" => Ok(Duration::ZERO),
+        text => session::duration(text),
+    }
 }
 
 #[derive(Debug, Args)]
@@ -77,6 +123,7 @@ pub async fn run(args: WebhookArgs, session: &Session) -> Result<(), Failure> {
     match args.verb {
         Verb::Add(args) => add(args, session).await,
         Verb::Ls => list(session).await,
+        Verb::Set(args) => set(args, session).await,
         Verb::Rm(args) => remove(args, session).await,
         Verb::Test(args) => test(args, session).await,
         Verb::Replay(args) => replay(args, session).await,
@@ -85,12 +132,15 @@ pub async fn run(args: WebhookArgs, session: &Session) -> Result<(), Failure> {
 
 async fn add(args: Add, session: &Session) -> Result<(), Failure> {
     let Named { name, trial } = args.webhook;
+    let mut credentials = args.credentials.read(None)?.unwrap_or_default();
     let request = session.ask(v1::CreateWebhookRequest {
         request_id: session.request_id(),
         name,
         url: args.url,
         event_types: args.event_types,
-        ca_pem: args.ca_file.map(read_ca).transpose()?.unwrap_or_default(),
+        // A registry of release 0.2 knows only this field.
+        ca_pem: std::mem::take(&mut credentials.ca_pem),
+        credentials: Some(credentials).filter(|rest| *rest != v1::SinkCredentials::default()),
         validate_only: trial.dry_run,
     });
     let created = session
@@ -111,13 +161,50 @@ async fn add(args: Add, session: &Session) -> Result<(), Failure> {
     })
 }
 
-fn read_ca(path: PathBuf) -> Result<String, Failure> {
-    let unusable = |why: String| Failure::usage(format!("--ca-file {} cannot be used", path.display()), why);
-    let pem = std::fs::read_to_string(&path).map_err(|error| unusable(error.to_string()))?;
-    match pem.trim().is_empty() {
-        true => Err(unusable("it is empty".to_owned())),
-        false => Ok(pem),
+async fn set(args: Set, session: &Session) -> Result<(), Failure> {
+    let Named { name, trial } = args.webhook;
+    let request = session.ask(v1::UpdateWebhookRequest {
+        request_id: session.request_id(),
+        name,
+        url: args.url.unwrap_or_default(),
+        event_types: args.event_types,
+        all_event_types: args.all_events,
+        credentials: args.credentials.read(None)?,
+        clear_credentials: args.no_credentials,
+        rotate_secret: args.rotate_secret,
+        overlap: args.overlap.map(reeve_proto::convert::time::duration),
+        take_over: args.take_over,
+        validate_only: trial.dry_run,
+    });
+    let updated = session
+        .api()?
+        .webhooks()
+        .update_webhook(request)
+        .await?
+        .into_inner();
+    let details = Webhook::from(updated.webhook.unwrap_or_default());
+    if trial.dry_run {
+        let would = format!(
+            "webhook {} would be changed, and post to {}",
+            details.name, details.origin
+        );
+        return dry_run::tell(session, would, details);
     }
+    if !args.rotate_secret {
+        return session.print(&details);
+    }
+    session.say("this is the new signing secret; it is not shown again");
+    session.say(&match details.overlap_end_time.as_str() {
+        "" => "the former secret signs no further request".to_owned(),
+        end => format!(
+            "the former secret also signs each request until {}",
+            to_the_second(end)
+        ),
+    });
+    session.print(&NewWebhook {
+        secret: updated.secret_key,
+        details,
+    })
 }
 
 async fn list(session: &Session) -> Result<(), Failure> {
@@ -271,6 +358,8 @@ struct Webhook {
     error: String,
     creator: String,
     create_time: String,
+    credential_kinds: Vec<String>,
+    overlap_end_time: String,
 }
 
 impl From<v1::Webhook> for Webhook {
@@ -291,7 +380,16 @@ impl From<v1::Webhook> for Webhook {
             error: hook.error,
             creator: hook.creator,
             create_time: time(hook.create_time),
+            credential_kinds: hook.credential_kinds,
+            overlap_end_time: time(hook.overlap_end_time),
         }
+    }
+}
+
+/// The result of `set`, unless it makes a secret.
+impl Show for Webhook {
+    fn page(&self) -> Page {
+        Page::from(format!("webhook {} was changed, and posts to {}", self.name, self.origin).as_str())
     }
 }
 
@@ -338,6 +436,7 @@ impl Show for Webhooks {
                     false => hook.event_types.join(","),
                 },
                 hook.creator.clone(),
+                hook.credential_kinds.join(","),
             ]
         };
         let head = [
@@ -350,6 +449,7 @@ impl Show for Webhooks {
             cut("ERROR"),
             wide("EVENTS"),
             wide("CREATOR"),
+            wide("CREDENTIALS"),
         ];
         table(head, self.webhooks.iter().map(row))
     }

@@ -15,6 +15,8 @@ pub const LOOPBACK: &str = "loopback";
 pub const RULES_MAX: usize = 200;
 /// The longest URL.
 pub const URL_BYTES_MAX: usize = 2_000;
+/// The most NATS servers in one URL.
+pub const SERVERS_MAX: usize = 16;
 
 /// Each scheme with its default port.
 const SCHEMES: [(&str, u16); 4] = [("https", 443), ("http", 80), ("nats", 4222), ("tls", 4222)];
@@ -55,7 +57,16 @@ impl AllowedHosts {
 
     /// Parses a URL, and refuses it unless a rule allows its host and port. The error never repeats the path.
     pub fn check(&self, url: &str) -> Result<Destination, String> {
-        let to = Destination::parse(url)?;
+        self.allow(Destination::parse(url)?)
+    }
+
+    /// Like [`AllowedHosts::check`], for a URL that may list several NATS servers. Each must be allowed.
+    pub fn check_all(&self, url: &str) -> Result<Vec<Destination>, String> {
+        let servers = Destination::parse_all(url)?;
+        servers.into_iter().map(|to| self.allow(to)).collect()
+    }
+
+    fn allow(&self, to: Destination) -> Result<Destination, String> {
         match self.0.iter().any(|rule| allows(rule, &to)) {
             true => Ok(to),
             false => Err(format!(
@@ -164,6 +175,33 @@ impl Destination {
             return Err("plain http is allowed on loopback only; use https".to_owned());
         }
         Ok(to)
+    }
+
+    /// Parses a URL that may list several NATS servers, such as `tls://a:4222,b:4222/subject`. Each server gets the
+    /// path, and may repeat the scheme, as in `NATS_URL`. The result is never empty.
+    pub fn parse_all(url: &str) -> Result<Vec<Destination>, String> {
+        let url = url.trim();
+        let (scheme, rest) = url.split_once("://").unwrap_or_default();
+        let scheme = scheme.to_ascii_lowercase();
+        if !matches!(scheme.as_str(), "nats" | "tls") || url.len() > URL_BYTES_MAX {
+            return Ok(vec![Destination::parse(url)?]);
+        }
+        let rest = rest.replace(", ", ",").replace(&format!(",{scheme}://"), ",");
+        if rest.contains("://") {
+            return Err("all servers need the same scheme, as in tls://a:4222,b:4222/subject".to_owned());
+        }
+        let (list, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
+        let mut servers = Vec::new();
+        for server in list.split(',') {
+            let to = Destination::parse(&format!("{scheme}://{server}{path}"))?;
+            if !servers.contains(&to) {
+                servers.push(to);
+            }
+        }
+        match servers.len() <= SERVERS_MAX {
+            true => Ok(servers),
+            false => Err(format!("a URL lists at most {SERVERS_MAX} servers")),
+        }
     }
 
     pub fn is_http(&self) -> bool {
@@ -329,6 +367,39 @@ mod tests {
             (long.as_str(), "at most"),
         ] {
             let error = hosts.check(url).unwrap_err();
+            assert!(error.contains(why), "{url}: {error}");
+        }
+    }
+
+    #[test]
+    fn each_nats_server_of_a_url_must_be_allowed() {
+        let hosts = AllowedHosts::from_rules(["a.example", "b.example:7", "[::1]"]);
+        for url in [
+            "tls://a.example,b.example:7,[::1]/ehr",
+            "TLS://A.example:4222, tls://b.example:7,[::1],a.example/ehr",
+        ] {
+            let urls: Vec<String> = hosts
+                .check_all(url)
+                .unwrap()
+                .iter()
+                .map(Destination::url)
+                .collect();
+            assert_eq!(
+                urls,
+                ["tls://a.example/ehr", "tls://b.example:7/ehr", "tls://[::1]/ehr"]
+            );
+        }
+        assert_eq!(hosts.check_all("https://a.example/x,y").unwrap().len(), 1);
+        for (url, why) in [
+            (
+                "tls://a.example,b.example/ehr",
+                "b.example:4222 is not an allowed host",
+            ),
+            ("tls://a.example,nats://b.example:7/ehr", "same scheme"),
+            ("tls://a.example,/ehr", "DNS name"),
+            ("https://a.example,a.example/", "DNS name"),
+        ] {
+            let error = hosts.check_all(url).unwrap_err();
             assert!(error.contains(why), "{url}: {error}");
         }
     }

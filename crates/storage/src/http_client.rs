@@ -41,6 +41,11 @@ pub(crate) fn builder_trusting(
         .map_err(|error| error.to_string())?
         .with_root_certificates(roots)
         .with_no_client_auth();
+    Ok(builder_with_tls(server, tls, timeout).read_timeout(timeout))
+}
+
+/// `timeout` limits only the time to connect.
+pub(crate) fn builder_with_tls(server: &Url, tls: ClientConfig, timeout: Duration) -> ClientBuilder {
     let builder = Client::builder()
         .tls_backend_preconfigured(tls)
         .user_agent(concat!("reeve/", env!("CARGO_PKG_VERSION")))
@@ -48,13 +53,12 @@ pub(crate) fn builder_trusting(
         .http1_only()
         // Requests are rare, and a connection that a firewall has dropped meanwhile would cost a timeout.
         .pool_max_idle_per_host(0)
-        .connect_timeout(timeout)
-        .read_timeout(timeout);
+        .connect_timeout(timeout);
     // Plain HTTP is allowed on loopback because it does not leave the machine. Through a proxy it would.
-    Ok(match server.scheme() == "http" && is_loopback(server.host()) {
+    match server.scheme() == "http" && is_loopback(server.host()) {
         true => builder.no_proxy(),
         false => builder,
-    })
+    }
 }
 
 /// Whether a host is this machine.
@@ -110,7 +114,7 @@ impl RequestError {
 }
 
 /// Like `Error::source`, which skips the error that an `io::Error` wraps.
-fn cause_of<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a (dyn Error + 'static)> {
+pub(crate) fn cause_of<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a (dyn Error + 'static)> {
     match error.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {
         Some(wrapped) => Some(wrapped),
         None => error.source(),

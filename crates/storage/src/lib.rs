@@ -1,6 +1,6 @@
 //! Atomic file writes, encryption envelopes, and the object store (a folder or S3).
 //!
-//! `store`, `http_client` and `webhook` need the feature `object-store`, so that the client does not link an HTTP client.
+//! `store`, `http_client`, `sink_tls` and `webhook` need the feature `object-store`, so that the client does not link an HTTP client.
 //! `backup`, the format of tenants' backups, needs the feature of that name.
 
 #[cfg(feature = "backup")]
@@ -9,6 +9,8 @@ pub mod envelope;
 pub mod files;
 #[cfg(feature = "object-store")]
 pub mod http_client;
+#[cfg(feature = "object-store")]
+pub mod sink_tls;
 #[cfg(feature = "object-store")]
 pub mod store;
 #[cfg(feature = "object-store")]

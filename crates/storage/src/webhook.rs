@@ -3,6 +3,10 @@
 //! The caller checks the URL against the allowed hosts. An [`Endpoint`] then connects to that host and to no other: it
 //! uses no proxy, follows no redirect, and refuses a name that resolves to a loopback or link-local address.
 
+#[cfg(test)]
+mod tls_tests;
+
+use std::fmt;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -13,14 +17,18 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
-use reqwest::header::{CONTENT_TYPE, RETRY_AFTER};
+use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, DATE, HeaderMap, HeaderValue, RETRY_AFTER};
 use reqwest::{Client, StatusCode};
 use url::Url;
 use zeroize::Zeroizing;
 
 use crate::http_client::{self, RequestError};
+use crate::sink_tls::Tls;
 
 const SECRET_PREFIX: &str = "whsec_";
+/// A request gets its timeout once more for each of these in its body, since a large event cannot be split.
+const BYTES_PER_TIMEOUT: usize = 1 << 20;
+const TIMEOUTS_MAX: usize = 10;
 
 /// A signing secret in its text form: `whsec_` and the key in Base64.
 pub fn secret_text(key: &[u8]) -> Zeroizing<String> {
@@ -33,7 +41,7 @@ pub fn secret_key(secret: &str) -> Option<Zeroizing<Vec<u8>>> {
     STANDARD.decode(encoded).ok().map(Zeroizing::new)
 }
 
-/// The value of the header `webhook-signature`. `timestamp` is in seconds since 1970.
+/// One signature in the header `webhook-signature`. `timestamp` is in seconds since 1970.
 pub fn sign(key: &[u8], id: &str, timestamp: u64, body: &[u8]) -> String {
     let mut mac = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, key));
     mac.update(format!("{id}.{timestamp}.").as_bytes());
@@ -41,17 +49,21 @@ pub fn sign(key: &[u8], id: &str, timestamp: u64, body: &[u8]) -> String {
     format!("v1,{}", STANDARD.encode(mac.sign().as_ref()))
 }
 
-/// Why a message was not accepted. It never repeats the URL's path or the response's body.
+/// Why a message was not accepted. It never repeats a credential, the URL's path or the response's body.
+#[derive(Debug)]
+pub struct PostError {
+    pub failure: Failure,
+    /// The pause that the response asks for.
+    pub retry_after: Option<Duration>,
+    advice: Option<&'static str>,
+}
+
 #[derive(Debug, thiserror::Error)]
-pub enum PostError {
+pub enum Failure {
     #[error(transparent)]
     Request(RequestError),
-    #[error("the endpoint responded with {status}{}", redirect_note(.status))]
-    Status {
-        status: StatusCode,
-        /// The header `Retry-After`, if it is in seconds.
-        retry_after: Option<Duration>,
-    },
+    #[error("the endpoint responded with {0}{note}", note = redirect_note(.0))]
+    Status(StatusCode),
 }
 
 fn redirect_note(status: &StatusCode) -> &'static str {
@@ -61,56 +73,141 @@ fn redirect_note(status: &StatusCode) -> &'static str {
     }
 }
 
+impl fmt::Display for PostError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.advice {
+            Some(advice) => write!(f, "{}; {advice}", self.failure),
+            None => write!(f, "{}", self.failure),
+        }
+    }
+}
+
+impl std::error::Error for PostError {}
+
+/// How an endpoint and its sender authenticate each other. Each field may be empty.
+#[derive(Clone, Copy, Default)]
+pub struct Credentials<'a> {
+    /// Empty: the public CAs and this host's.
+    pub ca_pem: &'a str,
+    /// A client certificate, its chain and its key.
+    pub identity_pem: &'a str,
+    pub bearer_token: &'a str,
+}
+
 /// One URL that receives signed messages. Clones share their connections.
 #[derive(Clone)]
 pub struct Endpoint {
     url: Url,
     client: Client,
+    tls: Tls,
+    authorization: Option<HeaderValue>,
+    timeout: Duration,
 }
 
 impl Endpoint {
-    /// `url` is in the normal form that the check of allowed hosts returns. An empty `ca_pem` trusts the public CAs.
-    /// `timeout` limits each request as a whole.
-    pub fn new(url: &str, ca_pem: &str, timeout: Duration) -> Result<Endpoint, String> {
+    /// `url` is in the normal form that the check of allowed hosts returns. `timeout` limits each request of up to 1 MiB
+    /// as a whole.
+    pub fn new(url: &str, credentials: Credentials<'_>, timeout: Duration) -> Result<Endpoint, String> {
         let url = Url::parse(url).map_err(|error| format!("the URL is not valid: {error}"))?;
-        let client = http_client::builder_with_pem(&url, ca_pem, timeout)?
+        let tls = Tls::new(credentials.ca_pem, credentials.identity_pem)?;
+        let authorization = match credentials.bearer_token {
+            "" => None,
+            token => Some(bearer(token).ok_or("the bearer token is not valid")?),
+        };
+        let client = http_client::builder_with_tls(&url, tls.config(), timeout)
             .no_proxy()
             .dns_resolver(Arc::new(CheckedResolver))
-            .timeout(timeout)
             .pool_max_idle_per_host(8)
             .pool_idle_timeout(Duration::from_secs(2))
             .build()
             .map_err(|error| error.to_string())?;
-        Ok(Endpoint { url, client })
+        Ok(Endpoint {
+            url,
+            client,
+            tls,
+            authorization,
+            timeout,
+        })
     }
 
-    /// Signs and sends one message. Only a 2xx status is a success.
-    pub async fn post(&self, key: &[u8], id: &str, content_type: &str, body: Bytes) -> Result<(), PostError> {
+    /// Signs one message with each key, and sends it. Only a 2xx status is a success.
+    pub async fn post(
+        &self,
+        keys: &[&[u8]],
+        id: &str,
+        content_type: &str,
+        body: Bytes,
+    ) -> Result<(), PostError> {
         let timestamp = SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default()
             .as_secs();
-        let request = self
+        let signatures: Vec<String> = keys.iter().map(|key| sign(key, id, timestamp, &body)).collect();
+        let timeouts = (1 + body.len() / BYTES_PER_TIMEOUT).min(TIMEOUTS_MAX);
+        let mut request = self
             .client
             .post(self.url.clone())
+            .timeout(self.timeout * timeouts as u32)
             .header(CONTENT_TYPE, content_type)
             .header("webhook-id", id)
             .header("webhook-timestamp", timestamp)
-            .header("webhook-signature", sign(key, id, timestamp, &body))
+            .header("webhook-signature", signatures.join(" "))
             .body(body);
-        let sent = request.send().await;
-        let response = sent.map_err(|error| PostError::Request(RequestError::new(&self.url, &error)))?;
+        if let Some(authorization) = &self.authorization {
+            request = request.header(AUTHORIZATION, authorization);
+        }
+        let response = request.send().await.map_err(|error| self.no_response(&error))?;
         let status = response.status();
         if status.is_success() {
             return Ok(());
         }
-        let header = response.headers().get(RETRY_AFTER);
-        let seconds = header.and_then(|value| value.to_str().ok()?.parse().ok());
-        Err(PostError::Status {
-            status,
-            retry_after: seconds.map(Duration::from_secs),
+        let advice = match status.as_u16() {
+            401 if self.authorization.is_some() => Some("check the bearer token and the signing secret"),
+            401 => Some("check the signing secret, or give a token with --bearer-token-file"),
+            // nginx completes the handshake, and then answers 400, 495 or 496.
+            400 | 403 | 495 | 496 => self.tls.client_certificate_advice(),
+            _ => None,
+        };
+        Err(PostError {
+            failure: Failure::Status(status),
+            retry_after: retry_after(response.headers(), SystemTime::now()),
+            advice,
         })
     }
+
+    fn no_response(&self, error: &reqwest::Error) -> PostError {
+        let failure = RequestError::new(&self.url, error);
+        let advice = match failure {
+            RequestError::Interrupted { .. } => self.tls.client_certificate_advice(),
+            _ => None,
+        };
+        PostError {
+            failure: Failure::Request(failure),
+            retry_after: None,
+            advice: self.tls.advice(error).or(advice),
+        }
+    }
+}
+
+/// The header `Authorization` for a token. `None` if a header cannot hold the token.
+pub fn bearer(token: &str) -> Option<HeaderValue> {
+    let mut header = HeaderValue::from_str(&Zeroizing::new(format!("Bearer {token}"))).ok()?;
+    header.set_sensitive(true);
+    Some(header)
+}
+
+/// The pause that a response asks for, in seconds or as a date. A date counts from the response's own `Date`, since the
+/// server's clock may differ.
+pub fn retry_after(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
+    let value = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
+    if let Ok(seconds) = value.parse::<f64>() {
+        return (seconds >= 0.0).then(|| Duration::from_secs_f64(seconds.min(u32::MAX.into())));
+    }
+    let date = headers
+        .get(DATE)
+        .and_then(|date| httpdate::parse_http_date(date.to_str().ok()?).ok());
+    let until = httpdate::parse_http_date(value).ok()?;
+    Some(until.duration_since(date.unwrap_or(now)).unwrap_or_default())
 }
 
 /// The addresses of an allowed host that may be connected to. An IP address, which an admin allowed as such, is its own.
@@ -175,6 +272,38 @@ mod tests {
             "v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE="
         );
         assert!(secret_key("AAAA").is_none());
+    }
+
+    #[test]
+    fn retry_after_is_read_as_seconds_and_as_a_date() {
+        let now = httpdate::parse_http_date("Sun, 06 Nov 1994 08:49:00 GMT").unwrap();
+        for (value, date, seconds) in [
+            ("120", None, Some(120)),
+            ("1.5", None, Some(1)),
+            ("99999999999999999999999", None, Some(u64::from(u32::MAX))),
+            ("Sun, 06 Nov 1994 08:49:37 GMT", None, Some(37)),
+            ("Sunday, 06-Nov-94 08:49:37 GMT", None, Some(37)),
+            ("Sun Nov  6 08:49:37 1994", None, Some(37)),
+            ("Sun, 06 Nov 1994 08:00:00 GMT", None, Some(0)),
+            // The server's clock is an hour ahead.
+            (
+                "Sun, 06 Nov 1994 09:49:37 GMT",
+                Some("Sun, 06 Nov 1994 09:49:30 GMT"),
+                Some(7),
+            ),
+            ("-1", None, None),
+            ("soon", None, None),
+            ("", None, None),
+        ] {
+            let mut headers = HeaderMap::new();
+            headers.insert(RETRY_AFTER, value.parse().unwrap());
+            headers.extend(date.map(|date: &str| (DATE, date.parse::<HeaderValue>().unwrap())));
+            assert_eq!(
+                retry_after(&headers, now).map(|pause| pause.as_secs()),
+                seconds,
+                "{value}"
+            );
+        }
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Servers and helpers that the tests of several crates share.
 
+pub mod https;
 pub mod key_services;
 pub mod s3;
 

@@ -9,4 +9,5 @@ pub(crate) mod locks;
 pub(crate) mod question;
 pub(crate) mod reason;
 pub(crate) mod scheduling;
+pub(crate) mod sink;
 pub(crate) mod timestamp;

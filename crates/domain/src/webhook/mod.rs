@@ -9,6 +9,7 @@
 pub mod delivery;
 pub(crate) mod detect;
 pub mod event;
+mod update;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,6 +26,7 @@ use crate::state::{Change, State};
 use crate::values::Name;
 use delivery::Progress;
 use event::{EventLog, EventType};
+pub use update::{Rotation, Update};
 
 /// The most webhooks.
 pub const WEBHOOKS_MAX: usize = 32;
@@ -58,6 +60,12 @@ pub struct Webhook {
     pub replay_after: u64,
     /// As the leader last committed it.
     pub progress: Progress,
+    /// The last rotation of its secret.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rotation: Option<Rotation>,
+    /// When `creator` took it over, or last changed its URL.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub taken_over: Option<Stamp>,
 }
 
 /// What a webhook's creator chose.
@@ -70,7 +78,7 @@ pub struct Spec {
     /// Encrypted, because its path may hold a key.
     pub url: Sealed,
     pub secret: Sealed,
-    /// Empty: the public CAs.
+    /// Empty: the public CAs and the host's.
     pub ca_pem: String,
     /// Empty: all, including those of later releases.
     pub types: BTreeSet<EventType>,
@@ -78,6 +86,11 @@ pub struct Spec {
     pub source: String,
     pub groups: Vec<String>,
     pub single_sign_on: bool,
+    /// A certificate chain and its private key, in PEM.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub client_certificate: Option<Sealed>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bearer_token: Option<Sealed>,
 }
 
 /// The commands of this module.
@@ -100,6 +113,7 @@ pub enum Order {
     },
     /// From the leader, about once a minute.
     Report(Report),
+    Update(Box<Update>),
 }
 
 /// How far a webhook's deliveries are.
@@ -113,7 +127,7 @@ pub struct Report {
     pub progress: Progress,
 }
 
-/// What a webhook's URL or secret is bound to.
+/// What a webhook's URL, secret or credential is bound to.
 pub fn aad(name: &Name, part: &str) -> String {
     format!("webhook/{name}/{part}")
 }
@@ -141,13 +155,13 @@ impl Webhook {
         let known = state.principals.get(&self.creator);
         // The name may have been given out again, after a revocation or to a new token.
         let renewed = |known: &Principal| if is_token { Some(known.created) } else { known.anew };
-        let is_same = |known: &&Principal| renewed(known) <= Some(self.created);
+        let is_same = |known: &&Principal| renewed(known) <= self.taken_over.or(Some(self.created));
         let valid = known
             .filter(is_same)
             .filter(|known| !known.revoked && !has_expired);
         valid.ok_or_else(|| {
-            "its creator's access has ended; add another webhook, replay that, and then remove this one"
-                .to_owned()
+            let name = &self.spec.name;
+            format!("its creator's access has ended; an admin can run: reeve webhook set {name} --take-over")
         })
     }
 }
@@ -164,6 +178,10 @@ impl Order {
             Order::Create(spec) => {
                 let change = changed(&spec.name);
                 create(state, at, actor, *spec).map(|()| change)
+            }
+            Order::Update(update) => {
+                let change = changed(&update.name);
+                update.apply(state, at, actor).map(|()| change)
             }
             Order::Remove(name) => {
                 owned(state, actor, &name)?;
@@ -206,6 +224,7 @@ impl Order {
                 ("allowed_host.change", all.join(" "))
             }
             Order::Create(spec) => ("webhook.create", spec.origin.clone()),
+            Order::Update(update) => ("webhook.update", update.summary()),
             Order::Remove(_) => ("webhook.remove", String::new()),
             Order::Test(_) => ("webhook.test", String::new()),
             Order::Replay { since, .. } => ("webhook.replay", format!("since {}", since.rfc3339())),
@@ -243,6 +262,8 @@ fn create(state: &mut State, at: Stamp, actor: &str, spec: Spec) -> Result<(), R
             scanned: state.webhooks.log.last(),
             ..Progress::default()
         },
+        rotation: None,
+        taken_over: None,
     };
     state.webhooks.hooks.insert(hook.spec.name.clone(), hook);
     Ok(())

@@ -7,9 +7,10 @@ use reeve_domain::backup::restore::{Point, Recover};
 use reeve_domain::backup::{self, erase, relocate};
 use reeve_domain::operation::{Goal, Status};
 use reeve_domain::policy::{Role, Scope};
+use reeve_domain::secret::Sealed;
 use reeve_domain::webhook::delivery::{Delivery, Failing, Outcome, Progress};
 use reeve_domain::webhook::event::{Data, EVENTS_MAX, Event, EventLog, EventType};
-use reeve_domain::webhook::{ALERT_AFTER_MS, Order, Report, Spec, WEBHOOKS_MAX, Webhook};
+use reeve_domain::webhook::{ALERT_AFTER_MS, Order, Report, Spec, Update, WEBHOOKS_MAX, Webhook};
 use reeve_domain::{Actor, Command, Refusal, Revision, Stamp, access, keys};
 
 use crate::backups::fixture::{announce, assert_refused, cluster, tenant};
@@ -29,6 +30,8 @@ fn create(hook: &str) -> Order {
         source: "192.0.2.1".into(),
         groups: vec!["finance".into()],
         single_sign_on: false,
+        client_certificate: None,
+        bearer_token: None,
     }))
 }
 
@@ -321,7 +324,7 @@ fn a_webhook_needs_an_allowed_host_and_belongs_to_its_creator() {
 }
 
 #[test]
-fn its_url_and_secret_are_rewrapped() {
+fn its_url_secrets_and_credentials_are_rewrapped() {
     let count = |world: &TestCluster| {
         let batch = keys::rewrap::plan(&world.state, "k2", Some(&tenant(u64::MAX)), |old| {
             Some(old.clone())
@@ -329,6 +332,9 @@ fn its_url_and_secret_are_rewrapped() {
         batch.secrets.len()
     };
     assert_eq!(count(&subscribed(cluster())), count(&cluster()) + 2);
+    let mut edited = subscribed(cluster());
+    say(&mut edited, edit_everything()).unwrap();
+    assert_eq!(count(&edited), count(&cluster()) + 5);
 }
 
 #[test]
@@ -486,4 +492,110 @@ fn a_request_for_approval_is_announced_without_its_reason() {
         (EventType::ApprovalRequested, "delete cho-ray")
     );
     assert!(!format!("{event:?}").contains("ticket 7"));
+}
+
+fn edit(change: impl FnOnce(&mut Update)) -> Order {
+    let mut update = Update {
+        name: name("billing"),
+        url: None,
+        types: None,
+        clear_credentials: false,
+        ca_pem: None,
+        client_certificate: None,
+        bearer_token: None,
+        secret: None,
+        overlap_ms: 60_000,
+        take_over: false,
+        source: "192.0.2.9".into(),
+        groups: Vec::new(),
+        single_sign_on: false,
+    };
+    change(&mut update);
+    Order::Update(Box::new(update))
+}
+
+fn url(origin: &str) -> Option<(String, Sealed)> {
+    Some((origin.to_owned(), sealed("webhook/billing/url")))
+}
+
+fn edit_everything() -> Order {
+    edit(|update| {
+        update.url = url("https://billing.example.com");
+        update.types = Some([EventType::ALL[0]].into());
+        update.ca_pem = Some("a CA".into());
+        update.client_certificate = Some(sealed("webhook/billing/client-certificate"));
+        update.bearer_token = Some(sealed("webhook/billing/bearer-token"));
+        update.secret = Some(sealed("webhook/billing/secret"));
+    })
+}
+
+pub fn commands_of_0_3() -> Vec<(&'static str, Command)> {
+    let mut with_credentials = create("billing");
+    if let Order::Create(spec) = &mut with_credentials {
+        spec.client_certificate = Some(sealed("webhook/billing/client-certificate"));
+        spec.bearer_token = Some(sealed("webhook/billing/bearer-token"));
+    }
+    vec![
+        ("Webhook.Create.credentials", Command::Webhook(with_credentials)),
+        ("Webhook.Update", Command::Webhook(edit_everything())),
+    ]
+}
+
+#[test]
+fn an_edit_keeps_the_position_and_sends_no_token_to_another_origin() {
+    let mut world = subscribed(cluster());
+    let revision = hook(&world).revision;
+    say(&mut world, failing_report(revision)).unwrap();
+    let before = hook(&world).clone();
+    say(&mut world, edit_everything()).unwrap();
+    let (after, now) = (hook(&world), Stamp(world.now));
+    assert_eq!((after.revision, &after.progress), (revision, &before.progress));
+    assert!(after.overlap(now).is_some() && after.overlap(now.plus_millis(60_000)).is_none());
+
+    let elsewhere = |update: &mut Update| update.url = url("https://erp.example.com");
+    assert_refused(say(&mut world, edit(elsewhere)), "not an allowed host");
+    say(&mut world, hosts(&["erp.example.com"], &[])).unwrap();
+    assert_refused(say(&mut world, edit(elsewhere)), "stored bearer token");
+    let cleared = edit(|update| {
+        elsewhere(update);
+        update.clear_credentials = true;
+    });
+    say(&mut world, cleared).unwrap();
+    let spec = &hook(&world).spec;
+    assert!(spec.bearer_token.is_none() && spec.client_certificate.is_none() && spec.ca_pem.is_empty());
+}
+
+#[test]
+fn an_edited_webhook_has_the_view_of_the_principal_that_chose_its_url() {
+    let mut world = subscribed(cluster());
+    let (bob, admin) = ("spiffe://hospital/person/bob", hook(&world).creator.clone());
+    access::admit(&mut world.state, Stamp(1), bob, Role::Operator, Scope::Fleet);
+    let as_bob = |world: &mut TestCluster, order| {
+        world
+            .say_as(Actor::Principal(bob.into()), Command::Webhook(order))
+            .outcome
+    };
+    assert_refused(
+        as_bob(&mut world, edit(|update| update.take_over = true)),
+        "belongs to",
+    );
+    say(&mut world, Order::Remove(name("billing"))).unwrap();
+    as_bob(&mut world, create("billing")).unwrap();
+
+    say(&mut world, edit(|update| update.secret = Some(sealed("secret")))).unwrap();
+    assert_refused(say(&mut world, edit_everything()), "--take-over");
+    assert_eq!(
+        (hook(&world).creator.as_str(), hook(&world).spec.groups.len()),
+        (bob, 1)
+    );
+    world.say(Command::RevokePrincipal {
+        principal: bob.into(),
+    });
+    assert!(hook(&world).principal(&world.state, Stamp(world.now)).is_err());
+    say(&mut world, edit(|update| update.take_over = true)).unwrap();
+    assert_eq!(
+        (&hook(&world).creator, hook(&world).spec.groups.len()),
+        (&admin, 0)
+    );
+    assert!(hook(&world).principal(&world.state, Stamp(world.now)).is_ok());
 }

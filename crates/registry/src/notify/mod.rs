@@ -13,13 +13,14 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use reeve_domain::alert::{self, Alert, MarkDelivered};
 use reeve_domain::ids::AlertId;
 use reeve_domain::{Command, Revision, State};
 use reeve_storage::http_client::{self, RequestError};
+use reeve_storage::webhook;
 use reqwest::StatusCode;
 use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
 use tokio::time::sleep;
@@ -35,6 +36,8 @@ use crate::{NodeContext, policy};
 const EVERY: Duration = Duration::from_secs(1);
 /// After failures the pauses double, up to this.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
+/// The longest pause that `Retry-After` can ask for.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
 /// The longest token.
 const TOKEN_BYTES_MAX: u64 = 8 << 10;
 /// A proposal that takes longer is made anew.
@@ -56,6 +59,8 @@ enum DeliveryError {
     Request(RequestError),
     #[error("it responded with {0}")]
     Refused(StatusCode),
+    #[error("it responded with {0} and asked for a pause")]
+    Busy(StatusCode, Duration),
     #[error("leadership is not confirmed: {0}")]
     NoLeader(String),
     #[error("the delivery could not be recorded: {0}")]
@@ -74,6 +79,10 @@ pub async fn run(node: NodeContext, settings: Alerts, stop: CancellationToken) {
         let Some(done) = stop.run_until_cancelled(round).await else {
             return;
         };
+        let asked = match &done {
+            Err(DeliveryError::Busy(_, pause)) => RETRY_AFTER_MAX.min(*pause),
+            _ => Duration::ZERO,
+        };
         match done {
             Ok(0) => failed = 0,
             Ok(delivered) => {
@@ -87,7 +96,11 @@ pub async fn run(node: NodeContext, settings: Alerts, stop: CancellationToken) {
                 warn!(%failure, "cannot deliver alerts to the webhook; delivery will be retried");
             }
         }
-        if stop.run_until_cancelled(sleep(pause(failed))).await.is_none() {
+        if stop
+            .run_until_cancelled(sleep(pause(failed).max(asked)))
+            .await
+            .is_none()
+        {
             return;
         }
     }
@@ -209,10 +222,12 @@ async fn post(settings: &Alerts, body: Bytes) -> Result<(), DeliveryError> {
     if let Some(authorization) = authorization(settings)? {
         request = request.header(AUTHORIZATION, authorization);
     }
-    let status = request.body(body).send().await.map_err(failed)?.status();
-    match status.is_success() {
-        true => Ok(()),
-        false => Err(DeliveryError::Refused(status)),
+    let response = request.body(body).send().await.map_err(failed)?;
+    let status = response.status();
+    match webhook::retry_after(response.headers(), SystemTime::now()) {
+        _ if status.is_success() => Ok(()),
+        Some(pause) if matches!(status.as_u16(), 429 | 502..=504) => Err(DeliveryError::Busy(status, pause)),
+        _ => Err(DeliveryError::Refused(status)),
     }
 }
 
@@ -228,11 +243,7 @@ fn authorization(settings: &Alerts) -> Result<Option<HeaderValue>, DeliveryError
     }
     let token = std::fs::read_to_string(&settings.token_file).map(Zeroizing::new);
     let token = token.map_err(DeliveryError::Token)?;
-    if token.trim().is_empty() {
-        return Err(DeliveryError::OddToken);
-    }
-    let line = Zeroizing::new(format!("Bearer {}", token.trim()));
-    let mut header = HeaderValue::from_str(&line).map_err(|_| DeliveryError::OddToken)?;
-    header.set_sensitive(true);
-    Ok(Some(header))
+    let token = token.trim_start_matches('\u{feff}').trim();
+    let header = webhook::bearer(token).filter(|_| !token.is_empty());
+    header.map(Some).ok_or(DeliveryError::OddToken)
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use reeve_domain::values::Name;
 use reeve_domain::webhook::delivery::{Delivery, Outcome, Progress};
-use reeve_domain::webhook::{Order, Report, Webhook};
+use reeve_domain::webhook::{Order, Report, Spec, Webhook};
 use reeve_domain::{Command, Revision, State};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
@@ -115,6 +115,8 @@ async fn deliver(node: NodeContext, name: Name, revision: Revision) {
 struct Worker {
     delivery: Delivery,
     replays: u64,
+    /// What `sender` was opened with.
+    spec: Spec,
     sender: Option<Sender>,
     committed: Instant,
 }
@@ -124,6 +126,7 @@ impl Worker {
         Worker {
             delivery: Delivery::new(hook.progress.clone()),
             replays: hook.replays,
+            spec: hook.spec.clone(),
             sender: None,
             committed: Instant::now(),
         }
@@ -137,6 +140,11 @@ impl Worker {
             _ => self.delivery = Delivery::new(hook.progress.clone()),
         }
         self.replays = hook.replays;
+        if self.spec != hook.spec {
+            // An edit may have removed the cause of a failure, so the pauses end.
+            (self.spec, self.sender) = (hook.spec.clone(), None);
+            self.delivery = Delivery::new(std::mem::take(&mut self.delivery.progress));
+        }
         let log = &state.webhooks.log;
         let next = send::check_host(state, hook)
             .and_then(|()| Audience::of(state, hook))

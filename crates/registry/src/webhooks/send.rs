@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use reeve_domain::secret::Sealed;
 use reeve_domain::webhook::delivery::Outcome;
 use reeve_domain::webhook::event::{Data, Event};
 use reeve_domain::webhook::{self, Webhook};
 use reeve_domain::{Revision, Stamp, State};
 use reeve_proto::convert::time;
-use reeve_storage::webhook::{Endpoint, PostError};
+use reeve_storage::webhook::{Credentials, Endpoint, Failure};
 use serde::Serialize;
 use zeroize::Zeroizing;
 
@@ -57,10 +58,12 @@ impl<'a> CloudEvent<'a> {
     }
 }
 
-/// A webhook's endpoint and signing key.
+/// A webhook's endpoint and signing keys.
 pub(super) struct Sender {
     endpoint: Endpoint,
     key: Zeroizing<Vec<u8>>,
+    /// The key before a rotation, and until when it also signs.
+    former: Option<(Zeroizing<Vec<u8>>, Stamp)>,
 }
 
 /// Must pass before every request, since an admin may have removed the host.
@@ -75,14 +78,29 @@ impl Sender {
         hook: &Webhook,
         timeout: Duration,
     ) -> Result<Sender, String> {
-        let open = |sealed, part| {
+        let open = |sealed: &Sealed, part: &str| {
             let opened = node.authority.open(sealed, &webhook::aad(&hook.spec.name, part));
             opened.map_err(|error| format!("its {part} cannot be decrypted: {error}"))
         };
         let url = open(&hook.spec.url, "url")?;
         let to = state.allowed_hosts.check(&String::from_utf8_lossy(&url))?;
+        let optional = |sealed: &Option<Sealed>, part: &str| match sealed {
+            Some(sealed) => open(sealed, part),
+            None => Ok(Zeroizing::default()),
+        };
+        let identity = optional(&hook.spec.client_certificate, "client-certificate")?;
+        let token = optional(&hook.spec.bearer_token, "bearer-token")?;
+        let credentials = Credentials {
+            ca_pem: &hook.spec.ca_pem,
+            identity_pem: &String::from_utf8_lossy(&identity),
+            bearer_token: &String::from_utf8_lossy(&token),
+        };
         Ok(Sender {
-            endpoint: Endpoint::new(&to.url(), &hook.spec.ca_pem, timeout)?,
+            endpoint: Endpoint::new(&to.url(), credentials, timeout)?,
+            former: match hook.overlap(wall()) {
+                Some(rotation) => Some((open(&rotation.former_secret, "secret")?, rotation.overlap_end)),
+                None => None,
+            },
             key: open(&hook.spec.secret, "secret")?,
         })
     }
@@ -96,24 +114,25 @@ impl Sender {
     async fn post(&self, message: &CloudEvent<'_>) -> Outcome {
         // Names and numbers cannot fail to be written.
         let body = serde_json::to_vec(message).unwrap_or_default();
-        let Err(failure) = self
+        let former = self.former.as_ref().filter(|(_, end)| wall() < *end);
+        let mut keys = vec![self.key.as_slice()];
+        keys.extend(former.map(|(key, _)| key.as_slice()));
+        let Err(failed) = self
             .endpoint
-            .post(&self.key, &message.id, CONTENT_TYPE, body.into())
+            .post(&keys, &message.id, CONTENT_TYPE, body.into())
             .await
         else {
             return Outcome::Delivered;
         };
-        let error = failure.to_string();
-        let retry_after = match failure {
-            PostError::Status { status, retry_after } if matches!(status.as_u16(), 429 | 502..=504) => {
-                retry_after
+        let error = failed.to_string();
+        match failed.failure {
+            Failure::Status(status) if !matches!(status.as_u16(), 429 | 502..=504) => {
+                Outcome::Rejected(error)
             }
-            PostError::Status { .. } => return Outcome::Rejected(error),
-            PostError::Request(_) => None,
-        };
-        Outcome::Unavailable {
-            error,
-            retry_after_ms: retry_after.map_or(0, |after| after.as_secs().saturating_mul(1_000)),
+            _ => Outcome::Unavailable {
+                error,
+                retry_after_ms: failed.retry_after.map_or(0, |after| after.as_millis() as u64),
+            },
         }
     }
 }

@@ -9,6 +9,21 @@ use super::*;
 const NAME: (&str, FieldKind) = ("name", FieldKind::Text(|text| Name::parse(text).is_ok()));
 const RULE: FieldKind = FieldKind::OnlyBad(&FieldKind::Text(|text| parse_rule(text).is_ok()));
 
+fn credentials() -> Fields {
+    let is_token = |text: &str| {
+        let token = text.trim_start_matches('\u{feff}').trim();
+        text.is_empty() || is_visible(token, 1, 16 << 10)
+    };
+    vec![
+        ("credentials", FieldKind::Part(None)),
+        ("credentials.ca_pem", EMPTY_OR_NOT),
+        ("credentials.client_cert_pem", EMPTY_OR_NOT),
+        ("credentials.client_key_pem", EMPTY_OR_NOT),
+        ("credentials.bearer_token", FieldKind::Text(is_token)),
+        ("credentials.nats_credentials", EMPTY_OR_NOT),
+    ]
+}
+
 pub(super) fn specs() -> Vec<RpcSpec> {
     let change = |more: Fields| {
         all([
@@ -42,8 +57,36 @@ pub(super) fn specs() -> Vec<RpcSpec> {
                 ("event_types", FieldKind::Many(RULES_MAX)),
                 ("event_types[]", NEVER),
                 ("ca_pem", EMPTY_OR_NOT),
-            ]),
+            ])
+            .into_iter()
+            .chain(credentials())
+            .collect(),
         },
+        unknown(
+            "WebhookService/UpdateWebhook",
+            json!({
+                "requestId": "bad-1", "name": "unknown", "eventTypes": ["tenant.created"], "rotateSecret": true,
+                "validateOnly": true,
+            }),
+            all([
+                credentials(),
+                vec![
+                    ("url", EMPTY_OR_NOT),
+                    ("event_types", FieldKind::Many(RULES_MAX)),
+                    ("event_types[]", NEVER),
+                    ("all_event_types", FieldKind::OnlyBad(&ANY)),
+                    ("clear_credentials", ANY),
+                    ("rotate_secret", ANY),
+                    (
+                        "overlap",
+                        FieldKind::Length(|seconds, nanos| {
+                            is_length(seconds, nanos) && (seconds, nanos) <= (30 * 86_400, 0)
+                        }),
+                    ),
+                    ("take_over", ANY),
+                ],
+            ]),
+        ),
         RpcSpec {
             call: "WebhookService/ListWebhooks",
             who: Caller::Admin,

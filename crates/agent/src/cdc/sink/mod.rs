@@ -1,6 +1,9 @@
 //! The sinks: an HTTP endpoint, which gets signed batches, and NATS JetStream. No error repeats a path or a credential.
 
+mod batch_size;
+mod http;
 mod nats;
+mod nats_servers;
 
 use std::ops::Range;
 use std::time::Duration;
@@ -8,11 +11,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use reeve_domain::allowed_hosts::AllowedHosts;
 use reeve_proto::v1::StreamOrder;
-use reeve_storage::webhook::{self, Endpoint};
+use reeve_storage::webhook::{self, Credentials, Endpoint};
 use url::Url;
 use zeroize::Zeroizing;
 
+use self::http::Http;
 use self::nats::Nats;
+use self::nats_servers::Servers;
 use super::envelope::{EventId, Origin};
 use crate::postgres::Error;
 
@@ -26,70 +31,62 @@ pub(super) struct Payload {
 }
 
 pub(super) enum Sink {
-    Http {
-        endpoint: Endpoint,
-        key: Zeroizing<Vec<u8>>,
-    },
+    Http(Box<Http>),
     Nats(Box<Nats>),
 }
 
 impl Sink {
-    /// Fails unless the host is allowed. Connects to nothing yet.
+    /// Fails unless every host is allowed. Connects to nothing yet.
     pub(super) fn new(order: &StreamOrder, allowed_hosts: &[String]) -> Result<Sink, Error> {
-        let invalid = |why: &str| Error::permanent("SINK", format!("the sink cannot be used: {why}"));
-        let mut url = Url::parse(&order.sink_url).map_err(|_| invalid("its URL is not valid"))?;
-        let (user, password) = (url.username().to_owned(), url.password().map(str::to_owned));
-        // They fail only for a URL without a host, which the check refuses.
-        let _ = (url.set_password(None), url.set_username(""));
-        let to = AllowedHosts::from_rules(allowed_hosts).check(url.as_str());
-        let to = to.map_err(|why| invalid(&why))?;
-        if !to.is_http() {
-            let password = password.as_deref().map(percent_decode);
-            return Ok(Sink::Nats(Box::new(Nats::new(
-                to,
-                percent_decode(&user),
-                password,
-            ))));
-        }
-        // The client turns them into basic authentication.
-        let mut url = Url::parse(&to.url()).map_err(|_| invalid("its URL is not valid"))?;
-        let _ = (url.set_username(&user), url.set_password(password.as_deref()));
-        Ok(Sink::Http {
-            endpoint: Endpoint::new(url.as_str(), "", TIMEOUT).map_err(|why| invalid(&why))?,
-            key: webhook::secret_key(&order.signing_secret)
-                .ok_or_else(|| invalid("it has no signing secret"))?,
-        })
+        let sink = Sink::open(order, &AllowedHosts::from_rules(allowed_hosts));
+        sink.map_err(|why| Error::permanent("SINK", format!("the sink cannot be used: {why}")))
     }
 
-    /// Returns once the sink has confirmed that it stored every event. Repeat it after an error.
+    fn open(order: &StreamOrder, allowed_hosts: &AllowedHosts) -> Result<Sink, String> {
+        let (scheme, rest) = order.sink_url.split_once("://").unwrap_or_default();
+        let (login, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
+        let (user, password) = match login.split_once(':') {
+            Some((user, password)) => (user, Some(password).filter(|password| !password.is_empty())),
+            None => (login, None),
+        };
+        let servers = allowed_hosts.check_all(&format!("{scheme}://{rest}"))?;
+        let given = order.credentials.clone().unwrap_or_default();
+        let identity = Zeroizing::new([given.client_cert_pem.as_str(), &given.client_key_pem].concat());
+        if !servers[0].is_http() {
+            let servers = Servers::new(servers, user, password, &given, &identity)?;
+            return Ok(Sink::Nats(Box::new(Nats::new(servers))));
+        }
+        // The client turns them into basic authentication.
+        let mut url = Url::parse(&servers[0].url()).map_err(|_| "its URL is not valid")?;
+        let _ = (url.set_username(user), url.set_password(password));
+        let mut keys = vec![webhook::secret_key(&order.signing_secret).ok_or("it has no signing secret")?];
+        keys.extend(webhook::secret_key(&order.previous_signing_secret));
+        let credentials = Credentials {
+            ca_pem: &given.ca_pem,
+            identity_pem: &identity,
+            bearer_token: &given.bearer_token,
+        };
+        let endpoint = Endpoint::new(url.as_str(), credentials, TIMEOUT)?;
+        Ok(Sink::Http(Box::new(Http::new(endpoint, keys))))
+    }
+
+    /// Returns once the sink has confirmed that it stored every event. Repeat it after an error: it continues after the
+    /// events that were confirmed.
     pub(super) async fn store(&mut self, origin: &Origin, payload: &Payload) -> Result<(), Error> {
         let stored = match self {
-            Sink::Http { endpoint, key } => {
-                // Equal only for equal batches, so that a receiver may drop duplicates by it.
-                let (first, last) = (payload.events[0].0, payload.events[payload.events.len() - 1].0);
-                let id = format!(
-                    "{}-{:x}-{:x}-{}",
-                    origin.id(first),
-                    last.lsn,
-                    last.number,
-                    payload.events.len()
-                );
-                let posted = endpoint
-                    .post(key, &id, "application/json", payload.body.clone())
-                    .await;
-                posted.map_err(|error| error.to_string())
-            }
+            Sink::Http(http) => http.store(origin, payload).await,
             Sink::Nats(nats) => nats.store(origin, payload).await,
         };
         stored.map_err(|why| Error::retry("SINK", format!("the sink failed: {why}")))
     }
-}
 
-fn percent_decode(text: &str) -> String {
-    let escaped = text.replace('+', "%2B").replace('&', "%26").replace('=', "%3D");
-    url::form_urlencoded::parse(escaped.as_bytes())
-        .map(|(text, _)| text.into_owned())
-        .collect()
+    /// The pause that the last failure asked for, at most 5 minutes.
+    pub(super) fn retry_after(&self) -> Option<Duration> {
+        match self {
+            Sink::Http(http) => http.retry_after,
+            Sink::Nats(_) => None,
+        }
+    }
 }
 
 #[cfg(test)]
@@ -104,8 +101,12 @@ mod tests {
                 "not an allowed host",
             ),
             ("nats://hidden@broker.example.com/ehr", "not an allowed host"),
+            (
+                "tls://u:hidden@127.0.0.1:9,broker.example.com/ehr",
+                "not an allowed host",
+            ),
             ("http://127.0.0.1:9/hidden", "no signing secret"),
-            ("hidden", "not valid"),
+            ("hidden", "expected a URL"),
         ] {
             let order = StreamOrder {
                 sink_url: url.into(),
@@ -117,6 +118,5 @@ mod tests {
                 .to_string();
             assert!(error.contains(why) && !error.contains("hidden"), "{url}: {error}");
         }
-        assert_eq!(percent_decode("a+b=c&d%40%2F"), "a+b=c&d@/");
     }
 }

@@ -6,19 +6,18 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use async_nats::{Client, ConnectOptions, HeaderMap, Message, StatusCode, Subscriber};
+use async_nats::connection::State;
+use async_nats::{Client, HeaderMap, Message, StatusCode, Subscriber};
 use futures::StreamExt;
-use reeve_domain::allowed_hosts::Destination;
-use reeve_storage::webhook::resolve;
 use serde::Deserialize;
 use tokio::time::timeout;
 
 use super::Payload;
-use crate::cdc::APPLICATION_NAME;
+use super::nats_servers::Servers;
 use crate::cdc::envelope::{EventId, Origin};
 
 const IN_FLIGHT_MAX: usize = 256;
-/// To connect, and to store the messages that are in flight.
+/// To store the messages that are in flight.
 const TIMEOUT: Duration = Duration::from_secs(15);
 /// `max_payload` includes the headers.
 const HEADER_BYTES: usize = 256;
@@ -26,10 +25,7 @@ const HEADER_BYTES: usize = 256;
 const WRONG_LAST_ID: u32 = 10_070;
 
 pub(in crate::cdc) struct Nats {
-    to: Destination,
-    /// Without a password, it is a token.
-    user: String,
-    password: Option<String>,
+    servers: Servers,
     session: Option<Session>,
     /// The last event that the stream acknowledged.
     stored: Option<EventId>,
@@ -61,11 +57,9 @@ struct Rejection {
 }
 
 impl Nats {
-    pub(super) fn new(to: Destination, user: String, password: Option<String>) -> Nats {
+    pub(super) fn new(servers: Servers) -> Nats {
         Nats {
-            to,
-            user,
-            password,
+            servers,
             session: None,
             stored: None,
             in_flight: 1,
@@ -78,18 +72,24 @@ impl Nats {
             if done == payload.events.len() {
                 return Ok(());
             }
-            let published = timeout(TIMEOUT, self.publish(origin, payload, done)).await;
+            let session = match self.session.take() {
+                Some(session) if session.client.connection_state() == State::Connected => session,
+                _ => self.connect().await?,
+            };
+            let published = timeout(TIMEOUT, self.publish(session, origin, payload, done)).await;
             let published = published.unwrap_or_else(|_| Err("it did not acknowledge in time".to_owned()));
-            published.map_err(|why| format!("{}: {why}", self.to))?;
+            published.map_err(|why| self.servers.failed(&why))?;
         }
     }
 
     /// Publishes some events from `first` on. After an error the connection is closed.
-    async fn publish(&mut self, origin: &Origin, payload: &Payload, first: usize) -> Result<(), String> {
-        let mut session = match self.session.take() {
-            Some(session) => session,
-            None => self.connect().await?,
-        };
+    async fn publish(
+        &mut self,
+        mut session: Session,
+        origin: &Origin,
+        payload: &Payload,
+        first: usize,
+    ) -> Result<(), String> {
         let limit = session.client.max_payload();
         let rest = &payload.events[first..];
         let candidates = &rest[..rest.len().min(self.in_flight).min(session.in_flight_max)];
@@ -104,7 +104,7 @@ impl Nats {
             ));
         }
 
-        let (subject, base) = (self.to.path.trim_start_matches('/').to_owned(), session.published);
+        let (subject, base) = (self.servers.subject().to_owned(), session.published);
         let mut previous = None::<String>;
         for (id, range) in events {
             let (id, mut headers) = (origin.id(*id), HeaderMap::new());
@@ -151,30 +151,8 @@ impl Nats {
         Ok(())
     }
 
-    /// Connects to the addresses that were checked, and to none that the server advertises.
-    async fn connect(&self) -> Result<Session, String> {
-        let addresses = resolve(&self.to.host, self.to.port).await;
-        let addresses = addresses.map_err(|error| error.to_string())?;
-        let servers: Vec<String> = addresses
-            .iter()
-            .map(|address| format!("nats://{address}"))
-            .collect();
-        let mut options = ConnectOptions::new()
-            .name(APPLICATION_NAME)
-            .ignore_discovered_servers()
-            .max_reconnects(1_usize);
-        if self.to.scheme == "tls" {
-            options = options
-                .require_tls(true)
-                .tls_server_name(self.to.host.trim_matches(['[', ']']));
-        }
-        options = match &self.password {
-            Some(password) => options.user_and_password(self.user.clone(), password.clone()),
-            None if self.user.is_empty() => options,
-            None => options.token(self.user.clone()),
-        };
-        let client = options.connect(servers).await;
-        let client = client.map_err(|error| format!("cannot connect: {error}"))?;
+    async fn connect(&mut self) -> Result<Session, String> {
+        let client = self.servers.connect().await?;
         let inbox = client.new_inbox();
         let replies = client.subscribe(format!("{inbox}.*")).await;
         // A cluster may remember the ID of a message that it rejected, and take the retry for a duplicate.

@@ -1,16 +1,27 @@
 //! The JetStream sink, against `nats-server`.
 
-use std::process::Stdio;
+use std::path::Path;
 
 use async_nats::Client;
 use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use nkeys::KeyPair;
 use reeve_local::consumer::Replica;
-use reeve_proto::v1::StreamState;
+use reeve_proto::v1::{SinkCredentials, StreamState};
+use reeve_storage::sink_tls::Tls;
+use reeve_support::https::Ca;
 use serde_json::{Value, json};
 
 use super::{Rig, TIMEOUT};
 use crate::fixture::free_port;
+
+fn start_server(config: &Path) -> tokio::process::Child {
+    // Debian installs it outside a user's PATH.
+    let path = format!("{}:/usr/sbin", std::env::var("PATH").unwrap());
+    let mut command = tokio::process::Command::new("nats-server");
+    command.env("PATH", path).arg("-c").arg(config);
+    command.kill_on_drop(true).spawn().unwrap()
+}
 
 async fn api(client: &Client, call: &str, request: Value) -> Value {
     let reply = client.request(format!("$JS.API.STREAM.{call}.EHR"), request.to_string().into());
@@ -51,14 +62,7 @@ async fn jetstream_gets_each_event_once_and_in_order_also_when_it_rejects_one() 
         folder.path()
     );
     std::fs::write(folder.path().join("nats.conf"), config).unwrap();
-    // Debian installs it outside a user's PATH.
-    let path = format!("{}:/usr/sbin", std::env::var("PATH").unwrap());
-    let mut command = tokio::process::Command::new("nats-server");
-    command
-        .env("PATH", path)
-        .arg("-c")
-        .arg(folder.path().join("nats.conf"));
-    let _server = command.stderr(Stdio::null()).kill_on_drop(true).spawn().unwrap();
+    let _server = start_server(&folder.path().join("nats.conf"));
     let connect = async || {
         let options = async_nats::ConnectOptions::with_user_and_password("billing".into(), "a@b".into());
         Ok(options.connect(format!("127.0.0.1:{port}")).await.ok())
@@ -106,4 +110,121 @@ async fn jetstream_gets_each_event_once_and_in_order_also_when_it_rejects_one() 
     rig.sql("UPDATE visits SET note = repeat('x', 9000) WHERE id = 1")
         .await;
     rig.until_error(StreamState::Failing, "max_payload is 8192").await;
+}
+
+/// A JWT as `nsc` writes it.
+fn jwt(issuer: &KeyPair, subject: &KeyPair, nats: Value) -> String {
+    let claims = json!({"jti": "test", "iat": 1, "iss": issuer.public_key(), "sub": subject.public_key(), "nats": nats});
+    let header = json!({"typ": "JWT", "alg": "ed25519-nkey"});
+    let signed = [header, claims]
+        .map(|part| URL_SAFE_NO_PAD.encode(part.to_string()))
+        .join(".");
+    format!(
+        "{signed}.{}",
+        URL_SAFE_NO_PAD.encode(issuer.sign(signed.as_bytes()).unwrap())
+    )
+}
+
+fn credentials_file(account: &KeyPair, publish: Value) -> String {
+    let user = KeyPair::new_user();
+    let claims = json!({"type": "user", "version": 2, "subs": -1, "data": -1, "payload": -1, "pub": publish});
+    format!(
+        "-----BEGIN NATS USER JWT-----\n{}\n------END NATS USER JWT------\n\n\
+         -----BEGIN USER NKEY SEED-----\n{}\n------END USER NKEY SEED------\n",
+        jwt(account, &user, claims),
+        user.seed().unwrap()
+    )
+}
+
+/// The settings of a server in operator mode, in which `account` has JetStream.
+fn operator_mode(account: &KeyPair) -> String {
+    let (operator, system) = (KeyPair::new_operator(), KeyPair::new_account());
+    let claims = |storage: i64| {
+        let limits = json!({"subs": -1, "conn": -1, "data": -1, "payload": -1, "imports": -1, "exports": -1,
+            "wildcards": true, "disk_storage": storage, "streams": storage});
+        json!({"type": "account", "version": 2, "limits": limits})
+    };
+    format!(
+        "operator: {:?}\nsystem_account: {system_key}\nresolver: MEMORY\nresolver_preload {{\n{system_key}: {:?}\n{}: {:?}\n}}\n",
+        jwt(&operator, &operator, json!({"type": "operator", "version": 2})),
+        jwt(&operator, &system, claims(0)),
+        account.public_key(),
+        jwt(&operator, account, claims(-1)),
+        system_key = system.public_key(),
+    )
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_with_tls_and_credentials_files_gets_every_row_when_a_server_dies() {
+    let (folder, ca) = (tempfile::tempdir().unwrap(), Ca::new("Clinic").unwrap());
+    let account = KeyPair::new_account();
+    let write = |name: &str, text: &str| {
+        std::fs::write(folder.path().join(name), text).unwrap();
+        folder.path().join(name)
+    };
+    let (ca_file, accounts) = (write("ca", &ca.pem()), operator_mode(&account));
+    // The first server's certificate is not valid for the name of the others.
+    let members = ["127.0.0.1", "localhost", "localhost"].map(|host| (host, free_port(), free_port()));
+    let routes = members.map(|(.., route)| format!("nats://127.0.0.1:{route}"));
+    let mut servers = members.map(|(host, port, route)| {
+        let own = ca.issue(host).unwrap();
+        let pem = write(&format!("{port}.pem"), &(own.cert + &own.key));
+        let config = format!(
+            "{accounts}server_name: n{port}\nlisten: 127.0.0.1:{port}\njetstream {{ store_dir: {:?} }}\n\
+             tls {{ cert_file: {pem:?}, key_file: {pem:?}, ca_file: {ca_file:?}, verify: true, timeout: 30 }}\n\
+             cluster {{ name: ehr, listen: \"127.0.0.1:{route}\", routes: {routes:?} }}\n",
+            folder.path().join(port.to_string())
+        );
+        start_server(&write(&format!("{port}.conf"), &config))
+    });
+
+    let (own, creds) = (ca.issue("reeve").unwrap(), credentials_file(&account, json!({})));
+    let tls = Tls::new(&ca.pem(), &[own.cert.as_str(), &own.key].concat()).unwrap();
+    let connect = async || {
+        let options = async_nats::ConnectOptions::with_credentials(&creds)?.tls_client_config(tls.config());
+        let client = options.connect(format!("localhost:{}", members[2].1)).await?;
+        let stream = json!({"name": "EHR", "subjects": ["ehr.>"], "num_replicas": 3});
+        let reply = client
+            .request("$JS.API.STREAM.CREATE.EHR", stream.to_string().into())
+            .await?;
+        let reply: Value = serde_json::from_slice(&reply.payload)?;
+        anyhow::ensure!(reply["error"].is_null(), "{reply}");
+        Ok(Some(client))
+    };
+    let client = reeve_local::until("a JetStream cluster", TIMEOUT, connect)
+        .await
+        .unwrap();
+
+    let mut rig = Rig::new(
+        "CREATE TABLE visits (id int PRIMARY KEY, note text); INSERT INTO visits SELECT generate_series(1, 100)",
+    )
+    .await;
+    let list = members.map(|(host, port, _)| format!("{host}:{port}"));
+    rig.order.sink_url = format!("tls://{}/ehr.changes", list.join(","));
+    let mut given = SinkCredentials::default();
+    rig.until_error(StreamState::Failing, "--ca-file").await;
+    given.ca_pem = ca.pem();
+    rig.order.credentials = Some(given.clone());
+    rig.until_error(StreamState::Failing, "asks for a client certificate")
+        .await;
+    (given.client_cert_pem, given.client_key_pem) = (own.cert, own.key);
+    given.nats_credentials = credentials_file(&KeyPair::new_account(), json!({}));
+    rig.order.credentials = Some(given.clone());
+    rig.until_error(StreamState::Failing, "check --nats-creds").await;
+    given.nats_credentials = credentials_file(&account, json!({"deny": ["ehr.>"]}));
+    rig.order.credentials = Some(given.clone());
+    rig.until_error(StreamState::Failing, "Permissions Violation")
+        .await;
+    given.nats_credentials = creds;
+    rig.order.credentials = Some(given);
+    rig.catch_up().await;
+
+    rig.sql("UPDATE visits SET note = 'before'").await;
+    servers[0].kill().await.unwrap();
+    rig.sql("UPDATE visits SET note = 'after' WHERE id % 2 = 0").await;
+    rig.catch_up().await;
+    let complete = replica(&client).await;
+    rig.compare(&complete, "a JetStream cluster").await;
+    let updates = complete.events.iter().filter(|event| event["op"] == "u");
+    assert_eq!((complete.duplicates, updates.count()), (0, 150));
 }

@@ -9,4 +9,5 @@ pub(crate) mod guides;
 pub(crate) mod http_proxy;
 pub(crate) mod membership;
 pub(crate) mod policies;
-pub(crate) mod webhooks;
+pub(crate) mod webhook_edits;
+mod webhooks;

@@ -1,13 +1,23 @@
-//! Parses a stream's sink, and separates what may be shown from what may be secret. No error quotes the URL.
+//! Parses a sink's URL and credentials, and separates what may be shown from what may be secret. No error quotes either.
 
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use reeve_domain::allowed_hosts::{Destination, URL_BYTES_MAX};
 use reeve_proto::convert::BadField;
+use reeve_proto::v1;
+use reeve_storage::sink_tls;
+
+/// Of each credential, without the text around it in its file.
+const CREDENTIAL_BYTES_MAX: usize = 16 << 10;
+/// Of the file that holds it.
+const FILE_BYTES_MAX: usize = 64 << 10;
 
 /// A valid sink. It has no `Debug`, since `whole` may hold credentials.
 pub(crate) struct SinkUrl {
     pub whole: String,
     /// Without user, password and query, and without an HTTP path: services put tokens in all of them.
     pub shown: String,
+    /// Of the first server.
     pub host: String,
     pub is_http: bool,
 }
@@ -16,6 +26,12 @@ pub(crate) fn parse(text: &str) -> Result<SinkUrl, BadField> {
     let bad = |why: &str| BadField::new("sink_url", why);
     let (scheme, rest) = text.trim().split_once("://").unwrap_or_default();
     let (credentials, rest) = rest.split_at(rest.rfind('@').map_or(0, |at| at + 1));
+    let is_list = |(_, after): (&str, &str)| after.contains(',');
+    if !scheme.to_ascii_lowercase().starts_with("http") && credentials.split_once('@').is_some_and(is_list) {
+        return Err(bad(
+            "give the user once, as in tls://USER:PASSWORD@a:4222,b:4222/subject",
+        ));
+    }
     // Parsers would end the host at a "/" or "?" in a password, and take a part of the password for it.
     let is_plain = |byte: u8| byte.is_ascii_graphic() && !b"/?#\\".contains(&byte);
     if !credentials.bytes().all(is_plain) {
@@ -26,18 +42,152 @@ pub(crate) fn parse(text: &str) -> Result<SinkUrl, BadField> {
     if text.len() > URL_BYTES_MAX {
         return Err(bad(&format!("a URL has at most {URL_BYTES_MAX} characters")));
     }
-    let to = Destination::parse(&format!("{scheme}://{rest}")).map_err(|why| bad(&why))?;
+    let servers = Destination::parse_all(&format!("{scheme}://{rest}")).map_err(|why| bad(&why))?;
+    let to = &servers[0];
     if !to.is_http() && !is_subject(&to.path) {
         return Err(bad(
             "must end in a NATS subject without wildcards, such as /ehr.changes",
         ));
     }
+    let origins: Vec<String> = servers.iter().map(Destination::to_string).collect();
+    let origins = origins.join(",").replace(&format!(",{}://", to.scheme), ",");
+    let url = format!("{origins}{}", to.path);
     Ok(SinkUrl {
-        whole: to.url().replacen("://", &format!("://{credentials}"), 1),
-        shown: if to.is_http() { to.to_string() } else { to.url() },
+        whole: url.replacen("://", &format!("://{credentials}"), 1),
+        shown: if to.is_http() { origins } else { url },
         is_http: to.is_http(),
-        host: to.host,
+        host: to.host.clone(),
     })
+}
+
+/// Validates and normalises credentials, and refuses those that this URL would not use.
+pub(crate) fn credentials(
+    field: &str,
+    wire: &v1::SinkCredentials,
+    url: &SinkUrl,
+) -> Result<v1::SinkCredentials, BadField> {
+    let given = normalise(field, wire)?;
+    // `parse` allows no @ in a path.
+    let (is_plain, has_user) = (url.whole.starts_with("http://"), url.whole.contains('@'));
+    let twice = "the URL has a user already; give only one of the two";
+    let conflicts = [
+        ("ca_pem", &given.ca_pem, is_plain, "needs an https URL"),
+        (
+            "client_cert_pem",
+            &given.client_cert_pem,
+            is_plain,
+            "needs an https URL",
+        ),
+        (
+            "bearer_token",
+            &given.bearer_token,
+            !url.is_http,
+            "is for HTTP; NATS takes --nats-creds, or TOKEN@ in the URL",
+        ),
+        ("bearer_token", &given.bearer_token, has_user, twice),
+        (
+            "nats_credentials",
+            &given.nats_credentials,
+            url.is_http,
+            "is for NATS, and the URL is for HTTP",
+        ),
+        ("nats_credentials", &given.nats_credentials, has_user, twice),
+    ];
+    for (name, value, conflicts, why) in conflicts {
+        if conflicts && !value.is_empty() {
+            return Err(BadField::new(format!("{field}.{name}"), why));
+        }
+    }
+    Ok(given)
+}
+
+/// Validates credentials, and strips what else their files have.
+pub(crate) fn normalise(field: &str, wire: &v1::SinkCredentials) -> Result<v1::SinkCredentials, BadField> {
+    let path = |name: &str| format!("{field}.{name}");
+    let (cert, key) = (path("client_cert_pem"), path("client_key_pem"));
+    let private_key = |pem: &str| sink_tls::private_key(pem).map(|key| key.to_string());
+    let mut given = v1::SinkCredentials {
+        ca_pem: ca(&path("ca_pem"), &wire.ca_pem)?,
+        client_cert_pem: checked(&cert, &wire.client_cert_pem, sink_tls::certificates)?,
+        client_key_pem: checked(&key, &wire.client_key_pem, private_key)?,
+        bearer_token: checked(&path("bearer_token"), &wire.bearer_token, bearer_token)?,
+        nats_credentials: checked(
+            &path("nats_credentials"),
+            &wire.nats_credentials,
+            nats_credentials,
+        )?,
+    };
+    match (given.client_cert_pem.is_empty(), given.client_key_pem.is_empty()) {
+        (true, true) => return Ok(given),
+        (true, false) => return Err(BadField::new(key, "needs its certificate; add --client-cert")),
+        (false, true) if !wire.client_cert_pem.contains("PRIVATE KEY") => {
+            return Err(BadField::new(cert, "needs its private key; add --client-key"));
+        }
+        (false, true) => given.client_key_pem = checked(&cert, &wire.client_cert_pem, private_key)?,
+        (false, false) => {}
+    }
+    let identity =
+        sink_tls::check_identity(&[given.client_cert_pem.as_str(), &given.client_key_pem].concat());
+    identity.map_err(|why| BadField::new(if wire.client_key_pem.is_empty() { cert } else { key }, why))?;
+    Ok(given)
+}
+
+/// Validates and normalises the CAs to trust.
+pub(crate) fn ca(field: &str, pem: &str) -> Result<String, BadField> {
+    checked(field, pem, sink_tls::ca_certificates)
+}
+
+fn checked(
+    field: &str,
+    text: &str,
+    parse: impl Fn(&str) -> Result<String, String>,
+) -> Result<String, BadField> {
+    let too_long = || BadField::new(field, format!("at most {CREDENTIAL_BYTES_MAX} bytes are allowed"));
+    if text.is_empty() {
+        return Ok(String::new());
+    }
+    if text.len() > FILE_BYTES_MAX {
+        return Err(too_long());
+    }
+    let value = parse(text.trim_start_matches('\u{feff}').trim()).map_err(|why| BadField::new(field, why))?;
+    Some(value)
+        .filter(|value| value.len() <= CREDENTIAL_BYTES_MAX)
+        .ok_or_else(too_long)
+}
+
+fn bearer_token(text: &str) -> Result<String, String> {
+    let token = match text.split_once(' ') {
+        Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => token.trim_start(),
+        _ => text,
+    };
+    match !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic()) {
+        true => Ok(token.to_owned()),
+        false => Err("a token is one line of ASCII characters without spaces".to_owned()),
+    }
+}
+
+fn nats_credentials(text: &str) -> Result<String, String> {
+    let word = |prefix: &str| text.split_whitespace().find(|word| word.starts_with(prefix));
+    let claims = |jwt: &str| {
+        let is_plain = jwt
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
+        let claims = URL_SAFE_NO_PAD
+            .decode(jwt.split('.').nth(1).filter(|_| is_plain)?)
+            .ok()?;
+        serde_json::from_slice::<serde_json::Value>(&claims).ok()
+    };
+    let jwt = word("eyJ").and_then(|jwt| Some((jwt, claims(jwt)?)));
+    let (jwt, claims) = jwt.ok_or("it contains no user JWT; `nsc generate creds` writes such a file")?;
+    let seed = word("SU").and_then(|seed| Some((seed, nkeys::KeyPair::from_seed(seed).ok()?)));
+    let (seed, key) = seed.ok_or("it contains no valid NKey seed of a user")?;
+    if claims["sub"] != key.public_key() {
+        return Err("its NKey seed does not match its JWT".to_owned());
+    }
+    Ok(format!(
+        "-----BEGIN NATS USER JWT-----\n{jwt}\n------END NATS USER JWT------\n\n\
+         -----BEGIN USER NKEY SEED-----\n{seed}\n------END USER NKEY SEED------\n"
+    ))
 }
 
 fn is_subject(path: &str) -> bool {
@@ -61,6 +211,10 @@ mod tests {
                 "nats://bus.example:7/ehr.rows",
             ),
             ("tls://u:s3@cr3t@bus.example/ehr", "tls://bus.example/ehr"),
+            (
+                "tls://u:s3,cr3t@a.example,b.example:7/ehr",
+                "tls://a.example,b.example:7/ehr",
+            ),
         ] {
             let sink = parse(url).expect(url);
             assert_eq!((sink.whole.as_str(), sink.shown.as_str()), (url, shown));
@@ -77,10 +231,105 @@ mod tests {
             "nats://s3cr3t@a.example",
             "nats://s3cr3t@a.example/a.*",
             "nats://a.example/a?token=s3cr3t",
+            "nats://u:s3cr3t@a.example,u:s3cr3t@b.example/a",
+            "nats://u:s3cr3t@a.example,nats://u:s3cr3t@b.example/a",
             &long,
         ] {
             let refused = format!("{:?}", parse(url).err().expect(url));
             assert!(!refused.contains("s3cr3t"), "{refused}");
+        }
+    }
+
+    fn creds_file(user: &nkeys::KeyPair, seed: &nkeys::KeyPair) -> String {
+        let claims = URL_SAFE_NO_PAD.encode(format!(r#"{{"sub":"{}"}}"#, user.public_key()));
+        format!(
+            "-----BEGIN NATS USER JWT-----\neyJ0.{claims}.c2ln\n------END NATS USER JWT------\n\n\
+             -----BEGIN USER NKEY SEED-----\n{}\n------END USER NKEY SEED------\n",
+            seed.seed().unwrap()
+        )
+    }
+
+    /// A CA, a certificate, a key, a token and a credentials file.
+    fn check(url: &str, fields: [&str; 5]) -> Result<[String; 5], String> {
+        let [
+            ca_pem,
+            client_cert_pem,
+            client_key_pem,
+            bearer_token,
+            nats_credentials,
+        ] = fields.map(str::to_owned);
+        let wire = v1::SinkCredentials {
+            ca_pem,
+            client_cert_pem,
+            client_key_pem,
+            bearer_token,
+            nats_credentials,
+        };
+        let given =
+            credentials("credentials", &wire, &parse(url).unwrap()).map_err(|bad| format!("{bad:?}"))?;
+        Ok([
+            given.ca_pem,
+            given.client_cert_pem,
+            given.client_key_pem,
+            given.bearer_token,
+            given.nats_credentials,
+        ])
+    }
+
+    #[test]
+    fn credentials_are_normalised_or_refused_with_the_reason() {
+        let issue = || rcgen::generate_simple_self_signed(["reeve".to_owned()]).unwrap();
+        let (own, other_key) = (issue(), issue().signing_key.serialize_pem());
+        let (cert, key) = (&own.cert.pem(), &own.signing_key.serialize_pem());
+        let user = nkeys::KeyPair::new_user();
+        let (creds, mixed) = (
+            &creds_file(&user, &user),
+            &creds_file(&user, &nkeys::KeyPair::new_user()),
+        );
+        let windows = |text: &str| format!("\u{feff}{}", text.trim().replace('\n', "\r\n"));
+        let (https, nats) = ("https://a.example/", "tls://a.example/ehr");
+
+        let both = windows(key) + &windows(cert);
+        let given = check(
+            https,
+            [&windows(cert), &both, "", "\u{feff}Bearer s3cr3t\r\n", ""],
+        );
+        assert_eq!(given.unwrap(), [cert.as_str(), cert, key, "s3cr3t", ""]);
+        assert_eq!(&check(nats, ["", "", "", "", &windows(creds)]).unwrap()[4], creds);
+
+        let encrypted = &key.replace("PRIVATE KEY", "ENCRYPTED PRIVATE KEY");
+        let refusals: [(&str, [&str; 5], &str); 16] = [
+            (https, [&both, "", "", "", ""], "contains a private key"),
+            (https, ["s3cr3t", "", "", "", ""], "no certificate"),
+            (
+                https,
+                [&format!("{cert}{}", &cert[..100]), "", "", "", ""],
+                "cut off",
+            ),
+            (https, [&cert.repeat(60), "", "", "", ""], "at most 16384"),
+            (https, ["", cert, "", "", ""], "add --client-key"),
+            (https, ["", "", key, "", ""], "add --client-cert"),
+            (https, ["", cert, &other_key, "", ""], "does not match"),
+            (https, ["", cert, encrypted, "", ""], "is encrypted"),
+            (https, ["", "", "", "s3cr3t\nX-Other: 1", ""], "one line"),
+            (https, ["", "", "", "", creds], "is for NATS"),
+            ("https://u:p@a.example/", ["", "", "", "s3cr3t", ""], "has a user"),
+            ("http://localhost/", ["", cert, key, "", ""], "needs an https URL"),
+            (nats, ["", "", "", "s3cr3t", ""], "is for HTTP"),
+            (nats, ["", "", "", "", &user.seed().unwrap()], "no user JWT"),
+            (
+                nats,
+                ["", "", "", "", &creds.replace("\nSU", "\nSUA")],
+                "no valid NKey seed",
+            ),
+            (nats, ["", "", "", "", mixed], "does not match"),
+        ];
+        for (url, fields, why) in refusals {
+            let refused = check(url, fields).unwrap_err();
+            assert!(
+                refused.contains(why) && !refused.contains("s3cr3t"),
+                "{why}: {refused}"
+            );
         }
     }
 }

@@ -5,27 +5,30 @@ use std::time::Duration;
 
 use reeve_domain::allowed_hosts::{self, Destination};
 use reeve_domain::request::Key;
+use reeve_domain::secret::Sealed;
 use reeve_domain::values::Name;
 use reeve_domain::webhook::delivery::Progress;
 use reeve_domain::webhook::event::EventType;
-use reeve_domain::webhook::{self, Order, Spec, Webhook};
+use reeve_domain::webhook::{self, Order, Spec, Update, Webhook};
 use reeve_domain::{Command, Refusal, Stamp, State, version};
 use reeve_proto::convert::{BadField, time};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;
 use reeve_proto::v1::webhook_service_server::WebhookService;
-use reeve_storage::webhook::{Endpoint, secret_text};
+use reeve_storage::webhook::secret_text;
 use tonic::{Request, Response, Status};
 
 use crate::api::context::{HandlerContext, ProposalOutcome};
 use crate::api::middleware::admission::AdmittedCall;
 use crate::api::request::pagination::{self, Page};
-use crate::api::request::parse;
 use crate::api::request::read_level::{self, ReadConsistency};
+use crate::api::request::{parse, sink};
+use crate::controllers::wall;
 use crate::policy::{self, Intent};
 use crate::webhooks;
 
-const CA_BYTES_MAX: usize = 16 << 10;
+const OVERLAP_DEFAULT: Duration = Duration::from_secs(24 * 3_600);
+const OVERLAP_MAX: Duration = Duration::from_secs(30 * 24 * 3_600);
 
 pub(crate) struct WebhookHandler {
     pub ctx: HandlerContext,
@@ -43,24 +46,44 @@ impl WebhookService for WebhookHandler {
         let name = spec.name.clone();
         let order = Order::Create(Box::new(spec));
         let outcome = self.propose(&call, key, order, wire.validate_only).await?;
-        // A retry gets the stored secret, but not that of a later webhook of the same name.
+        // A retry gets the stored secret, but not a rotated one, or that of a later webhook of the same name.
         let hook = find(&outcome.state, &name)?;
-        if hook.revision != outcome.revision {
+        if hook.revision != outcome.revision || hook.rotation.is_some() {
             return Err(error::refusal(&Refusal::AlreadyExists(format!("webhook {name}"))));
         }
-        let aad = webhook::aad(&name, "secret");
-        let secret = self
-            .ctx
-            .node
-            .authority
-            .open(&hook.spec.secret, &aad)
-            .map_err(sealed)?;
         Ok(Response::new(v1::CreateWebhookResponse {
             webhook: Some(shown(&outcome.state, hook, &hook.progress)),
             secret_key: match wire.validate_only {
                 true => String::new(),
-                false => secret_text(&secret).to_string(),
+                false => self.secret(hook)?,
             },
+        }))
+    }
+
+    async fn update_webhook(
+        &self,
+        request: Request<v1::UpdateWebhookRequest>,
+    ) -> Result<Response<v1::UpdateWebhookResponse>, Status> {
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
+        let update = self.update(&call, &wire)?;
+        let name = update.name.clone();
+        let order = Order::Update(Box::new(update));
+        let outcome = self.propose(&call, key, order, wire.validate_only).await?;
+        let hook = find(&outcome.state, &name)?;
+        let secret_key = match &hook.rotation {
+            _ if wire.validate_only || !wire.rotate_secret => String::new(),
+            Some(rotation) if rotation.revision == outcome.revision => self.secret(hook)?,
+            // A retry must not get the secret of a later rotation or webhook.
+            _ => return Err(error::refusal(&Refusal::RequestIdReused)),
+        };
+        Ok(Response::new(v1::UpdateWebhookResponse {
+            webhook: Some(shown(
+                &outcome.state,
+                hook,
+                &self.ctx.node.webhooks.progress(hook),
+            )),
+            secret_key,
         }))
     }
 
@@ -205,33 +228,141 @@ impl WebhookHandler {
 
     fn spec(&self, call: &AdmittedCall, wire: &v1::CreateWebhookRequest) -> Result<Spec, Status> {
         let name = parse::name("name", &wire.name)?;
-        let to = Destination::parse(&wire.url).map_err(|why| BadField::new("url", why))?;
-        if !to.is_http() {
-            return Err(BadField::new("url", "a webhook needs an https URL").into());
-        }
+        let to = destination(&wire.url)?;
         let types = each("event_types", &wire.event_types, EventType::parse)?;
-        if wire.ca_pem.len() > CA_BYTES_MAX {
-            return Err(BadField::new("ca_pem", format!("at most {CA_BYTES_MAX} bytes are allowed")).into());
+        let given = credentials(wire.credentials.as_ref())?;
+        let ca_pem = match sink::ca("ca_pem", &wire.ca_pem)? {
+            none if none.is_empty() => given.ca_pem.clone(),
+            ca_pem if given.ca_pem.is_empty() || given.ca_pem == ca_pem => ca_pem,
+            _ => {
+                return Err(BadField::new("ca_pem", "differs from credentials.ca_pem; give only one").into());
+            }
+        };
+        if to.scheme == "http" && !given.client_cert_pem.is_empty() {
+            return Err(BadField::new("credentials.client_cert_pem", "needs an https URL").into());
         }
-        if wire.ca_pem.contains("PRIVATE KEY") {
-            return Err(BadField::new("ca_pem", "contains a private key; give only certificates").into());
-        }
-        let field = if wire.ca_pem.is_empty() { "url" } else { "ca_pem" };
-        Endpoint::new(&to.url(), &wire.ca_pem, Duration::ZERO).map_err(|why| BadField::new(field, why))?;
-        let authority = &self.ctx.node.authority;
-        let url = authority.seal(&webhook::aad(&name, "url"), to.url().as_bytes());
-        let secret = authority.new_key_sealed(&webhook::aad(&name, "secret"));
+        let (client_certificate, bearer_token) = self.seal_credentials(&name, &given)?;
         Ok(Spec {
-            name,
             origin: to.to_string(),
-            url: url.map_err(sealed)?,
-            secret: secret.map_err(sealed)?,
-            ca_pem: wire.ca_pem.clone(),
+            url: self.seal(&name, "url", &to.url())?,
+            secret: self.new_secret(&name)?,
+            name,
+            ca_pem,
             types: BTreeSet::from_iter(types),
             source: call.caller.address.ip().to_string(),
             groups: call.caller.groups().to_vec(),
             single_sign_on: call.caller.signed_in().is_some(),
+            client_certificate,
+            bearer_token,
         })
+    }
+
+    fn update(&self, call: &AdmittedCall, wire: &v1::UpdateWebhookRequest) -> Result<Update, Status> {
+        let name = parse::name("name", &wire.name)?;
+        let to = (!wire.url.is_empty())
+            .then(|| destination(&wire.url))
+            .transpose()?;
+        let types = BTreeSet::from_iter(each("event_types", &wire.event_types, EventType::parse)?);
+        if wire.all_event_types && !types.is_empty() {
+            return Err(BadField::new("all_event_types", "cannot be given with event_types").into());
+        }
+        let overlap = match &wire.overlap {
+            None => OVERLAP_DEFAULT,
+            Some(_) if !wire.rotate_secret => {
+                return Err(BadField::new("overlap", "needs rotate_secret").into());
+            }
+            Some(overlap) => time::length(overlap)
+                .filter(|overlap| *overlap <= OVERLAP_MAX)
+                .ok_or_else(|| BadField::new("overlap", "must be from 0 to 30 days"))?,
+        };
+        let given = credentials(wire.credentials.as_ref())?;
+        let (client_certificate, bearer_token) = self.seal_credentials(&name, &given)?;
+        let update = Update {
+            url: match to {
+                Some(to) => Some((to.to_string(), self.seal(&name, "url", &to.url())?)),
+                None => None,
+            },
+            types: (wire.all_event_types || !types.is_empty()).then_some(types),
+            clear_credentials: wire.clear_credentials,
+            ca_pem: Some(given.ca_pem).filter(|pem| !pem.is_empty()),
+            client_certificate,
+            bearer_token,
+            secret: wire.rotate_secret.then(|| self.new_secret(&name)).transpose()?,
+            overlap_ms: overlap.as_millis() as u64,
+            take_over: wire.take_over,
+            name,
+            source: call.caller.address.ip().to_string(),
+            groups: call.caller.groups().to_vec(),
+            single_sign_on: call.caller.signed_in().is_some(),
+        };
+        match update.summary().is_empty() {
+            true => Err(BadField::new(
+                "name",
+                "the request changes nothing; set at least one other field",
+            )
+            .into()),
+            false => Ok(update),
+        }
+    }
+
+    /// The client certificate with its key, and the bearer token.
+    fn seal_credentials(
+        &self,
+        name: &Name,
+        given: &v1::SinkCredentials,
+    ) -> Result<(Option<Sealed>, Option<Sealed>), Status> {
+        let seal = |part, text: &str| {
+            (!text.is_empty())
+                .then(|| self.seal(name, part, text))
+                .transpose()
+        };
+        let identity = [given.client_cert_pem.as_str(), &given.client_key_pem].concat();
+        Ok((
+            seal("client-certificate", &identity)?,
+            seal("bearer-token", &given.bearer_token)?,
+        ))
+    }
+
+    fn seal(&self, name: &Name, part: &str, text: &str) -> Result<Sealed, Status> {
+        let authority = &self.ctx.node.authority;
+        authority
+            .seal(&webhook::aad(name, part), text.as_bytes())
+            .map_err(sealed)
+    }
+
+    fn new_secret(&self, name: &Name) -> Result<Sealed, Status> {
+        let authority = &self.ctx.node.authority;
+        authority
+            .new_key_sealed(&webhook::aad(name, "secret"))
+            .map_err(sealed)
+    }
+
+    fn secret(&self, hook: &Webhook) -> Result<String, Status> {
+        let aad = webhook::aad(&hook.spec.name, "secret");
+        let key = self.ctx.node.authority.open(&hook.spec.secret, &aad);
+        Ok(secret_text(&key.map_err(sealed)?).to_string())
+    }
+}
+
+fn destination(url: &str) -> Result<Destination, BadField> {
+    let to = Destination::parse(url).map_err(|why| BadField::new("url", why))?;
+    if let Err(error) = url::Url::parse(&to.url()) {
+        return Err(BadField::new("url", format!("the URL is not valid: {error}")));
+    }
+    match to.is_http() {
+        true => Ok(to),
+        false => Err(BadField::new("url", "a webhook needs an https URL")),
+    }
+}
+
+fn credentials(wire: Option<&v1::SinkCredentials>) -> Result<v1::SinkCredentials, BadField> {
+    match wire {
+        None => Ok(v1::SinkCredentials::default()),
+        Some(wire) if wire.nats_credentials.is_empty() => sink::normalise("credentials", wire),
+        Some(_) => Err(BadField::new(
+            "credentials.nats_credentials",
+            "a webhook does not use NATS",
+        )),
     }
 }
 
@@ -261,6 +392,12 @@ fn sealed(cause: crate::keys::Error) -> Status {
 
 fn shown(state: &State, hook: &Webhook, progress: &Progress) -> v1::Webhook {
     let failing = progress.failing.as_ref();
+    let kinds = [
+        ("ca", !hook.spec.ca_pem.is_empty()),
+        ("client_certificate", hook.spec.client_certificate.is_some()),
+        ("bearer_token", hook.spec.bearer_token.is_some()),
+    ];
+    let kinds = kinds.into_iter().filter(|(_, is_stored)| *is_stored);
     v1::Webhook {
         name: hook.spec.name.to_string(),
         origin: hook.spec.origin.clone(),
@@ -277,5 +414,9 @@ fn shown(state: &State, hook: &Webhook, progress: &Progress) -> v1::Webhook {
         missed: progress.missed,
         failing_since: failing.map(|failing| time::timestamp(failing.since)),
         error: failing.map(|failing| failing.error.clone()).unwrap_or_default(),
+        credential_kinds: kinds.map(|(kind, _)| kind.to_owned()).collect(),
+        overlap_end_time: hook
+            .overlap(wall())
+            .map(|rotation| time::timestamp(rotation.overlap_end)),
     }
 }

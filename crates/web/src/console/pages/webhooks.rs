@@ -62,12 +62,28 @@ fn row(visit: &Visit, hook: &v1::Webhook) -> [Markup; 6] {
     if state.is_empty() {
         state.push(badge(Tone::Neutral, visit.t("no failures")));
     }
+    if hook.overlap_end_time.is_some() {
+        state.push(markup::join([
+            muted(visit.t("The former secret expires")),
+            visit.relative(hook.overlap_end_time),
+        ]));
+    }
+    let credentials = hook.credential_kinds.iter().map(|kind| match kind.as_str() {
+        "ca" => muted(visit.t("private CA")),
+        "client_certificate" => muted(visit.t("client certificate")),
+        "bearer_token" => muted(visit.t("bearer token")),
+        other => code(other),
+    });
     let events = match hook.event_types.is_empty() {
         true => muted(visit.t("all")),
         false => markup::lines(hook.event_types.iter().map(code)),
     };
     [
-        markup::lines([markup::strong(&hook.name), code(&hook.origin)]),
+        markup::lines(
+            [markup::strong(&hook.name), code(&hook.origin)]
+                .into_iter()
+                .chain(credentials),
+        ),
         events,
         text(visit.name(&hook.creator)),
         text(visit.count(hook.delivered)),

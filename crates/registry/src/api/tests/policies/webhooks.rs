@@ -70,3 +70,48 @@ async fn a_webhook_gets_no_event_of_a_tenant_that_is_hidden_from_its_creator() {
         "ALREADY_EXISTS"
     );
 }
+
+#[tokio::test]
+async fn an_edit_cannot_bypass_a_policy_on_adding_webhooks_and_a_retry_gets_no_later_secret() {
+    let fleet = Fleet::start().await;
+    let admin = &fleet.admin;
+    let allow = json!({"add": ["billing.example"]});
+    call(admin, Rpc::WebhookChangeAllowedHosts, allow).await.unwrap();
+    let mut client = WebhookServiceClient::new(admin.clone());
+    let create = v1::CreateWebhookRequest {
+        request_id: "create".into(),
+        name: "billing".into(),
+        url: "https://billing.example/events".into(),
+        ..Default::default()
+    };
+    let first = client.create_webhook(create.clone()).await.unwrap().into_inner();
+    let rule = r#"forbid (principal, action == Action::"webhook.create", resource);"#;
+    let rotate = |id: &str| v1::UpdateWebhookRequest {
+        request_id: id.into(),
+        name: "billing".into(),
+        rotate_secret: true,
+        ..Default::default()
+    };
+    let second = client.update_webhook(rotate("one")).await.unwrap().into_inner();
+    let retried = client.update_webhook(rotate("one")).await.unwrap().into_inner();
+    assert!(second.secret_key == retried.secret_key && second.secret_key != first.secret_key);
+    assert_eq!(
+        reason(&client.create_webhook(create).await.unwrap_err()),
+        "ALREADY_EXISTS"
+    );
+
+    fleet.apply("no-webhooks", rule).await;
+    client.update_webhook(rotate("two")).await.unwrap();
+    assert_eq!(
+        reason(&client.update_webhook(rotate("one")).await.unwrap_err()),
+        "REQUEST_ID_REUSED"
+    );
+    for edit in [
+        json!({"name": "billing", "url": "https://billing.example/other"}),
+        json!({"name": "billing", "allEventTypes": true}),
+        json!({"name": "billing", "takeOver": true}),
+    ] {
+        let refused = call(admin, Rpc::WebhookUpdateWebhook, edit).await.unwrap_err();
+        assert!(refused.message().contains("no-webhooks"), "{refused}");
+    }
+}

@@ -1,0 +1,110 @@
+//! Finds the size of request that an HTTP sink accepts.
+//!
+//! The limit halves when a request is too large. A larger size is tried after some successes, and more rarely each time
+//! that fails, so an outage does not leave a stream slow and a real limit costs few requests.
+
+/// How many requests at the limit come before a larger one: at first, and at most.
+const GROW_AFTER_MIN: u32 = 4;
+const GROW_AFTER_MAX: u32 = 4_096;
+
+pub(super) struct BatchSize {
+    limit: usize,
+    /// The limit to go back to, until a request above it has succeeded.
+    proven: Option<usize>,
+    successes: u32,
+    grow_after: u32,
+    /// The last request failed, perhaps because of its size.
+    has_failed: bool,
+}
+
+impl BatchSize {
+    pub(super) fn new() -> BatchSize {
+        BatchSize {
+            limit: usize::MAX,
+            proven: None,
+            successes: 0,
+            grow_after: GROW_AFTER_MIN,
+            has_failed: false,
+        }
+    }
+
+    /// The most bytes in a request with several events.
+    pub(super) fn limit(&self) -> usize {
+        self.limit
+    }
+
+    /// Whether a request of this size tests a raised limit.
+    pub(super) fn is_trial(&self, bytes: usize) -> bool {
+        self.proven.is_some_and(|proven| bytes > proven)
+    }
+
+    /// `was_cut`: the limit kept further events out of the request.
+    pub(super) fn stored(&mut self, bytes: usize, was_cut: bool) {
+        self.has_failed = false;
+        if self.is_trial(bytes) {
+            (self.proven, self.grow_after) = (None, (self.grow_after / 4).max(GROW_AFTER_MIN));
+        }
+        self.successes += u32::from(was_cut);
+        if self.successes >= self.grow_after {
+            (self.proven, self.successes) = (self.proven.or(Some(self.limit)), 0);
+            self.limit = self.limit.saturating_mul(2);
+        }
+    }
+
+    pub(super) fn too_large(&mut self, bytes: usize) {
+        if self.is_trial(bytes) {
+            self.grow_after = (self.grow_after * 4).min(GROW_AFTER_MAX);
+        }
+        let proven = self.proven.take().filter(|proven| *proven < bytes);
+        (self.limit, self.successes) = (proven.unwrap_or(bytes / 2), 0);
+    }
+
+    /// The size may have caused the failure. The first time the request is repeated as it was, with the same id.
+    pub(super) fn failed(&mut self, bytes: usize) {
+        if std::mem::replace(&mut self.has_failed, true) {
+            self.too_large(bytes);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const BATCH: usize = 512 << 10;
+
+    /// Sends requests to a sink with a limit, and returns how many were refused.
+    fn send(size: &mut BatchSize, requests: usize, accepted: usize) -> usize {
+        let refused = (0..requests).filter(|_| {
+            let bytes = size.limit().min(BATCH);
+            match bytes <= accepted {
+                true => size.stored(bytes, bytes < BATCH),
+                false => size.too_large(bytes),
+            }
+            bytes > accepted
+        });
+        refused.count()
+    }
+
+    #[test]
+    fn a_real_limit_is_tried_rarely_and_a_raised_one_is_found() {
+        let mut size = BatchSize::new();
+        assert_eq!(send(&mut size, 10_000, 102_400), 10);
+        assert_eq!(size.limit(), 64 << 10);
+        assert_eq!(send(&mut size, 6_000, BATCH), 0);
+        assert_eq!(size.limit(), BATCH);
+    }
+
+    #[test]
+    fn one_failure_changes_nothing_and_an_outage_is_soon_forgotten() {
+        let mut size = BatchSize::new();
+        size.failed(BATCH);
+        assert_eq!(size.limit(), usize::MAX);
+        for _ in 0..10 {
+            size.failed(size.limit().min(BATCH));
+        }
+        assert_eq!(size.limit(), 512);
+        send(&mut size, 40, BATCH);
+        assert_eq!(size.limit(), BATCH);
+    }
+}

@@ -1,0 +1,143 @@
+//! Posts events as signed JSON arrays, and splits a batch that is too large for the receiver.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+use reeve_storage::http_client::RequestError;
+use reeve_storage::webhook::{Endpoint, Failure};
+use serde::Deserialize;
+use zeroize::Zeroizing;
+
+use super::Payload;
+use super::batch_size::BatchSize;
+use crate::cdc::envelope::{EventId, Origin};
+
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
+/// The size of a smaller event is no likely reason for a failure.
+const LARGE_EVENT_BYTES: usize = 64 << 10;
+
+type Events = [(EventId, Range<usize>)];
+
+pub(in crate::cdc) struct Http {
+    endpoint: Endpoint,
+    /// Each signs every request.
+    keys: Vec<Zeroizing<Vec<u8>>>,
+    size: BatchSize,
+    /// The last event that the receiver acknowledged, of a payload that it has only in part.
+    stored: Option<EventId>,
+    pub(super) retry_after: Option<Duration>,
+}
+
+impl Http {
+    pub(super) fn new(endpoint: Endpoint, keys: Vec<Zeroizing<Vec<u8>>>) -> Http {
+        Http {
+            endpoint,
+            keys,
+            size: BatchSize::new(),
+            stored: None,
+            retry_after: None,
+        }
+    }
+
+    pub(super) async fn store(&mut self, origin: &Origin, payload: &Payload) -> Result<(), String> {
+        self.retry_after = None;
+        loop {
+            let done = payload.events.partition_point(|(id, _)| Some(*id) <= self.stored);
+            if done == payload.events.len() {
+                self.stored = None;
+                return Ok(());
+            }
+            self.post(origin, payload, &payload.events[done..]).await?;
+        }
+    }
+
+    /// Sends the first events of `rest`. It also succeeds if fewer are to be tried at once.
+    async fn post(&mut self, origin: &Origin, payload: &Payload, rest: &Events) -> Result<(), String> {
+        let events = fitting(rest, self.size.limit());
+        let body = array(payload, events);
+        let (bytes, first, last) = (body.len(), events[0].0, events[events.len() - 1].0);
+        // Equal only for equal batches, so that a receiver may drop duplicates by it.
+        let id = format!(
+            "{}-{:x}-{:x}-{}",
+            origin.id(first),
+            last.lsn,
+            last.number,
+            events.len()
+        );
+        let keys: Vec<&[u8]> = self.keys.iter().map(|key| key.as_slice()).collect();
+        let Err(error) = self.endpoint.post(&keys, &id, "application/json", body).await else {
+            self.size.stored(bytes, events.len() < rest.len());
+            self.stored = Some(last);
+            return Ok(());
+        };
+        self.retry_after = error.retry_after.map(|pause| pause.min(RETRY_AFTER_MAX));
+        let (is_too_large, may_be_too_large) = match &error.failure {
+            // Proxies and frameworks also answer so to a body that is too large or too slow.
+            Failure::Status(status) => (
+                *status == 413,
+                matches!(status.as_u16(), 400 | 408 | 500 | 502 | 504),
+            ),
+            Failure::Request(RequestError::Interrupted { .. } | RequestError::Timeout { .. }) => {
+                (false, true)
+            }
+            Failure::Request(_) => (false, false),
+        };
+        if let [(_, event)] = events {
+            if !(is_too_large || may_be_too_large && bytes >= LARGE_EVENT_BYTES) {
+                return Err(error.to_string());
+            }
+            return Err(format!(
+                "{error}; one event{} needs a request of {bytes} bytes: raise the receiver's limit on request bodies",
+                of_table(&payload.body[event.clone()])
+            ));
+        }
+        if is_too_large || may_be_too_large && self.size.is_trial(bytes) {
+            self.size.too_large(bytes);
+            if self.retry_after.is_none() {
+                return Ok(());
+            }
+        } else if may_be_too_large {
+            self.size.failed(bytes);
+        }
+        Err(error.to_string())
+    }
+}
+
+/// The first events whose array has at most `limit` bytes, and at least one.
+fn fitting(events: &Events, limit: usize) -> &Events {
+    let mut bytes = 1;
+    let fit = events.iter().take_while(|(_, event)| {
+        bytes += event.len() + 1;
+        bytes <= limit
+    });
+    &events[..fit.count().max(1)]
+}
+
+fn array(payload: &Payload, events: &Events) -> Bytes {
+    if events.len() == payload.events.len() {
+        return payload.body.clone();
+    }
+    let mut body = Vec::new();
+    for (_, event) in events {
+        body.push(if body.is_empty() { b'[' } else { b',' });
+        body.extend_from_slice(&payload.body[event.clone()]);
+    }
+    body.push(b']');
+    body.into()
+}
+
+/// " of table SCHEMA.TABLE", or nothing for an event about the stream.
+fn of_table(event: &[u8]) -> String {
+    #[derive(Deserialize)]
+    struct Event {
+        source: Source,
+    }
+    #[derive(Deserialize)]
+    struct Source {
+        schema: String,
+        table: String,
+    }
+    let name = |Event { source }| format!(" of table {}.{}", source.schema, source.table);
+    serde_json::from_slice(event).map(name).unwrap_or_default()
+}

@@ -7,7 +7,9 @@ use crate::operation;
 use crate::policy::Role;
 use crate::refusal::Refusal;
 use crate::replication::commands::{self, Action, Manage};
-use crate::replication::{self, Advance, Decision, Observation, Replication, Report, Requester, Transition};
+use crate::replication::{
+    self, AUTOMATIC, Advance, Cause, Decision, Observation, Phase, Replication, Report, Requester, Transition,
+};
 use crate::state::{Change, State};
 use crate::values::Name;
 use crate::version;
@@ -36,9 +38,13 @@ pub fn advance(state: &mut State, at: Stamp, order: Advance) -> Result<Change, R
     let before = (state.is_steady(&name), state.group(&name)?.epoch);
     let requester = restart_requester(state, &order);
     let is_promotion = matches!(order.transition, Transition::Open { .. });
+    let is_planned = is_promotion && follows_clean_shutdown(state, &name);
     let change = replication::advance(state, at, order)?;
     if let Some(requester) = requester {
         set_requester(state, &name, requester);
+    }
+    if is_planned {
+        record_as_switchover(state, &name);
     }
     if is_promotion {
         super::opening::await_group(state, &name);
@@ -47,6 +53,27 @@ pub fn advance(state: &mut State, at: Stamp, order: Advance) -> Result<Change, R
         operation::follow_primary(state, at, &name);
     }
     Ok(change)
+}
+
+/// Whether the promotion under way replaces a primary that was asked to stop, by a restart or through its agent. The
+/// election keeps its own cause, so that a pause of automatic failover still applies to it.
+fn follows_clean_shutdown(state: &State, group: &Name) -> bool {
+    let phase = state.replication.get(group).map(|replication| &replication.phase);
+    state.cluster.version >= version::RELEASE_0_3
+        && matches!(phase, Some(Phase::Promoting { election, .. })
+            if election.cause == Cause::PrimaryStopped && election.shutdown_lsn.is_some())
+}
+
+/// Webhooks, metrics and the history all read the cause of the last promotion.
+fn record_as_switchover(state: &mut State, group: &Name) {
+    let replication = state.replication.get_mut(group);
+    if let Some(promotion) = replication.and_then(|replication| replication.history.last_mut()) {
+        promotion.cause = Cause::Switchover;
+        promotion.requester.get_or_insert_with(|| Requester {
+            actor: AUTOMATIC.to_owned(),
+            reason: "the primary was shut down".to_owned(),
+        });
+    }
 }
 
 /// Who asked for the restart, if the primary has shut down for one.

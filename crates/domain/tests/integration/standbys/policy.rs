@@ -256,3 +256,26 @@ fn the_history_keeps_who_asked_for_a_change_of_primary() {
         );
     }
 }
+
+#[test]
+fn a_clean_shutdown_of_the_primary_is_recorded_as_a_switchover() {
+    for (version, cause, shutdown_lsn, expected) in [
+        (11, Cause::PrimaryStopped, Some(Lsn(1)), Cause::Switchover),
+        (11, Cause::PrimaryStopped, None, Cause::PrimaryStopped),
+        (11, Cause::PrimaryLost, None, Cause::PrimaryLost),
+        (10, Cause::PrimaryStopped, Some(Lsn(1)), Cause::PrimaryStopped),
+    ] {
+        let mut world = TestCluster::with_regions(&["vn"]).with_standbys();
+        world.state.cluster.version = version;
+        world.advance(Transition::Elect(Election {
+            cause,
+            target: None,
+            shutdown_lsn,
+            began: Stamp(1_000),
+        }));
+        world.promote();
+        let promotion = &world.state.replication[&name("vn-1")].history[0];
+        assert_eq!(promotion.cause, expected, "{version} {shutdown_lsn:?}");
+        assert_eq!(promotion.requester.is_some(), expected == Cause::Switchover);
+    }
+}

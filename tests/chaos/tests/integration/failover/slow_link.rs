@@ -139,7 +139,7 @@ async fn stop_agent(group: &LoadedGroup) -> Result<()> {
         Ok((!primary.agent.is_running()).then_some(()))
     })
     .await?;
-    check_handover(group, &primary, promotion::Cause::PrimaryStopped).await
+    check_handover(group, &primary, promotion::Cause::Switchover).await
 }
 
 /// Recovery checks that every acknowledged row is on every member.

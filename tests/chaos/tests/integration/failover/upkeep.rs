@@ -20,7 +20,7 @@ async fn a_primary_that_stops_crashes_or_hangs_is_replaced() -> Result<()> {
     let history = group.wait_status("the promotion", |status| !status.history.is_empty());
     let cause = history.await?.history[0].cause();
     ensure!(
-        cause == Cause::PrimaryStopped,
+        cause == Cause::Switchover,
         "the agent left without a report: {cause:?}"
     );
     let old = primary;

@@ -3,7 +3,8 @@
 //! One rule carries streams across a change of primary: **a stream's slot exists only if it has missed no change.**
 //! `replication/streams.rs` keeps it true. Before a switchover it closes the server to tenants, waits until each slot's
 //! `confirmed_flush_lsn` has passed their last commit, and records those slots in the WAL. The next primary creates them
-//! again before it admits tenants. So the stream loop needs no drain of its own and reports none. It only has to
+//! again before it admits tenants. On PostgreSQL 17 and later, standbys also keep copies of the slots, which a failover
+//! uses. So the stream loop needs no drain of its own and reports none. It only has to
 //!
 //! - run inside [`Continuity::while_sending`], which unlike `Instance::while_primary` lasts through a drain,
 //! - call [`Continuity::wait_until_safe`] before each request to a sink, also for a snapshot's consistent point,
@@ -16,7 +17,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use sqlx::PgConnection;
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::postgres::{Error, Instance, Mode};
 use crate::replication::Status;
@@ -28,10 +29,13 @@ pub const STREAMS_MAX: usize = 100;
 
 const POLL: Duration = Duration::from_millis(100);
 
-/// Whether the slot is in the database `$2` and complete, and whether it has lost WAL.
+/// Whether the slot is in the database `$2` and complete, why it is invalid, whether streams' publications exist, and the
+/// end of the WAL. PostgreSQL 17 added `invalidation_reason`.
 const SLOT: &str = "SELECT coalesce(database = $2 AND confirmed_flush_lsn IS NOT NULL, false), \
-    coalesce(wal_status = 'lost', false), (pg_current_wal_flush_lsn() - '0/0')::int8 \
-    FROM pg_replication_slots WHERE slot_name = $1";
+    CASE WHEN wal_status = 'lost' THEN coalesce(to_jsonb(s) ->> 'invalidation_reason', 'wal_removed') END, \
+    current_database() <> $2 OR EXISTS (SELECT FROM pg_publication WHERE starts_with(pubname, 'reeve_cdc_')), \
+    (pg_current_wal_flush_lsn() - '0/0')::int8 \
+    FROM pg_replication_slots s WHERE slot_name = $1";
 
 /// What replication, the isolation check and the streams of one instance share.
 #[derive(Default)]
@@ -46,6 +50,8 @@ pub struct Shared {
     pub drain_request: watch::Sender<bool>,
     /// The database of each stream, by the name of its slot. `None` until the registry has listed them.
     pub registered: Mutex<Option<BTreeMap<String, String>>>,
+    /// When this agent last dropped a stream's slot.
+    pub slot_dropped_at: Mutex<Option<Instant>>,
 }
 
 /// The stream loop's view of replication. Cheap to clone.
@@ -121,16 +127,21 @@ pub async fn gap(
     Ok(reason(query.fetch_optional(session).await?, position))
 }
 
-fn reason(slot: Option<(bool, bool, i64)>, position: u64) -> Option<&'static str> {
-    match slot {
-        None => Some("a failover, move or restore left the stream without its replication slot"),
-        Some((_, true, _)) => Some("the stream fell behind by more WAL than the server keeps"),
-        Some((false, ..)) => Some("the tenant's database was replaced"),
-        Some((.., end)) if position > end.cast_unsigned() => {
-            Some("the server has lost changes that were sent")
+fn reason(slot: Option<(bool, Option<String>, bool, i64)>, position: u64) -> Option<&'static str> {
+    let Some((is_in_database, invalid, has_publications, end)) = slot else {
+        return Some("a failover, move or restore left the stream without its replication slot");
+    };
+    Some(match invalid.as_deref() {
+        Some("wal_removed") => "the stream fell behind by more WAL than the server keeps",
+        Some(_) => {
+            "PostgreSQL invalidated the stream's replication slot, as it can on a standby before a failover"
         }
-        Some(_) => None,
-    }
+        None if !is_in_database => "the tenant's database was replaced",
+        // A standby's copy can outlast the slot of a stream that was stopped.
+        None if !has_publications => "the stream's publications were removed",
+        None if position > end.cast_unsigned() => "the server has lost changes that were sent",
+        None => return None,
+    })
 }
 
 #[cfg(test)]
@@ -139,17 +150,18 @@ mod tests {
 
     #[test]
     fn only_an_intact_slot_in_the_tenants_database_continues() {
+        let invalid = |why: &str| Some((true, Some(why.to_owned()), true, 9));
         for (slot, expected) in [
             (None, "without its replication slot"),
-            (Some((true, true, 9)), "fell behind"),
-            (Some((false, false, 9)), "was replaced"),
-            (Some((true, false, 4)), "has lost changes"),
+            (invalid("wal_removed"), "fell behind"),
+            (invalid("rows_removed"), "invalidated"),
+            (Some((false, None, true, 9)), "was replaced"),
+            (Some((true, None, false, 9)), "publications"),
+            (Some((true, None, true, 4)), "has lost changes"),
         ] {
-            assert!(
-                reason(slot, 5).is_some_and(|why| why.contains(expected)),
-                "{slot:?}"
-            );
+            let found = reason(slot.clone(), 5);
+            assert!(found.is_some_and(|why| why.contains(expected)), "{slot:?}");
         }
-        assert_eq!(reason(Some((true, false, 5)), 5), None);
+        assert_eq!(reason(Some((true, None, true, 5)), 5), None);
     }
 }

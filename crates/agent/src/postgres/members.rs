@@ -28,6 +28,9 @@ const SHARED_SETTINGS: &str = "restart_after_crash = off\n\
     wal_retrieve_retry_interval = '100ms'\n\
     wal_receiver_status_interval = '1s'\n\
     wal_receiver_timeout = '5s'\n";
+/// The feedback keeps the primary from removing catalog rows that a copied slot needs. A group's own value comes later
+/// in the file, and takes precedence.
+const SLOT_SYNC: &str = "sync_replication_slots = on\nhot_standby_feedback = on\n";
 
 /// The functions are those that `pg_rewind` calls.
 const GRANTS: &str = "GRANT CONNECT ON DATABASE postgres TO ctl_replicator; \
@@ -42,6 +45,8 @@ pub(crate) struct MemberSettings {
     pub synchronous_standby_names: String,
     pub primary_conninfo: String,
     pub primary_slot_name: String,
+    /// A standby copies its primary's failover slots.
+    pub syncs_slots: bool,
 }
 
 impl Instance {
@@ -124,7 +129,8 @@ impl Instance {
             ("primary_slot_name", settings.primary_slot_name),
         ];
         let lines = values.map(|(name, value)| format!("{name} = {}\n", quote_setting(&value)));
-        [HEADING, SHARED_SETTINGS, &lines.concat()].concat()
+        let slot_sync = if settings.syncs_slots { SLOT_SYNC } else { "" };
+        [HEADING, SHARED_SETTINGS, slot_sync, &lines.concat()].concat()
     }
 
     /// The value of `ssl_key_file`.

@@ -123,7 +123,7 @@ impl Heartbeat {
                 let next = match is_waiting {
                     true => Instant::now() + (began.elapsed() / 8).clamp(POLL_MIN, POLL_MAX),
                     // Change streams send only what a poll has shown the quorum to have.
-                    false if self.member.host.wants_logical_wal() => Instant::now() + POLL_MAX,
+                    false if self.member.host.has_streams() => Instant::now() + POLL_MAX,
                     false => began + period,
                 };
                 // A new quorum is polled for at once.

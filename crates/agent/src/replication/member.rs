@@ -67,6 +67,8 @@ pub(super) struct Memory {
     pub demoted_at: Option<Instant>,
     /// The processes whose standbys must receive a shutdown's last WAL. Empty: all of them.
     pub awaited_senders: Vec<i32>,
+    /// A standby runs with too low a `wal_level`, or an operator has turned `hot_standby_feedback` off.
+    pub cannot_sync_slots: bool,
 }
 
 /// What a member works towards. Its work is cancelled when the goal changes, and only then.
@@ -211,6 +213,7 @@ impl Member {
                 "{conninfo} options='{OF_WAL_RECEIVER} -c wal_sender_timeout=5s -c tcp_user_timeout=5s'"
             ),
             primary_slot_name: slot_name(&self.name),
+            syncs_slots: self.syncs_slots(),
             ..self.passive_settings()
         })
     }

@@ -24,6 +24,7 @@ mod primary;
 mod rebuild;
 mod replay;
 mod saved;
+mod slot_sync;
 mod slots;
 mod standby;
 mod startup;
@@ -70,6 +71,7 @@ pub fn capabilities() -> Vec<String> {
         lease.to_owned(),
         reeve_domain::group::opening::CAPABILITY.to_owned(),
         reeve_domain::cdc::CAPABILITY.to_owned(),
+        reeve_domain::cdc::EDIT_CAPABILITY.to_owned(),
     ]
 }
 
@@ -143,7 +145,7 @@ impl Replicator {
         let host = host.context("PostgreSQL did not start")?;
         // A new standby starts with it, so that it needs no restart.
         if saved.topology.has_streams && !host.has_data() {
-            host.want_logical_wal(true).await?;
+            host.set_has_streams(true).await?;
         }
         let member = Arc::new(Member {
             name: config.name.clone(),

@@ -111,6 +111,8 @@ impl Member {
             sleep(FAST_POLL).await;
         }
         info!(epoch = topology.epoch, "promoted PostgreSQL");
+        // Before any standby can copy them. It is repeated, if need be, before tenants are admitted.
+        self.note("streams", self.drop_slots_if_forced().await);
         failpoint::at("promote", false, Failpoint::After).await;
         Ok(())
     }

@@ -13,6 +13,7 @@ use super::listening::Listening;
 use super::member::Member;
 use super::replay::ReplayCheck;
 use super::saved::Data;
+use super::slot_sync::SlotSync;
 use super::slots;
 use super::topology::{Phase, Topology};
 use crate::postgres::{Error, Listener, Mode};
@@ -91,6 +92,7 @@ pub(super) struct Supervisor<'a> {
     may_be_promoted: bool,
     replay: ReplayCheck<'a>,
     listening: Listening<'a>,
+    slot_sync: SlotSync<'a>,
     /// Since when it has had no WAL receiver, and since when its replay has stood at this position.
     detached: Option<(Instant, Instant, u64)>,
     end: Option<u64>,
@@ -160,6 +162,7 @@ impl<'a> Supervisor<'a> {
             may_be_promoted: false,
             replay: ReplayCheck::new(member),
             listening: Listening::new(member),
+            slot_sync: SlotSync::new(member),
             detached: None,
             end: None,
         }
@@ -247,6 +250,7 @@ impl<'a> Supervisor<'a> {
             self.replay
                 .run(session, self.follows, probe.conninfo == conninfo)
                 .await;
+            self.slot_sync.run(session, self.follows).await;
         }
         if self.follows
             && probe.upstream_lsn.is_none()
@@ -315,7 +319,7 @@ impl<'a> Supervisor<'a> {
             // A former primary's slots would keep its WAL for ever.
             slots::maintain(&mut session, &[]).await?;
             let mut raised = host.limits_to_raise(&host.control_file().await?);
-            // The agent lowers it after the group's last stream, and the primary's next restart follows.
+            // In a group of an earlier release, the agent lowers it after the last stream, and the primary's next restart follows.
             raised.retain(|limit| limit.name != "max_wal_senders");
             let errors = raised.iter().map(|limit| {
                 let why = format!(

@@ -6,6 +6,8 @@
 //! ```
 //! The record travels in the WAL, and is deleted before any tenant can write again. So a member that finds it has no
 //! tenant's commit after it, and a slot created then misses nothing.
+//!
+//! On PostgreSQL 17 and later the new primary usually has copies of the slots already; see `slot_sync`.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -13,6 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use reeve_domain::cdc::readiness::FAILOVER_SLOTS_SINCE;
 use serde::{Deserialize, Serialize};
 use sqlx::{AssertSqlSafe, PgConnection};
 use tokio::time::{Instant, sleep, timeout};
@@ -36,14 +39,18 @@ const CLOSED_MAX: Duration = Duration::from_secs(10);
 const NOW: &str = "SELECT (pg_logical_emit_message(true, 'reeve', '') - '0/0')::int8";
 const SLOTS: &str = "SELECT slot_name::text, datoid::int8, (confirmed_flush_lsn - '0/0')::int8 \
     FROM pg_replication_slots \
-    WHERE starts_with(slot_name, $1) AND confirmed_flush_lsn IS NOT NULL AND wal_status <> 'lost'";
+    WHERE starts_with(slot_name, $1) AND NOT temporary AND confirmed_flush_lsn IS NOT NULL AND wal_status <> 'lost'";
 const TIMELINE: &str = "SELECT ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::int8";
 const RECORD: &str = "SELECT shobj_description(oid, 'pg_authid') FROM pg_roles WHERE rolname = $1";
 const SLOTLESS_DATABASE: &str = "SELECT datname::text FROM pg_database WHERE oid::int8 = $2 \
     AND NOT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $1)";
 const CREATE: &str = "SELECT lsn::text FROM pg_create_logical_replication_slot($1, 'pgoutput')";
+const CREATE_FOR_FAILOVER: &str =
+    "SELECT lsn::text FROM pg_create_logical_replication_slot($1, 'pgoutput', failover => true)";
+const DROP_INVALID: &str = "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots \
+    WHERE slot_name = $1 AND wal_status = 'lost'";
 const END_CREATIONS: &str = "SELECT count(pg_terminate_backend(active_pid)) FROM pg_replication_slots \
-    WHERE starts_with(slot_name, $1) AND confirmed_flush_lsn IS NULL";
+    WHERE starts_with(slot_name, $1) AND NOT temporary AND confirmed_flush_lsn IS NULL";
 
 /// The OID of each slot's database, by the slot's name.
 pub(super) type Slots = BTreeMap<String, i64>;
@@ -82,10 +89,7 @@ impl Member {
             if let Some(topology) = answer.map(|answer| answer.topology) {
                 let has_new_streams = &self.host.streams().has_new_streams;
                 has_new_streams.store(topology.has_new_streams, Ordering::SeqCst);
-                self.note(
-                    "wal_level",
-                    self.host.want_logical_wal(topology.has_streams).await,
-                );
+                self.note("wal_level", self.host.set_has_streams(topology.has_streams).await);
             }
             // The sender lives as long as `self`.
             let _ = answers.changed().await;
@@ -154,9 +158,7 @@ impl Member {
     pub(super) async fn take_over_streams(&self) -> Result<(), Error> {
         *self.host.streams().registered.lock() = None;
         let topology = self.topology();
-        if topology.forced_epoch == topology.epoch {
-            leftovers::drop_slots(&self.host, None).await?;
-        }
+        self.drop_slots_if_forced().await?;
         let mut session = self.local_session().await?;
         let text = sqlx::query_scalar::<_, Option<String>>(RECORD).bind(REPLICATOR);
         let text = text.fetch_optional(&mut session).await?.flatten();
@@ -186,7 +188,21 @@ impl Member {
         }
     }
 
+    /// After a forced failover, sinks may have changes that this member lacks.
+    pub(super) async fn drop_slots_if_forced(&self) -> Result<(), Error> {
+        let topology = self.topology();
+        match topology.forced_epoch == topology.epoch {
+            true => leftovers::drop_slots(&self.host, None).await,
+            false => Ok(()),
+        }
+    }
+
+    /// Keeps a usable copy of the former primary's slot.
     async fn create_slot(&self, session: &mut PgConnection, slot: &str, oid: i64) -> Result<(), Error> {
+        sqlx::query(DROP_INVALID)
+            .bind(slot)
+            .execute(&mut *session)
+            .await?;
         let database = sqlx::query_scalar::<_, String>(SLOTLESS_DATABASE)
             .bind(slot)
             .bind(oid);
@@ -194,29 +210,45 @@ impl Member {
             let mut inside = self.host.control(&database).await?;
             let limit = sqlx::query("SET statement_timeout = '10s'");
             limit.execute(&mut inside).await?;
-            sqlx::query(CREATE).bind(slot).execute(&mut inside).await?;
+            let create = match self.host.data_version() >= FAILOVER_SLOTS_SINCE {
+                true => CREATE_FOR_FAILOVER,
+                false => CREATE,
+            };
+            sqlx::query(create).bind(slot).execute(&mut inside).await?;
         }
         Ok(())
     }
 
     /// Call before following another member. A former primary's slots would keep its WAL for ever, and would pass for
-    /// complete if it were promoted again.
+    /// complete if it were promoted again. Copies of the primary's slots stay, except across a forced failover.
     pub(super) async fn drop_stream_slots(&self) -> Result<(), Error> {
-        let mut slots = self.host.logical_slots_on_disk();
-        slots.retain(|slot| slot.starts_with(PREFIX));
-        if slots.is_empty() {
+        if self.stream_slots_on_disk().is_empty() {
             return Ok(());
         }
-        if self.host.is_ready() {
-            return leftovers::drop_slots(&self.host, None).await;
+        let saved = self.store.get();
+        let may_have_copies = self.host.data_version() >= FAILOVER_SLOTS_SINCE;
+        let was_forced = saved.topology.forced_epoch > saved.wal_epoch;
+        match self.host.is_ready() {
+            // A running standby refuses to drop a copy.
+            true if may_have_copies && was_forced => self.stop_standby().await?,
+            true => return leftovers::drop_slots(&self.host, None).await,
+            // `slot_sync` drops its own once it runs.
+            false if may_have_copies && !was_forced => return Ok(()),
+            false => self.host.kill().await?,
         }
-        self.host.kill().await?;
         let folder = self.host.settings().data_dir.join("pg_replslot");
-        for slot in slots {
+        // A shutdown removes temporary ones.
+        for slot in self.stream_slots_on_disk() {
             // As PostgreSQL does it: a start fails on half a slot, and deletes a folder with this ending.
             reeve_storage::files::rename(&folder.join(&slot), &folder.join(format!("{slot}.tmp")))?;
         }
         Ok(())
+    }
+
+    pub(super) fn stream_slots_on_disk(&self) -> Vec<String> {
+        let mut slots = self.host.logical_slots_on_disk();
+        slots.retain(|slot| slot.starts_with(PREFIX));
+        slots
     }
 
     /// Its commits wait for no standby.

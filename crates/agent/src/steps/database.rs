@@ -107,6 +107,7 @@ pub(super) async fn drop(context: &Context<'_>) -> StepResult {
     }
     // A slot that is in use would stop even FORCE.
     crate::cdc::leftovers::drop_slots(host, Some(tenant.id.as_str())).await?;
+    crate::cdc::leftovers::let_standbys_drop_copies(host).await;
     // FORCE ends who is connected to it, once nobody else has it locked.
     host.execute_outside_transaction_ending_blockers(format!(
         "DROP DATABASE IF EXISTS {} WITH (FORCE)",

@@ -10,8 +10,7 @@ use anyhow::{Context, Result, ensure};
 use reeve_client::request_id;
 use reeve_client::v1::manage_replication_request::{Action, Switchover};
 use reeve_client::v1::{
-    CreateStreamRequest, DeleteStreamRequest, GetStreamRequest, ManageReplicationRequest,
-    RestartGroupRequest, StreamState,
+    CreateStreamRequest, DeleteStreamRequest, GetStreamRequest, ManageReplicationRequest, StreamState,
 };
 use reeve_local::consumer::Consumer;
 use reeve_local::until;
@@ -70,7 +69,7 @@ impl Demo {
         Ok(())
     }
 
-    /// Creates the stream, restarts the group for it, and waits for the snapshot. Returns the stream's id.
+    /// Creates the stream, and waits for the snapshot. Returns the stream's id.
     async fn subscribe(&self, hospital: &Hospital, billing: &Consumer) -> Result<String> {
         let api = self.fleet.api();
         let request = CreateStreamRequest {
@@ -83,16 +82,6 @@ impl Demo {
         };
         let created = api.cdc().create_stream(request).await?.into_inner();
         let id = created.stream.context("a response without a stream")?.id;
-        self.wait_for_stream(&id, StreamState::AwaitingRestart).await?;
-        say(format!(
-            "{GROUP} restarts once, since its first stream needs wal_level = logical"
-        ));
-        let request = RestartGroupRequest {
-            request_id: request_id(),
-            group: GROUP.to_owned(),
-            ..Default::default()
-        };
-        api.groups().restart_group(request).await?;
         self.wait_for_stream(&id, StreamState::Streaming).await?;
         Ok(id)
     }

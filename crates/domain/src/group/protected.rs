@@ -102,6 +102,8 @@ pub fn check_setting(name: &str, value: &str) -> Result<(), SettingError> {
         return Err(SettingError::Value(name));
     }
     match protection(&name, value) {
+        // Raises it in a group that an earlier release created.
+        Some(_) if name == "wal_level" && value.eq_ignore_ascii_case("logical") => Ok(()),
         Some(reason) => Err(SettingError::Protected { name, reason }),
         None => Ok(()),
     }

@@ -117,6 +117,8 @@ fn settings_that_guarantees_depend_on_are_refused_by_name() {
         check_setting("shared_preload_libraries", "pg_stat_statements"),
         Ok(())
     );
+    assert_eq!(check_setting("WAL_LEVEL", "Logical"), Ok(()));
+    assert!(check_setting("wal_level", "minimal").is_err());
     assert!(check_setting("shared_preload_libraries", "pg_stat_statements,auto_explain").is_err());
     for bad in ["", "work-mem", "work_mem fsync", "1x", &"x".repeat(64)] {
         assert_eq!(check_setting(bad, "1"), Err(SettingError::Name), "{bad}");

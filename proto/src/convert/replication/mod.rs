@@ -22,6 +22,8 @@ use crate::v1::manage_replication_request::Action as WireAction;
 
 /// More than a group has, because a primary may still list members that were just removed.
 const STANDBYS_MAX: usize = 16;
+/// More than a group has streams, because a standby may still have the slots of earlier generations.
+const SLOTS_MAX: usize = 2 * reeve_domain::cdc::PER_GROUP_MAX;
 const TEXT_CHARS_MAX: usize = 500;
 const PAUSE_MS_MAX: u128 = 7 * 24 * 3_600_000;
 
@@ -42,6 +44,8 @@ pub struct ReportDetails {
     pub reinit_revision: Revision,
     /// A primary: the changes of admission up to this one are in effect.
     pub admitted_revision: Revision,
+    /// A standby: the change streams' slots that it could use after a promotion.
+    pub synced_slots: BTreeSet<String>,
 }
 
 impl ReportDetails {
@@ -158,6 +162,9 @@ pub fn report_from_wire(wire: Option<&v1::ReplicationReport>) -> Result<(Report,
         lost_slots,
         reinit_revision: Revision(wire.reinit_revision),
         admitted_revision: Revision(wire.admitted_revision),
+        synced_slots: (wire.synced_slots.iter().take(SLOTS_MAX))
+            .map(|slot| text(slot))
+            .collect(),
     };
     Ok((report, details))
 }

@@ -103,7 +103,7 @@ impl Instance {
             conf += &format!("{name} = {}\n", quote_setting(&value));
         }
         conf += &audit_log::settings::conf();
-        let mut values = self.inner.tuning.values();
+        let mut values = self.tuned_values();
         let usual = has_library(&self.inner.bin_dir, STATISTICS).then(|| STATISTICS.to_owned());
         let libraries = values.remove("shared_preload_libraries").or(usual);
         let libraries = self.auditing().libraries(&libraries.unwrap_or_default());

@@ -73,7 +73,7 @@ impl Instance {
 
     /// The settings that must be raised for this instance to run as a standby.
     pub(crate) fn limits_to_raise(&self, control: &ControlFile) -> Vec<RaisedLimit> {
-        let mut values = self.inner.tuning.values();
+        let mut values = self.tuned_values();
         let connections = self.inner.settings.max_connections.to_string();
         values.entry("max_connections".to_owned()).or_insert(connections);
         values.extend(self.altered_settings());

@@ -119,6 +119,9 @@ impl Instance {
             .args(["--auth-local=peer", "--auth-host=scram-sha-256"])
             .output()
             .await;
+        if made.as_ref().is_ok_and(|made| made.status.success()) {
+            self.keep_logical_wal(data)?;
+        }
         leftovers::end_initdb(&self.inner.settings)?;
         let made = made?;
         if !made.status.success() {

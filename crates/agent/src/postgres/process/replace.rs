@@ -21,6 +21,8 @@ impl Instance {
         self.kill().await?;
         let _files = self.lock_files().await;
         let data_dir = self.real_data_dir();
+        // The backup may be of a server that an earlier release created.
+        self.keep_logical_wal(restored)?;
         if self.has_data() {
             let own_settings = read_if_there(&data_dir.join(AUTO_CONF))?.unwrap_or_default();
             self.write_owned(&restored.join(AUTO_CONF), &own_settings)?;

@@ -34,7 +34,6 @@ async fn no_group_setting_reaches_reeves_own_sessions_and_tools() -> Result<()> 
         0,
         &[],
     )?;
-    app.expect(&format!("group restart {GROUP}"), 0, &[])?;
     sink.receives("female", 1).await?;
 
     // The test's own sessions have no protection, so it opens none until the settings are gone.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use reeve_domain::cdc::readiness;
 use reeve_domain::group::Group;
 use reeve_domain::group::policy::SetPolicy;
 use reeve_domain::integrity::guard;
@@ -64,7 +65,9 @@ pub(crate) async fn sync(
     }
     let mut topology = convert::topology(group, &state.replication_of(group), &agent);
     topology.has_streams = reeve_domain::cdc::has_streams(&state, &group.name, true);
-    topology.has_new_streams = reeve_domain::cdc::has_streams(&state, &group.name, false);
+    let has_last_events =
+        reeve_domain::cdc::ended::ordered(&state, group, controllers::now(&state)).count() > 0;
+    topology.has_new_streams = has_last_events || reeve_domain::cdc::has_streams(&state, &group.name, false);
     topology.keep_data = guard::must_keep_data(&state, group, &agent);
     // A member accepts replication only from those in its list.
     let others = group.standbys().filter(|member| member.name != agent);
@@ -187,6 +190,8 @@ pub(crate) async fn manage(
             }
             let target = switchover_target(group, &state.replication_of(group), &view.seen, named.as_ref());
             let target = target.map_err(|refusal| error::refusal(&refusal))?;
+            readiness::check_switchover(&state, group, &target)
+                .map_err(|refusal| error::refusal(&refusal))?;
             Action::Switchover { target }
         }
     };

@@ -1,25 +1,35 @@
-//! Raises `wal_level` while the group has change streams, and keeps PostgreSQL able to start after it is lowered.
+//! Decides whether PostgreSQL runs with `wal_level = logical`, and keeps it able to start after that is lowered.
+//!
+//! An instance that this release creates always does. One of an earlier release does while its group has change
+//! streams, or once an operator has set it.
 
 use std::fs;
+use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use tracing::info;
 
+use super::Values;
 use crate::cdc::continuity::STREAMS_MAX;
 use crate::disk;
 use crate::postgres::{Error, Instance};
 
 /// In the agent's state directory. It exists while the group has streams, for a start without the registry.
 const FILE: &str = "logical-wal";
+/// In the data directory of an instance that always runs with it. Clones, rewinds and base backups copy the file, so a
+/// standby has its primary's level from its first start.
+const MARKER: &str = "reeve_logical_wal";
 /// Slots and WAL senders that streams leave free. Twice PostgreSQL's default, since a stream's old sender may linger.
 const RESERVED: usize = 20;
+/// All sessions share one table of locks, which this sizes. A migration that creates 2,000 tables holds 26,000 of them.
+const LOCKS_PER_TRANSACTION: u32 = 256;
 /// In a slot's `state` file: the OID of its database, which is 0 for a physical slot.
 const DATABASE_BYTES: std::ops::Range<usize> = 80..84;
 
-/// Whether postgresql.conf has the settings for logical decoding.
+/// Whether the group has streams.
 pub(super) struct LogicalWal {
-    is_wanted: AtomicBool,
+    has_streams: AtomicBool,
     /// Counts the reloads that changed this.
     pub reloads: AtomicU32,
 }
@@ -27,42 +37,66 @@ pub(super) struct LogicalWal {
 impl LogicalWal {
     pub(super) fn open(state_dir: &Path) -> LogicalWal {
         LogicalWal {
-            is_wanted: AtomicBool::new(state_dir.join(FILE).exists()),
+            has_streams: AtomicBool::new(state_dir.join(FILE).exists()),
             reloads: AtomicU32::new(0),
-        }
-    }
-
-    pub(super) fn settings(&self) -> Vec<(String, String)> {
-        match self.is_wanted.load(Ordering::SeqCst) {
-            true => settings(),
-            false => Vec::new(),
         }
     }
 }
 
 impl Instance {
-    /// Whether the group has streams. PostgreSQL may not have restarted since.
-    pub(crate) fn wants_logical_wal(&self) -> bool {
-        self.inner.tuning.logical.is_wanted.load(Ordering::SeqCst)
+    /// Whether the group has accepted streams, as the registry last reported, also to an earlier run of the agent.
+    pub(crate) fn has_streams(&self) -> bool {
+        self.inner.tuning.logical.has_streams.load(Ordering::SeqCst)
     }
 
-    /// Changes postgresql.conf, and restarts nothing: the settings then show as pending. Repeat it after an error.
-    pub(crate) async fn want_logical_wal(&self, is_wanted: bool) -> Result<(), Error> {
-        if self.wants_logical_wal() == is_wanted {
+    /// Whether postgresql.conf has the settings for logical decoding. PostgreSQL may not have restarted since.
+    pub(crate) fn wants_logical_wal(&self) -> bool {
+        self.has_streams()
+            || self.settings().data_dir.join(MARKER).exists()
+            || self.inner.tuning.stored.lock().values().contains_key("wal_level")
+    }
+
+    /// Makes the instance in this directory, and every later copy of it, always run with those settings.
+    pub(crate) fn keep_logical_wal(&self, data_dir: &Path) -> io::Result<()> {
+        self.write_owned(&data_dir.join(MARKER), b"")
+    }
+
+    /// The sized defaults, replaced by the group's settings where it has any, and the settings for logical decoding.
+    pub(crate) fn tuned_values(&self) -> Values {
+        let mut values = self.inner.tuning.values();
+        if self.wants_logical_wal() {
+            values.extend(settings());
+        }
+        // An instance of an earlier release keeps PostgreSQL's default: a change would need a restart.
+        if self.settings().data_dir.join(MARKER).exists() {
+            let locks = values.entry("max_locks_per_transaction".to_owned());
+            locks.or_insert_with(|| LOCKS_PER_TRANSACTION.to_string());
+        }
+        values
+    }
+
+    /// Restarts nothing: settings that this changes show as pending. Repeat it after an error.
+    pub(crate) async fn set_has_streams(&self, has_streams: bool) -> Result<(), Error> {
+        if self.has_streams() == has_streams {
             return Ok(());
         }
         let _files = self.lock_files().await;
         let (logical, path) = (&self.inner.tuning.logical, self.settings().state_dir.join(FILE));
-        if is_wanted {
+        let was_wanted = self.wants_logical_wal();
+        if has_streams {
             disk::write_durably(&path, b"")?;
         } else if path.exists() {
             fs::remove_file(&path)?;
         }
-        logical.is_wanted.store(is_wanted, Ordering::SeqCst);
+        logical.has_streams.store(has_streams, Ordering::SeqCst);
+        let is_wanted = self.wants_logical_wal();
+        if is_wanted == was_wanted {
+            return Ok(());
+        }
         if self.has_data()
             && let Err(error) = self.write_conf()
         {
-            logical.is_wanted.store(!is_wanted, Ordering::SeqCst);
+            logical.has_streams.store(!has_streams, Ordering::SeqCst);
             return Err(error);
         }
         // A server that is down reads the file when it starts.
@@ -75,7 +109,7 @@ impl Instance {
         Ok(())
     }
 
-    /// Whether streams wait for a restart of this server.
+    /// Whether this server needs a restart to raise its `wal_level`.
     pub(super) async fn awaits_logical_wal(&self) -> Result<bool, Error> {
         let is_lower = sqlx::query_scalar("SELECT current_setting('wal_level') <> 'logical'");
         Ok(self.wants_logical_wal() && is_lower.fetch_one(self).await?)
@@ -100,7 +134,7 @@ impl Instance {
     }
 }
 
-fn settings() -> Vec<(String, String)> {
+pub(super) fn settings() -> Vec<(String, String)> {
     let count = (STREAMS_MAX + RESERVED).to_string();
     vec![
         ("wal_level".to_owned(), "logical".to_owned()),

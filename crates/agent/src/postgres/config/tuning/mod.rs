@@ -71,10 +71,9 @@ impl Tuning {
     }
 
     /// The sized defaults, replaced by the group's settings where it has any.
-    pub(crate) fn values(&self) -> Values {
+    fn values(&self) -> Values {
         let mut values = self.defaults.clone();
         values.extend(self.stored.lock().values().clone());
-        values.extend(self.logical.settings());
         values
     }
 }
@@ -124,6 +123,10 @@ impl Instance {
         }
         // The isolation check must not compare the file with the settings in between.
         let _files = self.inner.hba_rules.update_lock.lock().await;
+        if stored.accepted.contains_key("wal_level") {
+            // A standby that joins later gets the group's settings only after its first start.
+            self.keep_logical_wal(&self.inner.settings.data_dir)?;
+        }
         self.store(stored)?;
         self.inner.tuning.is_reload_due.store(true, Ordering::SeqCst);
         self.write_conf()

@@ -57,7 +57,7 @@ async fn run(host: Instance, mut inbox: mpsc::Receiver<GroupConfig>, publish: wa
         let is_retry = unfinished.is_some();
         // A restart that was requested right after the first stream may arrive before the topology that has it.
         if received.as_ref().is_some_and(|wire| wire.logical_wal)
-            && let Err(error) = host.want_logical_wal(true).await
+            && let Err(error) = host.set_has_streams(true).await
         {
             warn!(%error, "wal_level was not raised");
         }

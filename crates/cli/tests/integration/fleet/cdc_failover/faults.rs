@@ -7,7 +7,7 @@ use reeve_client::v1::ListBackupsRequest;
 use reeve_local::consumer::Behaviour;
 use reeve_local::{Fleet, ProxyMode, until};
 
-use super::{SLOTS, Streamed};
+use super::{OWN_SLOTS, SLOTS, Streamed};
 use crate::backups::fixture::{GROUP, small_fleet};
 use crate::migrations::fixture::TIMEOUT;
 
@@ -20,7 +20,6 @@ async fn the_consumer_ends_with_the_databases_rows_whatever_is_killed() -> Resul
         .start()
         .await?;
     let it = Streamed::new(&fleet, &["vn"]).await?;
-    it.restart("logical").await?;
     it.converge().await?;
 
     kill_sink(&it).await?;
@@ -86,7 +85,7 @@ async fn hand_over(it: &Streamed<'_>) -> Result<()> {
     );
     fleet.restore_host(old.name())?;
 
-    fleet.wait_replicated(GROUP).await?;
+    it.wait_until_standbys_are_ready().await?;
     let with_dead_sink = async {
         it.consumer.set(Behaviour::Refuse);
         let failing = it
@@ -97,38 +96,39 @@ async fn hand_over(it: &Streamed<'_>) -> Result<()> {
         it.consumer.set(Behaviour::Store);
         Ok(())
     };
+    let gaps = it.under_load(with_dead_sink).await?;
     ensure!(
-        it.under_load(with_dead_sink).await? > 0,
-        "changes were dropped without a gap"
+        (gaps > 0) == it.loses_slots().await?,
+        "{gaps} gaps with a dead sink"
     );
     Ok(())
 }
 
 async fn kill_agent_and_primary(it: &Streamed<'_>) -> Result<()> {
-    let fleet = it.app.fleet;
-    let old = fleet.wait_replicated(GROUP).await?;
+    let (fleet, loses_slots) = (it.app.fleet, it.loses_slots().await?);
+    let old = it.wait_until_standbys_are_ready().await?;
     let gaps = it
         .under_load(async { old.kill9().and_then(|()| old.start()) })
         .await?;
     // An agent that takes longer to start than its lease lasts causes a failover.
     let has_failed_over = fleet.wait_replicated(GROUP).await?.name() != old.name();
     ensure!(
-        (gaps > 0) == has_failed_over,
+        (gaps > 0) == (has_failed_over && loses_slots),
         "{gaps} gaps after a kill of the agent"
     );
 
-    let old = fleet.wait_replicated(GROUP).await?;
+    let old = it.wait_until_standbys_are_ready().await?;
     let gaps = it.under_load(async { old.postgres().kill9() }).await?;
     let has_failed_over = fleet.wait_replicated(GROUP).await?.name() != old.name();
     ensure!(
-        (gaps > 0) == has_failed_over,
+        (gaps > 0) == (has_failed_over && loses_slots),
         "{gaps} gaps after a kill of PostgreSQL"
     );
 
     // A frozen agent still has events in memory when it thaws. The consumer would find them out of order.
-    let old = fleet.wait_replicated(GROUP).await?;
+    let old = it.wait_until_standbys_are_ready().await?;
     let gaps = it.under_load(async { fleet.freeze_host(old.name()) }).await?;
-    ensure!(gaps > 0, "a failover caused no gap");
+    ensure!((gaps > 0) == loses_slots, "{gaps} gaps after a failover");
     let thaw = async {
         fleet.restore_host(old.name())?;
         fleet.wait_replicated(GROUP).await.map(drop)
@@ -137,11 +137,14 @@ async fn kill_agent_and_primary(it: &Streamed<'_>) -> Result<()> {
         it.under_load(thaw).await? == 0,
         "the old primary's return caused a gap"
     );
-    ensure!(old.postgres().ask("postgres", SLOTS).await? == "0");
+    ensure!(old.postgres().ask("postgres", OWN_SLOTS).await? == "0");
 
     it.app.expect("cdc rm hue", 0, &[])?;
-    wait_until_lowered(it).await?;
-    it.restart("replica").await
+    until("the slot to be dropped", TIMEOUT, async || {
+        it.app.expect_sql("hue", SLOTS, "0").await.map(Some)
+    })
+    .await?;
+    it.restart("logical").await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -150,13 +153,7 @@ async fn a_lost_slot_a_restore_and_a_move_each_make_a_gap() -> Result<()> {
     fleet.add_backup_stores(0).await?;
     let it = Streamed::new(&fleet, &["vn", "eu"]).await?;
     let (app, postgres) = (&it.app, fleet.postgres(GROUP)?);
-    app.expect("group maintenance vn-1 --window 00:00-24:00", 0, &[])?;
     it.converge().await?;
-    let other = fleet.postgres("eu-1")?.ask("postgres", "SHOW wal_level").await?;
-    ensure!(
-        other == "replica",
-        "a group without streams has wal_level {other}"
-    );
 
     // A dead sink holds up no shutdown, and its stream continues afterwards.
     let restart = async {
@@ -191,19 +188,8 @@ async fn a_lost_slot_a_restore_and_a_move_each_make_a_gap() -> Result<()> {
     app.expect("backup create hue", 0, &[])?;
     expect_gap(&it, "restore hue --backup latest --confirm hue", "restore").await?;
     app.expect("isolation scan hue", 0, &[])?;
-    app.expect("group maintenance eu-1 --window 00:00-24:00", 0, &[])?;
     expect_gap(&it, "tenant move hue --to eu", "move").await?;
     ensure!(postgres.ask("postgres", SLOTS).await? == "0");
-
-    // PostgreSQL would refuse to start with this slot and a lower wal_level.
-    let create = "SELECT pg_create_logical_replication_slot('by_hand', 'pgoutput')";
-    postgres.ask("postgres", create).await?;
-    wait_until_lowered(&it).await?;
-    it.restart("logical").await?;
-    postgres
-        .ask("postgres", "SELECT pg_drop_replication_slot('by_hand')")
-        .await?;
-    it.restart("replica").await?;
     drop(it);
     fleet.shutdown().await
 }
@@ -213,7 +199,6 @@ async fn an_async_group_has_a_gap_only_when_a_failover_is_forced() -> Result<()>
     let fleet = small_fleet().regions(["vn"]).members(2).start().await?;
     let it = Streamed::new(&fleet, &["vn"]).await?;
     it.app.expect("group durability vn-1 async", 0, &[])?;
-    it.restart("logical").await?;
     it.converge().await?;
     let switchover = async { it.app.expect("group switchover vn-1", 0, &[]).map(drop) };
     ensure!(
@@ -231,7 +216,6 @@ async fn an_async_group_has_a_gap_only_when_a_failover_is_forced() -> Result<()>
 async fn the_recovery_of_a_lost_group_makes_a_gap() -> Result<()> {
     let fleet = small_fleet().regions(["vn", "eu"]).start().await?;
     let it = Streamed::new(&fleet, &["vn", "eu"]).await?;
-    it.restart("logical").await?;
     it.converge().await?;
     // The base backup then has the stream's publications.
     fleet.add_backup_stores(7).await?;
@@ -250,7 +234,6 @@ async fn the_recovery_of_a_lost_group_makes_a_gap() -> Result<()> {
 
     fleet.lose_host(GROUP)?;
     for command in [
-        "group maintenance eu-1 --window 00:00-24:00",
         "group fence vn-1 --confirm vn-1",
         "group recover vn-1 --to eu-1 --confirm vn-1",
     ] {
@@ -270,19 +253,4 @@ async fn expect_gap(it: &Streamed<'_>, command: &str, reason: &str) -> Result<()
     let gaps = it.gaps().split_off(before);
     ensure!(gaps.iter().any(|gap| gap.contains(reason)), "{command}: {gaps:?}");
     Ok(())
-}
-
-/// Until every member of the group shows that its next restart lowers `wal_level`.
-async fn wait_until_lowered(it: &Streamed<'_>) -> Result<()> {
-    let count = it.app.fleet.members(GROUP).len();
-    until("a pending wal_level", TIMEOUT, async || {
-        let (_, shown) = it.app.admin.code_and_output("group config get vn-1 -o json")?;
-        ensure!(shown.matches("\"wal_level\"").count() == count, "{shown}");
-        let file = "SELECT count(*) FROM pg_file_settings WHERE name = 'wal_level' AND setting = 'logical'";
-        for member in it.app.fleet.members(GROUP) {
-            ensure!(member.postgres().ask("postgres", file).await? == "0");
-        }
-        Ok(Some(()))
-    })
-    .await
 }

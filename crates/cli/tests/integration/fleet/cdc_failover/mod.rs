@@ -1,6 +1,8 @@
 //! Change streams where they meet replication: a consumer that applies one ends with the database's rows.
 
+mod failover_slots;
 mod faults;
+mod wal_level;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,10 +11,11 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use reeve_client::v1::operation::State;
 use reeve_local::consumer::Consumer;
-use reeve_local::{Fleet, tenants, until};
+use reeve_local::{Agent, Fleet, tenants, until};
 use serde_json::Value;
 use tokio::task::JoinSet;
 
+use super::cdc::Sink;
 use crate::backups::fixture::{GROUP, small_fleet};
 use crate::migrations::fixture::{Channel, TIMEOUT, pool};
 
@@ -24,6 +27,9 @@ const WRITE: &str = "INSERT INTO visit (note) SELECT string_agg(md5(random()::te
     DELETE FROM visit WHERE id = currval('visit_id_seq') - 20 AND id % 3 = 0";
 const ROWS: &str = "SELECT coalesce(json_agg(visit ORDER BY id), '[]') FROM visit";
 const SLOTS: &str = "SELECT count(*) FROM pg_replication_slots WHERE slot_type = 'logical'";
+/// Without a standby's copies, which PostgreSQL 17 added.
+const OWN_SLOTS: &str = "SELECT count(*) FROM pg_replication_slots s \
+    WHERE slot_type = 'logical' AND NOT to_jsonb(s) @> '{\"synced\": true}'";
 const WRITERS: usize = 2;
 /// Commits before a fault, and again after it.
 const COMMITS_AROUND: u64 = 30;
@@ -32,7 +38,6 @@ const COMMITS_AROUND: u64 = 30;
 async fn a_switchover_under_load_loses_nothing_and_causes_no_gap() -> Result<()> {
     let fleet = small_fleet().regions(["vn"]).members(2).start().await?;
     let it = Streamed::new(&fleet, &["vn"]).await?;
-    it.restart("logical").await?;
     it.converge().await?;
 
     let old = fleet.wait_replicated(GROUP).await?;
@@ -42,7 +47,18 @@ async fn a_switchover_under_load_loses_nothing_and_causes_no_gap() -> Result<()>
         "the switchover caused a gap"
     );
     ensure!(fleet.wait_replicated(GROUP).await?.name() != old.name());
-    ensure!(old.postgres().ask("postgres", SLOTS).await? == "0");
+    ensure!(old.postgres().ask("postgres", OWN_SLOTS).await? == "0");
+
+    let webhook = Sink::listen().await?;
+    let address = webhook.url.rsplit('@').next().context("no address")?;
+    it.app
+        .expect(&format!("webhook add all --url http://{address}"), 0, &[])?;
+    ensure!(
+        it.under_load(it.restart("logical")).await? == 0,
+        "the restart caused a gap"
+    );
+    webhook.receives("reeve.group.switchover", 1).await?;
+    ensure!(webhook.count("reeve.group.failover") == 0);
 
     it.app.expect("isolation scan hue", 0, &[])?;
     let strays = "SELECT pg_create_logical_replication_slot('debezium', 'pgoutput')";
@@ -63,8 +79,14 @@ struct Streamed<'a> {
 }
 
 impl<'a> Streamed<'a> {
-    /// The stream still waits for a restart.
     async fn new(fleet: &'a Fleet, regions: &[&str]) -> Result<Streamed<'a>> {
+        let it = Streamed::without_stream(fleet, regions).await?;
+        let create = format!("cdc create hue --region vn --to {}", it.consumer.url());
+        it.app.expect(&create, 0, &[])?;
+        Ok(it)
+    }
+
+    async fn without_stream(fleet: &'a Fleet, regions: &[&str]) -> Result<Streamed<'a>> {
         let app = Channel::new(fleet, "app", &[("1_init.sql", SCHEMA)]).await?;
         let mut order = tenants::order("hue", "hue.example", "vn", "app");
         order.region_policy.get_or_insert_default().allowed =
@@ -78,8 +100,6 @@ impl<'a> Streamed<'a> {
             .await?;
 
         let consumer = Consumer::start().await?;
-        let create = format!("cdc create hue --region vn --to {}", consumer.url());
-        app.expect(&create, 0, &[])?;
         Ok(Streamed {
             app,
             consumer,
@@ -139,6 +159,30 @@ impl<'a> Streamed<'a> {
         ensure!(replica.errors.is_empty(), "{:?}", replica.errors);
         let is_streaming = |found: &Value| found["state"] == "streaming" && found["position"] != "";
         self.app.eventually("cdc status hue", is_streaming).await
+    }
+
+    async fn wait_for_detail(&self, text: &str) -> Result<()> {
+        let has_it = |found: &Value| {
+            found["detail"]
+                .as_str()
+                .is_some_and(|detail| detail.contains(text))
+        };
+        self.app.eventually("cdc status hue", has_it).await
+    }
+
+    /// Waits until the stream's status names no standby, and returns the primary.
+    async fn wait_until_standbys_are_ready(&self) -> Result<&'a Agent> {
+        let primary = self.app.fleet.wait_replicated(GROUP).await?;
+        self.converge().await?;
+        let is_ready = |found: &Value| found["state"] == "streaming" && found["detail"] == "";
+        self.app.eventually("cdc status hue", is_ready).await?;
+        Ok(primary)
+    }
+
+    /// Whether the group's PostgreSQL is too old for failover slots.
+    async fn loses_slots(&self) -> Result<bool> {
+        let is_old = "SELECT current_setting('server_version_num')::int < 170000";
+        Ok(self.app.sql("hue", is_old).await? == "t")
     }
 
     /// The reason of each gap event so far.

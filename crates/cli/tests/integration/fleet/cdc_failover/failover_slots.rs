@@ -1,0 +1,141 @@
+//! On PostgreSQL 18, standbys copy a stream's slot, and only a forced failover makes a gap.
+
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use reeve_local::consumer::Behaviour;
+use reeve_local::{Builder, Fleet, until};
+
+use super::{SLOTS, Streamed};
+use crate::backups::fixture::GROUP;
+use crate::migrations::fixture::TIMEOUT;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_loss_of_the_primary_under_load_causes_no_gap() -> Result<()> {
+    let Some(builder) = on_postgres_18()? else {
+        return Ok(());
+    };
+    let fleet = builder.members(3).start().await?;
+    let it = Streamed::new(&fleet, &["vn"]).await?;
+    it.converge().await?;
+
+    // The sink is behind, so the new primary must send what the old one never did.
+    let old = it.wait_until_standbys_are_ready().await?;
+    let lose = async {
+        it.consumer.set(Behaviour::Refuse);
+        it.app
+            .sql("hue", "INSERT INTO visit (note) VALUES ('unsent')")
+            .await?;
+        fleet.lose_host(old.name())?;
+        wait_for_successor(&fleet, old.name()).await?;
+        it.consumer.set(Behaviour::Store);
+        Ok(())
+    };
+    ensure!(it.under_load(lose).await? == 0, "a lost host caused a gap");
+    it.wait_for_detail(&format!("a failover to {} would cause a gap", old.name()))
+        .await?;
+    fleet.restore_host(old.name())?;
+
+    // The workers that copy slots wait for this primary's answer. Its own slot was a copy once.
+    let old = it.wait_until_standbys_are_ready().await?;
+    let freeze = async {
+        fleet.freeze_host(old.name())?;
+        wait_for_successor(&fleet, old.name()).await?;
+        fleet.restore_host(old.name())
+    };
+    ensure!(it.under_load(freeze).await? == 0, "a frozen host caused a gap");
+
+    it.wait_until_standbys_are_ready().await?;
+    let switchover = async { it.app.expect("group switchover vn-1", 0, &[]).map(drop) };
+    ensure!(it.under_load(switchover).await? == 0, "a switchover caused a gap");
+    ensure!(it.consumer.replica(&it.tenant).announced("snapshot_begin").len() == 1);
+    it.wait_until_standbys_are_ready().await?;
+    it.app.expect("isolation scan hue", 0, &[])?;
+
+    it.app.expect("cdc rm hue", 0, &[])?;
+    let is_idle = format!(
+        "SELECT ({SLOTS}) = 0 AND NOT current_setting('sync_replication_slots')::bool \
+         AND NOT current_setting('hot_standby_feedback')::bool"
+    );
+    for member in fleet.members(GROUP) {
+        until("the end of copying", TIMEOUT, async || {
+            Ok((member.postgres().ask("postgres", &is_idle).await? == "t").then_some(()))
+        })
+        .await?;
+    }
+    drop(it);
+    fleet.shutdown().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_forced_failover_discards_the_copies_and_makes_a_gap() -> Result<()> {
+    let Some(builder) = on_postgres_18()? else {
+        return Ok(());
+    };
+    let fleet = builder.members(3).start().await?;
+    let it = Streamed::new(&fleet, &["vn"]).await?;
+    it.app
+        .expect("group config set vn-1 hot_standby_feedback=off", 0, &[])?;
+    it.converge().await?;
+    it.app.expect("cdc resnapshot hue", 0, &[])?;
+    it.wait_for_detail("while hot_standby_feedback is off").await?;
+    it.app
+        .expect("group config unset vn-1 hot_standby_feedback", 0, &[])?;
+    it.wait_until_standbys_are_ready().await?;
+
+    let forced = "group failover vn-1 --accept-data-loss --confirm vn-1";
+    let gaps = it.under_load(async { it.app.expect(forced, 0, &[]).map(drop) });
+    ensure!(gaps.await? == 1, "{:?}", it.gaps());
+    let primary = it.wait_until_standbys_are_ready().await?;
+    for member in fleet.members(GROUP) {
+        ensure!(member.postgres().ask("postgres", SLOTS).await? == "1");
+    }
+
+    // A standby exits if it replays the drop of a database while it has a temporary copy of a slot in it.
+    it.app.expect("cdc resnapshot hue", 0, &[])?;
+    let mut standbys = fleet.members(GROUP);
+    standbys.retain(|member| member.name() != primary.name());
+    let pids = || Vec::from_iter(standbys.iter().map(|member| member.postgres().pid()));
+    let before = pids();
+    until("a temporary copy", TIMEOUT, async || {
+        let temporary = format!("{SLOTS} AND temporary");
+        Ok((standbys[0].postgres().ask("postgres", &temporary).await? == "1").then_some(()))
+    })
+    .await?;
+    it.app
+        .expect("tenant delete hue --confirm hue --no-backup", 0, &[])?;
+    let left = format!("SELECT count(*) FROM pg_database WHERE datname = '{}'", it.tenant);
+    for standby in &standbys {
+        until("the drop to be replayed", TIMEOUT, async || {
+            Ok((standby.postgres().ask("postgres", &left).await? == "0").then_some(()))
+        })
+        .await?;
+    }
+    ensure!(pids() == before, "a standby exited");
+    drop(it);
+    fleet.shutdown().await
+}
+
+/// `None`: the test is reported as skipped.
+fn on_postgres_18() -> Result<Option<Builder>> {
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scripts/postgres.sh");
+    let found = Command::new(script).output()?;
+    if found.status.code() == Some(3) {
+        reeve_support::skip("install postgresql-18 or micromamba")?;
+        return Ok(None);
+    }
+    ensure!(found.status.success(), "{found:?}");
+    let programs = String::from_utf8(found.stdout)?;
+    let builder = Fleet::builder().nodes(1).regions(["vn"]);
+    Ok(Some(
+        builder.agent_env("REEVE_AGENT_POSTGRES__BIN_DIR", programs.trim()),
+    ))
+}
+
+async fn wait_for_successor(fleet: &Fleet, old: &str) -> Result<()> {
+    until("a new primary", TIMEOUT, async || {
+        Ok((fleet.primary(GROUP).await?.name() != old).then_some(()))
+    })
+    .await
+}

@@ -1,0 +1,26 @@
+//! Adds to a stream's status which standbys could not continue it, from their last reports to the leader.
+
+use reeve_domain::cdc::readiness;
+use reeve_domain::cdc::status::{Phase, Status, View};
+use reeve_domain::replication::Role;
+use reeve_domain::values::Name;
+
+use crate::api::context::HandlerContext;
+
+pub(super) fn amend<'a>(ctx: &HandlerContext, view: &View<'_>, mut status: Status<'a>) -> Status<'a> {
+    // The restart that such a stream waits for includes the standbys.
+    if view.group.members.len() == 1 || !view.is_ordered() || status.phase == Phase::AwaitingRestart {
+        return status;
+    }
+    let leader = ctx.node.replication.view(view.group).unwrap_or_default();
+    let synced_slots = |name: &Name| {
+        let is_standby = leader.seen.reports.get(name)?.role == Role::Standby;
+        let details = leader.details.get(name).filter(|_| is_standby)?;
+        Some(&details.synced_slots)
+    };
+    for warning in readiness::warnings(view.group, view.stream, synced_slots) {
+        let separator = if status.detail.is_empty() { "" } else { "; " };
+        status.detail += &format!("{separator}{warning}");
+    }
+    status
+}

@@ -78,7 +78,7 @@ pub fn rules(from: &Rules) -> v1::MaskRules {
 /// Checks what can be checked without the database.
 pub fn rules_from_wire(field: &'static str, wire: &v1::MaskRules) -> Result<Rules, BadField> {
     if prost::Message::encoded_len(wire) > BYTES_MAX {
-        let why = format!("must be at most {} KiB", BYTES_MAX >> 10);
+        let why = format!("must be at most {} MiB", BYTES_MAX >> 20);
         return Err(BadField::new(field, why));
     }
     let mut tables = BTreeMap::new();
@@ -171,7 +171,7 @@ mod tests {
             (one(("c", "fake", "pet", 0)), "one of name, first_name"),
             (one(("c", "shift", "", 0)), "1 to 36500 days"),
             (one(("c", "constant", "\0", 0)), "NUL"),
-            (one(("c", "constant", huge.as_str(), 0)), "at most 256 KiB"),
+            (one(("c", "constant", huge.as_str(), 0)), "at most 3 MiB"),
         ] {
             let error = rules_from_wire("rules", &v1::MaskRules { tables }).unwrap_err();
             assert!(error.why.contains(message), "{error}");

@@ -36,8 +36,8 @@ const BATCH_MAX: usize = 512;
 const BATCH_BYTES_MAX: usize = 4 << 20;
 /// An entry is metadata; one that is larger would hold up everything behind it.
 const ENTRY_BYTES_MAX: usize = 1 << 20;
-/// A schema push lists thousands of files in one entry, and is rare.
-const PUSH_BYTES_MAX: usize = reeve_domain::schema::LIST_BYTES_MAX + ENTRY_BYTES_MAX;
+/// A schema push lists thousands of files in one entry, and masking rules thousands of tables. Both are rare.
+const LARGE_ENTRY_BYTES_MAX: usize = reeve_domain::schema::LIST_BYTES_MAX + ENTRY_BYTES_MAX;
 /// Batches under way at once.
 const BATCHES_MAX: usize = 4;
 /// Proposals that wait to be sent; more are held back at the door.
@@ -293,9 +293,17 @@ impl Consensus {
         let Ok(bytes) = encode(&entry) else {
             return LeaderDecision::Again;
         };
-        let bytes_max = match entry.command {
+        let bytes_max = match &entry.command {
             reeve_domain::Command::PushSchema(_)
-            | reeve_domain::Command::Migration(reeve_domain::migration::Order::TryPush(_)) => PUSH_BYTES_MAX,
+            | reeve_domain::Command::Cdc(
+                reeve_domain::cdc::Order::Create(_) | reeve_domain::cdc::Order::Edit(_),
+            )
+            | reeve_domain::Command::Migration(reeve_domain::migration::Order::TryPush(_)) => {
+                LARGE_ENTRY_BYTES_MAX
+            }
+            reeve_domain::Command::Backup(order) if reeve_domain::mask::rules_of(order).is_some() => {
+                LARGE_ENTRY_BYTES_MAX
+            }
             _ => ENTRY_BYTES_MAX,
         };
         if bytes.len() > bytes_max {

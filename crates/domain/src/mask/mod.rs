@@ -41,6 +41,7 @@ pub struct Request {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Masking {
+    /// Emptied when the operation ends.
     pub rules: Rules,
     /// Its key is in [`Masks::keys`].
     pub has_key: bool,
@@ -95,7 +96,7 @@ pub(crate) fn is_used_by(command: &backup::Command) -> bool {
 }
 
 /// The masking rules that a command carries.
-pub(crate) fn rules_of(command: &backup::Command) -> Option<&Rules> {
+pub fn rules_of(command: &backup::Command) -> Option<&Rules> {
     match command {
         backup::Command::MakeCopy(order) => order.mask.as_ref().map(|mask| &mask.rules),
         backup::Command::ExportMasked(order) => Some(&order.mask.rules),

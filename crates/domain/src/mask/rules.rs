@@ -10,8 +10,9 @@ use serde::{Deserialize, Serialize};
 pub use self::noise::{Decimal, Noise};
 pub use self::paths::Paths;
 
-/// Of all names and constants together. The rules travel in one Raft command.
-pub const BYTES_MAX: usize = 256 << 10;
+/// Of all names and constants together, which is about 80,000 columns. The rules travel in one Raft command, and in one
+/// message of at most 4 MiB to the agent.
+pub const BYTES_MAX: usize = 3 << 20;
 pub const SHIFT_DAYS_MAX: u32 = 36_500;
 /// The `value` of a shift that leaves placeholder dates alone.
 const BOUNDED: &str = "bounded";

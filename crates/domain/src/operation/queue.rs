@@ -312,7 +312,7 @@ fn end_unbegun(state: &mut State, at: Stamp, mut operation: Operation) {
     operation.locks.clear();
     operation.wanted = None;
     operation.modified = state.revision.next();
-    task::ended(state, at, &operation);
+    task::ended(state, at, &mut operation);
     state.store_operation(operation);
 }
 

@@ -211,9 +211,17 @@ pub(super) fn step_done(
     done
 }
 
-pub(super) fn ended(state: &mut State, at: Stamp, operation: &Operation) {
+pub(super) fn ended(state: &mut State, at: Stamp, operation: &mut Operation) {
     if let Some(task) = &operation.task {
         task.workflow().ended(state, at, operation);
+    }
+    // Masking rules can take megabytes, and State holds many ended operations. A node of release 0.2 keeps them.
+    if state.cluster.version >= crate::version::RELEASE_0_3
+        && let Some(Task::Restore(backup::restore::Restore { masking, .. }))
+        | Some(Task::Export(backup::export::Export { masking, .. })) = operation.task.as_deref_mut()
+        && let Some(masking) = masking
+    {
+        masking.rules.tables.clear();
     }
 }
 

@@ -146,10 +146,10 @@ impl Plan {
 }
 
 fn refusal(problems: Problems) -> Error {
-    warn!(%problems, "masking rules do not fit");
+    let problems = differences::list(&problems.lines(), PROBLEMS_BYTES_MAX);
+    warn!(problems, "masking rules do not fit");
     let why = format!(
-        "the masking rules do not fit, and no row was copied: {}. `reeve mask check TENANT RULES` lists every problem",
-        differences::list(&problems.lines(), PROBLEMS_BYTES_MAX)
+        "the masking rules do not fit, and no row was copied: {problems}. `reeve mask check TENANT RULES` lists every problem"
     );
     Error::permanent("MASK_RULES", why)
 }

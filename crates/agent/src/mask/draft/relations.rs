@@ -272,14 +272,16 @@ impl<'a> Relations<'a> {
 
     /// Adds the tables that refer to these, directly or not.
     fn with_referrers(&self, mut tables: BTreeSet<&'a str>) -> BTreeSet<&'a str> {
-        let mut known = 0;
-        while known != tables.len() {
-            known = tables.len();
-            for (table, links) in &self.links {
-                if links.iter().any(|link| tables.contains(link.to.0)) {
-                    tables.insert(table);
-                }
+        let mut referrers: BTreeMap<&str, Vec<&'a str>> = BTreeMap::new();
+        for (table, links) in &self.links {
+            for link in links {
+                referrers.entry(link.to.0).or_default().push(table);
             }
+        }
+        let mut open = Vec::from_iter(tables.iter().copied());
+        while let Some(table) = open.pop() {
+            let found = referrers.remove(table).unwrap_or_default();
+            open.extend(found.into_iter().filter(|referrer| tables.insert(referrer)));
         }
         tables
     }

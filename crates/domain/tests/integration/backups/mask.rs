@@ -234,6 +234,21 @@ fn a_key_is_rotated_while_it_is_needed_and_then_forgotten() {
 }
 
 #[test]
+fn rules_leave_the_state_when_their_operation_ends_once_every_node_knows_that() {
+    for (version, is_kept) in [(version::RELEASE_0_2, true), (version::RELEASE_0_3, false)] {
+        let mut world = able_to_mask();
+        world.state.cluster.version = version;
+        let has_rules = |world: &TestCluster| format!("{:?}", world.state).contains("public.patient");
+        world.backup(make_copy(1, 7, Point::Latest)).unwrap();
+        let export = world.start(|operation| export_masked(2, operation)).unwrap();
+        world.finish(&export);
+        assert!(has_rules(&world), "the copy still needs them");
+        world.fail_at(&world.operation(7), Goal::LoadDatabase, "MASK_RULES");
+        assert_eq!(has_rules(&world), is_kept, "version {version}");
+    }
+}
+
+#[test]
 fn only_a_copy_expires_and_a_legal_hold_wins() {
     let mut world = able_to_mask();
     assert_refused(

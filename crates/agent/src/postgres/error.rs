@@ -85,6 +85,10 @@ fn passes(code: &str) -> bool {
 fn remedy(code: &str) -> Option<&'static str> {
     match code {
         "53100" => Some("PostgreSQL's disk is full: free space there"),
+        "53200" => Some(
+            "PostgreSQL is out of memory or of locks: if its log says \"out of shared memory\", raise \
+             max_locks_per_transaction with `reeve group config set`, or create fewer tables in one transaction",
+        ),
         "53300" => Some("PostgreSQL has no free connection: close some, or raise the limit"),
         "58030" => Some("PostgreSQL cannot read or write its disk: see the machine's log"),
         _ => None,
@@ -156,6 +160,7 @@ mod tests {
     fn a_refusal_says_what_to_do_where_somebody_can() {
         for (code, next) in [
             ("53100", "free space"),
+            ("53200", "raise max_locks_per_transaction"),
             ("53300", "close some"),
             ("58030", "see the machine's log"),
         ] {

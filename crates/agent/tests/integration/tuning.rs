@@ -164,14 +164,14 @@ async fn values_are_applied_or_rejected_one_by_one_and_stay_text() {
 #[tokio::test(flavor = "multi_thread")]
 async fn postgres_comes_back_without_a_value_that_it_cannot_start_with() {
     let mut group = Group::new().await;
-    group.set(&[("max_locks_per_transaction", "100")]).await;
+    group.set(&[("max_pred_locks_per_transaction", "100")]).await;
     group
-        .expect("max_locks_per_transaction", PendingRestart, "64", "")
+        .expect("max_pred_locks_per_transaction", PendingRestart, "64", "")
         .await;
-    group.unset("max_locks_per_transaction").await;
+    group.unset("max_pred_locks_per_transaction").await;
     let status = group.bench.host.settings_status().await.unwrap();
     assert!(
-        !status.settings.contains_key("max_locks_per_transaction"),
+        !status.settings.contains_key("max_pred_locks_per_transaction"),
         "{status:?}"
     );
 

@@ -1,5 +1,7 @@
 //! The `search_path` of a load. A dump names every object with its schema, but the body of a function need not.
 
+use std::collections::BTreeSet;
+
 use sqlx::PgConnection;
 
 use super::session::attempt;
@@ -15,7 +17,7 @@ const SET_FROM_DATABASE: &str = "SELECT set_config('search_path', coalesce(( \
     WHERE d.datname = current_database() AND s.setrole = 0 AND starts_with(one, 'search_path=')), 'public'), false)";
 const CURRENT: &str = "SELECT pg_catalog.current_schemas(false)::pg_catalog.text[]";
 const ALL: &str = "SELECT nspname::text FROM pg_namespace \
-    WHERE nspname NOT IN ('information_schema', '_reeve') AND NOT starts_with(nspname, 'pg_') ORDER BY nspname <> 'public', 1";
+    WHERE nspname NOT IN ('information_schema', '_reeve', '_reeve_agent') AND NOT starts_with(nspname, 'pg_') ORDER BY nspname <> 'public', 1";
 
 /// Since PostgreSQL 17, index builds, refreshes and `ANALYZE` ignore the session's path. These functions rely on it.
 const WITHOUT_OWN_PATH: &str = "SELECT f.oid::regprocedure::text, n.nspname::text \
@@ -62,14 +64,10 @@ impl SearchPath {
 
     /// The statement that sets it for an object in `schema`, which may be empty.
     pub(super) fn set_for(&self, schema: &str) -> String {
-        let mut path = Vec::new();
+        let mut seen = BTreeSet::from(["", "pg_catalog"]);
         let first = self.first.iter().map(String::as_str);
-        for name in first.chain([schema]).chain(self.all.iter().map(String::as_str)) {
-            if !["", "pg_catalog"].contains(&name) && !path.contains(&name) {
-                path.push(name);
-            }
-        }
-        let path: Vec<String> = path.into_iter().map(quoted).collect();
+        let names = first.chain([schema]).chain(self.all.iter().map(String::as_str));
+        let path: Vec<String> = names.filter(|name| seen.insert(name)).map(quoted).collect();
         format!("SET search_path = {}", path.join(", "))
     }
 

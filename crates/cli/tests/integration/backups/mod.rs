@@ -8,6 +8,7 @@ pub(crate) mod fixture;
 mod import;
 mod keys;
 mod kills;
+mod many_tables;
 mod mask;
 mod point_in_time;
 mod reach;

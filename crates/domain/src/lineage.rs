@@ -197,8 +197,9 @@ impl Family {
         let is_hidden = relative.is_some_and(|one| one.hidden);
         let name = relative.map_or(&self.name, |one| &one.name).clone();
         if record.action == "cdc.create" {
-            let sink = destination(&record.reason, masked).map(|sink| sink.shown(is_hidden));
-            self.sinks.extend(sink.map(|sink| (name, sink)));
+            if let Some(sink) = destination(&record.reason, masked) {
+                self.insert_sink(name, sink.shown(is_hidden));
+            }
             return;
         }
         let exports = self.exports.entry((name, masked)).or_insert(Exports {
@@ -217,7 +218,24 @@ impl Family {
 
     fn add_sink(&mut self, of: &Relative, mut sink: Destination) {
         sink.masked |= of.masked;
-        self.sinks.insert((of.name.clone(), sink.shown(of.hidden)));
+        self.insert_sink(of.name.clone(), sink.shown(of.hidden));
+    }
+
+    /// A sink that ever got unmasked rows is listed only as such.
+    fn insert_sink(&mut self, name: String, sink: Destination) {
+        let with = |masked| {
+            (
+                name.clone(),
+                Destination {
+                    masked,
+                    ..sink.clone()
+                },
+            )
+        };
+        self.sinks.insert(with(sink.masked));
+        if self.sinks.contains(&with(false)) {
+            self.sinks.remove(&with(true));
+        }
     }
 
     /// The tenants that were imported after an unmasked export, and so may have been made from it.
@@ -283,7 +301,7 @@ fn destination_of(state: &State, stream: &crate::cdc::Stream) -> Option<Destinat
     })
 }
 
-/// Called before streams are removed. A channel's stream leaves no record in the chains of its tenants.
+/// Called before streams are removed or edited. A channel's stream leaves no record in the chains of its tenants.
 pub(crate) fn remember_sinks(state: &mut State, is_removed: impl Fn(&crate::cdc::Stream) -> bool) {
     if state.cluster.version < version::RELEASE_0_3 {
         return;

@@ -114,10 +114,13 @@ pub fn since(command: &Command) -> u32 {
             RELEASE_0_3
         }
         Command::Webhook(crate::webhook::Order::Create(spec))
-            if spec.types.iter().any(|kind| kind.is_about_approvals()) =>
+            if spec.types.iter().any(|kind| kind.is_about_approvals())
+                || spec.client_certificate.is_some()
+                || spec.bearer_token.is_some() =>
         {
             RELEASE_0_3
         }
+        Command::Webhook(crate::webhook::Order::Update(_)) => RELEASE_0_3,
         Command::Keys(order) if order.needs_release_0_3() => RELEASE_0_3,
         Command::ReportAlerts(order)
             if order
@@ -128,6 +131,7 @@ pub fn since(command: &Command) -> u32 {
             RELEASE_0_3
         }
         Command::ReportSilence(_) => RELEASE_0_3,
+        Command::Cdc(order) if order.needs_release_0_3() => RELEASE_0_3,
         Command::AuditStore(
             crate::audit_store::Order::UseRegional(_) | crate::audit_store::Order::Verified(_),
         ) => RELEASE_0_3,

@@ -11,6 +11,7 @@ const VERBS: &[&str] = &[
     "cdc create",
     "cdc resnapshot",
     "cdc rm",
+    "cdc set",
     "cluster remove-node",
     "cluster snapshot save",
     "group drain",

@@ -8,6 +8,7 @@ use super::{finish, refused};
 use crate::args::confirm::{Confirmation, confirmed};
 use crate::args::differences::DifferencesArgs;
 use crate::args::dry_run::DryRunArgs;
+use crate::cdc::effects::Change;
 use crate::failure::Failure;
 use crate::output::{Page, Show, time, to_the_second};
 use crate::session::Session;
@@ -78,7 +79,11 @@ pub async fn run(args: MoveBack, session: &Session) -> Result<(), Failure> {
         .move_tenant_back(session.ask(request))
         .await;
     let response = response.map_err(refused(confirmation.stays))?.into_inner();
-    let would = Loss::of(&slug, &response).summary();
+    let loss = Loss::of(&slug, &response);
+    let streams = Change::Move(vec![(&slug, &loss.to)])
+        .clauses(session, args.trial)
+        .await;
+    let would = format!("{}{streams}", loss.summary());
     if !args.trial.dry_run {
         session.say(&would);
     }

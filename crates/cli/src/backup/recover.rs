@@ -12,6 +12,7 @@ use crate::args::confirm::{Confirmation, confirmed};
 use crate::args::differences::DifferencesArgs;
 use crate::args::dry_run::DryRunArgs;
 use crate::args::timestamp::{TimeArg, Timestamp};
+use crate::cdc::effects::Change;
 use crate::failure::{Exit, Failure};
 use crate::output::{Page, Show, col, lines, rough, table, time, to_the_second, wide, wrap};
 use crate::session::Session;
@@ -152,8 +153,11 @@ pub async fn run(args: Recover, session: &Session) -> Result<(), Failure> {
         tenants: outcomes.collect(),
     };
     report.tenants.sort_by(|a, b| a.tenant.cmp(&b.tenant));
+    let streams = Change::of_evacuation(&recovery)
+        .clauses(session, args.trial)
+        .await;
     args.trial
-        .print(session, format!("this would restore {plan}"), report)?;
+        .print(session, format!("this would restore {plan}{streams}"), report)?;
     evacuation::verdict(&recovery, "were not recovered").map_err(|failure| {
         failure.fix(
             "correct that and run the command again, perhaps with --logical or --from-backups; \

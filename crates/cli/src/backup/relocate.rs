@@ -10,6 +10,7 @@ use super::{evacuation, finish, list, refused};
 use crate::args::differences::DifferencesArgs;
 use crate::args::dry_run::DryRunArgs;
 use crate::args::scheduling::SchedulingArgs;
+use crate::cdc::effects::Change;
 use crate::failure::Failure;
 use crate::output::{Page, Show, bytes, col, lines, rough, table, wide, wrap};
 use crate::session::Session;
@@ -94,8 +95,11 @@ pub async fn run(args: Move, session: &Session) -> Result<(), Failure> {
         session.say(&format!("{}: {}", plan.tenant, plan.pause()));
     }
     let response = start(session, request, &mut plan).await?;
+    let streams = Change::Move(vec![(&plan.tenant, &plan.to)])
+        .clauses(session, args.trial)
+        .await;
     let would = format!(
-        "{} would move from {} to {}; {}",
+        "{} would move from {} to {}; {}{streams}",
         plan.tenant,
         response.from_group,
         plan.to,
@@ -151,8 +155,12 @@ pub async fn drain(args: Drain, session: &Session) -> Result<(), Failure> {
             error: evacuation::error_of(tenant),
         });
     }
-    args.trial
-        .print(session, format!("{} would be drained", args.group), report)?;
+    let streams = Change::of_evacuation(&drain).clauses(session, args.trial).await;
+    args.trial.print(
+        session,
+        format!("{} would be drained{streams}", args.group),
+        report,
+    )?;
     evacuation::verdict(&drain, &format!("stay on {}", args.group))
 }
 

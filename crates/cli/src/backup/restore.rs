@@ -12,6 +12,7 @@ use crate::args::differences::DifferencesArgs;
 use crate::args::dry_run::DryRunArgs;
 use crate::args::scheduling::SchedulingArgs;
 use crate::args::timestamp::TimeArg;
+use crate::cdc::effects::Change;
 use crate::failure::{Exit, Failure};
 use crate::mask::{self, MaskArgs};
 use crate::output::{time, to_the_second};
@@ -197,7 +198,8 @@ async fn restore(args: Restore, session: &Session) -> Result<(), Failure> {
             .restore_tenant(session.ask(request))
             .await;
         let operation = response.map_err(refused(not_restored))?.into_inner().operation;
-        (operation, format!("{slug} to {point}"))
+        let streams = Change::Restore(&slug).clauses(session, args.trial).await;
+        (operation, format!("{slug} to {point}{streams}"))
     };
     if !args.trial.dry_run {
         session.say(&format!("restoring {plan}"));
@@ -307,7 +309,8 @@ async fn undo(args: Target, scheduling: SchedulingArgs, session: &Session) -> Re
         .map_err(refused(confirmation.stays))?
         .into_inner()
         .operation;
-    let would = format!("the database of {slug} would be swapped for {which}");
+    let streams = Change::Restore(&slug).clauses(session, args.trial).await;
+    let would = format!("the database of {slug} would be swapped for {which}{streams}");
     finish(session, would, operation, args.trial, &args.wait).await
 }
 

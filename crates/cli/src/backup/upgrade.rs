@@ -6,6 +6,7 @@ use reeve_client::v1;
 use super::{evacuation, refused};
 use crate::args::differences::DifferencesArgs;
 use crate::args::dry_run::DryRunArgs;
+use crate::cdc::effects::Change;
 use crate::failure::Failure;
 use crate::session::Session;
 use crate::wait::WaitArgs;
@@ -60,7 +61,10 @@ pub async fn run(args: Upgrade, session: &Session) -> Result<(), Failure> {
         }
         upgrade = evacuation::follow(session, upgrade).await?;
     }
-    let would = format!("the tenants of {} would be tried on {}", args.group, args.to);
+    let mut would = format!("the tenants of {} would be tried on {}", args.group, args.to);
+    if !args.trial_only {
+        would += &Change::of_evacuation(&upgrade).clauses(session, args.trial).await;
+    }
     args.trial
         .print(session, would, evacuation::View::from(upgrade.clone()))?;
     let is_trial = |tenant: &v1::EvacuatedTenant| tenant.method() == v1::evacuated_tenant::Method::Trial;

@@ -2,18 +2,16 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use clap::{ArgGroup, Args};
 use reeve_client::v1::{self, ErrorReason, StreamState};
 
-use super::view::{Created, Stream};
-use super::{get, list, remove};
+use super::view::{Stream, WithSecret};
+use super::{POLL, get, list, remove};
 use crate::args::dry_run::{self, DryRunArgs};
+use crate::args::sink::{CredentialArgs, NatsArgs};
 use crate::failure::{Exit, Failure};
 use crate::session::Session;
-
-const POLL: Duration = Duration::from_millis(250);
 
 /// Send a tenant's rows, and then every change, to an HTTP endpoint or NATS JetStream
 #[derive(Debug, Args)]
@@ -24,7 +22,7 @@ const POLL: Duration = Duration::from_millis(250);
   reeve cdc create --channel ehr --to tls://bus.example:4222/ehr.changes --region vn --mask rules.toml
 
 An admin must have allowed the sink's host. An HTTP sink's signing secret is shown only once.
-A group's first stream needs one restart of its PostgreSQL servers."
+In a group that release 0.2 or earlier created, the first stream needs one restart of PostgreSQL."
 )]
 pub struct Create {
     /// The tenant's id or slug
@@ -33,7 +31,7 @@ pub struct Create {
     /// Every tenant of this schema channel, also later ones, but no clones
     #[arg(long, group = "source")]
     channel: Option<String>,
-    /// https://HOST/PATH, or nats:// or tls://HOST:PORT/SUBJECT; credentials in it are stored encrypted
+    /// https://HOST/PATH, or nats:// or tls://HOST:PORT[,HOST:PORT]/SUBJECT; credentials in it are stored encrypted
     #[arg(
         long = "to",
         value_name = "URL",
@@ -44,6 +42,10 @@ pub struct Create {
     /// The region that the sink is in [default: the only one that the tenant allows]
     #[arg(long)]
     region: Option<String>,
+    #[command(flatten)]
+    credentials: CredentialArgs,
+    #[command(flatten)]
+    nats: NatsArgs,
     /// Only these tables, as TABLE or SCHEMA.TABLE [default: all]
     #[arg(long, value_name = "TABLE", value_delimiter = ',', num_args = 1..)]
     tables: Vec<String>,
@@ -67,6 +69,7 @@ pub(super) async fn run(args: Create, session: &Session) -> Result<(), Failure> 
         sink_url: args.sink_url,
         region: args.region.unwrap_or_default(),
         tables: args.tables,
+        credentials: args.credentials.read(Some(&args.nats))?,
         validate_only: args.trial.dry_run,
     });
     let response = session.api()?.cdc().create_stream(request).await?.into_inner();
@@ -90,7 +93,7 @@ pub(super) async fn run(args: Create, session: &Session) -> Result<(), Failure> 
         return Err(refused(session, stream).await);
     }
     // The stream exists whatever ended the wait, and its secret is never shown again.
-    session.print(&Created {
+    session.print(&WithSecret {
         stream: Stream::from(stream),
         signing_secret: response.signing_secret,
     })?;

@@ -1,7 +1,11 @@
 //! `reeve cdc`: change streams, which send tenants' changed rows to other systems.
 
 mod create;
+pub mod effects;
+mod set;
 mod view;
+
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use reeve_client::v1;
@@ -11,6 +15,11 @@ use crate::args::dry_run::{self, DryRunArgs};
 use crate::failure::{Exit, Failure};
 use crate::session::Session;
 
+/// How often a command asks whether the agents have checked the tables.
+const POLL: Duration = Duration::from_millis(250);
+/// A stream that has waited so long counts as down.
+const WAITING_SECONDS_MAX: u64 = 60;
+
 #[derive(Debug, Args)]
 pub struct Cdc {
     #[command(subcommand)]
@@ -19,7 +28,7 @@ pub struct Cdc {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    Create(create::Create),
+    Create(Box<create::Create>),
     /// List the streams
     #[command(after_help = "Examples:\n  reeve cdc ls\n  reeve cdc ls cho-ray -o wide")]
     Ls {
@@ -28,12 +37,14 @@ enum Verb {
     },
     /// Show a stream's state, position and lag
     #[command(
-        after_help = "Examples:\n  reeve cdc status cdc_0123456789ab\n  reeve cdc status cho-ray\n\nExits with 10 if the stream is failing, refused, stopped or not reported."
+        after_help = "Examples:\n  reeve cdc status cdc_0123456789ab\n  reeve cdc status cho-ray\n\nExits with 10 if the stream is failing, refused, stopped or not reported, or has waited for a minute."
     )]
     Status {
         /// The stream's id, or a tenant that has one stream
         stream: String,
     },
+    #[command(alias = "edit")]
+    Set(Box<set::Set>),
     /// Stop sending, and keep the changes for later
     #[command(
         after_help = "Examples:\n  reeve cdc pause cdc_0123456789ab\n\nThe server keeps only so much WAL. After that, the stream continues with a gap event and a new snapshot."
@@ -60,7 +71,8 @@ struct Target {
 
 pub async fn run(args: Cdc, session: &Session) -> Result<(), Failure> {
     match args.verb {
-        Verb::Create(args) => create::run(args, session).await,
+        Verb::Create(args) => create::run(*args, session).await,
+        Verb::Set(args) => set::run(*args, session).await,
         Verb::Ls { tenant } => {
             let streams = list(session, &tenant.unwrap_or_default(), "").await?;
             session.print(&Streams::of(streams))
@@ -124,18 +136,19 @@ async fn status(session: &Session, id: &str) -> Result<(), Failure> {
         true => list(session, "", id).await?,
         false => Vec::new(),
     };
+    let has_waited = |stream: &v1::Stream| stream.waiting && stream.lag_seconds >= Some(WAITING_SECONDS_MAX);
+    let is_stalled = has_waited(&wire) || members.iter().any(has_waited);
     let status = Status {
         stream: Stream::from(wire),
         members: Streams::of(members),
     };
     session.print(&status)?;
-    match is_down {
-        true => {
-            let what = format!("the state of stream {id} is {}", status.stream.state);
-            Err(Failure::new(Exit::Found, what, status.stream.detail))
-        }
-        false => Ok(()),
-    }
+    let what = match (is_down, is_stalled) {
+        (true, _) => format!("the state of stream {id} is {}", status.stream.state),
+        (false, true) => format!("stream {id} has waited for over a minute"),
+        (false, false) => return Ok(()),
+    };
+    Err(Failure::new(Exit::Found, what, status.stream.detail))
 }
 
 /// The id of the stream that `text` names. No tenant's id or slug begins like a stream's id.

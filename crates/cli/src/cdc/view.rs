@@ -5,6 +5,9 @@ use serde::Serialize;
 
 use crate::output::{self, Page, Show, bytes, col, cut, pairs, plain, table, time, to_the_second, wide};
 
+/// A page names so many of a stream's tables, and counts the rest.
+const TABLES_SHOWN_MAX: usize = 10;
+
 #[derive(Serialize)]
 pub(super) struct Stream {
     pub id: String,
@@ -15,8 +18,16 @@ pub(super) struct Stream {
     group: String,
     sink: String,
     region: String,
+    /// In a listing, only the first 200.
     tables: Vec<String>,
+    table_count: usize,
     masked: bool,
+    credential_kinds: Vec<String>,
+    overlap_end_time: String,
+    waiting: bool,
+    edit_pending: bool,
+    /// Why the last edit of tables or rules did not take effect.
+    edit_error: String,
     pub state: String,
     pub detail: String,
     generation: u64,
@@ -43,7 +54,7 @@ pub(super) struct Status {
 }
 
 #[derive(Serialize)]
-pub(super) struct Created {
+pub(super) struct WithSecret {
     #[serde(flatten)]
     pub stream: Stream,
     pub signing_secret: String,
@@ -66,7 +77,17 @@ impl From<v1::Stream> for Stream {
             group: wire.group,
             sink: wire.sink,
             region: wire.region,
+            // A node of release 0.2 sends no count.
+            table_count: wire.tables.len().max(wire.table_count as usize),
             tables: wire.tables,
+            credential_kinds: wire.credential_kinds,
+            overlap_end_time: time(wire.overlap_end_time),
+            waiting: wire.waiting,
+            edit_pending: wire.pending_edit != 0,
+            edit_error: match wire.refused_edit > wire.edit {
+                true => wire.edit_error,
+                false => String::new(),
+            },
             masked: wire.masked,
             detail: wire.detail,
             generation: wire.generation,
@@ -90,11 +111,28 @@ impl Stream {
     }
 
     fn content(&self) -> String {
-        let tables = match self.tables.is_empty() {
-            true => "all".to_owned(),
-            false => self.tables.join(", "),
+        let shown = &self.tables[..self.tables.len().min(TABLES_SHOWN_MAX)];
+        let tables = match (self.table_count, shown.join(", ")) {
+            (0, _) => "all".to_owned(),
+            (1..=TABLES_SHOWN_MAX, names) => names,
+            (count, names) => format!("{names} and {} more", count - shown.len()),
         };
         format!("{tables} ({})", if self.masked { "masked" } else { "not masked" })
+    }
+
+    fn edit(&self) -> String {
+        match (self.edit_pending, self.edit_error.as_str()) {
+            (true, _) => "one waits for the agent's check of its tables".to_owned(),
+            (false, "") => String::new(),
+            (false, why) => format!("one did not take effect: {why}"),
+        }
+    }
+
+    fn former_secret(&self) -> String {
+        match self.overlap_end_time.as_str() {
+            "" => String::new(),
+            end => format!("also signs until {}", to_the_second(end)),
+        }
     }
 
     fn generation(&self) -> String {
@@ -135,7 +173,10 @@ impl Show for Stream {
                 "sink",
                 of_sink(format!("{} in region {}", self.sink, self.region)),
             ),
+            ("credentials", self.credential_kinds.join(", ").replace('_', " ")),
+            ("old secret", self.former_secret()),
             ("tables", of_sink(self.content())),
+            ("edit", self.edit()),
             ("state", self.state.clone()),
             ("detail", self.detail.clone()),
             ("generation", self.generation()),
@@ -197,7 +238,7 @@ impl Show for Status {
     }
 }
 
-impl Show for Created {
+impl Show for WithSecret {
     fn page(&self) -> Page {
         match self.signing_secret.as_str() {
             "" => self.stream.page(),

@@ -11,6 +11,7 @@ use reeve_client::v1::manage_rollout_request::Action;
 
 use crate::args::dry_run::DryRunArgs;
 use crate::args::question;
+use crate::cdc::effects::Change;
 use crate::failure::Failure;
 use crate::output::Freshness;
 use crate::schema;
@@ -210,7 +211,10 @@ async fn answer(
     wait: bool,
 ) -> Result<(), Failure> {
     if trial.dry_run || !wait {
-        let would = format!("the rollout of {} would be {verb}", rollout.channel);
+        let mut would = format!("the rollout of {} would be {verb}", rollout.channel);
+        if rollout.state() == v1::rollout::State::Running {
+            would += &Change::Rollout(&rollout.channel).clauses(session, trial).await;
+        }
         return trial.print(session, would, View::from(rollout));
     }
     let stopped = follow::until_stopped(session, rollout).await?;

@@ -7,6 +7,7 @@ use super::get;
 use crate::args::confirm::{Confirmation, confirmed};
 use crate::args::dry_run::DryRunArgs;
 use crate::args::scheduling::SchedulingArgs;
+use crate::cdc::effects::Change;
 use crate::failure::{Exit, Failure};
 use crate::session::Session;
 use crate::wait::{ExpectedOutcome, WaitArgs};
@@ -100,7 +101,8 @@ pub async fn run(args: Delete, session: &Session) -> Result<(), Failure> {
     if !is_prompted && !args.trial.dry_run {
         session.say(&stake.warning);
     }
-    let would = format!("{slug} would be deleted, {how}{also}");
+    let streams = Change::Delete(&tenant.id).clauses(session, args.trial).await;
+    let would = format!("{slug} would be deleted, {how}{also}{streams}");
     let operation = answer.into_inner().operation;
     let ended = args
         .trial

@@ -8,6 +8,7 @@ use super::get;
 use crate::args::dry_run::DryRunArgs;
 use crate::args::locks::LockArgs;
 use crate::args::scheduling::SchedulingArgs;
+use crate::cdc::effects::Change;
 use crate::failure::{Exit, Failure};
 use crate::output::{Page, Show, col, table, wrap};
 use crate::schema::{self, Versions, way_back};
@@ -122,9 +123,10 @@ pub async fn migrate(args: Migrate, session: &Session) -> Result<(), Failure> {
         let would = match from == to {
             true => format!("{slug} would stay at version {}", versions.label(to)),
             false => format!(
-                "{slug} would go from version {} to {}",
+                "{slug} would go from version {} to {}{}",
                 versions.label(from),
-                versions.label(to)
+                versions.label(to),
+                Change::Migrate(&tenant.id).clauses(session, args.trial).await
             ),
         };
         let mut plan = Plan::new(&versions.0, from, to, &scripts);

@@ -5,6 +5,7 @@ use reeve_client::v1;
 use serde::Serialize;
 
 use crate::args::dry_run::DryRunArgs;
+use crate::cdc::effects::Change;
 use crate::failure::{Exit, Failure};
 use crate::output::{Page, Show, pairs};
 use crate::schema;
@@ -51,9 +52,14 @@ pub async fn run(args: SetChannel, session: &Session) -> Result<(), Failure> {
             later_versions: schema.later_versions,
             wanted_version: schema.wanted_version,
         };
-        return args
-            .trial
-            .print(session, format!("{tenant} would move to {channel}"), place);
+        let streams = Change::SetChannel { tenant, channel }
+            .clauses(session, args.trial)
+            .await;
+        return args.trial.print(
+            session,
+            format!("{tenant} would move to {channel}{streams}"),
+            place,
+        );
     }
     let migrate = format!("`reeve tenant migrate {tenant}`");
     match wait::answer(session, response.operation, &args.wait, ExpectedOutcome::Done).await {

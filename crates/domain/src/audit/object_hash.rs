@@ -35,7 +35,10 @@ pub(crate) fn object(state: &State, change: &Change) -> Hash {
         return digest::of(&(&change.resource, &state.audit_store));
     }
     if change.resource.starts_with(crate::cdc::RESOURCE_PREFIX) {
-        return digest::of(&(&change.resource, &state.cdc));
+        return match state.cluster.version >= crate::version::RELEASE_0_3 {
+            true => state.cdc.digest(&change.resource),
+            false => digest::of(&(&change.resource, &state.cdc)),
+        };
     }
     if change.resource == crate::ca::RESOURCE {
         return digest::of(&(

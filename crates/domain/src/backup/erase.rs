@@ -243,6 +243,7 @@ pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
             }
         });
     }
+    crate::cdc::ended::forget(&mut state.cdc, |ended| erasure.ids.contains(&ended.tenant));
     state.erasures.insert(tenant, erasure);
     task::start(state, at, actor, new)
 }

@@ -5,11 +5,13 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::edit::{self, Edit};
 use super::report::{self, Report};
 use super::{
-    CAPABILITY, Definition, PER_CHANNEL_MAX, PER_GROUP_MAX, RESOURCE_PREFIX, Source, Spec, Stream,
-    TABLES_MAX, status,
+    CAPABILITY, Definition, PER_CHANNEL_MAX, PER_GROUP_MAX, RESOURCE_PREFIX, Sink, Source, Spec, Stream,
+    TABLES_MAX, ended, status,
 };
+use crate::group::Group;
 use crate::ids::{Stamp, StreamId, TenantId};
 use crate::operation::Task;
 use crate::refusal::Refusal;
@@ -24,6 +26,9 @@ pub enum Order {
     Create(Box<Spec>),
     Manage(Manage),
     Report(Report),
+    Edit(Box<Edit>),
+    /// Removes the ended streams whose last events were not sent in time.
+    Expire,
 }
 
 /// Changes a stream, or all streams of a channel's stream.
@@ -50,28 +55,26 @@ impl Order {
             Order::Create(spec) => create(state, at, actor, *spec),
             Order::Manage(order) => manage(state, order),
             Order::Report(order) => Ok(report::apply(state, at, order)),
+            Order::Edit(order) => edit::apply(state, *order),
+            Order::Expire => Ok(ended::expire(state, at)),
+        }
+    }
+
+    pub(crate) fn needs_release_0_3(&self) -> bool {
+        match self {
+            Order::Create(spec) => spec.capability() != CAPABILITY,
+            Order::Manage(_) => false,
+            Order::Report(order) => order.needs_release_0_3(),
+            Order::Edit(_) | Order::Expire => true,
         }
     }
 
     /// The action and the reason of its audit record.
     pub(crate) fn summary(&self) -> (&'static str, String) {
         match self {
-            Order::Create(spec) => {
-                let channel = spec.source.channel().map(|name| format!("channel {name} "));
-                let tables = match spec.tables.len() {
-                    0 => "all tables".to_owned(),
-                    1..=10 => spec.tables.join(" "),
-                    count => format!("{count} tables"),
-                };
-                let masked = if spec.mask.is_some() {
-                    "masked"
-                } else {
-                    "not masked"
-                };
-                let (channel, sink) = (channel.unwrap_or_default(), &spec.sink);
-                let summary = format!("{channel}to {} in {}, {tables}, {masked}", sink.url, sink.region);
-                ("cdc.create", summary)
-            }
+            Order::Create(spec) => ("cdc.create", spec.summary()),
+            Order::Edit(order) => ("cdc.update", order.spec.summary()),
+            Order::Expire => ("cdc.expire", "last events that were not sent in time".to_owned()),
             Order::Manage(order) => {
                 let action = match order.action {
                     Action::Pause => "cdc.pause",
@@ -83,6 +86,25 @@ impl Order {
             }
             Order::Report(order) => ("cdc.report", order.summary()),
         }
+    }
+}
+
+impl Spec {
+    /// For audit records and approvals. `lineage` parses it.
+    pub fn summary(&self) -> String {
+        let channel = self.source.channel().map(|name| format!("channel {name} "));
+        let tables = match self.tables.len() {
+            0 => "all tables".to_owned(),
+            1..=10 => self.tables.join(" "),
+            count => format!("{count} tables"),
+        };
+        let masked = if self.mask.is_some() {
+            "masked"
+        } else {
+            "not masked"
+        };
+        let (channel, sink) = (channel.unwrap_or_default(), &self.sink);
+        format!("{channel}to {} in {}, {tables}, {masked}", sink.url, sink.region)
     }
 }
 
@@ -105,6 +127,11 @@ pub fn tenants_of<'a>(state: &'a State, source: &Source) -> Vec<&'a Tenant> {
 /// The region of a sink for which none is named: the only one that the source's tenants allow.
 pub fn default_region(state: &State, source: &Source) -> Result<Name, Refusal> {
     check_source(state, source)?;
+    only_region(state, source)
+}
+
+/// The same for an edit, which needs no served tenant and adds no stream.
+pub fn only_region(state: &State, source: &Source) -> Result<Name, Refusal> {
     let tenants = tenants_of(state, source);
     let mut regions: BTreeSet<&Name> = tenants.iter().flat_map(|tenant| &tenant.regions).collect();
     match regions.pop_first().filter(|_| regions.is_empty()) {
@@ -138,14 +165,14 @@ pub fn parse_tables(names: &[String]) -> Result<Vec<String>, Refusal> {
 }
 
 fn create(state: &mut State, at: Stamp, actor: &str, spec: Spec) -> Result<Change, Refusal> {
-    if state.cdc.definitions.contains_key(&spec.id) || state.cdc.streams.contains_key(&spec.id) {
+    if state.cdc.definitions.contains_key(&spec.id)
+        || state.cdc.streams.contains_key(&spec.id)
+        || state.cdc.ended.contains_key(&spec.id)
+    {
         return Err(Refusal::AlreadyExists(format!("stream {}", spec.id)));
     }
     check_source(state, &spec.source)?;
-    if !state.regions.contains_key(&spec.sink.region) {
-        return Err(Refusal::RegionUnknown(spec.sink.region));
-    }
-    status::check_host(state, &spec.sink).map_err(|why| Refusal::field("sink_url", why))?;
+    check_sink(state, &spec.sink)?;
     let tenants = tenants_of(state, &spec.source);
     check_tenants(state, &spec, &tenants)?;
 
@@ -164,10 +191,27 @@ fn create(state: &mut State, at: Stamp, actor: &str, spec: Spec) -> Result<Chang
         accepted,
         created: at,
         created_by: actor.to_owned(),
+        edits: Default::default(),
     };
     let id = definition.spec.id.clone();
     state.cdc.definitions.insert(id, Arc::new(definition));
     Ok(change)
+}
+
+pub(super) fn check_sink(state: &State, sink: &Sink) -> Result<(), Refusal> {
+    if !state.regions.contains_key(&sink.region) {
+        return Err(Refusal::RegionUnknown(sink.region.clone()));
+    }
+    status::check_host(state, sink).map_err(|why| Refusal::field("sink_url", why))
+}
+
+pub(super) fn check_agents(group: &Group, capability: &str) -> Result<(), Refusal> {
+    status::old_agent(group, capability).map_or(Ok(()), |agent| {
+        Err(Refusal::AgentTooOld {
+            agent: agent.clone(),
+            step: capability.to_owned(),
+        })
+    })
 }
 
 fn is_served(state: &State, tenant: &Tenant) -> bool {
@@ -211,12 +255,7 @@ fn check_tenants(state: &State, spec: &Spec, tenants: &[&Tenant]) -> Result<(), 
     for tenant in tenants {
         status::check_region(tenant, &spec.sink).map_err(|why| Refusal::field("region", why))?;
         let group = state.group(&tenant.placement.group)?;
-        if let Some(agent) = status::old_agent(group) {
-            return Err(Refusal::AgentTooOld {
-                agent: agent.clone(),
-                step: CAPABILITY.to_owned(),
-            });
-        }
+        check_agents(group, spec.capability())?;
         let count = counts.entry(&group.name).or_default();
         *count += 1;
         if *count > PER_GROUP_MAX {
@@ -266,7 +305,7 @@ fn manage(state: &mut State, order: Manage) -> Result<Change, Refusal> {
     Ok(change_of(id, order.tenant))
 }
 
-fn change_of(id: &StreamId, tenant: Option<TenantId>) -> Change {
+pub(super) fn change_of(id: &StreamId, tenant: Option<TenantId>) -> Change {
     Change {
         tenant,
         ..Change::of(format!("{RESOURCE_PREFIX}{id}"))

@@ -6,6 +6,9 @@
 //! Whether a stream may run is never stored: `status` derives it from the tenant, its group and the allowed hosts.
 
 pub mod command;
+pub mod edit;
+pub mod ended;
+pub mod readiness;
 pub mod report;
 pub mod status;
 
@@ -25,12 +28,19 @@ use crate::version;
 
 /// What an agent lists among its steps if it can run streams.
 pub const CAPABILITY: &str = "cdc";
+/// What it lists if it also knows edits, sinks' credentials, several NATS servers, omitted rules and last events.
+pub const EDIT_CAPABILITY: &str = "cdc_edit";
 /// Streams that run in one group. Each has a replication slot and a WAL sender, which reads all of the server's WAL.
 pub const PER_GROUP_MAX: usize = 100;
 /// Streams of one channel.
 pub const PER_CHANNEL_MAX: usize = 8;
 /// Tables that one stream names.
-pub const TABLES_MAX: usize = 200;
+pub const TABLES_MAX: usize = 5_000;
+/// Of one stream's table names and encoded masking rules together. 2,000 tables of 16 columns need about 900 KiB.
+pub const RULES_BYTES_MAX: usize = 1_280 << 10;
+/// The same two limits in release 0.2, whose agents get the rules of all their streams in every message.
+const TABLES_MAX_0_2: usize = 200;
+const RULES_BYTES_MAX_0_2: usize = 32 << 10;
 /// How audit records name streams.
 pub const RESOURCE_PREFIX: &str = "cdc/";
 
@@ -45,6 +55,9 @@ pub struct Cdc {
     pub refused: Vec<Refused>,
     /// Tenants that were cloned from others, and which channels' streams leave out. Like tombstones, they stay.
     pub copies: OrdSet<TenantId>,
+    /// Removed streams whose sinks are still to get the last event. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub ended: OrdMap<StreamId, ended::Ended>,
 }
 
 /// What a user asked for.
@@ -57,9 +70,12 @@ pub struct Definition {
     pub accepted: bool,
     pub created: Stamp,
     pub created_by: String,
+    /// Left out until the first edit.
+    #[serde(default, skip_serializing_if = "edit::Edits::is_empty")]
+    pub edits: edit::Edits,
 }
 
-/// The parts of a definition that never change.
+/// What a definition sends, and where. An edit replaces all but `id` and `source`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Spec {
@@ -71,8 +87,14 @@ pub struct Spec {
     /// The masking rules, encoded as agents receive them.
     #[serde(with = "serde_bytes")]
     pub mask: Option<Vec<u8>>,
-    /// The whole URL, the signing secret and the masking key.
+    /// The whole URL, the credentials, the signing secrets and the masking key.
     pub secrets: Sealed,
+    /// The kinds of credentials in `secrets`, such as "bearer_token". Left out while empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub credentials: Vec<String>,
+    /// Until when the signing secret from before the last rotation also signs. Left out without one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub former_secret_until: Option<Stamp>,
 }
 
 /// Whose rows are sent.
@@ -112,6 +134,12 @@ pub struct Stream {
     pub position: Option<Position>,
     /// When `position` was committed.
     pub position_time: Stamp,
+    /// The first edit of tables or rules that the sink's rows may not follow yet. Left out while 0: there is none.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub outdated_by: u64,
+    /// The last proposed edit that its agent has checked. Left out while 0.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub checked: u64,
 }
 
 /// The point in the WAL up to which the sink has stored all changes.
@@ -152,6 +180,7 @@ impl Cdc {
     fn remove_definition(&mut self, id: &StreamId) {
         self.definitions.remove(id);
         self.remove_streams(|stream| stream.definition == *id);
+        ended::forget(self, |ended| ended.definition == *id);
     }
 
     fn remove_streams(&mut self, is_removed: impl Fn(&Stream) -> bool) {
@@ -159,19 +188,66 @@ impl Cdc {
             self.streams.remove(&stream.id);
             self.definitions.remove(&stream.id);
         }
+        edit::prune(self);
     }
 
     fn edit_streams(&mut self, is_edited: impl Fn(&Stream) -> bool, edit: impl Fn(&mut Stream)) {
         for stream in self.streams.clone().values().filter(|stream| is_edited(stream)) {
             self.streams.get_mut(&stream.id).into_iter().for_each(&edit);
         }
+        edit::prune(self);
     }
 
-    /// Removes a tenant's streams, and the secrets of those that were its own.
-    pub(crate) fn remove_tenant(&mut self, tenant: &TenantId) {
-        self.remove_streams(|stream| stream.tenant == *tenant);
-        self.refused.retain(|refused| refused.tenant != *tenant);
+    /// What an audit record about `resource` covers. Other definitions' rules are left out: they may have megabytes.
+    pub(crate) fn digest(&self, resource: &str) -> digest::Hash {
+        let id = StreamId::parse(resource.trim_start_matches(RESOURCE_PREFIX)).ok();
+        let named = id.and_then(|id| self.definitions.get(&id));
+        let others = self.definitions.iter();
+        let others =
+            others.map(|(id, known)| (id, known.accepted, known.edits.changed, known.edits.pending()));
+        let others: Vec<_> = others.collect();
+        digest::of(&(resource, named, others, &self.streams, &self.refused, &self.ended))
     }
+}
+
+impl Definition {
+    /// What an agent must list among its steps to run its streams.
+    pub fn capability(&self) -> &'static str {
+        match self.edits.is_empty() {
+            true => self.spec.capability(),
+            false => EDIT_CAPABILITY,
+        }
+    }
+}
+
+impl Spec {
+    fn capability(&self) -> &'static str {
+        let authority = self.sink.url.split('/').nth(2).unwrap_or_default();
+        let is_new = !self.credentials.is_empty()
+            || self.former_secret_until.is_some()
+            || authority.contains(',')
+            || self.tables.len() > TABLES_MAX_0_2
+            || self.rules_bytes() > RULES_BYTES_MAX_0_2;
+        if is_new { EDIT_CAPABILITY } else { CAPABILITY }
+    }
+
+    pub fn rules_bytes(&self) -> usize {
+        rules_bytes(&self.tables, self.mask.as_deref())
+    }
+
+    /// Whether both have the same tables and masking rules.
+    fn has_rules_of(&self, other: &Spec) -> bool {
+        self.tables == other.tables && self.mask == other.mask
+    }
+}
+
+/// The size that [`RULES_BYTES_MAX`] limits.
+pub fn rules_bytes(tables: &[String], mask: Option<&[u8]>) -> usize {
+    tables.iter().map(String::len).sum::<usize>() + mask.map_or(0, <[u8]>::len)
+}
+
+fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 impl Source {
@@ -208,6 +284,8 @@ impl Stream {
             gap: String::new(),
             position: None,
             position_time: Stamp::default(),
+            outdated_by: 0,
+            checked: 0,
         }
     }
 
@@ -215,6 +293,8 @@ impl Stream {
         self.generation = self.generation.saturating_add(1);
         self.gap = why.to_owned();
         self.position = None;
+        // The new snapshot replaces whatever followed earlier rules.
+        self.outdated_by = 0;
     }
 }
 
@@ -261,6 +341,20 @@ pub fn has_streams(state: &State, group: &Name, accepted: bool) -> bool {
     tenants.any(|tenant| tenant.placement.group == *group)
 }
 
+/// Removes the streams of a tenant that is about to be removed.
+pub(crate) fn remove_tenant(state: &mut State, tenant: &TenantId) {
+    end_streams(state, ended::Reason::TenantDeleted, |stream| {
+        stream.tenant == *tenant
+    });
+    state.cdc.refused.retain(|refused| refused.tenant != *tenant);
+}
+
+fn end_streams(state: &mut State, reason: ended::Reason, is_removed: impl Fn(&Stream) -> bool) {
+    crate::lineage::remember_sinks(state, &is_removed);
+    ended::keep(state, reason, &is_removed);
+    state.cdc.remove_streams(is_removed);
+}
+
 /// Gives a new tenant, or one whose channel has changed, the streams of its channel and of no other.
 pub(crate) fn follow_channel(state: &mut State, id: &TenantId) {
     let Some(tenant) = state.tenants.get(id).filter(|_| !state.cdc.copies.contains(id)) else {
@@ -278,9 +372,8 @@ pub(crate) fn follow_channel(state: &mut State, id: &TenantId) {
     let is_wanted = |stream: &Stream| wanted.iter().any(|known| known.spec.id == stream.definition);
     let is_removed =
         |stream: &Stream| stream.tenant == *id && stream.id != stream.definition && !is_wanted(stream);
-    crate::lineage::remember_sinks(state, is_removed);
+    end_streams(state, ended::Reason::LeftChannel, is_removed);
     let (cdc, arrived) = (&mut state.cdc, state.revision.next());
-    cdc.remove_streams(is_removed);
     for definition in &wanted {
         if !cdc.named(&definition.spec.id).any(|stream| stream.tenant == *id) {
             let stream = Stream::new(&definition.spec, id, arrived);
@@ -316,6 +409,7 @@ pub(crate) fn database_replaced(state: &mut State, tenant: &TenantId, has_moved:
 pub(crate) fn registry_restored(state: &mut State, revision_bump: u64) {
     let (cdc, tenants) = (&mut state.cdc, &state.tenants);
     cdc.remove_streams(|stream| !tenants.contains_key(&stream.tenant));
+    cdc.ended.clear();
     cdc.edit_streams(
         |_| true,
         |stream| {

@@ -1,12 +1,12 @@
 //! What primaries report about streams. It stays in the leader's memory, and little of it is committed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 use super::status::Phase;
-use super::{Position, RESOURCE_PREFIX, Refused, Stream};
+use super::{Position, RESOURCE_PREFIX, Refused, Stream, edit, ended};
 use crate::ids::{Stamp, StreamId};
 use crate::state::{Change, State};
 use crate::values::Name;
@@ -34,6 +34,18 @@ pub struct Observed {
     pub error: String,
     /// Why the stream cannot continue from its position. Empty if it can.
     pub gap: String,
+    /// What it waits for, as a sentence that begins with "waiting for". Empty if it does not wait.
+    pub waiting: String,
+    /// The tables that are being sent again, and why.
+    pub resending: String,
+    /// The last edit whose tables the sink has stored completely.
+    pub applied_edit: u64,
+    /// The last proposed edit that the agent has checked.
+    pub checked_proposal: u64,
+    /// Why that edit cannot be streamed. Empty if it can.
+    pub proposal_error: String,
+    /// The sink has stored the stream's last event.
+    pub ended: bool,
 }
 
 /// What must be committed of a primary's reports.
@@ -60,6 +72,15 @@ pub enum News {
     Refused(String),
     Gap(String),
     Position(Position),
+    /// The sink's rows follow this edit.
+    Applied(u64),
+    /// The agent has checked a proposed edit. `error` is empty if it passed.
+    Checked {
+        proposal: u64,
+        error: String,
+    },
+    /// The sink has stored the last event.
+    Ended,
 }
 
 /// An agent's text as it is stored and shown.
@@ -80,9 +101,19 @@ pub fn run_by<'a>(state: &'a State, agent: &Name, id: &StreamId) -> Option<&'a S
 /// What to commit, if anything cannot wait. Positions that could wait come along, so a group has one timer.
 pub fn plan(state: &State, agent: &Name, observed: &Observations, now: Stamp) -> Option<Report> {
     let (mut updates, mut is_due) = (Vec::new(), false);
+    let mut examined = BTreeSet::new();
     for (id, seen) in observed {
-        let stream = run_by(state, agent, id).filter(|stream| stream.generation == seen.generation);
-        if let Some((news, is_urgent)) = stream.and_then(|stream| news(state, stream, seen, now)) {
+        let mut all = Vec::new();
+        if let Some(stream) = run_by(state, agent, id).filter(|stream| stream.generation == seen.generation) {
+            // The position comes first, and so is committed with the edit that it completes.
+            all.extend(news(state, stream, seen, now));
+            let of_edits = news_of_edits(state, stream, seen, &mut examined);
+            all.extend(of_edits.into_iter().map(|news| (news, true)));
+        }
+        if seen.ended && is_ended(state, agent, id, seen.generation) {
+            all.push((News::Ended, true));
+        }
+        for (news, is_urgent) in all {
             is_due |= is_urgent;
             updates.push(Update {
                 stream: id.clone(),
@@ -119,11 +150,45 @@ fn news(state: &State, stream: &Stream, seen: &Observed, now: Stamp) -> Option<(
     Some((News::Position(position), is_urgent))
 }
 
+/// `examined` has the definitions whose proposals were already tested for completeness.
+fn news_of_edits<'a>(
+    state: &State,
+    stream: &'a Stream,
+    seen: &Observed,
+    examined: &mut BTreeSet<&'a StreamId>,
+) -> Vec<News> {
+    let Some(definition) = state.cdc.definitions.get(&stream.definition) else {
+        return Vec::new();
+    };
+    let (edits, mut all) = (&definition.edits, Vec::new());
+    if stream.outdated_by != 0 && seen.applied_edit == edits.in_force {
+        all.push(News::Applied(seen.applied_edit));
+    }
+    let proposal = edits.pending();
+    // The last tenant that it waited for may have left, or its agent gone silent.
+    let mut is_complete =
+        || examined.insert(&stream.definition) && edit::is_checked(state, &stream.definition);
+    if proposal != 0 && seen.checked_proposal == proposal && (stream.checked != proposal || is_complete()) {
+        let error = seen.proposal_error.clone();
+        all.push(News::Checked { proposal, error });
+    }
+    all
+}
+
+fn is_ended(state: &State, agent: &Name, id: &StreamId, generation: u64) -> bool {
+    ended::run_by(state, agent, id).is_some_and(|ended| ended.generation == generation)
+}
+
 fn advances(stream: &Stream, position: Position) -> bool {
     stream.position.is_none_or(|stored| position.lsn > stored.lsn)
 }
 
 impl Report {
+    pub(super) fn needs_release_0_3(&self) -> bool {
+        let mut all = self.updates.iter().map(|update| &update.news);
+        all.any(|news| matches!(news, News::Applied(_) | News::Checked { .. } | News::Ended))
+    }
+
     pub(super) fn summary(&self) -> String {
         let parts = self.updates.iter().map(|update| {
             let what = match &update.news {
@@ -131,6 +196,10 @@ impl Report {
                 News::Refused(_) => "refused".to_owned(),
                 News::Gap(_) => format!("gap after generation {}", update.generation),
                 News::Position(position) => format!("at {}", lsn_text(position.lsn)),
+                News::Applied(edit) => format!("applied edit {edit}"),
+                News::Checked { proposal, error } if error.is_empty() => format!("accepted edit {proposal}"),
+                News::Checked { proposal, .. } => format!("refused edit {proposal}"),
+                News::Ended => "sent its last event".to_owned(),
             };
             format!("{} {what}", update.stream)
         });
@@ -145,15 +214,28 @@ pub fn lsn_text(lsn: u64) -> String {
 
 pub(super) fn apply(state: &mut State, at: Stamp, report: Report) -> Change {
     let before = state.cdc.clone();
+    let mut checked = BTreeSet::new();
     for update in report.updates {
+        if update.news == News::Ended && is_ended(state, &report.agent, &update.stream, update.generation) {
+            state.cdc.ended.remove(&update.stream);
+        }
         let stream = run_by(state, &report.agent, &update.stream);
         if let Some(stream) = stream
             .filter(|stream| stream.generation == update.generation)
             .cloned()
         {
-            record(state, at, stream, update.news);
+            if let News::Checked { proposal, error } = &update.news {
+                edit::record_check(state, &stream, *proposal, error);
+                checked.insert(stream.definition);
+            } else {
+                record(state, at, stream, update.news);
+            }
         }
     }
+    for id in &checked {
+        edit::settle(state, id);
+    }
+    edit::prune(&mut state.cdc);
     match state.cdc == before {
         true => Change::none(),
         false => Change::of(format!("{RESOURCE_PREFIX}agent/{}", report.agent)),
@@ -184,7 +266,8 @@ fn record(state: &mut State, at: Stamp, mut stream: Stream, news: News) {
             stream.accepted = true;
         }
         News::Accepted => stream.accepted = true,
-        News::Refused(_) | News::Position(_) => {}
+        News::Applied(edit) if edit == definition.edits.in_force => stream.outdated_by = 0,
+        News::Refused(_) | News::Position(_) | News::Applied(_) | News::Checked { .. } | News::Ended => {}
     }
     if stream.accepted && !definition.accepted {
         Arc::make_mut(definition).accepted = true;

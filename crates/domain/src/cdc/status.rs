@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::report::{Observations, Observed};
-use super::{CAPABILITY, Definition, PER_GROUP_MAX, Sink, Stream};
+use super::{Definition, PER_GROUP_MAX, Sink, Stream};
 use crate::alert::Kind;
 use crate::group::{Group, MemberStatus};
 use crate::ids::Stamp;
@@ -64,11 +64,23 @@ pub struct Status<'a> {
 }
 
 impl Status<'_> {
-    /// The report, if the lag in it was measured. A stream that waits to start or sends its snapshot has none.
+    /// The report, if the lag in it was measured. Until its snapshot is complete, a stream has one only while it waits.
     pub fn with_lag(&self) -> Option<&Observed> {
         self.observed.filter(|seen| {
-            seen.position.is_some() && matches!(seen.phase, Phase::Streaming | Phase::Failing | Phase::Paused)
+            let has_begun = matches!(seen.phase, Phase::Streaming | Phase::Failing | Phase::Paused);
+            self.is_waiting() || (seen.position.is_some() && has_begun)
         })
+    }
+
+    /// Whether something that `detail` names keeps it from sending, such as an open transaction.
+    pub fn is_waiting(&self) -> bool {
+        self.phase != Phase::Paused && self.observed.is_some_and(|seen| !seen.waiting.is_empty())
+    }
+
+    /// The only error that an agent reports for a running stream is the list of tables that it leaves out.
+    pub fn is_partial(&self) -> bool {
+        matches!(self.phase, Phase::Streaming | Phase::Snapshot)
+            && self.observed.is_some_and(|seen| !seen.error.is_empty())
     }
 }
 
@@ -125,9 +137,10 @@ fn hold(state: &State, view: &View<'_>, is_over_limit: bool) -> Option<Hold> {
         return Some(Hold::Stopped(why));
     }
     let primary = view.group.primary_member();
-    if let Some(old) = primary.filter(|member| !member.facts.steps.contains(CAPABILITY)) {
+    let capability = view.definition.capability();
+    if let Some(old) = primary.filter(|member| !member.facts.steps.contains(capability)) {
         return Some(Hold::Stopped(format!(
-            "agent {} cannot run streams; upgrade it",
+            "agent {} cannot run this stream; upgrade it",
             old.name
         )));
     }
@@ -166,16 +179,16 @@ pub(super) fn check_region(tenant: &Tenant, sink: &Sink) -> Result<(), String> {
 }
 
 pub(super) fn check_host(state: &State, sink: &Sink) -> Result<(), String> {
-    state.allowed_hosts.check(&sink.url).map(drop)
+    state.allowed_hosts.check_all(&sink.url).map(drop)
 }
 
 /// A member whose agent could not continue the group's streams as its primary.
-pub(super) fn old_agent(group: &Group) -> Option<&Name> {
+pub(super) fn old_agent<'a>(group: &'a Group, capability: &str) -> Option<&'a Name> {
     let mut joined = group
         .members
         .iter()
         .filter(|member| member.status != MemberStatus::Joining);
-    let old = joined.find(|member| !member.facts.steps.contains(CAPABILITY));
+    let old = joined.find(|member| !member.facts.steps.contains(capability));
     old.map(|member| &member.name)
 }
 
@@ -191,7 +204,13 @@ pub(crate) fn obstacle(state: &State, tenant: &Tenant, group: &Group) -> Option<
     if own == 0 {
         return None;
     }
-    if let Some(agent) = old_agent(group) {
+    let streams = state
+        .cdc
+        .streams
+        .values()
+        .filter(|stream| stream.tenant == tenant.id);
+    let mut definitions = streams.filter_map(|stream| state.cdc.definitions.get(&stream.definition));
+    if let Some(agent) = definitions.find_map(|definition| old_agent(group, definition.capability())) {
         return Some(format!(
             "agent {agent} cannot run the tenant's change streams; upgrade it"
         ));
@@ -207,7 +226,9 @@ impl View<'_> {
 
     /// Whether it should send and does not. Pausing a stopped stream says that this is intended.
     pub fn is_down(&self, status: &Status<'_>) -> bool {
-        status.phase > Phase::Paused && !self.stream.paused && !self.definition.paused
+        (status.phase > Phase::Paused || status.is_waiting())
+            && !self.stream.paused
+            && !self.definition.paused
     }
 
     pub fn status<'o>(&self, observations: &'o Observations, now: Stamp) -> Status<'o> {
@@ -233,7 +254,7 @@ impl View<'_> {
             ),
             // The agent has yet to learn that the pause is over.
             (None, Some(seen)) if seen.phase == Phase::Paused => (Phase::Pending, String::new()),
-            (None, Some(seen)) => (seen.phase, seen.error.clone()),
+            (None, Some(seen)) => (seen.phase, detail_of(seen)),
             (None, None) if !stream.accepted || recent.is_some() => {
                 (Phase::Pending, format!("agent {primary} has not started it yet"))
             }
@@ -250,6 +271,16 @@ impl View<'_> {
     }
 }
 
+fn detail_of(seen: &Observed) -> String {
+    let resending = match seen.resending.as_str() {
+        "" => String::new(),
+        tables => format!("sending again: {tables}"),
+    };
+    let parts = [&seen.waiting, &seen.error, &resending].map(String::as_str);
+    let parts: Vec<&str> = parts.into_iter().filter(|part| !part.is_empty()).collect();
+    parts.join("; ")
+}
+
 /// Adds the alerts about streams to an evaluation: one of each kind for a group.
 pub fn alerts(evaluation: &mut AlertEvaluation, state: &State, observations: &Observations, now: Stamp) {
     let mut details: BTreeMap<(Kind, &Name), Vec<String>> = BTreeMap::new();
@@ -260,7 +291,12 @@ pub fn alerts(evaluation: &mut AlertEvaluation, state: &State, observations: &Ob
             details.entry((kind, group)).or_default().push(detail);
         };
         if view.is_down(&status) {
-            add(Kind::StreamDown, status.phase.as_str());
+            // An alert's text is stored, so it leaves out the blocker, which changes.
+            let what = match status.is_waiting() {
+                true => "waiting; `reeve cdc status` names the blocker",
+                false => status.phase.as_str(),
+            };
+            add(Kind::StreamDown, what);
         }
         match status.observed {
             Some(seen) if seen.lag_seconds >= LAG_SECONDS => {

@@ -12,7 +12,7 @@ use crate::policy::Role;
 use crate::state::State;
 
 /// The audit actions that hand out a password, a login or rows.
-const ACTIONS: [&str; 8] = [
+const ACTIONS: [&str; 9] = [
     "credential.read",
     "login.create",
     "tenant.clone",
@@ -20,6 +20,7 @@ const ACTIONS: [&str; 8] = [
     "tenant.export",
     "tenant.export_masked",
     "cdc.create",
+    "cdc.update",
     READ_ERRORS,
 ];
 

@@ -15,6 +15,8 @@ use crate::tenant::Tenant;
 
 /// Tenants in one command.
 pub const TENANTS_MAX: usize = 64;
+/// A command takes no further secrets from outside of tenants' rows once it has so many bytes of them.
+const OTHERS_BYTES_MAX: usize = 256 << 10;
 
 /// Secrets under the current key, for some tenants' rows and for everything outside of those rows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,14 +61,24 @@ fn visit_others(state: &mut State, visit: &mut dyn FnMut(&mut Sealed)) {
     each(&mut state.webhooks.hooks, |hook| {
         visit(&mut hook.spec.url);
         visit(&mut hook.spec.secret);
+        hook.spec.client_certificate.iter_mut().for_each(&mut *visit);
+        hook.spec.bearer_token.iter_mut().for_each(&mut *visit);
+        if let Some(rotation) = &mut hook.rotation {
+            visit(&mut rotation.former_secret);
+        }
     });
     each(&mut state.masks.keys, &mut *visit);
     each(&mut state.identities.provider_sessions, |session| {
         session.refresh_token.iter_mut().for_each(&mut *visit);
     });
     each(&mut state.cdc.definitions, |definition| {
-        visit(&mut Arc::make_mut(definition).spec.secrets);
+        let definition = Arc::make_mut(definition);
+        visit(&mut definition.spec.secrets);
+        if let Some(proposal) = &mut definition.edits.proposal {
+            visit(&mut proposal.spec.secrets);
+        }
     });
+    each(&mut state.cdc.ended, |ended| visit(&mut ended.secrets));
     each(&mut state.store_checks, |check| {
         check
             .store
@@ -94,7 +106,7 @@ pub(super) fn of_tenant(tenant: &Tenant) -> [&Sealed; 3] {
     [&tenant.credential.a, &tenant.credential.b, &tenant.audit_key]
 }
 
-/// The next batch for the key `current`: of the tenants after `after`, or, if none is left, of all other secrets.
+/// The next batch for the key `current`: of the tenants after `after`, or, if none is left, of other secrets.
 ///
 /// `reseal` returns `None` for a secret that it cannot decrypt, which is then left as it is.
 pub fn plan(
@@ -106,21 +118,30 @@ pub fn plan(
     let is_old = |sealed: &Sealed| sealed.parts().kid != current;
     let mut secrets = Vec::new();
     let mut add = |old: &Sealed| {
-        if let Some(sealed) = is_old(old).then(|| reseal(old)).flatten() {
-            let nonce = old.parts().nonce.to_vec();
-            secrets.push(Rewrapped { nonce, sealed });
-        }
+        let Some(sealed) = is_old(old).then(|| reseal(old)).flatten() else {
+            return false;
+        };
+        let nonce = old.parts().nonce.to_vec();
+        secrets.push(Rewrapped { nonce, sealed });
+        true
     };
     let from = after.cloned().map_or(Bound::Unbounded, Bound::Excluded);
     let rest = state.tenants.range::<_, TenantId>((from, Bound::Unbounded));
     let due = rest.filter(|(_, tenant)| of_tenant(tenant).into_iter().any(is_old));
     let mut tenants = Vec::new();
     for (id, tenant) in due.take(TENANTS_MAX) {
-        of_tenant(tenant).into_iter().for_each(&mut add);
+        for sealed in of_tenant(tenant) {
+            add(sealed);
+        }
         tenants.push(id.clone());
     }
     if tenants.is_empty() {
-        visit_others(&mut state.clone(), &mut |sealed| add(sealed));
+        let mut bytes = 0;
+        visit_others(&mut state.clone(), &mut |sealed| {
+            if bytes < OTHERS_BYTES_MAX && add(sealed) {
+                bytes += sealed.parts().ciphertext.len();
+            }
+        });
     }
     Rewrap { tenants, secrets }
 }

@@ -472,6 +472,7 @@ impl State {
             let resource = Resource::of(self, &tenant);
             self.policies.deleted.insert(id.clone(), resource);
         }
+        crate::cdc::remove_tenant(self, id);
         self.tenants.remove(id);
         for claim in tenant.claims.iter() {
             self.claims.remove(claim);
@@ -481,8 +482,6 @@ impl State {
             self.placed.insert(tenant.placement.group.clone(), placed);
         }
         self.holders.remove(id);
-        crate::lineage::remember_sinks(self, |stream| stream.tenant == *id);
-        self.cdc.remove_tenant(id);
         self.tenant_limits.remove(id);
         let logins = std::mem::take(&mut self.logins).into_iter();
         self.logins = logins.filter(|(_, login)| login.tenant != *id).collect();

@@ -17,7 +17,7 @@ use reeve_domain::{Command, Epoch, OperationId, Refusal, Stamp, restore, tenant,
 use crate::backups::fixture::{announce, assert_refused, cluster, identity, tenant};
 use crate::fixture::{ADMIN, TestCluster, name, sealed};
 
-fn id(number: u64) -> StreamId {
+pub fn id(number: u64) -> StreamId {
     StreamId::from_random(number)
 }
 
@@ -33,22 +33,24 @@ fn spec(number: u64, source: Source) -> Spec {
         tables: Vec::new(),
         mask: None,
         secrets: sealed(&cdc::secrets_place(&id(number))),
+        credentials: Vec::new(),
+        former_secret_until: None,
     }
 }
 
-fn own(number: u64) -> Spec {
+pub fn own(number: u64) -> Spec {
     spec(number, Source::Tenant(tenant(1)))
 }
 
-fn of_channel(number: u64) -> Spec {
+pub fn of_channel(number: u64) -> Spec {
     spec(number, Source::Channel(name("ehr")))
 }
 
-fn create(spec: Spec) -> Command {
+pub fn create(spec: Spec) -> Command {
     Command::Cdc(Order::Create(Box::new(spec)))
 }
 
-fn manage(stream: &StreamId, of: Option<u64>, action: Action) -> Command {
+pub fn manage(stream: &StreamId, of: Option<u64>, action: Action) -> Command {
     Command::Cdc(Order::Manage(Manage {
         stream: stream.clone(),
         tenant: of.map(tenant),
@@ -56,7 +58,7 @@ fn manage(stream: &StreamId, of: Option<u64>, action: Action) -> Command {
     }))
 }
 
-fn news(stream: &StreamId, generation: u64, news: News) -> Command {
+pub fn news(stream: &StreamId, generation: u64, news: News) -> Command {
     Command::Cdc(Order::Report(Report {
         agent: name("vn-1"),
         updates: vec![Update {
@@ -67,14 +69,14 @@ fn news(stream: &StreamId, generation: u64, news: News) -> Command {
     }))
 }
 
-fn at(lsn: u64, epoch: u64) -> Position {
+pub fn at(lsn: u64, epoch: u64) -> Position {
     Position {
         lsn,
         epoch: Epoch(epoch),
     }
 }
 
-fn allow_loopback(is_allowed: bool) -> Command {
+pub fn allow_loopback(is_allowed: bool) -> Command {
     let rules = |is_listed: bool| Vec::from_iter(is_listed.then(|| "loopback".to_owned()));
     Command::Webhook(webhook::Order::ChangeAllowedHosts {
         add: rules(is_allowed),
@@ -100,20 +102,25 @@ fn set_regions(number: u64, regions: &[&str]) -> Command {
 }
 
 fn upgrade_agents(world: &mut TestCluster) {
+    announce_steps(world, &[cdc::CAPABILITY]);
+}
+
+/// Every agent lists these too.
+pub fn announce_steps(world: &mut TestCluster, steps: &[&str]) {
     let members = world
         .state
         .groups
         .values()
         .flat_map(|group| group.members.clone());
     for mut member in members.collect::<Vec<_>>() {
-        member.facts.steps.insert(cdc::CAPABILITY.to_owned());
+        member.facts.steps.extend(steps.iter().map(ToString::to_string));
         let (agent, facts) = (member.name, member.facts);
         world.say(Command::ReportMember(ReportMember { agent, facts }));
     }
 }
 
 /// Every tenant allows the region `vn`.
-fn world() -> TestCluster {
+pub fn world() -> TestCluster {
     let mut world = cluster();
     upgrade_agents(&mut world);
     done(&mut world, allow_loopback(true));
@@ -122,18 +129,18 @@ fn world() -> TestCluster {
 }
 
 #[track_caller]
-fn done(world: &mut TestCluster, command: Command) {
+pub fn done(world: &mut TestCluster, command: Command) {
     world.say(command).outcome.unwrap();
 }
 
-fn streams_of(world: &TestCluster, number: u64) -> Vec<Stream> {
+pub fn streams_of(world: &TestCluster, number: u64) -> Vec<Stream> {
     let all = world.state.cdc.streams.values();
     all.filter(|stream| stream.tenant == tenant(number))
         .cloned()
         .collect()
 }
 
-fn seen(phase: Phase) -> Observed {
+pub fn seen(phase: Phase) -> Observed {
     Observed {
         agent: name("vn-1"),
         received: Stamp(0),
@@ -145,11 +152,17 @@ fn seen(phase: Phase) -> Observed {
         lag_seconds: 0,
         error: String::new(),
         gap: String::new(),
+        waiting: String::new(),
+        resending: String::new(),
+        applied_edit: 0,
+        checked_proposal: 0,
+        proposal_error: String::new(),
+        ended: false,
     }
 }
 
 /// The phase and detail of a tenant's stream, and whether its agent gets it.
-fn shown(world: &TestCluster, number: u64, report: Observed, now: u64) -> (Phase, String, bool) {
+pub fn shown(world: &TestCluster, number: u64, report: Observed, now: u64) -> (Phase, String, bool) {
     let views = status::views(&world.state, None);
     let view = views
         .iter()
@@ -161,7 +174,7 @@ fn shown(world: &TestCluster, number: u64, report: Observed, now: u64) -> (Phase
 }
 
 #[track_caller]
-fn assert_held(world: &TestCluster, number: u64, phase: Phase, text: &str, is_ordered: bool) {
+pub fn assert_held(world: &TestCluster, number: u64, phase: Phase, text: &str, is_ordered: bool) {
     let found = shown(world, number, seen(Phase::Streaming), 0);
     assert!(
         found.0 == phase && found.1.contains(text) && found.2 == is_ordered,
@@ -177,7 +190,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         ..of_channel(2)
     };
     let of_own = |action| manage(&id(1), Some(1), action);
-    vec![
+    let mut all = vec![
         ("Cdc", create(own(1))),
         ("Cdc.channel", create(masked)),
         ("Cdc.accepted", news(&id(1), 1, News::Accepted)),
@@ -188,7 +201,9 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         ("Cdc.resume", of_own(Action::Resume)),
         ("Cdc.resnapshot", of_own(Action::Resnapshot)),
         ("Cdc.delete", of_own(Action::Delete)),
-    ]
+    ];
+    all.extend(crate::cdc_edits::commands());
+    all
 }
 
 /// The part of the full log in which streams are created, reported, refused and changed.
@@ -215,6 +230,7 @@ pub fn add_to_log(world: &mut TestCluster) {
         }
     }
     assert!(!world.state.cdc.streams.is_empty());
+    announce_steps(world, &[cdc::EDIT_CAPABILITY]);
     for (_, command) in commands() {
         world.say(command);
     }
@@ -531,7 +547,7 @@ fn only_a_recent_report_of_the_primary_shows_a_stream_as_healthy() {
 }
 
 #[test]
-fn a_restore_and_a_move_begin_a_generation_and_a_deletion_removes_the_secrets() {
+fn a_restore_and_a_move_begin_a_generation_and_a_deletion_ends_the_stream() {
     let mut world = world();
     done(&mut world, create(own(1)));
     done(&mut world, news(&id(1), 1, News::Position(at(7, 1))));
@@ -574,7 +590,10 @@ fn a_restore_and_a_move_begin_a_generation_and_a_deletion_removes_the_secrets() 
 
     let operation = world.start_delete(1, true).unwrap();
     assert_eq!(world.finish(&operation), End::Done);
-    assert!(world.state.cdc.is_empty());
+    let cdc = &world.state.cdc;
+    assert!(cdc.definitions.is_empty() && cdc.streams.is_empty());
+    let ended = &cdc.ended[&id(1)];
+    assert_eq!((ended.generation, &ended.group), (5, &name("vn-9")));
 }
 
 #[test]
@@ -626,4 +645,70 @@ fn a_restored_registry_pauses_streams_and_skips_generations() {
     restore::restore(&mut world.state, Stamp(world.now), order).unwrap();
     assert_held(&world, 1, Phase::Paused, "reeve cdc resume", true);
     assert!(streams_of(&world, 1)[0].generation > restore::REVISION_BUMP_MIN);
+}
+
+#[test]
+fn a_standby_that_is_not_ready_is_named_with_the_remedy() {
+    use reeve_domain::group::config::{SettingState, SettingStatus};
+
+    let mut world = world();
+    done(&mut world, create(own(1)));
+    done(&mut world, news(&id(1), 1, News::Position(at(5, 1))));
+    let (world, slot) = (world.with_standbys(), format!("reeve_{}_1", id(1)));
+    // The major version, a setting of vn-2, whether its agent is current and it has the slot, and the warning.
+    for (version, setting, is_current, has_slot, expected) in [
+        ("16.4", None, true, false, None),
+        ("18.1", None, true, true, None),
+        ("18.1", None, true, false, Some("has not copied")),
+        ("18.1", None, false, false, Some("upgrade it")),
+        (
+            "18.1",
+            Some(("hot_standby_feedback", "off")),
+            true,
+            false,
+            Some("config unset"),
+        ),
+        (
+            "16.4",
+            Some(("wal_level", "replica")),
+            true,
+            false,
+            Some("group restart vn-1"),
+        ),
+        ("16.4", Some(("wal_level", "logical")), true, false, None),
+        (
+            "16.4",
+            Some(("max_replication_slots", "10")),
+            true,
+            false,
+            Some("slots = 10"),
+        ),
+    ] {
+        let mut group = world.state.groups[&name("vn-1")].clone();
+        group.members.truncate(2);
+        group.members[0].facts.postgres_version = version.to_owned();
+        let facts = &mut group.members[1].facts;
+        facts
+            .steps
+            .extend(is_current.then(|| cdc::EDIT_CAPABILITY.to_owned()));
+        let pending = |(name, running): (&str, &str)| {
+            let status = SettingStatus {
+                state: SettingState::PendingRestart,
+                running: running.to_owned(),
+                message: String::new(),
+            };
+            (name.to_owned(), status)
+        };
+        facts
+            .config
+            .as_mut()
+            .unwrap()
+            .settings
+            .extend(setting.map(pending));
+        let slots = has_slot.then(|| slot.clone()).into_iter().collect();
+        let found = cdc::readiness::warnings(&group, &world.state.cdc.streams[&id(1)], |_| Some(&slots));
+        assert_eq!(found.len(), usize::from(expected.is_some()), "{found:?}");
+        let is_expected = |text: &String| text.contains("vn-2") && text.contains(expected.unwrap());
+        assert!(found.iter().all(is_expected), "{found:?}");
+    }
 }

@@ -286,6 +286,7 @@ fn every_field_of_a_secret_is_known() {
         ("backup/deleted.rs", 3), // A command.
         ("backup/store.rs", 1),   // visit_others
         ("ca.rs", 5),             // visit_others, and commands
+        ("cdc/ended.rs", 1),      // visit_others
         ("cdc/mod.rs", 1),        // visit_others
         ("checkpoint.rs", 1),     // visit_others
         ("command.rs", 3),        // A command.
@@ -296,7 +297,8 @@ fn every_field_of_a_secret_is_known() {
         ("restore/mod.rs", 1),    // An argument.
         ("state/mod.rs", 2),      // visit_others
         ("tenant/mod.rs", 4),     // The tenant's row, and a command
-        ("webhook/mod.rs", 2),    // visit_others
+        ("webhook/mod.rs", 4),    // visit_others
+        ("webhook/update.rs", 5), // visit_others, and a command
         // visit_others, and a command
         ("identity/provider_session.rs", 2),
     ];

@@ -31,6 +31,7 @@ mod audit;
 mod audit_regions;
 mod audit_store;
 mod cdc;
+mod cdc_edits;
 mod group_config;
 mod identity;
 mod in_place;

@@ -185,14 +185,6 @@ pub fn routes(node: NodeContext, options: Options, shutdown: CancellationToken) 
             }
         ))
         .add_service(serve!(
-            MaskServiceServer,
-            services::backup::BackupHandler { ctx: context_of() }
-        ))
-        .add_service(serve!(
-            CdcServiceServer,
-            services::cdc::CdcHandler { ctx: context_of() }
-        ))
-        .add_service(serve!(
             LoginServiceServer,
             services::login::LoginHandler { ctx: context_of() }
         ))
@@ -212,7 +204,15 @@ pub fn routes(node: NodeContext, options: Options, shutdown: CancellationToken) 
             UsageServiceServer,
             services::usage::UsageHandler { ctx: context_of() }
         ))
-        // A push may be larger than other requests; `concurrency` applies each call's own limit.
+        // Masking rules and a push may be larger than other requests; `concurrency` applies each call's own limit.
+        .add_service(
+            CdcServiceServer::new(services::cdc::CdcHandler { ctx: context_of() })
+                .max_decoding_message_size(request_bytes.max(MESSAGE_BYTES_MAX)),
+        )
+        .add_service(
+            MaskServiceServer::new(services::backup::BackupHandler { ctx: context_of() })
+                .max_decoding_message_size(request_bytes.max(MESSAGE_BYTES_MAX)),
+        )
         .add_service(
             SchemaServiceServer::new(services::schema::SchemaHandler { ctx: context_of() })
                 .max_decoding_message_size(request_bytes.max(MESSAGE_BYTES_MAX)),

@@ -87,7 +87,7 @@ fn field_of(rpc: Rpc, refusal: &Refusal) -> Option<&'static str> {
             Rpc::AccessCreateJoinToken | Rpc::BackupAddStore | Rpc::MigrationBuildTemplate,
             Refusal::RegionUnknown(_),
         ) => "region",
-        (Rpc::CdcCreateStream, Refusal::RegionUnknown(_)) => "region",
+        (Rpc::CdcCreateStream | Rpc::CdcUpdateStream, Refusal::RegionUnknown(_)) => "region",
         (Rpc::EncryptionRequireEncryption, Refusal::RegionUnknown(_)) => "region",
         (Rpc::BackupCloneTenant | Rpc::MaskCloneMasked, Refusal::ClaimTaken(_)) => "slug",
         (Rpc::TenantUpdateTenant, Refusal::ClaimTaken(_)) => "tenant.claims",

@@ -37,6 +37,7 @@ const ROWS: &[Row] = &[
     ("cdc.pause", &[CHANGE], "pause a change stream of {}"),
     ("cdc.resnapshot", &[CHANGE], "send all rows of {} to a stream again"),
     ("cdc.resume", &[CHANGE], "resume a change stream of {}"),
+    ("cdc.update", &[CHANGE, DATA], "edit a change stream of {}"),
     ("credential.read", &[READ, DATA], "read the application's password of {}"),
     ("credential.rotate", &[CHANGE], "rotate the password of {}"),
     ("encryption.attest", &[CHANGE], "attest that the disks of {} are encrypted"),
@@ -133,6 +134,7 @@ const ROWS: &[Row] = &[
     ("webhook.remove", &[CHANGE], "remove a webhook"),
     ("webhook.replay", &[CHANGE], "send a webhook's events again"),
     ("webhook.test", &[CHANGE], "send a test event to a webhook"),
+    ("webhook.update", &[CHANGE], "change a webhook, or rotate its secret"),
 ];
 
 fn row(name: &str) -> Option<&'static Row> {

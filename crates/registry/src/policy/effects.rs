@@ -142,6 +142,10 @@ pub(super) fn of(state: &State, rpc: Rpc, command: &Command, tenant: Option<&Ten
             }
         }
         Command::Cdc(order) => effects.stream(state, order),
+        Command::Webhook(reeve_domain::webhook::Order::Update(update)) if update.changes_subscription() => {
+            effects.others.push((effects.action, Resource::default()));
+            effects.others.push(("webhook.create", Resource::default()));
+        }
         Command::Backup(order) => effects.backup(state, order),
         Command::Migration(order) => effects.migration(state, order),
         Command::Policy(Order::Decide(order)) => {
@@ -281,20 +285,31 @@ impl Effects {
             cdc::Order::Create(spec) => {
                 let tenants = cdc::command::tenants_of(state, &spec.source);
                 self.tenants = tenants.iter().map(|tenant| tenant.id.clone()).collect();
-                self.implied.push("tenant.export");
-                if spec.source.channel().is_some() {
-                    // It stands for the channel's later tenants.
-                    self.others
-                        .extend([self.action, "tenant.export"].map(|action| (action, Resource::default())));
-                }
+                self.export_to_sink(&spec.source, &["tenant.export"]);
+            }
+            cdc::Order::Edit(order) => {
+                let streams = state.cdc.named(&order.spec.id);
+                self.tenants = streams.map(|stream| stream.tenant.clone()).collect();
+                self.tenants.sort();
+                self.export_to_sink(&order.spec.source, &["cdc.create", "tenant.export"]);
             }
             cdc::Order::Manage(order) => {
                 let streams = state.cdc.named(&order.stream);
                 self.tenants = streams.map(|stream| stream.tenant.clone()).collect();
             }
-            cdc::Order::Report(_) => {}
+            cdc::Order::Report(_) | cdc::Order::Expire => {}
         }
         self.shows_tenants = true;
+    }
+
+    fn export_to_sink(&mut self, source: &cdc::Source, implied: &[&'static str]) {
+        self.implied.extend(implied);
+        if source.channel().is_some() {
+            // It stands for the channel's later tenants.
+            let actions = [self.action].into_iter().chain(implied.iter().copied());
+            self.others
+                .extend(actions.map(|action| (action, Resource::default())));
+        }
     }
 
     /// The tenants go to a group, or else a region.

@@ -7,7 +7,7 @@ use reeve_domain::access_policy::{Order, Resource, approval};
 use reeve_domain::digest::{self, Hash};
 use reeve_domain::ids::ApprovalId;
 use reeve_domain::policy::Action;
-use reeve_domain::{Command, Entry, Refusal, Stamp, State, TenantId, identity, login, version};
+use reeve_domain::{Command, Entry, Refusal, Stamp, State, TenantId, cdc, identity, login, version};
 use reeve_policy::{ResourceKey, Scope, Verdict};
 use reeve_proto::Rpc;
 use serde::{Deserialize, Serialize};
@@ -96,6 +96,13 @@ impl Need {
         if let Command::Identity(identity::Command::UpdateProfile(order)) = command {
             let id = identity::profile::short_id(&order.principal);
             words += &format!(" ({id} becomes {})", order.profile);
+        }
+        // The request's fields are cut off where they are long, and the sink comes after the masking rules.
+        if let Command::Cdc(cdc::Order::Create(spec)) = command {
+            words += &format!(" ({})", spec.summary());
+        }
+        if let Command::Cdc(cdc::Order::Edit(order)) = command {
+            words += &format!(" ({} then sends {})", order.spec.id, order.spec.summary());
         }
         if !self.label_changes.is_empty() {
             let changes: Vec<&str> = self.label_changes.iter().map(String::as_str).collect();

@@ -261,6 +261,10 @@ fn needs(command: &Command) -> Requirement<'_> {
         Command::Cdc(cdc::Order::Create(spec)) => {
             Requirement::Action(Action::ExportTenant, spec.source.tenant())
         }
+        Command::Cdc(cdc::Order::Edit(order)) => {
+            Requirement::Action(Action::ExportTenant, order.spec.source.tenant())
+        }
+        Command::Cdc(cdc::Order::Expire) => Requirement::Pilot,
         Command::Cdc(cdc::Order::Manage(order)) => {
             Requirement::Action(Action::ChangeTenant, order.tenant.as_ref())
         }

@@ -68,8 +68,10 @@ fn row(rpc: Rpc) -> (Action, &'static str) {
         Rpc::DatabaseRotateCredential => (ChangeTenant, "credential.rotate"),
 
         Rpc::CdcGetStream | Rpc::CdcListStreams => plain(ReadTenant),
-        // A stream hands over every row, as an export does. The others only act on a sink that was allowed so.
+        // A stream hands over every row, as an export does, and an edit can redirect or unmask it. The others only act
+        // on a sink that was allowed so.
         Rpc::CdcCreateStream => (ExportTenant, "cdc.create"),
+        Rpc::CdcUpdateStream => (ExportTenant, "cdc.update"),
         Rpc::CdcPauseStream => (ChangeTenant, "cdc.pause"),
         Rpc::CdcResumeStream => (ChangeTenant, "cdc.resume"),
         Rpc::CdcResnapshotStream => (ChangeTenant, "cdc.resnapshot"),
@@ -164,6 +166,7 @@ fn row(rpc: Rpc) -> (Action, &'static str) {
 
         Rpc::WebhookListWebhooks | Rpc::WebhookGetAllowedHosts => plain(ReadAlert),
         Rpc::WebhookCreateWebhook => (ChangeAlert, "webhook.create"),
+        Rpc::WebhookUpdateWebhook => (ChangeAlert, "webhook.update"),
         Rpc::WebhookRemoveWebhook => (ChangeAlert, "webhook.remove"),
         Rpc::WebhookTestWebhook => (ChangeAlert, "webhook.test"),
         Rpc::WebhookReplayWebhook => (ChangeAlert, "webhook.replay"),

@@ -64,6 +64,7 @@ const MATRIX: &str = "\
 /reeve.v1.AlertService/TestAlert               ---o-a
 /reeve.v1.WebhookService/CreateWebhook         ---o-a
 /reeve.v1.WebhookService/ListWebhooks          ---oua
+/reeve.v1.WebhookService/UpdateWebhook         ---o-a
 /reeve.v1.WebhookService/RemoveWebhook         ---o-a
 /reeve.v1.WebhookService/TestWebhook           ---o-a
 /reeve.v1.WebhookService/ReplayWebhook         ---o-a
@@ -115,6 +116,7 @@ const MATRIX: &str = "\
 /reeve.v1.CdcService/CreateStream              -----a
 /reeve.v1.CdcService/GetStream                 ---oua
 /reeve.v1.CdcService/ListStreams               ---oua
+/reeve.v1.CdcService/UpdateStream              -----a
 /reeve.v1.CdcService/PauseStream               ---o-a
 /reeve.v1.CdcService/ResumeStream              ---o-a
 /reeve.v1.CdcService/ResnapshotStream          ---o-a

@@ -23,7 +23,7 @@ impl StreamMetrics {
             down: add(
                 to,
                 "cdc_stream_down",
-                "1 while a change stream that is not paused sends nothing, leaves out tables or is not reported; leader only",
+                "1 while a change stream that is not paused sends nothing, waits, leaves out tables or is not reported; leader only",
             ),
             lag_bytes: add(
                 to,
@@ -55,7 +55,7 @@ impl StreamMetrics {
                         i64::try_from(seen.lag_seconds).unwrap_or(i64::MAX),
                     );
                 }
-                let is_down = view.is_down(&status) || controllers::partial_streams::is_partial(&status);
+                let is_down = view.is_down(&status) || status.is_partial();
                 down.insert(labels, i64::from(is_down));
             }
         }

@@ -51,6 +51,8 @@ pub(crate) use error::ApiError;
 const LARGE_BODIES_MAX: usize = 16;
 /// A push lists every file of a channel, so it may be this many times larger than other bodies.
 const PUSH_FACTOR: usize = 4;
+/// The same for masking rules, which name every column, and are three times as large in JSON as in protobuf.
+const RULES_FACTOR: usize = 10;
 
 static OPENAPI: LazyLock<String> = LazyLock::new(|| openapi().to_string());
 static POSTMAN: LazyLock<String> = LazyLock::new(|| postman_collection().to_string());
@@ -162,6 +164,11 @@ impl Transcoder {
     ) -> Result<Vec<u8>, ApiError> {
         let bytes = match route.rpc {
             Rpc::SchemaPushSchema => self.limits.bytes.saturating_mul(PUSH_FACTOR),
+            Rpc::CdcCreateStream
+            | Rpc::CdcUpdateStream
+            | Rpc::MaskCloneMasked
+            | Rpc::MaskExportMasked
+            | Rpc::MaskDraftMaskRules => self.limits.bytes.saturating_mul(RULES_FACTOR),
             _ if route.is_public => self.limits.bytes.min(SMALL_BYTES_MAX),
             _ => self.limits.bytes,
         };

@@ -149,6 +149,7 @@ pub(super) const ROUTES: &[(Rpc, &str)] = &[
 
     (WebhookListWebhooks, "GET /v1/webhooks"),
     (WebhookCreateWebhook, "POST /v1/webhooks"),
+    (WebhookUpdateWebhook, "PATCH /v1/webhooks/{name}"),
     (WebhookRemoveWebhook, "DELETE /v1/webhooks/{name}"),
     (WebhookTestWebhook, "POST /v1/webhooks/{name}/test"),
     (WebhookReplayWebhook, "POST /v1/webhooks/{name}/replay"),
@@ -180,6 +181,7 @@ pub(super) const ROUTES: &[(Rpc, &str)] = &[
     (CdcListStreams, "GET /v1/streams"),
     (CdcCreateStream, "POST /v1/streams"),
     (CdcGetStream, "GET /v1/streams/{stream}"),
+    (CdcUpdateStream, "PATCH /v1/streams/{stream}"),
     (CdcDeleteStream, "DELETE /v1/streams/{stream}"),
     (CdcPauseStream, "POST /v1/streams/{stream}/pause"),
     (CdcResumeStream, "POST /v1/streams/{stream}/resume"),

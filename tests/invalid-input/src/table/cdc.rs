@@ -33,6 +33,40 @@ pub(super) fn specs() -> Vec<RpcSpec> {
                     ("tables[]", FieldKind::Text(is_table)),
                     // The rows of the calls that make masked copies cover its parser.
                     ("mask.*", FieldKind::Unread),
+                    // The rows of the calls about webhooks cover its parser.
+                    ("credentials.*", FieldKind::Unread),
+                ],
+            ]),
+        },
+        RpcSpec {
+            call: "CdcService/UpdateStream",
+            who: Caller::Admin,
+            base: json!({
+                "requestId": "bad-1", "stream": stream, "rotateSecret": true,
+                "addTables": ["visit"], "removeTables": ["invoice"],
+            }),
+            ends: BaselineOutcome::Refused(Reason::StreamNotFound),
+            fields: all([
+                change(),
+                vec![
+                    ("stream", NEVER),
+                    ("sink_url", EMPTY_OR_NOT),
+                    ("region", EMPTY_OR_NOT),
+                    ("clear_credentials", ANY),
+                    ("rotate_secret", ANY),
+                    ("overlap", FieldKind::Length(is_overlap)),
+                    // It excludes the next two, which have the same parser.
+                    ("tables", FieldKind::Unread),
+                    ("tables[]", FieldKind::Unread),
+                    ("add_tables", FieldKind::Many(reeve_domain::cdc::TABLES_MAX)),
+                    ("add_tables[]", FieldKind::Text(is_table)),
+                    ("remove_tables", FieldKind::Many(reeve_domain::cdc::TABLES_MAX)),
+                    ("remove_tables[]", FieldKind::Text(is_table)),
+                    ("all_tables", FieldKind::OnlyBad(&ANY)),
+                    ("clear_mask", ANY),
+                    // These are read only together with the stream's own.
+                    ("mask.*", FieldKind::Unread),
+                    ("credentials.*", FieldKind::Unread),
                 ],
             ]),
         },
@@ -63,6 +97,10 @@ pub(super) fn specs() -> Vec<RpcSpec> {
             fields: vec![("reports.*", ANY), ("epoch", ANY)],
         },
     ]
+}
+
+fn is_overlap(seconds: i64, nanos: i32) -> bool {
+    is_length(seconds, nanos) && (seconds, nanos) <= (30 * 86_400, 0)
 }
 
 fn is_table(text: &str) -> bool {

@@ -18,6 +18,15 @@ use crate::{ChangeDetector, Tally};
 const TOO_LONG: usize = 1_100_000;
 const TOO_LONG_JOINER: usize = 70_000;
 const TOO_LONG_PUSH: usize = 4_200_000;
+/// The calls that may be as large as a push.
+const LARGE_CALLS: [&str; 6] = [
+    "CdcService/CreateStream",
+    "CdcService/UpdateStream",
+    "MaskService/CloneMasked",
+    "MaskService/DraftMaskRules",
+    "MaskService/ExportMasked",
+    "SchemaService/PushSchema",
+];
 /// A number that no message has, for a text.
 pub const UNKNOWN_FIELD: u32 = 5_000;
 const TRIED: &str = "validate_only";
@@ -184,7 +193,7 @@ impl RpcRunner<'_> {
             .await?;
         let length = match self.spec.who {
             Caller::Nobody => TOO_LONG_JOINER,
-            _ if self.spec.call == "SchemaService/PushSchema" => TOO_LONG_PUSH,
+            _ if LARGE_CALLS.contains(&self.spec.call) => TOO_LONG_PUSH,
             _ => TOO_LONG,
         };
         let long = [bytes.clone(), text_field(UNKNOWN_FIELD, &vec![b'x'; length])].concat();

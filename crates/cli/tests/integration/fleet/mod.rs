@@ -1,6 +1,7 @@
 //! Tests of the commands that manage tenants, groups, schemas and operations.
 
 pub(crate) mod cdc;
+mod cdc_edits;
 mod cdc_failover;
 mod checkpoints;
 mod compliance;

@@ -32,9 +32,9 @@ pub(crate) const CALL_PAUSE: Duration = Duration::from_millis(100);
 const STREAM_PAUSE: Duration = Duration::from_secs(2);
 /// An agent has one report and one request for its admission under way, and perhaps some that it gave up on.
 const REPLICATION_CALLS_PER_AGENT: usize = 16;
-/// The largest schema push.
+/// The largest schema push, or request with masking rules.
 const PUSH_BYTES: PermitLimit = PermitLimit {
-    setting: "the limit of a schema push",
+    setting: "the limit of a schema push or of masking rules",
     most: reeve_pki::connector::MESSAGE_BYTES_MAX,
 };
 
@@ -44,7 +44,7 @@ pub(crate) enum CallKind {
     Call,
     /// A call whose answer may be large.
     Page,
-    /// A schema push, whose list of files may be larger than other requests.
+    /// Sends a list of schema files or masking rules, which may be larger than other requests.
     Push,
     /// Presents a join token, possibly without a certificate.
     Join,
@@ -111,7 +111,12 @@ impl CallKind {
             | Rpc::TenantListTenants
             | Rpc::WebhookListWebhooks
             | Rpc::UsageListTenantLoad => CallKind::Page,
-            Rpc::SchemaPushSchema => CallKind::Push,
+            Rpc::SchemaPushSchema
+            | Rpc::CdcCreateStream
+            | Rpc::CdcUpdateStream
+            | Rpc::MaskCloneMasked
+            | Rpc::MaskExportMasked
+            | Rpc::MaskDraftMaskRules => CallKind::Push,
             _ => CallKind::Call,
         }
     }

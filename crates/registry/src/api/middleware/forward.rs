@@ -231,6 +231,10 @@ impl ForwardedCallHandler for ForwardedCallExecutor {
                 let answer = cdc::change::create(ctx, &call, &read(rpc, &forwarded)?).await;
                 answer.map(|answer| answer.encode_to_vec())
             }
+            Rpc::CdcUpdateStream => {
+                let answer = cdc::update::update(ctx, &call, &read(rpc, &forwarded)?).await;
+                answer.map(|answer| answer.encode_to_vec())
+            }
             Rpc::CdcPauseStream | Rpc::CdcResumeStream | Rpc::CdcResnapshotStream | Rpc::CdcDeleteStream => {
                 let answer = cdc::change::manage(ctx, &call, &read(rpc, &forwarded)?).await;
                 answer.map(|answer| answer.encode_to_vec())

@@ -9,7 +9,10 @@ use serde_json::Value;
 
 /// These differ when a request is repeated.
 const VOLATILE: [&str; 3] = ["request_id", "validate_only", "etag"];
-const SECRETS: [&str; 6] = [
+const SECRETS: [&str; 9] = [
+    "bearer_token",
+    "client_key_pem",
+    "nats_credentials",
     "password",
     "token",
     "token_secret",

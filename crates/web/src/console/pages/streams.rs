@@ -12,6 +12,9 @@ use crate::console::markup::{
 use crate::console::page::Page;
 use crate::console::visit::{Visit, read};
 
+/// A stream's page names so many of its tables, and counts the rest.
+const TABLES_SHOWN_MAX: usize = 50;
+
 /// The stream that the path names.
 pub async fn get(visit: &Visit) -> Result<v1::Stream, Status> {
     visit.require_leader()?;
@@ -97,10 +100,26 @@ fn rows(visit: &Visit, streams: &[v1::Stream]) -> Markup {
 }
 
 fn details(visit: &Visit, stream: &v1::Stream) -> Markup {
+    let more = stream.tables.len().saturating_sub(TABLES_SHOWN_MAX);
+    let more = (more > 0).then(|| text(visit.fill("and {} more tables", &[&more.to_string()])));
     let tables = match stream.tables.is_empty() {
         true => text(visit.t("All")),
-        false => lines(stream.tables.iter().map(code)),
+        false => lines(stream.tables.iter().take(TABLES_SHOWN_MAX).map(code).chain(more)),
     };
+    let edit = match stream.pending_edit {
+        0 if stream.refused_edit > stream.edit => message(&stream.edit_error),
+        0 => nothing(),
+        _ => text(visit.t("pending")),
+    };
+    let credentials = stream.credential_kinds.iter().map(|kind| match kind.as_str() {
+        "ca" => text(visit.t("private CA")),
+        "client_certificate" => text(visit.t("client certificate")),
+        "bearer_token" => text(visit.t("bearer token")),
+        other => code(other),
+    });
+    let overlap_end = stream
+        .overlap_end_time
+        .map_or_else(nothing, |end| format::date(Some(end)));
     let masking = match stream.masked {
         true => visit.t("masked"),
         false => visit.t("not masked"),
@@ -120,7 +139,10 @@ fn details(visit: &Visit, stream: &v1::Stream) -> Markup {
         (visit.t("Tenant"), source(visit, stream)),
         (visit.t("Sink"), code(&stream.sink)),
         (visit.t("Region"), text(&stream.region)),
+        (visit.t("Sink credentials"), lines(credentials)),
+        (visit.t("Former secret signs until"), overlap_end),
         (visit.t("Tables"), tables),
+        (visit.t("Edit not in effect"), edit),
         (visit.t("Rows"), text(masking)),
         (visit.t("Lag"), lag(visit, stream)),
         (visit.t("Last gap"), english(&stream.gap)),
@@ -144,6 +166,9 @@ fn lag(visit: &Visit, stream: &v1::Stream) -> Markup {
 
 pub fn state_badge(visit: &Visit, stream: &v1::Stream) -> Markup {
     let (tone, label) = match stream.state() {
+        StreamState::Streaming | StreamState::Snapshot | StreamState::Pending if stream.waiting => {
+            (Tone::Warning, visit.t("waiting"))
+        }
         StreamState::Streaming => (Tone::Good, visit.t("sending changes")),
         StreamState::Snapshot => (Tone::Busy, visit.t("sending a snapshot")),
         StreamState::Pending => (Tone::Busy, visit.t("pending")),

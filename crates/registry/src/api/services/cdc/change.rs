@@ -1,23 +1,19 @@
 //! Creates, pauses, resumes and removes streams.
 
-use prost::Message;
 use reeve_domain::Command;
 use reeve_domain::cdc::command::{self, Action, Manage};
 use reeve_domain::cdc::{self, Order, Sink, Source, Spec};
-use reeve_proto::convert::{self, BadField};
+use reeve_proto::convert::BadField;
 use reeve_proto::{Rpc, error, v1};
 use tonic::Status;
 
 use super::secrets::Secrets;
-use super::{is_for_leader, not_found, read, stream_id};
+use super::{is_for_leader, not_found, read, rules, stream_id};
 use crate::api::context::HandlerContext;
 use crate::api::middleware::admission::AdmittedCall;
 use crate::api::request::read_level::ReadConsistency;
 use crate::api::request::{lookup, parse, sink};
 use crate::policy::{self, Intent};
-
-/// Of a stream's table names and masking rules together. A primary gets all its streams in one message.
-const RULES_BYTES_MAX: usize = 32 << 10;
 
 pub(crate) async fn create(
     ctx: &HandlerContext,
@@ -31,8 +27,10 @@ pub(crate) async fn create(
     let channel = parse::name_or_none("channel", &wire.channel)?;
     let url = sink::parse(&wire.sink_url)?;
     let region = parse::name_or_none("region", &wire.region)?;
-    let tables = tables(&wire.tables)?;
-    let mask = encoded_rules(wire.mask.as_ref(), &tables)?;
+    let tables = rules::tables("tables", &wire.tables)?;
+    let mask = rules::encode(wire.mask.as_ref(), &tables)?;
+    let mut secrets = Secrets::new(&url);
+    let credentials = secrets.set_credentials(&wire.credentials.clone().unwrap_or_default(), &url)?;
 
     let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
     let grant = policy::authorize_role(&state, &call.caller, call.action())?;
@@ -50,7 +48,7 @@ pub(crate) async fn create(
     // A repeated request has the same id, and so finds its stream and its secret again.
     let id = cdc::id_from(&(&**call.caller.id(), &wire.request_id));
     let spec = Spec {
-        secrets: Secrets::seal_new(&ctx.node.authority, &id, &url)?,
+        secrets: secrets.seal(&ctx.node.authority, &id)?,
         id: id.clone(),
         source,
         sink: Sink {
@@ -60,38 +58,23 @@ pub(crate) async fn create(
         },
         tables,
         mask,
+        credentials,
+        former_secret_until: None,
     };
     let intent = Intent::new(Command::Cdc(Order::Create(Box::new(spec)))).once(key);
     let outcome = ctx.propose_or_dry_run(call, permit, intent, wire.validate_only);
     let state = outcome.await?.state;
     let created = state.cdc.definitions.get(&id).filter(|_| !wire.validate_only);
-    let secrets = created.map(|created| Secrets::open(&ctx.node.authority, &created.spec));
+    let secrets = created.map(|created| Secrets::open(&ctx.node.authority, &id, &created.spec.secrets));
     Ok(v1::CreateStreamResponse {
         signing_secret: secrets
             .transpose()?
+            // A retry does not get a secret that a rotation has made since.
+            .filter(|secrets| secrets.made_by.is_none())
             .map(|secrets| secrets.signing_secret)
             .unwrap_or_default(),
         stream: Some(read::one(ctx, &state, &id).ok_or_else(|| not_found(&id))?),
     })
-}
-
-/// The rules as they are stored: only those of the named tables, if any are named.
-fn encoded_rules(rules: Option<&v1::MaskRules>, tables: &[String]) -> Result<Option<Vec<u8>>, BadField> {
-    let mut encoded = None;
-    if let Some(rules) = rules {
-        convert::mask::rules_from_wire("mask", rules)?;
-        let mut used = rules.clone();
-        used.tables
-            .retain(|rule| tables.is_empty() || tables.contains(&rule.table));
-        encoded = Some(used.encode_to_vec());
-    }
-    let bytes = encoded.iter().map(Vec::len).chain(tables.iter().map(String::len));
-    if bytes.sum::<usize>() > RULES_BYTES_MAX {
-        let why =
-            "may have at most 32 KiB, with the tables' names; stream fewer tables, or use several streams";
-        return Err(BadField::new("mask", why));
-    }
-    Ok(encoded)
 }
 
 /// Serves PauseStream and the three other calls whose requests have the same fields.
@@ -133,14 +116,4 @@ pub(crate) async fn manage(
     Ok(v1::PauseStreamResponse {
         stream: read::one(ctx, &state, &id),
     })
-}
-
-/// Parses the names of tables. A refusal names the position of the first bad one.
-fn tables(names: &[String]) -> Result<Vec<String>, Status> {
-    for (index, name) in names.chunks(1).enumerate() {
-        if let Err(reeve_domain::Refusal::BadField { why, .. }) = command::parse_tables(name) {
-            return Err(BadField::new(format!("tables[{index}]"), why).into());
-        }
-    }
-    command::parse_tables(names).map_err(|refusal| error::refusal(&refusal))
 }

@@ -1,9 +1,13 @@
 //! CdcService: change streams. The leader answers, since only it has the agents' reports.
 
 pub(crate) mod change;
+mod orders;
 pub(crate) mod read;
+mod readiness;
+mod rules;
 mod secrets;
 pub(crate) mod sync;
+pub(crate) mod update;
 
 use reeve_domain::ids::StreamId;
 use reeve_domain::{Refusal, version};
@@ -44,6 +48,14 @@ impl CdcService for CdcHandler {
     ) -> Result<Response<v1::ListStreamsResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
         read::list(&self.ctx, &call, &wire).await.map(Response::new)
+    }
+
+    async fn update_stream(
+        &self,
+        request: Request<v1::UpdateStreamRequest>,
+    ) -> Result<Response<v1::UpdateStreamResponse>, Status> {
+        let (call, wire) = self.ctx.admit(request)?;
+        update::update(&self.ctx, &call, &wire).await.map(Response::new)
     }
 
     async fn pause_stream(

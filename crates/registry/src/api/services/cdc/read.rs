@@ -18,6 +18,9 @@ use crate::api::request::read_level::ReadConsistency;
 use crate::controllers;
 use crate::policy::{self, RoleGrant};
 
+/// The names that a listing has of each stream's tables.
+const LISTED_TABLES_MAX: usize = 200;
+
 pub(crate) async fn get(
     ctx: &HandlerContext,
     call: &AdmittedCall,
@@ -83,7 +86,13 @@ pub(super) fn may_see(state: &State, grant: &RoleGrant<'_>, id: &StreamId) -> bo
 /// A stream, or what is left of one that was refused lately.
 pub(super) fn one(ctx: &HandlerContext, state: &State, id: &StreamId) -> Option<v1::Stream> {
     let found = all(ctx, state).into_iter().find(|(known, _)| known == id);
-    found.map(|(_, stream)| stream).or_else(|| {
+    let of_tenant = state.cdc.streams.get(id).map(|stream| &stream.definition);
+    let definition = state.cdc.definitions.get(of_tenant.unwrap_or(id));
+    let whole = found.zip(definition).map(|((_, stream), definition)| v1::Stream {
+        tables: definition.spec.tables.clone(),
+        ..stream
+    });
+    whole.or_else(|| {
         let refused = refused(state, id)?;
         Some(v1::Stream {
             id: id.to_string(),
@@ -106,7 +115,12 @@ fn all(ctx: &HandlerContext, state: &State) -> Vec<(StreamId, v1::Stream)> {
     let observations = ctx.node.streams.lock().clone();
     let statuses: Vec<_> = views
         .iter()
-        .map(|view| (view, view.status(&observations, now)))
+        .map(|view| {
+            (
+                view,
+                super::readiness::amend(ctx, view, view.status(&observations, now)),
+            )
+        })
         .collect();
     let mut all: Vec<_> = statuses
         .iter()
@@ -146,6 +160,7 @@ fn of_tenant(view: &View<'_>, status: &status::Status<'_>) -> v1::Stream {
         gap: stream.gap.clone(),
         group: view.group.name.to_string(),
         accepted: stream.accepted,
+        waiting: status.is_waiting(),
         ..of_definition(view.definition)
     }
 }
@@ -157,7 +172,7 @@ fn of_channel(definition: &Definition, members: &[&(&View<'_>, status::Status<'_
     let observed = || measured.iter().flatten();
     let worst = members
         .iter()
-        .max_by_key(|(_, status)| (status.phase, !status.detail.is_empty()));
+        .max_by_key(|(_, status)| (status.phase, status.is_waiting(), !status.detail.is_empty()));
     let (phase, detail) = match worst {
         None if definition.paused => (Phase::Paused, String::new()),
         None => (Phase::Pending, "the channel has no tenants yet".to_owned()),
@@ -172,6 +187,7 @@ fn of_channel(definition: &Definition, members: &[&(&View<'_>, status::Status<'_
         detail,
         lag_bytes: observed().map(|seen| seen.lag_bytes).max(),
         lag_seconds: observed().map(|seen| seen.lag_seconds).max(),
+        waiting: members.iter().any(|(_, status)| status.is_waiting()),
         tenants: u32::try_from(members.len()).unwrap_or(u32::MAX),
         accepted: members.iter().any(|(view, _)| view.stream.accepted),
         ..of_definition(definition)
@@ -179,13 +195,24 @@ fn of_channel(definition: &Definition, members: &[&(&View<'_>, status::Status<'_
 }
 
 fn of_definition(definition: &Definition) -> v1::Stream {
-    let spec = &definition.spec;
+    let (spec, edits) = (&definition.spec, &definition.edits);
+    let (refused_edit, edit_error) = edits.refused.clone().unwrap_or_default();
+    let overlap_end = spec
+        .former_secret_until
+        .filter(|until| *until > controllers::wall());
     v1::Stream {
         id: spec.id.to_string(),
         channel: spec.source.channel().map(ToString::to_string).unwrap_or_default(),
         sink: spec.sink.url.clone(),
         region: spec.sink.region.to_string(),
-        tables: spec.tables.clone(),
+        tables: spec.tables.iter().take(LISTED_TABLES_MAX).cloned().collect(),
+        table_count: u32::try_from(spec.tables.len()).unwrap_or(u32::MAX),
+        credential_kinds: spec.credentials.clone(),
+        overlap_end_time: overlap_end.map(time::timestamp),
+        edit: edits.in_force,
+        pending_edit: edits.pending(),
+        refused_edit,
+        edit_error,
         masked: spec.mask.is_some(),
         create_time: Some(time::timestamp(definition.created)),
         created_by: definition.created_by.clone(),

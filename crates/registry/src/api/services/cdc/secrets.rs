@@ -1,46 +1,97 @@
 //! The secrets of a stream, which State holds in one envelope.
 
 use aws_lc_rs::hmac;
+use prost::Message;
 use reeve_domain::TenantId;
-use reeve_domain::cdc::{self, Spec};
+use reeve_domain::cdc;
 use reeve_domain::ids::StreamId;
 use reeve_domain::secret::Sealed;
+use reeve_proto::convert::BadField;
+use reeve_proto::v1;
 use serde::{Deserialize, Serialize};
 use tonic::Status;
 use zeroize::Zeroizing;
 
-use crate::api::request::sink::SinkUrl;
+use crate::api::request::sink::{self, SinkUrl};
 use crate::api::status;
 use crate::authority::Authority;
 
+/// A primary gets the credentials of all its streams in every message.
+const CREDENTIALS_BYTES_MAX: usize = 32 << 10;
+
+/// The fields that release 0.3 added are left out while empty.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Secrets {
     pub url: String,
     /// Empty for NATS.
     pub signing_secret: String,
     mask_seed: [u8; 32],
+    /// An encoded `SinkCredentials`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty", with = "serde_bytes")]
+    credentials: Vec<u8>,
+    /// The signing secret from before the last rotation.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub former_secret: String,
+    /// The edit that made `signing_secret`, so that only a retry of it gets the secret again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub made_by: Option<StreamId>,
 }
 
 impl Secrets {
-    pub(super) fn seal_new(authority: &Authority, id: &StreamId, sink: &SinkUrl) -> Result<Sealed, Status> {
-        let secrets = Secrets {
+    pub(super) fn new(sink: &SinkUrl) -> Secrets {
+        Secrets {
             url: sink.whole.clone(),
             signing_secret: match sink.is_http {
-                true => reeve_storage::webhook::secret_text(&rand::random::<[u8; 32]>()).to_string(),
+                true => new_signing_secret(),
                 false => String::new(),
             },
             mask_seed: rand::random(),
-        };
-        let plain = rmp_serde::to_vec_named(&secrets).map(Zeroizing::new);
+            credentials: Vec::new(),
+            former_secret: String::new(),
+            made_by: None,
+        }
+    }
+
+    /// `id` is that of the definition.
+    pub(super) fn seal(&self, authority: &Authority, id: &StreamId) -> Result<Sealed, Status> {
+        let plain = rmp_serde::to_vec_named(self).map(Zeroizing::new);
         let plain = plain.map_err(|error| status::internal("encoding a stream's secrets", &error))?;
         let sealed = authority.seal(&cdc::secrets_place(id), &plain);
         sealed.map_err(|error| status::internal("encrypting a stream's secrets", &error))
     }
 
-    pub(super) fn open(authority: &Authority, spec: &Spec) -> Result<Secrets, Status> {
-        let plain = authority.open(&spec.secrets, &cdc::secrets_place(&spec.id));
+    pub(super) fn open(authority: &Authority, id: &StreamId, sealed: &Sealed) -> Result<Secrets, Status> {
+        let plain = authority.open(sealed, &cdc::secrets_place(id));
         let plain = plain.map_err(|error| status::internal("decrypting a stream's secrets", &error))?;
         rmp_serde::from_slice(&plain).map_err(|error| status::internal("decoding a stream's secrets", &error))
+    }
+
+    pub(super) fn credentials(&self) -> Result<v1::SinkCredentials, Status> {
+        let decoded = v1::SinkCredentials::decode(self.credentials.as_slice());
+        decoded.map_err(|error| status::internal("decoding a sink's credentials", &error))
+    }
+
+    /// Validates credentials for a sink, and replaces the stored ones. Returns their kinds.
+    pub(super) fn set_credentials(
+        &mut self,
+        wire: &v1::SinkCredentials,
+        url: &SinkUrl,
+    ) -> Result<Vec<String>, BadField> {
+        let valid = sink::credentials("credentials", wire, url)?;
+        if valid.encoded_len() > CREDENTIALS_BYTES_MAX {
+            let kib = CREDENTIALS_BYTES_MAX >> 10;
+            let why = format!("may have at most {kib} KiB together; give only the CA that the sink uses");
+            return Err(BadField::new("credentials", why));
+        }
+        self.credentials = valid.encode_to_vec();
+        let kinds = [
+            ("ca", &valid.ca_pem),
+            ("client_certificate", &valid.client_cert_pem),
+            ("bearer_token", &valid.bearer_token),
+            ("nats_credentials", &valid.nats_credentials),
+        ];
+        let present = kinds.into_iter().filter(|(_, value)| !value.is_empty());
+        Ok(present.map(|(kind, _)| kind.to_owned()).collect())
     }
 
     /// One for each tenant, so that a channel's consumer cannot link a person across tenants.
@@ -48,4 +99,8 @@ impl Secrets {
         let key = hmac::Key::new(hmac::HMAC_SHA256, &self.mask_seed);
         hmac::sign(&key, tenant.as_str().as_bytes()).as_ref().to_vec()
     }
+}
+
+pub(super) fn new_signing_secret() -> String {
+    reeve_storage::webhook::secret_text(&rand::random::<[u8; 32]>()).to_string()
 }

@@ -1,10 +1,8 @@
 //! Records a primary's reports on its streams, and gives it the streams to run.
 
-use prost::Message;
-use reeve_domain::cdc::Order;
-use reeve_domain::cdc::Position;
 use reeve_domain::cdc::report::{self, Observations, Observed};
-use reeve_domain::cdc::status::{self, Phase, View};
+use reeve_domain::cdc::status::Phase;
+use reeve_domain::cdc::{Order, Position, ended};
 use reeve_domain::group::Group;
 use reeve_domain::ids::StreamId;
 use reeve_domain::values::Name;
@@ -13,12 +11,10 @@ use reeve_proto::error::{self, Reason};
 use reeve_proto::v1::{self, StreamState};
 use tonic::Status;
 
-use super::is_for_leader;
-use super::secrets::Secrets;
+use super::{is_for_leader, orders};
 use crate::api::context::HandlerContext;
 use crate::api::middleware::admission::AdmittedCall;
 use crate::api::request::read_level::ReadConsistency;
-use crate::authority::Authority;
 use crate::controllers;
 use crate::policy::{self, Intent};
 
@@ -40,7 +36,9 @@ pub(crate) async fn sync(
     let reports = wire.reports.iter();
     let observed: Observations = reports
         .filter_map(|report| Some((StreamId::parse(&report.stream_id).ok()?, report)))
-        .filter(|(id, _)| report::run_by(&state, &agent, id).is_some())
+        .filter(|(id, _)| {
+            report::run_by(&state, &agent, id).is_some() || ended::run_by(&state, &agent, id).is_some()
+        })
         .map(|(id, report)| (id, observed(&agent, Epoch(wire.epoch), report)))
         .collect();
     let news = report::plan(&state, &agent, &observed, controllers::now(&state));
@@ -55,12 +53,9 @@ pub(crate) async fn sync(
         state = ctx.propose(call, permit, intent).await?.state;
     }
 
-    let views = status::views(&state, Some(&led_by(&state, &agent)?.name));
-    let ordered = views.iter().filter(|view| view.is_ordered());
+    let (group, now) = (led_by(&state, &agent)?, controllers::now(&state));
     Ok(v1::SyncStreamsResponse {
-        streams: ordered
-            .map(|view| order(&ctx.node.authority, view))
-            .collect::<Result<_, _>>()?,
+        streams: orders::of_group(&ctx.node.authority, &state, group, &wire.reports, now)?,
         allowed_hosts: state.allowed_hosts.rules(),
     })
 }
@@ -96,26 +91,11 @@ fn observed(agent: &Name, epoch: Epoch, wire: &v1::StreamReport) -> Observed {
         lag_seconds: wire.lag_seconds,
         error: report::printable(&wire.error),
         gap: report::printable(&wire.gap),
+        waiting: report::printable(&wire.waiting),
+        resending: report::printable(&wire.resending),
+        applied_edit: wire.applied_edit,
+        checked_proposal: wire.checked_proposal,
+        proposal_error: report::printable(&wire.proposal_error),
+        ended: wire.ended,
     }
-}
-
-fn order(authority: &Authority, view: &View<'_>) -> Result<v1::StreamOrder, Status> {
-    let (stream, spec) = (view.stream, &view.definition.spec);
-    let secrets = Secrets::open(authority, spec)?;
-    let mask = spec.mask.as_deref().map(v1::MaskRules::decode).transpose();
-    Ok(v1::StreamOrder {
-        stream_id: stream.id.to_string(),
-        tenant_id: stream.tenant.to_string(),
-        tenant_slug: view.tenant.slug.to_string(),
-        mask_key: secrets.mask_key(&stream.tenant),
-        sink_url: secrets.url,
-        signing_secret: secrets.signing_secret,
-        tables: spec.tables.clone(),
-        mask: mask.map_err(|error| crate::api::status::internal("decoding masking rules", &error))?,
-        generation: stream.generation,
-        gap: stream.gap.clone(),
-        position: stream.position.map_or(0, |position| position.lsn),
-        paused: view.hold.is_some(),
-        accepted: stream.accepted,
-    })
 }

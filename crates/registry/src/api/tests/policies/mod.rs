@@ -37,7 +37,7 @@ impl Fleet {
         let steps = Goal::ALL.into_iter().filter(|goal| goal.must_be_announced());
         let steps = steps
             .map(|goal| goal.as_str())
-            .chain([reeve_domain::cdc::CAPABILITY]);
+            .chain([reeve_domain::cdc::CAPABILITY, reeve_domain::cdc::EDIT_CAPABILITY]);
         let steps = steps.map(str::to_owned).collect();
         let mut agent = FakeAgent::dial_with(join_agent(&world, "vn-1").await, steps).await;
         wait_for(&world, |state| {

@@ -163,6 +163,12 @@ async fn every_change_has_a_dry_run() {
         client.resnapshot_stream(request!(ResnapshotStreamRequest))
     );
     assert_eq!(anew.stream.unwrap().generation, 2);
+    let rotation = v1::UpdateStreamRequest {
+        rotate_secret: true,
+        ..request!(UpdateStreamRequest)
+    };
+    let (would, did) = try_and_mean!(fleet.world, seen, client.update_stream(rotation));
+    assert!(would.signing_secret.is_empty() && did.signing_secret.starts_with("whsec_"));
     let _ = try_and_mean!(
         fleet.world,
         seen,
@@ -172,7 +178,7 @@ async fn every_change_has_a_dry_run() {
         reason(&get(&fleet.admin, &stream).await.unwrap_err()),
         "STREAM_NOT_FOUND"
     );
-    assert_eq!(seen.len(), 5);
+    assert_eq!(seen.len(), 6);
 }
 
 #[tokio::test]
@@ -214,4 +220,128 @@ async fn policies_scopes_and_approvals_cover_every_tenant_of_a_stream() {
     let hidden = call(&bob, Rpc::CdcPauseStream, pause(&shared)).await.unwrap_err();
     assert_eq!(reason(&hidden), "STREAM_NOT_FOUND");
     call(&bob, Rpc::CdcPauseStream, pause(&own)).await.unwrap();
+}
+
+fn edit(stream: &v1::Stream) -> v1::UpdateStreamRequest {
+    v1::UpdateStreamRequest {
+        request_id: id(),
+        stream: stream.id.clone(),
+        ..Default::default()
+    }
+}
+
+async fn update(who: &Channel, request: v1::UpdateStreamRequest) -> Result<v1::UpdateStreamResponse, Status> {
+    Ok(CdcServiceClient::new(who.clone())
+        .update_stream(request)
+        .await?
+        .into_inner())
+}
+
+#[tokio::test]
+async fn an_edit_counts_as_a_creation_and_an_export() {
+    let fleet = start().await;
+    let stream = create(&fleet.admin, creation("prod", "")).await.unwrap();
+    let redirect = || v1::UpdateStreamRequest {
+        sink_url: "http://localhost:10/s3cr3t".into(),
+        credentials: Some(v1::SinkCredentials {
+            bearer_token: "s3cr3t".into(),
+            ..Default::default()
+        }),
+        rotate_secret: true,
+        ..edit(&stream)
+    };
+    for action in ["cdc.update", "cdc.create", "tenant.export"] {
+        fleet.apply("p", &forbid_on_prod(action)).await;
+        assert_refused(update(&fleet.admin, redirect()).await, "p");
+    }
+    let with_approval = forbid_on_prod("cdc.create").replace(';', " unless { context.approved };");
+    fleet.apply("p", &with_approval).await;
+    let dan = fleet.person(v1::Role::Admin, "dan").await;
+    let waiting = update(&dan, redirect()).await.unwrap_err();
+    let state = fleet.world.state();
+    let shown = &state.policies.approvals.values().next().unwrap().request;
+    assert!(
+        shown
+            .summary
+            .contains("to http://localhost:10 in vn, all tables, not masked"),
+        "{shown:?}"
+    );
+    assert!(!format!("{shown:?}").contains("s3cr3t"), "{shown:?}");
+    let decision = json!({"approval": metadata(&waiting, "approval"), "approve": true});
+    let second = fleet.person(v1::Role::Admin, "cam").await;
+    call(&second, Rpc::PolicyDecideApproval, decision).await.unwrap();
+
+    let primary = fleet.world.channel_as("spiffe://hospital/agent/vn-1");
+    let before = sync(&primary, None).await.remove(0);
+    let request = redirect();
+    let edited = update(&dan, request.clone()).await.unwrap();
+    assert_eq!(edited, update(&dan, request).await.unwrap());
+    let after = sync(&primary, None).await.remove(0);
+    assert_eq!(after.credentials.unwrap().bearer_token, "s3cr3t");
+    assert_ne!(after.signing_secret, before.signing_secret);
+    assert_eq!(
+        (
+            after.signing_secret,
+            after.previous_signing_secret,
+            after.mask_key
+        ),
+        (edited.signing_secret, before.signing_secret, before.mask_key)
+    );
+    assert_eq!(edited.stream.unwrap().credential_kinds, ["bearer_token"]);
+}
+
+#[tokio::test]
+async fn the_largest_rules_reach_the_agent_once_and_in_small_responses() {
+    let fleet = start().await;
+    let column = |number| v1::MaskColumn {
+        column: format!("a_rather_long_column_{number}"),
+        rule: "keep".into(),
+        ..Default::default()
+    };
+    let tables: Vec<String> = (0..2_000)
+        .map(|number| format!("public.table_{number:04}"))
+        .collect();
+    let rule = |table: &String| v1::MaskTable {
+        table: table.clone(),
+        columns: (0..16).map(column).collect(),
+        ..Default::default()
+    };
+    let mask = v1::MaskRules {
+        tables: tables.iter().map(rule).collect(),
+    };
+    for _ in 0..5 {
+        let request = v1::CreateStreamRequest {
+            tables: tables.clone(),
+            mask: Some(mask.clone()),
+            ..creation("dev", "")
+        };
+        assert_eq!(create(&fleet.admin, request).await.unwrap().tables, tables);
+    }
+    let listed = list(&fleet.admin).await.remove(0);
+    assert_eq!((listed.tables.len(), listed.table_count), (200, 2_000));
+    let request = v1::UpdateStreamRequest {
+        remove_tables: vec!["table_0007".into()],
+        ..edit(&listed)
+    };
+    let edited = update(&fleet.admin, request).await.unwrap();
+    assert_eq!(edited.stream.unwrap().pending_edit, edited.edit);
+
+    let mut agent = AgentServiceClient::new(fleet.world.channel_as("spiffe://hospital/agent/vn-1"));
+    let mut request = v1::SyncStreamsRequest::default();
+    for known in 0..=5 {
+        let response = agent.sync_streams(request.clone()).await.unwrap().into_inner();
+        let bytes = prost::Message::encoded_len(&response);
+        assert!(bytes < if known == 5 { 4 << 10 } else { 5 << 19 }, "{bytes}");
+        for order in response.streams.into_iter().filter(|order| !order.rules_omitted) {
+            assert!(order.tables == tables && order.mask.as_ref() == Some(&mask));
+            let proposed = order.proposed_rules.map(|rules| rules.mask.unwrap().tables.len());
+            assert_eq!(proposed, (order.stream_id == listed.id).then_some(1_999));
+            request.reports.push(v1::StreamReport {
+                stream_id: order.stream_id,
+                rules_hash: order.rules_hash,
+                ..Default::default()
+            });
+        }
+    }
+    assert_eq!(request.reports.len(), 5);
 }

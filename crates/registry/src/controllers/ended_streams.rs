@@ -1,0 +1,42 @@
+//! Removes ended change streams, with their secrets, when their last events were not sent in time. On the leader only.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use reeve_domain::Command;
+use reeve_domain::cdc::Order;
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+use crate::{NodeContext, policy};
+
+const ROUND: Duration = Duration::from_secs(30);
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
+    let rounds = async {
+        loop {
+            tokio::time::sleep(ROUND).await;
+            if node.consensus.is_leader()
+                && let Err(error) = round(&node).await
+            {
+                warn!(%error, "ended change streams were not removed; the leader keeps trying");
+            }
+        }
+    };
+    stop.run_until_cancelled(rounds).await;
+}
+
+async fn round(node: &NodeContext) -> Result<()> {
+    let published = node.consensus.published();
+    let (ended, now) = (&published.state.cdc.ended, super::now(&published.state));
+    if let Some((stream, _)) = ended.iter().find(|(_, ended)| ended.has_expired(now)) {
+        warn!(%stream, "the sink of an ended change stream did not get its last event");
+        let permit = policy::for_controller(&node.consensus).await?;
+        let command = Command::Cdc(Order::Expire);
+        policy::propose(node, permit, command, PROPOSE_TIMEOUT)
+            .await?
+            .outcome?;
+    }
+    Ok(())
+}

@@ -76,7 +76,7 @@ bench-backup: setup ## compare backup and restore with pg_dump and pg_restore at
 	@scripts/bench-build.sh reeve-registry reeve-agent reeve-bench-backup
 	@"$(CARGO_TARGET_DIR)/release/reeve-bench-backup" $(ARGS)
 
-bench-cdc: setup ## compare a change stream with pg_recvlogical, and measure the agent's memory; ARGS is the number of rows
+bench-cdc: setup ## measure change streams: against pg_recvlogical, with 2,000 tables, and when idle; ARGS is the number of rows
 	@scripts/bench-build.sh reeve reeve-registry reeve-agent
 	@scripts/bench_cdc.py "$(CARGO_TARGET_DIR)/release" $(ARGS)
 

@@ -11,9 +11,13 @@ use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorSet};
 
 /// Fields that hold a secret. The mark that protobuf has for them, `debug_redact`, is not known to every protoc that callers
 /// compile these files with: Debian 12's refuses it.
-const SECRETS: [&str; 9] = [
+const SECRETS: [&str; 13] = [
+    "bearer_token",
+    "client_key_pem",
     "mask_key",
+    "nats_credentials",
     "oidc_token",
+    "previous_signing_secret",
     "signing_secret",
     "sink_url",
     "other_secret_keys",

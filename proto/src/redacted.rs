@@ -13,7 +13,10 @@ mod tests {
 
     fn sounds_secret(field: &FieldDescriptorProto) -> bool {
         let name = field.name();
-        (name == "token" || name.contains("password") || name.contains("secret")) && !name.ends_with("_file")
+        let is_token = matches!(name, "token" | "bearer_token");
+        (is_token || name.contains("password") || name.contains("secret"))
+            && !name.ends_with("_file")
+            && name != "rotate_secret"
     }
 
     /// Messages with such a field, and those inside of messages.
@@ -113,6 +116,22 @@ mod tests {
             ),
             format!("{:?}", v1::RedeemSignInLinkRequest { token: secret() }),
             format!("{:?}", v1::RedeemSignInLinkResponse { token: secret() }),
+            format!(
+                "{:?}",
+                v1::UpdateWebhookResponse {
+                    secret_key: secret(),
+                    ..Default::default()
+                }
+            ),
+            format!(
+                "{:?}",
+                v1::SinkCredentials {
+                    client_key_pem: secret(),
+                    bearer_token: secret(),
+                    nats_credentials: secret(),
+                    ..Default::default()
+                }
+            ),
             format!(
                 "{:?}",
                 v1::CreateWebhookResponse {

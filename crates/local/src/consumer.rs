@@ -1,7 +1,7 @@
 //! A consumer of change streams: applies their events as `docs/reference/change-events.md` says, and notes each that
 //! does not fit the rows it has.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -46,6 +46,8 @@ pub struct Replica {
     tables: BTreeMap<String, BTreeMap<String, Vec<Value>>>,
     /// It has a whole snapshot, and no gap came after it.
     pub is_complete: bool,
+    /// The tables that are being sent again. Only checks use it: the rows follow from the events of release 0.2 alone.
+    pub outdated: BTreeSet<String>,
     /// Every event, without duplicates.
     pub events: Vec<Value>,
     pub duplicates: u64,
@@ -179,10 +181,17 @@ impl Replica {
     fn follow(&mut self, event: &Value) -> Result<()> {
         match text(&event["event"]) {
             "gap" => self.is_complete = false,
-            "snapshot_begin" => (self.is_complete, self.tables) = (false, BTreeMap::new()),
+            "snapshot_begin" => {
+                (self.is_complete, self.tables) = (false, BTreeMap::new());
+                self.outdated.clear();
+            }
+            "table_snapshot_begin" => drop(self.outdated.insert(name(&event["table"]))),
+            "table_snapshot_end" => ensure!(self.outdated.remove(&name(&event["table"])), "it has not begun"),
+            "end" => {}
             "snapshot_end" => self.is_complete = true,
             "table" | "schema_change" => {
                 let (old, new) = (&event["old_table"], &event["table"]);
+                self.outdated.remove(&name(old));
                 let mut rows = self.tables.remove(&name(old)).unwrap_or_default();
                 let Some(columns) = new["columns"]
                     .as_array()
@@ -205,7 +214,7 @@ impl Replica {
     fn change(&mut self, event: &Value) -> Result<()> {
         let op = text(&event["op"]);
         ensure!(
-            self.is_complete == (op != "r"),
+            self.is_complete == (op != "r") || self.outdated.contains(&name(&event["source"])),
             "it is on the wrong side of a snapshot's end"
         );
         let table = self.tables.get_mut(&name(&event["source"]));

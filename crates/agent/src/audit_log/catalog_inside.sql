@@ -1,7 +1,7 @@
 -- The database's OID, and a hash of its own objects and their privileges. Maintenance does not change it, and it locks
 -- none of them.
 WITH spaces AS MATERIALIZED (
-    SELECT oid, nspname, nspowner, nspacl FROM pg_namespace WHERE nspname !~ '^pg_' AND nspname <> 'information_schema'
+    SELECT oid, nspname, nspowner, nspacl FROM pg_namespace WHERE nspname !~ '^pg_' AND nspname NOT IN ('information_schema', '_reeve_agent')
 ), relations AS MATERIALIZED (
     SELECT c.oid, relname, relnamespace, relkind, relowner, relacl, relrowsecurity, relforcerowsecurity
     FROM pg_class c JOIN spaces s ON s.oid = c.relnamespace

@@ -16,10 +16,16 @@ use crate::postgres::{Error, Instance, SessionSettings};
 /// The largest row, as text. It bounds the agent's memory.
 pub(super) const ROW_BYTES_MAX: usize = 64 << 20;
 const READ_BYTES: usize = 128 << 10;
+/// A tag, two LSNs and a time come before each message of `pgoutput`.
+const DATA_HEADER: usize = 25;
 
 pub(super) struct Connection {
     socket: UnixStream,
     buffer: BytesMut,
+    /// The bytes of a message that is too large, which have yet to arrive.
+    to_skip: usize,
+    /// The server can copy slots to its standbys.
+    has_failover_slots: bool,
 }
 
 pub(super) enum Received {
@@ -27,6 +33,8 @@ pub(super) enum Received {
     Data(Bytes),
     /// Every transaction that committed before this LSN has been sent.
     Keepalive(u64),
+    /// A change of this relation is above [`ROW_BYTES_MAX`], and is skipped.
+    TooLarge(u32),
 }
 
 impl Connection {
@@ -36,6 +44,8 @@ impl Connection {
         let mut connection = Connection {
             socket: UnixStream::connect(path).await.map_err(lost)?,
             buffer: BytesMut::new(),
+            to_skip: 0,
+            has_failover_slots: host.data_version() >= 17,
         };
         let name = crate::audit_log::own::marked(APPLICATION_NAME);
         let options = SessionSettings::superuser(host.data_version())
@@ -57,14 +67,34 @@ impl Connection {
     }
 
     /// Returns where the slot begins, and the name of a snapshot as of then. The name is valid while `self` is idle.
-    /// PostgreSQL first waits for all transactions that have written.
-    pub(super) async fn create_slot(&mut self, slot: &str) -> Result<(u64, String), Error> {
-        let create = format!("CREATE_REPLICATION_SLOT \"{slot}\" LOGICAL pgoutput (SNAPSHOT 'export')");
+    /// PostgreSQL first waits for all transactions that have written. A temporary slot ends with the connection.
+    pub(super) async fn create_slot(
+        &mut self,
+        slot: &str,
+        is_temporary: bool,
+    ) -> Result<(u64, String), Error> {
+        let (kind, failover) = match (is_temporary, self.has_failover_slots) {
+            (true, _) => ("TEMPORARY", ""),
+            (false, true) => ("", ", FAILOVER"),
+            (false, false) => ("", ""),
+        };
+        let create = format!(
+            "CREATE_REPLICATION_SLOT \"{slot}\" {kind} LOGICAL pgoutput (SNAPSHOT 'export'{failover})"
+        );
         let row = self.query(&create, b'Z').await?;
         match Input(&row).row()?[..] {
             [_, Some(lsn), Some(snapshot), _] => Ok((parse_lsn(lsn).ok_or(Malformed)?, snapshot.to_owned())),
             _ => Err(Malformed.into()),
         }
+    }
+
+    /// Lets standbys copy a slot that release 0.2 created, where the server can do that.
+    pub(super) async fn enable_failover(&mut self, slot: &str) -> Result<(), Error> {
+        if self.has_failover_slots {
+            let alter = format!("ALTER_REPLICATION_SLOT \"{slot}\" (FAILOVER)");
+            self.query(&alter, b'Z').await?;
+        }
+        Ok(())
     }
 
     /// Asks for the transactions that commit at or after `lsn`.
@@ -80,10 +110,29 @@ impl Connection {
 
     /// The next message among those that [`Connection::read`] has read.
     pub(super) fn buffered(&mut self) -> Result<Option<Received>, Error> {
-        while let Some((tag, body)) = self.frame()? {
+        loop {
+            let skipped = self.to_skip.min(self.buffer.len());
+            self.buffer.advance(skipped);
+            self.to_skip -= skipped;
+            if let Some(length) = self.next_length().filter(|length| *length > ROW_BYTES_MAX) {
+                // Only an insert, update or delete is so large. Its relation follows its tag.
+                let Some(relation) = self
+                    .buffer
+                    .get(5 + DATA_HEADER + 1..)
+                    .and_then(<[u8]>::first_chunk)
+                else {
+                    return Ok(None);
+                };
+                self.to_skip = 5 + length;
+                return Ok(Some(Received::TooLarge(u32::from_be_bytes(*relation))));
+            }
+            let Some((tag, body)) = self.frame()? else {
+                return Ok(None);
+            };
             match (tag, body.first()) {
-                // After two LSNs and a time.
-                (b'd', Some(b'w')) if body.len() > 25 => return Ok(Some(Received::Data(body.slice(25..)))),
+                (b'd', Some(b'w')) if body.len() > DATA_HEADER => {
+                    return Ok(Some(Received::Data(body.slice(DATA_HEADER..))));
+                }
                 (b'd', Some(b'k')) => return Ok(Some(Received::Keepalive(Input(&body[1..]).u64()?))),
                 // A notice, or a setting's new value.
                 (b'N' | b'S', _) => {}
@@ -91,7 +140,6 @@ impl Connection {
                 _ => return Err(Malformed.into()),
             }
         }
-        Ok(None)
     }
 
     /// Waits for more bytes. Cancelling it loses none.
@@ -131,17 +179,20 @@ impl Connection {
         }
     }
 
+    /// Of the next message's body, which follows a tag and four bytes.
+    fn next_length(&self) -> Option<usize> {
+        let [_, length @ ..] = self.buffer.first_chunk::<5>()?;
+        Some((u32::from_be_bytes(*length) as usize).saturating_sub(4))
+    }
+
     fn frame(&mut self) -> Result<Option<(u8, Bytes)>, Error> {
-        let Some(&[tag, a, b, c, d]) = self.buffer.first_chunk::<5>() else {
+        let Some(length) = self
+            .next_length()
+            .filter(|length| self.buffer.len() >= 5 + length)
+        else {
             return Ok(None);
         };
-        let length = (u32::from_be_bytes([a, b, c, d]) as usize).saturating_sub(4);
-        if length > ROW_BYTES_MAX {
-            return Err(row_too_large());
-        }
-        if self.buffer.len() < 5 + length {
-            return Ok(None);
-        }
+        let tag = self.buffer[0];
         self.buffer.advance(5);
         let body = self.buffer.split_to(length).freeze();
         match tag {

@@ -3,12 +3,11 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use bytes::Bytes;
 use reeve_proto::v1::StreamState;
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
-use super::envelope::{self, Batch, EventId};
+use super::envelope::{self, Batch, EditStage, EventId};
 use super::sink::{Payload, Sink};
 use super::stream::Stream;
 use super::{Stop, slots};
@@ -24,6 +23,8 @@ pub(super) struct Delivery<'a> {
     stream: &'a Stream,
     sink: Sink,
     last_stored: EventId,
+    /// The sink has asked for no request before this.
+    not_before: Instant,
     /// What the sink failed to store when the session was given up.
     held: Option<Payload>,
     /// The latest transaction that was found safe before its end was known.
@@ -39,6 +40,7 @@ impl<'a> Delivery<'a> {
             stream,
             sink,
             last_stored: EventId::default(),
+            not_before: Instant::now(),
             held: None,
             checked: None,
             stuck_at: 0,
@@ -80,11 +82,15 @@ impl<'a> Delivery<'a> {
             }
             return false;
         };
-        while self.store(&payload).await.is_err() {
-            sleep(RETRY_LONGEST).await;
-            self.stream.context.continuity.wait_until_safe(0).await;
-        }
+        self.store_whenever(&payload).await;
         true
+    }
+
+    /// Tries without end.
+    pub(super) async fn store_whenever(&mut self, payload: &Payload) {
+        while self.store(payload).await.is_err() {
+            sleep(RETRY_LONGEST).await;
+        }
     }
 
     async fn send_all(&mut self, mut queue: mpsc::Receiver<Batch>) -> Result<(), Error> {
@@ -94,7 +100,7 @@ impl<'a> Delivery<'a> {
         Ok(())
     }
 
-    async fn send(&mut self, mut batch: Batch) -> Result<(), Error> {
+    async fn send(&mut self, batch: Batch) -> Result<(), Error> {
         let stream = self.stream;
         let (progress, continuity) = (&stream.progress, &stream.context.continuity);
         let is_following = progress.position() > 0;
@@ -108,31 +114,41 @@ impl<'a> Delivery<'a> {
         if batch.unfinished.is_some() && batch.unfinished != self.checked {
             needed = needed.max(slots::flushed_lsn(stream.host()).await?);
         }
-        continuity.wait_until_safe(needed).await;
+        let standbys = || async {
+            "a standby to store the changes, since a failover could undo them; see `reeve group ls`"
+                .to_owned()
+        };
+        progress
+            .waiting_for(standbys, continuity.wait_until_safe(needed))
+            .await;
         self.checked = batch.unfinished.or(self.checked);
 
-        if !batch.events.is_empty() {
-            batch.body.push(b']');
-            let payload = Payload {
-                body: Bytes::from(batch.body),
-                events: batch.events,
-            };
+        let (has_events, has_position, edit) = (!batch.events.is_empty(), batch.position > 0, batch.edit);
+        let position = progress.position().max(batch.held_at.unwrap_or(batch.position));
+        if has_events {
+            let payload = batch.into_payload();
             if let Err(error) = self.store(&payload).await {
                 self.held = Some(payload);
                 return Err(error);
             }
         }
-        let position = progress.position().max(batch.position);
         if position == 0 {
             progress.set(StreamState::Snapshot, None);
-        } else if position > self.stuck_at || batch.oldest.is_some() {
+        } else if position > self.stuck_at || has_events {
             progress.set(StreamState::Streaming, None);
         } else {
             return Ok(());
         }
         let mut achieved = progress.lock();
         (achieved.report.position, achieved.waiting_since) = (position, None);
-        if batch.position > 0 {
+        achieved.delivered = Some(Instant::now());
+        if edit >= EditStage::Announced {
+            achieved.announced_edit = stream.order.edit;
+        }
+        if edit == EditStage::Applied {
+            achieved.report.applied_edit = stream.order.edit;
+        }
+        if has_position {
             self.position.send_replace(position);
         }
         Ok(())
@@ -140,18 +156,31 @@ impl<'a> Delivery<'a> {
 
     /// Tries for [`DISCONNECT_AFTER`].
     async fn store(&mut self, payload: &Payload) -> Result<(), Error> {
-        let stream = self.stream;
-        let (began, mut backoff) = (Instant::now(), Backoff::between(RETRY_FIRST, RETRY_LONGEST));
-        while let Err(error) = self.sink.store(&stream.origin, payload).await {
-            stream.progress.set(StreamState::Failing, Some(&error));
-            if began.elapsed() >= DISCONNECT_AFTER {
-                return Err(error);
+        let (stream, progress) = (self.stream, &self.stream.progress);
+        let mut backoff = Backoff::between(RETRY_FIRST, RETRY_LONGEST);
+        let mut first_try = None;
+        loop {
+            if self.not_before > Instant::now() {
+                sleep_until(self.not_before).await;
             }
-            sleep(backoff.note(Instant::now())).await;
             // Only while this member is still the primary.
             stream.context.continuity.wait_until_safe(0).await;
+            if let Some(sink) = progress.lock().new_sink.take() {
+                self.sink = sink;
+            }
+            let began = *first_try.get_or_insert_with(Instant::now);
+            let sink = || async { "the sink to acknowledge a batch".to_owned() };
+            let stored = progress.waiting_for(sink, self.sink.store(&stream.origin, payload));
+            let Err(error) = stored.await else {
+                self.last_stored = payload.events.last().map_or(self.last_stored, |(id, _)| *id);
+                return Ok(());
+            };
+            progress.set(StreamState::Failing, Some(&error));
+            let now = Instant::now();
+            self.not_before = now + backoff.note(now).max(self.sink.retry_after().unwrap_or_default());
+            if self.not_before - began >= DISCONNECT_AFTER {
+                return Err(error);
+            }
         }
-        self.last_stored = payload.events.last().map_or(self.last_stored, |(id, _)| *id);
-        Ok(())
     }
 }

@@ -4,11 +4,14 @@
 use std::io::Write;
 use std::ops::Range;
 
+use bytes::Bytes;
 use reeve_proto::v1::StreamOrder;
 use serde_json::{Value, json};
 
 use super::pgoutput::{Malformed, Tuple};
-use super::table::{Selection, Table};
+use super::selection::Selection;
+use super::sink::Payload;
+use super::table::Table;
 use super::value::{self, Encoding};
 use crate::mask::TableMasker;
 use crate::postgres::Error;
@@ -17,6 +20,9 @@ use crate::postgres::Error;
 const BATCH_BYTES: usize = 512 << 10;
 /// Debezium's placeholder for a TOAST value that an update did not change.
 const UNAVAILABLE: &str = "__debezium_unavailable_value";
+
+/// How every event begins. Its ID follows.
+const ID_MEMBER: &str = r#"{"id":""#;
 
 /// An event's place in its generation. A change has the same one whenever it is decoded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,7 +41,7 @@ pub(super) struct Origin {
 
 /// What all events of a transaction, or of a snapshot, have in common.
 pub(super) struct Commit {
-    lsn: u64,
+    pub lsn: u64,
     /// Microseconds since 1970.
     time: i64,
     /// The event up to its ID's number, and from there to the table in `source`.
@@ -55,6 +61,20 @@ pub(super) struct Batch {
     pub unfinished: Option<u64>,
     /// When its first event was committed, in microseconds since 1970.
     pub oldest: Option<i64>,
+    /// The stream must start again from here, and not from `position`, because a table is not sent again yet.
+    pub held_at: Option<u64>,
+    pub edit: EditStage,
+}
+
+/// How far the sink follows the stream's last edit, once it has stored a batch.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum EditStage {
+    #[default]
+    Pending,
+    /// It knows which tables were added and removed.
+    Announced,
+    /// It also has their rows.
+    Applied,
 }
 
 /// A row's change, as one event.
@@ -105,7 +125,7 @@ impl Origin {
         Commit {
             lsn,
             time,
-            head: format!(r#"{{"id":"{}-{lsn:016x}-"#, self.id_prefix),
+            head: format!("{ID_MEMBER}{}-{lsn:016x}-", self.id_prefix),
             fields: format!(
                 r#"","ts_ms":{},{},"ts_ms":{},"snapshot":"{}","txId":{},"lsn":{lsn},"#,
                 now() / 1_000,
@@ -137,6 +157,60 @@ impl Batch {
         self.body.len() >= BATCH_BYTES
     }
 
+    pub(super) fn is_half_full(&self) -> bool {
+        self.body.len() >= BATCH_BYTES / 2
+    }
+
+    /// It must have an event.
+    pub(super) fn into_payload(mut self) -> Payload {
+        self.body.push(b']');
+        Payload {
+            body: Bytes::from(self.body),
+            events: self.events,
+        }
+    }
+
+    /// Adds an event of another batch, under a new ID.
+    pub(super) fn copy(&mut self, from: &Batch, index: usize, id: EventId, origin: &Origin) {
+        let (start, text) = (self.separate(), origin.id(id));
+        self.body
+            .extend_from_slice(&from.body[from.events[index].1.clone()]);
+        self.body[start + ID_MEMBER.len()..][..text.len()].copy_from_slice(text.as_bytes());
+        self.events.push((id, start..self.body.len()));
+        self.oldest.get_or_insert_with(now);
+    }
+
+    /// Moves the last event, which is of this commit, to a new batch.
+    pub(super) fn split_off_last(&mut self, commit: &Commit) -> Batch {
+        let mut rest = Batch::default();
+        if let Some((id, range)) = self.events.pop() {
+            let start = rest.separate();
+            rest.body
+                .extend_from_slice(&self.body[range.start..range.end - 1]);
+            rest.close(commit, id.number, start);
+            self.body.truncate(range.start - 1);
+        }
+        rest
+    }
+
+    /// Adds members to the last event. They begin with a comma.
+    pub(super) fn extend_last(&mut self, members: &str) {
+        if let Some((_, range)) = self.events.last_mut() {
+            self.body.pop();
+            self.body.extend_from_slice(members.as_bytes());
+            self.body.push(b'}');
+            range.end = self.body.len();
+        }
+    }
+
+    /// Adds a truncate that did not happen in the database, so that every consumer discards the table's rows.
+    pub(super) fn discard(&mut self, commit: &Commit, number: u64, table: &Table) {
+        let start = self.open(commit, number, &source_of(table), "t");
+        let members = r#","key":null,"before":null,"after":null,"outdated":true"#;
+        self.body.extend_from_slice(members.as_bytes());
+        self.close(commit, number, start);
+    }
+
     /// Adds an event that is no row's. `details` is an object, whose members become the event's.
     pub(super) fn announce(&mut self, commit: &Commit, number: u64, event: &str, details: &Value) {
         let start = self.open(commit, number, r#""schema":"","table":"""#, "m");
@@ -164,9 +238,14 @@ impl Batch {
         written
     }
 
-    fn open(&mut self, commit: &Commit, number: u64, source: &str, op: &str) -> usize {
+    /// Returns where the next event begins.
+    fn separate(&mut self) -> usize {
         self.body.push(if self.events.is_empty() { b'[' } else { b',' });
-        let start = self.body.len();
+        self.body.len()
+    }
+
+    fn open(&mut self, commit: &Commit, number: u64, source: &str, op: &str) -> usize {
+        let start = self.separate();
         self.body.extend_from_slice(commit.head.as_bytes());
         let _ = write!(self.body, "{number:012x}");
         for part in [commit.fields.as_str(), source, r#"},"op":""#, op, "\""] {
@@ -183,17 +262,22 @@ impl Batch {
     }
 }
 
+/// The last members of an event's `source`.
+fn source_of(table: &Table) -> String {
+    let mut source = format!(
+        r#""schema":{},"table":{}"#,
+        json!(table.name.schema),
+        json!(table.name.table)
+    );
+    if let Some(root) = &table.partition_of {
+        source += &format!(r#","partition_of":{}"#, json!(root.to_string()));
+    }
+    source
+}
+
 impl RowWriter {
     /// Fails if a column has no masking rule.
     pub(super) fn new(table: &Table, is_full: bool, selection: &Selection) -> Result<RowWriter, Error> {
-        let mut source = format!(
-            r#""schema":{},"table":{}"#,
-            json!(table.name.schema),
-            json!(table.name.table)
-        );
-        if let Some(root) = &table.partition_of {
-            source += &format!(r#","partition_of":{}"#, json!(root.to_string()));
-        }
         let columns = table.columns.iter();
         Ok(RowWriter {
             columns: columns
@@ -209,7 +293,7 @@ impl RowWriter {
                 .collect(),
             is_full,
             masker: selection.masker(table)?,
-            source,
+            source: source_of(table),
         })
     }
 

@@ -1,106 +1,156 @@
--- PostgreSQL rejects UPDATE and DELETE on a table without a replica identity if one of its publications publishes them.
--- So one publication has the inserts and truncates of all tables. The other has updates and deletes, and event triggers
--- add and remove its tables in the transaction that changes them.
+-- Creates what a tenant's streams share, except the publications. None of it runs a tenant's code.
 --
--- pg_dump leaves out what is in pg_catalog, and the members of an extension. None of this runs a tenant's code.
-CREATE PUBLICATION reeve_cdc_inserts FOR ALL TABLES WITH (publish = 'insert, truncate');
-CREATE PUBLICATION reeve_cdc_updates WITH (publish = 'update, delete');
--- Unlike the superuser's objects, those of this role are listed in pg_shdepend.
-ALTER PUBLICATION reeve_cdc_updates OWNER TO ctl_owner;
+-- Event triggers follow each table that a statement touches: they keep it in the publication of updates for as long as
+-- it has a replica identity, and report how it has changed.
+
+-- Each table's description after the last statement that changed it.
+CREATE TABLE _reeve_agent.cdc_tables (id oid PRIMARY KEY, ancestors oid[] NOT NULL, description jsonb NOT NULL);
+INSERT INTO _reeve_agent.cdc_tables SELECT id, ancestors, description FROM ({tables}) AS described;
 
 -- A row here reaches the streams in commit order. Any login could forge a logical decoding message instead.
-SET LOCAL allow_system_table_mods = on;
-CREATE TABLE pg_catalog.reeve_cdc_schema_changes (change text);
-SET LOCAL allow_system_table_mods = off;
-ALTER EXTENSION plpgsql ADD TABLE pg_catalog.reeve_cdc_schema_changes;
+CREATE TABLE _reeve_agent.cdc_schema_changes (change text);
 
-CREATE FUNCTION pg_catalog.reeve_cdc_tables() RETURNS TABLE (id oid, problem text, is_published boolean, description jsonb)
-LANGUAGE sql SET search_path = pg_catalog, pg_temp SET jit = off AS $$
-{tables}
-$$;
-
--- Adds a table to the publication of updates, or removes it. The table may have changed before the lock was granted.
-CREATE FUNCTION pg_catalog.reeve_cdc_publish(relation oid) RETURNS void
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+-- Returns whether the table's description has changed.
+CREATE FUNCTION _reeve_agent.cdc_follow(relation oid, is_rewritten boolean) RETURNS boolean
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET jit = off SET enable_seqscan = off
+SET plan_cache_mode = force_generic_plan AS $$
 DECLARE
-    action text;
+    earlier record;
+    later record;
+    is_changed boolean;
+    message tid;
 BEGIN
-    EXECUTE format('LOCK TABLE ONLY %s IN SHARE UPDATE EXCLUSIVE MODE', relation::regclass);
-    SELECT CASE WHEN is_published THEN 'DROP' ELSE 'ADD' END INTO action FROM reeve_cdc_tables()
-    WHERE id = relation AND is_published <> (problem IS NULL);
-    IF FOUND THEN
-        EXECUTE format('ALTER PUBLICATION reeve_cdc_updates %s TABLE ONLY %s', action, relation::regclass);
+    SELECT * INTO earlier FROM _reeve_agent.cdc_tables WHERE id = relation;
+    SELECT * INTO later FROM ({tables}) AS described WHERE id = relation;
+    IF later.has_rows AND later.is_published <> (later.description ->> 'problem' IS NULL) THEN
+        EXECUTE format('ALTER PUBLICATION reeve_cdc_updates %s TABLE ONLY %s',
+            CASE WHEN later.is_published THEN 'DROP' ELSE 'ADD' END, relation::regclass);
     END IF;
+
+    is_changed := (earlier.ancestors, earlier.description) IS DISTINCT FROM (later.ancestors, later.description);
+    IF is_changed AND later.id IS NULL THEN
+        DELETE FROM _reeve_agent.cdc_tables WHERE id = relation;
+    ELSIF is_changed THEN
+        INSERT INTO _reeve_agent.cdc_tables VALUES (relation, later.ancestors, later.description)
+        ON CONFLICT (id) DO UPDATE SET ancestors = excluded.ancestors, description = excluded.description;
+    END IF;
+    IF (is_changed OR is_rewritten) AND coalesce(later.description, earlier.description) -> 'has_rows' = 'true' THEN
+        INSERT INTO _reeve_agent.cdc_schema_changes
+        VALUES (jsonb_build_object('before', earlier.description, 'after', later.description, 'is_rewritten', is_rewritten,
+            'is_empty', coalesce(pg_relation_size(later.id) = 0, false))::text)
+        RETURNING ctid INTO message;
+        DELETE FROM _reeve_agent.cdc_schema_changes WHERE ctid = message;
+    END IF;
+    RETURN is_changed;
 END $$;
 
-CREATE FUNCTION pg_catalog.reeve_cdc_follow_ddl() RETURNS event_trigger
+-- The tables that hold values of these types, also inside arrays, domains, ranges and composite types.
+CREATE FUNCTION _reeve_agent.cdc_users_of(types oid[]) RETURNS oid[] LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    WITH RECURSIVE users (type, relation) AS (
+        SELECT unnest(types), NULL::oid
+        UNION
+        SELECT coalesce(c.reltype, d.objid), c.oid
+        FROM users u JOIN pg_depend d ON d.refclassid = 'pg_type'::regclass AND d.refobjid = u.type
+            LEFT JOIN pg_class c ON d.classid = 'pg_class'::regclass AND c.oid = d.objid
+        WHERE d.classid = 'pg_type'::regclass OR c.reltype <> 0
+    )
+    SELECT ARRAY(SELECT relation FROM users WHERE relation IS NOT NULL)
+$$;
+
+CREATE FUNCTION _reeve_agent.cdc_follow_ddl() RETURNS event_trigger
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
 DECLARE
     statement text;
-    one record;
-    earlier jsonb;
-    later jsonb;
+    one oid;
+    is_changed boolean;
+    touched oid[];
     rewritten oid[];
-    misplaced oid[];
+    retyped oid[];
 BEGIN
-    IF tg_tag !~ '^(CREATE (TABLE|SCHEMA|EXTENSION)|SELECT INTO|ALTER|DROP)' OR tg_tag ~ 'PUBLICATION' THEN
+    IF tg_tag !~ '^(CREATE (TABLE|FOREIGN TABLE|SCHEMA|EXTENSION)|SELECT INTO|ALTER|DROP)' OR tg_tag ~ 'PUBLICATION' THEN
         RETURN;
+    END IF;
+    IF tg_event = 'ddl_command_start' OR tg_tag IN ('ALTER TYPE', 'ALTER EXTENSION') THEN
+        -- The statement may be inside a function.
+        GET DIAGNOSTICS statement = PG_CONTEXT;
+        statement := concat(current_query(), ' ', statement);
+        IF tg_event = 'ddl_command_start' AND strpos(lower(statement COLLATE "C"), 'unlogged') = 0 THEN
+            RETURN;
+        END IF;
+        statement := lower(statement);
     END IF;
     -- Keeps the last stream's removal from dropping these objects in the middle of a migration.
     BEGIN
-        LOCK TABLE reeve_cdc_schema_changes IN ACCESS SHARE MODE;
-    EXCEPTION WHEN undefined_table THEN
+        LOCK TABLE _reeve_agent.cdc_schema_changes IN ACCESS SHARE MODE;
+    EXCEPTION WHEN undefined_table OR invalid_schema_name THEN
         RETURN;
     END;
-    -- The statement may be inside a function.
-    GET DIAGNOSTICS statement = PG_CONTEXT;
-    statement := lower(concat(current_query(), ' ', statement));
 
-    -- The settings outlive a transaction, because statements with CONCURRENTLY commit on their way. Those also refuse
-    -- to start in a transaction that has written.
+    -- What the earlier events of this statement found. The settings outlive a transaction, because statements with
+    -- CONCURRENTLY commit on their way. Those also refuse to start in a transaction that has written.
+    touched := coalesce(nullif(current_setting('reeve_cdc.unpublished_tables', true), ''), '{}');
+    rewritten := coalesce(nullif(current_setting('reeve_cdc.rewritten_tables', true), ''), '{}');
     IF tg_event = 'table_rewrite' THEN
-        PERFORM set_config('reeve_cdc.rewritten',
-            concat_ws(',', nullif(current_setting('reeve_cdc.rewritten', true), ''), pg_event_trigger_table_rewrite_oid()), false);
+        PERFORM set_config('reeve_cdc.rewritten_tables', (rewritten || pg_event_trigger_table_rewrite_oid())::text, false);
         RETURN;
     ELSIF tg_event = 'ddl_command_start' THEN
-        PERFORM set_config('reeve_cdc.tables', coalesce(jsonb_object_agg(id, description), '{}')::text, false) FROM reeve_cdc_tables();
         -- PostgreSQL refuses SET UNLOGGED for a table that a publication lists, and does not say yet which table it is.
-        IF tg_tag = 'ALTER TABLE' AND statement ~ '\munlogged\M' AND statement !~ 'detach\s+partition[^;]*concurrently' THEN
-            FOR one IN SELECT id FROM reeve_cdc_tables()
-                WHERE is_published AND strpos(statement, lower(replace(description ->> 'table', '"', '""'))) > 0
+        IF statement ~ '\mset\M[^;]*\munlogged\M' AND statement !~ 'detach\s+partition[^;]*concurrently' THEN
+            FOR one IN SELECT c.oid FROM pg_publication_rel m JOIN pg_publication p ON p.oid = m.prpubid JOIN pg_class c ON c.oid = m.prrelid
+                WHERE p.pubname = 'reeve_cdc_updates' AND strpos(statement, lower(replace(c.relname, '"', '""') COLLATE "default")) > 0
             LOOP
-                EXECUTE format('ALTER PUBLICATION reeve_cdc_updates DROP TABLE ONLY %s', one.id::regclass);
+                EXECUTE format('ALTER PUBLICATION reeve_cdc_updates DROP TABLE ONLY %s', one::regclass);
+                touched := touched || one;
             END LOOP;
+            PERFORM set_config('reeve_cdc.unpublished_tables', touched::text, false);
         END IF;
         RETURN;
+    ELSIF tg_event = 'sql_drop' THEN
+        touched := touched || ARRAY(
+            SELECT CASE WHEN object_type <> 'table constraint' THEN objid ELSE (
+                SELECT c.oid FROM pg_class c WHERE c.relname = address_names[2]::name
+                    AND c.relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = address_names[1]::name)) END
+            FROM pg_event_trigger_dropped_objects()
+            WHERE object_type IN ('table', 'foreign table', 'table column', 'table constraint') AND NOT is_temporary);
+    ELSIF tg_tag = 'ALTER SCHEMA' OR tg_tag = 'ALTER EXTENSION' AND statement ~ '\mset\s+schema\M' THEN
+        -- The names of types and parents can change in any table.
+        touched := touched || ARRAY(SELECT id FROM ({tables}) AS described WHERE description IS DISTINCT FROM
+            (SELECT known.description FROM _reeve_agent.cdc_tables known WHERE known.id = described.id));
+    ELSIF tg_tag = 'ALTER TYPE' THEN
+        retyped := _reeve_agent.cdc_users_of(ARRAY(
+            SELECT coalesce((SELECT reltype FROM pg_class WHERE classid = 'pg_class'::regclass AND oid = objid), objid)
+            FROM pg_event_trigger_ddl_commands()));
+        touched := touched || retyped;
+        -- Renaming an enum's value, or changing a composite type, changes values without touching a row.
+        IF statement ~ '\m(rename\s+value|attribute)\M' THEN
+            rewritten := rewritten || retyped;
+        END IF;
+    ELSE
+        touched := touched || ARRAY(SELECT objid FROM pg_event_trigger_ddl_commands()
+            WHERE classid = 'pg_class'::regclass AND object_type ~ 'table');
     END IF;
+    PERFORM set_config('reeve_cdc.unpublished_tables', '', false), set_config('reeve_cdc.rewritten_tables', '', false);
 
-    earlier := nullif(current_setting('reeve_cdc.tables', true), '');
-    rewritten := string_to_array(coalesce(current_setting('reeve_cdc.rewritten', true), ''), ',');
-    SELECT coalesce(jsonb_object_agg(id, description), '{}'), array_agg(id) FILTER (WHERE is_published <> (problem IS NULL))
-    INTO later, misplaced FROM reeve_cdc_tables();
-    PERFORM reeve_cdc_publish(id) FROM unnest(misplaced) AS id;
-    -- Renaming an enum's value, or changing a composite type, changes values without touching a row.
-    IF tg_tag = 'ALTER TYPE' AND statement ~ '\m(rename\s+value|attribute)\M' THEN
-        rewritten := rewritten || ARRAY(SELECT attrelid FROM pg_attribute WHERE atttypid >= 16384 AND attnum > 0);
-    END IF;
-    INSERT INTO reeve_cdc_schema_changes
-    SELECT jsonb_build_object('before', b.value, 'after', a.value, 'is_rewritten', key::oid = ANY (rewritten),
-        'is_empty', coalesce(pg_relation_size(key::oid) = 0, false))::text
-    FROM jsonb_each(coalesce(earlier, later)) b FULL JOIN jsonb_each(later) a USING (key)
-    WHERE a.value IS DISTINCT FROM b.value OR key::oid = ANY (rewritten)
-    ORDER BY key::oid;
-    DELETE FROM reeve_cdc_schema_changes;
-    -- For the statement that this one is nested in.
-    PERFORM set_config('reeve_cdc.tables', later::text, false), set_config('reeve_cdc.rewritten', '', false);
+    FOR one IN SELECT DISTINCT id FROM unnest(touched || rewritten) AS id WHERE id IS NOT NULL ORDER BY id LOOP
+        is_changed := _reeve_agent.cdc_follow(one, one = ANY (rewritten));
+        CONTINUE WHEN NOT coalesce((SELECT relhassubclass FROM pg_class WHERE oid = one), false);
+        -- A parent that is as before has at most gained or lost a child.
+        PERFORM _reeve_agent.cdc_follow(id, false) FROM (
+            WITH RECURSIVE children (id) AS (
+                SELECT inhrelid FROM pg_inherits WHERE inhparent = one
+                UNION
+                SELECT inhrelid FROM children JOIN pg_inherits ON inhparent = id
+            )
+            SELECT id FROM (TABLE children UNION ALL SELECT id FROM _reeve_agent.cdc_tables WHERE one = ANY (ancestors)) AS listed
+            WHERE id <> ALL (rewritten) GROUP BY id HAVING is_changed OR count(*) = 1 ORDER BY id) AS affected;
+    END LOOP;
 END $$;
 
-CREATE EVENT TRIGGER reeve_cdc_start ON ddl_command_start EXECUTE FUNCTION pg_catalog.reeve_cdc_follow_ddl();
-CREATE EVENT TRIGGER reeve_cdc_rewrite ON table_rewrite EXECUTE FUNCTION pg_catalog.reeve_cdc_follow_ddl();
-CREATE EVENT TRIGGER reeve_cdc_end ON ddl_command_end EXECUTE FUNCTION pg_catalog.reeve_cdc_follow_ddl();
+CREATE EVENT TRIGGER reeve_cdc_start ON ddl_command_start WHEN TAG IN ('ALTER TABLE') EXECUTE FUNCTION _reeve_agent.cdc_follow_ddl();
+CREATE EVENT TRIGGER reeve_cdc_rewrite ON table_rewrite EXECUTE FUNCTION _reeve_agent.cdc_follow_ddl();
+CREATE EVENT TRIGGER reeve_cdc_drop ON sql_drop EXECUTE FUNCTION _reeve_agent.cdc_follow_ddl();
+CREATE EVENT TRIGGER reeve_cdc_end ON ddl_command_end EXECUTE FUNCTION _reeve_agent.cdc_follow_ddl();
 ALTER EVENT TRIGGER reeve_cdc_start ENABLE ALWAYS;
 ALTER EVENT TRIGGER reeve_cdc_rewrite ENABLE ALWAYS;
-ALTER EVENT TRIGGER reeve_cdc_end ENABLE ALWAYS;
-ALTER EXTENSION plpgsql ADD EVENT TRIGGER reeve_cdc_start;
-ALTER EXTENSION plpgsql ADD EVENT TRIGGER reeve_cdc_rewrite;
-ALTER EXTENSION plpgsql ADD EVENT TRIGGER reeve_cdc_end
+ALTER EVENT TRIGGER reeve_cdc_drop ENABLE ALWAYS;
+ALTER EVENT TRIGGER reeve_cdc_end ENABLE ALWAYS

@@ -8,7 +8,8 @@
 //! slot ─► pgoutput ─► changes ──┘
 //! ```
 //! `continuity` decides what is safe to send, and whether a stream can continue where it stopped. Each generation of a
-//! stream has a slot. All streams of a tenant share two publications and three event triggers; see `objects`.
+//! stream has a slot. All streams of a tenant share two publications and four event triggers; see `objects`.
+//! After a schema change or an edit, `outdated` and `resend` send single tables again while the others go on.
 
 mod changes;
 mod connection;
@@ -17,8 +18,12 @@ mod delivery;
 mod envelope;
 pub(crate) mod leftovers;
 mod objects;
+mod outdated;
 mod pgoutput;
+mod progress;
+mod resend;
 mod runner;
+mod selection;
 mod sink;
 mod slots;
 mod snapshot;
@@ -42,6 +47,9 @@ use crate::postgres::{Error, Instance};
 /// The `application_name` of a stream's sessions.
 const APPLICATION_NAME: &str = "reeve-cdc";
 
+/// After the name of a stream's slot, that of the temporary slot with which it sends tables again.
+pub(crate) const RESEND_SUFFIX: &str = "_resend";
+
 const SYNC_EVERY: Duration = Duration::from_secs(1);
 /// In a group without streams.
 const IDLE_SYNC_EVERY: Duration = Duration::from_secs(60);
@@ -52,8 +60,9 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Lag {
     pub stream: String,
     pub tenant: String,
-    /// `None` for a stream that waits to start or sends its snapshot.
+    /// `None` until the snapshot is complete.
     pub bytes: Option<u64>,
+    /// `None` while the snapshot advances.
     pub seconds: Option<u64>,
     pub is_failing: bool,
 }
@@ -96,7 +105,7 @@ async fn sync(host: &Instance, api: &Api, continuity: &Continuity, publish: &wat
     loop {
         let is_due = synced.is_none_or(|at| at.elapsed() >= IDLE_SYNC_EVERY);
         let has_new_streams = host.streams().has_new_streams.load(Ordering::SeqCst);
-        if is_due || has_new_streams || host.wants_logical_wal() || !runner.is_idle() {
+        if is_due || has_new_streams || host.has_streams() || !runner.is_idle() {
             synced = Some(Instant::now());
             let request = SyncStreamsRequest {
                 reports: runner.reports().await,

@@ -4,19 +4,20 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
-use reeve_proto::v1::{StreamOrder, StreamReport, StreamState, SyncStreamsResponse};
+use reeve_proto::v1::{StreamOrder, StreamReport, StreamRules, StreamState, SyncStreamsResponse};
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tracing::{Instrument, info_span, warn};
 
 use super::continuity::Continuity;
-use super::{Lag, envelope, objects, slots, stream};
+use super::progress::Progress;
+use super::sink::Sink;
+use super::{Lag, RESEND_SUFFIX, objects, slots, stream};
 use crate::postgres::{Error, Instance};
 
 /// A channel's stream starts for all its tenants at once.
-const SNAPSHOTS_MAX: usize = 4;
+pub(super) const SNAPSHOTS_MAX: usize = 4;
 /// A restore can bring back a database with the objects of a stream that is gone.
 const SWEEP_EVERY: Duration = Duration::from_secs(30);
 
@@ -40,55 +41,24 @@ pub(super) struct Context {
     pub news: Notify,
 }
 
-struct Running {
-    /// As the task got it.
-    order: StreamOrder,
-    progress: Progress,
-    task: JoinSet<()>,
+/// The large part of an order, which the registry sends only when it has changed.
+pub(super) struct Rules {
+    pub current: StreamRules,
+    pub earlier: Vec<StreamRules>,
+    pub proposed: Option<StreamRules>,
+    hash: u64,
 }
-
-/// What a stream's task has achieved. It outlives a pause.
-#[derive(Clone, Default)]
-pub(super) struct Progress(Arc<Mutex<Achieved>>);
 
 #[derive(Default)]
-pub(super) struct Achieved {
-    pub report: StreamReport,
-    /// Since when the sink lacks something, in microseconds since 1970.
-    pub waiting_since: Option<i64>,
-    /// The tables that were asked for and are left out, with the reasons.
-    pub not_streamed: Option<String>,
-}
-
-impl Achieved {
-    /// The report, whose error also names the tables that are left out.
-    fn full_report(&self) -> StreamReport {
-        let mut report = self.report.clone();
-        if let Some(tables) = &self.not_streamed {
-            let separator = if report.error.is_empty() { "" } else { "; " };
-            report.error += &format!("{separator}not streamed: {tables}");
-        }
-        report
-    }
-}
-
-impl Progress {
-    pub(super) fn lock(&self) -> MutexGuard<'_, Achieved> {
-        self.0.lock()
-    }
-
-    pub(super) fn position(&self) -> u64 {
-        self.lock().report.position
-    }
-
-    pub(super) fn set(&self, state: StreamState, error: Option<&Error>) {
-        let mut achieved = self.lock();
-        achieved.report.set_state(state);
-        achieved.report.error = error.map(Error::to_string).unwrap_or_default();
-        if matches!(state, StreamState::Failing | StreamState::Paused) {
-            achieved.waiting_since.get_or_insert_with(envelope::now);
-        }
-    }
+struct Running {
+    /// The latest, without its rules.
+    order: StreamOrder,
+    /// `None`: the registry has yet to send them.
+    rules: Option<Arc<Rules>>,
+    progress: Progress,
+    task: JoinSet<()>,
+    /// Checks the rules of a proposed edit.
+    check: JoinSet<()>,
 }
 
 impl Runner {
@@ -110,7 +80,10 @@ impl Runner {
 
     /// Makes the running streams those of the response.
     pub async fn apply(&mut self, response: SyncStreamsResponse) {
-        let wanted = response.streams.iter();
+        let wanted = response
+            .streams
+            .iter()
+            .filter(|order| order.end_reason.is_empty());
         let wanted: BTreeMap<_, _> = wanted
             .map(|order| (slots::name(order), order.tenant_id.clone()))
             .collect();
@@ -128,22 +101,9 @@ impl Runner {
 
         let mut former = std::mem::take(&mut self.streams);
         for order in response.streams {
-            let (id, mut progress) = (order.stream_id.clone(), Progress::default());
-            match former.remove(&id) {
-                Some(running) if has_same_hosts && is_same_work(&running.order, &order) => {
-                    self.streams.insert(id, running);
-                    continue;
-                }
-                Some(mut running) => {
-                    running.task.shutdown().await;
-                    if running.order.generation == order.generation {
-                        progress = running.progress;
-                    }
-                }
-                None => {}
-            }
-            let running = self.start(order, progress);
-            self.streams.insert(id, running);
+            let mut running = former.remove(&order.stream_id).unwrap_or_default();
+            self.update(&mut running, order, has_same_hosts).await;
+            self.streams.insert(running.order.stream_id.clone(), running);
         }
         for running in former.values_mut() {
             running.task.shutdown().await;
@@ -163,70 +123,111 @@ impl Runner {
             return Vec::new();
         }
         let end = slots::flushed_lsn(&self.context.host).await.ok();
-        let report = |running: &Running| {
-            let mut achieved = running.progress.lock();
-            let waited = achieved.waiting_since.map_or(0, |since| envelope::now() - since);
-            achieved.report.lag_seconds = u64::try_from(waited / 1_000_000).unwrap_or_default();
-            if let Some(end) = end.filter(|_| achieved.report.position > 0) {
-                achieved.report.lag_bytes = end.saturating_sub(achieved.report.position);
-            }
-            achieved.full_report()
+        let report = |running: &Running| StreamReport {
+            rules_hash: running.rules.as_ref().map_or(0, |rules| rules.hash),
+            ..running.progress.lock().measure(end)
         };
         self.streams.values().map(report).collect()
     }
 
     /// As of the last [`Runner::reports`].
     pub(super) fn lags(&self) -> Vec<Lag> {
+        use StreamState::{Failing, Paused, Refused, Streaming};
         let lag = |running: &Running| {
             let achieved = running.progress.lock();
-            let is_measured = achieved.report.position > 0
-                && matches!(
-                    achieved.report.state(),
-                    StreamState::Streaming | StreamState::Failing | StreamState::Paused
-                );
+            let report = &achieved.report;
+            let is_measured = report.position > 0 && matches!(report.state(), Streaming | Failing | Paused);
             Lag {
                 stream: running.order.stream_id.clone(),
                 tenant: running.order.tenant_id.clone(),
-                bytes: is_measured.then_some(achieved.report.lag_bytes),
-                seconds: is_measured.then_some(achieved.report.lag_seconds),
-                is_failing: matches!(
-                    achieved.report.state(),
-                    StreamState::Failing | StreamState::Refused
-                ),
+                bytes: is_measured.then_some(report.lag_bytes),
+                seconds: (is_measured || report.lag_seconds > 0).then_some(report.lag_seconds),
+                is_failing: matches!(report.state(), Failing | Refused),
             }
         };
         self.streams.values().map(lag).collect()
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.registered.is_empty()
+        self.registered.is_empty() && self.streams.is_empty()
     }
 
     pub(super) async fn has_news(&self) {
         self.context.news.notified().await;
     }
 
-    fn start(&self, order: StreamOrder, progress: Progress) -> Running {
+    /// Restarts a stream's task only if it must: that would interrupt a snapshot.
+    async fn update(&self, running: &mut Running, mut order: StreamOrder, has_same_hosts: bool) {
+        let rules = Rules::take(&mut order, running.rules.as_ref());
+        let has_same_rules = (running.rules.as_ref().zip(rules.as_ref()))
+            .is_some_and(|(old, new)| Arc::ptr_eq(old, new) || old.current == new.current);
+        let is_same = has_same_hosts
+            && has_same_rules
+            && work_of(&running.order) == work_of(&order)
+            && self.pass_secrets(running, &order);
+        let needs_check = !is_same || running.order.proposal != order.proposal;
+        if !is_same {
+            running.task.shutdown().await;
+            if running.order.generation != order.generation {
+                running.progress = Progress::default();
+            }
+        }
+        (running.order, running.rules) = (order, rules);
+        if !is_same {
+            self.start(running);
+        }
+        if needs_check {
+            running.check.shutdown().await;
+            if let Some(rules) = running.rules.clone().filter(|rules| rules.proposed.is_some()) {
+                let (order, progress) = (running.order.clone(), running.progress.clone());
+                let check = stream::check_proposal(self.context.clone(), order, rules, progress);
+                running.check.spawn(check);
+            }
+        }
+    }
+
+    /// Hands the task the order's secrets, if they are new. Returns whether it can go on with them.
+    fn pass_secrets(&self, running: &mut Running, order: &StreamOrder) -> bool {
+        let old = &running.order;
+        if old.signing_secret == order.signing_secret
+            && old.previous_signing_secret == order.previous_signing_secret
+            && old.credentials == order.credentials
+        {
+            return true;
+        }
+        let has_ended = running.task.try_join_next().is_some();
+        let mut achieved = running.progress.lock();
+        achieved.new_sink = Sink::new(order, &self.allowed_hosts).ok();
+        achieved.new_sink.is_some() && !has_ended
+    }
+
+    fn start(&self, running: &mut Running) {
+        let (order, progress) = (&running.order, &running.progress);
         {
             let mut achieved = progress.lock();
             achieved.report.stream_id.clone_from(&order.stream_id);
             achieved.report.generation = order.generation;
             achieved.report.accepted |= order.accepted || order.position > 0;
             achieved.report.position = achieved.report.position.max(order.position);
+            (achieved.new_sink, achieved.resend_error) = (None, None);
+            achieved.report.resending.clear();
+            achieved.delivered = Some(Instant::now());
         }
-        let mut task = JoinSet::new();
         if order.paused {
-            progress.set(StreamState::Paused, None);
-        } else {
-            progress.set(StreamState::Pending, None);
-            let hosts = self.allowed_hosts.clone();
-            let work = stream::run(self.context.clone(), order.clone(), hosts, progress.clone());
-            task.spawn(work.instrument(info_span!("stream", id = %order.stream_id)));
+            return progress.set(StreamState::Paused, None);
         }
-        Running {
-            order,
-            progress,
-            task,
+        progress.set(StreamState::Pending, None);
+        if let Some(rules) = running.rules.clone() {
+            let hosts = self.allowed_hosts.clone();
+            let work = stream::run(
+                self.context.clone(),
+                order.clone(),
+                rules,
+                hosts,
+                progress.clone(),
+            );
+            let span = info_span!("stream", id = %order.stream_id);
+            running.task.spawn(work.instrument(span));
         }
     }
 
@@ -250,6 +251,7 @@ impl Runner {
 
         let mut result = Ok(());
         for slot in &slots {
+            result = result.and(slots::release(host, &format!("{}{RESEND_SUFFIX}", slot.name)).await);
             result = result.and(slots::remove(host, &slot.name).await);
         }
         for tenant in &tenants {
@@ -262,12 +264,35 @@ impl Runner {
     }
 }
 
-/// Whether two orders differ only in what the task has reported itself.
-fn is_same_work(running: &StreamOrder, latest: &StreamOrder) -> bool {
-    let without_progress = |order: &StreamOrder| StreamOrder {
+impl Rules {
+    /// Moves the rules out of an order. `known` are those of the stream's last order.
+    fn take(order: &mut StreamOrder, known: Option<&Arc<Rules>>) -> Option<Arc<Rules>> {
+        if order.rules_omitted {
+            return known.filter(|known| known.hash == order.rules_hash).cloned();
+        }
+        Some(Arc::new(Rules {
+            current: StreamRules {
+                tables: std::mem::take(&mut order.tables),
+                mask: order.mask.take(),
+            },
+            earlier: std::mem::take(&mut order.earlier_rules),
+            proposed: order.proposed_rules.take(),
+            hash: order.rules_hash,
+        }))
+    }
+}
+
+/// An order without what a running task has reported itself, or can do without a restart.
+fn work_of(order: &StreamOrder) -> StreamOrder {
+    StreamOrder {
         position: 0,
         accepted: false,
+        signing_secret: String::new(),
+        previous_signing_secret: String::new(),
+        credentials: None,
+        proposal: 0,
+        rules_hash: 0,
+        rules_omitted: false,
         ..order.clone()
-    };
-    without_progress(running) == without_progress(latest)
+    }
 }

@@ -47,7 +47,12 @@ pub(super) async fn remove(host: &Instance, name: &str) -> Result<(), Error> {
         let dropped = sqlx::query(drop).bind(name).execute(host).await;
         match dropped.map_err(Error::from) {
             Err(error) if error.code() == IN_USE && Instant::now() < until => sleep(RELEASE_POLL).await,
-            dropped => return dropped.map(|_| ()),
+            dropped => {
+                if dropped?.rows_affected() > 0 {
+                    super::leftovers::note_dropped_slot(host);
+                }
+                return Ok(());
+            }
         }
     }
 }

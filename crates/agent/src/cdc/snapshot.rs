@@ -1,26 +1,28 @@
-//! Creates a stream's slot, and reads the tables as they were at the point where the slot begins.
+//! Creates a slot, and reads a stream's tables as they were at the point where the slot begins.
 //!
 //! It reads as the dump role, and with `COPY`: planning a query could run a function from a tenant's index.
 
 use std::borrow::Cow;
+use std::collections::{BTreeMap, HashMap};
 use std::convert::Infallible;
 use std::time::Duration;
 
 use futures::TryStreamExt;
 use serde_json::json;
 use sqlx::{AssertSqlSafe, PgConnection};
-use tokio::sync::mpsc;
+use tokio::sync::{SemaphorePermit, mpsc};
 use tokio::time::sleep;
 
 use super::connection::{Connection, ROW_BYTES_MAX, row_too_large};
-use super::envelope::{self, Batch, Change, Commit, RowWriter};
+use super::envelope::{self, Batch, Change, Commit, EditStage, RowWriter};
 use super::pgoutput::{Malformed, Tuple};
+use super::runner::SNAPSHOTS_MAX;
 use super::stream::Stream;
 use super::table::{self, Table};
 use super::value::SETTINGS;
-use super::{APPLICATION_NAME, Stop};
+use super::{APPLICATION_NAME, Stop, objects, slots};
 use crate::backup::dump::Server;
-use crate::backup::roles::DUMP_ROLE;
+use crate::backup::roles::{DUMP_ROLE, admit_dump};
 use crate::postgres::identifiers::{literal, quoted};
 use crate::postgres::{Error, Instance, connect};
 
@@ -28,18 +30,78 @@ const BLOCKING_POLL: Duration = Duration::from_millis(100);
 const IS_BLOCKING: &str =
     "SELECT EXISTS (SELECT FROM pg_locks WHERE NOT granted AND $1 = ANY (pg_blocking_pids(pid)))";
 
+/// The first sessions that the session `$1`, or that of the slot `$2`, waits for. A prepared transaction has the pid 0.
+const BLOCKERS: &str = "SELECT CASE pid WHEN 0 THEN 'a prepared transaction' \
+        ELSE format('session %s of role %s in database %s, whose transaction has been open for %s s', \
+            pid, usename, datname, extract(epoch FROM now() - xact_start)::bigint) END \
+    FROM unnest(pg_blocking_pids(coalesce($1, (SELECT active_pid FROM pg_replication_slots WHERE slot_name = $2)))) AS pid \
+        LEFT JOIN pg_stat_activity USING (pid) LIMIT 3";
+
 /// Small tables first, since those are the ones that applications truncate.
 const BY_SIZE: &str = "SELECT oid::bigint FROM pg_class WHERE relkind = 'r' ORDER BY relpages, oid";
 /// The snapshot shows `pg_class` as it was, and the functions as it is. A rewritten table would look empty.
 const IS_UNCHANGED: &str = "SELECT coalesce(oid = to_regclass($2) AND relfilenode = pg_relation_filenode(oid), false) \
     FROM pg_class WHERE oid = $1::oid";
 
-/// Queues the whole snapshot. Its last batch has the slot's position.
+/// Creates the stream's slot, and queues the whole snapshot. Its last batch has the slot's position.
 pub(super) async fn read(stream: &Stream, batches: mpsc::Sender<Batch>) -> Result<(), Stop> {
-    let mut exporter = Connection::open(stream.host(), stream.database()).await?;
-    let (lsn, name) = exporter.create_slot(&stream.slot).await?;
+    let (exporter, mut session, mut reader) = begin(stream, &stream.slot, false, batches).await?;
+    drop(exporter);
+    let pid = reader.pid;
+    tokio::select! {
+        read = reader.all_tables(&mut session) => read?,
+        Err(error) = give_way(stream.host(), pid) => return Err(error.into()),
+    }
+    drop(session);
+    reader.batch.edit = EditStage::Applied;
+    reader.finish().await;
+    Ok(())
+}
 
-    let options = Server::live(stream.host()).options(DUMP_ROLE, stream.database());
+/// The same for some tables, by their IDs, with a temporary slot. Returns the slot's connection and position, and the tables.
+pub(super) async fn read_again(
+    stream: &Stream,
+    slot: &str,
+    reasons: &BTreeMap<u32, String>,
+    batches: mpsc::Sender<Batch>,
+) -> Result<(Connection, u64, Vec<Table>), Error> {
+    // The session of a cancelled one may still wait for a transaction.
+    slots::release(stream.host(), slot).await?;
+    let (connection, mut session, mut reader) = begin(stream, slot, true, batches).await?;
+    let (pid, lsn) = (reader.pid, reader.lsn);
+    let tables = tokio::select! {
+        read = reader.some_tables(&mut session, reasons) => read?,
+        Err(error) = give_way(stream.host(), pid) => return Err(error),
+    };
+    drop(session);
+    reader.finish().await;
+    Ok((connection, lsn, tables))
+}
+
+/// Returns the connection that created the slot, and a session in its snapshot.
+async fn begin<'a>(
+    stream: &'a Stream,
+    slot: &str,
+    is_temporary: bool,
+    batches: mpsc::Sender<Batch>,
+) -> Result<(Connection, PgConnection, Reader<'a>), Error> {
+    let (host, progress) = (stream.host(), &stream.progress);
+    let others = || async { format!("other streams' snapshots: a server sends {SNAPSHOTS_MAX} at a time") };
+    let permit = progress
+        .waiting_for(others, stream.context.snapshots.acquire())
+        .await;
+    let mut session = host.control(stream.database()).await?;
+    admit_dump(&mut session, stream.database()).await?;
+    objects::install(&mut session, &stream.selection).await?;
+    drop(session);
+
+    let mut exporter = Connection::open(host, stream.database()).await?;
+    let writers = || blockers(host, "the server's open write transactions to end", None, slot);
+    let (lsn, name) = progress
+        .waiting_for(writers, exporter.create_slot(slot, is_temporary))
+        .await?;
+
+    let options = Server::live(host).options(DUMP_ROLE, stream.database());
     let mut session = connect(&options.application_name(APPLICATION_NAME)).await?;
     // A policy that applied after all would then raise an error, and not hide rows.
     let mut begin = format!(
@@ -50,27 +112,29 @@ pub(super) async fn read(stream: &Stream, batches: mpsc::Sender<Batch>) -> Resul
         begin += &format!("; SELECT set_config('{name}', '{value}', false)");
     }
     sqlx::raw_sql(AssertSqlSafe(begin)).execute(&mut session).await?;
-    drop(exporter);
-    let pid: i32 = sqlx::query_scalar("SELECT pg_backend_pid()")
-        .fetch_one(&mut session)
-        .await?;
-
-    let mut reader = Reader {
+    let pid = sqlx::query_scalar("SELECT pg_backend_pid()");
+    let reader = Reader {
         stream,
+        pid: pid.fetch_one(&mut session).await?,
+        lsn,
         // The first transaction can commit at the slot's own LSN.
         commit: stream.origin.commit(lsn - 1, envelope::now(), None),
         number: 0,
         batch: Batch::default(),
         batches,
+        _permit: permit.ok(),
     };
-    tokio::select! {
-        read = reader.tables(&mut session) => read?,
-        Err(error) = give_way(stream.host(), pid) => return Err(error.into()),
+    Ok((exporter, session, reader))
+}
+
+/// Adds to `what` the sessions that a session, or the creation of a slot, waits for.
+async fn blockers(host: &Instance, what: &str, pid: Option<i32>, slot: &str) -> String {
+    let query = sqlx::query_scalar(BLOCKERS).bind(pid).bind(slot);
+    let sessions: Vec<String> = query.fetch_all(host).await.unwrap_or_default();
+    match sessions.is_empty() {
+        true => what.to_owned(),
+        false => format!("{what}: {}; see `reeve tenant activity`", sessions.join(", and ")),
     }
-    drop(session);
-    reader.batch.position = lsn;
-    reader.flush().await;
-    Ok(())
 }
 
 /// Fails as soon as a migration, or anything else, waits for the snapshot's session. The application's writes would
@@ -91,53 +155,93 @@ fn begins_again(why: &str) -> Error {
 
 struct Reader<'a> {
     stream: &'a Stream,
+    /// Of the session that reads.
+    pid: i32,
+    /// Where the slot begins.
+    lsn: u64,
     commit: Commit,
     number: u64,
     batch: Batch,
     batches: mpsc::Sender<Batch>,
+    _permit: Option<SemaphorePermit<'a>>,
 }
 
 impl Reader<'_> {
-    async fn tables(&mut self, session: &mut PgConnection) -> Result<(), Error> {
+    async fn all_tables(&mut self, session: &mut PgConnection) -> Result<(), Error> {
         let stream = self.stream;
         let (order, selection) = (&stream.order, &stream.selection);
-        let mut tables = Vec::new();
-        for (table, is_published) in table::describe(session).await? {
-            // Its transaction began before the event triggers existed.
-            if is_published != table.problem.is_none() {
-                return Err(begins_again(&format!("table {} was just created", table.name)));
-            }
-            tables.extend(selection.includes(&table).then_some(table));
-        }
-        let mut readable = Vec::new();
-        for table in tables.iter().filter(|table| table.problem.is_none()) {
-            readable.push((table, RowWriter::new(table, false, selection)?));
-        }
-        let by_size: Vec<i64> = sqlx::query_scalar(BY_SIZE).fetch_all(&mut *session).await?;
-        readable.sort_by_cached_key(|(table, _)| by_size.iter().position(|id| *id == i64::from(table.id)));
+        let tables = self.describe(session).await?;
+        stream.progress.lock().not_streamed = selection.not_streamed(tables.iter());
+        let readable = self.plan(session, &tables).await?;
 
         if order.generation > 1 {
             // Every attempt sends it, under one ID.
             let gap = stream.origin.commit(0, envelope::now(), None);
             self.batch.announce(&gap, 0, "gap", &json!({"reason": order.gap}));
         }
-        self.announce(
-            "snapshot_begin",
-            &json!({"missing": selection.missing(tables.iter())}),
-        );
+        let missing = json!({"missing": selection.missing(tables.iter())});
+        self.announce("snapshot_begin", &missing).await;
         for table in &tables {
-            self.announce("table", &json!({"table": table.to_json()}));
-            if self.batch.is_full() {
-                self.flush().await;
-            }
+            self.announce("table", &json!({"table": table.to_json()})).await;
         }
         let before = self.number;
         for (table, writer) in &readable {
             self.rows(session, table, writer).await?;
         }
         let rows = self.number - before;
-        self.announce("snapshot_end", &json!({"rows": rows}));
+        // It leaves together with the position.
+        self.number += 1;
+        self.batch
+            .announce(&self.commit, self.number, "snapshot_end", &json!({"rows": rows}));
         Ok(())
+    }
+
+    async fn some_tables(
+        &mut self,
+        session: &mut PgConnection,
+        reasons: &BTreeMap<u32, String>,
+    ) -> Result<Vec<Table>, Error> {
+        let mut tables = self.describe(session).await?;
+        tables.retain(|table| table.problem.is_none() && reasons.contains_key(&table.id));
+        if tables.len() < reasons.len() {
+            return Err(begins_again("a table has changed again"));
+        }
+        for (table, writer) in self.plan(session, &tables).await? {
+            let name = json!({"schema": table.name.schema, "table": table.name.table});
+            let details = json!({"table": name, "reason": reasons[&table.id]});
+            self.announce("table_snapshot_begin", &details).await;
+            self.number += 1;
+            self.batch.discard(&self.commit, self.number, table);
+            self.rows(session, table, &writer).await?;
+        }
+        Ok(tables)
+    }
+
+    /// The stream's tables.
+    async fn describe(&self, session: &mut PgConnection) -> Result<Vec<Table>, Error> {
+        let selection = &self.stream.selection;
+        if let Some(table) = objects::unfollowed(session, selection).await?.first() {
+            return Err(begins_again(&format!("table {} was just created", table.name)));
+        }
+        let mut tables = table::describe(session).await?;
+        tables.retain(|table| selection.includes(table));
+        Ok(tables)
+    }
+
+    /// The tables that can be streamed, in the order in which they are read.
+    async fn plan<'t>(
+        &self,
+        session: &mut PgConnection,
+        tables: &'t [Table],
+    ) -> Result<Vec<(&'t Table, RowWriter)>, Error> {
+        let mut readable = Vec::new();
+        for table in tables.iter().filter(|table| table.problem.is_none()) {
+            readable.push((table, RowWriter::new(table, false, &self.stream.selection)?));
+        }
+        let by_size: Vec<i64> = sqlx::query_scalar(BY_SIZE).fetch_all(session).await?;
+        let ranks: HashMap<i64, usize> = by_size.into_iter().zip(0..).collect();
+        readable.sort_by_key(|(table, _)| ranks.get(&i64::from(table.id)));
+        Ok(readable)
     }
 
     async fn rows(
@@ -146,10 +250,13 @@ impl Reader<'_> {
         table: &Table,
         writer: &RowWriter,
     ) -> Result<(), Error> {
-        let name = format!("{}.{}", quoted(&table.name.schema), quoted(&table.name.table));
+        let (stream, pid, name) = (self.stream, self.pid, table.name.quoted());
         let lock = format!("SAVEPOINT one; LOCK TABLE ONLY {name} IN ACCESS SHARE MODE");
         let changed = || begins_again(&format!("table {} was altered or truncated", table.name));
-        let locked = sqlx::raw_sql(AssertSqlSafe(lock)).execute(&mut *session).await;
+        let what = format!("a lock on table {}", table.name);
+        let holders = || blockers(stream.host(), &what, Some(pid), "");
+        let locked = sqlx::raw_sql(AssertSqlSafe(lock)).execute(&mut *session);
+        let locked = stream.progress.waiting_for(holders, locked).await;
         locked.map_err(|error| changed().of(Error::from(error)))?;
         let check = sqlx::query_scalar(IS_UNCHANGED)
             .bind(i64::from(table.id))
@@ -204,9 +311,18 @@ impl Reader<'_> {
         self.batch.add(&self.commit, self.number, writer, change)
     }
 
-    fn announce(&mut self, event: &str, details: &serde_json::Value) {
+    async fn announce(&mut self, event: &str, details: &serde_json::Value) {
         self.number += 1;
         self.batch.announce(&self.commit, self.number, event, details);
+        if self.batch.is_full() {
+            self.flush().await;
+        }
+    }
+
+    /// Queues the last batch, which has the position.
+    async fn finish(mut self) {
+        self.batch.position = self.lsn;
+        self.flush().await;
     }
 
     async fn flush(&mut self) {

@@ -4,24 +4,26 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use reeve_proto::v1::{StreamOrder, StreamState};
+use reeve_proto::v1::{StreamOrder, StreamRules, StreamState};
+use serde_json::json;
 use sqlx::PgConnection;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::{info, warn};
 
 use super::changes::{Catalog, Changes};
-use super::connection::{Connection, Received};
+use super::connection::Connection;
 use super::continuity::{self, STREAMS_MAX};
 use super::delivery::Delivery;
-use super::envelope::{Batch, Origin};
-use super::runner::{Context, Progress};
+use super::envelope::{self, Batch, Origin};
+use super::outdated::Edit;
+use super::progress::Progress;
+use super::resend::Resender;
+use super::runner::{Context, Rules};
+use super::selection::Selection;
 use super::sink::Sink;
-use super::table::{self, Selection, Table};
-use super::{Stop, objects, pgoutput, slots, snapshot};
+use super::{RESEND_SUFFIX, Stop, objects, slots, snapshot, table};
 use crate::backoff::Backoff;
-use crate::backup::roles::admit_dump;
-use crate::mask::Masker;
 use crate::postgres::{Error, Instance};
 
 const RETRY_FIRST: Duration = Duration::from_millis(250);
@@ -29,13 +31,17 @@ const RETRY_FIRST: Duration = Duration::from_millis(250);
 const RETRY_LONGEST: Duration = Duration::from_secs(60);
 /// An attempt that lasted this long did not fail for the same reason as the one before.
 const RECOVERED_AFTER: Duration = Duration::from_secs(300);
-const RESTART_POLL: Duration = Duration::from_secs(1);
+/// While waiting for a restart, or for a database that cannot be opened.
+const POLL: Duration = Duration::from_secs(1);
 /// How often a position without events is confirmed.
 const IDLE_EVERY: Duration = Duration::from_millis(50);
 
 const IS_LOGICAL: &str = "SELECT current_setting('wal_level') = 'logical'";
 const TYPES: &str = "SELECT oid::bigint, format_type(CASE typtype WHEN 'd' THEN typbasetype ELSE oid END, NULL) \
     FROM pg_type WHERE typrelid = 0";
+/// An LSN after all that was decoded so far, which the stream will reach even if the server is idle.
+const MARK_WAL: &str = "SELECT (pg_logical_emit_message(true, 'reeve', '') - '0/0')::bigint \
+    FROM set_config('synchronous_commit', 'local', true)";
 
 /// What does not change while a stream's task runs.
 pub(super) struct Stream {
@@ -44,6 +50,8 @@ pub(super) struct Stream {
     pub slot: String,
     pub origin: Origin,
     pub selection: Selection,
+    /// What the sink's rows may follow instead, until the order's edit is applied.
+    earlier: Vec<Selection>,
     pub progress: Progress,
 }
 
@@ -51,29 +59,53 @@ pub(super) struct Stream {
 pub(super) async fn run(
     context: Arc<Context>,
     order: StreamOrder,
+    rules: Arc<Rules>,
     allowed_hosts: Vec<String>,
     progress: Progress,
 ) {
-    let masker = order
-        .mask
-        .as_ref()
-        .map(|rules| Masker::new(rules, &order.mask_key));
-    let (masker, sink) = match (masker.transpose(), Sink::new(&order, &allowed_hosts)) {
-        (Ok(masker), Ok(sink)) => (masker, sink),
-        (Err(error), _) | (_, Err(error)) => return progress.set(StreamState::Failing, Some(&error)),
+    let prepare = || {
+        let select = |rules: &StreamRules| Selection::new(rules, &order.mask_key);
+        let stream = Stream {
+            context: context.clone(),
+            order: order.clone(),
+            slot: slots::name(&order),
+            origin: Origin::new(&order),
+            selection: select(&rules.current)?,
+            earlier: rules.earlier.iter().map(select).collect::<Result<_, _>>()?,
+            progress: progress.clone(),
+        };
+        Ok::<_, Error>((stream, Sink::new(&order, &allowed_hosts)?))
     };
-    let stream = Stream {
-        context,
-        slot: slots::name(&order),
-        origin: Origin::new(&order),
-        selection: Selection {
-            names: order.tables.clone(),
-            masker,
-        },
-        order,
-        progress,
+    match prepare() {
+        Ok((stream, sink)) if order.end_reason.is_empty() => stream.run(Delivery::new(&stream, sink)).await,
+        Ok((stream, sink)) => stream.end(Delivery::new(&stream, sink)).await,
+        Err(error) => progress.set(StreamState::Failing, Some(&error)),
+    }
+}
+
+/// Reports whether the tenant's tables can be streamed with the rules of a proposed edit.
+pub(super) async fn check_proposal(
+    context: Arc<Context>,
+    order: StreamOrder,
+    rules: Arc<Rules>,
+    progress: Progress,
+) {
+    let describe = || async { table::describe(&mut context.host.control(&order.tenant_id).await?).await };
+    let tables = loop {
+        match describe().await {
+            Ok(tables) => break tables,
+            Err(error) => warn!(stream = order.stream_id, %error, "cannot check an edit's tables yet"),
+        }
+        sleep(POLL).await;
     };
-    stream.run(Delivery::new(&stream, sink)).await;
+    let checked = rules.proposed.iter().try_for_each(|proposed| {
+        let current = Selection::new(&rules.current, &order.mask_key).ok();
+        Selection::new(proposed, &order.mask_key)?.check(&tables, current.as_ref())
+    });
+    let mut achieved = progress.lock();
+    achieved.report.checked_proposal = order.proposal;
+    achieved.report.proposal_error = checked.err().map(|error| error.to_string()).unwrap_or_default();
+    context.news.notify_one();
 }
 
 impl Stream {
@@ -99,7 +131,7 @@ impl Stream {
                 }
                 Stop::AwaitingRestart => {
                     self.progress.set(StreamState::AwaitingRestart, None);
-                    sleep(RESTART_POLL).await;
+                    sleep(POLL).await;
                     continue;
                 }
                 Stop::Refused(error) => (StreamState::Refused, error),
@@ -118,13 +150,22 @@ impl Stream {
         }
     }
 
+    /// Sends the last event of a stream whose tenant is gone. Every attempt sends it under one ID.
+    async fn end(&self, mut delivery: Delivery<'_>) {
+        let (commit, mut batch) = (self.origin.commit(0, envelope::now(), None), Batch::default());
+        batch.announce(&commit, 0, "end", &json!({"reason": self.order.end_reason}));
+        delivery.store_whenever(&batch.into_payload()).await;
+        self.progress.lock().report.ended = true;
+        self.context.news.notify_one();
+    }
+
     /// `has_begun`: this task has begun a snapshot in this generation.
     async fn attempt(&self, delivery: &mut Delivery<'_>, has_begun: &mut bool) -> Result<Infallible, Stop> {
         let host = self.host();
         let is_accepted = self.progress.lock().report.accepted;
         if !is_accepted {
-            let tables = describe(&mut host.control(self.database()).await?).await?;
-            self.selection.check(&tables).map_err(Stop::Refused)?;
+            let tables = table::describe(&mut host.control(self.database()).await?).await?;
+            self.selection.check(&tables, None).map_err(Stop::Refused)?;
             self.progress.lock().report.accepted = true;
         }
         let is_logical: bool = sqlx::query_scalar(IS_LOGICAL).fetch_one(host).await?;
@@ -144,19 +185,11 @@ impl Stream {
     async fn send_snapshot(&self, delivery: &mut Delivery<'_>) -> Result<(), Stop> {
         let host = self.host();
         self.progress.set(StreamState::Snapshot, None);
-        let _permit = self.context.snapshots.acquire().await;
         slots::remove(host, &self.slot).await?;
         if slots::list(host).await?.len() >= STREAMS_MAX {
             let why = format!("the server has {STREAMS_MAX} streams already; remove one");
             return Err(Error::retry("STREAMS", why).into());
         }
-        let mut session = host.control(self.database()).await?;
-        admit_dump(&mut session, self.database()).await?;
-        objects::install(&mut session).await?;
-        let tables = describe(&mut session).await?;
-        drop(session);
-        self.progress.lock().not_streamed = self.selection.not_streamed(tables.iter());
-
         let (batches, queue) = mpsc::channel(1);
         delivery.pump(queue, snapshot::read(self, batches)).await?;
         self.context.news.notify_one();
@@ -167,12 +200,15 @@ impl Stream {
         let (host, position) = (self.host(), self.progress.position());
         // An earlier session may linger.
         slots::release(host, &self.slot).await?;
+        slots::release(host, &format!("{}{RESEND_SUFFIX}", self.slot)).await?;
         let mut session = host.control(self.database()).await?;
         if let Some(why) = continuity::gap(&mut session, &self.slot, self.database(), position).await? {
             return Err(Stop::Gap(why.to_owned()));
         }
-        let tables = describe(&mut session).await?;
+        objects::install(&mut session, &self.selection).await?;
+        let tables = table::describe(&mut session).await?;
         let types: Vec<(i64, String)> = sqlx::query_as(TYPES).fetch_all(&mut session).await?;
+        let edit = self.pending_edit(&mut session).await?;
         drop(session);
         let catalog = Catalog {
             tables: tables.into_iter().map(|table| (table.id, table)).collect(),
@@ -187,59 +223,77 @@ impl Stream {
         self.progress.lock().report.position = position;
 
         let mut connection = Connection::open(host, self.database()).await?;
+        connection.enable_failover(&self.slot).await?;
         connection.start(&self.slot, position).await?;
-        let mut changes = Changes::new(&self.origin, &self.selection, catalog, delivery.last_stored());
+        let mut changes = Changes::new(
+            &self.origin,
+            &self.selection,
+            catalog,
+            delivery.last_stored(),
+            edit,
+        );
         changes.keepalive(position);
         let (batches, queue) = mpsc::channel(1);
         let stored = delivery.watch_position();
         let read = async move {
-            let Err(stop) = decode(&mut connection, &mut changes, &batches, stored, &self.progress).await;
+            let Err(stop) = self.decode(&mut connection, &mut changes, &batches, stored).await;
             drop(connection);
             // What came before the error is sent.
-            let _ = batches.send(changes.batch).await;
+            let _ = batches.send(changes.take_batch()).await;
             Err::<Infallible, Stop>(stop)
         };
         delivery.pump(queue, read).await
     }
-}
 
-async fn describe(session: &mut PgConnection) -> Result<Vec<Table>, Error> {
-    let tables = table::describe(session).await?;
-    Ok(tables.into_iter().map(|(table, _)| table).collect())
-}
-
-/// Fills a batch while the sink is busy, and stops reading when it is full. PostgreSQL then waits.
-async fn decode(
-    connection: &mut Connection,
-    changes: &mut Changes<'_>,
-    batches: &mpsc::Sender<Batch>,
-    mut stored: watch::Receiver<u64>,
-    progress: &Progress,
-) -> Result<Infallible, Stop> {
-    let mut idle_due = Instant::now();
-    loop {
-        while !changes.batch.is_full() {
-            match connection.buffered()? {
-                Some(Received::Data(bytes)) => changes.apply(pgoutput::decode(&bytes)?)?,
-                Some(Received::Keepalive(lsn)) => changes.keepalive(lsn),
-                None => break,
-            }
+    /// Call after reading the catalog, which is then exact at the edit's LSN.
+    async fn pending_edit(&self, session: &mut PgConnection) -> Result<Option<Edit<'_>>, Error> {
+        let (applied, announced) = {
+            let achieved = self.progress.lock();
+            (achieved.report.applied_edit, achieved.announced_edit)
+        };
+        if self.earlier.is_empty() || applied >= self.order.edit {
+            return Ok(None);
         }
-        progress.lock().not_streamed.clone_from(&changes.not_streamed);
-        let has_position = changes.batch.position > 0;
-        let is_due = !changes.batch.events.is_empty() || (has_position && Instant::now() >= idle_due);
-        tokio::select! {
-            biased;
-            Ok(()) = stored.changed() => {
-                let position = *stored.borrow_and_update();
-                connection.confirm(position).await?;
+        let lsn: i64 = sqlx::query_scalar(MARK_WAL).fetch_one(session).await?;
+        Ok(Some(Edit {
+            earlier: &self.earlier,
+            lsn: lsn.unsigned_abs(),
+            is_announced: announced >= self.order.edit,
+        }))
+    }
+
+    /// Fills a batch while the sink is busy, and stops reading when it is full. PostgreSQL then waits.
+    async fn decode(
+        &self,
+        connection: &mut Connection,
+        changes: &mut Changes<'_>,
+        batches: &mpsc::Sender<Batch>,
+        mut stored: watch::Receiver<u64>,
+    ) -> Result<Infallible, Stop> {
+        let (mut idle_due, mut resender) = (Instant::now(), Resender::new(self));
+        loop {
+            changes.read(connection)?;
+            resender.steer(changes);
+            if let Some((not_streamed, resending)) = changes.take_table_news() {
+                let mut achieved = self.progress.lock();
+                (achieved.not_streamed, achieved.report.resending) = (not_streamed, resending);
             }
-            Ok(place) = batches.reserve(), if is_due => {
-                place.send(std::mem::take(&mut changes.batch));
-                idle_due = Instant::now() + IDLE_EVERY;
+            let has_position = changes.has_position();
+            let is_due = changes.has_events() || (has_position && Instant::now() >= idle_due);
+            tokio::select! {
+                biased;
+                Ok(()) = stored.changed() => {
+                    let position = *stored.borrow_and_update();
+                    connection.confirm(position).await?;
+                }
+                Ok(place) = batches.reserve(), if is_due => {
+                    place.send(changes.take_batch());
+                    idle_due = Instant::now() + IDLE_EVERY;
+                }
+                () = sleep_until(idle_due), if has_position && !is_due => {}
+                news = resender.next(changes.outdated.wants_piece()) => resender.take(news, changes)?,
+                read = connection.read(), if changes.wants_more() => read?,
             }
-            () = sleep_until(idle_due), if has_position && !is_due => {}
-            read = connection.read(), if !changes.batch.is_full() => read?,
         }
     }
 }

@@ -1,16 +1,15 @@
-//! Describes tables, selects those of a stream, and decides what a migration means for it.
+//! Describes tables, and decides whether a schema change makes a consumer's rows wrong.
 
 use serde::Deserialize;
 use serde_json::{Value, json};
 use sqlx::{AssertSqlSafe, PgConnection};
 
-use super::objects::TABLES;
 use super::pgoutput::Malformed;
-use crate::mask::{self, Masker, TableMasker};
 use crate::postgres::Error;
+use crate::postgres::identifiers::quoted;
 
-/// How many tables an error names.
-const NAMED_MAX: usize = 5;
+/// The query that describes each table.
+pub(super) const TABLES: &str = include_str!("tables.sql");
 
 /// A table as `tables.sql` describes it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -61,33 +60,29 @@ pub(super) struct SchemaChange {
     pub is_empty: bool,
 }
 
-/// What a schema change means for a stream.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Effect {
-    None,
-    /// An event says it, and the consumer's rows stay right.
-    Announce,
-    /// Only a new snapshot can correct the consumer's rows.
-    Gap(String),
+/// The tables that hold rows, by ID.
+pub(super) async fn describe(session: &mut PgConnection) -> Result<Vec<Table>, Error> {
+    describe_where(session, "true").await
 }
 
-/// Which tables a stream sends, and how it masks them.
-#[derive(Default)]
-pub(super) struct Selection {
-    /// As `schema.table`. Empty: all.
-    pub names: Vec<String>,
-    pub masker: Option<Masker>,
+/// Those for which a condition on the row `described` of `tables.sql` holds.
+pub(super) async fn describe_where(session: &mut PgConnection, condition: &str) -> Result<Vec<Table>, Error> {
+    // Without the offset, PostgreSQL would build a description again for each mention of it.
+    let query = format!(
+        "SELECT description::text FROM ({TABLES} OFFSET 0) AS described WHERE has_rows AND {condition} ORDER BY id"
+    );
+    let rows: Vec<String> = sqlx::query_scalar(AssertSqlSafe(query))
+        .fetch_all(session)
+        .await?;
+    let parse = |text: &String| serde_json::from_str(text).map_err(|_| Malformed.into());
+    rows.iter().map(parse).collect()
 }
 
-/// Each table, with whether its updates and deletes are published.
-pub(super) async fn describe(session: &mut PgConnection) -> Result<Vec<(Table, bool)>, Error> {
-    let query = format!("SELECT description::text, is_published FROM ({TABLES}) AS described ORDER BY id");
-    let rows: Vec<(String, bool)> = sqlx::query_as(AssertSqlSafe(query)).fetch_all(session).await?;
-    let mut tables = Vec::new();
-    for (text, is_published) in rows {
-        tables.push((serde_json::from_str(&text).map_err(|_| Malformed)?, is_published));
+impl Name {
+    /// For SQL.
+    pub(super) fn quoted(&self) -> String {
+        format!("{}.{}", quoted(&self.schema), quoted(&self.table))
     }
-    Ok(tables)
 }
 
 impl std::fmt::Display for Name {
@@ -112,136 +107,50 @@ impl Table {
         })
     }
 
-    fn is_named(&self, name: &str) -> bool {
-        let mut names = self.partition_of.iter().chain(&self.inherits).chain([&self.name]);
-        names.any(|own| own.to_string() == name)
+    /// The names that select it.
+    pub(super) fn names(&self) -> impl Iterator<Item = String> {
+        let names = self.partition_of.iter().chain(&self.inherits).chain([&self.name]);
+        names.map(Name::to_string)
     }
 
     /// The name that masking rules know it by.
-    fn root(&self) -> &Name {
+    pub(super) fn root(&self) -> &Name {
         self.partition_of.as_ref().unwrap_or(&self.name)
     }
 }
 
-impl Selection {
-    /// A table with a problem is included: the consumer must learn that it is not streamed.
-    pub(super) fn includes(&self, table: &Table) -> bool {
-        let root = table.root();
-        let without_columns = |masker: &Masker| masker.table(&root.schema, &root.table, &[]).ok();
-        let masker = self.masker.as_ref().and_then(without_columns);
-        (self.names.is_empty() || self.names.iter().any(|name| table.is_named(name)))
-            && !masker.is_some_and(|masker| masker.is_left_empty())
-    }
-
-    pub(super) fn masker(&self, table: &Table) -> Result<Option<TableMasker>, Error> {
-        let Some(masker) = &self.masker else {
-            return Ok(None);
-        };
-        let column = |column: &Column| mask::Column {
-            name: column.name.clone(),
-            type_name: column.type_name.clone(),
-        };
-        let (root, columns): (_, Vec<_>) = (table.root(), table.columns.iter().map(column).collect());
-        let unfit = |why: String| {
-            let why = format!("the masking rules do not fit: {why}; create the stream with rules that do");
-            Error::permanent("MASK_RULES", why)
-        };
-        let masker = masker.table(&root.schema, &root.table, &columns);
-        let masker = masker.map_err(|problems| unfit(problems.to_string()))?;
-        // A delete has only the key's values.
-        let is_key = |position: usize| table.key.contains(&columns[position].name);
-        let needs_more = |position: &usize| masker.subject_of(*position).is_some_and(|by| !is_key(by));
-        match (0..columns.len())
-            .filter(|position| is_key(*position))
-            .find(needs_more)
-        {
-            Some(position) => Err(unfit(format!(
-                "{root}.{} is in the key, and is shifted by a column that is not",
-                columns[position].name
-            ))),
-            None => Ok(Some(masker)),
-        }
-    }
-
-    /// The names that match no table.
-    pub(super) fn missing<'t>(&self, tables: impl Iterator<Item = &'t Table> + Clone) -> Vec<&str> {
-        let names = self.names.iter().map(String::as_str);
-        names
-            .filter(|name| !tables.clone().any(|table| table.is_named(name)))
-            .collect()
-    }
-
-    /// The first few tables that were asked for and cannot be sent, each with the reason.
-    pub(super) fn not_streamed<'t>(&self, tables: impl Iterator<Item = &'t Table> + Clone) -> Option<String> {
-        let missing = self.missing(tables.clone()).into_iter();
-        let mut problems: Vec<String> = missing
-            .map(|name| format!("{name} (there is no such table)"))
-            .collect();
-        for table in tables.filter(|table| table.problem.is_some() && self.includes(table)) {
-            problems.extend(table.problem.iter().map(|why| format!("{} ({why})", table.name)));
-        }
-        problems.sort();
-        if problems.len() > NAMED_MAX {
-            let more = problems.split_off(NAMED_MAX).len();
-            problems.push(format!("and {more} more"));
-        }
-        (!problems.is_empty()).then(|| problems.join(", "))
-    }
-
-    /// Whether a new stream can send all that it was asked for.
-    pub(super) fn check(&self, tables: &[Table]) -> Result<(), Error> {
-        let Some(problems) = self.not_streamed(tables.iter()) else {
-            let mut included = tables.iter().filter(|table| self.includes(table));
-            return included.try_for_each(|table| self.masker(table).map(drop));
-        };
-        let why = format!(
-            "cannot stream {problems}; a table must be logged and have a primary key or REPLICA IDENTITY FULL: \
-             alter it in a migration, or name the others with --tables"
-        );
-        Err(Error::permanent("TABLES", why))
-    }
-
-    pub(super) fn effect(&self, change: &SchemaChange) -> Effect {
-        let before = change.before.as_ref().filter(|table| self.includes(table));
-        let after = change.after.as_ref().filter(|table| self.includes(table));
-        let Some(table) = before.or(after) else {
-            return Effect::None;
-        };
-        let is_streamed = |table: &&Table| table.problem.is_none();
-        let what = match (before.filter(is_streamed), after.filter(is_streamed)) {
+impl SchemaChange {
+    /// How the consumer's rows have become wrong, if they have. `before` and `after` are set if the table's rows are
+    /// streamed then.
+    pub(super) fn harm(&self, before: Option<&Table>, after: Option<&Table>) -> Option<&'static str> {
+        match (before, after) {
             (None, None) => None,
-            _ if change.after.is_none() || change.is_empty => None,
-            (None, Some(_)) => Some("joined the stream with rows"),
-            (Some(_), None) => Some("can no longer be streamed"),
+            (Some(_), None) => self.after.as_ref().map(|_| "it can no longer be streamed"),
+            _ if self.is_empty => None,
+            (None, Some(_)) => Some("it joined the stream with rows"),
             (Some(before), Some(after)) => {
-                difference(before, after).or(change.is_rewritten.then_some("was rewritten"))
+                difference(before, after).or(self.is_rewritten.then_some("it was rewritten"))
             }
-        };
-        match what {
-            Some(what) => Effect::Gap(format!("table {} {what}", table.name)),
-            None if before.map(Table::to_json) == after.map(Table::to_json) => Effect::None,
-            None => Effect::Announce,
         }
     }
 }
 
-/// How the consumer's rows have become wrong, if they have.
 fn difference(before: &Table, after: &Table) -> Option<&'static str> {
     if before.name != after.name || before.partition_of != after.partition_of {
-        return Some("was renamed, attached or detached");
+        return Some("it was renamed, attached or detached");
     }
     if before.key != after.key {
-        return Some("has another key");
+        return Some("it has another key");
     }
     after.columns.iter().find_map(
         |new| match before.columns.iter().find(|old| old.number == new.number) {
-            Some(old) if old.name != new.name => Some("has a renamed column"),
-            Some(old) if old.type_id != new.type_id => Some("has a column of another type"),
+            Some(old) if old.name != new.name => Some("it has a renamed column"),
+            Some(old) if old.type_id != new.type_id => Some("it has a column of another type"),
             Some(_) => None,
             None if new.is_filled || before.generated.contains(&new.name) => {
-                Some("has a new column with values")
+                Some("it has a new column with values")
             }
-            None if before.columns.iter().any(|old| old.name == new.name) => Some("has a replaced column"),
+            None if before.columns.iter().any(|old| old.name == new.name) => Some("it has a replaced column"),
             None => None,
         },
     )
@@ -273,20 +182,17 @@ mod tests {
     }
 
     #[test]
-    fn only_a_change_that_leaves_the_consumers_rows_wrong_is_a_gap() {
+    fn only_a_change_that_leaves_the_consumers_rows_wrong_is_harmful() {
         type Edit = fn(&mut SchemaChange, &mut Table);
         let cases: [(Edit, &str); 14] = [
             (|_, _| (), "None"),
-            (|_, table| table.columns.push(column(3, "new")), "Announce"),
-            (|_, table| table.columns.truncate(1), "Announce"),
-            (
-                |_, table| table.columns[1].type_name = "longer".into(),
-                "Announce",
-            ),
+            (|_, table| table.columns.push(column(3, "new")), "None"),
+            (|_, table| table.columns.truncate(1), "None"),
+            (|_, table| table.columns[1].type_name = "longer".into(), "None"),
             (|change, _| change.before = None, "joined the stream"),
             (
                 |change, _| (change.before, change.is_empty) = (None, true),
-                "Announce",
+                "None",
             ),
             (|change, _| change.is_rewritten = true, "was rewritten"),
             (|_, table| table.problem = Some("no key".into()), "no longer"),
@@ -297,32 +203,15 @@ mod tests {
             (|_, table| table.columns[1].number = 3, "replaced column"),
             (|_, table| table.columns.push(column(3, "total")), "with values"),
         ];
-        let others = Selection {
-            names: vec!["public.other".into()],
-            masker: None,
-        };
         for (edit, expected) in cases {
             let (mut change, mut after) = (SchemaChange::default(), visits());
             change.before.replace(visits());
             edit(&mut change, &mut after);
             change.after = Some(after);
-            let effect = format!("{:?}", Selection::default().effect(&change));
-            assert!(effect.contains(expected), "{effect} is not {expected}");
-            assert_eq!(others.effect(&change), Effect::None);
+            let after = change.after.as_ref().filter(|table| table.problem.is_none());
+            let harm = format!("{:?}", change.harm(change.before.as_ref(), after));
+            assert!(harm.contains(expected), "{harm} is not {expected}");
+            assert_eq!(change.harm(None, None), None);
         }
-    }
-
-    #[test]
-    fn a_refusal_names_the_first_few_tables() {
-        let selection = Selection {
-            names: (1..=7).map(|number| format!("public.t{number}")).collect(),
-            masker: None,
-        };
-        let error = selection.check(&[visits()]).unwrap_err().to_string();
-        assert!(
-            error.contains("public.t5 (there is no such table), and 2 more;"),
-            "{error}"
-        );
-        assert_eq!(Selection::default().check(&[visits()]), Ok(()));
     }
 }

@@ -76,6 +76,16 @@ impl Masker {
         })
     }
 
+    /// Whether each column of `schema.table` that both have a rule for has the same one.
+    pub fn agrees_with(&self, other: &Masker, table: &str) -> bool {
+        match (self.rules.tables.get(table), other.rules.tables.get(table)) {
+            (Some(TableRule::Columns(own)), Some(TableRule::Columns(others))) => own
+                .iter()
+                .all(|(column, rule)| others.get(column).is_none_or(|other| other == rule)),
+            (own, others) => own == others || own.is_none() || others.is_none(),
+        }
+    }
+
     /// For a partition, name its partitioned table. Rules for columns that are not given are ignored.
     pub fn table(&self, schema: &str, name: &str, columns: &[Column]) -> Result<TableMasker, Problems> {
         let table = format!("{schema}.{name}");

@@ -5,6 +5,7 @@
 //! tenants' allowlists ─► pg_hba.conf: written, checked, reloaded, then in effect or rolled back
 //! ```
 
+pub(crate) mod agent_schema;
 pub mod config;
 mod error;
 pub(crate) mod expiring;

@@ -25,7 +25,8 @@ const ADD_TRIGGERS: [&str; 3] = [
      RAISE read_only_sql_transaction USING MESSAGE = 'the database is read-only while it moves to another server'; END $$",
     "DO $$ DECLARE one regclass; BEGIN \
      FOR one IN SELECT oid FROM pg_class WHERE relkind IN ('r', 'p') AND relpersistence <> 't' AND oid >= 16384 \
-     AND relnamespace <> 'pg_catalog'::regnamespace LOOP \
+     AND relnamespace NOT IN (SELECT oid FROM pg_namespace \
+     WHERE nspname IN ('pg_catalog', '_reeve_agent') AND nspowner = current_user::regrole) LOOP \
      EXECUTE format('CREATE TRIGGER reeve_refuse_write BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON %s \
      FOR EACH STATEMENT EXECUTE FUNCTION pg_catalog.reeve_refuse_write()', one); END LOOP; END $$",
     "UPDATE pg_trigger SET tgisinternal = true WHERE tgfoid = 'pg_catalog.reeve_refuse_write'::regproc",
@@ -39,7 +40,7 @@ const UNLISTED_RELATIONS: &str = "SELECT oid::regclass::text FROM pg_class \
     ORDER BY 1 LIMIT 10";
 /// A login may create nothing itself, so it needs a function that runs as its owner.
 const HAS_DEFINER_FUNCTIONS: &str = "SELECT EXISTS (SELECT FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace \
-    WHERE prosecdef AND nspname NOT IN ('pg_catalog', '_reeve'))";
+    WHERE prosecdef AND nspname NOT IN ('pg_catalog', '_reeve') AND prorettype <> 'event_trigger'::regtype)";
 const DROP_TRIGGERS: &str = "DROP FUNCTION IF EXISTS pg_catalog.reeve_refuse_write() CASCADE";
 
 const ADD_GUARDS: &str = include_str!("freeze.sql");

@@ -13,7 +13,7 @@ ALTER FUNCTION pg_catalog.reeve_refuse_growth() OWNER TO ctl_owner;
 
 DO $$ DECLARE one regclass; BEGIN
     FOR one IN SELECT c.oid FROM pg_class c WHERE c.relkind IN ('r', 'p', 'v') AND c.relpersistence <> 't' AND c.oid >= 16384
-        AND c.relnamespace <> 'pg_catalog'::regnamespace
+        AND c.relnamespace NOT IN (SELECT oid FROM pg_namespace WHERE nspname IN ('pg_catalog', '_reeve_agent') AND nspowner = current_user::regrole)
         AND NOT EXISTS (SELECT FROM pg_trigger t WHERE t.tgrelid = c.oid AND t.tgfoid = 'pg_catalog.reeve_refuse_growth'::regproc)
     LOOP
         EXECUTE format('CREATE TRIGGER reeve_refuse_growth BEFORE INSERT OR UPDATE ON %s

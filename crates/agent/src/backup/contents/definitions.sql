@@ -9,7 +9,7 @@ WITH members AS (
     SELECT classid, objid FROM pg_depend WHERE deptype = 'e'
 ), schemas AS (
     SELECT tableoid, oid, nspname FROM pg_namespace
-    WHERE nspname NOT IN ('information_schema', '_reeve') AND NOT starts_with(nspname, 'pg_')
+    WHERE nspname NOT IN ('information_schema', '_reeve', '_reeve_agent') AND NOT starts_with(nspname, 'pg_')
 ), group_roles AS (
     SELECT oid FROM pg_roles WHERE rolname = left(current_database(), 14)
 ), relations AS (

@@ -2,17 +2,21 @@
 
 use std::collections::BTreeMap;
 
+use crate::cdc::RESEND_SUFFIX;
 use crate::cdc::continuity::PREFIX;
 use crate::postgres::Instance;
 
 /// What the check reports of the objects that a tenant's streams share. Only a superuser can create these: the subject of
-/// a tenant's publication goes on after its name, and that of its function has a schema.
-const OBJECTS: [&str; 6] = [
+/// a tenant's publication goes on after its name, and its function runs as another role.
+const OBJECTS: [&str; 8] = [
     "publication reeve_cdc_inserts",
     "publication reeve_cdc_updates",
     "event trigger reeve_cdc_start",
     "event trigger reeve_cdc_end",
     "event trigger reeve_cdc_rewrite",
+    "event trigger reeve_cdc_drop",
+    "function _reeve_agent.cdc_follow_ddl() runs as ctl_agent",
+    // Of release 0.2, until a stream starts again.
     "function reeve_cdc_follow_ddl() runs as ctl_agent",
 ];
 
@@ -23,7 +27,7 @@ impl Registered {
     /// Call before reading the catalogs.
     pub(super) fn now(host: &Instance) -> Registered {
         let known = host.streams().registered.lock().clone();
-        Registered(known.or_else(|| (!host.wants_logical_wal()).then(BTreeMap::new)))
+        Registered(known.or_else(|| (!host.has_streams()).then(BTreeMap::new)))
     }
 
     /// Call afterwards, so that a stream that was created or removed meanwhile is no finding.
@@ -37,7 +41,10 @@ impl Registered {
         let slot = subject.strip_prefix("replication slot ");
         let slot = slot.and_then(|rest| rest.split_once(": in database "));
         slot.is_some_and(|(name, database)| match &self.0 {
-            Some(streams) => streams.get(name).is_some_and(|own| own == database),
+            Some(streams) => {
+                let name = name.strip_suffix(RESEND_SUFFIX).unwrap_or(name);
+                streams.get(name).is_some_and(|own| own == database)
+            }
             None => name.starts_with(PREFIX),
         })
     }
@@ -59,6 +66,7 @@ mod tests {
         // Whether it is accepted with the registry's list, and before that has arrived.
         for (subject, database, expected) in [
             ("replication slot reeve_cdc_a: in database t_1", "", [true, true]),
+            ("replication slot reeve_cdc_a_resend: in database t_1", "", [true, true]),
             ("replication slot reeve_cdc_a: in database t_2", "", [false, true]),
             ("replication slot reeve_cdc_b: in database t_1", "", [false, true]),
             ("replication slot reeve_cdc_a: physical", "", [false, false]),

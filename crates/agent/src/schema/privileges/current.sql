@@ -1,7 +1,7 @@
 -- For each object, the statements that give its namesake in another database the privileges that it has here.
 WITH schemas AS (
     SELECT tableoid, oid, nspname, nspowner, nspacl FROM pg_namespace
-    WHERE nspname NOT IN ('information_schema', '_reeve') AND NOT starts_with(nspname, 'pg_')
+    WHERE nspname NOT IN ('information_schema', '_reeve', '_reeve_agent') AND NOT starts_with(nspname, 'pg_')
 ), objects (class, id, target, owner, acl) AS (
     SELECT tableoid, oid, format('SCHEMA %I', nspname), NULL::oid, nspacl FROM schemas
     UNION ALL

@@ -1,6 +1,6 @@
 WITH schemas AS (
     SELECT oid, nspname, nspowner FROM pg_namespace
-    WHERE nspname NOT IN ('information_schema', '_reeve') AND NOT starts_with(nspname, 'pg_')
+    WHERE nspname NOT IN ('information_schema', '_reeve', '_reeve_agent') AND NOT starts_with(nspname, 'pg_')
 ), missing (class, id, target, privilege, owner) AS (
     SELECT 'pg_namespace'::regclass, s.oid, format('SCHEMA %I', s.nspname), 'USAGE', s.nspowner
     FROM schemas s

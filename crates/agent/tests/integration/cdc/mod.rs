@@ -2,7 +2,9 @@
 
 mod delivery;
 mod nats;
+mod resend;
 mod schema;
+mod sinks;
 
 use std::time::Duration;
 
@@ -11,7 +13,7 @@ use reeve_agent::cdc::continuity::Continuity;
 use reeve_agent::postgres::Instance;
 use reeve_agent::replication::Status;
 use reeve_local::consumer::{Consumer, Replica};
-use reeve_proto::v1::{StreamOrder, StreamReport, StreamState, SyncStreamsResponse};
+use reeve_proto::v1::{MaskRules, StreamOrder, StreamReport, StreamRules, StreamState, SyncStreamsResponse};
 use serde_json::Value;
 use sqlx::{AssertSqlSafe, PgConnection};
 use tokio::sync::watch;
@@ -105,6 +107,9 @@ impl Rig {
         } else if self.order.position == 0 && report.position > 0 {
             (self.order.position, self.order.accepted) = (report.position, true);
         }
+        if report.applied_edit == self.order.edit && !self.order.earlier_rules.is_empty() {
+            (self.order.position, self.order.earlier_rules) = (report.position, Vec::new());
+        }
         let response = SyncStreamsResponse {
             streams: self.is_ordered.then(|| self.order.clone()).into_iter().collect(),
             allowed_hosts: vec!["loopback".into()],
@@ -135,8 +140,8 @@ impl Rig {
     /// Waits until the sink has all that is committed now.
     async fn catch_up(&mut self) {
         let end = self.end_of_wal().await;
-        let is_there = |_: &Rig, report: &StreamReport| {
-            report.state() == StreamState::Streaming && report.position >= end
+        let is_there = |rig: &Rig, report: &StreamReport| {
+            report.state() == StreamState::Streaming && report.position >= end && report.applied_edit == rig.order.edit
         };
         self.until("the stream to catch up", is_there).await;
     }
@@ -156,11 +161,11 @@ impl Rig {
     /// Only for columns whose JSON is PostgreSQL's. Columns named `derived` are generated.
     async fn compare(&self, replica: &Replica, what: &str) {
         assert!(
-            replica.is_complete && replica.errors.is_empty(),
+            replica.is_complete && replica.outdated.is_empty() && replica.errors.is_empty(),
             "{what}: {:?}",
             replica.errors.first()
         );
-        let mut session = self.bench.host.control(&self.order.tenant_id).await.unwrap();
+        let mut session = self.connect().await;
         for table in replica.tables() {
             let query = format!("SELECT (to_jsonb(t) - 'derived')::text FROM ONLY {table} t");
             let rows: Vec<String> = sqlx::query_scalar(AssertSqlSafe(query))
@@ -180,6 +185,21 @@ impl Rig {
                 "{what}: {table}"
             );
         }
+    }
+
+    /// Changes the tables and the masking rules, as the registry does once an edit is checked.
+    fn edit(&mut self, tables: &[&str], mask: Option<MaskRules>) {
+        let tables = tables.iter().map(|table| format!("public.{table}")).collect();
+        self.order.earlier_rules.push(StreamRules {
+            tables: std::mem::replace(&mut self.order.tables, tables),
+            mask: std::mem::replace(&mut self.order.mask, mask),
+        });
+        self.order.edit += 1;
+    }
+
+    /// Another session in the tenant's database, as the superuser.
+    async fn connect(&self) -> PgConnection {
+        self.bench.host.control(&self.order.tenant_id).await.unwrap()
     }
 
     /// As after a crash of the agent.

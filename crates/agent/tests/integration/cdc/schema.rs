@@ -32,8 +32,8 @@ async fn migrations_and_writes_never_fail_and_the_consumer_follows_them() {
     let replica = rig.converge("the snapshot").await;
     assert_eq!(replica.tables(), ["public.log", "public.visits"]);
 
-    // Each with the gap that it causes, and how many tables are streamed afterwards.
-    for (sql, gap, tables) in [
+    // Each with why it makes the consumer's rows wrong, and how many tables are streamed afterwards.
+    for (sql, harm, tables) in [
         (
             "UPDATE visits SET note = 'b'; INSERT INTO _reeve.own VALUES (1); UPDATE _reeve.own SET id = 2",
             "",
@@ -116,17 +116,34 @@ async fn migrations_and_writes_never_fail_and_the_consumer_follows_them() {
             "",
             3,
         ),
+        ("ALTER TABLE labs ADD ward int DEFAULT 3", "new column with values", 3),
+        ("ALTER TABLE labs DETACH PARTITION high", "attached or detached", 3),
+        ("ALTER TABLE labs ATTACH PARTITION high DEFAULT", "attached or detached", 3),
         ("DROP TABLE high", "", 2),
+        ("DROP TYPE mood CASCADE; UPDATE stays SET fee = 3", "", 2),
+        (
+            "CREATE SCHEMA pharmacy; CREATE DOMAIN pharmacy.code AS int; INSERT INTO labs VALUES (7);
+             CREATE TABLE pharmacy.drugs (id pharmacy.code PRIMARY KEY, dose int); INSERT INTO pharmacy.drugs VALUES (1, 1)",
+            "",
+            3,
+        ),
+        ("ALTER SCHEMA pharmacy RENAME TO chemist; UPDATE chemist.drugs SET dose = 2", "was renamed", 3),
+        ("DROP DOMAIN chemist.code CASCADE; UPDATE chemist.drugs SET dose = 3", "can no longer be streamed", 2),
+        (
+            "CREATE TABLE lines (no int PRIMARY KEY DEFERRABLE, item text); ALTER TABLE lines REPLICA IDENTITY FULL;
+             INSERT INTO lines VALUES (1, 'bed'), (2, 'bed'), (3, 'drug'); UPDATE lines SET no = no + 1",
+            "",
+            3,
+        ),
+        ("DROP TABLE lines; DROP SCHEMA chemist CASCADE", "", 2),
     ] {
-        let before = rig.order.generation;
+        let before = rig.replica().events.len();
         rig.sql(sql).await;
         let replica = rig.converge(sql).await;
-        let gaps = replica.announced("gap");
-        let reason = gaps
-            .get(before as usize - 1)
-            .map_or("", |gap| gap["reason"].as_str().unwrap());
+        let reason = replica.events[before..].iter().find_map(|event| event["reason"].as_str());
+        let reason = reason.unwrap_or_default();
         assert!(
-            reason.contains(gap) && reason.is_empty() == gap.is_empty(),
+            reason.contains(harm) && reason.is_empty() == harm.is_empty(),
             "{sql}: {reason}"
         );
         assert_eq!(replica.tables().len(), tables, "{sql}: {:?}", replica.tables());
@@ -153,7 +170,7 @@ async fn migrations_and_writes_never_fail_and_the_consumer_follows_them() {
     .await;
     rig.order.paused = false;
     let later = rig.converge("after the pause").await;
-    assert_eq!(later.announced("gap").len(), replica.announced("gap").len());
+    assert_eq!(later.announced("snapshot_begin").len(), 1);
     assert!(later.events.iter().any(|event| event["after"]["fee"] == 2));
 
     rig.is_ordered = false;

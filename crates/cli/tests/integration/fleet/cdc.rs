@@ -52,30 +52,13 @@ async fn a_stream_sends_rows_for_as_long_as_it_may() -> Result<()> {
         )?;
     }
     app.expect("cdc ls", 0, &["no streams"])?;
-    let postgres = fleet.postgres(GROUP)?;
-    let pending = postgres.ask(
-        "postgres",
-        "SELECT count(*) FROM pg_settings WHERE pending_restart",
-    );
-    ensure!(pending.await? == "0", "a refused stream asks for a restart");
     ensure!(app.sql("hue", "SELECT count(*) FROM pg_publication").await? == "0");
 
-    let created = app.expect(
-        &format!("{create} --tables visit"),
-        0,
-        &["reeve group restart vn-1"],
-    )?;
-    app.eventually("cdc status hue", |found| {
-        found["state"] == "awaiting_restart" && found["lag_seconds"].is_null() && found["lag_bytes"].is_null()
-    })
-    .await?;
+    let created = app.expect(&format!("{create} --tables visit"), 0, &[])?;
     let secret = created.split(' ').find(|word| word.starts_with("whsec_"));
     let secret = secret.context("no secret is shown")?;
-    app.expect(&format!("group restart {GROUP}"), 0, &[])?;
     sink.receives("1st-visit", 1).await?;
     sink.is_signed_with(secret)?;
-    // The pool reconnects after the restart.
-    app.expect_sql("hue", "SELECT count(*) FROM visit", "1").await?;
 
     app.expect("cdc pause hue", 0, &["paused"])?;
     app.sql("hue", "INSERT INTO visit VALUES (2, 'meanwhile')")

@@ -542,6 +542,7 @@ fn grown() -> Vec<(&'static str, Command)> {
     grown.extend(crate::migrations::golden::commands().into_iter().skip(1));
     grown.extend(crate::usage::commands().into_iter().skip(1));
     grown.extend(crate::webhooks::commands().into_iter().skip(1));
+    grown.extend(crate::webhooks::commands_of_0_3());
     grown.extend(crate::audit_store::commands().into_iter().skip(1));
     grown.extend(crate::cdc::commands().into_iter().skip(1));
     grown.extend(crate::approvals::commands().into_iter().skip(1));

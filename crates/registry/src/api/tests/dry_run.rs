@@ -374,6 +374,13 @@ async fn what_was_only_tried_changes_nothing_and_can_be_meant_under_the_same_id(
         ..Default::default()
     };
     try_and_mean!(world, seen, webhooks.replay_webhook(replay));
+    let update = v1::UpdateWebhookRequest {
+        name: "billing".into(),
+        rotate_secret: true,
+        ..Default::default()
+    };
+    let (would, _) = try_and_mean!(world, seen, webhooks.update_webhook(update));
+    assert_eq!(would.secret_key, "");
     let remove = v1::RemoveWebhookRequest {
         name: "billing".into(),
         ..Default::default()

@@ -1,0 +1,147 @@
+//! Reads outdated tables again while their stream goes on: a snapshot, and then their changes since, from a temporary
+//! slot. `outdated` merges both into the stream.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until};
+use tracing::{info, warn};
+
+use super::changes::{Catalog, Changes};
+use super::envelope::Batch;
+use super::stream::Stream;
+use super::{RESEND_SUFFIX, Stop, snapshot};
+use crate::backoff::Backoff;
+use crate::postgres::Error;
+
+/// A migration's next statement often changes the same table.
+const DELAY: Duration = Duration::from_millis(300);
+const RETRY_FIRST: Duration = Duration::from_millis(500);
+const RETRY_LONGEST: Duration = Duration::from_secs(60);
+
+/// Runs one resend at a time. Dropping it closes the resend's sessions, which drops its slot.
+pub(super) struct Resender<'a> {
+    stream: &'a Stream,
+    running: Option<Running<'a>>,
+    /// When the next one starts.
+    due: Option<Instant>,
+    backoff: Backoff,
+}
+
+struct Running<'a> {
+    work: BoxFuture<'a, Result<Infallible, Stop>>,
+    pieces: mpsc::Receiver<Batch>,
+}
+
+/// What [`Resender::next`] has waited for.
+pub(super) enum News {
+    Due,
+    Piece(Batch),
+    Stopped(Stop),
+}
+
+impl<'a> Resender<'a> {
+    pub(super) fn new(stream: &'a Stream) -> Resender<'a> {
+        Resender {
+            stream,
+            running: None,
+            due: None,
+            backoff: Backoff::between(RETRY_FIRST, RETRY_LONGEST),
+        }
+    }
+
+    /// Stops a resend that is complete or cancelled, and starts one that is due.
+    pub(super) fn steer(&mut self, changes: &mut Changes<'_>) {
+        if changes.outdated.is_resending() {
+            return;
+        }
+        self.running = None;
+        if !changes.outdated.needs_resend() {
+            self.due = None;
+            self.backoff.reset();
+            self.stream.progress.lock().resend_error = None;
+        } else if *self.due.get_or_insert_with(|| Instant::now() + DELAY) <= Instant::now() {
+            self.due = None;
+            match changes.outdated.begin_resend(&changes.catalog.tables) {
+                Ok(tables) => {
+                    info!(tables = tables.len(), "sending tables again");
+                    let (sender, pieces) = mpsc::channel(1);
+                    let work = Box::pin(read(self.stream, tables, sender));
+                    self.running = Some(Running { work, pieces });
+                }
+                Err(error) => self.retry_later(error),
+            }
+        }
+    }
+
+    /// Lets the resend work. Cancelling this loses nothing.
+    pub(super) async fn next(&mut self, wants_piece: bool) -> News {
+        match (&mut self.running, self.due) {
+            (Some(Running { work, pieces }), _) => tokio::select! {
+                biased;
+                Err(stop) = work => News::Stopped(stop),
+                Some(piece) = pieces.recv(), if wants_piece => News::Piece(piece),
+            },
+            (None, Some(due)) => {
+                sleep_until(due).await;
+                News::Due
+            }
+            (None, None) => std::future::pending().await,
+        }
+    }
+
+    /// An error of the resend does not stop the other tables.
+    pub(super) fn take(&mut self, news: News, changes: &mut Changes<'_>) -> Result<(), Stop> {
+        match news {
+            News::Due => {}
+            News::Piece(piece) => {
+                // A permanent error may come again later in the same table.
+                let mut achieved = self.stream.progress.lock();
+                achieved.resend_error.take_if(|error| !error.is_permanent());
+                changes.outdated.add_piece(piece);
+            }
+            News::Stopped(Stop::Failed(error)) => {
+                self.running = None;
+                changes.outdated.cancel_resend();
+                self.retry_later(error);
+            }
+            News::Stopped(stop) => return Err(stop),
+        }
+        Ok(())
+    }
+
+    fn retry_later(&mut self, error: Error) {
+        warn!(%error, "cannot send a table again; the agent keeps trying");
+        self.stream.progress.lock().resend_error = Some(error);
+        self.due = Some(Instant::now() + self.backoff.note(Instant::now()));
+    }
+}
+
+async fn read(
+    stream: &Stream,
+    reasons: BTreeMap<u32, String>,
+    pieces: mpsc::Sender<Batch>,
+) -> Result<Infallible, Stop> {
+    let slot = format!("{}{RESEND_SUFFIX}", stream.slot);
+    let (mut connection, lsn, tables) = snapshot::read_again(stream, &slot, &reasons, pieces.clone()).await?;
+    connection.start(&slot, lsn).await?;
+    let catalog = Catalog {
+        tables: tables.into_iter().map(|table| (table.id, table)).collect(),
+        ..Catalog::default()
+    };
+    let mut changes = Changes::of_resend(&stream.origin, &stream.selection, catalog);
+    loop {
+        changes.read(&mut connection)?;
+        let needs_bytes = changes.wants_more();
+        if changes.has_events() || changes.has_position() {
+            // The queue closes only when this is cancelled.
+            let _ = pieces.send(changes.take_batch()).await;
+        }
+        if needs_bytes {
+            connection.read().await?;
+        }
+    }
+}

@@ -7,29 +7,30 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use reeve_client::grpc::{Api, reason};
+use reeve_host::pitr::Pitr;
+use reeve_host::reconfigure::task::Tuner;
+use reeve_host::replication::{self, MemberConfig, Replicator};
+use reeve_host::{Host, HostSettings, disk};
 use reeve_pki::signed_record::RecordVerifier;
 use reeve_proto::v1::{ErrorReason, WhoAmIRequest};
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
 
+use crate::cdc::continuity::Continuity;
 use crate::checks::health::HealthChecker;
 use crate::checks::integrity::IntegrityChecker;
 use crate::checks::isolation::IsolationChecker;
 use crate::config::Config;
-use crate::disk;
 use crate::executor::StepExecutor;
 use crate::executor::fence::Fence;
 use crate::executor::journal::Journal;
-use crate::http;
 use crate::identity::IdentityFiles;
 use crate::identity::hostnames::CertificateHostnames;
 use crate::isolation_loop::{self, HostedTenants};
 use crate::link::Link;
-use crate::panics;
-use crate::postgres::config::tuning::task::Tuner;
-use crate::postgres::{self, Instance};
 use crate::records::{RecordStore, RecordWriter};
-use crate::replication::{self, Replicator};
+use crate::steps::backup::Services;
+use crate::{audit_log, cdc, http, logins, panics, stores, usage};
 
 const IDENTITY_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 const PRUNE_PERIOD: Duration = Duration::from_secs(10);
@@ -102,11 +103,16 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         "starting the agent"
     );
     let api = Api::connect(&config.registry.nodes, &credentials)?;
-    let replicator = Replicator::start(&config, settings(&config, &files), &credentials, &api).await?;
-    let host = replicator.instance();
+    let member = MemberConfig {
+        name: config.name.clone(),
+        agent_dir: config.data_dir.clone(),
+        registry_nodes: config.registry.nodes.clone(),
+    };
+    let replicator = Replicator::start(&member, settings(&config, &files), &credentials, &api).await?;
+    let host = replicator.host();
 
-    let pitr = crate::pitr::Pitr::start(host.clone(), api.clone());
-    let stores = crate::backup::stores::run(config.name.clone(), host.clone(), api.clone(), pitr.clone());
+    let pitr = Pitr::start(host.clone(), api.clone());
+    let stores = stores::run(config.name.clone(), host.clone(), api.clone(), pitr.clone());
     tokio::spawn(stores);
     let executor = StepExecutor::new(
         host.clone(),
@@ -116,7 +122,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         Arc::new(api.clone()),
         config.allowed(),
     )
-    .with_backups(crate::backup::Services {
+    .with_backups(Services {
         api: api.clone(),
         transfer_port: config.transfer.port,
         pitr,
@@ -158,11 +164,11 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         replicator.status(),
     );
 
-    crate::audit_log::start(&config.name, executor.clone(), api.clone(), credentials.clone());
-    crate::logins::start(executor.clone(), api.clone());
-    let usage = crate::usage::start(executor.clone(), api.clone(), config.health.min_free_disk_mb);
-    let continuity = crate::cdc::continuity::Continuity::new(host.clone(), replicator.status());
-    let streams = crate::cdc::start(host.clone(), api.clone(), continuity);
+    audit_log::start(&config.name, executor.clone(), api.clone(), credentials.clone());
+    logins::start(executor.clone(), api.clone());
+    let usage = usage::start(executor.clone(), api.clone(), config.health.min_free_disk_mb);
+    let continuity = Continuity::new(host.clone(), replicator.status());
+    let streams = cdc::start(host.clone(), api.clone(), continuity);
     let integrity = IntegrityChecker::start(
         host.clone(),
         api.clone(),
@@ -209,7 +215,7 @@ fn sweep(data_dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-async fn prune_logs(host: Instance) {
+async fn prune_logs(host: Host) {
     loop {
         tokio::time::sleep(PRUNE_PERIOD).await;
         let host = host.clone();
@@ -238,9 +244,9 @@ async fn wait_for_stop() -> anyhow::Result<()> {
     Ok(())
 }
 
-fn settings(config: &Config, files: &IdentityFiles) -> postgres::InstanceSettings {
+fn settings(config: &Config, files: &IdentityFiles) -> HostSettings {
     let postgres = config.postgres.clone();
-    postgres::InstanceSettings {
+    HostSettings {
         bin_dir: postgres.bin_dir,
         data_dir: postgres.data_dir,
         socket_dir: postgres.socket_dir,

@@ -1,36 +1,10 @@
 //! A tenant's two logins, and fetching their passwords from the registry.
 
 use reeve_client::grpc::Api;
+use reeve_database::tenant::Slot;
 use reeve_domain::TenantId;
 use reeve_proto::v1::{ErrorReason, GetCredentialRequest};
 use zeroize::Zeroizing;
-
-use crate::postgres::identifiers::RoleSuffix;
-
-/// Which of the two logins is in use.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Slot {
-    A,
-    B,
-}
-
-impl Slot {
-    /// The one that rests while this one is in use.
-    pub fn other(self) -> Slot {
-        match self {
-            Slot::A => Slot::B,
-            Slot::B => Slot::A,
-        }
-    }
-
-    /// How the role's name ends.
-    pub fn ending(self) -> RoleSuffix {
-        match self {
-            Slot::A => RoleSuffix::A,
-            Slot::B => RoleSuffix::B,
-        }
-    }
-}
 
 /// A login and its password.
 pub struct Login {

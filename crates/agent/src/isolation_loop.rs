@@ -11,17 +11,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use reeve_database::Error;
 use reeve_domain::TenantId;
 use reeve_domain::isolation::{ObservedFinding, Rule};
+use reeve_host::Host;
+use reeve_host::isolation::foreign;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior};
 use tracing::{info, warn};
 
-use crate::checks::isolation::{IsolationChecker, IsolationSchedule, TenantSource, foreign};
+use crate::checks::isolation::{IsolationChecker, IsolationSchedule, TenantSource};
 use crate::checks::prober::{ProbeResults, Prober};
 use crate::credentials::CredentialSelector;
 use crate::executor::StepExecutor;
-use crate::postgres::{Error, Instance};
 use crate::records::RecordWriter;
 use crate::repair;
 use crate::repair::failed::FailedRepairs;
@@ -132,7 +134,7 @@ async fn run_rounds(checker: IsolationChecker, executor: Arc<StepExecutor>, tena
 /// Looks, one look after the other.
 struct Scanner {
     checker: IsolationChecker,
-    host: Instance,
+    host: Host,
     schedule: tokio::sync::Mutex<IsolationSchedule>,
     probed: Mutex<ProbeResults>,
 }

@@ -11,8 +11,13 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use reeve_client::grpc::{AnsweredBy, Api};
+use reeve_database::backoff::Backoff;
 use reeve_domain::TenantId;
 use reeve_domain::backup::store_check;
+use reeve_host::encryption::Detector;
+use reeve_host::liveness::Liveness;
+use reeve_host::reconfigure::task::Tuner;
+use reeve_host::replication::{self, Status};
 use reeve_proto::convert;
 use reeve_proto::convert::time::length;
 use reeve_proto::v1::session_request::{Beat, Findings, Health, Hello, Message as Up};
@@ -26,16 +31,12 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tracing::{Instrument, debug, error_span, info, warn};
 
-use crate::backoff::Backoff;
 use crate::checks::health::{DatabaseHealth, HealthChecker};
 use crate::checks::isolation::IsolationChecker;
 use crate::config::AdvertisedEndpoint;
 use crate::executor::{self, StepExecutor};
 use crate::identity::hostnames::CertificateHostnames;
-use crate::postgres::Liveness;
-use crate::postgres::config::tuning::task::Tuner;
 use crate::records::RecordWriter;
-use crate::replication::Status;
 use crate::software::SoftwareReport;
 use crate::steps::kind::{RunsOn, StepKind, Timeout};
 
@@ -61,7 +62,7 @@ pub struct Link {
     checker: HealthChecker,
     boot_id: String,
     software: SoftwareReport,
-    encryption: crate::encryption::Detector,
+    encryption: Detector,
     tuner: Tuner,
     replication: watch::Receiver<Status>,
     unacknowledged: Arc<Mutex<BTreeMap<StepId, PendingReport>>>,
@@ -415,7 +416,7 @@ impl Link {
             steps: [
                 StepKind::announced(),
                 vec![store_check::CAPABILITY.to_owned()],
-                crate::replication::capabilities(),
+                replication::capabilities(),
                 vec![reeve_domain::usage::CAPABILITY.to_owned()],
                 vec![reeve_domain::integrity::CAPABILITY.to_owned()],
                 vec![reeve_domain::audit_store::alerts::CAPABILITY.to_owned()],

@@ -8,6 +8,8 @@ use anyhow::Context;
 use clap::{Parser, Subcommand};
 use reeve_agent::config::{self, LogFormat, Logs};
 use reeve_agent::{agent, records};
+use reeve_host::guard;
+use reeve_host::postmaster::orphan;
 use rustix::process::{Resource, Rlimit, setrlimit};
 use tracing::Metadata;
 use tracing_subscriber::EnvFilter;
@@ -91,7 +93,7 @@ fn leave_no_core() -> std::io::Result<()> {
 }
 
 fn main() -> ExitCode {
-    if let Some(code) = reeve_agent::guard::run_if_requested() {
+    if let Some(code) = guard::run_if_requested() {
         return code;
     }
     let Err(error) = start() else {
@@ -113,7 +115,7 @@ fn start() -> anyhow::Result<()> {
         return Ok(());
     }
     if let Some(AgentCommand::StopPostgres) = cli.verb {
-        let stopped = reeve_agent::postgres::stop_orphan(&layered.config.postgres.data_dir);
+        let stopped = orphan::stop_orphan(&layered.config.postgres.data_dir);
         match stopped.context("cannot stop PostgreSQL")? {
             true => println!("PostgreSQL has stopped"),
             false => println!("PostgreSQL was not running"),
@@ -146,7 +148,7 @@ fn start() -> anyhow::Result<()> {
 }
 
 fn start_logs(logs: &Logs) -> anyhow::Result<()> {
-    let filter = EnvFilter::try_new(&logs.filter)?;
+    let filter = EnvFilter::try_new(with_own_crates(&logs.filter))?;
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(std::io::stderr);
@@ -155,6 +157,16 @@ fn start_logs(logs: &Logs) -> anyhow::Result<()> {
         LogFormat::Text => builder.with_ansi(false).finish().with(filter_fn(is_ours)).init(),
     }
     Ok(())
+}
+
+/// Extends each directive for `reeve_agent` to the agent's other two crates. The filter's own directives come last, so
+/// they take precedence.
+fn with_own_crates(filter: &str) -> String {
+    let of_agent = filter
+        .split(',')
+        .filter_map(|one| one.strip_prefix("reeve_agent"));
+    let added = of_agent.map(|rest| format!("reeve_database{rest},reeve_host{rest},"));
+    added.chain([filter.to_owned()]).collect()
 }
 
 /// What PostgreSQL says beside its answers may be a tenant's own code that speaks, of patients: it is logged by no filter.
@@ -167,6 +179,18 @@ mod tests {
     use tracing::Level;
 
     use super::*;
+
+    #[test]
+    fn a_filter_for_the_agent_covers_its_other_crates_unless_it_names_them() {
+        let filter = with_own_crates("warn,reeve_database=info,reeve_agent=debug");
+        let logs = tracing_subscriber::fmt().with_env_filter(filter).finish();
+        tracing::subscriber::with_default(logs, || {
+            assert!(tracing::enabled!(target: "reeve_host::replication", Level::DEBUG));
+            assert!(tracing::enabled!(target: "reeve_database::cdc", Level::INFO));
+            assert!(!tracing::enabled!(target: "reeve_database::cdc", Level::DEBUG));
+            assert!(!tracing::enabled!(target: "sqlx::pool", Level::INFO));
+        });
+    }
 
     #[test]
     fn what_a_tenants_code_says_is_not_logged_however_loud_the_filter() {

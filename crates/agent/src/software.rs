@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use reeve_database::Error;
+use reeve_host::{Host, pitr};
 use reeve_proto::v1::MemberSoftware;
 use reeve_proto::v1::member_software::Extension;
 use tokio::time::Instant;
 use tracing::debug;
 
 use crate::executor::StepExecutor;
-use crate::pitr;
-use crate::postgres::{Error, Instance};
 
 const PERIOD: Duration = Duration::from_secs(30);
 /// After PostgreSQL did not answer.
@@ -62,13 +62,17 @@ impl SoftwareReport {
     }
 }
 
-async fn read(host: &Instance, allowed: &[String]) -> Result<MemberSoftware, Error> {
-    if !host.is_running() {
+async fn read(host: &Host, allowed: &[String]) -> Result<MemberSoftware, Error> {
+    if !host.postmaster().is_running() {
         return Err(Error::retry("CONNECTION", "PostgreSQL is not running"));
     }
-    let (libc, icu): (Option<String>, Option<String>) =
-        sqlx::query_as(COLLATION_VERSIONS).fetch_one(host).await?;
-    let extensions: Vec<(String, String)> = sqlx::query_as(EXTENSIONS).bind(allowed).fetch_all(host).await?;
+    let (libc, icu): (Option<String>, Option<String>) = sqlx::query_as(COLLATION_VERSIONS)
+        .fetch_one(host.server())
+        .await?;
+    let extensions: Vec<(String, String)> = sqlx::query_as(EXTENSIONS)
+        .bind(allowed)
+        .fetch_all(host.server())
+        .await?;
     let extension = |(name, default_version): (String, String)| Extension {
         name,
         default_version,

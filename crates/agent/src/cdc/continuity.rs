@@ -1,31 +1,25 @@
 //! Decides when streams may send, which changes no failover can undo, and whether a stream can continue.
 //!
 //! One rule carries streams across a change of primary: **a stream's slot exists only if it has missed no change.**
-//! `replication/streams.rs` keeps it true. Before a switchover it closes the server to tenants, waits until each slot's
+//! `replication/streams.rs` in `reeve-host` keeps it true. Before a switchover it closes the server to tenants, waits until each slot's
 //! `confirmed_flush_lsn` has passed their last commit, and records those slots in the WAL. The next primary creates them
 //! again before it admits tenants. On PostgreSQL 17 and later, standbys also keep copies of the slots, which a failover
 //! uses. So the stream loop needs no drain of its own and reports none. It only has to
 //!
-//! - run inside [`Continuity::while_sending`], which unlike `Instance::while_primary` lasts through a drain,
+//! - run inside [`Continuity::while_sending`], which unlike `Host::while_primary` lasts through a drain,
 //! - call [`Continuity::wait_until_safe`] before each request to a sink, also for a snapshot's consistent point,
 //! - confirm at once what the sink has stored, and a keepalive's position when nothing is waiting to be sent.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use reeve_database::Error;
+use reeve_host::replication::Status;
+use reeve_host::{Host, Mode};
 use sqlx::PgConnection;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
-
-use crate::postgres::{Error, Instance, Mode};
-use crate::replication::Status;
-
-/// How the names of streams' slots begin.
-pub const PREFIX: &str = "reeve_cdc_";
-/// The most streams that run on one server. PostgreSQL has more slots and WAL senders, for standbys and backups.
-pub const STREAMS_MAX: usize = 100;
+use tokio::time::sleep;
 
 const POLL: Duration = Duration::from_millis(100);
 
@@ -37,32 +31,15 @@ const SLOT: &str = "SELECT coalesce(database = $2 AND confirmed_flush_lsn IS NOT
     (pg_current_wal_flush_lsn() - '0/0')::int8 \
     FROM pg_replication_slots s WHERE slot_name = $1";
 
-/// What replication, the isolation check and the streams of one instance share.
-#[derive(Default)]
-pub struct Shared {
-    /// Every election that is not forced chooses a member that has the WAL up to here. It can fall: do not keep a copy.
-    pub safe_lsn: watch::Sender<u64>,
-    /// Tenants are rejected for a switchover, and the streams send what is left.
-    pub is_draining: AtomicBool,
-    /// The registry has a stream whose tables are not checked yet, and for which `wal_level` is not raised.
-    pub has_new_streams: AtomicBool,
-    /// Set before a restart that hands the group to another member, and cleared once the streams are drained.
-    pub drain_request: watch::Sender<bool>,
-    /// The database of each stream, by the name of its slot. `None` until the registry has listed them.
-    pub registered: Mutex<Option<BTreeMap<String, String>>>,
-    /// When this agent last dropped a stream's slot.
-    pub slot_dropped_at: Mutex<Option<Instant>>,
-}
-
 /// The stream loop's view of replication. Cheap to clone.
 #[derive(Clone)]
 pub struct Continuity {
-    host: Instance,
+    host: Host,
     status: watch::Receiver<Status>,
 }
 
 impl Continuity {
-    pub fn new(host: Instance, status: watch::Receiver<Status>) -> Continuity {
+    pub fn new(host: Host, status: watch::Receiver<Status>) -> Continuity {
         Continuity { host, status }
     }
 
@@ -75,13 +52,13 @@ impl Continuity {
     ///
     /// Cancelling must close every replication connection, because PostgreSQL's shutdown waits for their clients.
     pub async fn while_sending<T>(&self, work: impl Future<Output = T>) -> Option<T> {
-        let is_sending = || self.may_send() && self.host.is_ready();
+        let is_sending = || self.may_send() && self.host.postmaster().is_ready();
         while !is_sending() {
             sleep(POLL).await;
         }
-        let starts = self.host.starts();
+        let starts = self.host.postmaster().starts();
         let ended = async {
-            while is_sending() && self.host.starts() == starts {
+            while is_sending() && self.host.postmaster().starts() == starts {
                 sleep(POLL).await;
             }
         };

@@ -3,16 +3,16 @@
 use std::pin::pin;
 use std::time::Duration;
 
+use reeve_database::Error;
+use reeve_database::backoff::Backoff;
+use reeve_database::cdc::envelope::{self, Batch, EditStage, EventId, Payload};
+use reeve_database::cdc::{Stop, slots};
 use reeve_proto::v1::StreamState;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::envelope::{self, Batch, EditStage, EventId};
-use super::sink::{Payload, Sink};
+use super::sink::Sink;
 use super::stream::Stream;
-use super::{Stop, slots};
-use crate::backoff::Backoff;
-use crate::postgres::Error;
 
 const RETRY_FIRST: Duration = Duration::from_millis(100);
 const RETRY_LONGEST: Duration = Duration::from_secs(10);
@@ -112,7 +112,7 @@ impl<'a> Delivery<'a> {
         // A standby can have a part of a commit record. All that PostgreSQL has decoded was flushed, though.
         let mut needed = batch.position;
         if batch.unfinished.is_some() && batch.unfinished != self.checked {
-            needed = needed.max(slots::flushed_lsn(stream.host()).await?);
+            needed = needed.max(slots::flushed_lsn(stream.host().server()).await?);
         }
         let standbys = || async {
             "a standby to store the changes, since a failover could undo them; see `reeve group ls`"

@@ -11,44 +11,28 @@
 //! stream has a slot. All streams of a tenant share two publications and four event triggers; see `objects`.
 //! After a schema change or an edit, `outdated` and `resend` send single tables again while the others go on.
 
-mod changes;
-mod connection;
 pub mod continuity;
 mod delivery;
-mod envelope;
-pub(crate) mod leftovers;
-mod objects;
-mod outdated;
-mod pgoutput;
 mod progress;
 mod resend;
 mod runner;
-mod selection;
 mod sink;
-mod slots;
 mod snapshot;
 mod stream;
-mod table;
-mod value;
+
+pub use self::runner::Runner;
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use reeve_client::grpc::Api;
+use reeve_host::Host;
 use reeve_proto::v1::SyncStreamsRequest;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::debug;
 
 use self::continuity::Continuity;
-pub use self::runner::Runner;
-use crate::postgres::{Error, Instance};
-
-/// The `application_name` of a stream's sessions.
-const APPLICATION_NAME: &str = "reeve-cdc";
-
-/// After the name of a stream's slot, that of the temporary slot with which it sends tables again.
-pub(crate) const RESEND_SUFFIX: &str = "_resend";
 
 const SYNC_EVERY: Duration = Duration::from_secs(1);
 /// In a group without streams.
@@ -67,26 +51,8 @@ pub struct Lag {
     pub is_failing: bool,
 }
 
-/// Why a stream has stopped reading.
-#[derive(Debug)]
-enum Stop {
-    /// It cannot continue from its position. The registry orders the next generation.
-    Gap(String),
-    /// A new stream cannot send these tables with these rules.
-    Refused(Error),
-    /// `wal_level` is too low.
-    AwaitingRestart,
-    Failed(Error),
-}
-
-impl<E: Into<Error>> From<E> for Stop {
-    fn from(error: E) -> Stop {
-        Stop::Failed(error.into())
-    }
-}
-
 /// Starts the task that runs the registry's streams whenever this member may send.
-pub fn start(host: Instance, api: Api, continuity: Continuity) -> watch::Receiver<Vec<Lag>> {
+pub fn start(host: Host, api: Api, continuity: Continuity) -> watch::Receiver<Vec<Lag>> {
     let (publish, lags) = watch::channel(Vec::new());
     tokio::spawn(async move {
         loop {
@@ -99,13 +65,13 @@ pub fn start(host: Instance, api: Api, continuity: Continuity) -> watch::Receive
 }
 
 /// Never returns. Cancelling it stops the streams.
-async fn sync(host: &Instance, api: &Api, continuity: &Continuity, publish: &watch::Sender<Vec<Lag>>) {
+async fn sync(host: &Host, api: &Api, continuity: &Continuity, publish: &watch::Sender<Vec<Lag>>) {
     let mut runner = Runner::new(host.clone(), continuity.clone());
     let mut synced = None::<Instant>;
     loop {
         let is_due = synced.is_none_or(|at| at.elapsed() >= IDLE_SYNC_EVERY);
         let has_new_streams = host.streams().has_new_streams.load(Ordering::SeqCst);
-        if is_due || has_new_streams || host.has_streams() || !runner.is_idle() {
+        if is_due || has_new_streams || host.tuning().has_streams() || !runner.is_idle() {
             synced = Some(Instant::now());
             let request = SyncStreamsRequest {
                 reports: runner.reports().await,

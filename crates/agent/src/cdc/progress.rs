@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
+use reeve_database::Error;
+use reeve_database::cdc::envelope;
 use reeve_proto::v1::{StreamReport, StreamState};
 use tokio::time::{Instant, sleep};
 
-use super::envelope;
 use super::sink::Sink;
-use crate::postgres::Error;
 
 /// A shorter wait is ordinary, and is not reported.
 const WAIT_SHOWN_AFTER: Duration = Duration::from_secs(5);
@@ -62,7 +62,9 @@ impl Progress {
     }
 
     pub(super) fn set(&self, state: StreamState, error: Option<&Error>) {
-        use StreamState::{AwaitingRestart, Failing, Paused};
+        use StreamState::AwaitingRestart;
+        use StreamState::Failing;
+        use StreamState::Paused;
         let mut achieved = self.lock();
         achieved.report.set_state(state);
         achieved.report.error = error.map(Error::to_string).unwrap_or_default();

@@ -6,16 +6,17 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use reeve_database::Error;
+use reeve_database::backoff::Backoff;
+use reeve_database::cdc::changes::{Catalog, Changes};
+use reeve_database::cdc::envelope::Batch;
+use reeve_database::cdc::{RESEND_SUFFIX, Stop};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 use tracing::{info, warn};
 
-use super::changes::{Catalog, Changes};
-use super::envelope::Batch;
+use super::snapshot;
 use super::stream::Stream;
-use super::{RESEND_SUFFIX, Stop, snapshot};
-use crate::backoff::Backoff;
-use crate::postgres::Error;
 
 /// A migration's next statement often changes the same table.
 const DELAY: Duration = Duration::from_millis(300);

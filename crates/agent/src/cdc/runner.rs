@@ -4,6 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use reeve_database::Error;
+use reeve_database::cdc::{RESEND_SUFFIX, objects, slots};
+use reeve_host::{Host, stream_cleanup};
 use reeve_proto::v1::{StreamOrder, StreamReport, StreamRules, StreamState, SyncStreamsResponse};
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinSet;
@@ -13,8 +16,7 @@ use tracing::{Instrument, info_span, warn};
 use super::continuity::Continuity;
 use super::progress::Progress;
 use super::sink::Sink;
-use super::{Lag, RESEND_SUFFIX, objects, slots, stream};
-use crate::postgres::{Error, Instance};
+use super::{Lag, stream};
 
 /// A channel's stream starts for all its tenants at once.
 pub(super) const SNAPSHOTS_MAX: usize = 4;
@@ -34,7 +36,7 @@ pub struct Runner {
 
 /// What the tasks share.
 pub(super) struct Context {
-    pub host: Instance,
+    pub host: Host,
     pub continuity: Continuity,
     pub snapshots: Semaphore,
     /// A report should not wait for the next sync.
@@ -62,7 +64,7 @@ struct Running {
 }
 
 impl Runner {
-    pub fn new(host: Instance, continuity: Continuity) -> Runner {
+    pub fn new(host: Host, continuity: Continuity) -> Runner {
         let context = Context {
             host,
             continuity,
@@ -122,7 +124,7 @@ impl Runner {
         if self.streams.is_empty() {
             return Vec::new();
         }
-        let end = slots::flushed_lsn(&self.context.host).await.ok();
+        let end = slots::flushed_lsn(self.context.host.server()).await.ok();
         let report = |running: &Running| StreamReport {
             rules_hash: running.rules.as_ref().map_or(0, |rules| rules.hash),
             ..running.progress.lock().measure(end)
@@ -132,7 +134,10 @@ impl Runner {
 
     /// As of the last [`Runner::reports`].
     pub(super) fn lags(&self) -> Vec<Lag> {
-        use StreamState::{Failing, Paused, Refused, Streaming};
+        use StreamState::Failing;
+        use StreamState::Paused;
+        use StreamState::Refused;
+        use StreamState::Streaming;
         let lag = |running: &Running| {
             let achieved = running.progress.lock();
             let report = &achieved.report;
@@ -235,9 +240,9 @@ impl Runner {
     async fn sweep(&mut self, wanted: BTreeMap<String, String>) -> Result<(), Error> {
         let context = self.context.clone();
         let host = &context.host;
-        let mut slots = slots::list(host).await?;
+        let mut slots = slots::list(host.server()).await?;
         slots.retain(|slot| !wanted.contains_key(&slot.name));
-        let mut tenants = objects::installed(host).await?;
+        let mut tenants = objects::installed(host.server()).await?;
         tenants.retain(|tenant| !wanted.values().any(|own| own == tenant.as_str()));
 
         // They are no findings while they are being removed.
@@ -251,11 +256,12 @@ impl Runner {
 
         let mut result = Ok(());
         for slot in &slots {
-            result = result.and(slots::release(host, &format!("{}{RESEND_SUFFIX}", slot.name)).await);
-            result = result.and(slots::remove(host, &slot.name).await);
+            result =
+                result.and(slots::release(host.server(), &format!("{}{RESEND_SUFFIX}", slot.name)).await);
+            result = result.and(stream_cleanup::drop_slot(host, &slot.name).await);
         }
         for tenant in &tenants {
-            result = result.and(objects::uninstall(host, tenant).await);
+            result = result.and(objects::uninstall(host.server(), tenant).await);
         }
         result?;
         context.continuity.register(wanted.clone());

@@ -8,23 +8,24 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use futures::TryStreamExt;
+use reeve_database::Error;
+use reeve_database::cdc::connection::{Connection, ROW_BYTES_MAX, row_too_large};
+use reeve_database::cdc::envelope::{self, Batch, Change, Commit, EditStage, RowWriter};
+use reeve_database::cdc::pgoutput::{Malformed, Tuple};
+use reeve_database::cdc::table::{self, Table};
+use reeve_database::cdc::value::SETTINGS;
+use reeve_database::cdc::{APPLICATION_NAME, Stop, objects, slots};
+use reeve_database::identifiers::{literal, quoted};
+use reeve_database::roles::{DUMP_ROLE, admit_dump};
+use reeve_database::server::connect;
+use reeve_host::Host;
 use serde_json::json;
 use sqlx::{AssertSqlSafe, PgConnection};
 use tokio::sync::{SemaphorePermit, mpsc};
 use tokio::time::sleep;
 
-use super::connection::{Connection, ROW_BYTES_MAX, row_too_large};
-use super::envelope::{self, Batch, Change, Commit, EditStage, RowWriter};
-use super::pgoutput::{Malformed, Tuple};
 use super::runner::SNAPSHOTS_MAX;
 use super::stream::Stream;
-use super::table::{self, Table};
-use super::value::SETTINGS;
-use super::{APPLICATION_NAME, Stop, objects, slots};
-use crate::backup::dump::Server;
-use crate::backup::roles::{DUMP_ROLE, admit_dump};
-use crate::postgres::identifiers::{literal, quoted};
-use crate::postgres::{Error, Instance, connect};
 
 const BLOCKING_POLL: Duration = Duration::from_millis(100);
 const IS_BLOCKING: &str =
@@ -66,7 +67,7 @@ pub(super) async fn read_again(
     batches: mpsc::Sender<Batch>,
 ) -> Result<(Connection, u64, Vec<Table>), Error> {
     // The session of a cancelled one may still wait for a transaction.
-    slots::release(stream.host(), slot).await?;
+    slots::release(stream.host().server(), slot).await?;
     let (connection, mut session, mut reader) = begin(stream, slot, true, batches).await?;
     let (pid, lsn) = (reader.pid, reader.lsn);
     let tables = tokio::select! {
@@ -90,18 +91,18 @@ async fn begin<'a>(
     let permit = progress
         .waiting_for(others, stream.context.snapshots.acquire())
         .await;
-    let mut session = host.control(stream.database()).await?;
+    let mut session = host.server().control(stream.database()).await?;
     admit_dump(&mut session, stream.database()).await?;
     objects::install(&mut session, &stream.selection).await?;
     drop(session);
 
-    let mut exporter = Connection::open(host, stream.database()).await?;
+    let mut exporter = Connection::open(host.server(), stream.database()).await?;
     let writers = || blockers(host, "the server's open write transactions to end", None, slot);
     let (lsn, name) = progress
         .waiting_for(writers, exporter.create_slot(slot, is_temporary))
         .await?;
 
-    let options = Server::live(host).options(DUMP_ROLE, stream.database());
+    let options = host.server().bulk_options(DUMP_ROLE, stream.database());
     let mut session = connect(&options.application_name(APPLICATION_NAME)).await?;
     // A policy that applied after all would then raise an error, and not hide rows.
     let mut begin = format!(
@@ -128,9 +129,9 @@ async fn begin<'a>(
 }
 
 /// Adds to `what` the sessions that a session, or the creation of a slot, waits for.
-async fn blockers(host: &Instance, what: &str, pid: Option<i32>, slot: &str) -> String {
+async fn blockers(host: &Host, what: &str, pid: Option<i32>, slot: &str) -> String {
     let query = sqlx::query_scalar(BLOCKERS).bind(pid).bind(slot);
-    let sessions: Vec<String> = query.fetch_all(host).await.unwrap_or_default();
+    let sessions: Vec<String> = query.fetch_all(host.server()).await.unwrap_or_default();
     match sessions.is_empty() {
         true => what.to_owned(),
         false => format!("{what}: {}; see `reeve tenant activity`", sessions.join(", and ")),
@@ -139,10 +140,13 @@ async fn blockers(host: &Instance, what: &str, pid: Option<i32>, slot: &str) -> 
 
 /// Fails as soon as a migration, or anything else, waits for the snapshot's session. The application's writes would
 /// queue after it.
-async fn give_way(host: &Instance, pid: i32) -> Result<Infallible, Error> {
+async fn give_way(host: &Host, pid: i32) -> Result<Infallible, Error> {
     loop {
         sleep(BLOCKING_POLL).await;
-        let is_blocking: bool = sqlx::query_scalar(IS_BLOCKING).bind(pid).fetch_one(host).await?;
+        let is_blocking: bool = sqlx::query_scalar(IS_BLOCKING)
+            .bind(pid)
+            .fetch_one(host.server())
+            .await?;
         if is_blocking {
             return Err(begins_again("a statement needed a lock that it held"));
         }

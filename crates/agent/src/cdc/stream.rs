@@ -4,6 +4,16 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use reeve_database::Error;
+use reeve_database::backoff::Backoff;
+use reeve_database::cdc::changes::{Catalog, Changes};
+use reeve_database::cdc::connection::Connection;
+use reeve_database::cdc::envelope::{self, Batch, Origin};
+use reeve_database::cdc::outdated::Edit;
+use reeve_database::cdc::selection::Selection;
+use reeve_database::cdc::slots::{self, STREAMS_MAX};
+use reeve_database::cdc::{RESEND_SUFFIX, Stop, objects, table};
+use reeve_host::{Host, stream_cleanup};
 use reeve_proto::v1::{StreamOrder, StreamRules, StreamState};
 use serde_json::json;
 use sqlx::PgConnection;
@@ -11,20 +21,12 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::{info, warn};
 
-use super::changes::{Catalog, Changes};
-use super::connection::Connection;
-use super::continuity::{self, STREAMS_MAX};
 use super::delivery::Delivery;
-use super::envelope::{self, Batch, Origin};
-use super::outdated::Edit;
 use super::progress::Progress;
 use super::resend::Resender;
 use super::runner::{Context, Rules};
-use super::selection::Selection;
 use super::sink::Sink;
-use super::{RESEND_SUFFIX, Stop, objects, slots, snapshot, table};
-use crate::backoff::Backoff;
-use crate::postgres::{Error, Instance};
+use super::{continuity, snapshot};
 
 const RETRY_FIRST: Duration = Duration::from_millis(250);
 /// Each attempt decodes the slot's WAL again.
@@ -90,7 +92,8 @@ pub(super) async fn check_proposal(
     rules: Arc<Rules>,
     progress: Progress,
 ) {
-    let describe = || async { table::describe(&mut context.host.control(&order.tenant_id).await?).await };
+    let describe =
+        || async { table::describe(&mut context.host.server().control(&order.tenant_id).await?).await };
     let tables = loop {
         match describe().await {
             Ok(tables) => break tables,
@@ -109,7 +112,7 @@ pub(super) async fn check_proposal(
 }
 
 impl Stream {
-    pub(super) fn host(&self) -> &Instance {
+    pub(super) fn host(&self) -> &Host {
         &self.context.host
     }
 
@@ -141,7 +144,7 @@ impl Stream {
             self.progress.set(state, Some(&error));
             if has_begun && self.progress.position() == 0 {
                 // It would only hold WAL. If this fails, so does the next attempt, which reports it.
-                let _ = slots::remove(self.host(), &self.slot).await;
+                let _ = stream_cleanup::drop_slot(self.host(), &self.slot).await;
             }
             if delivery.recover(&error).await || began.elapsed() >= RECOVERED_AFTER {
                 backoff.reset();
@@ -164,16 +167,21 @@ impl Stream {
         let host = self.host();
         let is_accepted = self.progress.lock().report.accepted;
         if !is_accepted {
-            let tables = table::describe(&mut host.control(self.database()).await?).await?;
+            let tables = table::describe(&mut host.server().control(self.database()).await?).await?;
             self.selection.check(&tables, None).map_err(Stop::Refused)?;
             self.progress.lock().report.accepted = true;
         }
-        let is_logical: bool = sqlx::query_scalar(IS_LOGICAL).fetch_one(host).await?;
+        let is_logical: bool = sqlx::query_scalar(IS_LOGICAL).fetch_one(host.server()).await?;
         if !is_logical {
             return Err(Stop::AwaitingRestart);
         }
         if self.progress.position() == 0 {
-            if !*has_begun && slots::list(host).await?.iter().any(|slot| slot.name == self.slot) {
+            if !*has_begun
+                && slots::list(host.server())
+                    .await?
+                    .iter()
+                    .any(|slot| slot.name == self.slot)
+            {
                 return Err(Stop::Gap("the snapshot was interrupted".to_owned()));
             }
             *has_begun = true;
@@ -185,8 +193,8 @@ impl Stream {
     async fn send_snapshot(&self, delivery: &mut Delivery<'_>) -> Result<(), Stop> {
         let host = self.host();
         self.progress.set(StreamState::Snapshot, None);
-        slots::remove(host, &self.slot).await?;
-        if slots::list(host).await?.len() >= STREAMS_MAX {
+        stream_cleanup::drop_slot(host, &self.slot).await?;
+        if slots::list(host.server()).await?.len() >= STREAMS_MAX {
             let why = format!("the server has {STREAMS_MAX} streams already; remove one");
             return Err(Error::retry("STREAMS", why).into());
         }
@@ -199,9 +207,9 @@ impl Stream {
     async fn follow(&self, delivery: &mut Delivery<'_>) -> Result<Infallible, Stop> {
         let (host, position) = (self.host(), self.progress.position());
         // An earlier session may linger.
-        slots::release(host, &self.slot).await?;
-        slots::release(host, &format!("{}{RESEND_SUFFIX}", self.slot)).await?;
-        let mut session = host.control(self.database()).await?;
+        slots::release(host.server(), &self.slot).await?;
+        slots::release(host.server(), &format!("{}{RESEND_SUFFIX}", self.slot)).await?;
+        let mut session = host.server().control(self.database()).await?;
         if let Some(why) = continuity::gap(&mut session, &self.slot, self.database(), position).await? {
             return Err(Stop::Gap(why.to_owned()));
         }
@@ -215,14 +223,14 @@ impl Stream {
             types: types.into_iter().map(|(id, name)| (id as u32, name)).collect(),
         };
         // The registry's position is committed rarely.
-        let own = slots::list(host)
+        let own = slots::list(host.server())
             .await?
             .into_iter()
             .find(|slot| slot.name == self.slot);
         let position = position.max(own.map_or(0, |slot| slot.confirmed));
         self.progress.lock().report.position = position;
 
-        let mut connection = Connection::open(host, self.database()).await?;
+        let mut connection = Connection::open(host.server(), self.database()).await?;
         connection.enable_failover(&self.slot).await?;
         connection.start(&self.slot, position).await?;
         let mut changes = Changes::new(

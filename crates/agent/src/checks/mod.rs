@@ -4,4 +4,3 @@ pub mod health;
 pub mod integrity;
 pub mod isolation;
 pub mod prober;
-pub(crate) mod round_robin;

@@ -4,12 +4,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use reeve_database::Error;
+use reeve_database::isolation::found;
 use reeve_domain::TenantId;
 use reeve_domain::isolation::{ObservedFinding, Rule};
-
-use super::isolation::found;
-use super::round_robin::RoundRobin;
-use crate::postgres::Error;
+use reeve_host::round_robin::RoundRobin;
 
 /// Unproved so often in a row, it is told.
 const UNPROVED_MAX: u32 = 3;

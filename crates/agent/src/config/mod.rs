@@ -2,22 +2,24 @@
 
 mod endpoints;
 
+pub use self::endpoints::{AdvertisedEndpoint, NetworkAddress};
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use reeve_config::{Error, Layered, Sources};
+use reeve_database::isolation::AllowedObjects;
 use reeve_domain::isolation::Rule;
 use reeve_domain::values::Cidr;
+use reeve_host::installation::settings::{AuditSettings, LogRetention, StandbyConfig};
+use reeve_host::standbys::STANDBY;
 use serde::{Deserialize, Serialize};
 
-pub use self::endpoints::{AdvertisedEndpoint, NetworkAddress};
-use crate::audit_log::AuditSettings;
 use crate::checks::health;
 use crate::checks::integrity::IntegrityPlan;
-use crate::checks::isolation::{AllowedObjects, IsolationPlan};
-use crate::postgres::{LogRetention, STANDBY, StandbyConfig};
+use crate::checks::isolation::IsolationPlan;
 use crate::repair::MENDABLE;
 
 /// The configuration of one agent.
@@ -504,7 +506,7 @@ mod tests {
 
     #[test]
     fn the_configuration_reference_lists_every_key() {
-        let sources = ["agent/src/audit_log", "agent/src/config", "agent/src/postgres"];
+        let sources = ["agent/src/config", "host/src/installation"];
         let defaults = serde_json::to_value(Config::default()).unwrap();
         reeve_local::docs::check_config_keys("Agent keys", &defaults, &sources).unwrap();
     }

@@ -5,8 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
-
-use crate::disk;
+use reeve_host::disk;
 
 /// Rejects orders from older epochs.
 pub struct Fence {

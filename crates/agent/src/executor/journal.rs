@@ -1,17 +1,15 @@
 //! Persists each attempt's outcome before it is reported, so that a repeated order gets the same answer.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use parking_lot::Mutex;
 use prost::Message;
+use reeve_host::disk;
 use reeve_proto::v1::step_key::Direction;
 use reeve_proto::v1::{StepKey, StepReport};
 use serde::{Deserialize, Serialize};
-
-use crate::disk;
 
 /// Outcomes of operations that the registry may still ask for.
 pub struct Journal {
@@ -179,8 +177,9 @@ impl JournalEntry {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use reeve_proto::v1::step_report::Outcome;
+
+    use super::*;
 
     fn report(operation: &str, attempt: u32, proof: &str) -> StepReport {
         StepReport {

@@ -2,7 +2,7 @@
 //!
 //! Tenants are processed concurrently, up to a limit. The steps of one tenant run strictly in sequence.
 
-pub(crate) mod attempts;
+mod attempts;
 pub mod fence;
 pub mod journal;
 pub mod progress;
@@ -16,9 +16,18 @@ use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
 use reeve_client::grpc::Api;
+use reeve_database::identifiers::{Ident, RoleSuffix};
+use reeve_database::isolation::AllowedObjects;
+use reeve_database::progress::Progress;
+use reeve_database::schema::Channel;
+use reeve_database::tenant::{self, Slot, TenantSpec};
+use reeve_database::{Error, marks};
 use reeve_domain::TenantId;
 use reeve_domain::operation::Goal;
 use reeve_domain::values::Cidr;
+use reeve_host::failpoint::{self, Failpoint};
+use reeve_host::outcome::Outcome;
+use reeve_host::{Host, mutant, standbys};
 use reeve_proto::convert::time::length;
 use reeve_proto::v1::step_key::Direction;
 use reeve_proto::v1::step_report::Outcome as WireOutcome;
@@ -30,18 +39,13 @@ use tracing::{info, warn};
 use self::attempts::LatestAttempts;
 use self::fence::{EpochCheck, Fence};
 use self::journal::Journal;
-use self::progress::{Progress, ProgressBoard};
-use crate::audit_log::own;
-use crate::backup;
-use crate::checks::isolation::AllowedObjects;
-use crate::credentials::{CredentialSelector, CredentialSource, Login, Slot};
-use crate::failpoint::{self, Failpoint};
-use crate::postgres::identifiers::{Ident, RoleSuffix};
-use crate::postgres::{self, Instance};
-use crate::schema::{Channel, PushedChannels, folders};
+use self::progress::ProgressBoard;
+use crate::channels::folders;
+use crate::channels::pushed::PushedChannels;
+use crate::credentials::{CredentialSelector, CredentialSource, Login};
+use crate::panics;
 use crate::steps::kind::{Lock, RunsOn, StepKind, Timeout};
-use crate::steps::{self, Context, Outcome, TenantSpec};
-use crate::{mutant, panics};
+use crate::steps::{self, Context, backup};
 
 /// Tenants worked on at once.
 const TENANTS_MAX: usize = 64;
@@ -54,7 +58,7 @@ const DISK_PAUSE: Duration = Duration::from_secs(10);
 
 /// Executes step orders.
 pub struct StepExecutor {
-    pub host: Instance,
+    pub host: Host,
     pub journal: Journal,
     pub fence: Fence,
     pub schemas: BTreeMap<String, PathBuf>,
@@ -177,8 +181,8 @@ impl StepFailure {
     }
 }
 
-impl From<postgres::Error> for StepFailure {
-    fn from(error: postgres::Error) -> StepFailure {
+impl From<Error> for StepFailure {
+    fn from(error: Error) -> StepFailure {
         match error.is_permanent() {
             true => StepFailure::failed(error.code(), &error),
             false => StepFailure::retry(error.code(), &error),
@@ -188,7 +192,7 @@ impl From<postgres::Error> for StepFailure {
 
 impl StepExecutor {
     pub fn new(
-        host: Instance,
+        host: Host,
         journal: Journal,
         fence: Fence,
         schemas: BTreeMap<String, PathBuf>,
@@ -317,16 +321,16 @@ impl StepExecutor {
     }
 
     /// Probes a tenant with its current login, under its lock. `None` if it has no login or no HBA rules.
-    pub async fn probe(&self, tenant: &TenantId) -> Option<Result<(), postgres::Error>> {
-        let logins = self.host.logins();
+    pub async fn probe(&self, tenant: &TenantId) -> Option<Result<(), Error>> {
+        let logins = self.host.desired_logins().checksums();
         let has = |ending| logins.contains_key(Ident::role(tenant, ending).as_str());
         if !has(RoleSuffix::A) && !has(RoleSuffix::B) {
             return None;
         }
-        self.host.hba_rules_of(tenant)?;
+        self.host.hba().allowlist_of(tenant)?;
         let probe = async {
             let fetched = self.credentials.fetch(tenant, CredentialSelector::InForce).await;
-            let login = fetched.map_err(|error| postgres::Error::retry("CREDENTIAL", error))?;
+            let login = fetched.map_err(|error| Error::retry("CREDENTIAL", error))?;
             let tenant = unplaced(tenant, login.slot);
             let progress = Progress::default();
             let context = self.context(&tenant, Some(&login), &progress);
@@ -336,14 +340,14 @@ impl StepExecutor {
             probed
         };
         let limited = tokio::time::timeout(PROBE_MAX, self.with_tenant_lock_read_only(tenant, probe));
-        let timed_out = |_| Err(postgres::Error::retry("TIMEOUT", "the probe timed out"));
+        let timed_out = |_| Err(Error::retry("TIMEOUT", "the probe timed out"));
         Some(limited.await.unwrap_or_else(timed_out))
     }
 
     /// Removes everything of a deleted tenant, as offboarding does, and verifies that, under the tenant's lock. Asks
     /// the registry again first, since a restored registry may know the tenant. Removes nothing if the tenant has
     /// objects elsewhere, which would be dropped with its roles.
-    pub async fn reap(&self, tenant: &TenantId) -> Result<Vec<String>, postgres::Error> {
+    pub async fn reap(&self, tenant: &TenantId) -> Result<Vec<String>, Error> {
         let spec = unplaced(tenant, Slot::A);
         let progress = Progress::default();
         let context = self.context(&spec, None, &progress);
@@ -351,12 +355,12 @@ impl StepExecutor {
             match self.credentials.is_gone(tenant).await {
                 Ok(true) => {}
                 Ok(false) => {
-                    return Err(postgres::Error::permanent(
+                    return Err(Error::permanent(
                         "PLACED",
                         "the registry still has this tenant on this server",
                     ));
                 }
-                Err(error) => return Err(postgres::Error::retry("REGISTRY", error)),
+                Err(error) => return Err(Error::retry("REGISTRY", error)),
             }
             let mut proof = Vec::new();
             for step in [
@@ -373,7 +377,7 @@ impl StepExecutor {
             Ok(proof)
         };
         let limited = tokio::time::timeout(TIMEOUT_DEFAULT, self.with_tenant_lock(tenant, reaping));
-        let timed_out = |_| Err(postgres::Error::retry("TIMEOUT", "it timed out"));
+        let timed_out = |_| Err(Error::retry("TIMEOUT", "it timed out"));
         limited.await.unwrap_or_else(timed_out)
     }
 
@@ -433,7 +437,7 @@ impl StepExecutor {
             .add_requester(&key.operation_id, &order.requester, limit);
         let work = self.run_with_retries(kind, order, &tenant, undo, limit, &progress);
         let result = tokio::select! {
-            result = own::for_operation(&key.operation_id, work) => result,
+            result = marks::for_operation(&key.operation_id, work) => result,
             () = self.latest.superseded(key, order.epoch), if kind.spec().lock != Lock::Tenant => {
                 Err(StepFailure::superseded())
             }
@@ -456,7 +460,12 @@ impl StepExecutor {
                 self.tenants.lock().entry(tenant.clone()).or_default().clone()
             }
             // The isolation check skips the shadow database while this is held.
-            Lock::Shadow => self.tenants.lock().entry(steps::shadow_id()).or_default().clone(),
+            Lock::Shadow => self
+                .tenants
+                .lock()
+                .entry(tenant::shadow_id())
+                .or_default()
+                .clone(),
             Lock::Operation => {
                 let mut operations = self.operations.lock();
                 operations.retain(|_, lock| lock.strong_count() > 0);
@@ -578,8 +587,8 @@ impl StepExecutor {
             true => steps::undo(kind.goal(), &context).await?,
             false => steps::forward(kind.goal(), &context).await?,
         };
-        if self.host.has_standbys() && kind.spec().waits_for_quorum {
-            self.host.wait_for_quorum().await?;
+        if self.host.members().has_standbys() && kind.spec().waits_for_quorum {
+            standbys::wait_for_quorum(self.host.server()).await?;
         }
         Ok(outcome)
     }
@@ -590,7 +599,7 @@ impl StepExecutor {
         kind: StepKind,
         order: &StepOrder,
         undo: bool,
-    ) -> Result<Option<Arc<Channel>>, postgres::Error> {
+    ) -> Result<Option<Arc<Channel>>, Error> {
         let tenant = order
             .tenant
             .as_ref()
@@ -687,7 +696,7 @@ fn unplaced(tenant: &TenantId, active_slot: Slot) -> TenantSpec {
 }
 
 /// The report for an order whose step this agent does not know.
-pub(crate) fn rejected(order: &StepOrder, error: postgres::Error) -> StepReport {
+pub(crate) fn rejected(order: &StepOrder, error: Error) -> StepReport {
     report(order, Err(error.into()))
 }
 

@@ -6,8 +6,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use reeve_domain::replication::Role;
-
-use crate::replication::Status;
+use reeve_host::replication::Status;
 
 const ROLES: [(Role, &str); 5] = [
     (Role::Stopped, "stopped"),

@@ -9,6 +9,8 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
+use reeve_host::Host;
+use reeve_host::liveness::CheckResult;
 
 use super::integrity_metrics::IntegrityMetrics;
 use super::member_metrics::MemberMetrics;
@@ -16,9 +18,9 @@ use super::standby_metrics::StandbyMetrics;
 use super::stream_metrics::StreamMetrics;
 use super::tenant_metrics::TenantMetrics;
 use super::usage_metrics::UsageMetrics;
+
 use crate::checks::isolation::RoundResult;
 use crate::link::Link;
-use crate::postgres::{CheckResult, Instance};
 
 const STATES: [&str; 3] = ["active", "idle", "idle_in_transaction"];
 /// The gauges that have no value while PostgreSQL does not respond.
@@ -152,7 +154,7 @@ impl Metrics {
 
     pub(super) async fn render(
         &self,
-        host: &Instance,
+        host: &Host,
         link: &Link,
         last: Option<(RoundResult, usize)>,
     ) -> (StatusCode, String) {
@@ -167,8 +169,9 @@ impl Metrics {
             gauge.set(i64::from(value));
         }
         self.connections_limit.set(i64::from(health.connections_limit));
-        self.starts.set(i64::from(host.starts()));
-        self.lockers_ended.set(i64::from(host.lockers_ended()));
+        self.starts.set(i64::from(host.postmaster().starts()));
+        self.lockers_ended
+            .set(i64::from(host.lock_watchdog().lockers_ended()));
         self.xid_age.set(i64::from(health.xid_age));
         self.lags.show(match health.check == CheckResult::Answered {
             // Where PostgreSQL went away meanwhile, nobody streams.
@@ -230,13 +233,15 @@ mod tests {
     use std::time::Duration;
 
     use reeve_domain::TenantId;
+    use reeve_host::standbys::StandbyLag;
     use reeve_local::docs;
     use tokio::time::Instant;
 
     use super::*;
+    use crate::cdc::Lag;
     use crate::checks::health::DatabaseHealth;
     use crate::http::tenant_metrics::TenantFacts;
-    use crate::postgres::StandbyLag;
+    use crate::http::usage_metrics::tests::sample;
 
     const HOUR: Duration = Duration::from_secs(3_600);
     /// Of one tenant: five thousand of them are on one page, and a Prometheus reads many.
@@ -324,10 +329,8 @@ mod tests {
             (1..=SERIES_MAX).contains(&series),
             "{series} series of one tenant:\n{page}"
         );
-        metrics
-            .usage
-            .show(&crate::http::usage_metrics::tests::sample(1), true);
-        metrics.streams.show(&[crate::cdc::Lag {
+        metrics.usage.show(&sample(1), true);
+        metrics.streams.show(&[Lag {
             stream: "cdc_000000000001".to_owned(),
             tenant: "t_000000000001".to_owned(),
             bytes: Some(1),

@@ -17,18 +17,19 @@ use axum::Router;
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::routing::get;
+use reeve_database::usage::Sample;
+use reeve_host::Host;
+use reeve_host::replication::Status;
 use tokio::sync::watch;
 
+use self::metrics::Metrics;
+use self::tenant_metrics::TenantFactsSource;
+use crate::cdc::Lag;
 use crate::checks::health::HealthChecker;
 use crate::checks::integrity::IntegrityChecker;
 use crate::checks::isolation::IsolationChecker;
 use crate::isolation_loop::HostedTenants;
 use crate::link::Link;
-use crate::postgres::Instance;
-use crate::replication::Status;
-use crate::usage::Sample;
-use metrics::Metrics;
-use tenant_metrics::TenantFactsSource;
 
 /// Prometheus chooses its parser by the content type.
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -37,14 +38,14 @@ const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=
 #[allow(clippy::too_many_arguments, reason = "one for each source of metrics")]
 pub async fn serve(
     listen: SocketAddr,
-    host: Instance,
+    host: Host,
     link: Link,
     isolation: IsolationChecker,
     checker: Option<HealthChecker>,
     usage: watch::Receiver<Arc<Sample>>,
     hosted: Arc<HostedTenants>,
     replication: watch::Receiver<Status>,
-    streams: watch::Receiver<Vec<crate::cdc::Lag>>,
+    streams: watch::Receiver<Vec<Lag>>,
     integrity: IntegrityChecker,
 ) -> io::Result<()> {
     let metrics = Arc::new(Metrics::new());
@@ -81,7 +82,7 @@ pub async fn serve(
     axum::serve(listener, router).await
 }
 
-async fn readiness(host: Instance, link: Link) -> (StatusCode, String) {
+async fn readiness(host: Host, link: Link) -> (StatusCode, String) {
     let postgres = host.is_up().await;
     let connected = link.is_connected();
     let code = if postgres && connected {

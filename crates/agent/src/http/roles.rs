@@ -6,10 +6,9 @@ use axum::Router;
 use axum::http::{StatusCode, Uri};
 use axum::routing::get;
 use reeve_domain::replication::{LEASE_MS, Role};
+use reeve_host::replication::Status;
+use reeve_host::{Host, Mode};
 use tokio::sync::watch;
-
-use crate::postgres::{Instance, Mode};
-use crate::replication::Status;
 
 /// As in PostgreSQL's settings, each is 1024 times the one before.
 const UNITS: [&str; 5] = ["b", "kb", "mb", "gb", "tb"];
@@ -17,14 +16,14 @@ const UNITS: [&str; 5] = ["b", "kb", "mb", "gb", "tb"];
 type Answer = (StatusCode, String);
 
 /// GET also serves HEAD. HAProxy's default is OPTIONS.
-pub(super) fn routes(instance: Instance, status: watch::Receiver<Status>) -> Router {
+pub(super) fn routes(host: Host, status: watch::Receiver<Status>) -> Router {
     let primary = {
-        let (instance, status) = (instance.clone(), status.clone());
-        move || std::future::ready(answer("primary", check_primary(&instance, &status.borrow())))
+        let (host, status) = (host.clone(), status.clone());
+        move || std::future::ready(answer("primary", check_primary(&host, &status.borrow())))
     };
     let replica = move |uri: Uri| {
         std::future::ready(match lag_limit(uri.query().unwrap_or_default()) {
-            Ok(limit) => answer("replica", check_replica(&instance, &status.borrow(), limit)),
+            Ok(limit) => answer("replica", check_replica(&host, &status.borrow(), limit)),
             Err(why) => (StatusCode::BAD_REQUEST, format!("{why}\n")),
         })
     };
@@ -40,17 +39,17 @@ fn answer(role: &str, checked: Result<(), String>) -> Answer {
     }
 }
 
-fn check_primary(instance: &Instance, status: &Status) -> Result<(), String> {
-    check_serving(instance)?;
-    match instance.mode() == Mode::Primary && status.is_open_primary() {
+fn check_primary(host: &Host, status: &Status) -> Result<(), String> {
+    check_serving(host)?;
+    match host.mode() == Mode::Primary && status.is_open_primary() {
         true => Ok(()),
         false => Err("this member is not a primary that accepts writes".to_owned()),
     }
 }
 
-fn check_replica(instance: &Instance, status: &Status, limit: Option<u64>) -> Result<(), String> {
-    check_serving(instance)?;
-    if instance.mode() != Mode::Standby || status.role != Role::Standby {
+fn check_replica(host: &Host, status: &Status, limit: Option<u64>) -> Result<(), String> {
+    check_serving(host)?;
+    if host.mode() != Mode::Standby || status.role != Role::Standby {
         return Err("this member is not a standby that accepts reads".to_owned());
     }
     match limit {
@@ -67,11 +66,11 @@ fn check_replica(instance: &Instance, status: &Status, limit: Option<u64>) -> Re
     }
 }
 
-fn check_serving(instance: &Instance) -> Result<(), String> {
-    if !instance.is_ready() {
+fn check_serving(host: &Host) -> Result<(), String> {
+    if !host.postmaster().is_ready() {
         return Err("PostgreSQL does not accept connections".to_owned());
     }
-    match instance.blocked().all {
+    match host.hba().blocked().all {
         true => Err("the group is fenced".to_owned()),
         false => Ok(()),
     }

@@ -7,10 +7,10 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+use reeve_database::usage::Sample;
+use reeve_database::usage::load::Counters;
 use reeve_domain::usage::Load;
 use reeve_domain::usage::disk::{Disk, Purpose};
-
-use crate::usage::{Counters, Sample};
 
 /// Tenants with counters: those with the most query time. Tenants with a quota's series: those that are closest to it.
 const TENANTS_MAX: usize = 200;
@@ -174,7 +174,7 @@ pub(super) mod tests {
     use reeve_domain::usage::limits::Quota;
 
     use super::*;
-    use crate::usage::Database;
+    use reeve_database::usage::load::Database;
 
     /// Every series has a value. Tenant `n` has `n` ms of query time, and only the first is connected.
     pub(in crate::http) fn sample(tenants: u64) -> Sample {

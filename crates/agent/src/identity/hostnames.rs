@@ -10,10 +10,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use reeve_host::installation::listen;
 use reeve_pki::certificate;
 
 use crate::config::{AdvertisedEndpoint, Config};
-use crate::postgres::config::listen;
 
 /// The names of one instance; a clone sees what the others learn.
 #[derive(Clone, Debug)]

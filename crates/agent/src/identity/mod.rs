@@ -6,7 +6,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use reeve_client::{Credentials, JoinToken, KeyRequest, grpc::Api, join};
+use reeve_client::grpc::Api;
+use reeve_client::{Credentials, JoinToken, KeyRequest, join};
+use reeve_host::mutant::{self, PANIC_IN_RENEWAL};
+use reeve_host::{Host, TlsFiles, disk};
 use reeve_pki::bundle;
 use reeve_proto::v1::{CheckCertificateRequest, RenewRequest, WhoAmIRequest};
 use rustls::crypto::aws_lc_rs;
@@ -17,8 +20,6 @@ use tracing::{info, warn};
 use zeroize::Zeroizing;
 
 use self::hostnames::CertificateHostnames;
-use crate::disk;
-use crate::postgres::{Instance, TlsFiles};
 
 /// Where an agent keeps who it is.
 #[derive(Clone, Debug)]
@@ -272,10 +273,10 @@ impl IdentityFiles {
         self,
         api: Api,
         credentials: Credentials,
-        host: Instance,
+        host: Host,
         names: CertificateHostnames,
     ) {
-        crate::mutant::panic_if_active(crate::mutant::PANIC_IN_RENEWAL);
+        mutant::panic_if_active(PANIC_IN_RENEWAL);
         let mut has_failed = false;
         // Near the end of the issuing CA no renewal gives the full lifetime, so each value is tried once.
         let mut renewed_for = None;
@@ -311,7 +312,7 @@ impl IdentityFiles {
         &self,
         api: &Api,
         own: &Credentials,
-        host: &Instance,
+        host: &Host,
         names: &CertificateHostnames,
         check: &mut CaCheck,
     ) -> Result<(), Error> {
@@ -365,16 +366,16 @@ impl Default for CaCheck {
 }
 
 impl CaCheck {
-    async fn reload(&mut self, host: &Instance) {
-        let reloaded = host.reload_tls().await;
+    async fn reload(&mut self, host: &Host) {
+        let reloaded = host.config_files().reload_tls().await;
         self.is_reload_due = reloaded.is_err();
         if let Err(error) = reloaded {
             warn!(%error, "PostgreSQL did not load its new certificate");
         }
     }
 
-    async fn is_outdated(&mut self, api: &Api, own: &Credentials, host: &Instance) -> bool {
-        if self.is_reload_due && host.reload_tls().await.is_err() {
+    async fn is_outdated(&mut self, api: &Api, own: &Credentials, host: &Host) -> bool {
+        if self.is_reload_due && host.config_files().reload_tls().await.is_err() {
             return false;
         }
         self.is_reload_due = false;

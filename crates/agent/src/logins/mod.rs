@@ -7,9 +7,7 @@
 //! A login is a member of two roles. `pg_hba.conf` admits `TENANT_login`, which has no privileges. Its privileges come
 //! from `TENANT_read` or from the application's group role. So one wrong grant does not open both layers.
 
-mod reader;
 mod reconcile;
-mod roles;
 mod sessions;
 
 use std::collections::BTreeMap;
@@ -17,36 +15,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use reeve_client::grpc::Api;
+use reeve_database::identifiers::Ident;
+use reeve_database::logins::Wanted;
 use reeve_domain::ids::LoginId;
 use reeve_domain::login::Access;
 use reeve_domain::{Stamp, TenantId};
+use reeve_host::Host;
 use reeve_proto::convert::time;
 use reeve_proto::v1;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tracing::debug;
 
-pub(crate) use self::reader::{disable_unsafe_readers, grant_statement};
-pub(crate) use self::roles::{disable_writers, of_tenant};
 use crate::executor::StepExecutor;
-use crate::postgres::Instance;
-use crate::postgres::identifiers::Ident;
 
 const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-
-/// A login that the registry lists.
-struct Wanted {
-    id: LoginId,
-    owner: String,
-    tenant: TenantId,
-    access: Access,
-    role: Ident,
-    verifier: String,
-    expires: Stamp,
-    connection_limit: u32,
-    status: v1::LoginStatus,
-}
 
 /// By the name of their role.
 type Logins = BTreeMap<String, Wanted>;
@@ -61,7 +45,7 @@ pub fn start(executor: Arc<StepExecutor>, api: Api) {
     tokio::spawn(reconcile::run(executor, api, latest));
 }
 
-async fn follow(host: Instance, api: Api, publish: watch::Sender<Option<Arc<Logins>>>) {
+async fn follow(host: Host, api: Api, publish: watch::Sender<Option<Arc<Logins>>>) {
     let mut known_version = 0;
     loop {
         let request = v1::SyncLoginsRequest {

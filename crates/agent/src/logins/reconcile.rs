@@ -5,17 +5,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use reeve_client::grpc::Api;
+use reeve_database::Error;
+use reeve_database::logins::Wanted;
+use reeve_database::logins::reader::{self, Readiness};
+use reeve_database::logins::roles::{self, Role};
 use reeve_domain::TenantId;
 use reeve_domain::login::Access;
+use reeve_host::{Mode, personal_logins};
 use reeve_proto::v1::{LoginStatus, SyncLoginsRequest};
 use tokio::time::{Instant, timeout};
 use tracing::{debug, info, warn};
 
-use super::reader::{self, Readiness};
-use super::roles::{self, Role};
-use super::{Latest, Logins, SYNC_TIMEOUT, Wanted};
+use super::{Latest, Logins, SYNC_TIMEOUT};
 use crate::executor::StepExecutor;
-use crate::postgres::{Error, Mode};
 use crate::steps::FROZEN;
 
 const ROUND_EVERY: Duration = Duration::from_secs(1);
@@ -49,7 +51,8 @@ pub(super) async fn run(executor: Arc<StepExecutor>, api: Api, mut latest: Lates
             return;
         }
         let wanted = latest.borrow_and_update().clone();
-        let Some(wanted) = wanted.filter(|_| host.mode() == Mode::Primary && host.is_ready()) else {
+        let Some(wanted) = wanted.filter(|_| host.mode() == Mode::Primary && host.postmaster().is_ready())
+        else {
             // Another primary may create roles meanwhile.
             reconciler.has_roles = true;
             continue;
@@ -87,7 +90,7 @@ impl Reconciler {
             *readiness != Readiness::Waiting && at.elapsed() < AGAIN_AFTER && !touched.contains(tenant)
         });
         self.undroppable.retain(|_, at| at.elapsed() < AGAIN_AFTER);
-        let existing = roles::all(host).await?;
+        let existing = roles::all(host.server()).await?;
         self.has_roles = !(existing.is_empty() && wanted.is_empty());
         for role in existing
             .iter()
@@ -99,7 +102,7 @@ impl Reconciler {
         }
 
         let frozen = sqlx::query_scalar(FROZEN_TENANTS).bind(FROZEN);
-        let frozen: Vec<String> = frozen.fetch_all(host).await?;
+        let frozen: Vec<String> = frozen.fetch_all(host.server()).await?;
         let frozen: BTreeSet<String> = frozen.into_iter().collect();
         let existing: BTreeMap<&str, &Role> =
             existing.iter().map(|role| (role.name.as_str(), role)).collect();
@@ -107,7 +110,7 @@ impl Reconciler {
         // Without HBA rules the tenant is being deleted, or has not arrived yet.
         for login in wanted
             .values()
-            .filter(|login| host.hba_rules_of(&login.tenant).is_some())
+            .filter(|login| host.hba().allowlist_of(&login.tenant).is_some())
         {
             let role = existing.get(login.role.as_str()).copied();
             let is_frozen = frozen.contains(login.tenant.as_str());
@@ -131,7 +134,7 @@ impl Reconciler {
     async fn end(&mut self, role: &Role) -> Result<(), Error> {
         let host = &self.executor.host;
         if role.can_log_in {
-            roles::disable(host, &role.name).await?;
+            personal_logins::disable(host, &role.name).await?;
             info!(role = role.name.as_str(), "disabled a login that has ended");
         }
         if self.is_busy(&role.tenant) || self.undroppable.contains_key(role.name.as_str()) {
@@ -140,7 +143,7 @@ impl Reconciler {
         // A step may have listed the tenant's roles, and be about to name this one.
         let dropping = self
             .executor
-            .with_tenant_lock_read_only(&role.tenant, roles::remove(host, role));
+            .with_tenant_lock_read_only(&role.tenant, roles::remove(host.server(), role));
         let dropped = in_time(dropping).await;
         if dropped.is_err() {
             self.undroppable
@@ -175,10 +178,10 @@ impl Reconciler {
         };
         let (host, ready) = (&self.executor.host, disabled_because.is_empty());
         if ready && !role.is_some_and(|role| role.matches(login)) {
-            roles::enable(host, login).await?;
+            roles::enable(host.server(), login).await?;
             info!(role = login.role.as_str(), "enabled a login");
         } else if !ready && role.is_some_and(|role| role.can_log_in) {
-            roles::disable(host, &login.role).await?;
+            personal_logins::disable(host, &login.role).await?;
         }
         Ok(Some(LoginStatus {
             ready,
@@ -192,7 +195,7 @@ impl Reconciler {
         if let Some((readiness, _)) = self.readers.get(tenant).filter(|_| !is_new) {
             return Ok(readiness.clone());
         }
-        let readiness = reader::prepare(&self.executor, tenant, self.is_busy(tenant)).await?;
+        let readiness = prepare_reader(&self.executor, tenant, self.is_busy(tenant)).await?;
         self.readers
             .insert(tenant.clone(), (readiness.clone(), Instant::now()));
         Ok(readiness)
@@ -201,6 +204,25 @@ impl Reconciler {
     fn is_busy(&self, tenant: &TenantId) -> bool {
         self.executor.touched_since(Instant::now()).contains(tenant)
     }
+}
+
+/// Gives the tenant's reader role what it lacks, unless the tenant `is_busy`. Then checks that it cannot write.
+async fn prepare_reader(
+    executor: &StepExecutor,
+    tenant: &TenantId,
+    is_busy: bool,
+) -> Result<Readiness, Error> {
+    let server = executor.host.server();
+    let mut session = server.control(tenant.as_str()).await?;
+    let Some(statements) = reader::setup(&mut session, tenant, is_busy).await? else {
+        return Ok(Readiness::Waiting);
+    };
+    if !statements.is_empty() {
+        // A migration that changes the same catalog row at the same time would fail.
+        let granting = server.in_one_transaction(tenant.as_str(), &statements);
+        executor.with_tenant_lock_read_only(tenant, granting).await?;
+    }
+    reader::readiness(&mut session, tenant).await
 }
 
 async fn in_time<T>(work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {

@@ -4,11 +4,12 @@
 
 use std::time::Duration;
 
+use reeve_database::Error;
+use reeve_host::Host;
 use tokio::time::{Instant, timeout};
 use tracing::{debug, info};
 
 use super::Latest;
-use crate::postgres::{Error, Instance};
 
 const SWEEP_EVERY: Duration = Duration::from_millis(500);
 /// While there is no login.
@@ -18,7 +19,7 @@ const SESSIONS: &str = "SELECT r.rolname::text, r.rolcanlogin AND coalesce(r.rol
     FROM pg_authid r LEFT JOIN pg_stat_activity a ON a.usesysid = r.oid \
     WHERE r.rolname ~ '^t_[0-9a-f]{12}_r[ow][0-9a-f]{12}$'";
 
-pub(super) async fn run(host: Instance, mut latest: Latest) {
+pub(super) async fn run(host: Host, mut latest: Latest) {
     let mut due = Instant::now();
     loop {
         let changed = timeout(SWEEP_EVERY, latest.changed()).await;
@@ -26,7 +27,7 @@ pub(super) async fn run(host: Instance, mut latest: Latest) {
             return;
         }
         let is_listed = latest.borrow().as_ref().is_some_and(|all| !all.is_empty());
-        if !(host.is_ready() && (is_listed || changed.is_ok() || Instant::now() >= due)) {
+        if !(host.postmaster().is_ready() && (is_listed || changed.is_ok() || Instant::now() >= due)) {
             continue;
         }
         due = match sweep(&host, &latest).await {
@@ -41,8 +42,8 @@ pub(super) async fn run(host: Instance, mut latest: Latest) {
 }
 
 /// Returns whether the server has any login's role.
-async fn sweep(host: &Instance, latest: &Latest) -> Result<bool, Error> {
-    let rows: Vec<(String, bool, Option<i32>)> = sqlx::query_as(SESSIONS).fetch_all(host).await?;
+async fn sweep(host: &Host, latest: &Latest) -> Result<bool, Error> {
+    let rows: Vec<(String, bool, Option<i32>)> = sqlx::query_as(SESSIONS).fetch_all(host.server()).await?;
     // Read after the sessions, so that none is judged by a list that is older than it is.
     let wanted = latest.borrow().clone();
     let is_listed = |role: &String| wanted.as_ref().is_none_or(|all| all.contains_key(role));
@@ -53,7 +54,7 @@ async fn sweep(host: &Instance, latest: &Latest) -> Result<bool, Error> {
     if !ended.is_empty() {
         sqlx::query("SELECT pg_terminate_backend(pid) FROM unnest($1::int4[]) AS pid")
             .bind(&ended)
-            .execute(host)
+            .execute(host.server())
             .await?;
         info!(
             count = ended.len(),

@@ -5,6 +5,9 @@
 //! ```
 //! One process keeps them at a time, and has the folder's lock. They are kept in the order in which they come: after one that was not kept, none is kept until the next session.
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, TryLockError};
 use std::io;
@@ -17,14 +20,10 @@ use reeve_domain::agent_record::{FORMAT, HostedTenant, Statement, StatementBody,
 use reeve_domain::tenant::Schema;
 use reeve_domain::values::Name;
 use reeve_domain::{Stamp, TenantId};
+use reeve_host::disk;
 use reeve_pki::signed_record::{self, RecordExport, RecordVerifier, SignedRecord};
 use reeve_proto::v1::{self, HeldRecord};
 use tracing::{info, warn};
-
-use crate::disk;
-
-#[cfg(test)]
-mod tests;
 
 /// Records kept at the most; those of tenants that are gone make room first.
 const RECORDS_MAX: usize = 20_000;

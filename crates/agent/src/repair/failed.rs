@@ -30,8 +30,9 @@ impl FailedRepairs {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use reeve_domain::isolation::Rule;
+
+    use super::*;
 
     #[test]
     fn what_is_found_again_is_told_once_until_it_is_gone() {

@@ -1,11 +1,13 @@
 //! Repairs F10 and F11: which roles can log in, and their passwords.
 
+use reeve_database::identifiers::{Ident, RoleSuffix, literal, quoted};
+use reeve_database::scram::verifier;
+use reeve_database::{Error, Statement};
 use reeve_domain::TenantId;
+use reeve_host::Host;
 
 use super::alter;
 use crate::credentials::Login;
-use crate::postgres::identifiers::{Ident, RoleSuffix, literal, quoted};
-use crate::postgres::{Error, Instance, Statement, verifier};
 
 /// Roles of a tenant's that may log in, or have a password, except personal logins that expire. `$1`: the tenant.
 const OPEN: &str = "SELECT rolname::text, rolcanlogin FROM pg_authid \
@@ -15,13 +17,16 @@ const OPEN: &str = "SELECT rolname::text, rolcanlogin FROM pg_authid \
 /// Takes the login from each role of the tenant's that has one and should have none. The two logins of services are
 /// let be while the tenant's doors are open: to shut a hospital out is for a person to say. A password that lets nobody in
 /// is taken from them all the same. What somebody has shut stays shut: it may be all that keeps a thief out.
-pub(super) async fn close(host: &Instance, tenant: &TenantId) -> Result<bool, Error> {
-    let wanted = host.logins();
-    let is_open = host.hba_rules_of(tenant).is_some();
+pub(super) async fn close(host: &Host, tenant: &TenantId) -> Result<bool, Error> {
+    let wanted = host.desired_logins().checksums();
+    let is_open = host.hba().allowlist_of(tenant).is_some();
     let services =
         [RoleSuffix::A, RoleSuffix::B].map(|ending| Ident::role(tenant, ending).as_str().to_owned());
     let serves = |role: &String, can_log_in: bool| is_open && can_log_in && services.contains(role);
-    let roles: Vec<(String, bool)> = sqlx::query_as(OPEN).bind(tenant.as_str()).fetch_all(host).await?;
+    let roles: Vec<(String, bool)> = sqlx::query_as(OPEN)
+        .bind(tenant.as_str())
+        .fetch_all(host.server())
+        .await?;
     let statements: Vec<Statement> = roles
         .iter()
         .filter(|(role, can_log_in)| !(wanted.contains_key(role) || serves(role, *can_log_in)))
@@ -31,13 +36,14 @@ pub(super) async fn close(host: &Instance, tenant: &TenantId) -> Result<bool, Er
 }
 
 /// Gives the login in use the registry's password again.
-pub(super) async fn set_password(host: &Instance, tenant: &TenantId, login: &Login) -> Result<bool, Error> {
+pub(super) async fn set_password(host: &Host, tenant: &TenantId, login: &Login) -> Result<bool, Error> {
     let role = Ident::role(tenant, login.slot.ending());
-    if !host.logins().contains_key(role.as_str()) {
+    if !host.desired_logins().checksums().contains_key(role.as_str()) {
         return Ok(false);
     }
     let verifier = verifier(&login.password);
-    host.want_login(tenant, login.slot.ending(), &verifier)?;
+    host.desired_logins()
+        .allow(tenant, login.slot.ending(), &verifier)?;
     let set = format!(
         "ALTER ROLE {} LOGIN PASSWORD {}",
         role.quoted(),

@@ -9,16 +9,17 @@ mod privileges;
 
 use std::collections::BTreeSet;
 
+use reeve_database::identifiers::{Ident, RoleSuffix, quoted};
+use reeve_database::isolation::AllowedObjects;
+use reeve_database::provision::{CANARY, database_settings};
+use reeve_database::roles::log_every_statement;
+use reeve_database::{Error, Statement, marks};
 use reeve_domain::TenantId;
 use reeve_domain::isolation::Rule;
+use reeve_host::Host;
 
-use crate::audit_log::own;
-use crate::audit_log::settings::log_every_statement;
-use crate::checks::isolation::AllowedObjects;
 use crate::credentials::Login;
-use crate::postgres::identifiers::{Ident, RoleSuffix, quoted};
-use crate::postgres::{CANARY, Error, Instance, Statement};
-use crate::steps::{acts_as_owner, database_settings};
+use crate::steps::acts_as_owner;
 
 /// Rules that can be mended without asking anybody.
 pub const MENDABLE: [Rule; 7] = [
@@ -63,14 +64,10 @@ const HOLDING: &str = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
 const LOCK_NOT_AVAILABLE: &str = "55P03";
 
 /// Puts right what is the instance's own, and what is of no tenant.
-pub async fn instance(
-    host: &Instance,
-    allowed: &AllowedObjects,
-    rules: &BTreeSet<Rule>,
-) -> Result<bool, Error> {
+pub async fn instance(host: &Host, allowed: &AllowedObjects, rules: &BTreeSet<Rule>) -> Result<bool, Error> {
     let mut changed = false;
-    if rules.contains(&Rule::Hba) && !host.foreign_files().await.is_empty() {
-        host.rewrite().await?;
+    if rules.contains(&Rule::Hba) && !host.config_files().foreign_files().await.is_empty() {
+        host.config_files().rewrite().await?;
         changed = true;
     }
     if rules.contains(&Rule::Grant) {
@@ -80,7 +77,7 @@ pub async fn instance(
         let names = COMMON.map(str::to_owned);
         let statements = resets(host, allowed, &names, true).await?;
         if !statements.is_empty() {
-            host.in_one_transaction("postgres", &statements).await?;
+            host.server().in_one_transaction("postgres", &statements).await?;
             changed = true;
         }
     }
@@ -88,7 +85,7 @@ pub async fn instance(
     if rules.contains(&Rule::Session) || rules.contains(&Rule::Clear) {
         let ended = sqlx::query(END_STRANGERS)
             .bind(allowed.all_roles())
-            .fetch_all(host)
+            .fetch_all(host.server())
             .await?;
         changed |= !ended.is_empty();
     }
@@ -97,7 +94,7 @@ pub async fn instance(
 
 /// Mends one tenant by the rules that were broken.
 pub async fn tenant(
-    host: &Instance,
+    host: &Host,
     allowed: &AllowedObjects,
     tenant: &TenantId,
     rules: &BTreeSet<Rule>,
@@ -118,36 +115,35 @@ pub async fn tenant(
     }
     // Last: what was open until now let somebody in, perhaps.
     if rules.contains(&Rule::Session) || rules.contains(&Rule::Clear) {
-        let from = host.hba_rules_of(tenant).map(|listed| host.lets_in(&listed));
+        let from = host
+            .hba()
+            .allowlist_of(tenant)
+            .map(|listed| host.hba().allowed_ranges(&listed));
         let from: Vec<String> = from.iter().flatten().map(ToString::to_string).collect();
         let ended = sqlx::query(END)
             .bind(tenant.as_str())
             .bind(allowed.all_roles())
             .bind(&from)
-            .fetch_all(host)
+            .fetch_all(host.server())
             .await?;
         changed |= !ended.is_empty();
     }
     Ok(changed)
 }
 
-async fn forget_settings(
-    host: &Instance,
-    allowed: &AllowedObjects,
-    tenant: &TenantId,
-) -> Result<bool, Error> {
+async fn forget_settings(host: &Host, allowed: &AllowedObjects, tenant: &TenantId) -> Result<bool, Error> {
     let roles = RoleSuffix::ALL.map(|ending| Ident::role(tenant, ending));
     let names = roles.into_iter().chain([Ident::of(tenant)]);
     let names: Vec<String> = names.map(|name| name.as_str().to_owned()).collect();
     let mut statements = resets(host, allowed, &names, false).await?;
     statements.push(acts_as_owner(tenant));
-    statements.extend(database_settings::reapply(host, tenant).await?);
+    statements.extend(database_settings::reapply(host.server(), tenant).await?);
     alter(host, tenant, &statements).await
 }
 
 /// What takes back the settings that stick to these roles and databases, and to every role.
 async fn resets(
-    host: &Instance,
+    host: &Host,
     allowed: &AllowedObjects,
     names: &[String],
     of_every_role: bool,
@@ -156,12 +152,12 @@ async fn resets(
         .bind(names)
         .bind(of_every_role)
         .bind(allowed.all_roles())
-        .fetch_all(host)
+        .fetch_all(host.server())
         .await?;
     let reset = |(role, database): (Option<String>, Option<String>)| {
         let kept = role
             .as_deref()
-            .filter(|role| *role == own::SUPERUSER && database.is_none());
+            .filter(|role| *role == marks::SUPERUSER && database.is_none());
         let kept = kept.map(log_every_statement).unwrap_or_default();
         let role = role.map_or_else(|| "ALL".to_owned(), |role| quoted(&role));
         let within = database.map(|database| format!(" IN DATABASE {}", quoted(&database)));
@@ -175,14 +171,17 @@ async fn resets(
 }
 
 /// Alters roles of a tenant's, whoever of them holds their own rows.
-async fn alter(host: &Instance, tenant: &TenantId, statements: &[Statement]) -> Result<bool, Error> {
+async fn alter(host: &Host, tenant: &TenantId, statements: &[Statement]) -> Result<bool, Error> {
     if statements.is_empty() {
         return Ok(false);
     }
-    match host.in_one_transaction("postgres", statements).await {
+    match host.server().in_one_transaction("postgres", statements).await {
         Err(error) if error.code() == LOCK_NOT_AVAILABLE => {
-            sqlx::query(HOLDING).bind(tenant.as_str()).fetch_all(host).await?;
-            host.in_one_transaction("postgres", statements).await?;
+            sqlx::query(HOLDING)
+                .bind(tenant.as_str())
+                .fetch_all(host.server())
+                .await?;
+            host.server().in_one_transaction("postgres", statements).await?;
         }
         altered => altered?,
     }

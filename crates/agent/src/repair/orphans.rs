@@ -8,12 +8,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use reeve_database::backoff::Backoff;
+use reeve_database::isolation::AllowedObjects;
 use reeve_domain::TenantId;
 use reeve_domain::isolation::{ObservedFinding, Rule};
 use tokio::time::Instant;
-
-use crate::backoff::Backoff;
-use crate::checks::isolation::AllowedObjects;
 
 /// Who left something, since when all of it is told, and what was tried in vain.
 #[derive(Debug)]

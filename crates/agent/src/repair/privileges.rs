@@ -1,11 +1,11 @@
 //! Repairs F1: database ownership, and privileges on databases and system catalogs.
 
+use reeve_database::identifiers::{Ident, RoleSuffix, quoted};
+use reeve_database::isolation::{AllowedObjects, rights_to_revoke};
+use reeve_database::provision::{CANARY, outside as rights_on_database};
+use reeve_database::{Error, Statement};
 use reeve_domain::TenantId;
-
-use crate::checks::isolation::{AllowedObjects, rights_to_revoke};
-use crate::postgres::identifiers::{Ident, RoleSuffix, quoted};
-use crate::postgres::{CANARY, Error, Instance, Statement};
-use crate::steps::rights_on_database;
+use reeve_host::Host;
 
 /// Databases that are no tenant's, and their owners.
 const COMMON: [(&str, &str); 4] = [
@@ -24,7 +24,7 @@ const GRANTS: &str = "SELECT DISTINCT r.rolname::text, a.is_grantable FROM pg_da
     AND (a.is_grantable OR coalesce(r.rolname NOT IN ($1, $1 || '_a', $1 || '_b', $1 || '_ddl', $1 || '_mig', $1 || '_read'), true))";
 
 /// Those on the instance's own databases.
-pub(super) async fn of_instance(host: &Instance, allowed: &AllowedObjects) -> Result<bool, Error> {
+pub(super) async fn of_instance(host: &Host, allowed: &AllowedObjects) -> Result<bool, Error> {
     let mut changed = give_back_common(host).await?;
     for database in ["postgres", "template1", CANARY] {
         changed |= revoke(host, allowed, database).await?;
@@ -34,27 +34,27 @@ pub(super) async fn of_instance(host: &Instance, allowed: &AllowedObjects) -> Re
 
 /// Those on a tenant's database and in it, and what its roles own that is the instance's.
 pub(super) async fn of_tenant(
-    host: &Instance,
+    host: &Host,
     allowed: &AllowedObjects,
     tenant: &TenantId,
 ) -> Result<bool, Error> {
     let mut changed = give_back_common(host).await?;
     changed |= revoke(host, allowed, tenant.as_str()).await?;
     // Of one that is not served here somebody may have brought the database back on purpose: a person decides.
-    if host.hba_rules_of(tenant).is_none() {
+    if host.hba().allowlist_of(tenant).is_none() {
         return Ok(changed);
     }
     // Whoever owned it lost the rights that it had without that: they are given anew.
     changed |= give_back(host, tenant.as_str(), "ctl_owner", rights_on_database(tenant)).await?;
-    let inside = rights_to_revoke(host, tenant).await?;
+    let inside = rights_to_revoke(host.server(), tenant).await?;
     if !inside.is_empty() {
-        host.in_one_transaction(tenant.as_str(), &inside).await?;
+        host.server().in_one_transaction(tenant.as_str(), &inside).await?;
         changed = true;
     }
     Ok(changed)
 }
 
-async fn give_back_common(host: &Instance) -> Result<bool, Error> {
+async fn give_back_common(host: &Host) -> Result<bool, Error> {
     let mut changed = false;
     for (database, owner) in COMMON {
         changed |= give_back(host, database, owner, Vec::new()).await?;
@@ -63,18 +63,13 @@ async fn give_back_common(host: &Instance) -> Result<bool, Error> {
 }
 
 /// Gives a database to its owner, and then these rights, when it is somebody else's.
-async fn give_back(
-    host: &Instance,
-    database: &str,
-    owner: &str,
-    rights: Vec<Statement>,
-) -> Result<bool, Error> {
+async fn give_back(host: &Host, database: &str, owner: &str, rights: Vec<Statement>) -> Result<bool, Error> {
     let strange: i64 = sqlx::query_scalar(
         "SELECT count(*) FROM pg_database WHERE datname = $1 AND pg_get_userbyid(datdba) <> $2",
     )
     .bind(database)
     .bind(owner)
-    .fetch_one(host)
+    .fetch_one(host.server())
     .await?;
     if strange == 0 {
         return Ok(false);
@@ -85,11 +80,11 @@ async fn give_back(
         quoted(owner)
     )];
     statements.extend(rights);
-    host.in_one_transaction("postgres", &statements).await?;
+    host.server().in_one_transaction("postgres", &statements).await?;
     Ok(true)
 }
 
-async fn revoke(host: &Instance, allowed: &AllowedObjects, database: &str) -> Result<bool, Error> {
+async fn revoke(host: &Host, allowed: &AllowedObjects, database: &str) -> Result<bool, Error> {
     let open = grants(host, allowed, database).await?;
     if open.is_empty() {
         return Ok(false);
@@ -110,7 +105,7 @@ async fn revoke(host: &Instance, allowed: &AllowedObjects, database: &str) -> Re
         let from = grantee(who.as_deref());
         statements.push(format!("REVOKE ALL ON DATABASE {name} FROM {from} CASCADE"));
     }
-    host.in_one_transaction("postgres", &statements).await?;
+    host.server().in_one_transaction("postgres", &statements).await?;
     match grants(host, allowed, database).await?.is_empty() {
         true => Ok(true),
         false => Err(Error::retry(
@@ -121,14 +116,14 @@ async fn revoke(host: &Instance, allowed: &AllowedObjects, database: &str) -> Re
 }
 
 async fn grants(
-    host: &Instance,
+    host: &Host,
     allowed: &AllowedObjects,
     database: &str,
 ) -> Result<Vec<(Option<String>, bool)>, Error> {
     Ok(sqlx::query_as(GRANTS)
         .bind(database)
         .bind(allowed.all_roles())
-        .fetch_all(host)
+        .fetch_all(host.server())
         .await?)
 }
 

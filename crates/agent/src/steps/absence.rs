@@ -1,7 +1,9 @@
 //! The step `prove_absence`: verifies that a tenant has no role, database, HBA rule or session left.
 
-use super::{Context, Outcome, Proof, StepResult, database, roles};
-use crate::postgres::Error;
+use reeve_database::{Error, provision};
+use reeve_host::outcome::{Outcome, Proof, StepResult};
+
+use super::{Context, roles};
 
 /// Looks everywhere and names what is left.
 pub(super) async fn prove(context: &Context<'_>) -> StepResult {
@@ -11,17 +13,17 @@ pub(super) async fn prove(context: &Context<'_>) -> StepResult {
     if !roles.is_empty() {
         left.push(format!("{} roles", roles.len()));
     }
-    if database::exists(host, id).await? {
+    if provision::exists(host.server(), id).await? {
         left.push("a database".to_owned());
     }
-    if host.hba_rules_of(id).is_some() || host.hba_names(id)? {
+    if host.hba().allowlist_of(id).is_some() || host.hba().file_mentions(id)? {
         left.push("HBA rules".to_owned());
     }
     let sessions: i64 = sqlx::query_scalar(
         "SELECT count(*) FROM pg_stat_activity WHERE datname = $1 OR usename LIKE $1 || '%'",
     )
     .bind(id.to_string())
-    .fetch_one(host)
+    .fetch_one(host.server())
     .await?;
     if sessions > 0 {
         left.push(format!("{sessions} sessions"));

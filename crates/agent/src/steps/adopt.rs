@@ -1,13 +1,17 @@
 //! The step `adopt_database`: takes over a tenant whose database and roles came with a restored server.
 
+use reeve_database::Error;
+use reeve_database::backup::unlogged;
+use reeve_database::identifiers::{Ident, literal};
+use reeve_database::provision::{self, READY};
+use reeve_database::scram::verifier;
 use reeve_domain::backup::evacuation::NOT_IN_ARCHIVE;
+use reeve_host::outcome::{Outcome, Proof, StepResult};
+use reeve_host::stream_cleanup;
 use reeve_proto::v1::step_order::Input;
 use reeve_proto::v1::{DatabaseLoaded, step_report};
 
-use super::{Context, Outcome, Proof, StepResult, close_role, database, relocate, roles};
-use crate::backup;
-use crate::postgres::identifiers::{Ident, literal};
-use crate::postgres::{Error, verifier};
+use super::{Context, close_role, database, relocate, roles};
 
 /// The collations of the database and of its indexes whose library has another version here than when they were made.
 const CHANGED_COLLATIONS: &str = "SELECT 'the default collation' FROM pg_catalog.pg_database \
@@ -31,19 +35,24 @@ pub(super) async fn adopt(context: &Context<'_>) -> StepResult {
             "the WAL archive has no complete database of this tenant",
         )
     };
-    if database::comment(host, tenant.as_str()).await?.as_deref() != Some(database::READY) {
+    if provision::comment(host.server(), tenant.as_str())
+        .await?
+        .as_deref()
+        != Some(READY)
+    {
         return Err(absent());
     }
     // A database is created empty, before it is migrated or a loaded one is swapped in.
-    let (schema_version, schema_checksum) = backup::schema_of(host, tenant.as_str()).await?;
+    let (schema_version, schema_checksum) =
+        reeve_database::backup::schema_of(host.server(), tenant.as_str()).await?;
     if order.has_schema && schema_version == 0 {
         return Err(absent());
     }
-    let mut session = backup::dump_session(host, tenant.as_str()).await?;
+    let mut session = reeve_database::backup::dump_session(host.server(), tenant.as_str()).await?;
     let changed: Option<String> = sqlx::query_scalar(CHANGED_COLLATIONS)
         .fetch_optional(&mut session)
         .await?;
-    let warnings = backup::unlogged::warnings(&mut session).await?;
+    let warnings = unlogged::warnings(&mut session).await?;
     drop(session);
     if let Some(collation) = changed {
         let why = format!(
@@ -56,12 +65,12 @@ pub(super) async fn adopt(context: &Context<'_>) -> StepResult {
     // A move or a migration may have been under way.
     relocate::unfreeze(context).await?;
     close_role(host, tenant).await?;
-    crate::cdc::leftovers::remove(host, tenant).await?;
+    stream_cleanup::remove(host, tenant).await?;
     let (ending, verifier) = (login.slot.ending(), verifier(&login.password));
-    host.want_login(tenant, ending, &verifier)?;
+    host.desired_logins().allow(tenant, ending, &verifier)?;
     let role = Ident::role(tenant, ending).quoted();
     let enable = format!("ALTER ROLE {role} LOGIN PASSWORD {}", literal(&verifier));
-    host.in_one_transaction("postgres", &[enable]).await?;
+    host.server().in_one_transaction("postgres", &[enable]).await?;
     Ok(Outcome::Done(Proof {
         result: Some(step_report::Result::DatabaseLoaded(DatabaseLoaded {
             schema_version,

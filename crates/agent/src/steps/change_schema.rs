@@ -5,7 +5,17 @@
 
 use std::time::Duration;
 
+use reeve_database::Error;
+use reeve_database::identifiers::tenants_own;
+use reeve_database::provision::database_settings;
+use reeve_database::schema::checkpoint::Checkpoint;
+use reeve_database::schema::ledger::{self, Ledger};
+use reeve_database::schema::live::{Change, LiveRunner};
+use reeve_database::schema::lock_retry::{LockLimits, LockRetry};
+use reeve_database::schema::runner::Runner;
+use reeve_database::schema::{Channel, audited_tables, extensions, privileges};
 use reeve_domain::Stamp;
+use reeve_host::outcome::{Outcome, Proof, StepResult};
 use reeve_proto::convert::time::{self, length};
 use reeve_proto::v1::step_order::Input;
 use reeve_proto::v1::{self, ChangeSchema, HalfAppliedAction};
@@ -13,22 +23,14 @@ use reeve_schema::{Migration, Script};
 use sqlx::PgConnection;
 
 use super::migrate::{channel, checksum};
-use super::{Context, Outcome, Proof, StepResult, database_settings, migration_role};
-use crate::postgres::Error;
-use crate::postgres::identifiers::tenants_own;
-use crate::schema::checkpoint::Checkpoint;
-use crate::schema::ledger::{self, Ledger};
-use crate::schema::live::{Change, LiveRunner};
-use crate::schema::lock_retry::{LockLimits, LockRetry};
-use crate::schema::runner::Runner;
-use crate::schema::{Channel, audited_tables, extensions, privileges};
+use super::{Context, migration_role};
 
 const HALF_APPLIED: &str = "HALF_APPLIED";
 /// How long the undo waits to drop an invalid index. What it cannot drop, the next migration drops.
 const CLEANUP_WAIT: Duration = Duration::from_secs(5);
 
 pub(super) async fn forward(context: &Context<'_>) -> StepResult {
-    database_settings::catch_up(context).await?;
+    database_settings::catch_up(context.host.server(), context.tenant).await?;
     run(context, false).await
 }
 
@@ -70,7 +72,7 @@ async fn run(context: &Context<'_>, is_undo: bool) -> StepResult {
                 extensions::Created::default(),
             ),
             tenant,
-            locks: LockRetry::new(host, tenant, limits, &report),
+            locks: LockRetry::new(host.server(), tenant, limits, &report),
         },
         lines: Vec::new(),
     };
@@ -105,12 +107,13 @@ impl Migrator<'_> {
     async fn complete(&mut self) -> StepResult {
         let (host, channel) = (self.context.host, self.channel);
         let is_newest = self.order.target_version as usize == channel.versions.len();
-        let warnings = match audited_tables::settle(host, self.session(), &channel.setup, is_newest).await {
-            Ok(warnings) => warnings,
-            Err(error) if self.order.current_version == self.order.target_version => return Err(error),
-            // The new version must be reported first. The next attempt only marks the tables.
-            Err(_) => return self.report(false).await,
-        };
+        let warnings =
+            match audited_tables::settle(host.server(), self.session(), &channel.setup, is_newest).await {
+                Ok(warnings) => warnings,
+                Err(error) if self.order.current_version == self.order.target_version => return Err(error),
+                // The new version must be reported first. The next attempt only marks the tables.
+                Err(_) => return self.report(false).await,
+            };
         Ok(match self.report(true).await? {
             Outcome::Done(proof) => Outcome::Done(proof.with_warnings(&warnings)),
             Outcome::AlreadyTrue(proof) => Outcome::AlreadyTrue(proof.with_warnings(&warnings)),
@@ -131,7 +134,7 @@ impl Migrator<'_> {
         let ledger = Ledger::read(self.session()).await?;
         let applied = ledger.versions(&self.channel.versions)?;
         let (context, setup) = (self.context, &self.channel.setup);
-        privileges::prepare(context.host, self.session(), &context.tenant.id, setup).await?;
+        privileges::prepare(context.host.server(), self.session(), &context.tenant.id, setup).await?;
         self.catch_up(&ledger).await?;
         let (version, target) = (applied.version(), self.order.target_version);
         if version != self.order.current_version {
@@ -314,7 +317,7 @@ impl Migrator<'_> {
             ..
         } = self.context;
         let created = extensions::prepare(
-            host,
+            host.server(),
             &tenant.id,
             &allowed.extensions,
             &self.channel.setup,

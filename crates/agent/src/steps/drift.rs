@@ -5,28 +5,25 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use reeve_domain::TenantId;
+use reeve_database::Error;
+use reeve_database::schema::ledger::{Ledger, Versions};
+use reeve_database::schema::objects::{Expected, Objects};
+use reeve_database::schema::{Channel, pending, templates};
+use reeve_database::scram::random_password;
+use reeve_database::tenant::{Slot, TenantSpec, shadow_id};
 use reeve_domain::migration::drift::DIFFERENCES_MAX;
+use reeve_host::outcome::{Outcome, Proof, StepResult};
 use reeve_proto::v1;
 use reeve_proto::v1::step_order::Input;
 use reeve_schema::{Migration, Statement};
 use sqlx::PgConnection;
 
 use super::migrate::{apply_unversioned, begin, channel, runner};
-use super::{Context, Outcome, Proof, StepResult, TenantSpec, database, hba, migration_role, roles};
-use crate::credentials::{Login, Slot};
-use crate::postgres::{Error, random_password};
-use crate::schema::ledger::{Ledger, Versions};
-use crate::schema::objects::{Expected, Objects};
-use crate::schema::{Channel, pending};
+use super::{Context, database, hba, migration_role, roles};
+use crate::credentials::Login;
 
 /// Versions of one channel whose objects are kept in memory.
 const CACHED_MAX: usize = 16;
-
-/// The id of the shadow database and its roles. The caller holds its lock during the step.
-pub(crate) fn shadow_id() -> TenantId {
-    TenantId::from_random(0)
-}
 
 pub(super) async fn forward(context: &Context<'_>) -> StepResult {
     let Some(Input::CheckDrift(order)) = context.input else {
@@ -34,7 +31,7 @@ pub(super) async fn forward(context: &Context<'_>) -> StepResult {
     };
     let (channel, version) = (channel(context).await?, order.version);
     let expected = expected(context, &channel, order).await?;
-    let found = Objects::read(context.host, &context.tenant.id, &channel.setup).await?;
+    let found = Objects::read(context.host.server(), &context.tenant.id, &channel.setup).await?;
     let mut ignored = expected.of_seeds.clone();
     for objects in [&found, &expected.objects] {
         ignored.extend(objects.matching(&channel.drift_ignore));
@@ -73,7 +70,7 @@ async fn expected(
     if let Some(cached) = channel.expected.lock().get(&version).filter(|_| !has_gap) {
         return Ok(cached.clone());
     }
-    let expanded = crate::schema::templates::expand(channel, version as usize)?;
+    let expanded = templates::expand(channel, version as usize)?;
     let spec = shadow_spec(context.tenant);
     let login = Login {
         slot: Slot::A,
@@ -138,11 +135,11 @@ async fn apply(
         file.apply(&mut runner).await?;
         shadow.progress.keep_alive();
     }
-    let mut objects = Objects::read(shadow.host, &shadow.tenant.id, &channel.setup).await?;
+    let mut objects = Objects::read(shadow.host.server(), &shadow.tenant.id, &channel.setup).await?;
     let mut changed = [BTreeSet::new(), BTreeSet::new()];
     for (files, changed) in [repeatables, seeds].into_iter().zip(&mut changed) {
         apply_unversioned(&mut runner, &ledger, files, false).await?;
-        let after = Objects::read(shadow.host, &shadow.tenant.id, &channel.setup).await?;
+        let after = Objects::read(shadow.host.server(), &shadow.tenant.id, &channel.setup).await?;
         *changed = after.unequal(&objects);
         objects = after;
     }

@@ -1,11 +1,12 @@
 //! The step `erase_tenant`: removes a deleted tenant from this server and from some stores, and verifies that.
 
+use reeve_database::Error;
+use reeve_database::tenant::TenantSpec;
 use reeve_domain::TenantId;
+use reeve_host::outcome::{Outcome, Proof, StepResult};
 use reeve_proto::v1::step_order::Input;
 
-use super::{Context, Outcome, Proof, StepResult, TenantSpec, absence, database, hba, roles};
-use crate::backup;
-use crate::postgres::Error;
+use super::{Context, absence, backup, database, hba, roles};
 
 const DATABASES: &str = "SELECT datname::text FROM pg_database WHERE starts_with(datname, $1) ORDER BY 1";
 
@@ -43,7 +44,7 @@ async fn from_server(context: &Context<'_>, id: TenantId) -> Result<String, Erro
         ..*context
     };
     let before = databases(&context).await?;
-    if context.host.hba_rules_of(&tenant.id).is_some() {
+    if context.host.hba().allowlist_of(&tenant.id).is_some() {
         hba::close(&context).await?;
     }
     database::drop(&context).await?;
@@ -64,5 +65,5 @@ async fn from_server(context: &Context<'_>, id: TenantId) -> Result<String, Erro
 
 async fn databases(context: &Context<'_>) -> Result<Vec<String>, Error> {
     let names = sqlx::query_scalar(DATABASES).bind(context.tenant.id.as_str());
-    Ok(names.fetch_all(context.host).await?)
+    Ok(names.fetch_all(context.host.server()).await?)
 }

@@ -3,10 +3,10 @@
 //! None of it does harm where the right is there: what a transaction can hold is taken back, all else fails behind the
 //! look at the right, and says so with another code.
 
+use reeve_database::{Error, sqlstate_of};
 use sqlx::{AssertSqlSafe, PgConnection};
 
 use super::Context;
-use crate::postgres::{Error, sqlstate_of};
 
 const FORBIDDEN: &str = "42501";
 /// A channel can allow this one.

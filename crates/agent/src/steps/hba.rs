@@ -1,11 +1,17 @@
 //! Adds, changes and removes a tenant's HBA rules, and terminates the sessions that they no longer allow.
 
+use reeve_database::identifiers::{Ident, RoleSuffix, literal};
+use reeve_database::logins::roles;
+use reeve_database::scram::verifier;
+use reeve_database::server::PROBE;
+use reeve_database::tenant::TenantSpec;
+use reeve_database::{Error, Statement};
 use reeve_domain::TenantId;
+use reeve_host::Host;
+use reeve_host::outcome::{Outcome, Proof, StepResult};
+use reeve_host::sessions::{TerminationProgress, end_all_of, nobody_is_at_the_door};
 
-use super::sessions::{TerminationProgress, end_all_of, nobody_is_at_the_door};
-use super::{Context, Outcome, Proof, StepResult, TenantSpec};
-use crate::postgres::identifiers::{Ident, RoleSuffix, literal};
-use crate::postgres::{Error, Instance, PROBE, Statement, verifier};
+use super::Context;
 
 /// Networks that a refusal names.
 const NAMED_MAX: usize = 4;
@@ -13,9 +19,10 @@ const NAMED_MAX: usize = 4;
 /// Opens the tenant's doors: its own logins, over TLS, from where it lists.
 pub(super) async fn open(context: &Context<'_>) -> StepResult {
     let (host, tenant) = (context.host, context.tenant);
-    let were_open = host.hba_rules_of(&tenant.id).as_ref() == Some(&tenant.allowlist);
+    let were_open = host.hba().allowlist_of(&tenant.id).as_ref() == Some(&tenant.allowlist);
     // What is wanted may be on disk and not in force: it is made so each time, and knocked at.
-    host.set_hba_rules(&tenant.id, Some(tenant.allowlist.clone()))
+    host.hba()
+        .set_allowlist(&tenant.id, Some(tenant.allowlist.clone()))
         .await?;
     let proof = Proof::of("HBA rules: written, checked, reloaded, in effect");
     Ok(if were_open {
@@ -37,7 +44,8 @@ pub(super) async fn change(context: &Context<'_>) -> StepResult {
 /// Makes the doors what they shall be, and ends the sessions that do not fit through them any more.
 pub(super) async fn set(context: &Context<'_>) -> StepResult {
     let (host, tenant) = (context.host, context.tenant);
-    host.set_hba_rules(&tenant.id, Some(tenant.allowlist.clone()))
+    host.hba()
+        .set_allowlist(&tenant.id, Some(tenant.allowlist.clone()))
         .await?;
     let ended = end_strangers(host, tenant).await?;
     let from = match tenant.allowlist.as_slice() {
@@ -59,13 +67,13 @@ const INSIDE: &str = "SELECT client_addr <<= ANY ($2::text[]::inet[]), \
     AND split_part(application_name, ' ', 1) IS DISTINCT FROM $3 GROUP BY 1, 2 ORDER BY 3 DESC, 2";
 
 /// Who of the tenant's services is inside, most of them first.
-async fn inside(host: &Instance, tenant: &TenantSpec) -> Result<Vec<SessionsByNetwork>, Error> {
+async fn inside(host: &Host, tenant: &TenantSpec) -> Result<Vec<SessionsByNetwork>, Error> {
     let logins = services(tenant).map(|login| login.as_str().to_owned());
     let inside = sqlx::query_as(INSIDE)
         .bind(&logins[..])
         .bind(ranges(host, tenant))
         .bind(PROBE)
-        .fetch_all(host)
+        .fetch_all(host.server())
         .await?;
     Ok(inside)
 }
@@ -97,15 +105,15 @@ fn services(tenant: &TenantSpec) -> [Ident; 2] {
 }
 
 /// From where they may come, as queries are told.
-fn ranges(host: &Instance, tenant: &TenantSpec) -> Vec<String> {
-    let from = host.lets_in(&tenant.allowlist);
+fn ranges(host: &Host, tenant: &TenantSpec) -> Vec<String> {
+    let from = host.hba().allowed_ranges(&tenant.allowlist);
     from.iter().map(ToString::to_string).collect()
 }
 
 /// Ends the sessions of the tenant's logins that come from where nobody may come from now.
-async fn end_strangers(host: &Instance, tenant: &TenantSpec) -> Result<u64, Error> {
+async fn end_strangers(host: &Host, tenant: &TenantSpec) -> Result<u64, Error> {
     let (mut logins, from) = (services(tenant).to_vec(), ranges(host, tenant));
-    logins.extend(crate::logins::of_tenant(host, &tenant.id).await?);
+    logins.extend(roles::of_tenant(host.server(), &tenant.id).await?);
     nobody_is_at_the_door(host, &logins).await?;
     let logins: Vec<String> = logins.iter().map(|login| login.as_str().to_owned()).collect();
     let mut progress = TerminationProgress::default();
@@ -116,7 +124,7 @@ async fn end_strangers(host: &Instance, tenant: &TenantSpec) -> Result<u64, Erro
         )
         .bind(&logins[..])
         .bind(&from)
-        .fetch_all(host)
+        .fetch_all(host.server())
         .await?;
         if let Some(ended) = progress.made("from other addresses", found.len() as u64).await? {
             return Ok(ended);
@@ -127,10 +135,10 @@ async fn end_strangers(host: &Instance, tenant: &TenantSpec) -> Result<u64, Erro
 /// Closes the doors, takes the logins away, and ends every session.
 pub(super) async fn close(context: &Context<'_>) -> StepResult {
     let (host, tenant) = (context.host, context.tenant);
-    let were_open = host.hba_rules_of(&tenant.id).is_some();
+    let were_open = host.hba().allowlist_of(&tenant.id).is_some();
     // Whatever the doors say, nobody stays inside and no login stays.
-    let shut = host.set_hba_rules(&tenant.id, None).await;
-    host.want_no_login(&tenant.id)?;
+    let shut = host.hba().set_allowlist(&tenant.id, None).await;
+    host.desired_logins().revoke_all(&tenant.id)?;
     // Before the logins are altered: a session that holds its own role's row locked would hold this up for ever.
     let mut ended = end_sessions(host, &tenant.id).await?;
     let roles = super::roles::existing(host, &tenant.id).await?;
@@ -139,7 +147,7 @@ pub(super) async fn close(context: &Context<'_>) -> StepResult {
         .filter(|login| roles.iter().any(|role| role == login.as_str()))
         .map(|login| format!("ALTER ROLE {} NOLOGIN PASSWORD NULL", login.quoted()))
         .collect();
-    host.in_one_transaction("postgres", &statements).await?;
+    host.server().in_one_transaction("postgres", &statements).await?;
     ended += end_sessions(host, &tenant.id).await?;
     shut?;
     match were_open || ended > 0 {
@@ -156,10 +164,10 @@ pub(super) async fn close(context: &Context<'_>) -> StepResult {
 pub(super) async fn reopen(context: &Context<'_>) -> StepResult {
     let (host, tenant, login) = (context.host, &context.tenant.id, context.login()?);
     let (ending, verifier) = (login.slot.ending(), verifier(&login.password));
-    host.want_login(tenant, ending, &verifier)?;
+    host.desired_logins().allow(tenant, ending, &verifier)?;
     let role = Ident::role(tenant, ending).quoted();
     let enable = format!("ALTER ROLE {role} LOGIN PASSWORD {}", literal(&verifier));
-    host.in_one_transaction("postgres", &[enable]).await?;
+    host.server().in_one_transaction("postgres", &[enable]).await?;
     open(context).await
 }
 
@@ -169,7 +177,7 @@ fn logins(tenant: &TenantId) -> [Ident; 3] {
 }
 
 /// Ends every session of the tenant's, and in its database.
-async fn end_sessions(host: &Instance, tenant: &TenantId) -> Result<u64, Error> {
+async fn end_sessions(host: &Host, tenant: &TenantId) -> Result<u64, Error> {
     let mut progress = TerminationProgress::default();
     let ended = loop {
         let found = sqlx::query(
@@ -178,14 +186,14 @@ async fn end_sessions(host: &Instance, tenant: &TenantId) -> Result<u64, Error> 
         )
         .bind(tenant.to_string())
         .bind(format!("{}\\_%", tenant.as_str().replace('_', "\\_")))
-        .fetch_all(host)
+        .fetch_all(host.server())
         .await?;
         if let Some(ended) = progress.made("of the tenant", found.len() as u64).await? {
             break ended;
         }
     };
     let mut all = logins(tenant).to_vec();
-    all.extend(crate::logins::of_tenant(host, tenant).await?);
+    all.extend(roles::of_tenant(host.server(), tenant).await?);
     end_all_of(host, &all).await?;
     Ok(ended)
 }

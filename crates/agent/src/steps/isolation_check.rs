@@ -1,12 +1,14 @@
 //! The step `audit`: runs the isolation checks for one tenant and fails on any finding.
 
-use super::{Context, Outcome, Proof, StepResult};
-use crate::checks::isolation;
-use crate::postgres::Error;
+use reeve_database::Error;
+use reeve_host::outcome::{Outcome, Proof, StepResult};
+
+use super::Context;
 
 /// Looks at the whole instance and into the tenant's database. What is found is tried again: it may be being mended.
 pub(super) async fn audit(context: &Context<'_>) -> StepResult {
-    let found = isolation::check_tenant(context.host, context.allowed, &context.tenant.id).await?;
+    let found =
+        reeve_host::isolation::check_tenant(context.host, context.allowed, &context.tenant.id).await?;
     let Some(first) = found.first() else {
         return Ok(Outcome::Done(Proof::of(
             "isolation check: F1 to F13 checked, no blocking finding",

@@ -2,13 +2,12 @@
 
 use std::fmt;
 
+use reeve_database::Error;
 use reeve_domain::backup::differences;
 use reeve_domain::operation::Goal;
 use reeve_domain::tenant::database_settings;
 use reeve_proto::v1::load_database::Source;
 use reeve_proto::v1::step_order::Input;
-
-use crate::postgres::Error;
 
 /// A step that this agent supports. An order's name is parsed into it once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -142,10 +141,18 @@ impl fmt::Display for StepKind {
 
 /// `None`: the registry runs it. There is no wildcard, so that a new step does not compile until it has a row.
 fn spec_of(goal: Goal) -> Option<StepSpec> {
-    use ChannelFiles::{Read, ReadBothWays, Run, RunAndReadInUndo, Unused};
-    use Lock::{Operation, Shadow, Tenant};
-    use RunsOn::{AnyMember, Primary};
-    use Timeout::{NoProgress, Total};
+    use ChannelFiles::Read;
+    use ChannelFiles::ReadBothWays;
+    use ChannelFiles::Run;
+    use ChannelFiles::RunAndReadInUndo;
+    use ChannelFiles::Unused;
+    use Lock::Operation;
+    use Lock::Shadow;
+    use Lock::Tenant;
+    use RunsOn::AnyMember;
+    use RunsOn::Primary;
+    use Timeout::NoProgress;
+    use Timeout::Total;
 
     let (lock, timeout, runs_on, waits_for_quorum, files) = match goal {
         Goal::CreateRoles

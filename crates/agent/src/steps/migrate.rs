@@ -2,16 +2,18 @@
 
 use std::sync::Arc;
 
+use reeve_database::Error;
+use reeve_database::identifiers::Ident;
+use reeve_database::schema::ledger::Ledger;
+use reeve_database::schema::runner::Runner;
+use reeve_database::schema::{Channel, audited_tables, extensions, pending, privileges, templates};
+use reeve_host::outcome::{Outcome, Proof, StepResult};
 use reeve_schema::Migration;
 use sha2::{Digest, Sha256};
 use sqlx::PgConnection;
 
-use super::{Context, Outcome, Proof, StepResult, database, migration_role};
-use crate::postgres::Error;
-use crate::postgres::identifiers::Ident;
-use crate::schema::ledger::Ledger;
-use crate::schema::runner::Runner;
-use crate::schema::{Channel, audited_tables, extensions, folders, pending, privileges, templates};
+use super::{Context, database, migration_role};
+use crate::channels::folders;
 
 /// Skipped files that a step's report names.
 const SKIPPED_SHOWN_MAX: usize = 20;
@@ -81,7 +83,7 @@ pub(super) async fn seed(context: &Context<'_>) -> StepResult {
         progress = migration_role::close(host, &tenant.id, session, result).await?;
     }
     let login = Ident::role(&tenant.id, tenant.active_slot.ending());
-    privileges::verify(host, &tenant.id, &login, &channel.setup).await?;
+    privileges::verify(host.server(), &tenant.id, &login, &channel.setup).await?;
     let proof = Proof::of(format!(
         "seed: {} files, {} applied now",
         channel.seeds.len(),
@@ -123,7 +125,8 @@ async fn apply_versions(
     let mut progress = apply_unversioned(&mut runner, &ledger, repeatables, is_newest).await?;
     progress.applied += pending.len();
     privileges::grant(session, &channel.setup).await?;
-    progress.warnings = audited_tables::settle(context.host, session, &channel.setup, is_newest).await?;
+    progress.warnings =
+        audited_tables::settle(context.host.server(), session, &channel.setup, is_newest).await?;
     Ok(Some(progress))
 }
 
@@ -196,9 +199,9 @@ pub(super) async fn runner<'a>(
         .chain(&channel.start_callbacks)
         .chain(files)
         .collect();
-    privileges::prepare(context.host, session, tenant, &channel.setup).await?;
+    privileges::prepare(context.host.server(), session, tenant, &channel.setup).await?;
     let created = extensions::prepare(
-        context.host,
+        context.host.server(),
         tenant,
         &context.allowed.extensions,
         &channel.setup,

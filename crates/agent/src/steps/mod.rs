@@ -8,75 +8,51 @@
 
 mod absence;
 mod adopt;
+pub(crate) mod backup;
 mod change_schema;
-pub(crate) mod database;
-pub(crate) mod database_settings;
+mod database;
 mod drift;
 mod erase;
 mod escape_probe;
-mod grants;
 mod hba;
 mod isolation_check;
 pub mod kind;
-mod locale;
-pub(crate) mod migrate;
+pub mod migrate;
 mod migration_role;
 mod probe;
 mod relocate;
 mod roles;
 mod rotate;
 mod run_command;
-mod sessions;
 mod standbys;
 
-pub(crate) use database::outside as rights_on_database;
-pub(crate) use drift::shadow_id;
-pub(crate) use migration_role::close_role;
-pub(crate) use relocate::FROZEN;
-pub(crate) use roles::{acts_as_owner, own_nothing_elsewhere};
-pub(crate) use sessions::end_all_of;
-
-#[cfg(feature = "mutants")]
-pub use escape_probe::refused_ways;
+pub(crate) use self::migration_role::close_role;
+pub(crate) use self::relocate::FROZEN;
+pub(crate) use self::roles::{acts_as_owner, own_nothing_elsewhere};
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use reeve_domain::TenantId;
+use reeve_database::Error;
+use reeve_database::isolation::AllowedObjects;
+use reeve_database::progress::Progress;
+use reeve_database::schema::Channel;
+use reeve_database::tenant::TenantSpec;
 use reeve_domain::operation::Goal;
-use reeve_domain::values::Cidr;
-use reeve_proto::v1::{step_order, step_report};
+use reeve_host::Host;
+use reeve_host::outcome::{Outcome, Proof, StepResult};
+use reeve_proto::v1::step_order;
 
-use crate::backup;
-use crate::checks::isolation::AllowedObjects;
-use crate::credentials::{CredentialSelector, Login, Slot};
-use crate::executor::progress::Progress;
-use crate::postgres::{self, Instance};
-use crate::schema::Channel;
+use crate::credentials::{CredentialSelector, Login};
 
-/// What a step must know of its tenant.
-#[derive(Clone, Debug)]
-pub struct TenantSpec {
-    pub id: TenantId,
-    pub connection_limit: u32,
-    pub allowlist: Vec<Cidr>,
-    pub channel: String,
-    /// 0: the newest.
-    pub target_version: u32,
-    pub active_slot: Slot,
-    pub credential_version: u64,
-    /// An ICU locale; empty for the instance's default.
-    pub locale: String,
-    pub database_settings: BTreeMap<String, String>,
-    /// Its channel allows large objects.
-    pub large_objects: bool,
-}
+#[cfg(feature = "mutants")]
+pub use self::escape_probe::refused_ways;
 
 /// What a step works with.
 pub struct Context<'a> {
-    pub host: &'a Instance,
+    pub host: &'a Host,
     pub tenant: &'a TenantSpec,
     pub login: Option<&'a Login>,
     /// The agent's own migration folders, by channel.
@@ -97,46 +73,11 @@ pub struct Context<'a> {
 }
 
 impl Context<'_> {
-    fn login(&self) -> Result<&Login, postgres::Error> {
+    fn login(&self) -> Result<&Login, Error> {
         self.login
-            .ok_or_else(|| postgres::Error::retry("CREDENTIAL", "the step needs the tenant's credential"))
+            .ok_or_else(|| Error::retry("CREDENTIAL", "the step needs the tenant's credential"))
     }
 }
-
-/// How a step ended.
-#[derive(Clone, Debug, PartialEq)]
-pub enum Outcome {
-    Done(Proof),
-    AlreadyTrue(Proof),
-}
-
-/// What was checked, done and proved, in plain words.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct Proof {
-    pub lines: Vec<String>,
-    /// After a migration: the version and the checksum of all that is applied.
-    pub schema: Option<(u32, String)>,
-    pub result: Option<step_report::Result>,
-}
-
-impl Proof {
-    pub(crate) fn of(line: impl Into<String>) -> Proof {
-        Proof {
-            lines: vec![line.into()],
-            ..Proof::default()
-        }
-    }
-
-    /// Adds what the operation's result shows as warnings.
-    pub(crate) fn with_warnings(mut self, warnings: &[String]) -> Proof {
-        let prefix = reeve_domain::operation::WARNING;
-        let lines = warnings.iter().map(|warning| format!("{prefix}{warning}"));
-        self.lines.splice(..0, lines);
-        self
-    }
-}
-
-pub(crate) type StepResult = Result<Outcome, postgres::Error>;
 
 /// The login that a step must be given.
 pub fn needs(goal: Goal, undo: bool, tenant: &TenantSpec) -> Option<CredentialSelector> {
@@ -235,7 +176,7 @@ pub async fn undo(goal: Goal, context: &Context<'_>) -> StepResult {
         | Goal::KeepDoors
         | Goal::PublishCredential
         | Goal::DrainClients
-        | Goal::SwitchGroup => Err(postgres::Error::permanent(
+        | Goal::SwitchGroup => Err(Error::permanent(
             "UNKNOWN_STEP",
             format!("this agent cannot undo {}", goal.as_str()),
         )),

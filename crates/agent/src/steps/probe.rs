@@ -2,10 +2,13 @@
 //!
 //! A refusal counts only between two successes: otherwise a dead door would look like a closed one.
 
+use reeve_database::Error;
+use reeve_database::provision::CANARY;
+use reeve_host::hba::probe::{HbaProbe, HbaProbeResult};
+use reeve_host::outcome::{Outcome, Proof, StepResult};
 use sqlx::{Connection, PgConnection, Row};
 
-use super::{Context, Outcome, Proof, StepResult, escape_probe};
-use crate::postgres::{CANARY, Error, HbaProbe, HbaProbeResult};
+use super::{Context, escape_probe};
 
 /// Refusals by rule or by right.
 const REFUSED: [&str; 2] = ["28000", "42501"];
@@ -154,7 +157,7 @@ async fn neighbour(context: &Context<'_>) -> Result<Option<String>, Error> {
         "SELECT datname::text FROM pg_database WHERE datname ~ '^t_[0-9a-f]{12}$' AND datname <> $1 ORDER BY 1 LIMIT 1",
     )
     .bind(context.tenant.id.to_string())
-    .fetch_optional(context.host)
+    .fetch_optional(context.host.server())
     .await?;
     Ok(found)
 }

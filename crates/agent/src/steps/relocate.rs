@@ -3,15 +3,18 @@
 
 use std::time::Duration;
 
+use reeve_database::backup::side::SideDatabase;
+use reeve_database::identifiers::{Ident, RoleSuffix, literal, quoted};
+use reeve_database::provision::{self, database_settings};
+use reeve_database::{Error, Statement};
 use reeve_domain::TenantId;
+use reeve_host::outcome::{Outcome, Proof, StepResult};
+use reeve_host::sessions::POLL_INTERVAL;
+use reeve_host::{Host, personal_logins, stream_cleanup};
 use reeve_proto::v1::step_order::Input;
 use tokio::time::Instant;
 
-use super::sessions::POLL_INTERVAL;
-use super::{Context, Outcome, Proof, StepResult, database, database_settings, roles};
-use crate::backup::SideDatabase;
-use crate::postgres::identifiers::{Ident, RoleSuffix, literal, quoted};
-use crate::postgres::{Error, Instance, Statement};
+use super::{Context, roles};
 
 /// The comment on a frozen login. With it, the isolation check accepts the read-only default.
 pub(crate) const FROZEN: &str = "reeve: read-only for a move";
@@ -64,7 +67,7 @@ const END_EARLIER: &str = "SELECT count(*), count(CASE WHEN state = 'idle' OR $3
 pub(super) async fn freeze(context: &Context<'_>) -> StepResult {
     let (host, tenant) = (context.host, &context.tenant.id);
     set_read_only(host, tenant, true).await?;
-    crate::logins::disable_writers(host, tenant).await?;
+    personal_logins::disable_writers(host, tenant).await?;
 
     let mut guards = vec![DROP_GUARDS.to_owned(), ADD_GUARDS.to_owned()];
     if context.tenant.large_objects {
@@ -74,7 +77,9 @@ pub(super) async fn freeze(context: &Context<'_>) -> StepResult {
             Ident::of(tenant).quoted()
         ));
     }
-    host.execute_ending_blockers(tenant.as_str(), &guards).await?;
+    host.server()
+        .execute_ending_blockers(tenant.as_str(), &guards)
+        .await?;
     // An earlier session may be creating a table, or have a cached plan that calls the real `nextval`.
     end_earlier_sessions(host, tenant).await?;
 
@@ -83,11 +88,12 @@ pub(super) async fn freeze(context: &Context<'_>) -> StepResult {
         .into_iter()
         .chain(ADD_TRIGGERS)
         .chain([LIST_RELATIONS]);
-    host.execute_ending_blockers(
-        tenant.as_str(),
-        &statements.map(str::to_owned).collect::<Vec<_>>(),
-    )
-    .await?;
+    host.server()
+        .execute_ending_blockers(
+            tenant.as_str(),
+            &statements.map(str::to_owned).collect::<Vec<_>>(),
+        )
+        .await?;
     Ok(Outcome::Done(Proof::of(
         "PostgreSQL refuses the tenant's writes, and serves its reads",
     )))
@@ -100,8 +106,8 @@ pub(super) async fn freeze(context: &Context<'_>) -> StepResult {
 pub(super) async fn confirm_freeze(context: &Context<'_>) -> StepResult {
     let (host, tenant) = (context.host, &context.tenant.id);
     // One may have been enabled just as the freeze began.
-    crate::logins::disable_writers(host, tenant).await?;
-    let mut session = host.control(tenant.as_str()).await?;
+    personal_logins::disable_writers(host, tenant).await?;
+    let mut session = host.server().control(tenant.as_str()).await?;
     if sqlx::query_scalar(HAS_DEFINER_FUNCTIONS)
         .fetch_one(&mut session)
         .await?
@@ -124,23 +130,27 @@ pub(super) async fn confirm_freeze(context: &Context<'_>) -> StepResult {
     )))
 }
 
-async fn set_connection_limit(host: &Instance, tenant: &TenantId, limit: u32) -> Result<(), Error> {
+async fn set_connection_limit(host: &Host, tenant: &TenantId, limit: u32) -> Result<(), Error> {
     let statements =
         logins(tenant).map(|login| format!("ALTER ROLE {} CONNECTION LIMIT {limit}", login.quoted()));
-    host.execute_ending_blockers("postgres", &statements).await
+    host.server()
+        .execute_ending_blockers("postgres", &statements)
+        .await
 }
 
 pub(super) async fn unfreeze(context: &Context<'_>) -> StepResult {
     let (host, tenant) = (context.host, &context.tenant.id);
-    if database::exists(host, tenant).await? {
+    if provision::exists(host.server(), tenant).await? {
         let mut statements = vec![DROP_TRIGGERS.to_owned(), DROP_GUARDS.to_owned()];
         if context.tenant.large_objects {
             statements.push(format!(
                 "GRANT EXECUTE ON FUNCTION {CHANGE_LARGE_OBJECTS} TO PUBLIC"
             ));
         }
-        host.execute_ending_blockers(tenant.as_str(), &statements).await?;
-        database_settings::catch_up(context).await?;
+        host.server()
+            .execute_ending_blockers(tenant.as_str(), &statements)
+            .await?;
+        database_settings::catch_up(context.host.server(), context.tenant).await?;
     }
     set_read_only(host, tenant, false).await?;
     set_connection_limit(host, tenant, context.tenant.connection_limit).await?;
@@ -150,7 +160,7 @@ pub(super) async fn unfreeze(context: &Context<'_>) -> StepResult {
 }
 
 /// A session keeps the defaults that it began with, so the earlier ones are ended.
-async fn set_read_only(host: &Instance, tenant: &TenantId, is_on: bool) -> Result<(), Error> {
+async fn set_read_only(host: &Host, tenant: &TenantId, is_on: bool) -> Result<(), Error> {
     let comment = if is_on { literal(FROZEN) } else { "NULL".to_owned() };
     let mut statements = Vec::new();
     for login in logins(tenant).iter().map(Ident::quoted) {
@@ -160,19 +170,24 @@ async fn set_read_only(host: &Instance, tenant: &TenantId, is_on: bool) -> Resul
         }));
         statements.push(format!("COMMENT ON ROLE {login} IS {comment}"));
     }
-    host.execute_ending_blockers("postgres", &statements).await?;
+    host.server()
+        .execute_ending_blockers("postgres", &statements)
+        .await?;
     end_earlier_sessions(host, tenant).await
 }
 
-async fn end_earlier_sessions(host: &Instance, tenant: &TenantId) -> Result<(), Error> {
+async fn end_earlier_sessions(host: &Host, tenant: &TenantId) -> Result<(), Error> {
     let now: String = sqlx::query_scalar("SELECT clock_timestamp()::text")
-        .fetch_one(host)
+        .fetch_one(host.server())
         .await?;
     let names = logins(tenant).map(|login| login.as_str().to_owned());
     let began = Instant::now();
     loop {
         let end = sqlx::query_scalar(END_EARLIER).bind(&names[..]).bind(&now);
-        let left: i64 = end.bind(began.elapsed() >= GRACE).fetch_one(host).await?;
+        let left: i64 = end
+            .bind(began.elapsed() >= GRACE)
+            .fetch_one(host.server())
+            .await?;
         if left == 0 {
             return Ok(());
         }
@@ -190,18 +205,20 @@ pub(super) async fn retire(context: &Context<'_>) -> StepResult {
     let Some(Input::RetireDatabase(order)) = context.input else {
         return Err(Error::permanent("BAD_ORDER", "it lacks the step's input"));
     };
-    let kept = SideDatabase::new(host, tenant, &order.keep_as)?;
-    if database::exists(host, tenant).await? {
-        crate::cdc::leftovers::drop_slots(host, Some(tenant.as_str())).await?;
+    let kept = SideDatabase::new(host.server(), tenant, &order.keep_as)?;
+    if provision::exists(host.server(), tenant).await? {
+        stream_cleanup::drop_slots(host, Some(tenant.as_str())).await?;
         let end =
             sqlx::query("SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE datname = $1");
-        end.bind(tenant.as_str()).execute(host).await?;
+        end.bind(tenant.as_str()).execute(host.server()).await?;
         let rename = format!(
             "ALTER DATABASE {} RENAME TO {}",
             quoted(tenant.as_str()),
             quoted(kept.name())
         );
-        host.execute_ending_blockers("postgres", &[rename]).await?;
+        host.server()
+            .execute_ending_blockers("postgres", &[rename])
+            .await?;
     }
     let roles: Vec<String> = roles::existing(host, tenant)
         .await?
@@ -216,7 +233,7 @@ pub(super) async fn retire(context: &Context<'_>) -> StepResult {
     let names = sqlx::query_scalar(
         "SELECT datname::text FROM pg_database WHERE datname ~ ('^' || $1 || '_old_[0-9a-f]{16}$')",
     );
-    let names: Vec<String> = names.bind(tenant.as_str()).fetch_all(host).await?;
+    let names: Vec<String> = names.bind(tenant.as_str()).fetch_all(host.server()).await?;
     for name in names {
         let allow = |is_on: bool| {
             [format!(
@@ -225,13 +242,17 @@ pub(super) async fn retire(context: &Context<'_>) -> StepResult {
             )]
         };
         if !roles.is_empty() {
-            host.execute_ending_blockers("postgres", &allow(true)).await?;
-            host.execute_ending_blockers(&name, &disown).await?;
+            host.server()
+                .execute_ending_blockers("postgres", &allow(true))
+                .await?;
+            host.server().execute_ending_blockers(&name, &disown).await?;
         }
         // The isolation check accepts a database's settings only while the tenant's roles exist.
         let [close] = allow(false);
         let reset = format!("ALTER DATABASE {} RESET ALL", quoted(&name));
-        host.execute_ending_blockers("postgres", &[close, reset]).await?;
+        host.server()
+            .execute_ending_blockers("postgres", &[close, reset])
+            .await?;
     }
     Ok(Outcome::Done(Proof::of(format!(
         "the former database is kept as {}",

@@ -1,11 +1,15 @@
 //! The tenant's roles: a group, an owner of objects, two alternating logins, a one-job migration role.
 
+use reeve_database::identifiers::{Ident, RoleSuffix, literal, quoted};
+use reeve_database::provision::{self, grants};
+use reeve_database::scram::verifier;
+use reeve_database::{Error, Statement};
 use reeve_domain::TenantId;
+use reeve_host::Host;
+use reeve_host::outcome::{Outcome, Proof, StepResult};
 use sqlx::Row;
 
-use super::{Context, Outcome, Proof, StepResult, grants};
-use crate::postgres::identifiers::{Ident, RoleSuffix, literal, quoted};
-use crate::postgres::{Error, Instance, Statement, verifier};
+use super::Context;
 
 const PLAIN: &str = "NOSUPERUSER NOCREATEDB NOCREATEROLE NOREPLICATION NOBYPASSRLS";
 /// Something depends on a role, uses it, or was changed while it was taken back ("tuple concurrently updated").
@@ -51,8 +55,8 @@ pub(super) async fn create(context: &Context<'_>) -> StepResult {
         // Left by an earlier credential or an earlier life; nothing depends on them before there is a database.
         drop(context).await?;
     }
-    host.want_login(&tenant.id, ending, &verifier)?;
-    host.in_one_transaction("postgres", &statements).await?;
+    host.desired_logins().allow(&tenant.id, ending, &verifier)?;
+    host.server().in_one_transaction("postgres", &statements).await?;
     match is_marked(host, &tenant.id, &mark).await? {
         true => Ok(Outcome::Done(Proof::of(
             "roles: group, owner, two logins, migration role; none has special attributes",
@@ -76,7 +80,7 @@ pub(crate) fn acts_as_owner(tenant: &TenantId) -> Statement {
 /// Drops the roles; only what is in no database can be dropped, so this proves that too.
 pub(super) async fn drop(context: &Context<'_>) -> StepResult {
     let (host, tenant) = (context.host, context.tenant);
-    host.want_no_login(&tenant.id)?;
+    host.desired_logins().revoke_all(&tenant.id)?;
     let roles = existing(host, &tenant.id).await?;
     if roles.is_empty() {
         return Ok(Outcome::AlreadyTrue(Proof::of("roles: none exist")));
@@ -89,12 +93,12 @@ pub(super) async fn drop(context: &Context<'_>) -> StepResult {
         .chain(ordered.filter(|role| roles.contains(role)))
         .collect();
     // What is in its own database is no neighbour's.
-    let is_alone = !super::database::exists(host, &tenant.id).await?;
+    let is_alone = !provision::exists(host.server(), &tenant.id).await?;
     let mut naming = Vec::new();
     for tried in 0..DROPS_MAX {
         if is_alone {
             // Who named them at the last try and does not now may do so again at any moment.
-            let now = grants::databases(host, &ordered).await?;
+            let now = grants::databases(host.server(), &ordered).await?;
             naming = if now.is_empty() { naming } else { now };
             // Of one that does not stop and one that did it once, each is the last in turn.
             let index = tried % naming.len().max(1);
@@ -118,7 +122,7 @@ pub(super) async fn drop(context: &Context<'_>) -> StepResult {
 
 /// The roles go in the transaction that takes back the last of what they were given: nothing comes in between.
 async fn drop_with_grants(
-    host: &Instance,
+    host: &Host,
     roles: &[String],
     naming: &[String],
     is_again: bool,
@@ -128,6 +132,7 @@ async fn drop_with_grants(
         .map(|role| format!("DROP ROLE IF EXISTS {}", quoted(role)));
     let Some((last, others)) = naming.split_last() else {
         return host
+            .server()
             .execute_ending_blockers("postgres", &drops.collect::<Vec<_>>())
             .await;
     };
@@ -137,15 +142,17 @@ async fn drop_with_grants(
     }
     statements.extend(grants::taken_back(roles));
     for database in others {
-        host.execute_ending_blockers(database, &statements).await?;
+        host.server()
+            .execute_ending_blockers(database, &statements)
+            .await?;
     }
     statements.extend(drops);
-    host.execute_ending_blockers(last, &statements).await
+    host.server().execute_ending_blockers(last, &statements).await
 }
 
 /// Refuses as long as the tenant's roles own anything outside its own database: a database of another name, or objects in
 /// one. Somebody may have brought them back on purpose. Rights by default are no object: they go with their role.
-pub(crate) async fn own_nothing_elsewhere(host: &Instance, tenant: &TenantId) -> Result<(), Error> {
+pub(crate) async fn own_nothing_elsewhere(host: &Host, tenant: &TenantId) -> Result<(), Error> {
     let owned: Vec<String> = sqlx::query_scalar(
         "SELECT DISTINCT CASE s.dbid WHEN 0 THEN pg_describe_object(s.classid, s.objid, 0) \
             ELSE 'objects in database ' || d.datname END \
@@ -158,7 +165,7 @@ pub(crate) async fn own_nothing_elsewhere(host: &Instance, tenant: &TenantId) ->
     )
     .bind(existing(host, tenant).await?)
     .bind(tenant.as_str())
-    .fetch_all(host)
+    .fetch_all(host.server())
     .await?;
     match owned.is_empty() {
         true => Ok(()),
@@ -180,12 +187,12 @@ fn own(tenant: &TenantId) -> Vec<Ident> {
 }
 
 /// The tenant's roles that are there.
-pub(super) async fn existing(host: &Instance, tenant: &TenantId) -> Result<Vec<String>, Error> {
+pub(super) async fn existing(host: &Host, tenant: &TenantId) -> Result<Vec<String>, Error> {
     let rows =
         sqlx::query("SELECT rolname::text FROM pg_roles WHERE rolname = $1 OR rolname LIKE $2 ORDER BY 1")
             .bind(tenant.to_string())
             .bind(format!("{}\\_%", tenant.as_str().replace('_', "\\_")))
-            .fetch_all(host)
+            .fetch_all(host.server())
             .await?;
     rows.iter()
         .map(|row| row.try_get(0).map_err(Error::from))
@@ -196,13 +203,13 @@ fn mark(credential_version: u64) -> String {
     format!("reeve roles, credential {credential_version}")
 }
 
-async fn is_marked(host: &Instance, tenant: &TenantId, mark: &str) -> Result<bool, Error> {
+async fn is_marked(host: &Host, tenant: &TenantId, mark: &str) -> Result<bool, Error> {
     let marked: i64 = sqlx::query_scalar(
         "SELECT count(*) FROM pg_roles r WHERE r.rolname = $1 AND shobj_description(r.oid, 'pg_authid') = $2",
     )
     .bind(tenant.to_string())
     .bind(mark)
-    .fetch_one(host)
+    .fetch_one(host.server())
     .await?;
     let mut roles = existing(host, tenant).await?;
     roles.retain(|role| !Ident::is_for_logins(role));

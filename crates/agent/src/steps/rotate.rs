@@ -6,14 +6,18 @@
 use std::pin::pin;
 use std::time::Duration;
 
+use reeve_database::identifiers::{Ident, literal};
+use reeve_database::scram::verifier;
+use reeve_database::tenant::{Slot, TenantSpec};
+use reeve_database::{Error, Statement};
+use reeve_host::Host;
+use reeve_host::failpoint::{self, Failpoint};
+use reeve_host::outcome::{Outcome, Proof, StepResult};
+use reeve_host::sessions::{POLL_INTERVAL, end_all_of};
 use sqlx::Connection;
 
-use super::sessions::{POLL_INTERVAL, end_all_of};
-use super::{Context, Outcome, Proof, StepResult, TenantSpec, standbys};
-use crate::credentials::{Login, Slot};
-use crate::failpoint::{self, Failpoint};
-use crate::postgres::identifiers::{Ident, literal};
-use crate::postgres::{Error, Instance, Statement, verifier};
+use super::{Context, standbys};
+use crate::credentials::Login;
 
 /// Tries at its row; each waits for 1.5 s at the most.
 const TRIES_MAX: u32 = 12;
@@ -82,7 +86,8 @@ async fn set(context: &Context<'_>, role: &Ident, next: &Login) -> Result<Proof,
     ];
     // It may be one that leaked and was never retired.
     take_away(host, role).await?;
-    host.want_login(&tenant.id, next.slot.ending(), &verifier)?;
+    host.desired_logins()
+        .allow(&tenant.id, next.slot.ending(), &verifier)?;
     failpoint::at("prepare_login", false, Failpoint::WrittenDown).await;
     alter(host, role, INSIDE, &statements).await?;
     failpoint::at("prepare_login", false, Failpoint::Set).await;
@@ -124,7 +129,7 @@ async fn close(context: &Context<'_>, timeout: Option<Duration>) -> StepResult {
     if let Some(in_use) = in_use.filter(|_| !context.leaked) {
         lets_in(host, tenant, in_use).await?;
     }
-    host.want_login_gone(&tenant.id, slot.ending())?;
+    host.desired_logins().revoke(&tenant.id, slot.ending())?;
     let ended = take_away(host, &role).await?;
     // What has leaked is closed first, whatever may be wrong with its successor.
     if let Some(in_use) = in_use.filter(|_| context.leaked) {
@@ -147,7 +152,7 @@ async fn close(context: &Context<'_>, timeout: Option<Duration>) -> StepResult {
 }
 
 /// Nobody comes in with a login any more, and nobody is inside with it; how many sessions were ended.
-async fn take_away(host: &Instance, role: &Ident) -> Result<u64, Error> {
+async fn take_away(host: &Host, role: &Ident) -> Result<u64, Error> {
     let statement = [format!("ALTER ROLE {} NOLOGIN PASSWORD NULL", role.quoted())];
     let mut ended = alter(host, role, INSIDE, &statement).await?;
     ended += end(host, role, INSIDE).await?;
@@ -159,7 +164,7 @@ async fn take_away(host: &Instance, role: &Ident) -> Result<u64, Error> {
 
 /// The login in use lets in with the password that it was given. Whoever is inside with it may have altered it: then it is
 /// given again. Who alters it each time shuts out nobody but itself, and keeps no former login by that.
-async fn lets_in(host: &Instance, tenant: &TenantSpec, in_use: &Login) -> Result<(), Error> {
+async fn lets_in(host: &Host, tenant: &TenantSpec, in_use: &Login) -> Result<(), Error> {
     let ending = in_use.slot.ending();
     let role = Ident::role(&tenant.id, ending);
     for _ in 0..GIVEN_MAX {
@@ -167,7 +172,7 @@ async fn lets_in(host: &Instance, tenant: &TenantSpec, in_use: &Login) -> Result
             return Ok(());
         }
         let verifier = verifier(&in_use.password);
-        host.want_login(&tenant.id, ending, &verifier)?;
+        host.desired_logins().allow(&tenant.id, ending, &verifier)?;
         let give = format!(
             "ALTER ROLE {} LOGIN PASSWORD {}",
             role.quoted(),
@@ -179,7 +184,7 @@ async fn lets_in(host: &Instance, tenant: &TenantSpec, in_use: &Login) -> Result
 }
 
 /// Comes in with a login: false when it has another password than it was given. One without a free seat is in use.
-async fn comes_in_as_given(host: &Instance, tenant: &TenantSpec, login: &Login) -> Result<bool, Error> {
+async fn comes_in_as_given(host: &Host, tenant: &TenantSpec, login: &Login) -> Result<bool, Error> {
     let ending = login.slot.ending();
     let refused = match host.as_tenant(&tenant.id, ending, &login.password).await {
         Ok(tried) => {
@@ -200,27 +205,27 @@ async fn comes_in_as_given(host: &Instance, tenant: &TenantSpec, login: &Login) 
 }
 
 /// Whether a role may log in, and has the verifier that it was given.
-async fn is_as_given(host: &Instance, role: &Ident) -> Result<bool, Error> {
+async fn is_as_given(host: &Host, role: &Ident) -> Result<bool, Error> {
     let same: i64 = sqlx::query_scalar(
         "SELECT count(*) FROM pg_authid WHERE rolname = $1 AND rolcanlogin \
          AND encode(sha256(convert_to(rolpassword, 'UTF8')), 'hex') = $2",
     )
     .bind(role.as_str())
-    .bind(host.logins().remove(role.as_str()))
-    .fetch_one(host)
+    .bind(host.desired_logins().checksums().remove(role.as_str()))
+    .fetch_one(host.server())
     .await?;
     Ok(same == 1)
 }
 
 /// Of the two logins the one in use can log in, and the other neither can nor has a password.
-async fn prove_one_is_left(host: &Instance, tenant: &TenantSpec) -> Result<(), Error> {
+async fn prove_one_is_left(host: &Host, tenant: &TenantSpec) -> Result<(), Error> {
     let names = [Slot::A, Slot::B].map(|slot| Ident::role(&tenant.id, slot.ending()).as_str().to_owned());
     let usable: Vec<String> = sqlx::query_scalar(
         "SELECT rolname::text FROM pg_authid WHERE rolname::text = ANY ($1) \
          AND (rolcanlogin OR rolpassword IS NOT NULL)",
     )
     .bind(&names[..])
-    .fetch_all(host)
+    .fetch_all(host.server())
     .await?;
     let in_use = Ident::role(&tenant.id, tenant.active_slot.ending());
     match usable.as_slice() {
@@ -236,10 +241,10 @@ async fn prove_one_is_left(host: &Instance, tenant: &TenantSpec) -> Result<(), E
     }
 }
 
-async fn can_log_in(host: &Instance, role: &Ident) -> Result<bool, Error> {
+async fn can_log_in(host: &Host, role: &Ident) -> Result<bool, Error> {
     let can: Option<bool> = sqlx::query_scalar("SELECT rolcanlogin FROM pg_roles WHERE rolname = $1")
         .bind(role.as_str())
-        .fetch_optional(host)
+        .fetch_optional(host.server())
         .await?;
     can.ok_or_else(|| Error::permanent("ROLES", format!("role {} does not exist", role.as_str())))
 }
@@ -247,7 +252,7 @@ async fn can_log_in(host: &Instance, role: &Ident) -> Result<bool, Error> {
 /// Alters the role, and ends those of its sessions that may be in the way, for as long as one is; how many were ended.
 /// Whoever comes in meanwhile waits behind this for the row.
 async fn alter(
-    host: &Instance,
+    host: &Host,
     role: &Ident,
     in_the_way: &'static str,
     statements: &[Statement],
@@ -257,7 +262,7 @@ async fn alter(
         if tried > 0 {
             ended += end(host, role, in_the_way).await?;
         }
-        let mut altering = pin!(host.in_one_transaction("postgres", statements));
+        let mut altering = pin!(host.server().in_one_transaction("postgres", statements));
         let altered = loop {
             tokio::select! {
                 altered = &mut altering => break altered,
@@ -276,7 +281,10 @@ async fn alter(
 }
 
 /// Ends those of a login's sessions that a statement of ours finds.
-async fn end(host: &Instance, role: &Ident, those: &'static str) -> Result<u64, Error> {
-    let found = sqlx::query(those).bind(role.as_str()).fetch_all(host).await?;
+async fn end(host: &Host, role: &Ident, those: &'static str) -> Result<u64, Error> {
+    let found = sqlx::query(those)
+        .bind(role.as_str())
+        .fetch_all(host.server())
+        .await?;
     Ok(found.len() as u64)
 }

@@ -9,11 +9,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use reeve_database::Error;
+use reeve_database::identifiers::Ident;
+use reeve_database::roles::REPLICATOR;
+use reeve_host::Host;
+use reeve_host::members::SLOT_PREFIX;
 use tokio::time::Instant;
 
 use super::Context;
-use crate::postgres::identifiers::Ident;
-use crate::postgres::{Error, Instance, REPLICATOR, SLOT_PREFIX};
 
 /// Between two looks.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -60,7 +63,7 @@ pub(super) async fn follow(
     let members_until = until.min(Instant::now() + MEMBER_TIMEOUT);
     // What is flushed: a standby cannot have more, and a commit is not over before it is.
     let committed: String = sqlx::query_scalar("SELECT pg_current_wal_flush_lsn()::text")
-        .fetch_one(host)
+        .fetch_one(host.server())
         .await?;
     let mut met = BTreeSet::new();
     let mut has_unmanaged = false;
@@ -95,9 +98,9 @@ pub(super) async fn follow(
     }
 }
 
-async fn streaming(host: &Instance, committed: &str) -> Result<Vec<Standby>, Error> {
+async fn streaming(host: &Host, committed: &str) -> Result<Vec<Standby>, Error> {
     let query = sqlx::query_as(STREAMING).bind(committed).bind(REPLICATOR);
-    let rows: Vec<(String, String, bool, bool)> = query.fetch_all(host).await?;
+    let rows: Vec<(String, String, bool, bool)> = query.fetch_all(host.server()).await?;
     let standby = |(name, whence, has_it, is_member)| Standby {
         name,
         whence,
@@ -109,7 +112,7 @@ async fn streaming(host: &Instance, committed: &str) -> Result<Vec<Standby>, Err
 
 /// Who has it, and who was not waited for. `met`: all who streamed since this was begun.
 async fn describe_standbys(
-    host: &Instance,
+    host: &Host,
     all: &[Standby],
     met: &BTreeSet<String>,
 ) -> Result<Vec<String>, Error> {
@@ -123,7 +126,10 @@ async fn describe_standbys(
             names.join(", ")
         ),
     }];
-    let mut empty: Vec<String> = sqlx::query_scalar(AWAY).bind(SLOT_PREFIX).fetch_all(host).await?;
+    let mut empty: Vec<String> = sqlx::query_scalar(AWAY)
+        .bind(SLOT_PREFIX)
+        .fetch_all(host.server())
+        .await?;
     // A slot is mostly named as its standby.
     empty.retain(|slot| !met.iter().any(|whence| whence.split(" at ").next() == Some(slot)));
     let gone = met

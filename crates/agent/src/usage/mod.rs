@@ -8,20 +8,17 @@
 //! Measuring uses a few queries in the database `postgres`, and connects to no tenant's database.
 
 mod activity;
-mod disks;
-mod errors;
 mod limits;
-mod load;
-mod sizes;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
 use reeve_client::grpc::Api;
+use reeve_database::usage::{QUERY_TIMEOUT, Sample, load, sizes};
 use reeve_domain::TenantId;
-use reeve_domain::usage::Report;
 use reeve_domain::usage::limits::Quota;
+use reeve_host::{Host, disk_usage};
 use reeve_proto::convert::usage as convert;
 use reeve_proto::v1;
 use tokio::sync::watch;
@@ -29,24 +26,12 @@ use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 use tracing::debug;
 
-pub use self::load::{Counters, Database};
 use crate::executor::StepExecutor;
-use crate::postgres::Instance;
 
 const SAMPLE_EVERY: Duration = Duration::from_secs(5);
 /// A person's question about sessions waits this long at most.
 const SYNC_EVERY: Duration = Duration::from_secs(1);
 const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
-const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// What one round measured.
-#[derive(Debug, Default)]
-pub struct Sample {
-    pub report: Report,
-    /// More about the databases of `report`.
-    pub databases: BTreeMap<TenantId, Database>,
-    pub quotas: BTreeMap<TenantId, Quota>,
-}
 
 /// What the registry last sent.
 #[derive(Debug, Default, PartialEq)]
@@ -64,7 +49,7 @@ pub fn start(executor: Arc<StepExecutor>, api: Api, min_free_disk_mb: u64) -> wa
     let host = executor.host.clone();
     let (publish_sample, samples) = watch::channel(Arc::default());
     let (publish_orders, orders) = watch::channel(None);
-    let disks = disks::Disks::new(host.settings().data_dir.clone(), min_free_disk_mb);
+    let disks = disk_usage::Disks::new(host.settings().data_dir.clone(), min_free_disk_mb);
     tokio::spawn(sample(host.clone(), disks, orders.clone(), publish_sample));
     tokio::spawn(sync(host, api, samples.clone(), publish_orders));
     tokio::spawn(limits::run(executor, samples.clone(), orders));
@@ -72,8 +57,8 @@ pub fn start(executor: Arc<StepExecutor>, api: Api, min_free_disk_mb: u64) -> wa
 }
 
 async fn sample(
-    host: Instance,
-    mut disks: disks::Disks,
+    host: Host,
+    mut disks: disk_usage::Disks,
     mut orders: LatestOrders,
     publish: watch::Sender<Arc<Sample>>,
 ) {
@@ -87,7 +72,7 @@ async fn sample(
             Ok(()) = orders.changed() => ticks.reset(),
         }
         let wanted = orders.borrow_and_update().clone().unwrap_or_default();
-        let mut sample = match timeout(QUERY_TIMEOUT, sampler.sample(&host)).await {
+        let mut sample = match timeout(QUERY_TIMEOUT, sampler.sample(host.server())).await {
             Ok(Ok(sample)) => sample,
             // The health check reports that PostgreSQL is down. Its disks matter most just then.
             failed => {
@@ -100,14 +85,14 @@ async fn sample(
             .iter()
             .filter_map(|(id, (_, quota))| Some((id.clone(), (*quota)?)));
         sample.quotas = quotas.collect();
-        sizes.fill(&host, &mut sample).await;
+        sizes.fill(host.server(), &mut sample).await;
         sample.report.disks = disks.measure(&wanted.store_folders).await;
         publish.send_replace(Arc::new(sample));
     }
 }
 
 async fn sync(
-    host: Instance,
+    host: Host,
     api: Api,
     mut samples: watch::Receiver<Arc<Sample>>,
     publish: watch::Sender<Option<Arc<Orders>>>,
@@ -149,9 +134,4 @@ impl From<v1::UsageOrders> for Orders {
             store_folders: wire.store_folders,
         }
     }
-}
-
-/// PostgreSQL has no unsigned numbers.
-fn unsigned(count: i64) -> u64 {
-    u64::try_from(count).unwrap_or_default()
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use reeve_agent::postgres::Instance;
+use reeve_host::Host;
 use tokio::time::Instant;
 
 use crate::fixture::{self, TestInstance, TestTenant};
@@ -11,17 +11,17 @@ use crate::fixture::{self, TestInstance, TestTenant};
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Who answers.
-async fn pid(host: &Instance) -> i32 {
+async fn pid(host: &Host) -> i32 {
     let pid = sqlx::query_scalar("SELECT pg_backend_pid()");
-    pid.fetch_one(host).await.unwrap()
+    pid.fetch_one(host.server()).await.unwrap()
 }
 
 /// Waits until a session is closed.
-async fn ends(host: &Instance, pid: i32) {
+async fn ends(host: &Host, pid: i32) {
     let until = Instant::now() + TIMEOUT;
     loop {
         let there = sqlx::query_scalar("SELECT count(*) FROM pg_stat_activity WHERE pid = $1");
-        let there: i64 = there.bind(pid).fetch_one(host).await.unwrap();
+        let there: i64 = there.bind(pid).fetch_one(host.server()).await.unwrap();
         if there == 0 {
             return;
         }
@@ -35,22 +35,23 @@ async fn a_session_that_served_well_serves_the_next_who_finds_nothing_in_it() {
     let host = &bench.host;
     let first = pid(host).await;
     sqlx::raw_sql("SET statement_timeout = 0; SET search_path = public")
-        .execute(host)
+        .execute(host.server())
         .await
         .unwrap();
     let found: (i32, String, String) = sqlx::query_as(
         "SELECT pg_backend_pid(), current_setting('statement_timeout'), current_setting('search_path')",
     )
-    .fetch_one(host)
+    .fetch_one(host.server())
     .await
     .unwrap();
     assert_eq!(found, (first, "50s".to_owned(), "pg_catalog,pg_temp".to_owned()));
     let script = |statement: &str| [statement.to_owned()];
-    host.in_one_transaction("postgres", &script("SELECT 1"))
+    host.server()
+        .in_one_transaction("postgres", &script("SELECT 1"))
         .await
         .unwrap();
     // Who may look at sessions does not see what it said last: a password's verifier stands in some of it.
-    let mut beside = host.control("postgres").await.unwrap();
+    let mut beside = host.server().control("postgres").await.unwrap();
     let last_query: String = sqlx::query_scalar("SELECT query FROM pg_stat_activity WHERE pid = $1")
         .bind(first)
         .fetch_one(&mut beside)
@@ -60,16 +61,21 @@ async fn a_session_that_served_well_serves_the_next_who_finds_nothing_in_it() {
     assert_eq!(pid(host).await, first);
 
     // In the middle of its transaction it is of no use to anybody.
-    host.in_one_transaction("postgres", &script("SELECT 1 / 0"))
+    host.server()
+        .in_one_transaction("postgres", &script("SELECT 1 / 0"))
         .await
         .unwrap_err();
     ends(host, first).await;
     // Nor does one stay where a database may be dropped.
-    host.in_one_transaction("template1", &script("SELECT 1"))
+    host.server()
+        .in_one_transaction("template1", &script("SELECT 1"))
         .await
         .unwrap();
     let inside = "SELECT pid FROM pg_stat_activity WHERE datname = 'template1' AND usename = 'ctl_agent'";
-    let inside: Option<i32> = sqlx::query_scalar(inside).fetch_optional(host).await.unwrap();
+    let inside: Option<i32> = sqlx::query_scalar(inside)
+        .fetch_optional(host.server())
+        .await
+        .unwrap();
     if let Some(pid) = inside {
         ends(host, pid).await;
     }
@@ -82,14 +88,14 @@ async fn what_is_given_up_ends_and_its_session_with_it() {
     let asleep = async {
         loop {
             let found = sqlx::query_scalar("SELECT pid FROM pg_stat_activity WHERE wait_event = 'PgSleep'");
-            let found: Option<i32> = found.fetch_optional(host).await.unwrap();
+            let found: Option<i32> = found.fetch_optional(host.server()).await.unwrap();
             if let Some(pid) = found {
                 return pid;
             }
         }
     };
     let given_up = tokio::select! {
-        ended = sqlx::query("SELECT pg_sleep(3600)").execute(host) => panic!("it does not sleep: {ended:?}"),
+        ended = sqlx::query("SELECT pg_sleep(3600)").execute(host.server()) => panic!("it does not sleep: {ended:?}"),
         pid = asleep => pid,
     };
     ends(host, given_up).await;
@@ -103,8 +109,8 @@ async fn sessions_that_rest_cost_no_step_when_postgresql_is_started_anew_and_hol
     tokio::join!(pid(host), pid(host), pid(host));
     fixture::quit(&bench.settings.data_dir);
     while host.is_up().await {}
-    host.ensure_running().await.unwrap();
+    host.supervisor().ensure_running().await.unwrap();
     case.forward("create_database").await.unwrap();
     tokio::join!(pid(host), pid(host), pid(host));
-    host.stop().await.unwrap();
+    host.supervisor().stop().await.unwrap();
 }

@@ -4,16 +4,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
-use reeve_agent::admission::SessionSweeper;
-use reeve_agent::checks::isolation::{CheckTarget, check};
-use reeve_agent::credentials::{Login, Slot};
+use reeve_agent::credentials::Login;
 use reeve_agent::executor::StepExecutor;
 use reeve_agent::executor::fence::Fence;
 use reeve_agent::executor::journal::Journal;
-use reeve_agent::postgres::hba::access::{Allowlists, Blocked};
-use reeve_agent::postgres::identifiers::RoleSuffix;
-use reeve_agent::postgres::{Instance, Mode, random_password, verifier};
+use reeve_database::identifiers::RoleSuffix;
+use reeve_database::isolation::CheckTarget;
+use reeve_database::scram::{random_password, verifier};
+use reeve_database::tenant::Slot;
 use reeve_domain::values::Cidr;
+use reeve_host::admission::SessionSweeper;
+use reeve_host::hba::access::{Allowlists, Blocked};
+use reeve_host::isolation::check;
+use reeve_host::{Host, Mode, standbys};
 use reeve_local::until;
 use reeve_proto::v1::step_report::Outcome;
 use sqlx::{AssertSqlSafe, PgConnection};
@@ -95,7 +98,10 @@ async fn a_blocked_tenant_is_refused_from_every_address_while_its_steps_go_on() 
         all: false,
         tenants: [tenant.tenant.id.clone()].into(),
     };
-    instance.host.admit(listing(&[&tenant, &other]), suspended)?;
+    instance
+        .host
+        .hba()
+        .admit(listing(&[&tenant, &other]), suspended)?;
     let mut probe = instance
         .host
         .as_tenant(&tenant.tenant.id, RoleSuffix::A, &tenant.login.password)
@@ -106,15 +112,18 @@ async fn a_blocked_tenant_is_refused_from_every_address_while_its_steps_go_on() 
     }
     assert!(is_alive(&mut others).await && is_alive(&mut probe).await);
 
-    instance.host.admit(listing(&[&other]), Blocked::default())?;
+    instance
+        .host
+        .hba()
+        .admit(listing(&[&other]), Blocked::default())?;
     assert!(
-        instance.host.is_blocked(&tenant.tenant.id),
+        instance.host.hba().is_blocked(&tenant.tenant.id),
         "only a tenant that is listed is admitted again"
     );
 
     // The block is saved: no registry repeats it after the restart.
-    instance.host.stop().await?;
-    instance.host = Instance::start(instance.settings.clone()).await?;
+    instance.host.supervisor().stop().await?;
+    instance.host = Host::start(instance.settings.clone()).await?;
     tenant.host = instance.host.clone();
     tenant.login = Login {
         slot: Slot::B,
@@ -139,7 +148,7 @@ async fn a_blocked_tenant_is_refused_from_every_address_while_its_steps_go_on() 
         all: true,
         ..Blocked::default()
     };
-    instance.host.admit(listing(&[&tenant, &other]), fenced)?;
+    instance.host.hba().admit(listing(&[&tenant, &other]), fenced)?;
     SessionSweeper::default().sweep(&instance.host).await?;
     wait_ended(others).await?;
     wait_refused(&instance, local, &other).await?;
@@ -147,6 +156,7 @@ async fn a_blocked_tenant_is_refused_from_every_address_while_its_steps_go_on() 
 
     instance
         .host
+        .hba()
         .admit(listing(&[&tenant, &other]), Blocked::default())?;
     for port in [local, remote] {
         open(&instance, port, &tenant).await?;
@@ -160,23 +170,23 @@ async fn steps_own_the_rules_of_a_primary_and_the_registry_those_of_a_standby() 
     let host = &instance.host;
     let (mut tenant, unknown) = (onboard(&instance).await?, onboard(&instance).await?);
     let (local, remote) = (instance.settings.port, elsewhere(instance.settings.port).await);
-    let written = host.all_hba_rules();
+    let written = host.hba().allowlists();
 
     // A late answer: an earlier allowlist, and a tenant that is missing. A pause without a demotion changes nothing.
     tenant.tenant.allowlist = vec![Cidr::parse("192.0.2.0/24")?];
-    host.admit(listing(&[&tenant]), Blocked::default())?;
+    host.hba().admit(listing(&[&tenant]), Blocked::default())?;
     let session = open(&instance, remote, &tenant).await?;
     host.set_mode(Mode::Closed).await?;
     wait_ended(session).await?;
     wait_refused(&instance, local, &tenant).await?;
     host.set_mode(Mode::Primary).await?;
-    assert_eq!(host.all_hba_rules(), written);
+    assert_eq!(host.hba().allowlists(), written);
 
     let removed_address = open(&instance, remote, &tenant).await?;
     let removed_tenant = open(&instance, local, &unknown).await?;
     let mut stays = open(&instance, local, &tenant).await?;
     host.set_mode(Mode::Standby).await?;
-    assert_eq!(host.all_hba_rules(), listing(&[&tenant]));
+    assert_eq!(host.hba().allowlists(), listing(&[&tenant]));
     let mut sweeper = SessionSweeper::default();
     sweeper.sweep(host).await?;
     wait_ended(removed_address).await?;
@@ -187,7 +197,8 @@ async fn steps_own_the_rules_of_a_primary_and_the_registry_those_of_a_standby() 
     // As if replayed: the login is retired, and later gets a new password.
     let role = format!("{}_a", tenant.tenant.id);
     let alter = async |how: &str| {
-        host.in_one_transaction("postgres", &[format!("ALTER ROLE {role} {how}")])
+        host.server()
+            .in_one_transaction("postgres", &[format!("ALTER ROLE {role} {how}")])
             .await
     };
     alter("NOLOGIN").await?;
@@ -222,12 +233,12 @@ async fn steps_own_the_rules_of_a_primary_and_the_registry_those_of_a_standby() 
     host.set_mode(Mode::Primary).await?;
     let checked = perform(&executor, &order(&tenant, (0, "audit"), 2, TIMEOUT)).await?;
     assert_eq!(checked.outcome(), Outcome::Done, "{checked:?}");
-    host.admit(Allowlists::new(), Blocked::default())?;
-    assert_eq!(host.all_hba_rules(), listing(&[&tenant]));
+    host.hba().admit(Allowlists::new(), Blocked::default())?;
+    assert_eq!(host.hba().allowlists(), listing(&[&tenant]));
 
-    host.stop().await?;
+    host.supervisor().stop().await?;
     host.set_mode(Mode::Closed).await?;
-    assert!(!host.hba_names(&tenant.tenant.id)?);
+    assert!(!host.hba().file_mentions(&tenant.tenant.id)?);
     Ok(())
 }
 
@@ -237,31 +248,35 @@ async fn a_commit_whose_wait_was_cancelled_does_not_count_as_replicated() -> Res
     let host = &instance.host;
     let set_quorum = async |names: &str| {
         let set = format!("ALTER SYSTEM SET synchronous_standby_names = '{names}'");
-        sqlx::raw_sql(AssertSqlSafe(set)).execute(host).await?;
+        sqlx::raw_sql(AssertSqlSafe(set)).execute(host.server()).await?;
         instance.reload().await;
         anyhow::Ok(())
     };
-    host.wait_for_quorum().await?;
+    standbys::wait_for_quorum(host.server()).await?;
     set_quorum("ANY 1 (\"absent\")").await?;
 
     // Commits wait only once the checkpointer has seen the setting.
     let cancel = "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
     until("a cancelled wait", TIMEOUT, async || {
         let change = ["ALTER ROLE ctl_owner CONNECTION LIMIT 7".to_owned()];
-        let mut commit = std::pin::pin!(host.in_one_transaction("postgres", &change));
+        let mut commit = std::pin::pin!(host.server().in_one_transaction("postgres", &change));
         let mut was_cancelled = false;
         loop {
             tokio::select! {
                 done = &mut commit => break Ok(done.map(|()| was_cancelled.then_some(()))?),
                 () = tokio::time::sleep(Duration::from_millis(20)) => {
-                    was_cancelled |= !sqlx::query(cancel).fetch_all(host).await?.is_empty();
+                    was_cancelled |= !sqlx::query(cancel).fetch_all(host.server()).await?.is_empty();
                 }
             }
         }
     })
     .await?;
-    let waited = tokio::time::timeout(Duration::from_millis(500), host.wait_for_quorum()).await;
+    let waited = tokio::time::timeout(
+        Duration::from_millis(500),
+        standbys::wait_for_quorum(host.server()),
+    )
+    .await;
     assert!(waited.is_err(), "{waited:?}");
     set_quorum("").await?;
-    Ok(host.wait_for_quorum().await?)
+    Ok(standbys::wait_for_quorum(host.server()).await?)
 }

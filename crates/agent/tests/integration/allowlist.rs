@@ -7,13 +7,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use reeve_agent::postgres::identifiers::RoleSuffix;
-use reeve_agent::postgres::{HbaProbe, HbaProbeResult, Instance};
 use reeve_agent::repair;
-use reeve_agent::steps::Outcome;
+use reeve_database::identifiers::RoleSuffix;
 use reeve_domain::TenantId;
 use reeve_domain::isolation::Rule;
 use reeve_domain::values::Cidr;
+use reeve_host::Host;
+use reeve_host::hba::probe::{HbaProbe, HbaProbeResult};
+use reeve_host::outcome::Outcome;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use sqlx::{ConnectOptions, PgConnection};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -167,7 +168,10 @@ async fn all_are_ended_only_when_that_is_meant(bench: &TestInstance, case: &mut 
         "{refused}"
     );
     assert!(refused.to_string().contains("1 from 127.0.0.0/24"), "{refused}");
-    assert_eq!(bench.host.hba_rules_of(&case.tenant.id).as_ref(), Some(&former));
+    assert_eq!(
+        bench.host.hba().allowlist_of(&case.tenant.id).as_ref(),
+        Some(&former)
+    );
     sqlx::query("SELECT 1").execute(&mut outside).await.unwrap();
 
     case.ends_all = true;
@@ -201,6 +205,7 @@ async fn who_was_coming_in_while_a_list_shrank_does_not_stay_however_far_it_was(
     let hurry = "ALTER SYSTEM SET authentication_timeout = '2s'";
     bench
         .host
+        .server()
         .execute_outside_transaction(hurry.to_owned())
         .await
         .unwrap();
@@ -244,7 +249,7 @@ async fn who_is_inside_from_where_nobody_may_come_is_put_out_by_mending() {
 
     // Without the step that ends who does not fit.
     let list = Some(cidrs(&["10.0.0.0/8"]));
-    bench.host.set_hba_rules(id, list).await.unwrap();
+    bench.host.hba().set_allowlist(id, list).await.unwrap();
     assert_eq!(mended().await, Ok(true));
     let result = sqlx::query("SELECT 1").execute(&mut outside).await;
     assert!(result.is_err(), "it goes on");
@@ -266,7 +271,7 @@ async fn where_it_listens_at_a_name_the_names_address_is_its_own() {
     let [a, b, c, d] = own.octets();
     let name = format!("{a}.{b}.{}", u32::from(c) * 256 + u32::from(d));
     let bench = TestInstance::set(|settings| settings.listen = name).await;
-    let from = bench.host.lets_in(&[]);
+    let from = bench.host.hba().allowed_ranges(&[]);
     assert!(from.contains(&Cidr::parse(&own.to_string()).unwrap()), "{from:?}");
 }
 
@@ -346,7 +351,7 @@ async fn five_thousand_tenants_are_as_good_as_five() {
     let last = TenantId::from_random(TENANTS);
     let knock = HbaProbe::at(&bench.settings, &last);
     let baseline = cost_of(&knock, &bench.settings.data_dir).await;
-    let host = Instance::start(bench.settings.clone()).await.unwrap();
+    let host = Host::start(bench.settings.clone()).await.unwrap();
     // The tenant has no role; the rules speak before that is looked up, and a stranger's are the wall's.
     assert_eq!(knock.go().await.unwrap(), HbaProbeResult::AsksForPassword);
     let stranger = HbaProbe::at(&bench.settings, &TenantId::from_random(TENANTS + 1));
@@ -356,7 +361,8 @@ async fn five_thousand_tenants_are_as_good_as_five() {
     );
 
     let began = Instant::now();
-    host.set_hba_rules(&last, Some(cidrs(&["10.2.0.0/16"])))
+    host.hba()
+        .set_allowlist(&last, Some(cidrs(&["10.2.0.0/16"])))
         .await
         .unwrap();
     let (changed, among_all) = (began.elapsed(), cost_of(&knock, &bench.settings.data_dir).await);
@@ -368,6 +374,6 @@ async fn five_thousand_tenants_are_as_good_as_five() {
         among_all < baseline + Duration::from_millis(30),
         "{among_all:?} to come in, and {baseline:?} without them"
     );
-    host.set_hba_rules(&last, None).await.unwrap();
+    host.hba().set_allowlist(&last, None).await.unwrap();
     assert_eq!(knock.go().await.unwrap(), HbaProbeResult::Refused("28000".into()));
 }

@@ -6,12 +6,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use prost::Message;
-use reeve_agent::audit_log::{Collector, Watcher};
-use reeve_agent::credentials::{Login, Slot};
+use reeve_agent::credentials::Login;
 use reeve_agent::executor::StepExecutor;
 use reeve_agent::executor::fence::Fence;
 use reeve_agent::executor::journal::Journal;
-use reeve_agent::postgres::Instance;
+use reeve_database::tenant::Slot;
+use reeve_host::Host;
+use reeve_host::audit_log::Collector;
+use reeve_host::audit_watch::Watcher;
 use reeve_proto::v1::{DatabaseAuditRecord as Record, DatabaseAuditRecords};
 use sqlx::postgres::PgConnectOptions;
 use sqlx::{AssertSqlSafe, ConnectOptions, PgConnection};
@@ -60,7 +62,7 @@ impl Audited {
             Arc::new(FixedCredential(login)),
             allowed(),
         ));
-        let mut watcher = Watcher::new(executor.clone());
+        let mut watcher = Watcher::new(bench.host.clone(), executor.clone());
         watcher.check_settings().await.unwrap();
         watcher.compare_catalogs().await.unwrap();
         for (number, step) in (0..).zip(FORWARD) {
@@ -68,7 +70,7 @@ impl Audited {
             assert_eq!(report.unwrap().error, "", "{step}");
         }
         Audited {
-            collector: Collector::open("a", &bench.host).unwrap(),
+            collector: Collector::open("a", bench.host.installation(), bench.host.auditing()).unwrap(),
             bench,
             tenant,
             watcher,
@@ -79,7 +81,7 @@ impl Audited {
     /// As a person on the server's socket, who imitates the agent.
     async fn superuser(&self, database: &str, options: &[(&str, &str)]) -> PgConnection {
         let name = sqlx::query_scalar("SELECT current_setting('application_name')");
-        let name: String = name.fetch_one(&self.bench.host).await.unwrap();
+        let name: String = name.fetch_one(self.bench.host.server()).await.unwrap();
         let options = PgConnectOptions::new_without_pgpass()
             .socket(&self.bench.settings.socket_dir)
             .port(self.bench.settings.port)
@@ -106,12 +108,16 @@ impl Audited {
         // PostgreSQL logs in order, so all earlier records come before this one.
         let last = format!("DROP VIEW IF EXISTS last_{}", rand::random::<u32>());
         let host = &self.bench.host;
-        host.execute_outside_transaction(last.clone()).await.unwrap();
+        host.server()
+            .execute_outside_transaction(last.clone())
+            .await
+            .unwrap();
         let (spool, began, mut records) = (self.collector.spool(), Instant::now(), Vec::<Record>::new());
         while !records.iter().any(|record| record.statement == last) {
             assert!(began.elapsed() < TIMEOUT, "{records:#?}");
             tokio::time::sleep(Duration::from_millis(20)).await;
-            self.collector.round(host);
+            self.collector
+                .round(host.installation(), host.server(), host.auditing());
             for sequence in spool.oldest(usize::MAX) {
                 for part in spool.read(sequence).unwrap().unwrap().parts {
                     records.extend(
@@ -165,9 +171,9 @@ async fn run(session: &mut PgConnection, sql: &str) -> sqlx::Result<()> {
         .map(drop)
 }
 
-async fn has_pgaudit(host: &Instance) -> bool {
+async fn has_pgaudit(host: &Host) -> bool {
     let query = sqlx::query_scalar("SELECT current_setting('shared_preload_libraries') ~ 'pgaudit'");
-    query.fetch_one(host).await.unwrap()
+    query.fetch_one(host.server()).await.unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -200,13 +206,19 @@ async fn pgaudit_adds_nested_ddl_and_never_keeps_postgresql_from_starting() {
     audited
         .bench
         .host
+        .server()
         .execute_outside_transaction(path)
         .await
         .unwrap();
-    audited.bench.host.stop().await.unwrap();
-    audited.bench.host = Instance::start(audited.bench.settings.clone()).await.unwrap();
+    audited.bench.host.supervisor().stop().await.unwrap();
+    audited.bench.host = Host::start(audited.bench.settings.clone()).await.unwrap();
     assert!(!has_pgaudit(&audited.bench.host).await);
-    audited.collector = Collector::open("a", &audited.bench.host).unwrap();
+    audited.collector = Collector::open(
+        "a",
+        audited.bench.host.installation(),
+        audited.bench.host.auditing(),
+    )
+    .unwrap();
     let mut records = audited.records().await;
     records.retain(|one| one.kind == "tampering" || one.kind == "gap");
     assert!(
@@ -460,7 +472,11 @@ async fn tampering_is_recorded(audited: &mut Audited) {
 
     let removed = audited.log_files();
     removed.iter().for_each(|path| fs::remove_file(path).unwrap());
-    audited.collector.round(&audited.bench.host);
+    audited.collector.round(
+        audited.bench.host.installation(),
+        audited.bench.host.server(),
+        audited.bench.host.auditing(),
+    );
     audited.watcher.check_settings().await.unwrap();
     while !audited
         .log_files()

@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::Result;
-use reeve_agent::guard::{self, Guard, is_postgres_alive, kill_postgres};
+use reeve_host::guard::{self, Guard, is_postgres_alive, kill_postgres};
 use reeve_local::until;
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -81,11 +81,11 @@ async fn the_guard_outlives_its_agent_and_kills_a_frozen_postgres_but_not_its_ne
     );
     assert!(instance.host.is_up().await);
 
-    let mut session = instance.host.control("postgres").await?;
+    let mut session = instance.host.server().control("postgres").await?;
     let backend: i32 = sqlx::query_scalar("SELECT pg_backend_pid()")
         .fetch_one(&mut session)
         .await?;
-    let mut processes = instance.host.processes()?;
+    let mut processes = instance.host.postmaster().processes()?;
     processes.push(postmaster(&instance)?);
     signal(postmaster(&instance)?, Signal::STOP)?;
     signal(backend, Signal::STOP)?;
@@ -124,7 +124,7 @@ async fn a_disarmed_guard_stops_nothing_and_an_expired_one_stops_a_running_postg
 
     let guard = start(folder.path(), &instance)?;
     assert_eq!(guard.deadline(), None);
-    let mut session = instance.host.control("postgres").await?;
+    let mut session = instance.host.server().control("postgres").await?;
     guard.arm(guard::now())?;
     wait_until("PostgreSQL to die", || !is_postgres_alive(data_dir).unwrap()).await?;
     assert!(sqlx::query("SELECT 1").execute(&mut session).await.is_err());
@@ -135,7 +135,7 @@ async fn a_disarmed_guard_stops_nothing_and_an_expired_one_stops_a_running_postg
 #[tokio::test(flavor = "multi_thread")]
 async fn kill_postgres_finds_a_stopped_backend_whose_postmaster_is_dead() -> Result<()> {
     let instance = TestInstance::new().await;
-    let mut session = instance.host.control("postgres").await?;
+    let mut session = instance.host.server().control("postgres").await?;
     let backend: i32 = sqlx::query_scalar("SELECT pg_backend_pid()")
         .fetch_one(&mut session)
         .await?;

@@ -8,9 +8,11 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use reeve_agent::checks::health::{DatabaseHealth, HealthChecker, HealthPlan, HealthSchedule};
 use reeve_agent::checks::isolation::TenantSource;
-use reeve_agent::credentials::{CredentialSelector, CredentialSource, Login, Slot};
-use reeve_agent::postgres::identifiers::{Ident, RoleSuffix, literal};
-use reeve_agent::postgres::{random_password, verifier};
+use reeve_agent::config::Config;
+use reeve_agent::credentials::{CredentialSelector, CredentialSource, Login};
+use reeve_database::identifiers::{Ident, RoleSuffix, literal};
+use reeve_database::scram::{random_password, verifier};
+use reeve_database::tenant::Slot;
 use reeve_domain::TenantId;
 use reeve_domain::health::Cause;
 use sqlx::Connection;
@@ -126,7 +128,7 @@ impl Fixture {
     }
 
     async fn say(&self, database: &str, sql: String) {
-        let mut session = self.bench.host.control(database).await.unwrap();
+        let mut session = self.bench.host.server().control(database).await.unwrap();
         sqlx::raw_sql(sqlx::AssertSqlSafe(sql))
             .execute(&mut session)
             .await
@@ -249,7 +251,7 @@ async fn what_proves_nothing_changes_no_verdict() {
 
     // Its own book of versions is locked, gone, or not what it was: that is the tenant's own affair.
     let database = id.to_string();
-    let mut holder = ward.bench.host.control(&database).await.unwrap();
+    let mut holder = ward.bench.host.server().control(&database).await.unwrap();
     sqlx::raw_sql("BEGIN; LOCK TABLE _reeve.schema_migrations")
         .execute(&mut holder)
         .await
@@ -274,7 +276,7 @@ async fn what_proves_nothing_changes_no_verdict() {
 
     // PostgreSQL is away: the instance as a whole is told of elsewhere.
     let before = ward.round().await[0].verdict.clone();
-    ward.bench.host.stop().await.unwrap();
+    ward.bench.host.supervisor().stop().await.unwrap();
     for _ in 0..3 {
         let [a, _] = ward.round().await;
         assert_eq!(a.verdict, before);
@@ -348,7 +350,7 @@ async fn loads_are_the_tenants_own() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unchanged_tenants_are_probed_seldom_and_a_change_is_noticed_at_once() {
-    let mut ward = Fixture::with_plan(reeve_agent::config::Config::default().health_plan()).await;
+    let mut ward = Fixture::with_plan(Config::default().health_plan()).await;
     let id = ward.a.tenant.id.clone();
     let (login, database) = (format!("{id}_a"), id.to_string());
     let [first, _] = ward.round().await;

@@ -8,14 +8,16 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
-use reeve_agent::postgres::{
-    CheckResult, HbaProbe, HbaProbeResult, Instance, InstanceSettings, LogRetention,
-};
+use reeve_agent::config::Config;
+use reeve_host::hba::probe::{HbaProbe, HbaProbeResult};
+use reeve_host::installation::settings::LogRetention;
+use reeve_host::liveness::CheckResult;
+use reeve_host::{Host, HostSettings, guard};
 use tempfile::TempDir;
 
 use crate::fixture::{self, FORWARD, TestInstance, TestTenant};
 
-fn folder_and_settings() -> (TempDir, InstanceSettings) {
+fn folder_and_settings() -> (TempDir, HostSettings) {
     let folder = tempfile::tempdir().unwrap();
     fs::set_permissions(folder.path(), Permissions::from_mode(0o755)).unwrap();
     let settings = fixture::settings(folder.path());
@@ -25,7 +27,7 @@ fn folder_and_settings() -> (TempDir, InstanceSettings) {
 /// Runs the `initdb` of a running instance's installation, as that instance's user.
 async fn initdb(like: &TestInstance, data_dir: &Path, superuser: &str) {
     let bin_dir = sqlx::query_scalar("SELECT setting FROM pg_config WHERE name = 'BINDIR'");
-    let bin_dir: String = bin_dir.fetch_one(&like.host).await.unwrap();
+    let bin_dir: String = bin_dir.fetch_one(like.host.server()).await.unwrap();
     let owner = fs::metadata(&like.settings.data_dir).unwrap();
     fs::create_dir(data_dir).unwrap();
     chown(data_dir, Some(owner.uid()), Some(owner.gid())).unwrap();
@@ -47,10 +49,10 @@ fn snapshot(path: &Path) -> Vec<(PathBuf, i64, i64)> {
     all
 }
 
-async fn assert_refused(settings: &InstanceSettings, expected: &str) {
+async fn assert_refused(settings: &HostSettings, expected: &str) {
     let folder = settings.data_dir.parent().unwrap();
     let before = snapshot(folder);
-    let error = Instance::start(settings.clone()).await.unwrap_err();
+    let error = Host::start(settings.clone()).await.unwrap_err();
     assert!(
         error.is_permanent() && error.to_string().contains(expected),
         "{error}"
@@ -81,9 +83,10 @@ async fn only_a_data_directory_that_the_agent_created_is_opened() {
     fs::rename(data.join("base/5"), data.join("aside")).unwrap();
     assert_refused(&settings, "an initdb that was interrupted").await;
     fs::rename(data.join("aside"), data.join("base/5")).unwrap();
-    Instance::start(settings.clone())
+    Host::start(settings.clone())
         .await
         .unwrap()
+        .supervisor()
         .stop()
         .await
         .unwrap();
@@ -104,9 +107,10 @@ async fn only_a_data_directory_that_the_agent_created_is_opened() {
     for file in ["postgresql.conf", "pg_hba.conf"] {
         fs::write(data.join(file), "# edited").unwrap();
     }
-    Instance::start(settings.clone())
+    Host::start(settings.clone())
         .await
         .unwrap()
+        .supervisor()
         .stop()
         .await
         .unwrap();
@@ -136,9 +140,9 @@ async fn the_leftovers_of_a_power_cut_do_not_keep_postgres_from_starting() {
             fs::write(data.join("postmaster.pid"), text).unwrap();
             fs::write(&socket_lock, text).unwrap();
         }
-        let host = Instance::start(settings.clone()).await.unwrap();
+        let host = Host::start(settings.clone()).await.unwrap();
         assert!(host.is_up().await, "{text:?}");
-        reeve_agent::guard::kill_postgres(data).await.unwrap();
+        guard::kill_postgres(data).await.unwrap();
     }
     assert!(neighbour.host.is_up().await);
 }
@@ -148,16 +152,16 @@ async fn the_processes_of_a_deleted_data_directory_are_found() {
     let bench = TestInstance::new().await;
     let data = &bench.settings.data_dir;
     while fs::remove_dir_all(data).is_err() && data.exists() {}
-    assert!(reeve_agent::guard::is_postgres_alive(data).unwrap());
-    reeve_agent::guard::kill_postgres(data).await.unwrap();
-    assert!(!reeve_agent::guard::is_postgres_alive(data).unwrap());
+    assert!(guard::is_postgres_alive(data).unwrap());
+    guard::kill_postgres(data).await.unwrap();
+    assert!(!guard::is_postgres_alive(data).unwrap());
     assert!(!bench.host.is_up().await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn programs_of_another_version_are_never_started() {
     let bench = TestInstance::new().await;
-    bench.host.stop().await.unwrap();
+    bench.host.supervisor().stop().await.unwrap();
     let mut settings = bench.settings.clone();
     let (programs, _) = folder_and_settings();
     for name in ["postgres", "initdb"] {
@@ -202,7 +206,7 @@ async fn an_existing_socket_directory_keeps_its_mode_and_owner() {
 
     fs::set_permissions(sockets.path(), Permissions::from_mode(0o1777)).unwrap();
     let bench = TestInstance::set(|settings| settings.socket_dir = sockets.path().to_owned()).await;
-    bench.host.rewrite().await.unwrap();
+    bench.host.config_files().rewrite().await.unwrap();
     assert_eq!(mode_and_owner(), (0o1777, owner));
 }
 
@@ -218,7 +222,7 @@ async fn failed_starts_back_off_and_the_startup_log_is_rotated() {
     fs::write(&log, vec![b'\n'; 2 << 20]).unwrap();
 
     let port_in_use = TcpListener::bind(("127.0.0.1", settings.port)).unwrap();
-    let started = tokio::time::timeout(Duration::from_secs(3), host.ensure_running()).await;
+    let started = tokio::time::timeout(Duration::from_secs(3), host.supervisor().ensure_running()).await;
     assert!(started.is_err(), "{started:?}");
     // The pauses are 0.1, 0.2, 0.4, 0.8 and 1.6 s.
     let text = fs::read_to_string(&log).unwrap();
@@ -226,7 +230,7 @@ async fn failed_starts_back_off_and_the_startup_log_is_rotated() {
     assert!(text.len() < 1 << 20 && log.with_added_extension("1").exists());
 
     drop(port_in_use);
-    host.ensure_running().await.unwrap();
+    host.supervisor().ensure_running().await.unwrap();
     assert!(host.is_up().await);
 }
 
@@ -309,7 +313,7 @@ async fn listening_on_all_ipv6_addresses_works() {
     }
     let bench = TestInstance::set(|settings| {
         settings.listen = "::".to_owned();
-        settings.default_cidrs = reeve_agent::config::Config::default().default_cidrs();
+        settings.default_cidrs = Config::default().default_cidrs();
     })
     .await;
     let case = TestTenant::new(&bench, "ehr");

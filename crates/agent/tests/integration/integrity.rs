@@ -5,8 +5,8 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use reeve_agent::checks::integrity::{Outcome, check};
 use reeve_domain::integrity::SERVER;
+use reeve_host::integrity::{Outcome, check};
 use sqlx::{AssertSqlSafe, PgConnection};
 use tokio::time::Instant;
 
@@ -54,7 +54,7 @@ impl Fixture {
     }
 
     async fn session(&self) -> PgConnection {
-        self.bench.host.control(&self.database).await.unwrap()
+        self.bench.host.server().control(&self.database).await.unwrap()
     }
 
     async fn run(&self, sql: &str) {

@@ -5,9 +5,9 @@ use std::process::Command;
 
 use reeve_agent::executor::fence::Fence;
 use reeve_agent::executor::journal::Journal;
-use reeve_agent::postgres::Instance;
 use reeve_agent::records::{RecordStore, RecordWriter};
 use reeve_domain::TenantId;
+use reeve_host::Host;
 use reeve_pki::signed_record::RecordVerifier;
 use reeve_proto::v1::StepKey;
 use reeve_proto::v1::step_key::Direction;
@@ -80,9 +80,9 @@ async fn stored_hba_rules_and_logins_are_loaded() {
     let bench = TestInstance::new().await;
     let mut settings = bench.settings.clone();
     settings.state_dir = dir.path().join("agent/doors");
-    let host = Instance::start(settings).await.unwrap();
-    let tenants: Vec<String> = host.all_hba_rules().keys().map(ToString::to_string).collect();
+    let host = Host::start(settings).await.unwrap();
+    let tenants: Vec<String> = host.hba().allowlists().keys().map(ToString::to_string).collect();
     assert_eq!(tenants, [TWO, ONE]);
-    let logins: Vec<String> = host.logins().into_keys().collect();
+    let logins: Vec<String> = host.desired_logins().checksums().into_keys().collect();
     assert_eq!(logins, [format!("{TWO}_a"), format!("{ONE}_b")]);
 }

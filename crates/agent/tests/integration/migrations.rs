@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use reeve_agent::postgres::Error;
-use reeve_agent::steps::Outcome;
+use reeve_database::Error;
+use reeve_host::outcome::Outcome;
 use sqlx::{AssertSqlSafe, Row};
 
 use crate::fixture::{FORWARD, TestInstance, TestTenant};
@@ -344,6 +344,7 @@ async fn a_file_interrupted_outside_a_transaction_is_not_applied_twice() {
     case.forward("create_roles").await.unwrap();
     bench
         .host
+        .server()
         .execute_outside_transaction("CREATE ROLE slow".to_owned())
         .await
         .unwrap();
@@ -352,7 +353,7 @@ async fn a_file_interrupted_outside_a_transaction_is_not_applied_twice() {
     let is_sleeping = async {
         let sleeping = "SELECT EXISTS (SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep')";
         while !sqlx::query_scalar::<_, bool>(sleeping)
-            .fetch_one(&bench.host)
+            .fetch_one(bench.host.server())
             .await
             .unwrap()
         {
@@ -365,6 +366,7 @@ async fn a_file_interrupted_outside_a_transaction_is_not_applied_twice() {
     }
     bench
         .host
+        .server()
         .execute_outside_transaction("DROP ROLE slow".to_owned())
         .await
         .unwrap();

@@ -4,10 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use reeve_agent::credentials::{Login, Slot};
-use reeve_agent::postgres::identifiers::{Ident, RoleSuffix};
-use reeve_agent::postgres::{Instance, random_password, verifier};
-use reeve_agent::steps::{Context, Outcome};
+use reeve_agent::credentials::Login;
+use reeve_agent::steps::Context;
+use reeve_database::Error;
+use reeve_database::identifiers::{Ident, RoleSuffix};
+use reeve_database::scram::{random_password, verifier};
+use reeve_database::tenant::Slot;
+use reeve_host::Host;
+use reeve_host::outcome::Outcome;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use sqlx::{AssertSqlSafe, ConnectOptions, Connection, PgConnection};
 
@@ -46,7 +50,7 @@ fn publish(case: &mut TestTenant) {
     case.tenant.credential_version += 1;
 }
 
-async fn log_in(case: &TestTenant, login: &Login) -> Result<PgConnection, reeve_agent::postgres::Error> {
+async fn log_in(case: &TestTenant, login: &Login) -> Result<PgConnection, Error> {
     case.host
         .as_tenant(&case.tenant.id, login.slot.ending(), &login.password)
         .await
@@ -57,8 +61,8 @@ async fn lets_in(case: &TestTenant, login: &Login) -> bool {
 }
 
 /// Which of the two logins can log in or have a password.
-async fn usable(host: &Instance, case: &TestTenant) -> Vec<Slot> {
-    let mut session = host.control("postgres").await.unwrap();
+async fn usable(host: &Host, case: &TestTenant) -> Vec<Slot> {
+    let mut session = host.server().control("postgres").await.unwrap();
     let mut usable = Vec::new();
     for slot in [Slot::A, Slot::B] {
         let is: bool = sqlx::query_scalar(
@@ -147,7 +151,7 @@ async fn what_a_login_kept_from_its_last_time_in_use_is_gone_the_next_time() {
         case.forward("retire_login").await.unwrap();
     }
     assert_eq!(case.login.slot, Slot::A);
-    let mut control = bench.host.control("postgres").await.unwrap();
+    let mut control = bench.host.server().control("postgres").await.unwrap();
     let kept: i64 = sqlx::query_scalar(
         "SELECT count(*) FROM pg_db_role_setting s JOIN pg_roles r ON r.oid = s.setrole WHERE r.rolname = $1",
     )
@@ -243,7 +247,7 @@ async fn behind_the_password(
         }
         answers
     });
-    let mut control = bench.host.control("postgres").await.unwrap();
+    let mut control = bench.host.server().control("postgres").await.unwrap();
     let starting = "SELECT count(*) FROM pg_locks WHERE locktype = 'object' AND classid = 'pg_database'::regclass \
                     AND objid = (SELECT oid FROM pg_database WHERE datname = $1)";
     loop {
@@ -326,15 +330,24 @@ async fn only_what_has_leaked_goes_before_its_successor_was_tried() {
     let database = Ident::of(&case.tenant.id).quoted();
     let let_in = async |anybody: bool| {
         let set = format!("ALTER DATABASE {database} ALLOW_CONNECTIONS {anybody}");
-        bench.host.execute_outside_transaction(set).await.unwrap();
+        bench
+            .host
+            .server()
+            .execute_outside_transaction(set)
+            .await
+            .unwrap();
     };
     let mut inside = log_in(&case, &former).await.unwrap();
     let_in(false).await;
 
-    let given = bench.host.logins();
+    let given = bench.host.desired_logins().checksums();
     case.forward("retire_login").await.unwrap_err();
     assert_eq!(usable(&bench.host, &case).await, [Slot::A, Slot::B]);
-    assert_eq!(bench.host.logins(), given, "it got another password for nothing");
+    assert_eq!(
+        bench.host.desired_logins().checksums(),
+        given,
+        "it got another password for nothing"
+    );
     sqlx::query("SELECT 1").execute(&mut inside).await.unwrap();
 
     let leaked = Context {
@@ -399,7 +412,8 @@ async fn a_password_that_was_written_down_and_never_set_is_set_by_the_next_try()
         let (slot, password) = (case.login.slot, &case.login.password);
         bench
             .host
-            .want_login(&case.tenant.id, slot.ending(), &verifier(password))
+            .desired_logins()
+            .allow(&case.tenant.id, slot.ending(), &verifier(password))
             .unwrap();
         let found = case.forward("audit").await.unwrap_err();
         assert!(found.to_string().starts_with("F11"), "{found}");

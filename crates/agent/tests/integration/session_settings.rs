@@ -1,6 +1,6 @@
 //! The settings of a tenant's database and roles do not reach the agent's sessions.
 
-use reeve_agent::postgres::identifiers::RoleSuffix;
+use reeve_database::identifiers::RoleSuffix;
 use sqlx::{AssertSqlSafe, PgConnection};
 
 use crate::fixture::{FORWARD, TestInstance, TestTenant};
@@ -49,7 +49,10 @@ async fn a_databases_and_a_roles_settings_reach_no_session_of_the_agent() {
                 (format!("ROLE {id}_a"), "^$"),
             ] {
                 let spoil = SPOIL.replace("TARGET", &target).replace("SKIPPED", skipped);
-                sqlx::raw_sql(AssertSqlSafe(spoil)).execute(host).await.unwrap();
+                sqlx::raw_sql(AssertSqlSafe(spoil))
+                    .execute(host.server())
+                    .await
+                    .unwrap();
             }
         }
         let outcome = case.forward(step).await;
@@ -61,7 +64,7 @@ async fn a_databases_and_a_roles_settings_reach_no_session_of_the_agent() {
             _ => assert!(step != "audit" && outcome.is_ok(), "{step}: {outcome:?}"),
         }
     }
-    let mut superuser = host.control(id).await.unwrap();
+    let mut superuser = host.server().control(id).await.unwrap();
     assert_eq!(inherited(&mut superuser).await, [""; 0]);
     let probe = host.as_tenant(&case.tenant.id, RoleSuffix::A, &case.login.password);
     assert_eq!(inherited(&mut probe.await.unwrap()).await, [""; 0]);

@@ -7,13 +7,16 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-use reeve_agent::credentials::{Login, Slot};
+use reeve_agent::credentials::Login;
 use reeve_agent::executor::StepExecutor;
 use reeve_agent::executor::fence::Fence;
 use reeve_agent::executor::journal::Journal;
-use reeve_agent::postgres::{STANDBY, StandbyConfig, random_password, verifier};
-use reeve_agent::steps::Outcome;
+use reeve_database::scram::{random_password, verifier};
+use reeve_database::tenant::Slot;
 use reeve_domain::values::Cidr;
+use reeve_host::installation::settings::StandbyConfig;
+use reeve_host::outcome::Outcome;
+use reeve_host::standbys::STANDBY;
 use reeve_proto::v1::step_report::Outcome as Reported;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use sqlx::{AssertSqlSafe, ConnectOptions, PgConnection};
@@ -54,7 +57,12 @@ impl Standby {
         }
         let password = random_password();
         let given = format!("ALTER ROLE {STANDBY} PASSWORD '{}'", verifier(&password));
-        bench.host.in_one_transaction("postgres", &[given]).await.unwrap();
+        bench
+            .host
+            .server()
+            .in_one_transaction("postgres", &[given])
+            .await
+            .unwrap();
 
         // Of the version that the instance runs.
         let pid = std::fs::read_to_string(bench.settings.data_dir.join("postmaster.pid")).unwrap();

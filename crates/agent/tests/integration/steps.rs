@@ -1,8 +1,10 @@
 //! Every step on a real PostgreSQL: forwards, undone, repeated, and against hostile tenants.
 
-use reeve_agent::postgres::{CheckResult, HbaProbe, HbaProbeResult, Instance};
-use reeve_agent::steps::Outcome;
 use reeve_domain::values::Cidr;
+use reeve_host::Host;
+use reeve_host::hba::probe::{HbaProbe, HbaProbeResult};
+use reeve_host::liveness::CheckResult;
+use reeve_host::outcome::Outcome;
 use sha2::{Digest, Sha256};
 
 use crate::fixture::{FORWARD, TestInstance, TestTenant, settings};
@@ -73,12 +75,14 @@ async fn anything_left_over_is_named() {
     let case = TestTenant::new(&bench, "ehr");
     case.forward("prove_absence").await.unwrap();
     case.host
+        .server()
         .execute_outside_transaction(format!("CREATE ROLE \"{}_x\"", case.tenant.id))
         .await
         .unwrap();
     let error = case.forward("prove_absence").await.unwrap_err();
     assert!(error.to_string().contains("1 roles"), "{error}");
     case.host
+        .server()
         .execute_outside_transaction(format!("DROP ROLE \"{}_x\"", case.tenant.id))
         .await
         .unwrap();
@@ -140,7 +144,7 @@ async fn a_tenant_reaches_no_other_by_any_way() {
         assert!(response == wall || kind == "database", "{kind}: {response:?}");
     }
     // The second wall alone: without CONNECT, a role is turned away even where the rules would let it in.
-    let mut session = a.host.control("postgres").await.unwrap();
+    let mut session = a.host.server().control("postgres").await.unwrap();
     let may: bool = sqlx::query_scalar("SELECT has_database_privilege($1, $2, 'CONNECT')")
         .bind(format!("{}_a", a.tenant.id))
         .bind(b.tenant.id.to_string())
@@ -183,7 +187,7 @@ async fn a_hostile_migration_never_becomes_a_superuser() {
         let refused = result.as_ref().is_err_and(|error| error.is_permanent());
         // A GRANT that grants nothing is only a warning to PostgreSQL; then nothing must have been granted.
         assert!(refused || attack.starts_with("GRANT"), "{attack}: {result:?}");
-        let mut session = case.host.control("postgres").await.unwrap();
+        let mut session = case.host.server().control("postgres").await.unwrap();
         let mighty: i64 = sqlx::query_scalar(
             "SELECT (SELECT count(*) FROM pg_database WHERE datistemplate AND datname !~ '^template') + count(*) \
              FROM pg_roles WHERE (rolsuper OR rolcreaterole OR rolcreatedb OR rolreplication) AND rolname <> 'ctl_agent'",
@@ -243,7 +247,7 @@ async fn a_tenants_own_code_runs_only_as_the_tenant_whoever_looks_or_takes_it_ou
     for step in ["create_roles", "create_database", "open_doors", "migrate"] {
         case.forward(step).await.unwrap();
     }
-    let mut session = case.host.control(case.tenant.id.as_str()).await.unwrap();
+    let mut session = case.host.server().control(case.tenant.id.as_str()).await.unwrap();
     let mut sprung = async || -> Vec<(String, String)> {
         let all = sqlx::query_as("SELECT DISTINCT by_role, said FROM traps.sprung ORDER BY 1, 2");
         all.fetch_all(&mut session).await.unwrap()
@@ -259,7 +263,7 @@ async fn a_tenants_own_code_runs_only_as_the_tenant_whoever_looks_or_takes_it_ou
         "the traps work, and spring for the tenant's own role"
     );
     // The same once more, for reference data.
-    let mut again = case.host.control(case.tenant.id.as_str()).await.unwrap();
+    let mut again = case.host.server().control(case.tenant.id.as_str()).await.unwrap();
     sqlx::raw_sql("TRUNCATE traps.sprung")
         .execute(&mut again)
         .await
@@ -275,7 +279,7 @@ async fn a_tenants_own_code_runs_only_as_the_tenant_whoever_looks_or_takes_it_ou
     for step in ["close_doors", "drop_database", "drop_roles", "prove_absence"] {
         case.forward(step).await.unwrap();
     }
-    let mut session = case.host.control("postgres").await.unwrap();
+    let mut session = case.host.server().control("postgres").await.unwrap();
     let mighty: Vec<String> =
         sqlx::query_scalar("SELECT rolname::text FROM pg_roles WHERE rolsuper OR rolname = 'intruder'")
             .fetch_all(&mut session)
@@ -348,16 +352,16 @@ async fn an_instance_that_an_earlier_life_left_is_adopted_and_a_dead_one_started
             .unwrap()
             .to_owned()
     };
-    let first = Instance::start(settings.clone()).await.unwrap();
+    let first = Host::start(settings.clone()).await.unwrap();
     let before = pid();
     // The second agent has to replace rules that refuse it.
     std::fs::write(folder.path().join("pg/pg_hba.conf"), "local all all reject\n").unwrap();
     sqlx::query("SELECT pg_reload_conf()")
-        .execute(&first)
+        .execute(first.server())
         .await
         .unwrap();
     drop(first);
-    let second = Instance::start(settings.clone()).await.unwrap();
+    let second = Host::start(settings.clone()).await.unwrap();
     assert_eq!(pid(), before, "it was started twice");
     let health = second.health().await;
     assert_eq!((health.is_primary, health.timeline), (true, 1));
@@ -372,7 +376,7 @@ async fn an_instance_that_an_earlier_life_left_is_adopted_and_a_dead_one_started
         "{health:?}"
     );
     assert_eq!(
-        (second.starts(), health.connections_limit),
+        (second.postmaster().starts(), health.connections_limit),
         (0, 500),
         "{health:?}"
     );
@@ -394,7 +398,10 @@ async fn an_instance_that_an_earlier_life_left_is_adopted_and_a_dead_one_started
     assert_eq!(second.health().await.check, CheckResult::Answered);
     // Until this one goes on and ends, it holds the memory, and every try to start another postmaster fails.
     let straggler = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'walwriter'";
-    let straggler: i32 = sqlx::query_scalar(straggler).fetch_one(&second).await.unwrap();
+    let straggler: i32 = sqlx::query_scalar(straggler)
+        .fetch_one(second.server())
+        .await
+        .unwrap();
     let straggler = rustix::process::Pid::from_raw(straggler).unwrap();
     rustix::process::kill_process(straggler, rustix::process::Signal::STOP).unwrap();
     signal(rustix::process::Signal::KILL);
@@ -413,14 +420,14 @@ async fn an_instance_that_an_earlier_life_left_is_adopted_and_a_dead_one_started
         rustix::process::kill_process(straggler, rustix::process::Signal::CONT).unwrap();
     };
     let let_go = tokio::time::timeout(std::time::Duration::from_secs(60), let_go);
-    let (started, let_go) = tokio::join!(second.ensure_running(), let_go);
+    let (started, let_go) = tokio::join!(second.supervisor().ensure_running(), let_go);
     let_go.expect("no try has failed");
     started.unwrap();
     assert_ne!(pid(), before);
-    assert_eq!(second.starts(), 1, "one death, and one start");
-    second.stop().await.unwrap();
+    assert_eq!(second.postmaster().starts(), 1, "one death, and one start");
+    second.supervisor().stop().await.unwrap();
     assert_eq!(second.health().await.check, CheckResult::Refused);
-    second.ensure_running().await.unwrap();
+    second.supervisor().ensure_running().await.unwrap();
     assert!(!second.is_up().await, "a stopped one was started again");
 }
 
@@ -436,10 +443,14 @@ async fn doors_that_cannot_be_written_are_put_back() {
     let before = std::fs::read_to_string(bench.settings.data_dir.join("pg_hba.conf")).unwrap();
     std::fs::create_dir(&draft).unwrap();
     let other = TestTenant::new(&bench, "ehr");
-    let error = other.host.set_hba_rules(&other.tenant.id, Some(vec![])).await;
+    let error = other
+        .host
+        .hba()
+        .set_allowlist(&other.tenant.id, Some(vec![]))
+        .await;
     std::fs::remove_dir(&draft).unwrap();
     assert!(error.is_err());
-    assert_eq!(other.host.hba_rules_of(&other.tenant.id), None);
+    assert_eq!(other.host.hba().allowlist_of(&other.tenant.id), None);
     let after = std::fs::read_to_string(bench.settings.data_dir.join("pg_hba.conf")).unwrap();
     assert!(after.contains(case.tenant.id.as_str()) && before.contains(case.tenant.id.as_str()));
     assert!(!after.contains(other.tenant.id.as_str()));
@@ -458,6 +469,7 @@ async fn doors_that_postgresql_does_not_take_are_put_back() {
     // While the server speaks no TLS, it says of each line that lets in over TLS that it is wrong.
     bench
         .host
+        .server()
         .execute_outside_transaction("ALTER SYSTEM SET ssl = off".into())
         .await
         .unwrap();
@@ -470,10 +482,11 @@ async fn doors_that_postgresql_does_not_take_are_put_back() {
         "{refused}"
     );
     assert_eq!(std::fs::read_to_string(&hba).unwrap(), before);
-    assert_eq!(bench.host.hba_rules_of(&case.tenant.id), Some(vec![]));
+    assert_eq!(bench.host.hba().allowlist_of(&case.tenant.id), Some(vec![]));
 
     bench
         .host
+        .server()
         .execute_outside_transaction("ALTER SYSTEM RESET ssl".into())
         .await
         .unwrap();
@@ -486,7 +499,7 @@ async fn doors_that_postgresql_does_not_take_are_put_back() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_tenant_that_holds_its_own_role_locked_is_put_out_all_the_same() {
-    use reeve_agent::postgres::identifiers::RoleSuffix;
+    use reeve_database::identifiers::RoleSuffix;
     let bench = TestInstance::new().await;
     let case = TestTenant::new(&bench, "ehr");
     for step in ["create_roles", "create_database", "open_doors"] {
@@ -516,7 +529,7 @@ async fn a_tenant_that_holds_its_own_role_locked_is_put_out_all_the_same() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_neighbour_cannot_keep_a_tenants_roles_alive() {
-    use reeve_agent::postgres::identifiers::RoleSuffix;
+    use reeve_database::identifiers::RoleSuffix;
     let bench = TestInstance::new().await;
     let gone = TestTenant::new(&bench, "ehr");
     gone.forward("create_roles").await.unwrap();

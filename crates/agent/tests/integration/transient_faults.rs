@@ -7,10 +7,11 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-use reeve_agent::credentials::{Login, Slot};
+use reeve_agent::credentials::Login;
 use reeve_agent::executor::StepExecutor;
 use reeve_agent::executor::fence::Fence;
 use reeve_agent::executor::journal::Journal;
+use reeve_database::tenant::Slot;
 use reeve_proto::v1::step_key::Direction;
 use reeve_proto::v1::step_report::Outcome as Reported;
 use reeve_proto::v1::{StepOrder, StepReport};
@@ -80,7 +81,7 @@ async fn a_full_disk_is_said_and_nothing_is_lost_or_left() {
         );
     }
     disk.clear();
-    bench.host.ensure_running().await.unwrap();
+    bench.host.supervisor().ensure_running().await.unwrap();
     for step in FORWARD {
         late.forward(step).await.unwrap();
     }
@@ -91,7 +92,7 @@ async fn a_full_disk_is_said_and_nothing_is_lost_or_left() {
     // It may work: then it is done already.
     let _ = crate::fixture::undo("create_database", &late.context()).await;
     disk.clear();
-    bench.host.ensure_running().await.unwrap();
+    bench.host.supervisor().ensure_running().await.unwrap();
     late.undo_all().await;
     served.forward("probe").await.unwrap();
 }
@@ -183,7 +184,7 @@ async fn a_file_that_hangs_and_holds_its_own_roles_row_does_not_stop_the_next_tr
 
 /// Sessions that do nothing for as long as they said.
 async fn sleeping(bench: &TestInstance) -> i64 {
-    let mut session = bench.host.control("postgres").await.unwrap();
+    let mut session = bench.host.server().control("postgres").await.unwrap();
     sqlx::query_scalar("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'")
         .fetch_one(&mut session)
         .await
@@ -208,7 +209,12 @@ fn executor(bench: &TestInstance, case: &TestTenant, folder: &Path) -> Arc<StepE
 
 /// Has every migration of the tenant's wait for as long as this session lasts.
 async fn hold_up(bench: &TestInstance, case: &TestTenant) -> PgConnection {
-    let mut holder = bench.host.control(case.tenant.id.as_str()).await.unwrap();
+    let mut holder = bench
+        .host
+        .server()
+        .control(case.tenant.id.as_str())
+        .await
+        .unwrap();
     sqlx::raw_sql("BEGIN; LOCK TABLE _reeve.schema_migrations")
         .execute(&mut holder)
         .await
@@ -218,7 +224,7 @@ async fn hold_up(bench: &TestInstance, case: &TestTenant) -> PgConnection {
 
 /// Sessions that run files of a tenant's.
 async fn migrating(bench: &TestInstance) -> i64 {
-    let mut session = bench.host.control("postgres").await.unwrap();
+    let mut session = bench.host.server().control("postgres").await.unwrap();
     sqlx::query_scalar("SELECT count(*) FROM pg_stat_activity WHERE application_name = 'reeve-migrate'")
         .fetch_one(&mut session)
         .await
@@ -284,7 +290,7 @@ async fn an_outcome_that_the_agents_own_disk_does_not_take_is_never_said_to_be_d
 }
 
 async fn roles_of(bench: &TestInstance, case: &TestTenant) -> i64 {
-    let mut session = bench.host.control("postgres").await.unwrap();
+    let mut session = bench.host.server().control("postgres").await.unwrap();
     let roles = sqlx::query_scalar("SELECT count(*) FROM pg_roles WHERE rolname LIKE $1 || '%'");
     let roles = roles.bind(case.tenant.id.to_string());
     roles.fetch_one(&mut session).await.unwrap()
@@ -304,18 +310,18 @@ async fn a_postgresql_that_refuses_everybody_is_said_in_time_and_waited_for() {
 
     // Back within the time it costs no try.
     let waits = tokio::spawn(try_again(executor.clone(), order(&case, roles, 2, MINUTE)));
-    bench.host.ensure_running().await.unwrap();
+    bench.host.supervisor().ensure_running().await.unwrap();
     let done = waits.await.unwrap();
     assert_eq!(done.outcome(), Reported::Done, "{done:?}");
     assert_eq!(done.proof[0], format!("attempt 1 failed: {away}"));
     assert_eq!(roles_of(&bench, &case).await, 5);
 
     // The same when every seat is taken, the agent's own among them.
-    let mut seats = vec![bench.host.control("postgres").await.unwrap()];
+    let mut seats = vec![bench.host.server().control("postgres").await.unwrap()];
     let kept = "SELECT count(*) FROM pg_stat_activity WHERE query LIKE 'SELECT pid FROM pg_lock_status()%'";
     let mut wardens = 0_i64;
     while seats.len() as i64 + wardens < 20 {
-        seats.extend(bench.host.control("postgres").await);
+        seats.extend(bench.host.server().control("postgres").await);
         wardens = sqlx::query_scalar(kept).fetch_one(&mut seats[0]).await.unwrap();
     }
     let full = "PostgreSQL has no free connection: close some, or raise the limit (SQLSTATE 53300)";

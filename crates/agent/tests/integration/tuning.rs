@@ -2,12 +2,14 @@
 
 use std::fs;
 
-use reeve_agent::checks::isolation::{self, CheckTarget};
-use reeve_agent::postgres::Instance;
+use reeve_database::isolation::CheckTarget;
 use reeve_domain::Revision;
 use reeve_domain::group::config::SettingState::{self, Applied, Overridden, PendingRestart, Rejected};
 use reeve_domain::group::config::{Config, Setting};
 use reeve_domain::isolation::Rule;
+use reeve_host::Host;
+use reeve_host::reconfigure::apply_config;
+use reeve_host::reconfigure::status::settings_status;
 
 use crate::fixture::{FORWARD, TestInstance, TestTenant};
 
@@ -56,21 +58,19 @@ impl Group {
     }
 
     async fn send(&self) {
-        self.bench
-            .host
-            .apply_config(&self.config, self.revision)
+        apply_config(&self.bench.host, &self.config, self.revision)
             .await
             .unwrap();
     }
 
     /// Stops PostgreSQL and the agent, and starts both without a registry.
     async fn reboot(&mut self) {
-        self.bench.host.stop().await.unwrap();
-        self.bench.host = Instance::start(self.bench.settings.clone()).await.unwrap();
+        self.bench.host.supervisor().stop().await.unwrap();
+        self.bench.host = Host::start(self.bench.settings.clone()).await.unwrap();
     }
 
     async fn expect(&self, name: &str, state: SettingState, running: &str, message: &str) {
-        let status = self.bench.host.settings_status().await.unwrap();
+        let status = settings_status(&self.bench.host).await.unwrap();
         let setting = &status.settings[name];
         assert_eq!(
             (setting.state, setting.running.as_str()),
@@ -87,7 +87,7 @@ impl Group {
 
     async fn findings(&self) -> Vec<(Rule, String)> {
         let (allowed, tenants) = (self.bench.allowed(), Default::default());
-        let found = isolation::check(&self.bench.host, &allowed, CheckTarget::All(&tenants))
+        let found = reeve_host::isolation::check(&self.bench.host, &allowed, CheckTarget::All(&tenants))
             .await
             .unwrap();
         found
@@ -139,7 +139,7 @@ async fn values_are_applied_or_rejected_one_by_one_and_stay_text() {
         )
         .await;
     let in_file = sqlx::query_scalar("SELECT setting FROM pg_file_settings WHERE name = 'application_name'");
-    let in_file: String = in_file.fetch_one(&group.bench.host).await.unwrap();
+    let in_file: String = in_file.fetch_one(group.bench.host.server()).await.unwrap();
     assert_eq!(in_file, text);
     group
         .expect("fsync", Rejected, "on", "fsync cannot be changed")
@@ -150,10 +150,7 @@ async fn values_are_applied_or_rejected_one_by_one_and_stay_text() {
     group.unset("work_mem").await;
     group.expect("work_mem", Applied, "4MB", "").await;
     // A copy from a node that is behind changes nothing.
-    group
-        .bench
-        .host
-        .apply_config(&Config::default(), Revision(1))
+    apply_config(&group.bench.host, &Config::default(), Revision(1))
         .await
         .unwrap();
     group.reboot().await;
@@ -169,7 +166,7 @@ async fn postgres_comes_back_without_a_value_that_it_cannot_start_with() {
         .expect("max_pred_locks_per_transaction", PendingRestart, "64", "")
         .await;
     group.unset("max_pred_locks_per_transaction").await;
-    let status = group.bench.host.settings_status().await.unwrap();
+    let status = settings_status(&group.bench.host).await.unwrap();
     assert!(
         !status.settings.contains_key("max_pred_locks_per_transaction"),
         "{status:?}"
@@ -211,7 +208,7 @@ async fn postgres_comes_back_without_a_value_that_it_cannot_start_with() {
     assert_eq!(group.findings().await, []);
 
     group.unset("shared_preload_libraries").await;
-    let status = group.bench.host.settings_status().await.unwrap();
+    let status = settings_status(&group.bench.host).await.unwrap();
     assert!(
         !status.settings.contains_key("shared_preload_libraries"),
         "it is loaded by default too: {status:?}"
@@ -243,12 +240,12 @@ async fn a_request_restarts_postgres_once_also_if_the_agent_crashes_half_way() {
         } => {}
         () = group.send() => panic!("the restart was not interrupted"),
     }
-    group.bench.host = Instance::start(group.bench.settings.clone()).await.unwrap();
+    group.bench.host = Host::start(group.bench.settings.clone()).await.unwrap();
     let third = group.postmaster();
     assert_ne!(third, second);
     group.send().await;
     assert_eq!(group.postmaster(), third);
-    let status = group.bench.host.settings_status().await.unwrap();
+    let status = settings_status(&group.bench.host).await.unwrap();
     assert_eq!(status.restart_revision, group.revision);
 }
 
@@ -256,7 +253,8 @@ async fn a_request_restarts_postgres_once_also_if_the_agent_crashes_half_way() {
 async fn only_a_protected_alter_system_blocks_onboarding() {
     let mut group = Group::new().await;
     let host = group.bench.host.clone();
-    host.execute_outside_transaction("ALTER SYSTEM SET work_mem = '16MB'".into())
+    host.server()
+        .execute_outside_transaction("ALTER SYSTEM SET work_mem = '16MB'".into())
         .await
         .unwrap();
     // Limits that are meant for tenants must not end the agent's own sessions.
@@ -284,17 +282,19 @@ async fn only_a_protected_alter_system_blocks_onboarding() {
         ("synchronous_commit", "off"),
         ("shared_preload_libraries", "auto_explain"),
     ] {
-        host.execute_outside_transaction(format!("ALTER SYSTEM SET {name} = {value}"))
+        host.server()
+            .execute_outside_transaction(format!("ALTER SYSTEM SET {name} = {value}"))
             .await
             .unwrap();
         let refused = case.forward("audit").await.unwrap_err().to_string();
         assert!(refused.starts_with(&format!("F12: setting {name}")), "{refused}");
-        host.execute_outside_transaction(format!("ALTER SYSTEM RESET {name}"))
+        host.server()
+            .execute_outside_transaction(format!("ALTER SYSTEM RESET {name}"))
             .await
             .unwrap();
     }
     // No setting that the isolation check insists on can be changed through the registry.
-    for (name, _) in host.wanted_settings() {
+    for (name, _) in host.config_files().wanted_settings() {
         assert!(
             reeve_domain::group::protected::protection(name, "x").is_some(),
             "{name}"

@@ -49,7 +49,10 @@ fn captures(pattern: &str, text: &str) -> Result<BTreeSet<String>> {
 fn every_code_of_the_agent_and_the_state_machine_is_explained() -> Result<()> {
     const CODE: &str = "([A-Z][A-Z0-9_]+)";
     let crates = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let agent = source(&crates.join("agent/src"))?;
+    let mut agent = String::new();
+    for folder in ["agent/src", "database/src", "host/src"] {
+        agent += &source(&crates.join(folder))?;
+    }
     // A code is the first argument of an error's constructor or its field, written out or as a constant.
     let given = r"(?:\b(?:retry|permanent|failed)\(|\bcode:)\s*";
     let mut codes = captures(&format!(r#"{given}"{CODE}""#), &agent)?;

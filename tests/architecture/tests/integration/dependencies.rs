@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::workspace::{closure, linked, root, toml_of};
 
 /// Each crate's folder, and the workspace crates that it may depend on outside its tests.
-const CRATES: [(&str, &str); 26] = [
+const CRATES: [(&str, &str); 28] = [
     ("crates/domain", ""),
     ("crates/schema", ""),
     ("crates/config", ""),
@@ -23,7 +23,12 @@ const CRATES: [(&str, &str); 26] = [
         "crates/registry",
         "domain keys pki storage proto audit config consensus policy schema web",
     ),
-    ("crates/agent", "domain pki storage proto config client schema"),
+    ("crates/database", "domain storage proto schema"),
+    ("crates/host", "domain pki storage proto client database"),
+    (
+        "crates/agent",
+        "domain pki storage proto config client schema database host",
+    ),
     ("crates/load", "pki proto client"),
     ("crates/local", "pki storage proto client bootstrap"),
     (

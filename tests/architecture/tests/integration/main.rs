@@ -2,6 +2,7 @@
 
 mod build;
 mod compliance;
+mod cycles;
 mod dependencies;
 mod imports;
 mod workspace;

@@ -4,14 +4,13 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
+use reeve_database::cdc::envelope::{EventId, Origin, Payload};
 use reeve_storage::http_client::RequestError;
 use reeve_storage::webhook::{Endpoint, Failure};
 use serde::Deserialize;
 use zeroize::Zeroizing;
 
-use super::Payload;
 use super::batch_size::BatchSize;
-use crate::cdc::envelope::{EventId, Origin};
 
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
 /// The size of a smaller event is no likely reason for a failure.

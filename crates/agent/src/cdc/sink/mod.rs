@@ -5,10 +5,10 @@ mod http;
 mod nats;
 mod nats_servers;
 
-use std::ops::Range;
 use std::time::Duration;
 
-use bytes::Bytes;
+use reeve_database::Error;
+use reeve_database::cdc::envelope::{Origin, Payload};
 use reeve_domain::allowed_hosts::AllowedHosts;
 use reeve_proto::v1::StreamOrder;
 use reeve_storage::webhook::{self, Credentials, Endpoint};
@@ -18,17 +18,9 @@ use zeroize::Zeroizing;
 use self::http::Http;
 use self::nats::Nats;
 use self::nats_servers::Servers;
-use super::envelope::{EventId, Origin};
-use crate::postgres::Error;
 
 /// For one request.
 const TIMEOUT: Duration = Duration::from_secs(30);
-
-/// A JSON array of at least one event, and where in it each is.
-pub(super) struct Payload {
-    pub body: Bytes,
-    pub events: Vec<(EventId, Range<usize>)>,
-}
 
 pub(super) enum Sink {
     Http(Box<Http>),

@@ -9,12 +9,11 @@ use std::time::Duration;
 use async_nats::connection::State;
 use async_nats::{Client, HeaderMap, Message, StatusCode, Subscriber};
 use futures::StreamExt;
+use reeve_database::cdc::envelope::{EventId, Origin, Payload};
 use serde::Deserialize;
 use tokio::time::timeout;
 
-use super::Payload;
 use super::nats_servers::Servers;
-use crate::cdc::envelope::{EventId, Origin};
 
 const IN_FLIGHT_MAX: usize = 256;
 /// To store the messages that are in flight.

@@ -3,15 +3,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use reeve_database::Error;
+use reeve_database::identifiers::{Ident, RoleSuffix};
 use reeve_domain::TenantId;
 use reeve_domain::health::Cause;
+use reeve_host::Host;
 use sqlx::{Connection, PgConnection};
 use tokio::time::Instant;
 
 use super::password_cache::PasswordCache;
 use crate::credentials::Login;
-use crate::postgres::identifiers::{Ident, RoleSuffix};
-use crate::postgres::{Error, Instance};
 
 /// Whoever takes longer is not served.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -26,15 +27,15 @@ pub(super) struct LoginSuccess {
 }
 
 /// Whether there is a door to come in by, and a login.
-pub(super) fn has_hba_rules(host: &Instance, logins: &BTreeMap<String, String>, tenant: &TenantId) -> bool {
+pub(super) fn has_hba_rules(host: &Host, logins: &BTreeMap<String, String>, tenant: &TenantId) -> bool {
     let has = |ending| logins.contains_key(Ident::role(tenant, ending).as_str());
-    (has(RoleSuffix::A) || has(RoleSuffix::B)) && host.hba_rules_of(tenant).is_some()
+    (has(RoleSuffix::A) || has(RoleSuffix::B)) && host.hba().allowlist_of(tenant).is_some()
 }
 
 /// Tries once; none when the registry gives no password to try with. One that is refused may have been changed: another
 /// is asked for, unless that was in vain lately.
 pub(super) async fn come_in(
-    host: &Instance,
+    host: &Host,
     keys: &PasswordCache,
     tenant: &TenantId,
 ) -> Option<Result<LoginSuccess, (Cause, String)>> {
@@ -52,7 +53,7 @@ pub(super) async fn come_in(
     Some(tried.map_err(|error| cause(&error)))
 }
 
-async fn try_once(host: &Instance, tenant: &TenantId, login: &Login) -> Result<LoginSuccess, Error> {
+async fn try_once(host: &Host, tenant: &TenantId, login: &Login) -> Result<LoginSuccess, Error> {
     let began = Instant::now();
     let coming = async {
         let ending = login.slot.ending();

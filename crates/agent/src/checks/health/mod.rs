@@ -13,7 +13,8 @@
 mod login_probe;
 mod password_cache;
 mod schedule;
-mod statistics;
+
+pub use self::schedule::HealthSchedule;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,18 +22,17 @@ use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
 use parking_lot::Mutex;
+use reeve_database::statistics::{self, DatabaseSize};
 use reeve_domain::TenantId;
 use reeve_domain::health::{Cause, DatabaseMeasurements, check_schedule};
+use reeve_host::Host;
 use tokio::sync::Notify;
 use tokio::time::{Instant, MissedTickBehavior};
 use tracing::warn;
 
 use self::password_cache::PasswordCache;
-pub use self::schedule::HealthSchedule;
-use self::statistics::DatabaseSize;
-use crate::checks::isolation::TenantSource;
+use super::isolation::TenantSource;
 use crate::credentials::CredentialSource;
-use crate::postgres::Instance;
 
 /// Failures in a row before it is said: one alone may be a restart, or a step at work.
 const FAILURES_MIN: u32 = 2;
@@ -147,7 +147,7 @@ impl DatabaseHealth {
 /// Looks after all tenants of one instance for as long as the agent lives.
 #[derive(Clone)]
 pub struct HealthChecker {
-    host: Instance,
+    host: Host,
     plan: HealthPlan,
     tenants: Arc<dyn TenantSource>,
     keys: Arc<PasswordCache>,
@@ -160,7 +160,7 @@ pub struct HealthChecker {
 impl HealthChecker {
     /// Nothing is looked at yet.
     pub fn new(
-        host: Instance,
+        host: Host,
         plan: HealthPlan,
         tenants: Arc<dyn TenantSource>,
         credentials: Arc<dyn CredentialSource>,
@@ -218,7 +218,7 @@ impl HealthChecker {
         let known = self.tenants.known();
         self.keys.keep_only(&known);
         self.board.lock().retain(|id, _| known.contains(id));
-        match statistics::at_all(&self.host).await {
+        match statistics::at_all(self.host.server()).await {
             Ok(loads) => {
                 let mut board = self.board.lock();
                 // A database that was dropped has no row, and must be probed.
@@ -283,7 +283,7 @@ impl HealthChecker {
 
     /// Who is tried now, of those with a door to come in by.
     fn chosen(&self, schedule: &mut HealthSchedule, known: &BTreeSet<TenantId>) -> BTreeSet<TenantId> {
-        let logins = self.host.logins();
+        let logins = self.host.desired_logins().checksums();
         let with_hba_rules: BTreeSet<TenantId> = known
             .iter()
             .filter(|tenant| login_probe::has_hba_rules(&self.host, &logins, tenant))
@@ -320,7 +320,7 @@ impl HealthChecker {
         };
         let chosen = schedule.inside.next(&due, self.plan.databases);
         let queries = chosen.into_iter().map(|tenant| async move {
-            let result = statistics::inside(&self.host, &tenant).await;
+            let result = statistics::inside(self.host.server(), &tenant).await;
             (tenant, result)
         });
         let result: Vec<_> = stream::iter(queries).buffer_unordered(AT_ONCE).collect().await;

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use reeve_database::backoff::Backoff;
 use reeve_domain::TenantId;
 use tokio::time::Instant;
 
-use crate::backoff::Backoff;
 use crate::checks::isolation::TenantSource;
 use crate::credentials::{CredentialSelector, CredentialSource, Login};
 
@@ -98,10 +98,10 @@ impl PasswordCache {
 
 #[cfg(test)]
 mod tests {
+    use reeve_database::tenant::Slot;
     use zeroize::Zeroizing;
 
     use super::*;
-    use crate::credentials::Slot;
 
     /// A registry that counts how often it is asked.
     #[derive(Default)]

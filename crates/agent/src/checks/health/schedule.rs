@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use reeve_domain::TenantId;
+use reeve_host::round_robin::RoundRobin;
 use tokio::time::Instant;
 
 use super::{DatabaseHealth, FAILURES_MIN};
-use crate::checks::round_robin::RoundRobin;
 
 /// Whose turn it is.
 #[derive(Debug, Default)]

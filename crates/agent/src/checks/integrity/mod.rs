@@ -7,10 +7,6 @@
 //! ```
 //! Requests have their own worker, so that they do not wait for the scheduled check of a large database.
 
-mod amcheck;
-mod checksum;
-mod database;
-mod pages;
 mod results;
 
 use std::collections::BTreeMap;
@@ -22,16 +18,16 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use reeve_client::grpc::Api;
+use reeve_database::Error;
 use reeve_domain::TenantId;
 use reeve_domain::integrity::SERVER;
+use reeve_host::integrity::check;
+use reeve_host::{Host, disk};
 use reeve_proto::v1;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, warn};
 
-pub use self::database::{Outcome, check};
 use self::results::{Identity, Lane, Observed, Results};
-use crate::disk;
-use crate::postgres::{Error, Instance};
 
 const FILE: &str = "integrity.json";
 /// A crash of PostgreSQL resets its counters, so they are read often.
@@ -56,7 +52,7 @@ pub struct IntegrityPlan {
 /// A cloneable handle on the results.
 #[derive(Clone)]
 pub struct IntegrityChecker {
-    host: Instance,
+    host: Host,
     plan: IntegrityPlan,
     results: Arc<Mutex<Results>>,
     refreshing: Arc<tokio::sync::Mutex<()>>,
@@ -64,9 +60,13 @@ pub struct IntegrityChecker {
 
 impl IntegrityChecker {
     /// Starts the tasks, which run as long as the agent does.
-    pub fn start(host: Instance, api: Api, plan: IntegrityPlan, data_dir: &Path) -> IntegrityChecker {
+    pub fn start(host: Host, api: Api, plan: IntegrityPlan, data_dir: &Path) -> IntegrityChecker {
         let path = data_dir.join(FILE);
-        let results = Arc::new(Mutex::new(Results::load(&path, plan.every, host.has_data())));
+        let results = Arc::new(Mutex::new(Results::load(
+            &path,
+            plan.every,
+            host.installation().has_data(),
+        )));
         let checker = IntegrityChecker {
             host,
             plan,
@@ -172,8 +172,9 @@ impl IntegrityChecker {
 }
 
 /// What is checked by name, and the names of the other databases.
-async fn observe(host: &Instance) -> Result<(BTreeMap<String, Observed>, BTreeMap<Identity, String>), Error> {
-    let rows: Vec<(String, i64, Option<i64>, bool)> = sqlx::query_as(FAILURES).fetch_all(host).await?;
+async fn observe(host: &Host) -> Result<(BTreeMap<String, Observed>, BTreeMap<Identity, String>), Error> {
+    let rows: Vec<(String, i64, Option<i64>, bool)> =
+        sqlx::query_as(FAILURES).fetch_all(host.server()).await?;
     let data_dir = host.settings().data_dir.clone();
     let observing = tokio::task::spawn_blocking(move || {
         let inode = |folder: String| std::fs::metadata(data_dir.join(folder)).map_or(0, |found| found.ino());
@@ -204,11 +205,6 @@ async fn observe(host: &Instance) -> Result<(BTreeMap<String, Observed>, BTreeMa
         (databases, others)
     });
     Ok(observing.await.map_err(io::Error::other)?)
-}
-
-/// Pauses for as long as reading so many bytes may take.
-async fn throttle(bytes: u64, bytes_per_s: u64) {
-    sleep(Duration::from_secs_f64(bytes as f64 / bytes_per_s.max(1) as f64)).await;
 }
 
 fn now_ms() -> u64 {

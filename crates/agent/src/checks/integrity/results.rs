@@ -5,12 +5,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use reeve_domain::integrity::SERVER;
+use reeve_host::integrity::Outcome;
 use reeve_proto::convert::time::duration;
 use reeve_proto::v1;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
-
-use super::Outcome;
 
 const FORMAT: u32 = 1;
 /// A new database is still being migrated or loaded.
@@ -329,8 +328,9 @@ impl Record {
 
 #[cfg(test)]
 mod tests {
+    use reeve_database::Error;
+
     use super::*;
-    use crate::postgres::Error;
 
     const DAY_MS: u64 = 86_400_000;
 

@@ -81,9 +81,10 @@ impl DeliveryState {
 mod tests {
     use std::time::Duration;
 
-    use super::super::found;
-    use super::*;
+    use reeve_database::isolation::found;
     use reeve_domain::isolation::{CheckCoverage, Rule};
+
+    use super::*;
 
     fn round(number: u64) -> RoundResult {
         RoundResult {

@@ -1,228 +1,359 @@
-//! Checks isolation rules F1 to F13 on one instance, from an admin session, using only the catalogs.
+//! Runs rounds of isolation checks and keeps their findings until the registry acknowledges them.
 //!
 //! ```text
-//! shared_catalogs (F1–F7, F9, F13) · agent_state (F5) · logins (F10, F11) · hba (F8) · settings (F12) ─┐
-//! database: a few each round (F13) ────────────────────────────────────────────────────────────────────┴─► findings
+//! round: shared looks, a few databases inside ─► what was found, and how far it looked ─► told, until acknowledged
 //! ```
-//! The checks never run a view, function or operator that a tenant wrote.
 
-mod agent_state;
-mod checker;
-mod database;
 mod delivery;
-mod hba;
-mod logins;
-mod settings;
-mod shared_catalogs;
-mod streams;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
 
+use parking_lot::Mutex;
+use reeve_database::Error;
+use reeve_database::isolation::{AllowedObjects, CheckTarget, found};
 use reeve_domain::TenantId;
-use reeve_domain::isolation::{DETAIL_BYTES_MAX, ObservedFinding, Rule, SUBJECT_BYTES_MAX};
-use sqlx::PgConnection;
+use reeve_domain::health::check_schedule;
+use reeve_domain::isolation::{CheckCoverage, NOBODYS, OPEN_MAX, ObservedFinding, Rule};
+use reeve_host::Host;
+use reeve_host::isolation::{check, check_database};
+use reeve_host::round_robin::RoundRobin;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+use tracing::{info, warn};
 
-pub use checker::{IsolationChecker, IsolationPlan, IsolationSchedule, RoundResult, TenantSource};
-pub(crate) use database::rights_to_revoke;
+use self::delivery::DeliveryState;
 
-use crate::backup::roles::{DUMP_ROLE, LOAD_ROLE};
-use crate::postgres::identifiers::{Ident, RoleSuffix};
-use crate::postgres::{Error, Instance, REPLICATOR};
-use crate::schema::audited_tables::AUDIT_ROLE;
+/// Of one rule, about one tenant: more of the same says nothing more, and would push others out.
+const ALIKE_MAX: usize = 10;
 
-/// What an instance may hold besides what Reeve made.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct AllowedObjects {
-    /// Roles of the house: they are not looked at.
-    pub roles: Vec<String>,
-    pub databases: Vec<String>,
-    pub extensions: Vec<String>,
-}
+/// Who is hosted here, and on whom something is being done.
+pub trait TenantSource: Send + Sync {
+    /// Whom the registry has placed here, as far as this agent has heard.
+    fn known(&self) -> BTreeSet<TenantId>;
 
-/// The roles that the agent creates.
-const CONTROL_ROLES: [&str; 6] = [
-    "ctl_agent",
-    "ctl_owner",
-    REPLICATOR,
-    DUMP_ROLE,
-    LOAD_ROLE,
-    AUDIT_ROLE,
-];
-
-impl AllowedObjects {
-    /// Whether anything that is named as this tenant's is of the house.
-    pub fn names(&self, tenant: &TenantId) -> bool {
-        let mut roles = RoleSuffix::ALL.iter().map(|ending| Ident::role(tenant, *ending));
-        let its_own = Ident::of(tenant);
-        let is_role = |name: &Ident| self.roles.iter().any(|role| role == name.as_str());
-        let is_database = self.databases.iter().any(|database| database == its_own.as_str());
-        is_database || is_role(&its_own) || roles.any(|role| is_role(&role))
+    /// Of whom the registry has signed that they are gone, and that nothing of them is to be here.
+    fn gone(&self) -> BTreeSet<TenantId> {
+        BTreeSet::new()
     }
 
-    /// All roles that may be there without being a tenant's.
-    pub fn all_roles(&self) -> Vec<String> {
-        let control = CONTROL_ROLES.map(str::to_owned);
-        control.into_iter().chain(self.roles.iter().cloned()).collect()
+    /// Tenants that have moved to another group. Their former databases are kept here for a while.
+    fn departed(&self) -> BTreeSet<TenantId> {
+        BTreeSet::new()
+    }
+
+    /// The version of its credential, as far as this agent has heard.
+    fn credential_version(&self, _: &TenantId) -> Option<u64> {
+        None
+    }
+
+    /// On whom a step has been at work at any time since then: what is seen of them is half done.
+    fn touched_since(&self, since: Instant) -> BTreeSet<TenantId>;
+}
+
+/// What a round came to.
+#[derive(Clone, Debug)]
+pub struct RoundResult {
+    /// Counts up in this life.
+    pub number: u64,
+    pub ended: Instant,
+    pub took: Duration,
+    pub found: Vec<ObservedFinding>,
+    pub scope: CheckCoverage,
+}
+
+/// How often, how much, and what is mended.
+#[derive(Clone, Debug)]
+pub struct IsolationPlan {
+    pub every: Duration,
+    /// Databases looked into in one round, unless there are so many that it has to be more; the others come in the next
+    /// ones.
+    pub databases: usize,
+    pub allowed: AllowedObjects,
+    /// Tenants that are probed in one round, likewise.
+    pub probes: usize,
+    /// The time between rounds that probe. Each probe writes about 70 lines to PostgreSQL's log.
+    pub probe_every: Duration,
+    /// How long what a tenant that is gone left is told of before it is taken away; none: it stays.
+    pub reap_after: Option<Duration>,
+    pub repair: BTreeSet<Rule>,
+}
+
+impl IsolationPlan {
+    /// How many of so many databases are looked into in one round, so that each was looked into lately.
+    fn databases_of(&self, tenants: usize) -> usize {
+        let every_ms = self.every.as_millis() as u64;
+        self.databases
+            .max(check_schedule::due(tenants, every_ms, check_schedule::AUDITED_MS))
     }
 }
 
-/// Whom a look is about, beside the instance's own walls, which it is always about.
-#[derive(Clone, Copy, Debug)]
-pub enum CheckTarget<'a> {
-    /// All that are there; the registry has placed these here.
-    All(&'a BTreeSet<TenantId>),
-    One(&'a TenantId),
+/// Audits one instance for as long as the agent lives.
+#[derive(Clone)]
+pub struct IsolationChecker {
+    host: Host,
+    plan: Arc<IsolationPlan>,
+    tenants: Arc<dyn TenantSource>,
+    state: Arc<Mutex<FindingsState>>,
+    news: Arc<Notify>,
 }
 
-impl CheckTarget<'_> {
-    fn is_about(&self, tenant: &TenantId) -> bool {
-        match self {
-            CheckTarget::All(_) => true,
-            CheckTarget::One(one) => *one == tenant,
+#[derive(Default)]
+struct FindingsState {
+    last: Option<RoundResult>,
+    /// What is open as far as this life has seen.
+    open: BTreeSet<ObservedFinding>,
+    delivery: DeliveryState,
+}
+
+impl IsolationChecker {
+    /// Nothing is looked at yet.
+    pub fn new(host: Host, plan: IsolationPlan, tenants: Arc<dyn TenantSource>) -> IsolationChecker {
+        IsolationChecker {
+            host,
+            plan: Arc::new(plan),
+            tenants,
+            state: Arc::default(),
+            news: Arc::default(),
         }
     }
 
-    /// The one, as queries are told.
-    fn only(&self) -> Option<String> {
-        match self {
-            CheckTarget::All(_) => None,
-            CheckTarget::One(one) => Some(one.to_string()),
+    /// The last round that came to its end, and what is open.
+    pub fn last(&self) -> Option<(RoundResult, usize)> {
+        let state = self.state.lock();
+        Some((state.last.clone()?, state.open.len()))
+    }
+
+    /// Forgets all rounds: the instance is no longer the primary, and another agent's checks count.
+    pub fn reset(&self) {
+        *self.state.lock() = FindingsState::default();
+    }
+
+    /// Whether it is open as far as this life has seen.
+    pub fn is_open(&self, found: &ObservedFinding) -> bool {
+        self.state.lock().open.contains(found)
+    }
+
+    /// The oldest round that the registry has not acknowledged.
+    pub fn next_pending(&self) -> Option<RoundResult> {
+        self.state.lock().delivery.next().cloned()
+    }
+
+    /// The registry has heard this round, and with it all before; whether it took it: what it turned away it does not know.
+    pub fn acknowledged(&self, number: u64, taken: bool) {
+        self.state.lock().delivery.answered(number, taken);
+        self.news.notify_waiters();
+    }
+
+    /// What the last round told that the registry took; none while a round waits for its answer.
+    pub fn accepted_findings(&self) -> Option<BTreeSet<ObservedFinding>> {
+        self.state.lock().delivery.taken().cloned()
+    }
+
+    /// When each tenant's database was last looked into, of which the registry knows all that was found.
+    pub fn last_checked(&self) -> BTreeMap<TenantId, Instant> {
+        self.state.lock().delivery.last_checked().clone()
+    }
+
+    /// Returns when there is something to tell.
+    pub async fn news(&self) {
+        self.news.notified().await;
+    }
+
+    /// How often, how much, and what is mended.
+    pub fn plan(&self) -> &IsolationPlan {
+        &self.plan
+    }
+
+    /// One round.
+    pub async fn round(&self, schedule: &mut IsolationSchedule) -> Result<RoundResult, Error> {
+        let began = Instant::now();
+        let known = self.tenants.known();
+        let mut found = check(&self.host, &self.plan.allowed, CheckTarget::All(&known)).await?;
+        let kept = self
+            .tenants
+            .departed()
+            .into_iter()
+            .map(|id| format!("{NOBODYS}database {id}_old_"));
+        let kept: Vec<String> = kept.collect();
+        found.retain(|one| !kept.iter().any(|start| one.subject.starts_with(start)));
+        let mut scope = CheckCoverage::default();
+        // What a step is at work on is not judged, and may be locked: nobody waits for it.
+        let still = &known - &self.tenants.touched_since(began);
+        for tenant in schedule.around.next(&still, self.plan.databases_of(known.len())) {
+            match check_database(&self.host, &self.plan.allowed, &tenant, tenant.as_str()).await {
+                Ok(more) => {
+                    found.extend(more);
+                    schedule.dark.remove(&tenant);
+                    scope.inside.insert(tenant);
+                }
+                Err(error) => {
+                    warn!(%error, %tenant, "cannot run the isolation check in a database");
+                    found.extend(schedule.unproved(&tenant, &error));
+                }
+            }
+        }
+        scope.half_done = self.tenants.touched_since(began);
+        let is_whole = |found: &ObservedFinding| {
+            found
+                .tenant
+                .as_ref()
+                .is_none_or(|of| !scope.half_done.contains(of))
+        };
+        found.retain(is_whole);
+        schedule.settle(&known, &scope.half_done);
+        schedule.number += 1;
+        Ok(RoundResult {
+            number: schedule.number,
+            ended: Instant::now(),
+            took: began.elapsed(),
+            found,
+            scope,
+        })
+    }
+
+    /// From now on this is the last round, and it waits for the registry.
+    pub fn tell(&self, mut round: RoundResult) {
+        (round.found, round.scope.truncated) = worst(round.found);
+        let known = self.tenants.known();
+        let mut state = self.state.lock();
+        let now: BTreeSet<ObservedFinding> = round.found.iter().cloned().collect();
+        for new in now.difference(&state.open) {
+            let tenant = new.tenant.as_ref().map(ToString::to_string).unwrap_or_default();
+            warn!(
+                rule = new.rule.code(),
+                tenant,
+                subject = new.subject,
+                "the isolation check opened a finding"
+            );
+        }
+        let is_gone = |open: &ObservedFinding| {
+            let is_here = open.tenant.as_ref().is_none_or(|tenant| known.contains(tenant));
+            let tenant = open.tenant.as_ref();
+            !now.contains(open)
+                && !now.iter().any(|more| more.hides(open.rule, tenant))
+                && round.scope.closes(open.rule, tenant, &open.subject, is_here)
+        };
+        let (gone, open): (BTreeSet<_>, BTreeSet<_>) = std::mem::take(&mut state.open)
+            .into_iter()
+            .partition(|open| is_gone(open));
+        for gone in gone {
+            info!(
+                rule = gone.rule.code(),
+                subject = gone.subject,
+                "an isolation finding is resolved"
+            );
+        }
+        state.open = open.into_iter().chain(now).collect();
+        state.delivery.tell(round.clone());
+        state.delivery.keep_only(&known);
+        state.last = Some(round);
+        drop(state);
+        self.news.notify_waiters();
+    }
+}
+
+/// The worst first, few alike and that there are more, and no more than the registry keeps; and whether that left
+/// anything out.
+fn worst(mut found: Vec<ObservedFinding>) -> (Vec<ObservedFinding>, bool) {
+    found.sort();
+    found.dedup_by(|a, b| (a.rule, &a.tenant, &a.subject) == (b.rule, &b.tenant, &b.subject));
+    let mut alike: BTreeMap<(Rule, Option<TenantId>), usize> = BTreeMap::new();
+    let mut ranked = Vec::new();
+    let mut more = BTreeSet::new();
+    for one in found {
+        let rank = alike.entry((one.rule, one.tenant.clone())).or_default();
+        *rank += 1;
+        match *rank <= ALIKE_MAX {
+            true => ranked.push((one.rule.severity(), *rank, one)),
+            false => drop(more.insert((one.rule, one.tenant))),
         }
     }
-
-    /// Who is known to be here, as queries are told.
-    fn known(&self) -> Vec<String> {
-        match self {
-            CheckTarget::All(known) => known.iter().map(ToString::to_string).collect(),
-            CheckTarget::One(one) => vec![one.to_string()],
-        }
+    for (rule, tenant) in more {
+        ranked.push((rule.severity(), 0, ObservedFinding::more(rule, tenant)));
     }
+    // A tenant with many does not push out one with few.
+    ranked.sort();
+    let is_long = ranked.len() > OPEN_MAX;
+    let kept = ranked.into_iter().take(OPEN_MAX).map(|(_, _, one)| one);
+    (kept.collect(), is_long)
 }
 
-/// Of the catalogs that all databases share nobody keeps statistics in time. Where the planner takes them for empty it goes
-/// through all roles for each membership: seconds instead of a tenth of one, with a thousand tenants.
-const WHATEVER_IS_THOUGHT: &str = "SET enable_nestloop = off; SET jit = off";
-
-/// A session that begins now: one that is there already keeps some settings whatever becomes of them (F12).
-async fn begin(host: &Instance) -> Result<PgConnection, Error> {
-    let mut session = host.control("postgres").await?;
-    sqlx::raw_sql(WHATEVER_IS_THOUGHT).execute(&mut session).await?;
-    Ok(session)
+/// What a life of rounds remembers from one to the next.
+#[derive(Debug, Default)]
+pub struct IsolationSchedule {
+    number: u64,
+    around: RoundRobin,
+    /// Databases that could not be looked into, and how often in a row.
+    dark: BTreeMap<TenantId, u32>,
 }
 
-/// How PostgreSQL goes about each look at what all databases share.
-#[cfg(feature = "mutants")]
-pub async fn plans(
-    host: &Instance,
-    allowed: &AllowedObjects,
-    whom: CheckTarget<'_>,
-) -> Result<Vec<(Rule, String)>, Error> {
-    let mut session = begin(host).await?;
-    shared_catalogs::plans(&mut session, allowed, whom).await
-}
-
-/// Everything that all databases share.
-pub async fn check(
-    host: &Instance,
-    allowed: &AllowedObjects,
-    whom: CheckTarget<'_>,
-) -> Result<Vec<ObservedFinding>, Error> {
-    let mut session = begin(host).await?;
-    let registered = streams::Registered::now(host);
-    let mut found = shared_catalogs::check(&mut session, allowed, whom).await?;
-    let registered = registered.or_since(host);
-    found.retain(|found| !registered.has_slot(&found.subject));
-    found.extend(logins::check(host, &mut session, whom).await?);
-    found.extend(settings::check(host, &mut session).await?);
-    found.extend(hba::check(host, &mut session, whom).await?);
-    found.extend(agent_state::check(host, whom));
-    found.extend(foreign(host).await);
-    Ok(found)
-}
-
-/// Generated files of the instance that are not what was written; no session is needed to see it.
-pub async fn foreign(host: &Instance) -> Vec<ObservedFinding> {
-    let files = host.foreign_files().await;
-    let findings = files.iter().map(|file| {
-        let subject = format!("{file} differs from what the agent wrote");
-        found(Rule::Hba, None, subject, "")
-    });
-    findings.collect()
-}
-
-/// What keeps one tenant from being let in: the instance's own walls, and the tenant's, inside and out. How many others
-/// there are costs next to nothing.
-pub async fn check_tenant(
-    host: &Instance,
-    allowed: &AllowedObjects,
-    tenant: &TenantId,
-) -> Result<Vec<ObservedFinding>, Error> {
-    let mut found = check(host, allowed, CheckTarget::One(tenant)).await?;
-    found.extend(database::check(host, allowed, tenant).await?);
-    found.retain(|found| found.bars(tenant));
-    Ok(found)
-}
-
-/// What would keep the tenant from being let in if this side database became its own.
-pub(crate) async fn check_side_database(
-    host: &Instance,
-    allowed: &AllowedObjects,
-    tenant: &TenantId,
-    database: &str,
-) -> Result<Vec<ObservedFinding>, Error> {
-    let mut found =
-        shared_catalogs::check(&mut begin(host).await?, allowed, CheckTarget::One(tenant)).await?;
-    // What is wrong elsewhere must not keep a tenant from being restored.
-    found.retain(|found| found.subject.contains(database));
-    found.extend(database::check_database(host, allowed, tenant, database).await?);
-    found.retain(|found| found.bars(tenant));
-    Ok(found)
-}
-
-/// A finding in words that fit: names may be a tenant's own, and no name is a line of its own in a log.
-pub(super) fn found(
-    rule: Rule,
-    tenant: Option<TenantId>,
-    subject: impl AsRef<str>,
-    detail: impl AsRef<str>,
-) -> ObservedFinding {
-    ObservedFinding {
-        rule,
-        tenant,
-        subject: plain(subject.as_ref(), SUBJECT_BYTES_MAX),
-        detail: plain(detail.as_ref(), DETAIL_BYTES_MAX),
+impl IsolationSchedule {
+    /// A database that cannot be looked into time after time is no proof of anything.
+    fn unproved(&mut self, tenant: &TenantId, error: &Error) -> Option<ObservedFinding> {
+        const TIMES: u32 = 3;
+        let times = self.dark.entry(tenant.clone()).or_default();
+        *times += 1;
+        let subject = reeve_domain::isolation::inside(tenant, "could not be checked");
+        (*times >= TIMES).then(|| found(Rule::Object, Some(tenant.clone()), subject, error.to_string()))
     }
-}
 
-fn plain(text: &str, bytes_max: usize) -> String {
-    let shown = |c: char| if c.is_control() { '?' } else { c };
-    let mut plain = String::new();
-    for c in text.chars().map(shown) {
-        if plain.len() + c.len_utf8() > bytes_max {
-            break;
-        }
-        plain.push(c);
+    /// A round is over. A database that is being made or taken away is dark for a reason: it is counted from then on anew.
+    fn settle(&mut self, known: &BTreeSet<TenantId>, half_done: &BTreeSet<TenantId>) {
+        self.dark
+            .retain(|tenant, _| known.contains(tenant) && !half_done.contains(tenant));
     }
-    plain
-}
-
-/// The tenant of an id that a query told.
-fn tenant(text: Option<String>) -> Option<TenantId> {
-    text.and_then(|id| TenantId::parse(&id).ok())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn one(rule: Rule, of: u64, subject: &str) -> ObservedFinding {
+        found(rule, Some(TenantId::from_random(of)), subject, "")
+    }
+
     #[test]
-    fn a_name_never_breaks_a_line_or_a_bound() {
-        assert_eq!(plain("a\nb\u{7}c", 100), "a?b?c");
-        assert_eq!(plain("ệệệ", 7), "ệệ");
-        let long = found(Rule::Object, None, "x".repeat(1_000), "y".repeat(1_000));
-        assert_eq!(
-            (long.subject.len(), long.detail.len()),
-            (SUBJECT_BYTES_MAX, DETAIL_BYTES_MAX)
+    fn a_tenant_with_many_findings_pushes_nobody_out() {
+        let mut all: Vec<ObservedFinding> = (0..2_000)
+            .map(|n| one(Rule::RoleSetting, 1, &format!("{n:04}")))
+            .collect();
+        all.push(one(Rule::Unproved, 9, "unproved"));
+        all.push(one(Rule::Leak, 9, "open"));
+        let (kept, truncated) = worst(all);
+        assert!(!truncated && kept.len() == ALIKE_MAX + 3, "{kept:?}");
+        assert_eq!((kept[0].rule, kept[0].subject.as_str()), (Rule::Leak, "open"));
+        let heaped = TenantId::from_random(1);
+        assert!(
+            kept.iter()
+                .any(|more| more.hides(Rule::RoleSetting, Some(&heaped)))
         );
+        let many: Vec<ObservedFinding> = (0..OPEN_MAX as u64 + 1)
+            .map(|of| one(Rule::Password, of, "x"))
+            .collect();
+        let (kept, truncated) = worst(many);
+        assert!(truncated && kept.len() == OPEN_MAX);
+        let (kept, truncated) = worst(vec![one(Rule::Grant, 1, "x"), one(Rule::Grant, 1, "x")]);
+        assert!(!truncated && kept.len() == 1, "the same thing is found once");
+    }
+
+    #[test]
+    fn a_database_that_stays_dark_is_told_the_third_time() {
+        let (mut schedule, tenant) = (IsolationSchedule::default(), TenantId::from_random(1));
+        let error = Error::retry("57014", "it took too long");
+        assert_eq!(schedule.unproved(&tenant, &error), None);
+        assert_eq!(schedule.unproved(&tenant, &error), None);
+        let finding = schedule.unproved(&tenant, &error).unwrap();
+        assert_eq!(finding.subject, "t_000000000001: could not be checked");
+        let (known, nobody) = (BTreeSet::from([tenant.clone()]), BTreeSet::new());
+        schedule.settle(&known, &nobody);
+        assert!(schedule.unproved(&tenant, &error).is_some());
+        for (known, half_done) in [(&known, &known), (&nobody, &nobody)] {
+            schedule.settle(known, half_done);
+            assert_eq!(schedule.unproved(&tenant, &error), None, "counted anew");
+            assert_eq!(schedule.unproved(&tenant, &error), None);
+            assert!(schedule.unproved(&tenant, &error).is_some());
+        }
     }
 }

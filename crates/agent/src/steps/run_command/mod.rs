@@ -9,7 +9,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use reeve_client::tunnel::{Event, FRAME_BYTES_MAX, Tunnel};
+use reeve_database::Error;
+use reeve_database::backup::template;
+use reeve_database::identifiers::{Ident, RoleSuffix, tenants_own};
+use reeve_database::provision::database_settings;
+use reeve_database::schema::ledger::{self, Ledger};
+use reeve_database::schema::{Channel, extensions, privileges};
 use reeve_domain::migration::rollout::NO_RUNNER;
+use reeve_host::outcome::{Outcome, Proof, StepResult};
 use reeve_proto::convert::time::length;
 use reeve_proto::v1::step_order::Input;
 use reeve_proto::v1::{self, RunCommand};
@@ -20,13 +27,9 @@ use tracing::warn;
 use zeroize::Zeroizing;
 
 use self::relay::Relay;
+use super::backup::transfer;
 use super::migrate::{channel, checksum};
-use super::{Context, Outcome, Proof, StepResult, database_settings, isolation_check, migration_role};
-use crate::backup::{template, transfer};
-use crate::postgres::Error;
-use crate::postgres::identifiers::{Ident, RoleSuffix, tenants_own};
-use crate::schema::ledger::{self, Ledger};
-use crate::schema::{Channel, extensions, privileges};
+use super::{Context, isolation_check, migration_role};
 
 const RENEW_EVERY: Duration = Duration::from_secs(300);
 const STATUS_CHARS_MAX: usize = 200;
@@ -37,7 +40,7 @@ pub(super) async fn forward(context: &Context<'_>) -> StepResult {
     };
     let channel = channel(context).await?;
     let target = order.target_version as usize;
-    database_settings::catch_up(context).await?;
+    database_settings::catch_up(context.host.server(), context.tenant).await?;
     // An earlier attempt may have got that far.
     let version = record(context, &channel, 0).await?;
     if target > 0 && version >= target {
@@ -52,7 +55,7 @@ pub(super) async fn forward(context: &Context<'_>) -> StepResult {
             .and_then(|templates| templates.at(target)),
     );
     extensions::prepare(
-        context.host,
+        context.host.server(),
         &context.tenant.id,
         &context.allowed.extensions,
         &channel.setup,
@@ -107,7 +110,7 @@ async fn migrate(
     context.progress.note("checking");
     grant(context, channel).await?;
     let login = Ident::role(tenant, context.tenant.active_slot.ending());
-    privileges::verify(host, tenant, &login, &channel.setup).await?;
+    privileges::verify(host.server(), tenant, &login, &channel.setup).await?;
     // Running the command again would not change a finding.
     let checked = isolation_check::audit(context)
         .await
@@ -128,7 +131,7 @@ async fn migrate(
         let version = record(context, channel, order.target_version as usize).await?;
         return Ok(proof(channel, version, true, lines));
     }
-    let dump = template::dump(host, tenant).await?;
+    let dump = template::dump(host.server(), tenant).await?;
     for piece in dump.chunks(FRAME_BYTES_MAX) {
         tunnel.send(piece).await;
     }
@@ -196,7 +199,14 @@ async fn create_extensions(context: &Context<'_>, names: &[String]) -> Result<()
             version: None,
             cascade: true,
         };
-        extensions::create_if_privileged(context.host, tenant.as_str(), tenant, allowed, &extension).await?;
+        extensions::create_if_privileged(
+            context.host.server(),
+            tenant.as_str(),
+            tenant,
+            allowed,
+            &extension,
+        )
+        .await?;
     }
     Ok(())
 }
@@ -214,7 +224,7 @@ async fn record(context: &Context<'_>, channel: &Channel, target: usize) -> Resu
     let (host, tenant) = (context.host, &context.tenant.id);
     let mut session = migration_role::open(host, tenant).await?;
     let recorded = async {
-        privileges::prepare(host, &mut session, tenant, &channel.setup).await?;
+        privileges::prepare(host.server(), &mut session, tenant, &channel.setup).await?;
         record_in(&mut session, channel, target).await
     }
     .await;

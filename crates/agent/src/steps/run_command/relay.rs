@@ -9,12 +9,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use reeve_database::identifiers::{Ident, RoleSuffix};
+use reeve_database::server::settings::SessionSettings;
 use reeve_domain::TenantId;
+use reeve_host::Host;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::net::UnixStream;
-
-use crate::postgres::identifiers::{Ident, RoleSuffix};
-use crate::postgres::{Instance, SessionSettings};
 
 const CANCEL_REQUEST: u32 = 80_877_102;
 const SSL_REQUEST: u32 = 80_877_103;
@@ -32,14 +32,14 @@ pub(super) struct Relay {
 }
 
 impl Relay {
-    pub(super) fn new(host: &Instance, tenant: &TenantId, lock_timeout: Duration) -> Relay {
+    pub(super) fn new(host: &Host, tenant: &TenantId, lock_timeout: Duration) -> Relay {
         let settings = host.settings();
         Relay {
             socket: settings.socket_dir.join(format!(".s.PGSQL.{}", settings.port)),
             role: Ident::role(tenant, RoleSuffix::Mig).as_str().to_owned(),
             database: tenant.to_string(),
             // A group's settings may limit the first two for tenants.
-            options: SessionSettings::migration(host.data_version())
+            options: SessionSettings::migration(host.installation().data_version())
                 .with([("lock_timeout", lock_timeout.as_millis().to_string().as_str())])
                 .text(),
             sessions: AtomicU32::new(0),

@@ -54,6 +54,7 @@ async fn changes_are_sent_once_safe_and_acknowledged_once_stored() {
     let neighbour = ["CREATE TABLE public.other AS SELECT generate_series(1, 1000)".to_owned()];
     rig.bench
         .host
+        .server()
         .in_one_transaction("postgres", &neighbour)
         .await
         .unwrap();

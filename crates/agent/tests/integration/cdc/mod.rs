@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use reeve_agent::cdc::Runner;
 use reeve_agent::cdc::continuity::Continuity;
-use reeve_agent::postgres::Instance;
-use reeve_agent::replication::Status;
+use reeve_host::Host;
+use reeve_host::replication::Status;
 use reeve_local::consumer::{Consumer, Replica};
 use reeve_proto::v1::{MaskRules, StreamOrder, StreamReport, StreamRules, StreamState, SyncStreamsResponse};
 use serde_json::Value;
@@ -64,7 +64,12 @@ impl Rig {
             is_ordered: true,
             is_replicating: true,
             consumer,
-            session: bench.host.control(tenant.tenant.id.as_str()).await.unwrap(),
+            session: bench
+                .host
+                .server()
+                .control(tenant.tenant.id.as_str())
+                .await
+                .unwrap(),
             tenant,
             bench,
         };
@@ -84,7 +89,7 @@ impl Rig {
     /// As the superuser, in the database `postgres`.
     async fn number(&self, sql: &str) -> u64 {
         let query = sqlx::query_scalar(AssertSqlSafe(format!("SELECT ({sql})::bigint")));
-        let number: i64 = query.fetch_one(&self.bench.host).await.unwrap();
+        let number: i64 = query.fetch_one(self.bench.host.server()).await.unwrap();
         number.unsigned_abs()
     }
 
@@ -141,7 +146,9 @@ impl Rig {
     async fn catch_up(&mut self) {
         let end = self.end_of_wal().await;
         let is_there = |rig: &Rig, report: &StreamReport| {
-            report.state() == StreamState::Streaming && report.position >= end && report.applied_edit == rig.order.edit
+            report.state() == StreamState::Streaming
+                && report.position >= end
+                && report.applied_edit == rig.order.edit
         };
         self.until("the stream to catch up", is_there).await;
     }
@@ -199,7 +206,12 @@ impl Rig {
 
     /// Another session in the tenant's database, as the superuser.
     async fn connect(&self) -> PgConnection {
-        self.bench.host.control(&self.order.tenant_id).await.unwrap()
+        self.bench
+            .host
+            .server()
+            .control(&self.order.tenant_id)
+            .await
+            .unwrap()
     }
 
     /// As after a crash of the agent.
@@ -208,7 +220,7 @@ impl Rig {
     }
 }
 
-fn runner(host: &Instance) -> Runner {
+fn runner(host: &Host) -> Runner {
     let continuity = Continuity::new(host.clone(), watch::channel(Status::default()).1);
     Runner::new(host.clone(), continuity)
 }

@@ -260,7 +260,12 @@ async fn a_snapshot_and_a_change_encode_alike_and_masking_covers_keys_and_before
         "client_encoding = 'LATIN1'",
     ] {
         let alter = format!("ALTER DATABASE {id} SET {setting}");
-        rig.bench.host.execute_outside_transaction(alter).await.unwrap();
+        rig.bench
+            .host
+            .server()
+            .execute_outside_transaction(alter)
+            .await
+            .unwrap();
     }
     rig.order.tables = vec!["public.kinds".into()];
     rig.catch_up().await;

@@ -11,20 +11,27 @@ use std::time::Duration;
 use bytes::BytesMut;
 use postgres_protocol::message::frontend::startup_message;
 use reeve_agent::checks::isolation::{
-    CheckTarget, IsolationChecker, IsolationPlan, IsolationSchedule, RoundResult, TenantSource, check,
-    check_tenant, plans,
+    IsolationChecker, IsolationPlan, IsolationSchedule, RoundResult, TenantSource,
 };
-use reeve_agent::credentials::{Login, Slot};
+use reeve_agent::credentials::Login;
 use reeve_agent::executor::StepExecutor;
 use reeve_agent::executor::fence::Fence;
 use reeve_agent::executor::journal::Journal;
 use reeve_agent::isolation_loop;
-use reeve_agent::postgres::identifiers::{RoleSuffix, literal};
-use reeve_agent::postgres::{CANARY, Error, Instance, STANDBY, verifier};
 use reeve_agent::repair::{self, MENDABLE};
-use reeve_agent::steps::{Outcome, refused_ways};
+use reeve_agent::steps::refused_ways;
+use reeve_database::Error;
+use reeve_database::identifiers::{RoleSuffix, literal};
+use reeve_database::isolation::CheckTarget;
+use reeve_database::provision::CANARY;
+use reeve_database::scram::verifier;
+use reeve_database::tenant::Slot;
 use reeve_domain::TenantId;
 use reeve_domain::isolation::{ObservedFinding, Rule};
+use reeve_host::Host;
+use reeve_host::isolation::{check, check_tenant, plans};
+use reeve_host::outcome::Outcome;
+use reeve_host::standbys::STANDBY;
 use reeve_proto::v1::step_report::Outcome as Reported;
 use sqlx::ConnectOptions;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
@@ -58,7 +65,7 @@ impl TwoTenants {
         [self.a.tenant.id.clone(), self.b.tenant.id.clone()].into()
     }
 
-    fn host(&self) -> &Instance {
+    fn host(&self) -> &Host {
         &self.bench.host
     }
 
@@ -74,7 +81,7 @@ impl TwoTenants {
 
     /// As somebody with a superuser's session would.
     async fn say(&self, database: &str, sql: &str) {
-        let mut session = self.host().control(database).await.unwrap();
+        let mut session = self.host().server().control(database).await.unwrap();
         let result = sqlx::raw_sql(sqlx::AssertSqlSafe(sql.to_owned()))
             .execute(&mut session)
             .await;
@@ -99,7 +106,7 @@ impl TwoTenants {
     }
 
     async fn loaded(&self) -> String {
-        let mut session = self.host().control("postgres").await.unwrap();
+        let mut session = self.host().server().control("postgres").await.unwrap();
         let loaded = sqlx::query_scalar("SELECT pg_conf_load_time()::text");
         loaded.fetch_one(&mut session).await.unwrap()
     }
@@ -352,7 +359,7 @@ async fn whoever_is_inside_and_should_not_be_is_found_wherever_that_is() {
     let pair = TwoTenants::new().await;
     let (a, b) = (&pair.a, &pair.b);
     // b's list lets nobody in any more; its login comes in all the same, to where nobody has anything to do.
-    pair.host().set_hba_rules(&b.tenant.id, None).await.unwrap();
+    pair.host().hba().set_allowlist(&b.tenant.id, None).await.unwrap();
     pair.bench.allow_all_tenants().await;
     for sql in [
         "GRANT CONNECT ON DATABASE ctl_canary TO {b}_a",
@@ -646,10 +653,10 @@ async fn odd_doors_are_told_line_by_line_and_put_back_even_when_they_lock_the_ag
     std::fs::write(&hba, "local all all reject\nhost all all all reject\n").unwrap();
     pair.say("postgres", "SELECT pg_reload_conf()").await;
     let until = Instant::now() + Duration::from_secs(30);
-    while pair.host().control("postgres").await.is_ok() {
+    while pair.host().server().control("postgres").await.is_ok() {
         assert!(Instant::now() < until, "nobody was locked out");
     }
-    assert_eq!(pair.host().foreign_files().await, files);
+    assert_eq!(pair.host().config_files().foreign_files().await, files);
     repair::instance(pair.host(), &allowed(), &[Rule::Hba].into())
         .await
         .unwrap();
@@ -836,7 +843,7 @@ async fn a_probe_tells_each_way_out_and_goes_none() {
     // Who has every right is refused none of them, and nothing is left of any.
     let database = pair.a.tenant.id.as_str();
     let before = pair.audit().await;
-    let mut mighty = pair.host().control(database).await.unwrap();
+    let mut mighty = pair.host().server().control(database).await.unwrap();
     let refused = refused_ways(&mut mighty, database).await.unwrap();
     assert!(refused.is_empty(), "these prove nothing: {refused:#?}");
     drop(mighty);

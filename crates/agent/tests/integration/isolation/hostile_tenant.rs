@@ -3,9 +3,12 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use reeve_agent::credentials::{Login, Slot};
-use reeve_agent::postgres::{Instance, random_password};
+use reeve_agent::credentials::Login;
 use reeve_agent::steps::Context;
+use reeve_database::error;
+use reeve_database::scram::random_password;
+use reeve_database::tenant::Slot;
+use reeve_host::Host;
 use sqlx::{AssertSqlSafe, PgConnection};
 
 use crate::fixture::{self, TestInstance, TestTenant, forward};
@@ -46,7 +49,7 @@ async fn say(session: &mut PgConnection, sql: &str) -> Result<(), String> {
         .execute(session)
         .await;
     sql.map(drop)
-        .map_err(|error| reeve_agent::postgres::sqlstate_of(&error).unwrap_or_else(|| ENDED.to_owned()))
+        .map_err(|error| error::sqlstate_of(&error).unwrap_or_else(|| ENDED.to_owned()))
 }
 
 fn rule_on(catalog: &str) -> String {
@@ -110,7 +113,7 @@ async fn who_locks_a_catalog_is_ended_and_who_waits_for_a_row_is_not() {
     };
     let (waited, ()) = tokio::join!(say(&mut second, "UPDATE public.beds SET id = 3"), meanwhile);
     assert_eq!(waited, Ok(()));
-    assert!(bench.host.lockers_ended() > 0);
+    assert!(bench.host.lock_watchdog().lockers_ended() > 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -118,7 +121,7 @@ async fn who_keeps_its_lock_by_not_reading_its_error_is_cut_off() {
     let bench = TestInstance::new().await;
     let case = tenant(&bench, "CREATE TABLE beds (id int)").await;
     let mut locker = log_in(&case, &case.login).await.unwrap();
-    let mut control = bench.host.control("postgres").await.unwrap();
+    let mut control = bench.host.server().control("postgres").await.unwrap();
     let pid: i32 = sqlx::query_scalar("SELECT pg_backend_pid()")
         .fetch_one(&mut locker)
         .await
@@ -128,7 +131,7 @@ async fn who_keeps_its_lock_by_not_reading_its_error_is_cut_off() {
     let rule = rule_on("pg_authid").replace(" DO NOTHING", &condition);
     let mut statement = Box::pin(say(&mut locker, &rule));
     let has_it = "SELECT count(*) FROM pg_stat_get_activity($1) WHERE query LIKE 'CREATE RULE%'";
-    let is_there = || bench.host.processes().unwrap().contains(&pid);
+    let is_there = || bench.host.postmaster().processes().unwrap().contains(&pid);
     // It is sent, and as soon as PostgreSQL has all of it nobody looks for its answer.
     let held = async {
         loop {
@@ -153,7 +156,7 @@ async fn who_keeps_its_lock_by_not_reading_its_error_is_cut_off() {
     tokio::time::timeout(TIMEOUT, held)
         .await
         .expect("it keeps its lock");
-    bench.host.control("postgres").await.unwrap();
+    bench.host.server().control("postgres").await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -172,7 +175,7 @@ async fn a_thief_that_locks_everybody_out_again_and_again_is_put_out() {
         }
     };
     let changed = async {
-        while bench.host.lockers_ended() == 0 {
+        while bench.host.lock_watchdog().lockers_ended() == 0 {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         let mut published = case.tenant.clone();
@@ -204,7 +207,7 @@ async fn an_agent_that_starts_beside_a_locked_instance_comes_in() {
     let (_reader, mut locker) = (reader(&case).await, log_in(&case, &case.login).await.unwrap());
     // The former life is over, and its watch with it: the bench has the host of another instance.
     let other = TestInstance::new().await;
-    let mut control = bench.host.control("postgres").await.unwrap();
+    let mut control = bench.host.server().control("postgres").await.unwrap();
     bench.host = other.host.clone();
     drop(case);
     let left = "SELECT count(*) FROM pg_stat_activity WHERE application_name LIKE 'reeve-agent %'";
@@ -225,12 +228,12 @@ async fn an_agent_that_starts_beside_a_locked_instance_comes_in() {
             tokio::time::timeout(Duration::from_secs(2), sqlx::ConnectOptions::connect(&options)).await
         };
         while comes_in().await.is_ok() {}
-        Instance::start(bench.settings.clone()).await.unwrap()
+        Host::start(bench.settings.clone()).await.unwrap()
     };
     let both = async { tokio::join!(say(&mut locker, &rule), starts) };
     let (result, host) = tokio::time::timeout(TIMEOUT, both).await.unwrap();
     assert_eq!(result.unwrap_err(), ENDED);
-    assert!(host.lockers_ended() > 0);
+    assert!(host.lock_watchdog().lockers_ended() > 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]

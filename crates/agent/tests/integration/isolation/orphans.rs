@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use reeve_agent::checks::isolation::{CheckTarget, check};
 use reeve_agent::credentials::{CredentialSelector, CredentialSource, Login};
 use reeve_agent::executor::StepExecutor;
 use reeve_agent::executor::fence::Fence;
 use reeve_agent::executor::journal::Journal;
-use reeve_agent::postgres::identifiers::RoleSuffix;
+use reeve_database::identifiers::RoleSuffix;
+use reeve_database::isolation::CheckTarget;
 use reeve_domain::TenantId;
+use reeve_host::isolation::check;
 
 use crate::fixture::{FORWARD, TestInstance, TestTenant, allowed, order, perform};
 
@@ -29,7 +30,7 @@ impl CredentialSource for EmptyRegistry {
 }
 
 async fn say(bench: &TestInstance, database: &str, sql: String) {
-    let mut session = bench.host.control(database).await.unwrap();
+    let mut session = bench.host.server().control(database).await.unwrap();
     sqlx::raw_sql(sqlx::AssertSqlSafe(sql))
         .execute(&mut session)
         .await
@@ -38,7 +39,7 @@ async fn say(bench: &TestInstance, database: &str, sql: String) {
 
 /// Of the catalog of one database.
 async fn count(bench: &TestInstance, database: &str, of: &'static str, like: &str) -> i64 {
-    let mut session = bench.host.control(database).await.unwrap();
+    let mut session = bench.host.server().control(database).await.unwrap();
     let counting = sqlx::query_scalar(of).bind(like);
     counting.fetch_one(&mut session).await.unwrap()
 }
@@ -123,7 +124,10 @@ async fn while_its_roles_own_anything_elsewhere_nothing_of_it_is_taken_away() {
         assert_eq!(count(&bench, "kept", OWNED, &owner).await, kept, "its tables");
         assert_eq!(count(&bench, "postgres", ROLES, name).await, 5);
         assert_eq!(count(&bench, "postgres", DATABASES, name).await, 1);
-        assert!(bench.host.hba_rules_of(&id).is_some(), "it was not begun at all");
+        assert!(
+            bench.host.hba().allowlist_of(&id).is_some(),
+            "it was not begun at all"
+        );
         say(
             &bench,
             "postgres",
@@ -160,13 +164,15 @@ async fn while_its_roles_own_anything_elsewhere_nothing_of_it_is_taken_away() {
         its.map(|found| found.subject).collect::<Vec<String>>()
     };
     let strange = format!("nobody's HBA rules or login of {id}, in the agent's own files");
-    host.want_login(&id, RoleSuffix::B, "its verifier").unwrap();
+    host.desired_logins()
+        .allow(&id, RoleSuffix::B, "its verifier")
+        .unwrap();
     assert_eq!(reported().await, [strange.as_str()]);
-    host.set_hba_rules(&id, Some(vec![])).await.unwrap();
+    host.hba().set_allowlist(&id, Some(vec![])).await.unwrap();
     assert_eq!(reported().await, [strange.as_str()]);
     executor.reap(&id).await.unwrap();
     assert_eq!(reported().await, [] as [&str; 0]);
-    assert!(host.hba_rules_of(&id).is_none() && host.logins().is_empty());
+    assert!(host.hba().allowlist_of(&id).is_none() && host.desired_logins().checksums().is_empty());
 
     // Without its roles it may have moved, so the registry decides whether it belongs here, until it is proved to be gone.
     for (step, is_gone) in [((2, "drop_roles"), None), ((3, "prove_absence"), Some(&true))] {

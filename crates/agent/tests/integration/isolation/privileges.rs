@@ -2,15 +2,16 @@
 
 use std::process::{Command, Output};
 
-use reeve_agent::checks::isolation::check_tenant;
-use reeve_agent::postgres::{CANARY, random_password};
+use reeve_database::provision::CANARY;
+use reeve_database::scram::random_password;
 use reeve_domain::isolation::Rule;
+use reeve_host::isolation::check_tenant;
 use sqlx::{AssertSqlSafe, Connection};
 
 use crate::fixture::{FORBIDDEN, FORWARD, TestInstance, TestTenant, allowed};
 
 async fn say(bench: &TestInstance, database: &str, sql: String) {
-    let mut session = bench.host.control(database).await.unwrap();
+    let mut session = bench.host.server().control(database).await.unwrap();
     sqlx::raw_sql(AssertSqlSafe(sql))
         .execute(&mut session)
         .await

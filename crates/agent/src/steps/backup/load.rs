@@ -1,0 +1,375 @@
+//! The step `load_database`: loads a backup or an uploaded dump into a side database, and verifies it.
+
+use std::path::Path;
+use std::time::Duration;
+
+use futures::{StreamExt, TryStreamExt};
+use reeve_database::Error;
+use reeve_database::backup::archive::{Archive, Chunks, Entry};
+use reeve_database::backup::differences::{self, Differences};
+use reeve_database::backup::restore::session::attempt;
+use reeve_database::backup::restore::{self, Restore, Restored};
+use reeve_database::backup::side::SideDatabase;
+use reeve_database::backup::{bad_order, compare, contents, verify};
+use reeve_database::identifiers::tenants_own;
+use reeve_database::schema::ledger::Ledger;
+use reeve_database::schema::{Channel, audited_tables, baseline, privileges};
+use reeve_database::tenant::TenantSpec;
+use reeve_host::failpoint::{self, Failpoint};
+use reeve_host::outcome::{Outcome, Proof, StepResult};
+use reeve_host::{catalog_edits, disk};
+use reeve_proto::v1::load_database::Source;
+use reeve_proto::v1::{self, LoadDatabase};
+use reeve_schema::Layout;
+use reeve_storage::backup::{Manifest, Repository};
+use sqlx::{Connection, PgConnection};
+use tracing::warn;
+
+use super::{Services, transfer};
+use crate::steps::migrate::{self, channel};
+use crate::steps::{Context, backup};
+use crate::stores::access;
+
+const WATCH_EVERY: Duration = Duration::from_millis(250);
+/// Of a list in the last line of the proof, which the CLI shows and an operation cuts at 400 bytes.
+const SUMMARY_BYTES_MAX: usize = 250;
+
+/// Whether a session in the database `$1` is at work, and not asleep or waiting for a lock or its client.
+const IS_WORKING: &str = "SELECT EXISTS (SELECT FROM pg_stat_activity WHERE datname = $1 AND state = 'active' \
+    AND coalesce(wait_event_type, '') NOT IN ('Client', 'Lock', 'Timeout'))";
+
+pub(super) async fn load(services: &Services, context: &Context<'_>, order: &LoadDatabase) -> StepResult {
+    let side = SideDatabase::new(context.host.server(), &context.tenant.id, &order.database)?;
+    let loaded = tokio::select! {
+        loaded = load_into(services, context, order, &side) => loaded,
+        error = watch(context, &side) => Err(error),
+    };
+    let Err(error) = loaded else {
+        return loaded.map(Outcome::Done);
+    };
+    if let Err(error) = side.remove().await {
+        warn!(%error, database = side.name(), "a side database stays until the next attempt or the undo");
+    }
+    Err(match (&order.source, error.code()) {
+        (_, "53100") => Error::permanent("NO_SPACE", error),
+        // The client sends it only once.
+        (Some(Source::Upload(_)), _) => error.for_good(),
+        _ => error,
+    })
+}
+
+async fn load_into(
+    services: &Services,
+    context: &Context<'_>,
+    order: &LoadDatabase,
+    side: &SideDatabase<'_>,
+) -> Result<Proof, Error> {
+    let masker = match &order.source {
+        Some(Source::Masked(source)) => Some(backup::masker(services, source.masking.as_ref()).await?),
+        _ => None,
+    };
+    let (chunks, backup) = open_source(services, context, order).await?;
+    let (manifest, repository) = backup.unzip();
+    let total = manifest.as_ref().map_or(0, |manifest| manifest.parts.dump_bytes);
+    context.progress.begin("loading", total, "bytes");
+    let mut archive = Archive::open(chunks).await?;
+    archive.convert(context.host.server()).await?;
+    let recorded = manifest.as_ref().and_then(|manifest| manifest.contents.as_ref());
+    let recorded = recorded.filter(|recorded| recorded.version == contents::VERSION);
+    let loader = side.create(context.tenant).await?;
+    let upload_channel = match manifest {
+        Some(_) => None,
+        None => Some(channel(context).await?),
+    };
+    let restore = Restore {
+        server: context.host.server(),
+        tenant: &context.tenant.id,
+        allowed_extensions: &context.allowed.extensions,
+        progress: context.progress,
+        side,
+        loader: &loader,
+        upload_channel: upload_channel.as_deref(),
+        catalog_edits: Some(&catalog_edits::FOR_RESTORE),
+        order,
+        // The backup's own rows of generated columns and materialized views are computed from unmasked values.
+        row_sets: recorded
+            .filter(|_| masker.is_none())
+            .map_or(&[], |recorded| &recorded.rows),
+        accepts_differences: order.accept_differences,
+    };
+    let mut differences = Differences::default();
+    differences.is_masked = masker.is_some();
+    let restored = restore.run(archive, masker, &mut differences).await?;
+    let mut session = loader.session().await?;
+    prepare_for_use(context, order, &mut session, &restored.entries, &mut differences).await?;
+    failpoint::at("load_database", false, Failpoint::Midway).await;
+
+    context.progress.note("verifying");
+    let source = compare::Source {
+        manifest: manifest.as_ref(),
+        recorded,
+        masked_rows: restored.masked_rows,
+    };
+    let mut about_indexes = Differences::default();
+    let (mut loaded, indexes) = tokio::try_join!(
+        source.compare_rows(
+            context.host.server(),
+            context.progress,
+            side.name(),
+            &mut differences
+        ),
+        check_and_analyze(context, side, &mut session, restored, &mut about_indexes)
+    )?;
+    differences.append(about_indexes);
+    find_versions(context, &mut session, &mut loaded).await?;
+    let _ = session.close().await;
+    side.drop_login().await?;
+    let compared = source
+        .compare_definitions(context.host.server(), side.name(), &mut differences)
+        .await?;
+    for difference in differences.all() {
+        warn!(
+            database = side.name(),
+            difference, "a loaded database differs from its source"
+        );
+    }
+    loaded.differences = differences.check(order.accept_differences)?;
+    check_isolation(context, side).await?;
+    side.mark_ready().await?;
+    let mut proof = proof(loaded, &compared, indexes, &differences);
+    if let Some((summary, repository)) = proof.lines.last_mut().zip(repository) {
+        *summary += &access::fallback_note(&repository);
+    }
+    Ok(proof.with_warnings(&manifest.map(|manifest| manifest.warnings).unwrap_or_default()))
+}
+
+/// Grants what the tenant's logins need, and records the schema version of an upload.
+async fn prepare_for_use(
+    context: &Context<'_>,
+    order: &LoadDatabase,
+    session: &mut PgConnection,
+    entries: &[Entry],
+    differences: &mut Differences,
+) -> Result<(), Error> {
+    let tenant = &context.tenant.id;
+    if let Some(Source::Backup(_) | Source::Masked(_)) = order.source {
+        // A restore does not depend on the channel's files. Without them, the tool's history table stays writable.
+        let setup = channel(context)
+            .await
+            .map_or(Layout::Numbered.into(), |channel| channel.setup.clone());
+        audited_tables::prepare(context.host.server(), &setup).await?;
+        if restore::privileges::options(entries).is_none() {
+            privileges::prepare(context.host.server(), session, tenant, &setup).await?;
+        }
+        return privileges::grant(session, &setup).await;
+    }
+    // A table that is missing may be the migration history, and is the better reason.
+    differences.check(order.accept_differences)?;
+    let channel = channel(context).await?;
+    baseline::record(session, &channel, order).await?;
+    let grants =
+        restore::imported::prepare(context.host.server(), tenant, &channel.setup, session, entries).await?;
+    let of_files = match grants.dump_decides {
+        true => Vec::new(),
+        false => privileges_of_files(context, &channel, session, differences).await?,
+    };
+    grants
+        .apply(of_files, tenant, &channel.setup, session, differences)
+        .await?;
+    match privileges::check_policies(session, tenant.as_str(), &channel.setup).await {
+        Err(error) if error.is_permanent() && order.accept_differences => {
+            differences.add("a table", format!("cannot be read: {error}"));
+            Ok(())
+        }
+        checked => checked,
+    }
+}
+
+/// Reports the database's versions by the numbers of the tenant's channel, which may have changed since a backup. A
+/// restore does not depend on the channel, so a ledger that does not fit it stays as it is.
+async fn find_versions(
+    context: &Context<'_>,
+    session: &mut PgConnection,
+    loaded: &mut v1::DatabaseLoaded,
+) -> Result<(), Error> {
+    let (Ok(channel), Ok(ledger)) = (channel(context).await, Ledger::read_existing(session).await) else {
+        return Ok(());
+    };
+    let Ok(versions) = ledger.versions(&channel.versions) else {
+        return Ok(());
+    };
+    if let Some(renumber) = ledger.renumber(&channel.versions)? {
+        sqlx::raw_sql(tenants_own(renumber)).execute(session).await?;
+    }
+    loaded.schema_version = versions.version();
+    loaded.later_versions = versions.later();
+    Ok(())
+}
+
+/// Returns the number of indexes that passed.
+async fn check_and_analyze(
+    context: &Context<'_>,
+    side: &SideDatabase<'_>,
+    session: &mut PgConnection,
+    restored: Restored,
+    differences: &mut Differences,
+) -> Result<usize, Error> {
+    let indexes = verify::indexes(context.host.server(), side, session, differences).await?;
+    // Without statistics, the first queries after the swap would get bad plans.
+    attempt(session, restored.set_path).await?;
+    if let Some(rejection) = attempt(session, "ANALYZE".to_owned()).await? {
+        warn!(database = side.name(), %rejection, "some tables have no statistics until autovacuum analyzes them");
+    }
+    for statement in restored.cleanup {
+        attempt(session, statement).await?;
+    }
+    Ok(indexes)
+}
+
+fn proof(loaded: v1::DatabaseLoaded, compared: &str, indexes: usize, differences: &Differences) -> Proof {
+    let mut lines: Vec<String> = loaded
+        .differences
+        .iter()
+        .map(|one| format!("accepted: {one}"))
+        .collect();
+    lines.push(format!(
+        "amcheck passed on {indexes} indexes; no isolation finding"
+    ));
+    let mut summary = format!(
+        "loaded {} rows at schema version {}; ",
+        loaded.rows, loaded.schema_version
+    );
+    summary += &match differences.all() {
+        [] => compared.to_owned(),
+        all => format!(
+            "accepted differences: {}",
+            differences::list(all, SUMMARY_BYTES_MAX)
+        ),
+    };
+    if !differences.unchecked.is_empty() {
+        let unchecked = format!(
+            "not checked: {}",
+            differences::list(&differences.unchecked, SUMMARY_BYTES_MAX)
+        );
+        match differences.all() {
+            [] => summary = format!("{summary}; {unchecked}"),
+            _ => lines.push(unchecked),
+        }
+    }
+    lines.push(summary);
+    Proof {
+        lines,
+        schema: None,
+        result: Some(v1::step_report::Result::DatabaseLoaded(loaded)),
+    }
+}
+
+/// The dump, and its manifest and repository if it is a backup.
+async fn open_source(
+    services: &Services,
+    context: &Context<'_>,
+    order: &LoadDatabase,
+) -> Result<(Chunks<'static>, Option<(Manifest, Repository)>), Error> {
+    match &order.source {
+        Some(
+            Source::Backup(backup)
+            | Source::Masked(v1::MaskedBackup {
+                backup: Some(backup), ..
+            }),
+        ) => {
+            let repository = access::existing(&services.api, backup).await?;
+            let manifest = repository.manifest(&backup.backup_id).await?;
+            let parts = repository.read(&backup.backup_id, &manifest.parts);
+            Ok((parts.err_into().boxed(), Some((manifest, repository))))
+        }
+        Some(Source::Upload(upload)) => Ok((transfer::receive(services, context, upload).await?, None)),
+        Some(Source::Masked(_)) | None => Err(bad_order("it names no source")),
+    }
+}
+
+/// Counts PostgreSQL's work as progress, and returns if the disk is about to fill.
+async fn watch(context: &Context<'_>, side: &SideDatabase<'_>) -> Error {
+    let data_dir = &context.host.settings().data_dir;
+    loop {
+        if let Some(error) = [data_dir, &data_dir.join("pg_wal")]
+            .into_iter()
+            .find_map(|path| lacks_space(path))
+        {
+            return error;
+        }
+        if let Ok(true) = sqlx::query_scalar(IS_WORKING)
+            .bind(side.name())
+            .fetch_one(context.host.server())
+            .await
+        {
+            context.progress.keep_alive();
+        }
+        tokio::time::sleep(WATCH_EVERY).await;
+    }
+}
+
+fn lacks_space(folder: &Path) -> Option<Error> {
+    disk::low_space(folder).map(|free| {
+        let why = format!(
+            "the load was stopped with {} MiB free on PostgreSQL's disk; it needs space for a second copy of the database",
+            free >> 20
+        );
+        Error::permanent("NO_SPACE", why)
+    })
+}
+
+async fn check_isolation(context: &Context<'_>, side: &SideDatabase<'_>) -> Result<(), Error> {
+    let findings = reeve_host::isolation::check_side_database(
+        context.host,
+        context.allowed,
+        &context.tenant.id,
+        side.name(),
+    )
+    .await?;
+    match findings.first() {
+        Some(first) => Err(Error::permanent(
+            "VERIFY_FAILED",
+            format!(
+                "the loaded database was discarded: it breaks isolation rule {}: {}",
+                first.rule, first.subject
+            ),
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Runs the files up to the dump's version in the tenant's own empty database, which the imported one then replaces.
+async fn privileges_of_files(
+    context: &Context<'_>,
+    channel: &Channel,
+    session: &mut PgConnection,
+    differences: &mut Differences,
+) -> Result<Vec<String>, Error> {
+    let target_version = Ledger::read(session)
+        .await?
+        .versions(&channel.versions)?
+        .highest();
+    if target_version == 0 || !channel.states_privileges() {
+        return Ok(Vec::new());
+    }
+    let tenant = TenantSpec {
+        target_version,
+        ..context.tenant.clone()
+    };
+    let context = Context {
+        tenant: &tenant,
+        pushed: context.pushed.clone(),
+        ..*context
+    };
+    match Box::pin(migrate::migrate(&context)).await {
+        Ok(_) => privileges::current(context.host.server(), &tenant.id).await,
+        Err(error) if error.is_permanent() => {
+            differences.add(
+                "what the channel's files revoke",
+                format!("is not revoked, because they fail on an empty database: {error}"),
+            );
+            Ok(Vec::new())
+        }
+        Err(error) => Err(error),
+    }
+}

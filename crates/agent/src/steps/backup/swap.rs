@@ -1,0 +1,80 @@
+//! The step `swap_database`: makes a side database the tenant's own, and keeps the one that it replaces.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use reeve_database::Error;
+use reeve_database::backup::side::SideDatabase;
+use reeve_database::identifiers::quoted;
+use reeve_host::outcome::{Outcome, Proof, StepResult};
+use reeve_host::{Host, stream_cleanup};
+use reeve_proto::v1::SwapDatabase;
+use tokio::time::Instant;
+
+use crate::steps::{Context, database};
+
+const TERMINATE_EVERY: Duration = Duration::from_millis(10);
+
+pub(super) async fn swap(context: &Context<'_>, order: &SwapDatabase) -> StepResult {
+    let (host, tenant) = (context.host, &context.tenant.id);
+    let incoming = SideDatabase::new(host.server(), tenant, &order.database)?;
+    let kept = SideDatabase::new(host.server(), tenant, &order.keep_as)?;
+    if oid(host, kept.name()).await?.is_some() {
+        return Ok(Outcome::AlreadyTrue(Proof::of("the databases are swapped")));
+    }
+    if !incoming.is_ready().await? {
+        let why = format!(
+            "database {} is gone or incomplete on this server; restore a backup",
+            incoming.name()
+        );
+        return Err(Error::permanent("SWAP_FAILED", why));
+    }
+    if oid(host, tenant.as_str()).await?.is_none() {
+        // The tenant's database was lost. An empty one takes its place, so that a repeated swap sees that it is done.
+        database::create(context).await?;
+    }
+    // The database may be damaged, which must not keep it from being replaced.
+    if let Err(error) = stream_cleanup::remove(host, tenant).await {
+        tracing::warn!(%error, "the replaced database keeps what its change streams installed");
+    }
+    let outgoing = oid(host, tenant.as_str()).await?;
+
+    let (live, incoming, kept) = (
+        quoted(tenant.as_str()),
+        quoted(incoming.name()),
+        quoted(kept.name()),
+    );
+    // The first rename locks out new sessions, and then waits for the others to end.
+    let statements = [
+        format!("ALTER DATABASE {live} RENAME TO {kept}"),
+        format!("ALTER DATABASE {incoming} RENAME TO {live}"),
+        format!("ALTER DATABASE {kept} ALLOW_CONNECTIONS false"),
+        format!("ALTER DATABASE {live} ALLOW_CONNECTIONS true"),
+    ];
+    stream_cleanup::expect_in(host, tenant.as_str());
+    let began = Instant::now();
+    tokio::select! {
+        swapped = host.server().execute_ending_blockers("postgres", &statements) => swapped?,
+        never = end_sessions(host, outgoing) => match never {},
+    }
+    Ok(Outcome::Done(Proof::of(format!(
+        "swapped in {} ms; the replaced database is {}",
+        began.elapsed().as_millis(),
+        order.keep_as
+    ))))
+}
+
+/// By OID, so that no session is ended that has reached the new database under the same name.
+async fn end_sessions(host: &Host, database: Option<i64>) -> Infallible {
+    loop {
+        let query = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datid::bigint = $1";
+        // If sessions stay, the rename fails and says so.
+        let _ = sqlx::query(query).bind(database).execute(host.server()).await;
+        tokio::time::sleep(TERMINATE_EVERY).await;
+    }
+}
+
+async fn oid(host: &Host, database: &str) -> Result<Option<i64>, Error> {
+    let query = sqlx::query_scalar("SELECT oid::bigint FROM pg_database WHERE datname = $1");
+    Ok(query.bind(database).fetch_optional(host.server()).await?)
+}

@@ -1,0 +1,276 @@
+//! The step `take_backup`.
+
+use std::time::{Duration, SystemTime};
+
+use reeve_database::backup::contents::{definitions, record, relations};
+use reeve_database::backup::dump::{self, QUOTE_ALL, Snapshot, dump_failed};
+use reeve_database::backup::{bad_order, program, shortened, unlogged};
+use reeve_database::server::connect;
+use reeve_database::{Error, Server, roles};
+use reeve_domain::Stamp;
+use reeve_host::failpoint::{self, Failpoint};
+use reeve_host::outcome::{Outcome, Proof, StepResult};
+use reeve_host::{Host, Mode};
+use reeve_proto::convert::time;
+use reeve_proto::v1::{self, TakeBackup};
+use reeve_storage::backup::{Contents, Manifest, Parts, Repository, clock};
+use tokio::io::AsyncWriteExt;
+use tokio::time::Instant;
+use tracing::warn;
+
+use super::Services;
+use crate::steps::Context;
+use crate::stores::access;
+
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
+const CATCH_UP_POLL: Duration = Duration::from_millis(50);
+/// For deleting what a failed attempt wrote. The store may be why it failed.
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Where one attempt reads from, and what it calls the result.
+struct Attempt<'a> {
+    context: &'a Context<'a>,
+    order: &'a TakeBackup,
+    repository: &'a Repository,
+    backup: &'a v1::BackupRef,
+    server: Server,
+    is_standby: bool,
+    is_point_in_time: bool,
+    hash_rows: bool,
+    data_time_micros: i64,
+    warnings: Vec<String>,
+}
+
+pub(super) async fn take(services: &Services, context: &Context<'_>, order: &TakeBackup) -> StepResult {
+    let backup = order
+        .backup
+        .as_ref()
+        .ok_or_else(|| bad_order("it names no backup"))?;
+    let repository = access::writable(&services.api, backup, order).await?;
+    let (manifest, source) = match repository.find(&backup.backup_id).await? {
+        Some(committed) => (committed, "an earlier attempt"),
+        None => {
+            let now = SystemTime::now()
+                .duration_since(SystemTime::UNIX_EPOCH)
+                .unwrap_or_default();
+            let attempt = Attempt {
+                context,
+                order,
+                repository: &repository,
+                backup,
+                server: context.host.server().clone(),
+                is_standby: context.host.mode() != Mode::Primary,
+                is_point_in_time: false,
+                hash_rows: order.hash_rows,
+                data_time_micros: now.as_micros() as i64,
+                warnings: Vec::new(),
+            };
+            match (&order.point_in_time, attempt.is_standby) {
+                (Some(point), _) => (attempt.run_at(services, point).await?, "a scratch server"),
+                // Also a server that is down is not waited for, because the primary can take over.
+                (None, true) => (attempt.run().await.map_err(on_standby)?, "a standby"),
+                (None, false) => (attempt.run().await?, "the primary"),
+            }
+        }
+    };
+    if let Err(error) = repository.tidy(&backup.backup_id, &manifest).await {
+        warn!(%error, "the parts of an earlier attempt stay until the backup expires");
+    }
+    Ok(Outcome::Done(proof(&manifest, source)))
+}
+
+impl Attempt<'_> {
+    /// Reads from a scratch server that was recovered to a point in time.
+    async fn run_at(self, services: &Services, point: &v1::PointInTime) -> Result<Manifest, Error> {
+        let (database, progress) = (&self.backup.tenant_id, self.context.progress);
+        let recovered = services.pitr.recover(point, database, progress).await?;
+        let attempt = Attempt {
+            server: recovered.server.clone(),
+            is_standby: false,
+            is_point_in_time: true,
+            data_time_micros: recovered.reached.time,
+            warnings: recovered.reached.warnings.clone(),
+            ..self
+        };
+        attempt.run().await
+    }
+
+    async fn run(&self) -> Result<Manifest, Error> {
+        let id = &self.backup.backup_id;
+        self.prepare().await?;
+        let mut parts = Parts::begin()?;
+        match self.write(&mut parts).await {
+            Ok(manifest) => Ok(self.repository.commit(id, &manifest).await?),
+            Err(error) => {
+                // They may be what fills the store. Whatever stays is deleted with the backup.
+                let _ = tokio::time::timeout(DISCARD_TIMEOUT, self.repository.discard(id, &parts)).await;
+                Err(error)
+            }
+        }
+    }
+
+    async fn prepare(&self) -> Result<(), Error> {
+        let database = &self.backup.tenant_id;
+        let mut admin = connect(&self.server.bulk_options("ctl_agent", "postgres")).await?;
+        if !self.is_standby {
+            return roles::admit_dump(&mut admin, database).await;
+        }
+        self.context.progress.note("waiting for this standby to catch up");
+        catch_up(self.context.host).await?;
+        match roles::is_dump_admitted(&mut admin, database).await? {
+            true => Ok(()),
+            false => Err(needs_primary(
+                "the primary has not let the dump role into this database yet",
+            )),
+        }
+    }
+
+    /// Dumps the database into the store, and reads it back.
+    async fn write(&self, parts: &mut Parts) -> Result<Manifest, Error> {
+        let (progress, id, database) = (
+            self.context.progress,
+            &self.backup.backup_id,
+            &self.backup.tenant_id,
+        );
+        progress.begin("dumping", 0, "bytes");
+        let mut snapshot = Snapshot::open(&self.server, database).await?;
+        if self.is_standby && snapshot.has_unlogged_tables {
+            return Err(needs_primary("the database has unlogged tables"));
+        }
+        let mut warnings = self.warnings.clone();
+        for table in shortened::in_snapshot(&mut snapshot).await? {
+            let why = format!("table {table} has lost pages, and their rows");
+            // Nothing can be repaired on a scratch server, and the other tables may be what is needed.
+            if !self.is_point_in_time {
+                return Err(Error::permanent(
+                    "DUMP_FAILED",
+                    format!("{why}; run `reeve integrity check`"),
+                ));
+            }
+            warnings.push(why);
+        }
+        if self.is_point_in_time && snapshot.has_unlogged_tables {
+            warnings.extend(unlogged::warnings(&mut snapshot.session).await?);
+        }
+        let args = ["--compress=0", QUOTE_ALL, "--snapshot", &snapshot.id];
+        let (pg_dump, archive) = dump::start(&self.server, database, &args)?;
+        let relations = relations::list(&mut snapshot.session).await?;
+        let (mut out, stored) = tokio::io::duplex(4 * record::PIECE_BYTES);
+        let storing = async {
+            let written = self
+                .repository
+                .write(id, parts, stored, |bytes| progress.advance(bytes));
+            written.await.map_err(Error::from)
+        };
+        let recording = async {
+            let dumping = async {
+                let recorded = record::pass_on(archive, &mut out, &relations).await;
+                // If pg_dump has failed, that is why its output ends early.
+                pg_dump.wait().await.map_err(dump_failed).and(recorded)
+            };
+            let describing = async {
+                let definitions = definitions::read(&mut snapshot.session, false).await?;
+                match self.hash_rows {
+                    true => Ok((definitions, Some(snapshot.tables(true, progress).await?))),
+                    false => Ok((definitions, None)),
+                }
+            };
+            let (recorded, (definitions, hashed)) = tokio::try_join!(dumping, describing)?;
+            let contents = recorded.finish(&mut snapshot, &mut out, &relations).await?;
+            out.shutdown().await?;
+            let tables = hashed.unwrap_or_else(|| recorded.tables(&relations));
+            Ok((
+                tables,
+                Contents {
+                    definitions,
+                    ..contents
+                },
+            ))
+        };
+        let ((), (tables, contents)) = tokio::try_join!(storing, recording)?;
+        let manifest = Manifest {
+            slug: self.order.slug.clone(),
+            data_time_micros: self.data_time_micros,
+            is_point_in_time: self.is_point_in_time,
+            schema_version: snapshot.schema().await?.0,
+            postgres_version: snapshot.postgres_version.clone(),
+            database_bytes: snapshot.database_bytes,
+            tables,
+            contents: Some(contents),
+            parts: parts.clone(),
+            warnings,
+        };
+        drop(snapshot);
+
+        failpoint::at("take_backup", false, Failpoint::Midway).await;
+        progress.begin("reading it back", parts.dump_bytes, "bytes");
+        let verified = self
+            .repository
+            .verify(id, parts, |bytes| progress.advance(bytes))
+            .await;
+        verified.map_err(|error| {
+            Error::retry(
+                "BACKUP_STORE",
+                format!("the backup cannot be read back: {}", error.what),
+            )
+        })?;
+        Ok(manifest)
+    }
+}
+
+/// Waits until this standby has replayed what its primary has written by now.
+async fn catch_up(host: &Host) -> Result<(), Error> {
+    let mut psql = program::command(host.server(), "psql");
+    psql.args(["-XAtwc", "SELECT pg_current_wal_flush_lsn()", "--dbname"]);
+    let output = psql
+        .arg(host.members().current().primary_conninfo)
+        .output()
+        .await?;
+    if !output.status.success() {
+        return Err(needs_primary("it cannot reach the primary"));
+    }
+    let position = String::from_utf8_lossy(&output.stdout).trim().to_owned();
+    let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+    while Instant::now() < deadline {
+        let replayed = sqlx::query_scalar("SELECT coalesce(pg_last_wal_replay_lsn() >= $1::pg_lsn, false)");
+        if replayed.bind(&position).fetch_one(host.server()).await? {
+            return Ok(());
+        }
+        tokio::time::sleep(CATCH_UP_POLL).await;
+    }
+    Err(needs_primary("it is too far behind"))
+}
+
+fn needs_primary(why: &str) -> Error {
+    Error::retry("NEEDS_PRIMARY", why)
+}
+
+fn on_standby(error: Error) -> Error {
+    match error.code() {
+        "BACKUP_STORE" => error,
+        _ => needs_primary(&format!("this standby cannot take the backup: {error}")),
+    }
+}
+
+fn proof(manifest: &Manifest, source: &str) -> Proof {
+    let (rows, tables) = (manifest.rows(), manifest.tables.len());
+    let reached = match manifest.is_point_in_time {
+        true => format!("; replay reached {}", clock::show(manifest.data_time_micros)),
+        false => String::new(),
+    };
+    Proof {
+        result: Some(v1::step_report::Result::BackupTaken(v1::BackupTaken {
+            data_time: Some(time::timestamp(Stamp(
+                manifest.data_time_micros.unsigned_abs() / 1_000,
+            ))),
+            size_bytes: manifest.parts.stored_bytes,
+            database_bytes: manifest.database_bytes,
+            rows,
+            schema_version: manifest.schema_version,
+        })),
+        ..Proof::of(format!(
+            "{rows} rows in {tables} tables, dumped by {source} and read back{reached}"
+        ))
+        .with_warnings(&manifest.warnings)
+    }
+}

@@ -1,0 +1,142 @@
+//! Tests a store from this member, with the requests that backups and pgBackRest will make.
+//!
+//! ```text
+//! check-ID-MEMBER/             Reeve's test objects, deleted at once
+//! instances/check-ID-MEMBER/   pgBackRest's test repository, and
+//! check-ID/MEMBER              the marker; both stay until every member has looked for them
+//! ```
+
+use std::time::Duration;
+
+use reeve_host::pitr::Pitr;
+use reeve_host::store;
+use reeve_proto::v1::{StoreAccess, StoreCheckOrder, StoreCheckReport};
+use reeve_storage::backup::{read_key, tenants};
+use reeve_storage::store::{Store, StoreError};
+use rustix::fs::Access;
+use tokio::time::timeout;
+use tracing::warn;
+
+/// Well below the time for which the registry waits, so that a store that hangs is refused.
+const TIMEOUT: Duration = Duration::from_secs(60);
+const ORIGINAL_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(super) struct Check {
+    pub(super) order: StoreCheckOrder,
+    pub(super) member: String,
+    pub(super) pitr: Pitr,
+}
+
+impl Check {
+    pub(super) async fn run(&self) -> StoreCheckReport {
+        let mut report = StoreCheckReport {
+            check_id: self.order.check_id.clone(),
+            ..Default::default()
+        };
+        report.error = match timeout(TIMEOUT, self.test(&mut report)).await {
+            Ok(tested) => tested.err().unwrap_or_default(),
+            Err(_) => format!("the test did not finish in {} s", TIMEOUT.as_secs()),
+        };
+        report
+    }
+
+    pub(super) async fn clean_up(&self) {
+        let Ok(store) = self.open() else {
+            return;
+        };
+        let deleting = async {
+            self.pitr
+                .remove_test_repository(&store, &self.name_of(&self.member))
+                .await?;
+            store.delete(&self.marker()).await
+        };
+        if let Ok(Err(error)) = timeout(TIMEOUT, deleting).await {
+            warn!(%error, "cannot delete what the test of a store wrote");
+        }
+        if let Some(folder) = store.folder() {
+            // This fails until the last member's marker is gone.
+            let _ = std::fs::remove_dir(folder.join(self.markers()));
+        }
+    }
+
+    async fn test(&self, report: &mut StoreCheckReport) -> Result<(), String> {
+        let (store, own) = (self.open()?, self.name_of(&self.member));
+        let archives_wal = self.order.pitr_days > 0;
+        store.check(&own, archives_wal).await.map_err(why)?;
+        self.test_backups(&store).await?;
+        if archives_wal {
+            let access = self.order.store.clone().unwrap_or_default();
+            let tested = self.pitr.test_repository(&store, access, &own).await;
+            let skipped = tested.map_err(|error| format!("cannot archive WAL there: {error}"))?;
+            report.skipped = skipped.unwrap_or_default().to_owned();
+        }
+        store.put_text(&self.marker(), "").await.map_err(why)?;
+        let seen = store.list_below(&self.markers()).await.map_err(why)?;
+        // A file server may add names of its own.
+        let seen = seen
+            .into_iter()
+            .filter(|name| reeve_domain::values::Name::parse(name).is_ok());
+        report.seen = seen.collect();
+        for other in &report.seen {
+            if !self.pitr.can_take_over(&store, &self.name_of(other)).await {
+                return Err(format!(
+                    "PostgreSQL's user cannot write to what it created on {other}; give it the same user id on every host"
+                ));
+            }
+        }
+        match &self.order.original {
+            Some(original) if self.shows_in(original).await => {
+                Err(format!("it is the same place as store {}", original.name))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// New keys, or a new endpoint, must reach what is there already.
+    async fn test_backups(&self, store: &Store) -> Result<(), String> {
+        if let Some(folder) = store
+            .folder()
+            .map(|folder| folder.join("tenants"))
+            .filter(|f| f.exists())
+        {
+            let writable = rustix::fs::access(&folder, Access::WRITE_OK | Access::EXEC_OK);
+            writable.map_err(|error| format!("the agent cannot write to {}: {error}", folder.display()))?;
+        }
+        if !self.order.has_backups {
+            return Ok(());
+        }
+        let tenants = tenants(store).await.map_err(why)?;
+        let first = tenants.first().ok_or("the store's backups are not there")?;
+        read_key(store, first).await.map(drop).map_err(why)
+    }
+
+    /// An original that cannot be read is no reason to refuse its copy.
+    async fn shows_in(&self, original: &StoreAccess) -> bool {
+        let reading = async { store::open(original)?.read(&self.marker()).await };
+        matches!(timeout(ORIGINAL_TIMEOUT, reading).await, Ok(Ok(Some(_))))
+    }
+
+    fn open(&self) -> Result<Store, String> {
+        let id = &self.order.check_id;
+        if !id.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-') {
+            return Err(format!("{id:?} is not the id of a check"));
+        }
+        store::open(&self.order.store.clone().unwrap_or_default()).map_err(why)
+    }
+
+    fn markers(&self) -> String {
+        format!("check-{}", self.order.check_id)
+    }
+
+    fn marker(&self) -> String {
+        format!("{}/{}", self.markers(), self.member)
+    }
+
+    fn name_of(&self, member: &str) -> String {
+        format!("{}-{member}", self.markers())
+    }
+}
+
+fn why(error: StoreError) -> String {
+    error.what.replace("backup.s3.", "")
+}

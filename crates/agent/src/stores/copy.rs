@@ -1,0 +1,249 @@
+//! On a primary: copies tenants' backups and WAL archives to their stores' copies, in rounds.
+//!
+//! Backups and archives have rounds of their own, so that a large backup does not hold up WAL.
+
+use std::time::Duration;
+
+use reeve_client::grpc::Api;
+use reeve_database::backoff::Backoff;
+use reeve_host::pitr::Pitr;
+use reeve_host::{Host, Mode, store};
+use reeve_proto::v1::{BackupRef, StoreCopyOrder, StoreCopyReport};
+use reeve_storage::backup::{check_mounted, create_key, holds, missing_key, read_key, start_copy};
+use reeve_storage::store::{Store, StoreError};
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+use tracing::warn;
+
+use super::access;
+
+/// A round begins no new backup after this, so that its progress is reported.
+const ROUND_MAX: Duration = Duration::from_secs(60);
+/// Between two requests for orders. To answer one, the registry reads the group's whole catalog.
+const ASK_EVERY: Duration = Duration::from_secs(3);
+/// Between rounds while there is nothing new.
+const IDLE_EVERY: Duration = Duration::from_secs(300);
+const RETRY_MIN: Duration = Duration::from_secs(3);
+const RETRY_MAX: Duration = Duration::from_secs(60);
+
+pub(super) struct Copier {
+    host: Host,
+    api: Api,
+    pitr: Pitr,
+    backups: Rounds,
+    archives: Rounds,
+    asked: Option<Instant>,
+}
+
+/// At most one round runs at a time.
+struct Rounds {
+    running: JoinSet<Round>,
+    retry: Backoff,
+    /// What the last round was started for, and when. `None` if it left work.
+    settled: Option<(String, Instant)>,
+}
+
+#[derive(Default)]
+struct Round {
+    reports: Vec<StoreCopyReport>,
+    has_more: bool,
+}
+
+impl Copier {
+    pub(super) fn new(host: Host, api: Api, pitr: Pitr) -> Copier {
+        Copier {
+            host,
+            api,
+            pitr,
+            backups: Rounds::new(),
+            archives: Rounds::new(),
+            asked: None,
+        }
+    }
+
+    /// Of the rounds that have ended.
+    pub(super) fn reports(&mut self) -> Vec<StoreCopyReport> {
+        [self.backups.collect(), self.archives.collect()].concat()
+    }
+
+    pub(super) fn wants_orders(&self) -> bool {
+        self.host.mode() == Mode::Primary
+            && self.asked.is_none_or(|at| at.elapsed() >= ASK_EVERY)
+            && (self.backups.is_free() || self.archives.is_free())
+    }
+
+    pub(super) async fn start(&mut self, orders: Vec<StoreCopyOrder>) {
+        self.asked = Some(Instant::now());
+        if orders.is_empty() {
+            return;
+        }
+        // A change of these is a reason for a round.
+        let stores: Vec<_> = orders
+            .iter()
+            .map(|order| (name_of(order), order.started))
+            .collect();
+        if orders.iter().any(|order| !order.backups.is_empty()) {
+            self.backups.settled = None;
+        }
+        self.backups.start_if_due(
+            format!("{stores:?}"),
+            copy_backups(self.api.clone(), orders.clone()),
+        );
+
+        let archives = orders.iter().flat_map(|order| &order.archives);
+        let folders: Vec<_> = archives.map(|archive| &archive.folder).collect();
+        let news = format!("{stores:?} {folders:?} {:?}", self.archived_segments().await);
+        self.archives
+            .start_if_due(news, copy_archives(self.pitr.clone(), orders));
+    }
+
+    async fn archived_segments(&self) -> Option<i64> {
+        let count =
+            sqlx::query_scalar("SELECT archived_count FROM pg_stat_archiver").fetch_one(self.host.server());
+        tokio::time::timeout(ASK_EVERY, count).await.ok()?.ok()
+    }
+}
+
+impl Rounds {
+    fn new() -> Rounds {
+        Rounds {
+            running: JoinSet::new(),
+            retry: Backoff::between(RETRY_MIN, RETRY_MAX),
+            settled: None,
+        }
+    }
+
+    fn is_free(&self) -> bool {
+        self.running.is_empty() && self.retry.is_due(Instant::now())
+    }
+
+    fn start_if_due(&mut self, news: String, round: impl Future<Output = Round> + Send + 'static) {
+        let is_known = |(known, at): &(String, Instant)| *known == news && at.elapsed() < IDLE_EVERY;
+        if self.is_free() && !self.settled.as_ref().is_some_and(is_known) {
+            self.settled = Some((news, Instant::now()));
+            self.running.spawn(round);
+        }
+    }
+
+    fn collect(&mut self) -> Vec<StoreCopyReport> {
+        let Some(Ok(round)) = self.running.try_join_next() else {
+            return Vec::new();
+        };
+        let failed = round.reports.iter().find(|report| !report.error.is_empty());
+        match failed {
+            Some(StoreCopyReport { store, error, .. }) => {
+                let pause = self.retry.note(Instant::now());
+                warn!(store, error, retry_in = ?pause, "cannot copy to a store");
+            }
+            None => self.retry.reset(),
+        }
+        if round.has_more || failed.is_some() {
+            self.settled = None;
+        }
+        round.reports
+    }
+}
+
+async fn copy_backups(api: Api, orders: Vec<StoreCopyOrder>) -> Round {
+    let mut round = Round::default();
+    for order in &orders {
+        let mut report = StoreCopyReport {
+            store: name_of(order).to_owned(),
+            ..Default::default()
+        };
+        if let Err(error) = copy_backups_of(&api, order, &mut report).await {
+            report.error = error.what.replace("backup.s3.", "");
+        }
+        round.reports.push(report);
+    }
+    round
+}
+
+/// One backup that fails does not stop the others.
+async fn copy_backups_of(
+    api: &Api,
+    order: &StoreCopyOrder,
+    report: &mut StoreCopyReport,
+) -> Result<(), StoreError> {
+    let (copy, began) = (open_copy(order).await?, Instant::now());
+    for sample in &order.samples {
+        if !holds(&copy, &sample.tenant_id, &sample.backup_id).await? {
+            report.lost_backups.push(sample.backup_id.clone());
+        }
+    }
+    let mut outcome = Ok(());
+    for backup in order.backups.iter().take_while(|_| began.elapsed() < ROUND_MAX) {
+        let id = &backup.backup_id;
+        match copy_backup(api, order, &copy, backup).await {
+            Ok(()) => report.copied_backups.push(id.clone()),
+            Err(error) => {
+                let what = format!("backup {id} of {}: {}", backup.tenant_id, error.what);
+                outcome = outcome.and(Err(StoreError::new(error.reason, what)));
+            }
+        }
+    }
+    outcome
+}
+
+async fn copy_backup(
+    api: &Api,
+    order: &StoreCopyOrder,
+    copy: &Store,
+    backup: &BackupRef,
+) -> Result<(), StoreError> {
+    let (tenant, id) = (&backup.tenant_id, &backup.backup_id);
+    if holds(copy, tenant, id).await? {
+        return access::unlock_stored(api, copy.clone(), tenant, id)
+            .await?
+            .manifest(id)
+            .await
+            .map(drop);
+    }
+    let original = store::open(&order.original.clone().unwrap_or_default())?;
+    let Some(wrapped) = read_key(&original, tenant).await? else {
+        return Err(missing_key(&original, tenant, id).await);
+    };
+    // The key is copied only after it has been decrypted, and never replaces another.
+    let from = access::unlock(api, original, tenant, wrapped.clone()).await?;
+    let wrapped = create_key(copy, tenant, &wrapped).await?;
+    let to = access::unlock(api, copy.clone(), tenant, wrapped).await?;
+    from.copy_to(id, &to).await
+}
+
+async fn copy_archives(pitr: Pitr, orders: Vec<StoreCopyOrder>) -> Round {
+    let mut round = Round::default();
+    for order in orders.iter().filter(|order| order.started) {
+        let mut report = StoreCopyReport {
+            store: name_of(order).to_owned(),
+            order_time: order.order_time,
+            ..Default::default()
+        };
+        for archive in &order.archives {
+            let copying = async { pitr.copy_archive(archive, &open_copy(order).await?).await };
+            match copying.await {
+                Ok(copied) => {
+                    round.has_more |= copied.has_more;
+                    report
+                        .copied_archives
+                        .extend(copied.is_current.then(|| archive.folder.clone()));
+                }
+                Err(error) => report.error = format!("WAL archive {}: {error}", archive.folder),
+            }
+        }
+        round.reports.push(report);
+    }
+    round
+}
+
+async fn open_copy(order: &StoreCopyOrder) -> Result<Store, StoreError> {
+    let copy = store::open(&order.copy.clone().unwrap_or_default())?;
+    match order.started {
+        true => check_mounted(&copy)?,
+        false => start_copy(&copy).await?,
+    }
+    Ok(copy)
+}
+
+fn name_of(order: &StoreCopyOrder) -> &str {
+    order.copy.as_ref().map_or("", |copy| &copy.name)
+}

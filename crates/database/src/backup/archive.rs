@@ -1,0 +1,568 @@
+//! Reads an archive in `pg_dump`'s custom format from a stream: the table of contents, then the blocks of data.
+//!
+//! `pg_restore` would hide what a load needs: it fixes the `search_path`, reads a stream only once and in one job, and
+//! loses a whole table to one bad row.
+
+use std::collections::BTreeSet;
+use std::io::Write;
+
+use bytes::{Buf, Bytes};
+use futures::TryStreamExt;
+use futures::stream::BoxStream;
+
+use crate::error::Error;
+use crate::server::Server;
+
+const CONTENTS_BYTES_MAX: u64 = 64 << 20;
+/// The versions of the format that PostgreSQL 9.0 to 18 write.
+const VERSIONS: std::ops::RangeInclusive<(u8, u8)> = (1, 12)..=(1, 16);
+/// Bounds what one call can decompress.
+const COMPRESSED_PIECE_BYTES: usize = 1 << 10;
+const ROWS_BLOCK: u8 = 1;
+const LARGE_OBJECTS_BLOCK: u8 = 3;
+const HAS_NO_DATA: u8 = 3;
+const POST_DATA: i64 = 4;
+/// Follows the last row of a table.
+pub const END_OF_ROWS: &[u8] = b"\\.\n\n\n";
+
+pub type Chunks<'a> = BoxStream<'a, Result<Bytes, Error>>;
+
+/// One line of the table of contents.
+#[derive(Clone, Debug, Default)]
+pub struct Entry {
+    pub id: i64,
+    /// In the database that was dumped.
+    pub oid: i64,
+    /// Such as `TABLE` or `FK CONSTRAINT`.
+    pub kind: String,
+    pub schema: String,
+    pub name: String,
+    pub owner: String,
+    pub(super) is_after_rows: bool,
+    pub create: String,
+    pub(super) drop: String,
+    /// `COPY ... FROM stdin`. Empty if the rows are `INSERT` statements.
+    pub copy: String,
+    /// Where it is in the stream.
+    pub bytes: std::ops::Range<usize>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Block {
+    /// With the id of its entry.
+    Rows(i64),
+    LargeObjects,
+}
+
+#[derive(Clone, Copy)]
+enum Compression {
+    None,
+    Gzip,
+    Zstd,
+}
+
+enum Decoder {
+    Gzip(Box<flate2::write::ZlibDecoder<Vec<u8>>>),
+    Zstd(zstd::stream::write::Decoder<'static, Vec<u8>>),
+}
+
+pub struct Archive<'a> {
+    pub entries: Vec<Entry>,
+    /// The encoding of the rows, if it is not UTF-8. Until [`Archive::convert`], each character of an entry is a byte.
+    pub encoding: Option<String>,
+    chunks: futures::stream::Fuse<Chunks<'a>>,
+    current: Bytes,
+    received: u64,
+    compression: Compression,
+    decoder: Option<Decoder>,
+    /// Bytes left in the current piece of a block.
+    left: usize,
+    /// The entries whose block has not come yet.
+    expected: BTreeSet<i64>,
+}
+
+impl<'a> Archive<'a> {
+    /// Reads the table of contents.
+    pub async fn open(chunks: Chunks<'a>) -> Result<Archive<'a>, Error> {
+        let mut archive = Archive {
+            entries: Vec::new(),
+            encoding: None,
+            // A load may ask for another block after the last.
+            chunks: futures::StreamExt::fuse(chunks),
+            current: Bytes::new(),
+            received: 0,
+            compression: Compression::None,
+            decoder: None,
+            left: 0,
+            expected: BTreeSet::new(),
+        };
+        let version = archive.read_header().await?;
+        for _ in 0..archive.int().await? {
+            let start = archive.position() as usize;
+            let mut entry = archive.read_entry(version).await?;
+            entry.bytes = start..archive.position() as usize;
+            if entry.kind == "ENCODING" {
+                // SQL_ASCII says nothing about the bytes. Those that are not UTF-8 are refused.
+                let name = entry.create.split('\'').nth(1);
+                let other = name.filter(|name| !["UTF8", "SQL_ASCII"].contains(name));
+                archive.encoding = other.map(str::to_owned);
+            }
+            archive.entries.push(entry);
+        }
+        Ok(archive)
+    }
+
+    /// Has PostgreSQL convert the entries of a dump in another encoding.
+    pub async fn convert(&mut self, server: &Server) -> Result<(), Error> {
+        let Some(encoding) = &self.encoding else {
+            return Ok(());
+        };
+        for entry in &mut self.entries {
+            for text in [
+                &mut entry.schema,
+                &mut entry.name,
+                &mut entry.create,
+                &mut entry.copy,
+            ] {
+                if text.is_ascii() {
+                    continue;
+                }
+                let bytes: Vec<u8> = text.chars().map(|c| c as u8).collect();
+                let query = sqlx::query_scalar("SELECT convert_from($1, $2::name)");
+                let converted = query.bind(bytes).bind(encoding).fetch_one(server).await;
+                *text = converted.map_err(|error| Error::from(error).of("converting the dump to UTF-8"))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// How much of the stream has been read.
+    pub fn position(&self) -> u64 {
+        self.received - self.current.len() as u64
+    }
+
+    /// Starts the next block. The one before it must have been read to its end.
+    pub async fn next_block(&mut self) -> Result<Option<Block>, Error> {
+        if !self.fill().await? {
+            return match self.expected.is_empty() {
+                true => Ok(None),
+                false => Err(cut()),
+            };
+        }
+        let [kind] = self.bytes().await?;
+        if kind == 0 && self.expected.is_empty() {
+            // `pg_dump > FILE` may append a second table of contents.
+            while self.fill().await? {
+                self.current.clear();
+            }
+            return Ok(None);
+        }
+        let id = self.int().await?;
+        self.expected.remove(&id);
+        match kind {
+            ROWS_BLOCK => Ok(Some(Block::Rows(id))),
+            LARGE_OBJECTS_BLOCK => Ok(Some(Block::LargeObjects)),
+            _ => Err(unreadable("it is damaged")),
+        }
+    }
+
+    /// In a block of large objects: starts the next one, and returns its OID.
+    pub(super) async fn next_large_object(&mut self) -> Result<Option<u32>, Error> {
+        // An OID is written as a signed integer.
+        Ok(Some(self.int().await? as u32).filter(|oid| *oid != 0))
+    }
+
+    /// Appends rows or a large object to `out`, until that has at least `wanted` bytes. Returns false at their end.
+    pub async fn read(&mut self, out: &mut Vec<u8>, wanted: usize) -> Result<bool, Error> {
+        while out.len() < wanted {
+            if self.left == 0 {
+                let length = match self.current.split_first_chunk() {
+                    Some((bytes, _)) => {
+                        let length = int_from(*bytes);
+                        self.current.advance(5);
+                        length
+                    }
+                    None => self.int().await?,
+                };
+                self.left = usize::try_from(length).map_err(|_| unreadable("it is damaged"))?;
+                if self.left == 0 {
+                    self.decoder = None;
+                    return Ok(false);
+                }
+            }
+            if self.current.is_empty() && !self.fill().await? {
+                return Err(cut());
+            }
+            let taken = self
+                .decode(out)
+                .map_err(|_| unreadable("its compressed data is damaged"))?;
+            self.current.advance(taken);
+            self.left -= taken;
+        }
+        Ok(true)
+    }
+
+    /// Reads to the end of the rows or the large object, and keeps nothing.
+    pub async fn skip(&mut self) -> Result<(), Error> {
+        let mut unused = Vec::new();
+        while self.read(&mut unused, 1 << 16).await? {
+            unused.clear();
+        }
+        Ok(())
+    }
+
+    /// Returns how many bytes of the current chunk it used.
+    fn decode(&mut self, out: &mut Vec<u8>) -> std::io::Result<usize> {
+        let piece = &self.current[..self.left.min(self.current.len())];
+        let decoder = match (&mut self.decoder, self.compression) {
+            (Some(decoder), _) => decoder,
+            (_, Compression::None) => {
+                out.extend_from_slice(piece);
+                return Ok(piece.len());
+            }
+            (unset, Compression::Gzip) => {
+                unset.insert(Decoder::Gzip(flate2::write::ZlibDecoder::new(Vec::new()).into()))
+            }
+            (unset, Compression::Zstd) => {
+                unset.insert(Decoder::Zstd(zstd::stream::write::Decoder::new(Vec::new())?))
+            }
+        };
+        let piece = &piece[..piece.len().min(COMPRESSED_PIECE_BYTES)];
+        out.append(match decoder {
+            Decoder::Gzip(gzip) => gzip
+                .write_all(piece)
+                .and_then(|()| gzip.flush())
+                .map(|()| gzip.get_mut())?,
+            Decoder::Zstd(zstd) => zstd
+                .write_all(piece)
+                .and_then(|()| zstd.flush())
+                .map(|()| zstd.get_mut())?,
+        });
+        Ok(piece.len())
+    }
+
+    /// Returns the version of the format.
+    async fn read_header(&mut self) -> Result<(u8, u8), Error> {
+        // After the version: the sizes of an integer and of an offset, and the format.
+        let [b'P', b'G', b'D', b'M', b'P', major, minor, _, 4, 8, 1] = self.bytes().await? else {
+            return Err(unreadable("it is not in the format of pg_dump --format=custom"));
+        };
+        let version = (major, minor);
+        if !VERSIONS.contains(&version) {
+            return Err(unreadable(&format!(
+                "its format has version {major}.{minor}. Make it with the pg_dump of PostgreSQL 18 or earlier"
+            )));
+        }
+        let method = match version >= (1, 15) {
+            true => self.bytes::<1>().await?[0],
+            false => u8::from(self.int().await? != 0),
+        };
+        self.compression = match method {
+            0 => Compression::None,
+            1 => Compression::Gzip,
+            3 => Compression::Zstd,
+            _ => {
+                return Err(unreadable(
+                    "it is compressed with lz4. Make it with --compress=gzip or zstd",
+                ));
+            }
+        };
+        // The time of the dump, the database's name, and the versions of the server and of pg_dump.
+        self.bytes::<35>().await?;
+        for _ in 0..3 {
+            self.raw_text().await?;
+        }
+        Ok(version)
+    }
+
+    async fn read_entry(&mut self, version: (u8, u8)) -> Result<Entry, Error> {
+        let (id, has_block) = (self.int().await?, self.int().await? != 0);
+        let _catalog = self.text().await?;
+        let mut entry = Entry {
+            id,
+            oid: self.text().await?.parse().unwrap_or_default(),
+            name: self.text().await?,
+            kind: self.text().await?,
+            is_after_rows: self.int().await? == POST_DATA,
+            create: self.text().await?,
+            drop: self.text().await?,
+            copy: self.text().await?,
+            schema: self.text().await?,
+            owner: String::new(),
+            bytes: 0..0,
+        };
+        let _tablespace = self.raw_text().await?;
+        if version >= (1, 14) {
+            let _access_method = self.raw_text().await?;
+        }
+        if version >= (1, 16) {
+            let _relkind = self.int().await?;
+        }
+        entry.owner = self.text().await?;
+        let _with_oids = self.raw_text().await?;
+        // The ids of the entries that it depends on.
+        while self.raw_text().await?.is_some() {}
+        let [offset_state, ..] = self.bytes::<9>().await?;
+        if has_block && offset_state != HAS_NO_DATA {
+            self.expected.insert(id);
+        }
+        Ok(entry)
+    }
+
+    async fn text(&mut self) -> Result<String, Error> {
+        let bytes = self.raw_text().await?.unwrap_or_default();
+        match self.encoding {
+            Some(_) => Ok(bytes.into_iter().map(char::from).collect()),
+            None => String::from_utf8(bytes)
+                .map_err(|_| unreadable("a name or definition in it is not valid in the encoding UTF-8")),
+        }
+    }
+
+    async fn raw_text(&mut self) -> Result<Option<Vec<u8>>, Error> {
+        let length = self.int().await?;
+        if self.position().saturating_add_signed(length) > CONTENTS_BYTES_MAX {
+            return Err(unreadable("its definitions take more than 64 MiB"));
+        }
+        let Ok(length) = usize::try_from(length) else {
+            return Ok(None);
+        };
+        let mut text = vec![0; length];
+        self.read_exact(&mut text).await?;
+        Ok(Some(text))
+    }
+
+    async fn int(&mut self) -> Result<i64, Error> {
+        self.bytes().await.map(int_from)
+    }
+
+    async fn bytes<const N: usize>(&mut self) -> Result<[u8; N], Error> {
+        let mut bytes = [0; N];
+        self.read_exact(&mut bytes).await?;
+        Ok(bytes)
+    }
+
+    async fn read_exact(&mut self, out: &mut [u8]) -> Result<(), Error> {
+        let mut done = 0;
+        while done < out.len() {
+            if !self.fill().await? {
+                return Err(cut());
+            }
+            let length = self.current.len().min(out.len() - done);
+            self.current.copy_to_slice(&mut out[done..done + length]);
+            done += length;
+        }
+        Ok(())
+    }
+
+    /// Returns false at the end of the stream.
+    async fn fill(&mut self) -> Result<bool, Error> {
+        while self.current.is_empty() {
+            let Some(chunk) = self.chunks.try_next().await? else {
+                return Ok(false);
+            };
+            self.received += chunk.len() as u64;
+            self.current = chunk;
+        }
+        Ok(true)
+    }
+}
+
+/// A sign, then the magnitude.
+fn int_from([sign, magnitude @ ..]: [u8; 5]) -> i64 {
+    let magnitude = i64::from(u32::from_le_bytes(magnitude));
+    if sign == 0 { magnitude } else { -magnitude }
+}
+
+fn int_bytes(value: u32) -> [u8; 5] {
+    let [a, b, c, d] = value.to_le_bytes();
+    [0, a, b, c, d]
+}
+
+/// Changes the bytes before the first entry of an uncompressed archive, to announce gzip and this many entries.
+pub fn header_with_gzip(header: &[u8], entries: u32) -> Vec<u8> {
+    let mut header = [&header[..header.len() - 5], &int_bytes(entries)[..]].concat();
+    // The method is a byte of its own, or in earlier versions the level, after its sign.
+    let at = if (header[5], header[6]) >= (1, 15) { 11 } else { 12 };
+    header[at] = 1;
+    header
+}
+
+/// How a block of rows starts. Its pieces follow, and then an empty one.
+pub fn block_start(id: u32) -> Vec<u8> {
+    [&[ROWS_BLOCK][..], &int_bytes(id)].concat()
+}
+
+pub fn piece(bytes: &[u8]) -> Vec<u8> {
+    [&int_bytes(bytes.len() as u32)[..], bytes].concat()
+}
+
+/// Takes the marker off the end of a table's rows.
+pub fn strip_end_of_rows(rows: &mut Vec<u8>) {
+    let length = rows
+        .iter()
+        .rposition(|byte| *byte != b'\n')
+        .map_or(0, |at| at + 1);
+    if let Some(before @ ([] | [.., b'\n'])) = rows[..length].strip_suffix(b"\\.") {
+        rows.truncate(before.len());
+    }
+}
+
+/// The length of the whole rows at the start of a block's data that has more to come.
+pub fn whole_rows(data: &[u8]) -> usize {
+    let before_marker = &data[..data.len().saturating_sub(END_OF_ROWS.len())];
+    memchr::memrchr(b'\n', before_marker).map_or(0, |at| at + 1)
+}
+
+/// Splits `COPY table (a, "b c") FROM stdin;` into the table as it is written, and the names of the columns.
+pub(super) fn copy_target(statement: &str) -> Option<(&str, Vec<String>)> {
+    let rest = statement.trim_start().strip_prefix("COPY ")?;
+    let mut is_quoted = false;
+    let mut words = rest.split(|c| {
+        is_quoted ^= c == '"';
+        !is_quoted && " (,)".contains(c)
+    });
+    let table = words.next()?;
+    let columns = words
+        .filter(|word| !word.is_empty())
+        .take_while(|word| *word != "FROM");
+    let unquote = |word: &str| match word.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
+        Some(inner) => inner.replace("\"\"", "\""),
+        None => word.to_owned(),
+    };
+    Some((table, columns.map(unquote).collect()))
+}
+
+pub fn cut() -> Error {
+    unreadable("it ends before its last table does")
+}
+
+pub fn unreadable(why: &str) -> Error {
+    Error::permanent("LOAD_FAILED", format!("the dump cannot be read: {why}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::StreamExt;
+
+    use super::*;
+
+    const ROWS: &[u8] = b"1\tLan\n2\t\\\\.\n\\.\n\n\n";
+
+    /// An archive with one table, as this version of the format has it.
+    fn archive(minor: u8, method: u8) -> Vec<u8> {
+        let (text, null) = (|text: &str| piece(text.as_bytes()), vec![1, 1, 0, 0, 0]);
+        let int = |value| int_bytes(value).to_vec();
+        let mut parts = vec![b"PGDMP".to_vec(), vec![1, minor, 0, 4, 8, 1]];
+        parts.push(if minor >= 15 {
+            vec![method]
+        } else {
+            int(method.into())
+        });
+        parts.extend([
+            vec![0; 35],
+            text("app"),
+            text("15"),
+            text("15"),
+            int(1),
+            int(7),
+            int(1),
+        ]);
+        parts.extend(["0", "16400", "t", "TABLE DATA"].map(text));
+        parts.extend([
+            int(3),
+            null.clone(),
+            null.clone(),
+            text("COPY t"),
+            text("public"),
+            null.clone(),
+        ]);
+        parts.extend((minor >= 14).then(|| null.clone()));
+        parts.extend((minor >= 16).then(|| int(0)));
+        parts.extend([
+            text("owner"),
+            text("false"),
+            text("6"),
+            null,
+            vec![1; 9],
+            block_start(7),
+        ]);
+        let data = match method {
+            0 => ROWS.to_vec(),
+            3 => zstd::encode_all(ROWS, 1).unwrap(),
+            _ => {
+                let mut gzip = flate2::write::ZlibEncoder::new(Vec::new(), Default::default());
+                gzip.write_all(ROWS).unwrap();
+                gzip.finish().unwrap()
+            }
+        };
+        parts.extend(data.chunks(4).chain([&[][..]]).map(piece));
+        parts.concat()
+    }
+
+    async fn rows(bytes: &[u8], chunk_bytes: usize) -> Result<Vec<u8>, Error> {
+        let chunks: Vec<_> = bytes
+            .chunks(chunk_bytes)
+            .map(|chunk| Ok(Bytes::copy_from_slice(chunk)))
+            .collect();
+        let mut archive = Archive::open(futures::stream::iter(chunks).boxed()).await?;
+        let entry = &archive.entries[0];
+        assert_eq!((entry.id, entry.oid, &*entry.owner), (7, 16400, "owner"));
+        let mut rows = Vec::new();
+        while let Some(block) = archive.next_block().await? {
+            assert_eq!(block, Block::Rows(7));
+            archive.read(&mut rows, usize::MAX).await?;
+        }
+        Ok(rows)
+    }
+
+    #[tokio::test]
+    async fn each_version_and_compression_is_read_and_any_cut_is_an_error() {
+        for (minor, method) in [(13, 1), (14, 0), (15, 3), (16, 1)] {
+            let bytes = archive(minor, method);
+            for chunk_bytes in [1, 1_000] {
+                assert_eq!(rows(&bytes, chunk_bytes).await.unwrap(), ROWS);
+            }
+            for length in 0..bytes.len() {
+                assert_eq!(rows(&bytes[..length], 7).await, Err(cut()), "{length}");
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn an_unknown_format_is_refused_with_advice() {
+        for (bytes, advice) in [
+            (b"CREATE TABLE patient ();".to_vec(), "--format=custom"),
+            (archive(17, 0), "version 1.17"),
+            (archive(16, 2), "--compress=gzip"),
+        ] {
+            let error = rows(&bytes, 100).await.unwrap_err();
+            assert!(error.to_string().contains(advice), "{error}");
+        }
+    }
+
+    #[test]
+    fn the_end_marker_is_never_taken_for_a_row() {
+        for (data, rows) in [
+            ("\\.\n\n\n", ""),
+            ("\n\n\\.\n\n\n", "\n\n"),
+            ("a\\\\.\n", "a\\\\.\n"),
+        ] {
+            let mut stripped = data.as_bytes().to_vec();
+            strip_end_of_rows(&mut stripped);
+            assert_eq!(stripped, rows.as_bytes());
+            assert!(whole_rows(data.as_bytes()) <= rows.len());
+        }
+    }
+
+    #[test]
+    fn quoted_names_in_a_copy_statement_stay_whole() {
+        let statement = "COPY \"a b\".\"(t)\" (id, \"FROM\", \"x, \"\"y\"\"\") FROM stdin;\n";
+        let (table, columns) = copy_target(statement).unwrap();
+        assert_eq!(table, "\"a b\".\"(t)\"");
+        assert_eq!(columns, ["id", "FROM", "x, \"y\""]);
+        assert_eq!(
+            copy_target("COPY public.t  FROM stdin;"),
+            Some(("public.t", Vec::new()))
+        );
+    }
+}

@@ -1,0 +1,87 @@
+//! Fingerprints the definitions of a database's objects, and compares two lists of them.
+
+use std::collections::BTreeMap;
+
+use reeve_storage::backup::Definition;
+use sqlx::PgConnection;
+
+use crate::backup::differences::{Differences, key};
+use crate::error::Error;
+
+const DEFINITIONS: &str = include_str!("definitions.sql");
+
+/// In a session of the dump role. `as_before_17` is for a comparison with what an earlier version recorded.
+pub async fn read(session: &mut PgConnection, as_before_17: bool) -> Result<Vec<Definition>, Error> {
+    let query = sqlx::query_as(DEFINITIONS).bind(as_before_17);
+    let rows: Vec<(String, String, String)> = query.fetch_all(session).await?;
+    let definition = |(name, structure, text)| Definition {
+        name,
+        structure,
+        text,
+    };
+    Ok(rows.into_iter().map(definition).collect())
+}
+
+/// Each major version of PostgreSQL renders expressions in its own way, so texts are compared only within one.
+pub(in crate::backup) fn compare(
+    expected: &[Definition],
+    found: &[Definition],
+    compares_text: bool,
+    differences: &mut Differences,
+) {
+    let mut found: BTreeMap<_, _> = found.iter().map(|one| (key(&one.name), one)).collect();
+    for wanted in expected {
+        match found.remove(&key(&wanted.name)) {
+            // Its table is named.
+            None if wanted.name.starts_with("column order of ") => {}
+            None => differences.add(&wanted.name, "is missing"),
+            Some(one) if one.structure != wanted.structure || (compares_text && one.text != wanted.text) => {
+                differences.add(&wanted.name, "differs from the source");
+            }
+            Some(_) => {}
+        }
+    }
+    for one in found.values() {
+        differences.add(&one.name, "is not in the source");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quoting_is_no_difference_and_text_is_one_only_within_a_major_version() {
+        let list = |all: &[(&str, &str, &str)]| -> Vec<Definition> {
+            let definition = |(name, structure, text): &(&str, &str, &str)| Definition {
+                name: format!("view {name}"),
+                structure: structure.to_string(),
+                text: text.to_string(),
+            };
+            all.iter().map(definition).collect()
+        };
+        let expected = list(&[
+            ("json", "1", "1"),
+            ("a", "1", "1"),
+            ("b", "1", "1"),
+            ("c", "1", "1"),
+        ]);
+        let found = list(&[
+            ("\"json\"", "1", "1"),
+            ("a", "1", "2"),
+            ("b", "2", "1"),
+            ("d", "1", "1"),
+        ]);
+        let lines = [
+            "view a differs from the source",
+            "view b differs from the source",
+            "view c is missing",
+            "view d is not in the source",
+        ];
+        for (compares_text, lines) in [(true, &lines[..]), (false, &lines[1..])] {
+            let mut differences = Differences::default();
+            compare(&expected, &found, compares_text, &mut differences);
+            assert_eq!(differences.all(), lines);
+        }
+    }
+}

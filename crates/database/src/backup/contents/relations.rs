@@ -1,0 +1,149 @@
+//! Lists the relations that hold a tenant's rows, and reads them as the dump role.
+//!
+//! A plain `COPY` runs none of the tenant's code, but it refuses materialized views and generated columns. A query can
+//! read those, but planning it simplifies the expressions of indexes and statistics, which can call a function. So a
+//! query is used only after [`Relation::can_be_queried`].
+
+use std::ops::Range;
+
+use sqlx::{AssertSqlSafe, PgConnection};
+
+use crate::error::{Error, sqlstate_of};
+use crate::identifiers::quoted;
+
+const RELATIONS: &str = include_str!("relations.sql");
+
+/// Whether the names `$2` still mean the relations `$1`, and the planner can call none of the tenant's functions for them.
+/// The dump role may execute such a function only if the tenant has granted it to PUBLIC.
+const IS_SAFE_TO_PLAN: &str = "
+    SELECT NOT EXISTS (SELECT FROM unnest($1::bigint[], $2::text[]) AS r (id, name) WHERE to_regclass(name) IS DISTINCT FROM id::oid)
+    AND NOT EXISTS (
+        SELECT FROM (
+            SELECT 'pg_class'::regclass, indexrelid FROM pg_index WHERE indrelid::bigint = ANY ($1)
+            UNION ALL SELECT tableoid, oid FROM pg_statistic_ext WHERE stxrelid::bigint = ANY ($1)) AS e (class, id)
+        JOIN pg_depend d ON (d.classid, d.objid) = (e.class, e.id)
+        LEFT JOIN pg_operator o ON (o.tableoid, o.oid) = (d.refclassid, d.refobjid)
+        JOIN pg_proc f ON f.oid = CASE WHEN d.refclassid = 'pg_proc'::regclass THEN d.refobjid ELSE o.oprcode::oid END
+        WHERE f.prolang NOT IN (SELECT oid FROM pg_language WHERE lanname IN ('internal', 'c'))
+            AND has_function_privilege(f.oid, 'EXECUTE'))";
+
+/// A view that has taken a table's name is not expanded. Minor versions from before August 2024 lack the first setting.
+const BEFORE_QUERY: &str = "SELECT set_config(name, 'view, foreign-table', true) FROM pg_settings \
+    WHERE name = 'restrict_nonsystem_relation_kind'; SET LOCAL constraint_exclusion = off; \
+    SET LOCAL max_parallel_workers_per_gather = 0; SAVEPOINT trial";
+/// The planner wanted a function that the dump role may not call, or a view was emptied after the snapshot.
+const NOT_QUERYABLE: [&str; 2] = ["42501", "55000"];
+
+/// A table, a partitioned table with all its partitions, or a populated materialized view.
+#[derive(Debug, Default)]
+pub struct Relation {
+    /// With its schema, quoted for SQL.
+    pub name: String,
+    pub(in crate::backup) is_view: bool,
+    /// It has values that a dump leaves out, and that could come out differently if they were computed again.
+    pub(in crate::backup) is_computed: bool,
+    /// Of what holds the rows: itself, or its partitions.
+    pub(in crate::backup) leaf_oids: Vec<i64>,
+    pub(in crate::backup) leaf_names: Vec<String>,
+    /// Without generated ones.
+    pub columns: Vec<String>,
+    /// With stored generated ones.
+    pub(in crate::backup) stored_columns: Vec<String>,
+}
+
+type Row = (
+    String,
+    bool,
+    bool,
+    Vec<i64>,
+    Vec<String>,
+    Vec<String>,
+    Vec<String>,
+);
+
+pub async fn list(session: &mut PgConnection) -> Result<Vec<Relation>, Error> {
+    let rows: Vec<Row> = sqlx::query_as(RELATIONS).fetch_all(session).await?;
+    let relation = |(name, is_view, is_computed, leaf_oids, leaf_names, columns, stored_columns)| Relation {
+        name,
+        is_view,
+        is_computed,
+        leaf_oids,
+        leaf_names,
+        columns,
+        stored_columns,
+    };
+    Ok(rows.into_iter().map(relation).collect())
+}
+
+impl Relation {
+    /// Such as `table public.visit`.
+    pub fn label(&self) -> String {
+        label(&self.name, self.is_view)
+    }
+
+    /// `current` is another session of the dump role: the planner sees today's indexes, and not those of the snapshot.
+    pub(in crate::backup) async fn can_be_queried(
+        &self,
+        session: &mut PgConnection,
+        current: &mut PgConnection,
+    ) -> Result<bool, Error> {
+        sqlx::raw_sql(BEFORE_QUERY).execute(&mut *session).await?;
+        if !self.is_safe_to_plan(current, 0..self.leaf_oids.len()).await? {
+            return Ok(false);
+        }
+        let trials = self
+            .leaf_names
+            .iter()
+            .map(|leaf| format!("SELECT FROM ONLY {leaf} LIMIT 0;"));
+        let trials = format!("{} RELEASE trial", trials.collect::<String>());
+        match sqlx::raw_sql(AssertSqlSafe(trials)).execute(&mut *session).await {
+            Ok(_) => Ok(true),
+            Err(error) if sqlstate_of(&error).is_some_and(|code| NOT_QUERYABLE.contains(&code.as_str())) => {
+                sqlx::raw_sql("ROLLBACK TO trial").execute(session).await?;
+                Ok(false)
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// For some of its leaves. A migration can change the answer at any time, so ask just before each query.
+    pub(in crate::backup) async fn is_safe_to_plan(
+        &self,
+        current: &mut PgConnection,
+        leaves: Range<usize>,
+    ) -> Result<bool, Error> {
+        let query = sqlx::query_scalar(IS_SAFE_TO_PLAN)
+            .bind(&self.leaf_oids[leaves.clone()])
+            .bind(&self.leaf_names[leaves]);
+        Ok(query.fetch_one(current).await?)
+    }
+
+    /// One for each leaf: the statements that send these columns of all its rows.
+    pub fn copies(&self, columns: &[String], uses_query: bool) -> Vec<String> {
+        let copy = |leaf: &String| match uses_query {
+            true => format!("COPY (SELECT {} FROM ONLY {leaf}) TO STDOUT", joined(columns)),
+            false => format!("COPY {leaf} {} TO STDOUT", column_list(columns)),
+        };
+        self.leaf_names.iter().map(copy).collect()
+    }
+}
+
+pub(in crate::backup) fn label(name: &str, is_view: bool) -> String {
+    format!("{} {name}", if is_view { "materialized view" } else { "table" })
+}
+
+/// For `COPY`. A table may have no columns.
+pub(in crate::backup) fn column_list(columns: &[String]) -> String {
+    match columns {
+        [] => String::new(),
+        _ => format!("({})", joined(columns)),
+    }
+}
+
+fn joined(columns: &[String]) -> String {
+    columns
+        .iter()
+        .map(|name| quoted(name))
+        .collect::<Vec<_>>()
+        .join(", ")
+}

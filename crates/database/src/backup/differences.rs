@@ -1,0 +1,127 @@
+//! Collects what a load could not make the same as its source, and what it did not check.
+
+use std::collections::BTreeSet;
+
+use reeve_domain::backup::differences::{KEPT_MAX, RESTORE_DIFFERS};
+
+use crate::error::Error;
+
+/// An operation keeps 2,000 bytes of an error.
+const LISTED_BYTES_MAX: usize = 1_500;
+const LINE_CHARS_MAX: usize = 300;
+
+#[derive(Default)]
+pub struct Differences {
+    lines: Vec<String>,
+    /// The key of each line.
+    objects: Vec<String>,
+    named: BTreeSet<String>,
+    pub unchecked: Vec<String>,
+    /// The rows were masked, so the rules are the likely cause.
+    pub is_masked: bool,
+}
+
+impl Differences {
+    /// `object` is a kind and a name, such as `table public.visit`. Only its first difference is kept: the cause.
+    pub fn add(&mut self, object: &str, what: impl std::fmt::Display) {
+        let line = format!("{object} {what}");
+        self.push(
+            key(object),
+            line.chars()
+                .filter(|c| !c.is_control())
+                .take(LINE_CHARS_MAX)
+                .collect(),
+        );
+    }
+
+    pub fn append(&mut self, other: Differences) {
+        for (object, line) in other.objects.into_iter().zip(other.lines) {
+            self.push(object, line);
+        }
+    }
+
+    fn push(&mut self, object: String, line: String) {
+        if self.named.insert(object.clone()) {
+            self.objects.push(object);
+            self.lines.push(line);
+        }
+    }
+
+    pub fn all(&self) -> &[String] {
+        &self.lines
+    }
+
+    /// Fails unless there is none or they are accepted. Returns those that an operation keeps.
+    pub fn check(&self, are_accepted: bool) -> Result<Vec<String>, Error> {
+        if are_accepted || self.lines.is_empty() {
+            return Ok(self.lines.iter().take(KEPT_MAX).cloned().collect());
+        }
+        let advice = match self.is_masked {
+            true => {
+                "Masked values may break a constraint or fit no partition: change the masking rules of the \
+                     columns that `reeve mask check TENANT RULES` names as not checked. With --accept-differences, \
+                     what could not be loaded is left out"
+            }
+            false => {
+                "To get everything else, restore, undelete, move or import with --accept-differences; tables \
+                      and rows that could not be loaded are then left out, so correct those in the source if you can"
+            }
+        };
+        let message = format!(
+            "the loaded database differs from its source, and was discarded: {}. {advice}",
+            list(&self.lines, LISTED_BYTES_MAX)
+        );
+        Err(Error::permanent(RESTORE_DIFFERS, message))
+    }
+}
+
+/// The first line, as many more as fit, and the number of the rest.
+pub fn list(lines: &[String], bytes_max: usize) -> String {
+    let mut bytes = 0;
+    let fitting = lines.iter().take_while(|line| {
+        bytes += line.len() + 2;
+        bytes <= bytes_max
+    });
+    let (shown, rest) = lines.split_at(fitting.count().max(1).min(lines.len()));
+    match rest.len() {
+        0 => shown.join("; "),
+        more => format!("{}; and {more} more", shown.join("; ")),
+    }
+}
+
+/// Each version of PostgreSQL quotes other keywords, and `pg_dump` spaces a function's arguments differently.
+pub(super) fn key(name: &str) -> String {
+    name.replace('"', "").replace(", ", ",")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_object_is_named_once_and_a_long_list_is_counted() {
+        let mut differences = Differences::default();
+        assert_eq!(differences.check(false), Ok(Vec::new()));
+        differences.add("table public.json", "could not be created");
+        differences.add("table public.\"json\"", "is missing");
+        assert_eq!(
+            differences.check(true).unwrap(),
+            ["table public.json could not be created"]
+        );
+        (0..500).for_each(|number| differences.add(&format!("view v{number}"), "is missing"));
+        assert_eq!(differences.check(true).unwrap().len(), KEPT_MAX);
+        let error = differences.check(false).unwrap_err();
+        let message = error.to_string();
+        assert_eq!(error.code(), RESTORE_DIFFERS);
+        assert!(
+            message.len() < 2_000 && message.contains(" more. To get"),
+            "{message}"
+        );
+        differences.is_masked = true;
+        let message = differences.check(false).unwrap_err().to_string();
+        assert!(
+            message.len() < 2_000 && message.contains("change the masking rules"),
+            "{message}"
+        );
+    }
+}

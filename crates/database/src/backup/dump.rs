@@ -1,0 +1,184 @@
+//! Reads a database as of one snapshot: its dump, its row counts and its schema version.
+//!
+//! Tenants' tables are read with `COPY`. Planning a query could run a function from one of their indexes; see
+//! [`super::contents::relations`].
+
+use futures::TryStreamExt;
+use reeve_storage::backup::Table;
+use sha2::{Digest, Sha256};
+use sqlx::postgres::PgConnectOptions;
+use sqlx::{AssertSqlSafe, PgConnection};
+use tokio::process::ChildStdout;
+
+use super::program::{self, Failure, Program};
+use crate::error::Error;
+use crate::progress::Progress;
+use crate::roles::DUMP_ROLE;
+use crate::server::settings::SessionSettings;
+use crate::server::{BULK_LOCK_TIMEOUT, Server, connect};
+
+const LEDGER: &str = "_reeve.schema_migrations";
+
+/// The tables that a dump holds: name, the narrowest column, and all columns by name.
+const TABLES: &str = "
+    SELECT format('%I.%I', n.nspname, c.relname) COLLATE \"C\",
+        (SELECT quote_ident(attname) FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped
+            AND attgenerated = '' ORDER BY attlen < 0, attlen, attnum LIMIT 1),
+        (SELECT string_agg(quote_ident(attname), ', ' ORDER BY attname) FROM pg_attribute
+            WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attgenerated = '')
+    FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
+    WHERE c.relkind = 'r' AND n.nspname <> 'information_schema' AND NOT starts_with(n.nspname, 'pg_')
+      AND NOT EXISTS (
+        SELECT FROM pg_depend d WHERE d.classid = 'pg_class'::regclass AND d.objid = c.oid AND d.deptype = 'e')
+    ORDER BY 1";
+
+const FACTS: &str = "SELECT pg_export_snapshot(), split_part(current_setting('server_version'), ' ', 1), \
+    pg_database_size(current_database()), EXISTS (SELECT FROM pg_class WHERE relpersistence = 'u')";
+
+/// Starts `pg_dump`, which writes an archive in the custom format to the returned pipe.
+pub fn start(server: &Server, database: &str, args: &[&str]) -> Result<(Program, ChildStdout), Error> {
+    let mut command = program::command(server, "pg_dump");
+    server.connector().add_address(&mut command);
+    command.args(["--username", DUMP_ROLE, "--dbname", database, "--no-password"]);
+    command
+        .args([
+            "--format=custom",
+            "--encoding=UTF8",
+            // Only those of change streams can exist.
+            "--no-publications",
+            "--lock-wait-timeout",
+            BULK_LOCK_TIMEOUT,
+        ])
+        .args(args);
+    command.env(
+        "PGOPTIONS",
+        SessionSettings::unprivileged(server.connector().major).text(),
+    );
+    let (program, _, stdout) = Program::spawn(&mut command, server.names().clone())?;
+    Ok((program, stdout))
+}
+
+/// A later major version may reserve more words, so a dump that one may load quotes every name.
+pub const QUOTE_ALL: &str = "--quote-all-identifiers";
+
+pub fn dump_failed(failure: Failure) -> Error {
+    Error::retry("DUMP_FAILED", format!("pg_dump failed: {failure}"))
+}
+
+/// An open transaction of the dump role, in which no table can be dropped or rewritten.
+pub struct Snapshot {
+    pub session: PgConnection,
+    options: PgConnectOptions,
+    tables: Vec<(String, Option<String>, Option<String>)>,
+    /// For `pg_dump --snapshot`.
+    pub id: String,
+    pub postgres_version: String,
+    pub database_bytes: u64,
+    pub has_unlogged_tables: bool,
+}
+
+impl Snapshot {
+    pub async fn open(server: &Server, database: &str) -> Result<Snapshot, Error> {
+        let options = server.bulk_options(DUMP_ROLE, database);
+        let mut session = connect(&options).await?;
+        let names: Vec<String> = sqlx::query_scalar(TABLES).fetch_all(&mut session).await?;
+        // Before the snapshot, which would see a table as empty that is truncated or rewritten after it.
+        let locks = names
+            .iter()
+            .map(|name| format!("; LOCK TABLE ONLY {name} IN ACCESS SHARE MODE"));
+        let begin = format!(
+            "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY{}",
+            locks.collect::<String>()
+        );
+        let locked = sqlx::raw_sql(AssertSqlSafe(begin)).execute(&mut session).await;
+        locked.map_err(|error| {
+            let why = format!(
+                "cannot lock the tables for reading within {BULK_LOCK_TIMEOUT}: {}",
+                Error::from(error)
+            );
+            Error::retry("DUMP_FAILED", why)
+        })?;
+        let (id, postgres_version, bytes, has_unlogged_tables): (_, _, i64, _) =
+            sqlx::query_as(FACTS).fetch_one(&mut session).await?;
+        Ok(Snapshot {
+            tables: sqlx::query_as(TABLES).fetch_all(&mut session).await?,
+            session,
+            options,
+            id,
+            postgres_version,
+            database_bytes: bytes.unsigned_abs(),
+            has_unlogged_tables,
+        })
+    }
+
+    /// A session of the dump role in the same database, outside the snapshot.
+    pub(super) async fn another_session(&mut self) -> Result<PgConnection, Error> {
+        Ok(connect(&self.options).await?)
+    }
+
+    /// Counts each table's rows. With `hash_rows` it reads all columns, and hashes them as release 0.1 does.
+    pub async fn tables(&mut self, hash_rows: bool, progress: &Progress) -> Result<Vec<Table>, Error> {
+        let mut tables = Vec::new();
+        for (name, narrowest, all) in &self.tables {
+            let columns = if hash_rows { all } else { narrowest };
+            let columns = columns
+                .as_ref()
+                .map(|list| format!("({list})"))
+                .unwrap_or_default();
+            let mut copy = self
+                .session
+                .copy_out_raw(&format!("COPY {name} {columns} TO STDOUT"))
+                .await?;
+            let (mut rows, mut sum) = (0u64, 0u128);
+            // PostgreSQL sends one message for each row.
+            while let Some(row) = copy.try_next().await? {
+                if hash_rows {
+                    let hash = Sha256::digest(&row);
+                    sum = sum.wrapping_add(hash.first_chunk().copied().map_or(0, u128::from_be_bytes));
+                }
+                if rows.is_multiple_of(1_024) {
+                    progress.keep_alive();
+                }
+                rows += 1;
+            }
+            tables.push(Table {
+                name: name.clone(),
+                rows,
+                hash: hash_rows.then(|| format!("{sum:032x}")),
+            });
+        }
+        Ok(tables)
+    }
+
+    /// The number of applied migrations, and the checksum of their files.
+    pub async fn schema(&mut self) -> Result<(u32, String), Error> {
+        let mut versions: Vec<(u32, String)> = Vec::new();
+        if self.tables.iter().any(|(name, ..)| name == LEDGER) {
+            let copy = format!("COPY {LEDGER} (kind, number, checksum) TO STDOUT");
+            let mut rows = self.session.copy_out_raw(&copy).await?;
+            while let Some(row) = rows.try_next().await? {
+                let row = String::from_utf8_lossy(&row);
+                let fields = row
+                    .trim_end()
+                    .strip_prefix("version\t")
+                    .and_then(|rest| rest.split_once('\t'));
+                versions
+                    .extend(fields.and_then(|(number, sum)| Some((number.parse().ok()?, sum.to_owned()))));
+            }
+        }
+        versions.sort();
+        // Versions beyond a missing one do not count.
+        let unbroken = (1..)
+            .zip(&versions)
+            .take_while(|(place, (number, _))| place == number)
+            .count();
+        versions.truncate(unbroken);
+        let sum = versions
+            .iter()
+            .fold(Sha256::new(), |sum, (_, file)| sum.chain_update(file));
+        Ok((
+            versions.last().map_or(0, |(number, _)| *number),
+            hex::encode(sum.finalize()),
+        ))
+    }
+}

@@ -1,0 +1,149 @@
+//! Lets a load store the backup's own rows in materialized views and generated columns, which no SQL statement can.
+//!
+//! A superuser changes the catalogs for the time of the load, and neither reads nor writes a row: the loader does that.
+//! - A generated column is an ordinary one meanwhile.
+//! - A materialized view selects from a staging table meanwhile, and is refreshed.
+
+use reeve_storage::backup::RowSet;
+use sqlx::PgConnection;
+
+use super::session::attempt;
+use crate::backup::contents::relations::label;
+use crate::backup::differences::Differences;
+use crate::backup::side::SideDatabase;
+use crate::error::Error;
+use crate::identifiers::quoted;
+use crate::server::Server;
+
+/// The tenant's relation `$1`, if it is a materialized view just when `$2`.
+const FIND: &str = "SELECT oid::bigint, oid::regclass::text FROM pg_class \
+    WHERE oid = to_regclass($1) AND relkind IN ('r', 'p', 'm') AND (relkind = 'm') = $2 AND pg_get_userbyid(relowner) = $3";
+
+/// The SQL that changes the catalogs. Only a caller whose account is a superuser can supply it.
+pub struct CatalogEdits {
+    /// Makes the stored generated columns of the tables `$1` ordinary, and returns the transaction's id for each.
+    pub make_ordinary: &'static str,
+    /// Undoes what the transaction `$1` did.
+    pub make_generated: &'static str,
+    /// The statements that give a materialized view, by its OID, the `ev_action` that a query returns.
+    pub set_query: fn(i64, &str) -> String,
+}
+
+pub(super) struct Computed<'a> {
+    edits: &'a CatalogEdits,
+    server: &'a Server,
+    side: &'a SideDatabase<'a>,
+    /// The OID and the name of each materialized view.
+    views: Vec<(i64, String)>,
+    /// For each column that was made ordinary, the transaction that did so.
+    columns: Vec<String>,
+}
+
+impl<'a> Computed<'a> {
+    /// Also returns, for each set whose relation exists, the table to copy its rows into.
+    pub(super) async fn prepare<'s>(
+        server: &'a Server,
+        side: &'a SideDatabase<'a>,
+        edits: &'a CatalogEdits,
+        sets: &'s [RowSet],
+    ) -> Result<(Computed<'a>, Vec<(&'s RowSet, String)>), Error> {
+        let mut computed = Computed {
+            edits,
+            server,
+            side,
+            views: Vec::new(),
+            columns: Vec::new(),
+        };
+        let (mut targets, mut tables) = (Vec::new(), Vec::new());
+        if sets.iter().all(|set| set.block.is_none()) {
+            return Ok((computed, targets));
+        }
+        let (mut superuser, owner) = (server.control(side.name()).await?, side.owner());
+        for set in sets {
+            if set.block.is_none() {
+                continue;
+            }
+            let find = sqlx::query_as(FIND)
+                .bind(&set.name)
+                .bind(set.is_view)
+                .bind(owner.as_str());
+            let found: Option<(i64, String)> = find.fetch_optional(&mut superuser).await?;
+            match found {
+                Some((oid, name)) if set.is_view => targets.push((set, computed.stage(oid, name).await?)),
+                Some((oid, name)) => {
+                    tables.push(oid);
+                    targets.push((set, name));
+                }
+                None => {}
+            }
+        }
+        computed.columns = sqlx::query_scalar(edits.make_ordinary)
+            .bind(&tables)
+            .fetch_all(&mut superuser)
+            .await?;
+        Ok((computed, targets))
+    }
+
+    /// The superuser owns the staging table, so that its columns keep the view's types. Returns its name.
+    async fn stage(&mut self, oid: i64, name: String) -> Result<String, Error> {
+        let (schema, owner) = (quoted(self.side.name()), self.side.owner().quoted());
+        let table = format!("{schema}.rows_{oid}");
+        let statements = [
+            format!("CREATE SCHEMA IF NOT EXISTS {schema}"),
+            // Analyzing a range type can call the tenant's function, as the table's owner.
+            format!("CREATE UNLOGGED TABLE {table} (LIKE {name}) WITH (autovacuum_enabled = false)"),
+            format!("GRANT USAGE ON SCHEMA {schema} TO {owner}"),
+            format!("GRANT SELECT, INSERT ON {table} TO {owner}"),
+            format!("CREATE VIEW {schema}.view_{oid} AS TABLE {table}"),
+            format!(
+                "CREATE TABLE {schema}.query_{oid} AS SELECT ev_action FROM pg_rewrite WHERE ev_class = {oid}"
+            ),
+            (self.edits.set_query)(
+                oid,
+                &format!("SELECT ev_action FROM pg_rewrite WHERE ev_class = '{schema}.view_{oid}'::regclass"),
+            ),
+        ];
+        self.server
+            .in_one_transaction(self.side.name(), &statements)
+            .await?;
+        self.views.push((oid, name));
+        Ok(table)
+    }
+
+    /// Fills the views, and puts the catalogs back as they were.
+    pub(super) async fn finish(
+        self,
+        loader: &mut PgConnection,
+        differences: &mut Differences,
+    ) -> Result<(), Error> {
+        let (database, schema) = (self.side.name(), quoted(self.side.name()));
+        for (oid, name) in &self.views {
+            if let Some(rejection) = attempt(loader, format!("REFRESH MATERIALIZED VIEW {name}")).await? {
+                differences.add(&label(name, true), format!("could not be filled: {rejection}"));
+            }
+            let statements = [
+                (self.edits.set_query)(*oid, &format!("TABLE {schema}.query_{oid}")),
+                format!("DROP TABLE {schema}.rows_{oid}, {schema}.query_{oid} CASCADE"),
+            ];
+            self.server.in_one_transaction(database, &statements).await?;
+        }
+        if !self.views.is_empty() {
+            self.server
+                .in_one_transaction(database, &[format!("DROP SCHEMA {schema}")])
+                .await?;
+        }
+        let Some(transaction) = self.columns.first() else {
+            return Ok(());
+        };
+        let mut superuser = self.server.control(database).await?;
+        let restored = sqlx::query(self.edits.make_generated)
+            .bind(transaction)
+            .execute(&mut superuser)
+            .await?;
+        if restored.rows_affected() != self.columns.len() as u64 {
+            let why = "a function of the dump altered a generated column while its rows were loaded";
+            return Err(Error::permanent("LOAD_FAILED", why));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,222 @@
+//! Gives an imported database its owners and privileges.
+//!
+//! If the dump grants something to a role that the channel maps to the application, the dump decides. Otherwise the
+//! channel's files do, so that a table which they make append-only is so in an imported tenant too.
+
+use std::collections::BTreeSet;
+
+use reeve_domain::TenantId;
+use reeve_schema::roles::{Role, RoleMap, TENANT};
+use reeve_schema::{Mapped, Setup, map_roles};
+use sqlx::PgConnection;
+
+use super::plan::{self, Phase};
+use super::privileges as restored;
+use super::privileges::OWNABLE;
+use super::search_path::SET_CATALOG_ONLY;
+use super::session::attempt;
+use crate::backup::archive::Entry;
+use crate::backup::differences::Differences;
+use crate::error::Error;
+use crate::identifiers::quoted;
+use crate::schema::privileges;
+use crate::server::Server;
+
+/// Takes the automatic grants away, except on routines: a dump's grants are changes to PostgreSQL's own defaults.
+const REVOKE_AUTOMATIC: &str = "DO $reeve$ DECLARE one text; BEGIN FOR one IN \
+    SELECT 'TABLE ' || oid::regclass FROM pg_class WHERE relowner = current_user::regrole AND relkind IN ('r', 'p', 'v', 'm', 'S') \
+    UNION ALL SELECT 'SCHEMA ' || oid::regnamespace FROM pg_namespace \
+    WHERE nspowner = current_user::regrole AND nspname NOT IN ('public', '_reeve') LOOP \
+    EXECUTE format('REVOKE ALL ON %s FROM %I', one, left(current_database(), 14)); END LOOP; END $reeve$";
+
+/// The privileges that an imported database is to get.
+pub struct Grants {
+    /// If not, [`Grants::apply`] needs those that the channel's files grant.
+    pub dump_decides: bool,
+    ownership: Vec<String>,
+    of_dump: Vec<Mapped>,
+}
+
+/// Sets up the automatic privileges, and reads the dump's.
+pub async fn prepare(
+    server: &Server,
+    tenant: &TenantId,
+    setup: &Setup,
+    session: &mut PgConnection,
+    entries: &[Entry],
+) -> Result<Grants, Error> {
+    // An export has its tenant's comment, without the privileges that it describes.
+    attempt(
+        session,
+        format!("{SET_CATALOG_ONLY}; COMMENT ON SCHEMA _reeve IS NULL"),
+    )
+    .await?;
+    privileges::prepare(server, session, tenant, setup).await?;
+
+    let roles = for_grants(&setup.roles, entries);
+    let of_dump = entries
+        .iter()
+        .filter(|entry| !roles.is_empty() && plan::phase(entry) == Phase::Privileges);
+    let of_dump = of_dump
+        .flat_map(|entry| restored::grants(&entry.create, false))
+        .filter_map(|sql| without_create(&sql));
+    let of_dump: Vec<Mapped> = of_dump
+        .map(|sql| map_roles(&sql, &roles))
+        .filter(|one| one.unknown.is_empty())
+        .collect();
+    let dump_decides = of_dump
+        .iter()
+        .any(|one| one.grantees.contains(&Role::Application) && one.sql.contains(" ON TABLE "));
+
+    let mut statements: Vec<String> = entries
+        .iter()
+        .filter_map(|entry| give_to_application(entry, setup, roles.clone()))
+        .collect();
+    if dump_decides {
+        statements.push(REVOKE_AUTOMATIC.to_owned());
+        // The owner takes the place of the application for these.
+        let owned = entries
+            .iter()
+            .filter(|entry| roles.get(&entry.owner) == Some(Role::Application));
+        statements.extend(owned.filter_map(|entry| match entry.kind.as_str() {
+            "SCHEMA" => Some(format!(
+                "GRANT USAGE ON SCHEMA {} TO {TENANT}",
+                quoted(&entry.name)
+            )),
+            "MATERIALIZED VIEW" => Some(format!(
+                "GRANT SELECT ON {}.{} TO {TENANT}",
+                quoted(&entry.schema),
+                quoted(&entry.name)
+            )),
+            _ => None,
+        }));
+    }
+    Ok(Grants {
+        dump_decides,
+        ownership: statements,
+        of_dump,
+    })
+}
+
+impl Grants {
+    /// Runs the statements, and names those that fail as differences.
+    pub async fn apply(
+        self,
+        of_files: Vec<String>,
+        tenant: &TenantId,
+        setup: &Setup,
+        session: &mut PgConnection,
+        differences: &mut Differences,
+    ) -> Result<(), Error> {
+        let Grants {
+            dump_decides,
+            ownership: mut statements,
+            of_dump,
+        } = self;
+        statements.extend(of_files);
+        statements.extend(of_dump.into_iter().map(|one| {
+            // The application had a routine through PUBLIC there, and has it by an automatic grant here.
+            let is_routine = one.sql.starts_with("REVOKE ALL ON FUNCTION")
+                || one.sql.starts_with("REVOKE ALL ON PROCEDURE");
+            match dump_decides && is_routine && one.sql.ends_with(" FROM PUBLIC") {
+                true => format!("{}, {TENANT}", one.sql),
+                false => one.sql,
+            }
+        }));
+        for sql in statements {
+            restored::grant(
+                session,
+                sql.replace(TENANT, tenant.as_str()),
+                "a privilege",
+                differences,
+            )
+            .await?;
+        }
+        privileges::grant(session, setup).await
+    }
+}
+
+/// The dump's owners stand for the tenant's, unless the channel maps them. A channel without a map gets none.
+pub(super) fn with_owners(roles: &RoleMap, entries: &[Entry]) -> RoleMap {
+    let mut all = roles.clone();
+    for entry in entries
+        .iter()
+        .filter(|entry| entry.kind == "TABLE" && !roles.is_empty())
+    {
+        all.add(&entry.owner, Role::Owner);
+    }
+    all
+}
+
+/// A policy with the tenant's roles. The error is a name that the map lacks, and that this server may know as another role.
+pub(super) fn policy(sql: &str, roles: &RoleMap, tenant: &TenantId) -> Result<String, String> {
+    let mapped = map_roles(sql, roles);
+    match mapped
+        .unknown
+        .into_iter()
+        .find(|name| !name.starts_with(tenant.as_str()))
+    {
+        Some(name) => Err(name),
+        None => Ok(mapped.sql.replace(TENANT, tenant.as_str())),
+    }
+}
+
+/// `None` for a statement that could only break an isolation rule, or take a schema from its owner.
+fn without_create(sql: &str) -> Option<String> {
+    if sql.contains(" ON SCHEMA ") {
+        return Some(sql.replacen("GRANT ALL ", "GRANT USAGE ", 1))
+            .filter(|sql| sql.starts_with("GRANT USAGE ON"));
+    }
+    let is_too_wide =
+        sql.contains(" ON DATABASE ") || (sql.starts_with("ALTER") && sql.contains(" TO PUBLIC"));
+    (!is_too_wide).then(|| sql.to_owned())
+}
+
+/// The map for owners and grants. A role that owns every table ran the migrations, so there it stands for the owner,
+/// even if it was the application too.
+fn for_grants(mapped: &RoleMap, entries: &[Entry]) -> RoleMap {
+    let owners: BTreeSet<&String> = entries
+        .iter()
+        .filter(|entry| entry.kind == "TABLE")
+        .map(|entry| &entry.owner)
+        .collect();
+    let mut roles = RoleMap::default();
+    if let Some(only) = owners.first().filter(|_| owners.len() == 1 && !mapped.is_empty()) {
+        roles.add(only, Role::Owner);
+    }
+    for role in [Role::Application, Role::Reader, Role::Owner, Role::None] {
+        mapped
+            .names_of(role)
+            .into_iter()
+            .for_each(|name| roles.add(name, role));
+    }
+    with_owners(&roles, entries)
+}
+
+fn give_to_application(entry: &Entry, setup: &Setup, mut roles: RoleMap) -> Option<String> {
+    // In an export, the application's role has its tenant's id as its name.
+    if TenantId::parse(&entry.owner).is_ok() {
+        roles.add(&entry.owner, Role::Application);
+    }
+    let is_history = entry.schema == "_reeve"
+        || setup
+            .history_names()
+            .is_some_and(|(_, table)| table == entry.name);
+    if is_history
+        || !OWNABLE.contains(&entry.kind.as_str())
+        || roles.get(&entry.owner) != Some(Role::Application)
+    {
+        return None;
+    }
+    let (name, arguments) = entry
+        .name
+        .split_at(entry.name.find('(').unwrap_or(entry.name.len()));
+    let sql = format!(
+        "ALTER {} {}.{}{arguments} OWNER TO {}",
+        entry.kind,
+        quoted(&entry.schema),
+        quoted(name),
+        quoted(&entry.owner)
+    );
+    Some(map_roles(&sql, &roles).sql)
+}

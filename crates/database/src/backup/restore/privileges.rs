@@ -1,0 +1,117 @@
+//! Restores the owners and privileges of a backup, with this tenant's roles in place of the original's.
+
+use reeve_domain::TenantId;
+use sqlx::PgConnection;
+
+use super::plan::{self, Phase, with_roles_of};
+use super::search_path::SET_CATALOG_ONLY;
+use super::session::attempt;
+use crate::backup::archive::Entry;
+use crate::backup::differences::Differences;
+use crate::error::Error;
+use crate::identifiers::{Ident, quoted};
+
+/// A privilege on an object that the tenant does not own, or for a role or an object that this server lacks.
+const NOT_GRANTABLE: [&str; 5] = ["42501", "42704", "42883", "42P01", "3F000"];
+
+/// The kinds of entry that the logins' group role can own.
+pub(super) const OWNABLE: [&str; 6] = ["TABLE", "SEQUENCE", "VIEW", "FUNCTION", "PROCEDURE", "AGGREGATE"];
+/// What the tenant may grant, but the isolation check refuses; and how to revoke it.
+const TOO_WIDE: &str = "
+    SELECT format('privilege CREATE on schema %I', nspname), format('REVOKE CREATE ON SCHEMA %I FROM PUBLIC', nspname)
+    FROM pg_namespace, aclexplode(nspacl) a WHERE a.grantee = 0 AND a.privilege_type = 'CREATE'
+    UNION SELECT format('default privilege on %s', lower(kind)), format('ALTER DEFAULT PRIVILEGES FOR ROLE %s %s REVOKE ALL ON %s FROM PUBLIC',
+        defaclrole::regrole, 'IN SCHEMA ' || nullif(defaclnamespace, 0)::regnamespace::text, kind)
+    FROM pg_default_acl JOIN (VALUES ('r', 'TABLES'), ('S', 'SEQUENCES'), ('n', 'SCHEMAS')) AS k (code, kind) ON code = defaclobjtype::text,
+        aclexplode(defaclacl) a WHERE a.grantee = 0";
+
+pub(super) async fn restore(
+    session: &mut PgConnection,
+    tenant: &TenantId,
+    entries: &[Entry],
+    differences: &mut Differences,
+) -> Result<(), Error> {
+    let keeps_reader = names_reader(entries);
+    attempt(session, SET_CATALOG_ONLY.to_owned()).await?;
+    for entry in entries {
+        // The comparison of definitions names an owner that stays wrong.
+        if let Some(sql) = give_to_group(tenant, entry) {
+            attempt(session, sql).await?;
+        }
+    }
+    for entry in entries {
+        if plan::phase(entry) != Phase::Privileges {
+            continue;
+        }
+        for sql in grants(&with_roles_of(tenant, &entry.create), keeps_reader) {
+            grant(session, sql, &plan::object(entry), differences).await?;
+        }
+    }
+    let too_wide: Vec<(String, String)> = sqlx::query_as(TOO_WIDE).fetch_all(&mut *session).await?;
+    for (privilege, revoke) in too_wide {
+        attempt(session, revoke).await?;
+        differences.add(
+            &privilege,
+            "was not granted to PUBLIC, which would break an isolation rule",
+        );
+    }
+    Ok(())
+}
+
+pub(super) async fn grant(
+    session: &mut PgConnection,
+    sql: String,
+    object: &str,
+    differences: &mut Differences,
+) -> Result<(), Error> {
+    if let Some(rejection) = attempt(session, sql).await?
+        && !NOT_GRANTABLE.contains(&rejection.code.as_str())
+    {
+        differences.add(object, format!("could not be granted: {rejection}"));
+    }
+    Ok(())
+}
+
+/// The comment of [`crate::schema::privileges`]. A backup that has it gets exactly its own privileges, and no automatic ones.
+pub fn options(entries: &[Entry]) -> Option<&str> {
+    let is_it = |entry: &&Entry| {
+        entry.kind == "COMMENT"
+            && entry.name.replace('"', "") == "SCHEMA _reeve"
+            && entry.create.contains("'{")
+    };
+    entries.iter().find(is_it).map(|entry| entry.create.as_str())
+}
+
+/// Whether migrations decide what read-only logins may read.
+pub(super) fn names_reader(entries: &[Entry]) -> bool {
+    options(entries).is_some_and(|comment| comment.contains("\"reader\": true"))
+}
+
+/// Row-level security applies to the logins' group role, so it matters whether that owns a view or a function.
+fn give_to_group(tenant: &TenantId, entry: &Entry) -> Option<String> {
+    TenantId::parse(&entry.owner).ok()?;
+    let object = entry.drop.strip_prefix("DROP ")?.trim_end().strip_suffix(';')?;
+    let (schema, group) = (quoted(&entry.schema), Ident::of(tenant).quoted());
+    OWNABLE.contains(&entry.kind.as_str()).then(|| {
+        format!(
+            "GRANT CREATE ON SCHEMA {schema} TO {group}; ALTER {object} OWNER TO {group}; \
+                 REVOKE CREATE ON SCHEMA {schema} FROM {group}"
+        )
+    })
+}
+
+/// An entry's statements, without those that switch to the role that granted a privilege.
+/// Those for personal logins are left out too: in a clone they would name the original's roles.
+pub(super) fn grants(sql: &str, keeps_reader: bool) -> Vec<String> {
+    let Ok(statements) = reeve_schema::split("the dump", sql) else {
+        return vec![sql.to_owned()];
+    };
+    let statements = statements.into_iter().map(|statement| statement.sql);
+    statements
+        .filter(|sql| !sql.starts_with("SET ") && !sql.starts_with("RESET "))
+        .filter(|sql| {
+            !sql.split(|c: char| !c.is_alphanumeric() && c != '_')
+                .any(|word| Ident::is_for_logins(word) && !(keeps_reader && word.ends_with("_read")))
+        })
+        .collect()
+}

@@ -1,0 +1,136 @@
+//! Runs a dump's statements in the loader's sessions. A statement that PostgreSQL rejects does not end the load.
+
+use std::collections::VecDeque;
+
+use parking_lot::Mutex;
+use sqlx::PgConnection;
+use sqlx::postgres::PgDatabaseError;
+
+use crate::error::Error;
+use crate::identifiers::tenants_own;
+use crate::redact;
+
+const DEADLOCK: &str = "40P01";
+const INVALID_BYTES: [&str; 2] = ["22021", "22P05"];
+
+/// Why PostgreSQL rejected a statement, without row data.
+#[derive(Clone, Debug)]
+pub struct Rejection {
+    pub code: String,
+    pub(super) constraint: Option<String>,
+    reason: String,
+}
+
+impl Rejection {
+    /// Fails if the connection or the server is at fault, so that the step is tried again.
+    ///
+    /// The reason may show words of `definition`.
+    pub fn of(error: sqlx::Error, definition: &str) -> Result<Rejection, Error> {
+        let rejected = error.as_database_error();
+        let Some(rejected) = rejected.and_then(|error| error.try_downcast_ref::<PgDatabaseError>()) else {
+            return Err(error.into());
+        };
+        let code = rejected.code();
+        let reason = match code {
+            _ if redact::is_raised(rejected) => {
+                "a function raised an error, which is in PostgreSQL's log".to_owned()
+            }
+            _ if INVALID_BYTES.contains(&code) => {
+                "it has bytes that are not valid in the encoding UTF-8".to_owned()
+            }
+            _ => {
+                let mut known = redact::names_of(rejected, definition);
+                // The dump defines every object, so these were in its source's catalog.
+                let attached = [
+                    rejected.table(),
+                    rejected.column(),
+                    rejected.data_type(),
+                    rejected.constraint(),
+                ];
+                known.add_names(attached.into_iter().flatten());
+                known.message(code, rejected.message())
+            }
+        };
+        let rejection = Rejection {
+            constraint: rejected.constraint().map(str::to_owned),
+            reason,
+            code: code.to_owned(),
+        };
+        match Error::from(error) {
+            error if error.is_permanent() || rejection.code == DEADLOCK => Ok(rejection),
+            error => Err(error),
+        }
+    }
+}
+
+impl std::fmt::Display for Rejection {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} (SQLSTATE {})", self.reason, self.code)
+    }
+}
+
+/// Several statements succeed or fail together. They must hold no rows.
+pub async fn attempt(session: &mut PgConnection, sql: String) -> Result<Option<Rejection>, Error> {
+    match sqlx::raw_sql(tenants_own(sql.clone())).execute(session).await {
+        Ok(_) => Ok(None),
+        Err(error) => Rejection::of(error, &sql).map(Some),
+    }
+}
+
+/// The statements that create one object.
+#[derive(Clone, Debug)]
+pub(super) struct Job {
+    /// Such as `index public.visit_day`.
+    pub(super) object: String,
+    /// A `SET search_path`.
+    pub(super) set_path: String,
+    pub(super) sql: String,
+    /// It adds a constraint that can be `NOT VALID`.
+    pub(super) can_skip_validation: bool,
+}
+
+pub(super) type Failed = Vec<(Job, Rejection)>;
+
+impl Job {
+    pub(super) async fn attempt(&self, session: &mut PgConnection) -> Result<Option<Rejection>, Error> {
+        attempt(session, format!("{};\n{}", self.set_path, self.sql)).await
+    }
+}
+
+pub(super) async fn in_order(session: &mut PgConnection, jobs: Vec<Job>) -> Result<Failed, Error> {
+    work(session, &Mutex::new(jobs.into())).await
+}
+
+/// Two jobs can deadlock. [`retry`] then runs the one that lost.
+pub(super) async fn in_parallel(
+    [first, second]: &mut [PgConnection; 2],
+    jobs: Vec<Job>,
+) -> Result<Failed, Error> {
+    let queue = Mutex::new(jobs.into());
+    let (mut failed, more) = tokio::try_join!(work(first, &queue), work(second, &queue))?;
+    failed.extend(more);
+    Ok(failed)
+}
+
+/// Repeats failed jobs for as long as one succeeds. A dump does not know what the body of a function depends on.
+pub(super) async fn retry(session: &mut PgConnection, mut failed: Failed) -> Result<Failed, Error> {
+    loop {
+        let count = failed.len();
+        failed = in_order(session, failed.into_iter().map(|(job, _)| job).collect()).await?;
+        if failed.len() == count {
+            return Ok(failed);
+        }
+    }
+}
+
+async fn work(session: &mut PgConnection, queue: &Mutex<VecDeque<Job>>) -> Result<Failed, Error> {
+    let mut failed = Vec::new();
+    loop {
+        let Some(job) = queue.lock().pop_front() else {
+            return Ok(failed);
+        };
+        if let Some(rejection) = job.attempt(session).await? {
+            failed.push((job, rejection));
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! Finds tables whose file has lost its end. A dump of one succeeds without those rows, and no checksum fails.
+//!
+//! PostgreSQL's statistics give the suspects cheaply, but may be out of date. The proof is an index that points beyond
+//! the file's end. The dump role reads that index, because planning a query can call a tenant's function.
+
+use sqlx::{AssertSqlSafe, PgConnection};
+
+use super::contents::relations::Relation;
+use super::dump::Snapshot;
+use crate::error::Error;
+use crate::roles::{self, DUMP_ROLE};
+use crate::server::{Server, connect};
+
+const SUSPECTS: &str = include_str!("shortened.sql");
+/// Only an index scan follows every pointer.
+const BEFORE_SCAN: &str = "SAVEPOINT scan; SET LOCAL enable_seqscan = off; SET LOCAL enable_bitmapscan = off; \
+    SET LOCAL enable_sort = off; SET LOCAL jit = off";
+/// The table or its column was dropped since it was listed.
+const DROPPED: [&str; 3] = ["3F000", "42P01", "42703"];
+
+/// A table's oid, name and file, and an `ORDER BY` clause that one of its indexes serves.
+type Suspect = (i64, String, Option<String>, String);
+
+/// The names of such tables in a live database. A standby finds none until the database's first backup.
+pub async fn in_database(server: &Server, database: &str, is_standby: bool) -> Result<Vec<String>, Error> {
+    let mut admin = server.control(database).await?;
+    let suspects: Vec<Suspect> = sqlx::query_as(SUSPECTS).fetch_all(&mut admin).await?;
+    if suspects.is_empty() || (is_standby && !roles::is_dump_admitted(&mut admin, database).await?) {
+        return Ok(Vec::new());
+    }
+    roles::admit_dump(&mut admin, database).await?;
+    let options = server.bulk_options(DUMP_ROLE, database);
+    let mut session = connect(&options).await?;
+    sqlx::raw_sql("BEGIN READ ONLY").execute(&mut session).await?;
+    confirm(&mut session, &mut connect(&options).await?, suspects).await
+}
+
+pub async fn in_snapshot(snapshot: &mut Snapshot) -> Result<Vec<String>, Error> {
+    let suspects: Vec<Suspect> = sqlx::query_as(SUSPECTS).fetch_all(&mut snapshot.session).await?;
+    if suspects.is_empty() {
+        return Ok(Vec::new());
+    }
+    let mut current = snapshot.another_session().await?;
+    confirm(&mut snapshot.session, &mut current, suspects).await
+}
+
+/// Both sessions are the dump role's, and the first is in a transaction.
+async fn confirm(
+    session: &mut PgConnection,
+    current: &mut PgConnection,
+    suspects: Vec<Suspect>,
+) -> Result<Vec<String>, Error> {
+    let mut shortened = Vec::new();
+    for (oid, name, file, order) in suspects {
+        sqlx::raw_sql(BEFORE_SCAN).execute(&mut *session).await?;
+        let is_shortened = match points_beyond_end(session, current, oid, &name, &order).await {
+            Err(error) if DROPPED.contains(&error.code()) => false,
+            // A damaged index costs a dump no rows.
+            Err(error) if error.code().starts_with("XX") || error.code() == "58P01" => error
+                .to_string()
+                .split(['"', '.'])
+                .any(|part| Some(part) == file.as_deref()),
+            result => result?,
+        };
+        sqlx::raw_sql("ROLLBACK TO scan; RELEASE scan")
+            .execute(&mut *session)
+            .await?;
+        if is_shortened {
+            shortened.push(name);
+        }
+    }
+    Ok(shortened)
+}
+
+/// It usually fails instead, unless the lost pages are still in memory.
+async fn points_beyond_end(
+    session: &mut PgConnection,
+    current: &mut PgConnection,
+    oid: i64,
+    name: &str,
+    order: &str,
+) -> Result<bool, Error> {
+    let table = Relation {
+        leaf_oids: vec![oid],
+        leaf_names: vec![name.to_owned()],
+        ..Relation::default()
+    };
+    if !table.can_be_queried(session, current).await? {
+        return Ok(false);
+    }
+    let query = format!(
+        "SELECT coalesce(max(ctid) >= ('(' || pg_relation_size(max(tableoid)) / 8192 || ',0)')::tid, false) \
+         FROM (SELECT ctid, tableoid FROM ONLY {name} ORDER BY {order}) AS indexed"
+    );
+    Ok(sqlx::query_scalar(AssertSqlSafe(query))
+        .persistent(false)
+        .fetch_one(session)
+        .await?)
+}

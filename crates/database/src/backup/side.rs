@@ -1,0 +1,176 @@
+//! Side databases: one that is being loaded (`TENANT_new_…`), and one that a restore replaced (`TENANT_old_…`).
+//!
+//! No HBA rule lets the tenant's logins into either. While one is loaded it has a login of the same name, which has
+//! the privileges of the tenant's migration role and can connect to nothing else.
+
+use reeve_domain::TenantId;
+use sqlx::PgConnection;
+use zeroize::Zeroizing;
+
+use super::bad_order;
+use crate::error::Error;
+use crate::identifiers::{Ident, RoleSuffix, literal, quoted};
+use crate::provision::{self, READY, database_settings};
+use crate::roles::{self, LOAD_ROLE};
+use crate::scram::{random_password, verifier};
+use crate::server::{Server, connect};
+use crate::tenant::TenantSpec;
+
+pub struct SideDatabase<'a> {
+    server: &'a Server,
+    tenant: &'a TenantId,
+    name: &'a str,
+}
+
+/// The login of a side database that is being loaded.
+pub struct Loader<'a> {
+    side: &'a SideDatabase<'a>,
+    password: Zeroizing<String>,
+}
+
+impl<'a> SideDatabase<'a> {
+    /// Refuses a name that is not one of this tenant's side databases.
+    pub fn new(server: &'a Server, tenant: &'a TenantId, name: &'a str) -> Result<SideDatabase<'a>, Error> {
+        match is_side_of(tenant, name) {
+            true => Ok(SideDatabase { server, tenant, name }),
+            false => Err(bad_order(format!("{name:?} is not a side database of {tenant}"))),
+        }
+    }
+
+    /// Drops all side databases of a tenant, and their logins.
+    pub async fn drop_all(server: &Server, tenant: &TenantId) -> Result<(), Error> {
+        let query = "SELECT datname::text FROM pg_database WHERE starts_with(datname, $1) \
+            UNION SELECT rolname::text FROM pg_roles WHERE starts_with(rolname, $1)";
+        let names: Vec<String> = sqlx::query_scalar(query)
+            .bind(tenant.as_str())
+            .fetch_all(server)
+            .await?;
+        for name in names.iter().filter(|name| is_side_of(tenant, name)) {
+            SideDatabase { server, tenant, name }.remove().await?;
+        }
+        Ok(())
+    }
+
+    pub fn name(&self) -> &str {
+        self.name
+    }
+
+    /// Drops it if it exists, whoever is connected.
+    pub async fn remove(&self) -> Result<(), Error> {
+        let name = quoted(self.name);
+        self.server
+            .execute_outside_transaction_ending_blockers(format!(
+                "DROP DATABASE IF EXISTS {name} WITH (FORCE)"
+            ))
+            .await?;
+        self.server
+            .execute_ending_blockers("postgres", &[format!("DROP ROLE IF EXISTS {name}")])
+            .await
+    }
+
+    /// Creates it empty, with the privileges of a new tenant's database, in place of what an earlier attempt left.
+    pub async fn create(&self, spec: &TenantSpec) -> Result<Loader<'_>, Error> {
+        self.remove().await?;
+        let (name, password) = (quoted(self.name), random_password());
+        let create = provision::create_statement(self.server, spec, self.name).await?;
+        self.server
+            .execute_outside_transaction(format!("{create} ALLOW_CONNECTIONS false"))
+            .await?;
+        let mut statements = provision::grants_on(self.name, self.tenant);
+        statements.extend([
+            format!("ALTER DATABASE {name} ALLOW_CONNECTIONS true"),
+            roles::create_if_missing(LOAD_ROLE, "NOLOGIN"),
+            format!(
+                "CREATE ROLE {name} LOGIN PASSWORD {} IN ROLE {LOAD_ROLE}, {}, {}",
+                literal(&verifier(&password)),
+                Ident::of(self.tenant).quoted(),
+                self.owner().quoted()
+            ),
+            // An index that the database had must be built again, however large it is.
+            format!("ALTER ROLE {name} SET temp_file_limit = -1"),
+        ]);
+        self.server.in_one_transaction("postgres", &statements).await?;
+        self.server
+            .in_one_transaction(self.name, &provision::inside(self.tenant))
+            .await?;
+        database_settings::apply(self.server, spec, self.name).await?;
+        roles::admit_dump(&mut self.server.control("postgres").await?, self.name).await?;
+        Ok(Loader { side: self, password })
+    }
+
+    /// Drops its login. What the dump created as that login goes to the tenant.
+    pub async fn drop_login(&self) -> Result<(), Error> {
+        let name = quoted(self.name);
+        let end =
+            sqlx::query("SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE usename = $1");
+        end.bind(self.name).execute(self.server).await?;
+        let statements = [
+            format!("REASSIGN OWNED BY {name} TO {}", self.owner().quoted()),
+            format!("DROP OWNED BY {name}"),
+            format!("DROP ROLE {name}"),
+        ];
+        self.server.execute_ending_blockers(self.name, &statements).await
+    }
+
+    /// Marks it as complete. After a failover, an asynchronous standby may have only a part of it.
+    pub async fn mark_ready(&self) -> Result<(), Error> {
+        let comment = format!("COMMENT ON DATABASE {} IS {}", quoted(self.name), literal(READY));
+        self.server.execute_outside_transaction(comment).await
+    }
+
+    pub async fn is_ready(&self) -> Result<bool, Error> {
+        Ok(provision::comment(self.server, self.name).await?.as_deref() == Some(READY))
+    }
+
+    /// The role that owns the tenant's objects.
+    pub fn owner(&self) -> Ident {
+        Ident::role(self.tenant, RoleSuffix::Ddl)
+    }
+}
+
+impl Loader<'_> {
+    /// A new session that acts as the owner of the tenant's objects.
+    pub async fn session(&self) -> Result<PgConnection, Error> {
+        let side = self.side;
+        let options = side
+            .server
+            .bulk_options(side.name, side.name)
+            .password(&self.password);
+        // The commit that marks the database as ready flushes all of it.
+        let options = options.options([("role", side.owner().as_str()), ("synchronous_commit", "off")]);
+        let mut session = connect(&options).await?;
+        // Minor versions from before August 2024 lack this setting, and would refuse a login that names it.
+        let read_views = "SELECT set_config(name, '', false) FROM pg_settings WHERE name = 'restrict_nonsystem_relation_kind'";
+        sqlx::raw_sql(read_views).execute(&mut session).await?;
+        Ok(session)
+    }
+}
+
+fn is_side_of(tenant: &TenantId, name: &str) -> bool {
+    let rest = name.strip_prefix(tenant.as_str()).unwrap_or_default();
+    let digits = rest.strip_prefix("_new_").or_else(|| rest.strip_prefix("_old_"));
+    digits.is_some_and(|digits| {
+        digits.len() == 16 && digits.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_tenants_own_side_databases_can_be_named() {
+        let tenant = TenantId::from_random(1);
+        assert!(is_side_of(&tenant, "t_000000000001_new_0123456789abcdef"));
+        assert!(is_side_of(&tenant, "t_000000000001_old_0123456789abcdef"));
+        for other in [
+            "t_000000000001",
+            "t_000000000001_old_copy",
+            "t_000000000001_old_0123456789abcdeg",
+            "t_000000000002_old_0123456789abcdef",
+            "_old_0123456789abcdef",
+        ] {
+            assert!(!is_side_of(&tenant, other), "{other}");
+        }
+    }
+}

@@ -1,0 +1,533 @@
+//! Turns the messages of `pgoutput` into a stream's events. It never waits.
+
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::sync::Arc;
+
+use serde_json::json;
+
+use super::Stop;
+use super::connection::{Connection, Received, row_too_large};
+use super::envelope::{Batch, Change, Commit, EventId, Origin, RowWriter};
+use super::objects::{SCHEMA_CHANGES, SCHEMA_CHANGES_0_2};
+use super::outdated::{Edit, Outdated};
+use super::pgoutput::{self, Malformed, Message, Relation, Tuple};
+use super::selection::Selection;
+use super::table::{Column, Name, SchemaChange, Table};
+use crate::agent_schema;
+
+/// The catalog as it was when the session began. That can be later than the changes that are being decoded.
+#[derive(Default)]
+pub struct Catalog {
+    pub tables: HashMap<u32, Table>,
+    /// Names of types, for columns that have changed since.
+    pub types: HashMap<u32, String>,
+}
+
+pub struct Changes<'a> {
+    origin: &'a Origin,
+    selection: &'a Selection,
+    pub catalog: Catalog,
+    /// It decodes for a resend: only the rows of the catalog's tables.
+    is_resend: bool,
+    /// The sink has the events up to here, so a large transaction does not begin again after an error.
+    stored: EventId,
+    relations: HashMap<u32, Relation>,
+    targets: HashMap<u32, Target>,
+    /// Tables whose changes were left out.
+    ignored: HashSet<u32>,
+    transaction: Option<Commit>,
+    /// Advances alike whatever is selected or sent, so that an event keeps its ID.
+    number: u64,
+    /// All transactions that committed before this LSN are decoded.
+    position: u64,
+    /// The batch's last event is of the present transaction. It stays until the next message shows if it is the last.
+    has_open_event: bool,
+    /// The outdated tables that the present transaction has changed.
+    held_back: BTreeSet<Arc<str>>,
+    pub outdated: Outdated<'a>,
+    /// The tables that are left out or outdated may be others than were reported.
+    has_table_news: bool,
+    batch: Batch,
+}
+
+#[derive(Clone)]
+enum Target {
+    Ignored,
+    /// The table is outdated, and a resend will have its changes.
+    HeldBack(Arc<str>),
+    SchemaChanges {
+        is_of_0_2: bool,
+    },
+    Rows(Arc<RowWriter>),
+}
+
+impl<'a> Changes<'a> {
+    pub fn new(
+        origin: &'a Origin,
+        selection: &'a Selection,
+        catalog: Catalog,
+        stored: EventId,
+        edit: Option<Edit<'a>>,
+    ) -> Changes<'a> {
+        Changes {
+            origin,
+            selection,
+            catalog,
+            is_resend: false,
+            stored,
+            relations: HashMap::new(),
+            targets: HashMap::new(),
+            ignored: HashSet::new(),
+            transaction: None,
+            number: 0,
+            position: 0,
+            has_open_event: false,
+            held_back: BTreeSet::new(),
+            outdated: Outdated::new(origin, selection, edit),
+            has_table_news: true,
+            batch: Batch::default(),
+        }
+    }
+
+    /// For the changes of the catalog's tables since their new snapshot.
+    pub fn of_resend(origin: &'a Origin, selection: &'a Selection, catalog: Catalog) -> Changes<'a> {
+        Changes {
+            is_resend: true,
+            ..Changes::new(origin, selection, catalog, EventId::default(), None)
+        }
+    }
+
+    /// Decodes the messages that the connection has buffered, for as long as [`Changes::wants_more`].
+    pub fn read(&mut self, connection: &mut Connection) -> Result<(), Stop> {
+        loop {
+            if self.transaction.is_none()
+                && self
+                    .outdated
+                    .advance(&mut self.batch, self.position, &self.catalog.tables)
+            {
+                self.targets.clear();
+                self.has_table_news = true;
+            }
+            if !self.wants_more() {
+                return Ok(());
+            }
+            match connection.buffered()? {
+                Some(Received::Data(bytes)) => self.apply(pgoutput::decode(&bytes)?)?,
+                Some(Received::Keepalive(lsn)) => self.keepalive(lsn),
+                Some(Received::TooLarge(relation)) => {
+                    if let Target::Rows(_) | Target::SchemaChanges { .. } = self.next(relation)? {
+                        return Err(row_too_large().into());
+                    }
+                }
+                None => return Ok(()),
+            }
+        }
+    }
+
+    pub fn wants_more(&self) -> bool {
+        let awaits_resend = self.transaction.is_none() && self.outdated.is_close(self.position);
+        !(awaits_resend || self.batch.is_full() && self.has_events())
+    }
+
+    /// Whether [`Changes::take_batch`] would return an event.
+    pub fn has_events(&self) -> bool {
+        self.batch.events.len() > usize::from(self.has_open_event)
+    }
+
+    pub fn has_position(&self) -> bool {
+        self.batch.position > 0
+    }
+
+    pub fn take_batch(&mut self) -> Batch {
+        let open = self.transaction.as_ref().filter(|_| self.has_open_event);
+        let rest = open.map(|commit| self.batch.split_off_last(commit));
+        let mut batch = std::mem::replace(&mut self.batch, rest.unwrap_or_default());
+        self.outdated.stamp(&mut batch);
+        batch
+    }
+
+    /// The tables that are not streamed and those that are sent again, if they may have changed.
+    pub fn take_table_news(&mut self) -> Option<(Option<String>, String)> {
+        if self.transaction.is_some() || !std::mem::take(&mut self.has_table_news) {
+            return None;
+        }
+        let tables = &self.catalog.tables;
+        Some((
+            self.selection.not_streamed(tables.values()),
+            self.outdated.describe(tables),
+        ))
+    }
+
+    /// Moves the position on while only other databases write.
+    pub fn keepalive(&mut self, lsn: u64) {
+        if self.transaction.is_none() {
+            self.position = self.position.max(lsn);
+            self.batch.position = self.position;
+        }
+    }
+
+    fn apply(&mut self, message: Message<'_>) -> Result<(), Stop> {
+        match message {
+            Message::Begin {
+                commit_lsn,
+                commit_time,
+                xid,
+            } => {
+                self.transaction = Some(self.origin.commit(commit_lsn, commit_time, Some(xid)));
+                self.number = 0;
+            }
+            Message::Commit { end_lsn } => self.commit(end_lsn),
+            Message::Relation(relation) => {
+                self.targets.remove(&relation.id);
+                self.relations.insert(relation.id, relation);
+            }
+            Message::Insert { relation, new } => match self.next(relation)? {
+                Target::Rows(writer) => self.add(0, &writer, event("c", None, Some(&new)))?,
+                Target::SchemaChanges { is_of_0_2 } => self.schema_change(&new, is_of_0_2)?,
+                Target::Ignored | Target::HeldBack(_) => {}
+            },
+            Message::Update { relation, old, new } => {
+                if let Target::Rows(writer) = self.next(relation)? {
+                    self.update(&writer, old.as_ref(), new)?;
+                }
+            }
+            Message::Delete { relation, old } => {
+                if let Target::Rows(writer) = self.next(relation)? {
+                    self.add(0, &writer, event("d", Some(&old), None))?;
+                }
+            }
+            Message::Truncate(relations) => {
+                for relation in relations {
+                    if let Target::Rows(writer) = self.next(relation)? {
+                        self.add(0, &writer, event("t", None, None))?;
+                    }
+                }
+            }
+            Message::Other => {}
+        }
+        Ok(())
+    }
+
+    fn commit(&mut self, end_lsn: u64) {
+        let held_back = std::mem::take(&mut self.held_back);
+        if std::mem::take(&mut self.has_open_event) {
+            self.batch.extend_last(r#","last_in_transaction":true"#);
+            if !held_back.is_empty() {
+                let names: Vec<&str> = held_back.iter().map(AsRef::as_ref).collect();
+                self.batch
+                    .extend_last(&format!(r#","held_back":{}"#, json!(names)));
+            }
+        }
+        (self.transaction, self.batch.unfinished) = (None, None);
+        self.keepalive(end_lsn);
+    }
+
+    /// As in Debezium, a changed key is a delete and an insert.
+    fn update<'t>(
+        &mut self,
+        writer: &RowWriter,
+        old: Option<&Tuple<'t>>,
+        mut new: Tuple<'t>,
+    ) -> Result<(), Stop> {
+        let Some(old) = old else {
+            return self.add(0, writer, event("u", None, Some(&new)));
+        };
+        writer.check(old)?;
+        writer.check(&new)?;
+        for position in &new.unchanged {
+            new.values[*position] = old.values[*position];
+        }
+        new.unchanged.retain(|position| old.values[*position].is_none());
+        if writer.key.iter().all(|key| old.values[*key] == new.values[*key]) {
+            return self.add(0, writer, event("u", Some(old), Some(&new)));
+        }
+        let delete = event("d", Some(old), None);
+        let insert = Change {
+            old_key: Some(old),
+            ..event("c", None, Some(&new))
+        };
+        // The consumer has unchanged values only in the old row, which must then outlive the insert.
+        let (first, second) = match new.unchanged.is_empty() {
+            true => (delete, insert),
+            false => (insert, delete),
+        };
+        self.add(0, writer, first)?;
+        self.add(1, writer, second)
+    }
+
+    fn add(&mut self, offset: u64, writer: &RowWriter, change: Change<'_>) -> Result<(), Stop> {
+        let (commit, number) = (self.transaction.as_ref().ok_or(Malformed)?, self.number + offset);
+        if commit.id(number) > self.stored {
+            self.batch.add(commit, number, writer, change)?;
+            self.has_open_event = !self.is_resend;
+        }
+        Ok(())
+    }
+
+    fn schema_change(&mut self, row: &Tuple<'_>, is_of_0_2: bool) -> Result<(), Stop> {
+        let text = row.values.first().copied().flatten().ok_or(Malformed)?;
+        let change: SchemaChange = serde_json::from_str(text).map_err(|_| Malformed)?;
+        let table = change.before.as_ref().or(change.after.as_ref());
+        let id = table.ok_or(Malformed)?.id;
+        let is_announced = |table: &&Table| self.outdated.is_announced(table);
+        let before = change.before.as_ref().filter(is_announced);
+        let after = change.after.as_ref().filter(is_announced);
+        let [had_rows, has_rows] = [before, after].map(|it| it.filter(|table| table.problem.is_none()));
+        // The catalog showed the table as it is after this change, so its earlier rows were taken for another's.
+        let has_missed =
+            self.ignored.remove(&id) && had_rows.is_some_and(|table| self.selection.includes(table));
+        let why = change.harm(had_rows, has_rows);
+        let why = why.or(has_missed.then_some("it was changed while the stream was behind"));
+
+        // Any change of an empty table is easy to follow, so a consumer first discards the rows that are wrong.
+        let commit = self.transaction.as_ref().ok_or(Malformed)?;
+        let events = self.batch.events.len();
+        let discarded = had_rows.filter(|table| why.is_some() || self.outdated.contains(table));
+        if let Some(table) = discarded.filter(|_| commit.id(self.number) > self.stored) {
+            self.batch.discard(commit, self.number, table);
+        }
+        // An event that release 0.2 may have sent keeps its ID.
+        let number = self.number + u64::from(!is_of_0_2 || discarded.is_some());
+        let (old, new) = (before.map(Table::to_json), after.map(Table::to_json));
+        if (old != new || why.is_some()) && commit.id(number) > self.stored {
+            let details = json!({"old_table": old, "table": new, "reason": why});
+            self.batch.announce(commit, number, "schema_change", &details);
+        }
+        self.has_open_event |= self.batch.events.len() > events;
+        self.outdated
+            .note_change(id, has_rows.is_some(), why, self.position);
+
+        self.has_table_news = true;
+        self.targets.remove(&id);
+        let Some(table) = change.after else {
+            self.relations.remove(&id);
+            self.catalog.tables.remove(&id);
+            return Ok(());
+        };
+        // PostgreSQL may not describe a table again after its schema was renamed.
+        if let Some(relation) = self.relations.get_mut(&id) {
+            relation.schema.clone_from(&table.name.schema);
+        }
+        self.catalog.tables.insert(id, table);
+        Ok(())
+    }
+
+    /// Numbers the next change, which may become two events, and finds out where it goes.
+    fn next(&mut self, id: u32) -> Result<Target, Stop> {
+        self.number += 2;
+        let target = match self.targets.get(&id) {
+            Some(target) => target.clone(),
+            None => {
+                let target = self.target(self.relations.get(&id).ok_or(Malformed)?)?;
+                if matches!(target, Target::Ignored) {
+                    self.ignored.insert(id);
+                }
+                self.targets.insert(id, target.clone());
+                target
+            }
+        };
+        if let (Target::HeldBack(name), Some(commit)) = (&target, &self.transaction) {
+            self.held_back.insert(name.clone());
+            self.outdated.note_held_back(id, commit.lsn);
+        }
+        Ok(target)
+    }
+
+    fn target(&self, relation: &Relation) -> Result<Target, Stop> {
+        let known = self.catalog.tables.get(&relation.id);
+        match (relation.schema.as_str(), relation.name.as_str()) {
+            _ if self.is_resend && known.is_none() => return Ok(Target::Ignored),
+            (agent_schema::NAME, SCHEMA_CHANGES) => return Ok(Target::SchemaChanges { is_of_0_2: false }),
+            ("", SCHEMA_CHANGES_0_2) => return Ok(Target::SchemaChanges { is_of_0_2: true }),
+            ("" | "_reeve" | agent_schema::NAME | "information_schema", _) => return Ok(Target::Ignored),
+            _ => {}
+        }
+        let table = self.as_decoded(relation, known);
+        let is_identified = relation.is_full || !table.key.is_empty();
+        if !is_identified || table.problem.is_some() || !self.selection.includes(&table) {
+            return Ok(Target::Ignored);
+        }
+        if self.outdated.contains(&table) {
+            return Ok(Target::HeldBack(table.name.to_string().into()));
+        }
+        match RowWriter::new(&table, relation.is_full, self.selection) {
+            Ok(writer) => Ok(Target::Rows(Arc::new(writer))),
+            // No rule can be found for a partition that is gone. The event of its drop says that rows were left out.
+            Err(_) if known.is_none() => Ok(Target::Ignored),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// The table as it was at the change, completed from the catalog.
+    fn as_decoded(&self, relation: &Relation, known: Option<&Table>) -> Table {
+        let mut table = known.cloned().unwrap_or_default();
+        let described = std::mem::take(&mut table.columns);
+        for column in &relation.columns {
+            let is_same = |other: &&Column| other.name == column.name && other.type_id == column.type_id;
+            table
+                .columns
+                .push(described.iter().find(is_same).cloned().unwrap_or_else(|| {
+                    Column {
+                        name: column.name.clone(),
+                        type_name: self
+                            .catalog
+                            .types
+                            .get(&column.type_id)
+                            .cloned()
+                            .unwrap_or_default(),
+                        ..Column::default()
+                    }
+                }));
+        }
+        let has_column = |name: &String| relation.columns.iter().any(|column| column.name == *name);
+        if !relation.is_full {
+            let identity = relation.columns.iter().filter(|column| column.is_identity);
+            table.key = identity.map(|column| column.name.clone()).collect();
+        } else if !table.key.iter().all(has_column) {
+            table.key.clear();
+        }
+        table.id = relation.id;
+        table.name = Name {
+            schema: relation.schema.clone(),
+            table: relation.name.clone(),
+        };
+        table
+    }
+}
+
+fn event<'a>(op: &'static str, before: Option<&'a Tuple<'a>>, after: Option<&'a Tuple<'a>>) -> Change<'a> {
+    Change {
+        op,
+        before,
+        after,
+        old_key: None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use reeve_proto::v1::StreamOrder;
+    use serde_json::Value;
+
+    use super::*;
+
+    fn row(id: &'static str, note: Option<&'static str>) -> Tuple<'static> {
+        Tuple {
+            values: vec![Some(id), note],
+            unchanged: Vec::new(),
+        }
+    }
+
+    /// The events of one transaction on `public.visits (id, note)`, which the catalog no longer has.
+    fn events(stored: EventId, messages: Vec<Message<'static>>) -> Vec<Value> {
+        let origin = Origin::new(&StreamOrder {
+            stream_id: "cdc_1".into(),
+            tenant_id: "t_1".into(),
+            tenant_slug: "cho-ray".into(),
+            generation: 3,
+            ..StreamOrder::default()
+        });
+        let column = |name: &str, type_id: u32| pgoutput::Column {
+            name: name.into(),
+            type_id,
+            is_identity: name == "id",
+        };
+        let begin = Message::Begin {
+            commit_lsn: 255,
+            commit_time: 5_000,
+            xid: 9,
+        };
+        let relation = Message::Relation(Relation {
+            id: 1,
+            schema: "public".into(),
+            name: "visits".into(),
+            is_full: false,
+            columns: vec![column("id", 23), column("note", 25)],
+        });
+        let catalog = Catalog {
+            types: [(23, "integer".to_owned())].into(),
+            ..Catalog::default()
+        };
+        let selection = Selection::default();
+        let mut changes = Changes::new(&origin, &selection, catalog, stored, None);
+        // A batch that leaves after each message keeps back the event that may be the last.
+        let mut batches = Vec::new();
+        for message in [begin, relation].into_iter().chain(messages) {
+            changes.apply(message).unwrap();
+            batches.push(changes.take_batch());
+        }
+        changes.keepalive(900);
+        assert_eq!((changes.batch.position, changes.batch.unfinished), (0, Some(255)));
+        changes.apply(Message::Commit { end_lsn: 300 }).unwrap();
+        assert_eq!((changes.batch.position, changes.batch.unfinished), (300, None));
+        batches.push(changes.take_batch());
+        batches.retain(|batch| !batch.events.is_empty());
+        let parse = |batch: Batch| serde_json::from_slice::<Vec<Value>>(&batch.into_payload().body).unwrap();
+        let events: Vec<Value> = batches.into_iter().flat_map(parse).collect();
+        let last = events
+            .iter()
+            .position(|event| event["last_in_transaction"] == true);
+        assert_eq!(last, Some(events.len() - 1));
+        events
+    }
+
+    #[test]
+    fn an_insert_has_debeziums_envelope_with_the_tenant_and_an_id() {
+        let new = row("7", Some("a\"b"));
+        let mut event = events(EventId::default(), vec![Message::Insert { relation: 1, new }]).remove(0);
+        assert!(event["ts_ms"].take().is_i64());
+        let expected = json!({
+            "id": "cdc_1-00000003-00000000000000ff-000000000002", "ts_ms": null,
+            "tenant": "cho-ray", "tenant_id": "t_1", "generation": 3,
+            "source": {
+                "version": env!("CARGO_PKG_VERSION"), "connector": "postgresql", "name": "cdc_1", "db": "t_1",
+                "ts_ms": 5, "snapshot": "false", "txId": 9, "lsn": 255, "schema": "public", "table": "visits",
+            },
+            "op": "c", "key": {"id": 7}, "before": null, "after": {"id": 7, "note": "a\"b"},
+            "last_in_transaction": true,
+        });
+        assert_eq!(event, expected);
+    }
+
+    #[test]
+    fn a_changed_key_is_two_events_which_keep_their_ids_when_decoded_again() {
+        let messages = || {
+            let toasted = Tuple {
+                unchanged: vec![1],
+                ..row("3", None)
+            };
+            let update = |old: &'static str, new: Tuple<'static>| Message::Update {
+                relation: 1,
+                old: Some(row(old, None)),
+                new,
+            };
+            vec![
+                update("1", row("2", None)),
+                update("2", toasted),
+                Message::Truncate(vec![1]),
+            ]
+        };
+        let all = events(EventId::default(), messages());
+        let brief = |event: &Value| {
+            json!([
+                event["op"],
+                event["key"]["id"],
+                event["old_key"]["id"],
+                event["unchanged"]
+            ])
+        };
+        let expected = json!([
+            ["d", 1, null, null],
+            ["c", 2, 1, null],
+            ["c", 3, 2, ["note"]],
+            ["d", 2, null, null],
+            ["t", null, null, null],
+        ]);
+        assert_eq!(all.iter().map(brief).collect::<Value>(), expected);
+        assert_eq!(all[2]["after"]["note"], "__debezium_unavailable_value");
+
+        let rest = events(EventId { lsn: 255, number: 4 }, messages());
+        let ids = |events: &[Value]| events.iter().map(|event| event["id"].clone()).collect::<Vec<_>>();
+        assert_eq!(ids(&rest), ids(&all[3..]));
+    }
+}

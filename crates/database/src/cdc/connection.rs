@@ -1,0 +1,242 @@
+//! A logical replication connection over the Unix socket, as the admin account. It evaluates no tenant's code.
+
+use std::io;
+
+use bytes::{Buf, Bytes, BytesMut};
+use postgres_protocol::message::frontend;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::UnixStream;
+
+use super::APPLICATION_NAME;
+use super::objects::PUBLICATIONS;
+use super::pgoutput::{Input, Malformed};
+use super::value::SETTINGS;
+use crate::error::Error;
+use crate::marks;
+use crate::server::Server;
+use crate::server::settings::SessionSettings;
+
+/// The largest row, as text. It bounds the agent's memory.
+pub const ROW_BYTES_MAX: usize = 64 << 20;
+const READ_BYTES: usize = 128 << 10;
+/// A tag, two LSNs and a time come before each message of `pgoutput`.
+const DATA_HEADER: usize = 25;
+
+pub struct Connection {
+    socket: UnixStream,
+    buffer: BytesMut,
+    /// The bytes of a message that is too large, which have yet to arrive.
+    to_skip: usize,
+    /// The server can copy slots to its standbys.
+    has_failover_slots: bool,
+}
+
+pub enum Received {
+    /// A message of `pgoutput`.
+    Data(Bytes),
+    /// Every transaction that committed before this LSN has been sent.
+    Keepalive(u64),
+    /// A change of this relation is above [`ROW_BYTES_MAX`], and is skipped.
+    TooLarge(u32),
+}
+
+impl Connection {
+    pub async fn open(server: &Server, database: &str) -> Result<Connection, Error> {
+        let connector = server.connector();
+        let Some(path) = connector.socket_path() else {
+            return Err(Error::permanent(
+                "CONNECTION",
+                "a replication connection needs PostgreSQL's Unix socket",
+            ));
+        };
+        let mut connection = Connection {
+            socket: UnixStream::connect(path).await.map_err(lost)?,
+            buffer: BytesMut::new(),
+            to_skip: 0,
+            has_failover_slots: server.capabilities().failover_slots,
+        };
+        let name = marks::marked(APPLICATION_NAME);
+        let options = SessionSettings::superuser(connector.major)
+            .with(SETTINGS)
+            // A slow sink must not end the session.
+            .with([("wal_sender_timeout", "0")])
+            .text();
+        let login = [
+            ("user", connector.account.as_str()),
+            ("database", database),
+            ("replication", "database"),
+            ("application_name", name.as_str()),
+            ("options", options.as_str()),
+        ];
+        let mut startup = BytesMut::new();
+        frontend::startup_message(login, &mut startup).map_err(lost)?;
+        connection.request(&startup, b'Z').await?;
+        Ok(connection)
+    }
+
+    /// Returns where the slot begins, and the name of a snapshot as of then. The name is valid while `self` is idle.
+    /// PostgreSQL first waits for all transactions that have written. A temporary slot ends with the connection.
+    pub async fn create_slot(&mut self, slot: &str, is_temporary: bool) -> Result<(u64, String), Error> {
+        let (kind, failover) = match (is_temporary, self.has_failover_slots) {
+            (true, _) => ("TEMPORARY", ""),
+            (false, true) => ("", ", FAILOVER"),
+            (false, false) => ("", ""),
+        };
+        let create = format!(
+            "CREATE_REPLICATION_SLOT \"{slot}\" {kind} LOGICAL pgoutput (SNAPSHOT 'export'{failover})"
+        );
+        let row = self.query(&create, b'Z').await?;
+        match Input(&row).row()?[..] {
+            [_, Some(lsn), Some(snapshot), _] => Ok((parse_lsn(lsn).ok_or(Malformed)?, snapshot.to_owned())),
+            _ => Err(Malformed.into()),
+        }
+    }
+
+    /// Lets standbys copy a slot that release 0.2 created, where the server can do that.
+    pub async fn enable_failover(&mut self, slot: &str) -> Result<(), Error> {
+        if self.has_failover_slots {
+            let alter = format!("ALTER_REPLICATION_SLOT \"{slot}\" (FAILOVER)");
+            self.query(&alter, b'Z').await?;
+        }
+        Ok(())
+    }
+
+    /// Asks for the transactions that commit at or after `lsn`.
+    pub async fn start(&mut self, slot: &str, lsn: u64) -> Result<(), Error> {
+        let start = format!(
+            "START_REPLICATION SLOT \"{slot}\" LOGICAL {:X}/{:X} (proto_version '1', publication_names '{}')",
+            lsn >> 32,
+            lsn & 0xffff_ffff,
+            PUBLICATIONS.join(",")
+        );
+        self.query(&start, b'W').await.map(drop)
+    }
+
+    /// The next message among those that [`Connection::read`] has read.
+    pub fn buffered(&mut self) -> Result<Option<Received>, Error> {
+        loop {
+            let skipped = self.to_skip.min(self.buffer.len());
+            self.buffer.advance(skipped);
+            self.to_skip -= skipped;
+            if let Some(length) = self.next_length().filter(|length| *length > ROW_BYTES_MAX) {
+                // Only an insert, update or delete is so large. Its relation follows its tag.
+                let Some(relation) = self
+                    .buffer
+                    .get(5 + DATA_HEADER + 1..)
+                    .and_then(<[u8]>::first_chunk)
+                else {
+                    return Ok(None);
+                };
+                self.to_skip = 5 + length;
+                return Ok(Some(Received::TooLarge(u32::from_be_bytes(*relation))));
+            }
+            let Some((tag, body)) = self.frame()? else {
+                return Ok(None);
+            };
+            match (tag, body.first()) {
+                (b'd', Some(b'w')) if body.len() > DATA_HEADER => {
+                    return Ok(Some(Received::Data(body.slice(DATA_HEADER..))));
+                }
+                (b'd', Some(b'k')) => return Ok(Some(Received::Keepalive(Input(&body[1..]).u64()?))),
+                // A notice, or a setting's new value.
+                (b'N' | b'S', _) => {}
+                (b'c' | b'C', _) => return Err(lost(io::ErrorKind::UnexpectedEof.into())),
+                _ => return Err(Malformed.into()),
+            }
+        }
+    }
+
+    /// Waits for more bytes. Cancelling it loses none.
+    pub async fn read(&mut self) -> Result<(), Error> {
+        self.buffer.reserve(READ_BYTES);
+        match self.socket.read_buf(&mut self.buffer).await.map_err(lost)? {
+            0 => Err(lost(io::ErrorKind::UnexpectedEof.into())),
+            _ => Ok(()),
+        }
+    }
+
+    /// Lets the slot release the WAL before `lsn`.
+    pub async fn confirm(&mut self, lsn: u64) -> Result<(), Error> {
+        let lsn = lsn.to_be_bytes();
+        // Written, flushed and applied; no time, and no reply is wanted.
+        let parts: [&[u8]; 5] = [b"d\0\0\0\x26r", &lsn, &lsn, &lsn, &[0; 9]];
+        self.socket.write_all(&parts.concat()).await.map_err(lost)
+    }
+
+    async fn query(&mut self, sql: &str, until: u8) -> Result<Bytes, Error> {
+        let mut query = BytesMut::new();
+        frontend::query(sql, &mut query).map_err(lost)?;
+        self.request(&query, until).await
+    }
+
+    /// Reads up to the message with the tag `until`, and returns the last row before it.
+    async fn request(&mut self, request: &[u8], until: u8) -> Result<Bytes, Error> {
+        self.socket.write_all(request).await.map_err(lost)?;
+        let mut row = Bytes::new();
+        loop {
+            match self.frame()? {
+                Some((tag, _)) if tag == until => return Ok(row),
+                Some((b'D', body)) => row = body,
+                Some(_) => {}
+                None => self.read().await?,
+            }
+        }
+    }
+
+    /// Of the next message's body, which follows a tag and four bytes.
+    fn next_length(&self) -> Option<usize> {
+        let [_, length @ ..] = self.buffer.first_chunk::<5>()?;
+        Some((u32::from_be_bytes(*length) as usize).saturating_sub(4))
+    }
+
+    fn frame(&mut self) -> Result<Option<(u8, Bytes)>, Error> {
+        let Some(length) = self
+            .next_length()
+            .filter(|length| self.buffer.len() >= 5 + length)
+        else {
+            return Ok(None);
+        };
+        let tag = self.buffer[0];
+        self.buffer.advance(5);
+        let body = self.buffer.split_to(length).freeze();
+        match tag {
+            b'E' => Err(refusal(&body)),
+            _ => Ok(Some((tag, body))),
+        }
+    }
+}
+
+pub fn row_too_large() -> Error {
+    let why = format!(
+        "a row is larger than {} MiB as text; shorten it and run `reeve cdc resnapshot`",
+        ROW_BYTES_MAX >> 20
+    );
+    Error::permanent("ROW_TOO_LARGE", why)
+}
+
+/// Only the SQLSTATE: the message may quote a value.
+fn refusal(fields: &[u8]) -> Error {
+    let mut fields = fields.split(|byte| *byte == 0);
+    let code = fields.find_map(|field| field.strip_prefix(b"C"));
+    let code = String::from_utf8_lossy(code.unwrap_or_default());
+    let why = format!("PostgreSQL ended the replication session with SQLSTATE {code}: see its log");
+    Error::retry(&code, why)
+}
+
+fn lost(error: io::Error) -> Error {
+    Error::retry(
+        "CONNECTION",
+        format!("the replication connection to PostgreSQL failed: {error}"),
+    )
+}
+
+fn parse_lsn(text: &str) -> Option<u64> {
+    let (high, low) = text.split_once('/')?;
+    Some((u64::from_str_radix(high, 16).ok()? << 32) | u64::from_str_radix(low, 16).ok()?)
+}
+
+impl From<Malformed> for Error {
+    fn from(malformed: Malformed) -> Error {
+        Error::permanent("PROTOCOL", malformed)
+    }
+}

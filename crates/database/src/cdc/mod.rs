@@ -1,0 +1,42 @@
+//! Logical decoding: reads a database's changes from a replication slot, and writes them as events.
+//!
+//! ```text
+//! slot ─► connection ─► pgoutput ─► changes (table, selection, outdated) ─► envelope (value) ─► batches
+//! ```
+//! `objects` installs what that needs in the database. Nothing here knows where the events are sent.
+
+pub mod changes;
+pub mod connection;
+pub mod envelope;
+pub mod objects;
+pub mod outdated;
+pub mod pgoutput;
+pub mod selection;
+pub mod slots;
+pub mod table;
+pub mod value;
+
+use crate::error::Error;
+
+/// The `application_name` of a stream's sessions.
+pub const APPLICATION_NAME: &str = "reeve-cdc";
+/// After the name of a stream's slot, that of the temporary slot with which it sends tables again.
+pub const RESEND_SUFFIX: &str = "_resend";
+
+/// Why a stream has stopped reading.
+#[derive(Debug)]
+pub enum Stop {
+    /// It cannot continue from its position. The registry orders the next generation.
+    Gap(String),
+    /// A new stream cannot send these tables with these rules.
+    Refused(Error),
+    /// `wal_level` is too low.
+    AwaitingRestart,
+    Failed(Error),
+}
+
+impl<E: Into<Error>> From<E> for Stop {
+    fn from(error: E) -> Stop {
+        Stop::Failed(error.into())
+    }
+}

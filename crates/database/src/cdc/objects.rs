@@ -1,0 +1,113 @@
+//! Installs and removes what streams need inside a tenant's database: two publications, and the event triggers that
+//! maintain them and report schema changes. All streams of a tenant share them; see `install.sql`.
+
+use reeve_domain::TenantId;
+use sqlx::{AssertSqlSafe, PgConnection};
+
+use super::selection::Selection;
+use super::table::{self, TABLES, Table};
+use crate::agent_schema;
+use crate::error::Error;
+use crate::server::Server;
+
+/// PostgreSQL rejects updates and deletes in a table without a replica identity if one of its publications publishes
+/// them. So the first publication has the inserts and truncates of all tables, and the second the updates and deletes
+/// of tables with a replica identity.
+pub(super) const PUBLICATIONS: [&str; 2] = ["reeve_cdc_inserts", "reeve_cdc_updates"];
+/// The table in the agent's schema through which the event triggers report to the streams. It keeps no rows.
+pub(super) const SCHEMA_CHANGES: &str = "cdc_schema_changes";
+/// Release 0.2 had it in `pg_catalog`. A stream that is behind still finds its rows in the WAL.
+pub(super) const SCHEMA_CHANGES_0_2: &str = "reeve_cdc_schema_changes";
+
+/// How the names in the agent's schema begin.
+const PREFIX: &str = "cdc_";
+const INSTALL: &str = include_str!("install.sql");
+const UNINSTALL_0_2: &str = include_str!("uninstall_0_2.sql");
+
+/// Unlike the superuser's objects, those of `ctl_owner` are listed in `pg_shdepend`.
+const CREATE_PUBLICATIONS: &str = "\
+    CREATE PUBLICATION reeve_cdc_inserts FOR ALL TABLES WITH (publish = 'insert, truncate'); \
+    CREATE PUBLICATION reeve_cdc_updates WITH (publish = 'update, delete'); \
+    ALTER PUBLICATION reeve_cdc_updates OWNER TO ctl_owner";
+/// Release 0.2 announced deferrable keys. The sinks learn of the correction as of any changed key.
+const NOTE_KEYS_0_2: &str = "CREATE TEMPORARY TABLE announced ON COMMIT DROP AS \
+    SELECT id, description -> 'key' AS key FROM pg_catalog.reeve_cdc_tables()";
+const KEEP_KEYS_0_2: &str = "UPDATE _reeve_agent.cdc_tables t SET description = jsonb_set(description, '{key}', a.key) \
+    FROM pg_temp.announced a WHERE a.id = t.id AND a.key <> description -> 'key'";
+
+/// Two streams of a tenant may start at once. Tenants cannot lock a catalog that they may not write.
+const BEGIN: &str =
+    "BEGIN; SET LOCAL lock_timeout = '3s'; LOCK TABLE pg_event_trigger IN SHARE UPDATE EXCLUSIVE MODE";
+/// Gives up before a waiting migration would check for a deadlock.
+const LOCK_OUT_MIGRATIONS: &str =
+    "SET LOCAL lock_timeout = '200ms'; LOCK TABLE _reeve_agent.cdc_schema_changes";
+/// Whether there are the objects of this release, and of 0.2.
+const IS_INSTALLED: &str = "SELECT EXISTS (SELECT FROM pg_event_trigger WHERE evtname = 'reeve_cdc_drop'), \
+    to_regclass('pg_catalog.reeve_cdc_schema_changes') IS NOT NULL";
+/// `pg_shdepend` is shared, so no tenant's database has to be opened.
+const DATABASES: &str = "SELECT DISTINCT d.datname::text FROM pg_shdepend s JOIN pg_database d ON d.oid = s.dbid \
+    WHERE s.classid = 'pg_publication'::regclass AND s.refobjid = 'ctl_owner'::regrole AND d.datallowconn";
+const UNFOLLOWED: &str = "(is_published <> (description ->> 'problem' IS NULL) OR description IS DISTINCT FROM \
+    (SELECT known.description FROM _reeve_agent.cdc_tables known WHERE known.id = described.id))";
+
+/// Makes the WAL hold all changes of the selected tables from now on. Locks no other table. Safe to repeat.
+pub async fn install(session: &mut PgConnection, selection: &Selection) -> Result<(), Error> {
+    let create = agent_schema::create(PREFIX, &INSTALL.replace("{tables}", TABLES));
+    let script = match begin(session).await? {
+        (true, _) => String::new(),
+        (_, true) => format!("{NOTE_KEYS_0_2}; {UNINSTALL_0_2}; {create}; {KEEP_KEYS_0_2};"),
+        _ => format!("{CREATE_PUBLICATIONS}; {create};"),
+    };
+    // Creating a slot, or the next commit, flushes the WAL.
+    let script = format!("{script} SET synchronous_commit = off; COMMIT; SET lock_timeout = '3s'");
+    sqlx::raw_sql(AssertSqlSafe(script))
+        .execute(&mut *session)
+        .await?;
+
+    // One table in each transaction, so that no migration can deadlock with this.
+    for table in unfollowed(session, selection).await? {
+        let follow = format!(
+            "BEGIN; LOCK TABLE ONLY {} IN SHARE UPDATE EXCLUSIVE MODE; SELECT _reeve_agent.cdc_follow({}, false); COMMIT",
+            table.name.quoted(),
+            table.id
+        );
+        let followed = sqlx::raw_sql(AssertSqlSafe(follow)).execute(&mut *session).await;
+        followed.map_err(|error| Error::from(error).of(format!("cannot publish table {}", table.name)))?;
+    }
+    Ok(())
+}
+
+/// The selected tables that the event triggers have not published or described as they are. A table is among them until
+/// a stream selects it, or if a transaction that began before the triggers existed has changed it.
+pub async fn unfollowed(session: &mut PgConnection, selection: &Selection) -> Result<Vec<Table>, Error> {
+    let mut tables = table::describe_where(session, UNFOLLOWED).await?;
+    tables.retain(|table| selection.includes(table));
+    Ok(tables)
+}
+
+pub async fn uninstall(server: &Server, tenant: &TenantId) -> Result<(), Error> {
+    let mut session = server.control(tenant.as_str()).await?;
+    let remove = match begin(&mut session).await? {
+        (true, _) => format!("{LOCK_OUT_MIGRATIONS}; {};", agent_schema::remove(PREFIX)),
+        (_, true) => format!("{UNINSTALL_0_2};"),
+        _ => return Ok(()),
+    };
+    let script = format!("{remove} DROP PUBLICATION {}; COMMIT", PUBLICATIONS.join(", "));
+    sqlx::raw_sql(AssertSqlSafe(script)).execute(&mut session).await?;
+    Ok(())
+}
+
+/// The tenants whose databases have the objects.
+pub async fn installed(server: &Server) -> Result<Vec<TenantId>, Error> {
+    let names: Vec<String> = sqlx::query_scalar(DATABASES).fetch_all(server).await?;
+    Ok(names
+        .iter()
+        .filter_map(|name| TenantId::parse(name).ok())
+        .collect())
+}
+
+/// Begins a transaction, and returns the result of [`IS_INSTALLED`].
+async fn begin(session: &mut PgConnection) -> Result<(bool, bool), Error> {
+    sqlx::raw_sql(BEGIN).execute(&mut *session).await?;
+    Ok(sqlx::query_as(IS_INSTALLED).fetch_one(session).await?)
+}

@@ -1,0 +1,264 @@
+//! Tracks the tables whose rows at the sink are wrong after a schema change or an edit, and merges their new snapshot
+//! into the stream. It does no I/O.
+//!
+//! ```text
+//! stream   ── other tables' changes go on; those of the outdated tables are held back ──┬─► all tables
+//! resend        snapshot at S ─► their changes since S, from a temporary slot ──────────┘
+//! ```
+//! A resend never passes the stream: an event is merged once the stream has decoded its transaction too. So the stream
+//! sees a further schema change first, and cancels the resend. The resend ends when it has sent all that the stream held
+//! back. Its events get IDs just below the stream's position, so that IDs keep rising.
+//!
+//! Nothing of this is stored. The stream's position stays before the schema change, and the registry keeps an edit's
+//! earlier rules, until the resend is complete. After a crash the stream therefore finds the same tables outdated.
+
+use std::collections::{BTreeMap, HashMap, VecDeque};
+
+use serde_json::{Value, json};
+
+use super::envelope::{self, Batch, EditStage, EventId, Origin};
+use super::selection::{self, Selection};
+use super::table::Table;
+use crate::error::Error;
+
+/// The stream waits for a resend that is at most this much WAL behind. Otherwise they might never meet.
+const CLOSE_BYTES: u64 = 16 << 20;
+
+/// An edit of the tables or the masking rules that the sink does not follow yet.
+pub struct Edit<'a> {
+    /// What the sink's rows may follow instead.
+    pub earlier: &'a [Selection],
+    /// It takes effect at this LSN, which is after all that an earlier session has sent.
+    pub lsn: u64,
+    /// An earlier session has announced the tables that it adds and removes.
+    pub is_announced: bool,
+}
+
+pub struct Outdated<'a> {
+    origin: &'a Origin,
+    selection: &'a Selection,
+    /// Until the stream reaches its LSN.
+    edit: Option<Edit<'a>>,
+    /// The edit's schema changes that did not fit into a batch yet.
+    announcements: VecDeque<Value>,
+    /// Why each is outdated.
+    tables: BTreeMap<u32, String>,
+    /// The position before the first schema change that made a table outdated.
+    held_at: Option<u64>,
+    resend: Option<Resend>,
+    /// Numbers the events that belong to no transaction of the stream.
+    number: u64,
+}
+
+#[derive(Default)]
+struct Resend {
+    tables: BTreeMap<u32, Table>,
+    /// The batch that is being merged, and how many of its events are.
+    piece: Option<(Batch, usize)>,
+    /// All rows are merged, and all changes before this LSN. 0: some rows are not.
+    merged_to: u64,
+    /// The last commit of which the stream held back a change.
+    last_held: u64,
+}
+
+impl<'a> Outdated<'a> {
+    pub fn new(origin: &'a Origin, selection: &'a Selection, edit: Option<Edit<'a>>) -> Outdated<'a> {
+        Outdated {
+            origin,
+            selection,
+            edit,
+            announcements: VecDeque::new(),
+            tables: BTreeMap::new(),
+            held_at: None,
+            resend: None,
+            number: 0,
+        }
+    }
+
+    /// Whether the sink has the table's description.
+    pub fn is_announced(&self, table: &Table) -> bool {
+        match self.edit.as_ref().filter(|edit| !edit.is_announced) {
+            Some(edit) => edit.earlier.iter().any(|earlier| earlier.includes(table)),
+            None => self.selection.includes(table),
+        }
+    }
+
+    /// Whether the changes of an included table must be held back.
+    pub fn contains(&self, table: &Table) -> bool {
+        let differs = |earlier: &Selection| !self.selection.continues(earlier, table);
+        self.tables.contains_key(&table.id) || self.edit.iter().flat_map(|edit| edit.earlier).any(differs)
+    }
+
+    pub(super) fn note_held_back(&mut self, table: u32, commit_lsn: u64) {
+        if let Some(resend) = self.resend.as_mut().filter(|it| it.tables.contains_key(&table)) {
+            resend.last_held = commit_lsn;
+        }
+    }
+
+    /// Follows a schema change after `position`. `why` says how it made the sink's rows wrong, if it did.
+    pub(super) fn note_change(&mut self, table: u32, is_streamed: bool, why: Option<&str>, position: u64) {
+        self.resend.take_if(|resend| resend.tables.contains_key(&table));
+        if !is_streamed {
+            self.tables.remove(&table);
+        } else if let Some(why) = why {
+            self.tables.insert(table, why.to_owned());
+            self.held_at.get_or_insert(position);
+        }
+    }
+
+    /// The first few, each with the reason.
+    pub fn describe(&self, catalog: &HashMap<u32, Table>) -> String {
+        let name = |id: &u32| catalog.get(id).map(|table| table.name.to_string());
+        let tables = self.tables.iter();
+        let tables = tables.map(|(id, why)| format!("{} ({why})", name(id).unwrap_or_default()));
+        selection::first_few(tables).unwrap_or_default()
+    }
+
+    /// Says in a batch that leaves how far the stream is with it.
+    pub(super) fn stamp(&self, batch: &mut Batch) {
+        batch.held_at = self.held_at;
+        batch.edit = match (self.is_edit_announced(), self.tables.is_empty()) {
+            (false, _) => EditStage::Pending,
+            (true, false) => EditStage::Announced,
+            (true, true) => EditStage::Applied,
+        };
+    }
+
+    pub fn needs_resend(&self) -> bool {
+        !self.tables.is_empty() && self.is_edit_announced()
+    }
+
+    pub fn is_resending(&self) -> bool {
+        self.resend.is_some()
+    }
+
+    /// Returns the tables to read, with the reasons. A table that its masking rules do not fit keeps no other waiting.
+    pub fn begin_resend(&mut self, catalog: &HashMap<u32, Table>) -> Result<BTreeMap<u32, String>, Error> {
+        let (mut resend, mut unfit) = (Resend::default(), None);
+        for table in self.tables.keys().filter_map(|id| catalog.get(id)) {
+            match self.selection.masker(table) {
+                Ok(_) => drop(resend.tables.insert(table.id, table.clone())),
+                Err(error) => unfit = unfit.or(Some(error)),
+            }
+        }
+        if let Some(error) = unfit.filter(|_| resend.tables.is_empty()) {
+            return Err(error);
+        }
+        let mut reasons = self.tables.clone();
+        reasons.retain(|id, _| resend.tables.contains_key(id));
+        self.resend = Some(resend);
+        Ok(reasons)
+    }
+
+    pub fn cancel_resend(&mut self) {
+        self.resend = None;
+    }
+
+    pub fn wants_piece(&self) -> bool {
+        self.resend.as_ref().is_some_and(|resend| resend.piece.is_none())
+    }
+
+    /// Takes the resend's next batch. Its position is 0 until the batch with the last row.
+    pub fn add_piece(&mut self, piece: Batch) {
+        if let Some(resend) = &mut self.resend {
+            resend.piece = Some((piece, 0));
+        }
+    }
+
+    /// Whether the stream should stay at `position` until the resend has got there.
+    pub(super) fn is_close(&self, position: u64) -> bool {
+        let merged_to = self.resend.as_ref().map_or(0, |resend| resend.merged_to);
+        merged_to > 0 && position.saturating_sub(merged_to) <= CLOSE_BYTES
+    }
+
+    /// Adds what is due to the batch, between two transactions. Returns whether other tables are outdated than before.
+    pub fn advance(&mut self, batch: &mut Batch, position: u64, catalog: &HashMap<u32, Table>) -> bool {
+        let edit = self.edit.take_if(|edit| position >= edit.lsn);
+        if let Some(edit) = &edit {
+            self.apply_edit(edit, catalog);
+        }
+        while !batch.is_full()
+            && let Some(details) = self.announcements.pop_front()
+        {
+            self.announce(batch, position, "schema_change", &details);
+        }
+        let is_complete = self.merge(batch, position);
+        if let Some(resend) = self.resend.take_if(|_| is_complete) {
+            for table in resend.tables.values() {
+                self.tables.remove(&table.id);
+                let details = json!({"schema": table.name.schema, "table": table.name.table});
+                self.announce(batch, position, "table_snapshot_end", &json!({"table": details}));
+            }
+        }
+        if self.tables.is_empty() {
+            self.held_at = None;
+        }
+        edit.is_some() || is_complete
+    }
+
+    fn is_edit_announced(&self) -> bool {
+        self.edit.is_none() && self.announcements.is_empty()
+    }
+
+    fn apply_edit(&mut self, edit: &Edit<'_>, catalog: &HashMap<u32, Table>) {
+        let mut tables: Vec<&Table> = catalog.values().collect();
+        tables.sort_by_key(|table| table.id);
+        for table in tables {
+            let (is_included, earlier) = (self.selection.includes(table), edit.earlier.iter());
+            let is_same = earlier.clone().all(|it| it.includes(table) == is_included);
+            if !is_same && !edit.is_announced {
+                let (old, new) = match is_included {
+                    true => (None, Some(table.to_json())),
+                    false => (Some(table.to_json()), None),
+                };
+                let reason = "the stream was edited";
+                self.announcements
+                    .push_back(json!({"old_table": old, "table": new, "reason": reason}));
+            }
+            if !is_included || table.problem.is_some() {
+                self.tables.remove(&table.id);
+            } else if !is_same {
+                self.tables.insert(table.id, "it was added".to_owned());
+            } else if !earlier.clone().all(|it| self.selection.continues(it, table)) {
+                self.tables
+                    .insert(table.id, "it has other masking rules".to_owned());
+            }
+        }
+    }
+
+    /// Returns whether the resend is complete. It fills only half of a batch, so that the other tables go on.
+    fn merge(&mut self, batch: &mut Batch, position: u64) -> bool {
+        let Some(resend) = &mut self.resend else {
+            return false;
+        };
+        if let Some((piece, merged)) = &mut resend.piece {
+            let next = |merged: usize| piece.events.get(merged).map(|(id, _)| id.lsn);
+            while next(*merged).is_some_and(|lsn| lsn < position) && !batch.is_half_full() {
+                self.number += 1;
+                let id = EventId {
+                    lsn: position - 1,
+                    number: self.number,
+                };
+                batch.copy(piece, *merged, id, self.origin);
+                *merged += 1;
+            }
+            match next(*merged) {
+                Some(lsn) if resend.merged_to > 0 => resend.merged_to = lsn,
+                Some(_) => {}
+                None => {
+                    resend.merged_to = resend.merged_to.max(piece.position);
+                    resend.piece = None;
+                }
+            }
+        }
+        resend.merged_to > resend.last_held
+    }
+
+    fn announce(&mut self, batch: &mut Batch, position: u64, event: &str, details: &Value) {
+        self.number += 1;
+        // No commit is at an odd LSN.
+        let commit = self.origin.commit(position - 1, envelope::now(), None);
+        batch.announce(&commit, self.number, event, details);
+        (batch.position, batch.unfinished) = (position, None);
+    }
+}

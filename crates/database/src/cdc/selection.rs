@@ -1,0 +1,159 @@
+//! Selects the tables of a stream, and finds their masking rules.
+
+use std::collections::{BTreeSet, HashSet};
+
+use reeve_proto::v1::StreamRules;
+
+use super::table::{Column, Table};
+use crate::error::Error;
+use crate::mask::{self, Masker, TableMasker};
+
+/// How many tables a message names.
+const NAMED_MAX: usize = 5;
+
+/// Which tables a stream sends, and how it masks them.
+#[derive(Default)]
+pub struct Selection {
+    /// As `schema.table`. Empty: all.
+    names: BTreeSet<String>,
+    masker: Option<Masker>,
+}
+
+impl Selection {
+    pub fn new(rules: &StreamRules, mask_key: &[u8]) -> Result<Selection, Error> {
+        let masker = rules.mask.as_ref().map(|mask| Masker::new(mask, mask_key));
+        Ok(Selection {
+            names: rules.tables.iter().cloned().collect(),
+            masker: masker.transpose()?,
+        })
+    }
+
+    /// A table with a problem is included: the consumer must learn that it is not streamed.
+    pub fn includes(&self, table: &Table) -> bool {
+        let root = table.root();
+        let without_columns = |masker: &Masker| masker.table(&root.schema, &root.table, &[]).ok();
+        let masker = || self.masker.as_ref().and_then(without_columns);
+        (self.names.is_empty() || table.names().any(|name| self.names.contains(&name)))
+            && !masker().is_some_and(|masker| masker.is_left_empty())
+    }
+
+    /// Whether the rows that `earlier` has sent of an included table are those that this selection would send.
+    pub fn continues(&self, earlier: &Selection, table: &Table) -> bool {
+        earlier.includes(table)
+            && match (&self.masker, &earlier.masker) {
+                (Some(own), Some(earlier)) => own.agrees_with(earlier, &table.root().to_string()),
+                (own, earlier) => own.is_none() && earlier.is_none(),
+            }
+    }
+
+    pub fn masker(&self, table: &Table) -> Result<Option<TableMasker>, Error> {
+        let Some(masker) = &self.masker else {
+            return Ok(None);
+        };
+        let column = |column: &Column| mask::Column {
+            name: column.name.clone(),
+            type_name: column.type_name.clone(),
+        };
+        let (root, columns): (_, Vec<_>) = (table.root(), table.columns.iter().map(column).collect());
+        let unfit = |why: String| {
+            let why =
+                format!("the masking rules do not fit: {why}; give the stream rules that do with --mask");
+            Error::permanent("MASK_RULES", why)
+        };
+        let masker = masker.table(&root.schema, &root.table, &columns);
+        let masker = masker.map_err(|problems| unfit(problems.to_string()))?;
+        // A delete has only the key's values.
+        let is_key = |position: usize| table.key.contains(&columns[position].name);
+        let needs_more = |position: &usize| masker.subject_of(*position).is_some_and(|by| !is_key(by));
+        match (0..columns.len())
+            .filter(|position| is_key(*position))
+            .find(needs_more)
+        {
+            Some(position) => Err(unfit(format!(
+                "{root}.{} is in the key, and is shifted by a column that is not",
+                columns[position].name
+            ))),
+            None => Ok(Some(masker)),
+        }
+    }
+
+    /// The names that match no table.
+    pub fn missing<'t>(&self, tables: impl Iterator<Item = &'t Table>) -> Vec<&str> {
+        if self.names.is_empty() {
+            return Vec::new();
+        }
+        let known: HashSet<String> = tables.flat_map(Table::names).collect();
+        let missing = self.names.iter().filter(|name| !known.contains(*name));
+        missing.map(String::as_str).collect()
+    }
+
+    /// The first few tables that were asked for and cannot be sent, each with the reason.
+    pub fn not_streamed<'t>(&self, tables: impl Iterator<Item = &'t Table> + Clone) -> Option<String> {
+        first_few(self.problems(tables).into_iter())
+    }
+
+    /// Whether a stream can send all that it is asked for. An edit may keep the tables that `current` leaves out.
+    pub fn check(&self, tables: &[Table], current: Option<&Selection>) -> Result<(), Error> {
+        let known = current.map(|current| current.problems(tables.iter()));
+        let mut problems = self.problems(tables.iter());
+        problems.retain(|problem| known.as_ref().is_none_or(|known| !known.contains(problem)));
+        let Some(problems) = first_few(problems.into_iter()) else {
+            let mut sent = tables
+                .iter()
+                .filter(|table| table.problem.is_none() && self.includes(table));
+            return sent.try_for_each(|table| self.masker(table).map(drop));
+        };
+        let why = format!(
+            "cannot stream {problems}; a table must be logged and have a primary key or REPLICA IDENTITY FULL: \
+             alter it in a migration, or name the others with --tables"
+        );
+        Err(Error::permanent("TABLES", why))
+    }
+
+    fn problems<'t>(&self, tables: impl Iterator<Item = &'t Table> + Clone) -> BTreeSet<String> {
+        let missing = self.missing(tables.clone()).into_iter();
+        let mut problems: BTreeSet<String> = missing
+            .map(|name| format!("{name} (there is no such table)"))
+            .collect();
+        for table in tables.filter(|table| table.problem.is_some() && self.includes(table)) {
+            problems.extend(table.problem.iter().map(|why| format!("{} ({why})", table.name)));
+        }
+        problems
+    }
+}
+
+/// Lists the first few items, and counts the rest. `None`: there are none.
+pub(super) fn first_few(mut items: impl ExactSizeIterator<Item = String>) -> Option<String> {
+    let mut named: Vec<String> = items.by_ref().take(NAMED_MAX).collect();
+    if items.len() > 0 {
+        named.push(format!("and {} more", items.len()));
+    }
+    (!named.is_empty()).then(|| named.join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn named(numbers: std::ops::RangeInclusive<u32>) -> Selection {
+        Selection {
+            names: numbers.map(|number| format!("public.t{number}")).collect(),
+            masker: None,
+        }
+    }
+
+    #[test]
+    fn a_refusal_names_the_first_few_tables_and_an_edit_answers_only_for_new_ones() {
+        let error = named(1..=7).check(&[], None).unwrap_err().to_string();
+        assert!(
+            error.contains("public.t5 (there is no such table), and 2 more;"),
+            "{error}"
+        );
+        let error = named(1..=7).check(&[], Some(&named(1..=6))).unwrap_err();
+        assert!(
+            error.to_string().starts_with("cannot stream public.t7 "),
+            "{error}"
+        );
+        assert_eq!(named(1..=2).check(&[], Some(&named(1..=6))), Ok(()));
+    }
+}

@@ -1,0 +1,197 @@
+//! Errors from PostgreSQL and the operating system.
+//!
+//! They never contain a statement, a DETAIL or a value, which may be a tenant's data.
+
+use std::io;
+
+use reeve_domain::backup::{DAMAGED, NO_KEY};
+use reeve_storage::store::{Reason, StoreError};
+
+use crate::redact;
+
+/// Why an action on the instance failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// A retry will not help.
+    #[error("{message}")]
+    Permanent { code: String, message: String },
+    /// A retry may succeed.
+    #[error("{message}")]
+    Retry { code: String, message: String },
+}
+
+impl Error {
+    pub fn permanent(code: &str, message: impl ToString) -> Error {
+        Error::Permanent {
+            code: code.to_owned(),
+            message: message.to_string(),
+        }
+    }
+
+    pub fn retry(code: &str, message: impl ToString) -> Error {
+        Error::Retry {
+            code: code.to_owned(),
+            message: message.to_string(),
+        }
+    }
+
+    /// Whether the connection limit of the role, the database or the instance is reached.
+    pub fn is_full(&self) -> bool {
+        self.code() == "53300"
+    }
+
+    /// The SQLSTATE, or one of the agent's own codes.
+    pub fn code(&self) -> &str {
+        match self {
+            Error::Permanent { code, .. } | Error::Retry { code, .. } => code,
+        }
+    }
+
+    pub fn is_permanent(&self) -> bool {
+        matches!(self, Error::Permanent { .. })
+    }
+
+    /// Prefixes the message with `what`.
+    pub fn of(self, what: impl std::fmt::Display) -> Error {
+        match self {
+            Error::Permanent { code, message } => Error::Permanent {
+                code,
+                message: format!("{what}: {message}"),
+            },
+            Error::Retry { code, message } => Error::Retry {
+                code,
+                message: format!("{what}: {message}"),
+            },
+        }
+    }
+
+    /// Makes the error permanent.
+    pub fn for_good(self) -> Error {
+        match self {
+            Error::Retry { code, message } | Error::Permanent { code, message } => {
+                Error::Permanent { code, message }
+            }
+        }
+    }
+}
+
+/// Whether a SQLSTATE is transient: connections, resources, locks, shutdowns, serialization, and a database that
+/// another session is creating.
+fn passes(code: &str) -> bool {
+    ["08", "40", "53", "57", "58"]
+        .iter()
+        .any(|class| code.starts_with(class))
+        || code == "42P04"
+        || code == "55P03"
+        || code == "55006"
+}
+
+/// The cause and the remedy of an error that lasts until an operator acts.
+fn remedy(code: &str) -> Option<&'static str> {
+    match code {
+        "53100" => Some("PostgreSQL's disk is full: free space there"),
+        "53200" => Some(
+            "PostgreSQL is out of memory or of locks: if its log says \"out of shared memory\", raise \
+             max_locks_per_transaction with `reeve group config set`, or create fewer tables in one transaction",
+        ),
+        "53300" => Some("PostgreSQL has no free connection: close some, or raise the limit"),
+        "58030" => Some("PostgreSQL cannot read or write its disk: see the machine's log"),
+        _ => None,
+    }
+}
+
+/// Builds an error with the agent's own message, not PostgreSQL's.
+fn refused(code: String, relation: Option<&str>) -> Error {
+    let message = match (remedy(&code), relation) {
+        (Some(remedy), _) => format!("{remedy} (SQLSTATE {code})"),
+        (None, Some(name)) => format!("PostgreSQL refused it with SQLSTATE {code} at relation {name}"),
+        (None, None) => format!("PostgreSQL refused it with SQLSTATE {code}"),
+    };
+    match passes(&code) {
+        true => Error::Retry { code, message },
+        false => Error::Permanent { code, message },
+    }
+}
+
+/// The SQLSTATE that PostgreSQL returned. `None` if the error did not come from the server.
+pub fn sqlstate_of(error: &sqlx::Error) -> Option<String> {
+    let refused = error.as_database_error()?;
+    refused.code().map(|code| code.into_owned())
+}
+
+impl From<sqlx::Error> for Error {
+    fn from(error: sqlx::Error) -> Error {
+        let sqlx::Error::Database(db_error) = &error else {
+            // Socket, TLS and protocol errors contain no tenant data.
+            return Error::retry("CONNECTION", "PostgreSQL does not answer: see its log");
+        };
+        let code = db_error.code().map(|c| c.into_owned()).unwrap_or_default();
+        // RAISE can put any text into that field.
+        let is_raised = db_error.try_downcast_ref().is_some_and(redact::is_raised);
+        refused(code, db_error.table().filter(|_| !is_raised))
+    }
+}
+
+impl From<io::Error> for Error {
+    fn from(error: io::Error) -> Error {
+        Error::retry(
+            "DISK",
+            format!("a file or process of the instance failed: {error}"),
+        )
+    }
+}
+
+impl From<StoreError> for Error {
+    fn from(error: StoreError) -> Error {
+        // These settings are flags of `backup store add` here, and not a section of a configuration file.
+        let what = error.what.replace("backup.s3.", "");
+        match error.reason {
+            Reason::Damaged => Error::permanent(DAMAGED, format!("the backup is damaged: {what}")),
+            Reason::NoKey => Error::permanent(
+                NO_KEY,
+                format!("the tenant's backup key is not available: {what}"),
+            ),
+            Reason::Registry => Error::retry("CREDENTIAL", what),
+            _ => Error::retry("BACKUP_STORE", format!("cannot use the backup store: {what}")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_passes_by_itself_is_tried_again() {
+        for code in ["08006", "40001", "53300", "55P03", "57P03"] {
+            assert!(passes(code), "{code}");
+        }
+        for code in ["42501", "42P01", "23505", "28000"] {
+            assert!(!passes(code), "{code}");
+        }
+        let error = Error::permanent("42P01", "refused").of("V003__x.sql");
+        assert_eq!(
+            (error.to_string().as_str(), error.code()),
+            ("V003__x.sql: refused", "42P01")
+        );
+        assert!(Error::retry("X", "y").for_good().is_permanent());
+    }
+
+    #[test]
+    fn a_refusal_says_what_to_do_where_somebody_can() {
+        for (code, next) in [
+            ("53100", "free space"),
+            ("53200", "raise max_locks_per_transaction"),
+            ("53300", "close some"),
+            ("58030", "see the machine's log"),
+        ] {
+            let error = refused(code.to_owned(), None);
+            let message = error.to_string();
+            assert!(message.contains(next) && message.contains(code), "{message}");
+            assert!(!error.is_permanent(), "{message}");
+        }
+        let message = "PostgreSQL refused it with SQLSTATE 23505 at relation visits";
+        let other = refused("23505".to_owned(), Some("visits"));
+        assert_eq!(other, Error::permanent("23505", message));
+    }
+}

@@ -1,0 +1,155 @@
+//! Quotes identifiers and literals. All dynamically built SQL passes through here.
+
+use reeve_domain::TenantId;
+use reeve_domain::ids::LoginId;
+use reeve_domain::login::{self, Access};
+use sqlx::AssertSqlSafe;
+
+/// A role or database of a tenant, or one of the control roles: letters, digits and '_' only.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Ident(String);
+
+impl Ident {
+    /// The tenant's database, and its group role.
+    pub fn of(tenant: &TenantId) -> Ident {
+        Ident(tenant.to_string())
+    }
+
+    /// A tenant's role with this suffix: "ddl", "a", "b" or "mig".
+    pub fn role(tenant: &TenantId, ending: RoleSuffix) -> Ident {
+        Ident(format!("{tenant}_{}", ending.as_str()))
+    }
+
+    /// The role whose members can read the tenant's database.
+    pub fn reader(tenant: &TenantId) -> Ident {
+        Ident(format!("{tenant}_read"))
+    }
+
+    /// The role whose members `pg_hba.conf` admits to the tenant's database. It has no privileges.
+    pub fn admitted(tenant: &TenantId) -> Ident {
+        Ident(format!("{tenant}_login"))
+    }
+
+    /// The role of a personal login.
+    pub fn login(tenant: &TenantId, access: Access, id: &LoginId) -> Ident {
+        Ident(login::role(tenant, access, id))
+    }
+
+    /// Reads the name of a personal login's role.
+    pub fn parse_login(name: &str) -> Option<(Ident, TenantId, Access)> {
+        let (tenant, suffix) = name.rsplit_once('_')?;
+        let (access, digits) = match suffix.split_at_checked(2)? {
+            ("ro", digits) => (Access::ReadOnly, digits),
+            ("rw", digits) => (Access::ReadWrite, digits),
+            _ => return None,
+        };
+        let (tenant, id) = (
+            TenantId::parse(tenant).ok()?,
+            LoginId::parse(&format!("l_{digits}")).ok()?,
+        );
+        Some((Ident::login(&tenant, access, &id), tenant, access))
+    }
+
+    /// Whether a name is that of a role which exists only for personal logins, of any tenant.
+    pub fn is_for_logins(name: &str) -> bool {
+        let tenant = name.strip_suffix("_read").or_else(|| name.strip_suffix("_login"));
+        tenant.is_some_and(|tenant| TenantId::parse(tenant).is_ok()) || Ident::parse_login(name).is_some()
+    }
+
+    /// The bare name, for parameters and connections.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+
+    /// Quoted, for statements.
+    pub fn quoted(&self) -> String {
+        quoted(&self.0)
+    }
+}
+
+/// The suffixes of tenants' role names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RoleSuffix {
+    Ddl,
+    A,
+    B,
+    Mig,
+}
+
+impl RoleSuffix {
+    pub const ALL: [RoleSuffix; 4] = [RoleSuffix::Ddl, RoleSuffix::A, RoleSuffix::B, RoleSuffix::Mig];
+
+    fn as_str(self) -> &'static str {
+        match self {
+            RoleSuffix::Ddl => "ddl",
+            RoleSuffix::A => "a",
+            RoleSuffix::B => "b",
+            RoleSuffix::Mig => "mig",
+        }
+    }
+}
+
+/// Quotes any name from a catalog. Roles and databases that the agent did not create can have arbitrary names.
+pub fn quoted(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
+}
+
+/// A text as a literal. Backslashes are ordinary: standard_conforming_strings is on.
+pub fn literal(text: &str) -> String {
+    format!("'{}'", text.replace('\0', "").replace('\'', "''"))
+}
+
+/// Marks the agent's own SQL, built only from quoted parts, as safe.
+pub fn ours(sql: String) -> AssertSqlSafe<String> {
+    AssertSqlSafe(sql)
+}
+
+/// SQL of a tenant's migration files, or sent between them. It runs as the tenant's own migration role and never as a
+/// superuser.
+pub fn tenants_own(sql: String) -> AssertSqlSafe<String> {
+    AssertSqlSafe(sql)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_roles_of_personal_logins_are_recognised() {
+        for (name, is_for_logins) in [
+            ("t_000000000001_read", true),
+            ("t_000000000001_login", true),
+            ("t_000000000001_ro0123456789ab", true),
+            ("t_000000000001_rw0123456789ab", true),
+            ("t_000000000001_rx0123456789ab", false),
+            ("t_000000000001_ro0123", false),
+            ("t_000000000001_a", false),
+            ("last_login", false),
+            ("x_ro0123456789ab", false),
+            ("read", false),
+        ] {
+            assert_eq!(Ident::is_for_logins(name), is_for_logins, "{name}");
+        }
+    }
+
+    #[test]
+    fn names_come_from_ids_alone_and_texts_cannot_end_their_literal() {
+        let tenant = TenantId::from_random(1);
+        assert_eq!(Ident::of(&tenant).quoted(), "\"t_000000000001\"");
+        assert_eq!(
+            Ident::role(&tenant, RoleSuffix::Mig).as_str(),
+            "t_000000000001_mig"
+        );
+        assert_eq!(quoted("a\"; DROP ROLE x; --"), "\"a\"\"; DROP ROLE x; --\"");
+        assert_eq!(literal("it's"), "'it''s'");
+        assert_eq!(literal("a\0'; DROP"), "'a''; DROP'");
+        for odd in [
+            "t_\"; DROP ROLE x; --",
+            "t_ABCDEFABCDEF",
+            "pg_read_all_data",
+            "t_00000000000é",
+        ] {
+            assert!(TenantId::parse(odd).is_err(), "{odd}");
+        }
+    }
+}

@@ -1,0 +1,54 @@
+//! Lists a database's relations, and checks them with `amcheck`.
+
+pub mod amcheck;
+
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use crate::error::Error;
+use crate::server::Server;
+
+/// The size of a page in a default build of PostgreSQL.
+pub const PAGE_BYTES: usize = 8192;
+
+/// The relations that have files. A TOAST table goes by the name of its table.
+const RELATIONS: &str = "
+    SELECT c.oid::bigint, pg_relation_filepath(c.oid), c.relpersistence = 'p',
+        format('%s %s', CASE c.relkind WHEN 'i' THEN 'index' WHEN 'S' THEN 'sequence' ELSE 'table' END,
+            coalesce(parent.oid, c.oid)::regclass)
+    FROM pg_class c LEFT JOIN pg_class parent ON parent.reltoastrelid = c.oid
+    WHERE c.relpersistence <> 't' AND NOT c.relisshared AND pg_relation_filepath(c.oid) IS NOT NULL";
+
+/// A table, index or sequence that has files.
+pub struct Relation {
+    pub oid: i64,
+    /// With its kind, such as `index public.note_pkey`.
+    pub name: String,
+    pub path: String,
+    pub is_logged: bool,
+}
+
+/// A database's folder in the data directory, if the database exists.
+pub async fn folder_of(server: &Server, database: &str) -> Result<Option<String>, Error> {
+    let query = sqlx::query_scalar("SELECT 'base/' || oid FROM pg_database WHERE datname = $1");
+    Ok(query.bind(database).fetch_optional(server).await?)
+}
+
+/// A database's relations, without shared and temporary ones.
+pub async fn list(server: &Server, database: &str) -> Result<Vec<Relation>, Error> {
+    let mut session = server.control(database).await?;
+    let rows = sqlx::query_as(RELATIONS).fetch_all(&mut session).await?;
+    let relations = rows.into_iter().map(|(oid, path, is_logged, name)| Relation {
+        oid,
+        name,
+        path,
+        is_logged,
+    });
+    Ok(relations.collect())
+}
+
+/// Pauses for as long as reading so many bytes may take.
+pub async fn throttle(bytes: u64, bytes_per_s: u64) {
+    sleep(Duration::from_secs_f64(bytes as f64 / bytes_per_s.max(1) as f64)).await;
+}

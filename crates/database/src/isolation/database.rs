@@ -1,0 +1,137 @@
+//! F13 within one database: objects and privileges that could give access outside it.
+
+use reeve_domain::TenantId;
+use reeve_domain::isolation::{ObservedFinding, Rule, inside};
+
+use super::streams::Registered;
+use super::{AllowedObjects, found};
+use crate::cdc::slots::PREFIX;
+use crate::error::Error;
+use crate::identifiers::Ident;
+use crate::server::{Server, Statement};
+
+/// `$1`: extensions that may be there. `$2`: how streams' publications are named. Objects below 16384 came with PostgreSQL.
+const CHECK_QUERY: &str = "
+    SELECT format('extension %s', extname) FROM pg_extension WHERE extname <> ALL ($1)
+    UNION ALL SELECT format('event trigger %s', evtname) FROM pg_event_trigger
+        -- Those of a move, and of read-only logins.
+        WHERE evtfoid IS DISTINCT FROM to_regproc('pg_catalog.reeve_refuse_ddl')
+            AND evtfoid IS DISTINCT FROM to_regproc('pg_catalog.reeve_refuse_reader_ddl')
+    UNION ALL SELECT format('foreign data wrapper %s', fdwname) FROM pg_foreign_data_wrapper
+    UNION ALL SELECT format('foreign server %s', srvname) FROM pg_foreign_server
+    UNION ALL SELECT format('publication %s%s', pubname, CASE WHEN starts_with(pubname, $2)
+        AND pg_get_userbyid(pubowner) NOT IN ('ctl_agent', 'ctl_owner') THEN ' is owned by ' || pubowner::regrole::text END) FROM pg_publication
+    UNION ALL SELECT format('language %s is not trusted', lanname) FROM pg_language
+        WHERE NOT lanpltrusted AND lanname NOT IN ('internal', 'c')
+    UNION ALL SELECT format('language %s is usable by PUBLIC', l.lanname) FROM pg_language l
+        CROSS JOIN LATERAL aclexplode(coalesce(l.lanacl, acldefault('l', l.lanowner))) a
+        WHERE l.lanname = 'plpgsql' AND a.grantee = 0
+    UNION ALL SELECT format('function %s is executable by PUBLIC', p.oid::regprocedure) FROM pg_proc p
+        CROSS JOIN LATERAL aclexplode(coalesce(p.proacl, acldefault('f', p.proowner))) a
+        WHERE p.oid IN ('pg_catalog.lo_create(oid)'::regprocedure, 'pg_catalog.lo_creat(integer)'::regprocedure,
+            'pg_catalog.lo_from_bytea(oid, bytea)'::regprocedure) AND a.grantee = 0
+    UNION ALL SELECT format('schema %s: CREATE to PUBLIC', n.nspname) FROM pg_namespace n
+        CROSS JOIN LATERAL aclexplode(n.nspacl) a WHERE a.grantee = 0 AND a.privilege_type = 'CREATE'
+    UNION ALL SELECT DISTINCT format('default privileges of %s grant to PUBLIC', d.defaclrole::regrole) FROM pg_default_acl d
+        CROSS JOIN LATERAL aclexplode(d.defaclacl) a WHERE a.grantee = 0 AND d.defaclobjtype IN ('r', 'S', 'n')
+    UNION ALL SELECT format('function %s runs as %s', p.oid::regprocedure, r.rolname) FROM pg_proc p
+        JOIN pg_roles r ON r.oid = p.proowner
+        WHERE p.prosecdef AND p.oid >= 16384 AND left(r.rolname, 14) <> left(current_database(), 14)
+    UNION ALL SELECT format('function %s uses language C or internal', p.oid::regprocedure) FROM pg_proc p
+        JOIN pg_language l ON l.oid = p.prolang
+        WHERE l.lanname IN ('internal', 'c') AND p.oid >= 16384 AND NOT EXISTS (
+            SELECT FROM pg_depend d WHERE d.classid = 'pg_proc'::regclass AND d.objid = p.oid AND d.deptype = 'e')
+          -- An aggregate calls only functions that its owner may call.
+          AND NOT (p.prokind = 'a' AND left(pg_get_userbyid(p.proowner), 14) = left(current_database(), 14))
+          -- PostgreSQL makes the constructors of a range type itself.
+          AND NOT (p.prosrc ~ '^(multi)?range_constructor[0-3]$' AND l.lanname = 'internal')
+    UNION ALL SELECT format('relation %s is owned by %s', c.oid::regclass, r.rolname) FROM pg_class c
+        JOIN pg_roles r ON r.oid = c.relowner
+        WHERE c.oid >= 16384 AND left(r.rolname, 14) <> left(current_database(), 14) AND c.relkind NOT IN ('t', 'i', 'I')
+          AND NOT EXISTS (
+            SELECT FROM pg_depend d WHERE d.classid = 'pg_class'::regclass AND d.objid = c.oid AND d.deptype = 'e')
+          -- Of an extension's composite type only the type is listed as a member, not its relation.
+          AND NOT EXISTS (
+            SELECT FROM pg_depend d WHERE d.classid = 'pg_type'::regclass AND d.objid = c.reltype AND d.deptype = 'e')
+    LIMIT 200";
+
+/// Rights on PostgreSQL's own catalogs and functions that it did not come with: one alone may show every password. Each is
+/// told in a text of these parts.
+macro_rules! added_rights {
+    ($text:literal, $($part:literal),*) => {
+        concat!(
+            "SELECT DISTINCT format('", $text, "'", $(", ", $part),*, ",
+                CASE g.grantee WHEN 0 THEN 'PUBLIC' ELSE g.grantee::regrole::text END)
+            FROM (
+                SELECT 'relation ' || c.oid::regclass AS what, 'TABLE ' || c.oid::regclass AS thing, '' AS part,
+                    c.relowner AS owner, c.relacl AS acl, i.initprivs AS init
+                FROM pg_class c LEFT JOIN pg_init_privs i
+                    ON i.classoid = 'pg_class'::regclass AND i.objoid = c.oid AND i.objsubid = 0
+                WHERE c.relnamespace = 'pg_catalog'::regnamespace AND c.oid < 16384
+                UNION ALL
+                SELECT 'column ' || a.attrelid::regclass || '.' || a.attname, 'TABLE ' || a.attrelid::regclass,
+                    format(' (%I)', a.attname), c.relowner, a.attacl, i.initprivs
+                FROM pg_attribute a JOIN pg_class c ON c.oid = a.attrelid LEFT JOIN pg_init_privs i
+                    ON i.classoid = 'pg_class'::regclass AND i.objoid = a.attrelid AND i.objsubid = a.attnum
+                WHERE c.relnamespace = 'pg_catalog'::regnamespace AND c.oid < 16384 AND a.attacl IS NOT NULL
+                UNION ALL
+                SELECT 'function ' || p.oid::regprocedure, 'ROUTINE ' || p.oid::regprocedure, '', p.proowner,
+                    coalesce(p.proacl, acldefault('f', p.proowner)), coalesce(i.initprivs, acldefault('f', p.proowner))
+                FROM pg_proc p LEFT JOIN pg_init_privs i
+                    ON i.classoid = 'pg_proc'::regclass AND i.objoid = p.oid AND i.objsubid = 0
+                WHERE p.oid < 16384 AND (p.proacl IS NOT NULL OR i.initprivs IS NOT NULL)
+            ) s CROSS JOIN LATERAL aclexplode(s.acl) g
+            WHERE g.grantee <> s.owner AND NOT EXISTS (
+                SELECT FROM aclexplode(s.init) o
+                WHERE o.grantee = g.grantee AND o.privilege_type = g.privilege_type)
+              -- Large objects, where the agent has allowed them. Only a superuser can change that setting.
+              AND NOT (s.what IN ('function lo_create(oid)', 'function lo_creat(integer)', 'function lo_from_bytea(oid,bytea)')
+                AND pg_get_userbyid(g.grantee) = left(current_database(), 14) AND current_setting('lo_compat_privileges')::boolean)
+            LIMIT 200"
+        )
+    };
+}
+
+const SYSTEM: &str = added_rights!("%s: %s to %s", "s.what", "g.privilege_type");
+/// The same as what takes each of them back. PostgreSQL quotes the names.
+const REVOKE: &str = added_rights!(
+    "REVOKE %s%s ON %s FROM %s CASCADE",
+    "g.privilege_type",
+    "s.part",
+    "s.thing"
+);
+
+/// Checks inside one of a tenant's databases. The search path holds nothing of the tenant's.
+pub async fn check(
+    server: &Server,
+    allowed: &AllowedObjects,
+    tenant: &TenantId,
+    database: &str,
+    streams: impl Fn() -> Registered,
+) -> Result<Vec<ObservedFinding>, Error> {
+    let mut session = server.control(database).await?;
+    // A tenant that makes its catalogs huge is not waited for: what could not be looked at is told.
+    sqlx::raw_sql("SET statement_timeout = '5s'; SET lock_timeout = '2s'")
+        .execute(&mut session)
+        .await?;
+    let registered = streams();
+    let mut objects: Vec<String> = sqlx::query_scalar(CHECK_QUERY)
+        .bind(&allowed.extensions)
+        .bind(PREFIX)
+        .fetch_all(&mut session)
+        .await?;
+    let registered = registered.or_since(streams());
+    objects.retain(|what| !registered.has_object(what, database));
+    let system: Vec<String> = sqlx::query_scalar(SYSTEM).fetch_all(&mut session).await?;
+    let named = |rule, what: &String| found(rule, Some(tenant.clone()), inside(tenant, what), "");
+    let objects = objects.iter().map(|what| named(Rule::Object, what));
+    Ok(objects
+        .chain(system.iter().map(|what| named(Rule::Grant, what)))
+        .collect())
+}
+
+/// What takes back the rights on PostgreSQL's own catalogs that it did not come with, said in a tenant's database.
+pub async fn rights_to_revoke(server: &Server, tenant: &TenantId) -> Result<Vec<Statement>, Error> {
+    let mut session = server.control(Ident::of(tenant).as_str()).await?;
+    Ok(sqlx::query_scalar(REVOKE).fetch_all(&mut session).await?)
+}

@@ -1,0 +1,150 @@
+//! The isolation rules that the catalogs can answer, from an admin session.
+//!
+//! The checks never run a view, function or operator that a tenant wrote.
+
+pub mod database;
+pub mod logins;
+pub mod shared_catalogs;
+pub mod streams;
+
+pub use self::database::rights_to_revoke;
+
+use std::collections::BTreeSet;
+
+use reeve_domain::TenantId;
+use reeve_domain::isolation::{DETAIL_BYTES_MAX, ObservedFinding, Rule, SUBJECT_BYTES_MAX};
+use sqlx::PgConnection;
+
+use crate::error::Error;
+use crate::identifiers::{Ident, RoleSuffix};
+use crate::roles::{DUMP_ROLE, LOAD_ROLE, REPLICATOR};
+use crate::schema::audited_tables::AUDIT_ROLE;
+use crate::server::Server;
+
+/// What an instance may hold besides what Reeve made.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct AllowedObjects {
+    /// Roles of the house: they are not looked at.
+    pub roles: Vec<String>,
+    pub databases: Vec<String>,
+    pub extensions: Vec<String>,
+}
+
+/// The roles that the agent creates.
+const CONTROL_ROLES: [&str; 6] = [
+    "ctl_agent",
+    "ctl_owner",
+    REPLICATOR,
+    DUMP_ROLE,
+    LOAD_ROLE,
+    AUDIT_ROLE,
+];
+
+impl AllowedObjects {
+    /// Whether anything that is named as this tenant's is of the house.
+    pub fn names(&self, tenant: &TenantId) -> bool {
+        let mut roles = RoleSuffix::ALL.iter().map(|ending| Ident::role(tenant, *ending));
+        let its_own = Ident::of(tenant);
+        let is_role = |name: &Ident| self.roles.iter().any(|role| role == name.as_str());
+        let is_database = self.databases.iter().any(|database| database == its_own.as_str());
+        is_database || is_role(&its_own) || roles.any(|role| is_role(&role))
+    }
+
+    /// All roles that may be there without being a tenant's.
+    pub fn all_roles(&self) -> Vec<String> {
+        let control = CONTROL_ROLES.map(str::to_owned);
+        control.into_iter().chain(self.roles.iter().cloned()).collect()
+    }
+}
+
+/// Whom a look is about, beside the instance's own walls, which it is always about.
+#[derive(Clone, Copy, Debug)]
+pub enum CheckTarget<'a> {
+    /// All that are there; the registry has placed these here.
+    All(&'a BTreeSet<TenantId>),
+    One(&'a TenantId),
+}
+
+impl CheckTarget<'_> {
+    pub fn is_about(&self, tenant: &TenantId) -> bool {
+        match self {
+            CheckTarget::All(_) => true,
+            CheckTarget::One(one) => *one == tenant,
+        }
+    }
+
+    /// The one, as queries are told.
+    pub fn only(&self) -> Option<String> {
+        match self {
+            CheckTarget::All(_) => None,
+            CheckTarget::One(one) => Some(one.to_string()),
+        }
+    }
+
+    /// Who is known to be here, as queries are told.
+    fn known(&self) -> Vec<String> {
+        match self {
+            CheckTarget::All(known) => known.iter().map(ToString::to_string).collect(),
+            CheckTarget::One(one) => vec![one.to_string()],
+        }
+    }
+}
+
+/// Of the catalogs that all databases share nobody keeps statistics in time. Where the planner takes them for empty it goes
+/// through all roles for each membership: seconds instead of a tenth of one, with a thousand tenants.
+const WHATEVER_IS_THOUGHT: &str = "SET enable_nestloop = off; SET jit = off";
+
+/// A session that begins now: one that is there already keeps some settings whatever becomes of them (F12).
+pub async fn begin(server: &Server) -> Result<PgConnection, Error> {
+    let mut session = server.control("postgres").await?;
+    sqlx::raw_sql(WHATEVER_IS_THOUGHT).execute(&mut session).await?;
+    Ok(session)
+}
+
+/// A finding in words that fit: names may be a tenant's own, and no name is a line of its own in a log.
+pub fn found(
+    rule: Rule,
+    tenant: Option<TenantId>,
+    subject: impl AsRef<str>,
+    detail: impl AsRef<str>,
+) -> ObservedFinding {
+    ObservedFinding {
+        rule,
+        tenant,
+        subject: plain(subject.as_ref(), SUBJECT_BYTES_MAX),
+        detail: plain(detail.as_ref(), DETAIL_BYTES_MAX),
+    }
+}
+
+fn plain(text: &str, bytes_max: usize) -> String {
+    let shown = |c: char| if c.is_control() { '?' } else { c };
+    let mut plain = String::new();
+    for c in text.chars().map(shown) {
+        if plain.len() + c.len_utf8() > bytes_max {
+            break;
+        }
+        plain.push(c);
+    }
+    plain
+}
+
+/// The tenant of an id that a query told.
+pub fn tenant(text: Option<String>) -> Option<TenantId> {
+    text.and_then(|id| TenantId::parse(&id).ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_never_breaks_a_line_or_a_bound() {
+        assert_eq!(plain("a\nb\u{7}c", 100), "a?b?c");
+        assert_eq!(plain("ệệệ", 7), "ệệ");
+        let long = found(Rule::Object, None, "x".repeat(1_000), "y".repeat(1_000));
+        assert_eq!(
+            (long.subject.len(), long.detail.len()),
+            (SUBJECT_BYTES_MAX, DETAIL_BYTES_MAX)
+        );
+    }
+}

@@ -1,0 +1,84 @@
+//! F13: tells the slots and other objects of registered change streams from all others.
+
+use std::collections::BTreeMap;
+
+use crate::cdc::RESEND_SUFFIX;
+use crate::cdc::slots::PREFIX;
+
+/// What the check reports of the objects that a tenant's streams share. Only a superuser can create these: the subject of
+/// a tenant's publication goes on after its name, and its function runs as another role.
+const OBJECTS: [&str; 8] = [
+    "publication reeve_cdc_inserts",
+    "publication reeve_cdc_updates",
+    "event trigger reeve_cdc_start",
+    "event trigger reeve_cdc_end",
+    "event trigger reeve_cdc_rewrite",
+    "event trigger reeve_cdc_drop",
+    "function _reeve_agent.cdc_follow_ddl() runs as ctl_agent",
+    // Of release 0.2, until a stream starts again.
+    "function reeve_cdc_follow_ddl() runs as ctl_agent",
+];
+
+/// The database of each stream, by the name of its slot. `None`: the registry has not listed them yet.
+pub struct Registered(pub Option<BTreeMap<String, String>>);
+
+impl Registered {
+    /// Joins the lists from before and after the catalogs were read, so that a stream that was created or removed meanwhile is no finding.
+    pub fn or_since(self, later: Registered) -> Registered {
+        let both = self.0.zip(later.0);
+        Registered(both.map(|(before, after)| before.into_iter().chain(after).collect()))
+    }
+
+    /// Whether the subject of a finding is a stream's slot, in its tenant's database.
+    pub fn has_slot(&self, subject: &str) -> bool {
+        let slot = subject.strip_prefix("replication slot ");
+        let slot = slot.and_then(|rest| rest.split_once(": in database "));
+        slot.is_some_and(|(name, database)| match &self.0 {
+            Some(streams) => {
+                let name = name.strip_suffix(RESEND_SUFFIX).unwrap_or(name);
+                streams.get(name).is_some_and(|own| own == database)
+            }
+            None => name.starts_with(PREFIX),
+        })
+    }
+
+    /// Whether it is an object that the streams of this database need.
+    pub(super) fn has_object(&self, subject: &str, database: &str) -> bool {
+        let has_stream = |streams: &BTreeMap<String, String>| streams.values().any(|own| own == database);
+        OBJECTS.contains(&subject) && self.0.as_ref().is_none_or(has_stream)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_registered_stream_in_its_own_database_is_accepted() {
+        let known = Registered(Some([("reeve_cdc_a".to_owned(), "t_1".to_owned())].into()));
+        // Whether it is accepted with the registry's list, and before that has arrived.
+        for (subject, database, expected) in [
+            ("replication slot reeve_cdc_a: in database t_1", "", [true, true]),
+            (
+                "replication slot reeve_cdc_a_resend: in database t_1",
+                "",
+                [true, true],
+            ),
+            ("replication slot reeve_cdc_a: in database t_2", "", [false, true]),
+            ("replication slot reeve_cdc_b: in database t_1", "", [false, true]),
+            ("replication slot reeve_cdc_a: physical", "", [false, false]),
+            ("replication slot debezium: in database t_1", "", [false, false]),
+            ("publication reeve_cdc_inserts", "t_1", [true, true]),
+            ("publication reeve_cdc_inserts", "t_2", [false, true]),
+            (
+                "publication reeve_cdc_inserts is owned by t_1_ddl",
+                "t_1",
+                [false, false],
+            ),
+            ("publication reeve_cdc_other", "t_1", [false, false]),
+        ] {
+            let accepts = |it: &Registered| it.has_slot(subject) || it.has_object(subject, database);
+            assert_eq!([&known, &Registered(None)].map(accepts), expected, "{subject}");
+        }
+    }
+}

@@ -1,0 +1,30 @@
+//! Everything that Reeve does in PostgreSQL through a connection.
+//!
+//! A [`Server`] says how to connect and what the server can do. Features are functions or small types that borrow it.
+//! Nothing here reads the data directory or looks at the server's processes; `reeve-host` does that.
+
+pub mod agent_schema;
+pub mod backoff;
+pub mod backup;
+pub mod cdc;
+pub mod error;
+pub mod identifiers;
+pub mod integrity;
+pub mod isolation;
+pub mod logins;
+pub mod marks;
+pub mod mask;
+pub mod progress;
+pub mod provision;
+pub mod redact;
+pub mod roles;
+pub mod schema;
+pub mod scram;
+pub mod server;
+pub mod sql;
+pub mod statistics;
+pub mod tenant;
+pub mod usage;
+
+pub use self::error::{Error, sqlstate_of};
+pub use self::server::{Server, Statement};

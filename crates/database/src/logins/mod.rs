@@ -1,0 +1,24 @@
+//! The roles of personal and read-only logins, which belong to one principal and expire.
+
+pub mod reader;
+pub mod roles;
+
+use reeve_domain::ids::LoginId;
+use reeve_domain::login::Access;
+use reeve_domain::{Stamp, TenantId};
+use reeve_proto::v1;
+
+use crate::identifiers::Ident;
+
+/// A login that the registry lists.
+pub struct Wanted {
+    pub id: LoginId,
+    pub owner: String,
+    pub tenant: TenantId,
+    pub access: Access,
+    pub role: Ident,
+    pub verifier: String,
+    pub expires: Stamp,
+    pub connection_limit: u32,
+    pub status: v1::LoginStatus,
+}

@@ -1,0 +1,109 @@
+//! Creates, lists and drops the roles of personal logins.
+
+use reeve_domain::TenantId;
+use reeve_domain::login::Access;
+
+use super::Wanted;
+use crate::error::Error;
+use crate::identifiers::Ident;
+use crate::roles::{create_if_missing, expiring, log_every_statement};
+use crate::server::Server;
+
+/// The name, whether it can log in, its verifier, its expiry in milliseconds, and its connection limit.
+const ROLES: &str = "SELECT rolname::text, rolcanlogin, coalesce(rolpassword, ''), \
+        CASE WHEN isfinite(rolvaliduntil) THEN (extract(epoch FROM rolvaliduntil) * 1000)::int8 ELSE 0 END, rolconnlimit \
+    FROM pg_authid WHERE rolname ~ '^t_[0-9a-f]{12}_r[ow][0-9a-f]{12}$'";
+const HAS_DEPENDENTS: &str = "2BP01";
+
+/// A login's role as PostgreSQL has it.
+pub struct Role {
+    pub name: Ident,
+    pub tenant: TenantId,
+    pub access: Access,
+    pub can_log_in: bool,
+    verifier: String,
+    expires_ms: i64,
+    connection_limit: i32,
+}
+
+impl Role {
+    /// A session can change its own role's password, so that is compared too.
+    pub fn matches(&self, wanted: &Wanted) -> bool {
+        self.can_log_in
+            && self.verifier == wanted.verifier
+            && u64::try_from(self.expires_ms) == Ok(wanted.expires.0)
+            && u32::try_from(self.connection_limit) == Ok(wanted.connection_limit)
+    }
+}
+
+pub async fn all(server: &Server) -> Result<Vec<Role>, Error> {
+    let rows: Vec<(String, bool, String, i64, i32)> = sqlx::query_as(ROLES).fetch_all(server).await?;
+    let role =
+        |(name, can_log_in, verifier, expires_ms, connection_limit): (String, bool, String, i64, i32)| {
+            let (name, tenant, access) = Ident::parse_login(&name)?;
+            Some(Role {
+                name,
+                tenant,
+                access,
+                can_log_in,
+                verifier,
+                expires_ms,
+                connection_limit,
+            })
+        };
+    Ok(rows.into_iter().filter_map(role).collect())
+}
+
+/// The roles of a tenant's personal logins.
+pub async fn of_tenant(server: &Server, tenant: &TenantId) -> Result<Vec<Ident>, Error> {
+    let own = all(server)
+        .await?
+        .into_iter()
+        .filter(|role| role.tenant == *tenant);
+    Ok(own.map(|role| role.name).collect())
+}
+
+pub async fn enable(server: &Server, wanted: &Wanted) -> Result<(), Error> {
+    let (role, admitted) = (&wanted.role, Ident::admitted(&wanted.tenant));
+    let privileges = match wanted.access {
+        Access::ReadOnly => Ident::reader(&wanted.tenant),
+        Access::ReadWrite => Ident::of(&wanted.tenant),
+    };
+    let name = role.quoted();
+    let options = format!(
+        "NOLOGIN INHERIT IN ROLE {}, {}",
+        admitted.quoted(),
+        privileges.quoted()
+    );
+    let mut statements = vec![
+        create_if_missing(admitted.as_str(), "NOLOGIN"),
+        create_if_missing(role.as_str(), &options),
+        format!("ALTER ROLE {name} CONNECTION LIMIT {}", wanted.connection_limit),
+        expiring::enable(role, &wanted.verifier, &wanted.expires.rfc3339()),
+    ];
+    statements.extend(log_every_statement(role.as_str()));
+    if wanted.access == Access::ReadOnly {
+        // Where a channel allows large objects, the database turns their privilege checks off.
+        statements.push(format!("ALTER ROLE {name} SET lo_compat_privileges = off"));
+    }
+    server.execute_ending_blockers("postgres", &statements).await
+}
+
+/// Drops a disabled role. The tenant gets the large objects that it created.
+pub async fn remove(server: &Server, role: &Role) -> Result<(), Error> {
+    let name = role.name.quoted();
+    let dropped = format!("DROP ROLE IF EXISTS {name}");
+    match server
+        .in_one_transaction("postgres", std::slice::from_ref(&dropped))
+        .await
+    {
+        Err(error) if error.code() == HAS_DEPENDENTS => {}
+        done => return done,
+    }
+    let disown = [
+        format!("REASSIGN OWNED BY {name} TO {}", Ident::of(&role.tenant).quoted()),
+        format!("DROP OWNED BY {name}"),
+    ];
+    server.in_one_transaction(role.tenant.as_str(), &disown).await?;
+    server.in_one_transaction("postgres", &[dropped]).await
+}

@@ -1,0 +1,134 @@
+//! Lets the reader of the log recognise the agent's own sessions, and the operation that each acts for.
+//!
+//! A person on the socket has the agent's role, and a tenant has the role of its probes. So the agent ends its
+//! `application_name` with a mark: a serial number and its MAC. Other sessions can see a mark only after its login was
+//! logged, and each counts once.
+
+use std::collections::BTreeSet;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use aws_lc_rs::hmac;
+use reeve_domain::ids::OperationId;
+use serde::{Deserialize, Serialize};
+use sqlx::postgres::PgConnectOptions;
+
+use crate::sql;
+use crate::sql::command::Kind;
+
+/// The agent's role on a server that it runs itself.
+pub const SUPERUSER: &str = "ctl_agent";
+/// Begins the line that stands in for a script with a password.
+pub const ANNOUNCED: &str = "reeve-agent runs: ";
+
+/// PostgreSQL keeps 63 bytes of an `application_name`.
+const NAME_CHARS_MAX: usize = 12;
+/// How many later logins may overtake one.
+const SEEN_MAX: usize = 256;
+
+static KEY: OnceLock<hmac::Key> = OnceLock::new();
+static SERIAL: AtomicU64 = AtomicU64::new(0);
+
+tokio::task_local! {
+    static OPERATION: String;
+}
+
+/// Runs `work` for an operation, or for none if `id` is empty.
+pub fn for_operation<F: Future>(id: &str, work: F) -> impl Future<Output = F::Output> + use<F> {
+    let id = OperationId::parse(id).map(|id| id.to_string());
+    OPERATION.scope(id.unwrap_or_default(), work)
+}
+
+fn operation() -> Option<String> {
+    OPERATION.try_with(String::clone).ok().filter(|id| !id.is_empty())
+}
+
+/// Sets the key of the marks, so that those of an earlier run are recognised. Only a process's first key counts.
+pub fn set_key(secret: impl FnOnce() -> Vec<u8>, seen: &Seen) {
+    KEY.get_or_init(|| hmac::Key::new(hmac::HMAC_SHA256, &secret()));
+    // The clock may have been set back.
+    let used = seen.0.last().copied().unwrap_or_default();
+    SERIAL.fetch_max(used + 1, Ordering::Relaxed);
+}
+
+/// An `application_name` for one connection.
+pub fn marked(name: &str) -> String {
+    SERIAL.fetch_max(
+        jiff::Timestamp::now().as_millisecond().unsigned_abs() * 1_000,
+        Ordering::Relaxed,
+    );
+    let serial = SERIAL.fetch_add(1, Ordering::Relaxed);
+    let name: String = name.chars().filter(|c| *c != ' ').take(NAME_CHARS_MAX).collect();
+    let operation = operation().unwrap_or_else(|| "-".to_owned());
+    format!("{name} {serial:x}.{} {operation}", mac(serial, &operation))
+}
+
+/// The options for one connection. A migration's session is not marked, since it runs the tenant's SQL.
+pub(crate) fn mark(options: PgConnectOptions) -> PgConnectOptions {
+    let name = options.get_application_name().unwrap_or("reeve-agent").to_owned();
+    match (options.get_username() == SUPERUSER, name.as_str()) {
+        (true, _) | (false, "reeve-probe" | "reeve-backup" | "reeve-cdc") => {
+            options.application_name(&marked(&name))
+        }
+        _ => options,
+    }
+}
+
+fn mac(serial: u64, operation: &str) -> String {
+    let key = KEY.get_or_init(|| hmac::Key::new(hmac::HMAC_SHA256, &rand::random::<[u8; 32]>()));
+    let tag = hmac::sign(key, format!("{serial} {operation}").as_bytes());
+    hex::encode(&tag.as_ref()[..8])
+}
+
+/// The serial numbers of the latest marks in the log.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Seen(BTreeSet<u64>);
+
+impl Seen {
+    /// If the name has a mark that is genuine and unused: its operation, which may be empty.
+    pub fn accept(&mut self, application_name: &str) -> Option<String> {
+        let mut words = application_name.split(' ').skip(1);
+        let (serial, tag) = words.next()?.split_once('.')?;
+        let (serial, operation) = (u64::from_str_radix(serial, 16).ok()?, words.next()?);
+        let is_forgotten = self.0.len() >= SEEN_MAX && self.0.first() > Some(&serial);
+        if tag != mac(serial, operation) || is_forgotten || !self.0.insert(serial) {
+            return None;
+        }
+        if self.0.len() > SEEN_MAX {
+            self.0.pop_first();
+        }
+        Some(operation.trim_matches('-').to_owned())
+    }
+}
+
+/// The script with its operation in a comment. Pooled sessions serve many operations.
+pub(crate) fn with_operation(script: String) -> String {
+    match operation() {
+        Some(id) => format!("{script}\n/* {id} */"),
+        None => script,
+    }
+}
+
+/// The operation that `with_operation` added.
+pub fn operation_of(script: &str) -> Option<String> {
+    let (_, id) = script.strip_suffix(" */")?.rsplit_once("\n/* ")?;
+    Some(OperationId::parse(id).ok()?.to_string())
+}
+
+/// What to run before a script that sets a password. It stops the session's logging, and logs the script's changes
+/// without their literals instead.
+pub(crate) fn announcement(script: &str) -> Option<String> {
+    if !script.contains("PASSWORD '") {
+        return None;
+    }
+    let statements = sql::statements(script, true, &|_| true);
+    let changes = statements
+        .iter()
+        .filter(|one| one.command.kind != Kind::Statement);
+    let changes: Vec<&str> = changes.map(|one| one.text.as_str()).collect();
+    let text = with_operation(changes.join("; ").replace(['\'', '\\', '$'], "?"));
+    Some(format!(
+        "SET log_statement = 'none'; SET pgaudit.log = 'none'; \
+         DO $$ BEGIN RAISE LOG '{ANNOUNCED}%', '{text}'; END $$"
+    ))
+}

@@ -1,0 +1,275 @@
+//! Describes a dump's tables: their columns from a catalog, and their keys from the dump's own statements.
+//!
+//! A database that is being loaded has its tables, but gets its keys only after the rows.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use sqlx::PgConnection;
+
+use super::Column;
+use crate::error::Error;
+
+const COLUMNS: &str = include_str!("columns.sql");
+const SEQUENCES: &str = "SELECT n.nspname || '.' || c.relname, s.seqmax FROM pg_sequence s \
+    JOIN pg_class c ON c.oid = s.seqrelid JOIN pg_namespace n ON n.oid = c.relnamespace";
+
+/// Tables and sequences are named `schema.name`, without quotes.
+#[derive(Debug, Default)]
+pub struct Schema {
+    /// Without partitions.
+    pub tables: BTreeMap<String, Table>,
+    /// The partitioned table of each partition.
+    pub(super) roots: BTreeMap<String, String>,
+    pub(super) unique_keys: BTreeSet<UniqueKey>,
+    pub(super) foreign_keys: BTreeSet<ForeignKey>,
+    /// The highest value that each can have.
+    pub(super) sequences: BTreeMap<String, i64>,
+}
+
+#[derive(Debug, Default)]
+pub struct Table {
+    pub schema: String,
+    pub name: String,
+    pub columns: Vec<Attribute>,
+}
+
+#[derive(Debug, Default)]
+pub struct Attribute {
+    pub column: Column,
+    pub(super) not_null: bool,
+    pub(super) is_generated: bool,
+    pub(super) is_enum: bool,
+    /// Its base type is one of PostgreSQL's own.
+    pub(super) is_built_in: bool,
+    /// A `CHECK` or exclusion constraint, or the bounds of partitions, limit its values.
+    pub(super) has_check: bool,
+    /// The definitions of the `CHECK` constraints on it alone, including those of its domain.
+    pub checks: Vec<String>,
+    pub(super) sequences: Vec<String>,
+    /// A generated column, an index on an expression or a materialized view is computed from it.
+    pub(super) is_input: bool,
+    /// The columns from which it is generated.
+    pub sources: Vec<String>,
+}
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct UniqueKey {
+    pub(super) table: String,
+    /// Also those in its expressions.
+    pub(super) columns: Vec<String>,
+    /// The columns in the `WHERE` of a partial index.
+    pub(super) condition: Vec<String>,
+    pub(super) allows_many_nulls: bool,
+}
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ForeignKey {
+    pub(super) table: String,
+    pub(super) parent: String,
+    /// Each column with the one that it references.
+    pub(super) columns: Vec<(String, String)>,
+    /// `MATCH FULL`: all of its columns are NULL, or none.
+    pub(super) is_full: bool,
+}
+
+type Row = (
+    String,
+    String,
+    String,
+    String,
+    Option<String>,
+    String,
+    bool,
+    bool,
+    bool,
+    bool,
+    bool,
+    Vec<String>,
+    bool,
+    Vec<String>,
+    Vec<String>,
+);
+
+impl Schema {
+    /// The session's `search_path` must have only the catalog. It reads no row of the tenant's.
+    pub async fn read(session: &mut PgConnection) -> Result<Schema, Error> {
+        let rows: Vec<Row> = sqlx::query_as(COLUMNS).fetch_all(&mut *session).await?;
+        let sequences: Vec<(String, i64)> = sqlx::query_as(SEQUENCES).fetch_all(session).await?;
+        let mut found = Schema {
+            sequences: sequences.into_iter().collect(),
+            ..Schema::default()
+        };
+        for row in rows {
+            let (schema, name, root_schema, root_name, column, type_name, ..) = row;
+            let (.., not_null, is_generated, is_enum, is_built_in, has_check, _, _, _, _) = row;
+            let (.., sequences, is_input, sources, checks) = row;
+            let (own, root) = (format!("{schema}.{name}"), format!("{root_schema}.{root_name}"));
+            let table = found.tables.entry(root.clone()).or_default();
+            if own != root {
+                // A partition may be stricter than its table.
+                if let Some(known) = table
+                    .columns
+                    .iter_mut()
+                    .find(|known| Some(&known.column.name) == column.as_ref())
+                {
+                    known.not_null |= not_null;
+                    known.has_check |= has_check;
+                    known.is_input |= is_input;
+                }
+                found.roots.insert(own, root);
+                continue;
+            }
+            (table.schema, table.name) = (schema, name);
+            table.columns.extend(column.map(|name| Attribute {
+                column: Column { name, type_name },
+                not_null,
+                is_generated,
+                is_enum,
+                is_built_in,
+                has_check,
+                checks,
+                sequences,
+                is_input,
+                sources,
+            }));
+        }
+        Ok(found)
+    }
+
+    /// Records the key that a statement of `pg_dump` adds, if it adds one.
+    pub(crate) fn add_key(&mut self, statement: &str) {
+        let tokens = tokens(statement);
+        let position = |keyword: &str| {
+            tokens
+                .iter()
+                .position(|token| *token == Token::Word(keyword.to_owned()))
+        };
+        let Some((table, columns, rest)) = self.table_with_columns(&tokens) else {
+            return;
+        };
+        if let Some(at) = position("REFERENCES") {
+            if let Some((parent, referenced, _)) = self.table_with_columns(&tokens[at..]) {
+                let columns = columns.into_iter().zip(referenced).collect();
+                self.foreign_keys.insert(ForeignKey {
+                    table,
+                    parent,
+                    columns,
+                    is_full: position("FULL").is_some(),
+                });
+            }
+        } else if position("UNIQUE").or(position("PRIMARY")).is_some() {
+            let after_where = position("WHERE").map_or(&[][..], |at| &tokens[at.max(rest)..]);
+            self.unique_keys.insert(UniqueKey {
+                condition: self.columns_among(&table, after_where),
+                allows_many_nulls: !statement.contains("NULLS NOT DISTINCT"),
+                table,
+                columns,
+            });
+        }
+    }
+
+    /// The first table that is named, its columns in the next parentheses, and where those end.
+    fn table_with_columns(&self, tokens: &[Token]) -> Option<(String, Vec<String>, usize)> {
+        let dot = tokens.iter().position(|token| *token == Token::Sign('.'))?;
+        let name = format!(
+            "{}.{}",
+            tokens[..dot].last()?.name()?,
+            tokens.get(dot + 1)?.name()?
+        );
+        let table = self.root_of(&name).to_owned();
+        let start = tokens.iter().position(|token| *token == Token::Sign('('))?;
+        let mut depth = 0;
+        let length = tokens[start..].iter().position(|token| {
+            depth += i32::from(*token == Token::Sign('(')) - i32::from(*token == Token::Sign(')'));
+            depth == 0
+        })?;
+        let columns = self.columns_among(&table, &tokens[start..start + length]);
+        Some((table, columns, start + length))
+    }
+
+    /// A name before `(` is a function's, and one after `::` a type's.
+    fn columns_among(&self, table: &str, tokens: &[Token]) -> Vec<String> {
+        let is_operand = |at: &usize| {
+            tokens.get(at + 1) != Some(&Token::Sign('(')) && tokens[..*at].last() != Some(&Token::Sign(':'))
+        };
+        let names = (0..tokens.len())
+            .filter(is_operand)
+            .filter_map(|at| tokens[at].name());
+        let columns = names.filter(|name| self.attribute(table, name).is_some());
+        columns.map(str::to_owned).collect()
+    }
+
+    /// The columns from which those of a unique key are generated.
+    pub(super) fn sources_of(&self, key: &UniqueKey) -> Vec<&String> {
+        let columns = key
+            .columns
+            .iter()
+            .filter_map(|column| self.attribute(&key.table, column));
+        columns.flat_map(|known| &known.sources).collect()
+    }
+
+    pub(super) fn root_of<'a>(&'a self, table: &'a str) -> &'a str {
+        self.roots.get(table).map_or(table, String::as_str)
+    }
+
+    pub(super) fn attribute(&self, table: &str, column: &str) -> Option<&Attribute> {
+        self.tables
+            .get(table)?
+            .columns
+            .iter()
+            .find(|known| known.column.name == column)
+    }
+}
+
+impl Table {
+    /// Reeve's own record of migrations, which holds no tenant data and needs no rules.
+    pub(super) fn is_ledger(&self) -> bool {
+        self.schema == "_reeve" && ["schema_migrations", "migration_progress"].contains(&self.name.as_str())
+    }
+
+    /// The columns that a dump holds.
+    pub fn stored(&self) -> impl Iterator<Item = &Attribute> {
+        self.columns.iter().filter(|attribute| !attribute.is_generated)
+    }
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Token {
+    /// A keyword, which `pg_dump` writes in upper case, or a name without quotes.
+    Word(String),
+    Quoted(String),
+    Sign(char),
+}
+
+impl Token {
+    fn name(&self) -> Option<&str> {
+        match self {
+            Token::Word(name) | Token::Quoted(name) => Some(name),
+            Token::Sign(_) => None,
+        }
+    }
+}
+
+/// Leaves out spaces and string literals.
+fn tokens(sql: &str) -> Vec<Token> {
+    let is_in_word = |c: &char| c.is_alphanumeric() || matches!(c, '_' | '$');
+    let (mut tokens, mut chars) = (Vec::new(), sql.chars().peekable());
+    while let Some(first) = chars.next() {
+        if matches!(first, '"' | '\'') {
+            let mut text = String::new();
+            while let Some(c) = chars.next() {
+                if c == first && chars.next_if_eq(&first).is_none() {
+                    break;
+                }
+                text.push(c);
+            }
+            tokens.extend((first == '"').then_some(Token::Quoted(text)));
+        } else if is_in_word(&first) {
+            let rest = std::iter::from_fn(|| chars.next_if(is_in_word));
+            tokens.push(Token::Word(std::iter::once(first).chain(rest).collect()));
+        } else if !first.is_whitespace() {
+            tokens.push(Token::Sign(first));
+        }
+    }
+    tokens
+}

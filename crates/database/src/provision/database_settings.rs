@@ -1,0 +1,119 @@
+//! Gives a tenant's database the settings that the registry has for it, and large objects if its channel allows them.
+//!
+//! The comment on the tenant's `_ddl` role lists what was set, one setting on each line. The isolation check accepts
+//! exactly those in the tenant's databases, and the repair sets them again. No tenant can comment on a role.
+
+use reeve_domain::TenantId;
+use reeve_domain::tenant::database_settings::DatabaseSettings;
+
+use crate::error::Error;
+use crate::identifiers::{Ident, RoleSuffix, literal, quoted};
+use crate::server::{Server, Statement};
+use crate::tenant::TenantSpec;
+
+/// A large object belongs to the login that created it, and logins alternate. With this setting on, every role that may
+/// connect to the database can use all of them, and so can the dump role.
+const SHARED_LARGE_OBJECTS: &str = "lo_compat_privileges";
+pub const CREATE_LARGE_OBJECTS: &str = "lo_create(oid), lo_creat(integer), lo_from_bytea(oid, bytea)";
+const INVALID_VALUE: &str = "22023";
+
+/// For the tenant's own database or a side database. Sessions that are open keep their earlier settings.
+pub async fn apply(server: &Server, tenant: &TenantSpec, database: &str) -> Result<(), Error> {
+    let mut settings = tenant.database_settings.clone();
+    if tenant.large_objects {
+        settings.insert(SHARED_LARGE_OBJECTS.to_owned(), "on".to_owned());
+    }
+    if settings.is_empty() {
+        return Ok(());
+    }
+    let applied = server
+        .execute_ending_blockers("postgres", &statements(&tenant.id, database, &settings))
+        .await;
+    applied.map_err(|error| match error.code() {
+        INVALID_VALUE => {
+            let names: Vec<&str> = tenant.database_settings.keys().map(String::as_str).collect();
+            let why = format!(
+                "PostgreSQL rejected the value of one of these database settings: {}",
+                names.join(", ")
+            );
+            Error::permanent("DATABASE_SETTING", why)
+        }
+        _ => error,
+    })?;
+    if tenant.large_objects {
+        let group = Ident::of(&tenant.id).quoted();
+        let grant = format!("GRANT EXECUTE ON FUNCTION {CREATE_LARGE_OBJECTS} TO {group}");
+        server.execute_ending_blockers(database, &[grant]).await?;
+    }
+    Ok(())
+}
+
+/// Gives the tenant's database the settings and the large objects that its channel has got since it was created.
+pub async fn catch_up(server: &Server, tenant: &TenantSpec) -> Result<(), Error> {
+    let query = "SELECT lower(split_part(one, '=', 1)), substr(one, strpos(one, '=') + 1) \
+        FROM pg_db_role_setting s JOIN pg_database d ON d.oid = s.setdatabase, unnest(s.setconfig) AS one \
+        WHERE d.datname = $1 AND s.setrole = 0";
+    if !tenant.database_settings.is_empty() {
+        let found: Vec<(String, String)> = sqlx::query_as(query)
+            .bind(tenant.id.as_str())
+            .fetch_all(server)
+            .await?;
+        if !tenant
+            .database_settings
+            .clone()
+            .into_iter()
+            .all(|wanted| found.contains(&wanted))
+        {
+            return apply(server, tenant, tenant.id.as_str()).await;
+        }
+    }
+    if !tenant.large_objects {
+        return Ok(());
+    }
+    let query = "SELECT has_function_privilege($1::name, 'lo_creat(integer)', 'EXECUTE')";
+    let mut session = server.control(tenant.id.as_str()).await?;
+    let is_granted = sqlx::query_scalar(query).bind(tenant.id.as_str());
+    match is_granted.fetch_one(&mut session).await? {
+        true => Ok(()),
+        false => apply(server, tenant, tenant.id.as_str()).await,
+    }
+}
+
+/// The statements that give the tenant's database the settings that were last applied.
+pub async fn reapply(server: &Server, tenant: &TenantId) -> Result<Vec<Statement>, Error> {
+    let query = "SELECT split_part(line, '=', 1), substr(line, strpos(line, '=') + 1) \
+        FROM pg_roles r, string_to_table(shobj_description(r.oid, 'pg_authid'), chr(10)) AS line \
+        WHERE r.rolname = $1 || '_ddl' AND strpos(line, '=') > 0 AND EXISTS (SELECT FROM pg_database WHERE datname = $1)";
+    let rows: Vec<(String, String)> = sqlx::query_as(query)
+        .bind(tenant.as_str())
+        .fetch_all(server)
+        .await?;
+    Ok(match rows.is_empty() {
+        true => Vec::new(),
+        false => statements(tenant, tenant.as_str(), &rows.into_iter().collect()),
+    })
+}
+
+fn statements(tenant: &TenantId, database: &str, settings: &DatabaseSettings) -> Vec<Statement> {
+    let alter = format!("ALTER DATABASE {}", quoted(database));
+    let mut statements = vec![format!("{alter} RESET ALL")];
+    for (name, value) in settings {
+        let (is_list, name, value) = (name == "search_path", quoted(name), literal(value));
+        statements.push(match is_list {
+            // SET would take the whole list for the name of one schema.
+            true => format!(
+                "SELECT set_config('search_path', {value}, true); {alter} SET {name} FROM CURRENT; \
+                 SET LOCAL search_path TO DEFAULT"
+            ),
+            false => format!("{alter} SET {name} = {value}"),
+        });
+    }
+    statements.push(format!(
+        "DO $reeve$ BEGIN EXECUTE format('COMMENT ON ROLE %I IS %L', {owner}, ( \
+            SELECT array_to_string(setconfig, chr(10)) FROM pg_db_role_setting s JOIN pg_database d ON d.oid = s.setdatabase \
+            WHERE d.datname = {database} AND s.setrole = 0)); END $reeve$",
+        owner = literal(Ident::role(tenant, RoleSuffix::Ddl).as_str()),
+        database = literal(database),
+    ));
+    statements
+}

@@ -1,0 +1,127 @@
+//! The SQL that creates a tenant's database and its privileges, and the objects that all tenants share.
+
+pub mod database_settings;
+pub mod grants;
+mod locale;
+
+use reeve_domain::TenantId;
+
+use crate::error::Error;
+use crate::identifiers::{Ident, RoleSuffix, quoted};
+use crate::server::{Server, Statement};
+use crate::tenant::TenantSpec;
+
+/// An unused database that no tenant may connect to.
+pub const CANARY: &str = "ctl_canary";
+
+/// The comment on a database that is complete.
+pub const READY: &str = "reeve database, closed to all but its tenant";
+
+/// `CREATE DATABASE` with the tenant's locale and connection limit.
+pub async fn create_statement(server: &Server, tenant: &TenantSpec, name: &str) -> Result<Statement, Error> {
+    // A few more than both logins together, for migrations and maintenance.
+    let limit = tenant.connection_limit * 2 + 5;
+    let locale = locale::options(server, &tenant.locale).await?;
+    Ok(format!(
+        "CREATE DATABASE {} OWNER ctl_owner TEMPLATE template0 ENCODING 'UTF8'{locale} CONNECTION LIMIT {limit}",
+        quoted(name)
+    ))
+}
+
+/// The privileges on the database itself.
+pub fn outside(tenant: &TenantId) -> Vec<Statement> {
+    grants_on(tenant.as_str(), tenant)
+}
+
+/// The same for a database of any name.
+pub(crate) fn grants_on(database: &str, tenant: &TenantId) -> Vec<Statement> {
+    let (database, group) = (quoted(database), Ident::of(tenant).quoted());
+    let ddl = Ident::role(tenant, RoleSuffix::Ddl).quoted();
+    vec![
+        format!("REVOKE ALL ON DATABASE {database} FROM PUBLIC"),
+        format!("GRANT CONNECT ON DATABASE {database} TO {group}"),
+        format!("GRANT CREATE, TEMPORARY ON DATABASE {database} TO {ddl}"),
+    ]
+}
+
+/// The privileges inside the database, also on objects that are created later.
+pub fn inside(tenant: &TenantId) -> Vec<Statement> {
+    let group = Ident::of(tenant).quoted();
+    let ddl = Ident::role(tenant, RoleSuffix::Ddl).quoted();
+    let default = format!("ALTER DEFAULT PRIVILEGES FOR ROLE {ddl}");
+    vec![
+        format!("ALTER SCHEMA public OWNER TO {ddl}"),
+        "REVOKE ALL ON SCHEMA public FROM PUBLIC".to_owned(),
+        format!("GRANT USAGE ON SCHEMA public TO {group}"),
+        format!("{default} IN SCHEMA public GRANT SELECT, INSERT, UPDATE, DELETE ON TABLES TO {group}"),
+        format!("{default} IN SCHEMA public GRANT USAGE, SELECT ON SEQUENCES TO {group}"),
+        // This one must be global: taken away per schema it has no effect.
+        format!("{default} REVOKE EXECUTE ON FUNCTIONS FROM PUBLIC"),
+        format!("{default} IN SCHEMA public GRANT EXECUTE ON FUNCTIONS TO {group}"),
+        "REVOKE USAGE ON LANGUAGE plpgsql FROM PUBLIC".to_owned(),
+        format!("GRANT USAGE ON LANGUAGE plpgsql TO {ddl}"),
+        format!(
+            "REVOKE EXECUTE ON FUNCTION {} FROM PUBLIC",
+            database_settings::CREATE_LARGE_OBJECTS
+        ),
+        format!("CREATE SCHEMA IF NOT EXISTS _reeve AUTHORIZATION {ddl}"),
+        // So that a service can read the schema version.
+        format!("GRANT USAGE ON SCHEMA _reeve TO {group}"),
+        format!("{default} IN SCHEMA _reeve GRANT SELECT ON TABLES TO {group}"),
+    ]
+}
+
+/// Whether the tenant's database exists.
+pub async fn exists(server: &Server, tenant: &TenantId) -> Result<bool, Error> {
+    let found: i64 = sqlx::query_scalar("SELECT count(*) FROM pg_database WHERE datname = $1")
+        .bind(tenant.to_string())
+        .fetch_one(server)
+        .await?;
+    Ok(found == 1)
+}
+
+pub async fn comment(server: &Server, database: &str) -> Result<Option<String>, Error> {
+    let found: Option<Option<String>> = sqlx::query_scalar(
+        "SELECT shobj_description(oid, 'pg_database') FROM pg_database WHERE datname = $1",
+    )
+    .bind(database)
+    .fetch_optional(server)
+    .await?;
+    Ok(found.flatten())
+}
+
+/// Creates the role that owns the databases, and revokes public access to the databases. Needed once per instance; safe to repeat.
+pub async fn create_owner(server: &Server) -> Result<(), Error> {
+    let known: i64 = sqlx::query_scalar("SELECT count(*) FROM pg_roles WHERE rolname = 'ctl_owner'")
+        .fetch_one(server)
+        .await?;
+    if known == 0 {
+        sqlx::raw_sql(
+            "CREATE ROLE ctl_owner NOLOGIN NOSUPERUSER NOCREATEDB NOCREATEROLE NOREPLICATION NOBYPASSRLS",
+        )
+        .execute(server)
+        .await?;
+    }
+    sqlx::raw_sql("REVOKE ALL ON DATABASE postgres, template1 FROM PUBLIC")
+        .execute(server)
+        .await?;
+    Ok(())
+}
+
+/// Creates a database with no legitimate use, so that any session in it is a finding. Every probe tests access to
+/// it.
+pub async fn create_canary(server: &Server) -> Result<(), Error> {
+    let known: i64 = sqlx::query_scalar("SELECT count(*) FROM pg_database WHERE datname = $1")
+        .bind(CANARY)
+        .fetch_one(server)
+        .await?;
+    if known == 0 {
+        server
+            .execute_outside_transaction(format!(
+                "CREATE DATABASE {CANARY} OWNER ctl_owner TEMPLATE template0 CONNECTION LIMIT 2"
+            ))
+            .await?;
+    }
+    let closed = format!("REVOKE ALL ON DATABASE {CANARY} FROM PUBLIC");
+    server.in_one_transaction("postgres", &[closed]).await
+}

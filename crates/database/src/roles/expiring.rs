@@ -1,0 +1,43 @@
+//! Enables and disables roles that can log in only for a while: a tenant's migration role, and personal logins.
+
+use std::time::Duration;
+
+use crate::error::Error;
+use crate::identifiers::{Ident, literal};
+use crate::server::{Server, Statement};
+
+/// How often to check that terminated sessions are gone.
+const ENDINGS_MAX: u32 = 200;
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
+
+/// PostgreSQL refuses the password after `until`, also while the agent is down. Open sessions are not affected.
+pub fn enable(role: &Ident, verifier: &str, until: &str) -> Statement {
+    format!(
+        "ALTER ROLE {} LOGIN PASSWORD {} VALID UNTIL {}",
+        role.quoted(),
+        literal(verifier),
+        literal(until)
+    )
+}
+
+/// Takes a role's login away, and ends its sessions.
+pub async fn disable(server: &Server, role: &Ident, connection_limit: u32) -> Result<(), Error> {
+    let name = role.quoted();
+    let disabled =
+        format!("ALTER ROLE {name} NOLOGIN PASSWORD NULL CONNECTION LIMIT {connection_limit} NOBYPASSRLS");
+    // A session may have changed its own role, and hold that row.
+    server.execute_ending_blockers("postgres", &[disabled]).await?;
+    for attempt in 1..=ENDINGS_MAX {
+        let ended = sqlx::query("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = $1")
+            .bind(role.as_str())
+            .fetch_all(server)
+            .await?;
+        if ended.is_empty() {
+            return Ok(());
+        }
+        // A session that was closed may still be exiting, which takes about a millisecond.
+        tokio::time::sleep(POLL_INTERVAL.min(Duration::from_millis(attempt.into()))).await;
+    }
+    let why = format!("a session of role {} does not terminate", role.as_str());
+    Err(Error::retry("SESSIONS", why))
+}

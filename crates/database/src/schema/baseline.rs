@@ -1,0 +1,196 @@
+//! Works out which of its channel's migrations an imported database has, and records them in its ledger.
+
+use std::collections::BTreeSet;
+
+use reeve_proto::v1::LoadDatabase;
+use reeve_schema::{Layout, Migration, Setup, applied};
+use sqlx::{PgConnection, Row};
+
+use super::Channel;
+use super::ledger::{self, Ledger, Versions};
+use crate::error::Error;
+use crate::identifiers::tenants_own;
+
+/// What a dump says that it has.
+pub(crate) enum Found<'a> {
+    /// It came from Reeve, and has a ledger of its own.
+    Ledger(Ledger),
+    Files {
+        versions: BTreeSet<u32>,
+        repeatables: Vec<&'a Migration>,
+    },
+}
+
+/// Takes the migrations from the order, or from Reeve's own ledger in the dump and the tool's history table.
+/// It changes nothing, and needs no other table's rows.
+pub(crate) async fn read<'a>(
+    session: &mut PgConnection,
+    channel: &'a Channel,
+    order: &LoadDatabase,
+) -> Result<Found<'a>, Error> {
+    let newest = channel.versions.len() as u32;
+    let beyond = |version| {
+        unknown(format!(
+            "it would be at version {version}, and the channel's newest is {newest}"
+        ))
+    };
+    if let Some(version) = order.schema_version {
+        return match version <= newest {
+            true => Ok(Found::Files {
+                versions: (1..=version).collect(),
+                repeatables: Vec::new(),
+            }),
+            false => Err(beyond(version)),
+        };
+    }
+    let ledger = Ledger::read_existing(session).await?;
+    let own = ledger.versions(&channel.versions).map_err(unknown)?;
+    if own.highest() > newest {
+        return Err(beyond(own.highest()));
+    }
+    let of_tool = match read_histories(session, channel).await {
+        Err(error) if own.highest() > 0 && error.to_string().contains(applied::AMBIGUOUS) => None,
+        // Reeve does not write Hasura's history, so each of the two has its part.
+        Ok(Some((versions, repeatables))) if channel.layout == Layout::Hasura => {
+            Some((&versions | &own.0, repeatables))
+        }
+        result => result?,
+    };
+    let (has, found) = match of_tool.filter(|(versions, _)| *versions != own.0) {
+        None if own.highest() == 0 => {
+            let place = channel.setup.history_table().map(|table| {
+                format!(" in {table} (`reeve schema push --history-table` names another table)")
+            });
+            return Err(unknown(format!(
+                "it has no migration history{}",
+                place.unwrap_or_default()
+            )));
+        }
+        None => (own, Found::Ledger(ledger)),
+        Some((versions, repeatables)) => match own.0.difference(&versions).next() {
+            // A database that left Reeve has been migrated by its tool since.
+            None => (
+                Versions(versions.clone()),
+                Found::Files {
+                    versions,
+                    repeatables,
+                },
+            ),
+            Some(version) => {
+                return Err(unknown(format!(
+                    "its two histories disagree: _reeve.schema_migrations has {}, and the history of {} does not",
+                    channel.label(*version),
+                    channel.layout
+                )));
+            }
+        },
+    };
+    if !order.allow_gaps && !has.later().is_empty() {
+        let missing = &channel.versions[has.version() as usize].name;
+        let why = format!(
+            "the dump lacks {missing} and has later migrations, which this cluster's version cannot record; finish \
+             the upgrade, or apply that migration to the source"
+        );
+        return Err(Error::permanent("SCHEMA_UNKNOWN", why));
+    }
+    Ok(found)
+}
+
+/// Makes the ledger say what [`read`] finds.
+pub async fn record(
+    session: &mut PgConnection,
+    channel: &Channel,
+    order: &LoadDatabase,
+) -> Result<(), Error> {
+    let mut script = vec![ledger::CREATE.to_owned()];
+    match read(session, channel, order).await? {
+        Found::Ledger(ledger) => script.extend(ledger.renumber(&channel.versions)?),
+        Found::Files {
+            versions,
+            repeatables,
+        } => {
+            script.push("DELETE FROM _reeve.schema_migrations".to_owned());
+            script.push(ledger::record_versions(&channel.versions, &versions));
+            script.extend(repeatables.into_iter().map(ledger::record_applied));
+        }
+    }
+    let script = sqlx::raw_sql(tenants_own(script.join(";\n")));
+    script.execute(session).await?;
+    Ok(())
+}
+
+/// The versions and the repeatable files that the tool has recorded. `None` if the dump has no table of the tool's.
+async fn read_histories<'a>(
+    session: &mut PgConnection,
+    channel: &'a Channel,
+) -> Result<Option<(BTreeSet<u32>, Vec<&'a Migration>)>, Error> {
+    let (mut versions, mut repeatables) = (BTreeSet::new(), Vec::new());
+    for (schema, setup) in channel.setup.each_history() {
+        let rows = match (history(session, &setup).await?, schema) {
+            (Some(rows), _) => rows,
+            (None, None) => return Ok(None),
+            (None, Some(schema)) => return Err(unknown(format!("schema {schema} has no history table"))),
+        };
+        let is_own = |one: &Migration| one.history.as_ref() == schema;
+        let own = (1u32..).zip(&channel.versions).filter(|(_, one)| is_own(one));
+        let (numbers, files): (Vec<u32>, Vec<Migration>) = own
+            .map(|(number, one)| (number, one.in_its_history().into_owned()))
+            .unzip();
+        let baseline = channel
+            .baseline
+            .as_ref()
+            .filter(|_| channel.setup.histories.is_empty());
+        let applied = applied::versions(channel.layout, &rows, &files, baseline).map_err(unknown)?;
+        versions.extend(
+            applied
+                .iter()
+                .filter_map(|place| numbers.get(*place as usize - 1)),
+        );
+        repeatables.extend(
+            channel
+                .repeatables
+                .iter()
+                .filter(|one| is_own(one) && applied::has_repeatable(&rows, &one.in_its_history())),
+        );
+    }
+    Ok(Some((versions, repeatables)))
+}
+
+async fn history(session: &mut PgConnection, setup: &Setup) -> Result<Option<Vec<applied::Row>>, Error> {
+    let table = match setup.layout {
+        Layout::Hasura => format!("{}.{}", applied::HASURA_TABLE.0, applied::HASURA_TABLE.1),
+        _ => setup.history_table().unwrap_or_default(),
+    };
+    let Some(query) = applied::query(setup.layout, &table) else {
+        return Ok(None);
+    };
+    if !ledger::has_table(session, &table).await? {
+        return Ok(None);
+    }
+    let rows = sqlx::raw_sql(tenants_own(query)).fetch_all(session).await;
+    let unreadable = |error| {
+        unknown(format!(
+            "{table} is not a history table of {}: {error}",
+            setup.layout
+        ))
+    };
+    let mut history = Vec::new();
+    for row in rows.map_err(Error::from).map_err(unreadable)? {
+        history.push(applied::Row {
+            key: row.try_get(0)?,
+            state: row.try_get(1)?,
+            checksum: row.try_get(2)?,
+            title: row.try_get(3)?,
+            script: row.try_get(4)?,
+        });
+    }
+    Ok(Some(history))
+}
+
+fn unknown(why: impl std::fmt::Display) -> Error {
+    let message = format!(
+        "cannot tell which migrations the dump has: {why}. If it has exactly the channel's versions up to one, name \
+         that one with --schema-version"
+    );
+    Error::permanent("SCHEMA_UNKNOWN", message)
+}

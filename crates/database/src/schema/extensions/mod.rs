@@ -1,0 +1,198 @@
+//! Checks the extensions that migration files create, and creates those that need a superuser.
+
+use std::collections::BTreeSet;
+
+use reeve_domain::TenantId;
+use reeve_domain::group::protected::ABOUT_PG_CRON;
+use reeve_schema::{Action, Extension, Migration, Setup};
+use sqlx::PgConnection;
+
+use crate::error::Error;
+use crate::identifiers::{Ident, RoleSuffix, literal, quoted};
+use crate::server::Server;
+
+/// The extension `$1` and, with `$2` (CASCADE), those it requires: whether each needs a superuser, and its fixed schema.
+const AVAILABLE: &str = "
+    WITH RECURSIVE available AS MATERIALIZED (
+        SELECT v.* FROM pg_available_extension_versions v
+        JOIN pg_available_extensions e ON (e.name, e.default_version) = (v.name, v.version)),
+    needed AS (
+        SELECT * FROM available WHERE name = $1
+        UNION SELECT a.* FROM available a JOIN needed n ON $2 AND a.name = ANY (n.requires))
+    SELECT name::text, superuser AND NOT trusted, schema::text FROM needed ORDER BY name <> $1";
+
+const SET_ASIDE: &str = include_str!("set_aside.sql");
+const PUT_BACK: &str = include_str!("put_back.sql");
+
+/// What the agent created in advance, so that the files' own statements find it there.
+#[derive(Default)]
+pub struct Created {
+    extensions: BTreeSet<String>,
+    schemas: BTreeSet<String>,
+}
+
+impl Created {
+    pub(super) fn has_extension(&self, name: &str) -> bool {
+        self.extensions.contains(name)
+    }
+
+    pub(super) fn has_schema_named_in(&self, message: &str) -> bool {
+        let is_named = |schema: &String| message.contains(&format!("\"{schema}\""));
+        self.schemas.iter().any(is_named)
+    }
+}
+
+/// Refuses extensions that are not allowed or not installed, and creates those that PostgreSQL does not mark as trusted.
+pub async fn prepare(
+    server: &Server,
+    tenant: &TenantId,
+    allowed: &[String],
+    setup: &Setup,
+    migrations: &[&Migration],
+) -> Result<Created, Error> {
+    let mut created = Created::default();
+    let mut wanted = Vec::new();
+    let mut seen = BTreeSet::new();
+    for migration in migrations {
+        for statement in &migration.up.statements {
+            if let Action::CreateExtension(extension) = &statement.action
+                && seen.insert(&extension.name)
+            {
+                wanted.push((extension, format!("{}:{}", migration.file.path, statement.line)));
+            }
+        }
+    }
+    if wanted.is_empty() {
+        return Ok(created);
+    }
+    let mut session = server.control(tenant.as_str()).await?;
+    for (extension, location) in wanted {
+        let schema = check(&mut session, extension, allowed, setup.extension_schema()).await;
+        let Some(schema) = schema.map_err(|error| error.of(&location))? else {
+            continue;
+        };
+        let made = create(&mut session, tenant, extension, &schema).await;
+        made.map_err(|error| error.of(&location))?;
+        created.extensions.insert(extension.name.clone());
+        created.schemas.insert(schema);
+    }
+    Ok(created)
+}
+
+/// Like [`prepare`], for one extension of a dump that is loaded into a side database.
+pub async fn create_if_privileged(
+    server: &Server,
+    database: &str,
+    tenant: &TenantId,
+    allowed: &[String],
+    extension: &Extension,
+) -> Result<(), Error> {
+    let mut session = server.control(database).await?;
+    match check(&mut session, extension, allowed, "public").await? {
+        Some(schema) => create(&mut session, tenant, extension, &schema).await,
+        None => Ok(()),
+    }
+}
+
+/// Returns the extension's schema if the agent has to create it, and none if the file can.
+async fn check(
+    session: &mut PgConnection,
+    extension: &Extension,
+    allowed: &[String],
+    default_schema: &str,
+) -> Result<Option<String>, Error> {
+    if extension.name == "pg_cron" {
+        return Err(refused(ABOUT_PG_CRON.to_owned()));
+    }
+    let query = sqlx::query_as(AVAILABLE)
+        .bind(&extension.name)
+        .bind(extension.cascade);
+    let needed: Vec<(String, bool, Option<String>)> = query.fetch_all(session).await?;
+    let Some((_, _, fixed_schema)) = needed.first() else {
+        return Err(refused(format!(
+            "extension {} is not installed on this PostgreSQL server; install it and add it to \
+             isolation.extensions in the agent's configuration",
+            extension.name
+        )));
+    };
+    if let Some((name, ..)) = needed.iter().find(|(name, ..)| !allowed.contains(name)) {
+        return Err(refused(format!(
+            "extension {name} is not allowed; add it to isolation.extensions in the agent's configuration"
+        )));
+    }
+    let needs_superuser = needed.iter().any(|(_, needs_superuser, _)| *needs_superuser);
+    let schema = fixed_schema.as_ref().or(extension.schema.as_ref());
+    Ok(needs_superuser.then(|| schema.map_or(default_schema, String::as_str).to_owned()))
+}
+
+async fn create(
+    session: &mut PgConnection,
+    tenant: &TenantId,
+    extension: &Extension,
+    schema: &str,
+) -> Result<(), Error> {
+    let exists = sqlx::query_scalar("SELECT EXISTS (SELECT FROM pg_extension WHERE extname = $1)");
+    if exists.bind(&extension.name).fetch_one(&mut *session).await? {
+        return Ok(());
+    }
+    if ["postgis_topology", "postgis_tiger_geocoder"].contains(&extension.name.as_str()) {
+        return Err(refused(format!(
+            "extension {} is not supported, because it sets the database's search_path, which Reeve manages",
+            extension.name
+        )));
+    }
+    // PostGIS refuses to install while pgaudit would log each statement of its script.
+    let mut statements = vec!["SET LOCAL pgaudit.log = 'none'; SET LOCAL statement_timeout = '10min'; SET LOCAL lock_timeout = '1500ms'".to_owned()];
+    if !schema.starts_with("pg_") {
+        let owner = Ident::role(tenant, RoleSuffix::Ddl).quoted();
+        statements.push(format!(
+            "CREATE SCHEMA IF NOT EXISTS {} AUTHORIZATION {owner}",
+            quoted(schema)
+        ));
+    }
+    let mut create = format!(
+        "CREATE EXTENSION {} SCHEMA {}",
+        quoted(&extension.name),
+        quoted(schema)
+    );
+    create.extend(
+        extension
+            .version
+            .iter()
+            .map(|version| format!(" VERSION {}", literal(version))),
+    );
+    if extension.cascade {
+        create.push_str(" CASCADE");
+    }
+    statements.extend([
+        SET_ASIDE.replace("$schema", &literal(schema)),
+        create,
+        PUT_BACK.to_owned(),
+    ]);
+    // Several statements in one message are one transaction.
+    let created = sqlx::raw_sql(sqlx::AssertSqlSafe(statements.join(";\n")))
+        .execute(session)
+        .await;
+    created
+        .map(drop)
+        .map_err(|error| describe(error).of(format!("extension {}", extension.name)))
+}
+
+/// An extension's script reads none of the tenant's rows, so all of PostgreSQL's message is safe to show.
+fn describe(error: sqlx::Error) -> Error {
+    let message = error
+        .as_database_error()
+        .map(|error| error.message().replace(char::is_control, " "));
+    match (Error::from(error), message) {
+        // A library or a script is missing.
+        (error, Some(message)) if error.is_permanent() || error.code() == "58P01" => {
+            refused(format!("{message} (SQLSTATE {})", error.code()))
+        }
+        (error, Some(message)) => Error::retry(error.code(), message),
+        (error, None) => error,
+    }
+}
+
+fn refused(why: String) -> Error {
+    Error::permanent("EXTENSION", why)
+}

@@ -1,0 +1,117 @@
+//! Turns PostgreSQL's error for a migration into a message with file and line, without row data.
+//!
+//! The message is stored in the registry and shown to operators, who may not be allowed to see a tenant's rows.
+
+use reeve_domain::redact::{Allowlist, WITHHELD};
+use reeve_schema::{Action, File, Statement};
+use sqlx::PgConnection;
+use sqlx::postgres::{PgDatabaseError, PgErrorPosition};
+
+use super::row_security;
+use crate::error::Error;
+use crate::redact;
+
+/// Connections, resources and shutdowns: the file is not at fault, and the general message says what to do.
+const SERVER_CLASSES: [&str; 3] = ["08", "53", "57"];
+/// In a migration it is the file's own transaction that uses the object, so a retry would fail the same way.
+const IN_USE: &str = "55006";
+/// Classes whose DETAIL and HINT name objects. Others list a row's values.
+const OBJECT_CLASSES: [&str; 6] = ["0A", "25", "2B", "3F", "42", "55"];
+
+/// Describes the failure of a statement, or of the file's commit. It may roll the session's transaction back.
+pub(super) async fn describe(
+    session: &mut PgConnection,
+    error: sqlx::Error,
+    file: &File,
+    statement: Option<&Statement>,
+) -> Error {
+    let refusal = error.as_database_error();
+    let refusal = refusal.and_then(|refusal| refusal.try_downcast_ref::<PgDatabaseError>());
+    let location = match statement {
+        Some(statement) => {
+            let path = statement.callback.as_ref().unwrap_or(&file.path);
+            format!("{path}:{}", line(statement, refusal))
+        }
+        None => file.path.clone(),
+    };
+    let message = match refusal.filter(|refusal| !is_in(refusal.code(), &SERVER_CLASSES)) {
+        Some(refusal) => Some(safe_message(session, refusal, file).await),
+        None => None,
+    };
+    let general = Error::from(error);
+    let described = match message {
+        Some(message) if general.is_permanent() || general.code() == IN_USE => {
+            Error::permanent(general.code(), message)
+        }
+        Some(message) => Error::retry(general.code(), message),
+        None => general,
+    };
+    described.of(location)
+}
+
+fn line(statement: &Statement, refusal: Option<&PgDatabaseError>) -> usize {
+    if let Action::CopyIn { first_line, .. } = &statement.action
+        && let Some(row) = refusal.and_then(|refusal| copy_row(refusal.r#where()?))
+    {
+        return *first_line as usize + row.saturating_sub(1);
+    }
+    let characters_before = match refusal.and_then(PgDatabaseError::position) {
+        Some(PgErrorPosition::Original(position)) => position.saturating_sub(1),
+        _ => 0,
+    };
+    let before = statement.sql.chars().take(characters_before);
+    statement.line as usize + before.filter(|c| *c == '\n').count()
+}
+
+/// The number in a CONTEXT such as `COPY ward, line 2, column id: "x"`.
+fn copy_row(context: &str) -> Option<usize> {
+    let copy = context.lines().find(|line| line.starts_with("COPY "))?;
+    let (_, rest) = copy.split_once(", line ")?;
+    rest.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
+}
+
+/// Reads the catalog only if the file's own words are not enough. It rolls back first: the file may have made names
+/// from rows.
+async fn safe_message(session: &mut PgConnection, refusal: &PgDatabaseError, file: &File) -> String {
+    let source = String::from_utf8_lossy(&file.bytes);
+    let mut known = redact::names_of(refusal, &source);
+    let mut shown = message(refusal, &source, &known);
+    if shown.contains(WITHHELD) && !redact::is_raised(refusal) {
+        let _ = sqlx::raw_sql("ROLLBACK").execute(&mut *session).await;
+        known.add_names(redact::catalog_names(session).await.unwrap_or_default());
+        known.add_generated(refusal.constraint().unwrap_or_default());
+        shown = message(refusal, &source, &known);
+    }
+    if shown.contains(WITHHELD) {
+        shown.push_str("; `reeve tenant errors` shows it in full");
+    }
+    shown
+}
+
+fn message(refusal: &PgDatabaseError, source: &str, known: &Allowlist) -> String {
+    let (code, is_raised) = (refusal.code(), redact::is_raised(refusal));
+    let would_hide_rows = row_security::would_hide_rows(refusal);
+    let mut message = match is_raised {
+        true if would_hide_rows => {
+            "the block turns forced row-level security on and then writes rows".to_owned()
+        }
+        true => Allowlist::raised(refusal.message(), source),
+        false => known.message(code, refusal.message()),
+    };
+    message.push_str(&format!(" (SQLSTATE {code})"));
+    if would_hide_rows {
+        message.push_str(
+            "; the statement would miss rows. To reach all rows, put it between ALTER TABLE ... NO FORCE and FORCE ROW LEVEL \
+             SECURITY. If it is meant to see only what the policies allow, put SET row_security = on before it",
+        );
+    } else if !is_raised && is_in(code, &OBJECT_CLASSES) {
+        for (label, text) in [("DETAIL", refusal.detail()), ("HINT", refusal.hint())] {
+            message.extend(text.map(|text| format!(" {label}: {}", known.message(code, text))));
+        }
+    }
+    message
+}
+
+fn is_in(code: &str, classes: &[&str]) -> bool {
+    classes.iter().any(|class| code.starts_with(class))
+}

@@ -1,0 +1,382 @@
+//! Applies one file to a database that is in use: with short lock waits, and so that no statement takes effect twice.
+//!
+//! A file that fits into one transaction is retried as a whole. Any other runs unit by unit, with a checkpoint after each.
+
+use std::time::Duration;
+
+use reeve_domain::TenantId;
+use reeve_schema::{Action, File, Interruption, Kind, Migration, Script, Statement, Unit, history};
+use tokio::time::Instant;
+
+use super::checkpoint::{self, Checkpoint, Running};
+use super::lock_retry::LockRetry;
+use super::runner::{NEEDS_COMMIT, Runner, UNDEFINED};
+use super::{failure, ledger, privileges};
+use crate::error::{Error, sqlstate_of};
+
+const UNDEFINED_OBJECT: &str = "42704";
+
+/// One script to run, and how to record it.
+pub struct Change<'a> {
+    pub migration: &'a Migration,
+    /// The migration's number; 0 for a repeatable file.
+    pub version: u32,
+    /// Set to roll the migration back: its down script, and the version before it.
+    pub down: Option<(&'a Script, Option<&'a Migration>)>,
+    /// No further version follows, so the tenant's login must be able to use the result.
+    pub is_last: bool,
+}
+
+impl Change<'_> {
+    pub fn script(&self) -> &Script {
+        self.down.map_or(&self.migration.up, |(script, _)| script)
+    }
+
+    pub fn file(&self) -> &File {
+        let down_file = self.migration.down_file.as_ref().filter(|_| self.down.is_some());
+        down_file.unwrap_or(&self.migration.file)
+    }
+
+    /// Whether a checkpoint is of this script.
+    pub fn is_of(&self, checkpoint: &Checkpoint) -> bool {
+        (self.version, self.down.is_some()) == (checkpoint.version, checkpoint.down)
+    }
+}
+
+/// Runs files in a session of the migration role.
+pub struct LiveRunner<'a> {
+    pub runner: Runner<'a>,
+    pub tenant: &'a TenantId,
+    pub locks: LockRetry<'a>,
+}
+
+impl LiveRunner<'_> {
+    /// Cleans up after an interrupted file, and returns its checkpoint if anything of it remains.
+    pub async fn recover(&mut self) -> Result<Option<Checkpoint>, Error> {
+        let Some(mut checkpoint) = Checkpoint::read(self.runner.session).await? else {
+            return Ok(None);
+        };
+        self.reset().await?;
+        loop {
+            let began = Instant::now();
+            match self.settle_indexes(&mut checkpoint).await {
+                Ok(()) => break,
+                Err(error) => self.locks.wait_after(error, began).await?,
+            }
+        }
+        self.locks.succeeded();
+        if checkpoint.is_half_applied()
+            || (checkpoint.version > 0 && checkpoint.running == Running::DropIndex)
+        {
+            return Ok(Some(checkpoint));
+        }
+        self.forget_checkpoint().await?;
+        Ok(None)
+    }
+
+    /// The checkpoint as it is, without cleaning up.
+    pub async fn checkpoint(&mut self) -> Result<Option<Checkpoint>, Error> {
+        Checkpoint::read(self.runner.session).await
+    }
+
+    pub async fn forget_checkpoint(&mut self) -> Result<(), Error> {
+        self.execute(checkpoint::DELETE).await
+    }
+
+    /// Runs a file from its start, and records it.
+    pub async fn apply(&mut self, change: &Change<'_>) -> Result<(), Error> {
+        let script = change.script();
+        if script.in_transaction {
+            match self.apply_atomically(change).await {
+                Err(error) if NEEDS_COMMIT.contains(&error.code()) && !script.must_be_atomic => {}
+                result => return result,
+            }
+        }
+        self.reset().await?;
+        let checkpoint = Checkpoint::new(change.version, change.down.is_some(), &change.file().path);
+        self.execute(&format!(
+            "{}; REVOKE INSERT, UPDATE, DELETE ON _reeve.migration_progress FROM {}",
+            checkpoint.insert(),
+            self.tenant
+        ))
+        .await?;
+        self.apply_units(change, checkpoint).await
+    }
+
+    /// Like [`LiveRunner::apply`] for a repeatable file at an earlier version: returns why it was skipped, if it was.
+    pub async fn apply_if_possible(&mut self, change: &Change<'_>) -> Result<Option<Error>, Error> {
+        match self.apply(change).await {
+            Err(error) if change.script().in_transaction && UNDEFINED.contains(&error.code()) => {
+                Ok(Some(error))
+            }
+            result => result.map(|()| None),
+        }
+    }
+
+    /// Whether [`LiveRunner::resume`] can go on without repeating anything.
+    pub fn can_resume(change: &Change<'_>, checkpoint: &Checkpoint) -> bool {
+        checkpoint.running != Running::Unknown && checkpoint.fits(&change.script().units())
+    }
+
+    /// Goes on at the unit that did not finish; at the start if the units before it have been replaced.
+    pub async fn resume(&mut self, change: &Change<'_>, checkpoint: Checkpoint) -> Result<(), Error> {
+        let units = change.script().units();
+        self.reset().await?;
+        if !checkpoint.fits(&units) {
+            let from_start = Checkpoint {
+                has_effects: checkpoint.is_half_applied(),
+                ..Checkpoint::new(checkpoint.version, checkpoint.down, &checkpoint.path)
+            };
+            self.execute(&from_start.update()).await?;
+            return self.apply_units(change, from_start).await;
+        }
+        let done = units[..checkpoint.done].iter().filter(|unit| !unit.rolls_back);
+        let settings: Vec<&Statement> = done
+            .flat_map(|unit| unit.statements)
+            .filter(|one| one.is_setting())
+            .collect();
+        for setting in settings {
+            // Outside a transaction, a setting that was local to one has no effect.
+            let repeated = self.runner.send(setting).await;
+            if let Err(error) = repeated
+                && !self.runner.is_harmless(setting, &error)
+            {
+                return Err(self.describe(change, error, Some(setting)).await);
+            }
+        }
+        self.apply_units(change, checkpoint).await
+    }
+
+    /// Records a file that ran, or that an operator finished, without a transaction.
+    pub async fn finish(&mut self, change: &Change<'_>, took: Duration) -> Result<(), Error> {
+        loop {
+            let began = Instant::now();
+            self.execute("BEGIN").await?;
+            match self.record_and_commit(change, took, true).await {
+                Ok(()) => break,
+                Err(error) => self.roll_back_and_wait(error, began).await?,
+            }
+        }
+        self.locks.succeeded();
+        self.reset().await
+    }
+
+    async fn apply_atomically(&mut self, change: &Change<'_>) -> Result<(), Error> {
+        loop {
+            self.reset().await?;
+            let began = Instant::now();
+            self.execute("BEGIN").await?;
+            let mut result = self.run_all(change, &change.script().statements).await;
+            if result.is_ok() {
+                result = self.record_and_commit(change, began.elapsed(), false).await;
+            }
+            match result {
+                Ok(()) => break,
+                Err(error) => self.roll_back_and_wait(error, began).await?,
+            }
+        }
+        self.locks.succeeded();
+        self.reset().await
+    }
+
+    async fn apply_units(&mut self, change: &Change<'_>, mut checkpoint: Checkpoint) -> Result<(), Error> {
+        let started = Instant::now();
+        let units = change.script().units();
+        while let Some(unit) = units.get(checkpoint.done) {
+            let began = Instant::now();
+            match self.apply_unit(change, unit, &mut checkpoint).await {
+                Ok(()) => self.locks.succeeded(),
+                Err(error) => self.roll_back_and_wait(error, began).await?,
+            }
+        }
+        self.finish(change, started.elapsed()).await
+    }
+
+    async fn apply_unit(
+        &mut self,
+        change: &Change<'_>,
+        unit: &Unit<'_>,
+        checkpoint: &mut Checkpoint,
+    ) -> Result<(), Error> {
+        if matches!(checkpoint.running, Running::CreateIndex | Running::Reindex) {
+            return self.settle_indexes(checkpoint).await;
+        }
+        let next = checkpoint.after(unit);
+        self.execute(unit.begin.unwrap_or("BEGIN")).await?;
+        match (self.run_all(change, unit.statements).await, unit.statements) {
+            (Ok(()), _) => {
+                let end = if unit.rolls_back { "ROLLBACK; BEGIN; " } else { "" };
+                let committed = self
+                    .runner
+                    .execute(format!("{end}{}; COMMIT", next.update()))
+                    .await;
+                if let Err(error) = committed {
+                    return Err(self.describe(change, error, unit.statements.last()).await);
+                }
+            }
+            (Err(error), [statement]) if unit.begin.is_none() && NEEDS_COMMIT.contains(&error.code()) => {
+                self.execute("ROLLBACK").await?;
+                self.run_without_transaction(change, unit, statement, checkpoint)
+                    .await?;
+                self.execute(&next.update()).await?;
+            }
+            (Err(error), _) => return Err(error),
+        }
+        *checkpoint = next;
+        Ok(())
+    }
+
+    async fn run_without_transaction(
+        &mut self,
+        change: &Change<'_>,
+        unit: &Unit<'_>,
+        statement: &Statement,
+        checkpoint: &mut Checkpoint,
+    ) -> Result<(), Error> {
+        let was_dropping = checkpoint.running == Running::DropIndex;
+        let interruption = statement.interruption();
+        self.execute(&checkpoint.start(unit, &interruption)).await?;
+        // Concurrent index statements wait without blocking others, and an unknown one must not be cut off half-way.
+        let waits_long = interruption != Interruption::Harmless;
+        if waits_long {
+            self.wait_long(true).await?;
+        }
+        let result = self.runner.send(statement).await;
+        if waits_long {
+            self.wait_long(false).await?;
+        }
+        let Err(error) = result else {
+            return Ok(());
+        };
+        let is_gone = sqlstate_of(&error).is_some_and(|code| code == UNDEFINED_OBJECT);
+        match interruption {
+            Interruption::DropIndex if is_gone && was_dropping => return Ok(()),
+            Interruption::DropIndex if is_gone => {
+                checkpoint.running = Running::Nothing;
+                self.execute(&checkpoint.update()).await?;
+            }
+            Interruption::Unknown if error.as_database_error().is_some() => {
+                let error = self.describe(change, error, Some(statement)).await;
+                return Err(Error::permanent("HALF_APPLIED", error));
+            }
+            _ => {}
+        }
+        Err(self.describe(change, error, Some(statement)).await)
+    }
+
+    async fn settle_indexes(&mut self, checkpoint: &mut Checkpoint) -> Result<(), Error> {
+        self.wait_long(true).await?;
+        let settled = checkpoint.settle_indexes(self.runner.session).await;
+        self.wait_long(false).await?;
+        settled
+            .map_err(|error| Error::from(error).of(format!("{}: dropping an invalid index", checkpoint.path)))
+    }
+
+    /// Runs statements inside a transaction.
+    async fn run_all(&mut self, change: &Change<'_>, statements: &[Statement]) -> Result<(), Error> {
+        for statement in statements {
+            let may_fail = matches!(statement.action, Action::Optional | Action::CreateExtension(_))
+                || statement.created_schema().is_some();
+            if may_fail {
+                self.execute("SAVEPOINT reeve_statement").await?;
+            }
+            match self.runner.send(statement).await {
+                Ok(()) => {}
+                Err(error) if may_fail && self.runner.is_harmless(statement, &error) => {
+                    self.execute("ROLLBACK TO reeve_statement").await?;
+                }
+                Err(error) => return Err(self.describe(change, error, Some(statement)).await),
+            }
+        }
+        Ok(())
+    }
+
+    /// Privileges are granted in the same transaction, so that the tenant's login never sees an object it cannot use.
+    async fn record_and_commit(
+        &mut self,
+        change: &Change<'_>,
+        took: Duration,
+        has_checkpoint: bool,
+    ) -> Result<(), Error> {
+        let (setup, migration) = (self.runner.setup.clone(), change.migration);
+        // Deferred triggers run with the file's settings; the records are written without them.
+        let reset = format!(
+            "SET CONSTRAINTS ALL IMMEDIATE; RESET ALL; {}; {}",
+            self.runner.set_role,
+            self.set_lock_timeout()
+        );
+        self.runner.execute_for(change.file(), reset).await?;
+        let (history_row, ledger_row) = match change.down {
+            None => (
+                history::record(&setup, migration, took),
+                ledger::record_applied(migration),
+            ),
+            Some((_, previous)) => (
+                history::remove(&setup, migration, previous),
+                ledger::remove(change.version),
+            ),
+        };
+        let mut sql = Vec::new();
+        if history_row.is_some() {
+            sql.extend(history::create_table(&setup));
+        }
+        sql.extend(history_row);
+        sql.push(ledger_row);
+        if has_checkpoint {
+            if change.down.is_none() && migration.kind == Kind::Version {
+                sql.push(ledger::backdate(change.version));
+            }
+            sql.push(checkpoint::DELETE.to_owned());
+        }
+        sql.push(privileges::grant_statements(&setup));
+        self.runner.execute_for(change.file(), sql.join(";\n")).await?;
+        if change.is_last {
+            let checked = privileges::check_policies(self.runner.session, self.tenant.as_str(), &setup).await;
+            checked.map_err(|error| error.of(&change.file().path))?;
+        }
+        self.runner.execute_for(change.file(), "COMMIT".to_owned()).await
+    }
+
+    async fn describe(
+        &mut self,
+        change: &Change<'_>,
+        error: sqlx::Error,
+        statement: Option<&Statement>,
+    ) -> Error {
+        failure::describe(self.runner.session, error, change.file(), statement).await
+    }
+
+    async fn roll_back_and_wait(&mut self, error: Error, began: Instant) -> Result<(), Error> {
+        // If the connection is lost, the first error says more.
+        if self.execute("ROLLBACK").await.is_err() {
+            return Err(error);
+        }
+        self.locks.wait_after(error, began).await
+    }
+
+    /// Switches between the short lock timeout and the whole retry time, unless the file has set its own.
+    async fn wait_long(&mut self, is_long: bool) -> Result<(), Error> {
+        let short = self.locks.limits.timeout.as_millis();
+        let long = self.locks.limits.retry_for.as_millis().max(short);
+        let (from, to) = if is_long { (short, long) } else { (long, short) };
+        self.execute(&format!(
+            "SELECT pg_catalog.set_config('lock_timeout', '{to}', false) \
+             WHERE pg_catalog.current_setting('lock_timeout')::interval = interval '{from} milliseconds'"
+        ))
+        .await
+    }
+
+    async fn reset(&mut self) -> Result<(), Error> {
+        self.runner.row_security.earlier = Some(String::new());
+        self.runner.reset().await?;
+        self.execute(&self.set_lock_timeout()).await
+    }
+
+    fn set_lock_timeout(&self) -> String {
+        format!("SET lock_timeout = {}", self.locks.limits.timeout.as_millis())
+    }
+
+    async fn execute(&mut self, sql: &str) -> Result<(), Error> {
+        Ok(self.runner.execute(sql.to_owned()).await?)
+    }
+}

@@ -1,0 +1,102 @@
+//! Waits between the tries of a statement that did not get its locks in time.
+
+use std::time::Duration;
+
+use reeve_domain::TenantId;
+use tokio::time::Instant;
+
+use crate::backoff::Backoff;
+use crate::error::Error;
+use crate::server::Server;
+
+/// A lock timeout, a deadlock, a serialization failure.
+const CONFLICTS: [&str; 3] = ["55P03", "40P01", "40001"];
+const PAUSE_MAX: Duration = Duration::from_secs(10);
+/// Tries after which autovacuum is asked to give way.
+const TRIES_BEFORE_CANCEL: u32 = 3;
+
+/// PostgreSQL cancels autovacuum for a session that has waited `deadlock_timeout`, which a migration never does.
+const CANCEL_AUTOVACUUM: &str = "SELECT pg_cancel_backend(pid) FROM pg_stat_activity \
+    WHERE datname = $1 AND backend_type = 'autovacuum worker' AND query NOT LIKE '%(to prevent wraparound)'";
+const OLDEST_TRANSACTION: &str = "SELECT format('process %s (%s, open for %s s)', pid, \
+        coalesce(nullif(state, 'active'), backend_type), round(extract(epoch FROM now() - xact_start))) \
+    FROM pg_stat_activity WHERE datname = $1 AND xact_start IS NOT NULL AND application_name <> 'reeve-migrate' \
+    ORDER BY xact_start LIMIT 1";
+
+/// How long a migration waits for locks.
+#[derive(Clone, Copy, Debug)]
+pub struct LockLimits {
+    /// In one try. The tenant's own statements queue behind the migration for at most this long.
+    pub timeout: Duration,
+    /// In all tries of one transaction.
+    pub retry_for: Duration,
+}
+
+/// The retries of one migration.
+pub struct LockRetry<'a> {
+    server: &'a Server,
+    tenant: &'a TenantId,
+    pub limits: LockLimits,
+    /// Receives what the migration waits for; an empty text when it goes on.
+    report: &'a (dyn Fn(&str) + Sync),
+    backoff: Backoff,
+    /// When the current transaction first failed, and how often it has.
+    waiting: Option<(Instant, u32)>,
+    /// Of all transactions.
+    pub retries: u32,
+}
+
+impl<'a> LockRetry<'a> {
+    pub fn new(
+        server: &'a Server,
+        tenant: &'a TenantId,
+        limits: LockLimits,
+        report: &'a (dyn Fn(&str) + Sync),
+    ) -> LockRetry<'a> {
+        LockRetry {
+            server,
+            tenant,
+            limits,
+            report,
+            backoff: Backoff::between(limits.timeout.min(PAUSE_MAX), PAUSE_MAX),
+            waiting: None,
+            retries: 0,
+        }
+    }
+
+    /// Returns when the next try is due. Fails with `error` if it is not about locks, or if the time is used up.
+    pub(super) async fn wait_after(&mut self, error: Error, tried_since: Instant) -> Result<(), Error> {
+        if !CONFLICTS.contains(&error.code()) {
+            return Err(error);
+        }
+        let (since, tries) = self.waiting.unwrap_or((tried_since, 0));
+        self.waiting = Some((since, tries + 1));
+        let oldest = sqlx::query_scalar(OLDEST_TRANSACTION).bind(self.tenant.as_str());
+        let oldest: Option<String> = oldest.fetch_optional(self.server).await?;
+        let oldest = oldest.map_or(String::new(), |one| format!("; the oldest transaction is {one}"));
+        let Some(left) = self.limits.retry_for.checked_sub(since.elapsed()) else {
+            let seconds = since.elapsed().as_secs();
+            let why = format!(
+                "{error}: gave up after {} tries in {seconds} s{oldest}",
+                tries + 1
+            );
+            return Err(Error::permanent("LOCK_TIMEOUT", why));
+        };
+        (self.report)(&format!("waiting for a lock{oldest}"));
+        self.retries += 1;
+        tokio::time::sleep(self.backoff.note(Instant::now()).min(left)).await;
+        if tries + 1 >= TRIES_BEFORE_CANCEL {
+            let cancel = sqlx::query(CANCEL_AUTOVACUUM).bind(self.tenant.as_str());
+            cancel.execute(self.server).await?;
+        }
+        Ok(())
+    }
+
+    /// The transaction got its locks; the next one has the whole time again.
+    pub(super) fn succeeded(&mut self) {
+        if self.waiting.take().is_some() {
+            self.backoff.reset();
+            (self.report)("");
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! Applies a channel's migration files to a tenant's database.
+//!
+//! Files run in a session of the tenant's migration role, never in a superuser session: `SET ROLE` is no sandbox,
+//! because a trigger may `RESET ROLE`.
+
+pub mod audited_tables;
+pub mod baseline;
+pub mod checkpoint;
+pub mod extensions;
+mod failure;
+pub mod ledger;
+pub mod live;
+pub mod lock_retry;
+pub mod objects;
+pub mod pending;
+pub mod privileges;
+mod row_security;
+pub mod runner;
+pub mod templates;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use reeve_schema::squash::Baseline;
+use reeve_schema::{Layout, Migration, Setup, callbacks};
+
+/// The parsed files of a channel. Version N is `versions[N - 1]`.
+#[derive(Debug)]
+pub struct Channel {
+    pub layout: Layout,
+    pub setup: Setup,
+    /// Flyway's callbacks that run before the first version of a migration.
+    pub start_callbacks: Vec<Migration>,
+    pub versions: Vec<Migration>,
+    pub baseline: Option<Baseline>,
+    pub repeatables: Vec<Migration>,
+    pub seeds: Vec<Migration>,
+    /// The repeatable files and the seeds of earlier versions, by the highest version that they are for.
+    pub earlier: BTreeMap<u32, [Vec<Migration>; 2]>,
+    /// Runs in a new database before everything else.
+    pub bootstrap: Option<Migration>,
+    /// Patterns of the objects that drift checks leave out.
+    pub drift_ignore: Vec<String>,
+    /// Set if the migrations are code. The versions then hold no SQL.
+    pub templates: Option<templates::Templates>,
+    /// The objects that each version builds, as far as a drift check has needed them.
+    pub expected: Mutex<BTreeMap<u32, Arc<objects::Expected>>>,
+}
+
+impl Channel {
+    /// The team's name for a version, or its number if the channel has no such version.
+    pub fn label(&self, version: u32) -> String {
+        let found = (version as usize)
+            .checked_sub(1)
+            .and_then(|index| self.versions.get(index));
+        found.map_or(version.to_string(), |found| found.name.clone())
+    }
+
+    /// The repeatable files and the seeds for a database at this version.
+    pub fn unversioned(&self, version: u32) -> [&[Migration]; 2] {
+        match self.earlier.range(version..).next() {
+            Some((_, [repeatables, seeds])) => [repeatables, seeds],
+            None => [&self.repeatables, &self.seeds],
+        }
+    }
+
+    /// Whether its files may leave the application with other privileges than the automatic ones.
+    pub fn states_privileges(&self) -> bool {
+        let dumps = self.templates.iter().flat_map(templates::Templates::dumps);
+        let files = self
+            .versions
+            .iter()
+            .chain(&self.repeatables)
+            .chain(&self.bootstrap)
+            .chain(dumps);
+        let mut statements = files.flat_map(|file| &file.up.statements);
+        self.setup.grants == Some(reeve_schema::Grants::Stated)
+            || !self.setup.roles.is_empty()
+            || statements.any(|one| {
+                one.sql
+                    .split(|c: char| !c.is_alphanumeric() && c != '_')
+                    .any(|word| word.eq_ignore_ascii_case("revoke"))
+            })
+    }
+
+    /// Makes the files ready to run: sorts out the callbacks, and allows for the schemas that the agent creates.
+    pub fn prepared(mut self) -> Channel {
+        self.setup.histories = self
+            .versions
+            .iter()
+            .filter_map(|version| version.history.clone())
+            .collect();
+        // The baseline runs as a version does.
+        let baseline = self.baseline.take();
+        let (file, squashed) = baseline.map(|one| (one.migration, one.versions)).unzip();
+        self.versions.extend(file);
+        self.start_callbacks = callbacks::arrange(self.layout, &mut self.versions, &mut self.repeatables);
+        for [repeatables, _] in self.earlier.values_mut() {
+            callbacks::arrange(self.layout, &mut [], repeatables);
+        }
+        let files = self
+            .versions
+            .iter_mut()
+            .chain(&mut self.repeatables)
+            .chain(self.earlier.values_mut().flatten().flatten());
+        for file in files
+            .chain(&mut self.start_callbacks)
+            .chain(&mut self.seeds)
+            .chain(&mut self.bootstrap)
+        {
+            self.setup.enter_history(file.history.as_ref(), &mut file.up);
+            self.setup.allow_existing_schemas(file);
+        }
+        self.baseline = squashed.and_then(|versions| {
+            let migration = self.versions.pop()?;
+            Some(Baseline { migration, versions })
+        });
+        self
+    }
+}

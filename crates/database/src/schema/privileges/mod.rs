@@ -1,0 +1,255 @@
+//! Gives the tenant's logins their privileges on what migrations make.
+//!
+//! They come from default privileges, at the moment an object is created, so whatever a file revokes stays revoked. The
+//! comment on schema `_reeve` holds, as JSON, the options that are in force. It is part of every backup.
+
+pub(crate) mod reader;
+
+use reeve_domain::TenantId;
+use reeve_schema::roles::{Role, TENANT};
+use reeve_schema::{Grants, Setup, WithoutPolicies};
+use sqlx::{PgConnection, Row};
+
+use super::audited_tables;
+use crate::error::Error;
+use crate::identifiers::{Ident, RoleSuffix, literal, tenants_own};
+use crate::roles::create_if_missing;
+use crate::server::Server;
+
+/// Selects `(target, privilege, owner)` for each privilege on the tenant's objects that `$role` lacks.
+/// `$history` holds the migration tool's tables, which are only read.
+const MISSING: &str = include_str!("missing.sql");
+const MATERIALIZED_VIEWS: &str = include_str!("materialized_views.sql");
+const BEFORE: &str = include_str!("before.sql");
+const AFTER: &str = include_str!("after.sql");
+const OWNER_LACKS: &str = include_str!("owner_lacks.sql");
+const DEFAULTS: &str = include_str!("defaults.sql");
+const CURRENT: &str = include_str!("current.sql");
+/// The options that are in force in the database; null if it has none yet.
+pub(crate) const STATE: &str =
+    "substring(obj_description(to_regnamespace('_reeve'), 'pg_namespace') FROM '^[{].*')::jsonb";
+const OWN_PATH: &str = "SET LOCAL search_path = pg_catalog, pg_temp";
+
+/// Tables on which row-level security hides every row from the role `$1`, because no policy applies to it. With `$2`, only
+/// those without any policy.
+const WITHOUT_POLICY: &str = "
+    SELECT c.oid::regclass::text FROM pg_class c WHERE c.relrowsecurity AND NOT c.relispartition
+        AND (c.relforcerowsecurity OR NOT pg_has_role($1, c.relowner, 'USAGE'))
+        AND (has_any_column_privilege($1, c.oid, 'SELECT, INSERT, UPDATE') OR has_table_privilege($1, c.oid, 'DELETE'))
+        AND NOT EXISTS (
+        SELECT FROM pg_policy p, unnest(p.polroles) AS r (role) WHERE p.polrelid = c.oid AND ($2 OR p.polpermissive
+            AND CASE r.role WHEN 0 THEN true ELSE pg_has_role($1, r.role, 'USAGE') END))
+    ORDER BY 1";
+
+/// Puts the channel's options in force. Call it before any file runs, in a session that acts as the owner.
+pub async fn prepare(
+    server: &Server,
+    session: &mut PgConnection,
+    tenant: &TenantId,
+    setup: &Setup,
+) -> Result<(), Error> {
+    audited_tables::prepare(server, setup).await?;
+    let names_reader = !setup.roles.names_of(Role::Reader).is_empty();
+    let wanted = serde_json::json!({
+        "version": 1,
+        "grants": match setup.grants {
+            None => "default",
+            Some(Grants::Automatic) => "automatic",
+            Some(Grants::Stated) => "stated",
+        },
+        "roles": !setup.roles.is_empty(),
+        "reader": names_reader,
+        "all_rows": setup.without_policies == Some(WithoutPolicies::Allow),
+    });
+    let wanted = literal(&wanted.to_string());
+    let is_in_force = sqlx::raw_sql(tenants_own(format!(
+        "SELECT coalesce({STATE} @> {wanted}, false)"
+    )));
+    if is_in_force.fetch_one(&mut *session).await?.try_get(0)? {
+        return Ok(());
+    }
+    if names_reader {
+        create_reader(server, tenant).await?;
+    }
+    let before = filled(BEFORE, setup)
+        .replace("$wanted", &wanted)
+        .replace("$missing", &missing(&Ident::of(tenant), setup));
+    // A policy locks its table, and the tenant's queries would queue behind that.
+    run(
+        session,
+        format!(
+            "SET LOCAL lock_timeout = '1s'; {OWN_PATH}; {before}; {}",
+            grant_statements(setup)
+        ),
+    )
+    .await
+}
+
+/// Creates the role of read-only logins, for grants and policies that name it.
+pub(crate) async fn create_reader(server: &Server, tenant: &TenantId) -> Result<(), Error> {
+    server
+        .in_one_transaction(
+            "postgres",
+            &[create_if_missing(Ident::reader(tenant).as_str(), "NOLOGIN")],
+        )
+        .await
+}
+
+/// Does what default privileges cannot, after files have run.
+pub async fn grant(session: &mut PgConnection, setup: &Setup) -> Result<(), Error> {
+    run(session, grant_statements(setup)).await
+}
+
+/// The same as SQL, for a transaction that is open.
+pub fn grant_statements(setup: &Setup) -> String {
+    let mut sql = format!(
+        "{OWN_PATH}; {}; {MATERIALIZED_VIEWS}; {}",
+        filled(AFTER, setup),
+        reader::grant_statement()
+    );
+    sql.extend(audited_tables::mark_statement(setup).map(|mark| format!(";\n{mark}")));
+    sql
+}
+
+/// Several statements in one message are one transaction.
+async fn run(session: &mut PgConnection, sql: String) -> Result<(), Error> {
+    let granted = sqlx::raw_sql(tenants_own(sql)).execute(session).await;
+    granted
+        .map(drop)
+        .map_err(|error| Error::from(error).of("granting privileges to the tenant's login"))
+}
+
+fn filled(sql: &str, setup: &Setup) -> String {
+    sql.replace("$state", STATE)
+        .replace("$owner_lacks", OWNER_LACKS)
+        .replace("$history", &history_tables(setup))
+}
+
+/// SQL that gives the current role the owner's default privileges.
+pub(crate) fn copy_defaults(owner: &Ident) -> String {
+    execute_each(&format!(
+        "SELECT give FROM ({}) AS d",
+        DEFAULTS.replace("$role", &literal(owner.as_str()))
+    ))
+}
+
+/// SQL that leaves the current role with PostgreSQL's own default privileges.
+pub(crate) fn clear_defaults() -> String {
+    execute_each(&format!(
+        "SELECT take FROM ({}) AS d",
+        DEFAULTS.replace("$role", "current_user")
+    ))
+}
+
+fn execute_each(query: &str) -> String {
+    format!(
+        "DO $reeve$ DECLARE change text; BEGIN FOR change IN {query} LOOP EXECUTE change; END LOOP; END $reeve$"
+    )
+}
+
+/// SQL, one text for each object, that repeats the privileges of the tenant's database in one of its side databases.
+pub async fn current(server: &Server, tenant: &TenantId) -> Result<Vec<String>, Error> {
+    let defaults = DEFAULTS.replace("$role", &literal(Ident::role(tenant, RoleSuffix::Ddl).as_str()));
+    let query =
+        format!("SELECT statements FROM ({CURRENT}) AS c UNION ALL SELECT give FROM ({defaults}) AS d");
+    let mut session = server.control(tenant.as_str()).await?;
+    let statements: Vec<String> = sqlx::query_scalar(sqlx::AssertSqlSafe(query))
+        .fetch_all(&mut session)
+        .await?;
+    Ok([clear_defaults()].into_iter().chain(statements).collect())
+}
+
+/// SQL that revokes, in any tenant's database, what the application lacks in this one's.
+pub(crate) async fn revoked(server: &Server, tenant: &TenantId) -> Result<String, Error> {
+    let missing = missing(&Ident::of(tenant), &reeve_schema::Layout::Numbered.into());
+    let query = format!(
+        "SELECT statements FROM ({CURRENT}) AS c WHERE target IN (SELECT target FROM ({missing}) AS m) ORDER BY 1"
+    );
+    let mut session = server.control(tenant.as_str()).await?;
+    let statements: Vec<String> = sqlx::query_scalar(sqlx::AssertSqlSafe(query))
+        .fetch_all(&mut session)
+        .await?;
+    let block = |sql: &String| {
+        let sql = literal(&sql.replace(tenant.as_str(), TENANT));
+        format!(
+            "DO {};\n",
+            literal(&format!(
+                "BEGIN EXECUTE replace({sql}, '{TENANT}', left(current_database(), 14)); END"
+            ))
+        )
+    };
+    Ok(statements.iter().map(block).collect())
+}
+
+/// Checks in the catalogs that `login` lacks only what a file has revoked or not granted.
+pub async fn verify(server: &Server, tenant: &TenantId, login: &Ident, setup: &Setup) -> Result<(), Error> {
+    let mut session = server.control(tenant.as_str()).await?;
+    let sql = format!(
+        "SELECT privilege || ' on ' || target FROM ({}) AS m \
+         WHERE pg_get_userbyid(owner) NOT IN ('{tenant}', '{tenant}_ddl') ORDER BY 1",
+        missing(login, setup)
+    );
+    let lacking: Vec<String> = sqlx::query_scalar(sqlx::AssertSqlSafe(sql))
+        .fetch_all(&mut session)
+        .await?;
+    if let Some(first) = lacking.first() {
+        return Err(unusable(format!(
+            "the tenant's login lacks {first}{}; migrations must leave their objects to the role that runs them",
+            and_more(&lacking)
+        )));
+    }
+    check_policies(&mut session, login.as_str(), setup).await
+}
+
+/// Refuses a table on which row-level security hides every row from `role`.
+pub async fn check_policies(session: &mut PgConnection, role: &str, setup: &Setup) -> Result<(), Error> {
+    if setup.without_policies == Some(WithoutPolicies::Deny) {
+        return Ok(());
+    }
+    let rows = sqlx::raw_sql(tenants_own(
+        WITHOUT_POLICY
+            .replace("$1", &literal(role))
+            .replace("$2", &setup.without_policies.is_some().to_string()),
+    ));
+    let rows = rows.fetch_all(session).await?;
+    let hidden = rows
+        .iter()
+        .map(|row| row.try_get(0))
+        .collect::<Result<Vec<String>, _>>()?;
+    if let Some(first) = hidden.first() {
+        return Err(unusable(format!(
+            "row-level security is enabled without a policy for the tenant's login on {first}{}; the login does not \
+             own the table, so it would see no rows. Add a policy, or push with --tables-without-policies allow (all \
+             rows, unless row security is forced) or deny (none)",
+            and_more(&hidden)
+        )));
+    }
+    Ok(())
+}
+
+fn missing(role: &Ident, setup: &Setup) -> String {
+    MISSING
+        .replace("$role", &literal(role.as_str()))
+        .replace("$history", &history_tables(setup))
+}
+
+/// An array of OIDs, with a null for a table that does not exist.
+fn history_tables(setup: &Setup) -> String {
+    let tables: Vec<String> = setup
+        .history_tables()
+        .iter()
+        .map(|table| format!("to_regclass({})", literal(table)))
+        .collect();
+    format!("ARRAY[{}]::oid[]", tables.join(", "))
+}
+
+fn and_more(all: &[String]) -> String {
+    match all.len() {
+        0 | 1 => String::new(),
+        count => format!(" and {} more", count - 1),
+    }
+}
+
+fn unusable(why: String) -> Error {
+    Error::permanent("UNUSABLE", why)
+}

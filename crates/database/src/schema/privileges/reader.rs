@@ -1,0 +1,20 @@
+//! The privileges of a tenant's reader role, which follow its migrations.
+
+use super::STATE;
+
+const GRANTS: &str = include_str!("reader_grants.sql");
+
+/// Brings the reader's privileges up to date, if the tenant has a reader. Each migration's transaction ends with it.
+pub(crate) fn grant_statement() -> String {
+    let grants = grants();
+    format!(
+        "DO $reeve$ DECLARE change text; BEGIN
+            IF to_regrole(left(current_database(), 14) || '_read') IS NULL THEN RETURN; END IF;
+            FOR change IN {grants} LOOP EXECUTE change; END LOOP;
+        END $reeve$"
+    )
+}
+
+pub(crate) fn grants() -> String {
+    GRANTS.replace("$state", STATE)
+}

@@ -1,0 +1,202 @@
+//! Lets a migration's statement see every row of a table on which row-level security is forced.
+//!
+//! Migrations run with `row_security = off`, so a statement fails where a policy would hide rows from it. It is then
+//! repeated as the migration login, which has `BYPASSRLS` while a step runs. The owner never has that attribute: the
+//! application's views and `SECURITY DEFINER` functions would bypass their policies too.
+
+use reeve_schema::Statement;
+use sqlx::Row;
+use sqlx::postgres::PgDatabaseError;
+
+use super::runner::Runner;
+use super::{ledger, privileges};
+use crate::error::sqlstate_of;
+use crate::identifiers::{Ident, RoleSuffix, tenants_own};
+
+/// Statements that can run procedural code.
+const CALLS: [&str; 3] = ["do", "call", "select"];
+const OTHER_READERS: [&str; 10] = [
+    "insert", "update", "delete", "merge", "with", "copy", "execute", "create", "alter", "refresh",
+];
+const NO_TRANSACTION: &str = "25P01";
+/// Stands in for PostgreSQL's error, which cannot be raised before the table is forced.
+const REFUSE_BLOCK: &str = "DO $$ BEGIN RAISE insufficient_privilege USING COLUMN = 'reeve_rows'; END $$";
+const IS_FORCED: &str =
+    "SELECT EXISTS (SELECT FROM pg_catalog.pg_class WHERE oid >= 16384 AND relforcerowsecurity)";
+const FACTS: &str = include_str!("row_security.sql");
+
+/// What a runner has learned about its database and its current file.
+#[derive(Default)]
+pub(super) struct RowSecurity {
+    /// Whether some table may force row-level security. `None`: not looked up yet.
+    is_forced: Option<bool>,
+    /// The file's statements so far that may have changed a setting. `None` in a new database, which has no customer's rows.
+    pub(super) earlier: Option<String>,
+}
+
+struct Facts {
+    /// False if the file has switched roles, or sets a value that a policy may read. It may then count on the policy to
+    /// choose its rows, and would change too many without it.
+    may_bypass: bool,
+    catches_errors: bool,
+    /// A table with forced row security that the statement may reach.
+    table: Option<String>,
+    /// One that it reaches through a view or a `SECURITY DEFINER` function, where `BYPASSRLS` does not help.
+    table_as_owner: Option<String>,
+    /// One that it reaches through a materialized view, which holds only the rows that the policies allow.
+    table_as_stored: Option<String>,
+    /// Whether the statement itself may force row security on a table, and then use that table.
+    forces_meanwhile: bool,
+    /// If it also writes rows: whether it may reach that table as its owner.
+    writes_meanwhile_as_owner: Option<bool>,
+}
+
+pub(super) fn would_hide_rows(error: &PgDatabaseError) -> bool {
+    error.routine() == Some("check_enable_rls") || error.column() == Some("reeve_rows")
+}
+
+impl Runner<'_> {
+    /// Runs one statement of a file.
+    pub async fn send(&mut self, statement: &Statement) -> sqlx::Result<()> {
+        let is_call = statement.has_verb(&CALLS);
+        if let Some(earlier) = &mut self.row_security.earlier
+            && (is_call || statement.is_setting())
+        {
+            earlier.extend([statement.sql.as_str(), "\n"]);
+        }
+        if !(is_call || statement.has_verb(&OTHER_READERS)) || !self.may_meet_policy(statement).await? {
+            return self.send_as_written(statement).await;
+        }
+        let in_transaction = match self.execute("SAVEPOINT reeve_rows".to_owned()).await {
+            Err(error) if sqlstate_of(&error).as_deref() == Some(NO_TRANSACTION) => false,
+            result => result.map(|()| true)?,
+        };
+        self.send_and_repeat(statement, in_transaction).await?;
+        match in_transaction {
+            true => self.execute("RELEASE reeve_rows".to_owned()).await,
+            false => Ok(()),
+        }
+    }
+
+    async fn send_and_repeat(&mut self, statement: &Statement, in_transaction: bool) -> sqlx::Result<()> {
+        let may_commit = !in_transaction && statement.has_verb(&["do", "call"]);
+        let is_in_use = self.row_security.earlier.is_some();
+        if statement.has_verb(&CALLS)
+            || (is_in_use
+                && (!statement.has_verb(&["create", "alter", "refresh"])
+                    || statement.creates_table_from_query()))
+        {
+            let facts = self.facts(statement).await?;
+            // PostgreSQL's error would come too late here, or never.
+            let hides_error = may_commit || facts.catches_errors;
+            let unnoticed = facts.table.filter(|_| hides_error);
+            let only_refreshes = statement.sql.to_ascii_lowercase().contains("materialized");
+            let missed = [
+                unnoticed.as_ref().filter(|_| !facts.may_bypass),
+                facts.table_as_owner.as_ref().filter(|_| facts.catches_errors),
+                facts.table_as_stored.as_ref().filter(|_| !only_refreshes),
+            ];
+            if let Some(table) = missed.iter().flatten().next().filter(|_| is_in_use) {
+                // This raises that error.
+                self.execute(format!("SELECT FROM {table} LIMIT 0")).await?;
+            } else if let Some(as_owner) = facts.writes_meanwhile_as_owner
+                && is_in_use
+                && ((hides_error && !facts.may_bypass) || (facts.catches_errors && as_owner))
+            {
+                return self.execute(REFUSE_BLOCK.to_owned()).await;
+            } else if facts.may_bypass && (unnoticed.is_some() || (hides_error && facts.forces_meanwhile)) {
+                return self.send_bypassing(statement).await;
+            }
+        }
+        let Err(error) = self.send_as_written(statement).await else {
+            return Ok(());
+        };
+        if may_commit
+            || !error
+                .as_database_error()
+                .and_then(|error| error.try_downcast_ref())
+                .is_some_and(would_hide_rows)
+        {
+            return Err(error);
+        }
+        if in_transaction {
+            self.execute("ROLLBACK TO reeve_rows".to_owned()).await?;
+        }
+        if statement.stores_query() {
+            self.send_between(
+                "SET row_security = on".to_owned(),
+                statement,
+                "SET row_security = off".to_owned(),
+            )
+            .await
+        } else if self.facts(statement).await?.may_bypass {
+            self.send_bypassing(statement).await
+        } else {
+            Err(error)
+        }
+    }
+
+    /// What the statement creates ends up as if the owner had created it.
+    async fn send_bypassing(&mut self, statement: &Statement) -> sqlx::Result<()> {
+        let owner = Ident::role(&self.tenant, RoleSuffix::Ddl);
+        let before = format!("SET ROLE NONE; {}", privileges::copy_defaults(&owner));
+        let after = format!(
+            "SET ROLE NONE; {}; REASSIGN OWNED BY CURRENT_USER TO {1}; SET ROLE {1}",
+            privileges::clear_defaults(),
+            owner.quoted()
+        );
+        self.send_between(before, statement, after).await
+    }
+
+    async fn send_between(
+        &mut self,
+        before: String,
+        statement: &Statement,
+        after: String,
+    ) -> sqlx::Result<()> {
+        self.execute(before).await?;
+        let sent = self.send_as_written(statement).await;
+        // In a failed transaction this fails too, and the rollback undoes `before`.
+        sent.and(self.execute(after).await)
+    }
+
+    async fn may_meet_policy(&mut self, statement: &Statement) -> sqlx::Result<bool> {
+        let is_forced = match self.row_security.is_forced {
+            Some(known) => known,
+            None => sqlx::raw_sql(IS_FORCED)
+                .fetch_one(&mut *self.session)
+                .await?
+                .try_get(0)?,
+        };
+        let forces = || {
+            statement
+                .sql
+                .split_ascii_whitespace()
+                .any(|word| word.eq_ignore_ascii_case("force"))
+        };
+        Ok(*self.row_security.is_forced.insert(is_forced || forces()))
+    }
+
+    async fn facts(&mut self, statement: &Statement) -> sqlx::Result<Facts> {
+        let earlier = self.row_security.earlier.as_deref();
+        let texts = format!(
+            "(true, {}), (false, {})",
+            ledger::text(&statement.sql),
+            ledger::text(earlier.unwrap_or_default())
+        );
+        let row = sqlx::raw_sql(tenants_own(FACTS.replace("$texts", &texts)))
+            .fetch_one(&mut *self.session)
+            .await?;
+        // Checking a constraint against more rows harms none.
+        let relies_on_policy = earlier.is_some() && row.try_get(1)? && !statement.has_verb(&["alter"]);
+        Ok(Facts {
+            may_bypass: row.try_get(0)? && !relies_on_policy,
+            catches_errors: row.try_get(2)?,
+            table: row.try_get(3)?,
+            table_as_owner: row.try_get(4)?,
+            table_as_stored: row.try_get(5)?,
+            forces_meanwhile: row.try_get(6)?,
+            writes_meanwhile_as_owner: row.try_get(7)?,
+        })
+    }
+}

@@ -1,0 +1,231 @@
+//! Runs migration files statement by statement, as psql does.
+//!
+//! A file runs in one transaction together with its ledger row where PostgreSQL allows that. A statement that turns out
+//! to need a commit before it (it uses a new enum value, for example) gets one, and the rest of the file runs without a
+//! transaction, unless the file depends on being one transaction.
+
+use std::time::Instant;
+
+use reeve_domain::TenantId;
+use reeve_schema::roles::TENANT;
+use reeve_schema::{Action, File, Migration, Setup, Statement, history};
+use sqlx::PgConnection;
+
+use super::extensions::Created;
+use super::row_security::RowSecurity;
+use super::{failure, ledger};
+use crate::error::{Error, sqlstate_of};
+use crate::identifiers::{Ident, RoleSuffix, tenants_own};
+
+/// Errors that the same statement does not raise outside a transaction block: it cannot run in one, it commits, it uses
+/// a new enum value, or its table has pending trigger events.
+pub(super) const NEEDS_COMMIT: [&str; 4] = ["25001", "2D000", "55P04", "55006"];
+/// An undefined table, column, function, type or schema.
+pub(super) const UNDEFINED: [&str; 5] = ["42P01", "42703", "42883", "42704", "3F000"];
+const COPY_MESSAGE_BYTES: usize = 1 << 20;
+
+/// Applies files in a session of the migration role.
+pub struct Runner<'a> {
+    pub session: &'a mut PgConnection,
+    pub setup: Setup,
+    pub tenant: TenantId,
+    pub(super) row_security: RowSecurity,
+    pub created: Created,
+    /// Switches to the role that owns the tenant's objects, and to the channel's `search_path`.
+    pub set_role: String,
+    /// The file's commit waits neither for the disk nor for standbys. A later commit of this session must, and covers it.
+    pub defers_flush: bool,
+    /// Whether nothing of the current file has been committed.
+    in_transaction: bool,
+}
+
+impl<'a> Runner<'a> {
+    pub fn new(
+        session: &'a mut PgConnection,
+        tenant: &TenantId,
+        setup: &Setup,
+        created: Created,
+    ) -> Runner<'a> {
+        let mut set_role = format!("SET ROLE {}", Ident::role(tenant, RoleSuffix::Ddl).quoted());
+        set_role.extend(setup.set_search_path().map(|sql| format!("; {sql}")));
+        Runner {
+            session,
+            setup: setup.clone(),
+            tenant: tenant.clone(),
+            row_security: RowSecurity::default(),
+            created,
+            set_role,
+            defers_flush: false,
+            in_transaction: false,
+        }
+    }
+
+    /// Creates the migration tool's history table, which the first file may already refer to.
+    pub async fn create_history_table(&mut self) -> Result<(), Error> {
+        self.create_schemas().await?;
+        if let Some(sql) = history::create_table(&self.setup) {
+            self.execute(sql).await?;
+        }
+        Ok(())
+    }
+
+    /// Creates the schemas of the channel's `search_path`.
+    pub async fn create_schemas(&mut self) -> Result<(), Error> {
+        if let Some(sql) = self.setup.create_schemas() {
+            self.execute(format!("{}; {sql}", self.set_role)).await?;
+        }
+        Ok(())
+    }
+
+    /// Runs a file and records it.
+    pub async fn apply(&mut self, migration: &Migration) -> Result<(), Error> {
+        self.apply_and_record(migration, ledger::record_applied(migration))
+            .await
+    }
+
+    /// Runs a file, and with it the SQL that records it in the ledger.
+    pub(crate) async fn apply_and_record(
+        &mut self,
+        migration: &Migration,
+        ledger_rows: String,
+    ) -> Result<(), Error> {
+        let began = Instant::now();
+        self.in_transaction = migration.up.in_transaction;
+        let mut start = match self.in_transaction {
+            true => "BEGIN".to_owned(),
+            false => ledger::record_start(migration),
+        };
+        start.extend(self.setup.set_search_path().map(|sql| format!("; {sql}")));
+        self.execute_for(&migration.file, start).await?;
+
+        let statements = &migration.up.statements;
+        // Releasing a savepoint of ours would release the file's own.
+        let has_savepoints = statements.iter().any(|one| starts_with(one, "SAVEPOINT"));
+        for statement in statements {
+            // SET TRANSACTION is refused inside a savepoint.
+            let is_guarded = !has_savepoints
+                && (matches!(statement.action, Action::Optional) || !starts_with(statement, "SET"));
+            if let Err(error) = self.run(migration, statement, is_guarded).await {
+                return Err(failure::describe(self.session, error, &migration.file, Some(statement)).await);
+            }
+        }
+
+        let mut finish = Vec::new();
+        if !self.in_transaction {
+            finish.push("BEGIN".to_owned());
+        }
+        // Deferred triggers run with the file's settings; the history is written without them.
+        finish.push(format!(
+            "SET CONSTRAINTS ALL IMMEDIATE; RESET ALL; {}",
+            self.set_role
+        ));
+        self.execute_for(&migration.file, finish.join("; ")).await?;
+        let mut record = Vec::new();
+        if let Some(row) = history::record(&self.setup, migration, began.elapsed()) {
+            // The file may have dropped the table.
+            record.extend(history::create_table(&self.setup));
+            record.push(row);
+        }
+        if self.defers_flush {
+            record.push("SET LOCAL synchronous_commit = off".to_owned());
+        }
+        record.extend([ledger_rows, "COMMIT".to_owned()]);
+        self.execute_for(&migration.file, record.join(";\n")).await?;
+        self.reset().await
+    }
+
+    /// Like [`Runner::apply`], for a file written for a later version than the database has. If it fails on an object
+    /// that does not exist yet, nothing of it is kept, and the reason is returned.
+    pub async fn apply_if_possible(&mut self, migration: &Migration) -> Result<Option<Error>, Error> {
+        match self.apply(migration).await {
+            Err(error) if self.in_transaction && UNDEFINED.contains(&error.code()) => {
+                self.execute("ROLLBACK".to_owned()).await?;
+                self.reset().await?;
+                Ok(Some(error))
+            }
+            result => result.map(|()| None),
+        }
+    }
+
+    /// Drops whatever a file left in the session: settings, role, temporary tables, prepared statements, locks.
+    pub async fn reset(&mut self) -> Result<(), Error> {
+        self.execute("DISCARD ALL".to_owned()).await?;
+        Ok(self.execute(self.set_role.clone()).await?)
+    }
+
+    async fn run(
+        &mut self,
+        migration: &Migration,
+        statement: &Statement,
+        is_guarded: bool,
+    ) -> sqlx::Result<()> {
+        if !self.in_transaction || !is_guarded {
+            return match self.send(statement).await {
+                Err(error) if !self.in_transaction && self.is_harmless(statement, &error) => Ok(()),
+                result => result,
+            };
+        }
+        self.execute("SAVEPOINT reeve_statement".to_owned()).await?;
+        let Err(error) = self.send(statement).await else {
+            return self.execute("RELEASE reeve_statement".to_owned()).await;
+        };
+        let undo = "ROLLBACK TO reeve_statement; RELEASE reeve_statement";
+        if self.is_harmless(statement, &error) {
+            return self.execute(undo.to_owned()).await;
+        }
+        let needs_commit = sqlstate_of(&error).is_some_and(|code| NEEDS_COMMIT.contains(&code.as_str()));
+        if !needs_commit || migration.up.must_be_atomic {
+            return Err(error);
+        }
+        self.in_transaction = false;
+        let started = ledger::record_start(migration);
+        self.execute(format!("{undo}; {started}; COMMIT")).await?;
+        self.send(statement).await
+    }
+
+    pub(super) fn is_harmless(&self, statement: &Statement, error: &sqlx::Error) -> bool {
+        let Some(refusal) = error.as_database_error() else {
+            return false;
+        };
+        let code = refusal.code().unwrap_or_default();
+        match &statement.action {
+            Action::Optional => code.starts_with("42"),
+            Action::CreateExtension(extension) => {
+                code == "42710" && self.created.has_extension(&extension.name)
+            }
+            _ => code == "42P06" && self.created.has_schema_named_in(refusal.message()),
+        }
+    }
+
+    pub(super) async fn send_as_written(&mut self, statement: &Statement) -> sqlx::Result<()> {
+        let Action::CopyIn { data, .. } = &statement.action else {
+            return self
+                .execute(statement.sql.replace(TENANT, self.tenant.as_str()))
+                .await;
+        };
+        let mut copy = self.session.copy_in_raw(&statement.sql).await?;
+        for piece in data.chunks(COPY_MESSAGE_BYTES) {
+            copy.send(piece).await?;
+        }
+        copy.finish().await.map(drop)
+    }
+
+    /// Runs SQL whose failure is the whole file's, such as its commit.
+    pub(super) async fn execute_for(&mut self, file: &File, sql: String) -> Result<(), Error> {
+        match self.execute(sql).await {
+            Ok(()) => Ok(()),
+            Err(error) => Err(failure::describe(self.session, error, file, None).await),
+        }
+    }
+
+    /// Uses the simple query protocol only: `DISCARD ALL` would invalidate cached prepared statements.
+    pub async fn execute(&mut self, sql: String) -> sqlx::Result<()> {
+        let query = sqlx::raw_sql(tenants_own(sql));
+        query.execute(&mut *self.session).await.map(drop)
+    }
+}
+
+fn starts_with(statement: &Statement, keyword: &str) -> bool {
+    let start = statement.sql.get(..keyword.len());
+    start.is_some_and(|start| start.eq_ignore_ascii_case(keyword))
+}

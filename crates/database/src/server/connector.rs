@@ -1,0 +1,135 @@
+//! Where a server is, and how the admin account and PostgreSQL's client programs reach it.
+
+use std::path::PathBuf;
+use std::process::Stdio;
+
+use sqlx::postgres::{PgConnectOptions, PgSslMode};
+use tokio::process::Command;
+use zeroize::Zeroizing;
+
+use super::settings::SessionSettings;
+
+/// Everything that is needed to connect to one server. It has no `Debug`, because it may hold a password.
+#[derive(Clone)]
+pub struct Connector {
+    pub transport: Transport,
+    pub port: u16,
+    /// The role of admin sessions.
+    pub account: String,
+    /// The server's major version. 0: unknown.
+    pub major: u32,
+    pub programs: Programs,
+}
+
+/// How connections reach a server.
+#[derive(Clone)]
+pub enum Transport {
+    /// The directory of its Unix socket. The account logs in by peer authentication.
+    Socket(PathBuf),
+    /// TCP with TLS. The server's certificate and host name are verified.
+    Tls {
+        host: String,
+        /// A PEM file with the roots of the server's certificate.
+        ca: PathBuf,
+        /// The account's password. No other role's login gets it.
+        password: Zeroizing<String>,
+    },
+}
+
+/// PostgreSQL's programs on this machine.
+#[derive(Clone, Debug)]
+pub struct Programs {
+    pub bin_dir: PathBuf,
+    /// The user and group ids that they run as. `None`: those of this process.
+    pub run_as: Option<(u32, u32)>,
+}
+
+impl Connector {
+    /// The path of the Unix socket, if that is the transport.
+    pub fn socket_path(&self) -> Option<PathBuf> {
+        match &self.transport {
+            Transport::Socket(folder) => Some(folder.join(format!(".s.PGSQL.{}", self.port))),
+            Transport::Tls { .. } => None,
+        }
+    }
+
+    /// The options of a session. For another role than the account, the caller adds the password.
+    pub(crate) fn options(&self, settings: SessionSettings, role: &str, database: &str) -> PgConnectOptions {
+        let options = settings.connect_options().port(self.port);
+        let options = options.username(role).database(database);
+        match &self.transport {
+            Transport::Socket(folder) => options.socket(folder).ssl_mode(PgSslMode::Disable),
+            Transport::Tls { host, ca, password } => {
+                let options = options
+                    .host(host)
+                    .ssl_mode(PgSslMode::VerifyFull)
+                    .ssl_root_cert(ca);
+                match role == self.account {
+                    true => options.password(password),
+                    false => options,
+                }
+            }
+        }
+    }
+
+    /// Gives a client program the server's address.
+    pub(crate) fn add_address(&self, command: &mut Command) {
+        match &self.transport {
+            Transport::Socket(folder) => command.arg("--host").arg(folder),
+            Transport::Tls { host, ca, .. } => command
+                .args(["--host", host])
+                .env("PGSSLMODE", "verify-full")
+                .env("PGSSLROOTCERT", ca),
+        };
+        command.args(["--port", &self.port.to_string()]);
+    }
+}
+
+impl Programs {
+    /// A command that runs as their user. A relative name is one of PostgreSQL's programs.
+    pub fn command(&self, program: &str) -> Command {
+        let mut command = Command::new(self.bin_dir.join(program));
+        if let Some((uid, gid)) = self.run_as {
+            command.uid(uid).gid(gid);
+        }
+        // That user may have no access to the agent's working directory.
+        command
+            .current_dir("/")
+            .stdin(Stdio::null())
+            .env_remove("NOTIFY_SOCKET")
+            .env("LC_ALL", "C.UTF-8");
+        command
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use sqlx::ConnectOptions;
+
+    use super::*;
+
+    #[test]
+    fn over_tls_only_the_account_gets_the_password() {
+        let connector = Connector {
+            transport: Transport::Tls {
+                host: "db.invalid".to_owned(),
+                ca: "/ca.crt".into(),
+                password: Zeroizing::new("secret".to_owned()),
+            },
+            port: 6432,
+            account: "admin".to_owned(),
+            major: 17,
+            programs: Programs {
+                bin_dir: PathBuf::new(),
+                run_as: None,
+            },
+        };
+        for (role, has_password) in [("admin", true), ("ctl_dump", false)] {
+            let options = connector.options(SessionSettings::unprivileged(17), role, "postgres");
+            assert_eq!((options.get_host(), options.get_port()), ("db.invalid", 6432));
+            assert!(matches!(options.get_ssl_mode(), PgSslMode::VerifyFull));
+            assert_eq!(options.to_url_lossy().password() == Some("secret"), has_password);
+        }
+        assert_eq!(connector.socket_path(), None);
+    }
+}

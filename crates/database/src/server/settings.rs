@@ -1,0 +1,140 @@
+//! The settings of every session that the agent or one of its tools opens.
+//!
+//! A group's, a database's and a role's settings are meant for applications. Those in the startup packet take precedence
+//! over all of them, apply before the first statement, and survive `RESET ALL`.
+
+use std::fmt::Write;
+
+use sqlx::postgres::PgConnectOptions;
+
+/// What can end or refuse a session's work, or change how its SQL is parsed.
+const COMMON: [(&str, &str); 18] = [
+    ("statement_timeout", "0"),
+    ("lock_timeout", "0"),
+    ("idle_session_timeout", "0"),
+    ("idle_in_transaction_session_timeout", "0"),
+    ("client_connection_check_interval", "1s"),
+    ("tcp_keepalives_idle", "0"),
+    ("tcp_keepalives_interval", "0"),
+    ("tcp_keepalives_count", "0"),
+    ("tcp_user_timeout", "0"),
+    // A standby refuses serializable transactions.
+    ("default_transaction_isolation", "read committed"),
+    ("default_transaction_read_only", "off"),
+    ("default_transaction_deferrable", "off"),
+    ("exit_on_error", "off"),
+    ("vacuum_cost_delay", "0"),
+    ("standard_conforming_strings", "on"),
+    ("quote_all_identifiers", "off"),
+    ("array_nulls", "on"),
+    ("transform_null_equals", "off"),
+];
+
+/// What changes the meaning or the speed of Reeve's own SQL, or the text of its results.
+const OWN_SQL: [(&str, &str); 25] = [
+    // Objects in a tenant's schemas must not shadow PostgreSQL's own.
+    ("search_path", "pg_catalog,pg_temp"),
+    ("xmloption", "content"),
+    ("gin_fuzzy_search_limit", "0"),
+    ("stats_fetch_consistency", "cache"),
+    // Rows hash alike on every server.
+    ("DateStyle", "ISO,MDY"),
+    ("TimeZone", "UTC"),
+    ("IntervalStyle", "postgres"),
+    ("extra_float_digits", "3"),
+    ("bytea_output", "hex"),
+    // A notice may hold row data, and would reach the agent's log.
+    ("client_min_messages", "error"),
+    // Catalog queries finish faster than the JIT compiler loads or workers start.
+    ("jit", "off"),
+    ("max_parallel_workers_per_gather", "0"),
+    ("plan_cache_mode", "auto"),
+    ("enable_seqscan", "on"),
+    ("enable_indexscan", "on"),
+    ("enable_indexonlyscan", "on"),
+    ("enable_bitmapscan", "on"),
+    ("enable_tidscan", "on"),
+    ("enable_sort", "on"),
+    ("enable_hashagg", "on"),
+    ("enable_nestloop", "on"),
+    ("enable_mergejoin", "on"),
+    ("enable_hashjoin", "on"),
+    ("join_collapse_limit", "8"),
+    ("from_collapse_limit", "8"),
+];
+
+/// For a WAL receiver, which runs no SQL. PostgreSQL cuts `primary_conninfo` off after 1024 bytes.
+pub const OF_WAL_RECEIVER: &str = "-c idle_session_timeout=0 -c tcp_keepalives_idle=0 \
+    -c tcp_keepalives_interval=0 -c tcp_keepalives_count=0";
+
+/// The settings that one session starts with.
+#[derive(Clone, Debug)]
+pub struct SessionSettings(Vec<(&'static str, String)>);
+
+impl SessionSettings {
+    /// For Reeve's own SQL as the superuser, on a server of this major version.
+    pub fn superuser(major: u32) -> SessionSettings {
+        // The role's own `log_statement` would log each of the agent's queries.
+        let privileged = [("temp_file_limit", "-1"), ("log_statement", "ddl")];
+        // A database's `role` setting would otherwise take its privileges away.
+        let privileged = privileged.into_iter().chain([("role", "none")]);
+        SessionSettings::common(major).with(OWN_SQL).with(privileged)
+    }
+
+    /// For Reeve's own SQL as any other role. It cannot lift `temp_file_limit`, so it sorts in memory.
+    pub fn unprivileged(major: u32) -> SessionSettings {
+        let own = [("work_mem", "64MB"), ("local_preload_libraries", "")];
+        SessionSettings::common(major).with(OWN_SQL).with(own)
+    }
+
+    /// For Reeve's own SQL on another member. The setting of version 17 is left out, because its version may be unknown.
+    pub fn peer() -> SessionSettings {
+        SessionSettings::unprivileged(0)
+    }
+
+    /// For a tenant's migrations, which mean what they mean in the application's sessions.
+    pub fn migration(major: u32) -> SessionSettings {
+        // With `row_security` off, a statement fails instead of missing the rows that a policy hides.
+        SessionSettings::common(major).with([("synchronous_commit", "on"), ("row_security", "off")])
+    }
+
+    fn common(major: u32) -> SessionSettings {
+        // PostgreSQL refuses a login that names an unknown setting.
+        let since_17 = (major >= 17).then_some(("transaction_timeout", "0"));
+        SessionSettings(Vec::new()).with(COMMON).with(since_17)
+    }
+
+    /// Adds or replaces settings.
+    pub fn with<'a>(mut self, settings: impl IntoIterator<Item = (&'static str, &'a str)>) -> Self {
+        for (name, value) in settings {
+            self = self.without(name);
+            self.0.push((name, value.to_owned()));
+        }
+        self
+    }
+
+    /// Leaves a setting as the server has it.
+    pub(crate) fn without(mut self, name: &str) -> Self {
+        self.0.retain(|(known, _)| *known != name);
+        self
+    }
+
+    /// The start of the options of a sqlx connection.
+    pub fn connect_options(self) -> PgConnectOptions {
+        PgConnectOptions::new_without_pgpass().options(self.0)
+    }
+
+    /// The value of libpq's `options` parameter, or of `PGOPTIONS`.
+    pub fn text(&self) -> String {
+        let mut text = String::new();
+        for (name, value) in &self.0 {
+            // Writing to a String cannot fail.
+            let _ = write!(
+                text,
+                " -c {name}={}",
+                value.replace('\\', r"\\").replace(' ', r"\ ")
+            );
+        }
+        text.trim_start().to_owned()
+    }
+}

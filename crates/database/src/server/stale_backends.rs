@@ -1,0 +1,38 @@
+//! Terminates the backends that a killed agent left running.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::Server;
+use crate::error::Error;
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+const PAUSE: Duration = Duration::from_millis(20);
+
+/// Control and migration sessions other than this one; ending one again does no harm.
+const END: &str = "SELECT count(*) FROM (
+    SELECT pg_terminate_backend(pid) FROM pg_stat_activity
+    WHERE pid <> pg_backend_pid() AND (usename = session_user OR usename ~ '^t_[0-9a-f]{12}_mig$')
+) AS ended";
+
+impl Server {
+    /// Terminates them and waits until they are gone, so that they cannot change anything while a step runs.
+    pub async fn end_former_sessions(&self) -> Result<(), Error> {
+        let mut session = self.control("postgres").await?;
+        let until = Instant::now() + TIMEOUT;
+        loop {
+            let left: i64 = sqlx::query_scalar(END).fetch_one(&mut session).await?;
+            if left == 0 {
+                return Ok(());
+            }
+            if Instant::now() >= until {
+                return Err(Error::retry(
+                    "SESSIONS",
+                    format!("{left} sessions from the agent's previous run do not terminate"),
+                ));
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+}

@@ -1,0 +1,495 @@
+//! Splits SQL into statements, replaces their literals and unknown names by `?`, and removes comments.
+//!
+//! The log does not show a session's `standard_conforming_strings`, which decides whether `\'` ends a string. Text with
+//! such a pair is read both ways, and only what is code in both is kept.
+
+pub mod command;
+
+use std::collections::HashSet;
+use std::ops::Range;
+
+use self::command::{Changes, Command};
+
+/// In one text. Further statements are left out.
+pub const STATEMENTS_MAX: usize = 20_000;
+pub const WORDS_MAX: usize = 64;
+const TEXT_BYTES_MAX: usize = 8_000;
+/// How much of that is the end of a longer text.
+const END_BYTES: usize = 2_000;
+/// The values, or tuples of values, that are shown of a list.
+const VALUES_MAX: usize = 10;
+
+/// One statement.
+#[derive(Debug, Default)]
+pub struct Statement {
+    /// On one line, without literals and comments.
+    pub text: String,
+    pub command: Command,
+    /// The other commands in it that change rows, such as "DELETE".
+    pub other_actions: Vec<String>,
+    /// Its first keywords and names, as PostgreSQL folds them. They are not for a record.
+    pub words: Vec<String>,
+    /// Where it is in the original text.
+    pub range: Range<usize>,
+    /// Part of it is a literal in the other reading.
+    pub is_ambiguous: bool,
+    pub has_unknown_name: bool,
+}
+
+/// Whether a keyword or a name, with its quotes if it has any, may be shown.
+type IsKnown<'a> = &'a dyn Fn(&str) -> bool;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Class {
+    Space,
+    Word,
+    QuotedName,
+    Parameter,
+    Symbol,
+    Literal,
+    /// A quote or a comment without an end.
+    Unfinished,
+}
+
+/// `is_valid`: PostgreSQL has parsed this very text, which rules out a reading that leaves a quote open.
+pub fn statements(text: &str, is_valid: bool, is_known: IsKnown<'_>) -> Vec<Statement> {
+    let is_possible =
+        |escapes: &bool| !is_valid || tokens(text, *escapes).all(|(class, _)| class != Class::Unfinished);
+    let readings: Vec<bool> = match text.contains("\\'") {
+        true => [false, true].into_iter().filter(is_possible).collect(),
+        false => vec![false],
+    };
+    if let [escapes] = readings[..] {
+        return split(text, escapes, &[], is_known);
+    }
+    let mut all = split(text, false, &hidden(text, true), is_known);
+    let starts: HashSet<usize> = all.iter().map(|one| one.range.start).collect();
+    let others = split(text, true, &hidden(text, false), is_known).into_iter();
+    all.extend(others.filter(|one| !starts.contains(&one.range.start)));
+    all
+}
+
+/// For each byte, whether it is in a literal or a comment.
+fn hidden(text: &str, escapes: bool) -> Vec<bool> {
+    let mut hidden = vec![false; text.len()];
+    for (class, range) in tokens(text, escapes) {
+        hidden[range].fill(matches!(class, Class::Space | Class::Literal | Class::Unfinished));
+    }
+    hidden
+}
+
+fn split(text: &str, escapes: bool, hidden: &[bool], is_known: IsKnown<'_>) -> Vec<Statement> {
+    let (mut all, mut builder) = (Vec::new(), Builder::default());
+    for (class, range) in tokens(text, escapes) {
+        let token = &text[range.clone()];
+        if class == Class::Symbol && token == ";" && builder.depth == 0 {
+            all.extend(std::mem::take(&mut builder).finish());
+            if all.len() >= STATEMENTS_MAX {
+                break;
+            }
+        } else if class != Class::Space {
+            let is_hidden = hidden
+                .get(range.clone())
+                .is_some_and(|bytes| bytes.contains(&true));
+            let is_unknown = matches!(class, Class::Word | Class::QuotedName) && !is_known(token);
+            builder.add(class, token, range, is_hidden, is_unknown);
+        }
+    }
+    all.extend(builder.finish());
+    all
+}
+
+/// The list that is being written at one depth of brackets.
+#[derive(Default)]
+struct List {
+    /// The length of the text, and the count of names, before the current item and its comma.
+    start: usize,
+    names: usize,
+    /// How many items in a row had only values.
+    run: usize,
+}
+
+#[derive(Default)]
+struct Builder {
+    statement: Statement,
+    depth: usize,
+    /// Deeper lists are not shortened.
+    lists: [List; 8],
+    brackets: usize,
+    /// The names and keywords so far, except those that are part of a value.
+    names: usize,
+    changes: Changes,
+    /// The last word was INSERT or MERGE.
+    expects_into: bool,
+    creates_table: bool,
+    /// The rest is the value of a setting, which needs no quotes.
+    is_value: bool,
+}
+
+impl Builder {
+    fn add(&mut self, class: Class, token: &str, range: Range<usize>, is_hidden: bool, is_unknown: bool) {
+        let is_word = |word: &str| class == Class::Word && token.eq_ignore_ascii_case(word);
+        let is_literal =
+            matches!(class, Class::Literal | Class::Unfinished) || is_word("true") || is_word("false");
+        self.statement.is_ambiguous |= is_hidden && !is_literal;
+        self.statement.has_unknown_name |= is_unknown && !self.is_value;
+        let shown = match is_literal || is_hidden || is_unknown || self.is_value {
+            true => "?",
+            false => token,
+        };
+        let is_part_of_value =
+            shown == "?" || is_word("null") || is_word("default") || self.statement.text.ends_with("::");
+        let is_name = matches!(class, Class::Word | Class::QuotedName);
+        self.names += usize::from(is_name && !is_part_of_value);
+        if matches!(shown, "," | ")" | "]") {
+            self.end_item();
+        }
+        self.write(shown, range);
+        self.follow_brackets(shown);
+        self.changes.read(token, is_name);
+
+        self.creates_table |= is_word("create") || is_word("into") && !self.expects_into;
+        self.expects_into = is_word("insert") || is_word("merge");
+        self.is_value |= (token == "=" || is_word("to")) && self.names_setting();
+        let words = &mut self.statement.words;
+        match class {
+            Class::Symbol if token == "(" => self.depth += 1,
+            Class::Symbol if token == ")" => self.depth = self.depth.saturating_sub(1),
+            Class::Word if words.len() < WORDS_MAX => words.push(token.to_ascii_lowercase()),
+            Class::QuotedName if words.len() < WORDS_MAX => {
+                words.push(token[1..token.len() - 1].replace("\"\"", "\""));
+            }
+            _ => {}
+        }
+    }
+
+    /// Leaves out the item that has just been written if it is one of many values.
+    fn end_item(&mut self) {
+        let (Some(list), text) = (self.lists.get_mut(self.brackets), &mut self.statement.text) else {
+            return;
+        };
+        list.run = if list.names == self.names { list.run + 1 } else { 0 };
+        if list.run > VALUES_MAX {
+            text.truncate(list.start);
+        }
+        if list.run == VALUES_MAX + 1 {
+            text.push_str(", …");
+        }
+        (list.start, list.names) = (text.len(), self.names);
+    }
+
+    fn follow_brackets(&mut self, shown: &str) {
+        if matches!(shown, ")" | "]") {
+            self.brackets = self.brackets.saturating_sub(1);
+        } else if matches!(shown, "(" | "[") {
+            self.brackets += 1;
+            if let Some(list) = self.lists.get_mut(self.brackets) {
+                (list.start, list.names, list.run) = (self.statement.text.len(), self.names, 0);
+            }
+        }
+    }
+
+    fn write(&mut self, shown: &str, range: Range<usize>) {
+        let Statement {
+            text, range: whole, ..
+        } = &mut self.statement;
+        let is_first = whole.end == 0;
+        let is_spaced = !is_first && whole.end < range.start;
+        *whole = if is_first { range } else { whole.start..range.end };
+        if shown == "?" && text.ends_with('?') {
+            return;
+        }
+        if is_spaced {
+            text.push(' ');
+        }
+        text.extend(shown.chars().map(visible));
+    }
+
+    fn names_setting(&self) -> bool {
+        match &self.statement.words[..] {
+            [first, ..] if first == "set" => true,
+            [first, object, rest @ ..] if first == "alter" => {
+                ["system", "role", "user", "database"].contains(&object.as_str())
+                    && rest.iter().any(|word| word == "set")
+            }
+            _ => false,
+        }
+    }
+
+    fn finish(mut self) -> Option<Statement> {
+        self.statement.command = Command::of(&self.statement.words, self.creates_table);
+        self.statement.other_actions = self
+            .changes
+            .apply(&mut self.statement.command, &self.statement.words);
+        self.statement.text = without_middle(self.statement.text);
+        (!self.statement.text.is_empty()).then_some(self.statement)
+    }
+}
+
+/// Keeps the start and the end of a text that is too long.
+pub fn without_middle(text: String) -> String {
+    if text.len() <= TEXT_BYTES_MAX {
+        return text;
+    }
+    let boundary = |at: usize| (0..=at).rfind(|at| text.is_char_boundary(*at)).unwrap_or(0);
+    let (start, end) = (
+        boundary(TEXT_BYTES_MAX - END_BYTES),
+        boundary(text.len() - END_BYTES),
+    );
+    format!("{} … {}", &text[..start], &text[end..])
+}
+
+/// Replaces what could move a terminal's cursor or reorder its text.
+pub fn visible(c: char) -> char {
+    match c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
+        true => char::REPLACEMENT_CHARACTER,
+        false => c,
+    }
+}
+
+/// `escapes`: a backslash escapes in plain strings too. Every token ends at an ASCII byte or at the end of the text.
+fn tokens(text: &str, escapes: bool) -> impl Iterator<Item = (Class, Range<usize>)> {
+    let mut at = 0;
+    std::iter::from_fn(move || {
+        let rest = text.as_bytes().get(at..).filter(|rest| !rest.is_empty())?;
+        let (class, length) = token(rest, escapes).unwrap_or((Class::Unfinished, rest.len()));
+        at += length;
+        Some((class, at - length..at))
+    })
+}
+
+/// The first token and its length, as PostgreSQL's `scan.l` finds it. `None` if it has no end.
+fn token(text: &[u8], escapes: bool) -> Option<(Class, usize)> {
+    Some(match text {
+        [b'-', b'-', ..] => (Class::Space, span(text, 0, |byte| !is_newline(byte))),
+        [b'/', b'*', ..] => (Class::Space, comment(text)?),
+        [b'\'', ..] => (Class::Literal, string(text, 1, escapes)?),
+        [b'n' | b'N', b'\'', ..] => (Class::Literal, string(text, 2, escapes)?),
+        [b'e' | b'E', b'\'', ..] => (Class::Literal, string(text, 2, true)?),
+        [b'b' | b'B' | b'x' | b'X', b'\'', ..] => (Class::Literal, string(text, 2, false)?),
+        [b'u' | b'U', b'&', b'\'', ..] => (Class::Literal, string(text, 3, false)?),
+        [b'"', ..] => (Class::QuotedName, quoted_name(text)?),
+        [b'$', b'0'..=b'9', ..] => (Class::Parameter, span(text, 1, |byte| byte.is_ascii_digit())),
+        [b'$', ..] => dollar_string(text)?,
+        [b'0'..=b'9', ..] | [b'.', b'0'..=b'9', ..] => (Class::Literal, number(text)),
+        [byte, ..] if is_space(*byte) => (Class::Space, span(text, 0, is_space)),
+        [byte, ..] if is_letter(*byte) => {
+            (Class::Word, span(text, 0, |byte| is_letter(byte) || byte == b'$'))
+        }
+        _ => (Class::Symbol, 1),
+    })
+}
+
+/// Where the run of such bytes that begins at `from` ends.
+fn span(text: &[u8], from: usize, is_part: impl Fn(u8) -> bool) -> usize {
+    from + text[from..].iter().take_while(|byte| is_part(**byte)).count()
+}
+
+fn is_letter(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || byte == b'_' || byte >= 0x80
+}
+
+fn is_space(byte: u8) -> bool {
+    byte.is_ascii_whitespace() || byte == 0x0b
+}
+
+fn is_newline(byte: u8) -> bool {
+    matches!(byte, b'\n' | b'\r')
+}
+
+/// Comments nest.
+fn comment(text: &[u8]) -> Option<usize> {
+    let (mut at, mut depth) = (2, 1);
+    while depth > 0 {
+        (at, depth) = match text.get(at..at + 2)? {
+            b"/*" => (at + 2, depth + 1),
+            b"*/" => (at + 2, depth - 1),
+            _ => (at + 1, depth),
+        };
+    }
+    Some(at)
+}
+
+fn string(text: &[u8], mut at: usize, escapes: bool) -> Option<usize> {
+    loop {
+        at = match text.get(at..)? {
+            [] => return None,
+            [b'\\', ..] if escapes => at + 2,
+            [b'\'', b'\'', ..] => at + 2,
+            [b'\'', ..] => match continuation(text, at + 1) {
+                Some(next) => next,
+                None => return Some(at + 1),
+            },
+            _ => at + 1,
+        };
+    }
+}
+
+/// A string that follows on a new line continues the one before, and escapes as that one does.
+fn continuation(text: &[u8], mut at: usize) -> Option<usize> {
+    let mut has_newline = false;
+    loop {
+        at = match &text[at..] {
+            [b'\'', ..] => return has_newline.then_some(at + 1),
+            [b'-', b'-', ..] => span(text, at, |byte| !is_newline(byte)),
+            [byte, ..] if is_space(*byte) => {
+                has_newline |= is_newline(*byte);
+                at + 1
+            }
+            _ => return None,
+        };
+    }
+}
+
+fn quoted_name(text: &[u8]) -> Option<usize> {
+    let mut at = 0;
+    while text.get(at) == Some(&b'"') {
+        at += 2 + memchr::memchr(b'"', &text[at + 1..])?;
+    }
+    Some(at)
+}
+
+fn dollar_string(text: &[u8]) -> Option<(Class, usize)> {
+    let end = span(text, 1, is_letter);
+    if text.get(end) != Some(&b'$') {
+        return Some((Class::Symbol, 1));
+    }
+    let (tag, body) = text.split_at(end + 1);
+    Some((Class::Literal, 2 * tag.len() + memchr::memmem::find(body, tag)?))
+}
+
+/// Also `0xFF`, `1_000` and `1.5e-3`.
+fn number(text: &[u8]) -> usize {
+    let is_part = |byte| is_letter(byte) || byte == b'.';
+    let end = span(text, 0, is_part);
+    match &text[end - 1..] {
+        [b'e' | b'E', b'+' | b'-', b'0'..=b'9', ..] => span(text, end + 1, is_part),
+        _ => end,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn statements(text: &str, is_valid: bool) -> Vec<Statement> {
+        super::statements(text, is_valid, &|token| !token.contains("Lan"))
+    }
+
+    fn redacted(text: &str) -> String {
+        let all: Vec<String> = statements(text, true).into_iter().map(|one| one.text).collect();
+        all.join(" | ")
+    }
+
+    #[test]
+    fn every_kind_of_literal_is_replaced() {
+        for (text, expected) in [
+            (
+                "SELECT 'it''s', N'a', B'01', x'1F', U&'d\\0061' FROM t",
+                "SELECT ?, ?, ?, ?, ? FROM t",
+            ),
+            (r"SELECT E'a\'; b', e'\\', c", "SELECT ?, ?, c"),
+            ("SELECT E'a' -- c\n 'b\\' hidden', d", "SELECT ?, d"),
+            ("SELECT 'a' x, 'b' 'c'", "SELECT ? x, ?"),
+            ("SELECT a = Lan, b = \"Lan Vu\", c", "SELECT a = ?, b = ?, c"),
+            (
+                "SELECT $$a'$$, $t$ $$ é $t$, a$b$, $1, $ x",
+                "SELECT ?, ?, a$b$, $1, $ x",
+            ),
+            (
+                "SELECT 1, 2.5, .5e-3, 0xFF, 1_000, t1.c2, -7",
+                "SELECT ?, ?, ?, ?, ?, t1.c2, -?",
+            ),
+            (
+                "UPDATE p SET hiv = TRUE, x = false, y = NULL",
+                "UPDATE p SET hiv = ?, x = ?, y = NULL",
+            ),
+            ("SELECT/* a /* b */ ' */1 -- c\r, d+-- e\n2", "SELECT ? , d+ ?"),
+            (
+                "SELECT \"it's\"\"\n;\" FROM bệnh",
+                "SELECT \"it's\"\"\u{fffd};\" FROM bệnh",
+            ),
+            (
+                "ALTER ROLE r PASSWORD 'p'; ; DROP TABLE t;",
+                "ALTER ROLE r PASSWORD ? | DROP TABLE t",
+            ),
+            (
+                "CREATE FUNCTION f() RETURNS int AS $b$ x; y $b$",
+                "CREATE FUNCTION f() RETURNS int AS ?",
+            ),
+            (
+                "CREATE RULE r AS ON DELETE TO t DO (a; b); END",
+                "CREATE RULE r AS ON DELETE TO t DO (a; b) | END",
+            ),
+            (
+                "SET app.patient TO alice, \"Bob\"; SET ROLE r",
+                "SET app.patient TO ? | SET ROLE r",
+            ),
+            (
+                "ALTER ROLE r SET a.b = c; ALTER ROLE r RENAME TO s",
+                "ALTER ROLE r SET a.b = ? | ALTER ROLE r RENAME TO s",
+            ),
+            (
+                "ALTER TABLE t SET SCHEMA s, OWNER TO o",
+                "ALTER TABLE t SET SCHEMA s, OWNER TO o",
+            ),
+            (r"SELECT 'C:\', x", "SELECT ?, x"),
+            (r"SELECT 'o\'brien', x", "SELECT ?, x"),
+            (r"SELECT 'a\' secret \'b', x", "SELECT ?, x"),
+        ] {
+            assert_eq!(redacted(text), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn what_has_no_end_is_replaced() {
+        for start in ["'", "E'\\", "\"", "$t$", "/*", "/* /* */"] {
+            assert_eq!(redacted(&format!("SELECT {start}secret")), "SELECT ?", "{start}");
+        }
+        assert_eq!(redacted("SELECT E'\\"), "SELECT ?");
+        let cut = statements(r"SELECT 'o\'brien", false);
+        assert_eq!(cut[0].text, "SELECT ?");
+    }
+
+    #[test]
+    fn backslashes_hide_no_statement_and_reveal_no_literal() {
+        for text in [
+            r"SELECT 'a\'; DROP TABLE secret; --'",
+            r"SELECT 'a\''; DROP TABLE secret; --'",
+        ] {
+            let all = statements(text, true);
+            let dropped = all.iter().find(|one| one.command.action == "DROP TABLE");
+            assert!(dropped.is_some_and(|one| one.is_ambiguous), "{all:?}");
+            assert!(all.iter().all(|one| !one.text.contains("secret")), "{all:?}");
+        }
+    }
+
+    #[test]
+    fn long_texts_are_bounded() {
+        let long = statements(&format!("SELECT {} INTO t", "ệ, ".repeat(5_000)), true);
+        let text = &long[0].text;
+        assert!(text.contains('…') && text.ends_with("INTO t") && text.len() < TEXT_BYTES_MAX + 10);
+        for (item, shown) in [
+            ("1,", "?,"),
+            ("(-1,NULL,'a'::date),", "(-?,NULL,?::date),"),
+            ("$1,", "$1,"),
+        ] {
+            assert_eq!(
+                redacted(&format!(
+                    "SELECT ({}a,{}2) FROM t",
+                    item.repeat(5_000),
+                    item.repeat(50)
+                )),
+                format!("SELECT ({0} …,a,{0} …) FROM t", shown.repeat(VALUES_MAX))
+            );
+        }
+        assert_eq!(
+            (long[0].words.len(), long[0].command.action.as_str()),
+            (WORDS_MAX, "SELECT INTO")
+        );
+        assert_eq!(
+            statements(&"END;".repeat(STATEMENTS_MAX + 5), true).len(),
+            STATEMENTS_MAX
+        );
+    }
+}

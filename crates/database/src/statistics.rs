@@ -1,0 +1,139 @@
+//! Queries the load of all databases at once, and the size and row counts of a single database.
+
+use std::time::Duration;
+
+use reeve_domain::TenantId;
+use reeve_domain::health::DatabaseMeasurements;
+use sqlx::Row;
+
+use crate::error::Error;
+use crate::identifiers::Ident;
+use crate::server::Server;
+
+/// Of each tenant's database: sessions, slow statements, the oldest transaction, blocks, deadlocks, and the age of its
+/// oldest row. Sessions of the agent's own do not count.
+///
+/// The last column changes whenever something changes that a login depends on: the database, its roles (`xmin` is new
+/// after each `ALTER` or `GRANT`), memberships, role settings, the loaded configuration, or a connection limit is reached.
+const ALL: &str = "
+    SELECT d.datname::text, coalesce(a.sessions, 0), coalesce(a.slow, 0), coalesce(a.oldest, 0),
+        coalesce(s.blks_hit, 0), coalesce(s.blks_read, 0), coalesce(s.deadlocks, 0), age(d.datfrozenxid)::bigint,
+        concat_ws(' ', d.xmin, r.versions, coalesce(a.sessions, 0) >= least(nullif(d.datconnlimit, -1), r.most),
+            extract(epoch FROM pg_conf_load_time()), extract(epoch FROM pg_postmaster_start_time()),
+            (SELECT sum(xmin::text::bigint) FROM pg_auth_members),
+            (SELECT sum(xmin::text::bigint) FROM pg_db_role_setting),
+            (SELECT count(*) >= current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int
+                FROM pg_stat_activity WHERE backend_type = 'client backend'))
+    FROM pg_database d
+    LEFT JOIN pg_stat_database s ON s.datid = d.oid
+    LEFT JOIN (
+        SELECT datid, count(*) AS sessions,
+            count(*) FILTER (WHERE state = 'active' AND clock_timestamp() - query_start > interval '5 s') AS slow,
+            max(extract(epoch FROM clock_timestamp() - xact_start))::bigint AS oldest
+        FROM pg_stat_activity
+        WHERE backend_type = 'client backend' AND left(usename, 14) = datname
+        GROUP BY datid
+    ) a ON a.datid = d.oid
+    LEFT JOIN (
+        SELECT left(rolname, 14) AS datname, min(nullif(rolconnlimit, -1)) FILTER (WHERE rolcanlogin) AS most,
+            string_agg(concat(xmin, rolvaliduntil < now()), ',' ORDER BY oid) AS versions
+        FROM pg_authid GROUP BY 1
+    ) r ON r.datname = d.datname
+    WHERE d.datname ~ '^t_[0-9a-f]{12}$'";
+
+/// The load of one database.
+pub struct Load {
+    sessions: i64,
+    slow: i64,
+    oldest_s: i64,
+    hit: i64,
+    read: i64,
+    deadlocks: i64,
+    xid_age: i64,
+    /// Opaque; see `ALL`.
+    pub login_state: String,
+}
+
+impl Load {
+    pub fn put(&self, stats: &mut DatabaseMeasurements) {
+        stats.connections = u32::try_from(self.sessions).unwrap_or(u32::MAX);
+        stats.slow_statements = u32::try_from(self.slow).unwrap_or(u32::MAX);
+        stats.oldest_transaction_s = u64::try_from(self.oldest_s).unwrap_or_default();
+        stats.hits_permille = permille(self.hit, self.read);
+        stats.deadlocks = u64::try_from(self.deadlocks).unwrap_or_default();
+        stats.xid_age = u64::try_from(self.xid_age).unwrap_or_default();
+    }
+}
+
+fn permille(hit: i64, read: i64) -> Option<u32> {
+    let (hit, all) = (i128::from(hit), i128::from(hit) + i128::from(read));
+    (all > 0).then(|| u32::try_from(hit * 1_000 / all).unwrap_or_default())
+}
+
+/// One look at all tenants' databases.
+pub async fn at_all(server: &Server) -> Result<Vec<(TenantId, Load)>, Error> {
+    let rows = tokio::time::timeout(Duration::from_secs(5), sqlx::query(ALL).fetch_all(server)).await;
+    let rows = rows.map_err(|_| Error::retry("TIMEOUT", "PostgreSQL did not answer within 5 s"))??;
+    let mut loads = Vec::with_capacity(rows.len());
+    for row in rows {
+        let name: String = row.try_get(0)?;
+        let Ok(tenant) = TenantId::parse(&name) else {
+            continue;
+        };
+        let load = Load {
+            sessions: row.try_get(1)?,
+            slow: row.try_get(2)?,
+            oldest_s: row.try_get(3)?,
+            hit: row.try_get(4)?,
+            read: row.try_get(5)?,
+            deadlocks: row.try_get(6)?,
+            xid_age: row.try_get(7)?,
+            login_state: row.try_get(8)?,
+        };
+        loads.push((tenant, load));
+    }
+    Ok(loads)
+}
+
+/// What is seen from inside.
+pub struct DatabaseSize {
+    pub size_bytes: u64,
+    pub live_rows: u64,
+    pub dead_rows: u64,
+}
+
+/// Sizes, and how much waits to be vacuumed, by PostgreSQL's own statistics.
+pub async fn inside(server: &Server, tenant: &TenantId) -> Result<DatabaseSize, Error> {
+    let mut session = server.control(Ident::of(tenant).as_str()).await?;
+    sqlx::raw_sql("SET statement_timeout = '5s'; SET lock_timeout = '1s'")
+        .execute(&mut session)
+        .await?;
+    let row = sqlx::query(
+        "SELECT pg_database_size(current_database()), coalesce(sum(n_live_tup), 0)::bigint, \
+         coalesce(sum(n_dead_tup), 0)::bigint FROM pg_stat_user_tables",
+    )
+    .fetch_one(&mut session)
+    .await?;
+    let count = |at: usize| -> Result<u64, Error> {
+        let value: i64 = row.try_get(at)?;
+        Ok(u64::try_from(value).unwrap_or_default())
+    };
+    Ok(DatabaseSize {
+        size_bytes: count(0)?,
+        live_rows: count(1)?,
+        dead_rows: count(2)?,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hits_are_of_a_thousand_and_none_when_nothing_was_read() {
+        assert_eq!(permille(0, 0), None);
+        assert_eq!(permille(998, 2), Some(998));
+        assert_eq!(permille(i64::MAX, 0), Some(1_000));
+        assert_eq!(permille(0, 7), Some(0));
+    }
+}

@@ -1,0 +1,56 @@
+//! What work on a tenant's database needs to know of the tenant.
+
+use std::collections::BTreeMap;
+
+use reeve_domain::TenantId;
+use reeve_domain::values::Cidr;
+
+use crate::identifiers::RoleSuffix;
+
+/// What a step must know of its tenant.
+#[derive(Clone, Debug)]
+pub struct TenantSpec {
+    pub id: TenantId,
+    pub connection_limit: u32,
+    pub allowlist: Vec<Cidr>,
+    pub channel: String,
+    /// 0: the newest.
+    pub target_version: u32,
+    pub active_slot: Slot,
+    pub credential_version: u64,
+    /// An ICU locale; empty for the instance's default.
+    pub locale: String,
+    pub database_settings: BTreeMap<String, String>,
+    /// Its channel allows large objects.
+    pub large_objects: bool,
+}
+
+/// Which of the two logins is in use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Slot {
+    A,
+    B,
+}
+
+impl Slot {
+    /// The login that is disabled while this one is in use.
+    pub fn other(self) -> Slot {
+        match self {
+            Slot::A => Slot::B,
+            Slot::B => Slot::A,
+        }
+    }
+
+    /// How the role's name ends.
+    pub fn ending(self) -> RoleSuffix {
+        match self {
+            Slot::A => RoleSuffix::A,
+            Slot::B => RoleSuffix::B,
+        }
+    }
+}
+
+/// The id of the shadow database and its roles. The caller holds its lock during the step.
+pub fn shadow_id() -> TenantId {
+    TenantId::from_random(0)
+}

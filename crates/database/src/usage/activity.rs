@@ -1,0 +1,149 @@
+//! Lists one tenant's sessions and slowest statements, and signals one of its sessions.
+
+use std::time::Duration;
+
+use reeve_domain::TenantId;
+use reeve_domain::redact::Allowlist;
+use reeve_proto::v1::{DatabaseSession, MemberActivity, StatementStatistics};
+use sqlx::Row;
+
+use super::unsigned;
+use crate::error::Error;
+use crate::redact;
+use crate::server::Server;
+
+const NAMES_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The statements of the agent and of backups are not shown. A blocker in another database is shown only by its pid.
+const SESSIONS: &str = "
+    WITH s AS MATERIALIZED (
+        SELECT *, CASE WHEN wait_event_type = 'Lock' THEN pg_blocking_pids(pid) ELSE '{}' END AS blockers
+        FROM pg_stat_activity WHERE datname = $1 AND backend_type IN ('client backend', 'autovacuum worker'))
+    SELECT pid, coalesce(usename::text, backend_type), coalesce(application_name, ''), coalesce(host(client_addr), ''),
+        coalesce(state, ''), coalesce(wait_event_type || ':' || wait_event, ''),
+        (extract(epoch FROM clock_timestamp() - xact_start) * 1000)::bigint,
+        coalesce(extract(epoch FROM clock_timestamp() - state_change) * 1000, 0)::bigint, blockers,
+        CASE WHEN usename IS NULL OR left(usename, 14) = datname THEN coalesce(query, '') ELSE '' END, count(*) OVER ()
+    FROM s ORDER BY pid IN (SELECT unnest(blockers) FROM s) DESC, blockers = '{}', xact_start NULLS LAST, pid LIMIT 200";
+
+/// Of the tenant's services. Its two logins run the same statements in turn, so their rows are added up.
+const STATEMENTS: &str = "
+    SELECT coalesce(left(min(s.query), 8000), ''), sum(s.calls)::bigint, sum(s.total_exec_time), max(s.max_exec_time),
+        sum(s.rows)::bigint
+    FROM public.pg_stat_statements s JOIN pg_database d ON d.oid = s.dbid JOIN pg_roles r ON r.oid = s.userid
+    WHERE d.datname = $1 AND r.rolname IN ($1 || '_a', $1 || '_b') AND s.calls > 0
+    GROUP BY s.queryid ORDER BY 3 DESC LIMIT 20";
+const IS_READY: &str = "SELECT current_setting('shared_preload_libraries') ~ 'pg_stat_statements', \
+    EXISTS (SELECT FROM pg_extension WHERE extname = 'pg_stat_statements')";
+/// No tenant can connect to the database `postgres`. The library counts also while its view does not exist.
+const CREATE_VIEW: [&str; 2] = [
+    "SET LOCAL synchronous_commit = local",
+    "CREATE EXTENSION IF NOT EXISTS pg_stat_statements SCHEMA public",
+];
+const NOT_LOADED: &str = "PostgreSQL runs without pg_stat_statements. \
+    Set shared_preload_libraries=pg_stat_statements with `reeve group config set`, then run `reeve group restart`";
+
+/// A migration's session is not signalled: its operation would only try again.
+const SIGNAL: &str = "SELECT CASE WHEN $3 THEN pg_terminate_backend(pid) WHEN state = 'active' THEN pg_cancel_backend(pid) \
+    ELSE false END FROM pg_stat_activity WHERE pid = $2 AND datname = $1 AND usename IN ($1 || '_a', $1 || '_b')";
+
+/// The tenant's sessions and slowest statements, without their values.
+pub async fn activity(server: &Server, tenant: &TenantId, is_primary: bool) -> Result<MemberActivity, Error> {
+    let mut activity = MemberActivity::default();
+    let sessions = sqlx::query(SESSIONS)
+        .bind(tenant.as_str())
+        .fetch_all(server)
+        .await?;
+    // If its catalog is locked, the names that are known already have to do.
+    let names =
+        async { Ok::<_, Error>(redact::catalog_names(&mut server.control(tenant.as_str()).await?).await?) };
+    let known = server.names();
+    if let Ok(Ok(names)) = tokio::time::timeout(NAMES_TIMEOUT, names).await {
+        known.add(names);
+    }
+    let redact = |text: &str| known.with(|known: &Allowlist| known.statement(text));
+    for row in sessions {
+        let blockers: Vec<i32> = row.try_get(8)?;
+        activity.session_count = unsigned(row.try_get(10)?) as u32;
+        activity.sessions.push(DatabaseSession {
+            pid: row.try_get::<i32, _>(0)?.unsigned_abs(),
+            role: row.try_get(1)?,
+            application: row.try_get(2)?,
+            client_address: row.try_get(3)?,
+            state: row.try_get(4)?,
+            wait_event: row.try_get(5)?,
+            transaction_ms: row.try_get::<Option<i64>, _>(6)?.map(unsigned),
+            state_ms: unsigned(row.try_get(7)?),
+            blocked_by: blockers.into_iter().map(i32::unsigned_abs).collect(),
+            statement: redact(&row.try_get::<String, _>(9)?),
+        });
+    }
+    match statements(server, tenant, is_primary, &redact).await {
+        Ok(Ok(statements)) => activity.statements = statements,
+        Ok(Err(why)) => why.clone_into(&mut activity.statements_error),
+        Err(error) => activity.statements_error = error.to_string(),
+    }
+    Ok(activity)
+}
+
+/// The inner error says why PostgreSQL has no statistics.
+async fn statements(
+    server: &Server,
+    tenant: &TenantId,
+    is_primary: bool,
+    redact: &(dyn Fn(&str) -> String + Sync),
+) -> Result<Result<Vec<StatementStatistics>, &'static str>, Error> {
+    let (is_loaded, has_view): (bool, bool) = sqlx::query_as(IS_READY).fetch_one(server).await?;
+    if !is_loaded {
+        return Ok(Err(NOT_LOADED));
+    }
+    if !has_view {
+        if !is_primary {
+            return Ok(Err(
+                "this standby gets the view pg_stat_statements from its primary. Ask again",
+            ));
+        }
+        server
+            .in_one_transaction("postgres", &CREATE_VIEW.map(str::to_owned))
+            .await?;
+    }
+    let rows: Vec<(String, i64, f64, f64, i64)> = sqlx::query_as(STATEMENTS)
+        .bind(tenant.as_str())
+        .fetch_all(server)
+        .await?;
+    let statements = rows
+        .into_iter()
+        .map(|(text, calls, total_ms, max_ms, rows)| StatementStatistics {
+            // PostgreSQL leaves comments in, and sometimes literals.
+            statement: redact(&text),
+            calls: unsigned(calls),
+            total_ms,
+            max_ms,
+            rows: unsigned(rows),
+        });
+    Ok(Ok(statements.collect()))
+}
+
+/// Cancels the statement of one of the tenant's sessions, or terminates the session.
+pub async fn signal(
+    server: &Server,
+    tenant: &TenantId,
+    pid: u32,
+    terminate: bool,
+) -> Result<MemberActivity, String> {
+    let query = sqlx::query_scalar(SIGNAL)
+        .bind(tenant.as_str())
+        .bind(i64::from(pid))
+        .bind(terminate);
+    let signalled: Option<bool> = query
+        .fetch_optional(server)
+        .await
+        .map_err(|error| Error::from(error).to_string())?;
+    match signalled {
+        Some(true) => Ok(MemberActivity::default()),
+        Some(false) if !terminate => Err(format!(
+            "session {pid} runs no statement, so only --terminate can end its transaction"
+        )),
+        _ => Err(format!("the tenant's services have no session {pid}")),
+    }
+}

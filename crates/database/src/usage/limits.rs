@@ -1,0 +1,115 @@
+//! Makes the primary's PostgreSQL match tenants' connection limits and quotas.
+
+use reeve_domain::TenantId;
+use reeve_domain::usage::Load;
+use reeve_domain::usage::limits::Quota;
+use tracing::debug;
+
+use crate::error::Error;
+use crate::identifiers::{Ident, RoleSuffix};
+use crate::server::Server;
+
+const BLOCK: &str = include_str!("block_growth.sql");
+/// This locks no table, so it neither waits for readers nor ends them.
+const ALLOW: [&str; 2] = [
+    "CREATE OR REPLACE FUNCTION pg_catalog.reeve_refuse_growth() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END'",
+    "ALTER FUNCTION pg_catalog.reeve_refuse_growth() OWNER TO ctl_agent",
+];
+const DROP_TRIGGERS: [&str; 2] = [
+    "SET LOCAL lock_timeout = '50ms'",
+    "DROP FUNCTION pg_catalog.reeve_refuse_growth() CASCADE",
+];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Change {
+    Connections(u32),
+    Block,
+    Allow,
+}
+
+/// What a database's size asks for. While the size is not known, a blocked database stays so.
+pub fn growth(quota: Option<Quota>, load: &Load, was_blocked_lately: bool) -> Option<Change> {
+    let must_block = match quota.filter(|quota| quota.blocks_growth) {
+        Some(quota) => quota.is_reached(load.size_bytes?),
+        None => false,
+    };
+    match (must_block, load.growth_blocked) {
+        (true, true) if was_blocked_lately => None,
+        (true, _) => Some(Change::Block),
+        (false, true) => Some(Change::Allow),
+        (false, false) => None,
+    }
+}
+
+pub async fn apply(server: &Server, tenant: &TenantId, change: Change) -> Result<(), Error> {
+    let database = tenant.as_str();
+    match change {
+        Change::Connections(limit) => {
+            let login = |suffix| {
+                format!(
+                    "ALTER ROLE {} CONNECTION LIMIT {limit}",
+                    Ident::role(tenant, suffix).quoted()
+                )
+            };
+            // As when the database is created.
+            let total = format!(
+                "ALTER DATABASE {} CONNECTION LIMIT {}",
+                Ident::of(tenant).quoted(),
+                limit * 2 + 5
+            );
+            let statements = [login(RoleSuffix::A), login(RoleSuffix::B), total];
+            server.execute_ending_blockers("postgres", &statements).await
+        }
+        // A writer that does not commit soon is ended. It may be the one that fills the disk.
+        Change::Block => {
+            server
+                .execute_ending_blockers(database, &[BLOCK.to_owned()])
+                .await
+        }
+        Change::Allow => {
+            server
+                .in_one_transaction(database, &ALLOW.map(str::to_owned))
+                .await?;
+            if let Err(error) = server
+                .in_one_transaction(database, &DROP_TRIGGERS.map(str::to_owned))
+                .await
+            {
+                debug!(%tenant, %error, "tables are in use, so the quota's triggers stay; they do nothing now");
+            }
+            Ok(())
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn growth_is_blocked_exactly_while_a_blocking_quota_is_reached() {
+        let quota = |blocks_growth| {
+            Some(Quota {
+                bytes: 100,
+                blocks_growth,
+            })
+        };
+        for (quota, size_bytes, growth_blocked, lately, expected) in [
+            (quota(true), Some(99), false, false, None),
+            (quota(true), Some(100), false, true, Some(Change::Block)),
+            (quota(true), Some(100), true, true, None),
+            (quota(true), Some(100), true, false, Some(Change::Block)),
+            (quota(true), Some(99), true, true, Some(Change::Allow)),
+            (quota(true), None, true, false, None),
+            (quota(false), Some(200), false, false, None),
+            (quota(false), None, true, true, Some(Change::Allow)),
+            (None, Some(200), true, true, Some(Change::Allow)),
+        ] {
+            let load = Load {
+                size_bytes,
+                growth_blocked,
+                ..Load::default()
+            };
+            assert_eq!(growth(quota, &load, lately), expected, "{quota:?} {load:?}");
+        }
+    }
+}

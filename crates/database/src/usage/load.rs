@@ -1,0 +1,168 @@
+//! Reads PostgreSQL's counters of all databases at once, and turns them into rates.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::{Duration, Instant};
+
+use reeve_domain::TenantId;
+use reeve_domain::usage::Load;
+use sqlx::Row;
+
+use super::{Sample, unsigned};
+use crate::error::Error;
+use crate::server::Server;
+
+const DATABASES: &str = include_str!("load.sql");
+const CONNECTIONS: &str = "SELECT count(*), \
+    current_setting('max_connections')::bigint - current_setting('superuser_reserved_connections')::bigint \
+    FROM pg_stat_activity WHERE backend_type = 'client backend'";
+/// The reported number of connections is the lowest of this time.
+const CONNECTIONS_WINDOW: Duration = Duration::from_secs(30);
+
+/// Totals since the database's statistics were reset.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Counters {
+    pub transactions: u64,
+    pub query_ms: u64,
+    pub read_bytes: u64,
+    pub temp_bytes: u64,
+    pub rows_written: u64,
+}
+
+/// What the agent needs of a database in addition to its load.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Database {
+    /// It changes when a restore replaces the database.
+    pub oid: u64,
+    pub counters: Counters,
+    /// 0 unless both logins and the database have the same one.
+    pub connection_limit: u32,
+}
+
+/// Remembers the last round.
+#[derive(Default)]
+pub struct Sampler {
+    before: BTreeMap<TenantId, (Instant, Database)>,
+    connections: VecDeque<(Instant, u32)>,
+}
+
+impl Sampler {
+    /// Without disks, sizes and quotas.
+    pub async fn sample(&mut self, server: &Server) -> Result<Sample, Error> {
+        let mut session = server.acquire("postgres").await?;
+        let (used, limit): (i64, i64) = sqlx::query_as(CONNECTIONS).fetch_one(&mut session).await?;
+        let rows = sqlx::query(DATABASES).fetch_all(&mut session).await?;
+        let now = Instant::now();
+        server.release("postgres", session).await;
+
+        let mut sample = Sample::default();
+        sample.report.connections = self.lowest_connections(now, unsigned(used) as u32);
+        sample.report.connection_limit = unsigned(limit) as u32;
+        for row in rows {
+            let Ok(tenant) = TenantId::parse(&row.try_get::<String, _>("datname")?) else {
+                continue;
+            };
+            let count = |column: &str| row.try_get::<i64, _>(column).map(unsigned);
+            let mut database = Database {
+                oid: count("oid")?,
+                counters: Counters {
+                    transactions: count("transactions")?,
+                    query_ms: count("query_ms")?,
+                    read_bytes: count("read_bytes")?,
+                    temp_bytes: count("temp_bytes")?,
+                    rows_written: count("rows_written")?,
+                },
+                connection_limit: count("connection_limit")? as u32,
+            };
+            let load = Load {
+                connections: count("connections")? as u32,
+                lock_waits: count("lock_waits")? as u32,
+                oldest_transaction_s: count("oldest_s")?,
+                growth_blocked: row.try_get("growth_blocked")?,
+                ..rates(self.before.get(&tenant), now, &mut database)
+            };
+            sample.report.databases.insert(tenant.clone(), load);
+            sample.databases.insert(tenant, database);
+        }
+        self.before = sample
+            .databases
+            .iter()
+            .map(|(id, one)| (id.clone(), (now, *one)))
+            .collect();
+        Ok(sample)
+    }
+
+    fn lowest_connections(&mut self, now: Instant, used: u32) -> u32 {
+        self.connections.retain(|(at, _)| now - *at <= CONNECTIONS_WINDOW);
+        self.connections.push_back((now, used));
+        self.connections
+            .iter()
+            .map(|(_, used)| *used)
+            .min()
+            .unwrap_or(used)
+    }
+}
+
+/// All zero for a database that is new, or whose statistics were reset.
+fn rates(before: Option<&(Instant, Database)>, now: Instant, database: &mut Database) -> Load {
+    let is_comparable = |(at, before): &&(Instant, Database)| {
+        *at < now
+            && before.oid == database.oid
+            && before.counters.transactions <= database.counters.transactions
+    };
+    let Some((at, before)) = before.filter(is_comparable) else {
+        return Load::default();
+    };
+    let (before, counters) = (before.counters, &mut database.counters);
+    // A statement that has just ended is neither running nor counted yet. Prometheus would take that dip for a reset.
+    counters.query_ms = counters.query_ms.max(before.query_ms);
+    counters.read_bytes = counters.read_bytes.max(before.read_bytes);
+    let rate = |is: u64, was: u64| is.saturating_sub(was) as f64 / (now - *at).as_secs_f64();
+    Load {
+        transactions: rate(counters.transactions, before.transactions),
+        query_seconds: rate(counters.query_ms, before.query_ms) / 1_000.0,
+        read_bytes: rate(counters.read_bytes, before.read_bytes),
+        temp_bytes: rate(counters.temp_bytes, before.temp_bytes),
+        rows_written: rate(counters.rows_written, before.rows_written),
+        ..Load::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rates_are_of_the_same_database_and_counters_do_not_dip() {
+        let database = |oid, transactions, query_ms| Database {
+            oid,
+            counters: Counters {
+                transactions,
+                query_ms,
+                ..Counters::default()
+            },
+            connection_limit: 50,
+        };
+        let before = (Instant::now(), database(1, 100, 4_000));
+        let now = before.0 + Duration::from_secs(5);
+        for (mut is, expected) in [
+            (database(1, 150, 14_000), (10.0, 2.0, 14_000)),
+            (database(1, 100, 3_000), (0.0, 0.0, 4_000)),
+            (database(1, 7, 3_000), (0.0, 0.0, 3_000)),
+            (database(2, 150, 14_000), (0.0, 0.0, 14_000)),
+        ] {
+            let load = rates(Some(&before), now, &mut is);
+            assert_eq!(
+                (load.transactions, load.query_seconds, is.counters.query_ms),
+                expected
+            );
+        }
+    }
+
+    #[test]
+    fn a_burst_of_connections_counts_only_once_it_has_lasted() {
+        let (mut sampler, began) = (Sampler::default(), Instant::now());
+        let lowest = [(0, 10), (20, 280), (35, 285), (40, 5)]
+            .map(|(second, used)| sampler.lowest_connections(began + Duration::from_secs(second), used));
+        assert_eq!(lowest, [10, 10, 280, 5]);
+    }
+}

@@ -1,0 +1,31 @@
+//! Measures the load and the sizes of tenants' databases, lists their sessions, and applies their limits.
+
+pub mod activity;
+pub mod limits;
+pub mod load;
+pub mod sizes;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use reeve_domain::TenantId;
+use reeve_domain::usage::Report;
+use reeve_domain::usage::limits::Quota;
+
+use self::load::Database;
+
+pub const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// What one round measured.
+#[derive(Debug, Default)]
+pub struct Sample {
+    pub report: Report,
+    /// More about the databases of `report`.
+    pub databases: BTreeMap<TenantId, Database>,
+    pub quotas: BTreeMap<TenantId, Quota>,
+}
+
+/// PostgreSQL has no unsigned numbers.
+pub(crate) fn unsigned(count: i64) -> u64 {
+    u64::try_from(count).unwrap_or_default()
+}

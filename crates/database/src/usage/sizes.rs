@@ -1,0 +1,125 @@
+//! Keeps the sizes of the databases up to date. Measuring one reads its whole folder, so idle ones are measured rarely.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use reeve_domain::TenantId;
+use reeve_domain::usage::Load;
+use tracing::debug;
+
+use super::load::Database;
+use super::{QUERY_TIMEOUT, Sample, unsigned};
+use crate::server::Server;
+
+/// The size is NULL if the database was dropped meanwhile.
+const SIZES: &str =
+    "SELECT datname::text, pg_database_size(oid) FROM pg_database WHERE datname::text = ANY ($1)";
+const PER_ROUND: usize = 50;
+const MINUTE: Duration = Duration::from_secs(60);
+const HOUR: Duration = Duration::from_secs(3_600);
+
+#[derive(Default)]
+pub struct Sizes(BTreeMap<TenantId, Measured>);
+
+#[derive(Clone, Copy)]
+struct Measured {
+    at: Instant,
+    bytes: u64,
+    /// As it was then.
+    database: Database,
+}
+
+impl Sizes {
+    /// Measures the databases that are most overdue, and adds all known sizes to the sample.
+    pub async fn fill(&mut self, server: &Server, sample: &mut Sample) {
+        // A round in which PostgreSQL did not answer must not make it forget every size.
+        if sample.report.connection_limit == 0 {
+            return;
+        }
+        let now = Instant::now();
+        let is_same = |id: &TenantId, oid| sample.databases.get(id).is_some_and(|is| is.oid == oid);
+        self.0.retain(|id, measured| is_same(id, measured.database.oid));
+        let mut due = Vec::new();
+        for ((id, database), load) in sample.databases.iter().zip(sample.report.databases.values()) {
+            let has_quota = sample.quotas.contains_key(id);
+            let at = self
+                .0
+                .get(id)
+                .map(|last| last.at + pause(&last.database, database, load, has_quota));
+            // Those with a quota go first: the others may wait for a later round.
+            due.extend(at.is_none_or(|at| at <= now).then_some((!has_quota, at, id)));
+        }
+        due.sort();
+        let names: Vec<String> = due
+            .iter()
+            .take(PER_ROUND)
+            .map(|(_, _, id)| id.to_string())
+            .collect();
+        for (name, bytes) in measure(server, names).await {
+            if let (Ok(id), Some(bytes)) = (TenantId::parse(&name), bytes)
+                && let Some(&database) = sample.databases.get(&id)
+            {
+                let (at, bytes) = (now, unsigned(bytes));
+                self.0.insert(id, Measured { at, bytes, database });
+            }
+        }
+        for (id, load) in &mut sample.report.databases {
+            load.size_bytes = self.0.get(id).map(|measured| measured.bytes);
+        }
+    }
+}
+
+/// How long a measurement stays good.
+fn pause(then: &Database, now: &Database, load: &Load, has_quota: bool) -> Duration {
+    // An open transaction is in no counter yet, and vacuum shrinks files without writing rows.
+    let is_written = now.counters.rows_written != then.counters.rows_written || load.oldest_transaction_s > 0;
+    let is_used = is_written || now.counters.transactions != then.counters.transactions;
+    if load.growth_blocked || (has_quota && is_written) {
+        Duration::ZERO
+    } else if is_used {
+        MINUTE
+    } else {
+        HOUR
+    }
+}
+
+async fn measure(server: &Server, names: Vec<String>) -> Vec<(String, Option<i64>)> {
+    if names.is_empty() {
+        return Vec::new();
+    }
+    match tokio::time::timeout(QUERY_TIMEOUT, sqlx::query_as(SIZES).bind(names).fetch_all(server)).await {
+        Ok(Ok(rows)) => rows,
+        failed => {
+            debug!(error = ?failed.map(Result::err), "cannot measure the sizes of databases");
+            Vec::new()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_database_is_measured_more_often_the_more_it_matters() {
+        for (transactions, rows_written, oldest_transaction_s, has_quota, expected) in [
+            (0, 0, 0, true, HOUR),
+            (1, 0, 0, true, MINUTE),
+            (1, 1, 0, false, MINUTE),
+            (1, 1, 0, true, Duration::ZERO),
+            (0, 0, 3, true, Duration::ZERO),
+        ] {
+            let mut now = Database::default();
+            (now.counters.transactions, now.counters.rows_written) = (transactions, rows_written);
+            let load = Load {
+                oldest_transaction_s,
+                ..Load::default()
+            };
+            assert_eq!(
+                pause(&Database::default(), &now, &load, has_quota),
+                expected,
+                "{now:?}"
+            );
+        }
+    }
+}

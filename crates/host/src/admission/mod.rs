@@ -1,0 +1,203 @@
+//! Fetches from the registry which tenants may connect, and makes PostgreSQL enforce it.
+//!
+//! ```text
+//! SyncReplication's admission_version ─► differs? ─► GetAdmission ─► saved ─► pg_hba.conf ─► sessions ended
+//!                                                                                └─► confirmed in the next report
+//! ```
+
+mod sessions;
+
+pub use self::sessions::SessionSweeper;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use reeve_client::grpc::Api;
+use reeve_database::Error;
+use reeve_domain::TenantId;
+use reeve_domain::values::Cidr;
+use reeve_proto::v1::{GetAdmissionRequest, GetAdmissionResponse};
+use tokio::sync::watch;
+use tracing::{debug, warn};
+
+use crate::handle::Host;
+use crate::hba::access::{Allowlists, Blocked};
+use crate::mode::Mode;
+
+/// The client leaves a silent node much sooner, and then asks again with more time.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(30);
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+const SWEEP_EVERY: Duration = Duration::from_millis(500);
+
+/// A handle to the tasks. Cheap to clone.
+#[derive(Clone)]
+pub struct Admission {
+    offered: Arc<watch::Sender<Offer>>,
+    applied: watch::Receiver<Option<Applied>>,
+    confirmed: Arc<AtomicU64>,
+}
+
+/// From one answer of the registry.
+#[derive(Clone, Copy, Default)]
+struct Offer {
+    version: u64,
+    /// Not 0: the number with which the primary confirms that version.
+    awaited_revision: u64,
+}
+
+#[derive(Clone, Copy)]
+struct Applied {
+    version: u64,
+    /// The offer that caused the request. The answer is at least as new.
+    requested: u64,
+}
+
+impl Applied {
+    fn covers(self, version: u64) -> bool {
+        self.version == version || self.requested == version
+    }
+}
+
+impl Admission {
+    /// Starts the tasks. Nothing is fetched before the first offer, so a registry that lacks the call is never asked.
+    pub fn start(api: Api, host: Host) -> Admission {
+        let (offered, offers) = watch::channel(Offer::default());
+        let confirmed = Arc::new(AtomicU64::new(0));
+        let (publish, applied) = watch::channel(None);
+        tokio::spawn(follow(api, host.clone(), offers, publish, confirmed.clone()));
+        tokio::spawn(sweep(host, applied.clone()));
+        Admission {
+            offered: Arc::new(offered),
+            applied,
+            confirmed,
+        }
+    }
+
+    /// Passes on the version in an answer of the registry. Call it for every answer: a failed fetch is repeated only then.
+    pub fn offer(&self, version: u64, awaited_revision: u64) {
+        self.offered.send_replace(Offer {
+            version,
+            awaited_revision,
+        });
+    }
+
+    /// The last awaited revision whose admission PostgreSQL enforces as the primary.
+    pub fn confirmed(&self) -> u64 {
+        self.confirmed.load(Ordering::SeqCst)
+    }
+
+    /// Whether this version, or one fetched after it was offered, has been applied.
+    pub fn is_current(&self, version: u64) -> bool {
+        self.applied
+            .borrow()
+            .is_some_and(|applied| applied.covers(version))
+    }
+
+    /// Returns once [`Admission::is_current`] holds, which needs the registry.
+    pub async fn wait_for(&self, version: u64) {
+        let mut applied = self.applied.clone();
+        while !self.is_current(version) {
+            self.offer(version, 0);
+            if let Ok(Err(_)) = tokio::time::timeout(RETRY_PAUSE, applied.changed()).await {
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+        }
+    }
+}
+
+async fn follow(
+    api: Api,
+    host: Host,
+    mut offers: watch::Receiver<Offer>,
+    publish: watch::Sender<Option<Applied>>,
+    confirmed: Arc<AtomicU64>,
+) {
+    let mut is_failing = false;
+    while offers.changed().await.is_ok() {
+        let offer = *offers.borrow_and_update();
+        let requested = offer.version;
+        if publish
+            .borrow()
+            .is_some_and(|applied| applied.version == requested)
+        {
+            // In this task, so that no other version can be applied between the check and the confirmation.
+            let is_new = offer.awaited_revision != confirmed.load(Ordering::SeqCst);
+            if is_new && (offer.awaited_revision == 0 || is_enforced(&host).await) {
+                confirmed.store(offer.awaited_revision, Ordering::SeqCst);
+            }
+            continue;
+        }
+        match fetch_and_apply(&api, &host).await {
+            Ok(version) => {
+                is_failing = false;
+                publish.send_replace(Some(Applied { version, requested }));
+            }
+            Err(error) => {
+                if !std::mem::replace(&mut is_failing, true) {
+                    warn!(%error, "pg_hba.conf may be out of date; the agent keeps trying");
+                }
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+        }
+    }
+}
+
+/// The postmaster handles the signal to reload before it accepts a later connection.
+async fn is_enforced(host: &Host) -> bool {
+    if host.mode() != Mode::Primary || host.hba().retry_writes().is_err() {
+        return false;
+    }
+    let session = tokio::time::timeout(LOGIN_TIMEOUT, host.server().control("postgres")).await;
+    matches!(session, Ok(Ok(_)))
+}
+
+async fn fetch_and_apply(api: &Api, host: &Host) -> Result<u64, Error> {
+    let mut request = tonic::Request::new(GetAdmissionRequest {});
+    request.set_timeout(FETCH_TIMEOUT);
+    let answer = (api.agents().get_admission(request).await)
+        .map_err(|status| Error::retry("REGISTRY", format!("GetAdmission: {}", status.message())))?
+        .into_inner();
+    let (allowlists, blocked) = parse(&answer, host)?;
+    host.hba().admit(allowlists, blocked)?;
+    Ok(answer.admission_version)
+}
+
+fn parse(answer: &GetAdmissionResponse, host: &Host) -> Result<(Allowlists, Blocked), Error> {
+    let mut allowlists = Allowlists::new();
+    let mut blocked = Blocked {
+        all: answer.fenced,
+        ..Blocked::default()
+    };
+    let invalid = |why: String| Error::permanent("REGISTRY", format!("GetAdmission: {why}"));
+    for tenant in &answer.tenants {
+        let id = TenantId::parse(&tenant.tenant_id).map_err(|error| invalid(error.to_string()))?;
+        let cidrs: Result<Vec<Cidr>, _> = tenant.allowlist_cidrs.iter().map(|c| Cidr::parse(c)).collect();
+        if tenant.blocked {
+            blocked.tenants.insert(id.clone());
+        }
+        let listed = cidrs.map_err(|error| invalid(error.to_string()))?;
+        // The step may still refuse the change, and a session that was ended cannot be brought back.
+        let kept = host.hba().allowlist_of(&id).filter(|_| tenant.changing);
+        allowlists.insert(id, kept.unwrap_or(listed));
+    }
+    Ok((allowlists, blocked))
+}
+
+/// Sweeps after every change, and periodically: a client may finish logging in long after the rules were checked, and a
+/// standby learns of a changed password only from the WAL.
+async fn sweep(host: Host, mut applied: watch::Receiver<Option<Applied>>) {
+    let mut sweeper = SessionSweeper::default();
+    loop {
+        if let Ok(Err(_)) = tokio::time::timeout(SWEEP_EVERY, applied.changed()).await {
+            return;
+        }
+        if let Err(error) = host.hba().retry_writes() {
+            warn!(%error, "pg_hba.conf could not be written; the agent keeps trying");
+        }
+        if let Err(error) = sweeper.sweep(&host).await {
+            debug!(%error, "tenants' sessions could not be checked");
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! Ends sessions that would no longer be admitted.
+//!
+//! On a primary these are the sessions of blocked tenants; steps end the others. A standby runs no steps, so there it
+//! is also those from a removed address, in a database that was dropped or replaced, and of a login that was retired or got a new password.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use reeve_database::Error;
+use reeve_database::server::PROBE;
+use reeve_domain::TenantId;
+use tracing::info;
+
+use crate::handle::Host;
+use crate::hba::access::Blocked;
+use crate::mode::Mode;
+
+/// Network sessions of tenants' logins and of dropped roles, except the agent's probes. `$1`: the probes' name.
+const SESSIONS: &str = "SELECT a.pid, left(r.rolname, 14), host(a.client_addr), \
+        CASE WHEN r.rolcanlogin AND a.datname = left(r.rolname, 14) THEN sha256(convert_to(r.rolpassword, 'UTF8')) END \
+    FROM pg_stat_activity a LEFT JOIN pg_authid r ON r.oid = a.usesysid LEFT JOIN pg_stat_ssl s ON s.pid = a.pid \
+    WHERE a.backend_type = 'client backend' AND a.client_addr IS NOT NULL AND a.usesysid IS NOT NULL \
+      AND (r.oid IS NULL OR r.rolname ~ '^t_[0-9a-f]{12}_(a|b|r[ow][0-9a-f]{12})$') \
+      AND NOT coalesce(split_part(a.application_name, ' ', 1) = $1 AND s.client_dn !~ '/CN=(?!agent )', false)";
+
+/// The process, its tenant, the client's address, and the checksum of the password with which its role can log in now.
+type Session = (i32, Option<String>, String, Option<Vec<u8>>);
+
+/// Remembers each session's password checksum from one sweep to the next.
+#[derive(Default)]
+pub struct SessionSweeper {
+    passwords: BTreeMap<i32, Vec<u8>>,
+}
+
+impl SessionSweeper {
+    /// Returns how many sessions it ended.
+    pub async fn sweep(&mut self, host: &Host) -> Result<usize, Error> {
+        let earlier = std::mem::take(&mut self.passwords);
+        let mode = host.mode();
+        if (mode == Mode::Primary && host.hba().blocked() == Blocked::default())
+            || !host.postmaster().is_ready()
+        {
+            return Ok(0);
+        }
+        let sessions = sqlx::query_as(SESSIONS)
+            .bind(PROBE)
+            .fetch_all(host.server())
+            .await;
+        let sessions: Vec<Session> = sessions.inspect_err(|_| self.passwords.clone_from(&earlier))?;
+        // Read after the sessions, so that none is judged by rules that are older than it is.
+        let (mode, blocked) = (host.mode(), host.hba().blocked());
+        let mut ended = Vec::new();
+        for (pid, tenant, address, password) in sessions {
+            let tenant = tenant.and_then(|id| TenantId::parse(&id).ok());
+            let is_blocked = tenant.as_ref().is_some_and(|tenant| blocked.contains(tenant));
+            let may_stay = match mode {
+                Mode::Primary => true,
+                Mode::Closed => false,
+                Mode::Standby => {
+                    let has_same_password = |now| earlier.get(&pid).is_none_or(|then| then == now);
+                    password.as_ref().is_some_and(has_same_password)
+                        && tenant.is_some_and(|tenant| is_allowed(host, &tenant, &address))
+                }
+            };
+            match may_stay && !is_blocked {
+                true => self.passwords.extend(password.map(|password| (pid, password))),
+                false => ended.push(pid),
+            }
+        }
+        if !ended.is_empty() {
+            sqlx::query("SELECT pg_terminate_backend(pid) FROM unnest($1::int4[]) AS pid")
+                .bind(&ended)
+                .execute(host.server())
+                .await?;
+            info!(count = ended.len(), "ended sessions that are no longer admitted");
+        }
+        Ok(ended.len())
+    }
+}
+
+fn is_allowed(host: &Host, tenant: &TenantId, address: &str) -> bool {
+    let (Some(allowlist), Ok(address)) = (host.hba().allowlist_of(tenant), address.parse::<IpAddr>()) else {
+        return false;
+    };
+    host.hba()
+        .allowed_ranges(&allowlist)
+        .iter()
+        .any(|range| range.contains(address))
+}

@@ -1,0 +1,52 @@
+//! The `archive_command` in postgresql.conf, and the paths that it shares with `pitr`.
+
+use std::path::{Path, PathBuf};
+
+use reeve_database::Error;
+
+use crate::installation::Installation;
+
+pub(crate) const STANZA: &str = "reeve";
+
+pub(crate) const CONFIG_FILE: &str = "pgbackrest.conf";
+
+/// While one of these files exists PostgreSQL archives its WAL, so losing one discards nothing. Each names the repository.
+pub(crate) const SWITCHES: [&str; 2] = ["archiving", "archiving.copy"];
+
+/// The folder of the configuration with which this server archives.
+pub(crate) fn folder(installation: &Installation) -> PathBuf {
+    installation.work_folder().join("archive")
+}
+
+/// `archive_mode` is always on, because changing it needs a restart.
+pub(crate) fn archive_settings(installation: &Installation) -> [(&'static str, String); 2] {
+    let folder = folder(installation);
+    let [switch, copy] = SWITCHES.map(|name| shell_quote(&folder.join(name)));
+    let pgbackrest = shell_command(&folder);
+    [
+        ("archive_mode", "on".to_owned()),
+        (
+            "archive_command",
+            format!("test ! -e {switch} && test ! -e {copy} || {pgbackrest} archive-push %p"),
+        ),
+    ]
+}
+
+/// The start of a shell command for PostgreSQL's settings, in which `%` is special.
+pub(crate) fn shell_command(folder: &Path) -> String {
+    format!(
+        "pgbackrest --config={} --stanza={STANZA}",
+        shell_quote(&folder.join(CONFIG_FILE))
+    )
+}
+
+pub(crate) fn shell_quote(path: &Path) -> String {
+    let path = absolute(path).unwrap_or_default();
+    format!("'{}'", path.replace('\'', r"'\''").replace('%', "%%"))
+}
+
+/// pgBackRest takes only absolute paths, without doubled or trailing slashes.
+pub(crate) fn absolute(path: &Path) -> Result<String, Error> {
+    let path: PathBuf = std::path::absolute(path)?.components().collect();
+    Ok(path.display().to_string())
+}

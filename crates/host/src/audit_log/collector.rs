@@ -1,0 +1,328 @@
+//! Reads the log into sealed segments.
+//!
+//! Segments are written first. Then one file is replaced that holds both the head of the chain and the position in the
+//! log. So after a crash a line has either its records in the chain, or is read again.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{fs, io};
+
+use prost::Message;
+use reeve_database::{Server, marks};
+use reeve_proto::audit_segment::{self, Head};
+use reeve_proto::v1::AuditSegmentHeader;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+use tracing::warn;
+
+use super::follow::{Batch, Cursor};
+use super::interpret::{Found, Interpreter};
+use super::names::{self, Redactor};
+use super::spool::Spool;
+use super::{Auditing, Problem, Record, now, now_ms};
+use crate::disk;
+use crate::installation::Installation;
+use crate::installation::settings::HostSettings;
+
+const STATE_FILE: &str = "state.json";
+const KEY_FILE: &str = "session-marks";
+/// Lines without a record are cheap to read again.
+const SAVE_EVERY: Duration = Duration::from_secs(30);
+const SEGMENT_BYTES: usize = 256 << 10;
+
+/// What `STATE_FILE` holds.
+#[derive(Clone, Serialize, Deserialize)]
+struct Saved {
+    chain_id: String,
+    sequence: u64,
+    hash: Vec<u8>,
+    cursor: Cursor,
+    interpreter: Interpreter,
+    problems: BTreeMap<String, (String, i64)>,
+    /// The file before this one was lost, and no record says so yet.
+    was_lost: bool,
+}
+
+/// Before PostgreSQL starts or the agent connects: notes where reading begins, and loads the key of the agent's marks.
+pub(crate) fn prepare(settings: &HostSettings) {
+    if let Some(folder) = &settings.audit_dir {
+        let saved = Saved::open(folder, &settings.data_dir.join("log"));
+        marks::set_key(|| mark_key(folder), &saved.interpreter.marks);
+    }
+}
+
+/// Reads the key of the agent's marks, or creates it.
+fn mark_key(folder: &Path) -> Vec<u8> {
+    let path = folder.join(KEY_FILE);
+    let stored = fs::read(&path).ok().filter(|bytes| bytes.len() == 32);
+    stored.unwrap_or_else(|| {
+        let secret = rand::random::<[u8; 32]>().to_vec();
+        if let Err(error) = disk::write_durably(&path, &secret) {
+            warn!(%error, "the key that marks the agent's sessions could not be saved");
+        }
+        secret
+    })
+}
+
+/// Returns a test for a log file's name and size: whether it has lines that are not in the spool yet.
+pub(crate) fn unread_files(folder: Option<&Path>) -> impl Fn(&str, u64) -> bool + use<> {
+    let cursor = folder.and_then(Saved::read).map(|saved| saved.cursor);
+    move |name: &str, bytes: u64| {
+        let is_unread = |cursor: &Cursor| !cursor.has_finished(name, bytes);
+        name.ends_with(".json") && cursor.as_ref().is_some_and(is_unread)
+    }
+}
+
+impl Saved {
+    fn read(folder: &Path) -> Option<Saved> {
+        serde_json::from_slice(&fs::read(folder.join(STATE_FILE)).ok()?).ok()
+    }
+
+    fn write(&self, folder: &Path) -> io::Result<()> {
+        disk::write_durably(&folder.join(STATE_FILE), &serde_json::to_vec(self)?)
+    }
+
+    /// Without the file, reading begins at the end of the log, and the chain goes on after the newest segment.
+    fn open(folder: &Path, logs: &Path) -> Saved {
+        if let Some(saved) = Saved::read(folder) {
+            return saved;
+        }
+        let spool = Spool::open(folder, u64::MAX);
+        let newest = spool.newest().and_then(|sequence| spool.read(sequence).ok()?);
+        let head = newest.and_then(|segment| {
+            let header = AuditSegmentHeader::decode(segment.header.as_slice()).ok()?;
+            Some((
+                header.chain_id,
+                header.sequence,
+                audit_segment::hash(&segment.header),
+            ))
+        });
+        let new_chain = || (format!("{:032x}", rand::random::<u128>()), 0, Vec::new());
+        let (chain_id, sequence, hash) = head.unwrap_or_else(new_chain);
+        let saved = Saved {
+            chain_id,
+            sequence,
+            hash,
+            cursor: Cursor::at_end(logs),
+            interpreter: Interpreter::new(now_ms()),
+            problems: BTreeMap::new(),
+            was_lost: sequence > 0 || folder.join(STATE_FILE).exists(),
+        };
+        // A full disk must not keep PostgreSQL from starting. The first round reports it.
+        if let Err(error) = saved.write(folder) {
+            warn!(%error, "the position in PostgreSQL's log could not be saved");
+        }
+        saved
+    }
+}
+
+/// The one reader of an instance's log.
+pub struct Collector {
+    member: String,
+    folder: PathBuf,
+    spool: Spool,
+    spool_bytes_max: u64,
+    state: Saved,
+    /// Since when `state` is ahead of its file.
+    unsaved_since: Option<Instant>,
+    /// Why the last round could not do its work.
+    obstacle: Option<String>,
+}
+
+impl Collector {
+    /// `None` for an instance without an audit folder.
+    pub fn open(member: &str, installation: &Installation, auditing: &Auditing) -> Option<Collector> {
+        let (settings, logs) = (installation.settings(), installation.own_log_folder());
+        let bytes_max = settings.audit.max_spool_mb.saturating_mul(1 << 20);
+        let folder = settings.audit_dir.as_ref()?;
+        Some(Collector::open_in(member, folder, &logs, bytes_max, auditing))
+    }
+
+    pub(super) fn open_in(
+        member: &str,
+        folder: &Path,
+        logs: &Path,
+        spool_bytes_max: u64,
+        auditing: &Auditing,
+    ) -> Collector {
+        let state = Saved::open(folder, logs);
+        for (kind, problem) in state.problems.clone() {
+            auditing.shared.lock().problems.entry(kind).or_insert(problem);
+        }
+        Collector {
+            member: member.to_owned(),
+            folder: folder.to_owned(),
+            spool: Spool::open(folder, state.sequence),
+            spool_bytes_max,
+            state,
+            unsaved_since: None,
+            obstacle: None,
+        }
+    }
+
+    pub fn spool(&self) -> Spool {
+        self.spool.clone()
+    }
+
+    /// Reads new lines and spools their records. Blocks. Returns whether more lines are waiting.
+    pub fn round(&mut self, installation: &Installation, server: &Server, auditing: &Auditing) -> bool {
+        let current = fs::read_to_string(installation.settings().data_dir.join("current_logfiles"));
+        self.round_in(
+            &|| installation.own_log_folder(),
+            &current.unwrap_or_default(),
+            &|database| names::read_catalog(server, database),
+            auditing,
+        )
+    }
+
+    pub(super) fn round_in(
+        &mut self,
+        logs: &dyn Fn() -> PathBuf,
+        current: &str,
+        read_catalog: &dyn Fn(&str) -> Vec<String>,
+        auditing: &Auditing,
+    ) -> bool {
+        let is_full = self.spool.bytes() >= self.spool_bytes_max;
+        let result = self.collect(
+            logs,
+            current,
+            is_full,
+            Redactor::new(&auditing.names, read_catalog),
+            auditing,
+        );
+        let obstacle = match &result {
+            Err(error) => Some(format!("the log cannot be read into the spool: {}", error.kind())),
+            Ok(_) if is_full => Some("the spool is full; PostgreSQL's log files are kept unread".to_owned()),
+            Ok(_) => None,
+        };
+        match &obstacle {
+            Some(detail) if obstacle != self.obstacle => auditing.report(Problem::SpoolFull.record(detail)),
+            Some(detail) => auditing.renew(Problem::SpoolFull.name(), detail),
+            None => {}
+        }
+        self.obstacle = obstacle;
+        result.unwrap_or(false)
+    }
+
+    /// Changes nothing if it fails.
+    fn collect(
+        &mut self,
+        logs: &dyn Fn() -> PathBuf,
+        current: &str,
+        is_full: bool,
+        mut redactor: Redactor<'_>,
+        auditing: &Auditing,
+    ) -> io::Result<bool> {
+        let (began, mut next, mut found) = (Instant::now(), self.state.clone(), Found::default());
+        let mut batch = Batch::default();
+        if !is_full {
+            let folder = logs();
+            let read = next.cursor.advance(&folder, current);
+            // A rebuild of this member has moved the files meanwhile.
+            if logs() != folder {
+                return Ok(true);
+            }
+            batch = read?;
+        }
+        // After the lines, since a login's owner is known before its first line is written.
+        let (owners, reported) = {
+            let shared = auditing.shared.lock();
+            let mut owners = shared.owners.clone().unwrap_or_default();
+            owners.extend(shared.requesters.clone());
+            (owners, shared.reported.clone())
+        };
+        let (has_new_owner, has_more) = (next.interpreter.learn_owners(&owners), batch.has_more);
+        if std::mem::take(&mut next.was_lost) {
+            let detail = "the agent lost its position in PostgreSQL's log, and goes on at its end";
+            found.records.push(Problem::LogLost.record(detail));
+        }
+        names::learn_from(&auditing.names, batch.lines.iter().flatten());
+        for line in batch.lines {
+            match line {
+                Ok(line) => next.interpreter.read(&line, &mut redactor, &mut found),
+                Err(why) => found.push_counted(Problem::LogLost.record(why)),
+            }
+        }
+        found.records.iter().for_each(|record| auditing.note(record));
+
+        if next.cursor != self.state.cursor {
+            self.unsaved_since.get_or_insert(began);
+        }
+        let taken = reported.len();
+        found.records.extend(reported);
+        let is_due = self
+            .unsaved_since
+            .is_some_and(|since| since.elapsed() >= SAVE_EVERY);
+        if is_due || has_new_owner || !found.records.is_empty() {
+            next.problems = auditing.shared.lock().problems.clone();
+            self.save(&mut next, found.records)?;
+        }
+        let mut shared = auditing.shared.lock();
+        shared.reported.drain(..taken);
+        if let Some(unsaved) = &mut shared.owners {
+            unsaved.retain(|role, _| !owners.contains_key(role));
+        }
+        shared
+            .requesters
+            .retain(|id, requester| owners.get(id) != Some(requester));
+        shared.changed.extend(found.changed);
+        shared.read_until_ms = next.interpreter.last_ms;
+        if !is_full && !has_more {
+            shared.caught_up = Some(began);
+        }
+        self.state = next;
+        Ok(has_more)
+    }
+
+    fn save(&mut self, next: &mut Saved, records: Vec<Record>) -> io::Result<()> {
+        let mut head = Head {
+            chain_id: next.chain_id.clone(),
+            sequence: next.sequence,
+            hash: next.hash.clone(),
+        };
+        let mut sizes = Vec::new();
+        for records in segments(records) {
+            let (segment, sealed) = audit_segment::seal(&self.member, &head, now(), records, rand::random);
+            sizes.push((sealed.sequence, self.spool.write(sealed.sequence, &segment)?));
+            head = sealed;
+        }
+        (next.sequence, next.hash) = (head.sequence, head.hash);
+        next.write(&self.folder)?;
+        self.spool.commit(sizes);
+        self.unsaved_since = None;
+        Ok(())
+    }
+}
+
+/// Groups records so that each group is small, and of one day.
+fn segments(records: Vec<Record>) -> Vec<Vec<Record>> {
+    let day = |record: &Record| record.time.as_ref().map(|time| time.seconds.div_euclid(86_400));
+    let (mut groups, mut bytes) = (Vec::<Vec<Record>>::new(), 0);
+    for record in records {
+        bytes += record.encoded_len();
+        match groups.last_mut() {
+            Some(group) if bytes <= SEGMENT_BYTES && day(&group[0]) == day(&record) => group.push(record),
+            _ => {
+                bytes = record.encoded_len();
+                groups.push(vec![record]);
+            }
+        }
+    }
+    groups
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::release_data::{RELEASE_0_2, agent_folder};
+
+    #[test]
+    fn the_chain_of_release_0_2_is_continued() {
+        let saved = Saved::read(&agent_folder(RELEASE_0_2, "vn-1").path().join("audit")).unwrap();
+        assert_eq!(
+            (saved.sequence, saved.hash.len(), saved.was_lost),
+            (12, 32, false)
+        );
+    }
+}

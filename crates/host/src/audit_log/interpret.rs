@@ -1,0 +1,597 @@
+//! Follows each session through the log, and makes records of its login, its statements and what was refused to it.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use reeve_database::identifiers::Ident;
+use reeve_database::marks;
+use reeve_database::roles::REPLICATOR;
+use reeve_database::schema::audited_tables::AUDIT_ROLE;
+use reeve_database::sql::command::{Command, Kind};
+use reeve_database::sql::{self, Statement};
+use reeve_domain::TenantId;
+use reeve_proto::convert::time;
+use serde::{Deserialize, Serialize};
+
+use super::line::{Event, Line, PgauditEntry};
+use super::names::Redactor;
+use super::{Owners, Problem, Record, Scope, probes, runs_files, settings, tenant_of};
+use crate::standbys::STANDBY;
+
+/// A login's last session may outlive its expiry a little.
+const OWNER_KEPT_MS: i64 = 3_600_000;
+/// A statement that names more tenants is recorded for the first of them.
+const TENANTS_MAX: usize = 8;
+/// The commands that can change a setting, in addition to `set_config`.
+const SETTERS: [&str; 12] = [
+    "SET",
+    "UPDATE",
+    "DO",
+    "GRANT",
+    "ALTER SYSTEM",
+    "ALTER ROLE",
+    "ALTER DATABASE",
+    "CREATE FUNCTION",
+    "ALTER FUNCTION",
+    "CREATE PROCEDURE",
+    "ALTER PROCEDURE",
+    "ALTER ROUTINE",
+];
+
+/// What must be remembered from one line to the next. It is saved with the position in the log.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Interpreter {
+    /// The logins of earlier sessions were before the agent began to read.
+    since_ms: i64,
+    pub last_ms: i64,
+    pub marks: marks::Seen,
+    sessions: BTreeMap<String, Session>,
+    /// Of personal logins by their role, and of operations by their id.
+    owners: Owners,
+    /// The operation that last enabled each role of a migration or a restore.
+    operations: BTreeMap<String, String>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+struct Session {
+    line_num: u64,
+    os_user: String,
+    is_own: bool,
+    /// Each of its scripts names its operation.
+    is_pooled: bool,
+    operation: String,
+    /// Hashes of the last logged statements, without their literals. pgaudit logs them again.
+    #[serde(default)]
+    logged: HashSet<u64>,
+    /// Hashes of whole texts that were logged. They are not saved, because a text may hold a password.
+    #[serde(skip)]
+    logged_texts: HashSet<u64>,
+    /// A hash of pgaudit's last entry, which it repeats for each subcommand.
+    #[serde(skip)]
+    last_entry: u64,
+}
+
+/// What some lines amount to.
+#[derive(Default)]
+pub(super) struct Found {
+    pub records: Vec<Record>,
+    pub changed: HashMap<Scope, i64>,
+    /// The index and the count of each distinct refusal, gap and use of a table.
+    repeats: HashMap<u64, (usize, u32)>,
+}
+
+impl Found {
+    /// Counts equal records instead of repeating them, since any client can cause thousands.
+    pub(super) fn push_counted(&mut self, record: Record) {
+        let who = (
+            &record.role,
+            &record.database,
+            &record.client,
+            &record.application_user,
+            &record.operation_id,
+        );
+        let key = hash((
+            who,
+            &record.action,
+            &record.object,
+            &record.statement,
+            &record.detail,
+        ));
+        let (index, count) = self.repeats.entry(key).or_insert((self.records.len(), 0));
+        *count += 1;
+        match self.records.get_mut(*index) {
+            Some(first) => {
+                first.detail = format!("{} ({count} times)", record.detail)
+                    .trim_start()
+                    .to_owned()
+            }
+            None => self.records.push(record),
+        }
+    }
+}
+
+impl Interpreter {
+    pub(super) fn new(since_ms: i64) -> Interpreter {
+        Interpreter {
+            since_ms,
+            ..Interpreter::default()
+        }
+    }
+
+    /// Returns whether any was new.
+    pub(super) fn learn_owners(&mut self, owners: &Owners) -> bool {
+        let last_ms = self.last_ms;
+        let is_needed = |expires: u64| (last_ms - OWNER_KEPT_MS).max(0).unsigned_abs() < expires;
+        self.owners.retain(|_, (_, expires)| is_needed(expires.0));
+        let known = self.owners.len();
+        let needed = owners.iter().filter(|(_, (_, expires))| is_needed(expires.0));
+        self.owners
+            .extend(needed.map(|(role, owner)| (role.clone(), owner.clone())));
+        self.owners.len() > known
+    }
+
+    pub(super) fn read(&mut self, line: &Line, redactor: &mut Redactor<'_>, found: &mut Found) {
+        self.last_ms = line.time_ms;
+        let event = match &line.lost {
+            Some(why) => {
+                let unknown = Session::default();
+                let session = self.sessions.get(&line.session_id).unwrap_or(&unknown);
+                // Before it has logged in, a client may claim any name.
+                found.push_counted(match line.is_logging_in() {
+                    true => Problem::LogLost.record(why),
+                    false => Problem::LogLost.record_from(self.base(line, session), why.clone()),
+                });
+                Event::Other
+            }
+            None => line.event(),
+        };
+        if line.user.is_empty() {
+            return self.read_servers(event, found);
+        }
+        let known = self.sessions.remove(&line.session_id);
+        let is_login = matches!(event, Event::Authenticated(_) | Event::Authorized(_));
+        let is_statement = matches!(event, Event::Statement(_) | Event::Pgaudit(_));
+        let has_gap = match &known {
+            Some(session) => session.line_num + 1 != line.line_num,
+            None => is_statement && line.session_start_ms() > self.since_ms,
+        };
+        if has_gap {
+            found.push_counted(
+                Problem::LogLost.record("lines of a session are missing from PostgreSQL's log"),
+            );
+        }
+        let is_authenticated = known.is_some() || is_login || !line.is_logging_in();
+        let is_kept = (known.is_some() || is_login || is_statement) && !line.ends_session();
+        let mut session = known.unwrap_or_default();
+        session.line_num = line.line_num;
+        match is_authenticated {
+            true => self.read_sessions(line, event, &mut session, redactor, found),
+            false if matches!(event, Event::Refused) => refuse_stranger(line, found),
+            false => {}
+        }
+        if is_kept {
+            self.sessions.insert(line.session_id.clone(), session);
+        }
+    }
+
+    fn read_servers(&mut self, event: Event<'_>, found: &mut Found) {
+        match event {
+            Event::Started => self.sessions.clear(),
+            Event::Reloaded(name, value) => {
+                let is_wanted = value.is_some_and(|value| settings::WANTED.contains(&(name, value)));
+                if let Some(name) = settings::watched(name).filter(|_| !is_wanted) {
+                    let detail = format!("a reload of the configuration changed {name}");
+                    found.records.push(Record {
+                        time: Some(time::from_micros(self.last_ms * 1_000)),
+                        source: "postgres".to_owned(),
+                        ..Problem::LoggingChanged.record(detail)
+                    });
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn read_sessions(
+        &mut self,
+        line: &Line,
+        event: Event<'_>,
+        session: &mut Session,
+        redactor: &mut Redactor<'_>,
+        found: &mut Found,
+    ) {
+        let is_agent = session.is_own && line.user == marks::SUPERUSER;
+        // It tries what a tenant must not be able to do.
+        let is_probe = session.is_own && is_application(&line.user);
+        match event {
+            Event::Authenticated(os_user) => session.os_user = printable(os_user.unwrap_or_default()),
+            Event::Authorized(application_name) => {
+                self.log_in(line, application_name, session, found);
+                // While the objects that this person may drop still exist.
+                if !session.is_own && is_fully_logged(&line.user) && !is_routine(&line.user) {
+                    redactor.refresh(&line.dbname, true);
+                }
+            }
+            Event::Statement(text) => {
+                let statements = match session.is_own || runs_files(&line.user) {
+                    true => redactor.trusted_statements(text),
+                    false => redactor.statements(&line.dbname, text, true, is_application(&line.user)),
+                };
+                session.logged = statements.iter().map(identity).collect();
+                session.logged_texts = HashSet::from([hash(text)]);
+                if is_agent {
+                    self.note_script(text, &statements, session);
+                }
+                if !is_probe {
+                    record_all(&self.base(line, session), session, text, &statements, found);
+                }
+            }
+            Event::Raised if is_agent => {
+                let Some(text) = line.message.strip_prefix(marks::ANNOUNCED) else {
+                    return;
+                };
+                let statements = redactor.trusted_statements(text);
+                self.note_script(text, &statements, session);
+                record_all(&self.base(line, session), session, text, &statements, found);
+            }
+            Event::Pgaudit(entry) if entry.is_access && !session.is_own => {
+                found.push_counted(access(self.base(line, session), &entry, redactor));
+            }
+            Event::Pgaudit(entry) if !entry.is_access => {
+                record_nested(self.base(line, session), &entry, session, redactor, found)
+            }
+            Event::Cascade(objects) => {
+                let base = self.base(line, session);
+                found.records.extend(objects.into_iter().map(|object| Record {
+                    kind: Kind::Ddl.name().to_owned(),
+                    action: "DROP CASCADE".to_owned(),
+                    object: printable(object),
+                    ..base.clone()
+                }));
+            }
+            Event::Refused if !is_probe => {
+                found.push_counted(Record {
+                    kind: "refused".to_owned(),
+                    detail: redactor.message(line),
+                    ..failure(self.base(line, session), line, redactor)
+                });
+            }
+            Event::Failed if !session.is_own && is_fully_logged(&line.user) => {
+                found.records.push(Record {
+                    kind: Kind::Statement.name().to_owned(),
+                    detail: "it failed before it ran".to_owned(),
+                    ..failure(self.base(line, session), line, redactor)
+                });
+            }
+            Event::Ambiguous => self.record_by_tag(line, session, found),
+            Event::FunctionCall if !session.is_own && is_fully_logged(&line.user) => {
+                found.records.push(Record {
+                    kind: Kind::Statement.name().to_owned(),
+                    action: "FUNCTION CALL".to_owned(),
+                    object: printable(line.message.split('"').nth(1).unwrap_or_default()),
+                    ..self.base(line, session)
+                });
+            }
+            _ => {}
+        }
+    }
+
+    fn log_in(&mut self, line: &Line, application_name: &str, session: &mut Session, found: &mut Found) {
+        if let Some(operation) = self.marks.accept(application_name) {
+            (session.is_own, session.is_pooled) = (true, operation.is_empty());
+            session.operation = operation;
+        }
+        if let Some(operation) = self.operations.get(&line.user) {
+            session.operation.clone_from(operation);
+        }
+        if !session.is_own && !is_routine(&line.user) {
+            found.records.push(Record {
+                kind: "login".to_owned(),
+                action: "LOGIN".to_owned(),
+                ..self.base(line, session)
+            });
+        }
+    }
+
+    /// Learns from a script of the agent which operation runs it, and which roles it enables for that operation.
+    fn note_script(&mut self, text: &str, statements: &[Statement], session: &mut Session) {
+        if session.is_pooled {
+            session.operation = marks::operation_of(text).unwrap_or_default();
+        }
+        for statement in statements.iter().filter(|one| one.command.kind == Kind::Role) {
+            let has = |word: &str| statement.words.iter().any(|known| known == word);
+            let is_temporary = |role: &&String| role.ends_with("_mig") || role.contains("_new_");
+            let Some(role) = statement.words.iter().find(is_temporary) else {
+                continue;
+            };
+            if has("login") && has("password") {
+                self.operations.insert(role.clone(), session.operation.clone());
+            } else if has("nologin") || has("drop") {
+                self.operations.remove(role);
+            }
+        }
+    }
+
+    fn record_by_tag(&self, line: &Line, session: &mut Session, found: &mut Found) {
+        // pgaudit has the text without the name.
+        session.logged.clear();
+        session.logged_texts.clear();
+        let words: Vec<String> = line.ps.split(' ').map(str::to_ascii_lowercase).collect();
+        let statement = Statement {
+            command: Command::of(&words, false),
+            is_ambiguous: true,
+            ..Statement::default()
+        };
+        record_all(&self.base(line, session), session, "", &[statement], found);
+    }
+
+    /// What all records of an authenticated session have in common.
+    fn base(&self, line: &Line, session: &Session) -> Record {
+        let tenant = tenant_of(&line.user).or_else(|| tenant_of(&line.dbname));
+        let login = Ident::parse_login(&line.user).and_then(|_| line.user.get(17..));
+        let person = match self
+            .owners
+            .get(&line.user)
+            .or_else(|| self.owners.get(&session.operation))
+        {
+            Some((owner, _)) => owner.clone(),
+            None if session.is_own || session.os_user.is_empty() => String::new(),
+            None => format!("os:{}", session.os_user),
+        };
+        Record {
+            time: Some(time::from_micros(line.time_ms * 1_000)),
+            tenant_id: tenant.map(|id| id.to_string()).unwrap_or_default(),
+            role: printable(&line.user),
+            database: printable(&line.dbname),
+            person,
+            login_id: login.map(|digits| format!("l_{digits}")).unwrap_or_default(),
+            operation_id: session.operation.clone(),
+            application_user: match is_application(&line.user) {
+                true => printable(&line.application_user()),
+                false => String::new(),
+            },
+            client: line.remote_host.clone(),
+            session: line.session_id.clone(),
+            source: "postgres".to_owned(),
+            ..Record::default()
+        }
+    }
+}
+
+/// A client that did not authenticate. It chose its names, and may have typed a password for one.
+fn refuse_stranger(line: &Line, found: &mut Found) {
+    if probes::is_probe(&line.remote_host, line.remote_port, line.time_ms) {
+        return;
+    }
+    let shown = |name: &str| match tenant_of(name).is_some() || name.starts_with("ctl_") || name == "postgres"
+    {
+        true => printable(name),
+        false => "?".to_owned(),
+    };
+    let tenant = tenant_of(&line.dbname).or_else(|| tenant_of(&line.user));
+    let detail = match line.state_code.as_str() {
+        "28P01" => "the password is wrong or has expired",
+        _ => "the HBA rules do not admit it",
+    };
+    found.push_counted(Record {
+        time: Some(time::from_micros(line.time_ms * 1_000)),
+        tenant_id: tenant.map(|id| id.to_string()).unwrap_or_default(),
+        kind: "refused".to_owned(),
+        action: "LOGIN".to_owned(),
+        role: shown(&line.user),
+        database: shown(&line.dbname),
+        sqlstate: line.state_code.clone(),
+        client: line.remote_host.clone(),
+        session: line.session_id.clone(),
+        detail: detail.to_owned(),
+        source: "postgres".to_owned(),
+        ..Record::default()
+    });
+}
+
+fn failure(base: Record, line: &Line, redactor: &mut Redactor<'_>) -> Record {
+    let mut statements = redactor.statements(&line.dbname, &line.statement, false, false);
+    // Which of several statements failed is not known, and each has a record already.
+    let statement = statements.pop().filter(|_| statements.is_empty());
+    let action = match &statement {
+        _ if line.is_logging_in() => "LOGIN",
+        Some(statement) => statement.command.action.as_str(),
+        None => line.ps.as_str(),
+    };
+    Record {
+        action: action.to_owned(),
+        statement: statement.map(|one| one.text).unwrap_or_default(),
+        sqlstate: line.state_code.clone(),
+        ..base
+    }
+}
+
+/// A read or a write of an audited table.
+fn access(base: Record, entry: &PgauditEntry, redactor: &mut Redactor<'_>) -> Record {
+    let statements = redactor.statements(
+        &base.database,
+        &entry.text,
+        !entry.text.ends_with("<REDACTED>"),
+        true,
+    );
+    let texts: Vec<String> = statements.into_iter().map(|one| one.text).collect();
+    Record {
+        kind: "access".to_owned(),
+        action: printable(&entry.command),
+        object: printable(&entry.object),
+        statement: sql::without_middle(texts.join("; ")),
+        source: "pgaudit".to_owned(),
+        ..base
+    }
+}
+
+/// Records what pgaudit logged, except what PostgreSQL has just logged itself.
+fn record_nested(
+    base: Record,
+    entry: &PgauditEntry,
+    session: &mut Session,
+    redactor: &mut Redactor<'_>,
+    found: &mut Found,
+) {
+    let (text, this) = (entry.text.as_str(), hash((&entry.statement_id, &entry.text)));
+    if std::mem::replace(&mut session.last_entry, this) == this || session.logged_texts.contains(&hash(text))
+    {
+        return;
+    }
+    // pgaudit cuts a text after the word "password".
+    let is_valid = !text.ends_with("<REDACTED>");
+    let mut statements = match session.is_own {
+        true => sql::statements(text, is_valid, &|_| true),
+        // A migration's block may have built this text from rows.
+        false => redactor.statements(&base.database, text, is_valid, runs_files(&base.role)),
+    };
+    // Some versions repeat a whole script for each of its statements.
+    if statements.len() > 1 {
+        session.logged_texts.insert(hash(text));
+    }
+    statements.retain(|one| one.command.kind != Kind::Statement && !session.logged.contains(&identity(one)));
+    let base = Record {
+        object: printable(&entry.object),
+        source: "pgaudit".to_owned(),
+        ..base
+    };
+    record_all(&base, session, text, &statements, found);
+}
+
+fn record_all(base: &Record, session: &Session, text: &str, statements: &[Statement], found: &mut Found) {
+    if statements.len() >= sql::STATEMENTS_MAX {
+        let detail = format!(
+            "only the first {} statements of a query are recorded",
+            sql::STATEMENTS_MAX
+        );
+        found
+            .records
+            .push(Problem::LogLost.record_from(base.clone(), detail));
+    }
+    let is_tenants = tenant_of(&base.role).is_some();
+    let mut words = statements.iter().flat_map(|one| &one.words);
+    // Each script of the agent is for one tenant at most, which its DO blocks do not show.
+    let scripts_tenant = words.find_map(|word| tenant_of(word)).filter(|_| session.is_own);
+    for statement in statements {
+        let Command { kind, action } = &statement.command;
+        if *kind == Kind::Statement && (session.is_own || !is_fully_logged(&base.role)) {
+            continue;
+        }
+        let mut record = Record {
+            kind: kind.name().to_owned(),
+            action: action.clone(),
+            statement: statement.text.clone(),
+            ..base.clone()
+        };
+        if statement.is_ambiguous {
+            record.detail =
+                "the log allows several readings; what differs between them is left out".to_owned();
+        }
+        // A tenant's role cannot put a record into another tenant's part by naming it.
+        let mut tenants: BTreeSet<TenantId> = TenantId::parse(&base.tenant_id).into_iter().collect();
+        if !is_tenants && *kind != Kind::Statement {
+            let named = statement.words.iter().filter_map(|word| tenant_of(word));
+            tenants.extend(named.chain(scripts_tenant.clone()).take(TENANTS_MAX));
+        }
+        let at_ms = base.time.as_ref().and_then(time::micros).unwrap_or_default() / 1_000;
+        let scopes = scopes(base, session, statement, &tenants);
+        found
+            .changed
+            .extend(scopes.into_iter().map(|scope| (scope, at_ms)));
+
+        // PostgreSQL refuses these settings to a tenant's role.
+        let setting = changed_setting(statement, text).filter(|_| !is_tenants && !session.is_own);
+        let tampering = setting.map(|name| {
+            let detail = format!("a statement of {} changes {name}", base.role);
+            Problem::LoggingChanged.record_from(record.clone(), detail)
+        });
+        // A migration's marks are set again in its own transaction.
+        let unmarks = *kind == Kind::Role && !session.is_own && !runs_files(&base.role);
+        let tampering = tampering.or_else(|| {
+            let detail = format!("a statement of {} may change which tables are audited", base.role);
+            let names_role = unmarks && text.to_ascii_lowercase().contains(AUDIT_ROLE);
+            names_role.then(|| Problem::LoggingChanged.record_from(record.clone(), detail))
+        });
+        for action in std::iter::once(action).chain(&statement.other_actions) {
+            record.action.clone_from(action);
+            found.records.extend(tenants.iter().map(|tenant| Record {
+                tenant_id: tenant.to_string(),
+                ..record.clone()
+            }));
+            found.records.extend(tenants.is_empty().then(|| record.clone()));
+        }
+        found.records.extend(tampering);
+    }
+}
+
+/// What a statement may have changed, for the comparison of catalogs.
+fn scopes(
+    base: &Record,
+    session: &Session,
+    statement: &Statement,
+    tenants: &BTreeSet<TenantId>,
+) -> Vec<Scope> {
+    let Command { kind, action } = &statement.command;
+    if *kind == Kind::Statement {
+        return Vec::new();
+    }
+    let mut scopes = vec![Scope::Inside(base.database.clone())];
+    if *kind != Kind::Role && action != "DO" && !action.ends_with("DATABASE") {
+        return scopes;
+    }
+    let is_tenants = tenant_of(&base.role).is_some();
+    if is_tenants || session.is_own {
+        scopes.extend(tenants.iter().cloned().map(Scope::Tenant));
+    }
+    if !is_tenants {
+        let words = statement.words.iter().map(|word| match word.as_str() {
+            "current_user" | "current_role" | "session_user" => &base.role,
+            _ => word,
+        });
+        scopes.extend(words.cloned().map(Scope::Named));
+        let is_opaque = action == "DO" || statement.words.len() >= sql::WORDS_MAX;
+        scopes.extend((is_opaque && (!session.is_own || tenants.is_empty())).then_some(Scope::Shared));
+    }
+    scopes
+}
+
+/// The audit's setting that a statement may change. Its name can be in a literal.
+fn changed_setting(statement: &Statement, text: &str) -> Option<&'static str> {
+    let original = text.get(statement.range.clone())?.to_ascii_lowercase();
+    if !SETTERS.contains(&statement.command.action.as_str()) && !original.contains("set_config") {
+        return None;
+    }
+    let mut words = original.split(|c: char| !c.is_ascii_alphanumeric() && c != '_' && c != '.');
+    let is_hidden = original.contains("set_config($");
+    let named = words.find_map(settings::watched);
+    named.or(is_hidden.then_some("a setting whose name is a parameter"))
+}
+
+fn is_application(role: &str) -> bool {
+    tenant_of(role).is_some() && matches!(role.get(14..), Some("_a" | "_b"))
+}
+
+/// Whether its logins are too common to record.
+fn is_routine(role: &str) -> bool {
+    is_application(role) || [REPLICATOR, STANDBY].contains(&role)
+}
+
+/// Whether all its statements are recorded, and not only its DDL.
+fn is_fully_logged(role: &str) -> bool {
+    tenant_of(role).is_none() || Ident::parse_login(role).is_some()
+}
+
+/// The same for a statement as PostgreSQL logs it, and as pgaudit does, whichever of its names are known.
+fn identity(statement: &Statement) -> u64 {
+    hash(statement.words.split(|word| word.contains("password")).next())
+}
+
+fn hash(value: impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    value.hash(&mut hasher);
+    hasher.finish()
+}
+
+pub(crate) fn printable(name: &str) -> String {
+    name.chars().take(200).map(sql::visible).collect()
+}

@@ -1,0 +1,218 @@
+//! Turns PostgreSQL's log into audit records, and sends them to the registry.
+//!
+//! ```text
+//! jsonlog ─► follow ─► line ─► interpret (sql, command, names) ─┬─► collector ─► spool ─► sync ─► the registry's leader
+//! settings and catalogs ─► audit_watch ─────────────────────────┘
+//! ```
+//! PostgreSQL's own logging is always on. pgaudit, where it is loaded, adds the DDL that runs inside functions and DO
+//! blocks, and the use of audited tables. `marks` tells the agent's sessions from those of a person who uses the same role.
+
+pub mod collector;
+mod follow;
+pub(crate) mod interpret;
+pub(crate) mod line;
+mod names;
+pub(crate) mod probes;
+pub(crate) mod settings;
+mod spool;
+pub mod sync;
+#[cfg(test)]
+mod tests;
+
+pub use self::collector::Collector;
+pub(crate) use self::collector::{prepare, unread_files};
+pub use self::spool::Spool;
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use reeve_database::marks;
+use reeve_database::redact::Names;
+use reeve_database::roles::DUMP_ROLE;
+use reeve_domain::{Stamp, TenantId};
+use reeve_proto::convert::time;
+use reeve_proto::v1::{AuditLogProblem, DatabaseAuditRecord as Record};
+use tokio::time::Instant;
+use tracing::warn;
+
+/// How long a problem is reported after it was last found.
+const REPORT_FOR_MS: i64 = 3_600_000;
+
+/// Why records may be incomplete.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Problem {
+    LoggingChanged,
+    UnloggedChange,
+    LogLost,
+    SpoolFull,
+}
+
+impl Problem {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Problem::LoggingChanged => "LOGGING_CHANGED",
+            Problem::UnloggedChange => "UNLOGGED_CHANGE",
+            Problem::LogLost => "LOG_LOST",
+            Problem::SpoolFull => "SPOOL_FULL",
+        }
+    }
+
+    /// A record of it that concerns the whole server.
+    pub(crate) fn record(self, detail: impl Into<String>) -> Record {
+        let base = Record {
+            time: Some(time::from_micros(now_ms() * 1_000)),
+            source: "agent".to_owned(),
+            ..Record::default()
+        };
+        self.record_from(base, detail.into())
+    }
+
+    fn record_from(self, base: Record, detail: String) -> Record {
+        let kind = match self {
+            Problem::LoggingChanged | Problem::UnloggedChange => "tampering",
+            Problem::LogLost | Problem::SpoolFull => "gap",
+        };
+        Record {
+            kind: kind.to_owned(),
+            action: self.name().to_owned(),
+            detail,
+            ..base
+        }
+    }
+}
+
+/// What a logged statement may have changed.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Scope {
+    /// The objects inside this database.
+    Inside(String),
+    /// The role or the database of this name.
+    Named(String),
+    /// A tenant's roles and databases.
+    Tenant(TenantId),
+    /// Any role or database.
+    Shared,
+}
+
+/// The owner and the expiry of each personal login, by its role.
+pub type Owners = BTreeMap<String, (String, Stamp)>;
+
+/// What the tasks of one instance share.
+#[derive(Default)]
+pub struct Auditing {
+    /// Whether postgresql.conf loads pgaudit.
+    pub(crate) wants_pgaudit: AtomicBool,
+    /// Whether the running server has loaded it.
+    pub(crate) has_pgaudit: AtomicBool,
+    pub(crate) names: Names,
+    pub(crate) shared: Mutex<Shared>,
+}
+
+#[derive(Default)]
+pub(crate) struct Shared {
+    /// Records that did not come from the log, until they are spooled.
+    pub(crate) reported: Vec<Record>,
+    /// The latest detail and time of each kind of problem.
+    pub(crate) problems: BTreeMap<String, (String, i64)>,
+    /// Those that are not saved yet. `None` until the registry has answered.
+    pub(crate) owners: Option<Owners>,
+    /// Who started each operation, by its id, until that is saved.
+    pub(crate) requesters: Owners,
+    /// When a logged statement last concerned each scope.
+    pub(crate) changed: HashMap<Scope, i64>,
+    /// The time of the last line that was read.
+    pub(crate) read_until_ms: i64,
+    /// When the last round began that read the log to its end.
+    pub(crate) caught_up: Option<Instant>,
+}
+
+impl Auditing {
+    /// Whether the registry has listed the owners of personal logins.
+    pub fn has_owners(&self) -> bool {
+        self.shared.lock().owners.is_some()
+    }
+
+    /// A login may begin and end between two rounds.
+    pub fn add_owners(&self, owners: Owners) {
+        self.shared.lock().owners.get_or_insert_default().extend(owners);
+    }
+
+    /// Names a person in the records of an operation's step, which may take this long.
+    pub fn add_requester(&self, operation: &str, requester: &str, timeout: Duration) {
+        if !requester.is_empty() {
+            let (requesters, now) = (&mut self.shared.lock().requesters, now());
+            // An instance without an audit folder saves none.
+            requesters.retain(|_, (_, until)| *until >= now);
+            let until = now.plus_millis(timeout.as_millis() as u64);
+            requesters.insert(operation.to_owned(), (requester.to_owned(), until));
+        }
+    }
+
+    /// Records a problem, and reports it to the registry.
+    pub(crate) fn report(&self, record: Record) {
+        self.note(&record);
+        self.shared.lock().reported.push(record);
+    }
+
+    /// Reports the problem that a record describes, if it describes one.
+    fn note(&self, record: &Record) {
+        if matches!(record.kind.as_str(), "tampering" | "gap") {
+            warn!(
+                kind = record.action,
+                detail = record.detail,
+                "audit records may be incomplete"
+            );
+            self.renew(&record.action, &record.detail);
+        }
+    }
+
+    /// Keeps reporting a problem that lasts.
+    pub(crate) fn renew(&self, kind: &str, detail: &str) {
+        let problems = &mut self.shared.lock().problems;
+        problems.insert(kind.to_owned(), (detail.to_owned(), now_ms()));
+    }
+
+    fn problems(&self) -> Vec<AuditLogProblem> {
+        let (mut shared, now) = (self.shared.lock(), now_ms());
+        shared.problems.retain(|_, (_, at)| now - *at < REPORT_FOR_MS);
+        let problems = shared
+            .problems
+            .iter()
+            .map(|(kind, (detail, at))| AuditLogProblem {
+                kind: kind.clone(),
+                detail: detail.clone(),
+                time: Some(time::from_micros(at * 1_000)),
+            });
+        problems.collect()
+    }
+}
+
+/// The tenant that a role or a database belongs to, by its name.
+pub(crate) fn tenant_of(name: &str) -> Option<TenantId> {
+    let (id, suffix) = name.split_at_checked(14)?;
+    let is_whole = suffix.is_empty() || suffix.starts_with('_');
+    TenantId::parse(id).ok().filter(|_| is_whole)
+}
+
+/// Whether it is a role of a migration or a restore, which runs only the SQL of files.
+fn runs_files(role: &str) -> bool {
+    tenant_of(role).is_some()
+        && role
+            .get(14..)
+            .is_some_and(|end| end == "_mig" || end.starts_with("_new_"))
+}
+
+/// Whether Reeve logs in as this role to work in a tenant's database.
+pub(crate) fn is_reeves_role(role: &str) -> bool {
+    runs_files(role) || [marks::SUPERUSER, DUMP_ROLE].contains(&role)
+}
+
+fn now_ms() -> i64 {
+    jiff::Timestamp::now().as_millisecond()
+}
+
+fn now() -> Stamp {
+    Stamp(now_ms().unsigned_abs())
+}

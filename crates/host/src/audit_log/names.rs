@@ -1,0 +1,159 @@
+//! Keeps the names that a record may show: those that are in a catalog of this server, or were.
+//!
+//! The log is read after its statements have run, so a name that was dropped meanwhile must be known from before.
+
+use std::collections::{HashMap, HashSet};
+use std::time::Duration;
+
+use reeve_database::redact::{Names, SHARED_NAMES, catalog_names};
+use reeve_database::sql::command::Kind;
+use reeve_database::sql::{self, Statement};
+use reeve_database::{Error, Server};
+use tracing::debug;
+
+use super::line::{Event, Line};
+
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// An application's statements have unknown names all the time, in their aliases.
+const READ_EVERY: Duration = Duration::from_secs(60);
+/// After one of these, a statement can succeed with a word that names no object.
+const ENDS_PROOF: [&str; 6] = ["exists", "select", "with", "values", "options", "do"];
+
+/// Learns the names of DDL that ended without an error. Its session went on, or pgaudit logged it, which it does
+/// afterwards. The catalog may no longer have those names, or not yet.
+pub(super) fn learn_from<'a>(names: &Names, lines: impl Iterator<Item = &'a Line>) {
+    let mut last: HashMap<&str, Unproven<'_>> = HashMap::new();
+    for line in lines {
+        let session = line.session_id.as_str();
+        let succeeded = match line.event() {
+            _ if line.is_error() => {
+                last.remove(session);
+                None
+            }
+            Event::Statement(text) => {
+                let statements = sql::statements(text, true, &|_| false);
+                let next = Unproven {
+                    single: (statements.len() == 1).then_some(text),
+                    words: statements.into_iter().flat_map(proven_words).collect(),
+                    has_ended: false,
+                };
+                last.insert(session, next)
+            }
+            Event::Pgaudit(entry) if !entry.is_access => {
+                let bare = |text: &str| text.trim().trim_end_matches(';').to_owned();
+                if let Some(one) = last.get_mut(session) {
+                    one.has_ended |= one.single.map(bare) == Some(bare(&entry.text));
+                }
+                None
+            }
+            _ if line.ends_session() => last.remove(session),
+            _ => None,
+        };
+        names.add(succeeded.into_iter().flat_map(|one| one.words));
+    }
+    let ended = last.into_values().filter(|one| one.has_ended);
+    names.add(ended.flat_map(|one| one.words));
+}
+
+/// A session's last query.
+struct Unproven<'a> {
+    /// Its text, if that is one statement.
+    single: Option<&'a str>,
+    words: Vec<String>,
+    has_ended: bool,
+}
+
+fn proven_words(statement: Statement) -> impl Iterator<Item = String> {
+    let is_ddl = statement.command.kind != Kind::Statement && !statement.is_ambiguous;
+    let words = statement.words.into_iter();
+    words.take_while(move |word| is_ddl && !ENDS_PROOF.contains(&word.as_str()))
+}
+
+/// Reads a database's names, or none if PostgreSQL does not answer. Blocks.
+pub(super) fn read_catalog(server: &Server, database: &str) -> Vec<String> {
+    let read = async {
+        let mut session = server.control(database).await?;
+        let mut names = catalog_names(&mut session).await?;
+        names.extend(
+            sqlx::query_scalar::<_, String>(SHARED_NAMES)
+                .fetch_all(&mut session)
+                .await?,
+        );
+        let _ = sqlx::Connection::close(session).await;
+        Ok::<_, Error>(names)
+    };
+    let runtime = tokio::runtime::Handle::current();
+    match tokio::task::block_in_place(|| runtime.block_on(tokio::time::timeout(READ_TIMEOUT, read))) {
+        Ok(Ok(names)) => names,
+        _ => {
+            debug!(
+                database,
+                "the catalog was not read, so audit records may lack names"
+            );
+            Vec::new()
+        }
+    }
+}
+
+/// Redacts the texts of one round of reading the log.
+pub(super) struct Redactor<'a> {
+    names: &'a Names,
+    read_catalog: &'a dyn Fn(&str) -> Vec<String>,
+    /// The databases whose catalog was read in this round, and so after all of its lines.
+    fresh: HashSet<String>,
+}
+
+impl<'a> Redactor<'a> {
+    pub(super) fn new(names: &'a Names, read_catalog: &'a dyn Fn(&str) -> Vec<String>) -> Redactor<'a> {
+        Redactor {
+            names,
+            read_catalog,
+            fresh: HashSet::new(),
+        }
+    }
+
+    /// For the agent's scripts, migration files and dumps, whose names are no data.
+    pub(super) fn trusted_statements(&self, text: &str) -> Vec<Statement> {
+        let statements = sql::statements(text, true, &|_| true);
+        let changes = statements
+            .iter()
+            .filter(|one| one.command.kind != Kind::Statement);
+        self.names.add(changes.flat_map(|one| &one.words));
+        statements
+    }
+
+    /// `is_frequent`: an unknown name is expected, so the catalog is read again only now and then.
+    pub(super) fn statements(
+        &mut self,
+        database: &str,
+        text: &str,
+        is_valid: bool,
+        is_frequent: bool,
+    ) -> Vec<Statement> {
+        let names = self.names;
+        let split =
+            || names.with(|known| sql::statements(text, is_valid, &|token| known.allows_token(token)));
+        let statements = split();
+        match statements.iter().any(|one| one.has_unknown_name) && self.refresh(database, is_frequent) {
+            true => split(),
+            false => statements,
+        }
+    }
+
+    pub(super) fn message(&mut self, line: &Line) -> String {
+        self.refresh(&line.dbname, true);
+        self.names
+            .with(|known| known.message(&line.state_code, &line.message))
+    }
+
+    /// Returns whether it has read the catalog now.
+    pub(super) fn refresh(&mut self, database: &str, is_frequent: bool) -> bool {
+        let was_read = self.names.was_read_within(database, READ_EVERY);
+        if database.is_empty() || (is_frequent && was_read) || !self.fresh.insert(database.to_owned()) {
+            return false;
+        }
+        self.names.add((self.read_catalog)(database));
+        self.names.note_read(database, READ_EVERY);
+        true
+    }
+}

@@ -1,0 +1,93 @@
+//! The settings of PostgreSQL that the audit depends on.
+
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use reeve_database::redact::Names;
+use reeve_database::schema::audited_tables::AUDIT_ROLE;
+
+use super::{Auditing, Problem};
+use crate::installation::settings::AuditSettings;
+use crate::installation::{has_library, quote_setting};
+
+pub(crate) const PRELOADED: &str = "shared_preload_libraries";
+const PGAUDIT: &str = "pgaudit";
+
+/// Written to postgresql.conf. Any other value is reported.
+pub(crate) const WANTED: [(&str, &str); 18] = [
+    ("logging_collector", "on"),
+    ("log_destination", "jsonlog"),
+    ("log_directory", "log"),
+    ("log_filename", "postgresql-%Y-%m-%d_%H%M%S.log"),
+    ("log_file_mode", "0600"),
+    ("log_timezone", "UTC"),
+    ("lc_messages", "C"),
+    // Each line then names the function that wrote it, which no client can choose.
+    ("log_error_verbosity", "verbose"),
+    // A notice lists what CASCADE drops.
+    ("log_min_messages", "notice"),
+    ("log_connections", "on"),
+    ("log_disconnections", "on"),
+    ("log_statement", "ddl"),
+    ("log_min_error_statement", "panic"),
+    // Each line then has the tag of the running command.
+    ("update_process_title", "on"),
+    ("pgaudit.log", "ddl,role"),
+    ("pgaudit.role", AUDIT_ROLE),
+    ("pgaudit.log_parameter", "off"),
+    ("pgaudit.log_statement", "on"),
+];
+
+/// The lines for postgresql.conf.
+pub(crate) fn conf() -> String {
+    let lines = WANTED.map(|(name, value)| format!("{name} = {}\n", quote_setting(value)));
+    lines.concat()
+}
+
+/// A value of `shared_preload_libraries` without pgaudit.
+pub(crate) fn other_libraries(libraries: &str) -> String {
+    let others = libraries.split(',').map(str::trim);
+    let others: Vec<&str> = others.filter(|name| !["", PGAUDIT].contains(name)).collect();
+    others.join(",")
+}
+
+pub(crate) fn has_pgaudit(libraries: &str) -> bool {
+    libraries.split(',').any(|name| name.trim() == PGAUDIT)
+}
+
+/// What to call this setting in a record, if the audit depends on it.
+pub(crate) fn watched(name: &str) -> Option<&'static str> {
+    let names = WANTED.iter().map(|(name, _)| *name);
+    let known = names.chain([PRELOADED]).find(|known| *known == name);
+    known.or((name.split('.').next() == Some(PGAUDIT)).then_some(PGAUDIT))
+}
+
+impl Auditing {
+    pub(crate) fn new(settings: &AuditSettings, bin_dir: &Path, names: Names) -> Auditing {
+        Auditing {
+            names,
+            wants_pgaudit: AtomicBool::new(settings.pgaudit && has_library(bin_dir, PGAUDIT)),
+            ..Auditing::default()
+        }
+    }
+
+    /// The value of `shared_preload_libraries` that loads these too.
+    pub(crate) fn libraries(&self, others: &str) -> String {
+        match (self.wants_pgaudit.load(Ordering::Relaxed), others.trim()) {
+            (false, others) => others.to_owned(),
+            (true, "") => PGAUDIT.to_owned(),
+            (true, others) => format!("{others},{PGAUDIT}"),
+        }
+    }
+
+    /// Stops loading pgaudit if PostgreSQL failed to start because of it, and returns whether that was so.
+    pub(crate) fn give_up_pgaudit(&self, failure: &str) -> bool {
+        let is_cause = failure.contains("\"pgaudit\"") || failure.contains("/pgaudit.so");
+        let gives_up = is_cause && self.wants_pgaudit.swap(false, Ordering::Relaxed);
+        if gives_up {
+            let detail = "PostgreSQL cannot load pgaudit, and starts with only its own logging";
+            self.report(Problem::LoggingChanged.record(detail));
+        }
+        gives_up
+    }
+}

@@ -1,0 +1,92 @@
+//! Keeps sealed segments on the agent's disk until they are in the audit store.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::{fs, io};
+
+use parking_lot::Mutex;
+use prost::Message;
+use reeve_proto::v1::AuditSegment;
+
+use crate::disk;
+
+/// What a small file takes on disk.
+const BLOCK_BYTES: u64 = 4_096;
+
+/// The segments in a folder, one file each. Cheap to clone.
+#[derive(Clone)]
+pub struct Spool {
+    folder: PathBuf,
+    /// The size of each committed segment, by sequence.
+    sizes: Arc<Mutex<BTreeMap<u64, u64>>>,
+}
+
+impl Spool {
+    /// Segments after `committed` were written just before a crash. They were never sent, and are written again.
+    pub fn open(folder: &Path, committed: u64) -> Spool {
+        let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+        let sizes = entries.filter_map(|entry| {
+            let name = entry.file_name().into_string().ok()?;
+            let sequence: u64 = name.strip_suffix(".segment")?.parse().ok()?;
+            Some((sequence, entry.metadata().ok()?.len())).filter(|_| sequence <= committed)
+        });
+        Spool {
+            folder: folder.to_owned(),
+            sizes: Arc::new(Mutex::new(sizes.collect())),
+        }
+    }
+
+    /// Writes a segment's file, and returns its size. It is not sent before `commit`.
+    pub fn write(&self, sequence: u64, segment: &AuditSegment) -> io::Result<u64> {
+        let bytes = segment.encode_to_vec();
+        disk::write_durably(&self.path(sequence), &bytes)?;
+        Ok(bytes.len() as u64)
+    }
+
+    pub fn commit(&self, sizes: Vec<(u64, u64)>) {
+        self.sizes.lock().extend(sizes);
+    }
+
+    /// The oldest sequences, at most `count`.
+    pub fn oldest(&self, count: usize) -> Vec<u64> {
+        self.sizes.lock().keys().take(count).copied().collect()
+    }
+
+    /// The newest sequences, newest first, at most `count`.
+    pub fn latest(&self, count: usize) -> Vec<u64> {
+        self.sizes.lock().keys().rev().take(count).copied().collect()
+    }
+
+    pub fn newest(&self) -> Option<u64> {
+        self.sizes.lock().keys().next_back().copied()
+    }
+
+    pub fn count(&self) -> u64 {
+        self.sizes.lock().len() as u64
+    }
+
+    pub fn bytes(&self) -> u64 {
+        let sizes = self.sizes.lock();
+        sizes
+            .values()
+            .map(|bytes| bytes.next_multiple_of(BLOCK_BYTES))
+            .sum()
+    }
+
+    /// An unsigned segment. `None` if its file is missing or damaged.
+    pub fn read(&self, sequence: u64) -> io::Result<Option<AuditSegment>> {
+        let bytes = disk::read_if_there(&self.path(sequence))?;
+        Ok(bytes.and_then(|bytes| AuditSegment::decode(bytes.as_slice()).ok()))
+    }
+
+    /// A file that cannot be removed is sent again after the agent's next start, which does no harm.
+    pub fn remove(&self, sequence: u64) {
+        self.sizes.lock().remove(&sequence);
+        let _ = fs::remove_file(self.path(sequence));
+    }
+
+    fn path(&self, sequence: u64) -> PathBuf {
+        self.folder.join(format!("{sequence:020}.segment"))
+    }
+}

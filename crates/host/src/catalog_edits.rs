@@ -1,0 +1,27 @@
+//! The two edits of PostgreSQL's catalogs with which a restore keeps the backup's own computed values.
+//!
+//! They need a superuser, and last only while the rows are loaded into a side database. Decision 0032 has the reasons.
+
+use reeve_database::backup::restore::computed::CatalogEdits;
+
+/// For a restore on a server that the agent runs itself.
+pub const FOR_RESTORE: CatalogEdits = CatalogEdits {
+    make_ordinary: MAKE_ORDINARY,
+    make_generated: MAKE_GENERATED,
+    set_query,
+};
+
+/// Without `atthasdef`, the expression cannot be taken for a default.
+const MAKE_ORDINARY: &str = "UPDATE pg_attribute SET attgenerated = '', atthasdef = false WHERE attgenerated = 's' \
+    AND coalesce(pg_partition_root(attrelid)::oid, attrelid)::bigint = ANY ($1) RETURNING xmin::text";
+/// Only the rows that are still as that transaction left them.
+const MAKE_GENERATED: &str =
+    "UPDATE pg_attribute SET attgenerated = 's', atthasdef = true WHERE xmin::text = $1";
+
+/// The second statement makes every session read the view's query again.
+fn set_query(view: i64, action: &str) -> String {
+    format!(
+        "UPDATE pg_rewrite SET ev_action = ({action}) WHERE ev_class = {view}; \
+         UPDATE pg_class SET relhasrules = true WHERE oid = {view}"
+    )
+}

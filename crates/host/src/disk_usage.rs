@@ -1,0 +1,118 @@
+//! Measures the file systems of PostgreSQL's data, its WAL and the folder stores.
+
+use std::collections::{BTreeMap, HashMap};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use reeve_domain::usage::disk::{Disk, Purpose, Trend, default_min_free};
+use reeve_domain::values::Name;
+use tokio::task::JoinHandle;
+
+/// For all disks together. A network file system that does not answer blocks its thread indefinitely.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+pub struct Disks {
+    data_dir: PathBuf,
+    /// 0: by the disk's size.
+    min_free_bytes: u64,
+    began: Instant,
+    watched: BTreeMap<Purpose, Watched>,
+}
+
+#[derive(Default)]
+struct Watched {
+    trend: Trend,
+    /// No other call is made while this one has not returned.
+    call: Option<JoinHandle<Option<(u64, u64)>>>,
+}
+
+impl Disks {
+    pub fn new(data_dir: PathBuf, min_free_mb: u64) -> Disks {
+        Disks {
+            data_dir,
+            min_free_bytes: min_free_mb.saturating_mul(1 << 20),
+            began: Instant::now(),
+            watched: BTreeMap::new(),
+        }
+    }
+
+    /// One that cannot be read has the size 0.
+    pub async fn measure(&mut self, store_folders: &HashMap<String, String>) -> Vec<Disk> {
+        let mut folders = BTreeMap::from([
+            (Purpose::Data, self.data_dir.clone()),
+            // It may be a link to another disk.
+            (Purpose::Wal, self.data_dir.join("pg_wal")),
+        ]);
+        for (name, path) in store_folders {
+            folders.extend(
+                Name::parse(name)
+                    .ok()
+                    .map(|name| (Purpose::Store(name), PathBuf::from(path))),
+            );
+        }
+        self.watched.retain(|purpose, _| folders.contains_key(purpose));
+        for (purpose, folder) in folders {
+            let call = &mut self.watched.entry(purpose).or_default().call;
+            call.get_or_insert_with(|| tokio::task::spawn_blocking(move || size_and_free(&folder)));
+        }
+
+        let deadline = tokio::time::Instant::now() + TIMEOUT;
+        let mut disks = Vec::new();
+        for (purpose, watched) in &mut self.watched {
+            let mut measured = None;
+            if let Some(mut call) = watched.call.take() {
+                match tokio::time::timeout_at(deadline, &mut call).await {
+                    Ok(returned) => measured = returned.ok().flatten(),
+                    Err(_) => watched.call = Some(call),
+                }
+            }
+            let now_s = self.began.elapsed().as_secs();
+            let (size_bytes, free_bytes) = measured.unwrap_or_default();
+            disks.push(Disk {
+                purpose: purpose.clone(),
+                size_bytes,
+                free_bytes,
+                min_free_bytes: match self.min_free_bytes {
+                    0 => default_min_free(size_bytes),
+                    configured => configured,
+                },
+                full_in_s: measured.and_then(|_| watched.trend.add(now_s, free_bytes)),
+            });
+        }
+        disks
+    }
+}
+
+/// Blocks that are reserved for root do not count as free: PostgreSQL cannot use them.
+fn size_and_free(folder: &Path) -> Option<(u64, u64)> {
+    let disk = rustix::fs::statvfs(folder).ok()?;
+    let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
+    Some((bytes(disk.f_blocks), bytes(disk.f_bavail)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_folder_that_is_missing_is_reported_without_a_size() {
+        let data = tempfile::tempdir().unwrap();
+        let path = |name: &str| data.path().join(name).display().to_string();
+        std::fs::create_dir(path("pg_wal")).unwrap();
+        let stores = [("here".to_owned(), path("")), ("lost".to_owned(), path("lost"))];
+        let mut disks = Disks::new(data.path().to_owned(), 0);
+
+        let measured = disks.measure(&stores.into()).await;
+        let has_size: Vec<bool> = measured.iter().map(|disk| disk.size_bytes > 0).collect();
+        assert_eq!(has_size, [true, true, true, false], "{measured:?}");
+        assert_eq!(
+            measured[0].min_free_bytes,
+            default_min_free(measured[0].size_bytes)
+        );
+        assert_eq!(
+            disks.measure(&HashMap::new()).await.len(),
+            2,
+            "removed stores are forgotten"
+        );
+    }
+}

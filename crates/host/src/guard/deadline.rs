@@ -1,0 +1,102 @@
+//! The file through which the agent gives the guard its deadline.
+//!
+//! It is one line of fixed length, overwritten in place and never synced: `1 BOOT_ID MILLISECONDS CRC`. Both processes
+//! share the page cache, and the boot id makes it meaningless after a reboot.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use crate::guard;
+
+const NAME: &str = "guard.deadline";
+const FORMAT: u32 = 1;
+const BYTES_MAX: usize = 128;
+
+pub(super) struct DeadlineFile {
+    file: File,
+    /// The format and the boot id.
+    prefix: String,
+    /// A line of this boot has been read, so anything else is damage and not a leftover.
+    has_line: AtomicBool,
+}
+
+impl DeadlineFile {
+    pub(super) fn open(folder: &Path) -> io::Result<DeadlineFile> {
+        let boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
+        Ok(DeadlineFile {
+            file: guard::open(&folder.join(NAME))?,
+            prefix: format!("{FORMAT} {} ", boot_id.trim()),
+            has_line: AtomicBool::new(false),
+        })
+    }
+
+    pub(super) fn as_file(&self) -> &File {
+        &self.file
+    }
+
+    pub(super) fn write(&self, deadline: Option<Duration>) -> io::Result<()> {
+        // 0 means that there is no deadline.
+        let millis = deadline.map_or(0, |deadline| (deadline.as_millis() as u64).max(1));
+        self.file.write_all_at(self.line(millis).as_bytes(), 0)
+    }
+
+    /// A line of this boot that is damaged, as by a concurrent write, is an error.
+    pub(super) fn read(&self) -> io::Result<Option<Duration>> {
+        let mut bytes = [0; BYTES_MAX];
+        let length = self.file.read_at(&mut bytes, 0)?;
+        let text = String::from_utf8_lossy(&bytes[..length]);
+        let rest = text.strip_prefix(&self.prefix);
+        if !self.has_line.fetch_or(rest.is_some(), Ordering::Relaxed) && rest.is_none() {
+            return Ok(None);
+        }
+        let millis = rest.and_then(|rest| rest.split(' ').next()?.parse().ok());
+        match millis.filter(|millis| text.starts_with(&self.line(*millis))) {
+            Some(0) => Ok(None),
+            Some(millis) => Ok(Some(Duration::from_millis(millis))),
+            None => Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                format!("{NAME} is damaged; stop PostgreSQL and remove the file"),
+            )),
+        }
+    }
+
+    fn line(&self, millis: u64) -> String {
+        let fields = format!("{}{millis:020}", self.prefix);
+        format!("{fields} {:08x}\n", crc32c::crc32c(fields.as_bytes()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_deadline_is_read_only_in_the_boot_that_wrote_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = DeadlineFile::open(folder.path()).unwrap();
+        assert_eq!(file.read().unwrap(), None);
+        for deadline in [
+            Some(Duration::from_millis(1_234)),
+            None,
+            Some(Duration::from_secs(9)),
+        ] {
+            file.write(deadline).unwrap();
+            assert_eq!(file.read().unwrap(), deadline);
+        }
+
+        let mut rebooted = DeadlineFile::open(folder.path()).unwrap();
+        rebooted.prefix = format!("{FORMAT} {} ", uuid::Uuid::nil());
+        assert_eq!(rebooted.read().unwrap(), None);
+
+        file.file
+            .write_all_at(b"7", file.prefix.len() as u64 + 10)
+            .unwrap();
+        assert_eq!(file.read().unwrap_err().kind(), io::ErrorKind::InvalidData);
+        file.file.set_len(0).unwrap();
+        assert_eq!(file.read().unwrap_err().kind(), io::ErrorKind::InvalidData);
+    }
+}

@@ -1,0 +1,225 @@
+//! The handle that holds the parts of one PostgreSQL instance, and the few operations that span them.
+//!
+//! Each part uses only those to its left:
+//! ```text
+//! Installation ◄─ Tuning ◄─ Postmaster ◄─ HbaRules ◄─ ConfigFiles ◄─ Supervisor ◄─ Host
+//! ```
+
+mod health;
+mod mode;
+mod tenant_login;
+
+use std::fmt;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use reeve_database::server::capabilities::Capabilities;
+use reeve_database::{Error, Server, provision};
+
+use tracing::warn;
+
+use crate::audit_log::{self, Auditing};
+use crate::config_files::ConfigFiles;
+use crate::desired_logins::DesiredLogins;
+use crate::hba::rules::HbaRules;
+use crate::heartbeats::Heartbeats;
+use crate::installation::settings::HostSettings;
+use crate::installation::{Installation, leftovers};
+use crate::lock_watchdog::LockWatchdog;
+use crate::members::Members;
+use crate::postmaster::Postmaster;
+use crate::standbys;
+use crate::streams::StreamState;
+use crate::supervisor::Supervisor;
+use crate::tuning::Tuning;
+
+/// One PostgreSQL instance on this machine. Cheap to clone.
+#[derive(Clone)]
+pub struct Host {
+    installation: Arc<Installation>,
+    server: Server,
+    postmaster: Arc<Postmaster>,
+    supervisor: Arc<Supervisor>,
+    config_files: Arc<ConfigFiles>,
+    tuning: Arc<Tuning>,
+    hba: Arc<HbaRules>,
+    desired_logins: Arc<DesiredLogins>,
+    members: Arc<Members>,
+    lock_watchdog: Arc<LockWatchdog>,
+    auditing: Arc<Auditing>,
+    streams: Arc<StreamState>,
+    heartbeats: Heartbeats,
+    /// Version and system identifier, once known.
+    facts: Arc<Mutex<Option<(String, String)>>>,
+}
+
+impl Host {
+    /// For a group's only member: creates the instance if there is none, starts or adopts it, and waits until it
+    /// accepts connections.
+    pub async fn start(settings: HostSettings) -> Result<Host, Error> {
+        let host = Host::open_dir(settings, false).await?;
+        if !host.installation.has_data() {
+            host.installation
+                .check_nothing_is_missing(host.hba.file_with_tenants())?;
+            host.supervisor.initdb().await?;
+        }
+        host.config_files.configure()?;
+        // A running server may have loaded rules that refuse the agent. One that is down reads the files when it
+        // starts.
+        let _ = host.postmaster.signal_reload();
+        host.supervisor.ensure_running().await?;
+        host.server.end_former_sessions().await?;
+        host.make_control_roles().await?;
+        host.hba.renew().await?;
+        host.desired_logins.adopt(&host.server, &host.hba).await?;
+        Ok(host)
+    }
+
+    /// Checks the data directory and the programs, and does not start PostgreSQL.
+    pub(crate) async fn open_dir(settings: HostSettings, may_be_standby: bool) -> Result<Host, Error> {
+        let host = Host::new(Installation::open(settings, may_be_standby).await?).await?;
+        audit_log::prepare(host.settings());
+        host.installation.prepare_socket_dir().await?;
+        // Before anything takes the process id in them for the postmaster.
+        leftovers::remove_stale_locks(host.settings());
+        // Old logs may be what fills the disk.
+        host.prune_logs();
+        // Start the watchdog first: catalog locks in an adopted instance may block all logins.
+        host.lock_watchdog.start();
+        Ok(host)
+    }
+
+    /// Reads the state that the parts have saved, and connects them.
+    async fn new(installation: Installation) -> Result<Host, Error> {
+        let installation = Arc::new(installation);
+        let (settings, connector) = (installation.settings(), installation.connector().await);
+        let capabilities = Capabilities::of_superuser(connector.major);
+        let server = Server::new(connector, capabilities);
+        let members = Arc::new(Members::new(installation.clone()));
+        let tuning = Arc::new(Tuning::open(installation.clone())?);
+        let postmaster = Arc::new(Postmaster::new(installation.clone(), tuning.clone()));
+        let hba = HbaRules::open(
+            installation.clone(),
+            members.clone(),
+            postmaster.clone(),
+            server.clone(),
+        );
+        let hba = Arc::new(hba.await?);
+        let auditing = Arc::new(Auditing::new(
+            &settings.audit,
+            &installation.bin_dir,
+            server.names().clone(),
+        ));
+        let config_files = Arc::new(ConfigFiles::new(
+            installation.clone(),
+            members.clone(),
+            tuning.clone(),
+            auditing.clone(),
+            hba.clone(),
+            postmaster.clone(),
+            server.clone(),
+        ));
+        let supervisor = Arc::new(Supervisor::new(
+            installation.clone(),
+            members.clone(),
+            tuning.clone(),
+            auditing.clone(),
+            config_files.clone(),
+            postmaster.clone(),
+            server.clone(),
+        ));
+        Ok(Host {
+            desired_logins: Arc::new(DesiredLogins::open(&settings.state_dir)?),
+            lock_watchdog: Arc::new(LockWatchdog::new(postmaster.clone(), server.clone())),
+            installation,
+            server,
+            postmaster,
+            supervisor,
+            config_files,
+            tuning,
+            hba,
+            members,
+            auditing,
+            streams: Arc::default(),
+            heartbeats: Heartbeats::default(),
+            facts: Arc::default(),
+        })
+    }
+
+    pub fn settings(&self) -> &HostSettings {
+        self.installation.settings()
+    }
+
+    pub fn installation(&self) -> &Installation {
+        &self.installation
+    }
+
+    pub fn server(&self) -> &Server {
+        &self.server
+    }
+
+    pub fn postmaster(&self) -> &Postmaster {
+        &self.postmaster
+    }
+
+    pub fn supervisor(&self) -> &Supervisor {
+        &self.supervisor
+    }
+
+    pub fn config_files(&self) -> &ConfigFiles {
+        &self.config_files
+    }
+
+    pub fn tuning(&self) -> &Tuning {
+        &self.tuning
+    }
+
+    pub fn hba(&self) -> &HbaRules {
+        &self.hba
+    }
+
+    pub fn desired_logins(&self) -> &DesiredLogins {
+        &self.desired_logins
+    }
+
+    pub fn members(&self) -> &Members {
+        &self.members
+    }
+
+    pub fn lock_watchdog(&self) -> &LockWatchdog {
+        &self.lock_watchdog
+    }
+
+    pub fn auditing(&self) -> &Arc<Auditing> {
+        &self.auditing
+    }
+
+    pub fn streams(&self) -> &StreamState {
+        &self.streams
+    }
+
+    pub(crate) fn heartbeats(&self) -> &Heartbeats {
+        &self.heartbeats
+    }
+
+    /// Deletes the log files that are beyond the limits, except those that the audit has not read.
+    pub fn prune_logs(&self) {
+        let is_unread = audit_log::unread_files(self.settings().audit_dir.as_deref());
+        if let Err(error) = self.installation.try_prune_logs(is_unread) {
+            warn!(%error, "cannot delete old log files of PostgreSQL");
+        }
+    }
+
+    /// Creates the control roles and the canary database, and revokes public access. Safe to repeat.
+    pub(crate) async fn make_control_roles(&self) -> Result<(), Error> {
+        provision::create_owner(&self.server).await?;
+        standbys::create_role(&self.server, &self.settings().standbys).await?;
+        provision::create_canary(&self.server).await
+    }
+}
+
+impl fmt::Debug for Host {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Host").field(&self.settings().data_dir).finish()
+    }
+}

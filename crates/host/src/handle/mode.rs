@@ -1,0 +1,81 @@
+//! Changes the instance's mode, and runs work only while it is the primary.
+
+use reeve_database::Error;
+use tokio::sync::watch;
+use tracing::info;
+
+use super::Host;
+use crate::members::MemberSettings;
+use crate::mode::Mode;
+
+impl Host {
+    pub fn mode(&self) -> Mode {
+        self.hba.mode()
+    }
+
+    /// Changes only when the mode does.
+    pub(crate) fn watch_mode(&self) -> watch::Receiver<Mode> {
+        self.hba.mode.subscribe()
+    }
+
+    /// Rewrites `pg_hba.conf`, and has PostgreSQL reload it if it runs. Safe to repeat; repeat it after an error.
+    ///
+    /// Only becoming the primary needs PostgreSQL to answer. Before that, await `Admission::wait_for`: from then on,
+    /// only steps change tenants' allowlists here.
+    pub async fn set_mode(&self, mode: Mode) -> Result<(), Error> {
+        if mode == Mode::Primary && (self.mode() != mode || self.hba.follows_registry()) {
+            self.desired_logins.take_from_catalog(&self.server).await?;
+        }
+        let before = self.mode();
+        let written = self.hba.switch_mode(mode);
+        if before != self.mode() {
+            info!(?mode, "the instance has changed its mode");
+        }
+        if mode == Mode::Closed {
+            self.postmaster.end_tenant_sessions().await;
+        }
+        written
+    }
+
+    /// Runs `work` until it ends, or the instance stops being the primary. `None`: it is not the primary, or was not
+    /// throughout.
+    pub async fn while_primary<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        let mut mode = self.watch_mode();
+        if *mode.borrow_and_update() != Mode::Primary {
+            return None;
+        }
+        tokio::select! {
+            biased;
+            _ = mode.changed() => None,
+            done = work => Some(done),
+        }
+    }
+
+    /// Returns once the instance is the primary.
+    pub async fn wait_until_primary(&self) {
+        // The sender lives as long as `self`.
+        let _ = self.watch_mode().wait_for(|mode| *mode == Mode::Primary).await;
+    }
+
+    /// Call once, when the agent starts. Rewrites every generated file, unless the data directory is incomplete.
+    pub(crate) async fn assume(
+        &self,
+        settings: MemberSettings,
+        mode: Mode,
+        is_complete: bool,
+    ) -> Result<(), Error> {
+        *self.members.settings.lock() = settings;
+        if mode != self.mode() {
+            self.set_mode(mode).await?;
+        }
+        if is_complete && self.installation.has_data() {
+            self.config_files.configure()?;
+            let _ = self.postmaster.signal_reload();
+        }
+        Ok(())
+    }
+
+    pub(crate) fn leads_standbys(&self) -> bool {
+        self.members.has_standbys() && self.mode() == Mode::Primary
+    }
+}

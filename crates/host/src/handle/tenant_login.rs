@@ -1,0 +1,53 @@
+//! Logs in as a tenant, the way its services do.
+
+use reeve_database::Error;
+use reeve_database::identifiers::{Ident, RoleSuffix};
+use reeve_database::server::settings::SessionSettings;
+use reeve_database::server::{PROBE, connect};
+use reeve_domain::TenantId;
+use sqlx::PgConnection;
+use sqlx::postgres::PgSslMode;
+
+use super::Host;
+
+const NOT_ADMITTED: &str = "28000";
+
+impl Host {
+    /// Logs in as one of the tenant's logins, as its services do: over TLS, the server verified in full. For a blocked
+    /// tenant the agent also presents its certificate.
+    pub async fn as_tenant(
+        &self,
+        tenant: &TenantId,
+        login: RoleSuffix,
+        password: &str,
+    ) -> Result<PgConnection, Error> {
+        let settings = &self.installation.settings;
+        let options = SessionSettings::unprivileged(self.server.connector().major)
+            .with([
+                ("role", "none"),
+                ("statement_timeout", "5s"),
+                ("lock_timeout", "2s"),
+            ])
+            .connect_options()
+            .host(settings.own_host())
+            .port(settings.port)
+            .username(Ident::role(tenant, login).as_str())
+            .password(password)
+            .database(Ident::of(tenant).as_str())
+            .application_name(PROBE)
+            .ssl_mode(PgSslMode::VerifyFull)
+            .ssl_root_cert(&settings.tls.ca);
+        let as_agent = options
+            .clone()
+            .ssl_client_cert(&settings.tls.agent_cert)
+            .ssl_client_key(&settings.tls.agent_key);
+        if self.hba.is_blocked(tenant) {
+            return Ok(connect(&as_agent).await?);
+        }
+        match connect(&options).await.map_err(Error::from) {
+            // It may have been blocked meanwhile, or PostgreSQL has not reloaded since the block was lifted.
+            Err(error) if error.code() == NOT_ADMITTED => connect(&as_agent).await.map_err(|_| error),
+            opened => opened,
+        }
+    }
+}

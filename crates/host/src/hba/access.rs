@@ -1,0 +1,99 @@
+//! Which tenants the registry admits, and the part of that which is saved.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::Path;
+
+use reeve_domain::TenantId;
+use reeve_domain::values::Cidr;
+use serde::{Deserialize, Serialize};
+
+use crate::disk;
+
+const FILE: &str = "admission.json";
+const FORMAT: u32 = 1;
+
+/// Each tenant's allowed addresses. An empty list means the agent's default.
+pub type Allowlists = BTreeMap<TenantId, Vec<Cidr>>;
+
+/// Tenants whose services PostgreSQL refuses.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Blocked {
+    /// The group is fenced, which blocks all of them.
+    pub all: bool,
+    pub tenants: BTreeSet<TenantId>,
+}
+
+impl Blocked {
+    pub fn contains(&self, tenant: &TenantId) -> bool {
+        self.all || self.tenants.contains(tenant)
+    }
+}
+
+/// What must still hold after a restart without the registry.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct SavedAccess {
+    format: u32,
+    pub blocked: Blocked,
+    /// The instance has been a standby since it last was the primary, so its allowlists are copies of the registry's.
+    /// Otherwise steps write them, and the registry learns of a step's result only afterwards.
+    pub follows_registry: bool,
+}
+
+impl SavedAccess {
+    /// The file is written only once a tenant has been blocked. Without it, `is_admitted` decides for each of `tenants`.
+    pub(super) fn read(
+        folder: &Path,
+        tenants: &Allowlists,
+        is_admitted: impl Fn(&TenantId) -> bool,
+    ) -> io::Result<SavedAccess> {
+        let saved = disk::read_state(&folder.join(FILE), Some(FORMAT))?;
+        Ok(saved.unwrap_or_else(|| SavedAccess {
+            format: FORMAT,
+            blocked: Blocked {
+                all: false,
+                tenants: tenants.keys().filter(|id| !is_admitted(id)).cloned().collect(),
+            },
+            follows_registry: false,
+        }))
+    }
+
+    pub(super) fn write(&self, folder: &Path) -> io::Result<()> {
+        disk::write_durably(&folder.join(FILE), &serde_json::to_vec(self)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{hba, release_data};
+
+    #[test]
+    fn the_files_of_releases_open() {
+        for release in release_data::RELEASES {
+            let folder = release_data::agent_folder(release, "vn-1");
+            let saved =
+                SavedAccess::read(&folder.path().join("doors"), &Allowlists::new(), |_| true).unwrap();
+            assert_eq!(
+                saved.blocked.tenants.len(),
+                1,
+                "{release} has one suspended tenant"
+            );
+        }
+    }
+
+    #[test]
+    fn without_the_file_only_tenants_that_pg_hba_admitted_are_admitted() {
+        let folder = tempfile::tempdir().unwrap();
+        let [active, suspended, unlisted] = [1, 2, 3].map(TenantId::from_random);
+        let mut tenants = Allowlists::from([(active, vec![]), (suspended.clone(), vec![])]);
+        let blocked = Blocked {
+            all: false,
+            tenants: [suspended.clone()].into(),
+        };
+        let text = hba::render(&tenants, &blocked, &[], "127.0.0.1/32", &[], "");
+        tenants.insert(unlisted.clone(), vec![]);
+        let saved = SavedAccess::read(folder.path(), &tenants, |id| hba::admits(&text, id)).unwrap();
+        assert_eq!(saved.blocked.tenants, [suspended, unlisted].into());
+    }
+}

@@ -1,0 +1,145 @@
+//! Sends a startup packet to test whether the HBA rules admit a connection.
+//!
+//! No password is sent: PostgreSQL applies the rules before it asks for one.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use postgres_protocol::message::backend::Message;
+use postgres_protocol::message::frontend;
+use reeve_database::Error;
+use reeve_database::identifiers::{Ident, RoleSuffix};
+use reeve_domain::TenantId;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, ServerName};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+use crate::audit_log::probes;
+use crate::installation::settings::HostSettings;
+
+/// The parameters of one connection probe.
+#[derive(Clone, Debug)]
+pub struct HbaProbe {
+    pub host: String,
+    pub port: u16,
+    pub ca: std::path::PathBuf,
+    pub user: String,
+    pub database: String,
+    pub replication: Option<&'static str>,
+    pub tls: bool,
+}
+
+/// How PostgreSQL responded to the probe.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum HbaProbeResult {
+    /// The rules admit the connection, and PostgreSQL asks for a password.
+    AsksForPassword,
+    /// Admitted without a password.
+    LetIn,
+    /// Rejected, with a SQLSTATE.
+    Refused(String),
+}
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+const ANSWER_BYTES_MAX: usize = 64 << 10;
+
+impl HbaProbe {
+    /// As a tenant's login at its own database, over TLS.
+    pub fn at(settings: &HostSettings, tenant: &TenantId) -> HbaProbe {
+        HbaProbe {
+            host: settings.own_host().to_owned(),
+            port: settings.port,
+            ca: settings.tls.ca.clone(),
+            user: Ident::role(tenant, RoleSuffix::A).as_str().to_owned(),
+            database: Ident::of(tenant).as_str().to_owned(),
+            replication: None,
+            tls: true,
+        }
+    }
+
+    /// Runs the probe once.
+    pub async fn go(&self) -> Result<HbaProbeResult, Error> {
+        match tokio::time::timeout(TIMEOUT, self.knock()).await {
+            Ok(response) => response,
+            Err(_) => Err(Error::retry(
+                "KNOCK",
+                "PostgreSQL did not answer the connection probe",
+            )),
+        }
+    }
+
+    async fn knock(&self) -> Result<HbaProbeResult, Error> {
+        let mut socket = TcpStream::connect((self.host.as_str(), self.port)).await?;
+        probes::note_probe(socket.local_addr()?);
+        // The messages are tiny, and Nagle's algorithm would add 40 ms to each probe.
+        socket.set_nodelay(true)?;
+        if !self.tls {
+            return self.speak(socket).await;
+        }
+        let mut request = BytesMut::new();
+        frontend::ssl_request(&mut request);
+        socket.write_all(&request).await?;
+        if socket.read_u8().await? != b'S' {
+            return Err(Error::permanent("TLS", "the server offers no TLS"));
+        }
+        let name = match self.host.parse::<IpAddr>() {
+            Ok(address) => ServerName::from(address),
+            Err(_) => ServerName::try_from(self.host.clone())
+                .map_err(|_| Error::permanent("TLS", "postgres.listen is not a valid host name"))?,
+        };
+        let connector = tokio_rustls::TlsConnector::from(Arc::new(self.tls_config()?));
+        self.speak(connector.connect(name, socket).await?).await
+    }
+
+    fn tls_config(&self) -> Result<rustls::ClientConfig, Error> {
+        let bad =
+            |error: &dyn std::fmt::Display| Error::permanent("TLS", format!("the root certificate: {error}"));
+        let mut roots = rustls::RootCertStore::empty();
+        for certificate in CertificateDer::pem_file_iter(&self.ca).map_err(|e| bad(&e))? {
+            roots
+                .add(certificate.map_err(|e| bad(&e))?)
+                .map_err(|e| bad(&e))?;
+        }
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let builder =
+            rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+        Ok(builder
+            .map_err(|e| bad(&e))?
+            .with_root_certificates(roots)
+            .with_no_client_auth())
+    }
+
+    async fn speak<S: AsyncRead + AsyncWrite + Unpin>(&self, mut socket: S) -> Result<HbaProbeResult, Error> {
+        let mut parameters = vec![("user", self.user.as_str()), ("database", self.database.as_str())];
+        parameters.extend(self.replication.map(|kind| ("replication", kind)));
+        let mut hello = BytesMut::new();
+        frontend::startup_message(parameters, &mut hello)?;
+        socket.write_all(&hello).await?;
+        let mut received = BytesMut::new();
+        loop {
+            if socket.read_buf(&mut received).await? == 0 || received.len() > ANSWER_BYTES_MAX {
+                return Err(Error::retry("KNOCK", "PostgreSQL closed the connection"));
+            }
+            match Message::parse(&mut received)? {
+                None => {}
+                Some(Message::AuthenticationOk) => return Ok(HbaProbeResult::LetIn),
+                Some(Message::ErrorResponse(body)) => return Ok(HbaProbeResult::Refused(sqlstate(&body))),
+                Some(_) => return Ok(HbaProbeResult::AsksForPassword),
+            }
+        }
+    }
+}
+
+fn sqlstate(body: &postgres_protocol::message::backend::ErrorResponseBody) -> String {
+    use fallible_iterator::FallibleIterator;
+    let mut fields = body.fields();
+    while let Ok(Some(field)) = fields.next() {
+        if field.type_() == b'C' {
+            return String::from_utf8_lossy(field.value_bytes()).into_owned();
+        }
+    }
+    String::new()
+}

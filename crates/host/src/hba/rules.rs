@@ -1,0 +1,401 @@
+//! Persists each tenant's allowed addresses, and writes, reloads and verifies `pg_hba.conf` to match.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use reeve_database::{Error, Server};
+use reeve_domain::TenantId;
+use reeve_domain::values::Cidr;
+use sqlx::Row;
+use tokio::sync::watch;
+use tracing::warn;
+
+use super::access::{Allowlists, Blocked, SavedAccess};
+use super::probe::{HbaProbe, HbaProbeResult};
+use crate::installation::Installation;
+use crate::members::Members;
+use crate::mode::Mode;
+use crate::postmaster::Postmaster;
+use crate::{disk, hba};
+
+/// What `pg_hba.conf` is rendered from.
+pub struct HbaRules {
+    installation: Arc<Installation>,
+    members: Arc<Members>,
+    postmaster: Arc<Postmaster>,
+    server: Server,
+    /// The ranges that the local probe connects from.
+    own_ranges: Vec<Cidr>,
+    folder: PathBuf,
+    wanted: Mutex<Allowlists>,
+    access: Mutex<SavedAccess>,
+    pub(crate) mode: watch::Sender<Mode>,
+    /// Held while the file is rendered and written. Unlike `update_lock`, it is never held while waiting for
+    /// PostgreSQL.
+    pub(crate) writer: Mutex<Writer>,
+    /// One change of the instance's files at a time.
+    pub(crate) update_lock: tokio::sync::Mutex<()>,
+}
+
+#[derive(Default)]
+pub(crate) struct Writer {
+    /// The registry's latest answer.
+    listed: Option<Allowlists>,
+    /// The instance may have had tenants, and their file is gone. The registry's next answer fills it.
+    are_allowlists_lost: bool,
+    is_save_due: bool,
+    has_save_failed: bool,
+    is_write_due: bool,
+}
+
+const ALLOWLISTS_FILE: &str = "doors.json";
+pub(crate) const IN_FORCE_MAX: Duration = Duration::from_secs(10);
+/// By the server's clock, in microseconds.
+const NOW: &str = "SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8";
+/// When the postmaster that forked this session loaded its files. Only a new session shows that, and only until it
+/// reloads them itself.
+const LOADED: &str = "SELECT (extract(epoch FROM pg_conf_load_time()) * 1000000)::int8";
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+impl HbaRules {
+    pub(crate) async fn open(
+        installation: Arc<Installation>,
+        members: Arc<Members>,
+        postmaster: Arc<Postmaster>,
+        server: Server,
+    ) -> Result<HbaRules, Error> {
+        let settings = installation.settings();
+        let folder = &settings.state_dir;
+        let saved = disk::read_state(&folder.join(ALLOWLISTS_FILE), None)?;
+        let writer = Writer {
+            are_allowlists_lost: saved.is_none() && settings.data_dir.join("PG_VERSION").exists(),
+            ..Writer::default()
+        };
+        let wanted = saved.unwrap_or_default();
+        let last_rules = std::fs::read_to_string(settings.data_dir.join("pg_hba.conf")).unwrap_or_default();
+        let access = SavedAccess::read(folder, &wanted, |tenant| hba::admits(&last_rules, tenant))?;
+        Ok(HbaRules {
+            folder: folder.to_owned(),
+            wanted: Mutex::new(wanted),
+            access: Mutex::new(access),
+            mode: watch::Sender::default(),
+            writer: Mutex::new(writer),
+            update_lock: tokio::sync::Mutex::new(()),
+            own_ranges: settings.own_ranges().await?,
+            installation,
+            members,
+            postmaster,
+            server,
+        })
+    }
+
+    pub(crate) fn mode(&self) -> Mode {
+        *self.mode.borrow()
+    }
+
+    pub(crate) fn are_allowlists_lost(&self) -> bool {
+        disk::lock(&self.writer).are_allowlists_lost
+    }
+
+    /// The file that lists the tenants, if there are any.
+    pub(crate) fn file_with_tenants(&self) -> Option<PathBuf> {
+        (!self.wanted.lock().is_empty()).then(|| self.folder.join(ALLOWLISTS_FILE))
+    }
+
+    pub(crate) fn follows_registry(&self) -> bool {
+        self.access.lock().follows_registry
+    }
+
+    fn keep(&self, wanted: Allowlists) -> io::Result<()> {
+        let _writer = disk::lock(&self.writer);
+        self.save_allowlists(&wanted)?;
+        *self.wanted.lock() = wanted;
+        Ok(())
+    }
+
+    fn save_allowlists(&self, allowlists: &Allowlists) -> io::Result<()> {
+        disk::write_durably(
+            &self.folder.join(ALLOWLISTS_FILE),
+            &serde_json::to_vec(allowlists)?,
+        )
+    }
+
+    fn save(&self) -> io::Result<()> {
+        let (wanted, access) = (self.wanted.lock().clone(), self.access.lock().clone());
+        self.save_allowlists(&wanted)?;
+        access.write(&self.folder)
+    }
+
+    fn set_following(&self, writer: &mut Writer, follows: bool) {
+        writer.is_save_due |= std::mem::replace(&mut self.access.lock().follows_registry, follows) != follows;
+    }
+
+    /// Tenants that are refused although they have rules.
+    pub fn blocked(&self) -> Blocked {
+        self.access.lock().blocked.clone()
+    }
+
+    pub fn is_blocked(&self, tenant: &TenantId) -> bool {
+        self.access.lock().blocked.contains(tenant)
+    }
+
+    /// Applies the registry's answer. The allowlists count only on an instance that is or was last a standby: on a
+    /// primary the answer may be older than what a step has just done, and may lack tenants after a restore.
+    pub fn admit(&self, allowlists: Allowlists, mut blocked: Blocked) -> Result<(), Error> {
+        let mut writer = disk::lock(&self.writer);
+        // A suspended tenant whose deletion has begun, or that a restored registry lacks, is not admitted by that.
+        let is_unlisted = |id: &TenantId| !allowlists.contains_key(id) && self.allowlist_of(id).is_some();
+        blocked
+            .tenants
+            .extend(self.blocked().tenants.into_iter().filter(is_unlisted));
+        if std::mem::take(&mut writer.are_allowlists_lost) && !allowlists.is_empty() {
+            let mut wanted = self.wanted.lock();
+            for (id, cidrs) in &allowlists {
+                wanted.entry(id.clone()).or_insert_with(|| cidrs.clone());
+            }
+            (writer.is_save_due, writer.is_write_due) = (true, true);
+        }
+        writer.listed = Some(allowlists);
+        if self.access.lock().blocked != blocked {
+            self.access.lock().blocked = blocked;
+            writer.is_save_due = true;
+            writer.is_write_due |= self.mode() != Mode::Closed;
+        }
+        self.follow_registry(&mut writer);
+        self.flush(&mut writer)
+    }
+
+    /// Repeats writes of the rules that have failed.
+    pub(crate) fn retry_writes(&self) -> Result<(), Error> {
+        let mut writer = disk::lock(&self.writer);
+        self.flush(&mut writer)
+    }
+
+    pub(crate) fn switch_mode(&self, mode: Mode) -> Result<(), Error> {
+        let mut writer = disk::lock(&self.writer);
+        self.follow_registry(&mut writer);
+        writer.is_write_due |= self
+            .mode
+            .send_if_modified(|now| std::mem::replace(now, mode) != mode);
+        match mode {
+            Mode::Primary => self.set_following(&mut writer, false),
+            _ => self.follow_registry(&mut writer),
+        }
+        self.flush(&mut writer)
+    }
+
+    fn follow_registry(&self, writer: &mut Writer) {
+        let mode = self.mode();
+        let signal = self.installation.settings.data_dir.join("standby.signal");
+        if mode == Mode::Standby || (mode == Mode::Closed && signal.exists()) {
+            self.set_following(writer, true);
+        }
+        let is_following = mode != Mode::Primary && self.follows_registry();
+        let mut wanted = self.wanted.lock();
+        if let Some(listed) = writer
+            .listed
+            .as_ref()
+            .filter(|listed| is_following && **listed != *wanted)
+        {
+            wanted.clone_from(listed);
+            writer.is_save_due = true;
+            writer.is_write_due |= mode != Mode::Closed;
+        }
+    }
+
+    /// A full disk under the agent must stop neither a fence nor a promotion, so a failure to save is only logged.
+    fn flush(&self, writer: &mut Writer) -> Result<(), Error> {
+        if writer.is_save_due {
+            let saved = self.save();
+            if let (Err(error), false) = (&saved, writer.has_save_failed) {
+                warn!(%error, "the HBA rules could not be saved; the agent keeps trying");
+            }
+            (writer.is_save_due, writer.has_save_failed) = (saved.is_err(), saved.is_err());
+        }
+        // A member that has not been cloned yet has no data directory, and `configure` writes the file afterwards.
+        if writer.is_write_due && self.path().exists() {
+            self.installation
+                .owner
+                .file(&self.path(), self.text().as_bytes())?;
+            // It fails if PostgreSQL is down, which then reads the file when it starts.
+            let _ = self.postmaster.signal_reload();
+        }
+        writer.is_write_due = false;
+        Ok(())
+    }
+
+    pub fn path(&self) -> PathBuf {
+        self.installation.settings.data_dir.join("pg_hba.conf")
+    }
+
+    pub(crate) fn text(&self) -> String {
+        let settings = &self.installation.settings;
+        let tenants = match self.mode() {
+            Mode::Closed => Allowlists::new(),
+            _ => self.allowlists(),
+        };
+        let blocked = self.access.lock().blocked.clone();
+        hba::render(
+            &tenants,
+            &blocked,
+            &settings.default_cidrs,
+            &settings.own_address(),
+            &settings.standbys.from,
+            &self.members.replication_hba_lines(),
+        )
+    }
+
+    /// Writes `pg_hba.conf` for the current mode, without a reload.
+    pub(crate) fn write_file(&self) -> Result<(), Error> {
+        let _writer = disk::lock(&self.writer);
+        Ok(self
+            .installation
+            .owner
+            .file(&self.path(), self.text().as_bytes())?)
+    }
+
+    /// A tenant's allowlist, if it has HBA rules.
+    pub fn allowlist_of(&self, tenant: &TenantId) -> Option<Vec<Cidr>> {
+        self.wanted.lock().get(tenant).cloned()
+    }
+
+    /// The ranges that a tenant with this allowlist may connect from: the list or else the default, and the local
+    /// probe's.
+    pub fn allowed_ranges(&self, listed: &[Cidr]) -> Vec<Cidr> {
+        let from = if listed.is_empty() {
+            &self.installation.settings.default_cidrs
+        } else {
+            listed
+        };
+        from.iter().chain(&self.own_ranges).cloned().collect()
+    }
+
+    /// Whether pg_hba.conf on disk names the tenant.
+    pub fn file_mentions(&self, tenant: &TenantId) -> Result<bool, Error> {
+        let text = std::fs::read_to_string(self.path())?;
+        Ok(text.contains(tenant.as_str()))
+    }
+
+    /// The desired allowlists of all tenants.
+    pub fn allowlists(&self) -> BTreeMap<TenantId, Vec<Cidr>> {
+        self.wanted.lock().clone()
+    }
+
+    /// Sets or removes a tenant's HBA rules: writes, checks and reloads the file, and verifies the effect. Rolls back
+    /// on failure.
+    pub async fn set_allowlist(&self, tenant: &TenantId, cidrs: Option<Vec<Cidr>>) -> Result<(), Error> {
+        let _guard = self.update_lock.lock().await;
+        let before = self.wanted.lock().clone();
+        let mut wanted = before.clone();
+        match cidrs {
+            Some(cidrs) => wanted.insert(tenant.clone(), cidrs),
+            None => wanted.remove(tenant),
+        };
+        let open = wanted.contains_key(tenant);
+        self.keep(wanted)?;
+        let changed = match self.write_and_reload().await {
+            Ok(()) => self.wait_until_in_force(tenant, open).await,
+            Err(error) => Err(error),
+        };
+        if let Err(error) = changed {
+            if !open {
+                // A removal is not rolled back; the next attempt verifies it.
+                return Err(error.of("the tenant's HBA rules were removed, but that could not be verified"));
+            }
+            self.keep(before)?;
+            // Even if PostgreSQL cannot reload now, the file on disk is already the previous one.
+            return Err(error.of(match self.write_and_reload().await {
+                Ok(()) => "the previous HBA rules were restored",
+                Err(_) => "the HBA rules are unchanged, and PostgreSQL does not load pg_hba.conf",
+            }));
+        }
+        Ok(())
+    }
+
+    /// Rewrites the file with the desired rules, after a start.
+    pub async fn renew(&self) -> Result<(), Error> {
+        let _guard = self.update_lock.lock().await;
+        self.write_and_reload().await
+    }
+
+    /// Writes the file, has PostgreSQL validate it, and reloads. Restores the previous file if that fails.
+    async fn write_and_reload(&self) -> Result<(), Error> {
+        let path = self.path();
+        let (access, before) = {
+            let _writer = disk::lock(&self.writer);
+            ((self.mode(), self.blocked()), std::fs::read(&path)?)
+        };
+        self.write_file()?;
+        let checked = self.check_and_reload().await;
+        let _writer = disk::lock(&self.writer);
+        // The former file must not bring back an earlier mode, or admit a tenant that was blocked since.
+        if checked.is_err() && access == (self.mode(), self.blocked()) {
+            self.installation.owner.file(&path, &before)?;
+        }
+        checked
+    }
+
+    pub(crate) async fn check_and_reload(&self) -> Result<(), Error> {
+        let bad =
+            sqlx::query("SELECT line_number, error FROM pg_hba_file_rules WHERE error IS NOT NULL LIMIT 1")
+                .fetch_optional(&self.server)
+                .await?;
+        if let Some(row) = bad {
+            let (line, error): (i32, String) = (row.try_get(0)?, row.try_get(1)?);
+            return Err(Error::permanent(
+                "HBA",
+                format!("pg_hba.conf line {line}: {error}"),
+            ));
+        }
+        let written: i64 = sqlx::query_scalar(NOW).fetch_one(&self.server).await?;
+        sqlx::query("SELECT pg_reload_conf()")
+            .execute(&self.server)
+            .await?;
+        self.wait_until_loaded(written).await
+    }
+
+    /// A reload is asynchronous. Waits until a new session shows that it happened; only then does a probe test the new
+    /// rules.
+    async fn wait_until_loaded(&self, written: i64) -> Result<(), Error> {
+        let poll = async {
+            loop {
+                let mut session = self.server.control("postgres").await?;
+                let loaded: i64 = sqlx::query_scalar(LOADED).fetch_one(&mut session).await?;
+                if loaded > written {
+                    return Ok(());
+                }
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        };
+        match tokio::time::timeout(IN_FORCE_MAX, poll).await {
+            Ok(result) => result,
+            Err(_) => Err(Error::retry("HBA", "PostgreSQL did not reload the new HBA rules")),
+        }
+    }
+
+    /// A reload is asynchronous. Waits until a probe confirms that the rules are in effect.
+    async fn wait_until_in_force(&self, tenant: &TenantId, open: bool) -> Result<(), Error> {
+        let knock = HbaProbe::at(&self.installation.settings, tenant);
+        let poll = async {
+            loop {
+                match knock.go().await? {
+                    HbaProbeResult::AsksForPassword if open => return Ok(()),
+                    HbaProbeResult::Refused(code)
+                        if code == "28000" && (!open || self.is_blocked(tenant)) =>
+                    {
+                        return Ok(());
+                    }
+                    _ => tokio::time::sleep(POLL_INTERVAL).await,
+                }
+            }
+        };
+        match tokio::time::timeout(IN_FORCE_MAX, poll).await {
+            Ok(result) => result,
+            Err(_) => Err(Error::retry("HBA", "the new HBA rules are not in effect")),
+        }
+    }
+}

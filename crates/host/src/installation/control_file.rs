@@ -1,0 +1,87 @@
+//! Reads `pg_control` with `pg_controldata`, which needs no running server.
+
+use std::collections::BTreeMap;
+
+use reeve_database::Error;
+
+use super::Installation;
+
+/// Settings that a standby needs at least as large as its primary's: the name, `pg_controldata`'s name, the default.
+const SHARED_LIMITS: [(&str, &str, u64); 5] = [
+    ("max_connections", "max_connections", 100),
+    ("max_worker_processes", "max_worker_processes", 8),
+    ("max_wal_senders", "max_wal_senders", 10),
+    ("max_prepared_transactions", "max_prepared_xacts", 0),
+    ("max_locks_per_transaction", "max_locks_per_xact", 64),
+];
+
+/// The fields of `pg_control`, by their labels.
+pub(crate) struct ControlFile(BTreeMap<String, String>);
+
+/// A setting that is smaller here than on the primary whose WAL this instance replays.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct RaisedLimit {
+    pub name: &'static str,
+    pub configured: u64,
+    pub needed: u64,
+}
+
+impl ControlFile {
+    /// Those of these settings that are too small for a standby.
+    pub(crate) fn limits_above(&self, values: &BTreeMap<String, String>) -> Vec<RaisedLimit> {
+        let limits = SHARED_LIMITS.into_iter().filter_map(|(name, label, default)| {
+            Some(RaisedLimit {
+                name,
+                configured: values.get(name).map_or(Ok(default), |value| value.parse()).ok()?,
+                needed: self.field(&format!("{label} setting")).parse().ok()?,
+            })
+        });
+        limits.filter(|limit| limit.configured < limit.needed).collect()
+    }
+
+    fn field(&self, label: &str) -> &str {
+        self.0.get(label).map_or("", String::as_str)
+    }
+
+    pub(crate) fn system_identifier(&self) -> &str {
+        self.field("Database system identifier")
+    }
+
+    /// Whether a standby that runs with this value cannot replay its primary's WAL.
+    pub(crate) fn needs_more(&self, name: &str, running: u64) -> bool {
+        SHARED_LIMITS.iter().any(|(limit, label, _)| {
+            let needed = self.field(&format!("{label} setting")).parse::<u64>();
+            *limit == name && needed.is_ok_and(|needed| running < needed)
+        })
+    }
+
+    /// Where the shutdown checkpoint begins, if the instance was a primary and has written one.
+    pub(crate) fn shutdown_lsn(&self) -> Option<u64> {
+        let (high, low) = self.field("Latest checkpoint location").split_once('/')?;
+        let lsn = u64::from_str_radix(high, 16).ok()? << 32 | u64::from_str_radix(low, 16).ok()?;
+        (self.field("Database cluster state") == "shut down").then_some(lsn)
+    }
+}
+
+impl Installation {
+    pub(crate) async fn control_file(&self) -> Result<ControlFile, Error> {
+        let mut command = self.command("pg_controldata");
+        command.env_remove("LANGUAGE").arg(&self.settings.data_dir);
+        let output = command.output().await?;
+        let (text, errors) = (
+            String::from_utf8_lossy(&output.stdout),
+            String::from_utf8_lossy(&output.stderr),
+        );
+        // A read during a write fails the checksum, which is only a warning.
+        if !output.status.success() || text.contains("CRC") || errors.contains("CRC") {
+            let message = format!(
+                "pg_control cannot be read or fails its checksum: {}",
+                errors.trim()
+            );
+            return Err(Error::retry("CONTROL_FILE", message));
+        }
+        let fields = text.lines().filter_map(|line| line.split_once(':'));
+        let fields = fields.map(|(label, value)| (label.to_owned(), value.trim().to_owned()));
+        Ok(ControlFile(fields.collect()))
+    }
+}

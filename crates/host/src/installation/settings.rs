@@ -1,0 +1,134 @@
+//! Where an instance is, and how it runs.
+
+use std::path::PathBuf;
+
+use reeve_database::Error;
+use reeve_domain::values::Cidr;
+use serde::{Deserialize, Serialize};
+
+use super::listen;
+
+/// Where the instance is, and how it runs.
+#[derive(Clone, Debug)]
+pub struct HostSettings {
+    /// Where initdb and postgres are; found in the usual places when unset.
+    pub bin_dir: Option<PathBuf>,
+    pub data_dir: PathBuf,
+    pub socket_dir: PathBuf,
+    pub listen: String,
+    pub port: u16,
+    /// The most concurrent sessions, of all tenants and the agent together.
+    pub max_connections: u32,
+    /// The memory that default settings are sized for. 0: the machine's, or the cgroup's limit.
+    pub memory_mb: u64,
+    /// The OS user it runs as when this process is root.
+    pub run_as: Option<String>,
+    /// Where the agent stores the desired HBA rules.
+    pub state_dir: PathBuf,
+    pub tls: TlsFiles,
+    /// The allowed ranges for a tenant with an empty allowlist.
+    pub default_cidrs: Vec<Cidr>,
+    pub standbys: StandbyConfig,
+    pub logs: LogRetention,
+    pub audit: AuditSettings,
+    /// Where audit records are spooled. Unset: the log is not read.
+    pub audit_dir: Option<PathBuf>,
+}
+
+impl HostSettings {
+    /// The host at which a local probe reaches the instance.
+    pub fn own_host(&self) -> &str {
+        listen::probe_host(&self.listen)
+    }
+
+    /// The address that such a probe comes from, as pg_hba.conf writes it.
+    pub(crate) fn own_address(&self) -> String {
+        match self.own_host().parse::<std::net::IpAddr>() {
+            Ok(std::net::IpAddr::V6(address)) => format!("{address}/128"),
+            Ok(address) => format!("{address}/32"),
+            Err(_) => "samehost".to_owned(),
+        }
+    }
+
+    /// The ranges that a local probe connects from. A name is resolved once, as PostgreSQL does. The machine may reach
+    /// its own address through the loopback.
+    pub(crate) async fn own_ranges(&self) -> Result<Vec<Cidr>, Error> {
+        let name = self.own_host();
+        let found = tokio::net::lookup_host((name, self.port)).await;
+        let found = found.map_err(|error| {
+            let why = format!("postgres.listen: {name} has no address: {error}");
+            Error::retry("LISTEN", why)
+        })?;
+        let mut ranges: Vec<String> = found.map(|found| found.ip().to_string()).collect();
+        if name.parse::<std::net::IpAddr>().is_err() {
+            ranges.extend(["127.0.0.0/8", "::1/128"].map(str::to_owned));
+        }
+        Ok(ranges
+            .iter()
+            .filter_map(|range| Cidr::parse(range).ok())
+            .collect())
+    }
+}
+
+/// PEM files: the server's certificate chain, its key, the root of clients and servers.
+#[derive(Clone, Debug)]
+pub struct TlsFiles {
+    pub cert: PathBuf,
+    pub key: PathBuf,
+    pub ca: PathBuf,
+    /// The agent's own certificate chain and key, with which it can log in as a blocked tenant.
+    pub agent_cert: PathBuf,
+    pub agent_key: PathBuf,
+}
+
+/// How much of PostgreSQL's log is kept: `[postgres.logs]`. The oldest files are deleted first. The current one is kept,
+/// and so is any that the audit has not read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct LogRetention {
+    /// The maximum total size of the log files, at least 20 MB. The oldest are deleted first. 0: no limit.
+    pub max_size_mb: u64,
+    /// A log file is deleted this long after it was last written. 0: no limit.
+    pub max_age_s: u64,
+}
+
+impl Default for LogRetention {
+    fn default() -> LogRetention {
+        LogRetention {
+            max_size_mb: 1_024,
+            max_age_s: 86_400,
+        }
+    }
+}
+
+/// The audit of PostgreSQL itself: `[postgres.audit]`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct AuditSettings {
+    /// Loads pgaudit at PostgreSQL's next start, if it is installed. PostgreSQL's own logging is used in any case.
+    pub pgaudit: bool,
+    /// The most audit records to keep on this machine while the audit store is unreachable, at least 1 MB.
+    pub max_spool_mb: u64,
+    /// The interval between comparisons of the catalogs with the log, 1 s to 1 day.
+    pub compare_every_s: u64,
+}
+
+impl Default for AuditSettings {
+    fn default() -> AuditSettings {
+        AuditSettings {
+            pgaudit: true,
+            max_spool_mb: 1_024,
+            compare_every_s: 60,
+        }
+    }
+}
+
+/// Standbys that you run yourself. Reeve routes no client to them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct StandbyConfig {
+    /// The address ranges from which standbys that you run yourself may stream. Empty: none.
+    pub from: Vec<Cidr>,
+    /// The `application_name` of each intentionally delayed standby. Reeve does not wait for these.
+    pub late: Vec<String>,
+}

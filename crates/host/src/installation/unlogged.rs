@@ -1,0 +1,74 @@
+//! Repairs the unlogged sequences that a promotion leaves unreadable.
+//!
+//! A promotion resets each unlogged relation by copying its init fork from disk. Replay does not flush the init fork of a
+//! sequence, so a sequence that is newer than the last restartpoint becomes a page of zeros ("bad magic number").
+
+use std::fs;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use reeve_database::{Error, Server};
+use tokio::task::{JoinHandle, spawn_blocking};
+use tracing::info;
+
+use super::Installation;
+
+const PAGE_BYTES: u64 = 8192;
+
+/// The search for init forks.
+pub(crate) type InitForks = JoinHandle<io::Result<Vec<PathBuf>>>;
+
+impl Installation {
+    /// Begins to read every database's folder, which can overlap with the promotion.
+    pub(crate) fn find_init_forks(&self) -> InitForks {
+        let base = self.settings.data_dir.join("base");
+        spawn_blocking(move || init_forks(&base))
+    }
+}
+
+/// Call after a promotion and before tenants are admitted: a session would cache the page of zeros.
+pub(crate) async fn repair_unlogged_sequences(server: &Server, forks: InitForks) -> Result<(), Error> {
+    let mut forks = forks.await.map_err(io::Error::from)??;
+    forks.retain(|fork| is_zero_page(&main_fork(fork)));
+    if forks.is_empty() {
+        return Ok(());
+    }
+    let mut session = server.control("postgres").await?;
+    for statement in ["SET statement_timeout = 0", "CHECKPOINT"] {
+        sqlx::query(statement).execute(&mut session).await?;
+    }
+    info!(sequences = forks.len(), "resetting unlogged sequences");
+    let reset = move || forks.iter().try_for_each(|fork| copy_to_main_fork(fork));
+    Ok(spawn_blocking(reset).await.map_err(io::Error::from)??)
+}
+
+fn init_forks(base: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut forks = Vec::new();
+    for database in fs::read_dir(base)? {
+        // The folder of temporary files may vanish.
+        for file in fs::read_dir(database?.path()).into_iter().flatten() {
+            let file = file?;
+            if file.file_name().as_encoded_bytes().ends_with(b"_init") {
+                forks.push(file.path());
+            }
+        }
+    }
+    Ok(forks)
+}
+
+fn main_fork(init_fork: &Path) -> PathBuf {
+    let name = init_fork.file_name().unwrap_or_default().to_string_lossy();
+    init_fork.with_file_name(name.trim_end_matches("_init"))
+}
+
+fn is_zero_page(path: &Path) -> bool {
+    fs::metadata(path).is_ok_and(|file| file.len() == PAGE_BYTES)
+        && fs::read(path).is_ok_and(|page| page.iter().all(|byte| *byte == 0))
+}
+
+/// In place, so that the file keeps its owner.
+fn copy_to_main_fork(init_fork: &Path) -> io::Result<()> {
+    let mut file = fs::OpenOptions::new().write(true).open(main_fork(init_fork))?;
+    file.write_all(&fs::read(init_fork)?)?;
+    file.sync_all()
+}

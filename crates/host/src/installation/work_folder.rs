@@ -1,0 +1,60 @@
+//! The folder next to the data directory, in which the agent keeps keys, clones and scratch servers.
+
+use std::fs;
+use std::path::PathBuf;
+
+use reeve_database::Error;
+
+use super::Installation;
+
+/// Shows that the agent created the work folder.
+const MARKER: &str = "created-by-reeve-agent";
+
+pub(crate) const SERVER_KEY: &str = "reeve_server.key";
+
+impl Installation {
+    /// The data directory itself, if `postgres.data_dir` is a symbolic link.
+    pub(crate) fn real_data_dir(&self) -> PathBuf {
+        let named: PathBuf = self.settings.data_dir.components().collect();
+        match (fs::read_link(&named), named.parent()) {
+            (Ok(target), Some(parent)) => parent.join(target).components().collect(),
+            _ => named,
+        }
+    }
+
+    /// Holds keys, and a clone until it is complete. It is next to the data directory so that a rename swaps the two.
+    pub(crate) fn work_folder(&self) -> PathBuf {
+        self.real_data_dir().with_added_extension("reeve")
+    }
+
+    /// Whether the work folder exists, and is the agent's own.
+    pub(crate) fn has_work_folder(&self) -> bool {
+        [MARKER, SERVER_KEY]
+            .iter()
+            .any(|name| self.work_folder().join(name).exists())
+    }
+
+    pub(crate) fn make_work_folder(&self, purpose: &str) -> Result<PathBuf, Error> {
+        let folder = self.work_folder();
+        if self.has_work_folder() {
+            return Ok(folder);
+        }
+        let refuse = |why: String| {
+            let message = format!("{purpose} needs the folder {}, {why}", folder.display());
+            Error::retry("DATA_DIR", message)
+        };
+        if fs::read_dir(&folder).is_ok_and(|mut entries| entries.next().is_some()) {
+            return Err(refuse(
+                "which holds files that the agent did not create; move them".to_owned(),
+            ));
+        }
+        let made = self.owner.folder(&folder, 0o700);
+        made.and_then(|()| fs::write(folder.join(MARKER), ""))
+            .map_err(|error| {
+                refuse(format!(
+                    "which cannot be created: {error}. Let the agent write to its parent directory"
+                ))
+            })?;
+        Ok(folder)
+    }
+}

@@ -1,0 +1,161 @@
+//! Checks one database: its pages and files on any member, and its tables and indexes with `amcheck` on a primary.
+
+mod checksum;
+mod pages;
+
+use std::collections::BTreeSet;
+
+use reeve_database::Error;
+use reeve_database::backup::shortened;
+use reeve_database::integrity::{Relation, amcheck, folder_of, list};
+use reeve_domain::TenantId;
+use reeve_domain::integrity::SERVER;
+
+use crate::handle::Host;
+
+/// Relations that a description of damage names.
+const NAMES_MAX: usize = 3;
+const ON_DISK: &str = "has damaged or missing pages";
+
+/// What a check found. It names relations and files, and never holds PostgreSQL's messages, which may quote a row.
+#[derive(Debug, Default)]
+pub struct Outcome {
+    /// What has a damaged page or has lost its file.
+    pub on_disk: BTreeSet<String>,
+    /// What else has failed `amcheck`.
+    pub inconsistent: BTreeSet<String>,
+    pub has_amcheck: bool,
+    /// Why the check did not finish. What it found until then still counts.
+    pub error: Option<Error>,
+}
+
+/// Checks a tenant's database, or with the name [`SERVER`] the pages of all other data.
+pub async fn check(host: &Host, database: &str, bytes_per_s: u64) -> Outcome {
+    let mut outcome = Outcome::default();
+    let checked = match database {
+        SERVER => check_server(host, bytes_per_s, &mut outcome).await,
+        _ => check_tenant(host, database, bytes_per_s, &mut outcome).await,
+    };
+    outcome.error = checked.err();
+    outcome
+}
+
+async fn check_server(host: &Host, bytes_per_s: u64, outcome: &mut Outcome) -> Result<(), Error> {
+    if !pages::scan(host, "global", bytes_per_s).await?.is_empty() {
+        outcome.on_disk.insert("the shared catalogs".to_owned());
+    }
+    let all = sqlx::query_scalar("SELECT datname::text FROM pg_database");
+    let all: Vec<String> = all.fetch_all(host.server()).await?;
+    for name in all.iter().filter(|name| TenantId::parse(name).is_err()) {
+        let Some(folder) = folder_of(host.server(), name).await? else {
+            continue;
+        };
+        match pages::scan(host, &folder, bytes_per_s).await {
+            Ok(damaged) if damaged.is_empty() => {}
+            Ok(_) => drop(outcome.on_disk.insert(format!("database {name}"))),
+            Err(_) if folder_of(host.server(), name).await?.is_none() => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
+}
+
+async fn check_tenant(
+    host: &Host,
+    database: &str,
+    bytes_per_s: u64,
+    outcome: &mut Outcome,
+) -> Result<(), Error> {
+    let folder = folder_of(host.server(), database).await?;
+    let folder = folder.ok_or_else(|| Error::retry("INTEGRITY_CHECK", "the database does not exist"))?;
+    let damaged = pages::scan(host, &folder, bytes_per_s).await?;
+    let relations = match list(host.server(), database).await {
+        Ok(relations) => relations,
+        Err(error) => {
+            outcome
+                .on_disk
+                .extend(damaged.iter().map(|path| format!("file {path}")));
+            if ["XX001", "XX002"].contains(&error.code()) {
+                outcome.on_disk.insert("a system catalog".to_owned());
+            }
+            return Err(error);
+        }
+    };
+    // A file without a relation is what a dropped one, or a failed transaction, has left.
+    let with_damage = relations
+        .iter()
+        .filter(|relation| damaged.contains(&relation.path));
+    outcome
+        .on_disk
+        .extend(with_damage.map(|relation| relation.name.clone()));
+    outcome
+        .on_disk
+        .extend(without_file(host, database, &relations).await?);
+
+    let is_standby: bool = sqlx::query_scalar("SELECT pg_is_in_recovery()")
+        .fetch_one(host.server())
+        .await?;
+    let shortened = shortened::in_database(host.server(), database, is_standby).await?;
+    outcome
+        .on_disk
+        .extend(shortened.iter().map(|name| format!("table {name}")));
+    if is_standby {
+        return Ok(());
+    }
+    let unharmed = relations
+        .iter()
+        .filter(|relation| !outcome.on_disk.contains(&relation.name));
+    let unharmed: Vec<&Relation> = unharmed.collect();
+    amcheck::run(
+        host.server(),
+        database,
+        &unharmed,
+        bytes_per_s,
+        &mut outcome.inconsistent,
+    )
+    .await?;
+    outcome.has_amcheck = true;
+    Ok(())
+}
+
+/// The names of the relations whose files are missing. A standby has none for unlogged relations.
+async fn without_file(host: &Host, database: &str, relations: &[Relation]) -> Result<Vec<String>, Error> {
+    let logged = relations.iter().filter(|relation| relation.is_logged);
+    let mut paths: BTreeSet<String> = logged.map(|relation| relation.path.clone()).collect();
+    let missing = pages::blocking(&host.settings().data_dir, move |dir| {
+        paths.retain(|path| matches!(dir.join(path).try_exists(), Ok(false)));
+        Ok(paths)
+    })
+    .await?;
+    if missing.is_empty() {
+        return Ok(Vec::new());
+    }
+    // It may have been dropped or rewritten since it was listed.
+    let now = list(host.server(), database).await?.into_iter();
+    let lost = now.filter(|relation| missing.contains(&relation.path));
+    Ok(lost.map(|relation| relation.name).collect())
+}
+
+impl Outcome {
+    /// Whether a description names only damage that a standby's check can see, and leaves none out.
+    pub fn is_only_on_disk(damage: &str) -> bool {
+        damage.split("; ").all(|part| part.ends_with(ON_DISK))
+    }
+
+    /// A description of the damage, if there is any. Tables come first, because only indexes can be rebuilt.
+    pub fn damage(&self) -> Option<String> {
+        let on_disk = self.on_disk.iter().map(|name| (name, ON_DISK));
+        let inconsistent = self.inconsistent.iter().map(|name| (name, "fails amcheck"));
+        let mut all: Vec<_> = on_disk.chain(inconsistent).collect();
+        all.sort_by_key(|(name, _)| name.starts_with("index "));
+        let named = all
+            .iter()
+            .take(NAMES_MAX)
+            .map(|(name, what)| format!("{name} {what}"));
+        let mut parts: Vec<String> = named.collect();
+        if all.len() > NAMES_MAX {
+            parts.push(format!("{} more", all.len() - NAMES_MAX));
+        }
+        (!parts.is_empty()).then(|| parts.join("; "))
+    }
+}

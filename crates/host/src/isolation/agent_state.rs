@@ -1,0 +1,28 @@
+//! F5: entries for unknown tenants in the agent's own state files.
+//!
+//! An old disk can bring them back, and every start writes them into `pg_hba.conf` again.
+
+use std::collections::BTreeSet;
+
+use reeve_database::isolation::{CheckTarget, found};
+use reeve_domain::TenantId;
+use reeve_domain::isolation::{NOBODYS, ObservedFinding, Rule};
+
+use crate::handle::Host;
+
+/// One of each tenant, whatever is kept of it: taken away it is all at once.
+pub(super) fn check(host: &Host, whom: CheckTarget<'_>) -> Vec<ObservedFinding> {
+    let CheckTarget::All(known) = whom else {
+        return Vec::new();
+    };
+    let logins = host.desired_logins().checksums();
+    let with_login = logins
+        .keys()
+        .filter_map(|role| TenantId::parse(role.rsplit_once('_')?.0).ok());
+    let kept: BTreeSet<TenantId> = host.hba().allowlists().into_keys().chain(with_login).collect();
+    let strange = kept.difference(known).map(|tenant| {
+        let subject = format!("{NOBODYS}HBA rules or login of {tenant}, in the agent's own files");
+        found(Rule::Unknown, Some(tenant.clone()), subject, "")
+    });
+    strange.collect()
+}

@@ -1,0 +1,114 @@
+//! Checks isolation rules F1 to F13 on one instance: its catalogs, its files and the agent's own state.
+//!
+//! ```text
+//! shared_catalogs (F1–F7, F9, F13) · agent_state (F5) · logins (F10, F11) · hba (F8) · settings (F12) ─┐
+//! database: a few each round (F13) ────────────────────────────────────────────────────────────────────┴─► findings
+//! ```
+//! The checks never run a view, function or operator that a tenant wrote.
+
+mod agent_state;
+mod hba;
+mod settings;
+
+use std::collections::BTreeMap;
+
+use reeve_database::Error;
+use reeve_database::isolation::streams::Registered;
+use reeve_database::isolation::{
+    AllowedObjects, CheckTarget, begin, database, found, logins, shared_catalogs,
+};
+use reeve_domain::TenantId;
+use reeve_domain::isolation::{ObservedFinding, Rule};
+
+use crate::handle::Host;
+
+/// How PostgreSQL goes about each look at what all databases share.
+#[cfg(feature = "mutants")]
+pub async fn plans(
+    host: &Host,
+    allowed: &AllowedObjects,
+    whom: CheckTarget<'_>,
+) -> Result<Vec<(Rule, String)>, Error> {
+    let mut session = begin(host.server()).await?;
+    shared_catalogs::plans(&mut session, allowed, whom).await
+}
+
+/// Everything that all databases share.
+pub async fn check(
+    host: &Host,
+    allowed: &AllowedObjects,
+    whom: CheckTarget<'_>,
+) -> Result<Vec<ObservedFinding>, Error> {
+    let mut session = begin(host.server()).await?;
+    let registered = registered_streams(host);
+    let mut found = shared_catalogs::check(&mut session, allowed, whom).await?;
+    let registered = registered.or_since(registered_streams(host));
+    found.retain(|found| !registered.has_slot(&found.subject));
+    found.extend(logins::check(&host.desired_logins().checksums(), &mut session, whom).await?);
+    found.extend(settings::check(host, &mut session).await?);
+    found.extend(hba::check(host, &mut session, whom).await?);
+    found.extend(agent_state::check(host, whom));
+    found.extend(foreign(host).await);
+    Ok(found)
+}
+
+/// Generated files of the instance that are not what was written; no session is needed to see it.
+pub async fn foreign(host: &Host) -> Vec<ObservedFinding> {
+    let files = host.config_files().foreign_files().await;
+    let findings = files.iter().map(|file| {
+        let subject = format!("{file} differs from what the agent wrote");
+        found(Rule::Hba, None, subject, "")
+    });
+    findings.collect()
+}
+
+/// What keeps one tenant from being let in: the instance's own walls, and the tenant's, inside and out. How many others
+/// there are costs next to nothing.
+pub async fn check_tenant(
+    host: &Host,
+    allowed: &AllowedObjects,
+    tenant: &TenantId,
+) -> Result<Vec<ObservedFinding>, Error> {
+    let mut found = check(host, allowed, CheckTarget::One(tenant)).await?;
+    found.extend(check_database(host, allowed, tenant, tenant.as_str()).await?);
+    found.retain(|found| found.bars(tenant));
+    Ok(found)
+}
+
+/// What would keep the tenant from being let in if this side database became its own.
+pub async fn check_side_database(
+    host: &Host,
+    allowed: &AllowedObjects,
+    tenant: &TenantId,
+    database: &str,
+) -> Result<Vec<ObservedFinding>, Error> {
+    let mut found = shared_catalogs::check(
+        &mut begin(host.server()).await?,
+        allowed,
+        CheckTarget::One(tenant),
+    )
+    .await?;
+    // What is wrong elsewhere must not keep a tenant from being restored.
+    found.retain(|found| found.subject.contains(database));
+    found.extend(check_database(host, allowed, tenant, database).await?);
+    found.retain(|found| found.bars(tenant));
+    Ok(found)
+}
+
+/// Checks inside one of a tenant's databases.
+pub async fn check_database(
+    host: &Host,
+    allowed: &AllowedObjects,
+    tenant: &TenantId,
+    database: &str,
+) -> Result<Vec<ObservedFinding>, Error> {
+    database::check(host.server(), allowed, tenant, database, || {
+        registered_streams(host)
+    })
+    .await
+}
+
+fn registered_streams(host: &Host) -> Registered {
+    let known = host.streams().registered.lock().clone();
+    Registered(known.or_else(|| (!host.tuning().has_streams()).then(BTreeMap::new)))
+}

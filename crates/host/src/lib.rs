@@ -1,0 +1,49 @@
+//! Runs one PostgreSQL instance on this machine: its process, files, replication, WAL archive and log.
+//!
+//! A [`Host`] holds the instance's parts, and a `reeve_database::Server` for SQL. `replication`, `pitr`, `admission`,
+//! `reconfigure` and the checks are built on it.
+
+pub mod admission;
+mod archive_command;
+pub mod audit_log;
+pub mod audit_watch;
+pub mod catalog_edits;
+pub mod config_files;
+pub mod desired_logins;
+pub mod disk;
+pub mod disk_usage;
+pub mod encryption;
+pub mod failpoint;
+pub mod guard;
+pub mod handle;
+pub mod hba;
+mod heartbeats;
+pub mod installation;
+pub mod integrity;
+pub mod isolation;
+pub mod liveness;
+pub mod lock_watchdog;
+pub mod logged_errors;
+pub mod members;
+pub mod mode;
+pub mod mutant;
+pub mod outcome;
+pub mod personal_logins;
+pub mod pitr;
+pub mod postmaster;
+pub mod reconfigure;
+#[cfg(test)]
+mod release_data;
+pub mod replication;
+pub mod round_robin;
+pub mod sessions;
+pub mod standbys;
+pub mod store;
+pub mod stream_cleanup;
+pub mod streams;
+pub mod supervisor;
+pub mod tuning;
+
+pub use self::handle::Host;
+pub use self::installation::settings::{HostSettings, TlsFiles};
+pub use self::mode::Mode;

@@ -1,0 +1,158 @@
+//! What an instance needs as a member of a group with standbys: settings, certificates, HBA rules and a role.
+//!
+//! Members log in to each other with their agents' certificates. Private keys are kept outside the data directory,
+//! which `pg_basebackup` and `pg_rewind` copy.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::{fs, io};
+
+use parking_lot::Mutex;
+use reeve_database::roles::REPLICATOR;
+use reeve_database::{Error, identifiers};
+use sqlx::PgConnection;
+
+use crate::installation::work_folder::SERVER_KEY;
+use crate::installation::{Installation, quote_setting, read_pem};
+
+/// How the names of members' replication slots begin.
+pub const SLOT_PREFIX: &str = "reeve__";
+
+/// Begins the part of `postgresql.conf` that only a member of a group with standbys has. Every release writes it.
+const HEADING: &str = "# Replication within the group.\n";
+/// A crashed backend stops the server, since recovering in place would show commits that no standby has.
+const SHARED_SETTINGS: &str = "restart_after_crash = off\n\
+    wal_keep_size = '1GB'\n\
+    wal_retrieve_retry_interval = '100ms'\n\
+    wal_receiver_status_interval = '1s'\n\
+    wal_receiver_timeout = '5s'\n";
+/// The feedback keeps the primary from removing catalog rows that a copied slot needs. A group's own value comes later
+/// in the file, and takes precedence.
+const SLOT_SYNC: &str = "sync_replication_slots = on\nhot_standby_feedback = on\n";
+
+/// The functions are those that `pg_rewind` calls.
+const GRANTS: &str = "GRANT CONNECT ON DATABASE postgres TO ctl_replicator; \
+    GRANT EXECUTE ON FUNCTION pg_ls_dir(text, boolean, boolean), pg_stat_file(text, boolean), \
+    pg_read_binary_file(text), pg_read_binary_file(text, bigint, bigint, boolean) TO ctl_replicator";
+
+/// The part of an instance's configuration that follows from its place in the group. Empty for a group's only member.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MemberSettings {
+    /// The other members.
+    pub peers: Vec<String>,
+    pub synchronous_standby_names: String,
+    pub primary_conninfo: String,
+    pub primary_slot_name: String,
+    /// A standby copies its primary's failover slots.
+    pub syncs_slots: bool,
+}
+
+/// The instance's place in its group.
+pub struct Members {
+    installation: Arc<Installation>,
+    pub(crate) settings: Mutex<MemberSettings>,
+}
+
+impl Members {
+    pub(crate) fn new(installation: Arc<Installation>) -> Members {
+        Members {
+            installation,
+            settings: Mutex::default(),
+        }
+    }
+
+    /// Whether its group has other members.
+    pub fn has_standbys(&self) -> bool {
+        !self.settings.lock().peers.is_empty()
+    }
+
+    pub fn current(&self) -> MemberSettings {
+        self.settings.lock().clone()
+    }
+
+    /// The lines of `pg_hba.conf` that let the other members in. `pg_ident.conf` lists them.
+    pub(crate) fn replication_hba_lines(&self) -> String {
+        let line = |database| format!("hostssl {database} {REPLICATOR} all cert map=members\n");
+        match self.has_standbys() {
+            true => line("replication") + &line("postgres"),
+            false => String::new(),
+        }
+    }
+
+    /// The common name in an agent's certificate is "agent NAME".
+    pub(crate) fn replication_ident_lines(&self) -> String {
+        let line = |peer: &String| format!("members \"agent {peer}\" {REPLICATOR}\n");
+        self.settings.lock().peers.iter().map(line).collect()
+    }
+
+    pub(crate) fn replication_conf(&self) -> String {
+        let settings = self.current();
+        if settings.peers.is_empty() {
+            return String::new();
+        }
+        let values = [
+            ("ssl_key_file", self.server_key_file()),
+            ("synchronous_standby_names", settings.synchronous_standby_names),
+            ("primary_conninfo", settings.primary_conninfo),
+            ("primary_slot_name", settings.primary_slot_name),
+        ];
+        let lines = values.map(|(name, value)| format!("{name} = {}\n", quote_setting(&value)));
+        let slot_sync = if settings.syncs_slots { SLOT_SYNC } else { "" };
+        [HEADING, SHARED_SETTINGS, slot_sync, &lines.concat()].concat()
+    }
+
+    /// The value of `ssl_key_file`.
+    pub(crate) fn server_key_file(&self) -> String {
+        match self.has_standbys() {
+            true => self
+                .installation
+                .work_folder()
+                .join(SERVER_KEY)
+                .display()
+                .to_string(),
+            false => SERVER_KEY.to_owned(),
+        }
+    }
+
+    /// Installs what `libpq` and the server need in the work folder, and removes the key from the data directory.
+    pub(crate) fn install_member_tls(&self) -> Result<(), Error> {
+        let (settings, folder) = (
+            &self.installation.settings,
+            self.installation.make_work_folder("a group with standbys")?,
+        );
+        for (from, to) in [
+            (&settings.tls.agent_cert, "client.crt"),
+            (&settings.tls.agent_key, "client.key"),
+            (&settings.tls.ca, "root.crt"),
+            (&settings.tls.key, SERVER_KEY),
+        ] {
+            let (pem, path) = (read_pem(from)?, folder.join(to));
+            if fs::read(&path).ok().as_ref() != Some(&pem) {
+                self.installation.owner.file(&path, &pem)?;
+            }
+        }
+        match fs::remove_file(settings.data_dir.join(SERVER_KEY)) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error.into()),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Whether a data directory was last configured for a group with standbys.
+pub(crate) fn is_configured_for_standbys(data_dir: &Path) -> bool {
+    let conf = fs::read(data_dir.join("postgresql.conf")).unwrap_or_default();
+    String::from_utf8_lossy(&conf).contains(HEADING)
+}
+
+/// Creates the role unless it exists. It has no password, so only a certificate lets it in.
+pub(crate) async fn create_replicator(session: &mut PgConnection) -> Result<(), Error> {
+    let exists = sqlx::query_scalar("SELECT EXISTS (SELECT FROM pg_roles WHERE rolname = $1)");
+    if exists.bind(REPLICATOR).fetch_one(&mut *session).await? {
+        return Ok(());
+    }
+    let script = format!(
+        "CREATE ROLE {REPLICATOR} LOGIN REPLICATION NOSUPERUSER NOCREATEDB NOCREATEROLE NOBYPASSRLS; {GRANTS}"
+    );
+    sqlx::raw_sql(identifiers::ours(script)).execute(session).await?;
+    Ok(())
+}

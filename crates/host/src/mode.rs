@@ -1,0 +1,13 @@
+//! Whom an instance serves, and whether the agent may change it.
+
+/// What an instance is used for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Mode {
+    /// Tenants read and write. Steps, checks and repairs run.
+    #[default]
+    Primary,
+    /// Tenants read.
+    Standby,
+    /// PostgreSQL refuses all tenants.
+    Closed,
+}

@@ -1,0 +1,20 @@
+//! Bugs that a test can inject, to show that its checks find them.
+//!
+//! With the feature `mutants`, `REEVE_MUTANT` names the one that a process carries. Without it, there are none.
+
+/// A primary runs on after its leases have expired.
+pub(crate) const IGNORE_LEASE: &str = "ignore_lease";
+/// A primary confirms a synchronous quorum that its commits do not wait for.
+pub(crate) const ASYNC_COMMITS: &str = "async_commits";
+/// Certificate renewal panics.
+pub const PANIC_IN_RENEWAL: &str = "panic_in_renewal";
+/// The first attempt of an operation's first step panics.
+pub const PANIC_IN_STEP: &str = "panic_in_step";
+
+pub fn panic_if_active(name: &str) {
+    assert!(!is_active(name), "injected bug: {name}");
+}
+
+pub(crate) fn is_active(name: &str) -> bool {
+    cfg!(feature = "mutants") && std::env::var_os("REEVE_MUTANT").is_some_and(|active| active == name)
+}

@@ -1,0 +1,39 @@
+//! The result of a step, with what it verified.
+
+use reeve_database::Error;
+use reeve_proto::v1::step_report;
+
+/// How a step ended.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Outcome {
+    Done(Proof),
+    AlreadyTrue(Proof),
+}
+
+/// What was checked, done and proved, in plain words.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Proof {
+    pub lines: Vec<String>,
+    /// After a migration: the version and the checksum of all that is applied.
+    pub schema: Option<(u32, String)>,
+    pub result: Option<step_report::Result>,
+}
+
+impl Proof {
+    pub fn of(line: impl Into<String>) -> Proof {
+        Proof {
+            lines: vec![line.into()],
+            ..Proof::default()
+        }
+    }
+
+    /// Adds what the operation's result shows as warnings.
+    pub fn with_warnings(mut self, warnings: &[String]) -> Proof {
+        let prefix = reeve_domain::operation::WARNING;
+        let lines = warnings.iter().map(|warning| format!("{prefix}{warning}"));
+        self.lines.splice(..0, lines);
+        self
+    }
+}
+
+pub type StepResult = Result<Outcome, Error>;

@@ -1,0 +1,141 @@
+//! On the primary: asks the registry where to archive, reports what is there, and deletes expired repositories.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use reeve_database::Error;
+use reeve_proto::v1::{
+    SyncWalArchiveRequest, SyncWalArchiveResponse, WalArchiveRef, WalArchiveReport, WalRepository,
+};
+use reeve_storage::backup::{check_mounted, delete_folder};
+use tokio::task::JoinSet;
+use tracing::{debug, info, warn};
+
+use super::writer::{Writer, name_of};
+use super::{Pitr, config, wal};
+use crate::mode::Mode;
+use crate::store;
+
+const SYNC_EVERY: Duration = Duration::from_secs(3);
+const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
+const DELETE_PAUSE: Duration = Duration::from_secs(3_600);
+
+pub(super) async fn run(pitr: Pitr) {
+    let host = &pitr.host;
+    let mut mode = host.watch_mode();
+    loop {
+        // An agent that restarts is closed for a moment, while PostgreSQL archives on.
+        let has_ended = host.mode() == Mode::Primary && host.while_primary(term(&pitr)).await.is_none();
+        // If this member is promoted later, the group may have another repository by then.
+        if has_ended || host.mode() == Mode::Standby {
+            wal::stop_archiving(host);
+        }
+        if *mode.borrow_and_update() != Mode::Primary {
+            let _ = mode.changed().await;
+        }
+    }
+}
+
+/// Without the registry, it goes on with the repository that it has.
+async fn term(pitr: &Pitr) {
+    let mut request = SyncWalArchiveRequest::default();
+    while request.system_identifier == 0 {
+        match pitr.host.health().await.system_identifier.parse() {
+            Ok(identifier) => request.system_identifier = identifier,
+            Err(_) => tokio::time::sleep(SYNC_EVERY).await,
+        }
+    }
+    let mut writer: Option<Writer> = None;
+    let (mut deleting, mut syncing) = (JoinSet::new(), JoinSet::new());
+    let mut former = None;
+    loop {
+        if syncing.is_empty() {
+            request.report = former.take().or_else(|| writer.as_ref().map(Writer::report));
+            if let Some(Ok(deleted)) = deleting.try_join_next() {
+                request.deleted = deleted;
+            }
+            syncing.spawn(sync(pitr.clone(), request.clone()));
+        }
+        // A slow registry does not hold up archiving, and its late answer is used.
+        if let Ok(Some(Ok(Some(response)))) = tokio::time::timeout(SYNC_EVERY, syncing.join_next()).await {
+            request.deleted = None;
+            former = follow(pitr, &mut writer, response.repository).await;
+            if let Some(expired) = response.expired.filter(|_| deleting.is_empty()) {
+                deleting.spawn(delete(expired));
+            }
+        }
+        if let Some(writer) = &mut writer {
+            if pitr.is_listing_due.swap(false, Ordering::Relaxed) {
+                writer.list_soon();
+            }
+            writer.tick().await;
+        }
+        tokio::time::sleep(SYNC_EVERY).await;
+    }
+}
+
+async fn sync(pitr: Pitr, request: SyncWalArchiveRequest) -> Option<SyncWalArchiveResponse> {
+    let mut agents = pitr.api.agents();
+    let response = tokio::time::timeout(SYNC_TIMEOUT, agents.sync_wal_archive(request))
+        .await
+        .ok()?;
+    let response = response.inspect_err(|status| debug!(error = status.message(), "SyncWalArchive failed"));
+    Some(response.ok()?.into_inner())
+}
+
+/// Returns the last report about a repository that is no longer written.
+async fn follow(
+    pitr: &Pitr,
+    writer: &mut Option<Writer>,
+    wanted: Option<WalRepository>,
+) -> Option<WalArchiveReport> {
+    if let Some((
+        Writer {
+            repository: known, ..
+        },
+        wanted,
+    )) = writer.as_mut().zip(wanted.as_ref())
+    {
+        known.exists = wanted.exists;
+        known.copy.clone_from(&wanted.copy);
+        if known == wanted {
+            return None;
+        }
+    }
+    let name = wanted.as_ref().map(name_of);
+    let report = match writer
+        .take()
+        .filter(|former| Some(name_of(&former.repository)) != name)
+    {
+        Some(former) => former.finish().await,
+        None => None,
+    };
+    match wanted {
+        Some(wanted) => *writer = Some(Writer::new(pitr.host.clone(), wanted)),
+        None => wal::stop_archiving(&pitr.host),
+    }
+    report
+}
+
+async fn delete(expired: WalRepository) -> Option<WalArchiveRef> {
+    let deleting = async {
+        let folder = config::folder_of(&expired)?;
+        delete_folder(
+            &store::store(&expired.store.clone().unwrap_or_default())?,
+            &folder,
+        )
+        .await?;
+        if let Some(copy) = expired.copy.as_ref().map(store::store).transpose()? {
+            check_mounted(&copy)?;
+            delete_folder(&copy, &folder).await?;
+        }
+        Ok::<(), Error>(())
+    };
+    if let Err(error) = deleting.await {
+        warn!(%error, folder = expired.folder, "cannot delete an expired WAL archive");
+        tokio::time::sleep(DELETE_PAUSE).await;
+        return None;
+    }
+    info!(folder = expired.folder, "deleted an expired WAL archive");
+    expired.archive
+}

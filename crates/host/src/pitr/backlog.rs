@@ -1,0 +1,169 @@
+//! Watches the WAL that waits for the archive: reports it while there is still room, and gives it up before the disk is full.
+
+use std::fs;
+use std::time::{Duration, Instant};
+
+use reeve_database::Error;
+use tracing::{error, warn};
+
+use super::{archive_error, wal};
+use crate::disk;
+use crate::handle::Host;
+
+const SEGMENT_BYTES: u64 = 16 << 20;
+const CHECK_EVERY: Duration = Duration::from_millis(500);
+/// A working archive can be this many segments behind.
+const USUAL_SEGMENTS: u64 = 2;
+/// So many segments are what fills a disk, even if the archive is working.
+const LARGE_SEGMENTS: u64 = 16;
+/// Fewer are given up only once the oldest has waited this long.
+const STUCK_AFTER: Duration = Duration::from_secs(10);
+/// What PostgreSQL may write until the discarded segments are gone. On a very small disk, a quarter of it.
+const RESERVE_BYTES: u64 = 8 * SEGMENT_BYTES;
+
+/// How long the archiver gets to mark the discarded segments as done.
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
+const DISCARD_POLL: Duration = Duration::from_millis(50);
+
+const IS_FAILING: &str = "SELECT coalesce(last_failed_time > coalesce(last_archived_time, '-infinity'), false) FROM pg_stat_archiver";
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Backlog {
+    segments: u64,
+    oldest: Duration,
+    free_bytes: u64,
+    disk_bytes: u64,
+}
+
+/// Why WAL is piling up. On a small disk there is no time to wait until a mark is late.
+pub(super) async fn fault(host: &Host) -> Option<Error> {
+    let backlog = Backlog::of(host).filter(|backlog| backlog.segments > USUAL_SEGMENTS)?;
+    let is_failing = sqlx::query_scalar(IS_FAILING).fetch_one(host.server()).await;
+    let why = match is_failing {
+        Ok(true) => "archive_command fails, and WAL is piling up; PostgreSQL's log has its output",
+        _ if backlog.is_crowding() => {
+            "archiving is too slow or hangs, and the waiting WAL is filling the disk"
+        }
+        _ => return None,
+    };
+    Some(archive_error(why))
+}
+
+/// Gives up the WAL that waits for a store, before it fills the disk and so stops every tenant.
+pub(super) async fn protect_disk(host: Host) {
+    let folder = host.settings().data_dir.join("pg_wal");
+    loop {
+        tokio::time::sleep(CHECK_EVERY).await;
+        let is_low = || disk::low_space(&folder).is_some();
+        if Backlog::of(&host).is_some_and(|backlog| backlog.must_go(is_low())) {
+            error!(
+                "the disk is nearly full; WAL that could not be archived is discarded, which leaves a gap"
+            );
+            wal::stop_archiving(&host);
+            // It wakes PostgreSQL's archiver.
+            let _ = host.postmaster().signal_reload();
+            if let Err(error) = release_discarded(&host).await {
+                warn!(%error, "the discarded WAL stays on the disk until the next checkpoint");
+            }
+        }
+    }
+}
+
+/// PostgreSQL reuses or deletes a segment only at a checkpoint, and the disk may be full before the next is due.
+async fn release_discarded(host: &Host) -> Result<(), Error> {
+    let until = Instant::now() + DISCARD_TIMEOUT;
+    while waiting_segments(host).next().is_some() && Instant::now() < until {
+        tokio::time::sleep(DISCARD_POLL).await;
+    }
+    sqlx::query("CHECKPOINT")
+        .execute(&mut host.server().control("postgres").await?)
+        .await?;
+    Ok(())
+}
+
+/// The files with which PostgreSQL marks the segments that wait for the archive.
+fn waiting_segments(host: &Host) -> impl Iterator<Item = fs::DirEntry> {
+    let folder = host.settings().data_dir.join("pg_wal/archive_status");
+    let files = fs::read_dir(folder).into_iter().flatten().flatten();
+    files.filter(|file| file.file_name().as_encoded_bytes().ends_with(b".ready"))
+}
+
+impl Backlog {
+    /// `None` while archiving is off.
+    fn of(host: &Host) -> Option<Backlog> {
+        if !wal::is_on(host) {
+            return None;
+        }
+        let folder = host.settings().data_dir.join("pg_wal");
+        let disk = rustix::fs::statvfs(&folder).ok()?;
+        let mut backlog = Backlog {
+            free_bytes: disk.f_bavail * disk.f_frsize,
+            disk_bytes: disk.f_blocks * disk.f_frsize,
+            ..Backlog::default()
+        };
+        for file in waiting_segments(host) {
+            backlog.segments += 1;
+            // The age matters only for a small backlog.
+            if backlog.segments < LARGE_SEGMENTS {
+                let written = file.metadata().and_then(|found| found.modified()).ok();
+                let age = written.and_then(|written| written.elapsed().ok());
+                backlog.oldest = backlog.oldest.max(age.unwrap_or_default());
+            }
+        }
+        Some(backlog)
+    }
+
+    /// Whether it has taken a third of the space that it had.
+    fn is_crowding(&self) -> bool {
+        2 * self.segments * SEGMENT_BYTES >= self.free_bytes.saturating_sub(self.reserve_bytes())
+    }
+
+    fn must_go(&self, is_disk_low: bool) -> bool {
+        let is_stuck = self.segments > USUAL_SEGMENTS && self.oldest >= STUCK_AFTER;
+        let is_nearly_full = self.free_bytes < self.reserve_bytes();
+        (is_nearly_full && is_stuck) || ((is_nearly_full || is_disk_low) && self.segments >= LARGE_SEGMENTS)
+    }
+
+    fn reserve_bytes(&self) -> u64 {
+        RESERVE_BYTES.min(self.disk_bytes / 4)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backlog_is_reported_before_it_is_given_up_on_a_disk_of_any_size() {
+        for disk_mb in [300, 1_000, 10_000, 1_000_000] {
+            let disk_bytes: u64 = disk_mb << 20;
+            let (mut reported_at, mut segments) = (None, USUAL_SEGMENTS);
+            let free_bytes = loop {
+                segments += 1;
+                let backlog = Backlog {
+                    segments,
+                    oldest: STUCK_AFTER,
+                    free_bytes: disk_bytes * 3 / 4 - segments * SEGMENT_BYTES,
+                    disk_bytes,
+                };
+                reported_at = reported_at.or(backlog.is_crowding().then_some(segments));
+                if backlog.must_go(backlog.free_bytes < (disk_bytes / 20).min(1 << 30)) {
+                    break backlog.free_bytes;
+                }
+            };
+            assert!(2 * reported_at.unwrap() <= segments, "{disk_mb} MB");
+            assert!(free_bytes >= 3 * SEGMENT_BYTES, "{disk_mb} MB");
+        }
+    }
+
+    #[test]
+    fn a_working_archive_loses_nothing_to_a_disk_that_something_else_has_filled() {
+        let backlog = Backlog {
+            segments: LARGE_SEGMENTS - 1,
+            oldest: STUCK_AFTER / 2,
+            free_bytes: SEGMENT_BYTES,
+            disk_bytes: 1 << 30,
+        };
+        assert!(!backlog.must_go(true));
+    }
+}

@@ -1,0 +1,347 @@
+//! Copies a pgBackRest repository to a second store, file by file, and lets a recovery fall back to that.
+//!
+//! Nothing in the copy is replaced or deleted because of what the original holds or lacks. Files are only added, and
+//! `pgbackrest expire` on the copy then lists the new base backups and applies the retention there.
+
+use std::collections::BTreeSet;
+use std::os::unix::fs::{MetadataExt, lchown};
+use std::path::Path;
+use std::time::Duration;
+use std::{fs, io};
+
+use futures::{StreamExt, TryStreamExt, stream};
+use reeve_database::Error;
+use reeve_proto::v1::WalRepository;
+use reeve_storage::store::{Reason, Store, StoreError};
+use tokio::time::Instant;
+use tracing::warn;
+
+use super::continuity::Base;
+use super::pgbackrest::PgBackRest;
+use super::{Pitr, archive_error, config};
+use crate::store;
+
+/// After this, base backups wait for the next pass, so that new WAL does not wait for them.
+const PASS_MAX: Duration = Duration::from_secs(60);
+const SEGMENTS_AT_ONCE: usize = 4;
+const DAY_MICROS: i64 = 86_400_000_000;
+const STORE_FAULTS: [&str; 3] = ["BACKUP_STORE", "WAL_ARCHIVE", "WAL_MISSING"];
+const BACKUPS: &str = "backup/reeve/";
+const MANIFEST: &str = "backup.manifest";
+/// They hold the repository's keys. The last one tells that a copy has been complete once.
+const INFO_FILES: [&str; 4] = [
+    "archive/reeve/archive.info.copy",
+    "archive/reeve/archive.info",
+    "backup/reeve/backup.info.copy",
+    "backup/reeve/backup.info",
+];
+
+/// What one pass achieved.
+pub struct Copied {
+    /// The copy can be recovered as far as the original could when the pass began.
+    pub is_current: bool,
+    pub has_more: bool,
+}
+
+/// The files that a copy lacks.
+#[derive(Debug, Default, PartialEq)]
+struct Plan<'a> {
+    /// WAL, and whatever else belongs to no base backup.
+    unordered: Vec<&'a str>,
+    /// Each base backup with its manifest last, then the info files.
+    ordered: Vec<&'a str>,
+}
+
+impl Pitr {
+    pub async fn copy_archive(&self, repository: &WalRepository, to: &Store) -> Result<Copied, Error> {
+        let (host, folder) = (&self.host, config::folder_of(repository)?);
+        let from = store::store(&repository.store.clone().unwrap_or_default())?;
+        let original = PgBackRest::configure(
+            host,
+            repository,
+            host.installation().work_folder().join("copy-from"),
+        )
+        .await?;
+        // Before the listing, which then has the WAL that these need.
+        let bases = original.bases().await?;
+        let labels = retained(
+            &bases,
+            repository.keep_days,
+            jiff::Timestamp::now().as_microsecond(),
+        );
+        let (files, present) = (from.list_below(&folder).await?, to.list_below(&folder).await?);
+        let copy = PgBackRest::configure(
+            host,
+            &in_copy(repository),
+            host.installation().work_folder().join("copy-to"),
+        )
+        .await?;
+        if INFO_FILES[..2].iter().any(|name| present.contains(*name)) {
+            // The last pass may have been interrupted before it did this.
+            give_to_postgres(to, &folder, &original).await?;
+            check_same_repository(&original, &copy).await?;
+        }
+
+        let copying = copy_files(&from, to, &folder, plan(&labels, &files, &present)).await;
+        give_to_postgres(to, &folder, &original).await?;
+        match copying {
+            Ok(true) => {}
+            Ok(false) => return Ok(unfinished(present.contains(INFO_FILES[3]))),
+            // The original has expired it since the listing.
+            Err(error) if error.reason == Reason::Missing => return Ok(unfinished(false)),
+            Err(error) => return Err(error.into()),
+        }
+        Pitr::register(&copy, &labels, &present).await?;
+        Ok(Copied {
+            is_current: true,
+            has_more: false,
+        })
+    }
+
+    /// Makes the copy's `backup.info` list the base backups that the copy holds.
+    async fn register(copy: &PgBackRest, labels: &[&str], present: &BTreeSet<String>) -> Result<(), Error> {
+        let unlisted = |bases: &[Base]| {
+            let is_listed = |label: &&str| bases.iter().any(|base| base.label == *label);
+            labels.iter().copied().find(|label| !is_listed(label))
+        };
+        let is_there = |base: &Base| {
+            labels.contains(&base.label.as_str())
+                || present.contains(&format!("{BACKUPS}{}/{MANIFEST}", base.label))
+        };
+        let listed = copy.bases().await?;
+        if unlisted(&listed).is_none() && listed.iter().all(is_there) {
+            return Ok(());
+        }
+        copy.expire().await?;
+        match unlisted(&copy.bases().await?) {
+            Some(label) => Err(archive_error(format!(
+                "base backup {label} is incomplete in the original"
+            ))),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Where a recovery reads: the repository, and then its copy.
+pub(super) struct Sources {
+    repository: WalRepository,
+    first_error: Option<Error>,
+}
+
+impl Sources {
+    pub(super) fn new(repository: WalRepository) -> Sources {
+        Sources {
+            repository,
+            first_error: None,
+        }
+    }
+
+    pub(super) fn current(&self) -> Result<&WalRepository, Error> {
+        store::store(&self.repository.store.clone().unwrap_or_default())?;
+        Ok(&self.repository)
+    }
+
+    /// Turns to the copy, unless there is none or the store was not at fault. The copy may end a little earlier.
+    pub(super) fn fall_back(&mut self, error: Error) -> Result<(), Error> {
+        if let Some(first) = &self.first_error {
+            return Err(error.of(format!("{first}; and in the store's copy")));
+        }
+        if self.repository.copy.is_none() || !STORE_FAULTS.contains(&error.code()) {
+            return Err(error);
+        }
+        warn!(%error, "recovering from the store's copy");
+        (self.repository, self.first_error) = (in_copy(&self.repository), Some(error));
+        Ok(())
+    }
+}
+
+/// The same repository, in its store's copy.
+fn in_copy(repository: &WalRepository) -> WalRepository {
+    WalRepository {
+        store: repository.copy.clone(),
+        copy: None,
+        ..repository.clone()
+    }
+}
+
+fn unfinished(is_current: bool) -> Copied {
+    Copied {
+        is_current,
+        has_more: true,
+    }
+}
+
+/// The base backups that `pgbackrest expire` would keep. The original expires only after a backup, so it may hold more.
+fn retained(bases: &[Base], keep_days: u32, now: i64) -> Vec<&str> {
+    let window_start = now - i64::from(keep_days.max(1)) * DAY_MICROS;
+    let first = bases
+        .iter()
+        .rposition(|base| base.is_full && base.usable_from < window_start);
+    bases[first.unwrap_or(0)..]
+        .iter()
+        .map(|base| base.label.as_str())
+        .collect()
+}
+
+fn plan<'a>(labels: &[&str], files: &'a BTreeSet<String>, present: &BTreeSet<String>) -> Plan<'a> {
+    let (mut plan, mut ordered) = (Plan::default(), Vec::new());
+    for name in files
+        .iter()
+        .filter(|name| !present.contains(*name) && !name.ends_with(".pgbackrest.tmp"))
+    {
+        let info = INFO_FILES.iter().position(|info| info == name);
+        match (
+            info,
+            name.strip_prefix(BACKUPS).and_then(|rest| rest.split_once('/')),
+        ) {
+            (Some(rank), _) => ordered.push((labels.len() + rank, false, name.as_str())),
+            (None, None | Some(("backup.history", _))) => plan.unordered.push(name),
+            // This leaves out a running backup, and the link `latest`.
+            (None, Some((label, file))) => {
+                let rank = labels.iter().position(|known| *known == label);
+                ordered.extend(rank.map(|rank| (rank, file == MANIFEST, name.as_str())));
+            }
+        }
+    }
+    ordered.sort_unstable();
+    plan.ordered = ordered.into_iter().map(|(.., name)| name).collect();
+    plan
+}
+
+/// Returns false if only part of `ordered` was copied.
+async fn copy_files(from: &Store, to: &Store, folder: &str, plan: Plan<'_>) -> Result<bool, StoreError> {
+    let names: Vec<String> = plan
+        .unordered
+        .iter()
+        .map(|name| format!("{folder}/{name}"))
+        .collect();
+    let copies = stream::iter(names).map(|name| async move { from.copy_object(&name, to).await });
+    copies
+        .buffered(SEGMENTS_AT_ONCE)
+        .boxed()
+        .try_collect::<()>()
+        .await?;
+    let began = Instant::now();
+    for name in plan.ordered {
+        if began.elapsed() >= PASS_MAX {
+            return Ok(false);
+        }
+        from.copy_object(&format!("{folder}/{name}"), to).await?;
+    }
+    Ok(true)
+}
+
+/// A repository that was created again has another key, and its files would be unreadable in the copy.
+async fn check_same_repository(original: &PgBackRest, copy: &PgBackRest) -> Result<(), Error> {
+    match wal_key(original).await? == wal_key(copy).await? {
+        true => Ok(()),
+        false => Err(archive_error(
+            "the copy holds another repository of this name; move that away",
+        )),
+    }
+}
+
+/// The info files cannot be compared as they are stored: each base backup encrypts them anew.
+async fn wal_key(repository: &PgBackRest) -> Result<String, Error> {
+    let mut outcome = Err(archive_error("archive.info holds no key"));
+    for name in &INFO_FILES[..2] {
+        match repository.run(&["repo-get", name]).await {
+            Ok(info) => {
+                if let Some(key) = info.lines().find(|line| line.starts_with("cipher-pass=")) {
+                    return Ok(key.to_owned());
+                }
+            }
+            Err(error) => outcome = Err(error),
+        }
+    }
+    outcome
+}
+
+async fn give_to_postgres(to: &Store, folder: &str, original: &PgBackRest) -> Result<(), Error> {
+    let Some(root) = to.folder().filter(|root| root.join(folder).exists()) else {
+        return Ok(());
+    };
+    let (root, folder, owner) = (
+        root.to_owned(),
+        folder.to_owned(),
+        fs::metadata(&original.folder)?,
+    );
+    let giving = tokio::task::spawn_blocking(move || give(&root, &folder, &owner));
+    Ok(giving.await.map_err(archive_error)??)
+}
+
+/// Gives a repository to PostgreSQL's user, as pgBackRest would have created it.
+fn give(root: &Path, folder: &str, owner: &fs::Metadata) -> io::Result<()> {
+    let give_one = |path: &Path| {
+        let found = fs::symlink_metadata(path)?;
+        if found.uid() != owner.uid() {
+            lchown(path, Some(owner.uid()), Some(owner.gid()))?;
+        }
+        Ok::<bool, io::Error>(found.is_dir())
+    };
+    give_one(&root.join(config::ROOT))?;
+    let mut paths = vec![root.join(folder)];
+    while let Some(path) = paths.pop() {
+        if give_one(&path)? {
+            for entry in fs::read_dir(&path)? {
+                paths.push(entry?.path());
+            }
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::pitr::continuity::Segment;
+
+    #[test]
+    fn finished_backups_are_copied_with_the_manifest_last() {
+        let set = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
+        let files = set(&[
+            "archive/reeve/15-1/0/1.zst",
+            "archive/reeve/15-1/0/2.zst",
+            "archive/reeve/15-1/0/3.zst.pgbackrest.tmp",
+            "archive/reeve/archive.info",
+            "backup/reeve/1F/backup.manifest",
+            "backup/reeve/1F/bundle/1",
+            "backup/reeve/2F/bundle/1",
+            "backup/reeve/backup.history/1F.manifest.gz",
+            "backup/reeve/backup.info",
+            "backup/reeve/latest/backup.manifest",
+        ]);
+        let present = set(&["archive/reeve/15-1/0/1.zst", "backup/reeve/backup.info"]);
+        let expected = Plan {
+            unordered: vec![
+                "archive/reeve/15-1/0/2.zst",
+                "backup/reeve/backup.history/1F.manifest.gz",
+            ],
+            ordered: vec![
+                "backup/reeve/1F/bundle/1",
+                "backup/reeve/1F/backup.manifest",
+                "archive/reeve/archive.info",
+            ],
+        };
+        assert_eq!(plan(&["1F"], &files, &present), expected);
+    }
+
+    #[test]
+    fn what_the_copy_would_expire_is_not_copied() {
+        let bases = [("a", true, 0), ("b", true, 7), ("c", false, 8), ("d", true, 14)].map(
+            |(label, is_full, day)| Base {
+                label: label.to_owned(),
+                is_full,
+                start: Segment {
+                    timeline: 1,
+                    number: 1,
+                },
+                stop_lsn: 0,
+                usable_from: day * DAY_MICROS,
+            },
+        );
+        assert_eq!(retained(&bases, 30, 16 * DAY_MICROS), ["a", "b", "c", "d"]);
+        assert_eq!(retained(&bases, 7, 16 * DAY_MICROS), ["b", "c", "d"]);
+        assert_eq!(retained(&bases, 7, 900 * DAY_MICROS), ["d"]);
+    }
+}

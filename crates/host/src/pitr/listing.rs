@@ -1,0 +1,273 @@
+//! Lists a repository: its base backups, its WAL segments, and the times of the transactions in them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use reeve_database::Error;
+use reeve_storage::backup::clock::{self, Record};
+use serde::Deserialize;
+use tracing::info;
+
+use super::archive_error;
+use super::continuity::{self, Base, Continuity, History, Run, Segment, parse_lsn};
+use super::pgbackrest::{PgBackRest, summary};
+use crate::archive_command::{STANZA, absolute};
+
+/// Status codes of `pgbackrest info`.
+const OK: u32 = 0;
+const NO_BACKUP: u32 = 2;
+const NO_STANZA: [u32; 2] = [1, 3];
+/// Segments at the end of a run that are searched for a commit.
+const SEARCHED_MAX: usize = 16;
+
+/// A repository's contents along its newest timeline.
+pub(super) struct Listing {
+    /// The major version.
+    pub(super) postgres: String,
+    pub(super) history: History,
+    pub(super) continuity: Continuity,
+    /// Also those that cannot be recovered from.
+    pub(super) bases: Vec<Base>,
+    /// The history file of a later timeline, whose segments are in the store and cannot be replayed without it.
+    missing_history: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct Info {
+    backup: Vec<InfoBackup>,
+    db: Vec<InfoServer>,
+    repo: [InfoRepository; 1],
+}
+
+#[derive(Deserialize)]
+struct InfoServer {
+    version: String,
+}
+
+#[derive(Deserialize)]
+struct InfoRepository {
+    status: InfoStatus,
+}
+
+#[derive(Deserialize)]
+struct InfoStatus {
+    code: u32,
+    message: String,
+}
+
+#[derive(Deserialize)]
+struct InfoBackup {
+    label: String,
+    r#type: String,
+    archive: Span<String>,
+    lsn: Span<String>,
+    timestamp: Span<i64>,
+    #[serde(default, rename = "database-ref")]
+    databases: Vec<InfoDatabase>,
+}
+
+#[derive(Deserialize)]
+struct Span<T> {
+    start: T,
+    stop: T,
+}
+
+#[derive(Deserialize)]
+struct InfoDatabase {
+    name: String,
+}
+
+impl InfoBackup {
+    fn base(&self) -> Option<Base> {
+        Some(Base {
+            label: self.label.clone(),
+            is_full: self.r#type == "full",
+            start: Segment::parse(&self.archive.start)?,
+            stop_lsn: parse_lsn(&self.lsn.stop)?,
+            // It is rounded down to the second.
+            usable_from: (self.timestamp.stop + 1) * 1_000_000,
+        })
+    }
+}
+
+impl PgBackRest {
+    /// Fails unless the repository exists and can be read.
+    pub(super) async fn check(&self) -> Result<(), Error> {
+        self.info(&[]).await.map(drop)
+    }
+
+    /// The finished base backups, oldest first.
+    pub(super) async fn bases(&self) -> Result<Vec<Base>, Error> {
+        Ok(self
+            .info(&[])
+            .await?
+            .backup
+            .iter()
+            .filter_map(InfoBackup::base)
+            .collect())
+    }
+
+    /// The databases in a base backup.
+    pub(super) async fn databases(&self, base: &Base) -> Result<Vec<String>, Error> {
+        let backups = self.info(&["--set", &base.label]).await?.backup;
+        Ok(backups
+            .into_iter()
+            .flat_map(|backup| backup.databases)
+            .map(|database| database.name)
+            .collect())
+    }
+
+    /// Lists the repository that this server writes, in which `archived` and all before it should be.
+    ///
+    /// What is missing and still in `pg_wal` is archived first. After a failover, that is what the former primary had
+    /// not archived yet.
+    pub(super) async fn list_own(&self, archived: Segment) -> Result<Listing, Error> {
+        let wal = self.host.settings().data_dir.join("pg_wal");
+        let history_file = History::file_name(archived.timeline);
+        let text = history_file
+            .as_ref()
+            .map(|name| std::fs::read_to_string(wal.join(name)))
+            .transpose()?;
+        let history = History::parse(archived.timeline, &text.unwrap_or_default());
+        let info = self.info(&[]).await?;
+        let (mut segments, timelines) = self.files().await?;
+        if let Some(name) = history_file.filter(|_| !timelines.contains_key(&archived.timeline)) {
+            self.run(&["archive-push", &absolute(&wal.join(name))?]).await?;
+        }
+        let listing = Listing::new(&info, &segments, history, Some(archived));
+        for segment in &listing.continuity.missing {
+            let path = wal.join(segment.to_string());
+            if path.exists() {
+                self.run(&["archive-push", &absolute(&path)?]).await?;
+                info!(%segment, "archived a WAL segment that was missing");
+                segments.insert(*segment);
+            }
+        }
+        Ok(Listing::new(&info, &segments, listing.history, Some(archived)))
+    }
+
+    /// Lists a repository that this server does not write.
+    pub(super) async fn list(&self) -> Result<Listing, Error> {
+        let info = self.info(&[]).await?;
+        let (segments, timelines) = self.files().await?;
+        let (timeline, text) = match timelines.last_key_value() {
+            Some((timeline, path)) => (
+                *timeline,
+                self.run(&["repo-get", &format!("archive/{STANZA}/{path}")])
+                    .await?,
+            ),
+            None => (1, String::new()),
+        };
+        let later = segments.last().filter(|newest| newest.timeline > timeline);
+        Ok(Listing {
+            missing_history: later.and_then(|newest| History::file_name(newest.timeline)),
+            ..Listing::new(&info, &segments, History::parse(timeline, &text), None)
+        })
+    }
+
+    /// The latest time of a transaction at the end of a run, in microseconds since the Unix epoch. Recovery cannot stop
+    /// later than that. The search ends with the first segment that has one after `enough`.
+    pub(super) async fn last_commit(
+        &self,
+        run: &Run,
+        history: &History,
+        data_dir: &Path,
+        enough: i64,
+    ) -> Result<Option<i64>, Error> {
+        let mut latest = None;
+        for segment in run.tail(history).take(SEARCHED_MAX) {
+            self.read_segment(segment, data_dir, |record| {
+                if let Record::TransactionEnd { time, .. } = record {
+                    latest = latest.max(Some(time));
+                }
+            })
+            .await?;
+            if latest > Some(enough) {
+                break;
+            }
+        }
+        Ok(latest)
+    }
+
+    pub(super) async fn read_segment(
+        &self,
+        segment: Segment,
+        data_dir: &Path,
+        each: impl FnMut(Record),
+    ) -> Result<(), Error> {
+        let path = self.fetch(&segment.to_string(), data_dir).await?;
+        let read = clock::read_segment(self.host.installation().command("pg_waldump"), &path, each).await;
+        std::fs::remove_file(path)?;
+        Ok(read?)
+    }
+
+    /// Its exit code is 0 also when it cannot read the repository.
+    async fn info(&self, args: &[&str]) -> Result<Info, Error> {
+        let output = self.run(&[&["info", "--output=json"], args].concat()).await?;
+        let [info]: [Info; 1] = serde_json::from_str(&output)
+            .map_err(|error| archive_error(format!("cannot read the output of pgbackrest info: {error}")))?;
+        let [InfoRepository { status }] = &info.repo;
+        match status.code {
+            OK | NO_BACKUP => Ok(info),
+            code if NO_STANZA.contains(&code) => Err(archive_error(
+                "the WAL archive is not in the store. Mount its folder or put it back; if it is lost, add a new store",
+            )),
+            _ => Err(archive_error(format!(
+                "cannot read the WAL archive: {}",
+                summary(&status.message)
+            ))),
+        }
+    }
+
+    /// The segments, and the path of each timeline's history file.
+    async fn files(&self) -> Result<(BTreeSet<Segment>, BTreeMap<u32, String>), Error> {
+        let output = self
+            .run(&["repo-ls", "--recurse", &format!("archive/{STANZA}")])
+            .await?;
+        let names = || output.lines().filter_map(|path| path.rsplit('/').next());
+        // NAME-CHECKSUM.zst; an unfinished one has another ending.
+        let segments =
+            names().filter_map(|name| Segment::parse(name.strip_suffix(".zst")?.split_once('-')?.0));
+        let timelines = names().zip(output.lines()).filter_map(|(name, path)| {
+            Some((
+                u32::from_str_radix(name.strip_suffix(".history")?, 16).ok()?,
+                path.to_owned(),
+            ))
+        });
+        Ok((segments.collect(), timelines.collect()))
+    }
+}
+
+impl Listing {
+    /// Names the missing file that ends a run before the end of the archive.
+    pub(super) fn gap_after(&self, run: &Run) -> Option<String> {
+        let history = || {
+            self.missing_history
+                .as_ref()
+                .map(|name| format!("the timeline history file {name}"))
+        };
+        run.gap
+            .map(|segment| format!("WAL segment {segment}"))
+            .or_else(history)
+    }
+
+    fn new(
+        info: &Info,
+        segments: &BTreeSet<Segment>,
+        history: History,
+        archived: Option<Segment>,
+    ) -> Listing {
+        let bases: Vec<Base> = info.backup.iter().filter_map(InfoBackup::base).collect();
+        Listing {
+            postgres: info
+                .db
+                .last()
+                .map(|server| server.version.clone())
+                .unwrap_or_default(),
+            continuity: continuity::check(&bases, segments, &history, archived),
+            history,
+            bases,
+            missing_history: None,
+        }
+    }
+}

@@ -1,0 +1,70 @@
+//! Point-in-time recovery: drives pgBackRest to archive base backups and WAL, and recovers them on a scratch server.
+//!
+//! ```text
+//! primary:  archive_command ─► repository ◄─ base backups      listing ─► continuity ─► report to the registry
+//! restore:  base backup + WAL ─► scratch server ─► an ordinary backup of one tenant
+//! recover:  base backup + WAL ─► scratch server ─► this host's own server
+//! ```
+
+mod archiver;
+mod backlog;
+mod clock;
+mod config;
+mod continuity;
+mod copy;
+mod listing;
+mod pgbackrest;
+mod recover;
+mod replace;
+mod scratch;
+mod server;
+mod store_check;
+mod wal;
+mod writer;
+
+pub use self::pgbackrest::check_program as check_pgbackrest;
+pub(crate) use self::wal::stop_archiving;
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use reeve_client::grpc::Api;
+use reeve_database::Error;
+
+use crate::handle::Host;
+
+/// A handle to the archiving tasks and the scratch server. Cheap to clone.
+#[derive(Clone)]
+pub struct Pitr {
+    host: Host,
+    api: Api,
+    scratch: Arc<tokio::sync::Mutex<scratch::Slot>>,
+    /// A recovery has failed, so the archive may not be as it was last listed.
+    is_listing_due: Arc<AtomicBool>,
+    arrivals: Arc<parking_lot::Mutex<server::Arrivals>>,
+}
+
+impl Pitr {
+    /// Starts the tasks, which run as long as the agent does.
+    pub fn start(host: Host, api: Api) -> Pitr {
+        let pitr = Pitr {
+            host,
+            api,
+            scratch: Arc::default(),
+            is_listing_due: Arc::default(),
+            arrivals: Arc::default(),
+        };
+        tokio::spawn(archiver::run(pitr.clone()));
+        tokio::spawn(backlog::protect_disk(pitr.host.clone()));
+        tokio::spawn(scratch::clean_up(pitr.host.clone(), pitr.scratch.clone()));
+        pitr
+    }
+}
+
+fn archive_error(why: impl ToString) -> Error {
+    Error::retry("WAL_ARCHIVE", why)
+}
+
+fn unsupported(why: impl ToString) -> Error {
+    Error::permanent("PITR_UNSUPPORTED", why)
+}

@@ -1,0 +1,233 @@
+//! Runs pgBackRest on one repository, as PostgreSQL's user.
+
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+
+use reeve_database::server::settings::SessionSettings;
+use reeve_database::{Error, marks};
+use reeve_proto::v1::WalRepository;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
+use tokio::process::Command;
+
+use super::{archive_error, config, unsupported};
+use crate::archive_command::{CONFIG_FILE, STANZA, absolute};
+use crate::handle::Host;
+
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
+/// A backup or a restore prints a line for each file, and a file has at most 1 GiB.
+const FILE_TIMEOUT: Duration = Duration::from_secs(1_800);
+/// Less traffic than this within a timeout is only keep-alives and retries.
+const PROGRESS_BYTES: u64 = 1 << 20;
+const ERROR_CHARS_MAX: usize = 300;
+
+/// A repository, and the private folder that holds its configuration.
+#[derive(Clone)]
+pub(super) struct PgBackRest {
+    pub(super) host: Host,
+    pub(super) folder: PathBuf,
+    /// The name and the text of each file of the configuration.
+    files: Vec<(&'static str, String)>,
+}
+
+/// The version of pgBackRest, if it is installed and supports this PostgreSQL.
+pub async fn check_program(host: &Host) -> Result<[u32; 3], Error> {
+    let output = program(host).arg("version").output().await?;
+    if !output.status.success() {
+        return Err(unsupported(
+            "pgbackrest is not on the agent's PATH; install the package pgbackrest. Per-tenant backups continue",
+        ));
+    }
+    let postgres = host.installation().major_version().await?.parse().unwrap_or(0);
+    config::check_version(&String::from_utf8_lossy(&output.stdout), postgres)
+}
+
+impl PgBackRest {
+    /// Checks the program's version, and writes the configuration. Sends no request to the store.
+    pub(super) async fn configure(
+        host: &Host,
+        repository: &WalRepository,
+        folder: PathBuf,
+    ) -> Result<PgBackRest, Error> {
+        let version = check_program(host).await?;
+        let text = config::render(repository, host.settings(), &folder, version)?;
+        let options = repository.store.as_ref().and_then(|store| store.s3.as_ref());
+        let ca = options.map(|options| ("ca.crt", options.ca_pem.clone()));
+        let pgbackrest = PgBackRest {
+            host: host.clone(),
+            folder,
+            files: ca.into_iter().chain([(CONFIG_FILE, text)]).collect(),
+        };
+        pgbackrest.write_files()?;
+        Ok(pgbackrest)
+    }
+
+    /// Whether the configuration on disk is as it was written.
+    pub(super) fn is_intact(&self) -> bool {
+        let mut files = self.files.iter();
+        files.all(|(name, text)| {
+            std::fs::read(self.folder.join(name)).is_ok_and(|found| found == text.as_bytes())
+        })
+    }
+
+    pub(super) fn write_files(&self) -> Result<(), Error> {
+        self.host
+            .installation()
+            .make_work_folder("point-in-time recovery")?;
+        self.host.installation().make_owned_folder(&self.folder, 0o700)?;
+        for (name, text) in &self.files {
+            self.host
+                .installation()
+                .write_owned(&self.folder.join(name), text.as_bytes())?;
+        }
+        Ok(())
+    }
+
+    /// Runs a short command, and returns its output.
+    pub(super) async fn run(&self, args: &[&str]) -> Result<String, Error> {
+        let mut output = String::new();
+        self.execute(args, "off", COMMAND_TIMEOUT, |line| output += line)
+            .await?;
+        Ok(output)
+    }
+
+    /// Runs a backup or a restore, and calls `progress` for each file.
+    pub(super) async fn copy(&self, args: &[&str], progress: impl FnMut()) -> Result<(), Error> {
+        // It shares the host with every tenant.
+        self.copy_with((cores() / 4).clamp(1, 8), args, progress).await
+    }
+
+    /// The same on a host without tenants.
+    pub(super) async fn copy_on_idle_host(&self, args: &[&str], progress: impl FnMut()) -> Result<(), Error> {
+        self.copy_with(cores().min(16), args, progress).await
+    }
+
+    async fn copy_with(
+        &self,
+        processes: usize,
+        args: &[&str],
+        mut progress: impl FnMut(),
+    ) -> Result<(), Error> {
+        let processes = format!("--process-max={processes}");
+        let args = [args, &[&processes]].concat();
+        self.execute(&args, "detail", FILE_TIMEOUT, |_| progress()).await
+    }
+
+    /// Adds the base backups that it finds to `backup.info`, and deletes what the retention does not keep.
+    pub(super) async fn expire(&self) -> Result<(), Error> {
+        self.execute(&["expire"], "detail", FILE_TIMEOUT, |_| {}).await
+    }
+
+    /// Fetches a WAL segment into the private folder. The caller removes it.
+    ///
+    /// pgBackRest needs a data directory of the server that wrote the segment.
+    pub(super) async fn fetch(&self, name: &str, data_dir: &Path) -> Result<PathBuf, Error> {
+        let (path, data_dir) = (absolute(&self.folder.join(name))?, absolute(data_dir)?);
+        self.run(&["archive-get", "--pg1-path", &data_dir, name, &path])
+            .await?;
+        Ok(path.into())
+    }
+
+    async fn execute(
+        &self,
+        args: &[&str],
+        log: &str,
+        timeout: Duration,
+        mut on_line: impl FnMut(&str),
+    ) -> Result<(), Error> {
+        let name = args.first().unwrap_or(&"");
+        let mut command = program(&self.host);
+        command.arg(format!("--config={}", absolute(&self.folder.join(CONFIG_FILE))?));
+        command.args([format!("--stanza={STANZA}"), format!("--log-level-console={log}")]);
+        command.arg("--log-level-stderr=error").args(args);
+        let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+        let (Some(stdout), Some(mut stderr)) = (child.stdout.take(), child.stderr.take()) else {
+            return Err(archive_error("pgbackrest has no pipes"));
+        };
+        let pid = child.id().unwrap_or_default();
+        let output = async {
+            let (mut lines, mut line, mut moved) = (BufReader::new(stdout), Vec::new(), 0);
+            loop {
+                let Ok(read) = tokio::time::timeout(timeout, lines.read_until(b'\n', &mut line)).await else {
+                    // It prints a line for each file, and over a slow link one file can take longer.
+                    let before = std::mem::replace(&mut moved, bytes_moved(pid));
+                    if moved.abs_diff(before) >= PROGRESS_BYTES {
+                        continue;
+                    }
+                    let why = format!("pgbackrest {name} made no progress for {} s", timeout.as_secs());
+                    return Err(archive_error(why));
+                };
+                if read? == 0 {
+                    return Ok(());
+                }
+                on_line(&String::from_utf8_lossy(&line));
+                line.clear();
+            }
+        };
+        let mut errors = Vec::new();
+        tokio::try_join!(output, async { Ok(stderr.read_to_end(&mut errors).await?) })?;
+        let status = child.wait().await?;
+        if status.success() {
+            return Ok(());
+        }
+        let why = summary(&String::from_utf8_lossy(&errors));
+        Err(archive_error(format!(
+            "pgbackrest {name} failed ({status}): {why}"
+        )))
+    }
+}
+
+/// What a process and its children have read and written. Counters that cannot be read count as 0.
+fn bytes_moved(pid: u32) -> u64 {
+    let read = |path: String| std::fs::read_to_string(path).unwrap_or_default();
+    let io = read(format!("/proc/{pid}/io"));
+    let counters = io.lines().filter_map(|line| line.split_once("char: "));
+    let children = read(format!("/proc/{pid}/task/{pid}/children"));
+    let children = children.split_whitespace().filter_map(|child| child.parse().ok());
+    let own: u64 = counters.filter_map(|(_, bytes)| bytes.parse::<u64>().ok()).sum();
+    own + children.map(bytes_moved).sum::<u64>()
+}
+
+fn cores() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
+}
+
+/// The start of one of pgBackRest's errors, in one line. What follows `***` is a dump of an HTTP exchange.
+pub(super) fn summary(error: &str) -> String {
+    let start = error.split("***").next().unwrap_or_default();
+    let words = start.split_whitespace().collect::<Vec<_>>().join(" ");
+    words
+        .chars()
+        .filter(|c| !c.is_control())
+        .take(ERROR_CHARS_MAX)
+        .collect()
+}
+
+/// Found on PATH, as PostgreSQL finds it. The agent's environment does not configure it.
+fn program(host: &Host) -> Command {
+    let mut command = host.installation().command("/usr/bin/env");
+    for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"PG")) {
+        command.env_remove(name);
+    }
+    command.env("PGAPPNAME", marks::marked("reeve-backup"));
+    command.env(
+        "PGOPTIONS",
+        SessionSettings::superuser(host.installation().data_version()).text(),
+    );
+    command.arg("pgbackrest").kill_on_drop(true);
+    command
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::archive_command::shell_quote;
+
+    #[test]
+    fn a_path_stays_one_word_in_a_command() {
+        assert_eq!(
+            shell_quote(Path::new("/srv/it's 100%p//")),
+            r"'/srv/it'\''s 100%%p'"
+        );
+    }
+}

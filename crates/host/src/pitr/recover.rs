@@ -1,0 +1,430 @@
+//! Recovers a tenant's database on the scratch server, as it was at a time or at the end of an archive.
+
+use std::pin::pin;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use reeve_database::progress::Progress;
+use reeve_database::provision::CANARY;
+use reeve_database::server::connect;
+use reeve_database::{Error, Server};
+use reeve_domain::backup::evacuation::NOT_IN_ARCHIVE;
+use reeve_proto::convert::time;
+use reeve_proto::v1::{GetWalRepositoryRequest, PointInTime, WalRepository};
+use reeve_storage::backup::clock::{self, Check};
+use tokio::sync::OwnedMutexGuard;
+use tokio::time::Instant;
+use tracing::warn;
+
+use super::continuity::{Base, Run};
+use super::copy::Sources;
+use super::listing::Listing;
+use super::pgbackrest::PgBackRest;
+use super::scratch::{self, Failure, Slot, Stop};
+use super::wal::{self, Mark};
+use super::writer::name_of;
+use super::{Pitr, archive_error, unsupported};
+use crate::archive_command::absolute;
+use crate::disk;
+use crate::handle::Host;
+
+const WATCH_EVERY: Duration = Duration::from_millis(250);
+/// How far the registry's clock may be ahead of this host's.
+const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
+
+const EXISTS: &str = "SELECT EXISTS (SELECT FROM pg_database WHERE datname = $1)";
+
+/// A scratch server that holds the database. It is removed after this is dropped.
+pub struct Recovered {
+    pub server: Server,
+    pub reached: Reached,
+    pub slot: OwnedMutexGuard<Slot>,
+}
+
+/// How far a replay came.
+pub struct Reached {
+    /// Of the last replayed transaction, in microseconds since the Unix epoch.
+    pub time: i64,
+    pub warnings: Vec<String>,
+}
+
+impl Drop for Recovered {
+    fn drop(&mut self) {
+        if let Some((.., used)) = &mut self.slot.complete {
+            *used = Instant::now();
+        }
+    }
+}
+
+struct Recovery<'a> {
+    host: &'a Host,
+    pgbackrest: PgBackRest,
+    /// `None`: the whole server, which is then not shared with other steps.
+    database: Option<&'a str>,
+    target: Option<Timestamp>,
+    /// If the archive ends before the target, it is restored to its end.
+    or_end: bool,
+    /// This server writes the archive.
+    is_own: bool,
+    /// The store has a copy, which is read next if this fails.
+    has_copy: bool,
+    progress: &'a Progress,
+}
+
+impl Pitr {
+    pub async fn recover(
+        &self,
+        point: &PointInTime,
+        database: &str,
+        progress: &Progress,
+    ) -> Result<Recovered, Error> {
+        self.recover_databases(point, Some(database), progress).await
+    }
+
+    pub(super) async fn recover_databases(
+        &self,
+        point: &PointInTime,
+        database: Option<&str>,
+        progress: &Progress,
+    ) -> Result<Recovered, Error> {
+        let host = &self.host;
+        let target = point.time.as_ref().map(|wire| {
+            let time = time::micros(wire).and_then(|micros| Timestamp::from_microsecond(micros).ok());
+            time.ok_or_else(|| Error::permanent("BAD_ORDER", "its time is not valid"))
+        });
+        let target = target.transpose()?;
+        // Replay creates a tablespace where the original is.
+        if std::fs::read_dir(host.settings().data_dir.join("pg_tblspc"))?
+            .next()
+            .is_some()
+        {
+            return Err(unsupported(
+                "this server has a tablespace, which a scratch server could overwrite",
+            ));
+        }
+        let mut slot = self.wait_for_slot(progress).await;
+        let mut sources = Sources::new(self.repository(point).await?);
+        slot.occupy();
+        let reached = loop {
+            let recovering = async {
+                let repository = sources.current()?;
+                let recovery = Recovery {
+                    host,
+                    pgbackrest: PgBackRest::configure(host, repository, scratch::folder(host)).await?,
+                    database,
+                    target,
+                    or_end: point.or_end,
+                    is_own: wal::is_archiving(host, &name_of(repository)),
+                    has_copy: repository.copy.is_some(),
+                    progress,
+                };
+                recovery.run(&mut slot, name_of(repository)).await
+            };
+            let recovered = tokio::select! {
+                recovered = recovering => recovered,
+                error = watch_disk(host) => Err(error),
+            };
+            match recovered.inspect_err(|_| self.is_listing_due.store(true, Ordering::Relaxed)) {
+                Ok(reached) => break reached,
+                Err(error) => sources.fall_back(error)?,
+            }
+        };
+        Ok(Recovered {
+            server: scratch::server(host),
+            reached,
+            slot,
+        })
+    }
+
+    pub(super) async fn wait_for_slot(&self, progress: &Progress) -> OwnedMutexGuard<Slot> {
+        let mut slot = pin!(self.scratch.clone().lock_owned());
+        loop {
+            match tokio::time::timeout(WATCH_EVERY, &mut slot).await {
+                Ok(slot) => return slot,
+                Err(_) => progress.begin("waiting for another recovery on this host", 0, ""),
+            }
+        }
+    }
+
+    async fn repository(&self, point: &PointInTime) -> Result<WalRepository, Error> {
+        let request = GetWalRepositoryRequest {
+            archive: point.archive.clone(),
+        };
+        let response = self
+            .api
+            .agents()
+            .get_wal_repository(request)
+            .await
+            .map_err(|status| {
+                Error::retry(
+                    "CREDENTIAL",
+                    format!(
+                        "cannot get the WAL archive from the registry: {}",
+                        status.message()
+                    ),
+                )
+            })?;
+        Ok(response.into_inner().repository.unwrap_or_default())
+    }
+}
+
+impl Recovery<'_> {
+    async fn run(&self, slot: &mut Slot, repository: String) -> Result<Reached, Error> {
+        self.progress.begin("reading the WAL archive", 0, "");
+        let listing = self.list().await?;
+        let own = self.host.installation().major_version().await?;
+        if listing.postgres != own {
+            return Err(unsupported(format!(
+                "the WAL archive is of PostgreSQL {}, and this host has {own}; restore a backup instead",
+                listing.postgres
+            )));
+        }
+        let (run, base) = self.choose(&listing)?;
+        // PostgreSQL would take a gap for the end of the archive, and silently lose the commits after it.
+        let gap = listing.gap_after(run).filter(|_| self.target.is_none());
+        if let Some(gap) = gap.as_ref().filter(|_| self.has_copy) {
+            return Err(cut_short(gap, None));
+        }
+        let is_there = slot
+            .complete
+            .as_ref()
+            .is_some_and(|(of, last, _)| (of, *last) == (&repository, run.last));
+        let is_shared = self.target.is_none() && self.database.is_some() && !self.is_own;
+        if !(is_there && is_shared && slot.is_running()) {
+            let stop = self.target.map_or(Stop::End, Stop::Time);
+            self.restore_and_replay(slot, &listing, run, base, stop).await?;
+            slot.complete = is_shared.then(|| (repository, run.last, Instant::now()));
+        }
+        let warnings = match self.check_clock(slot, &listing, run).await {
+            Ok(check) => {
+                if let Some(lsn) = check.replay_to() {
+                    self.restore_and_replay(slot, &listing, run, base, Stop::Lsn(lsn))
+                        .await?;
+                }
+                check.warnings()
+            }
+            Err(error) => vec![format!("jumps of the server's clock were not checked: {error}")],
+        };
+        if let Some(gap) = gap {
+            return Err(cut_short(&gap, slot.last_commit));
+        }
+        let mut session = connect(&scratch::server(self.host).bulk_options("ctl_agent", "postgres")).await?;
+        let exists: bool = sqlx::query_scalar(EXISTS)
+            .bind(self.database)
+            .fetch_one(&mut session)
+            .await?;
+        if !exists && self.database.is_some() {
+            return Err(match self.target {
+                Some(_) => Error::permanent(
+                    "RECOVERY_FAILED",
+                    "the tenant had no database on this group at that time",
+                ),
+                None => Error::permanent(NOT_IN_ARCHIVE, "the WAL archive has no database of this tenant"),
+            });
+        }
+        Ok(Reached {
+            time: slot.last_commit.unwrap_or(base.usable_from),
+            warnings,
+        })
+    }
+
+    /// If this server writes the archive, it first sends a commit there that is later than the target.
+    async fn list(&self) -> Result<Listing, Error> {
+        if !self.is_own {
+            return self.pgbackrest.list().await;
+        }
+        let mut mark = Mark::write(self.host).await?;
+        let behind = self.target.map(|target| target.as_microsecond() - mark.time);
+        if let Some(behind) = behind
+            .and_then(|micros| u64::try_from(micros).ok())
+            .map(Duration::from_micros)
+        {
+            if behind <= CLOCK_SKEW_MAX {
+                tokio::time::sleep(behind).await;
+                mark = Mark::write(self.host).await?;
+            } else if !self.or_end {
+                let why = format!(
+                    "the clock of the group's primary shows {}, so by it that time is in the future; correct the \
+                     clock, or use --time latest",
+                    clock::show(mark.time)
+                );
+                return Err(Error::permanent("RECOVERY_FAILED", why));
+            }
+        }
+        while !mark.wait(self.host, WATCH_EVERY).await {
+            if mark.is_stalled(self.host).await? {
+                // What is there may reach the target all the same.
+                return self.pgbackrest.list().await;
+            }
+            self.progress.keep_alive();
+        }
+        self.pgbackrest.list_own(mark.segment).await
+    }
+
+    /// Finds out before a long replay whether the archive reaches its time.
+    async fn reachable(&self, stop: Stop, listing: &Listing, run: &Run) -> Result<Stop, Error> {
+        let Stop::Time(target) = stop else {
+            return Ok(stop);
+        };
+        let (target, data_dir) = (target.as_microsecond(), scratch::data_dir(self.host));
+        match self
+            .pgbackrest
+            .last_commit(run, &listing.history, &data_dir, target)
+            .await
+        {
+            Ok(Some(end)) if end <= target && self.or_end && listing.gap_after(run).is_none() => {
+                Ok(Stop::End)
+            }
+            Ok(Some(end)) if end <= target => Err(not_reached(listing, run, Some(end))),
+            // A damaged segment after the target must not fail the restore.
+            Ok(_) | Err(_) => Ok(stop),
+        }
+    }
+
+    /// Reads the WAL around the position at which a replay to a time has stopped.
+    async fn check_clock(&self, slot: &Slot, listing: &Listing, run: &Run) -> Result<Check, Error> {
+        let Some(target) = self.target else {
+            return Ok(Check::default());
+        };
+        self.progress.begin("checking the WAL's times", 0, "segments");
+        let mut check = Check::new(target.as_microsecond(), slot.replayed_lsn, slot.last_commit);
+        for segment in run.starting_near(&listing.history, slot.replayed_lsn, clock::SEGMENTS_BEFORE) {
+            if !check.wants_segment() {
+                break;
+            }
+            self.pgbackrest
+                .read_segment(segment, &scratch::data_dir(self.host), |record| {
+                    check.read(record)
+                })
+                .await?;
+            self.progress.advance(1);
+        }
+        Ok(check)
+    }
+
+    /// The newest base backup that ended before the target.
+    fn choose<'a>(&self, listing: &'a Listing) -> Result<(&'a Run, &'a Base), Error> {
+        let runs = listing.continuity.runs.iter();
+        let mut bases = runs.flat_map(|run| run.bases.iter().map(move |base| (run, base)));
+        let found = bases.rfind(|(_, base)| {
+            self.target
+                .is_none_or(|target| base.usable_from <= target.as_microsecond())
+        });
+        found.ok_or_else(|| wal_missing("no base backup from before that time is in the store with its WAL"))
+    }
+
+    /// Only the tenant's databases are restored, unless a lost group's tenants share one recovery to its end.
+    async fn restore_and_replay(
+        &self,
+        slot: &mut Slot,
+        listing: &Listing,
+        run: &Run,
+        base: &Base,
+        stop: Stop,
+    ) -> Result<(), Error> {
+        let mut only = Vec::new();
+        if let Some(database) = self.database.filter(|_| self.target.is_some() || self.is_own) {
+            only = self.pgbackrest.databases(base).await?;
+            // A side database may have been renamed since. The canary keeps the list from being empty, which means all.
+            only.retain(|name| name.starts_with(database) || name == CANARY);
+        }
+        loop {
+            slot.stop(self.host).await?;
+            if let Err(error) = self.restore(base, &only).await {
+                // A base backup lists a database that was dropped while it ran, such as a drill's, and has no files of it.
+                let (message, before) = (error.to_string(), only.len());
+                only.retain(|name| {
+                    !message.contains(&format!("database to include '{name}' does not exist"))
+                });
+                match only.len() < before {
+                    true => continue,
+                    false => return Err(error),
+                }
+            }
+            self.progress.begin("replaying WAL", 0, "");
+            let stop = self.reachable(stop, listing, run).await?;
+            match slot
+                .replay(self.host, listing.history.timeline, stop, self.progress)
+                .await
+            {
+                Ok(()) => return Ok(()),
+                Err(Failure::Panic(why)) if !only.is_empty() => {
+                    warn!(
+                        why,
+                        "replay failed without the other databases; restoring all of them"
+                    );
+                    only.clear();
+                }
+                Err(Failure::Panic(why)) => {
+                    return Err(Error::permanent(
+                        "RECOVERY_FAILED",
+                        format!("replay failed: {why}"),
+                    ));
+                }
+                Err(Failure::Other(error)) => return Err(error),
+                Err(Failure::TargetNotReached) => return Err(not_reached(listing, run, None)),
+            }
+        }
+    }
+
+    async fn restore(&self, base: &Base, only: &[String]) -> Result<(), Error> {
+        self.progress.begin("restoring a base backup", 0, "files");
+        let data_dir = absolute(&scratch::data_dir(self.host))?;
+        let tablespaces = absolute(&scratch::folder(self.host).join("tablespaces"))?;
+        let mut args = vec!["restore", "--set", &base.label, "--pg1-path", &data_dir];
+        args.extend(["--tablespace-map-all", &tablespaces]);
+        args.extend(only.iter().flat_map(|name| ["--db-include", name.as_str()]));
+        let advance = || self.progress.advance(1);
+        match self.database {
+            Some(_) => self.pgbackrest.copy(&args, advance).await,
+            None => self.pgbackrest.copy_on_idle_host(&args, advance).await,
+        }
+    }
+}
+
+/// `end` is the time of the run's last transaction, if that is known.
+fn not_reached(listing: &Listing, run: &Run, end: Option<i64>) -> Error {
+    if let Some(gap) = listing.gap_after(run) {
+        return wal_missing(&format!("{gap} is not in the store"));
+    }
+    let last = end.map(|end| format!("; its last one is at {}", clock::show(end)));
+    let why = format!(
+        "the WAL up to segment {} has no commit after that time{}. Use an earlier time, or --time latest",
+        run.last,
+        last.unwrap_or_default()
+    );
+    archive_error(why).for_good()
+}
+
+fn cut_short(gap: &str, last_commit: Option<i64>) -> Error {
+    // Replay stops only at a commit that is later than its target.
+    let latest = last_commit.and_then(|micros| Timestamp::from_microsecond(micros - 1).ok());
+    let latest = latest.map_or("and an earlier time".to_owned(), |time| time.to_string());
+    let why = format!(
+        "{gap} is not in the store, although later segments are; put it back, restore a backup \
+         (for a lost group, add --from-backups), or give up what follows it with --time {latest}"
+    );
+    Error::permanent("WAL_MISSING", why)
+}
+
+fn wal_missing(why: &str) -> Error {
+    Error::permanent(
+        "WAL_MISSING",
+        format!("{why}; `reeve backup ls` shows what can be restored"),
+    )
+}
+
+/// Returns if the disk is about to fill.
+async fn watch_disk(host: &Host) -> Error {
+    loop {
+        if let Some(free) = disk::low_space(&scratch::folder(host)) {
+            let why = format!(
+                "the recovery was stopped with {} MiB free on PostgreSQL's disk; it needs space for a scratch server",
+                free >> 20
+            );
+            return Error::permanent("NO_SPACE", why);
+        }
+        tokio::time::sleep(WATCH_EVERY).await;
+    }
+}

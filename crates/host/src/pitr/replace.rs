@@ -1,0 +1,56 @@
+//! Puts a restored data directory in place of that of a group's only member.
+
+use std::path::Path;
+
+use reeve_database::Error;
+use reeve_storage::files::rename;
+use tracing::info;
+
+use crate::disk::read_if_there;
+use crate::handle::Host;
+use crate::installation::auto_conf::AUTO_CONF;
+
+/// Stops PostgreSQL and swaps the directories. The former one is kept in the work folder, since an operator may have
+/// made roles or settings there.
+///
+/// An agent that dies between the two renames creates an empty instance at its next start, and the step replaces that.
+pub(super) async fn replace_data_dir(host: &Host, restored: &Path) -> Result<(), Error> {
+    let _lifecycle = host.supervisor().lifecycle_lock.lock().await;
+    host.postmaster().shut_down().await?;
+    // A postmaster removes its pid file a moment before it exits.
+    host.postmaster().kill().await?;
+    let _files = host.config_files().lock().await;
+    let data_dir = host.installation().real_data_dir();
+    // The backup may be of a server that an earlier release created.
+    host.tuning().keep_logical_wal(restored)?;
+    if host.installation().has_data() {
+        let own_settings = read_if_there(&data_dir.join(AUTO_CONF))?.unwrap_or_default();
+        host.installation()
+            .write_owned(&restored.join(AUTO_CONF), &own_settings)?;
+        let now = jiff::Timestamp::now().strftime("%Y%m%dT%H%M%SZ");
+        let kept = host
+            .installation()
+            .work_folder()
+            .join(format!("before-recovery-{now}"));
+        rename(&data_dir, &kept).map_err(|error| {
+            let why = format!("{} cannot be renamed", data_dir.display());
+            Error::from(error).of(why + " (on a mount point, use a subdirectory)")
+        })?;
+        info!(folder = %kept.display(), "the former data directory is kept");
+    }
+    rename(restored, &data_dir)?;
+    host.forget_identity();
+    host.server().close_idle_sessions();
+    host.postmaster().forget_start_failures();
+    host.config_files().configure()
+}
+
+/// Starts a data directory that another agent ran before. Safe to repeat.
+pub(super) async fn start_replaced(host: &Host) -> Result<(), Error> {
+    {
+        let _files = host.config_files().lock().await;
+        host.config_files().configure()?;
+    }
+    host.supervisor().ensure_running().await?;
+    host.make_control_roles().await
+}

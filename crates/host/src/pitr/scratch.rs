@@ -1,0 +1,340 @@
+//! The scratch server: a second PostgreSQL that replays an archive, has no network listener and archives nothing.
+
+use std::fs;
+use std::io::{self, Read, Seek, SeekFrom};
+use std::path::{Path, PathBuf};
+use std::pin::pin;
+use std::process::Stdio;
+use std::sync::Arc;
+use std::time::Duration;
+
+use reeve_database::progress::Progress;
+use reeve_database::server::connect;
+use reeve_database::server::connector::Transport;
+use reeve_database::{Error, Server};
+use rustix::process::{Pid, Signal, kill_process};
+use sqlx::Connection;
+use tokio::process::{Child, ChildStdin};
+use tokio::time::Instant;
+use tracing::warn;
+
+use super::continuity::Segment;
+use super::pgbackrest::summary;
+use crate::archive_command::shell_command;
+use crate::guard;
+use crate::handle::Host;
+use crate::installation::quote_setting;
+
+const POLL: Duration = Duration::from_millis(100);
+const CLEAN_EVERY: Duration = Duration::from_secs(1);
+/// How long a lost group's recovered instance waits for the next of its tenants.
+const KEEP_FOR: Duration = Duration::from_secs(300);
+const LOG_TAIL_BYTES: u64 = 64 << 10;
+/// It only names the socket.
+const PORT: u16 = 1;
+
+const REPLAYED: &str = "SELECT (extract(epoch FROM pg_last_xact_replay_timestamp()) * 1000000)::int8, \
+    coalesce(pg_last_wal_replay_lsn() - '0/0', 0)::int8";
+
+/// Stops the server when the agent's end of its standard input closes, also if the agent is killed.
+const WATCHED: &str = r#"exec 3<&0; (read -r _ <&3; kill -QUIT 0) & exec "$0" -D "$1" 3<&- </dev/null"#;
+
+/// Without hot standby, recovery needs none of the original's limits and lets no session in before its end.
+const SETTINGS: &str = "listen_addresses = ''\n\
+    hot_standby = off\n\
+    archive_mode = off\n\
+    autovacuum = off\n\
+    fsync = off\n\
+    max_connections = 20\n\
+    max_locks_per_transaction = 512\n\
+    max_prepared_transactions = 200\n\
+    max_logical_replication_workers = 0\n\
+    log_min_error_statement = panic\n\
+    timezone = 'UTC'\n\
+    recovery_target_action = promote\n";
+
+/// A host runs one scratch server at a time.
+#[derive(Default)]
+pub struct Slot {
+    /// False at first: an earlier agent may have left files.
+    is_clean: bool,
+    process: Option<(Child, Option<ChildStdin>)>,
+    /// When the last replayed transaction ended, in microseconds since the Unix epoch.
+    pub(super) last_commit: Option<i64>,
+    /// The end of the last replayed record.
+    pub(super) replayed_lsn: u64,
+    /// The server holds every database of this repository up to this segment, and was last wanted then.
+    pub complete: Option<(String, Segment, Instant)>,
+}
+
+/// Where replay stops.
+#[derive(Clone, Copy)]
+pub enum Stop {
+    End,
+    /// Before the first transaction that ended after this time.
+    Time(jiff::Timestamp),
+    /// After the record at this position.
+    Lsn(u64),
+}
+
+/// Why a recovery did not end in a running server.
+pub enum Failure {
+    /// The WAL ends before the target.
+    TargetNotReached,
+    /// Replay crashed, as it can when databases were left out.
+    Panic(String),
+    Other(Error),
+}
+
+pub(super) fn folder(host: &Host) -> PathBuf {
+    host.installation().work_folder().join("scratch")
+}
+
+pub(super) fn data_dir(host: &Host) -> PathBuf {
+    folder(host).join("data")
+}
+
+/// Its socket is not in its own folder, whose path may be too long for one.
+fn socket_dir(host: &Host) -> PathBuf {
+    let live = host.settings();
+    live.socket_dir.join(format!("pitr-{}", live.port))
+}
+
+pub(super) fn server(host: &Host) -> Server {
+    host.server().copy_at(Transport::Socket(socket_dir(host)), PORT)
+}
+
+/// Removes the scratch server once no step uses it. It holds other tenants' data too.
+pub(super) async fn clean_up(host: Host, slot: Arc<tokio::sync::Mutex<Slot>>) {
+    let mut is_failing = false;
+    loop {
+        let mut slot = slot.lock().await;
+        if slot
+            .complete
+            .as_ref()
+            .is_none_or(|(.., used)| used.elapsed() >= KEEP_FOR)
+        {
+            let cleared = slot.clear(&host).await;
+            if let (Err(error), false) = (&cleared, is_failing) {
+                warn!(%error, "cannot remove the scratch server; the agent keeps trying");
+            }
+            is_failing = cleared.is_err();
+        }
+        drop(slot);
+        tokio::time::sleep(CLEAN_EVERY).await;
+    }
+}
+
+impl Slot {
+    /// Call before anything is written to the scratch folder.
+    pub(super) fn occupy(&mut self) {
+        self.is_clean = false;
+    }
+
+    async fn clear(&mut self, host: &Host) -> io::Result<()> {
+        if !self.is_clean && host.installation().has_work_folder() {
+            self.stop(host).await?;
+            remove(&folder(host)).await?;
+        }
+        self.is_clean = true;
+        Ok(())
+    }
+
+    /// Stops the server, and removes its data directory.
+    pub async fn stop(&mut self, host: &Host) -> io::Result<()> {
+        (self.process, self.complete) = (None, None);
+        guard::kill_postgres(&data_dir(host)).await?;
+        remove(&socket_dir(host)).await?;
+        remove(&folder(host).join("tablespaces")).await?;
+        remove(&data_dir(host)).await
+    }
+
+    /// Stops the server cleanly and flushes its data directory, which it wrote without `fsync`.
+    pub(super) async fn shut_down(&mut self, host: &Host, progress: &Progress) -> Result<(), Error> {
+        let failed = |what: &str| Error::retry("RECOVERY_FAILED", format!("the restored server {what}"));
+        let Some((child, _)) = &mut self.process else {
+            return Err(failed("is not running"));
+        };
+        if let Some(pid) = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)) {
+            kill_process(pid, Signal::INT).map_err(io::Error::from)?;
+        }
+        if !child.wait().await?.success() {
+            return Err(failed("did not shut down cleanly"));
+        }
+        self.process = None;
+        progress.keep_alive();
+        let mut sync = host.installation().command("initdb");
+        sync.arg("--sync-only").arg(std::path::absolute(data_dir(host))?);
+        // It prints nothing, and flushes thousands of files one by one.
+        let mut syncing = pin!(sync.kill_on_drop(true).output());
+        let synced = loop {
+            match tokio::time::timeout(POLL, &mut syncing).await {
+                Ok(output) => break output?,
+                Err(_) => progress.keep_alive(),
+            }
+        };
+        match synced.status.success() {
+            true => Ok(()),
+            false => Err(failed(&format!(
+                "cannot be written to disk: {}",
+                summary(&String::from_utf8_lossy(&synced.stderr))
+            ))),
+        }
+    }
+
+    pub fn is_running(&mut self) -> bool {
+        self.process
+            .as_mut()
+            .is_some_and(|(child, _)| matches!(child.try_wait(), Ok(None)))
+    }
+
+    /// Starts the restored data directory, and waits until it has replayed a timeline up to `stop`.
+    pub async fn replay(
+        &mut self,
+        host: &Host,
+        timeline: u32,
+        stop: Stop,
+        progress: &Progress,
+    ) -> Result<(), Failure> {
+        configure(host, timeline, stop).map_err(Failure::Other)?;
+        self.start(host, progress).await?;
+        self.checkpoint_and_crash(host, progress)
+            .await
+            .map_err(Failure::Other)?;
+        self.start(host, progress).await
+    }
+
+    /// Replay ends by resetting unlogged relations from their init forks on disk. It has not flushed the fork of a sequence
+    /// that the WAL created, so that sequence is unreadable. Crash recovery after a checkpoint resets it again.
+    async fn checkpoint_and_crash(&mut self, host: &Host, progress: &Progress) -> Result<(), Error> {
+        let mut session = connect(&server(host).bulk_options("ctl_agent", "postgres")).await?;
+        let (last_commit, lsn): (_, i64) = sqlx::query_as(REPLAYED).fetch_one(&mut session).await?;
+        (self.last_commit, self.replayed_lsn) = (last_commit, lsn.unsigned_abs());
+        sqlx::raw_sql("CHECKPOINT").execute(&mut session).await?;
+        session.close().await?;
+        progress.keep_alive();
+        if let Some((mut child, input)) = self.process.take() {
+            // The watcher then sends SIGQUIT.
+            drop(input);
+            child.wait().await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until the server accepts sessions.
+    async fn start(&mut self, host: &Host, progress: &Progress) -> Result<(), Failure> {
+        let log = folder(host).join("postgres.log");
+        self.spawn(host, &log).map_err(Failure::Other)?;
+        let (pid_file, mut log_bytes) = (data_dir(host).join("postmaster.pid"), 0);
+        while self.is_running() {
+            let status = fs::read_to_string(&pid_file).unwrap_or_default();
+            if status.lines().nth(7).is_some_and(|line| line.trim() == "ready") {
+                return Ok(());
+            }
+            // It logs each segment.
+            let bytes = fs::metadata(&log).map_or(0, |log| log.len());
+            if std::mem::replace(&mut log_bytes, bytes) != bytes {
+                progress.keep_alive();
+            }
+            tokio::time::sleep(POLL).await;
+        }
+        Err(failure(&tail(&log).unwrap_or_default()))
+    }
+
+    fn spawn(&mut self, host: &Host, log: &Path) -> Result<(), Error> {
+        let log = fs::File::create(log)?;
+        let mut command = host.installation().command("/bin/sh");
+        command
+            .args(["-c", WATCHED])
+            .arg(host.installation().command("postgres").as_std().get_program());
+        command
+            .arg(std::path::absolute(data_dir(host))?)
+            .env_remove("LANGUAGE")
+            .process_group(0);
+        let mut child = command
+            .stdin(Stdio::piped())
+            .stdout(log.try_clone()?)
+            .stderr(log)
+            .spawn()?;
+        let input = child.stdin.take();
+        self.process = Some((child, input));
+        Ok(())
+    }
+}
+
+/// Replaces every configuration file that came with the backup.
+fn configure(host: &Host, timeline: u32, stop: Stop) -> Result<(), Error> {
+    let socket_dir = socket_dir(host);
+    host.installation().make_owned_folder(&socket_dir, 0o700)?;
+    // PostgreSQL would take a store that is down for the end of the archive. Only exit code 1 means that.
+    let fetch = format!(
+        "{} --log-level-console=warn --pg1-path=\"$(pwd -P)\" archive-get %f %p || exit $(($? == 1 ? 1 : 255))",
+        shell_command(&folder(host))
+    );
+    let mut settings = vec![
+        ("port", PORT.to_string()),
+        ("unix_socket_directories", socket_dir.display().to_string()),
+        ("restore_command", fetch),
+        ("recovery_target_timeline", timeline.to_string()),
+    ];
+    settings.extend(match stop {
+        Stop::End => None,
+        Stop::Time(time) => Some(("recovery_target_time", time.strftime("%F %T%.6f+00").to_string())),
+        Stop::Lsn(lsn) => Some(("recovery_target_lsn", format!("{:X}/{:X}", lsn >> 32, lsn as u32))),
+    });
+    let lines = settings
+        .iter()
+        .map(|(name, value)| format!("{name} = {}\n", quote_setting(value)));
+    for (name, text) in [
+        (
+            "postgresql.conf",
+            SETTINGS.to_owned() + &lines.collect::<String>(),
+        ),
+        ("postgresql.auto.conf", String::new()),
+        (
+            "pg_hba.conf",
+            "local all ctl_agent,ctl_dump peer map=ctl\n".to_owned(),
+        ),
+        ("pg_ident.conf", host.config_files().idents()?),
+        ("recovery.signal", String::new()),
+    ] {
+        host.installation()
+            .write_owned(&data_dir(host).join(name), text.as_bytes())?;
+    }
+    Ok(())
+}
+
+fn failure(log: &str) -> Failure {
+    let first = |level: &str| {
+        log.lines()
+            .find_map(|line| Some(summary(line.split_once(level)?.1)))
+    };
+    if log.contains("recovery ended before configured recovery target was reached") {
+        return Failure::TargetNotReached;
+    }
+    if let Some(why) = first("PANIC: ") {
+        return Failure::Panic(why);
+    }
+    let why = [first("ERROR: "), first("FATAL: ")].into_iter().flatten();
+    let why = why.collect::<Vec<_>>().join("; ");
+    Failure::Other(Error::retry(
+        "RECOVERY_FAILED",
+        format!("the scratch server stopped: {why}"),
+    ))
+}
+
+fn tail(path: &Path) -> io::Result<String> {
+    let (mut file, mut bytes) = (fs::File::open(path)?, Vec::new());
+    file.seek(SeekFrom::Start(
+        file.metadata()?.len().saturating_sub(LOG_TAIL_BYTES),
+    ))?;
+    file.read_to_end(&mut bytes)?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+pub(super) async fn remove(folder: &Path) -> io::Result<()> {
+    match tokio::fs::remove_dir_all(folder).await {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}

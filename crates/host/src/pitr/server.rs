@@ -1,0 +1,229 @@
+//! The steps `restore_server` and `replace_server`: make a lost group's server this host's own.
+//!
+//! ```text
+//! scratch server ─► logins disabled, other databases dropped ─► shut down ─► `restored` ─► the data directory
+//! ```
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use reeve_database::identifiers::quoted;
+use reeve_database::progress::Progress;
+use reeve_database::provision::CANARY;
+use reeve_database::server::connect;
+use reeve_database::tenant::shadow_id;
+use reeve_database::{Error, Server};
+use reeve_domain::TenantId;
+use reeve_proto::convert::time::from_micros;
+use reeve_proto::v1::{RestoreServer, ServerReplaced, step_report};
+use reeve_storage::backup::clock;
+use reeve_storage::files::rename;
+use sqlx::{AssertSqlSafe, Connection, PgConnection};
+use tokio::time::Instant;
+use tracing::warn;
+
+use super::recover::Reached;
+use super::replace::{replace_data_dir, start_replaced};
+use super::{Pitr, scratch, unsupported, wal};
+use crate::handle::Host;
+use crate::mode::Mode;
+use crate::outcome::{Outcome, Proof, StepResult};
+
+/// In a restored data directory: the format, the restore's id and the time of its data, then a line for each warning.
+const MARKER: &str = "reeve_restored";
+/// How long the isolation check leaves restored databases alone after the last one was adopted.
+const ADOPTION_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Of all databases that are named after a tenant, those that are not in `$1`.
+const OTHER_DATABASES: &str = "SELECT datname::text FROM pg_database WHERE datname ~ '^t_[0-9a-f]{12}(_(new|old)_[0-9a-f]{16})?$' \
+    AND datname <> ALL ($1)";
+/// Tenants' roles, and whether each is a lasting role of one of the tenants `$1`.
+const ROLES: &str = "SELECT rolname::text, left(rolname, 14) = ANY ($1) AND rolname !~ '_new_' FROM pg_roles \
+    WHERE rolname ~ '^t_[0-9a-f]{12}(_(a|b|ddl|mig|read|login|r[ow][0-9a-f]{12}|new_[0-9a-f]{16}))?$'";
+const DATABASES_WITH_DATA: &str = "SELECT datname::text FROM pg_database \
+    WHERE datname NOT IN ('postgres', 'template0', 'template1', $1) AND NOT starts_with(datname, $2) ORDER BY 1";
+
+/// Tenants whose databases came with the server, and that the registry has not placed here yet.
+#[derive(Default)]
+pub(super) struct Arrivals {
+    tenants: BTreeSet<TenantId>,
+    until: Option<Instant>,
+}
+
+impl Pitr {
+    pub async fn restore_server(&self, order: &RestoreServer, progress: &Progress) -> StepResult {
+        let (host, restored) = (&self.host, restored_dir(&self.host));
+        if let Some(reached) = reached(&restored, order) {
+            let proof = Proof::of("the server is restored").with_warnings(&reached.warnings);
+            return Ok(Outcome::AlreadyTrue(proof));
+        }
+        check_replaceable(host).await?;
+        scratch::remove(&restored).await?;
+        let point = order.point_in_time.clone().unwrap_or_default();
+        let mut recovered = self.recover_databases(&point, None, progress).await?;
+        let data_dir = scratch::data_dir(host);
+        if std::fs::read_dir(data_dir.join("pg_tblspc"))?.next().is_some() {
+            return Err(unsupported(
+                "the lost server has a tablespace; recover it with --logical",
+            ));
+        }
+        progress.begin("removing what no tenant needs", 0, "");
+        let dropped = keep_only(&recovered.server, &order.tenant_ids, progress).await?;
+        progress.begin("writing the server to disk", 0, "");
+        recovered.slot.shut_down(host, progress).await?;
+        let Reached { time, warnings } = &recovered.reached;
+        let marker = format!("1 {} {time}\n{}", order.id, warnings.join("\n"));
+        host.installation()
+            .write_owned(&data_dir.join(MARKER), marker.as_bytes())?;
+        rename(&data_dir, &restored)?;
+        let summary = format!(
+            "pgBackRest restored the server, and replay reached {}; {dropped} other databases dropped",
+            clock::show(*time)
+        );
+        Ok(Outcome::Done(Proof::of(summary).with_warnings(warnings)))
+    }
+
+    pub async fn discard_restored_server(&self) -> StepResult {
+        if self.host.installation().has_work_folder() {
+            scratch::remove(&restored_dir(&self.host)).await?;
+        }
+        Ok(Outcome::Done(Proof::of("no restored server is waiting")))
+    }
+
+    /// Runs in a task of its own, so that a timeout of the step cannot leave the server closed or half replaced.
+    pub async fn replace_server(&self, order: &RestoreServer, progress: &Progress) -> StepResult {
+        let slot = self.wait_for_slot(progress).await;
+        let (pitr, order) = (self.clone(), order.clone());
+        let replacing = tokio::spawn(async move {
+            let _slot = slot;
+            pitr.replace(&order).await
+        });
+        let micros = replacing.await.map_err(std::io::Error::from)??;
+        Ok(Outcome::Done(Proof {
+            result: Some(step_report::Result::ServerReplaced(ServerReplaced {
+                data_time: Some(from_micros(micros)),
+            })),
+            ..Proof::of("PostgreSQL runs the restored server; no tenant can log in yet")
+        }))
+    }
+
+    /// Returns the time of the data. Only an error from before the replacement is permanent.
+    async fn replace(&self, order: &RestoreServer) -> Result<i64, Error> {
+        let (host, restored) = (&self.host, restored_dir(&self.host));
+        let in_place = reached(&host.settings().data_dir, order).map(|found| found.time);
+        let Some(micros) = in_place.or_else(|| Some(reached(&restored, order)?.time)) else {
+            let why = "the restored server is gone from this host; run the recovery again";
+            return Err(Error::permanent("RECOVERY_FAILED", why));
+        };
+        if in_place.is_none() && host.installation().has_data() {
+            check_replaceable(host).await?;
+        }
+        *self.arrivals.lock() = Arrivals {
+            tenants: order
+                .tenant_ids
+                .iter()
+                .filter_map(|id| TenantId::parse(id).ok())
+                .collect(),
+            until: Some(Instant::now() + ADOPTION_TIMEOUT),
+        };
+        let replaced = async {
+            // The change of mode ends the tasks that know the former server, such as its archiver.
+            host.set_mode(Mode::Closed).await?;
+            wal::stop_archiving(host);
+            if in_place.is_none() {
+                replace_data_dir(host, &restored).await?;
+            }
+            start_replaced(host).await
+        };
+        let replaced = replaced.await;
+        let opened = host.set_mode(Mode::Primary).await;
+        let done = replaced.and(opened);
+        done.map(|()| micros)
+            .map_err(|error| Error::retry("RECOVERY_FAILED", error))
+    }
+
+    /// Tenants that wait for `adopt_database`.
+    pub fn arrivals(&self) -> BTreeSet<TenantId> {
+        let arrivals = self.arrivals.lock();
+        match arrivals.until.is_some_and(|until| Instant::now() < until) {
+            true => arrivals.tenants.clone(),
+            false => BTreeSet::new(),
+        }
+    }
+
+    pub fn note_adopted(&self, tenant: &TenantId) {
+        let mut arrivals = self.arrivals.lock();
+        arrivals.tenants.remove(tenant);
+        arrivals.until = Some(Instant::now() + ADOPTION_TIMEOUT);
+    }
+}
+
+fn restored_dir(host: &Host) -> PathBuf {
+    host.installation().work_folder().join("restored")
+}
+
+/// How far a data directory was replayed, if this order restored it.
+fn reached(data_dir: &Path, order: &RestoreServer) -> Option<Reached> {
+    let marker = std::fs::read_to_string(data_dir.join(MARKER)).ok()?;
+    let mut lines = marker.strip_prefix(&format!("1 {} ", order.id))?.lines();
+    Some(Reached {
+        time: lines.next()?.parse().ok()?,
+        warnings: lines.map(str::to_owned).collect(),
+    })
+}
+
+/// The registry does not know of databases that an operator made.
+async fn check_replaceable(host: &Host) -> Result<(), Error> {
+    let query = sqlx::query_scalar(DATABASES_WITH_DATA).bind(CANARY);
+    let databases: Vec<String> = query
+        .bind(shadow_id().to_string())
+        .fetch_all(host.server())
+        .await?;
+    let why = match databases.first() {
+        Some(name) => format!("has the database {name}"),
+        None if host.members().has_standbys() => "has a standby".to_owned(),
+        None => return Ok(()),
+    };
+    Err(Error::permanent(
+        "SERVER_NOT_EMPTY",
+        format!("the target's server {why}, so it is not replaced; choose another group, or add --logical"),
+    ))
+}
+
+/// Disables all tenants' logins, and drops what is not one of these tenants'. Returns the number of dropped databases.
+///
+/// The archive may be from before a tenant was deleted, had moved away or had its password changed.
+async fn keep_only(server: &Server, tenants: &[String], progress: &Progress) -> Result<usize, Error> {
+    let mut session = connect(&server.bulk_options("ctl_agent", "postgres")).await?;
+    let others = sqlx::query_scalar(OTHER_DATABASES).bind(tenants);
+    let others: Vec<String> = others.fetch_all(&mut session).await?;
+    for name in &others {
+        execute(
+            &mut session,
+            format!("DROP DATABASE {} WITH (FORCE)", quoted(name)),
+        )
+        .await?;
+        progress.keep_alive();
+    }
+    let roles: Vec<(String, bool)> = sqlx::query_as(ROLES)
+        .bind(tenants)
+        .fetch_all(&mut session)
+        .await?;
+    for (name, is_kept) in roles {
+        let role = quoted(&name);
+        execute(&mut session, format!("ALTER ROLE {role} NOLOGIN PASSWORD NULL")).await?;
+        // Another tenant may have granted it something. The isolation check then reports it.
+        if !is_kept && let Err(error) = execute(&mut session, format!("DROP ROLE {role}")).await {
+            warn!(%error, role = name, "a role of a former tenant stays, without its login");
+            execute(&mut session, format!("COMMENT ON ROLE {role} IS NULL")).await?;
+        }
+    }
+    session.close().await?;
+    Ok(others.len())
+}
+
+async fn execute(session: &mut PgConnection, statement: String) -> Result<(), Error> {
+    sqlx::raw_sql(AssertSqlSafe(statement)).execute(session).await?;
+    Ok(())
+}

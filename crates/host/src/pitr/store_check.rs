@@ -1,0 +1,76 @@
+//! Tests a store with pgBackRest, as PostgreSQL's user.
+
+use std::path::PathBuf;
+
+use reeve_database::Error;
+use reeve_proto::v1::{StoreAccess, WalRepository};
+use reeve_storage::backup::delete_folder;
+use reeve_storage::store::{Store, StoreError};
+
+use super::pgbackrest::{PgBackRest, summary};
+use super::{Pitr, archive_error, config, writer};
+
+impl Pitr {
+    /// Creates, reads and deletes a repository, and leaves its folder. Returns why that was skipped, if it was.
+    pub async fn test_repository(
+        &self,
+        store: &Store,
+        access: StoreAccess,
+        name: &str,
+    ) -> Result<Option<&'static str>, Error> {
+        let host = &self.host;
+        if !host.settings().data_dir.join("global/pg_control").exists() {
+            return Ok(Some(
+                "pgBackRest was not tried, because the member has no data directory yet",
+            ));
+        }
+        let repository = WalRepository {
+            store: Some(access),
+            folder: name.to_owned(),
+            // It encrypts no data.
+            password: "test".to_owned(),
+            ..Default::default()
+        };
+        // The agent may have been restarted during this check.
+        self.remove_test_repository(store, name).await?;
+        let pgbackrest = PgBackRest::configure(host, &repository, self.test_folder(name)).await?;
+        writer::make_folders(host, store, &repository)?;
+        pgbackrest.run(&["stanza-create", "--no-online"]).await?;
+        pgbackrest.check().await?;
+        if let Some(root) = store.folder() {
+            // Each base backup ends by making one.
+            let link = root.join(config::folder_of(&repository)?).join("latest");
+            let mut ln = host.installation().command("/usr/bin/env");
+            let output = ln.args(["ln", "-s", "backup"]).arg(&link).output().await?;
+            if !output.status.success() {
+                let why = summary(&String::from_utf8_lossy(&output.stderr));
+                return Err(archive_error(format!("pgBackRest needs symbolic links: {why}")));
+            }
+        }
+        // This stops only what uses the test's own lock folder, and pgBackRest deletes nothing without it.
+        pgbackrest.run(&["stop"]).await?;
+        pgbackrest.run(&["stanza-delete", "--force"]).await?;
+        Ok(None)
+    }
+
+    /// Whether PostgreSQL's user could go on with another member's test repository, as it must after a failover.
+    pub async fn can_take_over(&self, store: &Store, name: &str) -> bool {
+        let folder = store.folder().map(|root| root.join(config::ROOT).join(name));
+        let Some(folder) = folder.filter(|folder| folder.exists()) else {
+            return true;
+        };
+        let mut test = self.host.installation().command("/usr/bin/env");
+        let status = test.args(["test", "-w"]).arg(folder).status().await;
+        status.is_ok_and(|status| status.success())
+    }
+
+    /// Also removes its configuration, which holds the store's keys.
+    pub async fn remove_test_repository(&self, store: &Store, name: &str) -> Result<(), StoreError> {
+        let _ = std::fs::remove_dir_all(self.test_folder(name));
+        delete_folder(store, &format!("{}/{name}", config::ROOT)).await
+    }
+
+    fn test_folder(&self, name: &str) -> PathBuf {
+        self.host.installation().work_folder().join(name)
+    }
+}

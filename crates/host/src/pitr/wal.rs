@@ -1,0 +1,112 @@
+//! PostgreSQL's side of archiving: its settings, the file that turns it on, and sending the newest commits on demand.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{fs, io};
+
+use reeve_database::Error;
+use tokio::time::Instant;
+use tracing::warn;
+
+use super::archive_error;
+use super::continuity::Segment;
+use crate::archive_command::{SWITCHES, folder};
+use crate::handle::Host;
+
+const POLL: Duration = Duration::from_millis(50);
+
+/// Taking a transaction id is enough for a commit record, and waits for no standby.
+const COMMIT: &str =
+    "SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8 FROM pg_current_xact_id()";
+/// It changes whenever a transaction that has written ends.
+const SNAPSHOT: &str = "SELECT pg_current_snapshot()::text";
+/// Whether archiving has failed, or done nothing for two minutes, since its last success and the time `$1`.
+const IS_STALLED: &str = "SELECT coalesce(last_failed_time > since, false) OR since < now() - interval '2 min' \
+    FROM pg_stat_archiver, greatest(last_archived_time, to_timestamp($1::int8 / 1e6)) AS since";
+
+/// Also repairs a file that is lost or damaged.
+pub(super) fn start_archiving(host: &Host, repository: &str) -> io::Result<()> {
+    let mut wrong = switches(host).into_iter().filter(|path| !names(path, repository));
+    wrong.try_for_each(|path| host.installation().write_owned(&path, repository.as_bytes()))
+}
+
+pub(super) fn is_archiving(host: &Host, repository: &str) -> bool {
+    switches(host).iter().any(|path| names(path, repository))
+}
+
+/// Whether PostgreSQL archives to any repository.
+pub(super) fn is_on(host: &Host) -> bool {
+    switches(host).iter().any(|path| path.exists())
+}
+
+/// From now on PostgreSQL discards finished WAL segments as if it had archived them.
+pub(crate) fn stop_archiving(host: &Host) {
+    for path in switches(host) {
+        match fs::remove_file(path) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                warn!(%error, "cannot turn off WAL archiving")
+            }
+            _ => {}
+        }
+    }
+}
+
+fn switches(host: &Host) -> [PathBuf; 2] {
+    SWITCHES.map(|name| folder(host.installation()).join(name))
+}
+
+fn names(switch: &Path, repository: &str) -> bool {
+    fs::read(switch).is_ok_and(|name| name == repository.as_bytes())
+}
+
+/// A commit at the end of a finished segment. Recovery can stop at a time only if a later commit is in the archive.
+#[derive(Clone, Debug)]
+pub(super) struct Mark {
+    /// Just before the commit, in microseconds since the Unix epoch.
+    pub(super) time: i64,
+    pub(super) segment: Segment,
+    snapshot: String,
+}
+
+impl Mark {
+    pub(super) async fn write(host: &Host) -> Result<Mark, Error> {
+        let time = sqlx::query_scalar(COMMIT).fetch_one(host.server()).await?;
+        let snapshot = sqlx::query_scalar(SNAPSHOT).fetch_one(host.server()).await?;
+        let name: String = sqlx::query_scalar("SELECT pg_walfile_name(pg_switch_wal() - 1)")
+            .fetch_one(host.server())
+            .await?;
+        let segment =
+            Segment::parse(&name).ok_or_else(|| archive_error(format!("{name} is not a WAL segment")))?;
+        Ok(Mark {
+            time,
+            segment,
+            snapshot,
+        })
+    }
+
+    pub(super) async fn has_later_commits(&self, host: &Host) -> Result<bool, Error> {
+        let snapshot: String = sqlx::query_scalar(SNAPSHOT).fetch_one(host.server()).await?;
+        Ok(host.heartbeats().have_others_ended(&self.snapshot, &snapshot))
+    }
+
+    /// Whether PostgreSQL has archived it within this time.
+    pub(super) async fn wait(&self, host: &Host, timeout: Duration) -> bool {
+        let ready = host
+            .settings()
+            .data_dir
+            .join(format!("pg_wal/archive_status/{}.ready", self.segment));
+        let deadline = Instant::now() + timeout;
+        while ready.exists() && Instant::now() < deadline {
+            tokio::time::sleep(POLL).await;
+        }
+        !ready.exists()
+    }
+
+    /// Whether waiting for it is more than working off a backlog.
+    pub(super) async fn is_stalled(&self, host: &Host) -> Result<bool, Error> {
+        Ok(sqlx::query_scalar(IS_STALLED)
+            .bind(self.time)
+            .fetch_one(host.server())
+            .await?)
+    }
+}

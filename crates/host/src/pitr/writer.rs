@@ -1,0 +1,372 @@
+//! Keeps one repository up to date: creates it, has the newest commits archived, lists it and takes base backups.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use reeve_database::Error;
+use reeve_database::backoff::Backoff;
+use reeve_domain::backup::wal_archive::RANGES_MAX;
+use reeve_proto::convert::time::from_micros;
+use reeve_proto::v1::{TimeRange, WalArchiveContents, WalArchiveReport, WalRepository};
+use reeve_storage::store::Store;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+use tracing::{info, warn};
+
+use super::clock::ClockWatch;
+use super::continuity::{Base, Segment};
+use super::listing::Listing;
+use super::pgbackrest::PgBackRest;
+use super::wal::{self, Mark};
+use super::{archive_error, backlog, config, unsupported};
+use crate::handle::Host;
+use crate::{archive_command, store};
+
+/// With one more tick and the upload, this is what a lost group loses.
+const MARK_EVERY: Duration = Duration::from_secs(50);
+/// Each mark costs a segment, which standbys receive in full.
+const IDLE_MARK_EVERY: Duration = Duration::from_secs(600);
+const MARK_WAIT: Duration = Duration::from_secs(3);
+/// After this, the WAL that a former repository has not taken goes to the next one.
+const FINISH_WAIT: Duration = Duration::from_secs(60);
+const LIST_EVERY: Duration = Duration::from_secs(300);
+const BACKUP_PAUSE_MIN: Duration = Duration::from_secs(10);
+const BACKUP_PAUSE_MAX: Duration = Duration::from_secs(1_800);
+const DAY_MICROS: i64 = 86_400_000_000;
+const FULL_EVERY_DAYS: u32 = 7;
+
+pub(super) struct Writer {
+    host: Host,
+    pub(super) repository: WalRepository,
+    /// Set once the repository is known to exist.
+    pgbackrest: Option<PgBackRest>,
+    clock: ClockWatch,
+    pending: Option<Mark>,
+    archived: Option<(Mark, Instant)>,
+    contents: Option<WalArchiveContents>,
+    /// `None`: a listing is due.
+    listed: Option<Instant>,
+    /// The time of the last commit, by the last segment before a gap.
+    gap_times: BTreeMap<Segment, Option<i64>>,
+    /// Dropping it stops the backup.
+    backup: JoinSet<Result<(), Error>>,
+    backup_pause: Backoff,
+    backup_error: Option<Error>,
+    error: Option<Error>,
+}
+
+impl Writer {
+    pub(super) fn new(host: Host, repository: WalRepository) -> Writer {
+        if !wal::is_archiving(&host, &name_of(&repository)) {
+            wal::stop_archiving(&host);
+        }
+        Writer {
+            host,
+            repository,
+            pgbackrest: None,
+            clock: ClockWatch::default(),
+            pending: None,
+            archived: None,
+            contents: None,
+            listed: None,
+            gap_times: BTreeMap::new(),
+            backup: JoinSet::new(),
+            backup_pause: backup_pause(),
+            backup_error: None,
+            error: None,
+        }
+    }
+
+    pub(super) fn report(&self) -> WalArchiveReport {
+        let error = self.error.as_ref().or(self.backup_error.as_ref());
+        WalArchiveReport {
+            archive: self.repository.archive.clone(),
+            contents: self.contents.clone(),
+            error: error.map(Error::to_string).unwrap_or_default(),
+        }
+    }
+
+    pub(super) fn list_soon(&mut self) {
+        self.listed = None;
+    }
+
+    /// Archives the last commits before the group changes its repository, and returns the report of where this one ends.
+    pub(super) async fn finish(mut self) -> Option<WalArchiveReport> {
+        let is_archiving = self.error.is_none() && wal::is_archiving(&self.host, &name_of(&self.repository));
+        if !is_archiving || !self.contents.as_ref()?.growing {
+            return None;
+        }
+        let (mark, began) = (Mark::write(&self.host).await.ok()?, Instant::now());
+        while !mark.wait(&self.host, MARK_WAIT).await {
+            if began.elapsed() >= FINISH_WAIT || mark.is_stalled(&self.host).await.ok()? {
+                return None;
+            }
+        }
+        self.extend_to(&mark);
+        self.contents.as_mut()?.growing = false;
+        Some(self.report())
+    }
+
+    /// Does what is due. A base backup goes on in the background.
+    pub(super) async fn tick(&mut self) {
+        let error = match backlog::fault(&self.host).await {
+            // At once, because asking a store that hangs takes long.
+            Some(fault) if self.error.is_none() => Some(fault),
+            fault => self.advance().await.err().or(fault),
+        };
+        // Another alert reports a server that is down.
+        if error
+            .as_ref()
+            .is_some_and(|error| error.code() == "CONNECTION" || error.code().starts_with("57P"))
+        {
+            return;
+        }
+        match (&error, &self.error) {
+            (Some(error), None) => warn!(%error, "cannot archive WAL; the agent keeps trying"),
+            (None, Some(_)) => info!("WAL is archived again"),
+            _ => {}
+        }
+        self.error = error;
+    }
+
+    async fn advance(&mut self) -> Result<(), Error> {
+        let pgbackrest = match self.pgbackrest.clone() {
+            Some(ready) if wal::is_archiving(&self.host, &name_of(&self.repository)) => ready,
+            _ => self.prepare().await?,
+        };
+        if !pgbackrest.is_intact() {
+            warn!("pgBackRest's configuration is lost or damaged; writing it again");
+            pgbackrest.write_files()?;
+        }
+        wal::start_archiving(&self.host, &name_of(&self.repository))?;
+        self.collect_backup();
+        let Some(mark) = self.mark(&pgbackrest).await? else {
+            return Ok(());
+        };
+        // A backup ends by expiring older ones, and a listing meanwhile would find gaps.
+        if self.backup.is_empty() && self.listed.is_none_or(|at| at.elapsed() >= LIST_EVERY) {
+            let listing = pgbackrest.list_own(mark.segment).await?;
+            let now = jiff::Timestamp::now().as_microsecond();
+            self.contents = Some(self.contents_of(&pgbackrest, &listing, now).await?);
+            self.listed = Some(Instant::now());
+            self.back_up_if_due(pgbackrest, &listing, now);
+        }
+        self.extend_to(&mark);
+        Ok(())
+    }
+
+    fn extend_to(&mut self, mark: &Mark) {
+        let growing = self.contents.as_mut().filter(|contents| contents.growing);
+        if let Some(range) = growing.and_then(|contents| contents.ranges.last_mut()) {
+            let from = range
+                .start_time
+                .as_ref()
+                .and_then(reeve_proto::convert::time::micros);
+            range.end_time = Some(from_micros(from.unwrap_or(0).max(mark.time - 1_000)));
+        }
+    }
+
+    async fn prepare(&mut self) -> Result<PgBackRest, Error> {
+        // A running base backup would wait for WAL that has been discarded.
+        self.backup = JoinSet::new();
+        let host = &self.host;
+        let pgbackrest = PgBackRest::configure(
+            host,
+            &self.repository,
+            archive_command::folder(host.installation()),
+        )
+        .await?;
+        let mode: String = sqlx::query_scalar("SHOW archive_mode")
+            .fetch_one(host.server())
+            .await?;
+        if mode == "off" {
+            return Err(unsupported(
+                "PostgreSQL was started without archive_mode; restart it once with `reeve group restart`",
+            ));
+        }
+        let store = store::store(&self.repository.store.clone().unwrap_or_default())?;
+        if self.repository.exists {
+            pgbackrest.check().await?;
+        } else {
+            make_folders(host, &store, &self.repository)?;
+            pgbackrest.run(&["stanza-create"]).await?;
+        }
+        wal::start_archiving(host, &name_of(&self.repository))?;
+        info!(folder = self.repository.folder, "archiving WAL");
+        (self.archived, self.listed) = (None, None);
+        Ok(self.pgbackrest.insert(pgbackrest).clone())
+    }
+
+    /// Writes a mark if one is due, and returns the newest one that is archived.
+    async fn mark(&mut self, pgbackrest: &PgBackRest) -> Result<Option<Mark>, Error> {
+        let host = &self.host;
+        let has_jumped = self.clock.check(host).await?;
+        let is_due = match &self.archived {
+            _ if has_jumped => true,
+            _ if self.pending.is_some() => false,
+            Some((_, at)) if at.elapsed() < MARK_EVERY => false,
+            Some((mark, at)) if at.elapsed() < IDLE_MARK_EVERY => mark.has_later_commits(host).await?,
+            _ => true,
+        };
+        if is_due {
+            self.clock.record(host).await?;
+            self.pending = Some(Mark::write(host).await?);
+        }
+        if let Some(pending) = self.pending.clone() {
+            if pending.wait(host, MARK_WAIT).await {
+                (self.pending, self.archived) = (None, Some((pending, Instant::now())));
+            } else if pending.is_stalled(host).await? {
+                pgbackrest.check().await?;
+                return Err(archive_error(
+                    "archive_command fails or hangs; PostgreSQL's log has its output",
+                ));
+            }
+        }
+        Ok(self.archived.as_ref().map(|(mark, _)| mark.clone()))
+    }
+
+    async fn contents_of(
+        &mut self,
+        pgbackrest: &PgBackRest,
+        listing: &Listing,
+        now: i64,
+    ) -> Result<WalArchiveContents, Error> {
+        let runs = &listing.continuity.runs;
+        let mut ranges = Vec::new();
+        for run in &runs[runs.len().saturating_sub(RANGES_MAX)..] {
+            if run.gap.is_some() && !self.gap_times.contains_key(&run.last) {
+                let data_dir = &self.host.settings().data_dir;
+                let end = pgbackrest.last_commit(run, &listing.history, data_dir, 0).await?;
+                self.gap_times.insert(run.last, end);
+            }
+            let from = run.bases.first().map_or(0, |base| base.usable_from);
+            let last_commit = self.gap_times.get(&run.last).copied().flatten();
+            let until = if run.gap.is_some() {
+                last_commit.map_or(0, |time| time - 1_000)
+            } else {
+                from
+            };
+            ranges.extend((from <= until).then(|| TimeRange {
+                start_time: Some(from_micros(from)),
+                end_time: Some(from_micros(until)),
+            }));
+        }
+        let growing = runs.last().filter(|run| run.gap.is_none());
+        // Nothing can be done about an old gap, so its alert ends a day after the base backup that follows it.
+        let is_old = growing
+            .and_then(|run| run.bases.first())
+            .is_some_and(|base| now - base.usable_from > DAY_MICROS);
+        let missing = listing.continuity.missing.last().filter(|_| !is_old);
+        Ok(WalArchiveContents {
+            ranges,
+            growing: growing.is_some(),
+            missing_segment: missing.map(Segment::to_string).unwrap_or_default(),
+        })
+    }
+
+    fn back_up_if_due(&mut self, pgbackrest: PgBackRest, listing: &Listing, now: i64) {
+        let growing = listing.continuity.runs.last().filter(|run| run.gap.is_none());
+        let usable = growing.and_then(|run| run.bases.last());
+        let Some(kind) = due_backup(&listing.bases, usable, self.repository.keep_days, now) else {
+            self.backup_error = None;
+            return;
+        };
+        info!(kind, "taking a base backup");
+        self.backup.spawn(async move {
+            let args = [
+                "backup",
+                "--type",
+                kind,
+                "--exclude=log/",
+                "--exclude=reeve_server.key",
+            ];
+            pgbackrest.copy(&args, || {}).await
+        });
+    }
+
+    fn collect_backup(&mut self) {
+        match self
+            .backup
+            .try_join_next()
+            .map(|ended| ended.map_err(archive_error)?)
+        {
+            Some(Ok(())) => {
+                info!("the base backup is complete");
+                (self.backup_error, self.backup_pause) = (None, backup_pause());
+                (self.archived, self.listed) = (None, None);
+            }
+            Some(Err(error)) => {
+                let pause = self.backup_pause.note(Instant::now());
+                warn!(%error, retry_in = ?pause, "the base backup failed");
+                self.backup_error = Some(error);
+                // The next listing starts the next attempt.
+                self.listed = (Instant::now() + pause).checked_sub(LIST_EVERY);
+            }
+            None => {}
+        }
+    }
+}
+
+/// Prepares a folder store for a new repository.
+pub(super) fn make_folders(host: &Host, store: &Store, repository: &WalRepository) -> Result<(), Error> {
+    if let Some(root) = store.folder() {
+        // PostgreSQL's user may not be allowed to create them. If this fails too, pgBackRest says why.
+        for (name, mode) in [
+            (config::ROOT.to_owned(), 0o755),
+            (config::folder_of(repository)?, 0o750),
+        ] {
+            if !root.join(&name).exists() {
+                let _ = host.installation().make_owned_folder(&root.join(name), mode);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Tells repositories apart in the file that turns archiving on.
+pub(super) fn name_of(repository: &WalRepository) -> String {
+    let store = repository.store.as_ref().map_or("", |store| &store.url);
+    format!("{store} {}\n", repository.folder)
+}
+
+fn backup_pause() -> Backoff {
+    Backoff::between(BACKUP_PAUSE_MIN, BACKUP_PAUSE_MAX)
+}
+
+/// A full backup each week, a differential one each day, and one at once if none is `usable` up to the present.
+fn due_backup(all: &[Base], usable: Option<&Base>, keep_days: u32, now: i64) -> Option<&'static str> {
+    let is_within = |base: &Base, days: u32| now - base.usable_from < i64::from(days) * DAY_MICROS;
+    if usable.is_some_and(|base| is_within(base, 1)) {
+        return None;
+    }
+    let has_full = all
+        .iter()
+        .any(|base| base.is_full && is_within(base, keep_days.min(FULL_EVERY_DAYS)));
+    Some(if has_full { "diff" } else { "full" })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn base_backups_are_daily_and_follow_a_gap_at_once() {
+        let full = Base {
+            label: String::new(),
+            is_full: true,
+            start: Segment {
+                timeline: 1,
+                number: 1,
+            },
+            stop_lsn: 0,
+            usable_from: 0,
+        };
+        let all = std::slice::from_ref(&full);
+        assert_eq!(due_backup(&[], None, 7, 0), Some("full"));
+        assert_eq!(due_backup(all, Some(&full), 7, DAY_MICROS - 1), None);
+        assert_eq!(due_backup(all, None, 7, 1), Some("diff"));
+        assert_eq!(due_backup(all, Some(&full), 7, DAY_MICROS), Some("diff"));
+        assert_eq!(due_backup(all, Some(&full), 1, DAY_MICROS), Some("full"));
+        assert_eq!(due_backup(all, Some(&full), 35, 7 * DAY_MICROS), Some("full"));
+    }
+}

@@ -1,0 +1,139 @@
+//! Detects whether a start, a promotion or a shutdown still advances. PostgreSQL accepts no query meanwhile.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::Postmaster;
+
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+
+/// What an instance's processes were seen to do since a wait began.
+pub(crate) struct Activity {
+    /// Only a new state is progress, so a process that repeats a failing attempt makes none.
+    seen: BTreeSet<String>,
+    advanced_at: Instant,
+    checked_at: Instant,
+}
+
+impl Activity {
+    pub(crate) fn begin() -> Activity {
+        Activity {
+            seen: BTreeSet::new(),
+            advanced_at: Instant::now(),
+            checked_at: Instant::now(),
+        }
+    }
+
+    /// For how long the instance has not replayed, sent or archived WAL, nor written a checkpoint. Cheap to poll.
+    pub(crate) fn idle_for(&mut self, postmaster: &Postmaster) -> Duration {
+        if self.checked_at.elapsed() >= CHECK_EVERY {
+            self.checked_at = Instant::now();
+            let processes = postmaster.children().unwrap_or_default();
+            self.note(processes.into_iter().filter_map(state_of));
+        }
+        self.advanced_at.elapsed()
+    }
+
+    fn note(&mut self, states: impl Iterator<Item = String>) {
+        let known = self.seen.len();
+        self.seen.extend(states);
+        if self.seen.len() > known {
+            self.advanced_at = Instant::now();
+        }
+    }
+}
+
+impl Postmaster {
+    /// Returns once the instance has made no progress for this long.
+    pub(crate) async fn wait_until_idle_for(&self, limit: Duration) {
+        let mut activity = Activity::begin();
+        while activity.idle_for(self) < limit {
+            sleep(CHECK_EVERY).await;
+        }
+    }
+
+    /// The processes that send WAL to standbys.
+    pub(crate) fn wal_senders(&self) -> Vec<i32> {
+        let is_sender = |pid: &i32| title_of(*pid).is_some_and(|title| title.starts_with("walsender"));
+        let processes = self.children().unwrap_or_default();
+        processes.into_iter().filter(is_sender).collect()
+    }
+}
+
+fn title_of(pid: i32) -> Option<String> {
+    let title = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
+    Some(
+        String::from_utf8_lossy(&title)
+            .strip_prefix("postgres: ")?
+            .to_owned(),
+    )
+}
+
+fn state_of(pid: i32) -> Option<String> {
+    let read = |file: &str| fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default();
+    state(title_of(pid)?, read)
+}
+
+/// These titles name a position in the WAL. The checkpointer's does not, so its writes and flushes are counted.
+fn state(title: String, read: impl Fn(&str) -> String) -> Option<String> {
+    let line = |text: &str, name: &str| Some(text.lines().find(|line| line.starts_with(name))?.to_owned());
+    match title.split([' ', '\0']).next()? {
+        "startup" | "walsender" | "archiver" => Some(title),
+        "checkpointer" => {
+            // Each flush is one more wait. Other waits do not count, because it also polls for standbys that hang.
+            let status = read("status");
+            let is_flushing = ["State:\tD", "State:\tt"]
+                .iter()
+                .any(|state| status.contains(state));
+            let waits = line(&status, "voluntary_ctxt_switches").filter(|_| is_flushing);
+            Some(line(&read("io"), "wchar")? + &waits.unwrap_or_default())
+        }
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_new_work_on_wal_or_a_checkpoint_is_progress() {
+        let mut activity = Activity::begin();
+        let long_ago = activity.advanced_at;
+        for (title, written, is_progress) in [
+            ("startup recovering 01", 0, true),
+            ("startup waiting for 02", 0, true),
+            ("startup recovering 01", 5, false),
+            ("walsender ctl_replicator 10.0.0.2(4) streaming 0/30", 0, true),
+            ("walsender ctl_replicator 10.0.0.2(4) streaming 0/30", 0, false),
+            ("checkpointer \0\0", 8_192, true),
+            ("checkpointer \0\0", 8_192, false),
+            ("checkpointer \0\0", 16_384, true),
+            ("logger ", 99, false),
+            (
+                "t_0123456789ab_a t_0123456789ab 10.0.0.7(40112) startup",
+                0,
+                false,
+            ),
+        ] {
+            std::thread::sleep(Duration::from_millis(1));
+            activity.advanced_at = long_ago;
+            let io = |_: &str| format!("rchar: 1\nwchar: {written}\n");
+            activity.note(state(title.to_owned(), io).into_iter());
+            assert_eq!(activity.advanced_at > long_ago, is_progress, "{title}");
+        }
+    }
+
+    #[test]
+    fn a_checkpointer_that_flushes_slowly_advances_and_one_that_polls_does_not() {
+        let state = |state: char, waits: u32| {
+            let files = |_: &str| format!("wchar: 1\nState:\t{state}\nvoluntary_ctxt_switches:\t{waits}\n");
+            super::state("checkpointer ".to_owned(), files)
+        };
+        assert_ne!(state('D', 7), state('D', 8));
+        assert_eq!(state('S', 7), state('S', 8));
+    }
+}

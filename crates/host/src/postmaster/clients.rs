@@ -1,0 +1,66 @@
+//! Ends the sessions that could still write after the instance was closed.
+
+use std::time::Duration;
+
+use reeve_database::Error;
+use sqlx::PgConnection;
+use tokio::time::Instant;
+use tracing::debug;
+
+use super::process_title::ProcessTitle;
+use super::{Postmaster, terminate};
+
+const CLOSE_POLL: Duration = Duration::from_millis(2);
+
+/// A session that remains after this has been signalled, and runs no further statement.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(300);
+
+const POLL: Duration = Duration::from_millis(50);
+
+/// Those of the processes `$1` that are clients other than the agent, or have not logged in yet.
+const CLIENTS: &str = "SELECT pid FROM unnest($1::int4[]) AS pid WHERE pid NOT IN ( \
+    SELECT a.pid FROM pg_stat_activity a WHERE a.backend_type <> 'client backend' OR a.usename = 'ctl_agent')";
+
+impl Postmaster {
+    /// Returns once they are gone. Open `session` after closing the instance: every process that was started with the
+    /// earlier HBA rules is then older than it.
+    pub(crate) async fn end_client_sessions(&self, session: &mut PgConnection) -> Result<(), Error> {
+        let (mut pids, mut is_first) = (self.processes()?, true);
+        loop {
+            let clients = sqlx::query_scalar(CLIENTS).bind(&pids);
+            let clients: Vec<i32> = clients.fetch_all(&mut *session).await?;
+            pids = self.processes()?;
+            pids.retain(|pid| clients.contains(pid));
+            if pids.is_empty() {
+                return Ok(());
+            }
+            // The agent's own new sessions get a moment to log in.
+            if !std::mem::take(&mut is_first) {
+                for pid in &pids {
+                    if let Err(error) = terminate::end(*pid) {
+                        debug!(pid, %error, "a session could not be signalled");
+                    }
+                }
+            }
+            tokio::time::sleep(POLL).await;
+        }
+    }
+
+    /// By signal, which also works when PostgreSQL accepts no connection.
+    pub(crate) async fn end_tenant_sessions(&self) {
+        // A dump on a standby can hold up its replay, and with it a failover.
+        let must_end = |pid: &i32| ProcessTitle::of(*pid).is_some_and(|t| t.is_tenants() || t.is_dump());
+        let mut sessions = self.children().unwrap_or_default();
+        sessions.retain(must_end);
+        for pid in &sessions {
+            if let Err(error) = terminate::end(*pid) {
+                debug!(pid, %error, "a session could not be signalled");
+            }
+        }
+        let until = Instant::now() + CLOSE_TIMEOUT;
+        while !sessions.is_empty() && Instant::now() < until {
+            tokio::time::sleep(CLOSE_POLL).await;
+            sessions.retain(must_end);
+        }
+    }
+}

@@ -1,0 +1,344 @@
+//! The postmaster's process: its state, its children, and signals to it.
+
+pub(crate) mod activity;
+mod clients;
+pub(crate) mod health;
+pub mod orphan;
+pub(crate) mod process_title;
+mod programs;
+pub(crate) mod terminate;
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use reeve_database::Error;
+use reeve_database::backoff::Backoff;
+use reeve_database::identifiers::Ident;
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::process::Child;
+use tokio::time::Instant;
+use tracing::info;
+
+use self::activity::Activity;
+use crate::guard;
+use crate::installation::auto_conf::AUTO_CONF;
+use crate::installation::{Installation, leftovers};
+use crate::tuning::Tuning;
+
+/// A start or a shutdown fails when it has made no progress for this long.
+pub(crate) const START_IDLE_MAX: Duration = Duration::from_secs(60);
+const STOP_IDLE_MAX: Duration = Duration::from_secs(30);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(30);
+const RESTART_PAUSE_MIN: Duration = Duration::from_millis(100);
+const RESTART_PAUSE_MAX: Duration = Duration::from_secs(15);
+
+/// What is known of the postmaster, and when it may be started again.
+pub(crate) struct RestartState {
+    pub(crate) phase: Phase,
+    pub(crate) backoff: Backoff,
+    /// Why the last start failed.
+    pub(crate) failure: Option<String>,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Phase {
+    Down,
+    /// Started by this agent; it has not accepted a connection yet.
+    Starting(u32),
+    Running(i32),
+}
+
+impl Default for RestartState {
+    fn default() -> RestartState {
+        RestartState {
+            phase: Phase::Down,
+            backoff: Backoff::between(RESTART_PAUSE_MIN, RESTART_PAUSE_MAX),
+            failure: None,
+        }
+    }
+}
+
+/// Whether a PostgreSQL process's title starts with `what`. A connecting backend shows its user there before it asks
+/// for a password.
+fn is(pid: i32, what: &str) -> bool {
+    let title = fs::read(format!("/proc/{pid}/cmdline"));
+    title.is_ok_and(|title| title.starts_with(format!("postgres: {what}").as_bytes()))
+}
+
+/// The postmaster of one instance, whether this agent process started it or adopted it.
+pub struct Postmaster {
+    installation: Arc<Installation>,
+    tuning: Arc<Tuning>,
+    /// The postmaster that this agent process started. An adopted one is not its child.
+    pub(crate) child: Mutex<Option<Child>>,
+    pub(crate) restarts: Mutex<RestartState>,
+    /// The agent is shutting down, so nothing starts PostgreSQL again.
+    pub(crate) stopping: AtomicBool,
+    /// How often this agent process has started PostgreSQL.
+    pub(crate) starts: AtomicU32,
+    programs: Mutex<Option<programs::Programs>>,
+}
+
+impl Postmaster {
+    pub(crate) fn new(installation: Arc<Installation>, tuning: Arc<Tuning>) -> Postmaster {
+        Postmaster {
+            installation,
+            tuning,
+            child: Mutex::new(None),
+            restarts: Mutex::default(),
+            stopping: AtomicBool::new(false),
+            starts: AtomicU32::new(0),
+            programs: Mutex::default(),
+        }
+    }
+
+    /// Returns the new postmaster's pid.
+    pub(crate) fn spawn(&self, options: &[String]) -> std::io::Result<u32> {
+        let data = &self.installation.settings.data_dir;
+        leftovers::remove_stale_locks(&self.installation.settings);
+        let log = self.installation.open_startup_log()?;
+        let mut command = self.installation.command("postgres");
+        command.arg("-D").arg(data).args(options);
+        command.args(self.tuning.options_for_logical_slots());
+        command.stdout(log.try_clone()?).stderr(log);
+        // A separate process group, so that a signal to the agent's group does not stop the database.
+        command.process_group(0);
+        let child = command.spawn()?;
+        let pid = child.id().unwrap_or_default();
+        *self.child.lock() = Some(child);
+        Ok(pid)
+    }
+
+    /// The last line of `postmaster.pid`: "starting", "ready" or "stopping".
+    pub(crate) fn status(&self) -> Option<String> {
+        let text = fs::read_to_string(self.installation.settings.data_dir.join("postmaster.pid")).ok()?;
+        Some(text.lines().nth(7)?.trim().to_owned())
+    }
+
+    /// Whether the postmaster runs, is not paused, and reports that it accepts connections. Opens no connection.
+    pub fn is_ready(&self) -> bool {
+        let is_active = |(_, state)| !matches!(state, 'T' | 't');
+        self.pid_and_state().is_some_and(is_active) && self.status().as_deref() == Some("ready")
+    }
+
+    /// Whether `ensure_running` has nothing to do. A start that outlasted its timeout still needs one more call.
+    pub fn is_running(&self) -> bool {
+        matches!(self.restarts.lock().phase, Phase::Running(_)) && self.is_ready()
+    }
+
+    /// The postmaster's pid, if it is running.
+    pub(crate) fn pid(&self) -> Option<Pid> {
+        self.pid_and_state().map(|(pid, _)| pid)
+    }
+
+    /// The same, with its state in `/proc`.
+    fn pid_and_state(&self) -> Option<(Pid, char)> {
+        // The child may have exited and not been reaped yet.
+        if let Some(child) = self.child.lock().as_mut() {
+            let _ = child.try_wait();
+        }
+        let text = fs::read_to_string(self.installation.settings.data_dir.join("postmaster.pid")).ok()?;
+        // initdb's single-user server writes a negative number.
+        let raw: i32 = text.lines().next()?.trim().parse().ok().filter(|raw| *raw > 0)?;
+        let pid = Pid::from_raw(raw)?;
+        // "pid (comm) state …": the pid may have been reused, or belong to a zombie.
+        let stat = fs::read_to_string(format!("/proc/{raw}/stat")).ok()?;
+        let (name, state) = stat.rsplit_once(')')?;
+        let state = state.trim_start().chars().next()?;
+        (!matches!(state, 'Z' | 'X') && name.ends_with("(postgres")).then_some((pid, state))
+    }
+
+    /// All children of the postmaster except the logger. A connecting backend is listed here long before a catalog
+    /// shows it.
+    pub fn processes(&self) -> Result<Vec<i32>, Error> {
+        // No catalog ever shows the logger.
+        let all = self.children()?.into_iter();
+        Ok(all.filter(|pid| !is(*pid, "logger")).collect())
+    }
+
+    pub(crate) fn children(&self) -> Result<BTreeSet<i32>, Error> {
+        let Some(pid) = self.pid() else {
+            return Err(Error::retry("CONNECTION", "PostgreSQL is down"));
+        };
+        let pid = pid.as_raw_nonzero();
+        let list = || fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"));
+        // A process that exits during the read can hide another one. That is unlikely to happen twice.
+        let begun = list()? + &list()?;
+        Ok(begun
+            .split_whitespace()
+            .filter_map(|pid| pid.parse().ok())
+            .collect())
+    }
+
+    /// The processes that are sessions of these roles, or are logging in as them.
+    pub(crate) fn processes_of(&self, roles: &[Ident]) -> Result<Vec<i32>, Error> {
+        let mut its = self.processes()?;
+        its.retain(|pid| roles.iter().any(|role| is(*pid, role.as_str())));
+        Ok(its)
+    }
+
+    /// Has the postmaster read its files again.
+    pub(crate) fn signal_reload(&self) -> Result<(), Error> {
+        match self.pid() {
+            Some(pid) => Ok(kill_process(pid, Signal::HUP).map_err(std::io::Error::from)?),
+            None => Err(Error::retry("HBA", "PostgreSQL is down")),
+        }
+    }
+
+    pub(crate) fn is_start_due(&self) -> bool {
+        self.restarts.lock().backoff.is_due(Instant::now())
+    }
+
+    /// Why the last start failed, unless one has succeeded since.
+    pub(crate) fn start_error(&self) -> Option<Error> {
+        let failure = self.restarts.lock().failure.clone();
+        let advice = match self.is_auto_conf_rejected() {
+            true => ". Correct that file or empty it: it holds only what ALTER SYSTEM has set on this member",
+            false => "",
+        };
+        failure.map(|why| Error::retry("START", format!("PostgreSQL does not start: {why}{advice}")))
+    }
+
+    /// Whether the last start failed because of the file that `ALTER SYSTEM` writes.
+    pub(crate) fn is_auto_conf_rejected(&self) -> bool {
+        let restarts = self.restarts.lock();
+        restarts
+            .failure
+            .as_ref()
+            .is_some_and(|why| why.contains(AUTO_CONF))
+    }
+
+    /// For a data directory that was rebuilt.
+    pub(crate) fn forget_start_failures(&self) {
+        *self.restarts.lock() = RestartState::default();
+    }
+
+    pub(crate) fn start_if_due(&self, options: &[String]) -> Result<bool, Error> {
+        let mut restarts = self.restarts.lock();
+        if !restarts.backoff.is_due(Instant::now()) {
+            return Ok(false);
+        }
+        let bin_dir = self.installation.bin_dir.display();
+        let pid = self.spawn(options).map_err(|error| {
+            restarts.backoff.note(Instant::now());
+            Error::retry("START", format!("cannot start {bin_dir}/postgres: {error}"))
+        })?;
+        info!(pid, %bin_dir, "starting PostgreSQL");
+        restarts.phase = Phase::Starting(pid);
+        Ok(true)
+    }
+
+    pub(crate) fn note_running(&self, pid: i32) {
+        let running = RestartState {
+            phase: Phase::Running(pid),
+            ..RestartState::default()
+        };
+        let port = self.installation.settings.port;
+        match std::mem::replace(&mut *self.restarts.lock(), running).phase {
+            Phase::Starting(_) => info!(pid, port, "PostgreSQL has started and accepts connections"),
+            Phase::Running(known) if known == pid => {}
+            _ => info!(
+                pid,
+                port, "PostgreSQL is already running; the agent now manages it"
+            ),
+        }
+    }
+
+    pub(crate) fn start_timed_out(&self) -> Error {
+        let failure = self.restarts.lock().failure.clone();
+        let why = failure.unwrap_or_else(|| self.installation.log_hint());
+        let seconds = START_IDLE_MAX.as_secs();
+        Error::retry(
+            "START",
+            format!("PostgreSQL did not accept connections within {seconds} s: {why}"),
+        )
+    }
+
+    /// Whether the postmaster that this agent process started has exited.
+    pub(crate) fn has_ended(&self) -> bool {
+        let mut child = self.child.lock();
+        child
+            .as_mut()
+            .is_none_or(|child| matches!(child.try_wait(), Ok(Some(_))))
+    }
+
+    /// Asks for a fast shutdown, and does not wait for it.
+    pub(crate) fn begin_shutdown(&self) -> Result<(), Error> {
+        if let Some(pid) = self.pid() {
+            info!("stopping PostgreSQL");
+            kill_process(pid, Signal::INT).map_err(std::io::Error::from)?;
+            self.restarts.lock().phase = Phase::Down;
+        }
+        Ok(())
+    }
+
+    /// A fast shutdown.
+    pub(crate) async fn shut_down(&self) -> Result<(), Error> {
+        let Some(pid) = self.pid() else {
+            return Ok(());
+        };
+        self.begin_shutdown()?;
+        let mut activity = Activity::begin();
+        while self.pid() == Some(pid) {
+            if activity.idle_for(self) >= STOP_IDLE_MAX {
+                return Err(Error::retry("STOP", "PostgreSQL's shutdown makes no progress"));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        info!("PostgreSQL has stopped");
+        Ok(())
+    }
+
+    /// How often this agent process has started PostgreSQL.
+    pub fn starts(&self) -> u32 {
+        self.starts.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
+    /// Whether a postmaster exists, in whatever state.
+    pub(crate) fn exists(&self) -> bool {
+        self.pid().is_some() || !self.has_ended()
+    }
+
+    /// Whether the agent is shutting down.
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.stopping.load(Ordering::SeqCst)
+    }
+
+    /// Whether the postmaster has begun to shut down.
+    pub(crate) fn is_shutting_down(&self) -> bool {
+        self.status().as_deref() == Some("stopping")
+    }
+
+    /// Records a start that has succeeded, or a postmaster that was adopted.
+    pub(crate) fn note_if_ready(&self) {
+        if !self.is_running()
+            && self.is_ready()
+            && let Some(pid) = self.pid()
+        {
+            self.note_running(pid.as_raw_nonzero().get());
+            self.tuning.settle_start();
+        }
+    }
+
+    /// An immediate shutdown, which acknowledges no waiting commit. Returns when no process is left.
+    pub(crate) async fn kill(&self) -> Result<(), Error> {
+        self.restarts.lock().phase = Phase::Down;
+        let is_starting = self.pid().is_none();
+        // One that was only just spawned is not in the data directory yet, where the others are looked for.
+        if let Some(child) = self.child.lock().as_mut().filter(|_| is_starting) {
+            let _ = child.start_kill();
+        }
+        Ok(guard::kill_postgres(&self.installation.settings.data_dir).await?)
+    }
+
+    /// The process id and the start time, which are lines 1 and 3 of postmaster.pid.
+    pub(crate) fn identity(&self) -> Option<String> {
+        let text = fs::read_to_string(self.installation.settings.data_dir.join("postmaster.pid")).ok()?;
+        let mut lines = text.lines();
+        Some(format!("{} {}", lines.next()?, lines.nth(1)?))
+    }
+}

@@ -1,0 +1,97 @@
+//! Queries PostgreSQL for the status of each setting.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use reeve_database::Error;
+use reeve_domain::group::config::{SettingState, SettingStatus, Status};
+
+use super::restart::limits_to_lower;
+use crate::handle::Host;
+use crate::tuning::logical;
+
+/// Each line of the configuration files: its name, whether `ALTER SYSTEM` wrote it, and whether it could not be
+/// applied.
+const IN_FILES: &str = "SELECT lower(name), sourcefile <> current_setting('config_file'), error IS NOT NULL \
+    FROM pg_file_settings WHERE name IS NOT NULL";
+/// The value is NULL where the agent's own session overrides it. `pending_restart` stays set when a new line is removed
+/// again before the restart, so it counts only if the running or the next value is from a file.
+const RUNNING: &str = "SELECT lower(name), CASE WHEN source <> 'client' THEN current_setting(name) END, \
+    pending_restart AND (source = 'configuration file' OR lower(name) = ANY ($2)) \
+        AND (name, source) <> ('listen_addresses', 'command line') \
+    FROM pg_settings WHERE lower(name) = ANY ($1) OR pending_restart";
+
+const NOT_LOADED: &str =
+    "has no effect until PostgreSQL starts with shared_preload_libraries=pg_stat_statements";
+
+/// The state of the group's settings and of the sized defaults on this instance.
+pub async fn settings_status(host: &Host) -> Result<Status, Error> {
+    let tuning = host.tuning();
+    let stored = tuning.stored.lock().clone();
+    let names = stored.desired.settings.keys().chain(stored.rejected.keys());
+    // The registry needs to know if ALTER SYSTEM keeps this member from running streams.
+    let (altered, logical) = (host.installation().altered_settings(), logical::settings());
+    let logical = logical.iter().map(|(name, _)| name);
+    let names = names.chain(logical.filter(|name| altered.contains_key(*name)));
+    let mut names: BTreeSet<&String> = names.chain(tuning.defaults.keys()).collect();
+
+    // A new session has the values that the postmaster has now.
+    let mut session = host.server().control("postgres").await?;
+    let lines: Vec<(String, bool, bool)> = sqlx::query_as(IN_FILES).fetch_all(&mut session).await?;
+    let rows: Vec<(String, Option<String>, bool)> = sqlx::query_as(RUNNING)
+        .bind(names.iter().map(|name| name.as_str()).collect::<Vec<_>>())
+        .bind(lines.iter().map(|(name, ..)| name.as_str()).collect::<Vec<_>>())
+        .fetch_all(&mut session)
+        .await?;
+    let running: BTreeMap<&String, &Option<String>> =
+        rows.iter().map(|(name, value, _)| (name, value)).collect();
+    let lowered = match host.leads_standbys() {
+        true => limits_to_lower(host).await?,
+        false => Vec::new(),
+    };
+    // A former standby has its former primary's limits on its command line, where PostgreSQL sees nothing pending.
+    let pending = rows
+        .iter()
+        .filter(|row| row.2 || lowered.contains(&row.0.as_str()));
+    let pending: BTreeSet<&String> = pending.map(|row| &row.0).collect();
+    names.extend(&pending);
+
+    let status = |name: &String| {
+        let lines = || lines.iter().filter(|line| line.0 == *name);
+        let (state, message) = match stored.rejected.get(name) {
+            Some(rejection) => (SettingState::Rejected, rejection.message.clone()),
+            None if lines().any(|line| line.1) => (
+                SettingState::Overridden,
+                format!("ALTER SYSTEM sets it; run ALTER SYSTEM RESET {name} on this instance and reload"),
+            ),
+            None if pending.contains(name) => (SettingState::PendingRestart, String::new()),
+            // A library checks its own settings only once it is loaded.
+            None if lines().any(|line| line.2) => (
+                SettingState::Rejected,
+                format!("invalid value for parameter \"{name}\""),
+            ),
+            None if name.contains('.') && !running.contains_key(name) => {
+                (SettingState::PendingRestart, NOT_LOADED.to_owned())
+            }
+            None => (SettingState::Applied, String::new()),
+        };
+        let is_written = matches!(state, SettingState::Applied | SettingState::Rejected);
+        let written = stored.accepted.get(name).filter(|_| is_written);
+        let running = running.get(name).and_then(|value| value.as_ref()).or(written);
+        SettingStatus {
+            state,
+            running: running.cloned().unwrap_or_default(),
+            message,
+        }
+    };
+    let programs_replaced = host.postmaster().has_new_programs(host.leads_standbys()).await;
+    Ok(Status {
+        programs_replaced,
+        lowers_limits: !lowered.is_empty(),
+        revision: stored.desired.revision,
+        restart_revision: stored.restart_done,
+        settings: names
+            .into_iter()
+            .map(|name| (name.clone(), status(name)))
+            .collect(),
+    })
+}

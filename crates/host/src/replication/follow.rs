@@ -1,0 +1,282 @@
+//! Decides how a member gets onto its leader's timeline: as it is, by a rewind, or by a new clone.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use reeve_database::Error;
+use reeve_database::backoff::Backoff;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+use tracing::{info, warn};
+
+use super::history::LEFT_HISTORY;
+use super::member::Member;
+use super::saved::{Data, DivergedWal};
+use super::standby::{Observed, Supervisor};
+use super::sync::QUIET_MS;
+use super::timeline::{self, Fork, History};
+use super::upstream::{Facts, Session, Upstream};
+use crate::postmaster::activity::Activity;
+
+const PROMOTION_POLL: Duration = Duration::from_millis(10);
+const CHECK_PERIOD: Duration = Duration::from_millis(500);
+const PAUSE_MIN: Duration = Duration::from_millis(500);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// A rewound standby that is not consistent, and makes no progress for this long, is cloned.
+const REWOUND_TIMEOUT: Duration = Duration::from_secs(60);
+/// A standby whose start makes no progress for this long is rewound without knowing where its WAL ends.
+const START_TIMEOUT: Duration = Duration::from_secs(300);
+
+impl Member {
+    pub(super) async fn follow(&self) -> Infallible {
+        self.yield_to_standbys().await;
+        self.persist("streams", async || self.drop_stream_slots().await)
+            .await;
+        let mut backoff = Backoff::between(PAUSE_MIN, PAUSE_MAX);
+        loop {
+            if self.note("follow", self.follow_step().await).is_none() {
+                let pause = backoff.note(Instant::now());
+                self.supervised(false, |_| sleep(pause)).await;
+            }
+        }
+    }
+
+    /// Makes one step towards streaming, or streams for as long as that is possible.
+    async fn follow_step(&self) -> Result<(), Error> {
+        let saved = self.store.get();
+        let is_on_timeline = saved.wal_epoch == saved.topology.epoch && self.left_history_at().is_none();
+        // A clone that can only fail would keep the healthy copy from following the primary.
+        let is_futile = saved.topology.keep_data && self.memory.lock().is_source_damaged;
+        let is_requested = saved.topology.reinit_revision > saved.reinit_done && !is_futile;
+        let why = if !self.host.installation().has_data() {
+            "it has no data yet"
+        } else if saved.data == Data::Incomplete {
+            "its last clone or rewind did not finish"
+        } else if is_requested {
+            "an operator asked for it"
+        } else if is_on_timeline {
+            let stranded = self.supervised(true, |observed| self.wait_until_stranded(observed));
+            match stranded.await {
+                // The next step keeps its WAL first.
+                LEFT_HISTORY => return Ok(()),
+                why => why,
+            }
+        } else if saved.data == Data::Rewound {
+            "its primary changed before its rewind was complete"
+        } else {
+            match self.join_timeline().await? {
+                Some(why) => why,
+                None => return Ok(()),
+            }
+        };
+        let upstream = self.supervised(false, |_| self.reach_leader()).await.0.upstream;
+        if !is_requested {
+            self.check_may_replace(self.store.get().data, &format!("a new clone ({why})"))?;
+        }
+        info!(why, from = upstream.name, "cloning the primary");
+        self.clone_from(&upstream, is_requested).await
+    }
+
+    /// Keeps PostgreSQL running as a standby, if it can, while `work` runs.
+    async fn supervised<F: Future>(
+        &self,
+        follows: bool,
+        work: impl FnOnce(watch::Receiver<Observed>) -> F,
+    ) -> F::Output {
+        let (publish, observed) = watch::channel(Observed::default());
+        tokio::select! {
+            never = Supervisor::new(self, follows).run(&publish) => match never {},
+            done = work(observed) => done,
+        }
+    }
+
+    /// Compares its WAL with the leader's before it streams: a history that it cannot follow would keep it from
+    /// starting. Returns why it needs a clone, if it does.
+    async fn join_timeline(&self) -> Result<Option<&'static str>, Error> {
+        let data_dir = &self.host.settings().data_dir;
+        let both = |observed| async { tokio::join!(self.wait_for_end_of_wal(observed), self.reach_leader()) };
+        let (known_end, (mut session, timeline)) = self.supervised(false, both).await;
+        let end = known_end.map_or_else(|| timeline::end_of_segments(data_dir), Ok)?;
+        let (own, theirs) = (
+            History::of_local_wal(data_dir, end)?,
+            session.history(timeline).await?,
+        );
+        let fork = own.fork(&theirs).filter(|fork| fork.lsn < end);
+        if let Some(fork) = fork {
+            self.keep_diverged_wal(own.timeline(), fork, end).await?;
+        }
+        if self.left_history_at().is_some() {
+            return Ok(Some(LEFT_HISTORY));
+        }
+
+        let saved = self.store.get();
+        let mut abandoned = saved.topology.abandoned_epochs.iter();
+        if abandoned.any(|epoch| *epoch >= saved.wal_epoch) {
+            return Ok(Some("it may have WAL of a promotion that was abandoned"));
+        }
+        if own != theirs && own.timeline() >= theirs.timeline() {
+            return Ok(Some("it and the primary have used the same timeline number"));
+        }
+        if fork.is_none() {
+            let epoch = saved.topology.epoch;
+            self.store.update(move |saved| saved.wal_epoch = epoch).await?;
+            return Ok(None);
+        }
+        self.supervised(false, |_| async {
+            while !session.facts().await?.has_checkpoint {
+                sleep(PROMOTION_POLL * 10).await;
+            }
+            Ok::<(), Error>(())
+        })
+        .await?;
+        // A rewind copies pages from the primary, and deletes the files that the primary has lost.
+        self.check_may_replace(saved.data, "a rewind")?;
+        let rewound = self.rewind_from(&session.upstream).await;
+        let failed = rewound.inspect_err(|error| warn!(%error, "the rewind failed"));
+        Ok(failed.err().map(|_| "its rewind failed"))
+    }
+
+    /// `None` if PostgreSQL cannot tell.
+    async fn wait_for_end_of_wal(&self, mut observed: watch::Receiver<Observed>) -> Option<u64> {
+        let mut activity = Activity::begin();
+        loop {
+            let end = observed.borrow_and_update().end;
+            let failure = self
+                .host
+                .postmaster()
+                .start_error()
+                .map(|error| error.to_string());
+            let is_hopeless = failure.is_some_and(|message| message.contains("timeline"))
+                || (activity.idle_for(self.host.postmaster()) > START_TIMEOUT
+                    && self.host.postmaster().exists()
+                    && !self.host.postmaster().is_ready());
+            if end.is_some() || is_hopeless || !self.host.installation().has_data() {
+                return end;
+            }
+            observed.changed().await.ok()?;
+        }
+    }
+
+    async fn keep_diverged_wal(&self, timeline: u32, fork: Fork, end: u64) -> Result<(), Error> {
+        let commits = self.count_commits(timeline, fork.lsn, end).await;
+        if commits == Some(0) {
+            return Ok(());
+        }
+        let (data_dir, folder) = (
+            self.host.settings().data_dir.clone(),
+            self.agent_dir.join("diverged"),
+        );
+        let epoch = self.topology().epoch;
+        let keep = move || timeline::keep_diverged(&data_dir, &folder, epoch, fork, end);
+        let kept = tokio::task::spawn_blocking(keep)
+            .await
+            .map_err(std::io::Error::from)?;
+        let kept = kept.map_err(|error| Error::from(error).of("the diverged WAL cannot be kept"))?;
+        let kept = DivergedWal { commits, ..kept };
+        warn!(
+            commits,
+            path = %kept.path.display(),
+            bytes = kept.bytes,
+            "this member has WAL that the new primary never received; a copy is kept"
+        );
+        Ok(self.store.update(|saved| saved.diverged = Some(kept)).await?)
+    }
+
+    /// Waits until the leader is a primary that this member can follow, and returns its timeline.
+    async fn reach_leader(&self) -> (Session, u32) {
+        self.persist("upstream", async || {
+            let mut session = self.connect_to_leader().await?;
+            let mut facts = session.facts().await?;
+            self.check_leader(&facts).await?;
+            loop {
+                if let Some(timeline) = facts.timeline {
+                    return Ok((session, timeline));
+                }
+                sleep(PROMOTION_POLL).await;
+                facts = session.facts().await?;
+            }
+        })
+        .await
+    }
+
+    pub(super) async fn connect_to_leader(&self) -> Result<Session, Error> {
+        // Before its first clone, nothing else has installed the certificates.
+        if !self.host.installation().has_data() || self.store.get().data == Data::Incomplete {
+            self.host.members().install_member_tls()?;
+        }
+        Upstream::of(&self.topology(), &self.host)?.connect().await
+    }
+
+    async fn check_leader(&self, facts: &Facts) -> Result<(), Error> {
+        let (own, theirs) = (
+            self.host.installation().major_version().await?,
+            facts.major_version,
+        );
+        if own != theirs.to_string() {
+            let why = format!(
+                "the primary runs PostgreSQL {theirs}, and this member has version {own}. \
+                 Set postgres.bin_dir to the programs of version {theirs}, and restart the agent"
+            );
+            return Err(Error::permanent("NO_POSTGRES", why));
+        }
+        // A directory that is incomplete was checked before it became so. One without pg_control can only be replaced.
+        let has_control_file = self.host.settings().data_dir.join("global/pg_control").exists();
+        let saved = self.store.get();
+        if !self.host.installation().has_data() || !has_control_file || saved.data == Data::Incomplete {
+            return Ok(());
+        }
+        match self.check_system_identifier(&facts.system_identifier).await {
+            Err(error) if error.code() == "CONTROL_FILE" => {
+                match saved.topology.reinit_revision > saved.reinit_done {
+                    true => Ok(()),
+                    false => Err(Error::retry(
+                        "CONTROL_FILE",
+                        "if pg_control stays unreadable, run `reeve group reinit`",
+                    )),
+                }
+            }
+            checked => checked,
+        }
+    }
+
+    /// Returns only if this standby can never catch up, with the reason.
+    async fn wait_until_stranded(&self, observed: watch::Receiver<Observed>) -> &'static str {
+        let mut activity = Activity::begin();
+        loop {
+            sleep(CHECK_PERIOD).await;
+            if self.left_history_at().is_some() {
+                return LEFT_HISTORY;
+            }
+            if !self.host.installation().has_data() {
+                return "its data directory was emptied";
+            }
+            if self.store.get().data == Data::Rewound
+                && (self.host.postmaster().start_error().is_some()
+                    || activity.idle_for(self.host.postmaster()) > REWOUND_TIMEOUT)
+            {
+                return "it did not start after its rewind";
+            }
+            let Observed {
+                needs,
+                replayed,
+                quiet,
+                ..
+            } = *observed.borrow();
+            let is_removed = match needs.filter(|_| quiet > Duration::from_millis(QUIET_MS)) {
+                Some(lsn) => async { self.connect_to_leader().await?.has_removed(lsn).await }.await,
+                None => Ok(false),
+            };
+            let is_streaming = self.status.borrow().streaming;
+            let is_refused = needs.is_some() && !is_streaming && quiet > Duration::from_millis(QUIET_MS);
+            let history = match is_refused && is_removed == Ok(false) {
+                true => self.check_history(replayed).await,
+                false => Ok(()),
+            };
+            self.note("history", history);
+            // It may have caught up while the primary was being asked.
+            if self.note("upstream", is_removed) == Some(true) && observed.borrow().needs == needs {
+                return "the primary has removed WAL that it needs";
+            }
+        }
+    }
+}

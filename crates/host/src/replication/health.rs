@@ -1,0 +1,128 @@
+//! Checks a member's PostgreSQL continuously, and reports a fault that lasts.
+//!
+//! The registry decides what becomes of an unhealthy primary, because only it knows whether a standby can take over.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+use tracing::{info, warn};
+
+use super::member::Member;
+use crate::postmaster::health::Fault;
+
+const PERIOD: Duration = Duration::from_secs(1);
+/// PostgreSQL logs every login. After a failure, each check logs in.
+const LOGIN_PERIOD: Duration = Duration::from_secs(5);
+/// Two logins in a row have timed out. A server that is only slow answers one of them.
+const SILENT_MAX: Duration = Duration::from_secs(20);
+const PRIMARY_FAULT_MAX: Duration = Duration::from_secs(5);
+/// Shorter, so that a fault that all members share is known of the standbys first, and causes no failover.
+const STANDBY_FAULT_MAX: Duration = Duration::from_secs(2);
+
+const CHECK: &str = "health";
+
+/// Consecutive failed checks.
+#[derive(Default)]
+struct Failures {
+    since: Option<Instant>,
+}
+
+impl Failures {
+    /// Records a check that ran from `began` to `now`. One failure is never enough: this process may have been suspended.
+    fn is_lasting(&mut self, fault: &Fault, is_primary: bool, began: Instant, now: Instant) -> bool {
+        let limit = match fault {
+            Fault::Silent => SILENT_MAX,
+            _ if is_primary => PRIMARY_FAULT_MAX,
+            _ => STANDBY_FAULT_MAX,
+        };
+        let since = *self.since.get_or_insert(began);
+        since < began && now - since >= limit
+    }
+}
+
+impl Member {
+    pub(super) async fn check_health(self: Arc<Member>) {
+        let host = &self.host;
+        let (mut failures, mut logged_in) = (Failures::default(), Instant::now());
+        let (mut starts, mut outlasts_restart) = (host.postmaster().starts(), false);
+        loop {
+            sleep(PERIOD).await;
+            self.forget_deleted_wal().await;
+            let has_restarted = std::mem::replace(&mut starts, host.postmaster().starts()) != starts;
+            let is_started = host.postmaster().is_started();
+            if !host.members().has_standbys() || ((has_restarted || !is_started) && !outlasts_restart) {
+                failures = Failures::default();
+                self.set_fault(CHECK, None);
+            }
+            if !host.members().has_standbys() || !is_started {
+                continue;
+            }
+            let began = Instant::now();
+            let mut checked = host.postmaster().check_process_and_space();
+            if checked.is_ok() && (failures.since.is_some() || logged_in.elapsed() >= LOGIN_PERIOD) {
+                checked = host.postmaster().check_disk_and_login(host.server()).await;
+                logged_in = began;
+            }
+            outlasts_restart = matches!(checked, Err(Fault::Broken(_)));
+            let Err(fault) = checked else {
+                failures = Failures::default();
+                self.set_fault(CHECK, None);
+                continue;
+            };
+            let is_same_server = host.postmaster().is_started() && host.postmaster().starts() == starts;
+            if is_same_server && failures.is_lasting(&fault, self.may_be_primary(), began, Instant::now()) {
+                self.set_fault(CHECK, Some(fault.to_string()));
+                if !outlasts_restart && !self.may_be_primary() {
+                    warn!("killing the standby's PostgreSQL, so that it starts again");
+                    self.note("restart", host.postmaster().kill().await);
+                }
+            }
+        }
+    }
+
+    /// Sets or clears what one check has found. A standby with a fault serves no reads.
+    pub(super) fn set_fault(&self, check: &'static str, fault: Option<String>) {
+        let before = match fault.clone() {
+            Some(fault) => self.memory.lock().faults.insert(check, fault),
+            None => self.memory.lock().faults.remove(check),
+        };
+        if before == fault {
+            return;
+        }
+        match fault {
+            Some(fault) => warn!(check, fault, "this member is unhealthy"),
+            None => info!(check, "the fault has ended"),
+        }
+        self.report_changed.notify_one();
+    }
+
+    pub(super) fn is_unhealthy(&self) -> bool {
+        self.left_history_at().is_some() || !self.memory.lock().faults.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_fault_counts_once_it_has_lasted_for_two_checks_and_its_limit() {
+        let (start, full) = (Instant::now(), Fault::Broken("full".to_owned()));
+        let at = |seconds: u64| start + Duration::from_secs(seconds);
+        for (fault, is_primary, checks, expected) in [
+            (&Fault::Silent, true, &[(0, 600)][..], false),
+            (&Fault::Silent, true, &[(0, 10), (11, 12)][..], false),
+            (&Fault::Silent, false, &[(0, 10), (11, 21)][..], true),
+            (&Fault::Suspended, true, &[(0, 0), (5, 5)][..], true),
+            (&full, true, &[(0, 0), (3, 3)][..], false),
+            (&full, false, &[(0, 0), (3, 3)][..], true),
+        ] {
+            let (mut failures, mut is_lasting) = (Failures::default(), false);
+            for (began, ended) in checks {
+                is_lasting = failures.is_lasting(fault, is_primary, at(*began), at(*ended));
+            }
+            assert_eq!(is_lasting, expected, "{fault:?} {checks:?}");
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! Fences a standby that has left its primary's history, as by a promotion by hand. It is then cloned again.
+
+use std::time::Duration;
+
+use reeve_database::Error;
+use tokio::time::{sleep, timeout};
+use tracing::warn;
+
+use super::member::Member;
+use super::saved::{Data, Saved};
+use super::timeline::History;
+use crate::mode::Mode;
+
+pub(super) const LEFT_HISTORY: &str = "it was promoted by hand, or has otherwise left the primary's history";
+/// It may have acknowledged any WAL.
+const UNKNOWN: u64 = u64::MAX;
+/// A promotion removes `standby.signal` a moment before it ends recovery.
+const PROMOTION_TIMEOUT: Duration = Duration::from_secs(2);
+/// Tenants are already refused, and the command that promoted it gets its answer instead of a broken connection.
+const ANSWER_DELAY: Duration = Duration::from_secs(1);
+const POLL: Duration = Duration::from_millis(10);
+
+const END_OF_RECOVERY: &str = "SELECT (greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()) - '0/0')::int8 \
+    WHERE NOT pg_is_in_recovery()";
+
+impl Member {
+    /// Set while it is off the primary's history: it has acknowledged no WAL after this position.
+    pub(super) fn left_history_at(&self) -> Option<u64> {
+        match self.store.get().data {
+            Data::Diverged(lsn) => Some(lsn),
+            _ => None,
+        }
+    }
+
+    /// Kills a standby that is not in recovery, or may not have been since the agent last saw it.
+    /// `is_suspect`: PostgreSQL has refused a function that only a standby has.
+    pub(super) async fn fence_if_promoted(&self, is_suspect: bool) -> Result<(), Error> {
+        let has_signal = self.host.installation().has_standby_signal();
+        if has_signal && !is_suspect {
+            return Ok(());
+        }
+        let end = timeout(PROMOTION_TIMEOUT, self.end_of_recovery()).await;
+        let end = end.ok().and_then(Result::ok);
+        if has_signal && end.is_none() {
+            return Ok(());
+        }
+        warn!("this standby was promoted or started by hand; stopping it");
+        if self.host.set_mode(Mode::Closed).await.is_ok() && end.is_some() {
+            sleep(ANSWER_DELAY).await;
+        }
+        self.host.postmaster().kill().await?;
+        self.mark_diverged(end.flatten().unwrap_or(UNKNOWN)).await?;
+        // Last, because its absence is what an agent that restarts goes by.
+        Ok(self.host.installation().write_standby_signal()?)
+    }
+
+    async fn end_of_recovery(&self) -> Result<Option<u64>, Error> {
+        let mut session = self.host.server().control("postgres").await?;
+        loop {
+            let query = sqlx::query_scalar::<_, Option<i64>>(END_OF_RECOVERY);
+            if let Some(end) = query.fetch_optional(&mut session).await? {
+                return Ok(end.map(i64::cast_unsigned));
+            }
+            sleep(POLL).await;
+        }
+    }
+
+    /// Compares the timelines of a standby that does not stream with its primary's.
+    pub(super) async fn check_history(&self, replayed: u64) -> Result<(), Error> {
+        let mut session = self.connect_to_leader().await?;
+        let Some(timeline) = session.facts().await?.timeline else {
+            return Ok(());
+        };
+        let theirs = session.history(timeline).await?;
+        let own = History::of_local_wal(&self.host.settings().data_dir, replayed)?;
+        if own.fork(&theirs).is_some_and(|fork| fork.lsn < replayed) {
+            warn!("this standby has replayed WAL that is not in its primary's history");
+            self.mark_diverged(UNKNOWN).await?;
+        }
+        Ok(())
+    }
+
+    async fn mark_diverged(&self, lsn: u64) -> Result<(), Error> {
+        let mark = move |saved: &mut Saved| {
+            if matches!(saved.data, Data::Intact | Data::Rewound) {
+                saved.data = Data::Diverged(lsn);
+            }
+        };
+        self.store.update(mark).await?;
+        self.report_changed.notify_one();
+        self.host.set_mode(Mode::Closed).await
+    }
+}

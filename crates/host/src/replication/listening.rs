@@ -1,0 +1,112 @@
+//! Restarts a standby without a TCP listener while it refuses tenants and another member is the primary.
+//!
+//! libpq tries a URL's next host when the connection is refused, but gives up when `pg_hba.conf` rejects the login. The
+//! HBA rules remain the fence; this only lets clients get past it.
+
+use std::time::Duration;
+
+use reeve_database::Error;
+use sqlx::PgConnection;
+use tokio::time::{Instant, timeout};
+use tracing::info;
+
+use super::member::Member;
+use super::topology::Phase;
+use crate::mode::Mode;
+use crate::supervisor::standby::Listener;
+
+/// A member that rejoins normally admits tenants sooner than a restart would end.
+const REJOIN_TIME: Duration = Duration::from_secs(1);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
+
+const REPLAY: &str = "SELECT pg_is_wal_replay_paused(), current_setting('recovery_min_apply_delay') <> '0'";
+
+/// Decides how one supervisor's PostgreSQL listens.
+pub(super) struct Listening<'a> {
+    member: &'a Member,
+    since: Instant,
+    /// A restart has ended an operator's pause, which has yet to be put back.
+    is_pause_due: bool,
+}
+
+impl<'a> Listening<'a> {
+    pub(super) fn new(member: &'a Member) -> Listening<'a> {
+        Listening {
+            member,
+            since: Instant::now(),
+            is_pause_due: false,
+        }
+    }
+
+    pub(super) fn is_pause_due(&self) -> bool {
+        self.is_pause_due
+    }
+
+    /// Returns the listener for the next start. A standby that is going to admit tenants does so from its first moment.
+    pub(super) async fn prepare_start(&self, follows: bool) -> Listener {
+        let host = &self.member.host;
+        let refuses = self.is_pause_due || self.refuses_tenants(follows);
+        if follows && !refuses && host.mode() != Mode::Standby && !host.postmaster().exists() {
+            // On a full disk the rules are written later.
+            let _ = host.set_mode(Mode::Standby).await;
+        }
+        match self.may_stop_listening() && refuses {
+            true if self.is_pause_due => Listener::OffAndReplayHeld,
+            true => Listener::Off,
+            false => Listener::On,
+        }
+    }
+
+    /// Call after each probe. Returns the listener that PostgreSQL had, if it was stopped to get another.
+    pub(super) async fn stop_if_wrong(
+        &mut self,
+        session: &mut PgConnection,
+        follows: bool,
+    ) -> Result<Option<Listener>, Error> {
+        let running = self.member.host.supervisor().listener();
+        let is_lasting = self.member.is_unhealthy() || self.since.elapsed() >= REJOIN_TIME;
+        let (may_stop, refuses) = (self.may_stop_listening(), self.refuses_tenants(follows));
+        if running == Listener::On && !(may_stop && refuses && is_lasting) {
+            self.is_pause_due = false;
+            return Ok(None);
+        }
+        let is_held = running == Listener::OffAndReplayHeld;
+        let ask = async {
+            if is_held && self.is_pause_due {
+                sqlx::query("SELECT pg_wal_replay_pause()")
+                    .execute(&mut *session)
+                    .await?;
+            }
+            sqlx::query_as::<_, (bool, bool)>(REPLAY).fetch_one(session).await
+        };
+        let silent = |_| Error::retry("SILENT", "PostgreSQL does not answer");
+        let (is_paused, is_delayed) = timeout(QUERY_TIMEOUT, ask).await.map_err(silent)??;
+        // An agent that has just started has yet to find these two faults again.
+        let wanted = match may_stop {
+            true if is_paused && follows => Listener::OffAndReplayHeld,
+            true if refuses || (is_delayed && !is_held) => Listener::Off,
+            _ => Listener::On,
+        };
+        self.is_pause_due = wanted == Listener::OffAndReplayHeld && !is_held;
+        if wanted == running {
+            return Ok(None);
+        }
+        info!(listener = ?wanted, "restarting PostgreSQL to change whether it listens on the network");
+        self.member.host.postmaster().shut_down().await?;
+        Ok(Some(running))
+    }
+
+    fn refuses_tenants(&self, follows: bool) -> bool {
+        self.member.is_unhealthy() || (!follows && self.member.host.mode() == Mode::Closed)
+    }
+
+    /// Without a primary, this member may be promoted. And commits may wait for one in the quorum, which after a restart
+    /// receives no WAL until it has replayed what it has.
+    fn may_stop_listening(&self) -> bool {
+        let saved = self.member.store.get();
+        let topology = &saved.topology;
+        matches!(topology.phase, Phase::Steady | Phase::Switchover)
+            && topology.upstream.is_some()
+            && !topology.quorum.standbys.contains(&self.member.name)
+    }
+}

@@ -1,0 +1,355 @@
+//! The state that a member's tasks share, and the loop that turns each topology into one goal.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use reeve_database::Error;
+use reeve_database::server::settings::OF_WAL_RECEIVER;
+use reeve_domain::replication::Role;
+use reeve_proto::v1::replication_report::Standby;
+use reeve_proto::v1::{self, MemberRole, ReplicationReport};
+use tokio::runtime::Handle;
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep};
+use tracing::{info, warn};
+
+use super::Status;
+use super::history::LEFT_HISTORY;
+use super::lease::Lease;
+use super::saved::{Stage, Store};
+use super::sync::Answer;
+use super::topology::{Phase, Topology, slot_name};
+use super::upstream::Upstream;
+use crate::admission::Admission;
+use crate::handle::Host;
+use crate::members::MemberSettings;
+use crate::mode::Mode;
+
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(250);
+
+/// Commits wait only once the checkpointer has seen a non-empty `synchronous_standby_names`. A standby therefore always
+/// has one, with a name that no member can have.
+const NO_STANDBY: &str = "ANY 1 (\"no standby\")";
+
+pub(super) struct Member {
+    pub name: String,
+    pub agent_dir: PathBuf,
+    pub host: Host,
+    pub admission: Admission,
+    pub store: Store,
+    pub lease: Lease,
+    /// The registry's latest answer, which may not be saved yet.
+    pub answers: watch::Sender<Option<Answer>>,
+    pub status: watch::Sender<Status>,
+    /// Notified when the registry should hear of a change at once.
+    pub report_changed: Notify,
+    /// Runs what renews the lease, so that the agent's other work cannot delay it.
+    pub lease_thread: Handle,
+    pub memory: Mutex<Memory>,
+}
+
+/// What a restart of the agent forgets.
+#[derive(Default)]
+pub(super) struct Memory {
+    report: ReplicationReport,
+    /// What is going wrong, by the activity that it hinders.
+    errors: BTreeMap<&'static str, String>,
+    /// Why it is unhealthy, by the check that found it.
+    pub faults: BTreeMap<&'static str, String>,
+    /// `ALTER SYSTEM` has overridden a setting that durability depends on, and that may still be in force.
+    pub has_overrides: bool,
+    /// A standby's last received LSN with the number of its start, and when this agent first saw them.
+    pub received: Option<((Option<u64>, u32), Instant)>,
+    /// Its last clone failed on a damaged page of the primary.
+    pub is_source_damaged: bool,
+    /// When it last stopped being the primary.
+    pub demoted_at: Option<Instant>,
+    /// The processes whose standbys must receive a shutdown's last WAL. Empty: all of them.
+    pub awaited_senders: Vec<i32>,
+    /// A standby runs with too low a `wal_level`, or an operator has turned `hot_standby_feedback` off.
+    pub cannot_sync_slots: bool,
+}
+
+/// What a member works towards. Its work is cancelled when the goal changes, and only then.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Goal {
+    RunAlone,
+    Lead { epoch: u64 },
+    Elect { epoch: u64 },
+    Follow { epoch: u64, leader: String, reinit: u64 },
+    Leave,
+}
+
+impl Member {
+    pub(super) async fn run(self: Arc<Member>) {
+        let mut answers = self.answers.subscribe();
+        answers.mark_changed();
+        loop {
+            let topology = self.topology();
+            let goal = self.goal(&topology);
+            self.begin(&goal, topology.epoch);
+            let next = tokio::select! {
+                never = self.pursue(&goal) => match never {},
+                next = self.save_until_goal_changes(&goal, &mut answers) => next,
+            };
+            self.store.settle().await;
+            // Before saving: a disk that has stalled must not keep a deposed primary running.
+            if !next.is_led_here() {
+                self.demote().await;
+            }
+            if !self.save_topology(next).await {
+                sleep(RETRY_PAUSE).await;
+            }
+        }
+    }
+
+    fn goal(&self, topology: &Topology) -> Goal {
+        let epoch = topology.epoch;
+        match (topology.phase, &topology.upstream) {
+            (Phase::Removed, _) => Goal::Leave,
+            (Phase::Electing, _) => Goal::Elect { epoch },
+            (_, Some(leader)) => Goal::Follow {
+                epoch,
+                leader: leader.clone(),
+                reinit: topology.reinit_revision,
+            },
+            _ if self.runs_standalone(topology) => Goal::RunAlone,
+            _ => Goal::Lead { epoch },
+        }
+    }
+
+    /// A member that was fenced before its last standby was removed still needs an election.
+    fn runs_standalone(&self, topology: &Topology) -> bool {
+        let saved = self.store.get();
+        let was_fenced = saved.has_had_standbys && self.host.installation().has_standby_signal();
+        topology.is_single_member() && saved.stage == Stage::Open && !was_fenced
+    }
+
+    /// The report takes a new epoch only here, when nothing that was begun for an older one is under way.
+    fn begin(&self, goal: &Goal, epoch: u64) {
+        if *goal != Goal::RunAlone {
+            info!(?goal, "the group's topology has changed");
+        }
+        self.memory.lock().errors.clear();
+        self.edit_report(|report| {
+            report.epoch = epoch;
+            (report.position, report.shutdown_lsn) = (None, None);
+            report.promotion_failed = false;
+        });
+    }
+
+    async fn pursue(self: &Arc<Member>, goal: &Goal) -> Infallible {
+        if !matches!(goal, Goal::RunAlone | Goal::Lead { .. }) {
+            self.demote().await;
+        }
+        match goal {
+            Goal::RunAlone => self.run_standalone().await,
+            Goal::Lead { .. } => self.lead().await,
+            Goal::Elect { .. } => self.take_part_in_election().await,
+            Goal::Follow { .. } => self.follow().await,
+            Goal::Leave => self.leave().await,
+        }
+    }
+
+    async fn save_until_goal_changes(
+        &self,
+        goal: &Goal,
+        answers: &mut watch::Receiver<Option<Answer>>,
+    ) -> Topology {
+        loop {
+            // The sender lives as long as `self`.
+            let _ = answers.changed().await;
+            let Some(answer) = answers.borrow_and_update().clone() else {
+                continue;
+            };
+            if self.goal(&answer.topology) != *goal {
+                return answer.topology;
+            }
+            let epoch = answer.topology.epoch;
+            if answer.topology != self.topology() && self.save_topology(answer.topology).await {
+                // Only a single member's goal outlasts an epoch.
+                self.edit_report(|report| report.epoch = epoch);
+            }
+        }
+    }
+
+    async fn save_topology(&self, topology: Topology) -> bool {
+        let saved = self.store.update(|saved| saved.topology = topology).await;
+        self.lease.set_length(self.store.get().topology.lease_ms);
+        let saved = saved.map_err(|error| Error::from(error).of("the group's topology cannot be saved"));
+        self.note("save", saved).is_some()
+    }
+
+    async fn leave(&self) -> Infallible {
+        self.persist("stop", async || self.stop_standby().await).await;
+        self.set_role(MemberRole::Stopped);
+        let data_dir = self.host.settings().data_dir.display();
+        warn!(%data_dir, "this agent was removed from its group or revoked; PostgreSQL stays stopped and its data is kept");
+        std::future::pending().await
+    }
+
+    /// The last topology that was saved.
+    pub(super) fn topology(&self) -> Topology {
+        self.store.get().topology.clone()
+    }
+
+    /// The settings of a standby that follows no primary.
+    pub(super) fn passive_settings(&self) -> MemberSettings {
+        MemberSettings {
+            peers: self.topology().peer_names(),
+            synchronous_standby_names: NO_STANDBY.to_owned(),
+            ..MemberSettings::default()
+        }
+    }
+
+    /// The settings of a standby that streams from the topology's leader.
+    pub(super) fn following_settings(&self) -> Result<MemberSettings, Error> {
+        let conninfo = Upstream::of(&self.topology(), &self.host)?.conninfo(&self.name);
+        Ok(MemberSettings {
+            // A dead connection holds the slot until the primary gives up on it. A walsender that was told to exit ignores
+            // its own timeout while it writes its last message, and a checkpoint may be waiting for it.
+            primary_conninfo: format!(
+                "{conninfo} options='{OF_WAL_RECEIVER} -c wal_sender_timeout=5s -c tcp_user_timeout=5s'"
+            ),
+            primary_slot_name: slot_name(&self.name),
+            syncs_slots: self.syncs_slots(),
+            ..self.passive_settings()
+        })
+    }
+
+    /// Whether PostgreSQL runs as a primary, if it runs.
+    pub(super) fn may_be_primary(&self) -> bool {
+        self.store.get().stage != Stage::Passive
+    }
+
+    /// If PostgreSQL may be a primary, kills it and makes sure that it next starts as a standby.
+    pub(super) async fn demote(&self) {
+        if !self.may_be_primary() {
+            return;
+        }
+        self.status.send_modify(|status| status.is_open = false);
+        self.persist("stop", async || self.host.postmaster().kill().await)
+            .await;
+        self.memory.lock().demoted_at = Some(Instant::now());
+        self.set_role(MemberRole::Stopped);
+        self.persist("stop", async || {
+            self.host.set_mode(Mode::Closed).await?;
+            self.lease.release()?;
+            if self.host.installation().has_data() {
+                self.host.installation().write_standby_signal()?;
+            }
+            Ok(self.store.update(|saved| saved.stage = Stage::Passive).await?)
+        })
+        .await;
+    }
+
+    /// Repeats an activity until it succeeds, and reports its error meanwhile.
+    pub(super) async fn persist<T, F>(&self, activity: &'static str, attempt: impl Fn() -> F) -> T
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        loop {
+            match self.note(activity, attempt().await) {
+                Some(done) => return done,
+                None => sleep(RETRY_PAUSE).await,
+            }
+        }
+    }
+
+    /// Reports an activity's error until its next success or the next goal, and logs it once.
+    pub(super) fn note<T>(&self, activity: &'static str, result: Result<T, Error>) -> Option<T> {
+        let mut memory = self.memory.lock();
+        match &result {
+            Ok(_) => drop(memory.errors.remove(activity)),
+            Err(error) => {
+                if memory.errors.insert(activity, error.to_string()) != Some(error.to_string()) {
+                    drop(memory);
+                    warn!(activity, %error, "a replication task failed");
+                }
+            }
+        }
+        result.ok()
+    }
+
+    pub(super) fn report(&self) -> ReplicationReport {
+        let left_history_at = self.left_history_at();
+        let (lease_ms, admitted_revision) = (self.lease.longest_ms(), self.admission.confirmed());
+        let (saved, memory) = (self.store.get(), self.memory.lock());
+        let texts = memory.faults.values().chain(memory.errors.values());
+        let diverged = left_history_at.map(|_| LEFT_HISTORY);
+        let errors: Vec<&str> = diverged.into_iter().chain(texts.map(String::as_str)).collect();
+        ReplicationReport {
+            unhealthy: left_history_at.is_some() || !memory.faults.is_empty(),
+            left_history_at,
+            error: errors.join("; "),
+            lease_ms,
+            admitted_revision,
+            peers: saved.topology.peer_names(),
+            reinit_revision: saved.reinit_done,
+            diverged: saved.diverged.as_ref().map(|wal| v1::DivergedWal {
+                path: wal.path.display().to_string(),
+                timeline: wal.timeline,
+                from_lsn: wal.from_lsn,
+                bytes: wal.bytes,
+                commits: wal.commits,
+            }),
+            ..memory.report.clone()
+        }
+    }
+
+    pub(super) fn edit_report(&self, edit: impl FnOnce(&mut ReplicationReport)) {
+        let decisive = |r: &ReplicationReport| {
+            let streaming = r.standbys.iter().filter(|standby| standby.streaming).count();
+            let election = (r.position, r.shutdown_lsn, r.promotion_failed);
+            (r.epoch, r.role, r.quorum_revision, streaming, election)
+        };
+        let has_standbys = !self.store.get().topology.peers.is_empty();
+        let report = &mut self.memory.lock().report;
+        let before = decisive(report);
+        edit(report);
+        if decisive(report) != before {
+            self.report_changed.notify_one();
+        }
+        self.status.send_modify(|status| {
+            status.role = match report.role() {
+                MemberRole::Unspecified | MemberRole::Stopped => Role::Stopped,
+                MemberRole::Primary => Role::Primary,
+                MemberRole::Standby => Role::Standby,
+                MemberRole::Cloning => Role::Cloning,
+                MemberRole::Rewinding => Role::Rewinding,
+            };
+            status.epoch = report.epoch;
+            (status.has_standbys, status.quiet_ms) = (has_standbys, report.quiet_ms);
+            status.streaming &= report.role() == MemberRole::Standby;
+        });
+    }
+
+    /// A new role clears what was reported in the last. A primary lists every other member from its first report on,
+    /// because the registry takes a missing one for stalled.
+    pub(super) fn set_role(&self, role: MemberRole) {
+        let peers = self.topology().peer_names();
+        self.edit_report(|report| {
+            if report.role() != role {
+                *report = ReplicationReport {
+                    role: role as i32,
+                    epoch: report.epoch,
+                    timeline: report.timeline,
+                    lsn: report.lsn,
+                    promotion_failed: report.promotion_failed,
+                    ..ReplicationReport::default()
+                };
+            }
+            if role == MemberRole::Primary && report.standbys.is_empty() {
+                let standby = |name| Standby {
+                    name,
+                    ..Standby::default()
+                };
+                report.standbys = peers.into_iter().map(standby).collect();
+            }
+        });
+    }
+}

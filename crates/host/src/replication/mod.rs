@@ -1,0 +1,307 @@
+//! This agent's part in replication and failover. The registry decides; the agent moves towards its answer.
+//!
+//! ```text
+//! sync ── report ─► registry ── topology ─► saved ─► member ─┬─► alone     the group's only member
+//!   │                                                        ├─► primary   promote, quorum, heartbeat, switchover
+//!   └─► lease ─► guard                                       ├─► standby   detach and report a position
+//!         ▲                                                  └─► follow    stream; or rebuild by rewind or clone
+//!         └── heartbeats that standbys have flushed
+//! ```
+
+mod alone;
+mod diverged;
+mod follow;
+mod handover;
+mod health;
+mod heartbeat;
+mod history;
+mod in_place;
+mod lease;
+mod listening;
+mod member;
+mod overrides;
+mod primary;
+mod rebuild;
+mod replay;
+mod saved;
+mod slot_sync;
+mod slots;
+mod standby;
+mod startup;
+mod streams;
+mod sync;
+mod timeline;
+mod topology;
+mod upstream;
+
+pub use self::startup::{expect_group, learn_group};
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context;
+use reeve_client::Credentials;
+use reeve_client::grpc::Api;
+use reeve_domain::replication::Role;
+use reeve_proto::v1::MemberRole;
+use tokio::runtime::{Builder, Handle};
+use tokio::sync::{Notify, watch};
+use tokio::time::timeout;
+
+use self::lease::Lease;
+use self::member::Member;
+use self::saved::{Data, Stage, Store};
+use self::topology::Phase;
+use crate::admission::Admission;
+use crate::guard;
+use crate::handle::Host;
+use crate::installation::settings::HostSettings;
+use crate::members::MemberSettings;
+use crate::mode::Mode;
+
+/// A frozen PostgreSQL must not hold up the agent that would replace it.
+const ADOPTION_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a stopping primary's agent stays to tell the election that it is fenced.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
+/// The same if commits wait for no standby. Only its report then keeps one that lacks the last of them from being elected.
+const ASYNC_HANDOVER_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// What the agent announces to the registry, in addition to its steps.
+pub fn capabilities() -> Vec<String> {
+    let lease = reeve_domain::replication::lease::CAPABILITY;
+    vec![
+        lease.to_owned(),
+        reeve_domain::group::opening::CAPABILITY.to_owned(),
+        reeve_domain::cdc::CAPABILITY.to_owned(),
+        reeve_domain::cdc::EDIT_CAPABILITY.to_owned(),
+    ]
+}
+
+/// This member's replication state, for probes and metrics.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Status {
+    pub role: Role,
+    pub epoch: u64,
+    pub has_standbys: bool,
+    /// A standby is connected to its primary.
+    pub streaming: bool,
+    /// WAL that a standby knows of and has not replayed.
+    pub lag_bytes: u64,
+    /// A standby has received no WAL for at least this long.
+    pub quiet_ms: u64,
+    is_open: bool,
+    lease_deadline: Option<Duration>,
+}
+
+impl Status {
+    /// Whether it is the primary, admits tenants, and has a lease if it needs one.
+    pub fn is_open_primary(&self) -> bool {
+        self.role == Role::Primary && self.is_open && self.has_lease()
+    }
+
+    /// Also true if it needs none.
+    pub fn has_lease(&self) -> bool {
+        self.lease_remaining()
+            .is_none_or(|left| left > guard::QUIT_BEFORE)
+    }
+
+    /// `None` if it needs no lease.
+    pub fn lease_remaining(&self) -> Option<Duration> {
+        self.lease_deadline
+            .map(|deadline| deadline.saturating_sub(guard::now()))
+    }
+}
+
+/// What replication needs from the agent's configuration.
+pub struct MemberConfig {
+    pub name: String,
+    /// The agent's own folder, which holds the saved topology and the guard's files.
+    pub agent_dir: PathBuf,
+    /// The addresses of the registry's nodes.
+    pub registry_nodes: Vec<String>,
+}
+
+/// Owns PostgreSQL's process, in a group of any size.
+pub struct Replicator {
+    member: Arc<Member>,
+}
+
+impl Replicator {
+    /// A group's only member has a running PostgreSQL when this returns. Any other starts it in the background.
+    pub async fn start(
+        config: &MemberConfig,
+        settings: HostSettings,
+        credentials: &Credentials,
+        api: &Api,
+    ) -> anyhow::Result<Replicator> {
+        let store = Store::open(&config.agent_dir)?;
+        let decided = startup::decide(&store, config, &settings.data_dir, api).await;
+        decided.context("the replication state cannot be rebuilt")?;
+        let saved = store.get();
+        let was_fenced = saved.has_had_standbys && settings.data_dir.join("standby.signal").exists();
+        let is_alone = saved.topology.is_single_member() && saved.stage == Stage::Open && !was_fenced;
+        let folders = (config.agent_dir.clone(), settings.data_dir.clone());
+        let status = watch::Sender::default();
+        let lease = Lease::new(folders, status.clone());
+        lease.set_length(saved.topology.lease_ms);
+        if is_alone && saved.has_had_standbys {
+            // An earlier agent may have died before it disarmed the guard.
+            lease.guard().await?;
+            lease.release()?;
+        }
+        let host = match is_alone {
+            true => Host::start(settings).await,
+            false => Host::open_dir(settings, true).await,
+        };
+        let host = host.context("PostgreSQL did not start")?;
+        // A new standby starts with it, so that it needs no restart.
+        if saved.topology.has_streams && !host.installation().has_data() {
+            host.config_files().set_has_streams(true).await?;
+        }
+        let member = Arc::new(Member {
+            name: config.name.clone(),
+            agent_dir: config.agent_dir.clone(),
+            admission: Admission::start(api.clone(), host.clone()),
+            host,
+            store,
+            lease,
+            answers: watch::Sender::default(),
+            status,
+            report_changed: Notify::new(),
+            lease_thread: start_lease_thread().context("the lease thread cannot be started")?,
+            memory: Default::default(),
+        });
+        match is_alone {
+            true => member.set_role(MemberRole::Primary),
+            false => member.take_over().await?,
+        }
+        member.edit_report(|report| report.epoch = saved.topology.epoch);
+
+        // Connections of its own, which that thread drives.
+        let own_api = {
+            let _context = member.lease_thread.enter();
+            Api::connect(&config.registry_nodes, credentials)?
+        };
+        member.lease_thread.spawn(sync::run(member.clone(), own_api));
+        if !is_alone && member.host.postmaster().exists() {
+            // They are only leftovers, and no reason to leave PostgreSQL without an agent.
+            let _ = timeout(ADOPTION_TIMEOUT, member.host.server().end_former_sessions()).await;
+        }
+        tokio::spawn(member.clone().run());
+        tokio::spawn(member.clone().check_health());
+        tokio::spawn(member.clone().undo_overrides());
+        tokio::spawn(member.clone().follow_wal_level());
+        Ok(Replicator { member })
+    }
+
+    pub fn host(&self) -> Host {
+        self.member.host.clone()
+    }
+
+    pub fn status(&self) -> watch::Receiver<Status> {
+        self.member.status.subscribe()
+    }
+
+    /// Shuts PostgreSQL down. A primary with standbys then tells the registry, which promotes one of them.
+    pub async fn stop(&self) -> anyhow::Result<()> {
+        let member = &self.member;
+        let hands_over = member.host.members().has_standbys() && member.may_be_primary();
+        if hands_over && member.host.postmaster().is_ready() {
+            let streams = member.catch_up_streams().await;
+            member.prepare_shutdown("").await;
+            member.drain_streams(streams).await;
+        }
+        let quorum = member.topology().quorum;
+        let limit = match quorum.synchronous || quorum.standbys.is_empty() {
+            true => HANDOVER_TIMEOUT,
+            false => ASYNC_HANDOVER_TIMEOUT,
+        };
+        member
+            .host
+            .supervisor()
+            .stop()
+            .await
+            .context("PostgreSQL did not stop")?;
+        if hands_over {
+            let mut answers = member.answers.subscribe();
+            let is_known = answers.wait_for(|answer| {
+                answer.as_ref().is_some_and(|answer| {
+                    answer.reported == (MemberRole::Stopped, answer.topology.epoch)
+                        && !answer.topology.is_led_here()
+                })
+            });
+            // Without the registry, the others wait for the lease to expire.
+            let _ = timeout(limit, is_known).await;
+        }
+        Ok(())
+    }
+}
+
+impl Member {
+    /// Continues from whatever an earlier agent left running, and starts nothing.
+    async fn take_over(&self) -> anyhow::Result<()> {
+        let host = &self.host;
+        let is_running = host.postmaster().exists();
+        // Rebuilt state does not know of a clone or a rewind that was under way.
+        if !is_running && self.store.get().wal_epoch == 0 && self.shows_rebuild() {
+            self.store.update(|saved| saved.data = Data::Incomplete).await?;
+        }
+        let saved = self.store.get();
+        let topology = &saved.topology;
+        // Someone may have promoted it by hand.
+        if is_running && !host.installation().has_standby_signal() && saved.stage == Stage::Passive {
+            host.postmaster().kill().await?;
+        }
+        let is_primary = is_running && self.may_be_primary();
+        let settings = match is_primary {
+            true => MemberSettings {
+                synchronous_standby_names: topology.quorum.setting(),
+                ..self.passive_settings()
+            },
+            false if saved.wal_epoch == topology.epoch && topology.phase != Phase::Removed => self
+                .following_settings()
+                .unwrap_or_else(|_| self.passive_settings()),
+            false => self.passive_settings(),
+        };
+        let mode = match saved.stage {
+            Stage::Open if is_running && topology.is_primary_here() => Mode::Primary,
+            Stage::Passive if is_running && !settings.primary_conninfo.is_empty() => Mode::Standby,
+            _ => Mode::Closed,
+        };
+        self.lease.guard().await?;
+        match is_primary {
+            true => self.lease.inherit().await?,
+            false => self.lease.release()?,
+        }
+        if is_primary && topology.is_primary_here() && !topology.quorum.standbys.is_empty() {
+            self.lease.enforce().await?;
+        }
+        if !is_running && self.may_be_primary() {
+            // The postmaster's children may have outlived it.
+            host.postmaster().kill().await?;
+        }
+        host.assume(settings, mode, saved.data != Data::Incomplete)
+            .await?;
+        self.set_role(match (is_running, is_primary) {
+            (false, _) => MemberRole::Stopped,
+            (true, true) => MemberRole::Primary,
+            (true, false) => MemberRole::Standby,
+        });
+        Ok(())
+    }
+}
+
+/// A thread for the tasks that renew the lease. It lasts as long as the process.
+fn start_lease_thread() -> std::io::Result<Handle> {
+    let runtime = Builder::new_current_thread().enable_all().build()?;
+    let handle = runtime.handle().clone();
+    let thread = std::thread::Builder::new().name("lease".to_owned());
+    thread.spawn(move || {
+        // The guard's priority: a busy host must not run the guard and starve the renewals. On Linux this sets only the
+        // calling thread, and needs a privilege that the agent may not have.
+        let _ = rustix::process::setpriority_process(None, -20);
+        runtime.block_on(std::future::pending::<()>())
+    })?;
+    Ok(handle)
+}

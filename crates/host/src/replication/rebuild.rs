@@ -1,0 +1,281 @@
+//! Rebuilds the data directory from the primary, with `pg_basebackup` or `pg_rewind`.
+//!
+//! The directory is marked incomplete first, so that it is not started if the agent dies midway.
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+use std::time::Duration;
+use std::{fs, io};
+
+use reeve_database::Error;
+use reeve_database::server::settings::SessionSettings;
+use reeve_proto::v1::MemberRole;
+use reeve_storage::files::rename;
+use rustix::process::{Pid, Signal, kill_process};
+use tracing::{info, warn};
+
+use super::member::Member;
+use super::primary::checkpoint;
+use super::saved::{Data, Saved};
+use super::topology::slot_name;
+use super::upstream::Upstream;
+use crate::disk::{read_if_there, sync_file_system, write_durably};
+use crate::failpoint::{self, Failpoint};
+
+const AUTO_CONF: &str = "postgresql.auto.conf";
+const REJECTED_AUTO_CONF: &str = "postgresql.auto.conf.rejected";
+/// Not a member's name, so that the primary takes these connections for no standby.
+const APPLICATION: &str = "reeve rebuild";
+/// `pg_basebackup` ends with this if it has read a damaged page.
+const CHECKSUM_ERROR: &str = "checksum error occurred";
+const EXIT_POLL: Duration = Duration::from_millis(20);
+
+/// The argument that marks a tool's processes as working on this member's data. Dropping it kills them, including the
+/// WAL receiver that `pg_basebackup` forks.
+struct Target(OsString);
+
+impl Member {
+    /// Refuses to replace data that may be the only healthy copy of a database that is damaged on the primary.
+    pub(super) fn check_may_replace(&self, data: Data, needed: &str) -> Result<(), Error> {
+        if !self.topology().keep_data || !self.has_readable(data) {
+            return Ok(());
+        }
+        let why = format!(
+            "it needs {needed}, but keeps its data while the primary is damaged; follow the runbook DataDamaged"
+        );
+        Err(Error::retry("KEEP_DATA", why))
+    }
+
+    fn has_readable(&self, data: Data) -> bool {
+        self.host.installation().has_data() && matches!(data, Data::Intact | Data::Diverged(_))
+    }
+
+    /// `is_requested`: an operator asked for it.
+    pub(super) async fn clone_from(&self, upstream: &Upstream, is_requested: bool) -> Result<(), Error> {
+        let (work, data_dir) = (
+            self.host.installation().work_folder(),
+            self.host.installation().real_data_dir(),
+        );
+        let (clone, replaced) = (work.join("clone"), work.join("replaced"));
+        self.host.installation().inspect_data_dir()?;
+        let before = self.store.get();
+        self.begin_rebuild(MemberRole::Cloning).await?;
+        remove_folder(&clone).await?;
+        failpoint::at("clone", false, Failpoint::Before).await;
+        let arguments = [
+            format!("--dbname={}", conninfo(upstream)),
+            format!("--slot={}", slot_name(&self.name)),
+            "--wal-method=stream".to_owned(),
+            "--checkpoint=fast".to_owned(),
+            "--no-manifest".to_owned(),
+            "--no-sync".to_owned(),
+        ];
+        let copied = self
+            .run_tool("pg_basebackup", self.clone_target(), &arguments)
+            .await;
+        let is_source_damaged = copied
+            .as_ref()
+            .is_err_and(|error| error.to_string().contains(CHECKSUM_ERROR));
+        self.memory.lock().is_source_damaged = is_source_damaged;
+        // The damage may have been found during the copy.
+        let allowed = match is_requested {
+            true => Ok(()),
+            false => self.check_may_replace(before.data, "a new clone"),
+        };
+        if (is_source_damaged || allowed.is_err()) && self.has_readable(before.data) {
+            // The data directory is untouched, and may be the only healthy copy.
+            let keep =
+                move |saved: &mut Saved| (saved.data, saved.reinit_done) = (before.data, before.reinit_done);
+            self.store.update(keep).await?;
+            self.set_role(MemberRole::Stopped);
+        }
+        copied.map(drop).and(allowed)?;
+        sync_file_system(&clone)?;
+        failpoint::at("clone", false, Failpoint::After).await;
+
+        remove_folder(&replaced).await?;
+        // The audit would take the primary's log for this member's.
+        remove_folder(&clone.join("log")).await?;
+        // It may have changed during the clone, and only what the agent created is replaced.
+        self.host.installation().inspect_data_dir()?;
+        let own_settings = self.set_own_files_aside()?;
+        {
+            let _files = self.host.config_files().lock().await;
+            if self.host.installation().has_data() {
+                rename(&data_dir, &replaced)?;
+            }
+            rename(&clone, &data_dir).map_err(|error| {
+                let why = format!("the clone cannot be renamed to {}", data_dir.display());
+                Error::from(error).of(why + " (on a mount point, use a subdirectory)")
+            })?;
+        }
+        self.finish_rebuild(Data::Intact, &own_settings).await?;
+        info!("the clone is complete");
+        remove_folder(&replaced).await
+    }
+
+    pub(super) async fn rewind_from(&self, upstream: &Upstream) -> Result<(), Error> {
+        info!(from = upstream.name, "rewinding");
+        // After a restartpoint, a shutdown records the true end of the WAL in pg_control, where pg_rewind reads it.
+        if let Ok(mut session) = self.host.server().control("postgres").await {
+            checkpoint(&mut session).await?;
+        }
+        self.begin_rebuild(MemberRole::Rewinding).await?;
+        failpoint::at("rewind", false, Failpoint::Before).await;
+        let own_settings = self.set_own_files_aside()?;
+        let arguments = [
+            format!("--source-server={}", conninfo(upstream)),
+            "--no-ensure-shutdown".to_owned(),
+            "--no-sync".to_owned(),
+        ];
+        let output = self
+            .run_tool("pg_rewind", self.rewind_target(), &arguments)
+            .await?;
+        let data_dir = &self.host.settings().data_dir;
+        // The WAL may be on another disk.
+        sync_file_system(&data_dir.join("pg_wal"))?;
+        sync_file_system(data_dir)?;
+        failpoint::at("rewind", false, Failpoint::After).await;
+        if output.contains("no rewind required") {
+            return Err(Error::retry("REWIND", "pg_rewind did not find the divergence"));
+        }
+        self.finish_rebuild(Data::Rewound, &own_settings).await?;
+        info!("the rewind is complete");
+        Ok(())
+    }
+
+    /// Whether the files are those of a clone or a rewind that PostgreSQL has not started from yet.
+    pub(super) fn shows_rebuild(&self) -> bool {
+        self.host.installation().logs_aside().exists()
+            || self.host.settings().data_dir.join("backup_label").exists()
+    }
+
+    async fn begin_rebuild(&self, role: MemberRole) -> Result<(), Error> {
+        if self.host.postmaster().is_stopping() {
+            return Err(Error::retry("STOP", "the agent is stopping"));
+        }
+        self.stop_standby().await?;
+        self.end_rebuild_tools().await;
+        self.set_role(role);
+        let begin = move |saved: &mut Saved| {
+            saved.data = Data::Incomplete;
+            if role == MemberRole::Cloning {
+                saved.reinit_done = saved.topology.reinit_revision;
+            }
+        };
+        Ok(self.store.update(begin).await?)
+    }
+
+    /// Both tools copy the primary's log and settings. Moves this member's log away, and returns its `ALTER SYSTEM` file.
+    fn set_own_files_aside(&self) -> io::Result<Vec<u8>> {
+        let data_dir = &self.host.settings().data_dir;
+        if data_dir.join("log").exists() && !self.host.installation().logs_aside().exists() {
+            fs::rename(data_dir.join("log"), self.host.installation().logs_aside())?;
+        }
+        let settings = read_if_there(&data_dir.join(AUTO_CONF))?.unwrap_or_default();
+        if !self.host.postmaster().is_auto_conf_rejected() {
+            return Ok(settings);
+        }
+        let copy = self.agent_dir.join(REJECTED_AUTO_CONF);
+        write_durably(&copy, &settings)?;
+        warn!(copy = %copy.display(), "PostgreSQL does not start with its {AUTO_CONF}, so the new one is empty");
+        Ok(Vec::new())
+    }
+
+    /// Replaces the primary's files with this member's own.
+    async fn finish_rebuild(&self, data: Data, own_settings: &[u8]) -> Result<(), Error> {
+        let (host, data_dir) = (&self.host, &self.host.settings().data_dir);
+        host.installation().write_standby_signal()?;
+        host.installation()
+            .write_owned(&data_dir.join(AUTO_CONF), own_settings)?;
+        remove_folder(&data_dir.join("log")).await?;
+        if self.host.installation().logs_aside().exists() {
+            fs::rename(self.host.installation().logs_aside(), data_dir.join("log"))?;
+        }
+        {
+            let _files = host.config_files().lock().await;
+            host.config_files().configure()?;
+        }
+        host.postmaster().forget_start_failures();
+        let finish = move |saved: &mut Saved| (saved.data, saved.wal_epoch) = (data, saved.topology.epoch);
+        Ok(self.store.update(finish).await?)
+    }
+
+    /// Returns what it wrote to stderr.
+    async fn run_tool(&self, tool: &str, target: Target, arguments: &[String]) -> Result<String, Error> {
+        let mut command = self.host.installation().command(tool);
+        command.arg(&target.0).args(arguments).env_remove("LANGUAGE");
+        let output = command.kill_on_drop(true).output().await;
+        let output = output.map_err(|error| Error::from(error).of(format!("cannot run {tool}")))?;
+        let text = String::from_utf8_lossy(&output.stderr);
+        let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
+        match output.status.success() {
+            true => Ok(text),
+            false => Err(Error::retry(
+                "REBUILD",
+                format!("{tool} failed ({}): {text}", output.status),
+            )),
+        }
+    }
+
+    fn clone_target(&self) -> Target {
+        Target::new("--pgdata=", &self.host.installation().work_folder().join("clone"))
+    }
+
+    fn rewind_target(&self) -> Target {
+        Target::new("--target-pgdata=", &self.host.settings().data_dir)
+    }
+
+    /// Kills the tools that an earlier agent or attempt left running, and waits until they are gone.
+    async fn end_rebuild_tools(&self) {
+        for target in [self.clone_target(), self.rewind_target()] {
+            while target.kill() > 0 {
+                tokio::time::sleep(EXIT_POLL).await;
+            }
+        }
+    }
+}
+
+impl Target {
+    fn new(option: &str, folder: &Path) -> Target {
+        let mut argument = OsString::from(option);
+        argument.push(folder);
+        Target(argument)
+    }
+
+    /// Returns how many processes were signalled.
+    fn kill(&self) -> usize {
+        let is_tool = |process: &Path| {
+            let line = fs::read(process.join("cmdline")).unwrap_or_default();
+            let mut arguments = line.split(|byte| *byte == 0).skip(1);
+            arguments.next() == Some(self.0.as_bytes())
+                && String::from_utf8_lossy(&line).contains(APPLICATION)
+        };
+        let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
+        let tools = processes.filter(|entry| is_tool(&entry.path()));
+        let pids = tools.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?));
+        pids.filter(|pid| kill_process(*pid, Signal::KILL).is_ok())
+            .count()
+    }
+}
+
+impl Drop for Target {
+    fn drop(&mut self) {
+        self.kill();
+    }
+}
+
+/// A broken connection makes a clone or a rewind begin again, so these outlast a much longer stall than streaming does.
+fn conninfo(upstream: &Upstream) -> String {
+    let options = SessionSettings::peer().text().replace('\\', r"\\");
+    let address = upstream.conninfo(APPLICATION);
+    format!("{address} keepalives_count=55 tcp_user_timeout=60000 options='{options}'")
+}
+
+async fn remove_folder(path: &Path) -> Result<(), Error> {
+    match tokio::fs::remove_dir_all(path).await {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error.into()),
+        _ => Ok(()),
+    }
+}

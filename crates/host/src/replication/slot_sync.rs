@@ -1,0 +1,103 @@
+//! Has a standby of PostgreSQL 17 or later copy the change streams' slots, so that they survive a failover.
+//!
+//! PostgreSQL's slot sync worker does the copying. A copy is never ahead of its original, so it has missed no change.
+//! `synchronized_standby_slots` stays empty: it waits for every listed standby, and streams already send only what the
+//! quorum has flushed.
+
+use std::time::Duration;
+
+use reeve_database::Error;
+use reeve_database::cdc::slots::PREFIX;
+use reeve_domain::cdc::readiness::FAILOVER_SLOTS_SINCE;
+use rustix::process::{Pid, Signal, kill_process};
+use sqlx::PgConnection;
+use tokio::time::{Instant, timeout};
+
+use super::member::Member;
+use super::topology::Phase;
+
+const PERIOD: Duration = Duration::from_secs(1);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Whether the worker's requirements are met or left to the agent, the usable copies, whether a copy is still
+/// temporary, and the worker.
+const STATE: &str = "SELECT current_setting('wal_level') = 'logical' AND EXISTS (SELECT FROM pg_settings \
+        WHERE name = 'hot_standby_feedback' AND (setting = 'on' OR source = 'default')), \
+    coalesce(array_agg(slot_name::text) FILTER (WHERE NOT temporary AND invalidation_reason IS NULL), '{}'), \
+    coalesce(bool_or(temporary), false), \
+    (SELECT min(pid) FROM pg_stat_get_activity(NULL) WHERE backend_type = 'slotsync worker') \
+    FROM pg_replication_slots WHERE synced AND starts_with(slot_name, $1)";
+/// The worker stops at a slot that has the name of one of the primary's, and is no copy.
+const DROP_OWN: &str = "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots \
+    WHERE starts_with(slot_name, $1) AND NOT synced AND NOT temporary";
+
+/// Watches one standby's copies, and reports them.
+pub(super) struct SlotSync<'a> {
+    member: &'a Member,
+    checked_at: Option<Instant>,
+}
+
+impl Member {
+    /// Whether a standby that follows its primary runs the worker. Without its requirements, PostgreSQL would log an
+    /// error for each connection. A candidate may still have slots that a forced failover has made wrong.
+    pub(super) fn syncs_slots(&self) -> bool {
+        let is_blocked = self.memory.lock().cannot_sync_slots;
+        !is_blocked && self.store.get().topology.phase != Phase::Promoting && self.has_slots_to_sync()
+    }
+
+    /// Only the worker can drop a copy, so it outlasts the group's last stream.
+    fn has_slots_to_sync(&self) -> bool {
+        (self.host.tuning().has_streams() || !self.stream_slots_on_disk().is_empty())
+            && self.host.installation().data_version() >= FAILOVER_SLOTS_SINCE
+    }
+}
+
+impl<'a> SlotSync<'a> {
+    pub(super) fn new(member: &'a Member) -> SlotSync<'a> {
+        SlotSync {
+            member,
+            checked_at: None,
+        }
+    }
+
+    /// Call after each probe. `follows`: whether the standby has an upstream.
+    pub(super) async fn run(&mut self, session: &mut PgConnection, follows: bool) {
+        if self.checked_at.is_some_and(|at| at.elapsed() < PERIOD) {
+            return;
+        }
+        self.checked_at = Some(Instant::now());
+        let checked = timeout(QUERY_TIMEOUT, self.check(session, follows)).await;
+        let checked = checked.unwrap_or_else(|_| Err(Error::retry("SILENT", "PostgreSQL does not answer")));
+        let slots = self.member.note("slot sync", checked).unwrap_or_default();
+        self.member.edit_report(|report| report.synced_slots = slots);
+    }
+
+    /// Returns the usable copies.
+    async fn check(&self, session: &mut PgConnection, follows: bool) -> Result<Vec<String>, Error> {
+        if !self.member.has_slots_to_sync() {
+            return Ok(Vec::new());
+        }
+        if follows {
+            sqlx::query(DROP_OWN).bind(PREFIX).execute(&mut *session).await?;
+        }
+        let (can_sync, usable, has_temporary, worker): (bool, Vec<String>, bool, Option<i32>) =
+            sqlx::query_as(STATE)
+                .bind(PREFIX)
+                .fetch_one(&mut *session)
+                .await?;
+        self.member.memory.lock().cannot_sync_slots = !can_sync;
+        match worker {
+            // One that waits for a frozen primary reloads no setting, and a promotion would wait for it.
+            Some(pid) if !follows => {
+                let end = sqlx::query("SELECT pg_terminate_backend($1)").bind(pid);
+                end.execute(session).await?;
+            }
+            // A temporary copy is no activity to the worker, which would then sleep for up to 30 s. It may have exited.
+            Some(pid) if has_temporary => {
+                let _ = Pid::from_raw(pid).map(|pid| kill_process(pid, Signal::HUP));
+            }
+            _ => {}
+        }
+        Ok(usable)
+    }
+}

@@ -1,0 +1,403 @@
+//! Keeps a standby running with the right upstream, and reports how far its WAL goes.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use reeve_database::Error;
+use reeve_proto::v1::MemberRole;
+use reeve_proto::v1::replication_report::Position;
+use sqlx::PgConnection;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use super::listening::Listening;
+use super::member::Member;
+use super::replay::ReplayCheck;
+use super::saved::Data;
+use super::slot_sync::SlotSync;
+use super::slots;
+use super::topology::{Phase, Topology};
+use crate::mode::Mode;
+use crate::supervisor::standby::Listener;
+
+const POLL: Duration = Duration::from_millis(100);
+/// While the end of the WAL is awaited.
+const FAST_POLL: Duration = Duration::from_millis(10);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+/// A probe gets twice as long as the last one took, up to this.
+const PROBE_TIMEOUT_MAX: Duration = Duration::from_secs(20);
+/// More than twice `wal_retrieve_retry_interval`.
+const RETRY_PASSED: Duration = Duration::from_millis(250);
+/// A replay that takes longer may be waiting for a tenant's query.
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(1);
+/// An old primary starts after this long, so that it is chosen again only if the standbys cannot take over.
+const OLD_PRIMARY_DELAY: Duration = Duration::from_millis(1_500);
+/// The SQLSTATE of a recovery function on a server that is not in recovery.
+const NOT_IN_RECOVERY: &str = "55000";
+
+const PROBE: &str = "SELECT current_setting('primary_conninfo') AS conninfo, \
+    (pg_last_wal_receive_lsn() - '0/0')::int8, (pg_last_wal_replay_lsn() - '0/0')::int8, \
+    EXISTS (SELECT FROM pg_stat_get_activity(NULL) WHERE backend_type = 'walreceiver'), \
+    (SELECT pid FROM pg_stat_get_activity(NULL) WHERE wait_event = 'RecoveryRetrieveRetryInterval'), \
+    pg_get_wal_replay_pause_state() = 'paused', w.received_tli, (w.latest_end_lsn - '0/0')::int8, \
+    (SELECT greatest(timeline_id, min_recovery_end_timeline) FROM pg_control_checkpoint(), pg_control_recovery()) \
+    FROM (SELECT) AS one LEFT JOIN pg_stat_wal_receiver w ON w.status = 'streaming'";
+const LIMITS: &str =
+    "SELECT name, setting::int8 FROM pg_settings WHERE vartype = 'integer' AND name LIKE 'max%'";
+
+type ProbeRow = (
+    String,
+    Option<i64>,
+    i64,
+    bool,
+    Option<i32>,
+    bool,
+    Option<i32>,
+    Option<i64>,
+    i32,
+);
+
+/// One answer of PostgreSQL.
+struct Probe {
+    conninfo: String,
+    /// `None` until it has replayed its own WAL and asked for more.
+    received: Option<u64>,
+    replayed: u64,
+    has_receiver: bool,
+    /// The startup process, if it is waiting to look for WAL again.
+    waiting: Option<i32>,
+    is_paused: bool,
+    /// While it streams, the end of the primary's WAL.
+    upstream_lsn: Option<u64>,
+    timeline: u32,
+}
+
+/// What the last probe showed.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Observed {
+    /// The end of its WAL, once it has no upstream and has replayed everything.
+    pub end: Option<u64>,
+    /// The position from which it needs WAL, once it has replayed its own.
+    pub needs: Option<u64>,
+    pub replayed: u64,
+    pub quiet: Duration,
+}
+
+/// Supervises PostgreSQL as a standby, for as long as one of its futures is polled.
+pub(super) struct Supervisor<'a> {
+    member: &'a Member,
+    follows: bool,
+    reports_position: bool,
+    session: Option<PgConnection>,
+    probe_timeout: Duration,
+    is_verified: bool,
+    may_be_promoted: bool,
+    replay: ReplayCheck<'a>,
+    listening: Listening<'a>,
+    slot_sync: SlotSync<'a>,
+    /// Since when it has had no WAL receiver, and since when its replay has stood at this position.
+    detached: Option<(Instant, Instant, u64)>,
+    end: Option<u64>,
+}
+
+impl Member {
+    pub(super) async fn take_part_in_election(&self) -> Infallible {
+        self.yield_to_standbys().await;
+        self.stand_by(true).await
+    }
+
+    /// An old primary waits a moment with its start while the others can change the primary without it.
+    pub(super) async fn yield_to_standbys(&self) {
+        let Some(demoted_at) = self.memory.lock().demoted_at else {
+            return;
+        };
+        let mut saved = self.store.watch();
+        let is_needed = saved.wait_for(|saved| {
+            let Topology { phase, quorum, .. } = &saved.topology;
+            *phase == Phase::Steady || quorum.standbys.is_empty() || quorum.standbys.contains(&self.name)
+        });
+        let _ = timeout_at(demoted_at + OLD_PRIMARY_DELAY, is_needed).await;
+    }
+
+    /// Runs as a standby without an upstream.
+    pub(super) async fn stand_by(&self, reports_position: bool) -> Infallible {
+        let mut supervisor = Supervisor::new(self, false);
+        supervisor.reports_position = reports_position;
+        supervisor.run(&watch::Sender::default()).await
+    }
+
+    /// Rejects tenants and stops PostgreSQL, cleanly if it lets itself be.
+    pub(super) async fn stop_standby(&self) -> Result<(), Error> {
+        self.host.set_mode(Mode::Closed).await?;
+        if self.host.postmaster().shut_down().await.is_err() {
+            tracing::warn!("PostgreSQL did not shut down; killing it");
+        }
+        self.host.postmaster().kill().await
+    }
+
+    /// Refuses a data directory that is not a copy of the group's.
+    pub(super) async fn check_system_identifier(&self, expected: &str) -> Result<(), Error> {
+        let control = self.host.installation().control_file().await?;
+        let found = control.system_identifier();
+        if expected.is_empty() || found == expected {
+            return Ok(());
+        }
+        let message = format!(
+            "{} holds another PostgreSQL instance than the group's (system identifier {found}, not {expected}). \
+             It is not replaced: move it away, and this member is cloned",
+            self.host.settings().data_dir.display()
+        );
+        Err(Error::permanent("DATA_DIR", message))
+    }
+}
+
+impl<'a> Supervisor<'a> {
+    /// `follows`: whether it streams from the topology's leader.
+    pub(super) fn new(member: &'a Member, follows: bool) -> Supervisor<'a> {
+        Supervisor {
+            member,
+            follows,
+            reports_position: false,
+            session: None,
+            probe_timeout: QUERY_TIMEOUT,
+            is_verified: false,
+            may_be_promoted: false,
+            replay: ReplayCheck::new(member),
+            listening: Listening::new(member),
+            slot_sync: SlotSync::new(member),
+            detached: None,
+            end: None,
+        }
+    }
+
+    pub(super) async fn run(mut self, observed: &watch::Sender<Observed>) -> Infallible {
+        let (member, began) = (self.member, Instant::now());
+        loop {
+            let stepped = self.step().await;
+            self.may_be_promoted = stepped
+                .as_ref()
+                .is_err_and(|error| error.code() == NOT_IN_RECOVERY);
+            let seen = member.note("standby", stepped).flatten();
+            if seen.is_none() {
+                (self.session, self.detached, self.end) = (None, None, None);
+                member.edit_report(|report| (report.position, report.quiet_ms) = (None, 0));
+                member.status.send_modify(|status| status.streaming = false);
+            }
+            observed.send_replace(seen.unwrap_or_default());
+            let is_awaited = seen.is_none() || (!self.follows && self.end.is_none());
+            let is_recent = began.elapsed() < QUERY_TIMEOUT || self.listening.is_pause_due();
+            sleep(if is_awaited && is_recent { FAST_POLL } else { POLL }).await;
+        }
+    }
+
+    /// `None`: PostgreSQL is stopped or starting.
+    async fn step(&mut self) -> Result<Option<Observed>, Error> {
+        let (member, host) = (self.member, &self.member.host);
+        let saved = member.store.get();
+        if !host.postmaster().exists() && (!self.is_verified || host.postmaster().is_stopping()) {
+            member.set_role(MemberRole::Stopped);
+        }
+        if !host.installation().has_data()
+            || saved.data == Data::Incomplete
+            || host.postmaster().is_stopping()
+        {
+            return Ok(None);
+        }
+        member.fence_if_promoted(self.may_be_promoted).await?;
+        self.follows &= member.left_history_at().is_none();
+        if !self.is_verified && !host.postmaster().exists() {
+            member
+                .check_system_identifier(&saved.topology.system_identifier)
+                .await?;
+        }
+        self.is_verified = true;
+        let settings = match self.follows {
+            true => member.following_settings()?,
+            false => member.passive_settings(),
+        };
+        let conninfo = settings.primary_conninfo.clone();
+        host.config_files().set_member_settings(settings).await?;
+        let listener = self.listening.prepare_start(self.follows).await;
+        host.supervisor().keep_standby_running(listener).await?;
+        member.set_role(MemberRole::Standby);
+        if !host.postmaster().is_ready() {
+            return host.postmaster().start_error().map_or(Ok(None), Err);
+        }
+
+        let probed_at = Instant::now();
+        let silent = Error::retry("SILENT", "PostgreSQL does not answer");
+        let probe = timeout(self.probe_timeout, self.probe()).await;
+        self.probe_timeout = (probed_at.elapsed() * 2).clamp(QUERY_TIMEOUT, PROBE_TIMEOUT_MAX);
+        let probe = probe.unwrap_or(Err(silent))?;
+        if probe.conninfo != conninfo {
+            host.postmaster().signal_reload()?;
+        }
+        let quiet = self.quiet_time(&probe, probed_at);
+        self.find_end(&probe, probed_at);
+        self.publish(&probe, quiet, saved.wal_epoch);
+        if member.store.get().data == Data::Rewound {
+            member.store.update(|saved| saved.data = Data::Intact).await?;
+        }
+        if probe.is_paused && self.runs_below_limits().await? {
+            // Replay pauses at a limit that the primary has raised, and the next start raises it here.
+            tracing::info!("restarting PostgreSQL, because its primary has higher limits");
+            host.postmaster().shut_down().await?;
+            return Ok(None);
+        }
+        if let Some(session) = &mut self.session {
+            if let Some(former) = self.listening.stop_if_wrong(session, self.follows).await? {
+                if former == Listener::OffAndReplayHeld {
+                    // The pause has ended, and its fault must not decide about the next start.
+                    self.replay = ReplayCheck::new(member);
+                }
+                return Ok(None);
+            }
+            self.replay
+                .run(session, self.follows, probe.conninfo == conninfo)
+                .await;
+            self.slot_sync.run(session, self.follows).await;
+        }
+        if self.follows
+            && probe.upstream_lsn.is_none()
+            && quiet > QUERY_TIMEOUT
+            && host.postmaster().has_new_programs(host.leads_standbys()).await
+        {
+            // The old postmaster may be unable to load the new WAL receiver, and a promotion may be waiting for it.
+            host.postmaster().shut_down().await?;
+        }
+        let is_slow = |(since, ..): (Instant, _, _)| self.end.is_none() && since.elapsed() > REPLAY_TIMEOUT;
+        if member.is_unhealthy() {
+            if host.mode() != Mode::Closed {
+                // On a full disk the rules are written later, and the standby must go on reporting meanwhile.
+                let _ = host.set_mode(Mode::Closed).await;
+            }
+        } else if self.follows && host.mode() != Mode::Standby {
+            host.set_mode(Mode::Standby).await?;
+        } else if self.detached.is_some_and(is_slow) {
+            host.set_mode(Mode::Closed).await?;
+        }
+        Ok(Some(Observed {
+            end: self.end,
+            needs: probe.received.map(|received| received.max(probe.replayed)),
+            replayed: probe.replayed,
+            quiet,
+        }))
+    }
+
+    async fn probe(&mut self) -> Result<Probe, Error> {
+        let mut session = match self.session.take() {
+            Some(session) => session,
+            None => self.connect().await?,
+        };
+        let row: ProbeRow = sqlx::query_as(PROBE).fetch_one(&mut session).await?;
+        self.session = Some(session);
+        Ok(Probe {
+            conninfo: row.0,
+            received: row.1.map(i64::cast_unsigned),
+            replayed: row.2.cast_unsigned(),
+            has_receiver: row.3,
+            waiting: row.4,
+            is_paused: row.5,
+            upstream_lsn: row.6.and(row.7).map(i64::cast_unsigned),
+            timeline: row.6.unwrap_or(row.8).cast_unsigned(),
+        })
+    }
+
+    /// Asks the server, because its configuration may already have the higher value.
+    async fn runs_below_limits(&mut self) -> Result<bool, Error> {
+        let control = self.member.host.installation().control_file().await?;
+        let Some(session) = &mut self.session else {
+            return Ok(false);
+        };
+        let limits = timeout(QUERY_TIMEOUT, sqlx::query_as(LIMITS).fetch_all(session)).await;
+        let limits: Vec<(String, i64)> =
+            limits.map_err(|_| Error::retry("SILENT", "PostgreSQL does not answer"))??;
+        Ok(limits
+            .iter()
+            .any(|(name, running)| control.needs_more(name, running.cast_unsigned())))
+    }
+
+    async fn connect(&self) -> Result<PgConnection, Error> {
+        let (member, host) = (self.member, &self.member.host);
+        let mut session = host.server().control("postgres").await?;
+        if self.follows {
+            // A former primary's slots would keep its WAL for ever.
+            slots::maintain(&mut session, &[]).await?;
+            let mut raised = host
+                .tuning()
+                .limits_to_raise(&host.installation().control_file().await?);
+            // In a group of an earlier release, the agent lowers it after the last stream, and the primary's next restart follows.
+            raised.retain(|limit| limit.name != "max_wal_senders");
+            let errors = raised.iter().map(|limit| {
+                let why = format!(
+                    "{} is set to {}, but a standby needs its primary's {}, and runs with that. Set it to {2} or more",
+                    limit.name, limit.configured, limit.needed
+                );
+                Err(Error::retry("SETTINGS", why))
+            });
+            member.note("limits", errors.collect::<Result<(), Error>>());
+        }
+        Ok(session)
+    }
+
+    /// Never too long: it runs from after the answer that first showed this position to before the latest question.
+    fn quiet_time(&self, probe: &Probe, probed_at: Instant) -> Duration {
+        let key = (probe.received, self.member.host.postmaster().starts());
+        let received = &mut self.member.memory.lock().received;
+        let known = received.filter(|(known, _)| *known == key);
+        let (_, since) = *received.insert(known.unwrap_or((key, Instant::now())));
+        probed_at.saturating_duration_since(since)
+    }
+
+    /// The end is known once two probes show no WAL receiver, and nothing that can be replayed is left.
+    fn find_end(&mut self, probe: &Probe, probed_at: Instant) {
+        if self.follows || probe.has_receiver || !probe.conninfo.is_empty() {
+            (self.detached, self.end) = (None, None);
+            return;
+        }
+        let Some((detached_at, unchanged_since, replayed)) = self.detached else {
+            self.detached = Some((probed_at, Instant::now(), probe.replayed));
+            return;
+        };
+        if replayed != probe.replayed {
+            (self.detached, self.end) = (Some((detached_at, Instant::now(), probe.replayed)), None);
+            return;
+        }
+        let is_complete = match probe.received {
+            Some(received) if received <= replayed => true,
+            // Either the rest is part of a record, or the startup process has not looked since it arrived. One that is
+            // asleep after its pause has run out has looked again; one that is starved or frozen is not asleep.
+            Some(_) => probed_at > unchanged_since + RETRY_PASSED && probe.waiting.is_some_and(is_asleep),
+            None => probe.waiting.is_some(),
+        };
+        if is_complete {
+            self.end = Some(replayed);
+        }
+    }
+
+    fn publish(&self, probe: &Probe, quiet: Duration, wal_epoch: u64) {
+        let mut was_streaming = false;
+        self.member.status.send_modify(|status| {
+            was_streaming = std::mem::replace(&mut status.streaming, probe.upstream_lsn.is_some());
+            let newest = probe.upstream_lsn.max(probe.received).unwrap_or_default();
+            status.lag_bytes = newest.saturating_sub(probe.replayed);
+        });
+        self.member.edit_report(|report| {
+            let end = self.end.filter(|_| self.reports_position);
+            report.position = end.map(|lsn| Position { wal_epoch, lsn });
+            report.quiet_ms = quiet.as_millis() as u64;
+            report.lsn = probe.received.unwrap_or_default().max(probe.replayed);
+            report.replay_lsn = probe.replayed;
+            report.timeline = probe.timeline;
+        });
+        if was_streaming && probe.upstream_lsn.is_none() {
+            self.member.report_changed.notify_one();
+        }
+    }
+}
+
+fn is_asleep(pid: i32) -> bool {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+    stat.rsplit_once(')')
+        .is_some_and(|(_, rest)| rest.starts_with(" S"))
+}

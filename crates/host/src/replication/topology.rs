@@ -1,0 +1,222 @@
+//! What the registry wants of this agent's group, parsed from its answer.
+
+use reeve_domain::values::Name;
+use reeve_proto::v1::{self, ReplicationPhase};
+use serde::{Deserialize, Serialize};
+
+use crate::members::SLOT_PREFIX;
+use crate::mutant;
+
+/// Networks over which members reach each other, by preference. Without these, a member's first endpoint is used.
+const NETWORKS: [&str; 2] = ["replication", "default"];
+
+/// The default is a group that has only this member.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Topology {
+    pub epoch: u64,
+    pub phase: Phase,
+    /// The member to follow. `None` during an election, and if this member leads.
+    pub upstream: Option<String>,
+    /// The other members.
+    pub peers: Vec<Peer>,
+    pub quorum: Quorum,
+    pub abandoned_epochs: Vec<u64>,
+    pub reinit_revision: u64,
+    pub system_identifier: String,
+    /// 0: the default.
+    #[serde(default)]
+    pub lease_ms: u64,
+    /// Empty outside a switchover, and from a registry of release 0.1.
+    #[serde(default)]
+    pub switchover_target: String,
+    /// A tenant of the group has a change stream.
+    #[serde(default)]
+    pub has_streams: bool,
+    /// The same for a stream whose tables are not checked yet.
+    #[serde(default)]
+    pub has_new_streams: bool,
+    /// A database is damaged on the leader and not here, so only an operator may have this member cloned again.
+    #[serde(default)]
+    pub keep_data: bool,
+    /// The epoch of the last forced failover; 0 if there was none.
+    #[serde(default)]
+    pub forced_epoch: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Phase {
+    #[default]
+    Steady,
+    Switchover,
+    Electing,
+    Promoting,
+    /// This agent was removed from the group, or revoked.
+    Removed,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Peer {
+    pub name: String,
+    /// Host and port, once it has advertised them.
+    pub address: Option<(String, u16)>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Quorum {
+    pub standbys: Vec<String>,
+    pub acks: usize,
+    pub synchronous: bool,
+    pub revision: u64,
+}
+
+impl Topology {
+    /// The topology as the member `own` sees it. Names are checked, because they go into configuration files.
+    pub(super) fn parse(wire: v1::Topology, own: &str) -> Result<Topology, String> {
+        let is_member = wire.members.iter().any(|member| member.name == own);
+        let phase = match wire.phase() {
+            _ if !is_member => Phase::Removed,
+            ReplicationPhase::Steady => Phase::Steady,
+            ReplicationPhase::Switchover => Phase::Switchover,
+            ReplicationPhase::Electing => Phase::Electing,
+            ReplicationPhase::Promoting => Phase::Promoting,
+            ReplicationPhase::Unspecified => return Err(format!("phase {} is unknown", wire.phase)),
+        };
+        let quorum = wire.quorum.unwrap_or_default();
+        let names = wire.members.iter().map(|member| &member.name);
+        if let Some(name) = names
+            .chain(&quorum.standbys)
+            .find(|name| Name::parse(name).is_err())
+        {
+            return Err(format!("{name:?} is not a member's name"));
+        }
+        if quorum.acks == 0 && !quorum.standbys.is_empty() {
+            return Err("the quorum lists standbys, but requires no acknowledgement".to_owned());
+        }
+        let others = wire.members.iter().filter(|member| member.name != own);
+        Ok(Topology {
+            epoch: wire.epoch,
+            phase,
+            upstream: (phase != Phase::Electing && wire.leader != own).then_some(wire.leader),
+            peers: others.map(Peer::of).collect(),
+            quorum: Quorum {
+                standbys: quorum.standbys,
+                acks: quorum.acks as usize,
+                synchronous: quorum.synchronous && !mutant::is_active(mutant::ASYNC_COMMITS),
+                revision: quorum.revision,
+            },
+            abandoned_epochs: wire.abandoned_epochs,
+            reinit_revision: wire.reinit_revision,
+            system_identifier: wire.system_identifier,
+            lease_ms: wire.lease_ms,
+            switchover_target: wire.switchover_target,
+            has_streams: wire.has_streams,
+            has_new_streams: wire.has_new_streams,
+            keep_data: wire.keep_data,
+            forced_epoch: wire.forced_epoch,
+        })
+    }
+
+    /// Whether this member is, or is to become, the primary.
+    pub(super) fn is_led_here(&self) -> bool {
+        self.upstream.is_none() && !matches!(self.phase, Phase::Electing | Phase::Removed)
+    }
+
+    /// Whether this member may admit tenants as the primary.
+    pub(super) fn is_primary_here(&self) -> bool {
+        self.is_led_here() && self.phase != Phase::Promoting
+    }
+
+    pub(super) fn is_single_member(&self) -> bool {
+        self.peers.is_empty() && self.phase == Phase::Steady && self.upstream.is_none()
+    }
+
+    pub(super) fn peer_names(&self) -> Vec<String> {
+        self.peers.iter().map(|peer| peer.name.clone()).collect()
+    }
+}
+
+impl Peer {
+    fn of(member: &v1::topology::Peer) -> Peer {
+        let in_network = |network: &&str| member.endpoints.iter().find(|e| e.network == *network);
+        let endpoint = NETWORKS.iter().find_map(in_network).or(member.endpoints.first());
+        Peer {
+            name: member.name.clone(),
+            address: endpoint.and_then(|e| Some((e.host.clone(), u16::try_from(e.port).ok()?))),
+        }
+    }
+}
+
+impl Quorum {
+    /// The value of `synchronous_standby_names`.
+    pub(super) fn setting(&self) -> String {
+        let names: Vec<String> = self.standbys.iter().map(|name| format!("\"{name}\"")).collect();
+        match self.synchronous && !names.is_empty() {
+            true => format!("ANY {} ({})", self.acks, names.join(",")),
+            false => String::new(),
+        }
+    }
+}
+
+/// The name of a member's slot on the primary.
+pub(super) fn slot_name(member: &str) -> String {
+    format!("{SLOT_PREFIX}{}", member.replace('-', "_"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn wire() -> v1::Topology {
+        let member = |name: &str, networks: &[&str]| v1::topology::Peer {
+            name: name.to_owned(),
+            endpoints: (networks.iter())
+                .map(|network| v1::Endpoint {
+                    network: network.to_string(),
+                    host: format!("{network}.example"),
+                    port: 5432,
+                })
+                .collect(),
+        };
+        v1::Topology {
+            phase: ReplicationPhase::Steady as i32,
+            leader: "a".to_owned(),
+            members: vec![
+                member("a", &[]),
+                member("b", &["default", "replication"]),
+                member("c", &["office", "default"]),
+                member("d", &["office"]),
+            ],
+            quorum: Some(v1::Quorum {
+                standbys: vec!["b".to_owned(), "c".to_owned()],
+                acks: 1,
+                synchronous: true,
+                revision: 7,
+            }),
+            ..Default::default()
+        }
+    }
+
+    #[test]
+    fn each_member_sees_its_own_part() {
+        let [primary, standby, removed] = ["a", "b", "x"].map(|own| Topology::parse(wire(), own).unwrap());
+        assert!(primary.is_primary_here() && !standby.is_led_here() && !removed.is_led_here());
+        assert_eq!(removed.phase, Phase::Removed);
+        assert_eq!(primary.quorum.setting(), r#"ANY 1 ("b","c")"#);
+        let hosts = primary.peers.into_iter().map(|peer| peer.address.unwrap().0);
+        assert!(hosts.eq(["replication.example", "default.example", "office.example"]));
+    }
+
+    #[test]
+    fn an_answer_that_cannot_be_obeyed_is_refused() {
+        let damages: [fn(&mut v1::Topology); 3] = [
+            |wire| wire.phase = 99,
+            |wire| wire.members[1].name = "b\" all".to_owned(),
+            |wire| wire.quorum.as_mut().unwrap().acks = 0,
+        ];
+        for damage in damages {
+            let mut wire = wire();
+            damage(&mut wire);
+            assert!(Topology::parse(wire, "a").is_err());
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! Removes the slots of streams that cannot continue, and what they left in a database that is replaced or recovered.
+
+use std::time::Duration;
+
+use reeve_database::Error;
+use reeve_database::cdc::objects;
+use reeve_database::cdc::slots::{self, PREFIX};
+use reeve_domain::TenantId;
+use tokio::time::{Instant, sleep_until};
+
+use crate::handle::Host;
+
+/// `$2`: the database, or NULL for all. A standby's copies are left to the slot sync worker. PostgreSQL 17 added `synced`.
+macro_rules! of_slots {
+    ($select:literal, $condition:literal) => {
+        concat!(
+            $select,
+            " FROM pg_replication_slots s WHERE starts_with(slot_name, $1) AND database = coalesce($2, database) \
+             AND NOT (pg_is_in_recovery() AND to_jsonb(s) @> '{\"synced\": true}') AND ",
+            $condition
+        )
+    };
+}
+const END_SENDERS: &str = of_slots!(
+    "SELECT pg_terminate_backend(active_pid, 5000)",
+    "active_pid IS NOT NULL"
+);
+/// A temporary slot ends with its sender.
+const DROP_SLOTS: &str = of_slots!("SELECT pg_drop_replication_slot(slot_name)", "NOT temporary");
+/// A standby drops its temporary copy of a dropped slot within about two seconds; see `replication/slot_sync.rs`.
+const COPIES_DROPPED_AFTER: Duration = Duration::from_secs(3);
+
+/// A stream that still exists installs its objects again. Those of any other would be an isolation finding.
+pub async fn remove(host: &Host, tenant: &TenantId) -> Result<(), Error> {
+    drop_slots(host, Some(tenant.as_str())).await?;
+    if objects::installed(host.server()).await?.contains(tenant) {
+        objects::uninstall(host.server(), tenant).await?;
+    }
+    Ok(())
+}
+
+/// Of one database, or of all. Their streams go on with a gap event and a new snapshot.
+pub async fn drop_slots(host: &Host, database: Option<&str>) -> Result<(), Error> {
+    if host.tuning().logical_slots_on_disk().is_empty() {
+        return Ok(());
+    }
+    let mut session = host.server().control("postgres").await?;
+    for statement in [END_SENDERS, DROP_SLOTS] {
+        let query = sqlx::query(statement).bind(PREFIX).bind(database);
+        if query.execute(&mut session).await?.rows_affected() > 0 {
+            note_dropped_slot(host);
+        }
+    }
+    Ok(())
+}
+
+/// Drops one slot if it exists, and ends the session that uses it.
+pub async fn drop_slot(host: &Host, name: &str) -> Result<(), Error> {
+    if slots::remove(host.server(), name).await? {
+        note_dropped_slot(host);
+    }
+    Ok(())
+}
+
+fn note_dropped_slot(host: &Host) {
+    *host.streams().slot_dropped_at.lock() = Some(Instant::now());
+}
+
+/// Call before dropping a database that may have had a slot. A standby that replays the drop while it has a temporary
+/// copy of that slot exits, and the agent has to start it again. The primary cannot see such copies.
+pub async fn let_standbys_drop_copies(host: &Host) {
+    let dropped_at = *host.streams().slot_dropped_at.lock();
+    if let Some(at) = dropped_at
+        && host.members().has_standbys()
+        && host.server().capabilities().failover_slots
+    {
+        sleep_until(at + COPIES_DROPPED_AFTER).await;
+    }
+}
+
+/// A database that comes back can have the publications of a stream that is gone. They are no finding of the isolation
+/// check until the streams' next sweep, which removes them.
+pub fn expect_in(host: &Host, database: &str) {
+    if let Some(registered) = host.streams().registered.lock().as_mut() {
+        registered.insert(database.to_owned(), database.to_owned());
+    }
+}

@@ -1,0 +1,46 @@
+//! Restarts the primary of a group with standbys as the primary, without an election.
+//!
+//! Only that can lower a limit such as `max_connections`: a standby needs at least the value in the WAL that it replays.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use reeve_database::Error;
+use tokio::time::{sleep, timeout};
+
+use super::Supervisor;
+
+const POLL: Duration = Duration::from_millis(20);
+const START_MAX: Duration = Duration::from_secs(60);
+
+impl Supervisor {
+    /// `has_lease` must hold for as long as it runs. After an error the caller must kill what is left.
+    pub(crate) async fn restart_as_primary(&self, has_lease: impl Fn() -> bool) -> Result<(), Error> {
+        let failed = |why: &str| Error::retry("START", format!("PostgreSQL did not restart: {why}"));
+        self.postmaster.shut_down().await?;
+        let start = async {
+            while self.postmaster.exists() {
+                sleep(POLL).await;
+            }
+            // Crash recovery could show commits that no standby has.
+            let is_clean = self.installation.control_file().await?.shutdown_lsn().is_some();
+            if !is_clean || self.postmaster.is_stopping() || !has_lease() {
+                return Err(failed("its shutdown was interrupted"));
+            }
+            self.tuning.prepare_start();
+            self.postmaster.start_if_due(&[])?;
+            self.postmaster.starts.fetch_add(1, Ordering::Relaxed);
+            while !self.postmaster.is_ready() {
+                if !self.postmaster.exists() || !has_lease() {
+                    return Err(failed("it has exited, or its lease has expired"));
+                }
+                sleep(POLL).await;
+            }
+            self.postmaster.note_if_ready();
+            Ok::<(), Error>(())
+        };
+        timeout(START_MAX, start)
+            .await
+            .unwrap_or_else(|_| Err(failed("it took too long")))
+    }
+}

@@ -1,0 +1,66 @@
+//! Starts the postmaster of a group with standbys, where it never starts as a primary.
+
+use std::sync::atomic::Ordering;
+
+use reeve_database::Error;
+
+use super::Supervisor;
+use crate::guard;
+
+const NO_LISTENER: &str = "--listen_addresses=";
+/// Replay then stops before the first commit that it had not replayed, for longer than any pause has to be put back.
+const HOLD_REPLAY: &str = "--recovery_min_apply_delay=24d";
+
+/// Whether a standby accepts TCP connections. Its Unix socket is always there.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Listener {
+    On,
+    Off,
+    /// For a standby whose replay was paused, which a restart would resume.
+    OffAndReplayHeld,
+}
+
+impl Supervisor {
+    /// How the last postmaster was started, also by an earlier run of the agent.
+    pub(crate) fn listener(&self) -> Listener {
+        let options = std::fs::read_to_string(self.installation.settings.data_dir.join("postmaster.opts"));
+        let options = options.unwrap_or_default();
+        match (options.contains(NO_LISTENER), options.contains(HOLD_REPLAY)) {
+            (false, _) => Listener::On,
+            (true, false) => Listener::Off,
+            (true, true) => Listener::OffAndReplayHeld,
+        }
+    }
+
+    /// Starts PostgreSQL as a standby if it is down and the backoff allows. Does not wait for it; call it repeatedly.
+    pub(crate) async fn keep_standby_running(&self, listener: Listener) -> Result<(), Error> {
+        if self.postmaster.exists() || self.postmaster.is_stopping() {
+            self.postmaster.note_if_ready();
+            return Ok(());
+        }
+        self.note_exit().await;
+        if !self.postmaster.is_start_due() {
+            return Ok(());
+        }
+        // The children of a killed postmaster hold its shared memory.
+        guard::kill_postgres(&self.installation.settings.data_dir).await?;
+        self.installation.write_standby_signal()?;
+        let raised = self
+            .tuning
+            .limits_to_raise(&self.installation.control_file().await?);
+        let listening: &[&str] = match listener {
+            Listener::On => &[],
+            Listener::Off => &[NO_LISTENER],
+            Listener::OffAndReplayHeld => &[NO_LISTENER, HOLD_REPLAY],
+        };
+        let options = raised
+            .iter()
+            .map(|limit| format!("--{}={}", limit.name, limit.needed))
+            .chain(listening.iter().map(|option| (*option).to_owned()));
+        self.tuning.prepare_start();
+        if !self.postmaster.is_stopping() && self.postmaster.start_if_due(&options.collect::<Vec<_>>())? {
+            self.postmaster.starts.fetch_add(1, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+}

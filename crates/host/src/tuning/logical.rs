@@ -1,0 +1,130 @@
+//! Decides whether PostgreSQL runs with `wal_level = logical`, and keeps it able to start after that is lowered.
+//!
+//! An instance that this release creates always does. One of an earlier release does while its group has change
+//! streams, or once an operator has set it.
+
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::{fs, io};
+
+use reeve_database::cdc::slots::STREAMS_MAX;
+use tracing::info;
+
+use super::{Tuning, Values};
+
+/// In the agent's state directory. It exists while the group has streams, for a start without the registry.
+pub(crate) const STREAMS_FILE: &str = "logical-wal";
+/// In the data directory of an instance that always runs with it. Clones, rewinds and base backups copy the file, so a
+/// standby has its primary's level from its first start.
+const MARKER: &str = "reeve_logical_wal";
+/// Slots and WAL senders that streams leave free. Twice PostgreSQL's default, since a stream's old sender may linger.
+const RESERVED: usize = 20;
+/// All sessions share one table of locks, which this sizes. A migration that creates 2,000 tables holds 26,000 of them.
+const LOCKS_PER_TRANSACTION: u32 = 256;
+/// In a slot's `state` file: the OID of its database, which is 0 for a physical slot.
+const DATABASE_BYTES: std::ops::Range<usize> = 80..84;
+
+/// Whether the group has streams.
+pub(crate) struct LogicalWal {
+    pub(crate) has_streams: AtomicBool,
+    /// Counts the reloads that changed this.
+    pub reloads: AtomicU32,
+}
+
+impl LogicalWal {
+    pub(super) fn open(state_dir: &Path) -> LogicalWal {
+        LogicalWal {
+            has_streams: AtomicBool::new(state_dir.join(STREAMS_FILE).exists()),
+            reloads: AtomicU32::new(0),
+        }
+    }
+}
+
+impl Tuning {
+    /// Whether the group has accepted streams, as the registry last reported, also to an earlier run of the agent.
+    pub fn has_streams(&self) -> bool {
+        self.logical.has_streams.load(Ordering::SeqCst)
+    }
+
+    /// Whether postgresql.conf has the settings for logical decoding. PostgreSQL may not have restarted since.
+    pub(crate) fn wants_logical_wal(&self) -> bool {
+        self.has_streams()
+            || self.installation.settings().data_dir.join(MARKER).exists()
+            || self.stored.lock().values().contains_key("wal_level")
+    }
+
+    /// Makes the instance in this directory, and every later copy of it, always run with those settings.
+    pub(crate) fn keep_logical_wal(&self, data_dir: &Path) -> io::Result<()> {
+        self.installation.write_owned(&data_dir.join(MARKER), b"")
+    }
+
+    /// The sized defaults, replaced by the group's settings where it has any, and the settings for logical decoding.
+    pub(crate) fn tuned_values(&self) -> Values {
+        let mut values = self.values();
+        if self.wants_logical_wal() {
+            values.extend(settings());
+        }
+        // An instance of an earlier release keeps PostgreSQL's default: a change would need a restart.
+        if self.installation.settings().data_dir.join(MARKER).exists() {
+            let locks = values.entry("max_locks_per_transaction".to_owned());
+            locks.or_insert_with(|| LOCKS_PER_TRANSACTION.to_string());
+        }
+        values
+    }
+
+    /// Options for a start. PostgreSQL refuses to start with a lower `wal_level` while any logical slot exists.
+    pub(crate) fn options_for_logical_slots(&self) -> Vec<String> {
+        if self.wants_logical_wal() || self.logical_slots_on_disk().is_empty() {
+            return Vec::new();
+        }
+        info!("wal_level stays logical until a start without logical replication slots");
+        let slots = STREAMS_MAX + RESERVED;
+        vec![
+            "--wal_level=logical".to_owned(),
+            format!("--max_replication_slots={slots}"),
+        ]
+    }
+
+    /// Their names. Needs no running server.
+    pub(crate) fn logical_slots_on_disk(&self) -> Vec<String> {
+        logical_slots(&self.installation.settings().data_dir.join("pg_replslot"))
+    }
+}
+
+pub(crate) fn settings() -> Vec<(String, String)> {
+    let count = (STREAMS_MAX + RESERVED).to_string();
+    vec![
+        ("wal_level".to_owned(), "logical".to_owned()),
+        ("max_replication_slots".to_owned(), count.clone()),
+        ("max_wal_senders".to_owned(), count),
+    ]
+}
+
+fn logical_slots(folder: &Path) -> Vec<String> {
+    let is_logical = |name: &String| {
+        let state = fs::read(folder.join(name).join("state")).unwrap_or_default();
+        // PostgreSQL deletes a folder with that ending when it starts.
+        !name.ends_with(".tmp") && state.get(DATABASE_BYTES).is_some_and(|oid| oid != [0; 4])
+    };
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
+    names.filter(is_logical).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_complete_slots_with_a_database_are_logical() {
+        let folder = tempfile::tempdir().unwrap();
+        for (name, length, oid) in [("a", 200, 5), ("b", 200, 0), ("c.tmp", 200, 5), ("d", 81, 5)] {
+            let mut state = vec![0_u8; length];
+            state[80] = oid;
+            fs::create_dir(folder.path().join(name)).unwrap();
+            fs::write(folder.path().join(name).join("state"), state).unwrap();
+        }
+        assert_eq!(logical_slots(folder.path()), ["a"]);
+        assert!(logical_slots(&folder.path().join("missing")).is_empty());
+    }
+}

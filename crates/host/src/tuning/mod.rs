@@ -1,0 +1,154 @@
+//! The values of PostgreSQL's settings: sized defaults, the group's settings, and what is left of them after a failed start.
+
+pub(crate) mod fallback;
+pub(crate) mod logical;
+mod memory;
+mod stored;
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Read, Seek, SeekFrom};
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+use reeve_database::Error;
+use tokio::sync::watch;
+use tracing::warn;
+
+use self::fallback::Attempt;
+use self::stored::StoredSettings;
+use crate::installation::Installation;
+use crate::installation::control_file::{ControlFile, RaisedLimit};
+
+/// Settings by name.
+pub(crate) type Values = BTreeMap<String, String>;
+
+/// The settings of one instance.
+pub struct Tuning {
+    installation: Arc<Installation>,
+    pub(crate) defaults: Values,
+    pub(crate) stored: Mutex<StoredSettings>,
+    pub(crate) logical: logical::LogicalWal,
+    /// `stored` has changed and PostgreSQL has not reloaded yet.
+    pub(crate) is_reload_due: AtomicBool,
+    /// Where the output of the latest postmaster begins in the startup log.
+    pub(crate) output_offset: AtomicU64,
+
+    /// The primary of a group with standbys is to restart without an election.
+    pub(crate) in_place_request: watch::Sender<bool>,
+}
+
+impl Tuning {
+    pub(crate) fn open(installation: Arc<Installation>) -> io::Result<Tuning> {
+        let settings = installation.settings();
+        let memory_mb = match settings.memory_mb {
+            0 => memory::available_mb(Path::new("/"))?,
+            given => given,
+        };
+        Ok(Tuning {
+            defaults: memory::defaults(memory_mb, settings.max_connections),
+            stored: Mutex::new(StoredSettings::read(&settings.state_dir)?),
+            logical: logical::LogicalWal::open(&settings.state_dir),
+            is_reload_due: AtomicBool::new(false),
+            output_offset: AtomicU64::new(0),
+
+            in_place_request: watch::Sender::new(false),
+            installation,
+        })
+    }
+
+    /// The sized defaults, replaced by the group's settings where it has any.
+    fn values(&self) -> Values {
+        let mut values = self.defaults.clone();
+        values.extend(self.stored.lock().values().clone());
+        values
+    }
+
+    /// Call before each start of the postmaster. Records that it starts with values that are not proven yet.
+    pub(crate) fn prepare_start(&self) {
+        let length = fs::metadata(self.installation.startup_log()).map_or(0, |file| file.len());
+        self.output_offset.store(length, Ordering::SeqCst);
+        let mut stored = self.stored.lock().clone();
+        if stored.attempt.is_none() && stored.accepted != stored.last_good {
+            stored.attempt = Some(Attempt::first(&stored.accepted, &stored.last_good));
+            self.store_or_warn(stored);
+        }
+    }
+
+    /// Call when the postmaster has exited without ever answering. The next start is without the likeliest cause.
+    /// Returns whether postgresql.conf must be written again. The caller holds the lock of the generated files.
+    pub(crate) fn take_back_settings(&self) -> bool {
+        let output = read_from(
+            &self.installation.startup_log(),
+            self.output_offset.load(Ordering::SeqCst),
+        );
+        let before = self.stored.lock().clone();
+        let first = Attempt::first(&before.accepted, &before.last_good);
+        let failed = before.attempt.clone().unwrap_or(first);
+        let attempt = failed.next(&output.unwrap_or_default(), &before.restart_only);
+        let has_changed = attempt != before.attempt;
+        if has_changed {
+            self.store_or_warn(StoredSettings { attempt, ..before });
+        }
+        has_changed
+    }
+
+    /// Call when PostgreSQL answers. The values that it started with become the last good ones.
+    pub(crate) fn settle_start(&self) {
+        if self.stored.lock().attempt.is_none() {
+            return;
+        }
+        let mut stored = self.stored.lock().clone();
+        if let Some(attempt) = stored.attempt.take() {
+            stored.accepted.clone_from(&attempt.values);
+            stored.last_good = attempt.values;
+            for (name, message) in attempt.blamed {
+                stored.reject(name, format!("PostgreSQL did not start: {message}"));
+            }
+        }
+        self.store_or_warn(stored);
+    }
+
+    pub(crate) fn store(&self, stored: StoredSettings) -> Result<(), Error> {
+        stored.write(&self.installation.settings.state_dir)?;
+        *self.stored.lock() = stored;
+        Ok(())
+    }
+
+    /// A full disk under the agent must not keep PostgreSQL from starting.
+    fn store_or_warn(&self, stored: StoredSettings) {
+        if let Err(error) = stored.write(&self.installation.settings.state_dir) {
+            warn!(%error, "the state of the group's settings could not be saved");
+        }
+        *self.stored.lock() = stored;
+    }
+
+    /// The settings that must be raised for this instance to run as a standby.
+    pub(crate) fn limits_to_raise(&self, control: &ControlFile) -> Vec<RaisedLimit> {
+        let mut values = self.tuned_values();
+        let connections = self.installation.settings.max_connections.to_string();
+        values.entry("max_connections".to_owned()).or_insert(connections);
+        values.extend(self.installation.altered_settings());
+        control.limits_above(&values)
+    }
+
+    /// Returns when the primary is to restart and stay the primary.
+    pub(crate) async fn take_in_place_request(&self) {
+        let request = &self.in_place_request;
+        // The sender lives as long as `self`.
+        let _ = request.subscribe().wait_for(|is_requested| *is_requested).await;
+        request.send_replace(false);
+    }
+}
+
+fn read_from(path: &Path, offset: u64) -> io::Result<String> {
+    let (mut file, mut bytes) = (File::open(path)?, Vec::new());
+    // A shorter file was rotated in between.
+    if offset <= file.metadata()?.len() {
+        file.seek(SeekFrom::Start(offset))?;
+    }
+    file.read_to_end(&mut bytes)?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}

@@ -1,0 +1,109 @@
+//! Persists the group's desired, accepted and last good settings.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::Path;
+
+use reeve_domain::Revision;
+use reeve_domain::group::config::Config;
+use serde::{Deserialize, Serialize};
+
+use super::Values;
+use super::fallback::Attempt;
+use crate::disk;
+
+const FILE: &str = "settings.json";
+const FORMAT: u32 = 1;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct StoredSettings {
+    pub format: u32,
+    /// The registry's revision when it sent `desired`.
+    pub read_revision: Revision,
+    pub desired: Config,
+    /// The desired values that PostgreSQL has not rejected, and the previous values of those that it has.
+    pub accepted: Values,
+    /// What `accepted` was when PostgreSQL last started.
+    pub last_good: Values,
+    /// The settings that PostgreSQL reads only when it starts.
+    pub restart_only: BTreeSet<String>,
+    pub rejected: BTreeMap<String, Rejection>,
+    /// A start with values other than `last_good`, until PostgreSQL answers.
+    pub attempt: Option<Attempt>,
+    /// The last restart request that was carried out.
+    pub restart_done: Revision,
+    /// A restart that has begun, and the postmaster that it must replace.
+    pub restarting: Option<(Revision, Option<String>)>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Rejection {
+    /// The desired value's revision. `None`: the setting was removed, and PostgreSQL does not start without it.
+    pub revision: Option<Revision>,
+    pub message: String,
+}
+
+impl StoredSettings {
+    pub(crate) fn read(folder: &Path) -> io::Result<StoredSettings> {
+        // Without the file, the registry sends the group's settings again.
+        let stored = disk::read_state(&folder.join(FILE), Some(FORMAT))?;
+        Ok(stored.unwrap_or(StoredSettings {
+            format: FORMAT,
+            ..StoredSettings::default()
+        }))
+    }
+
+    pub(crate) fn write(&self, folder: &Path) -> io::Result<()> {
+        disk::write_durably(&folder.join(FILE), &serde_json::to_vec_pretty(self)?)
+    }
+
+    /// The values for postgresql.conf.
+    pub(crate) fn values(&self) -> &Values {
+        self.attempt
+            .as_ref()
+            .map_or(&self.accepted, |attempt| &attempt.values)
+    }
+
+    /// Takes a new desired state, and returns the values in it that PostgreSQL has not seen yet.
+    pub(crate) fn desire(&mut self, desired: Config) -> Values {
+        let revision_of = |name: &String| desired.settings.get(name).map(|setting| setting.revision);
+        self.rejected
+            .retain(|name, rejection| rejection.revision == revision_of(name));
+        let rejected = &self.rejected;
+        self.accepted
+            .retain(|name, _| desired.settings.contains_key(name) || rejected.contains_key(name));
+        let unseen = desired.settings.iter().filter(|(name, setting)| {
+            !rejected.contains_key(*name) && self.accepted.get(*name) != Some(&setting.value)
+        });
+        let unseen = unseen
+            .map(|(name, setting)| (name.clone(), setting.value.clone()))
+            .collect();
+        self.desired = desired;
+        unseen
+    }
+
+    pub(crate) fn reject(&mut self, name: String, message: String) {
+        let revision = self.desired.settings.get(&name).map(|setting| setting.revision);
+        tracing::warn!(
+            setting = name,
+            why = message,
+            "a setting was rejected and keeps its previous value"
+        );
+        self.rejected.insert(name, Rejection { revision, message });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::release_data;
+
+    #[test]
+    fn the_files_of_releases_open() {
+        for release in release_data::RELEASES {
+            let folder = release_data::agent_folder(release, "vn-1");
+            let stored = StoredSettings::read(&folder.path().join("doors")).unwrap();
+            assert_eq!(stored.values()["work_mem"], "8MB", "{release}");
+        }
+    }
+}

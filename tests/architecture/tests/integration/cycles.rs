@@ -1,0 +1,107 @@
+//! The top-level modules of the agent's three crates do not import each other in a circle.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::workspace::{breaches, paths, sources};
+
+/// Each top-level module, and the others that it names.
+type Graph = BTreeMap<String, BTreeSet<String>>;
+
+/// `files` have paths below `src`. A path reaches the root by `crate::`, or by enough `super::`.
+fn graph(files: &[(String, String)]) -> Graph {
+    let mut graph = Graph::new();
+    for (file, text) in files {
+        let module = file.trim_end_matches(".rs").trim_end_matches("/mod");
+        let (own, depth) = (module.split('/').next().unwrap(), module.split('/').count());
+        if ["lib", "main"].contains(&own) {
+            continue;
+        }
+        let named = graph.entry(own.to_owned()).or_default();
+        // A module of unit tests is one level deeper than its file.
+        let (code, tests) = text.split_once("\nmod tests {").unwrap_or((text, ""));
+        for (text, depth) in [(code, depth), (tests, depth + 1)] {
+            let root = "super::".repeat(depth);
+            for path in paths(text) {
+                let from_root = path.strip_prefix("crate::").or_else(|| path.strip_prefix(&root));
+                let other = from_root.and_then(|rest| rest.split("::").next());
+                named.extend(other.filter(|other| *other != own).map(str::to_owned));
+            }
+        }
+    }
+    graph
+}
+
+/// The imports that are part of a circle, and those through a re-export at the root, which could hide one.
+fn problems(graph: &Graph) -> Vec<String> {
+    let mut problems = Vec::new();
+    for (from, named) in graph {
+        for to in named {
+            if !graph.contains_key(to) {
+                problems.push(format!("{from} names crate::{to}, and not its module"));
+            } else if reaches(graph, to, from) {
+                problems.push(format!("{from} -> {to}"));
+            }
+        }
+    }
+    problems
+}
+
+fn reaches(graph: &Graph, start: &str, goal: &str) -> bool {
+    let (mut seen, mut open) = (BTreeSet::new(), vec![start]);
+    while let Some(module) = open.pop() {
+        if seen.insert(module) {
+            open.extend(graph.get(module).into_iter().flatten().map(String::as_str));
+        }
+    }
+    seen.contains(goal)
+}
+
+#[test]
+fn a_planted_circle_is_found() {
+    let check = |last: &str| {
+        let files = [
+            ("a.rs", "use crate::{b::B, d};"),
+            ("b/mod.rs", "fn f() { super::c::f() }"),
+            ("b/inner.rs", "use super::a;"),
+            ("c/inner.rs", last),
+            ("d.rs", "// crate::a"),
+        ];
+        problems(&graph(
+            &files.map(|(file, text)| (file.to_owned(), text.to_owned())),
+        ))
+    };
+    assert_eq!(check("use crate::d::D;"), Vec::<String>::new());
+    for back in ["use crate::a::A;", "use super::super::a;"] {
+        assert_eq!(check(back), ["a -> b", "b -> c", "c -> a"], "{back}");
+    }
+    assert_eq!(check("use crate::A;"), ["c names crate::A, and not its module"]);
+}
+
+#[test]
+fn the_agents_crates_have_no_circle_of_modules() {
+    for name in ["database", "host", "agent"] {
+        let folder = format!("crates/{name}/src/");
+        let mut files = sources(&folder);
+        for (file, _) in &mut files {
+            file.drain(..folder.len());
+        }
+        let graph = graph(&files);
+        assert!(
+            graph.values().any(|named| named.len() > 2),
+            "no imports are seen in {folder}"
+        );
+        assert_eq!(problems(&graph), Vec::<String>::new(), "in {folder}");
+    }
+}
+
+#[test]
+fn the_database_crate_reads_no_files() {
+    let banned = ["std::fs", "tokio::fs", "rustix"];
+    let planted = [("planted.rs".to_owned(), "use std::{fs, io};".to_owned())];
+    assert!(!breaches(&planted, &banned).is_empty());
+
+    let mut files = sources("crates/database/src");
+    files.retain(|(file, _)| !file.contains("/tests/"));
+    let found = breaches(&files, &banned);
+    assert!(found.is_empty(), "{found:#?}");
+}

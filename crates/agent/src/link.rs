@@ -404,7 +404,7 @@ impl Link {
                 .map(AdvertisedEndpoint::endpoint)
                 .collect(),
             postgres_version: health.version,
-            postgres_up: self.pulse.lock().feel(health.check),
+            postgres_up: self.pulse.lock().record(health.check),
             system_identifier: health.system_identifier,
             unusable_channels,
             schemas: Some(SchemaSupport { folders }),

@@ -77,7 +77,7 @@ impl Error {
 
 /// Whether a SQLSTATE is transient: connections, resources, locks, shutdowns, serialization, and a database that
 /// another session is creating.
-fn passes(code: &str) -> bool {
+fn is_transient(code: &str) -> bool {
     ["08", "40", "53", "57", "58"]
         .iter()
         .any(|class| code.starts_with(class))
@@ -107,7 +107,7 @@ fn refused(code: String, relation: Option<&str>) -> Error {
         (None, Some(name)) => format!("PostgreSQL refused it with SQLSTATE {code} at relation {name}"),
         (None, None) => format!("PostgreSQL refused it with SQLSTATE {code}"),
     };
-    match passes(&code) {
+    match is_transient(&code) {
         true => Error::Retry { code, message },
         false => Error::Permanent { code, message },
     }
@@ -164,10 +164,10 @@ mod tests {
     #[test]
     fn what_passes_by_itself_is_tried_again() {
         for code in ["08006", "40001", "53300", "55P03", "57P03"] {
-            assert!(passes(code), "{code}");
+            assert!(is_transient(code), "{code}");
         }
         for code in ["42501", "42P01", "23505", "28000"] {
-            assert!(!passes(code), "{code}");
+            assert!(!is_transient(code), "{code}");
         }
         let error = Error::permanent("42P01", "refused").of("V003__x.sql");
         assert_eq!(
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_says_what_to_do_where_somebody_can() {
+    fn a_refusal_names_the_remedy_if_there_is_one() {
         for (code, next) in [
             ("53100", "free space"),
             ("53200", "raise max_locks_per_transaction"),

@@ -70,8 +70,8 @@ fn permille(hit: i64, read: i64) -> Option<u32> {
     (all > 0).then(|| u32::try_from(hit * 1_000 / all).unwrap_or_default())
 }
 
-/// One look at all tenants' databases.
-pub async fn at_all(server: &Server) -> Result<Vec<(TenantId, Load)>, Error> {
+/// The load of all tenants' databases, in one query.
+pub async fn load_of_all(server: &Server) -> Result<Vec<(TenantId, Load)>, Error> {
     let rows = tokio::time::timeout(Duration::from_secs(5), sqlx::query(ALL).fetch_all(server)).await;
     let rows = rows.map_err(|_| Error::retry("TIMEOUT", "PostgreSQL did not answer within 5 s"))??;
     let mut loads = Vec::with_capacity(rows.len());
@@ -95,7 +95,7 @@ pub async fn at_all(server: &Server) -> Result<Vec<(TenantId, Load)>, Error> {
     Ok(loads)
 }
 
-/// What is seen from inside.
+/// The size and the row counts of one database.
 pub struct DatabaseSize {
     pub size_bytes: u64,
     pub live_rows: u64,
@@ -103,7 +103,7 @@ pub struct DatabaseSize {
 }
 
 /// Sizes, and how much waits to be vacuumed, by PostgreSQL's own statistics.
-pub async fn inside(server: &Server, tenant: &TenantId) -> Result<DatabaseSize, Error> {
+pub async fn size_of(server: &Server, tenant: &TenantId) -> Result<DatabaseSize, Error> {
     let mut session = server.control(Ident::of(tenant).as_str()).await?;
     sqlx::raw_sql("SET statement_timeout = '5s'; SET lock_timeout = '1s'")
         .execute(&mut session)

@@ -7,7 +7,7 @@ use reeve_domain::values::Cidr;
 
 use crate::identifiers::RoleSuffix;
 
-/// What a step must know of its tenant.
+/// A tenant as the registry describes it in an order.
 #[derive(Clone, Debug)]
 pub struct TenantSpec {
     pub id: TenantId,

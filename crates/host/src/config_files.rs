@@ -91,7 +91,7 @@ impl ConfigFiles {
         self.hba.write_file()
     }
 
-    /// The caller holds `hba_rules.update_lock`, so that the isolation check does not see the file half way through a
+    /// The caller holds [`ConfigFiles::lock`], so that the isolation check does not see the file half way through a
     /// change.
     pub(crate) fn write_conf(&self) -> Result<(), Error> {
         let path = self.installation.settings.data_dir.join("postgresql.conf");

@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn links_that_somebody_laid_out_lead_nowhere() {
+    fn planted_symbolic_links_are_not_followed() {
         let folder = tempfile::tempdir().unwrap();
         let at = |name: &str| folder.path().join(name);
         fs::write(at("theirs"), "theirs").unwrap();

@@ -11,6 +11,7 @@ use tokio::task::JoinHandle;
 /// For all disks together. A network file system that does not answer blocks its thread indefinitely.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Measures the disks of the data directory, the WAL and the stores.
 pub struct Disks {
     data_dir: PathBuf,
     /// 0: by the disk's size.

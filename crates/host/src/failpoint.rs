@@ -1,23 +1,23 @@
 //! Points at which a test can pause the agent, in order to kill a process at that exact moment.
 //!
-//! Built with the feature `mutants` alone, and only in a process that is started with `REEVE_HOLD=FOLDER`: what is
-//! shipped has no such place. A file `at` there names the moment (`create_roles forward before`); the agent writes
-//! `here` when it has come to it, and goes on once `at` is gone.
+//! They exist only with the feature `mutants`, in a process that is started with `REEVE_HOLD=FOLDER`. The file `at` in
+//! that folder names the moment (`create_roles forward before`). The agent writes the file `here` when it reaches that
+//! moment, and continues once `at` is gone.
 
 /// A moment around a step, or within one.
 #[derive(Clone, Copy, Debug)]
 pub enum Failpoint {
-    /// Nothing of it was done.
+    /// The step has not begun.
     Before,
-    /// A password is written down here, and PostgreSQL has not heard of it.
+    /// The agent has saved a password's checksum, and PostgreSQL does not have the password yet.
     WrittenDown,
-    /// PostgreSQL has it, and nobody has come in with it.
+    /// PostgreSQL has the password, and no login has tested it.
     Set,
     /// A backup is written and not committed, or a side database is loaded and not verified.
     Midway,
-    /// Its goal is true, and nothing of that is on disk here.
+    /// The step is done, and the journal does not have its outcome yet.
     After,
-    /// The outcome is in the journal, and nobody has heard of it.
+    /// The outcome is in the journal, and has not been reported.
     Journaled,
 }
 

@@ -1,4 +1,4 @@
-//! Tells the agent's heartbeat transactions from all others, so that they do not make an idle group look busy.
+//! Distinguishes the agent's heartbeat transactions from all others, so that they do not make an idle group look busy.
 
 use std::ops::Range;
 use std::sync::Arc;

@@ -47,7 +47,7 @@ pub struct Liveness {
 
 impl Liveness {
     /// Records a check's result, and returns whether the instance counts as up.
-    pub fn feel(&mut self, result: CheckResult) -> bool {
+    pub fn record(&mut self, result: CheckResult) -> bool {
         self.silent = match result {
             CheckResult::Silent => self.silent.saturating_add(1),
             CheckResult::Answered | CheckResult::Refused => 0,
@@ -68,7 +68,7 @@ mod tests {
 
     fn felt(results: &[CheckResult]) -> Vec<bool> {
         let mut pulse = Liveness::default();
-        results.iter().map(|result| pulse.feel(*result)).collect()
+        results.iter().map(|result| pulse.record(*result)).collect()
     }
 
     #[test]

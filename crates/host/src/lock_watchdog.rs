@@ -34,7 +34,7 @@ const REMEMBERED_FOR: Duration = Duration::from_secs(30);
 const LOCKERS: &str = "SELECT pid FROM pg_lock_status() WHERE locktype = 'relation' AND relation < 16384 \
     AND mode IN ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock') AND pid IS NOT NULL";
 /// Commands with which an operator locks catalogs. No tenant is at fault then.
-const BY_HAND: [&str; 5] = [
+const OPERATOR_COMMANDS: [&str; 5] = [
     "LOCK TABLE",
     "VACUUM",
     "CLUSTER",
@@ -100,7 +100,7 @@ impl LockWatchdog {
         read.await.unwrap_or_default()
     }
 
-    async fn ask_for_lockers(&self) -> Result<Vec<i32>, Error> {
+    async fn query_lockers(&self) -> Result<Vec<i32>, Error> {
         let kept = self.server.reserved_session().lock().take();
         let mut session = match kept {
             Some(session) => session,
@@ -113,7 +113,7 @@ impl LockWatchdog {
 
     /// Terminates sessions that lock a catalog. `before` holds the titles from the previous poll.
     async fn end_lockers(&self, before: &ProcessTitles, found: &mut KnownLockers) {
-        let answer = tokio::time::timeout(QUERY_TIMEOUT, self.ask_for_lockers()).await;
+        let answer = tokio::time::timeout(QUERY_TIMEOUT, self.query_lockers()).await;
         let (lockers, is_guess) = match answer {
             Ok(Ok(named)) => (named, false),
             unanswered => {
@@ -182,10 +182,11 @@ async fn watch(watchdog: Weak<LockWatchdog>) {
 /// not help, a later poll takes the next.
 fn likeliest(before: &ProcessTitles, now: &ProcessTitles, is_full: bool) -> Vec<i32> {
     let is_by_hand =
-        |title: &ProcessTitle| title.is_superusers() && BY_HAND.contains(&title.command.as_str());
-    let is_kept_out =
-        |title: &ProcessTitle| title.is_kept_out() || is_full && title.is_coming_in() && title.is_waiting;
-    if now.values().any(is_by_hand) || !now.values().any(is_kept_out) {
+        |title: &ProcessTitle| title.is_superusers() && OPERATOR_COMMANDS.contains(&title.command.as_str());
+    let is_login_blocked = |title: &ProcessTitle| {
+        title.is_login_blocked() || is_full && title.is_logging_in() && title.is_waiting
+    };
+    if now.values().any(is_by_hand) || !now.values().any(is_login_blocked) {
         return Vec::new();
     }
     let suspects = || {
@@ -244,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_ended_by_a_guess_unless_nobody_comes_in_and_no_person_does_it() {
+    fn a_guess_needs_blocked_logins_and_no_operator_command() {
         let suspect = tenants("CREATE RULE waiting");
         for ours in [
             vec!["ctl_agent postgres [local] authentication"],
@@ -260,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn those_who_wait_at_the_door_may_have_taken_the_agents_seat() {
+    fn waiting_logins_may_have_taken_the_last_connections() {
         let connecting = |how| [tenants("CREATE RULE waiting"), tenants(how)];
         assert_eq!(ended(&connecting("authentication waiting")), [0]);
         let all = titles(&connecting("startup waiting"));

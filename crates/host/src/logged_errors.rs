@@ -21,6 +21,7 @@ const LINE_BYTES_MAX: u64 = 16 << 20;
 /// No further file is begun after this, so that the answer reaches the registry in time.
 const SEARCH_FOR: Duration = Duration::from_millis(1_500);
 
+/// The tenant's latest errors, newest first.
 pub async fn find(host: &Host, tenant: TenantId) -> Result<MemberErrors, Error> {
     let files = host.installation().json_logs()?;
     let search = tokio::task::spawn_blocking(move || search(&files, &tenant));

@@ -1,4 +1,4 @@
-//! Whom an instance serves, and whether the agent may change it.
+//! Whether an instance serves tenants, and whether the agent may change it.
 
 /// What an instance is used for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

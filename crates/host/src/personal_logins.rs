@@ -11,6 +11,7 @@ use reeve_domain::login::Access;
 use crate::handle::Host;
 use crate::sessions::end_all_of;
 
+/// Disables one login, and ends its sessions.
 pub async fn disable(host: &Host, role: &Ident) -> Result<(), Error> {
     expiring::disable(host.server(), role, 0).await?;
     end_all_of(host, std::slice::from_ref(role)).await

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use reeve_domain::TenantId;
 
-/// Whose turn was last.
+/// The tenant that was picked last.
 #[derive(Debug, Default)]
 pub struct RoundRobin(Option<TenantId>);
 
 impl RoundRobin {
-    /// Whose turn it is now: those behind the last one, and then from the beginning.
+    /// Picks up to `many` tenants: those after the last one, and then from the beginning.
     pub fn next(&mut self, all: &BTreeSet<TenantId>, many: usize) -> Vec<TenantId> {
         if many == 0 {
             return Vec::new();
@@ -36,7 +36,7 @@ mod tests {
     }
 
     #[test]
-    fn everybody_has_a_turn_whoever_comes_and_goes() {
+    fn every_tenant_is_picked_while_the_set_changes() {
         let mut around = RoundRobin::default();
         let mut seen = Vec::new();
         for _ in 0..5 {

@@ -1,7 +1,7 @@
 //! Terminates sessions that are no longer allowed.
 //!
-//! A tenant may come in as often as it likes, and take its time each time: only those are waited for, or ended, who were
-//! there when the rules had changed.
+//! A tenant can connect again and again, and slowly. So only the backends that existed when the rules changed are
+//! awaited or ended.
 
 use std::time::Duration;
 
@@ -11,29 +11,29 @@ use tokio::time::Instant;
 
 use crate::handle::Host;
 
-/// Between two looks.
+/// Between two checks for sessions.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(40);
 const POLLS_MAX: u32 = 75;
 
-/// Looks at sessions, each of which ends those that it finds.
+/// Counts rounds that each terminate the sessions they find.
 #[derive(Default)]
 pub struct TerminationProgress {
     ended: u64,
-    clear: u32,
-    made: u32,
+    empty_rounds: u32,
+    rounds: u32,
 }
 
 impl TerminationProgress {
-    /// Takes one down: how many were ended in all, once two looks in a row found none. One that was just coming in is
-    /// seen by the second.
-    pub async fn made(&mut self, whose: &str, found: u64) -> Result<Option<u64>, Error> {
+    /// Records a round. Returns the total of ended sessions once two rounds in a row have found none; the second
+    /// catches a session that was still connecting.
+    pub async fn record(&mut self, whose: &str, found: u64) -> Result<Option<u64>, Error> {
         self.ended += found;
-        self.made += 1;
-        self.clear = if found == 0 { self.clear + 1 } else { 0 };
-        if self.clear == 2 {
+        self.rounds += 1;
+        self.empty_rounds = if found == 0 { self.empty_rounds + 1 } else { 0 };
+        if self.empty_rounds == 2 {
             return Ok(Some(self.ended));
         }
-        if self.made == POLLS_MAX {
+        if self.rounds == POLLS_MAX {
             return Err(Error::retry(
                 "SESSIONS",
                 format!("sessions {whose} do not terminate"),
@@ -44,36 +44,39 @@ impl TerminationProgress {
     }
 }
 
-/// Of some processes those that are nobody's session so far. `$1`: the processes.
+/// Those of the processes `$1` that have not logged in yet.
 const CONNECTING: &str = "SELECT pid FROM unnest($1::int4[]) AS pid WHERE pid NOT IN ( \
     SELECT a.pid FROM pg_stat_activity a WHERE a.usesysid IS NOT NULL OR a.backend_type <> 'client backend')";
-/// PostgreSQL gives everybody ten seconds to say who it is, and ten more for the password (`authentication_timeout`).
+/// `authentication_timeout` gives a client ten seconds for its startup packet, and ten more for its password.
 const CONNECTING_MAX: Duration = Duration::from_secs(21);
 
-/// Waits until everybody who is at the door now is in, where sessions can be seen, or gone: each is judged by the rules that
-/// were in force when it came. Who has shown the password of one of these logins by then waits on purpose
-/// (`post_auth_delay`), and is ended.
-pub async fn nobody_is_at_the_door(host: &Host, logins: &[Ident]) -> Result<(), Error> {
+/// Waits until every backend that is connecting now has logged in or exited, since each is judged by the HBA rules from
+/// when it connected. One of these logins that still shows no session by then is stalling (`post_auth_delay`), and is
+/// ended.
+pub async fn wait_for_connecting_backends(host: &Host, logins: &[Ident]) -> Result<(), Error> {
     let until = Instant::now() + CONNECTING_MAX;
-    let mut there = host.postmaster().processes()?;
+    let mut pending = host.postmaster().processes()?;
     loop {
-        let nameless: Vec<i32> = sqlx::query_scalar(CONNECTING)
-            .bind(&there)
+        let connecting: Vec<i32> = sqlx::query_scalar(CONNECTING)
+            .bind(&pending)
             .fetch_all(host.server())
             .await?;
         let living = host.postmaster().processes()?;
-        there = nameless.into_iter().filter(|pid| living.contains(pid)).collect();
-        if there.is_empty() {
+        pending = connecting
+            .into_iter()
+            .filter(|pid| living.contains(pid))
+            .collect();
+        if pending.is_empty() {
             return Ok(());
         }
         if Instant::now() >= until {
-            return end_those(host, logins, there).await;
+            return end_those(host, logins, pending).await;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Ends all that are inside with one of these logins now, or coming in: also where no catalog shows them yet.
+/// Ends all sessions of these logins, also those that are still connecting and that no catalog shows yet.
 pub async fn end_all_of(host: &Host, logins: &[Ident]) -> Result<(), Error> {
     end_those(host, logins, host.postmaster().processes()?).await
 }

@@ -2,7 +2,7 @@
 
 use reeve_database::identifiers::{Ident, RoleSuffix, quoted};
 use reeve_database::isolation::{AllowedObjects, rights_to_revoke};
-use reeve_database::provision::{CANARY, outside as rights_on_database};
+use reeve_database::provision::{CANARY, database_grants};
 use reeve_database::{Error, Statement};
 use reeve_domain::TenantId;
 use reeve_host::Host;
@@ -45,7 +45,7 @@ pub(super) async fn of_tenant(
         return Ok(changed);
     }
     // Whoever owned it lost the rights that it had without that: they are given anew.
-    changed |= give_back(host, tenant.as_str(), "ctl_owner", rights_on_database(tenant)).await?;
+    changed |= give_back(host, tenant.as_str(), "ctl_owner", database_grants(tenant)).await?;
     let inside = rights_to_revoke(host.server(), tenant).await?;
     if !inside.is_empty() {
         host.server().in_one_transaction(tenant.as_str(), &inside).await?;

@@ -36,10 +36,10 @@ pub(crate) async fn create(context: &Context<'_>) -> StepResult {
             })?;
     }
     host.server()
-        .in_one_transaction("postgres", &provision::outside(&tenant.id))
+        .in_one_transaction("postgres", &provision::database_grants(&tenant.id))
         .await?;
     host.server()
-        .in_one_transaction(database.as_str(), &provision::inside(&tenant.id))
+        .in_one_transaction(database.as_str(), &provision::schema_grants(&tenant.id))
         .await?;
     database_settings::apply(context.host.server(), context.tenant, database.as_str()).await?;
     if host.members().has_standbys() {

@@ -9,7 +9,7 @@ use reeve_database::{Error, Statement};
 use reeve_domain::TenantId;
 use reeve_host::Host;
 use reeve_host::outcome::{Outcome, Proof, StepResult};
-use reeve_host::sessions::{TerminationProgress, end_all_of, nobody_is_at_the_door};
+use reeve_host::sessions::{TerminationProgress, end_all_of, wait_for_connecting_backends};
 
 use super::Context;
 
@@ -114,7 +114,7 @@ fn ranges(host: &Host, tenant: &TenantSpec) -> Vec<String> {
 async fn end_strangers(host: &Host, tenant: &TenantSpec) -> Result<u64, Error> {
     let (mut logins, from) = (services(tenant).to_vec(), ranges(host, tenant));
     logins.extend(roles::of_tenant(host.server(), &tenant.id).await?);
-    nobody_is_at_the_door(host, &logins).await?;
+    wait_for_connecting_backends(host, &logins).await?;
     let logins: Vec<String> = logins.iter().map(|login| login.as_str().to_owned()).collect();
     let mut progress = TerminationProgress::default();
     loop {
@@ -126,7 +126,10 @@ async fn end_strangers(host: &Host, tenant: &TenantSpec) -> Result<u64, Error> {
         .bind(&from)
         .fetch_all(host.server())
         .await?;
-        if let Some(ended) = progress.made("from other addresses", found.len() as u64).await? {
+        if let Some(ended) = progress
+            .record("from other addresses", found.len() as u64)
+            .await?
+        {
             return Ok(ended);
         }
     }
@@ -188,7 +191,7 @@ async fn end_sessions(host: &Host, tenant: &TenantId) -> Result<u64, Error> {
         .bind(format!("{}\\_%", tenant.as_str().replace('_', "\\_")))
         .fetch_all(host.server())
         .await?;
-        if let Some(ended) = progress.made("of the tenant", found.len() as u64).await? {
+        if let Some(ended) = progress.record("of the tenant", found.len() as u64).await? {
             break ended;
         }
     };

@@ -138,9 +138,9 @@ async fn drop_with_grants(
     };
     let mut statements = Vec::new();
     if is_again {
-        statements.extend(grants::HELD_STILL.map(str::to_owned));
+        statements.extend(grants::LOCK_PRIVILEGES.map(str::to_owned));
     }
-    statements.extend(grants::taken_back(roles));
+    statements.extend(grants::revocations(roles));
     for database in others {
         host.server()
             .execute_ending_blockers(database, &statements)

@@ -25,6 +25,7 @@ const POST_DATA: i64 = 4;
 /// Follows the last row of a table.
 pub const END_OF_ROWS: &[u8] = b"\\.\n\n\n";
 
+/// An archive's bytes, in pieces of any size.
 pub type Chunks<'a> = BoxStream<'a, Result<Bytes, Error>>;
 
 /// One line of the table of contents.
@@ -66,6 +67,7 @@ enum Decoder {
     Zstd(zstd::stream::write::Decoder<'static, Vec<u8>>),
 }
 
+/// An archive that is being read from a stream.
 pub struct Archive<'a> {
     pub entries: Vec<Entry>,
     /// The encoding of the rows, if it is not UTF-8. Until [`Archive::convert`], each character of an entry is a byte.
@@ -392,6 +394,7 @@ pub fn block_start(id: u32) -> Vec<u8> {
     [&[ROWS_BLOCK][..], &int_bytes(id)].concat()
 }
 
+/// Bytes with their length before them, as the format stores texts and data.
 pub fn piece(bytes: &[u8]) -> Vec<u8> {
     [&int_bytes(bytes.len() as u32)[..], bytes].concat()
 }
@@ -432,10 +435,12 @@ pub(super) fn copy_target(statement: &str) -> Option<(&str, Vec<String>)> {
     Some((table, columns.map(unquote).collect()))
 }
 
+/// The error for an archive that ends too early.
 pub fn cut() -> Error {
     unreadable("it ends before its last table does")
 }
 
+/// The error for an archive that cannot be read.
 pub fn unreadable(why: &str) -> Error {
     Error::permanent("LOAD_FAILED", format!("the dump cannot be read: {why}"))
 }

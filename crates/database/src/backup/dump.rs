@@ -61,6 +61,7 @@ pub fn start(server: &Server, database: &str, args: &[&str]) -> Result<(Program,
 /// A later major version may reserve more words, so a dump that one may load quotes every name.
 pub const QUOTE_ALL: &str = "--quote-all-identifiers";
 
+/// The error for a `pg_dump` that has failed.
 pub fn dump_failed(failure: Failure) -> Error {
     Error::retry("DUMP_FAILED", format!("pg_dump failed: {failure}"))
 }

@@ -45,6 +45,7 @@ pub async fn describe(session: &mut PgConnection, entries: &[Entry]) -> Result<S
     Ok(schema)
 }
 
+/// Checks the rules against the schema, and has PostgreSQL check their constants.
 pub async fn check(
     masker: &mut Masker,
     schema: &Schema,

@@ -38,6 +38,7 @@ pub async fn schema_of(server: &Server, database: &str) -> Result<(u32, String),
     dump::Snapshot::open(server, database).await?.schema().await
 }
 
+/// The error for an order that cannot be carried out as it is written.
 pub fn bad_order(why: impl ToString) -> Error {
     Error::permanent("BAD_ORDER", why)
 }

@@ -35,6 +35,7 @@ pub async fn in_database(server: &Server, database: &str, is_standby: bool) -> R
     confirm(&mut session, &mut connect(&options).await?, suspects).await
 }
 
+/// The names of such tables in a backup's snapshot.
 pub async fn in_snapshot(snapshot: &mut Snapshot) -> Result<Vec<String>, Error> {
     let suspects: Vec<Suspect> = sqlx::query_as(SUSPECTS).fetch_all(&mut snapshot.session).await?;
     if suspects.is_empty() {

@@ -16,6 +16,7 @@ use crate::scram::{random_password, verifier};
 use crate::server::{Server, connect};
 use crate::tenant::TenantSpec;
 
+/// One of a tenant's side databases, which need not exist.
 pub struct SideDatabase<'a> {
     server: &'a Server,
     tenant: &'a TenantId,
@@ -55,7 +56,7 @@ impl<'a> SideDatabase<'a> {
         self.name
     }
 
-    /// Drops it if it exists, whoever is connected.
+    /// Drops it if it exists, also while sessions are connected.
     pub async fn remove(&self) -> Result<(), Error> {
         let name = quoted(self.name);
         self.server
@@ -91,7 +92,7 @@ impl<'a> SideDatabase<'a> {
         ]);
         self.server.in_one_transaction("postgres", &statements).await?;
         self.server
-            .in_one_transaction(self.name, &provision::inside(self.tenant))
+            .in_one_transaction(self.name, &provision::schema_grants(self.tenant))
             .await?;
         database_settings::apply(self.server, spec, self.name).await?;
         roles::admit_dump(&mut self.server.control("postgres").await?, self.name).await?;

@@ -22,6 +22,7 @@ const READ_BYTES: usize = 128 << 10;
 /// A tag, two LSNs and a time come before each message of `pgoutput`.
 const DATA_HEADER: usize = 25;
 
+/// A replication connection to one database.
 pub struct Connection {
     socket: UnixStream,
     buffer: BytesMut,
@@ -31,6 +32,7 @@ pub struct Connection {
     has_failover_slots: bool,
 }
 
+/// A message from the WAL sender.
 pub enum Received {
     /// A message of `pgoutput`.
     Data(Bytes),

@@ -85,6 +85,7 @@ pub async fn unfollowed(session: &mut PgConnection, selection: &Selection) -> Re
     Ok(tables)
 }
 
+/// Removes the publications and event triggers from a tenant's database, if it has them.
 pub async fn uninstall(server: &Server, tenant: &TenantId) -> Result<(), Error> {
     let mut session = server.control(tenant.as_str()).await?;
     let remove = match begin(&mut session).await? {

@@ -34,6 +34,7 @@ pub fn name(order: &StreamOrder) -> String {
     format!("reeve_{id}_{}", order.generation)
 }
 
+/// The slots of all streams on the server.
 pub async fn list(server: &Server) -> Result<Vec<Slot>, Error> {
     let rows: Vec<(String, String, i64)> = sqlx::query_as(LIST).fetch_all(server).await?;
     let slot = |(name, database, confirmed): (String, String, i64)| Slot {

@@ -10,7 +10,7 @@ use crate::error::Error;
 use crate::identifiers::Ident;
 use crate::server::{Server, Statement};
 
-/// `$1`: extensions that may be there. `$2`: how streams' publications are named. Objects below 16384 came with PostgreSQL.
+/// `$1`: allowed extensions. `$2`: the prefix of streams' publications. Objects with an OID below 16384 are built in.
 const CHECK_QUERY: &str = "
     SELECT format('extension %s', extname) FROM pg_extension WHERE extname <> ALL ($1)
     UNION ALL SELECT format('event trigger %s', evtname) FROM pg_event_trigger
@@ -55,8 +55,8 @@ const CHECK_QUERY: &str = "
             SELECT FROM pg_depend d WHERE d.classid = 'pg_type'::regclass AND d.objid = c.reltype AND d.deptype = 'e')
     LIMIT 200";
 
-/// Rights on PostgreSQL's own catalogs and functions that it did not come with: one alone may show every password. Each is
-/// told in a text of these parts.
+/// Privileges on PostgreSQL's own catalogs and functions beyond the defaults. A single one can expose every password.
+/// Each is formatted from `$text` and these parts.
 macro_rules! added_rights {
     ($text:literal, $($part:literal),*) => {
         concat!(
@@ -93,7 +93,7 @@ macro_rules! added_rights {
 }
 
 const SYSTEM: &str = added_rights!("%s: %s to %s", "s.what", "g.privilege_type");
-/// The same as what takes each of them back. PostgreSQL quotes the names.
+/// The statements that revoke each of them. PostgreSQL quotes the names.
 const REVOKE: &str = added_rights!(
     "REVOKE %s%s ON %s FROM %s CASCADE",
     "g.privilege_type",
@@ -110,7 +110,7 @@ pub async fn check(
     streams: impl Fn() -> Registered,
 ) -> Result<Vec<ObservedFinding>, Error> {
     let mut session = server.control(database).await?;
-    // A tenant that makes its catalogs huge is not waited for: what could not be looked at is told.
+    // A tenant with huge catalogs must not hold up the round. A database that times out is reported as not checked.
     sqlx::raw_sql("SET statement_timeout = '5s'; SET lock_timeout = '2s'")
         .execute(&mut session)
         .await?;
@@ -130,7 +130,7 @@ pub async fn check(
         .collect())
 }
 
-/// What takes back the rights on PostgreSQL's own catalogs that it did not come with, said in a tenant's database.
+/// The statements that revoke added privileges on PostgreSQL's own catalogs. Run them in the tenant's database.
 pub async fn rights_to_revoke(server: &Server, tenant: &TenantId) -> Result<Vec<Statement>, Error> {
     let mut session = server.control(Ident::of(tenant).as_str()).await?;
     Ok(sqlx::query_scalar(REVOKE).fetch_all(&mut session).await?)

@@ -9,14 +9,14 @@ use sqlx::PgConnection;
 use super::{CheckTarget, found, tenant};
 use crate::error::Error;
 
-/// Tenants' roles as they are: the password's verifier is only told by its sum. `$1`: one tenant, or none for all.
+/// Tenants' roles, each with the checksum of its verifier. `$1`: one tenant, or NULL for all.
 const ROLES: &str = "SELECT left(rolname, 14), rolname::text, rolcanlogin, \
     rolpassword IS NOT NULL, coalesce(rolpassword LIKE 'SCRAM-SHA-256$%', true), \
     coalesce(rolvaliduntil < now(), false), encode(sha256(convert_to(coalesce(rolpassword, ''), 'UTF8')), 'hex') \
     FROM pg_authid WHERE ($1::text IS NULL OR left(rolname, 14) = $1) \
         AND rolname ~ '^t_[0-9a-f]{12}(_(a|b|ddl|mig))?$'";
 
-/// One role as it is.
+/// One role as PostgreSQL has it.
 struct Role {
     tenant: TenantId,
     name: String,
@@ -55,7 +55,7 @@ pub async fn check(
         .collect())
 }
 
-/// What is wrong with a role whose password should have this sum; none: it should not log in at all.
+/// The findings of a role whose verifier should have the checksum `wanted`. `None`: the role should not log in.
 fn check_role(role: &Role, wanted: Option<&str>) -> Vec<ObservedFinding> {
     let odd = |rule, why: &str| {
         found(
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn each_difference_from_what_was_set_is_told() {
+    fn each_difference_from_what_was_set_is_a_finding() {
         assert!(codes(role(), Some("5e")).is_empty());
         assert_eq!(codes(role(), Some("other")), ["F11"]);
         assert_eq!(codes(role(), None), ["F10", "F10"]);

@@ -21,10 +21,10 @@ use crate::roles::{DUMP_ROLE, LOAD_ROLE, REPLICATOR};
 use crate::schema::audited_tables::AUDIT_ROLE;
 use crate::server::Server;
 
-/// What an instance may hold besides what Reeve made.
+/// What a server may hold in addition to what Reeve created.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AllowedObjects {
-    /// Roles of the house: they are not looked at.
+    /// The operator's own roles, which are not checked.
     pub roles: Vec<String>,
     pub databases: Vec<String>,
     pub extensions: Vec<String>,
@@ -41,7 +41,7 @@ const CONTROL_ROLES: [&str; 6] = [
 ];
 
 impl AllowedObjects {
-    /// Whether anything that is named as this tenant's is of the house.
+    /// Whether the operator allows a role or a database that has one of this tenant's names.
     pub fn names(&self, tenant: &TenantId) -> bool {
         let mut roles = RoleSuffix::ALL.iter().map(|ending| Ident::role(tenant, *ending));
         let its_own = Ident::of(tenant);
@@ -50,17 +50,17 @@ impl AllowedObjects {
         is_database || is_role(&its_own) || roles.any(|role| is_role(&role))
     }
 
-    /// All roles that may be there without being a tenant's.
+    /// All roles that may exist without being a tenant's.
     pub fn all_roles(&self) -> Vec<String> {
         let control = CONTROL_ROLES.map(str::to_owned);
         control.into_iter().chain(self.roles.iter().cloned()).collect()
     }
 }
 
-/// Whom a look is about, beside the instance's own walls, which it is always about.
+/// The tenants that a check covers. It always covers the server-wide rules too.
 #[derive(Clone, Copy, Debug)]
 pub enum CheckTarget<'a> {
-    /// All that are there; the registry has placed these here.
+    /// Every tenant on the server. The set has those that the registry has placed here.
     All(&'a BTreeSet<TenantId>),
     One(&'a TenantId),
 }
@@ -73,7 +73,7 @@ impl CheckTarget<'_> {
         }
     }
 
-    /// The one, as queries are told.
+    /// The one tenant, as a query's parameter.
     pub fn only(&self) -> Option<String> {
         match self {
             CheckTarget::All(_) => None,
@@ -81,7 +81,7 @@ impl CheckTarget<'_> {
         }
     }
 
-    /// Who is known to be here, as queries are told.
+    /// The tenants that belong here, as a query's parameter.
     fn known(&self) -> Vec<String> {
         match self {
             CheckTarget::All(known) => known.iter().map(ToString::to_string).collect(),
@@ -90,18 +90,18 @@ impl CheckTarget<'_> {
     }
 }
 
-/// Of the catalogs that all databases share nobody keeps statistics in time. Where the planner takes them for empty it goes
-/// through all roles for each membership: seconds instead of a tenth of one, with a thousand tenants.
-const WHATEVER_IS_THOUGHT: &str = "SET enable_nestloop = off; SET jit = off";
+/// The statistics of shared catalogs are often out of date. If the planner takes them for empty, it scans all roles for
+/// each membership, which takes seconds with a thousand tenants.
+const AVOID_NESTED_LOOPS: &str = "SET enable_nestloop = off; SET jit = off";
 
-/// A session that begins now: one that is there already keeps some settings whatever becomes of them (F12).
+/// Opens a new session, because an older one keeps some settings after they have changed (F12).
 pub async fn begin(server: &Server) -> Result<PgConnection, Error> {
     let mut session = server.control("postgres").await?;
-    sqlx::raw_sql(WHATEVER_IS_THOUGHT).execute(&mut session).await?;
+    sqlx::raw_sql(AVOID_NESTED_LOOPS).execute(&mut session).await?;
     Ok(session)
 }
 
-/// A finding in words that fit: names may be a tenant's own, and no name is a line of its own in a log.
+/// A finding with bounded texts and no control characters, since a tenant may have chosen the names in it.
 pub fn found(
     rule: Rule,
     tenant: Option<TenantId>,
@@ -128,7 +128,7 @@ fn plain(text: &str, bytes_max: usize) -> String {
     plain
 }
 
-/// The tenant of an id that a query told.
+/// Parses a tenant's id from a query's result.
 pub fn tenant(text: Option<String>) -> Option<TenantId> {
     text.and_then(|id| TenantId::parse(&id).ok())
 }

@@ -6,7 +6,7 @@ use sqlx::PgConnection;
 use super::{AllowedObjects, CheckTarget, found, tenant};
 use crate::error::Error;
 
-/// The tenant that a role is of, by its name: only Reeve makes roles, and it makes none that is called otherwise.
+/// A role's tenant, by its name. Only Reeve creates roles, and it always names them this way.
 macro_rules! tenant_of {
     ($role:literal) => {
         concat!(
@@ -16,7 +16,7 @@ macro_rules! tenant_of {
         )
     };
 }
-/// The tenant that a database is of; side databases count.
+/// A database's tenant, also for a side database.
 macro_rules! tenant_in {
     ($database:literal) => {
         concat!(
@@ -27,11 +27,11 @@ macro_rules! tenant_in {
     };
 }
 
-/// A look tells (tenant, subject), each once, and no more than anybody reads: the first of each tenant before the second of
-/// any, so that nobody hides behind what another one heaps up. `$1`: roles, `$2`: databases that may be
-/// there, `$3`: the tenant that it is about, or none for all: then what is another tenant's is left out.
+/// Each query returns a bounded number of distinct (tenant, subject) rows. Every tenant's first row comes before any
+/// tenant's second, so that one tenant's findings cannot hide another's. `$1`: allowed roles. `$2`: allowed databases.
+/// `$3`: the one tenant to check, or NULL for all.
 ///
-/// `roles` and `dbs` tell each name's tenant once, however many rows name it.
+/// `roles` and `dbs` compute each name's tenant once, however many rows name it.
 macro_rules! check_query {
     ($($part:expr),* $(,)?) => {
         concat!(
@@ -52,7 +52,7 @@ const CHECK_QUERIES: [(Rule, &str); 11] = [
     (
         Rule::Grant,
         check_query!(
-            // Rights are told apart first: else the roles may be gone through for each database.
+            // Find the distinct privileges first, or the roles may be scanned once for each database.
             "WITH a AS MATERIALIZED (
                 SELECT d.oid, d.datdba, g.grantee, g.privilege_type, g.is_grantable FROM pg_database d
                 CROSS JOIN LATERAL aclexplode(coalesce(d.datacl, acldefault('d', d.datdba))) g
@@ -121,8 +121,8 @@ const CHECK_QUERIES: [(Rule, &str); 11] = [
     (
         Rule::Reference,
         check_query!(
-            // Every object of every tenant has rows here: of one tenant they are found by index, and of all by what is
-            // different about them.
+            // Every object of every tenant has rows here. One tenant's are found by index; for all tenants, only
+            // distinct rows are read.
             "SELECT coalesce(b.tenant, r.tenant), format('database %s: an object in %s refers to role %s', b.name, s.classid::regclass, r.name)
              FROM (SELECT DISTINCT dbid, classid, refobjid FROM pg_shdepend
                 WHERE refclassid = 'pg_authid'::regclass AND ($3::text IS NULL
@@ -146,7 +146,7 @@ const CHECK_QUERIES: [(Rule, &str); 11] = [
     (
         Rule::Session,
         check_query!(
-            // PostgreSQL 18 shows those, too, who have not proved yet who they are: they are not inside.
+            // PostgreSQL 18 also lists backends that have not authenticated yet. They are not sessions.
             "SELECT coalesce(", tenant_in!("datname"), ", ", tenant_of!("usename"), "),
                 format('%s: is connected %s', coalesce('role ' || usename::text, 'a dropped role'),
                     coalesce('to database ' || datname::text, 'for replication'))
@@ -229,8 +229,8 @@ const CHECK_QUERIES: [(Rule, &str); 11] = [
     ),
 ];
 
-/// Roles and databases that nobody knows. `$1`: roles, `$2`: databases that may be there, `$3`: tenants that are known,
-/// `$4`: as `$3` of a look.
+/// Unknown roles and databases. `$1`: allowed roles. `$2`: allowed databases. `$3`: known tenants. `$4`: the one tenant
+/// to check, or NULL for all.
 const STRANGERS: &str = concat!(
     "SELECT tenant, kind, name FROM (
         SELECT ",
@@ -264,6 +264,7 @@ pub async fn plans(
     Ok(plans)
 }
 
+/// Runs every query of the shared catalogs, in a session from [`super::begin`].
 pub async fn check(
     session: &mut PgConnection,
     allowed: &AllowedObjects,
@@ -290,7 +291,8 @@ pub async fn check(
         .fetch_all(&mut *session)
         .await?;
     all.extend(strangers.into_iter().map(|(of, kind, name)| {
-        // What is named as a tenant's may be one's that the registry knows better; all else is nobody's for certain.
+        // An object with a tenant's name may belong to a tenant that this agent has no record of yet. Any other belongs
+        // to no tenant.
         let subject = match &of {
             Some(_) => format!("{NOBODYS}{kind} {name}"),
             None => format!("unknown {kind} {name}"),

@@ -1,4 +1,4 @@
-//! F13: tells the slots and other objects of registered change streams from all others.
+//! F13: distinguishes the slots and other objects of registered change streams from all others.
 
 use std::collections::BTreeMap;
 

@@ -81,6 +81,7 @@ pub async fn readiness(session: &mut PgConnection, tenant: &TenantId) -> Result<
     Ok(Readiness::Ready(functions.map(warning).unwrap_or_default()))
 }
 
+/// A privilege with which the reader role could change data, if it has one.
 pub async fn write_privilege(session: &mut PgConnection, reader: &Ident) -> Result<Option<String>, Error> {
     let privilege = sqlx::query_scalar(CAN_WRITE).bind(reader.as_str());
     Ok(privilege.fetch_optional(session).await?)

@@ -36,6 +36,7 @@ impl Role {
     }
 }
 
+/// The roles of all tenants' personal logins.
 pub async fn all(server: &Server) -> Result<Vec<Role>, Error> {
     let rows: Vec<(String, bool, String, i64, i32)> = sqlx::query_as(ROLES).fetch_all(server).await?;
     let role =
@@ -63,6 +64,7 @@ pub async fn of_tenant(server: &Server, tenant: &TenantId) -> Result<Vec<Ident>,
     Ok(own.map(|role| role.name).collect())
 }
 
+/// Creates a login's role if it is missing, and sets its password, expiry and connection limit.
 pub async fn enable(server: &Server, wanted: &Wanted) -> Result<(), Error> {
     let (role, admitted) = (&wanted.role, Ident::admitted(&wanted.tenant));
     let privileges = match wanted.access {

@@ -14,6 +14,7 @@ use crate::tenant::TenantSpec;
 /// A large object belongs to the login that created it, and logins alternate. With this setting on, every role that may
 /// connect to the database can use all of them, and so can the dump role.
 const SHARED_LARGE_OBJECTS: &str = "lo_compat_privileges";
+/// The functions that create a large object.
 pub const CREATE_LARGE_OBJECTS: &str = "lo_create(oid), lo_creat(integer), lo_from_bytea(oid, bytea)";
 const INVALID_VALUE: &str = "22023";
 

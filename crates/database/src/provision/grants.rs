@@ -1,6 +1,6 @@
 //! Removes other tenants' grants and policies that name a tenant's roles and would block dropping them.
 //!
-//! Nothing is dropped by taking it back, for the roles own nothing outside their own database, which is gone.
+//! Revoking them drops no object: the roles own nothing outside their own database, which is gone.
 
 use crate::error::Error;
 use crate::identifiers::{literal, quoted};
@@ -16,31 +16,32 @@ pub async fn databases(server: &Server, roles: &[String]) -> Result<Vec<String>,
     Ok(naming.bind(roles).fetch_all(server).await?)
 }
 
-/// Begins a transaction in which this database's tenant can change no rights, and has no change under way. Which of its
-/// writers has changed rights nobody can say, so it is for a neighbour that came in between before.
-pub const HELD_STILL: [&str; 2] = [
+/// Keeps a database's tenant from changing privileges until the transaction ends. It also ends every session there that
+/// has written, since PostgreSQL does not show which of them changed privileges. Use it only after such a change has
+/// made an attempt fail.
+pub const LOCK_PRIVILEGES: [&str; 2] = [
     "LOCK TABLE pg_default_acl, pg_class, pg_attribute, pg_proc, pg_namespace, pg_type, pg_policy, \
      pg_largeobject_metadata IN SHARE ROW EXCLUSIVE MODE",
     "SELECT pg_terminate_backend(pid, 1000) FROM pg_stat_activity \
      WHERE datname = current_database() AND usename <> 'ctl_agent' AND backend_xid IS NOT NULL",
 ];
 
-/// Takes back all of it in one database.
-pub fn taken_back(roles: &[String]) -> Vec<Statement> {
+/// The statements that revoke everything from these roles in one database.
+pub fn revocations(roles: &[String]) -> Vec<Statement> {
     let names: Vec<String> = roles.iter().map(|role| literal(role)).collect();
     let those = format!(
         "(SELECT oid FROM pg_roles WHERE rolname IN ({}))",
         names.join(", ")
     );
     let mut statements = vec![PASSED_ON.replace("$those", &those)];
-    // One by one: a right of one role on what another one gave by default is changed by both.
+    // One role at a time: a default privilege that one of them gave to another would be changed twice.
     statements.extend(roles.iter().map(|role| format!("DROP OWNED BY {}", quoted(role))));
     statements
 }
 
-/// `DROP OWNED` takes back what an owner gave. What somebody else passed on, only that one can: so it is said in its name,
-/// which runs no code of a tenant's. For that it has to see the object's schema, and to have from the owner the right to
-/// pass it on, which it may have lost since: both are lent within this transaction.
+/// `DROP OWNED` revokes only what an object's owner granted. A privilege that another role passed on must be revoked as
+/// that role, which runs no tenant's code. That role needs access to the schema and the owner's grant option, and may
+/// have lost both, so this transaction lends them.
 const PASSED_ON: &str = "DO $reeve$ DECLARE given record; BEGIN FOR given IN
     SELECT format('%s %s ON %s %s', a.privilege_type, o.columns, o.kind, (pg_identify_object(o.class, o.id, 0)).identity) AS what,
         a.grantor::regrole AS giver, a.grantee::regrole AS taker,

@@ -29,7 +29,7 @@ pub async fn create_statement(server: &Server, tenant: &TenantSpec, name: &str) 
 }
 
 /// The privileges on the database itself.
-pub fn outside(tenant: &TenantId) -> Vec<Statement> {
+pub fn database_grants(tenant: &TenantId) -> Vec<Statement> {
     grants_on(tenant.as_str(), tenant)
 }
 
@@ -45,7 +45,7 @@ pub(crate) fn grants_on(database: &str, tenant: &TenantId) -> Vec<Statement> {
 }
 
 /// The privileges inside the database, also on objects that are created later.
-pub fn inside(tenant: &TenantId) -> Vec<Statement> {
+pub fn schema_grants(tenant: &TenantId) -> Vec<Statement> {
     let group = Ident::of(tenant).quoted();
     let ddl = Ident::role(tenant, RoleSuffix::Ddl).quoted();
     let default = format!("ALTER DEFAULT PRIVILEGES FOR ROLE {ddl}");
@@ -80,6 +80,7 @@ pub async fn exists(server: &Server, tenant: &TenantId) -> Result<bool, Error> {
     Ok(found == 1)
 }
 
+/// The comment on a database. `None` if it has none, or does not exist.
 pub async fn comment(server: &Server, database: &str) -> Result<Option<String>, Error> {
     let found: Option<Option<String>> = sqlx::query_scalar(
         "SELECT shobj_description(oid, 'pg_database') FROM pg_database WHERE datname = $1",

@@ -7,7 +7,7 @@ use crate::identifiers::{Ident, literal};
 use crate::server::{Server, Statement};
 
 /// How often to check that terminated sessions are gone.
-const ENDINGS_MAX: u32 = 200;
+const POLLS_MAX: u32 = 200;
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// PostgreSQL refuses the password after `until`, also while the agent is down. Open sessions are not affected.
@@ -27,7 +27,7 @@ pub async fn disable(server: &Server, role: &Ident, connection_limit: u32) -> Re
         format!("ALTER ROLE {name} NOLOGIN PASSWORD NULL CONNECTION LIMIT {connection_limit} NOBYPASSRLS");
     // A session may have changed its own role, and hold that row.
     server.execute_ending_blockers("postgres", &[disabled]).await?;
-    for attempt in 1..=ENDINGS_MAX {
+    for attempt in 1..=POLLS_MAX {
         let ended = sqlx::query("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = $1")
             .bind(role.as_str())
             .fetch_all(server)

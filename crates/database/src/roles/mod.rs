@@ -30,6 +30,7 @@ pub async fn admit_dump(session: &mut PgConnection, database: &str) -> Result<()
     Ok(())
 }
 
+/// Whether the dump role exists and may connect to the database.
 pub async fn is_dump_admitted(session: &mut PgConnection, database: &str) -> Result<bool, Error> {
     let query = "SELECT has_database_privilege(oid, $2::text, 'CONNECT') FROM pg_roles WHERE rolname = $1";
     let admitted = sqlx::query_scalar(query).bind(DUMP_ROLE).bind(database);

@@ -20,6 +20,7 @@ const DROP_TRIGGERS: [&str; 2] = [
     "DROP FUNCTION pg_catalog.reeve_refuse_growth() CASCADE",
 ];
 
+/// What a tenant's limits ask for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
     Connections(u32),
@@ -41,6 +42,7 @@ pub fn growth(quota: Option<Quota>, load: &Load, was_blocked_lately: bool) -> Op
     }
 }
 
+/// Makes one change to a tenant's database or roles.
 pub async fn apply(server: &Server, tenant: &TenantId, change: Change) -> Result<(), Error> {
     let database = tenant.as_str();
     match change {

@@ -14,6 +14,7 @@ use reeve_domain::usage::limits::Quota;
 
 use self::load::Database;
 
+/// For each query of a sample.
 pub const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What one round measured.

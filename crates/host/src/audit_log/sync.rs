@@ -28,6 +28,7 @@ const REQUEST_BYTES: usize = 256 << 10;
 /// Keeps a request below the registry's default limit of 1 MiB.
 const NEWEST_BYTES: usize = 384 << 10;
 
+/// Runs as long as the agent does.
 pub async fn run(auditing: Arc<Auditing>, spool: Spool, api: Api, credentials: Credentials) {
     let mut is_stalled = false;
     loop {

@@ -62,7 +62,7 @@ impl HbaProbe {
 
     /// Runs the probe once.
     pub async fn go(&self) -> Result<HbaProbeResult, Error> {
-        match tokio::time::timeout(TIMEOUT, self.knock()).await {
+        match tokio::time::timeout(TIMEOUT, self.connect()).await {
             Ok(response) => response,
             Err(_) => Err(Error::retry(
                 "KNOCK",
@@ -71,13 +71,13 @@ impl HbaProbe {
         }
     }
 
-    async fn knock(&self) -> Result<HbaProbeResult, Error> {
+    async fn connect(&self) -> Result<HbaProbeResult, Error> {
         let mut socket = TcpStream::connect((self.host.as_str(), self.port)).await?;
         probes::note_probe(socket.local_addr()?);
         // The messages are tiny, and Nagle's algorithm would add 40 ms to each probe.
         socket.set_nodelay(true)?;
         if !self.tls {
-            return self.speak(socket).await;
+            return self.send_startup(socket).await;
         }
         let mut request = BytesMut::new();
         frontend::ssl_request(&mut request);
@@ -91,7 +91,7 @@ impl HbaProbe {
                 .map_err(|_| Error::permanent("TLS", "postgres.listen is not a valid host name"))?,
         };
         let connector = tokio_rustls::TlsConnector::from(Arc::new(self.tls_config()?));
-        self.speak(connector.connect(name, socket).await?).await
+        self.send_startup(connector.connect(name, socket).await?).await
     }
 
     fn tls_config(&self) -> Result<rustls::ClientConfig, Error> {
@@ -112,7 +112,10 @@ impl HbaProbe {
             .with_no_client_auth())
     }
 
-    async fn speak<S: AsyncRead + AsyncWrite + Unpin>(&self, mut socket: S) -> Result<HbaProbeResult, Error> {
+    async fn send_startup<S: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        mut socket: S,
+    ) -> Result<HbaProbeResult, Error> {
         let mut parameters = vec![("user", self.user.as_str()), ("database", self.database.as_str())];
         parameters.extend(self.replication.map(|kind| ("replication", kind)));
         let mut hello = BytesMut::new();

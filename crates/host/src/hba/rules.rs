@@ -379,10 +379,10 @@ impl HbaRules {
 
     /// A reload is asynchronous. Waits until a probe confirms that the rules are in effect.
     async fn wait_until_in_force(&self, tenant: &TenantId, open: bool) -> Result<(), Error> {
-        let knock = HbaProbe::at(&self.installation.settings, tenant);
+        let probe = HbaProbe::at(&self.installation.settings, tenant);
         let poll = async {
             loop {
-                match knock.go().await? {
+                match probe.go().await? {
                     HbaProbeResult::AsksForPassword if open => return Ok(()),
                     HbaProbeResult::Refused(code)
                         if code == "28000" && (!open || self.is_blocked(tenant)) =>

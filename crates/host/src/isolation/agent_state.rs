@@ -10,7 +10,7 @@ use reeve_domain::isolation::{NOBODYS, ObservedFinding, Rule};
 
 use crate::handle::Host;
 
-/// One of each tenant, whatever is kept of it: taken away it is all at once.
+/// One finding for each such tenant, because its entries are removed together.
 pub(super) fn check(host: &Host, whom: CheckTarget<'_>) -> Vec<ObservedFinding> {
     let CheckTarget::All(known) = whom else {
         return Vec::new();

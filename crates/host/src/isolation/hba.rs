@@ -45,12 +45,13 @@ pub(super) async fn check(
         found(Rule::Hba, tenant(of), subject, detail)
     });
     let mut all: Vec<ObservedFinding> = findings.collect();
-    all.extend(strangers(host, session, whom).await?);
+    all.extend(sessions_from_elsewhere(host, session, whom).await?);
     Ok(all)
 }
 
-/// Sessions of tenants' logins from where nobody may come now: they came before the doors were changed, or between.
-async fn strangers(
+/// Sessions of tenants' logins from an address that is not allowed. They connected before or while the allowlist
+/// changed.
+async fn sessions_from_elsewhere(
     host: &Host,
     session: &mut PgConnection,
     whom: CheckTarget<'_>,

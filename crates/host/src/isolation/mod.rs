@@ -22,7 +22,7 @@ use reeve_domain::isolation::{ObservedFinding, Rule};
 
 use crate::handle::Host;
 
-/// How PostgreSQL goes about each look at what all databases share.
+/// PostgreSQL's plan for each query of the shared catalogs.
 #[cfg(feature = "mutants")]
 pub async fn plans(
     host: &Host,
@@ -33,7 +33,7 @@ pub async fn plans(
     shared_catalogs::plans(&mut session, allowed, whom).await
 }
 
-/// Everything that all databases share.
+/// Checks everything that all databases share: catalogs, settings, HBA rules and generated files.
 pub async fn check(
     host: &Host,
     allowed: &AllowedObjects,
@@ -52,7 +52,7 @@ pub async fn check(
     Ok(found)
 }
 
-/// Generated files of the instance that are not what was written; no session is needed to see it.
+/// Findings for generated files that differ from what the agent wrote. Needs no session.
 pub async fn foreign(host: &Host) -> Vec<ObservedFinding> {
     let files = host.config_files().foreign_files().await;
     let findings = files.iter().map(|file| {
@@ -62,8 +62,8 @@ pub async fn foreign(host: &Host) -> Vec<ObservedFinding> {
     findings.collect()
 }
 
-/// What keeps one tenant from being let in: the instance's own walls, and the tenant's, inside and out. How many others
-/// there are costs next to nothing.
+/// The findings that keep one tenant from becoming active: server-wide ones, and its own. The number of other tenants
+/// hardly affects the cost.
 pub async fn check_tenant(
     host: &Host,
     allowed: &AllowedObjects,
@@ -75,7 +75,7 @@ pub async fn check_tenant(
     Ok(found)
 }
 
-/// What would keep the tenant from being let in if this side database became its own.
+/// The findings that would block the tenant if this side database became its own.
 pub async fn check_side_database(
     host: &Host,
     allowed: &AllowedObjects,

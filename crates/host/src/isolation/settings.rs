@@ -12,8 +12,8 @@ use sqlx::PgConnection;
 use crate::audit_log::settings::other_libraries;
 use crate::handle::Host;
 
-/// What `ALTER SYSTEM` left: the file that beats the one that was written.
-const BESIDE: &str = "SELECT DISTINCT ON (name) name, setting FROM pg_file_settings \
+/// Settings from `ALTER SYSTEM`, which take precedence over the generated file.
+const OVERRIDES: &str = "SELECT DISTINCT ON (name) name, setting FROM pg_file_settings \
     WHERE name IS NOT NULL AND sourcefile <> current_setting('config_file') ORDER BY name, seqno DESC";
 /// A group may set it, to a harmless value.
 const PRELOADED: &str = "shared_preload_libraries";
@@ -54,7 +54,7 @@ async fn compare(host: &Host, session: &mut PgConnection) -> Result<Vec<Observed
         let detail = format!("it is {libraries:?}, and {why}");
         all.push(found(Rule::Setting, None, format!("setting {PRELOADED}"), detail));
     }
-    let beside: Vec<(String, String)> = sqlx::query_as(BESIDE).fetch_all(&mut *session).await?;
+    let beside: Vec<(String, String)> = sqlx::query_as(OVERRIDES).fetch_all(&mut *session).await?;
     all.extend(beside.into_iter().map(|(name, value)| {
         let (rule, detail) = match protection(&name, &value) {
             Some(_) => (Rule::Setting, ""),

@@ -42,7 +42,7 @@ pub struct Recovered {
     pub slot: OwnedMutexGuard<Slot>,
 }
 
-/// How far a replay came.
+/// The point that a replay reached.
 pub struct Reached {
     /// Of the last replayed transaction, in microseconds since the Unix epoch.
     pub time: i64,

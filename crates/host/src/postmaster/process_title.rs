@@ -61,20 +61,20 @@ impl ProcessTitle {
     }
 
     /// Whether its login waits for a lock that every login needs, and not for one on its own database.
-    pub(crate) fn is_kept_out(&self) -> bool {
+    pub(crate) fn is_login_blocked(&self) -> bool {
         let is_ours = self.is_superusers() && self.database == "postgres";
-        self.is_waiting && (self.command == "authentication" || is_ours && self.is_coming_in())
+        self.is_waiting && (self.command == "authentication" || is_ours && self.is_logging_in())
     }
 
     pub(crate) fn is_in_a_statement(&self) -> bool {
-        !self.is_coming_in() && !self.command.starts_with("idle")
+        !self.is_logging_in() && !self.command.starts_with("idle")
     }
 
     pub(crate) fn is_everyday(&self) -> bool {
         EVERYDAY.contains(&self.command.as_str())
     }
 
-    pub(crate) fn is_coming_in(&self) -> bool {
+    pub(crate) fn is_logging_in(&self) -> bool {
         matches!(self.command.as_str(), "authentication" | "startup")
     }
 }

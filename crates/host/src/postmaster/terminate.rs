@@ -10,7 +10,7 @@ use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, Signal, pidfd_getfd, pid
 use tracing::{Instrument, error};
 
 /// Time for the backend to send its client the reason.
-const FAREWELL: Duration = Duration::from_millis(250);
+const GRACE_PERIOD: Duration = Duration::from_millis(250);
 /// How long a backend whose socket cannot be closed gets to exit by itself.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The client's socket is among a backend's first file descriptors.
@@ -22,7 +22,7 @@ pub(crate) fn end(pid: i32) -> io::Result<()> {
     let process = pidfd_open(Pid::from_raw(pid).ok_or(Errno::SRCH)?, PidfdFlags::empty())?;
     pidfd_send_signal(&process, Signal::TERM)?;
     let disconnect = async move {
-        tokio::time::sleep(FAREWELL).await;
+        tokio::time::sleep(GRACE_PERIOD).await;
         // The default seccomp profiles of containers refuse `pidfd_getfd`, also for a process that has exited.
         if let Err(error) = cut(&process)
             && !exits_within(&process, EXIT_TIMEOUT).await
@@ -37,7 +37,7 @@ pub(crate) fn end(pid: i32) -> io::Result<()> {
 async fn exits_within(process: &OwnedFd, limit: Duration) -> bool {
     let exited = async {
         while pidfd_send_signal(process, Signal::TERM) != Err(Errno::SRCH) {
-            tokio::time::sleep(FAREWELL).await;
+            tokio::time::sleep(GRACE_PERIOD).await;
         }
     };
     tokio::time::timeout(limit, exited).await.is_ok()
@@ -77,7 +77,7 @@ mod tests {
             .unwrap();
         child.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
         let process = pidfd_open(Pid::from_child(&child), PidfdFlags::empty()).unwrap();
-        assert!(!exits_within(&process, FAREWELL).await);
+        assert!(!exits_within(&process, GRACE_PERIOD).await);
         // This closes its input.
         child.wait().unwrap();
         assert!(exits_within(&process, EXIT_TIMEOUT).await);

@@ -353,7 +353,7 @@ impl Member {
     }
 }
 
-/// Runs beside a step of a promotion, and names it if it lasts.
+/// Runs concurrently with a step of a promotion, and names the step if it takes long.
 async fn log_wait(what: &'static str) -> Infallible {
     sleep(WAIT_LOGGED_AFTER).await;
     info!("the promotion waits for {what}");

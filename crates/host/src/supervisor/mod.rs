@@ -175,7 +175,7 @@ impl Supervisor {
         }
     }
 
-    /// Stops the instance: sessions are ended, a checkpoint is made.
+    /// Stops the instance with a fast shutdown. Nothing starts it again afterwards.
     pub async fn stop(&self) -> Result<(), Error> {
         self.postmaster.stopping.store(true, Ordering::SeqCst);
         let _guard = self.lifecycle_lock.lock().await;

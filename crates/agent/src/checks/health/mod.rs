@@ -218,7 +218,7 @@ impl HealthChecker {
         let known = self.tenants.known();
         self.keys.keep_only(&known);
         self.board.lock().retain(|id, _| known.contains(id));
-        match statistics::at_all(self.host.server()).await {
+        match statistics::load_of_all(self.host.server()).await {
             Ok(loads) => {
                 let mut board = self.board.lock();
                 // A database that was dropped has no row, and must be probed.
@@ -320,7 +320,7 @@ impl HealthChecker {
         };
         let chosen = schedule.inside.next(&due, self.plan.databases);
         let queries = chosen.into_iter().map(|tenant| async move {
-            let result = statistics::inside(self.host.server(), &tenant).await;
+            let result = statistics::size_of(self.host.server(), &tenant).await;
             (tenant, result)
         });
         let result: Vec<_> = stream::iter(queries).buffer_unordered(AT_ONCE).collect().await;

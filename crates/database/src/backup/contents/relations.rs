@@ -61,6 +61,7 @@ type Row = (
     Vec<String>,
 );
 
+/// The relations of the session's database that hold a tenant's rows.
 pub async fn list(session: &mut PgConnection) -> Result<Vec<Relation>, Error> {
     let rows: Vec<Row> = sqlx::query_as(RELATIONS).fetch_all(session).await?;
     let relation = |(name, is_view, is_computed, leaf_oids, leaf_names, columns, stored_columns)| Relation {

@@ -51,6 +51,7 @@ const SETTINGS: &str =
 const CONFIGURATION_TABLES: &str = "DO $reeve$ DECLARE one regclass; BEGIN FOR one IN SELECT unnest(extconfig) FROM pg_extension \
     LOOP EXECUTE format('GRANT SELECT, INSERT, UPDATE ON %s TO %I', one, left(current_database(), 14) || '_ddl'); END LOOP; END $reeve$";
 
+/// What one load into a side database works with.
 pub struct Restore<'a> {
     pub server: &'a Server,
     pub tenant: &'a TenantId,

@@ -118,6 +118,13 @@ mod tests {
             format!("{:?}", v1::RedeemSignInLinkResponse { token: secret() }),
             format!(
                 "{:?}",
+                v1::UpdateStreamResponse {
+                    signing_secret: secret(),
+                    ..Default::default()
+                }
+            ),
+            format!(
+                "{:?}",
                 v1::UpdateWebhookResponse {
                     secret_key: secret(),
                     ..Default::default()

@@ -269,6 +269,9 @@ impl<'a> Changes<'a> {
         let change: SchemaChange = serde_json::from_str(text).map_err(|_| Malformed)?;
         let table = change.before.as_ref().or(change.after.as_ref());
         let id = table.ok_or(Malformed)?.id;
+        if let (Some(before), Some(after)) = (&change.before, &change.after) {
+            self.selection.check_new_names(before, after)?;
+        }
         let is_announced = |table: &&Table| self.outdated.is_announced(table);
         let before = change.before.as_ref().filter(is_announced);
         let after = change.after.as_ref().filter(is_announced);

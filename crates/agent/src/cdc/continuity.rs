@@ -129,7 +129,7 @@ pub async fn gap(
 
 fn reason(slot: Option<(bool, Option<String>, bool, i64)>, position: u64) -> Option<&'static str> {
     let Some((is_in_database, invalid, has_publications, end)) = slot else {
-        return Some("a failover, move or restore left the stream without its replication slot");
+        return Some("a failover, move, restore or stop left the stream without its replication slot");
     };
     Some(match invalid.as_deref() {
         Some("wal_removed") => "the stream fell behind by more WAL than the server keeps",

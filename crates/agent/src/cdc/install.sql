@@ -45,7 +45,9 @@ BEGIN
 END $$;
 
 -- The tables that hold values of these types, also inside arrays, domains, ranges and composite types.
-CREATE FUNCTION _reeve_agent.cdc_users_of(types oid[]) RETURNS oid[] LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+CREATE FUNCTION _reeve_agent.cdc_users_of(types oid[]) RETURNS oid[]
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET plan_cache_mode = force_generic_plan AS $$
+BEGIN RETURN (
     WITH RECURSIVE users (type, relation) AS (
         SELECT unnest(types), NULL::oid
         UNION
@@ -54,8 +56,8 @@ CREATE FUNCTION _reeve_agent.cdc_users_of(types oid[]) RETURNS oid[] LANGUAGE sq
             LEFT JOIN pg_class c ON d.classid = 'pg_class'::regclass AND c.oid = d.objid
         WHERE d.classid = 'pg_type'::regclass OR c.reltype <> 0
     )
-    SELECT ARRAY(SELECT relation FROM users WHERE relation IS NOT NULL)
-$$;
+    SELECT ARRAY(SELECT relation FROM users WHERE relation IS NOT NULL));
+END $$;
 
 CREATE FUNCTION _reeve_agent.cdc_follow_ddl() RETURNS event_trigger
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
@@ -133,6 +135,11 @@ BEGIN
 
     FOR one IN SELECT DISTINCT id FROM unnest(touched || rewritten) AS id WHERE id IS NOT NULL ORDER BY id LOOP
         is_changed := _reeve_agent.cdc_follow(one, one = ANY (rewritten));
+        -- A table is also a composite type.
+        IF is_changed AND tg_tag = 'ALTER TABLE' THEN
+            PERFORM _reeve_agent.cdc_follow(id, true)
+            FROM unnest(_reeve_agent.cdc_users_of(ARRAY(SELECT reltype FROM pg_class WHERE oid = one))) AS id;
+        END IF;
         CONTINUE WHEN NOT coalesce((SELECT relhassubclass FROM pg_class WHERE oid = one), false);
         -- A parent that is as before has at most gained or lost a child.
         PERFORM _reeve_agent.cdc_follow(id, false) FROM (

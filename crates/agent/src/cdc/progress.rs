@@ -95,6 +95,11 @@ impl Progress {
 }
 
 impl Achieved {
+    /// The other tables go on, but the sink lacks one until a person acts.
+    pub(super) fn is_resend_stuck(&self) -> bool {
+        self.resend_error.as_ref().is_some_and(Error::is_permanent)
+    }
+
     /// Brings the report's lag up to date, and returns it with everything that is wrong. `end` is that of the WAL.
     pub(super) fn measure(&mut self, end: Option<u64>) -> StreamReport {
         let (position, now) = (self.report.position, Instant::now());
@@ -128,6 +133,11 @@ impl Achieved {
             (self.not_streamed.as_ref()).map(|tables| format!("not streamed: {tables}")),
         ];
         StreamReport {
+            state: if self.is_resend_stuck() {
+                StreamState::Failing.into()
+            } else {
+                self.report.state
+            },
             error: problems.into_iter().flatten().collect::<Vec<_>>().join("; "),
             ..self.report.clone()
         }

@@ -142,7 +142,7 @@ impl Runner {
                 tenant: running.order.tenant_id.clone(),
                 bytes: is_measured.then_some(report.lag_bytes),
                 seconds: (is_measured || report.lag_seconds > 0).then_some(report.lag_seconds),
-                is_failing: matches!(report.state(), Failing | Refused),
+                is_failing: matches!(report.state(), Failing | Refused) || achieved.is_resend_stuck(),
             }
         };
         self.streams.values().map(lag).collect()

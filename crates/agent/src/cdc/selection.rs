@@ -60,6 +60,14 @@ impl Selection {
                 format!("the masking rules do not fit: {why}; give the stream rules that do with --mask");
             Error::permanent("MASK_RULES", why)
         };
+        let (own, parent) = (table.name.to_string(), root.to_string());
+        let is_exposed =
+            |column: &&mask::Column| masker.shows_more((&own, &column.name), (&parent, &column.name));
+        if let Some(mask::Column { name, .. }) = columns.iter().find(is_exposed) {
+            return Err(unfit(format!(
+                "{own} is a partition, and the rule for {parent}.{name} would show what its own rule hides"
+            )));
+        }
         let masker = masker.table(&root.schema, &root.table, &columns);
         let masker = masker.map_err(|problems| unfit(problems.to_string()))?;
         // A delete has only the key's values.
@@ -75,6 +83,28 @@ impl Selection {
             ))),
             None => Ok(Some(masker)),
         }
+    }
+
+    /// Rules go by name. Fails if a schema change has given a masked column a name whose rule shows its values.
+    pub(super) fn check_new_names(&self, before: &Table, after: &Table) -> Result<(), Error> {
+        let Some(masker) = self.masker.as_ref().filter(|_| self.includes(after)) else {
+            return Ok(());
+        };
+        let (old_table, new_table) = (before.root().to_string(), after.root().to_string());
+        for new in &after.columns {
+            let old = before.columns.iter().find(|old| old.number == new.number);
+            if let Some(old) =
+                old.filter(|old| masker.shows_more((&old_table, &old.name), (&new_table, &new.name)))
+            {
+                let why = format!(
+                    "a migration turned {old_table}.{} into {new_table}.{}, whose masking rule would show its values; \
+                     give both the same rule with --mask, or accept the new rule with `reeve cdc resnapshot`",
+                    old.name, new.name
+                );
+                return Err(Error::permanent("MASK_RULES", why));
+            }
+        }
+        Ok(())
     }
 
     /// The names that match no table.

@@ -86,6 +86,19 @@ impl Masker {
         }
     }
 
+    /// Whether the second column's rule shows more of a value than the first's does. Each is `schema.table` and a name.
+    pub fn shows_more(&self, (table, column): (&str, &str), (other_table, other): (&str, &str)) -> bool {
+        let rule = |table: &str, column: &str| match self.rules.tables.get(table)? {
+            TableRule::Columns(rules) => rules.get(column),
+            TableRule::Empty => Some(&Rule::Null),
+        };
+        match (rule(table, column), rule(other_table, other)) {
+            (None | Some(Rule::Keep), _) | (_, None) => false,
+            (_, Some(Rule::Null | Rule::Constant(_) | Rule::Hash | Rule::Fake(_))) => false,
+            (first, second) => first != second,
+        }
+    }
+
     /// For a partition, name its partitioned table. Rules for columns that are not given are ignored.
     pub fn table(&self, schema: &str, name: &str, columns: &[Column]) -> Result<TableMasker, Problems> {
         let table = format!("{schema}.{name}");

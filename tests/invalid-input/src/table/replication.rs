@@ -32,6 +32,8 @@ pub(super) fn specs() -> Vec<RpcSpec> {
                 ("report.replay_lsn", ANY),
                 ("report.lease_ms", ANY),
                 ("report.admitted_revision", ANY),
+                ("report.synced_slots", ANY),
+                ("report.synced_slots[]", ANY),
                 ("report.peers", FieldKind::Many(16)),
                 ("report.peers[]", NEVER),
                 ("report.standbys", FieldKind::Many(16)),

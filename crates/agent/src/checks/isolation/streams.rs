@@ -66,7 +66,11 @@ mod tests {
         // Whether it is accepted with the registry's list, and before that has arrived.
         for (subject, database, expected) in [
             ("replication slot reeve_cdc_a: in database t_1", "", [true, true]),
-            ("replication slot reeve_cdc_a_resend: in database t_1", "", [true, true]),
+            (
+                "replication slot reeve_cdc_a_resend: in database t_1",
+                "",
+                [true, true],
+            ),
             ("replication slot reeve_cdc_a: in database t_2", "", [false, true]),
             ("replication slot reeve_cdc_b: in database t_1", "", [false, true]),
             ("replication slot reeve_cdc_a: physical", "", [false, false]),

@@ -141,7 +141,9 @@ impl Rig {
     async fn catch_up(&mut self) {
         let end = self.end_of_wal().await;
         let is_there = |rig: &Rig, report: &StreamReport| {
-            report.state() == StreamState::Streaming && report.position >= end && report.applied_edit == rig.order.edit
+            report.state() == StreamState::Streaming
+                && report.position >= end
+                && report.applied_edit == rig.order.edit
         };
         self.until("the stream to catch up", is_there).await;
     }

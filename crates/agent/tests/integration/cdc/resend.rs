@@ -16,7 +16,9 @@ const SCHEMA: &str = "CREATE TABLE visits (id int PRIMARY KEY, note text);
 const OBJECTS_0_2: &str = include_str!("../../../../../tests/releases/a5b9de59-streams.sql");
 
 async fn run(session: &mut PgConnection, sql: &str) {
-    let done = sqlx::raw_sql(AssertSqlSafe(sql.to_owned())).execute(session).await;
+    let done = sqlx::raw_sql(AssertSqlSafe(sql.to_owned()))
+        .execute(session)
+        .await;
     done.unwrap_or_else(|error| panic!("{sql}: {error}"));
 }
 
@@ -37,7 +39,9 @@ async fn a_rewritten_table_is_sent_again_while_the_others_go_on_through_writes_a
     rig.sql("ALTER TABLE visits ADD ward int DEFAULT 1").await;
     rig.sql("INSERT INTO bills (payer) VALUES ('meanwhile'); UPDATE visits SET ward = 2 WHERE id = 1")
         .await;
-    let report = rig.until("the wait", |_, report| report.waiting.contains("session")).await;
+    let report = rig
+        .until("the wait", |_, report| report.waiting.contains("session"))
+        .await;
     assert!(
         report.waiting.contains("in database postgres")
             && report.lag_seconds >= 5
@@ -46,12 +50,19 @@ async fn a_rewritten_table_is_sent_again_while_the_others_go_on_through_writes_a
     );
     let last = rig.replica().events.pop().unwrap();
     assert_eq!(
-        json!([last["after"]["payer"], last["last_in_transaction"], last["held_back"]]),
+        json!([
+            last["after"]["payer"],
+            last["last_in_transaction"],
+            last["held_back"]
+        ]),
         json!(["meanwhile", true, ["public.visits"]])
     );
     rig.restart_agent();
     run(&mut neighbour, "COMMIT").await;
-    assert_eq!(read_rows(&rig.converge("a resend that waited").await, "visits"), 6000);
+    assert_eq!(
+        read_rows(&rig.converge("a resend that waited").await, "visits"),
+        6000
+    );
 
     let (is_writing, mut session) = (Arc::new(AtomicBool::new(true)), rig.connect().await);
     let goes_on = is_writing.clone();
@@ -71,8 +82,12 @@ async fn a_rewritten_table_is_sent_again_while_the_others_go_on_through_writes_a
         received.replicas[&rig.order.tenant_id].announced(kind).len()
     };
     for interruption in ["none", "a crash", "a migration", "the sink"] {
-        let (begun, ended) = (count(&rig, "table_snapshot_begin"), count(&rig, "table_snapshot_end"));
-        rig.sql("ALTER TABLE visits ALTER ward TYPE int USING ward + 1").await;
+        let (begun, ended) = (
+            count(&rig, "table_snapshot_begin"),
+            count(&rig, "table_snapshot_end"),
+        );
+        rig.sql("ALTER TABLE visits ALTER ward TYPE int USING ward + 1")
+            .await;
         rig.until("the resend", |rig, _| count(rig, "table_snapshot_begin") > begun)
             .await;
         match interruption {
@@ -92,13 +107,19 @@ async fn a_rewritten_table_is_sent_again_while_the_others_go_on_through_writes_a
     is_writing.store(false, Ordering::SeqCst);
     writer.await.unwrap();
     let replica = rig.converge("resends under load").await;
-    assert_eq!((read_rows(&replica, "bills"), replica.announced("gap").len()), (1, 0));
+    assert_eq!(
+        (read_rows(&replica, "bills"), replica.announced("gap").len()),
+        (1, 0)
+    );
 
     // Only a transaction's last event is marked, also when it fills several batches.
-    rig.sql("UPDATE visits SET note = repeat('y', 1000); DELETE FROM bills").await;
+    rig.sql("UPDATE visits SET note = repeat('y', 1000); DELETE FROM bills")
+        .await;
     let events = rig.converge("a large transaction").await.events;
     let events = &events[replica.events.len()..];
-    let last = events.iter().position(|event| event["last_in_transaction"] == true);
+    let last = events
+        .iter()
+        .position(|event| event["last_in_transaction"] == true);
     assert_eq!((events.len(), last), (3002, Some(3001)));
 }
 
@@ -130,9 +151,14 @@ async fn an_edit_sends_only_the_tables_that_it_changes_and_keeps_the_pseudonyms(
             tables: vec![format!("public.{table}")],
             mask: rules("keep"),
         });
-        let report = rig.until("the check", |_, report| report.checked_proposal == proposal).await;
+        let report = rig
+            .until("the check", |_, report| report.checked_proposal == proposal)
+            .await;
         let found = &report.proposal_error;
-        assert!(found.contains(error) && found.is_empty() == error.is_empty(), "{report:?}");
+        assert!(
+            found.contains(error) && found.is_empty() == error.is_empty(),
+            "{report:?}"
+        );
     }
 
     // The stream is behind, and must not send what the table was before it joined.
@@ -148,7 +174,11 @@ async fn an_edit_sends_only_the_tables_that_it_changes_and_keeps_the_pseudonyms(
     rig.catch_up().await;
     let replica = rig.replica();
     assert_eq!(replica.rows("public.visits").len(), 3001);
-    assert!(replica.rows("public.visits").contains(&json!({"id": 0, "note": "later"})));
+    assert!(
+        replica
+            .rows("public.visits")
+            .contains(&json!({"id": 0, "note": "later"}))
+    );
 
     rig.edit(&["bills", "visits"], rules("null"));
     rig.sync().await;
@@ -159,23 +189,33 @@ async fn an_edit_sends_only_the_tables_that_it_changes_and_keeps_the_pseudonyms(
     let replica = rig.replica();
     let (visits, bills) = (replica.rows("public.visits"), replica.rows("public.bills"));
     assert!(visits.len() == 3001 && visits.iter().all(|row| row["note"].is_null()));
-    assert!(bills[0]["payer"] == bills[1]["payer"] && bills[0]["payer"] != "first", "{bills:?}");
+    assert!(
+        bills[0]["payer"] == bills[1]["payer"] && bills[0]["payer"] != "first",
+        "{bills:?}"
+    );
 
     // The registry leaves out rules that the agent has.
     rig.edit(&["bills"], rules("null"));
     rig.catch_up().await;
     (rig.order.rules_omitted, rig.order.tables, rig.order.mask) = (true, Vec::new(), None);
-    rig.sql("UPDATE visits SET note = 'secret'; UPDATE bills SET payer = 'secret'").await;
+    rig.sql("UPDATE visits SET note = 'secret'; UPDATE bills SET payer = 'secret'")
+        .await;
     rig.catch_up().await;
     let replica = rig.replica();
-    assert_eq!((replica.tables(), read_rows(&replica, "bills")), (vec!["public.bills".into()], 1));
+    assert_eq!(
+        (replica.tables(), read_rows(&replica, "bills")),
+        (vec!["public.bills".into()], 1)
+    );
     assert_eq!(replica.errors, [""; 0]);
     assert!(!json!(replica.events).to_string().contains("secret"));
 
     (rig.order.end_reason, rig.order.generation) = ("tenant_deleted".into(), 2);
     rig.until("the last event", |_, report| report.ended).await;
     let last = rig.replica().events.pop().unwrap();
-    assert_eq!(json!([last["event"], last["reason"]]), json!(["end", "tenant_deleted"]));
+    assert_eq!(
+        json!([last["event"], last["reason"]]),
+        json!(["end", "tenant_deleted"])
+    );
     while rig.number("SELECT count(*) FROM pg_replication_slots").await > 0 {
         rig.sync().await;
     }
@@ -185,27 +225,38 @@ async fn an_edit_sends_only_the_tables_that_it_changes_and_keeps_the_pseudonyms(
 async fn two_thousand_tables_can_be_streamed_and_those_outside_a_stream_do_not_stop_it() {
     let mut rig = Rig::new("CREATE TABLE scans (id int PRIMARY KEY, image text)").await;
     for first in (0..2000).step_by(250) {
-        let create = |n| format!("CREATE TABLE t{n} (id int PRIMARY KEY, ward int); INSERT INTO t{n} VALUES ({n});");
-        rig.sql(&(first..first + 250).map(create).collect::<String>()).await;
+        let create =
+            |n| format!("CREATE TABLE t{n} (id int PRIMARY KEY, ward int); INSERT INTO t{n} VALUES ({n});");
+        rig.sql(&(first..first + 250).map(create).collect::<String>())
+            .await;
     }
     // As a long `VACUUM` holds it.
     let mut other = rig.connect().await;
-    run(&mut other, "BEGIN; LOCK TABLE public.scans IN SHARE UPDATE EXCLUSIVE MODE").await;
+    run(
+        &mut other,
+        "BEGIN; LOCK TABLE public.scans IN SHARE UPDATE EXCLUSIVE MODE",
+    )
+    .await;
     rig.order.tables = vec!["public.t7".into()];
     rig.converge("one table").await;
     run(&mut other, "COMMIT").await;
 
     rig.sql("INSERT INTO scans VALUES (1, repeat('x', 70000000)); UPDATE t7 SET ward = 1")
         .await;
-    rig.sql("ALTER TABLE t8 ADD fee int DEFAULT 1; TRUNCATE scans").await;
+    rig.sql("ALTER TABLE t8 ADD fee int DEFAULT 1; TRUNCATE scans")
+        .await;
     assert_eq!(rig.converge("a row that is too large").await.events.len(), 5);
 
     rig.edit(&[], None);
     rig.catch_up().await;
-    rig.sql("UPDATE t1999 SET ward = 2; ALTER TABLE t9 RENAME ward TO room").await;
+    rig.sql("UPDATE t1999 SET ward = 2; ALTER TABLE t9 RENAME ward TO room")
+        .await;
     let replica = rig.converge("all tables").await;
     assert_eq!(replica.tables().len(), 2001);
-    assert_eq!(["t7", "t8", "t9"].map(|table| read_rows(&replica, table)), [1, 1, 2]);
+    assert_eq!(
+        ["t7", "t8", "t9"].map(|table| read_rows(&replica, table)),
+        [1, 1, 2]
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -226,16 +277,75 @@ async fn the_objects_of_release_0_2_are_replaced_without_a_gap() {
         LOOP EXECUTE 'ALTER EXTENSION plpgsql DROP ' || one; END LOOP;
     END $$; DROP EVENT TRIGGER reeve_cdc_drop, reeve_cdc_end; DROP SCHEMA _reeve_agent CASCADE";
     run(&mut session, &format!("{remove}; {OBJECTS_0_2}")).await;
-    rig.sql("ALTER TABLE bills ADD fee int; UPDATE bills SET fee = 1; ALTER TABLE bills RENAME payer TO insurer")
-        .await;
+    rig.sql(
+        "ALTER TABLE bills ADD fee int; UPDATE bills SET fee = 1; ALTER TABLE bills RENAME payer TO insurer",
+    )
+    .await;
 
     rig.order.paused = false;
     rig.converge("the conversion").await;
-    rig.sql("ALTER TABLE visits ADD ward int; UPDATE lines SET no = no + 1").await;
+    rig.sql("ALTER TABLE visits ADD ward int; UPDATE lines SET no = no + 1")
+        .await;
     let replica = rig.converge("the new objects").await;
     let read = ["visits", "bills", "lines"].map(|table| read_rows(&replica, table));
     assert_eq!((read, replica.announced("gap").len()), ([3000, 2, 4], 0));
     let left = sqlx::query_scalar("SELECT count(*) FROM pg_proc WHERE proname ~ '^reeve_cdc'");
     let left: i64 = left.fetch_one(&mut session).await.unwrap();
     assert_eq!(left, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_migration_that_would_unmask_a_column_fails_the_stream() {
+    let mut rig = Rig::new(
+        "CREATE TABLE open (id int PRIMARY KEY, a text, b text) PARTITION BY RANGE (id);
+         CREATE TABLE closed (id int PRIMARY KEY, a text, b text); INSERT INTO closed VALUES (1, 'public', 'secret')",
+    )
+    .await;
+    let rules = |open: &[&str], closed: &[&str]| {
+        let table = |table: &str, rules: &[&str]| MaskTable {
+            table: format!("public.{table}"),
+            empty: false,
+            columns: (["id", "a", "b", "c"].into_iter().zip(rules))
+                .map(|(column, rule)| MaskColumn {
+                    column: column.into(),
+                    rule: (*rule).into(),
+                    ..MaskColumn::default()
+                })
+                .collect(),
+        };
+        let tables = vec![table("open", open), table("closed", closed)];
+        Some(MaskRules { tables })
+    };
+    let [keep, hash] = ["keep", "hash"];
+    (rig.order.mask, rig.order.mask_key) = (rules(&[keep; 3], &[keep, keep, hash]), vec![7; 32]);
+    rig.catch_up().await;
+
+    for (sql, error, repaired) in [
+        (
+            "ALTER TABLE open ATTACH PARTITION closed DEFAULT",
+            "turned public.closed.b into public.open.b",
+            rules(&[keep, keep, hash], &[keep, keep, hash]),
+        ),
+        (
+            "ALTER TABLE open DROP a; ALTER TABLE open RENAME b TO a",
+            "turned public.open.b into public.open.a",
+            rules(&[keep, hash, hash], &[]),
+        ),
+        (
+            "ALTER TABLE open ADD c text DEFAULT 'secret'",
+            "public.open.c",
+            rules(&[keep, hash, hash, hash], &[]),
+        ),
+    ] {
+        rig.sql(sql).await;
+        rig.until_error(StreamState::Failing, error).await;
+        rig.edit(&[], repaired);
+        rig.catch_up().await;
+        let replica = rig.replica();
+        assert_eq!(
+            (replica.rows("public.closed").len(), &replica.errors[..]),
+            (1, &[][..])
+        );
+        assert!(!json!(replica.events).to_string().contains("secret"), "{sql}");
+    }
 }

@@ -135,7 +135,13 @@ async fn migrations_and_writes_never_fail_and_the_consumer_follows_them() {
             "",
             3,
         ),
-        ("DROP TABLE lines; DROP SCHEMA chemist CASCADE", "", 2),
+        (
+            "CREATE TABLE pairs (a int PRIMARY KEY); ALTER TABLE lines ADD pair pairs[]",
+            "",
+            4,
+        ),
+        ("ALTER TABLE pairs ADD b int", "was rewritten", 4),
+        ("DROP TABLE lines, pairs; DROP SCHEMA chemist CASCADE", "", 2),
     ] {
         let before = rig.replica().events.len();
         rig.sql(sql).await;

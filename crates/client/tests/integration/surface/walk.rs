@@ -239,7 +239,7 @@ fn items(text: &str) -> Vec<Item> {
         });
         let (head, body, after) = match end {
             Some((at, '{')) => {
-                let end = closed(rest, '{', '}');
+                let end = at + closed(&rest[at..], '{', '}');
                 (&rest[..at], &rest[at + 1..end - 1], &rest[end..])
             }
             Some((at, _)) => (&rest[..at], "", &rest[at + 1..]),

@@ -26,10 +26,10 @@ impl Instance {
         let tuning = &self.inner.tuning;
         let stored = tuning.stored.lock().clone();
         let names = stored.desired.settings.keys().chain(stored.rejected.keys());
-        // The registry needs to know if ALTER SYSTEM keeps this member from running streams.
+        // The registry needs to know if its `wal_level`, or ALTER SYSTEM, keeps this member from running streams.
         let (altered, logical) = (self.altered_settings(), super::logical::settings());
         let logical = logical.iter().map(|(name, _)| name);
-        let names = names.chain(logical.filter(|name| altered.contains_key(*name)));
+        let names = names.chain(logical.filter(|name| *name == "wal_level" || altered.contains_key(*name)));
         let mut names: BTreeSet<&String> = names.chain(tuning.defaults.keys()).collect();
 
         // A new session has the values that the postmaster has now.

@@ -1,4 +1,4 @@
-//! Compiles `reeve/**/*.proto` without protoc, lists every RPC as an enum, and every message with its fields. Messages with a
+//! Compiles `reeve/**/*.proto` without protoc, and lists every RPC as an enum. Messages with a
 //! secret are printed without it.
 //!
 //! The enum is what policy matches on, so an RPC that nobody thought about fails the build.
@@ -6,7 +6,6 @@
 use std::{env, fmt::Write, fs, path::Path, path::PathBuf};
 
 use prost::Message;
-use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorSet};
 
 /// Fields that hold a secret. The mark that protobuf has for them, `debug_redact`, is not known to every protoc that callers
@@ -38,7 +37,6 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     fs::write(out.join("descriptors.bin"), set.encode_to_vec())?;
     fs::write(out.join("rpc.rs"), rpc_enum(&set)?)?;
-    fs::write(out.join("shapes.rs"), shapes(&set)?)?;
     fs::write(out.join("redacted.rs"), redacted(&set)?)?;
     let redacted = with_secrets(&set).map(|message| format!(".reeve.v1.{}", message.name()));
     let redacted: Vec<String> = redacted.collect();
@@ -119,60 +117,4 @@ fn rpc_enum(set: &FileDescriptorSet) -> Result<String, std::fmt::Error> {
          /// The HTTP/2 path it is called by.\n    pub fn path(self) -> &'static str {{\n        match self {{\n{paths}        }}\n    }}\n\n\
          /// Reads an HTTP/2 path.\n    pub fn from_path(path: &str) -> Option<Rpc> {{\n        Some(match path {{\n{from}            _ => return None,\n        }})\n    }}\n}}\n"
     ))
-}
-
-/// One static for each message, which names its fields and leads on to the messages in them.
-fn shapes(set: &FileDescriptorSet) -> Result<String, std::fmt::Error> {
-    let mut shapes = String::new();
-    let mut requests = String::new();
-    for file in &set.file {
-        for message in &file.message_type {
-            shape(&format!(".{}", file.package()), message, &mut shapes)?;
-        }
-        for service in file.service.iter().filter(|_| file.package() == "reeve.v1") {
-            for method in &service.method {
-                let variant = format!("{}{}", service.name().trim_end_matches("Service"), method.name());
-                writeln!(
-                    requests,
-                    "            Rpc::{variant} => &{},",
-                    constant(method.input_type())
-                )?;
-            }
-        }
-    }
-    Ok(format!(
-        "{shapes}\nimpl Rpc {{\n    /// What a request of it is made of.\n    \
-         pub fn request(self) -> &'static MessageFields {{\n        match self {{\n{requests}        }}\n    }}\n}}\n"
-    ))
-}
-
-fn shape(scope: &str, message: &DescriptorProto, out: &mut String) -> std::fmt::Result {
-    let path = format!("{scope}.{}", message.name());
-    write!(
-        out,
-        "static {}: MessageFields = MessageFields(&[",
-        constant(&path)
-    )?;
-    for field in &message.field {
-        let inner = match field.r#type() {
-            Type::Message => format!("Some(&{})", constant(field.type_name())),
-            _ => "None".to_owned(),
-        };
-        let is_list = field.label() == Label::Repeated;
-        let (name, number) = (field.name(), field.number());
-        write!(
-            out,
-            "Field {{ name: {name:?}, number: {number}, is_list: {is_list}, inner: {inner} }}, "
-        )?;
-    }
-    writeln!(out, "]);")?;
-    message
-        .nested_type
-        .iter()
-        .try_for_each(|nested| shape(&path, nested, out))
-}
-
-/// `.reeve.v1.Turn` is `REEVE_V1_TURN`.
-fn constant(path: &str) -> String {
-    path.trim_start_matches('.').replace('.', "_").to_uppercase()
 }

@@ -5,14 +5,12 @@ pub mod audit_segment;
 pub mod codec;
 pub mod convert;
 pub mod error;
-mod message_fields;
 pub mod people;
 mod redacted;
 mod rpc;
 pub mod server_ca;
 mod step_label;
 
-pub use message_fields::MessageFields;
 pub use rpc::Rpc;
 pub use step_label::step_label;
 

@@ -158,7 +158,7 @@ pub fn is_required_of(state: &State, group: &Group) -> bool {
     }
     let placed = state.placed.get(&group.name).into_iter().flatten();
     let moving = state.open_operations().map(|operation| &operation.tenant);
-    let moving = moving.filter(|id| crate::backup::relocate::involves(state, id, &group.name));
+    let moving = moving.filter(|id| crate::relocation::relocate::involves(state, id, &group.name));
     let mut tenants = placed.chain(moving).filter_map(|id| state.tenants.get(id));
     is_in_requiring_region(state, group) || tenants.any(|tenant| is_required_by(state, tenant))
 }
@@ -314,7 +314,7 @@ fn require(state: &mut State, subject: Subject, required: bool, force: bool) -> 
         let is_affected = |group: &&Group| {
             let mut open = alone.open_operations();
             let has_data = alone.databases_in(&group.name) > 0
-                || open.any(|o| crate::backup::relocate::involves(&alone, &o.tenant, &group.name));
+                || open.any(|o| crate::relocation::relocate::involves(&alone, &o.tenant, &group.name));
             has_data && is_required_of(&alone, group)
         };
         let mut groups = alone.groups.values().filter(is_affected);

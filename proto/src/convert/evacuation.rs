@@ -1,8 +1,8 @@
 //! Converts a group's drain or recovery.
 
-use reeve_domain::backup::evacuation::{Entry, Evacuation, Method, Plan, Progress};
-use reeve_domain::backup::upgrade::Check;
 use reeve_domain::operation::{Goal, Status};
+use reeve_domain::relocation::evacuation::{Entry, Evacuation, Method, Plan, Progress};
+use reeve_domain::relocation::upgrade::Check;
 use reeve_domain::values::Name;
 use reeve_domain::{State, stored_text};
 

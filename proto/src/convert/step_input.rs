@@ -1,13 +1,14 @@
 //! Builds the input of a step from its operation's task, and reads the step's result.
 
 use reeve_domain::backup::export::Export;
-use reeve_domain::backup::relocate::Move;
 use reeve_domain::backup::restore::{Loaded, Restore, Source};
 use reeve_domain::backup::take::{Take, Taken};
-use reeve_domain::backup::whole_server::{self, ServerRestore};
 use reeve_domain::backup::{self, BackupRef, deleted, differences, former};
+use reeve_domain::erasure;
 use reeve_domain::migration::trial::Trial;
 use reeve_domain::operation::{Goal, StepResult, Task};
+use reeve_domain::relocation::relocate::Move;
+use reeve_domain::relocation::whole_server::{self, ServerRestore};
 use reeve_domain::{Operation, Stamp, State};
 
 use crate::convert::text::plain;
@@ -43,7 +44,7 @@ pub(super) fn input(state: &State, operation: &Operation, goal: Goal) -> Option<
             let (_, stores) = erase.steps.get(operation.cursor)?;
             let stores = stores.iter().map(|name| v1::StoreToErase {
                 name: name.to_string(),
-                has_backups: backup::erase::has_backups(state, name),
+                has_backups: erasure::erase::has_backups(state, name),
             });
             Input::EraseTenant(v1::EraseTenantData {
                 tenant_ids: erase.ids.iter().map(ToString::to_string).collect(),

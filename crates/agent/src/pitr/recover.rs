@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use reeve_domain::backup::evacuation::NOT_IN_ARCHIVE;
+use reeve_domain::relocation::evacuation::NOT_IN_ARCHIVE;
 use reeve_proto::convert::time;
 use reeve_proto::v1::{GetWalRepositoryRequest, PointInTime, WalRepository};
 use reeve_storage::backup::clock::{self, Check};

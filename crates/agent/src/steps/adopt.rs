@@ -1,6 +1,6 @@
 //! The step `adopt_database`: takes over a tenant whose database and roles came with a restored server.
 
-use reeve_domain::backup::evacuation::NOT_IN_ARCHIVE;
+use reeve_domain::relocation::evacuation::NOT_IN_ARCHIVE;
 use reeve_proto::v1::step_order::Input;
 use reeve_proto::v1::{DatabaseLoaded, step_report};
 

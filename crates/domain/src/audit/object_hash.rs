@@ -5,6 +5,7 @@ use serde_bytes::ByteArray;
 use crate::backup;
 use crate::digest::{self, Hash};
 use crate::migration::rollout::{self, Rollout};
+use crate::relocation;
 use crate::schema;
 use crate::state::pieces::TenantRow;
 use crate::state::{Change, State};
@@ -72,7 +73,7 @@ pub(crate) fn object(state: &State, change: &Change) -> Hash {
             id.and_then(|id| state.policies.approvals.get(&id)),
         ));
     }
-    if let Some(evacuation) = backup::evacuation::of_resource(state, &change.resource) {
+    if let Some(evacuation) = relocation::evacuation::of_resource(state, &change.resource) {
         return digest::of(&(&change.resource, evacuation));
     }
     if change.resource.starts_with(backup::RESOURCE_PREFIX) {

@@ -3,13 +3,15 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    deleted, erase, evacuation, expire, export, give_up, move_back, policy, relocate, remove, restore, store,
-    store_check, store_copy, take, verify, wal_archive,
+    deleted, expire, export, give_up, policy, remove, restore, store, store_check, store_copy, take, verify,
+    wal_archive,
 };
 use crate::command::Answer;
+use crate::erasure::erase;
 use crate::ids::Stamp;
 use crate::mask::copy;
 use crate::refusal::Refusal;
+use crate::relocation::{evacuation, move_back, relocate};
 use crate::state::{Change, State};
 
 /// A command about backups.

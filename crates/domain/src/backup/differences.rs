@@ -20,7 +20,7 @@ pub fn is_supported(state: &State, group: &Name) -> bool {
 }
 
 /// An older agent would ignore the request to accept differences.
-pub(super) fn check_supported(state: &State, group: &Name) -> Result<(), Refusal> {
+pub(crate) fn check_supported(state: &State, group: &Name) -> Result<(), Refusal> {
     match is_supported(state, group) {
         true => Ok(()),
         false => Err(Refusal::AgentTooOld {

@@ -2,10 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{deleted, whole_server};
+use super::deleted;
 use crate::ids::{OperationId, Stamp, TenantId};
 use crate::operation;
 use crate::refusal::Refusal;
+use crate::relocation::whole_server;
 use crate::state::{Change, State};
 
 /// Gives up a tenant of a fenced group. Its backups stay, as after any deletion.

@@ -14,7 +14,6 @@ use serde::{Deserialize, Serialize};
 use super::deleted::{self, Identity, Profile};
 use super::take::Take;
 use super::wal_archive::ArchiveRef;
-use super::whole_server::ServerRestore;
 use super::{Backup, BackupRef, KeptDatabase, differences, former, policy, verify, window};
 use crate::encryption;
 use crate::group;
@@ -23,6 +22,7 @@ use crate::mask::{self, Masking};
 use crate::operation::task::{self, NewTask, Workflow};
 use crate::operation::{self, Executor, Goal, Kind, Operation, SchedulingOptions, Status, StepResult, Task};
 use crate::refusal::Refusal;
+use crate::relocation::whole_server::ServerRestore;
 use crate::state::{Change, State};
 use crate::tenant::{self, Create, Tenant};
 use crate::values::{Name, Slug};
@@ -301,7 +301,7 @@ pub(super) fn into_new_tenant(
 
 /// The tenant is placed on its new group at once, so that this group's agents get its credential and HBA rules.
 /// Without a `source`, it is the end of the WAL archive or the last backup.
-pub(super) fn recover(
+pub(crate) fn recover(
     state: &mut State,
     at: Stamp,
     actor: &str,
@@ -394,7 +394,7 @@ impl Source {
         })
     }
 
-    pub(super) fn archive(
+    pub(crate) fn archive(
         state: &State,
         tenant: &Tenant,
         archive: ArchiveRef,

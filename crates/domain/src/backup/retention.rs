@@ -1,7 +1,8 @@
 //! Decides which of a tenant's backups are kept, and why.
 
-use super::{Backup, Catalog, DAY_MS, Kind, Policy, Status, deleted, move_back, policy};
+use super::{Backup, Catalog, DAY_MS, Kind, Policy, Status, deleted, policy};
 use crate::ids::{Stamp, TenantId};
+use crate::relocation::move_back;
 use crate::state::State;
 use crate::version;
 

@@ -64,7 +64,7 @@ pub(super) fn create(state: &mut State, at: Stamp, actor: &str, order: Create) -
 }
 
 /// What a schedule starts gives way to what a person asks for.
-pub(super) fn scheduling(scheduled: bool) -> SchedulingOptions {
+pub(crate) fn scheduling(scheduled: bool) -> SchedulingOptions {
     SchedulingOptions {
         queue: true,
         priority: if scheduled {

@@ -127,7 +127,7 @@ impl Archive {
     }
 
     /// Whether WAL was arriving when it was last reported.
-    pub(super) fn was_growing(&self) -> bool {
+    pub(crate) fn was_growing(&self) -> bool {
         self.error.is_none() && self.has_open_end()
     }
 
@@ -138,7 +138,7 @@ impl Archive {
 
     /// The latest time that it may hold, if it may have grown since its last report and no further report will come.
     /// Only a restore, which reads the archive, finds out.
-    pub(super) fn may_reach(&self, state: &State, now: Stamp) -> Option<Stamp> {
+    pub(crate) fn may_reach(&self, state: &State, now: Stamp) -> Option<Stamp> {
         if state.cluster.version < version::RELEASE_0_3 || !self.has_open_end() || self.is_reported_on(state)
         {
             return None;
@@ -207,7 +207,7 @@ fn archiving_store<'a>(state: &'a State, group: &Group) -> Option<&'a Store> {
     store::current(state, &group.region).filter(|store| store.pitr_days > 0)
 }
 
-pub(super) fn is_written(state: &State, group: &Group, at: &ArchiveRef) -> bool {
+pub(crate) fn is_written(state: &State, group: &Group, at: &ArchiveRef) -> bool {
     let is_newest = of(state, &group.name).last().is_some_and(|last| last.at == *at);
     is_newest && wanted(state, group, at.system_identifier).as_ref() == Some(at)
 }

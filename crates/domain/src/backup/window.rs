@@ -227,7 +227,7 @@ pub(super) fn last_part<'a>(state: &'a State, tenant: &TenantId, now: Stamp) -> 
 }
 
 /// The archive from which to recover a tenant of a lost group, unless its last backup is newer.
-pub(super) fn archive_to_end(state: &State, tenant: &Tenant, group: &Name) -> Option<ArchiveRef> {
+pub(crate) fn archive_to_end(state: &State, tenant: &Tenant, group: &Name) -> Option<ArchiveRef> {
     let archive = wal_archive::of(state, group)
         .iter()
         .rfind(|a| !a.ranges().is_empty())?;
@@ -243,7 +243,7 @@ pub(super) fn archive_to_end(state: &State, tenant: &Tenant, group: &Name) -> Op
 }
 
 /// When a tenant came to its group, if it was on another one before.
-pub(super) fn arrival(state: &State, tenant: &TenantId) -> Option<Stamp> {
+pub(crate) fn arrival(state: &State, tenant: &TenantId) -> Option<Stamp> {
     departures(state, tenant).last().map(|left| left.at)
 }
 
@@ -253,7 +253,7 @@ pub(crate) fn has_left(state: &State, tenant: &TenantId, group: &Name) -> bool {
 }
 
 /// Records that a tenant's database is no longer that on this group.
-pub(super) fn depart(state: &mut State, at: Stamp, tenant: &TenantId, group: &Name) {
+pub(crate) fn depart(state: &mut State, at: Stamp, tenant: &TenantId, group: &Name) {
     super::edit(state, tenant, |catalog| {
         let group = group.clone();
         catalog.departures.push(Departure { group, at });

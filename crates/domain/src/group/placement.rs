@@ -3,9 +3,9 @@
 use std::fmt;
 
 use super::{Facts, Group, MemberStatus};
-use crate::backup::whole_server;
 use crate::encryption;
 use crate::refusal::Refusal;
+use crate::relocation::whole_server;
 use crate::schema;
 use crate::state::State;
 use crate::tenant::{Class, Create, Tenant};

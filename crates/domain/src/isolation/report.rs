@@ -9,9 +9,9 @@ use super::{
     SUBJECT_BYTES_MAX,
 };
 use crate::audit;
-use crate::backup::relocate;
 use crate::ids::{FindingId, Stamp};
 use crate::refusal::Refusal;
+use crate::relocation::relocate;
 use crate::state::{Change, State};
 use crate::values::Name;
 

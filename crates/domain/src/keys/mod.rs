@@ -182,7 +182,7 @@ impl Order {
             Order::Stage { ring, purpose } => {
                 stage(state, ring)?;
                 if purpose == Purpose::Rotate {
-                    crate::backup::erase::note_resolved_alias(state);
+                    crate::erasure::erase::note_resolved_alias(state);
                 }
             }
             Order::ReportProvider { node, error } => {
@@ -327,7 +327,7 @@ fn stage(state: &mut State, ring: Arc<Ring>) -> Result<(), Refusal> {
     }
     state.keys.generation = ring.generation;
     state.keys.pending = Some(ring);
-    crate::backup::erase::note_providers(state);
+    crate::erasure::erase::note_providers(state);
     Ok(())
 }
 

@@ -8,6 +8,7 @@ use crate::migration;
 use crate::operation::{Executor, Goal, Kind, Lock, Operation, SchedulingOptions, Step, executor, queue};
 use crate::refusal::Refusal;
 use crate::state::{Change, State};
+use crate::{erasure, relocation};
 
 /// The inputs of an operation, and what its steps have returned so far.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,13 +20,13 @@ pub enum Task {
     Expire(backup::expire::Expire),
     Restore(backup::restore::Restore),
     Export(backup::export::Export),
-    Move(backup::relocate::Move),
-    TrialLoad(backup::trial::TrialLoad),
-    MoveBack(backup::move_back::MoveBack),
+    Move(relocation::relocate::Move),
+    TrialLoad(relocation::trial::TrialLoad),
+    MoveBack(relocation::move_back::MoveBack),
     Migrate(migration::migrate::Migrate),
     CheckDrift(migration::drift::CheckDrift),
     Template(migration::template::Template),
-    Erase(backup::erase::Erase),
+    Erase(erasure::erase::Erase),
     Trial(migration::trial::Trial),
 }
 
@@ -140,7 +141,7 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, new: NewTask) -> 
     if state.operations.contains_key(&new.id) {
         return Err(Refusal::AlreadyExists(format!("operation {}", new.id)));
     }
-    let erased = backup::erase::operation_slug(state, &new.tenant).filter(|_| new.kind == Kind::Erase);
+    let erased = erasure::erase::operation_slug(state, &new.tenant).filter(|_| new.kind == Kind::Erase);
     let slug = erased.map_or_else(|| backup::deleted::slug_of(state, &new.tenant).cloned(), Ok)?;
     let mut steps: Vec<Step> = Vec::new();
     let mut epoch = None;

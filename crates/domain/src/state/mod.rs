@@ -29,6 +29,7 @@ use crate::schema::{Channel, ChunkHash, StoredChunk};
 use crate::secret::Sealed;
 use crate::tenant::{Class, Status, Tenant};
 use crate::values::{Claim, Name};
+use crate::{erasure, relocation};
 
 /// The registry's state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -158,7 +159,7 @@ pub struct State {
     pub masks: crate::mask::Masks,
     /// The tenants that were erased. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
-    pub erasures: OrdMap<TenantId, backup::erase::Erasure>,
+    pub erasures: OrdMap<TenantId, erasure::erase::Erasure>,
     /// The replication state of each group that has had a second member. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub replication: OrdMap<Name, Replication>,
@@ -197,7 +198,7 @@ pub struct State {
     pub wal_archives: OrdMap<Name, Vec<backup::wal_archive::Archive>>,
     /// Each group's last drain or recovery. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
-    pub evacuations: OrdMap<Name, Arc<backup::evacuation::Evacuation>>,
+    pub evacuations: OrdMap<Name, Arc<relocation::evacuation::Evacuation>>,
     /// Rollouts, and what is known of migrated tenants. Left out while empty.
     #[serde(default, skip_serializing_if = "Migrations::is_empty")]
     pub migrations: Migrations,

@@ -5,10 +5,10 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::{CAPABILITY, copies, size_text};
-use crate::backup::relocate;
 use crate::group::Group;
 use crate::ids::{Stamp, TenantId};
 use crate::refusal::Refusal;
+use crate::relocation::relocate;
 use crate::state::{Change, State};
 use crate::tenant::{self, Class, Tenant, Update};
 use crate::values::Name;

@@ -1,8 +1,8 @@
 //! Change streams: when they may be created and may run, and what follows from their tenants' lives.
 
 use reeve_domain::alert::Kind;
+use reeve_domain::backup;
 use reeve_domain::backup::restore::{CloneTenant, Point};
-use reeve_domain::backup::{self, relocate};
 use reeve_domain::cdc::command::{self, Action, Manage};
 use reeve_domain::cdc::report::{self, News, Observations, Observed, Report, Update};
 use reeve_domain::cdc::status::{self, Phase};
@@ -11,6 +11,7 @@ use reeve_domain::group::ReportMember;
 use reeve_domain::ids::StreamId;
 use reeve_domain::operation::Status as End;
 use reeve_domain::plan::alerts::AlertEvaluation;
+use reeve_domain::relocation::relocate;
 use reeve_domain::values::Slug;
 use reeve_domain::{Command, Epoch, OperationId, Refusal, Stamp, restore, tenant, usage, webhook};
 

@@ -1,10 +1,11 @@
 //! Requirements of encryption at rest, and everything that must obey them.
 
 use reeve_domain::access::JoinKind;
+use reeve_domain::backup;
 use reeve_domain::backup::restore::{CloneTenant, Point};
-use reeve_domain::backup::{self, relocate};
 use reeve_domain::encryption::{self, Folder, Order, Report, Status, Subject};
 use reeve_domain::group::{Facts, ReportMember};
+use reeve_domain::relocation::relocate;
 use reeve_domain::tenant::Create;
 use reeve_domain::values::Slug;
 use reeve_domain::{Command, Refusal, alert};

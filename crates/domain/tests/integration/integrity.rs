@@ -3,10 +3,11 @@
 use reeve_domain::alert::{Kind, RaisedAlert, ReportAlerts};
 use reeve_domain::backup::restore::Point;
 use reeve_domain::backup::retention::{self, KeptAs};
-use reeve_domain::backup::{self, expire, relocate};
+use reeve_domain::backup::{self, expire};
 use reeve_domain::health::{AgeLimits, DatabaseMeasurements, Grade, conditions};
 use reeve_domain::integrity::{self, CAPABILITY, Check, ReportDamage, Reports, guard};
 use reeve_domain::plan::alerts::AlertEvaluation;
+use reeve_domain::relocation::relocate;
 use reeve_domain::replication::commands::Action;
 use reeve_domain::replication::{self, Observation, Role};
 use reeve_domain::{Actor, Command, Stamp, version};

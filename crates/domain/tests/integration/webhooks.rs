@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 
 use reeve_domain::alert::Kind;
+use reeve_domain::backup;
 use reeve_domain::backup::restore::{Point, Recover};
-use reeve_domain::backup::{self, erase, relocate};
+use reeve_domain::erasure::erase;
 use reeve_domain::operation::{Goal, Status};
 use reeve_domain::policy::{Role, Scope};
+use reeve_domain::relocation::relocate;
 use reeve_domain::secret::Sealed;
 use reeve_domain::webhook::delivery::{Delivery, Failing, Outcome, Progress};
 use reeve_domain::webhook::event::{Data, EVENTS_MAX, Event, EventLog, EventType};

@@ -96,6 +96,7 @@ fn reflection() -> tonic_reflection::server::Builder<'static> {
 ///
 /// Once `shutdown` is cancelled, open-ended calls end; other calls run to completion.
 pub fn routes(node: NodeContext, options: Options, shutdown: CancellationToken) -> Result<Routes, Error> {
+    request::descriptors::load();
     let (reporter, health) = tonic_health::server::health_reporter();
     tokio::spawn(services::health::run(reporter, node.consensus.clone()));
     // Many clients, such as Python's and Postman, know only the older version of the protocol.

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use reeve_domain::backup::{self, evacuation};
+use reeve_domain::backup;
+use reeve_domain::relocation::evacuation;
 use reeve_domain::values::Name;
 use reeve_domain::{Command, OperationId};
 use tokio_util::sync::CancellationToken;

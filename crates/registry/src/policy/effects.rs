@@ -6,11 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use reeve_domain::access_policy::{Order, Resource, approval};
-use reeve_domain::backup::evacuation::{self, Plan};
 use reeve_domain::cdc;
 use reeve_domain::migration::rollout::{self, Rollout};
 use reeve_domain::migration::{self, drift, names, versions};
 use reeve_domain::policy::Role;
+use reeve_domain::relocation::evacuation::{self, Plan};
 use reeve_domain::replication::commands::Action as Replication;
 use reeve_domain::tenant::{Create, Update};
 use reeve_domain::values::Name;

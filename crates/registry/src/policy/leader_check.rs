@@ -13,6 +13,7 @@ use reeve_domain::command::AuditOnly;
 use reeve_domain::login;
 use reeve_domain::migration::{self, drift};
 use reeve_domain::policy::{Action, Role};
+use reeve_domain::relocation;
 use reeve_domain::usage;
 use reeve_domain::values::Name;
 use reeve_domain::webhook;
@@ -383,10 +384,10 @@ fn for_backup(command: &backup::Command) -> Requirement<'_> {
         Recover(order) => Requirement::Action(Action::DeleteTenant, Some(&order.tenant)),
         GiveUp(order) => Requirement::Action(Action::DeleteTenant, Some(&order.tenant)),
         Evacuate(order) => match order.plan {
-            backup::evacuation::Plan::Drain { .. } | backup::evacuation::Plan::Upgrade(_) => {
+            relocation::evacuation::Plan::Drain { .. } | relocation::evacuation::Plan::Upgrade(_) => {
                 Requirement::Action(Action::ChangeTenant, None)
             }
-            backup::evacuation::Plan::Recover(_) => Requirement::Action(Action::DeleteTenant, None),
+            relocation::evacuation::Plan::Recover(_) => Requirement::Action(Action::DeleteTenant, None),
         },
         CancelEvacuation(_) => Requirement::Action(Action::ChangeTenant, None),
         AdvanceEvacuation(_) => Requirement::Pilot,

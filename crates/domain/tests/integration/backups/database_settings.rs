@@ -1,9 +1,10 @@
 //! The settings of an imported database, and channels that allow large objects.
 
 use reeve_domain::backup::restore::{CloneTenant, Import, Point};
-use reeve_domain::backup::{self, deleted, relocate};
+use reeve_domain::backup::{self, deleted};
 use reeve_domain::group::ReportMember;
 use reeve_domain::operation::Status;
+use reeve_domain::relocation::relocate;
 use reeve_domain::schema::settings::{Settings, check_schema, check_table};
 use reeve_domain::schema::{Push, allows_large_objects};
 use reeve_domain::tenant::Create;

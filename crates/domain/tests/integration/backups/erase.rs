@@ -1,7 +1,8 @@
 //! Erasing a deleted tenant, and its receipt.
 
-use reeve_domain::backup::receipt::{self, Fate};
-use reeve_domain::backup::{self, erase, give_up, store};
+use reeve_domain::backup::{self, give_up, store};
+use reeve_domain::erasure::erase;
+use reeve_domain::erasure::receipt::{self, Fate};
 use reeve_domain::operation::{Goal, Status};
 use reeve_domain::restore::RevisionBump;
 use reeve_domain::{Command, OperationId, Refusal, Stamp, version};

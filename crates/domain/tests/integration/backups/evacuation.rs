@@ -1,12 +1,13 @@
 //! Drains and recoveries that the registry runs, and tenants that are given up.
 
-use reeve_domain::backup::evacuation::{
-    self, Advance, Cancel, Evacuation, Method, NOT_IN_ARCHIVE, Plan, Progress, Recovery, Start,
-};
+use reeve_domain::backup::Command as Backup;
 use reeve_domain::backup::give_up::GiveUp;
-use reeve_domain::backup::{Command as Backup, whole_server};
 use reeve_domain::group::{self, ReportMember};
 use reeve_domain::operation::{Goal, Outcome, Status};
+use reeve_domain::relocation::evacuation::{
+    self, Advance, Cancel, Evacuation, Method, NOT_IN_ARCHIVE, Plan, Progress, Recovery, Start,
+};
+use reeve_domain::relocation::whole_server;
 use reeve_domain::{Actor, Command, OperationId, Refusal, Stamp};
 
 use super::fixture::{HOUR, LOADED_VERSION, announce, assert_refused, tenant};

@@ -1,14 +1,14 @@
 //! The values for the golden files of backups.
 
+use reeve_domain::backup::give_up;
 use reeve_domain::backup::restore::{CloneTenant, Import, Point, Recover, Replace, Undo};
 use reeve_domain::backup::wal_archive::{self, ArchiveRef, Contents, News, Range};
 use reeve_domain::backup::{
-    Command as Backup, deleted, expire, export, policy, relocate, remove, store, store_check, store_copy,
-    take, verify,
+    Command as Backup, deleted, expire, export, policy, remove, store, store_check, store_copy, take, verify,
 };
-use reeve_domain::backup::{evacuation, give_up, move_back};
 use reeve_domain::group::{Facts, ReportMember};
 use reeve_domain::operation::{Goal, Outcome, StepResult};
+use reeve_domain::relocation::{evacuation, move_back, relocate};
 use reeve_domain::tenant::Delete;
 use reeve_domain::values::Slug;
 use reeve_domain::{BackupId, Command, Epoch, OperationId, Stamp};
@@ -153,7 +153,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         ),
         (
             "Backup.Erase",
-            Backup::Erase(reeve_domain::backup::erase::Start {
+            Backup::Erase(reeve_domain::erasure::erase::Start {
                 tenant: tenant(),
                 operation: operation(),
                 confirm: confirm(),

@@ -1,9 +1,9 @@
 //! Copies of copies, exports and streams count for a tenant's residency and erasure.
 
-use reeve_domain::backup::receipt::{self, Entry, Fate};
 use reeve_domain::backup::restore::{CloneTenant, Import, Point};
 use reeve_domain::backup::{Command as Backup, export};
 use reeve_domain::compliance::Outcome;
+use reeve_domain::erasure::receipt::{self, Entry, Fate};
 use reeve_domain::lineage::{Family, Lineage};
 use reeve_domain::mask::rules::{Rule, TableRule};
 use reeve_domain::operation::Status;

@@ -1,9 +1,10 @@
 //! Moves of tenants between groups.
 
-use reeve_domain::backup::{self, relocate};
+use reeve_domain::backup;
 use reeve_domain::group::admission::{self, VersionCache};
 use reeve_domain::isolation::{NOBODYS, ObservedFinding, Rule};
 use reeve_domain::operation::{Goal, Status};
+use reeve_domain::relocation::relocate;
 use reeve_domain::{Command, OperationId, Refusal};
 
 use super::fixture::{HOUR, assert_refused, tenant};

@@ -1,12 +1,13 @@
 //! Cordons, major upgrades, going back after one, and collation versions.
 
-use reeve_domain::backup::evacuation::{self, Evacuation, Method, Plan, Progress};
+use reeve_domain::backup::Command as Backup;
 use reeve_domain::backup::retention::{self, KeptAs};
-use reeve_domain::backup::upgrade::Upgrade;
-use reeve_domain::backup::{Command as Backup, move_back, relocate};
 use reeve_domain::group::software::{self, Software};
 use reeve_domain::group::{Facts, ReportMember};
 use reeve_domain::operation::{Goal, Kind, Status};
+use reeve_domain::relocation::evacuation::{self, Evacuation, Method, Plan, Progress};
+use reeve_domain::relocation::upgrade::Upgrade;
+use reeve_domain::relocation::{move_back, relocate};
 use reeve_domain::{BackupId, Command, OperationId, Refusal, Stamp, alert};
 
 use super::evacuation::advance;

@@ -1,8 +1,9 @@
 //! The part of that log in which a tenant is backed up, restored, deleted and undeleted.
 
+use reeve_domain::backup::Command;
 use reeve_domain::backup::restore::Point;
-use reeve_domain::backup::{Command, evacuation};
 use reeve_domain::operation::Goal;
+use reeve_domain::relocation::evacuation;
 
 use crate::backups::fixture::{DAY, add_store, announce};
 use crate::backups::store_copies::{answer, copied, copy};

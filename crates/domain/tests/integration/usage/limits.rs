@@ -1,7 +1,8 @@
 //! `tenant set`: regions, class, connection limit and quota.
 
-use reeve_domain::backup::{self, relocate};
+use reeve_domain::backup;
 use reeve_domain::operation::Status;
+use reeve_domain::relocation::relocate;
 use reeve_domain::tenant::Class;
 use reeve_domain::usage::limits::{Set, SetQuota, quota_of};
 use reeve_domain::{OperationId, Refusal, group};

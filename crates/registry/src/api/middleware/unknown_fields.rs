@@ -6,13 +6,25 @@
 //! Reads ignore unknown fields, and so do programs' own reports, which must work across releases. Ignoring a field
 //! changes the meaning of a write: a dry run could be executed for real.
 
+use std::collections::BTreeMap;
+
 use axum::body::Body;
 use axum::extract::Request;
 use http_body_util::BodyExt;
+use prost::DecodeError;
+use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
+use prost_reflect::{Cardinality, Kind, MessageDescriptor};
 use reeve_proto::{Rpc, error};
 use tonic::Status;
 
 use super::admission::AdmittedCall;
+use crate::api::request::descriptors;
+
+/// prost's recursion limit. The decoder rejects messages that are nested deeper.
+const DEPTH_MAX: usize = 100;
+/// The messages in a request with this field are not checked. The client may have read them from a newer node, and the
+/// mask selects the fields that apply.
+const MASK: &str = "update_mask";
 
 /// Buffers a write request, and returns it if this node knows all its fields.
 pub(crate) async fn whole(rpc: Rpc, request: Request) -> Result<Request, Status> {
@@ -30,10 +42,53 @@ pub(crate) async fn whole(rpc: Rpc, request: Request) -> Result<Request, Status>
 
 /// Rejects a message with a field that this node would ignore.
 pub(crate) fn check(rpc: Rpc, message: &[u8]) -> Result<(), Status> {
-    match rpc.request().unknown_in(message) {
+    match first_unknown(rpc, message) {
         Some(field) => Err(error::unknown_field(&field)),
         None => Ok(()),
     }
+}
+
+/// The path and number of the first unknown field, such as `turn.77` or `claims[2].77`. `None` also for malformed
+/// bytes; the decoder rejects those.
+fn first_unknown(rpc: Rpc, message: &[u8]) -> Option<String> {
+    search(descriptors::request(rpc), message, DEPTH_MAX).unwrap_or_default()
+}
+
+/// Scans the bytes in place. Decoding a `DynamicMessage` would allocate for every element of an untrusted request, and
+/// would drop the unknown fields of map entries.
+fn search(
+    descriptor: &MessageDescriptor,
+    mut bytes: &[u8],
+    depth: usize,
+) -> Result<Option<String>, DecodeError> {
+    let is_masked = descriptor.get_field_by_name(MASK).is_some();
+    let mut elements: BTreeMap<u32, usize> = BTreeMap::new();
+    while !bytes.is_empty() {
+        let (number, wire) = decode_key(&mut bytes)?;
+        let Some(field) = descriptor.get_field(number) else {
+            return Ok(Some(number.to_string()));
+        };
+        let may_descend = wire == WireType::LengthDelimited && depth > 0 && !is_masked;
+        let (Kind::Message(inner), true) = (field.kind(), may_descend) else {
+            skip_field(wire, number, &mut bytes, DecodeContext::default())?;
+            continue;
+        };
+        let length = usize::try_from(decode_varint(&mut bytes)?).unwrap_or(usize::MAX);
+        let Some((value, rest)) = bytes.split_at_checked(length) else {
+            return Ok(None);
+        };
+        bytes = rest;
+        let element = elements.entry(number).or_default();
+        if let Some(below) = search(&inner, value, depth - 1)? {
+            let name = field.name();
+            return Ok(Some(match field.cardinality() == Cardinality::Repeated {
+                true => format!("{name}[{element}].{below}"),
+                false => format!("{name}.{below}"),
+            }));
+        }
+        *element += 1;
+    }
+    Ok(None)
 }
 
 /// The message in a body. `None` if it is compressed or incomplete; the decoder rejects those.
@@ -47,6 +102,10 @@ fn message(body: &[u8]) -> Option<&[u8]> {
 
 #[cfg(test)]
 mod tests {
+    use prost::Message;
+    use prost::encoding::{encode_key, encode_varint};
+    use reeve_proto::v1;
+
     use super::*;
 
     #[test]
@@ -65,5 +124,81 @@ mod tests {
         ] {
             assert_eq!(message(odd), None, "{odd:?}");
         }
+    }
+
+    /// An encoded length-delimited field.
+    fn field(number: u32, value: &[u8]) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        encode_key(number, WireType::LengthDelimited, &mut bytes);
+        encode_varint(value.len() as u64, &mut bytes);
+        bytes.extend(value);
+        bytes
+    }
+
+    fn create() -> Vec<u8> {
+        let settings = [("beds", prost_types::value::Kind::NumberValue(3.0))];
+        let settings = settings.map(|(key, kind)| (key.to_owned(), prost_types::Value { kind: Some(kind) }));
+        let claim = v1::Claim {
+            key: "a.example".into(),
+            ..Default::default()
+        };
+        let request = v1::CreateTenantRequest {
+            request_id: "r".into(),
+            claims: vec![claim.clone(), claim],
+            settings: Some(prost_types::Struct {
+                fields: settings.into(),
+            }),
+            labels: [("tier".to_owned(), "gold".to_owned())].into(),
+            turn: Some(v1::Turn::default()),
+            ..Default::default()
+        };
+        request.encode_to_vec()
+    }
+
+    #[test]
+    fn an_unknown_field_is_named_by_its_path_and_number() {
+        let rpc = Rpc::TenantCreateTenant;
+        assert_eq!(first_unknown(rpc, &create()), None);
+        let unknown = field(77, b"x");
+        let settings = field(10, &field(1, &field(2, &unknown)));
+        for (more, path) in [
+            (unknown.clone(), Some("77")),
+            (field(13, &unknown), Some("turn.77")),
+            (field(6, &unknown), Some("claims[2].77")),
+            (settings, Some("settings.fields[0].value.77")),
+            // A text may hold anything.
+            (field(3, &unknown), None),
+        ] {
+            let bytes = [create(), more].concat();
+            assert_eq!(first_unknown(rpc, &bytes).as_deref(), path);
+        }
+    }
+
+    #[test]
+    fn with_an_update_mask_only_top_level_fields_are_checked() {
+        let rpc = Rpc::TenantUpdateTenant;
+        let unknown = field(77, b"x");
+        assert_eq!(first_unknown(rpc, &field(2, &unknown)), None);
+        assert_eq!(first_unknown(rpc, &unknown).as_deref(), Some("77"));
+    }
+
+    #[test]
+    fn malformed_or_too_deep_messages_are_left_to_the_decoder() {
+        let rpc = Rpc::TenantCreateTenant;
+        for bytes in [
+            &[0xff; 16][..],
+            &[0x0a],
+            &[0x0a, 0x7f, 1],
+            &[0x52, 0xff, 0xff, 0x7f],
+        ] {
+            assert_eq!(first_unknown(rpc, bytes), None, "{bytes:?}");
+        }
+        // Settings in settings in settings.
+        let nested = |levels| {
+            let inside = |inner: Vec<u8>, _| field(1, &field(2, &field(5, &inner)));
+            field(10, &(0..levels).fold(field(77, b"x"), inside))
+        };
+        assert!(first_unknown(rpc, &nested(30)).is_some());
+        assert_eq!(first_unknown(rpc, &nested(1_000)), None);
     }
 }

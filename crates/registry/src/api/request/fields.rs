@@ -1,8 +1,6 @@
 //! Reduces a request to the fields that an approval is bound to, and that the approver reads.
 
-use std::sync::LazyLock;
-
-use prost_reflect::{DescriptorPool, DynamicMessage, SerializeOptions};
+use prost_reflect::{DynamicMessage, SerializeOptions};
 use reeve_domain::digest::{self, Hash};
 use reeve_proto::Rpc;
 use serde_json::Value;
@@ -23,9 +21,6 @@ const SECRETS: [&str; 9] = [
 /// Maps, whose keys are the caller's and may look like the fields above.
 const MAPS: [&str; 3] = ["labels", "settings", "database_settings"];
 const SHOWN_BYTES_MAX: usize = 8 << 10;
-
-static POOL: LazyLock<Option<DescriptorPool>> =
-    LazyLock::new(|| DescriptorPool::decode(reeve_proto::DESCRIPTORS).ok());
 
 /// A request's content.
 pub(crate) struct Fields {
@@ -50,9 +45,7 @@ impl Fields {
 
 /// `None` if the message cannot be written as JSON.
 pub(crate) fn of(rpc: Rpc, message: &[u8]) -> Option<Fields> {
-    let (service, method) = rpc.path().trim_start_matches('/').split_once('/')?;
-    let service = POOL.as_ref()?.get_service_by_name(service)?;
-    let input = service.methods().find(|known| known.name() == method)?.input();
+    let input = super::descriptors::request(rpc).clone();
     let options = SerializeOptions::new().use_proto_field_name(true);
     let message = DynamicMessage::decode(input, message).ok()?;
     let mut value = message

@@ -1,5 +1,6 @@
 //! Interprets request fields: values, tenant names, page tokens, read levels and request ids.
 
+pub(super) mod descriptors;
 pub(super) mod fields;
 pub(super) mod idempotency;
 pub(super) mod lookup;

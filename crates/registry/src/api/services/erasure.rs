@@ -1,7 +1,8 @@
 //! ErasureService: erases deleted tenants, and returns their receipts.
 
-use reeve_domain::backup::receipt::{self, Fate};
-use reeve_domain::backup::{self, erase};
+use reeve_domain::backup;
+use reeve_domain::erasure::erase;
+use reeve_domain::erasure::receipt::{self, Fate};
 use reeve_domain::lineage::{Family, Lineage};
 use reeve_domain::{Answer, Command, OperationId, Stamp, State, TenantId};
 use reeve_proto::convert::{BadField, time};

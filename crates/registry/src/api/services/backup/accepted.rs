@@ -1,7 +1,7 @@
 //! Adds to an evacuation's report the differences that each tenant's load accepted.
 
 use reeve_domain::State;
-use reeve_domain::backup::evacuation::{Evacuation, Progress};
+use reeve_domain::relocation::evacuation::{Evacuation, Progress};
 use reeve_domain::values::Name;
 use reeve_proto::{convert, v1};
 

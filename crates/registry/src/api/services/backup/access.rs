@@ -5,6 +5,7 @@
 //! while it has one of the tenant's backups to copy.
 
 use reeve_domain::backup::{self, Store, store_copy};
+use reeve_domain::erasure;
 use reeve_domain::secret::Sealed;
 use reeve_domain::values::Name;
 use reeve_domain::{Refusal, State, keys};
@@ -47,7 +48,7 @@ pub(crate) async fn key(
     let state = authorize(ctx, call, |state, agent| {
         let is_needed = backup::open_to(state, agent).any(|backup| backup.owner == tenant)
             || store_copy::needs_key(state, agent, &tenant);
-        is_needed && !backup::erase::is_erased(state, &tenant)
+        is_needed && !erasure::erase::is_erased(state, &tenant)
     })
     .await?;
     let (keys, first_id) = (ctx.node.authority.ring(), keys::first_id(&state).to_owned());

@@ -1,9 +1,9 @@
 //! Starts, shows and cancels a group's drain, upgrade or recovery. Each call is about all its tenants, and needs the whole fleet's scope.
 
 use reeve_domain::backup::Command;
-use reeve_domain::backup::evacuation::{self, Cancel, Method, Plan, Recovery, Start};
-use reeve_domain::backup::upgrade::{Upgrade, WAVE_SIZE_DEFAULT};
 use reeve_domain::group::CAPACITY_DEFAULT;
+use reeve_domain::relocation::evacuation::{self, Cancel, Method, Plan, Recovery, Start};
+use reeve_domain::relocation::upgrade::{Upgrade, WAVE_SIZE_DEFAULT};
 use reeve_domain::request::Key;
 use reeve_domain::values::Name;
 use reeve_domain::{State, TenantId};

@@ -10,11 +10,10 @@ pub(super) mod wal_archive;
 
 use std::collections::BTreeSet;
 
-use reeve_domain::backup::{
-    Command, deleted, expire, export, move_back, relocate, remove, restore, store, take, verify,
-};
+use reeve_domain::backup::{Command, deleted, expire, export, remove, restore, store, take, verify};
 use reeve_domain::mask::copy::MakeCopy;
 use reeve_domain::operation::Task;
+use reeve_domain::relocation::{move_back, relocate};
 use reeve_domain::request::Key;
 use reeve_domain::values::Slug;
 use reeve_domain::{BackupId, OperationId, State, TenantId, backup};

@@ -2,9 +2,9 @@
 
 use reeve_domain::backup::restore::{Restore, Source};
 use reeve_domain::backup::wal_archive::{self, ArchiveRef, Report};
-use reeve_domain::backup::whole_server::ServerRestore;
 use reeve_domain::backup::{self, store};
 use reeve_domain::operation::{self, Task};
+use reeve_domain::relocation::whole_server::ServerRestore;
 use reeve_domain::{Command, Operation, Refusal, State};
 use reeve_proto::convert::wal_archive as convert;
 use reeve_proto::error::{self, Reason};

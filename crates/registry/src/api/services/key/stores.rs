@@ -1,6 +1,7 @@
 //! Has one agent for each backup store write the current ring there, and encrypt its tenants' key objects again.
 
-use reeve_domain::backup::{Store, erase};
+use reeve_domain::backup::Store;
+use reeve_domain::erasure::erase;
 use reeve_domain::keys::{self, Order, Ring};
 use reeve_domain::{Command, State, TenantId};
 use reeve_keys::tenant_key;

@@ -1,10 +1,10 @@
-//! Erases a deleted tenant from every group and store that may hold it, and records how far that has come.
+//! Erases a deleted tenant from every group and store that may hold it, and records the progress.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{BackupRef, Catalog, Status, Store, deleted, policy};
+use crate::backup::{self, BackupRef, Catalog, Status, Store, deleted, policy};
 use crate::group::Group;
 use crate::ids::{BackupId, OperationId, Stamp, TenantId};
 use crate::keys::{self, Provider};
@@ -34,7 +34,7 @@ pub struct Erasure {
     pub ids: BTreeSet<TenantId>,
     pub actor: String,
     pub requested: Stamp,
-    /// The last one.
+    /// The most recent erase operation.
     pub operation: OperationId,
     /// The groups that it has been on, and when each was first verified to hold no database of it.
     pub groups: BTreeMap<Name, Option<Stamp>>,
@@ -56,7 +56,7 @@ impl Erasure {
     }
 }
 
-/// The inputs of the operation.
+/// The inputs of an erase operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Erase {
@@ -122,7 +122,7 @@ pub(super) fn root_keys(state: &State) -> BTreeSet<String> {
         .collect()
 }
 
-/// The providers' keys that protect those rings.
+/// The providers' keys that protect the active and the pending key ring.
 pub(super) fn providers(state: &State) -> BTreeSet<String> {
     let first = Provider::first_file(keys::first_id(state));
     let active = state.keys.ring.as_ref().map_or(&first, |ring| &ring.provider);
@@ -157,7 +157,7 @@ pub(crate) fn note_resolved_alias(state: &mut State) {
     }
 }
 
-/// The ids of the recovery keys that open those rings.
+/// The ids of the recovery keys that decrypt the active and the pending key ring.
 pub(super) fn recovery_keys(state: &State) -> BTreeSet<String> {
     let rings = state.keys.ring.iter().chain(&state.keys.pending);
     rings
@@ -166,7 +166,7 @@ pub(super) fn recovery_keys(state: &State) -> BTreeSet<String> {
         .collect()
 }
 
-/// Everything that opens those rings.
+/// The providers' keys and the recovery keys of the active and the pending key ring.
 fn ring_keys(state: &State) -> BTreeSet<String> {
     providers(state).into_iter().chain(recovery_keys(state)).collect()
 }
@@ -189,7 +189,7 @@ pub fn has_backups(state: &State, store: &Name) -> bool {
         || backups.any(|backup| backup.at.store == *store)
 }
 
-pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Change, Refusal> {
+pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Change, Refusal> {
     let Start {
         tenant,
         operation,
@@ -201,13 +201,13 @@ pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
     if !state.tombstones.contains_key(&tenant) {
         return Err(Refusal::TenantNotFound(tenant.to_string()));
     }
-    let erasure = survey(state, at, actor, &tenant, &operation);
+    let erasure = find_locations(state, at, actor, &tenant, &operation);
     check(state, &tenant, &erasure.ids)?;
     let expected = confirmation(state, &tenant);
     if confirm != expected {
         return Err(Refusal::ConfirmationMissing(expected));
     }
-    let steps = assign(state, &tenant, &erasure)?;
+    let steps = assign_steps(state, &tenant, &erasure)?;
     let placeholder = |store: &Name| BackupRef {
         store: store.clone(),
         owner: tenant.clone(),
@@ -233,7 +233,7 @@ pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
     };
     // From here on nothing can be restored, also if the operation fails. Expiry then deletes what is marked.
     for id in &erasure.ids {
-        super::edit(state, id, |catalog| {
+        backup::edit(state, id, |catalog| {
             catalog.former.clear();
             for backup in &mut catalog.backups {
                 backup.status = Status::Expiring;
@@ -248,8 +248,14 @@ pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
     task::start(state, at, actor, new)
 }
 
-/// Everything that may hold the tenant, added to what an earlier erasure found.
-fn survey(state: &State, at: Stamp, actor: &str, tenant: &TenantId, operation: &OperationId) -> Erasure {
+/// The groups and stores that may hold the tenant, added to what an earlier erasure found.
+fn find_locations(
+    state: &State,
+    at: Stamp,
+    actor: &str,
+    tenant: &TenantId,
+    operation: &OperationId,
+) -> Erasure {
     let mut erasure = state.erasures.get(tenant).cloned().unwrap_or_else(|| Erasure {
         slug: known_slug(state, tenant).cloned(),
         ids: BTreeSet::from([tenant.clone()]),
@@ -338,7 +344,11 @@ fn refusal(state: &State, tenant: &TenantId, next: String) -> Refusal {
 
 /// One step for each group that has held the tenant and is not fenced, and for each that must erase a store. Those with
 /// stores come first, so that a group that is down does not keep the key from being deleted.
-fn assign(state: &State, tenant: &TenantId, erasure: &Erasure) -> Result<Vec<(Name, Vec<Name>)>, Refusal> {
+fn assign_steps(
+    state: &State,
+    tenant: &TenantId,
+    erasure: &Erasure,
+) -> Result<Vec<(Name, Vec<Name>)>, Refusal> {
     let usable = || state.groups.values().filter(|group| !group.fenced);
     let has_held = |group: &Group| erasure.groups.contains_key(&group.name);
     let best = |store: Option<&Store>| {
@@ -400,7 +410,7 @@ impl Workflow for Erase {
             erasure.stores.entry(store.clone()).or_default().get_or_insert(at);
         }
         for id in &self.ids {
-            super::edit(state, id, |catalog| {
+            backup::edit(state, id, |catalog| {
                 catalog.kept.retain(|kept| kept.group != *group);
                 catalog
                     .backups

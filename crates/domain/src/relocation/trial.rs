@@ -4,8 +4,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::take::{self, Take};
-use super::{BackupRef, differences, relocate};
+use super::relocate;
+use crate::backup::take::{self, Take};
+use crate::backup::{self, BackupRef, differences};
 use crate::ids::{OperationId, Stamp, TenantId};
 use crate::operation::task::{self, NewTask, Workflow};
 use crate::operation::{Executor, Goal, Kind, Operation, StepResult, Task};
@@ -22,7 +23,7 @@ pub struct TrialLoad {
     pub accept_differences: bool,
 }
 
-/// Starts one.
+/// Starts a trial load.
 pub(super) struct Start {
     pub tenant: TenantId,
     pub operation: OperationId,
@@ -39,7 +40,7 @@ pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
     let new = NewTask {
         task: Task::TrialLoad(TrialLoad {
             to: order.to,
-            take: Take::new(state, tenant, &order.operation, super::Kind::Manual)?,
+            take: Take::new(state, tenant, &order.operation, backup::Kind::Manual)?,
             accept_differences: order.accept_differences,
         }),
         id: order.operation,

@@ -8,10 +8,11 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::restore::{self, Source};
 use super::upgrade::{Check, Upgrade};
 use super::whole_server::{self, ServerRestore};
-use super::{RESOURCE_PREFIX, relocate, trial};
+use super::{relocate, trial};
+use crate::backup::restore::{self, Source};
+use crate::backup::{self, RESOURCE_PREFIX};
 use crate::group::MemberStatus;
 use crate::ids::{OperationId, Stamp, TenantId};
 use crate::operation::{self, Operation, SchedulingOptions, Status, Task};
@@ -23,9 +24,9 @@ use crate::values::{Name, Slug};
 /// The code with which an agent reports that the end of a WAL archive has no complete database of a tenant.
 pub const NOT_IN_ARCHIVE: &str = "NOT_IN_ARCHIVE";
 /// Tenants that are recovered at once. A drain moves one at a time.
-const RECOVERIES_AT_ONCE: usize = 4;
+const CONCURRENT_RECOVERIES: usize = 4;
 
-/// What an operator asked for.
+/// The kind of evacuation, with its options.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum Plan {
@@ -61,7 +62,7 @@ pub enum Method {
     Trial,
 }
 
-/// A group's last drain or recovery.
+/// A group's last drain, upgrade or recovery.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Evacuation {
@@ -74,7 +75,7 @@ pub struct Evacuation {
     pub tenants: Vec<Entry>,
     /// Set if the whole server is restored.
     pub server: Option<ServerRestore>,
-    /// Why it is not, although the plan allows it.
+    /// Why the whole server is not restored, although the plan allows that.
     pub why_not_server: Option<String>,
     /// Why the tenants that still wait will not start.
     pub stopped: Option<String>,
@@ -97,7 +98,7 @@ pub struct Entry {
     pub data_time: Option<Stamp>,
 }
 
-/// How far one tenant is.
+/// The status of one tenant in an evacuation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum Progress {
@@ -120,7 +121,7 @@ pub struct Start {
     pub group: Name,
     pub plan: Plan,
     pub accept_differences: bool,
-    /// Empty: all of the group's.
+    /// Empty: all of the group's tenants.
     pub tenants: Vec<TenantId>,
 }
 
@@ -129,7 +130,7 @@ pub struct Start {
 #[serde(deny_unknown_fields)]
 pub struct Advance {
     pub group: Name,
-    /// For the operation that it may start.
+    /// The id of the operation that this command may start.
     pub operation: OperationId,
 }
 
@@ -140,9 +141,9 @@ pub struct Cancel {
     pub group: Name,
 }
 
-pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Change, Refusal> {
+pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Change, Refusal> {
     let group = state.group(&order.group)?;
-    let tenants = chosen(state, &order);
+    let tenants = selected_tenants(state, &order);
     if let Some(running) = open(state, &order.group) {
         let is_listed = |id: &TenantId| running.tenants.iter().any(|entry| entry.tenant == *id);
         let is_same = running.plan == order.plan && running.accept_differences == order.accept_differences;
@@ -199,7 +200,7 @@ pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
 }
 
 /// The named tenants in their order, or all of the group's by slug.
-fn chosen<'a>(state: &'a State, order: &Start) -> Result<Vec<&'a Tenant>, Refusal> {
+fn selected_tenants<'a>(state: &'a State, order: &Start) -> Result<Vec<&'a Tenant>, Refusal> {
     let mut seen = BTreeSet::new();
     let named = order.tenants.iter().filter(|id| seen.insert(*id));
     let mut tenants: Vec<&Tenant> = named.map(|id| state.tenant(id)).collect::<Result<_, _>>()?;
@@ -225,12 +226,13 @@ pub fn due(state: &State) -> Vec<Name> {
         .collect()
 }
 
-pub(super) fn advance(state: &mut State, at: Stamp, order: &Advance) -> Result<Change, Refusal> {
+pub(crate) fn advance(state: &mut State, at: Stamp, order: &Advance) -> Result<Change, Refusal> {
     if !due(state).contains(&order.group) {
         return Ok(Change::none());
     }
-    // It is out of State meanwhile, so that the reservation of its target does not keep its own tenants out.
-    let mut evacuation = take(state, &order.group)?;
+    // Remove the evacuation from State while it starts a tenant. Otherwise its reservation of the target group
+    // would refuse its own tenants.
+    let mut evacuation = remove_from_state(state, &order.group)?;
     evacuation.record_outcomes(state);
     evacuation.review_upgrade();
     let mut started = None;
@@ -245,8 +247,8 @@ pub(super) fn advance(state: &mut State, at: Stamp, order: &Advance) -> Result<C
     Ok(started.unwrap_or_else(|| changed(&order.group)))
 }
 
-pub(super) fn cancel(state: &mut State, at: Stamp, order: &Cancel) -> Result<Change, Refusal> {
-    let mut evacuation = take(state, &order.group)?;
+pub(crate) fn cancel(state: &mut State, at: Stamp, order: &Cancel) -> Result<Change, Refusal> {
+    let mut evacuation = remove_from_state(state, &order.group)?;
     if evacuation.ended.is_some() || evacuation.stopped.is_some() {
         return Ok(Change::none());
     }
@@ -276,7 +278,7 @@ pub(super) fn cancel(state: &mut State, at: Stamp, order: &Cancel) -> Result<Cha
 /// A group's evacuation, with the refusal that each waiting tenant would get now, or else its method and its target.
 pub fn preview(state: &State, at: Stamp, group: &Name) -> Result<Evacuation, Refusal> {
     let mut state = state.clone();
-    let mut evacuation = take(&mut state, group)?;
+    let mut evacuation = remove_from_state(&mut state, group)?;
     for index in 0..evacuation.tenants.len() {
         if evacuation.tenants[index].progress == Progress::Waiting {
             let operation = OperationId::from_random(u64::MAX - index as u64);
@@ -306,7 +308,7 @@ pub(super) fn open<'a>(state: &'a State, group: &Name) -> Option<&'a Evacuation>
         .filter(|evacuation| evacuation.ended.is_none())
 }
 
-fn take(state: &mut State, group: &Name) -> Result<Evacuation, Refusal> {
+fn remove_from_state(state: &mut State, group: &Name) -> Result<Evacuation, Refusal> {
     let evacuation = get(state, group)?.clone();
     state.evacuations.remove(group);
     Ok(evacuation)
@@ -325,7 +327,7 @@ pub(crate) fn of_resource<'a>(state: &'a State, resource: &str) -> Option<&'a Ev
 }
 
 impl Plan {
-    pub(super) fn action(&self) -> &'static str {
+    pub(crate) fn action(&self) -> &'static str {
         match self {
             Plan::Drain { .. } => "group.drain",
             Plan::Recover(_) => "group.recover",
@@ -352,8 +354,8 @@ impl Entry {
         }
     }
 
-    /// Copies what its operation knows of the method, the target and the data.
-    fn note(&mut self, operation: &Operation) {
+    /// Copies the method, the target and the data's time from the tenant's operation.
+    fn update_from(&mut self, operation: &Operation) {
         match operation.task.as_deref() {
             Some(Task::Move(task)) => self.to = Some(task.to.clone()),
             Some(Task::Restore(restore)) => {
@@ -408,13 +410,13 @@ impl Evacuation {
 
     /// The tenant that may start now. A target that restarts is waited for; a fenced one refuses the tenant.
     fn next(&self, state: &State) -> Option<usize> {
-        let at_once = match self.plan {
-            Plan::Recover(_) if !self.awaits_server() => RECOVERIES_AT_ONCE,
+        let concurrency = match self.plan {
+            Plan::Recover(_) if !self.awaits_server() => CONCURRENT_RECOVERIES,
             _ => 1,
         };
         let waiting = match &self.plan {
             Plan::Upgrade(upgrade) => upgrade.next(&self.tenants),
-            _ if self.count(&Progress::Running) >= at_once => None,
+            _ if self.count(&Progress::Running) >= concurrency => None,
             _ => self.tenants.iter().position(|e| e.progress == Progress::Waiting),
         };
         let may_start =
@@ -458,7 +460,7 @@ impl Evacuation {
     }
 
     fn record_outcomes(&mut self, state: &State) {
-        let is_to_the_end = matches!(self.plan, Plan::Recover(Recovery { micros: None, .. }));
+        let is_to_end_of_archive = matches!(self.plan, Plan::Recover(Recovery { micros: None, .. }));
         for index in 0..self.tenants.len() {
             let Some(outcome) = self.outcome(state, &self.tenants[index]) else {
                 continue;
@@ -469,11 +471,11 @@ impl Evacuation {
             }
             let entry = &mut self.tenants[index];
             if let Some(operation) = entry.operation.as_ref().and_then(|id| state.operations.get(id)) {
-                entry.note(operation);
+                entry.update_from(operation);
             }
             let is_absent = matches!(&outcome, Progress::Failed { is_undone: true, reason, .. } if reason == NOT_IN_ARCHIVE);
             entry.progress = outcome;
-            if is_absent && is_to_the_end && super::find(state, &entry.tenant, None).is_ok() {
+            if is_absent && is_to_end_of_archive && backup::find(state, &entry.tenant, None).is_ok() {
                 (entry.method, entry.progress) = (Method::Backup, Progress::Waiting);
             }
         }
@@ -488,7 +490,7 @@ impl Evacuation {
         index: usize,
         operation: OperationId,
     ) -> Option<Change> {
-        // A refusal may come after State was changed.
+        // Work on a copy, because an operation may be refused after it has changed State.
         let mut next = state.clone();
         let started = self.open_operation(&mut next, at, group, &self.tenants[index], operation.clone());
         let (target, awaits_server) = (self.target().cloned(), self.awaits_server());
@@ -498,7 +500,7 @@ impl Evacuation {
                 *state = next;
                 entry.to = target;
                 (entry.progress, entry.operation) = (Progress::Running, Some(operation.clone()));
-                entry.note(state.operations.get(&operation)?);
+                entry.update_from(state.operations.get(&operation)?);
                 Some(change)
             }
             Err(refusal) => {

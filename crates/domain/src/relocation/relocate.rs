@@ -10,8 +10,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::take::Take;
-use super::{BackupRef, KeptDatabase, differences, policy, window};
+use crate::backup::take::Take;
+use crate::backup::{self, BackupRef, KeptDatabase, differences, policy, window};
 use crate::group::{self, Group};
 use crate::ids::{OperationId, Stamp, TenantId};
 use crate::operation::task::{self, NewTask, Workflow};
@@ -33,7 +33,7 @@ pub struct Start {
     /// A group, or else a region. `None`: the region that it is in.
     pub to: Option<Name>,
     pub turn: SchedulingOptions,
-    /// Goes on although the loaded database differs from its source.
+    /// Continues even if the loaded database differs from its source.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub accept_differences: bool,
 }
@@ -45,18 +45,18 @@ pub struct Move {
     pub from: Name,
     pub to: Name,
     pub take: Take,
-    /// Goes on although the loaded database differs from its source.
+    /// Continues even if the loaded database differs from its source.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub accept_differences: bool,
 }
 
-pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Change, Refusal> {
+pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Change, Refusal> {
     let tenant = state.tenant(&order.tenant)?;
     crate::integrity::guard::check_source(state, tenant)?;
     let task = Move {
         from: tenant.placement.group.clone(),
-        to: choose(state, tenant, order.to.as_ref())?,
-        take: Take::new(state, tenant, &order.operation, super::Kind::Manual)?,
+        to: choose_target(state, tenant, order.to.as_ref())?,
+        take: Take::new(state, tenant, &order.operation, backup::Kind::Manual)?,
         accept_differences: order.accept_differences,
     };
     if task.accept_differences {
@@ -97,14 +97,14 @@ pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
     task::start(state, at, actor, new)
 }
 
-/// Any member may be the primary by then.
+/// Whether every member of the source supports the step: a failover may make any of them the primary.
 fn can_confirm_freeze(state: &State, source: &Group) -> bool {
     let is_able = |member| supports(member, Goal::ConfirmFreeze);
     state.cluster.version >= version::RELEASE_0_2 && source.members.iter().all(is_able)
 }
 
 /// The named group, or the one in the named region that has the fewest tenants.
-fn choose(state: &State, tenant: &Tenant, to: Option<&Name>) -> Result<Name, Refusal> {
+fn choose_target(state: &State, tenant: &Tenant, to: Option<&Name>) -> Result<Name, Refusal> {
     let refuse = |why: String| Refusal::field("to", why);
     if let Some(group) = to.and_then(|name| state.groups.get(name)) {
         return check_target(state, tenant, group)
@@ -149,6 +149,7 @@ fn choose(state: &State, tenant: &Tenant, to: Option<&Name>) -> Result<Name, Ref
     Err(refuse(obstacles.join("; ")))
 }
 
+/// Checks that the tenant fits the target, and that the target's PostgreSQL is not older than the source's.
 pub(super) fn check_target(state: &State, tenant: &Tenant, target: &Group) -> Result<(), String> {
     group::check_fits(state, tenant, &target.name)?;
     match (
@@ -166,7 +167,7 @@ pub(super) fn check_target(state: &State, tenant: &Tenant, target: &Group) -> Re
     }
 }
 
-/// Tenants on their way to a group.
+/// The number of unfinished moves to a group.
 fn arrivals(state: &State, group: &Name) -> usize {
     let arrives = |o: &&Operation| matches!(o.task.as_deref(), Some(Task::Move(task)) if task.to == *group);
     state.open_operations().filter(arrives).count()
@@ -213,7 +214,7 @@ impl Workflow for Move {
         } else if operation.is_running(Goal::RetireDatabase) {
             let schema = state.tenant(tenant)?.schema.clone();
             let kept = KeptDatabase {
-                name: super::kept_database(tenant, &operation.id),
+                name: backup::kept_database(tenant, &operation.id),
                 group: self.from.clone(),
                 replaced: window::arrival(state, tenant).unwrap_or(at),
                 until: at.plus_millis(policy::of(state, tenant).keep_replaced_ms),
@@ -221,7 +222,7 @@ impl Workflow for Move {
                 schema_checksum: schema.checksum,
                 dropping: false,
             };
-            super::edit(state, tenant, |catalog| catalog.kept.push(kept));
+            backup::edit(state, tenant, |catalog| catalog.kept.push(kept));
             Ok(())
         } else {
             self.take.step_done(state, at, operation, result)

@@ -6,7 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Backup, BackupRef, KeptDatabase, Status, differences, policy, take, window};
+use crate::backup::{self, Backup, BackupRef, KeptDatabase, Status, differences, policy, take, window};
 use crate::group;
 use crate::ids::{OperationId, Stamp, TenantId};
 use crate::operation::task::{self, NewTask, Workflow};
@@ -16,7 +16,7 @@ use crate::state::{Change, State};
 use crate::tenant::Tenant;
 use crate::values::Name;
 
-/// Starts one.
+/// Starts a move back, or only its comparison.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Start {
@@ -26,11 +26,11 @@ pub struct Start {
     pub confirm: String,
     /// Only lists what would be lost.
     pub compare_only: bool,
-    /// Goes on although the loaded database differs from its source.
+    /// Continues even if the loaded database differs from its source.
     pub accept_differences: bool,
 }
 
-/// One in progress.
+/// A move back in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct MoveBack {
@@ -59,7 +59,7 @@ pub fn source<'a>(state: &'a State, tenant: &TenantId) -> Option<(&'a KeptDataba
     (backup.status != Status::Expiring).then_some((kept, backup))
 }
 
-pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Change, Refusal> {
+pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Change, Refusal> {
     let tenant = state.tenant(&order.tenant)?;
     if !order.compare_only {
         tenant.check_confirmed(&order.confirm)?;
@@ -100,7 +100,7 @@ pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
         .filter(|(goal, _)| !order.compare_only || *goal == Goal::CompareBackup)
         .map(|(goal, group)| (goal, Executor::PrimaryOf(group.clone())))
         .collect();
-    let (kind, turn) = match order.compare_only {
+    let (kind, scheduling) = match order.compare_only {
         true => (Kind::Verify, take::scheduling(false)),
         false => (Kind::Move, SchedulingOptions::default()),
     };
@@ -110,7 +110,7 @@ pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
         tenant: order.tenant,
         steps,
         task: Task::MoveBack(task),
-        turn,
+        turn: scheduling,
     };
     task::start(state, at, actor, new)
 }
@@ -152,9 +152,10 @@ impl Workflow for MoveBack {
         }
         let tenant = &operation.tenant;
         let schema = state.tenant(tenant)?.schema.clone();
-        // Listed now, while its schema version is known. It cannot expire before this operation has retired it.
+        // Record the replaced database while its schema version is still known. It cannot expire before this
+        // operation has retired it.
         let kept = KeptDatabase {
-            name: super::kept_database(tenant, &operation.id),
+            name: backup::kept_database(tenant, &operation.id),
             group: self.from.clone(),
             replaced: at,
             until: at.plus_millis(policy::of(state, tenant).keep_replaced_ms),
@@ -163,9 +164,9 @@ impl Workflow for MoveBack {
             dropping: false,
         };
         window::depart(state, at, tenant, &self.from);
-        super::edit(state, tenant, |catalog| {
+        backup::edit(state, tenant, |catalog| {
             catalog.kept.push(kept);
-            // The last backup may hold what was just given up.
+            // The last backup may hold the writes that this move back has just discarded.
             catalog.replaced = Some(at);
         });
         state.set_schema(tenant, at, self.schema_version, &self.schema_checksum)?;

@@ -3,19 +3,19 @@
 use serde::{Deserialize, Serialize};
 
 use super::evacuation::{Entry, Method, Progress};
-use super::store;
+use crate::backup::store;
 use crate::group::software::{self, COLLATION_LIBRARIES, Software};
 use crate::group::{Group, Member};
 use crate::refusal::Refusal;
 use crate::state::State;
 use crate::values::Name;
 
-/// The tenants of a wave, unless the request says otherwise.
+/// The tenants of a wave, unless the request sets another number.
 pub const WAVE_SIZE_DEFAULT: u32 = 4;
 /// The largest wave.
 pub const WAVE_SIZE_MAX: u32 = 64;
 
-/// What an operator asked for.
+/// The options of an upgrade.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Upgrade {
@@ -46,7 +46,7 @@ impl Check {
 }
 
 impl Upgrade {
-    /// Compares the two groups. Refuses what no tenant could survive; the trial loads find what only some cannot.
+    /// Compares the two groups, and refuses problems that affect every tenant. The trial loads find the others.
     pub(super) fn check(&self, state: &State, source: &Group) -> Result<Vec<Check>, Refusal> {
         if !(1..=WAVE_SIZE_MAX).contains(&self.wave_size) {
             return Err(Refusal::field(
@@ -64,11 +64,11 @@ impl Upgrade {
             let why = "is fenced; unfence it, or use `reeve group recover` if it is lost";
             return Err(Refusal::field("group", why));
         }
-        let (old, new) = (of_primary(source)?, of_primary(target)?);
+        let (old, new) = (primary_software(source)?, primary_software(target)?);
         let members = target
             .members
             .iter()
-            .map(|member| Ok((&member.name, reported(member)?)));
+            .map(|member| Ok((&member.name, reported_software(member)?)));
         let members: Vec<(&Name, &Software)> = members.collect::<Result<_, Refusal>>()?;
         Ok(vec![
             version(source, target)?,
@@ -120,12 +120,14 @@ fn refuse(why: String) -> Refusal {
     Refusal::field("to", why)
 }
 
-fn of_primary(group: &Group) -> Result<&Software, Refusal> {
+fn primary_software(group: &Group) -> Result<&Software, Refusal> {
     let primary = group.primary_member();
-    reported(primary.ok_or_else(|| refuse(format!("group {} has no primary; wait for one", group.name)))?)
+    reported_software(
+        primary.ok_or_else(|| refuse(format!("group {} has no primary; wait for one", group.name)))?,
+    )
 }
 
-fn reported(member: &Member) -> Result<&Software, Refusal> {
+fn reported_software(member: &Member) -> Result<&Software, Refusal> {
     member.facts.software.as_ref().ok_or_else(|| {
         refuse(format!(
             "agent {} has not reported its extensions and libraries; start its PostgreSQL, or upgrade the agent",

@@ -5,8 +5,8 @@
 use std::collections::BTreeSet;
 
 use super::erase::{self, Erasure};
-use super::wal_archive::{self, Archive};
-use super::{DAY_MS, deleted, policy, store_copy};
+use crate::backup::wal_archive::{self, Archive};
+use crate::backup::{DAY_MS, deleted, policy, store_copy};
 use crate::ids::Stamp;
 use crate::lineage::{Family, Relative};
 use crate::state::State;
@@ -14,7 +14,7 @@ use crate::values::Name;
 
 /// A primary takes a full base backup at least this often, and checks daily whether one is due.
 const FULL_EVERY_DAYS: u32 = 7;
-/// The tenants that one line names.
+/// The most tenants that one line lists by name.
 const NAMED_MAX: usize = 20;
 
 /// One line of a receipt.
@@ -28,9 +28,9 @@ pub struct Entry {
 /// What has become of something that held the tenant's data or key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// Since when, if that is known.
+    /// It was deleted, at this time if that is known.
     Gone(Option<Stamp>),
-    /// Until when it is expected to. `None`: until an operator acts.
+    /// It still exists, and is expected to until this time. `None`: until an operator acts.
     Remains(Option<Stamp>),
     NotChecked,
 }
@@ -49,7 +49,7 @@ pub fn of(state: &State, erasure: &Erasure, family: &Family, keep_ms: Option<u64
     entries.extend(stores(state, erasure));
     entries.extend(wal_archives(state, erasure));
     entries.extend(copies(state, erasure, family));
-    entries.extend(outside(family));
+    entries.extend(outside_the_fleet(family));
     if state.was_restored() {
         entries.push(entry(
             "what a restore has forgotten",
@@ -243,7 +243,7 @@ fn remaining_copy(state: &State, one: &Relative) -> Entry {
 }
 
 /// What has left the fleet, and the tenants that cannot be traced.
-fn outside(family: &Family) -> Vec<Entry> {
+fn outside_the_fleet(family: &Family) -> Vec<Entry> {
     let prefix = |masked: bool| if masked { "masked " } else { "" };
     let mut lines = Vec::new();
     for ((name, masked), exports) in &family.exports {
@@ -299,7 +299,7 @@ fn wal_archives(state: &State, erasure: &Erasure) -> Vec<Entry> {
     let named = state.wal_archives.keys().filter(|_| erasure.groups.is_empty());
     for group in erasure.groups.keys().chain(named) {
         let verified = erasure.groups.get(group).copied().flatten();
-        // A base backup that began before that may have finished later.
+        // Add a day: a base backup that began before the erasure may have finished after it.
         let cutoff = verified.unwrap_or(erasure.requested).plus_millis(DAY_MS);
         let reaches_back = |a: &&Archive| a.ranges().first().is_none_or(|range| range.from <= cutoff);
         let archives = wal_archive::of(state, group).iter();
@@ -347,7 +347,7 @@ fn expiry(state: &State, archive: &Archive, cutoff: Stamp) -> Option<Stamp> {
     Some(since.plus_millis(u64::from(days) * DAY_MS))
 }
 
-/// A tenant's backup key is only in its key objects. A copy of one brings the key ring of its time.
+/// The entry for the registry's own backups. They do not hold the tenant's backup key, which is only in stores.
 fn registry_backups(erasure: &Erasure, keep_ms: Option<u64>, now: Stamp) -> Entry {
     let (fate, why) = match keep_ms.map(|keep_ms| erasure.requested.plus_millis(keep_ms)) {
         Some(until) if now < until => (
@@ -361,7 +361,7 @@ fn registry_backups(erasure: &Erasure, keep_ms: Option<u64>, now: Stamp) -> Entr
     entry("registry backups", fate, format!("{what}; {why}"))
 }
 
-/// Deleting a key does not reach its copies, which the cluster's keys of that time decrypt.
+/// The entries for saved copies of the tenant's keys, which the cluster's keys of that time can still decrypt.
 fn keys(state: &State, erasure: &Erasure) -> [Entry; 2] {
     let in_use = erase::root_keys(state);
     let left: Vec<&str> = erasure

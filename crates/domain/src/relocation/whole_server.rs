@@ -10,9 +10,9 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::evacuation::{self, Entry, Evacuation, Method, Progress, Recovery};
-use super::restore::Source;
-use super::wal_archive::{self, ArchiveRef, REFRESH_MS, Range};
-use super::window;
+use crate::backup::restore::Source;
+use crate::backup::wal_archive::{self, ArchiveRef, REFRESH_MS, Range};
+use crate::backup::window;
 use crate::group;
 use crate::ids::{OperationId, Stamp, TenantId};
 use crate::operation::{self, Goal};
@@ -34,7 +34,7 @@ pub struct ServerRestore {
 
 impl ServerRestore {
     /// The steps of one tenant's recovery.
-    pub(super) fn goals(&self) -> Vec<Goal> {
+    pub(crate) fn goals(&self) -> Vec<Goal> {
         let first = [Goal::RestoreServer, Goal::ReplaceServer].into_iter();
         let each = [
             Goal::AdoptDatabase,
@@ -47,7 +47,7 @@ impl ServerRestore {
     }
 
     /// Records that the target runs the restored server.
-    pub(super) fn replaced(&mut self, state: &mut State, data_time: Stamp) {
+    pub(crate) fn replaced(&mut self, state: &mut State, data_time: Stamp) {
         self.data_time = Some(data_time);
         if let Some(evacuation) = state.evacuations.get_mut(&self.archive.group) {
             Arc::make_mut(evacuation).server = Some(self.clone());
@@ -55,7 +55,7 @@ impl ServerRestore {
     }
 }
 
-/// Checks a new recovery's time, and has it restore the whole server if it may and can.
+/// Validates a new recovery's time, and selects a whole-server restore if the plan allows it and it is possible.
 pub(super) fn choose(
     state: &State,
     now: Stamp,
@@ -175,7 +175,7 @@ pub fn tenants<'a>(state: &'a State, group: &Name) -> impl Iterator<Item = &'a T
         .map(|entry| &entry.tenant)
 }
 
-/// For loading one tenant of a lost group as it was at a time.
+/// The source from which one tenant of a lost group is loaded as it was at the given time.
 pub(super) fn source_at(
     state: &State,
     tenant: &Tenant,
@@ -199,7 +199,8 @@ fn tenants_archive_at(state: &State, tenant: &Tenant, micros: i64) -> Result<Arc
     archive_at(state, &tenant.placement.group, micros)
 }
 
-/// Growth is reported only now and then, so a lost group's archive may reach further than its last report says.
+/// The archive that covers a time. Agents report an archive's end periodically, so a lost group's archive may
+/// reach further than its last report.
 fn archive_at(state: &State, group: &Name, micros: i64) -> Result<ArchiveRef, Refusal> {
     let mut ranges: Vec<(&ArchiveRef, Range, u64)> = Vec::new();
     for archive in wal_archive::of(state, group) {

@@ -1,0 +1,31 @@
+//! The protobuf descriptor of each RPC's request message.
+
+use std::collections::HashMap;
+use std::sync::LazyLock;
+
+use prost_reflect::{DescriptorPool, MessageDescriptor};
+use reeve_proto::Rpc;
+
+static REQUESTS: LazyLock<HashMap<Rpc, MessageDescriptor>> =
+    LazyLock::new(|| decode().expect("the build script generates `Rpc` from the same descriptors"));
+
+/// Decodes the descriptors, so that the first write request does not wait for that.
+pub(crate) fn load() {
+    LazyLock::force(&REQUESTS);
+}
+
+/// The descriptor of an RPC's request message.
+pub(crate) fn request(rpc: Rpc) -> &'static MessageDescriptor {
+    &REQUESTS[&rpc]
+}
+
+fn decode() -> Option<HashMap<Rpc, MessageDescriptor>> {
+    let pool = DescriptorPool::decode(reeve_proto::DESCRIPTORS).ok()?;
+    let entry = |&rpc: &Rpc| {
+        let (service, method) = rpc.path().trim_start_matches('/').split_once('/')?;
+        let service = pool.get_service_by_name(service)?;
+        let input = service.methods().find(|known| known.name() == method)?.input();
+        Some((rpc, input))
+    };
+    Rpc::ALL.iter().map(entry).collect()
+}

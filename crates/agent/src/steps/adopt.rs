@@ -5,7 +5,7 @@ use reeve_database::backup::unlogged;
 use reeve_database::identifiers::{Ident, literal};
 use reeve_database::provision::{self, READY};
 use reeve_database::scram::verifier;
-use reeve_domain::backup::evacuation::NOT_IN_ARCHIVE;
+use reeve_domain::relocation::evacuation::NOT_IN_ARCHIVE;
 use reeve_host::outcome::{Outcome, Proof, StepResult};
 use reeve_host::stream_cleanup;
 use reeve_proto::v1::step_order::Input;

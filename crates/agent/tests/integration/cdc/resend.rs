@@ -293,3 +293,59 @@ async fn the_objects_of_release_0_2_are_replaced_without_a_gap() {
     let left: i64 = left.fetch_one(&mut session).await.unwrap();
     assert_eq!(left, 0);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_migration_that_would_unmask_a_column_fails_the_stream() {
+    let mut rig = Rig::new(
+        "CREATE TABLE open (id int PRIMARY KEY, a text, b text) PARTITION BY RANGE (id);
+         CREATE TABLE closed (id int PRIMARY KEY, a text, b text); INSERT INTO closed VALUES (1, 'public', 'secret')",
+    )
+    .await;
+    let rules = |open: &[&str], closed: &[&str]| {
+        let table = |table: &str, rules: &[&str]| MaskTable {
+            table: format!("public.{table}"),
+            empty: false,
+            columns: (["id", "a", "b", "c"].into_iter().zip(rules))
+                .map(|(column, rule)| MaskColumn {
+                    column: column.into(),
+                    rule: (*rule).into(),
+                    ..MaskColumn::default()
+                })
+                .collect(),
+        };
+        let tables = vec![table("open", open), table("closed", closed)];
+        Some(MaskRules { tables })
+    };
+    let [keep, hash] = ["keep", "hash"];
+    (rig.order.mask, rig.order.mask_key) = (rules(&[keep; 3], &[keep, keep, hash]), vec![7; 32]);
+    rig.catch_up().await;
+
+    for (sql, error, repaired) in [
+        (
+            "ALTER TABLE open ATTACH PARTITION closed DEFAULT",
+            "turned public.closed.b into public.open.b",
+            rules(&[keep, keep, hash], &[keep, keep, hash]),
+        ),
+        (
+            "ALTER TABLE open DROP a; ALTER TABLE open RENAME b TO a",
+            "turned public.open.b into public.open.a",
+            rules(&[keep, hash, hash], &[]),
+        ),
+        (
+            "ALTER TABLE open ADD c text DEFAULT 'secret'",
+            "public.open.c",
+            rules(&[keep, hash, hash, hash], &[]),
+        ),
+    ] {
+        rig.sql(sql).await;
+        rig.until_error(StreamState::Failing, error).await;
+        rig.edit(&[], repaired);
+        rig.catch_up().await;
+        let replica = rig.replica();
+        assert_eq!(
+            (replica.rows("public.closed").len(), &replica.errors[..]),
+            (1, &[][..])
+        );
+        assert!(!json!(replica.events).to_string().contains("secret"), "{sql}");
+    }
+}

@@ -10,6 +10,7 @@ use reeve_client::grpc::{Api, reason};
 use reeve_host::pitr::Pitr;
 use reeve_host::reconfigure::task::Tuner;
 use reeve_host::replication::{self, MemberConfig, Replicator};
+use reeve_host::tasks::Tasks;
 use reeve_host::{Host, HostSettings, disk};
 use reeve_pki::signed_record::RecordVerifier;
 use reeve_proto::v1::{ErrorReason, WhoAmIRequest};
@@ -33,6 +34,8 @@ use crate::steps::backup::Services;
 use crate::{audit_log, cdc, http, logins, panics, stores, usage};
 
 const IDENTITY_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+/// A task that is blocked in a call to the disk cannot be cancelled.
+const CANCEL_TIMEOUT: Duration = Duration::from_secs(1);
 const PRUNE_PERIOD: Duration = Duration::from_secs(10);
 
 /// Joins with a token and says what came of it.
@@ -79,6 +82,24 @@ async fn is_rejected(config: &Config, files: &IdentityFiles) -> anyhow::Result<b
 /// Runs until it is told to stop. PostgreSQL stops with it; after SIGUSR1 or a crash, the next agent adopts it.
 pub async fn run(config: Config) -> anyhow::Result<()> {
     panics::exit_on_panic();
+    let tasks = Tasks::default();
+    let ended = tokio::select! {
+        biased;
+        ended = Box::pin(serve(config, &tasks)) => ended,
+        task = tasks.first_dead() => panics::exit_for_dead_task(task),
+    };
+    // Only after PostgreSQL has stopped: its shutdown needs the tasks that drain streams, renew the lease and report.
+    if tokio::time::timeout(CANCEL_TIMEOUT, tasks.shut_down())
+        .await
+        .is_err()
+    {
+        warn!("a task is blocked; the agent exits without waiting for it");
+    }
+    ended.inspect(|()| info!("the agent has stopped"))
+}
+
+/// Starts PostgreSQL and the tasks, waits for a signal, and stops PostgreSQL.
+async fn serve(config: Config, tasks: &Tasks) -> anyhow::Result<()> {
     let files = IdentityFiles::of(&config.data_dir);
     if !files.are_there() {
         bail!("this agent has no identity yet; run `reeve-agent --config … join --token-file …` first");
@@ -108,12 +129,11 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         agent_dir: config.data_dir.clone(),
         registry_nodes: config.registry.nodes.clone(),
     };
-    let replicator = Replicator::start(&member, settings(&config, &files), &credentials, &api).await?;
+    let replicator = Replicator::start(&member, settings(&config, &files), &credentials, &api, tasks).await?;
     let host = replicator.host();
 
     let pitr = Pitr::start(host.clone(), api.clone());
-    let stores = stores::run(config.name.clone(), host.clone(), api.clone(), pitr.clone());
-    tokio::spawn(stores);
+    stores::start(config.name.clone(), &host, api.clone(), pitr.clone());
     let executor = StepExecutor::new(
         host.clone(),
         Journal::open(&config.data_dir).context("the journal cannot be opened")?,
@@ -187,21 +207,26 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         streams,
         integrity,
     );
-    tokio::spawn(async move {
+    // A job, because the agent goes on if the port is taken.
+    tasks.spawn_job(async move {
         if let Err(error) = http.await {
             warn!(%error, "cannot serve probes and metrics on http.listen");
         }
     });
-    tokio::spawn(files.keep_fresh(api, credentials, host.clone(), names));
-    tokio::spawn(prune_logs(host.clone()));
-    tokio::spawn(isolation_loop::run(isolation, executor, hosted));
-    tokio::spawn(checker.run());
-    tokio::spawn(link.run());
+    tasks.spawn(
+        "certificate renewal",
+        files.keep_fresh(api, credentials, host.clone(), names),
+    );
+    tasks.spawn("log pruning", prune_logs(host.clone()));
+    tasks.spawn(
+        "isolation checks",
+        isolation_loop::run(isolation, executor, hosted),
+    );
+    tasks.spawn("health checks", checker.run());
+    tasks.spawn("link", link.run());
 
     wait_for_stop().await?;
-    replicator.stop().await?;
-    info!("the agent has stopped");
-    Ok(())
+    replicator.stop().await
 }
 
 /// Removes what was being written when the last life was cut off.

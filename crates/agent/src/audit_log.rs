@@ -25,14 +25,13 @@ pub fn start(member: &str, executor: Arc<StepExecutor>, api: Api, credentials: C
     let Some(collector) = Collector::open(member, host.installation(), host.auditing()) else {
         return;
     };
-    tokio::spawn(sync::run(
-        host.auditing().clone(),
-        collector.spool(),
-        api,
-        credentials,
-    ));
-    tokio::spawn(collect(host.clone(), collector));
-    tokio::spawn(Watcher::new(host, executor).run());
+    let tasks = host.tasks().clone();
+    tasks.spawn(
+        "audit sync",
+        sync::run(host.auditing().clone(), collector.spool(), api, credentials),
+    );
+    tasks.spawn("audit collector", collect(host.clone(), collector));
+    tasks.spawn("audit watcher", Watcher::new(host, executor).run());
 }
 
 async fn collect(host: Host, mut collector: Collector) {

@@ -367,7 +367,7 @@ impl Link {
             link.running.lock().remove(&running_key);
             link.finished.notify_one();
         };
-        tokio::spawn(task.instrument(span));
+        self.executor.host.tasks().spawn_job(task.instrument(span));
     }
 
     async fn perform_as_primary(&self, kind: StepKind, order: &StepOrder) -> io::Result<StepReport> {

@@ -1,4 +1,4 @@
-//! Ends the process when one of the agent's tasks or threads panics.
+//! Ends the process when one of the agent's tasks or threads panics, or when a task returns that must not.
 //!
 //! Tokio would drop the task and go on, and an agent without its certificate renewal or its lease would look healthy. The
 //! service manager starts the agent again, and it adopts the PostgreSQL that kept running.
@@ -21,10 +21,23 @@ pub(crate) fn exit_on_panic() {
         print(panic);
         if CONTAINED.try_with(|_| ()).is_err() {
             tracing::error!("the agent exits after a panic; PostgreSQL keeps running");
-            #[allow(clippy::disallowed_methods, reason = "an orderly exit would stop PostgreSQL")]
-            std::process::exit(EXIT_CODE);
+            exit();
         }
     }));
+}
+
+/// Ends the process as a panic does.
+pub(crate) fn exit_for_dead_task(task: &str) -> ! {
+    tracing::error!(
+        task,
+        "the agent exits because a task has ended; PostgreSQL keeps running"
+    );
+    exit()
+}
+
+#[allow(clippy::disallowed_methods, reason = "an orderly exit would stop PostgreSQL")]
+fn exit() -> ! {
+    std::process::exit(EXIT_CODE)
 }
 
 /// Returns `None` if `work` panics. For steps: the registry would order one again after each restart, so one tenant's

@@ -41,8 +41,9 @@ impl SoftwareReport {
     pub(crate) fn current(&self, executor: &Arc<StepExecutor>) -> Option<MemberSoftware> {
         let mut reading = self.0.lock();
         if reading.next.take_if(|next| *next <= Instant::now()).is_some() {
+            let tasks = executor.host.tasks();
             let (report, executor) = (self.clone(), executor.clone());
-            tokio::spawn(async move { report.refresh(&executor).await });
+            tasks.spawn_job(async move { report.refresh(&executor).await });
         }
         reading.software.clone()
     }

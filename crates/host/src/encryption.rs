@@ -40,10 +40,11 @@ pub struct Detector(Arc<Mutex<Option<Report>>>);
 impl Detector {
     /// Takes readings from now on, and waits briefly for the first. A file system that hangs delays only the readings.
     pub async fn start(&self, host: Host) {
-        let (last, (taken, first)) = (Arc::downgrade(&self.0), tokio::sync::oneshot::channel::<()>());
-        tokio::spawn(async move {
+        let (last, tasks) = (self.0.clone(), host.tasks().clone());
+        let (taken, first) = tokio::sync::oneshot::channel::<()>();
+        tasks.spawn("encryption detector", async move {
             let mut taken = Some(taken);
-            while let Some(shared) = last.upgrade() {
+            loop {
                 let host = host.clone();
                 let read = move || {
                     report(
@@ -53,8 +54,8 @@ impl Detector {
                     )
                 };
                 let reading = tokio::task::spawn_blocking(read).await.ok();
-                *shared.lock() = reading;
-                drop((shared, taken.take()));
+                *last.lock() = reading;
+                drop(taken.take());
                 tokio::time::sleep(PERIOD).await;
             }
         });

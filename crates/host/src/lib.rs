@@ -42,6 +42,7 @@ pub mod store;
 pub mod stream_cleanup;
 pub mod streams;
 pub mod supervisor;
+pub mod tasks;
 pub mod tuning;
 
 pub use self::handle::Host;

@@ -19,8 +19,9 @@ use reeve_database::{Error, Server};
 use tokio::time::Instant;
 use tracing::warn;
 
+use crate::postmaster::Postmaster;
 use crate::postmaster::process_title::ProcessTitle;
-use crate::postmaster::{Postmaster, terminate};
+use crate::tasks::Tasks;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(400);
 /// The poll interval while an offender is remembered: it can return as fast as it can log in.
@@ -80,8 +81,8 @@ impl LockWatchdog {
     }
 
     /// Starts its task, which runs until the watchdog is dropped.
-    pub(crate) fn start(self: &Arc<Self>) {
-        tokio::spawn(watch(Arc::downgrade(self)));
+    pub(crate) fn start(self: &Arc<Self>, tasks: &Tasks) {
+        tasks.spawn("lock watchdog", watch(Arc::downgrade(self)));
     }
 
     /// How many sessions this agent process has terminated for locking a catalog.
@@ -138,7 +139,7 @@ impl LockWatchdog {
     }
 
     fn end_locker(&self, pid: i32) {
-        let ended = terminate::end(pid).is_ok();
+        let ended = self.postmaster.terminate(pid).is_ok();
         self.ended.fetch_add(ended.into(), Ordering::Relaxed);
     }
 }

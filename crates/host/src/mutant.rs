@@ -8,6 +8,8 @@ pub(crate) const IGNORE_LEASE: &str = "ignore_lease";
 pub(crate) const ASYNC_COMMITS: &str = "async_commits";
 /// Certificate renewal panics.
 pub const PANIC_IN_RENEWAL: &str = "panic_in_renewal";
+/// Certificate renewal returns.
+pub const RETURN_IN_RENEWAL: &str = "return_in_renewal";
 /// The first attempt of an operation's first step panics.
 pub const PANIC_IN_STEP: &str = "panic_in_step";
 
@@ -15,6 +17,6 @@ pub fn panic_if_active(name: &str) {
     assert!(!is_active(name), "injected bug: {name}");
 }
 
-pub(crate) fn is_active(name: &str) -> bool {
+pub fn is_active(name: &str) -> bool {
     cfg!(feature = "mutants") && std::env::var_os("REEVE_MUTANT").is_some_and(|active| active == name)
 }

@@ -54,7 +54,8 @@ pub struct Lag {
 /// Starts the task that runs the registry's streams whenever this member may send.
 pub fn start(host: Host, api: Api, continuity: Continuity) -> watch::Receiver<Vec<Lag>> {
     let (publish, lags) = watch::channel(Vec::new());
-    tokio::spawn(async move {
+    let tasks = host.tasks().clone();
+    tasks.spawn("change streams", async move {
         loop {
             let work = sync(&host, &api, &continuity, &publish);
             continuity.while_sending(work).await;

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use reeve_client::grpc::Api;
 use reeve_client::{Credentials, JoinToken, KeyRequest, join};
-use reeve_host::mutant::{self, PANIC_IN_RENEWAL};
+use reeve_host::mutant::{self, PANIC_IN_RENEWAL, RETURN_IN_RENEWAL};
 use reeve_host::{Host, TlsFiles, disk};
 use reeve_pki::bundle;
 use reeve_proto::v1::{CheckCertificateRequest, RenewRequest, WhoAmIRequest};
@@ -277,6 +277,9 @@ impl IdentityFiles {
         names: CertificateHostnames,
     ) {
         mutant::panic_if_active(PANIC_IN_RENEWAL);
+        if mutant::is_active(RETURN_IN_RENEWAL) {
+            return;
+        }
         let mut has_failed = false;
         // Near the end of the issuing CA no renewal gives the full lifetime, so each value is tried once.
         let mut renewed_for = None;

@@ -39,10 +39,14 @@ type Latest = watch::Receiver<Option<Arc<Logins>>>;
 
 /// Starts the tasks, which run as long as the agent does.
 pub fn start(executor: Arc<StepExecutor>, api: Api) {
+    let tasks = executor.host.tasks().clone();
     let (publish, latest) = watch::channel(None);
-    tokio::spawn(follow(executor.host.clone(), api.clone(), publish));
-    tokio::spawn(sessions::run(executor.host.clone(), latest.clone()));
-    tokio::spawn(reconcile::run(executor, api, latest));
+    tasks.spawn("login sync", follow(executor.host.clone(), api.clone(), publish));
+    tasks.spawn(
+        "login sessions",
+        sessions::run(executor.host.clone(), latest.clone()),
+    );
+    tasks.spawn("login roles", reconcile::run(executor, api, latest));
 }
 
 async fn follow(host: Host, api: Api, publish: watch::Sender<Option<Arc<Logins>>>) {

@@ -11,6 +11,7 @@ use std::time::Duration;
 use reeve_client::grpc::Api;
 use reeve_host::Host;
 use reeve_host::pitr::Pitr;
+use reeve_host::tasks::Tasks;
 use reeve_proto::v1::{StoreCheckOrder, StoreCheckReport, SyncStoresRequest, SyncStoresResponse};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
@@ -29,9 +30,14 @@ struct Checks {
     running: JoinSet<StoreCheckReport>,
 }
 
-/// Runs as long as the agent does.
-pub(crate) async fn run(name: String, host: Host, api: Api, pitr: Pitr) {
-    tokio::spawn(keys::run(api.clone()));
+/// Starts the tasks, which run as long as the agent does.
+pub(crate) fn start(name: String, host: &Host, api: Api, pitr: Pitr) {
+    host.tasks().spawn("store keys", keys::run(api.clone()));
+    host.tasks().spawn("stores", run(name, host.clone(), api, pitr));
+}
+
+async fn run(name: String, host: Host, api: Api, pitr: Pitr) {
+    let tasks = host.tasks().clone();
     let mut request = SyncStoresRequest::default();
     let (mut checks, mut copier) = (Checks::default(), Copier::new(host, api.clone(), pitr.clone()));
     loop {
@@ -39,7 +45,7 @@ pub(crate) async fn run(name: String, host: Host, api: Api, pitr: Pitr) {
         request.wants_copy_orders = copier.wants_orders();
         match sync(&api, request.clone()).await {
             Ok(response) => {
-                checks.follow(response.checks, &name, &pitr);
+                checks.follow(response.checks, &name, &pitr, &tasks);
                 if std::mem::take(&mut request).wants_copy_orders {
                     copier.start(response.copies).await;
                 }
@@ -68,7 +74,7 @@ async fn sync(api: &Api, request: SyncStoresRequest) -> Result<SyncStoresRespons
 }
 
 impl Checks {
-    fn follow(&mut self, orders: Vec<StoreCheckOrder>, member: &str, pitr: &Pitr) {
+    fn follow(&mut self, orders: Vec<StoreCheckOrder>, member: &str, pitr: &Pitr, tasks: &Tasks) {
         self.open
             .retain(|id, _| orders.iter().any(|order| order.check_id == *id));
         for order in orders {
@@ -82,9 +88,10 @@ impl Checks {
                 member: member.to_owned(),
                 pitr: pitr.clone(),
             };
+            let tasks = tasks.clone();
             self.running.spawn(async move {
                 let report = check.run().await;
-                tokio::spawn(async move {
+                tasks.spawn_job(async move {
                     let _ = ended.await;
                     check.clean_up().await;
                 });

@@ -47,12 +47,16 @@ type LatestOrders = watch::Receiver<Option<Arc<Orders>>>;
 /// Starts the tasks, which run as long as the agent does.
 pub fn start(executor: Arc<StepExecutor>, api: Api, min_free_disk_mb: u64) -> watch::Receiver<Arc<Sample>> {
     let host = executor.host.clone();
+    let tasks = host.tasks().clone();
     let (publish_sample, samples) = watch::channel(Arc::default());
     let (publish_orders, orders) = watch::channel(None);
     let disks = disk_usage::Disks::new(host.settings().data_dir.clone(), min_free_disk_mb);
-    tokio::spawn(sample(host.clone(), disks, orders.clone(), publish_sample));
-    tokio::spawn(sync(host, api, samples.clone(), publish_orders));
-    tokio::spawn(limits::run(executor, samples.clone(), orders));
+    tasks.spawn(
+        "usage sampler",
+        sample(host.clone(), disks, orders.clone(), publish_sample),
+    );
+    tasks.spawn("usage sync", sync(host, api, samples.clone(), publish_orders));
+    tasks.spawn("limits", limits::run(executor, samples.clone(), orders));
     samples
 }
 

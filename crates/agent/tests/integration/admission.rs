@@ -16,6 +16,7 @@ use reeve_domain::values::Cidr;
 use reeve_host::admission::SessionSweeper;
 use reeve_host::hba::access::{Allowlists, Blocked};
 use reeve_host::isolation::check;
+use reeve_host::tasks::Tasks;
 use reeve_host::{Host, Mode, standbys};
 use reeve_local::until;
 use reeve_proto::v1::step_report::Outcome;
@@ -123,7 +124,7 @@ async fn a_blocked_tenant_is_refused_from_every_address_while_its_steps_go_on() 
 
     // The block is saved: no registry repeats it after the restart.
     instance.host.supervisor().stop().await?;
-    instance.host = Host::start(instance.settings.clone()).await?;
+    instance.host = Host::start(instance.settings.clone(), Tasks::default()).await?;
     tenant.host = instance.host.clone();
     tenant.login = Login {
         slot: Slot::B,

@@ -15,6 +15,7 @@ use reeve_domain::values::Cidr;
 use reeve_host::Host;
 use reeve_host::hba::probe::{HbaProbe, HbaProbeResult};
 use reeve_host::outcome::Outcome;
+use reeve_host::tasks::Tasks;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use sqlx::{ConnectOptions, PgConnection};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -351,7 +352,9 @@ async fn five_thousand_tenants_are_as_good_as_five() {
     let last = TenantId::from_random(TENANTS);
     let knock = HbaProbe::at(&bench.settings, &last);
     let baseline = cost_of(&knock, &bench.settings.data_dir).await;
-    let host = Host::start(bench.settings.clone()).await.unwrap();
+    let host = Host::start(bench.settings.clone(), Tasks::default())
+        .await
+        .unwrap();
     // The tenant has no role; the rules speak before that is looked up, and a stranger's are the wall's.
     assert_eq!(knock.go().await.unwrap(), HbaProbeResult::AsksForPassword);
     let stranger = HbaProbe::at(&bench.settings, &TenantId::from_random(TENANTS + 1));

@@ -14,6 +14,7 @@ use reeve_database::tenant::Slot;
 use reeve_host::Host;
 use reeve_host::audit_log::Collector;
 use reeve_host::audit_watch::Watcher;
+use reeve_host::tasks::Tasks;
 use reeve_proto::v1::{DatabaseAuditRecord as Record, DatabaseAuditRecords};
 use sqlx::postgres::PgConnectOptions;
 use sqlx::{AssertSqlSafe, ConnectOptions, PgConnection};
@@ -211,7 +212,9 @@ async fn pgaudit_adds_nested_ddl_and_never_keeps_postgresql_from_starting() {
         .await
         .unwrap();
     audited.bench.host.supervisor().stop().await.unwrap();
-    audited.bench.host = Host::start(audited.bench.settings.clone()).await.unwrap();
+    audited.bench.host = Host::start(audited.bench.settings.clone(), Tasks::default())
+        .await
+        .unwrap();
     assert!(!has_pgaudit(&audited.bench.host).await);
     audited.collector = Collector::open(
         "a",

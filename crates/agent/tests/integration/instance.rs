@@ -12,6 +12,7 @@ use reeve_agent::config::Config;
 use reeve_host::hba::probe::{HbaProbe, HbaProbeResult};
 use reeve_host::installation::settings::LogRetention;
 use reeve_host::liveness::CheckResult;
+use reeve_host::tasks::Tasks;
 use reeve_host::{Host, HostSettings, guard};
 use tempfile::TempDir;
 
@@ -52,7 +53,7 @@ fn snapshot(path: &Path) -> Vec<(PathBuf, i64, i64)> {
 async fn assert_refused(settings: &HostSettings, expected: &str) {
     let folder = settings.data_dir.parent().unwrap();
     let before = snapshot(folder);
-    let error = Host::start(settings.clone()).await.unwrap_err();
+    let error = Host::start(settings.clone(), Tasks::default()).await.unwrap_err();
     assert!(
         error.is_permanent() && error.to_string().contains(expected),
         "{error}"
@@ -83,7 +84,7 @@ async fn only_a_data_directory_that_the_agent_created_is_opened() {
     fs::rename(data.join("base/5"), data.join("aside")).unwrap();
     assert_refused(&settings, "an initdb that was interrupted").await;
     fs::rename(data.join("aside"), data.join("base/5")).unwrap();
-    Host::start(settings.clone())
+    Host::start(settings.clone(), Tasks::default())
         .await
         .unwrap()
         .supervisor()
@@ -107,7 +108,7 @@ async fn only_a_data_directory_that_the_agent_created_is_opened() {
     for file in ["postgresql.conf", "pg_hba.conf"] {
         fs::write(data.join(file), "# edited").unwrap();
     }
-    Host::start(settings.clone())
+    Host::start(settings.clone(), Tasks::default())
         .await
         .unwrap()
         .supervisor()
@@ -140,7 +141,7 @@ async fn the_leftovers_of_a_power_cut_do_not_keep_postgres_from_starting() {
             fs::write(data.join("postmaster.pid"), text).unwrap();
             fs::write(&socket_lock, text).unwrap();
         }
-        let host = Host::start(settings.clone()).await.unwrap();
+        let host = Host::start(settings.clone(), Tasks::default()).await.unwrap();
         assert!(host.is_up().await, "{text:?}");
         guard::kill_postgres(data).await.unwrap();
     }

@@ -8,6 +8,7 @@ use reeve_agent::executor::journal::Journal;
 use reeve_agent::records::{RecordStore, RecordWriter};
 use reeve_domain::TenantId;
 use reeve_host::Host;
+use reeve_host::tasks::Tasks;
 use reeve_pki::signed_record::RecordVerifier;
 use reeve_proto::v1::StepKey;
 use reeve_proto::v1::step_key::Direction;
@@ -80,7 +81,7 @@ async fn stored_hba_rules_and_logins_are_loaded() {
     let bench = TestInstance::new().await;
     let mut settings = bench.settings.clone();
     settings.state_dir = dir.path().join("agent/doors");
-    let host = Host::start(settings).await.unwrap();
+    let host = Host::start(settings, Tasks::default()).await.unwrap();
     let tenants: Vec<String> = host.hba().allowlists().keys().map(ToString::to_string).collect();
     assert_eq!(tenants, [TWO, ONE]);
     let logins: Vec<String> = host.desired_logins().checksums().into_keys().collect();

@@ -5,6 +5,7 @@ use reeve_host::Host;
 use reeve_host::hba::probe::{HbaProbe, HbaProbeResult};
 use reeve_host::liveness::CheckResult;
 use reeve_host::outcome::Outcome;
+use reeve_host::tasks::Tasks;
 use sha2::{Digest, Sha256};
 
 use crate::fixture::{FORWARD, TestInstance, TestTenant, settings};
@@ -352,7 +353,7 @@ async fn an_instance_that_an_earlier_life_left_is_adopted_and_a_dead_one_started
             .unwrap()
             .to_owned()
     };
-    let first = Host::start(settings.clone()).await.unwrap();
+    let first = Host::start(settings.clone(), Tasks::default()).await.unwrap();
     let before = pid();
     // The second agent has to replace rules that refuse it.
     std::fs::write(folder.path().join("pg/pg_hba.conf"), "local all all reject\n").unwrap();
@@ -361,7 +362,7 @@ async fn an_instance_that_an_earlier_life_left_is_adopted_and_a_dead_one_started
         .await
         .unwrap();
     drop(first);
-    let second = Host::start(settings.clone()).await.unwrap();
+    let second = Host::start(settings.clone(), Tasks::default()).await.unwrap();
     assert_eq!(pid(), before, "it was started twice");
     let health = second.health().await;
     assert_eq!((health.is_primary, health.timeline), (true, 1));

@@ -10,6 +10,7 @@ use reeve_domain::isolation::Rule;
 use reeve_host::Host;
 use reeve_host::reconfigure::apply_config;
 use reeve_host::reconfigure::status::settings_status;
+use reeve_host::tasks::Tasks;
 
 use crate::fixture::{FORWARD, TestInstance, TestTenant};
 
@@ -66,7 +67,9 @@ impl Group {
     /// Stops PostgreSQL and the agent, and starts both without a registry.
     async fn reboot(&mut self) {
         self.bench.host.supervisor().stop().await.unwrap();
-        self.bench.host = Host::start(self.bench.settings.clone()).await.unwrap();
+        self.bench.host = Host::start(self.bench.settings.clone(), Tasks::default())
+            .await
+            .unwrap();
     }
 
     async fn expect(&self, name: &str, state: SettingState, running: &str, message: &str) {
@@ -240,7 +243,9 @@ async fn a_request_restarts_postgres_once_also_if_the_agent_crashes_half_way() {
         } => {}
         () = group.send() => panic!("the restart was not interrupted"),
     }
-    group.bench.host = Host::start(group.bench.settings.clone()).await.unwrap();
+    group.bench.host = Host::start(group.bench.settings.clone(), Tasks::default())
+        .await
+        .unwrap();
     let third = group.postmaster();
     assert_ne!(third, second);
     group.send().await;

@@ -4,7 +4,7 @@ use std::process::Stdio;
 
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
-use tokio::task::JoinHandle;
+use tokio::task::JoinSet;
 
 use crate::error::Error;
 use crate::marks;
@@ -17,7 +17,8 @@ const SHOWN_CHARS_MAX: usize = 200;
 /// A running program. Dropping it kills the program.
 pub struct Program {
     child: Child,
-    stderr: JoinHandle<Failure>,
+    /// The one task that reads stderr.
+    reader: JoinSet<Failure>,
 }
 
 /// Why a program failed, without row data.
@@ -61,7 +62,8 @@ impl Program {
         else {
             return Err(unusable("it has no pipes".to_owned()));
         };
-        let stderr = tokio::spawn(async move {
+        let mut reader = JoinSet::new();
+        reader.spawn(async move {
             let (mut lines, mut line) = (BufReader::new(stderr), Vec::new());
             let mut failure = Failure::default();
             while let Ok(1..) = (&mut lines)
@@ -74,7 +76,7 @@ impl Program {
             }
             failure
         });
-        Ok((Program { child, stderr }, stdin, stdout))
+        Ok((Program { child, reader }, stdin, stdout))
     }
 
     pub async fn wait(mut self) -> Result<(), Failure> {
@@ -83,7 +85,8 @@ impl Program {
             Ok(status) => status.to_string(),
             Err(error) => error.to_string(),
         };
-        let mut failure = self.stderr.await.unwrap_or_default();
+        let read = self.reader.join_next().await;
+        let mut failure = read.and_then(Result::ok).unwrap_or_default();
         if failure.message.is_empty() {
             failure.message = ended;
         }

@@ -66,8 +66,12 @@ impl Admission {
         let (offered, offers) = watch::channel(Offer::default());
         let confirmed = Arc::new(AtomicU64::new(0));
         let (publish, applied) = watch::channel(None);
-        tokio::spawn(follow(api, host.clone(), offers, publish, confirmed.clone()));
-        tokio::spawn(sweep(host, applied.clone()));
+        let tasks = host.tasks();
+        tasks.spawn(
+            "admission",
+            follow(api, host.clone(), offers, publish, confirmed.clone()),
+        );
+        tasks.spawn("admission sweep", sweep(host.clone(), applied.clone()));
         Admission {
             offered: Arc::new(offered),
             applied,

@@ -31,6 +31,7 @@ use crate::postmaster::Postmaster;
 use crate::standbys;
 use crate::streams::StreamState;
 use crate::supervisor::Supervisor;
+use crate::tasks::Tasks;
 use crate::tuning::Tuning;
 
 /// One PostgreSQL instance on this machine. Cheap to clone.
@@ -49,6 +50,7 @@ pub struct Host {
     auditing: Arc<Auditing>,
     streams: Arc<StreamState>,
     heartbeats: Heartbeats,
+    tasks: Tasks,
     /// Version and system identifier, once known.
     facts: Arc<Mutex<Option<(String, String)>>>,
 }
@@ -56,8 +58,8 @@ pub struct Host {
 impl Host {
     /// For a group's only member: creates the instance if there is none, starts or adopts it, and waits until it
     /// accepts connections.
-    pub async fn start(settings: HostSettings) -> Result<Host, Error> {
-        let host = Host::open_dir(settings, false).await?;
+    pub async fn start(settings: HostSettings, tasks: Tasks) -> Result<Host, Error> {
+        let host = Host::open_dir(settings, false, tasks).await?;
         if !host.installation.has_data() {
             host.installation
                 .check_nothing_is_missing(host.hba.file_with_tenants())?;
@@ -76,8 +78,12 @@ impl Host {
     }
 
     /// Checks the data directory and the programs, and does not start PostgreSQL.
-    pub(crate) async fn open_dir(settings: HostSettings, may_be_standby: bool) -> Result<Host, Error> {
-        let host = Host::new(Installation::open(settings, may_be_standby).await?).await?;
+    pub(crate) async fn open_dir(
+        settings: HostSettings,
+        may_be_standby: bool,
+        tasks: Tasks,
+    ) -> Result<Host, Error> {
+        let host = Host::new(Installation::open(settings, may_be_standby).await?, tasks).await?;
         audit_log::prepare(host.settings());
         host.installation.prepare_socket_dir().await?;
         // Before anything takes the process id in them for the postmaster.
@@ -85,19 +91,23 @@ impl Host {
         // Old logs may be what fills the disk.
         host.prune_logs();
         // Start the watchdog first: catalog locks in an adopted instance may block all logins.
-        host.lock_watchdog.start();
+        host.lock_watchdog.start(&host.tasks);
         Ok(host)
     }
 
     /// Reads the state that the parts have saved, and connects them.
-    async fn new(installation: Installation) -> Result<Host, Error> {
+    async fn new(installation: Installation, tasks: Tasks) -> Result<Host, Error> {
         let installation = Arc::new(installation);
         let (settings, connector) = (installation.settings(), installation.connector().await);
         let capabilities = Capabilities::of_superuser(connector.major);
         let server = Server::new(connector, capabilities);
         let members = Arc::new(Members::new(installation.clone()));
         let tuning = Arc::new(Tuning::open(installation.clone())?);
-        let postmaster = Arc::new(Postmaster::new(installation.clone(), tuning.clone()));
+        let postmaster = Arc::new(Postmaster::new(
+            installation.clone(),
+            tuning.clone(),
+            tasks.clone(),
+        ));
         let hba = HbaRules::open(
             installation.clone(),
             members.clone(),
@@ -142,6 +152,7 @@ impl Host {
             auditing,
             streams: Arc::default(),
             heartbeats: Heartbeats::default(),
+            tasks,
             facts: Arc::default(),
         })
     }
@@ -196,6 +207,11 @@ impl Host {
 
     pub fn streams(&self) -> &StreamState {
         &self.streams
+    }
+
+    /// The owner of all background work on this instance.
+    pub fn tasks(&self) -> &Tasks {
+        &self.tasks
     }
 
     pub(crate) fn heartbeats(&self) -> &Heartbeats {

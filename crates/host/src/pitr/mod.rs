@@ -54,9 +54,13 @@ impl Pitr {
             is_listing_due: Arc::default(),
             arrivals: Arc::default(),
         };
-        tokio::spawn(archiver::run(pitr.clone()));
-        tokio::spawn(backlog::protect_disk(pitr.host.clone()));
-        tokio::spawn(scratch::clean_up(pitr.host.clone(), pitr.scratch.clone()));
+        let tasks = pitr.host.tasks();
+        tasks.spawn("WAL archiver", archiver::run(pitr.clone()));
+        tasks.spawn("WAL backlog", backlog::protect_disk(pitr.host.clone()));
+        tasks.spawn(
+            "scratch cleanup",
+            scratch::clean_up(pitr.host.clone(), pitr.scratch.clone()),
+        );
         pitr
     }
 }

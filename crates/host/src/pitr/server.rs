@@ -20,6 +20,7 @@ use reeve_proto::v1::{RestoreServer, ServerReplaced, step_report};
 use reeve_storage::backup::clock;
 use reeve_storage::files::rename;
 use sqlx::{AssertSqlSafe, Connection, PgConnection};
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tracing::warn;
 
@@ -95,11 +96,14 @@ impl Pitr {
     pub async fn replace_server(&self, order: &RestoreServer, progress: &Progress) -> StepResult {
         let slot = self.wait_for_slot(progress).await;
         let (pitr, order) = (self.clone(), order.clone());
-        let replacing = tokio::spawn(async move {
-            let _slot = slot;
-            pitr.replace(&order).await
+        let (done, replacing) = oneshot::channel();
+        self.host.tasks().spawn_job(async move {
+            let replaced = pitr.replace(&order).await;
+            drop(slot);
+            // The step may have timed out.
+            let _ = done.send(replaced);
         });
-        let micros = replacing.await.map_err(std::io::Error::from)??;
+        let micros = replacing.await.map_err(std::io::Error::other)??;
         Ok(Outcome::Done(Proof {
             result: Some(step_report::Result::ServerReplaced(ServerReplaced {
                 data_time: Some(from_micros(micros)),

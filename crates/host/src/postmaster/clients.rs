@@ -7,8 +7,8 @@ use sqlx::PgConnection;
 use tokio::time::Instant;
 use tracing::debug;
 
+use super::Postmaster;
 use super::process_title::ProcessTitle;
-use super::{Postmaster, terminate};
 
 const CLOSE_POLL: Duration = Duration::from_millis(2);
 
@@ -37,7 +37,7 @@ impl Postmaster {
             // The agent's own new sessions get a moment to log in.
             if !std::mem::take(&mut is_first) {
                 for pid in &pids {
-                    if let Err(error) = terminate::end(*pid) {
+                    if let Err(error) = self.terminate(*pid) {
                         debug!(pid, %error, "a session could not be signalled");
                     }
                 }
@@ -53,7 +53,7 @@ impl Postmaster {
         let mut sessions = self.children().unwrap_or_default();
         sessions.retain(must_end);
         for pid in &sessions {
-            if let Err(error) = terminate::end(*pid) {
+            if let Err(error) = self.terminate(*pid) {
                 debug!(pid, %error, "a session could not be signalled");
             }
         }

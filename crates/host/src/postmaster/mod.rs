@@ -6,7 +6,7 @@ pub(crate) mod health;
 pub mod orphan;
 pub(crate) mod process_title;
 mod programs;
-pub(crate) mod terminate;
+mod terminate;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -27,6 +27,7 @@ use self::activity::Activity;
 use crate::guard;
 use crate::installation::auto_conf::AUTO_CONF;
 use crate::installation::{Installation, leftovers};
+use crate::tasks::Tasks;
 use crate::tuning::Tuning;
 
 /// A start or a shutdown fails when it has made no progress for this long.
@@ -81,10 +82,11 @@ pub struct Postmaster {
     /// How often this agent process has started PostgreSQL.
     pub(crate) starts: AtomicU32,
     programs: Mutex<Option<programs::Programs>>,
+    tasks: Tasks,
 }
 
 impl Postmaster {
-    pub(crate) fn new(installation: Arc<Installation>, tuning: Arc<Tuning>) -> Postmaster {
+    pub(crate) fn new(installation: Arc<Installation>, tuning: Arc<Tuning>, tasks: Tasks) -> Postmaster {
         Postmaster {
             installation,
             tuning,
@@ -93,6 +95,7 @@ impl Postmaster {
             stopping: AtomicBool::new(false),
             starts: AtomicU32::new(0),
             programs: Mutex::default(),
+            tasks,
         }
     }
 

@@ -9,6 +9,8 @@ use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, Signal, pidfd_getfd, pidfd_open, pidfd_send_signal};
 use tracing::{Instrument, error};
 
+use super::Postmaster;
+
 /// Time for the backend to send its client the reason.
 const GRACE_PERIOD: Duration = Duration::from_millis(250);
 /// How long a backend whose socket cannot be closed gets to exit by itself.
@@ -16,22 +18,24 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The client's socket is among a backend's first file descriptors.
 const DESCRIPTORS_MAX: i32 = 64;
 
-/// Sends SIGTERM, and shuts the socket down a moment later. A backend that is writing an error to a client that does
-/// not read ignores the signal and keeps its locks.
-pub(crate) fn end(pid: i32) -> io::Result<()> {
-    let process = pidfd_open(Pid::from_raw(pid).ok_or(Errno::SRCH)?, PidfdFlags::empty())?;
-    pidfd_send_signal(&process, Signal::TERM)?;
-    let disconnect = async move {
-        tokio::time::sleep(GRACE_PERIOD).await;
-        // The default seccomp profiles of containers refuse `pidfd_getfd`, also for a process that has exited.
-        if let Err(error) = cut(&process)
-            && !exits_within(&process, EXIT_TIMEOUT).await
-        {
-            error!(pid, %error, "a session does not terminate, and its connection cannot be closed: stop its client");
-        }
-    };
-    tokio::spawn(disconnect.in_current_span());
-    Ok(())
+impl Postmaster {
+    /// Sends SIGTERM, and shuts the socket down a moment later. A backend that is writing an error to a client that does
+    /// not read ignores the signal and keeps its locks.
+    pub(crate) fn terminate(&self, pid: i32) -> io::Result<()> {
+        let process = pidfd_open(Pid::from_raw(pid).ok_or(Errno::SRCH)?, PidfdFlags::empty())?;
+        pidfd_send_signal(&process, Signal::TERM)?;
+        let disconnect = async move {
+            tokio::time::sleep(GRACE_PERIOD).await;
+            // The default seccomp profiles of containers refuse `pidfd_getfd`, also for a process that has exited.
+            if let Err(error) = cut(&process)
+                && !exits_within(&process, EXIT_TIMEOUT).await
+            {
+                error!(pid, %error, "a session does not terminate, and its connection cannot be closed: stop its client");
+            }
+        };
+        self.tasks.spawn_job(disconnect.in_current_span());
+        Ok(())
+    }
 }
 
 async fn exits_within(process: &OwnedFd, limit: Duration) -> bool {

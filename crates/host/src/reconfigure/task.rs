@@ -32,7 +32,7 @@ impl Tuner {
     pub async fn start(host: Host) -> Tuner {
         let (publish, status) = watch::channel(settings_status(&host).await.unwrap_or_default());
         let (desired, inbox) = mpsc::channel(1);
-        tokio::spawn(run(host, inbox, publish));
+        host.tasks().spawn("settings", run(host.clone(), inbox, publish));
         Tuner { desired, status }
     }
 

@@ -59,6 +59,7 @@ use crate::handle::Host;
 use crate::installation::settings::HostSettings;
 use crate::members::MemberSettings;
 use crate::mode::Mode;
+use crate::tasks::Tasks;
 
 /// A frozen PostgreSQL must not hold up the agent that would replace it.
 const ADOPTION_TIMEOUT: Duration = Duration::from_secs(1);
@@ -134,6 +135,7 @@ impl Replicator {
         settings: HostSettings,
         credentials: &Credentials,
         api: &Api,
+        tasks: &Tasks,
     ) -> anyhow::Result<Replicator> {
         let store = Store::open(&config.agent_dir)?;
         let decided = startup::decide(&store, config, &settings.data_dir, api).await;
@@ -151,8 +153,8 @@ impl Replicator {
             lease.release()?;
         }
         let host = match is_alone {
-            true => Host::start(settings).await,
-            false => Host::open_dir(settings, true).await,
+            true => Host::start(settings, tasks.clone()).await,
+            false => Host::open_dir(settings, true, tasks.clone()).await,
         };
         let host = host.context("PostgreSQL did not start")?;
         // A new standby starts with it, so that it needs no restart.
@@ -183,15 +185,16 @@ impl Replicator {
             let _context = member.lease_thread.enter();
             Api::connect(&config.registry_nodes, credentials)?
         };
-        member.lease_thread.spawn(sync::run(member.clone(), own_api));
+        let reports = sync::run(member.clone(), own_api);
+        tasks.spawn_on("replication reports", reports, &member.lease_thread);
         if !is_alone && member.host.postmaster().exists() {
             // They are only leftovers, and no reason to leave PostgreSQL without an agent.
             let _ = timeout(ADOPTION_TIMEOUT, member.host.server().end_former_sessions()).await;
         }
-        tokio::spawn(member.clone().run());
-        tokio::spawn(member.clone().check_health());
-        tokio::spawn(member.clone().undo_overrides());
-        tokio::spawn(member.clone().follow_wal_level());
+        tasks.spawn("replication", member.clone().run());
+        tasks.spawn("member health", member.clone().check_health());
+        tasks.spawn("setting overrides", member.clone().undo_overrides());
+        tasks.spawn("wal_level", member.clone().follow_wal_level());
         Ok(Replicator { member })
     }
 

@@ -5,4 +5,5 @@ mod compliance;
 mod cycles;
 mod dependencies;
 mod imports;
+mod tasks;
 mod workspace;

@@ -1,4 +1,4 @@
-//! A panic in one of the agent's tasks ends the process. One in a step fails only that attempt.
+//! A task of the agent that panics or returns ends the process. A panic in a step fails only that attempt.
 
 use std::fs;
 use std::time::Duration;
@@ -40,6 +40,16 @@ async fn a_panic_fails_a_step_or_ends_the_agent() -> Result<()> {
     until("the agent to exit by itself", TIMEOUT, async || {
         let has_panicked = fs::read_to_string(agent.log())?.contains("the agent exits after a panic");
         Ok((has_panicked && !agent.is_running()).then_some(()))
+    })
+    .await?;
+    ensure!(agent.postgres().ask("postgres", "SELECT 1").await? == "1");
+
+    agent.set_env("REEVE_MUTANT", "return_in_renewal");
+    agent.start()?;
+    until("the agent to exit after a task returned", TIMEOUT, async || {
+        let log = fs::read_to_string(agent.log())?;
+        let is_named = |line: &str| line.contains("a task has ended") && line.contains("certificate renewal");
+        Ok((log.lines().any(is_named) && !agent.is_running()).then_some(()))
     })
     .await?;
     ensure!(agent.postgres().ask("postgres", "SELECT 1").await? == "1");

@@ -73,10 +73,14 @@ impl IntegrityChecker {
             results,
             refreshing: Arc::default(),
         };
-        tokio::spawn(checker.clone().watch(path.into()));
-        tokio::spawn(checker.clone().sync(api));
-        tokio::spawn(checker.clone().work(Lane::Scheduled));
-        tokio::spawn(checker.clone().work(Lane::Urgent));
+        let tasks = checker.host.tasks();
+        tasks.spawn("checksum failures", checker.clone().watch(path.into()));
+        tasks.spawn("integrity sync", checker.clone().sync(api));
+        tasks.spawn(
+            "scheduled integrity checks",
+            checker.clone().work(Lane::Scheduled),
+        );
+        tasks.spawn("urgent integrity checks", checker.clone().work(Lane::Urgent));
         checker
     }
 

@@ -9,6 +9,7 @@ use reeve_database::error;
 use reeve_database::scram::random_password;
 use reeve_database::tenant::Slot;
 use reeve_host::Host;
+use reeve_host::tasks::Tasks;
 use sqlx::{AssertSqlSafe, PgConnection};
 
 use crate::fixture::{self, TestInstance, TestTenant, forward};
@@ -228,7 +229,9 @@ async fn an_agent_that_starts_beside_a_locked_instance_comes_in() {
             tokio::time::timeout(Duration::from_secs(2), sqlx::ConnectOptions::connect(&options)).await
         };
         while comes_in().await.is_ok() {}
-        Host::start(bench.settings.clone()).await.unwrap()
+        Host::start(bench.settings.clone(), Tasks::default())
+            .await
+            .unwrap()
     };
     let both = async { tokio::join!(say(&mut locker, &rule), starts) };
     let (result, host) = tokio::time::timeout(TIMEOUT, both).await.unwrap();

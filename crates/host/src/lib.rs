@@ -4,20 +4,17 @@
 //! `reconfigure` and the checks are built on it.
 
 pub mod admission;
-mod archive_command;
 pub mod audit_log;
 pub mod audit_watch;
 pub mod catalog_edits;
 pub mod config_files;
 pub mod desired_logins;
 pub mod disk;
-pub mod disk_usage;
 pub mod encryption;
 pub mod failpoint;
 pub mod guard;
 pub mod handle;
 pub mod hba;
-mod heartbeats;
 pub mod installation;
 pub mod integrity;
 pub mod isolation;
@@ -28,7 +25,6 @@ pub mod members;
 pub mod mode;
 pub mod mutant;
 pub mod outcome;
-pub mod personal_logins;
 pub mod pitr;
 pub mod postmaster;
 pub mod reconfigure;
@@ -37,7 +33,6 @@ mod release_data;
 pub mod replication;
 pub mod round_robin;
 pub mod sessions;
-pub mod standbys;
 pub mod store;
 pub mod stream_cleanup;
 pub mod streams;

@@ -14,7 +14,7 @@ use reeve_database::isolation::AllowedObjects;
 use reeve_domain::isolation::Rule;
 use reeve_domain::values::Cidr;
 use reeve_host::installation::settings::{AuditSettings, LogRetention, StandbyConfig};
-use reeve_host::standbys::STANDBY;
+use reeve_host::members::standbys::STANDBY;
 use serde::{Deserialize, Serialize};
 
 use crate::checks::health;

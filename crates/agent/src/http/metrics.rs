@@ -233,7 +233,7 @@ mod tests {
     use std::time::Duration;
 
     use reeve_domain::TenantId;
-    use reeve_host::standbys::StandbyLag;
+    use reeve_host::members::standbys::StandbyLag;
     use reeve_local::docs;
     use tokio::time::Instant;
 

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use reeve_host::standbys::StandbyLag;
+use reeve_host::members::standbys::StandbyLag;
 
 /// A row for each that streams; whoever is away has none.
 pub(super) struct StandbyMetrics {

@@ -10,7 +10,8 @@ use reeve_database::{Error, Statement};
 use reeve_domain::TenantId;
 use reeve_host::outcome::{Outcome, Proof, StepResult};
 use reeve_host::sessions::POLL_INTERVAL;
-use reeve_host::{Host, personal_logins, stream_cleanup};
+use reeve_host::sessions::personal_logins;
+use reeve_host::{Host, stream_cleanup};
 use reeve_proto::v1::step_order::Input;
 use tokio::time::Instant;
 

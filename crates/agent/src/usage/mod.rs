@@ -18,7 +18,8 @@ use reeve_client::grpc::Api;
 use reeve_database::usage::{QUERY_TIMEOUT, Sample, load, sizes};
 use reeve_domain::TenantId;
 use reeve_domain::usage::limits::Quota;
-use reeve_host::{Host, disk_usage};
+use reeve_host::Host;
+use reeve_host::disk::usage::Disks;
 use reeve_proto::convert::usage as convert;
 use reeve_proto::v1;
 use tokio::sync::watch;
@@ -50,7 +51,7 @@ pub fn start(executor: Arc<StepExecutor>, api: Api, min_free_disk_mb: u64) -> wa
     let tasks = host.tasks().clone();
     let (publish_sample, samples) = watch::channel(Arc::default());
     let (publish_orders, orders) = watch::channel(None);
-    let disks = disk_usage::Disks::new(host.settings().data_dir.clone(), min_free_disk_mb);
+    let disks = Disks::new(host.settings().data_dir.clone(), min_free_disk_mb);
     tasks.spawn(
         "usage sampler",
         sample(host.clone(), disks, orders.clone(), publish_sample),
@@ -60,12 +61,7 @@ pub fn start(executor: Arc<StepExecutor>, api: Api, min_free_disk_mb: u64) -> wa
     samples
 }
 
-async fn sample(
-    host: Host,
-    mut disks: disk_usage::Disks,
-    mut orders: LatestOrders,
-    publish: watch::Sender<Arc<Sample>>,
-) {
+async fn sample(host: Host, mut disks: Disks, mut orders: LatestOrders, publish: watch::Sender<Arc<Sample>>) {
     let (mut sampler, mut sizes) = (load::Sampler::default(), sizes::Sizes::default());
     let mut ticks = interval(SAMPLE_EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);

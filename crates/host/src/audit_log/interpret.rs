@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::line::{Event, Line, PgauditEntry};
 use super::names::Redactor;
 use super::{Owners, Problem, Record, Scope, probes, runs_files, settings, tenant_of};
-use crate::standbys::STANDBY;
+use crate::members::standbys::STANDBY;
 
 /// A login's last session may outlive its expiry a little.
 const OWNER_KEPT_MS: i64 = 3_600_000;

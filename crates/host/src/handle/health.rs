@@ -5,8 +5,8 @@ use sqlx::Row;
 
 use super::Host;
 use crate::liveness::{CHECK_TIMEOUT, CheckResult};
+use crate::members::standbys::{self, StandbyLag};
 use crate::mode::Mode;
-use crate::standbys::{self, StandbyLag};
 
 /// The result of a health check.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

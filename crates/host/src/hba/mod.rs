@@ -11,7 +11,7 @@ use reeve_domain::TenantId;
 use reeve_domain::values::Cidr;
 
 use self::access::{Allowlists, Blocked};
-use crate::standbys::STANDBY;
+use crate::members::standbys::STANDBY;
 
 /// Renders the whole file. Order matters: a tenant's allow rules, its reject rules, and last the final reject rules.
 ///

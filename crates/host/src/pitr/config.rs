@@ -7,7 +7,7 @@ use reeve_proto::v1::{S3Options, WalRepository};
 use reeve_storage::store::Location;
 
 use super::unsupported;
-use crate::archive_command::{STANZA, absolute};
+use crate::config_files::archive_command::{STANZA, absolute};
 use crate::installation::settings::HostSettings;
 
 /// The folder of a store that holds its repositories.

@@ -11,7 +11,7 @@ use tracing::info;
 use super::archive_error;
 use super::continuity::{self, Base, Continuity, History, Run, Segment, parse_lsn};
 use super::pgbackrest::{PgBackRest, summary};
-use crate::archive_command::{STANZA, absolute};
+use crate::config_files::archive_command::{STANZA, absolute};
 
 /// Status codes of `pgbackrest info`.
 const OK: u32 = 0;

@@ -11,7 +11,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::Command;
 
 use super::{archive_error, config, unsupported};
-use crate::archive_command::{CONFIG_FILE, STANZA, absolute};
+use crate::config_files::archive_command::{CONFIG_FILE, STANZA, absolute};
 use crate::handle::Host;
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
@@ -221,7 +221,7 @@ fn program(host: &Host) -> Command {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::archive_command::shell_quote;
+    use crate::config_files::archive_command::shell_quote;
 
     #[test]
     fn a_path_stays_one_word_in_a_command() {

@@ -25,7 +25,7 @@ use super::scratch::{self, Failure, Slot, Stop};
 use super::wal::{self, Mark};
 use super::writer::name_of;
 use super::{Pitr, archive_error, unsupported};
-use crate::archive_command::absolute;
+use crate::config_files::archive_command::absolute;
 use crate::disk;
 use crate::handle::Host;
 

@@ -20,7 +20,7 @@ use tracing::warn;
 
 use super::continuity::Segment;
 use super::pgbackrest::summary;
-use crate::archive_command::shell_command;
+use crate::config_files::archive_command::shell_command;
 use crate::guard;
 use crate::handle::Host;
 use crate::installation::quote_setting;

@@ -10,7 +10,7 @@ use tracing::warn;
 
 use super::archive_error;
 use super::continuity::Segment;
-use crate::archive_command::{SWITCHES, folder};
+use crate::config_files::archive_command::{SWITCHES, folder};
 use crate::handle::Host;
 
 const POLL: Duration = Duration::from_millis(50);

@@ -19,8 +19,9 @@ use super::listing::Listing;
 use super::pgbackrest::PgBackRest;
 use super::wal::{self, Mark};
 use super::{archive_error, backlog, config, unsupported};
+use crate::config_files::archive_command;
 use crate::handle::Host;
-use crate::{archive_command, store};
+use crate::store;
 
 /// With one more tick and the upload, this is what a lost group loses.
 const MARK_EVERY: Duration = Duration::from_secs(50);

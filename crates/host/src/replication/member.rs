@@ -18,12 +18,12 @@ use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
 use super::Status;
-use super::history::LEFT_HISTORY;
 use super::lease::Lease;
 use super::saved::{Stage, Store};
+use super::standby::history::LEFT_HISTORY;
+use super::standby::upstream::Upstream;
 use super::sync::Answer;
 use super::topology::{Phase, Topology, slot_name};
-use super::upstream::Upstream;
 use crate::admission::Admission;
 use crate::handle::Host;
 use crate::members::MemberSettings;

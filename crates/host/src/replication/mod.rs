@@ -9,22 +9,12 @@
 //! ```
 
 mod alone;
-mod diverged;
-mod follow;
-mod handover;
 mod health;
-mod heartbeat;
-mod history;
-mod in_place;
 mod lease;
-mod listening;
 mod member;
 mod overrides;
 mod primary;
-mod rebuild;
-mod replay;
 mod saved;
-mod slot_sync;
 mod slots;
 mod standby;
 mod startup;
@@ -32,7 +22,6 @@ mod streams;
 mod sync;
 mod timeline;
 mod topology;
-mod upstream;
 
 pub use self::startup::{expect_group, learn_group};
 

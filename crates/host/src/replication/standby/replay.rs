@@ -10,7 +10,7 @@ use sqlx::PgConnection;
 use tokio::time::{Instant, timeout};
 use tracing::warn;
 
-use super::member::Member;
+use crate::replication::member::Member;
 
 const PERIOD: Duration = Duration::from_millis(500);
 const TIMEOUT: Duration = Duration::from_secs(2);

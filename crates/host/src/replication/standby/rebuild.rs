@@ -15,13 +15,13 @@ use reeve_storage::files::rename;
 use rustix::process::{Pid, Signal, kill_process};
 use tracing::{info, warn};
 
-use super::member::Member;
-use super::primary::checkpoint;
-use super::saved::{Data, Saved};
-use super::topology::slot_name;
 use super::upstream::Upstream;
 use crate::disk::{read_if_there, sync_file_system, write_durably};
 use crate::failpoint::{self, Failpoint};
+use crate::replication::member::Member;
+use crate::replication::primary::checkpoint;
+use crate::replication::saved::{Data, Saved};
+use crate::replication::topology::slot_name;
 
 const AUTO_CONF: &str = "postgresql.auto.conf";
 const REJECTED_AUTO_CONF: &str = "postgresql.auto.conf.rejected";
@@ -146,7 +146,7 @@ impl Member {
     }
 
     /// Whether the files are those of a clone or a rewind that PostgreSQL has not started from yet.
-    pub(super) fn shows_rebuild(&self) -> bool {
+    pub(in crate::replication) fn shows_rebuild(&self) -> bool {
         self.host.installation().logs_aside().exists()
             || self.host.settings().data_dir.join("backup_label").exists()
     }

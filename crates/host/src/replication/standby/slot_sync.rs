@@ -13,8 +13,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use sqlx::PgConnection;
 use tokio::time::{Instant, timeout};
 
-use super::member::Member;
-use super::topology::Phase;
+use crate::replication::member::Member;
+use crate::replication::topology::Phase;
 
 const PERIOD: Duration = Duration::from_secs(1);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -40,7 +40,7 @@ pub(super) struct SlotSync<'a> {
 impl Member {
     /// Whether a standby that follows its primary runs the worker. Without its requirements, PostgreSQL would log an
     /// error for each connection. A candidate may still have slots that a forced failover has made wrong.
-    pub(super) fn syncs_slots(&self) -> bool {
+    pub(in crate::replication) fn syncs_slots(&self) -> bool {
         let is_blocked = self.memory.lock().cannot_sync_slots;
         !is_blocked && self.store.get().topology.phase != Phase::Promoting && self.has_slots_to_sync()
     }

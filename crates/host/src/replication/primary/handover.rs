@@ -13,9 +13,9 @@ use sqlx::PgConnection;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
-use super::member::Member;
-use super::primary::checkpoint;
+use super::checkpoint;
 use crate::postmaster::activity::Activity;
+use crate::replication::member::Member;
 
 const SEGMENT_BYTES: i64 = 16 << 20;
 /// Two are on their way at a time, and a commit waits behind them. The last two of a segment are left for commits.
@@ -59,7 +59,7 @@ struct Progress {
 impl Member {
     /// Returns once little is left for a shutdown to do, or no standby makes progress. `target` is empty unless the
     /// registry has chosen the successor.
-    pub(super) async fn prepare_shutdown(&self, target: &str) {
+    pub(in crate::replication) async fn prepare_shutdown(&self, target: &str) {
         match self.send_wal_ahead(target).await {
             Ok(senders) => {
                 self.memory.lock().awaited_senders = senders.iter().map(|(_, pid, ..)| *pid).collect()

@@ -1,5 +1,7 @@
 //! Generates `postgresql.conf` and `pg_ident.conf`, and installs the TLS files.
 
+pub(crate) mod archive_command;
+
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
@@ -9,7 +11,7 @@ use reeve_database::roles::DUMP_ROLE;
 use reeve_database::{Error, Server};
 use tracing::info;
 
-use crate::archive_command::archive_settings;
+use self::archive_command::archive_settings;
 use crate::audit_log::{self, Auditing};
 use crate::disk;
 use crate::hba::rules::{HbaRules, IN_FORCE_MAX, POLL_INTERVAL};

@@ -1,5 +1,14 @@
 //! Keeps a standby running with the right upstream, and reports how far its WAL goes.
 
+mod diverged;
+mod follow;
+pub(super) mod history;
+mod listening;
+mod rebuild;
+mod replay;
+mod slot_sync;
+pub(super) mod upstream;
+
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -10,11 +19,11 @@ use sqlx::PgConnection;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::listening::Listening;
+use self::listening::Listening;
+use self::replay::ReplayCheck;
+use self::slot_sync::SlotSync;
 use super::member::Member;
-use super::replay::ReplayCheck;
 use super::saved::Data;
-use super::slot_sync::SlotSync;
 use super::slots;
 use super::topology::{Phase, Topology};
 use crate::mode::Mode;

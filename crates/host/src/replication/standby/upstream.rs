@@ -9,9 +9,9 @@ use reeve_database::server::settings::SessionSettings;
 use sqlx::postgres::PgSslMode;
 use sqlx::{ConnectOptions, PgConnection};
 
-use super::timeline::{History, Segment};
-use super::topology::Topology;
 use crate::handle::Host;
+use crate::replication::timeline::{History, Segment};
+use crate::replication::topology::Topology;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -23,7 +23,7 @@ const FACTS: &str = "SELECT (SELECT system_identifier::text FROM pg_control_syst
 
 /// Where the primary is.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Upstream {
+pub(in crate::replication) struct Upstream {
     pub name: String,
     host: String,
     port: u16,
@@ -48,7 +48,7 @@ pub(super) struct Session {
 }
 
 impl Upstream {
-    pub(super) fn of(topology: &Topology, host: &Host) -> Result<Upstream, Error> {
+    pub(in crate::replication) fn of(topology: &Topology, host: &Host) -> Result<Upstream, Error> {
         let name = topology.upstream.clone().unwrap_or_default();
         let peer = topology.peers.iter().find(|peer| peer.name == name);
         let unknown = || {
@@ -67,7 +67,7 @@ impl Upstream {
     }
 
     /// A connection string for `libpq`.
-    pub(super) fn conninfo(&self, application_name: &str) -> String {
+    pub(in crate::replication) fn conninfo(&self, application_name: &str) -> String {
         let file = |name: &str| self.folder.join(name).display().to_string();
         let values = [
             ("host", self.host.clone()),

@@ -1,5 +1,9 @@
 //! The leader of a group with standbys: its promotion, its quorum, when it admits tenants, and how it ends.
 
+mod handover;
+mod heartbeat;
+mod in_place;
+
 use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
@@ -13,18 +17,18 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
-use super::heartbeat::Heartbeat;
+use self::heartbeat::Heartbeat;
 use super::member::Member;
 use super::saved::{Data, Saved, Stage};
 use super::slots;
 use super::topology::{Phase, Topology};
 use crate::failpoint::{self, Failpoint};
 use crate::installation::unlogged;
-use crate::members::MemberSettings;
+use crate::members::{MemberSettings, standbys};
 use crate::mode::Mode;
+use crate::pitr;
 use crate::postmaster::activity::Activity;
 use crate::supervisor::standby::Listener;
-use crate::{pitr, standbys};
 
 /// A promotion or a shutdown fails when it has made no progress for this long.
 const PROMOTION_IDLE_MAX: Duration = Duration::from_secs(60);

@@ -7,8 +7,8 @@ use std::process::Stdio;
 use reeve_domain::replication::Lsn;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 
-use super::member::Member;
-use super::timeline::SEGMENT_BYTES;
+use crate::replication::member::Member;
+use crate::replication::timeline::SEGMENT_BYTES;
 
 /// Only the beginning of a line matters, and a record's description can be very long.
 const LINE_BYTES_MAX: u64 = 4096;
@@ -38,7 +38,7 @@ impl Member {
     }
 
     /// Ends the report of diverged WAL once an operator has deleted its folder.
-    pub(super) async fn forget_deleted_wal(&self) {
+    pub(in crate::replication) async fn forget_deleted_wal(&self) {
         let Some(wal) = self.store.get().diverged.clone() else {
             return;
         };

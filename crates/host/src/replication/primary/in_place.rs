@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use tracing::{info, warn};
 
-use super::member::Member;
+use crate::replication::member::Member;
 
 impl Member {
     /// Runs the primary, and returns why it has ended or must be killed.

@@ -10,13 +10,13 @@ use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
 use super::history::LEFT_HISTORY;
-use super::member::Member;
-use super::saved::{Data, DivergedWal};
-use super::standby::{Observed, Supervisor};
-use super::sync::QUIET_MS;
-use super::timeline::{self, Fork, History};
 use super::upstream::{Facts, Session, Upstream};
+use super::{Observed, Supervisor};
 use crate::postmaster::activity::Activity;
+use crate::replication::member::Member;
+use crate::replication::saved::{Data, DivergedWal};
+use crate::replication::sync::QUIET_MS;
+use crate::replication::timeline::{self, Fork, History};
 
 const PROMOTION_POLL: Duration = Duration::from_millis(10);
 const CHECK_PERIOD: Duration = Duration::from_millis(500);
@@ -28,7 +28,7 @@ const REWOUND_TIMEOUT: Duration = Duration::from_secs(60);
 const START_TIMEOUT: Duration = Duration::from_secs(300);
 
 impl Member {
-    pub(super) async fn follow(&self) -> Infallible {
+    pub(in crate::replication) async fn follow(&self) -> Infallible {
         self.yield_to_standbys().await;
         self.persist("streams", async || self.drop_stream_slots().await)
             .await;

@@ -3,6 +3,9 @@
 //! Members log in to each other with their agents' certificates. Private keys are kept outside the data directory,
 //! which `pg_basebackup` and `pg_rewind` copy.
 
+pub(crate) mod heartbeats;
+pub mod standbys;
+
 use std::path::Path;
 use std::sync::Arc;
 use std::{fs, io};

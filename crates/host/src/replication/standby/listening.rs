@@ -10,9 +10,9 @@ use sqlx::PgConnection;
 use tokio::time::{Instant, timeout};
 use tracing::info;
 
-use super::member::Member;
-use super::topology::Phase;
 use crate::mode::Mode;
+use crate::replication::member::Member;
+use crate::replication::topology::Phase;
 use crate::supervisor::standby::Listener;
 
 /// A member that rejoins normally admits tenants sooner than a restart would end.

@@ -16,11 +16,11 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::info;
 
-use super::member::Member;
-use super::primary::WAIT_LOGGED_AFTER;
-use super::slots;
-use super::timeline::Segment;
-use super::topology::{Quorum, Topology};
+use super::WAIT_LOGGED_AFTER;
+use crate::replication::member::Member;
+use crate::replication::slots;
+use crate::replication::timeline::Segment;
+use crate::replication::topology::{Quorum, Topology};
 use crate::{guard, members};
 
 /// While an acknowledgement is awaited, the pause between polls grows with the wait.

@@ -6,12 +6,13 @@ use reeve_database::Error;
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
-use super::member::Member;
-use super::saved::{Data, Saved};
-use super::timeline::History;
 use crate::mode::Mode;
+use crate::replication::member::Member;
+use crate::replication::saved::{Data, Saved};
+use crate::replication::timeline::History;
 
-pub(super) const LEFT_HISTORY: &str = "it was promoted by hand, or has otherwise left the primary's history";
+pub(in crate::replication) const LEFT_HISTORY: &str =
+    "it was promoted by hand, or has otherwise left the primary's history";
 /// It may have acknowledged any WAL.
 const UNKNOWN: u64 = u64::MAX;
 /// A promotion removes `standby.signal` a moment before it ends recovery.
@@ -25,7 +26,7 @@ const END_OF_RECOVERY: &str = "SELECT (greatest(pg_last_wal_receive_lsn(), pg_la
 
 impl Member {
     /// Set while it is off the primary's history: it has acknowledged no WAL after this position.
-    pub(super) fn left_history_at(&self) -> Option<u64> {
+    pub(in crate::replication) fn left_history_at(&self) -> Option<u64> {
         match self.store.get().data {
             Data::Diverged(lsn) => Some(lsn),
             _ => None,

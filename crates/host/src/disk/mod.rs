@@ -1,5 +1,7 @@
 //! Reads and writes the agent's state files, and removes the temporary files that a crash left.
 
+pub mod usage;
+
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 

@@ -269,9 +269,7 @@ impl<'a> Changes<'a> {
         let change: SchemaChange = serde_json::from_str(text).map_err(|_| Malformed)?;
         let table = change.before.as_ref().or(change.after.as_ref());
         let id = table.ok_or(Malformed)?.id;
-        if let (Some(before), Some(after)) = (&change.before, &change.after) {
-            self.selection.check_new_names(before, after)?;
-        }
+        self.selection.check_new_names(&change)?;
         let is_announced = |table: &&Table| self.outdated.is_announced(table);
         let before = change.before.as_ref().filter(is_announced);
         let after = change.after.as_ref().filter(is_announced);
@@ -285,7 +283,8 @@ impl<'a> Changes<'a> {
         // Any change of an empty table is easy to follow, so a consumer first discards the rows that are wrong.
         let commit = self.transaction.as_ref().ok_or(Malformed)?;
         let events = self.batch.events.len();
-        let discarded = had_rows.filter(|table| why.is_some() || self.outdated.contains(table));
+        let discarded =
+            had_rows.filter(|table| why.is_some() || change.is_empty && self.outdated.contains(table));
         if let Some(table) = discarded.filter(|_| commit.id(self.number) > self.stored) {
             self.batch.discard(commit, self.number, table);
         }

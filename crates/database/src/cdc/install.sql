@@ -3,12 +3,19 @@
 -- Event triggers follow each table that a statement touches: they keep it in the publication of updates for as long as
 -- it has a replica identity, and report how it has changed.
 
--- Each table's description after the last statement that changed it.
-CREATE TABLE _reeve_agent.cdc_tables (id oid PRIMARY KEY, ancestors oid[] NOT NULL, description jsonb NOT NULL);
+-- Each table's description after the last statement that changed it, and all the names that its columns had before.
+CREATE TABLE _reeve_agent.cdc_tables (
+    id oid PRIMARY KEY, ancestors oid[] NOT NULL, description jsonb NOT NULL, former_names jsonb[] NOT NULL DEFAULT '{}');
 INSERT INTO _reeve_agent.cdc_tables SELECT id, ancestors, description FROM ({tables}) AS described;
 
 -- A row here reaches the streams in commit order. Any login could forge a logical decoding message instead.
 CREATE TABLE _reeve_agent.cdc_schema_changes (change text);
+
+-- Each column's number, and the table and the name by which masking rules know it.
+CREATE FUNCTION _reeve_agent.cdc_names(description jsonb) RETURNS SETOF jsonb LANGUAGE sql IMMUTABLE AS $$
+    SELECT jsonb_build_array(one -> 'number', concat(root ->> 'schema', '.', root ->> 'table'), one -> 'name')
+    FROM jsonb_array_elements(description -> 'columns') AS one, coalesce(nullif(description -> 'partition_of', 'null'), description) AS root
+$$;
 
 -- Returns whether the table's description has changed.
 CREATE FUNCTION _reeve_agent.cdc_follow(relation oid, is_rewritten boolean) RETURNS boolean
@@ -18,6 +25,7 @@ DECLARE
     earlier record;
     later record;
     is_changed boolean;
+    former jsonb[];
     message tid;
 BEGIN
     SELECT * INTO earlier FROM _reeve_agent.cdc_tables WHERE id = relation;
@@ -28,16 +36,21 @@ BEGIN
     END IF;
 
     is_changed := (earlier.ancestors, earlier.description) IS DISTINCT FROM (later.ancestors, later.description);
+    former := coalesce(earlier.former_names, '{}');
     IF is_changed AND later.id IS NULL THEN
         DELETE FROM _reeve_agent.cdc_tables WHERE id = relation;
     ELSIF is_changed THEN
-        INSERT INTO _reeve_agent.cdc_tables VALUES (relation, later.ancestors, later.description)
-        ON CONFLICT (id) DO UPDATE SET ancestors = excluded.ancestors, description = excluded.description;
+        IF earlier.id IS NOT NULL THEN
+            former := ARRAY(SELECT unnest(former) UNION (
+                SELECT * FROM _reeve_agent.cdc_names(earlier.description) EXCEPT SELECT * FROM _reeve_agent.cdc_names(later.description)));
+        END IF;
+        INSERT INTO _reeve_agent.cdc_tables VALUES (relation, later.ancestors, later.description, former)
+        ON CONFLICT (id) DO UPDATE SET ancestors = excluded.ancestors, description = excluded.description, former_names = former;
     END IF;
     IF (is_changed OR is_rewritten) AND coalesce(later.description, earlier.description) -> 'has_rows' = 'true' THEN
         INSERT INTO _reeve_agent.cdc_schema_changes
         VALUES (jsonb_build_object('before', earlier.description, 'after', later.description, 'is_rewritten', is_rewritten,
-            'is_empty', coalesce(pg_relation_size(later.id) = 0, false))::text)
+            'former_names', former, 'is_empty', coalesce(pg_relation_size(later.id) = 0, false))::text)
         RETURNING ctid INTO message;
         DELETE FROM _reeve_agent.cdc_schema_changes WHERE ctid = message;
     END IF;
@@ -76,7 +89,7 @@ BEGIN
         -- The statement may be inside a function.
         GET DIAGNOSTICS statement = PG_CONTEXT;
         statement := concat(current_query(), ' ', statement);
-        IF tg_event = 'ddl_command_start' AND strpos(lower(statement COLLATE "C"), 'unlogged') = 0 THEN
+        IF tg_event = 'ddl_command_start' AND lower(statement COLLATE "C") NOT LIKE ALL ('{%unlogged%,%expression%}') THEN
             RETURN;
         END IF;
         statement := lower(statement);
@@ -96,8 +109,9 @@ BEGIN
         PERFORM set_config('reeve_cdc.rewritten_tables', (rewritten || pg_event_trigger_table_rewrite_oid())::text, false);
         RETURN;
     ELSIF tg_event = 'ddl_command_start' THEN
-        -- PostgreSQL refuses SET UNLOGGED for a table that a publication lists, and does not say yet which table it is.
-        IF statement ~ '\mset\M[^;]*\munlogged\M' AND statement !~ 'detach\s+partition[^;]*concurrently' THEN
+        -- PostgreSQL refuses SET UNLOGGED, and SET EXPRESSION for a virtual column, in a table that a publication lists. It
+        -- does not say yet which table it is.
+        IF statement ~ '\mset\M[^;]*\m(unlogged|expression)\M' AND statement !~ 'detach\s+partition[^;]*concurrently' THEN
             FOR one IN SELECT c.oid FROM pg_publication_rel m JOIN pg_publication p ON p.oid = m.prpubid JOIN pg_class c ON c.oid = m.prrelid
                 WHERE p.pubname = 'reeve_cdc_updates' AND strpos(statement, lower(replace(c.relname, '"', '""') COLLATE "default")) > 0
             LOOP

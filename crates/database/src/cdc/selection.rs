@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashSet};
 
 use reeve_proto::v1::StreamRules;
 
-use super::table::{Column, Table};
+use super::table::{Column, SchemaChange, Table};
 use crate::error::Error;
 use crate::mask::{self, Masker, TableMasker};
 
@@ -85,21 +85,34 @@ impl Selection {
         }
     }
 
-    /// Rules go by name. Fails if a schema change has given a masked column a name whose rule shows its values.
-    pub(super) fn check_new_names(&self, before: &Table, after: &Table) -> Result<(), Error> {
-        let Some(masker) = self.masker.as_ref().filter(|_| self.includes(after)) else {
+    /// Rules go by name. Fails if a schema change has given a column a name whose rule shows what the rule of any of
+    /// its former names hides.
+    pub(super) fn check_new_names(&self, change: &SchemaChange) -> Result<(), Error> {
+        let (Some(masker), Some(before), Some(after)) = (&self.masker, &change.before, &change.after) else {
             return Ok(());
         };
         let (old_table, new_table) = (before.root().to_string(), after.root().to_string());
-        for new in &after.columns {
+        // A table that joins the stream is checked also if its columns keep their names.
+        let was_sent = self.includes(before);
+        for new in after.columns.iter().filter(|_| self.includes(after)) {
             let old = before.columns.iter().find(|old| old.number == new.number);
-            if let Some(old) =
-                old.filter(|old| masker.shows_more((&old_table, &old.name), (&new_table, &new.name)))
-            {
+            let last = old.map(|old| (old_table.as_str(), old.name.as_str()));
+            let name = (new_table.as_str(), new.name.as_str());
+            if was_sent && last == Some(name) {
+                continue;
+            }
+            let former = change
+                .former_names
+                .iter()
+                .filter(|(number, ..)| *number == new.number);
+            let mut names = former
+                .map(|(_, table, column)| (table.as_str(), column.as_str()))
+                .chain(last);
+            if let Some((table, column)) = names.find(|former| masker.shows_more(*former, name)) {
                 let why = format!(
-                    "a migration turned {old_table}.{} into {new_table}.{}, whose masking rule would show its values; \
+                    "a migration turned {table}.{column} into {new_table}.{}, whose masking rule would show its values; \
                      give both the same rule with --mask, or accept the new rule with `reeve cdc resnapshot`",
-                    old.name, new.name
+                    new.name
                 );
                 return Err(Error::permanent("MASK_RULES", why));
             }

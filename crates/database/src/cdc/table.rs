@@ -58,6 +58,9 @@ pub(super) struct SchemaChange {
     pub is_rewritten: bool,
     /// It has no rows afterwards.
     pub is_empty: bool,
+    /// The number of a column, and a `schema.table` and a name that it has had. Release 0.2 sent none.
+    #[serde(default)]
+    pub former_names: Vec<(u16, String, String)>,
 }
 
 /// The tables that hold rows, by ID.

@@ -327,7 +327,7 @@ async fn a_migration_that_would_unmask_a_column_fails_the_stream() {
             rules(&[keep, keep, hash], &[keep, keep, hash]),
         ),
         (
-            "ALTER TABLE open DROP a; ALTER TABLE open RENAME b TO a",
+            "ALTER TABLE open DROP a; ALTER TABLE open RENAME b TO no_rule; ALTER TABLE open RENAME no_rule TO a",
             "turned public.open.b into public.open.a",
             rules(&[keep, hash, hash], &[]),
         ),

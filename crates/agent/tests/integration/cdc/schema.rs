@@ -154,6 +154,14 @@ async fn migrations_and_writes_never_fail_and_the_consumer_follows_them() {
         );
         assert_eq!(replica.tables().len(), tables, "{sql}: {:?}", replica.tables());
     }
+    if rig.number("current_setting('server_version_num')").await >= 180_000 {
+        rig.sql("ALTER TABLE stays ADD twice int GENERATED ALWAYS AS (id * 2) VIRTUAL")
+            .await;
+        rig.sql("ALTER TABLE stays ALTER twice SET EXPRESSION AS (id + id); ALTER TABLE stays DROP twice")
+            .await;
+        rig.sql("UPDATE stays SET fee = 4").await;
+        rig.converge("a virtual column").await;
+    }
     let replica = rig.replica();
     let is_loose = |event: &&Value| {
         event["table"]["not_streamed"] == "it has no primary key" && event["table"]["table"] == "loose"

@@ -2,11 +2,24 @@
 //!
 //! They are in a schema that tenants cannot use. The schema and its objects are members of the extension `plpgsql`,
 //! because `pg_dump` leaves out an extension's members. Each feature's names begin with a prefix of its own.
+//!
+//! A trigger on a tenant's table cannot be a member. Reeve takes those out of its dumps itself, and the queries that
+//! list a tenant's definitions skip every trigger whose function is a member.
 
 /// The schema's name.
 pub(crate) const NAME: &str = "_reeve_agent";
+/// The SQLSTATE with which [`create`] fails if the tenant has a schema of that name.
+pub(crate) const NAME_IS_TAKEN: &str = "42939";
+
+/// The functions that triggers on tenants' tables call.
+pub(crate) const FREEZE_TRIGGER: &str = "freeze_refuse_write";
+pub(crate) const QUOTA_TRIGGER: &str = "quota_refuse_growth";
 
 const CREATE_SCHEMA: &str = "DO $reeve$ BEGIN
+    IF to_regnamespace('_reeve_agent') IS NULL THEN
+        -- Two features may be the first at once. Tenants cannot lock a catalog that they may not write.
+        LOCK TABLE pg_event_trigger IN SHARE UPDATE EXCLUSIVE MODE;
+    END IF;
     IF to_regnamespace('_reeve_agent') IS NULL THEN
         CREATE SCHEMA _reeve_agent;
         ALTER EXTENSION plpgsql ADD SCHEMA _reeve_agent;
@@ -17,33 +30,74 @@ END $reeve$";
 
 /// Event triggers come first, since they depend on the functions.
 const OBJECTS: &str = "SELECT name FROM (
-        SELECT 1, 'EVENT TRIGGER ' || quote_ident(evtname), proname, pronamespace
-            FROM pg_event_trigger JOIN pg_proc f ON f.oid = evtfoid
-        UNION ALL SELECT 2, 'FUNCTION ' || oid::regprocedure, proname, pronamespace FROM pg_proc
-        UNION ALL SELECT 3, 'TABLE ' || oid::regclass, relname, relnamespace FROM pg_class WHERE relkind = 'r'
-    ) AS objects (rank, name, short_name, schema)
+        SELECT 1, 'EVENT TRIGGER ' || quote_ident(evtname), proname, pronamespace, e.tableoid, e.oid
+            FROM pg_event_trigger e JOIN pg_proc f ON f.oid = evtfoid
+        UNION ALL SELECT 2, 'FUNCTION ' || oid::regprocedure, proname, pronamespace, tableoid, oid FROM pg_proc
+        UNION ALL SELECT 3, 'TABLE ' || oid::regclass, relname, relnamespace, tableoid, oid FROM pg_class WHERE relkind = 'r'
+    ) AS objects (rank, name, short_name, schema, class, id)
     WHERE schema = (SELECT oid FROM pg_namespace WHERE nspname = '_reeve_agent' AND nspowner = current_user::regrole)";
 
-/// SQL that runs `script`, which creates all the objects whose names begin with `prefix`.
+/// SQL that runs `script`, which creates or replaces the objects whose names begin with `prefix`.
 pub(crate) fn create(prefix: &str, script: &str) -> String {
     format!(
         "{CREATE_SCHEMA}; {script};
         DO $reeve$ DECLARE one text; BEGIN
-            FOR one IN {OBJECTS} AND starts_with(short_name, '{prefix}') LOOP
+            FOR one IN {OBJECTS} AND starts_with(short_name, '{prefix}')
+                AND NOT EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = (class, id, 'e'))
+            LOOP
                 EXECUTE 'ALTER EXTENSION plpgsql ADD ' || one;
             END LOOP;
         END $reeve$"
     )
 }
 
-/// SQL that drops the objects whose names begin with `prefix`, if there are any. The empty schema stays.
+/// SQL that drops the objects whose names begin with `prefix`, and the triggers that call them. The empty
+/// schema stays.
 pub(crate) fn remove(prefix: &str) -> String {
     format!(
         "DO $reeve$ DECLARE one text; BEGIN
             FOR one IN {OBJECTS} AND starts_with(short_name, '{prefix}') ORDER BY rank LOOP
                 EXECUTE 'ALTER EXTENSION plpgsql DROP ' || one;
-                EXECUTE 'DROP ' || one;
+                EXECUTE concat('DROP ', one, CASE WHEN starts_with(one, 'FUNCTION ') THEN ' CASCADE' END);
             END LOOP;
         END $reeve$"
     )
+}
+
+/// SQL that makes each of the tenant's relations of these `kinds` call `function` before these `events`.
+///
+/// A partition needs a trigger of its own. A table's owner can drop, disable or rename the trigger, or take its name.
+/// So triggers are recognized by their function, which the owner cannot name, and repeating this repairs them.
+pub(crate) fn add_triggers(function: &str, events: &str, kinds: &str) -> String {
+    format!(
+        "DO $reeve$ DECLARE one record; free text; BEGIN
+            FOR one IN SELECT c.oid::regclass AS relation, t.tgname FROM pg_class c
+                LEFT JOIN pg_trigger t ON t.tgrelid = c.oid AND t.tgfoid = '_reeve_agent.{function}'::regproc
+                WHERE c.relkind IN ({kinds}) AND c.relpersistence <> 't' AND c.oid >= 16384
+                    AND c.relnamespace NOT IN ('pg_catalog'::regnamespace, '_reeve_agent'::regnamespace)
+                    AND (t.oid IS NULL OR t.tgenabled NOT IN ('O', 'A'))
+            LOOP
+                IF one.tgname IS NOT NULL THEN
+                    EXECUTE format('ALTER TABLE ONLY %s ENABLE TRIGGER %I', one.relation, one.tgname);
+                    CONTINUE;
+                END IF;
+                free := 'reeve_{function}';
+                WHILE EXISTS (SELECT FROM pg_trigger WHERE tgrelid = one.relation AND tgname = free) LOOP
+                    free := 'reeve_{function}_' || left(gen_random_uuid()::text, 8);
+                END LOOP;
+                EXECUTE format('CREATE TRIGGER %I BEFORE {events} ON %s
+                    FOR EACH STATEMENT EXECUTE FUNCTION _reeve_agent.{function}()', free, one.relation);
+            END LOOP;
+        END $reeve$"
+    )
+}
+
+/// Whether this statement from a dump creates a trigger of [`add_triggers`].
+pub(crate) fn is_own_trigger(create: &str) -> bool {
+    let create = create.replace('"', "");
+    [FREEZE_TRIGGER, QUOTA_TRIGGER].iter().any(|function| {
+        create.contains(&format!(
+            " FOR EACH STATEMENT EXECUTE FUNCTION {NAME}.{function}();"
+        ))
+    })
 }

@@ -7,7 +7,7 @@ use std::io;
 use reeve_domain::backup::{DAMAGED, NO_KEY};
 use reeve_storage::store::{Reason, StoreError};
 
-use crate::redact;
+use crate::{agent_schema, redact};
 
 /// Why an action on the instance failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -89,6 +89,9 @@ fn is_transient(code: &str) -> bool {
 /// The cause and the remedy of an error that lasts until an operator acts.
 fn remedy(code: &str) -> Option<&'static str> {
     match code {
+        agent_schema::NAME_IS_TAKEN => {
+            Some("the schema _reeve_agent is reserved for Reeve; rename the tenant's own in a migration")
+        }
         "53100" => Some("PostgreSQL's disk is full: free space there"),
         "53200" => Some(
             "PostgreSQL is out of memory or of locks: if its log says \"out of shared memory\", raise \

@@ -8,6 +8,7 @@ pub mod backoff;
 pub mod backup;
 pub mod cdc;
 pub mod error;
+pub mod freeze;
 pub mod identifiers;
 pub mod integrity;
 pub mod isolation;

@@ -1,6 +1,7 @@
-//! The two edits of PostgreSQL's catalogs with which a restore keeps the backup's own computed values.
+//! The only edits of PostgreSQL's catalogs. They need a superuser.
 //!
-//! They need a superuser, and last only while the rows are loaded into a side database. Decision 0032 has the reasons.
+//! With two of them a restore keeps the backup's own computed values. They last only while the rows are loaded into a
+//! side database; decision 0032 has the reasons. The third undoes an edit of release 0.2.
 
 use reeve_database::backup::restore::computed::CatalogEdits;
 
@@ -10,6 +11,12 @@ pub const FOR_RESTORE: CatalogEdits = CatalogEdits {
     make_generated: MAKE_GENERATED,
     set_query,
 };
+
+/// Puts `nextval` and `setval` back in a database that release 0.2 froze for a move. It changes no other database.
+pub const RESTORE_SEQUENCE_FUNCTIONS: &str = "UPDATE pg_proc \
+    SET prolang = (SELECT oid FROM pg_language WHERE lanname = 'internal'), \
+        prosrc = (ARRAY['nextval_oid', 'setval_oid', 'setval3_oid'])[pronargs] \
+    WHERE pronamespace = 'pg_catalog'::regnamespace AND starts_with(prosrc, 'SELECT pg_catalog.reeve_refuse_sequence')";
 
 /// Without `atthasdef`, the expression cannot be taken for a default.
 const MAKE_ORDINARY: &str = "UPDATE pg_attribute SET attgenerated = '', atthasdef = false WHERE attgenerated = 's' \

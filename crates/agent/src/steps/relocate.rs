@@ -6,8 +6,9 @@ use std::time::Duration;
 use reeve_database::backup::side::SideDatabase;
 use reeve_database::identifiers::{Ident, RoleSuffix, literal, quoted};
 use reeve_database::provision::{self, database_settings};
-use reeve_database::{Error, Statement};
+use reeve_database::{Error, Statement, freeze};
 use reeve_domain::TenantId;
+use reeve_host::catalog_edits::RESTORE_SEQUENCE_FUNCTIONS;
 use reeve_host::outcome::{Outcome, Proof, StepResult};
 use reeve_host::sessions::POLL_INTERVAL;
 use reeve_host::sessions::personal_logins;
@@ -22,33 +23,9 @@ pub(crate) const FROZEN: &str = "reeve: read-only for a move";
 /// For transactions that are open when sessions must reconnect.
 const GRACE: Duration = Duration::from_secs(2);
 
-/// A read-only default can be overridden, as `BEGIN READ WRITE` does, and a trigger cannot. `pg_dump` leaves out both
-/// the functions in `pg_catalog` and internal triggers.
-const ADD_TRIGGERS: [&str; 3] = [
-    "CREATE FUNCTION pg_catalog.reeve_refuse_write() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN \
-     RAISE read_only_sql_transaction USING MESSAGE = 'the database is read-only while it moves to another server'; END $$",
-    "DO $$ DECLARE one regclass; BEGIN \
-     FOR one IN SELECT oid FROM pg_class WHERE relkind IN ('r', 'p') AND relpersistence <> 't' AND oid >= 16384 \
-     AND relnamespace NOT IN (SELECT oid FROM pg_namespace \
-     WHERE nspname IN ('pg_catalog', '_reeve_agent') AND nspowner = current_user::regrole) LOOP \
-     EXECUTE format('CREATE TRIGGER reeve_refuse_write BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON %s \
-     FOR EACH STATEMENT EXECUTE FUNCTION pg_catalog.reeve_refuse_write()', one); END LOOP; END $$",
-    "UPDATE pg_trigger SET tgisinternal = true WHERE tgfoid = 'pg_catalog.reeve_refuse_write'::regproc",
-];
-/// Keeps the list of tables and materialized views in a comment, which standbys get too and a dump leaves out.
-const LIST_RELATIONS: &str = "DO $$ BEGIN EXECUTE format('COMMENT ON FUNCTION pg_catalog.reeve_refuse_write() IS %L', \
-    ARRAY(SELECT oid FROM pg_class WHERE relkind IN ('r', 'm') AND oid >= 16384)); END $$";
-const UNLISTED_RELATIONS: &str = "SELECT oid::regclass::text FROM pg_class \
-    WHERE relkind IN ('r', 'm') AND relpersistence <> 't' AND oid >= 16384 \
-    AND oid <> ALL (coalesce(obj_description('pg_catalog.reeve_refuse_write'::regproc, 'pg_proc'), '{}')::oid[]) \
-    ORDER BY 1 LIMIT 10";
 /// A login may create nothing itself, so it needs a function that runs as its owner.
 const HAS_DEFINER_FUNCTIONS: &str = "SELECT EXISTS (SELECT FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace \
     WHERE prosecdef AND nspname NOT IN ('pg_catalog', '_reeve') AND prorettype <> 'event_trigger'::regtype)";
-const DROP_TRIGGERS: &str = "DROP FUNCTION IF EXISTS pg_catalog.reeve_refuse_write() CASCADE";
-
-const ADD_GUARDS: &str = include_str!("freeze.sql");
-const DROP_GUARDS: &str = include_str!("unfreeze.sql");
 /// Drivers call these without the planner, so only a privilege can stop them.
 const CHANGE_LARGE_OBJECTS: &str = "lo_put(oid, bigint, bytea), lowrite(integer, bytea), lo_truncate(integer, integer), \
     lo_truncate64(integer, bigint), lo_unlink(oid)";
@@ -63,14 +40,21 @@ const READ_ONLY_DEFAULTS: [(&str, &str); 2] = [
 /// Ends those sessions of the logins `$1` that began before `$2` and are idle, or with `$3` all of them. Counts them all.
 const END_EARLIER: &str = "SELECT count(*), count(CASE WHEN state = 'idle' OR $3 THEN pg_terminate_backend(pid) END) \
     FROM pg_stat_activity WHERE usename::text = ANY ($1) AND backend_start < $2::timestamptz";
+/// The same for the transactions of all roles of the tenant `$1`, in its database.
+const END_EARLIER_TRANSACTIONS: &str = "SELECT count(*), count(CASE WHEN $3 THEN pg_terminate_backend(pid) END) \
+    FROM pg_stat_activity WHERE datname::text = ANY ($1) AND left(usename, 14) = datname AND xact_start < $2::timestamptz";
 
-/// Afterwards no write can commit, except the one that `confirm_freeze` looks for.
+/// Afterwards no write can commit, except those that `confirm_freeze` looks for.
 pub(super) async fn freeze(context: &Context<'_>) -> StepResult {
     let (host, tenant) = (context.host, &context.tenant.id);
     set_read_only(host, tenant, true).await?;
     personal_logins::disable_writers(host, tenant).await?;
 
-    let mut guards = vec![DROP_GUARDS.to_owned(), ADD_GUARDS.to_owned()];
+    let mut guards = vec![
+        RESTORE_SEQUENCE_FUNCTIONS.to_owned(),
+        freeze::remove(),
+        freeze::refuse_ddl(),
+    ];
     if context.tenant.large_objects {
         guards.push(format!(
             "REVOKE EXECUTE ON FUNCTION {}, {CHANGE_LARGE_OBJECTS} FROM PUBLIC, {}",
@@ -81,26 +65,21 @@ pub(super) async fn freeze(context: &Context<'_>) -> StepResult {
     host.server()
         .execute_ending_blockers(tenant.as_str(), &guards)
         .await?;
-    // An earlier session may be creating a table, or have a cached plan that calls the real `nextval`.
+    // An earlier session may be creating a table.
     end_earlier_sessions(host, tenant).await?;
 
-    // The set of tables is final now. Creating a trigger waits for the table's writers.
-    let statements = [DROP_TRIGGERS]
-        .into_iter()
-        .chain(ADD_TRIGGERS)
-        .chain([LIST_RELATIONS]);
+    // The set of tables is final now. A read-only default can be overridden, as `BEGIN READ WRITE` does, and a trigger cannot.
     host.server()
-        .execute_ending_blockers(
-            tenant.as_str(),
-            &statements.map(str::to_owned).collect::<Vec<_>>(),
-        )
+        .execute_ending_blockers(tenant.as_str(), &[freeze::refuse_writes()])
         .await?;
     Ok(Outcome::Done(Proof::of(
         "PostgreSQL refuses the tenant's writes, and serves its reads",
     )))
 }
 
-/// Fails if a relation was created after the dump.
+/// Fails if a sequence has changed or a relation was created since the freeze, because the dump may lack that.
+///
+/// Sequences are refused from here on, so the target never hands out a value that the source did.
 ///
 /// `EXPLAIN ANALYZE CREATE TABLE … TABLESPACE … AS` gets past the freeze, and PostgreSQL has no way to refuse it. Where a
 /// function could run it, the logins stay closed from here until the switch, or until `unfreeze`.
@@ -109,6 +88,13 @@ pub(super) async fn confirm_freeze(context: &Context<'_>) -> StepResult {
     // One may have been enabled just as the freeze began.
     personal_logins::disable_writers(host, tenant).await?;
     let mut session = host.server().control(tenant.as_str()).await?;
+    let mut statements = vec![freeze::REFUSE_SEQUENCES.to_owned()];
+    if freeze::is_of_0_2(&mut session).await? {
+        statements.extend([RESTORE_SEQUENCE_FUNCTIONS.to_owned(), freeze::convert_0_2()]);
+    }
+    host.server()
+        .execute_ending_blockers(tenant.as_str(), &statements)
+        .await?;
     if sqlx::query_scalar(HAS_DEFINER_FUNCTIONS)
         .fetch_one(&mut session)
         .await?
@@ -116,18 +102,15 @@ pub(super) async fn confirm_freeze(context: &Context<'_>) -> StepResult {
         set_connection_limit(host, tenant, 0).await?;
         end_earlier_sessions(host, tenant).await?;
     }
-    let created: Vec<String> = sqlx::query_scalar(UNLISTED_RELATIONS)
-        .fetch_all(&mut session)
-        .await?;
-    if !created.is_empty() {
-        let why = format!(
-            "a function created {} while the database was copied",
-            created.join(", ")
-        );
+    // PostgreSQL checks the privilege to call `nextval` when a statement starts, or once in a transaction.
+    end_earlier(host, END_EARLIER_TRANSACTIONS, &[tenant.to_string()]).await?;
+    let changes = freeze::changes(&mut session).await?;
+    if !changes.is_empty() {
+        let why = format!("{} while the database was copied", changes.join(", "));
         return Err(Error::permanent("WRITTEN_DURING_MOVE", why));
     }
     Ok(Outcome::Done(Proof::of(
-        "nothing was created since the copy began",
+        "nothing was created and no sequence has changed since the copy began",
     )))
 }
 
@@ -142,7 +125,7 @@ async fn set_connection_limit(host: &Host, tenant: &TenantId, limit: u32) -> Res
 pub(super) async fn unfreeze(context: &Context<'_>) -> StepResult {
     let (host, tenant) = (context.host, &context.tenant.id);
     if provision::exists(host.server(), tenant).await? {
-        let mut statements = vec![DROP_TRIGGERS.to_owned(), DROP_GUARDS.to_owned()];
+        let mut statements = vec![RESTORE_SEQUENCE_FUNCTIONS.to_owned(), freeze::remove()];
         if context.tenant.large_objects {
             statements.push(format!(
                 "GRANT EXECUTE ON FUNCTION {CHANGE_LARGE_OBJECTS} TO PUBLIC"
@@ -178,13 +161,18 @@ async fn set_read_only(host: &Host, tenant: &TenantId, is_on: bool) -> Result<()
 }
 
 async fn end_earlier_sessions(host: &Host, tenant: &TenantId) -> Result<(), Error> {
+    let names = logins(tenant).map(|login| login.as_str().to_owned());
+    end_earlier(host, END_EARLIER, &names).await
+}
+
+/// Repeats `query` until it counts nothing.
+async fn end_earlier(host: &Host, query: &'static str, names: &[String]) -> Result<(), Error> {
     let now: String = sqlx::query_scalar("SELECT clock_timestamp()::text")
         .fetch_one(host.server())
         .await?;
-    let names = logins(tenant).map(|login| login.as_str().to_owned());
     let began = Instant::now();
     loop {
-        let end = sqlx::query_scalar(END_EARLIER).bind(&names[..]).bind(&now);
+        let end = sqlx::query_scalar(query).bind(names).bind(&now);
         let left: i64 = end
             .bind(began.elapsed() >= GRACE)
             .fetch_one(host.server())

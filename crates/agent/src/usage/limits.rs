@@ -4,18 +4,20 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use reeve_database::Error;
 use reeve_database::usage::Sample;
-use reeve_database::usage::limits::{Change, apply, growth};
+use reeve_database::usage::limits::{Change, apply, drop_triggers, growth, has_triggers};
 use reeve_domain::TenantId;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 use super::LatestOrders;
 use crate::executor::StepExecutor;
 
-/// A migration may have added tables to a blocked database.
+/// A migration may have added tables to a blocked database, or dropped or disabled a trigger.
 const BLOCK_AGAIN_AFTER: Duration = Duration::from_secs(60);
+const DROP_AGAIN_AFTER: Duration = Duration::from_secs(60);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) async fn run(
@@ -25,6 +27,8 @@ pub(super) async fn run(
 ) {
     let host = executor.host.clone();
     let mut blocked: BTreeMap<TenantId, Instant> = BTreeMap::new();
+    // When to look for the triggers of a block that has ended. `None`: the database has none.
+    let mut leftovers: BTreeMap<TenantId, Option<Instant>> = BTreeMap::new();
     while samples.changed().await.is_ok() {
         let sample = samples.borrow_and_update().clone();
         let Some(wanted) = orders.borrow().clone() else {
@@ -40,6 +44,9 @@ pub(super) async fn run(
         let mut changes = Vec::new();
         for (id, load) in idle {
             let limits = wanted.limits.get(id).copied();
+            if limits.is_some_and(|(_, quota)| quota.is_some()) {
+                leftovers.entry(id.clone()).or_insert(Some(Instant::now()));
+            }
             let applied = sample.databases.get(id).map(|database| database.connection_limit);
             let connections = limits
                 .map(|(limit, _)| limit)
@@ -58,8 +65,10 @@ pub(super) async fn run(
                 None => break,
                 Some(Ok(Ok(()))) => {
                     info!(%tenant, ?change, "applied a tenant's limit");
-                    if change == Change::Block {
-                        blocked.insert(tenant.clone(), Instant::now());
+                    match change {
+                        Change::Block => _ = blocked.insert(tenant.clone(), Instant::now()),
+                        Change::Allow => _ = leftovers.insert(tenant.clone(), Some(Instant::now())),
+                        Change::Connections(_) => {}
                     }
                 }
                 Some(failed) => {
@@ -67,5 +76,41 @@ pub(super) async fn run(
                 }
             }
         }
+
+        // One database in each round, so that this delays no limit.
+        let is_due = |id: &TenantId, at: Option<Instant>| {
+            let is_allowed = sample
+                .report
+                .databases
+                .get(id)
+                .is_some_and(|load| !load.growth_blocked);
+            is_allowed
+                && !blocked.contains_key(id)
+                && !busy.contains(id)
+                && at.is_some_and(|at| at <= Instant::now())
+        };
+        if let Some((tenant, at)) = leftovers.iter_mut().find(|(id, at)| is_due(id, **at)) {
+            match host
+                .while_primary(timeout(CHANGE_TIMEOUT, drop_leftovers(&executor, tenant)))
+                .await
+            {
+                None => {}
+                Some(Ok(Ok(()))) => *at = None,
+                Some(failed) => {
+                    debug!(%tenant, error = ?failed.map(Result::err), "cannot drop a quota's triggers yet");
+                    *at = Some(Instant::now() + DROP_AGAIN_AFTER);
+                }
+            }
+        }
     }
+}
+
+async fn drop_leftovers(executor: &StepExecutor, tenant: &TenantId) -> Result<(), Error> {
+    let server = executor.host.server();
+    if !has_triggers(server, tenant).await? {
+        return Ok(());
+    }
+    executor
+        .with_tenant_lock(tenant, drop_triggers(server, tenant))
+        .await
 }

@@ -40,8 +40,8 @@ pub(super) const CODES: &[Row] = &[
     ),
     (
         "WRITTEN_DURING_MOVE",
-        "A function of the tenant created a table while the move copied its database, so the copy is incomplete.",
-        "The tenant stays where it was, with that table. Move it again when the function does not run.",
+        "The tenant changed a sequence, or one of its functions created a table, while the move copied its database.",
+        "The tenant stays where it was, with that change. Move it again while the service or function does not run.",
     ),
     (
         "SERVER_NOT_EMPTY",

@@ -10,6 +10,7 @@ use bytes::{Buf, Bytes};
 use futures::TryStreamExt;
 use futures::stream::BoxStream;
 
+use crate::agent_schema;
 use crate::error::Error;
 use crate::server::Server;
 
@@ -46,6 +47,13 @@ pub struct Entry {
     pub copy: String,
     /// Where it is in the stream.
     pub bytes: std::ops::Range<usize>,
+}
+
+impl Entry {
+    /// Whether it is a trigger of a freeze or a quota. No dump has their functions, so it could not be restored.
+    pub(super) fn is_agent_trigger(&self) -> bool {
+        self.kind == "TRIGGER" && agent_schema::is_own_trigger(&self.create)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -387,6 +395,26 @@ pub fn header_with_gzip(header: &[u8], entries: u32) -> Vec<u8> {
     let at = if (header[5], header[6]) >= (1, 15) { 11 } else { 12 };
     header[at] = 1;
     header
+}
+
+/// Takes entries that have no block out of `start`, the first bytes of an archive. `entries` are all that it lists.
+///
+/// An archive that was written to a pipe holds no offsets, so the rest of it stays valid.
+pub(super) fn without(start: &[u8], entries: &[Entry], is_left_out: fn(&Entry) -> bool) -> Vec<u8> {
+    let (Some(first), Some(last)) = (entries.first(), entries.last()) else {
+        return start.to_vec();
+    };
+    let kept = || entries.iter().filter(|entry| !is_left_out(entry));
+    let mut out = [
+        &start[..first.bytes.start - 5],
+        &int_bytes(kept().count() as u32)[..],
+    ]
+    .concat();
+    for entry in kept() {
+        out.extend_from_slice(&start[entry.bytes.clone()]);
+    }
+    out.extend_from_slice(&start[last.bytes.end..]);
+    out
 }
 
 /// How a block of rows starts. Its pieces follow, and then an empty one.

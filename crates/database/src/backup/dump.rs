@@ -3,13 +3,18 @@
 //! Tenants' tables are read with `COPY`. Planning a query could run a function from one of their indexes; see
 //! [`super::contents::relations`].
 
-use futures::TryStreamExt;
+use std::io::Cursor;
+
+use bytes::{Bytes, BytesMut};
+use futures::{StreamExt, TryStreamExt, stream};
 use reeve_storage::backup::Table;
 use sha2::{Digest, Sha256};
 use sqlx::postgres::PgConnectOptions;
 use sqlx::{AssertSqlSafe, PgConnection};
+use tokio::io::{AsyncReadExt, Chain};
 use tokio::process::ChildStdout;
 
+use super::archive::{self, Archive, Entry};
 use super::program::{self, Failure, Program};
 use crate::error::Error;
 use crate::progress::Progress;
@@ -56,6 +61,29 @@ pub fn start(server: &Server, database: &str, args: &[&str]) -> Result<(Program,
     );
     let (program, _, stdout) = Program::spawn(&mut command, server.names().clone())?;
     Ok((program, stdout))
+}
+
+/// The output of `pg_dump`, after [`without_agent_triggers`].
+pub type Output = Chain<Cursor<Vec<u8>>, ChildStdout>;
+
+/// Takes the triggers of a freeze or a quota out of an archive's table of contents. `pg_dump` has no option for that.
+pub async fn without_agent_triggers(mut dump: ChildStdout) -> Result<Output, Error> {
+    let mut start = Vec::new();
+    let chunks = stream::try_unfold((&mut dump, &mut start), keep_chunk);
+    let entries = Archive::open(chunks.boxed()).await?.entries;
+    let start = archive::without(&start, &entries, Entry::is_agent_trigger);
+    Ok(Cursor::new(start).chain(dump))
+}
+
+type Reading<'a> = (&'a mut ChildStdout, &'a mut Vec<u8>);
+
+async fn keep_chunk((dump, kept): Reading<'_>) -> Result<Option<(Bytes, Reading<'_>)>, Error> {
+    let mut chunk = BytesMut::with_capacity(64 << 10);
+    if dump.read_buf(&mut chunk).await? == 0 {
+        return Ok(None);
+    }
+    kept.extend_from_slice(&chunk);
+    Ok(Some((chunk.freeze(), (dump, kept))))
 }
 
 /// A later major version may reserve more words, so a dump that one may load quotes every name.

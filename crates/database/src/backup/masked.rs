@@ -25,10 +25,12 @@ pub struct Plan {
     rows: AtomicU64,
 }
 
-/// Whether an entry holds values that no rule covers: large objects, and the planner's samples of columns.
+/// Whether an entry holds values that no rule covers: large objects, and the planner's samples of columns. The
+/// triggers of a freeze or a quota are left out of every dump.
 pub fn is_left_out(entry: &Entry) -> bool {
     let is_about_object = ["ACL", "COMMENT", "SECURITY LABEL"].contains(&entry.kind.as_str());
-    entry.kind.starts_with("BLOB")
+    entry.is_agent_trigger()
+        || entry.kind.starts_with("BLOB")
         || entry.kind.contains("STATISTICS DATA")
         || (is_about_object && entry.name.starts_with("LARGE OBJECT"))
 }

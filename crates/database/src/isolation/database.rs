@@ -14,9 +14,10 @@ use crate::server::{Server, Statement};
 const CHECK_QUERY: &str = "
     SELECT format('extension %s', extname) FROM pg_extension WHERE extname <> ALL ($1)
     UNION ALL SELECT format('event trigger %s', evtname) FROM pg_event_trigger
-        -- Those of a move, and of read-only logins.
-        WHERE evtfoid IS DISTINCT FROM to_regproc('pg_catalog.reeve_refuse_ddl')
-            AND evtfoid IS DISTINCT FROM to_regproc('pg_catalog.reeve_refuse_reader_ddl')
+        -- Those of a move, of read-only logins, and of a move that release 0.2 began.
+        WHERE evtfoid IS DISTINCT FROM to_regproc('_reeve_agent.freeze_refuse_ddl')
+            AND evtfoid IS DISTINCT FROM to_regproc('_reeve_agent.reader_refuse_ddl')
+            AND evtfoid IS DISTINCT FROM to_regproc('pg_catalog.reeve_refuse_ddl')
     UNION ALL SELECT format('foreign data wrapper %s', fdwname) FROM pg_foreign_data_wrapper
     UNION ALL SELECT format('foreign server %s', srvname) FROM pg_foreign_server
     UNION ALL SELECT format('publication %s%s', pubname, CASE WHEN starts_with(pubname, $2)

@@ -5,6 +5,7 @@
 use reeve_domain::TenantId;
 use sqlx::PgConnection;
 
+use crate::agent_schema;
 use crate::error::Error;
 use crate::identifiers::Ident;
 use crate::roles::create_if_missing;
@@ -13,7 +14,7 @@ use crate::server::Statement;
 
 const CAN_WRITE: &str = include_str!("reader_can_write.sql");
 const GUARD: &str = include_str!("reader_guard.sql");
-const HAS_GUARD: &str = "SELECT to_regproc('pg_catalog.reeve_refuse_reader_ddl') IS NOT NULL";
+const HAS_GUARD: &str = "SELECT EXISTS (SELECT FROM pg_event_trigger WHERE evtname = 'reeve_reader')";
 /// The functions that the role `$1` can call with their owner's privileges.
 const RUN_AS_OWNER: &str = "SELECT string_agg(oid::regprocedure::text, ', ' ORDER BY oid::regprocedure::text) FROM pg_proc \
     WHERE oid >= 16384 AND prosecdef AND prorettype NOT IN ('trigger'::regtype, 'event_trigger'::regtype) \
@@ -57,7 +58,7 @@ pub async fn setup(
             ),
             grant_statement(),
         ];
-        statements.extend((!has_guard).then(|| GUARD.to_owned()));
+        statements.extend((!has_guard).then(|| agent_schema::create("reader_", GUARD)));
         return Ok(Some(statements));
     }
     Ok(Some(Vec::new()))

@@ -1,11 +1,9 @@
 -- Refuses DDL to read-only logins. Any role may change its own default privileges, or run DROP OWNED.
--- pg_dump leaves all of it out: functions in pg_catalog, and the members of an extension.
-CREATE FUNCTION pg_catalog.reeve_refuse_reader_ddl() RETURNS event_trigger
+CREATE FUNCTION _reeve_agent.reader_refuse_ddl() RETURNS event_trigger
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF session_user ~ '^t_[0-9a-f]{12}_ro[0-9a-f]{12}$' THEN
         RAISE insufficient_privilege USING MESSAGE = format('permission denied: a read-only login cannot run %s', tg_tag);
     END IF;
 END $$;
-CREATE EVENT TRIGGER reeve_refuse_reader_ddl ON ddl_command_start EXECUTE FUNCTION pg_catalog.reeve_refuse_reader_ddl();
-ALTER EXTENSION plpgsql ADD EVENT TRIGGER reeve_refuse_reader_ddl
+CREATE EVENT TRIGGER reeve_reader ON ddl_command_start EXECUTE FUNCTION _reeve_agent.reader_refuse_ddl()

@@ -49,6 +49,9 @@ WHERE NOT EXISTS (SELECT FROM pg_constraint WHERE conindid = i.indexrelid AND co
 UNION ALL
 SELECT format('trigger %I on %s', t.tgname, r.qualified), r.name, concat_ws('|', pg_get_triggerdef(t.oid, true), t.tgenabled)
 FROM relations r JOIN pg_trigger t ON t.tgrelid = r.oid WHERE NOT t.tgisinternal
+    -- Those of a freeze or a quota; see agent_schema.rs.
+    AND t.tgfoid NOT IN (SELECT objid FROM pg_depend d JOIN pg_extension e ON (e.tableoid, e.oid) = (d.refclassid, d.refobjid)
+        WHERE e.extname = 'plpgsql' AND d.classid = 'pg_proc'::regclass AND d.deptype = 'e')
 UNION ALL
 SELECT format('rule %I on %s', w.rulename, r.qualified), r.name, pg_get_ruledef(w.oid, true)
 FROM relations r JOIN pg_rewrite w ON w.ev_class = r.oid WHERE w.rulename <> '_RETURN'

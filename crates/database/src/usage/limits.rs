@@ -5,20 +5,20 @@ use reeve_domain::usage::Load;
 use reeve_domain::usage::limits::Quota;
 use tracing::debug;
 
+use crate::agent_schema;
 use crate::error::Error;
 use crate::identifiers::{Ident, RoleSuffix};
 use crate::server::Server;
 
+/// How the names in the agent's schema begin.
+const PREFIX: &str = "quota_";
 const BLOCK: &str = include_str!("block_growth.sql");
 /// This locks no table, so it neither waits for readers nor ends them.
-const ALLOW: [&str; 2] = [
-    "CREATE OR REPLACE FUNCTION pg_catalog.reeve_refuse_growth() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END'",
-    "ALTER FUNCTION pg_catalog.reeve_refuse_growth() OWNER TO ctl_agent",
-];
-const DROP_TRIGGERS: [&str; 2] = [
-    "SET LOCAL lock_timeout = '50ms'",
-    "DROP FUNCTION pg_catalog.reeve_refuse_growth() CASCADE",
-];
+const ALLOW: &str = "CREATE OR REPLACE FUNCTION _reeve_agent.quota_refuse_growth() RETURNS trigger \
+    LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END'; \
+    ALTER FUNCTION _reeve_agent.quota_refuse_growth() OWNER TO ctl_agent";
+const CONVERT_0_2: &str = include_str!("convert_0_2.sql");
+const REMOVE_0_2: &str = "DROP FUNCTION IF EXISTS pg_catalog.reeve_refuse_growth() CASCADE";
 
 /// What a tenant's limits ask for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,23 +64,53 @@ pub async fn apply(server: &Server, tenant: &TenantId, change: Change) -> Result
         }
         // A writer that does not commit soon is ended. It may be the one that fills the disk.
         Change::Block => {
+            let triggers =
+                agent_schema::add_triggers(agent_schema::QUOTA_TRIGGER, "INSERT OR UPDATE", "'r', 'p', 'v'");
             server
-                .execute_ending_blockers(database, &[BLOCK.to_owned()])
+                .execute_ending_blockers(database, &[define_function(BLOCK), triggers])
                 .await
         }
         Change::Allow => {
-            server
-                .in_one_transaction(database, &ALLOW.map(str::to_owned))
-                .await?;
-            if let Err(error) = server
-                .in_one_transaction(database, &DROP_TRIGGERS.map(str::to_owned))
+            match server
+                .in_one_transaction(database, &[define_function(ALLOW)])
                 .await
             {
+                // Only release 0.2 can have blocked such a tenant.
+                Err(error) if error.code() == agent_schema::NAME_IS_TAKEN => {
+                    return server
+                        .in_one_transaction(database, &[REMOVE_0_2.to_owned()])
+                        .await;
+                }
+                other => other?,
+            }
+            if let Err(error) = drop_triggers(server, tenant).await {
                 debug!(%tenant, %error, "tables are in use, so the quota's triggers stay; they do nothing now");
             }
             Ok(())
         }
     }
+}
+
+/// Drops what a block that has ended left in a database, also one of release 0.2. Fails if a table is in use.
+pub async fn drop_triggers(server: &Server, tenant: &TenantId) -> Result<(), Error> {
+    let statements = [
+        "SET LOCAL lock_timeout = '50ms'".to_owned(),
+        agent_schema::remove(PREFIX),
+        REMOVE_0_2.to_owned(),
+    ];
+    server.in_one_transaction(tenant.as_str(), &statements).await
+}
+
+/// Whether the database has something for [`drop_triggers`] to drop.
+pub async fn has_triggers(server: &Server, tenant: &TenantId) -> Result<bool, Error> {
+    let query = "SELECT coalesce(to_regproc('_reeve_agent.quota_refuse_growth'), \
+        to_regproc('pg_catalog.reeve_refuse_growth')) IS NOT NULL";
+    let mut session = server.control(tenant.as_str()).await?;
+    Ok(sqlx::query_scalar(query).fetch_one(&mut session).await?)
+}
+
+fn define_function(script: &str) -> String {
+    agent_schema::create(PREFIX, &format!("{CONVERT_0_2}; {script}"))
 }
 
 #[cfg(test)]

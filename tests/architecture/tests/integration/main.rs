@@ -1,6 +1,7 @@
 //! Checks that crates and modules depend on each other only as docs/architecture.md says, and that docs name real tests.
 
 mod build;
+mod catalogs;
 mod compliance;
 mod cycles;
 mod dependencies;

@@ -69,6 +69,11 @@ pub fn closure(lock: &toml::Table, start: &BTreeSet<String>) -> BTreeSet<String>
 
 /// Every Rust file below a folder of the root, as (path below the root, text).
 pub fn sources(folder: &str) -> Vec<(String, String)> {
+    files(folder, &["rs"])
+}
+
+/// The same for the files with one of these extensions.
+pub fn files(folder: &str, extensions: &[&str]) -> Vec<(String, String)> {
     let mut files = Vec::new();
     let mut open = vec![root().join(folder)];
     while let Some(dir) = open.pop() {
@@ -76,9 +81,14 @@ pub fn sources(folder: &str) -> Vec<(String, String)> {
             let path = entry.unwrap().path();
             if path.is_dir() {
                 open.push(path);
-            } else if path.extension().is_some_and(|e| e == "rs") {
+            } else if path
+                .extension()
+                .is_some_and(|e| extensions.iter().any(|wanted| e == *wanted))
+            {
                 let name = path.strip_prefix(root()).unwrap().display().to_string();
-                files.push((name, fs::read_to_string(&path).unwrap()));
+                // Some dumps that tests load are not UTF-8.
+                let text = String::from_utf8_lossy(&fs::read(&path).unwrap()).into_owned();
+                files.push((name, text));
             }
         }
     }

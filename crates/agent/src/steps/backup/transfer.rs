@@ -83,7 +83,12 @@ async fn send(services: &Services, context: &Context<'_>, order: &Transfer) -> R
     roles::admit_dump(&mut host.server().control("postgres").await?, database).await?;
     let mut client = Sender::new(accept(services, context, order).await?, context.progress);
     // Privileges name Reeve's roles, which another server lacks.
-    let (pg_dump, mut archive) = dump::start(host.server(), database, &["--no-privileges", QUOTE_ALL])?;
+    let (pg_dump, stdout) = dump::start(host.server(), database, &["--no-privileges", QUOTE_ALL])?;
+    let mut archive = match dump::without_agent_triggers(stdout).await {
+        Ok(archive) => archive,
+        // If pg_dump has failed, that is why its output ends early.
+        Err(error) => return pg_dump.wait().await.map_err(dump_failed).and(Err(error)),
+    };
     let mut frame = vec![0; FRAME_BYTES_MAX];
     while let length @ 1.. = archive.read(&mut frame).await? {
         client.send(&frame[..length]).await?;

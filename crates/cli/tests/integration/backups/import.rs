@@ -44,6 +44,9 @@ async fn a_database_is_imported_as_it_is_and_stays_so() -> Result<()> {
     a_table_created_during_a_move_stops_it(&app, &failpoints)
         .await
         .context("late table")?;
+    a_sequence_used_during_a_move_stops_it(&app, &failpoints)
+        .await
+        .context("late id")?;
 
     for command in [
         "tenant move live --to eu",
@@ -180,12 +183,6 @@ async fn invalid_bytes_are_refused(app: &Hospitals<'_>) -> Result<()> {
 async fn a_move_refuses_every_write(app: &Hospitals<'_>, failpoints: &Failpoints) -> Result<()> {
     let writes = [
         ("INSERT INTO author (name) VALUES ('late')", READ_ONLY),
-        ("SELECT nextval('author_id_seq')", READ_ONLY),
-        ("SELECT setval('author_id_seq', 9)", READ_ONLY),
-        (
-            "SELECT setval('author_id_seq', (SELECT max(id) FROM author), true)",
-            READ_ONLY,
-        ),
         ("SELECT run('CREATE TABLE late AS SELECT 1')", READ_ONLY),
         ("SELECT run('ALTER SEQUENCE author_id_seq RESTART')", READ_ONLY),
         ("SELECT run('TRUNCATE author CASCADE')", READ_ONLY),
@@ -197,6 +194,12 @@ async fn a_move_refuses_every_write(app: &Hospitals<'_>, failpoints: &Failpoints
         ("SELECT lowrite(lo_open(4242, 131072), 'x')", FORBIDDEN),
         ("SELECT lo_truncate(lo_open(4242, 131072), 0)", FORBIDDEN),
         ("SELECT lo_unlink(4242)", FORBIDDEN),
+    ];
+    // Under READ WRITE these fail the move instead; see `a_sequence_used_during_a_move_stops_it`.
+    let sequence_writes = [
+        "SELECT nextval('author_id_seq')",
+        "SELECT setval('author_id_seq', 9)",
+        "SELECT setval('author_id_seq', (SELECT max(id) FROM author), true)",
     ];
     let mut earlier = session(app, "live").await?;
     let begin = "BEGIN; SELECT run('CREATE TABLE early AS SELECT 1')";
@@ -216,12 +219,21 @@ async fn a_move_refuses_every_write(app: &Hospitals<'_>, failpoints: &Failpoints
         let error = attempt(&mut frozen, write).await?.context(write)?;
         ensure!(error.starts_with(code), "{write}: {error}");
     }
+    for write in sequence_writes {
+        let error = sqlx::raw_sql(write)
+            .execute(&mut frozen)
+            .await
+            .err()
+            .context(write)?;
+        let code = error.as_database_error().and_then(|error| error.code());
+        ensure!(code.as_deref() == Some(READ_ONLY), "{write}: {error}");
+    }
     app.expect(&format!("op cancel {} --no-wait", operation.id), 0, &[])?;
     app.undone(operation, "CANCELLED", "").await?;
     failpoints.release()?;
 
     let mut thawed = session(app, "live").await?;
-    for (write, _) in writes {
+    for write in writes.map(|(write, _)| write).into_iter().chain(sequence_writes) {
         let error = attempt(&mut thawed, write).await?;
         ensure!(error.is_none(), "{write}: {error:?}");
     }
@@ -242,6 +254,21 @@ async fn a_table_created_during_a_move_stops_it(app: &Hospitals<'_>, failpoints:
         .await?;
     expect(app, "live", "SELECT n::text FROM public.late", "7").await?;
     expect(app, "live", "SELECT run('DROP TABLE public.late')::text", "").await
+}
+
+async fn a_sequence_used_during_a_move_stops_it(app: &Hospitals<'_>, failpoints: &Failpoints) -> Result<()> {
+    failpoints.set("load_database forward midway")?;
+    let operation = start_move(app, "live", OTHER).await?;
+    failpoints.reached().await?;
+    let nextval = "SELECT nextval('author_id_seq')";
+    let error = attempt(&mut session(app, "live").await?, nextval).await?;
+    ensure!(error.is_none(), "{error:?}");
+    failpoints.release()?;
+    app.undone(operation, "WRITTEN_DURING_MOVE", "desk.author_id_seq")
+        .await?;
+    // The value 3 is not handed out again.
+    expect(app, "live", "SELECT nextval('author_id_seq')::text", "4").await?;
+    expect(app, "live", "SELECT setval('author_id_seq', 2)::text", "2").await
 }
 
 /// Runs a statement in a transaction that asks for READ WRITE and is rolled back. Returns the SQLSTATE of its error.

@@ -89,6 +89,9 @@ WITH members AS (
     SELECT t.tableoid, t.oid, format('trigger %I on %s', t.tgname, r.name),
         concat_ws('|', t.tgtype, t.tgenabled, t.tgdeferrable, t.tginitdeferred, t.tgargs), pg_get_triggerdef(t.oid)
     FROM relations r JOIN pg_trigger t ON t.tgrelid = r.oid WHERE NOT t.tgisinternal
+        -- Those of a freeze or a quota; see agent_schema.rs.
+        AND t.tgfoid NOT IN (SELECT objid FROM pg_depend d JOIN pg_extension e ON (e.tableoid, e.oid) = (d.refclassid, d.refobjid)
+            WHERE e.extname = 'plpgsql' AND d.classid = 'pg_proc'::regclass AND d.deptype = 'e')
     UNION ALL
     SELECT w.tableoid, w.oid, format('rule %I on %s', w.rulename, r.name),
         concat(w.ev_type, w.ev_enabled, w.is_instead), pg_get_ruledef(w.oid)

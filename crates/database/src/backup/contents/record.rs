@@ -15,7 +15,7 @@ use super::VERSION;
 use super::hash::{LargeObject, Sum};
 use super::relations::Relation;
 use crate::backup::archive::{self, Archive, Block, END_OF_ROWS, Entry};
-use crate::backup::dump::Snapshot;
+use crate::backup::dump::{Output, Snapshot, without_agent_triggers};
 use crate::error::Error;
 
 pub const PIECE_BYTES: usize = 256 << 10;
@@ -30,12 +30,13 @@ pub struct Recorded {
     large_objects: Digest,
 }
 
-/// Copies all of `dump` to `out`.
+/// Copies `dump` to `out`, without the triggers of a freeze or a quota.
 pub async fn pass_on(
     dump: ChildStdout,
     out: &mut DuplexStream,
     relations: &[Relation],
 ) -> Result<Recorded, Error> {
+    let dump = without_agent_triggers(dump).await?;
     let chunks = stream::try_unfold((dump, out), next_chunk);
     let mut archive = Archive::open(chunks.fuse().boxed()).await?;
     let mut index_by_oid = BTreeMap::new();
@@ -78,7 +79,7 @@ pub async fn pass_on(
     })
 }
 
-type Pipes<'a> = (ChildStdout, &'a mut DuplexStream);
+type Pipes<'a> = (Output, &'a mut DuplexStream);
 
 async fn next_chunk((mut dump, out): Pipes<'_>) -> Result<Option<(Bytes, Pipes<'_>)>, Error> {
     let mut chunk = BytesMut::with_capacity(PIECE_BYTES);

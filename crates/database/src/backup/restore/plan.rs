@@ -39,6 +39,8 @@ pub(super) fn phase(entry: &Entry) -> Phase {
         kind if kind.starts_with("PUBLICATION") || kind.starts_with("SUBSCRIPTION") => Phase::Never,
         "COMMENT" if is_on(&["DATABASE ", "EXTENSION ", "PUBLICATION ", "SUBSCRIPTION "]) => Phase::Never,
         "ACL" if is_on(&["DATABASE ", "LARGE OBJECT"]) => Phase::Never,
+        // An upload has them if it was dumped from a frozen or blocked tenant.
+        "TRIGGER" if entry.is_agent_trigger() => Phase::Never,
         "SCHEMA" | "EXTENSION" => Phase::Extensions,
         "TABLE DATA" | "BLOB" | "BLOB METADATA" | "BLOBS" => Phase::Rows,
         "INDEX" | "CONSTRAINT" => Phase::Indexes,

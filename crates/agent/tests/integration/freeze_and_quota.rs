@@ -1,0 +1,256 @@
+//! A move's freeze and a quota's block on a real PostgreSQL: what they refuse, what they leave, and those of release 0.2.
+
+use std::io::{Seek, Write};
+
+use reeve_database::backup::contents::definitions;
+use reeve_database::backup::{dump, dump_session, program};
+use reeve_database::sqlstate_of;
+use reeve_database::usage::limits::{self, Change};
+use sqlx::AssertSqlSafe;
+use tokio::io::AsyncReadExt;
+
+use crate::fixture::{FORBIDDEN, TestInstance, TestTenant, undo};
+
+const FREEZE_0_2: &str = include_str!("../../../../tests/releases/a5b9de59-freeze.sql");
+const QUOTA_0_2: &str = include_str!("../../../../tests/releases/a5b9de59-quota.sql");
+const READ_ONLY: &str = "25006";
+const OVER_QUOTA: &str = "53400";
+
+const SCHEMA: &str = "CREATE TABLE note (id serial, body text); INSERT INTO note (body) VALUES ('first');
+    CREATE TABLE visit (day int) PARTITION BY LIST (day); CREATE TABLE visit_rest PARTITION OF visit DEFAULT;
+    CREATE TRIGGER own BEFORE UPDATE ON note FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger()";
+const INSERTS: [&str; 3] = [
+    "INSERT INTO note (body) VALUES ('late')",
+    "INSERT INTO visit VALUES (1)",
+    "INSERT INTO visit_rest VALUES (1)",
+];
+const NEXTVAL: &str = "SELECT nextval('note_id_seq')";
+/// Functions that were added to `pg_catalog`, or changed there.
+const IN_CATALOG: &str = "SELECT count(*) FROM pg_proc \
+    WHERE pronamespace = 'pg_catalog'::regnamespace AND (oid >= 16384 OR prosrc ~ 'reeve')";
+const TRIGGERS: &str = "SELECT count(*) FROM pg_trigger WHERE tgname ~ '^reeve_'";
+
+struct Rig {
+    case: TestTenant,
+    bench: TestInstance,
+}
+
+impl Rig {
+    async fn new() -> Rig {
+        let bench = TestInstance::new().await;
+        let case = TestTenant::new(&bench, "ehr");
+        for step in ["create_roles", "create_database", "open_doors"] {
+            case.forward(step).await.unwrap();
+        }
+        let rig = Rig { case, bench };
+        rig.case.as_owner(SCHEMA).await;
+        rig
+    }
+
+    fn database(&self) -> &str {
+        self.case.tenant.id.as_str()
+    }
+
+    async fn as_superuser(&self, sql: &str) {
+        let server = self.case.host.server();
+        let statements = [sql.to_owned()];
+        server
+            .in_one_transaction(self.database(), &statements)
+            .await
+            .unwrap();
+    }
+
+    async fn count(&self, sql: &'static str) -> i64 {
+        let mut session = self.case.host.server().control(self.database()).await.unwrap();
+        sqlx::query_scalar(sql).fetch_one(&mut session).await.unwrap()
+    }
+
+    /// The SQLSTATE that a service gets when it overrides the read-only default. Empty if it can commit.
+    async fn write(&self, sql: &str) -> String {
+        let entered = self.bench.enter(&self.case, &self.case.login, self.database());
+        let mut session = entered.await.unwrap();
+        let sql = AssertSqlSafe(format!("BEGIN READ WRITE; {sql}; COMMIT"));
+        let error = sqlx::raw_sql(sql).execute(&mut session).await.err();
+        sqlx::Connection::close(session).await.unwrap();
+        error
+            .map(|error| sqlstate_of(&error).unwrap())
+            .unwrap_or_default()
+    }
+
+    async fn expect_inserts(&self, code: &str) {
+        for insert in INSERTS {
+            assert_eq!(self.write(insert).await, code, "{insert}");
+        }
+    }
+
+    async fn unfreeze(&self) {
+        undo("freeze_writes", &self.case.context()).await.unwrap();
+    }
+
+    async fn limit(&self, change: Change) {
+        let applied = limits::apply(self.case.host.server(), &self.case.tenant.id, change);
+        applied.await.unwrap();
+    }
+
+    async fn expect_failed_move(&self, why: &str) {
+        let error = self.case.forward("confirm_freeze").await.unwrap_err();
+        assert_eq!(error.code(), "WRITTEN_DURING_MOVE", "{error}");
+        assert!(error.to_string().contains(why), "{error}");
+    }
+
+    /// The definitions' hashes, and the SQL that `pg_restore` makes of an export.
+    async fn copy(&self) -> (Vec<String>, Vec<String>) {
+        let server = self.case.host.server();
+        let mut session = dump_session(server, self.database()).await.unwrap();
+        let hashes = definitions::read(&mut session, false).await.unwrap();
+        let hashes = hashes
+            .iter()
+            .map(|one| format!("{} {} {}", one.name, one.structure, one.text));
+
+        let (pg_dump, stdout) = dump::start(server, self.database(), &[dump::QUOTE_ALL]).unwrap();
+        let (mut archive, mut file) = (Vec::new(), tempfile::tempfile().unwrap());
+        let mut output = dump::without_agent_triggers(stdout).await.unwrap();
+        output.read_to_end(&mut archive).await.unwrap();
+        pg_dump.wait().await.map_err(dump::dump_failed).unwrap();
+        file.write_all(&archive).unwrap();
+        file.rewind().unwrap();
+        let mut pg_restore = program::command(server, "pg_restore");
+        let restored = pg_restore.arg("--file=-").stdin(file).output().await.unwrap();
+        assert!(restored.status.success(), "{restored:?}");
+        let sql = String::from_utf8(restored.stdout).unwrap();
+        // The key of `\restrict` is random.
+        let lines = sql.lines().filter(|line| !line.contains("restrict "));
+        (hashes.collect(), lines.map(str::to_owned).collect())
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn copies_of_a_frozen_and_blocked_database_have_only_the_tenants_triggers() {
+    let rig = Rig::new().await;
+    let before = rig.copy().await;
+    assert!(
+        before
+            .1
+            .iter()
+            .any(|line| line.starts_with("CREATE TRIGGER \"own\""))
+    );
+    rig.limit(Change::Block).await;
+    rig.case.forward("freeze_writes").await.unwrap();
+    assert_eq!((rig.count(TRIGGERS).await, rig.count(IN_CATALOG).await), (6, 0));
+    assert_eq!(rig.copy().await, before);
+
+    rig.case.forward("confirm_freeze").await.unwrap();
+    rig.unfreeze().await;
+    rig.limit(Change::Allow).await;
+    assert_eq!(rig.copy().await, before);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sequence_that_changes_fails_the_move_and_none_can_change_after_the_check() {
+    let rig = Rig::new().await;
+    for change in [NEXTVAL, "SELECT setval('note_id_seq', 50, false)"] {
+        rig.case.forward("freeze_writes").await.unwrap();
+        rig.expect_inserts(READ_ONLY).await;
+        assert_eq!(rig.write(change).await, "");
+        rig.expect_failed_move("sequence public.note_id_seq changed")
+            .await;
+        rig.unfreeze().await;
+    }
+
+    // Each step can be repeated, and a refused insert uses no value.
+    for step in ["freeze_writes", "freeze_writes"] {
+        rig.case.forward(step).await.unwrap();
+        rig.expect_inserts(READ_ONLY).await;
+    }
+    for step in ["confirm_freeze", "confirm_freeze"] {
+        rig.case.forward(step).await.unwrap();
+        assert_eq!(rig.write(NEXTVAL).await, FORBIDDEN);
+    }
+    rig.unfreeze().await;
+    rig.expect_inserts("").await;
+    assert_eq!(rig.count(TRIGGERS).await, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_move_that_release_0_2_began_is_confirmed_or_undone() {
+    let rig = Rig::new().await;
+    rig.as_superuser(FREEZE_0_2).await;
+    assert_eq!(rig.write(NEXTVAL).await, READ_ONLY);
+    rig.unfreeze().await;
+    assert_eq!((rig.count(TRIGGERS).await, rig.count(IN_CATALOG).await), (0, 0));
+    rig.expect_inserts("").await;
+
+    rig.as_superuser(FREEZE_0_2).await;
+    rig.case.forward("confirm_freeze").await.unwrap();
+    assert_eq!(rig.count(IN_CATALOG).await, 0);
+    assert_eq!(rig.write("DELETE FROM note").await, READ_ONLY);
+    assert_eq!(rig.write(NEXTVAL).await, FORBIDDEN);
+    rig.unfreeze().await;
+
+    // The list of tables from before the upgrade still counts.
+    rig.as_superuser(FREEZE_0_2).await;
+    rig.case.as_owner("CREATE TABLE late ()").await;
+    rig.expect_failed_move("a function created public.late").await;
+    rig.unfreeze().await;
+    rig.expect_inserts("").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_block_of_release_0_2_is_converted_or_removed() {
+    let rig = Rig::new().await;
+    let (server, tenant) = (rig.case.host.server(), &rig.case.tenant.id);
+    // With `was_blocked`, an agent of 0.2 has become the primary after this release blocked the tenant.
+    for (was_blocked, change, code) in [
+        (false, Change::Allow, ""),
+        (false, Change::Block, OVER_QUOTA),
+        (true, Change::Allow, ""),
+    ] {
+        if was_blocked {
+            rig.limit(Change::Block).await;
+        }
+        rig.as_superuser(QUOTA_0_2).await;
+        rig.expect_inserts(OVER_QUOTA).await;
+        rig.limit(change).await;
+        assert_eq!(rig.count(IN_CATALOG).await, 0, "{change:?}");
+        rig.expect_inserts(code).await;
+        rig.limit(Change::Allow).await;
+        assert_eq!(rig.count(TRIGGERS).await, 0, "{change:?}");
+    }
+
+    rig.as_superuser(QUOTA_0_2).await;
+    assert!(limits::has_triggers(server, tenant).await.unwrap());
+    limits::drop_triggers(server, tenant).await.unwrap();
+    assert!(!limits::has_triggers(server, tenant).await.unwrap());
+    assert_eq!(rig.count(TRIGGERS).await, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_block_is_repaired_after_a_migration_has_changed_its_triggers() {
+    let rig = Rig::new().await;
+    rig.limit(Change::Block).await;
+    let migration = "ALTER TABLE note DISABLE TRIGGER USER; DROP TRIGGER reeve_quota_refuse_growth ON visit;
+        CREATE OR REPLACE TRIGGER reeve_quota_refuse_growth BEFORE UPDATE ON visit_rest
+            FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger()";
+    rig.case.as_owner(migration).await;
+    rig.expect_inserts("").await;
+    rig.limit(Change::Block).await;
+    rig.expect_inserts(OVER_QUOTA).await;
+    assert_eq!(rig.write("DELETE FROM note").await, "");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tenant_that_has_the_agents_schema_name_gets_an_error_and_keeps_an_earlier_block() {
+    let rig = Rig::new().await;
+    rig.case.as_owner("CREATE SCHEMA _reeve_agent").await;
+    rig.as_superuser(QUOTA_0_2).await;
+    let blocked = limits::apply(rig.case.host.server(), &rig.case.tenant.id, Change::Block).await;
+    let frozen = rig.case.forward("freeze_writes").await;
+    for error in [blocked.unwrap_err(), frozen.unwrap_err()] {
+        assert!(error.is_permanent(), "{error}");
+        assert!(error.to_string().contains("_reeve_agent is reserved"), "{error}");
+    }
+    rig.unfreeze().await;
+    rig.expect_inserts(OVER_QUOTA).await;
+    rig.limit(Change::Allow).await;
+    rig.expect_inserts("").await;
+}

@@ -1,0 +1,104 @@
+//! Loads a backup into a side database, with and without the edits of catalogs that keep computed values.
+
+use futures::{StreamExt, stream};
+use reeve_database::backup::archive::Archive;
+use reeve_database::backup::contents::{record, relations};
+use reeve_database::backup::differences::Differences;
+use reeve_database::backup::dump::{self, Snapshot};
+use reeve_database::backup::restore::Restore;
+use reeve_database::backup::side::SideDatabase;
+use reeve_database::backup::{compare, dump_session};
+use reeve_database::progress::Progress;
+use reeve_host::catalog_edits;
+use reeve_proto::v1::LoadDatabase;
+use reeve_storage::backup::Contents;
+
+use crate::fixture::{TestInstance, TestTenant};
+
+/// `price.gross` and the view `stale` would come out differently now. The other two would not.
+const SCHEMA: &str = "CREATE FUNCTION taxed(int) RETURNS int LANGUAGE sql IMMUTABLE AS 'SELECT $1 + 1';
+    CREATE FUNCTION doubled(int) RETURNS int LANGUAGE sql IMMUTABLE AS 'SELECT $1 * 2';
+    CREATE TABLE price (net int, gross int GENERATED ALWAYS AS (taxed(net)) STORED);
+    CREATE TABLE pair (one int, two int GENERATED ALWAYS AS (doubled(one)) STORED);
+    INSERT INTO price VALUES (10);
+    CREATE MATERIALIZED VIEW stale AS SELECT count(*) FROM pair;
+    INSERT INTO pair VALUES (3);
+    CREATE MATERIALIZED VIEW fresh AS SELECT count(*) FROM pair;
+    CREATE OR REPLACE FUNCTION taxed(int) RETURNS int LANGUAGE sql IMMUTABLE AS 'SELECT $1 + 2'";
+const VALUES: &str = "SELECT concat_ws(' ', gross, two, stale.count, fresh.count) \
+    FROM public.price, public.pair, public.stale, public.fresh";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_catalog_edits_values_are_computed_again_and_differences_are_named() {
+    let bench = TestInstance::new().await;
+    let case = TestTenant::new(&bench, "ehr");
+    for step in ["create_roles", "create_database"] {
+        case.forward(step).await.unwrap();
+    }
+    case.as_owner(SCHEMA).await;
+    let (bytes, contents) = back_up(&case).await;
+
+    let (server, tenant, progress) = (case.host.server(), &case.tenant.id, Progress::default());
+    let name = format!("{tenant}_new_0123456789abcdef");
+    let side = SideDatabase::new(server, tenant, &name).unwrap();
+    let recomputed = [
+        "table public.price has rows that differ from the backup's",
+        "materialized view public.stale has rows that differ from the backup's",
+    ];
+    for (catalog_edits, values, lines) in [
+        (Some(&catalog_edits::FOR_RESTORE), "11 6 0 1", &[][..]),
+        (None, "12 6 1 1", &recomputed[..]),
+    ] {
+        let loader = side.create(&case.tenant).await.unwrap();
+        let restore = Restore {
+            server,
+            tenant,
+            allowed_extensions: &case.allowed.extensions,
+            progress: &progress,
+            side: &side,
+            loader: &loader,
+            upload_channel: None,
+            order: &LoadDatabase::default(),
+            row_sets: &contents.rows,
+            catalog_edits,
+            accepts_differences: false,
+        };
+        let chunks = stream::iter([Ok(bytes.clone().into())]).boxed();
+        let (archive, mut differences) = (Archive::open(chunks).await.unwrap(), Differences::default());
+        restore.run(archive, None, &mut differences).await.unwrap();
+        let source = compare::Source {
+            manifest: None,
+            recorded: Some(&contents),
+            masked_rows: None,
+        };
+        let compared = source.compare_rows(server, &progress, &name, &mut differences);
+        compared.await.unwrap();
+        assert_eq!(differences.all(), lines);
+        assert!(differences.unchecked.is_empty(), "{:?}", differences.unchecked);
+
+        let mut session = server.control(&name).await.unwrap();
+        let found: String = sqlx::query_scalar(VALUES).fetch_one(&mut session).await.unwrap();
+        assert_eq!(found, values);
+    }
+}
+
+/// As the step `take_backup` does, without a store.
+async fn back_up(case: &TestTenant) -> (Vec<u8>, Contents) {
+    let (server, database) = (case.host.server(), case.tenant.id.as_str());
+    let mut session = dump_session(server, database).await.unwrap();
+    let relations = relations::list(&mut session).await.unwrap();
+    let mut snapshot = Snapshot::open(server, database).await.unwrap();
+    let (pg_dump, stdout) = dump::start(server, database, &["--compress=0", dump::QUOTE_ALL]).unwrap();
+    // The whole backup fits into the pipe.
+    let (mut out, mut stored) = tokio::io::duplex(1 << 20);
+    let recorded = record::pass_on(stdout, &mut out, &relations).await.unwrap();
+    pg_dump.wait().await.map_err(dump::dump_failed).unwrap();
+    let contents = recorded
+        .finish(&mut snapshot, &mut out, &relations)
+        .await
+        .unwrap();
+    drop(out);
+    let mut bytes = Vec::new();
+    tokio::io::copy(&mut stored, &mut bytes).await.unwrap();
+    (bytes, contents)
+}

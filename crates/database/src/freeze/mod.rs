@@ -1,0 +1,72 @@
+//! The SQL that keeps a database unchanged while a move copies it, and finds the changes that it cannot refuse.
+//!
+//! Triggers refuse DDL and changes of rows. No trigger fires for `nextval`, `setval` or
+//! `EXPLAIN ANALYZE CREATE TABLE … AS`, so the freeze records what those can change, and the move compares it later.
+
+use sqlx::PgConnection;
+
+use crate::agent_schema;
+use crate::error::Error;
+use crate::server::Statement;
+
+/// How the names in the agent's schema begin.
+const PREFIX: &str = "freeze_";
+const INSTALL: &str = include_str!("install.sql");
+const RECORD: &str = include_str!("record.sql");
+const REMOVE_0_2: &str = include_str!("remove_0_2.sql");
+
+/// Only for the moment before the switch. With it, an `INSERT` into a table with a serial column fails with SQLSTATE
+/// 42501 before its trigger fires, if the transaction has asked for `READ WRITE`.
+pub const REFUSE_SEQUENCES: &str = "REVOKE EXECUTE ON FUNCTION \
+    nextval(regclass), setval(regclass, bigint), setval(regclass, bigint, boolean) FROM PUBLIC";
+const ALLOW_SEQUENCES: &str = "DO $reeve$ BEGIN
+    IF NOT has_function_privilege('public', 'nextval(regclass)', 'EXECUTE') THEN
+        GRANT EXECUTE ON FUNCTION nextval(regclass), setval(regclass, bigint), setval(regclass, bigint, boolean) TO PUBLIC;
+    END IF;
+END $reeve$";
+
+const IS_OF_0_2: &str = "SELECT to_regproc('pg_catalog.reeve_refuse_write') IS NOT NULL";
+/// Release 0.2 listed the relations in a comment. It refused changes of sequences, so their values are still the dump's.
+const KEEP_LIST_OF_0_2: &str = "DELETE FROM _reeve_agent.freeze_recorded WHERE sequence_value IS NULL \
+    AND id <> ALL (coalesce(obj_description('pg_catalog.reeve_refuse_write'::regproc, 'pg_proc'), '{}')::oid[])";
+const CHANGES: &str = "SELECT format(CASE WHEN sequence_value IS NULL THEN 'a function created %s' \
+        ELSE 'sequence %s changed' END, id::regclass) \
+    FROM (SELECT * FROM _reeve_agent.freeze_state() EXCEPT TABLE _reeve_agent.freeze_recorded) AS changed \
+    ORDER BY 1 LIMIT 10";
+
+/// The first half of a freeze, for a database that has none.
+pub fn refuse_ddl() -> Statement {
+    agent_schema::create(PREFIX, INSTALL)
+}
+
+/// The second half, once no earlier transaction can add a table. It waits for the writers of each table and sequence.
+pub fn refuse_writes() -> Statement {
+    let events = "INSERT OR UPDATE OR DELETE OR TRUNCATE";
+    let triggers = agent_schema::add_triggers(agent_schema::FREEZE_TRIGGER, events, "'r', 'p'");
+    format!("{triggers}; {RECORD}")
+}
+
+/// Removes a freeze of this or an earlier release, if there is one. Release 0.2 also changed `nextval` and `setval` in
+/// `pg_proc`, which the caller must put back in the same transaction.
+pub fn remove() -> Statement {
+    format!(
+        "{}; {ALLOW_SEQUENCES}; {REMOVE_0_2}",
+        agent_schema::remove(PREFIX)
+    )
+}
+
+/// Whether release 0.2 froze the session's database.
+pub async fn is_of_0_2(session: &mut PgConnection) -> Result<bool, Error> {
+    Ok(sqlx::query_scalar(IS_OF_0_2).fetch_one(session).await?)
+}
+
+/// Replaces a freeze of release 0.2, and keeps what it recorded. The caller has the same duty as for [`remove`].
+pub fn convert_0_2() -> Statement {
+    let (remove, ddl, writes) = (agent_schema::remove(PREFIX), refuse_ddl(), refuse_writes());
+    format!("{remove}; {ddl}; {writes}; {KEEP_LIST_OF_0_2}; {REMOVE_0_2}")
+}
+
+/// The first few changes since the freeze, in words.
+pub async fn changes(session: &mut PgConnection) -> Result<Vec<String>, Error> {
+    Ok(sqlx::query_scalar(CHANGES).fetch_all(session).await?)
+}

@@ -147,8 +147,8 @@ impl Selection {
             return sent.try_for_each(|table| self.masker(table).map(drop));
         };
         let why = format!(
-            "cannot stream {problems}; a table must be logged and have a primary key or REPLICA IDENTITY FULL: \
-             alter it in a migration, or name the others with --tables"
+            "cannot stream {problems}; a table must be logged and have a primary key or REPLICA IDENTITY FULL, and a \
+             partitioned one needs a partition: alter it in a migration, or name the others with --tables"
         );
         Err(Error::permanent("TABLES", why))
     }

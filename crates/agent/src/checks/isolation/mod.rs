@@ -1,7 +1,7 @@
 //! Runs rounds of isolation checks and keeps their findings until the registry acknowledges them.
 //!
 //! ```text
-//! round: shared looks, a few databases inside ─► what was found, and how far it looked ─► told, until acknowledged
+//! round: shared catalogs and a few databases ─► findings and coverage ─► reported until acknowledged
 //! ```
 
 mod delivery;
@@ -25,15 +25,15 @@ use tracing::{info, warn};
 
 use self::delivery::DeliveryState;
 
-/// Of one rule, about one tenant: more of the same says nothing more, and would push others out.
+/// The most findings of one rule about one tenant. More would crowd out other tenants' findings.
 const ALIKE_MAX: usize = 10;
 
-/// Who is hosted here, and on whom something is being done.
+/// Which tenants this server hosts, and which of them a step is working on.
 pub trait TenantSource: Send + Sync {
-    /// Whom the registry has placed here, as far as this agent has heard.
+    /// The tenants that the registry has placed here, according to this agent's records.
     fn known(&self) -> BTreeSet<TenantId>;
 
-    /// Of whom the registry has signed that they are gone, and that nothing of them is to be here.
+    /// The tenants that the registry's signed records show as deleted.
     fn gone(&self) -> BTreeSet<TenantId> {
         BTreeSet::new()
     }
@@ -43,19 +43,19 @@ pub trait TenantSource: Send + Sync {
         BTreeSet::new()
     }
 
-    /// The version of its credential, as far as this agent has heard.
+    /// The version of a tenant's credential in this agent's records.
     fn credential_version(&self, _: &TenantId) -> Option<u64> {
         None
     }
 
-    /// On whom a step has been at work at any time since then: what is seen of them is half done.
+    /// The tenants that a step has worked on since then. A check may have seen them half changed.
     fn touched_since(&self, since: Instant) -> BTreeSet<TenantId>;
 }
 
-/// What a round came to.
+/// The result of one round.
 #[derive(Clone, Debug)]
 pub struct RoundResult {
-    /// Counts up in this life.
+    /// Counts the rounds of this process.
     pub number: u64,
     pub ended: Instant,
     pub took: Duration,
@@ -63,7 +63,7 @@ pub struct RoundResult {
     pub scope: CheckCoverage,
 }
 
-/// How often, how much, and what is mended.
+/// How often rounds run, how much each checks, and which findings are repaired.
 #[derive(Clone, Debug)]
 pub struct IsolationPlan {
     pub every: Duration,
@@ -75,7 +75,7 @@ pub struct IsolationPlan {
     pub probes: usize,
     /// The time between rounds that probe. Each probe writes about 70 lines to PostgreSQL's log.
     pub probe_every: Duration,
-    /// How long what a tenant that is gone left is told of before it is taken away; none: it stays.
+    /// For how long a deleted tenant's leftovers are reported before they are removed. `None`: they stay.
     pub reap_after: Option<Duration>,
     pub repair: BTreeSet<Rule>,
 }
@@ -140,13 +140,13 @@ impl IsolationChecker {
         self.state.lock().delivery.next().cloned()
     }
 
-    /// The registry has heard this round, and with it all before; whether it took it: what it turned away it does not know.
+    /// The registry has answered this round and all before it. Unless `taken`, it has not stored the findings.
     pub fn acknowledged(&self, number: u64, taken: bool) {
         self.state.lock().delivery.answered(number, taken);
         self.news.notify_waiters();
     }
 
-    /// What the last round told that the registry took; none while a round waits for its answer.
+    /// The findings of the last round that the registry stored. `None` while a round waits for its answer.
     pub fn accepted_findings(&self) -> Option<BTreeSet<ObservedFinding>> {
         self.state.lock().delivery.taken().cloned()
     }
@@ -156,12 +156,12 @@ impl IsolationChecker {
         self.state.lock().delivery.last_checked().clone()
     }
 
-    /// Returns when there is something to tell.
+    /// Returns when there is something to report.
     pub async fn news(&self) {
         self.news.notified().await;
     }
 
-    /// How often, how much, and what is mended.
+    /// How often rounds run, how much each checks, and which findings are repaired.
     pub fn plan(&self) -> &IsolationPlan {
         &self.plan
     }
@@ -179,7 +179,7 @@ impl IsolationChecker {
         let kept: Vec<String> = kept.collect();
         found.retain(|one| !kept.iter().any(|start| one.subject.starts_with(start)));
         let mut scope = CheckCoverage::default();
-        // What a step is at work on is not judged, and may be locked: nobody waits for it.
+        // A tenant that a step is working on is skipped, since it may be half changed or locked.
         let still = &known - &self.tenants.touched_since(began);
         for tenant in schedule.around.next(&still, self.plan.databases_of(known.len())) {
             match check_database(&self.host, &self.plan.allowed, &tenant, tenant.as_str()).await {

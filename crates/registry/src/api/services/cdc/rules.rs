@@ -1,13 +1,16 @@
 //! Parses, stores and reads back a stream's tables and masking rules.
 
 use prost::Message;
-use reeve_domain::Refusal;
 use reeve_domain::cdc::{self, RULES_BYTES_MAX, command};
+use reeve_domain::{Refusal, version};
 use reeve_proto::convert::{self, BadField};
 use reeve_proto::v1;
 use tonic::Status;
 
 use crate::api::status;
+
+/// What a cluster stores until all its nodes are upgraded.
+const RULES_BYTES_MAX_0_2: usize = 32 << 10;
 
 /// Returns the names sorted, as "schema.table". A refusal names the position of the first bad one.
 pub(super) fn tables(field: &str, names: &[String]) -> Result<Vec<String>, BadField> {
@@ -23,14 +26,25 @@ pub(super) fn tables(field: &str, names: &[String]) -> Result<Vec<String>, BadFi
     parse(field.to_owned(), names)
 }
 
-/// The rules as they are stored: only those of the named tables, if any are named. `tables` are sorted.
-pub(super) fn encode(rules: Option<&v1::MaskRules>, tables: &[String]) -> Result<Option<Vec<u8>>, BadField> {
+/// The rules as they are stored. Those of tables that are not named are kept if they fit, since a named table's parent
+/// and children need theirs. `tables` are sorted.
+pub(super) fn encode(
+    rules: Option<&v1::MaskRules>,
+    tables: &[String],
+    cluster_version: u32,
+) -> Result<Option<Vec<u8>>, BadField> {
     let mut encoded = None;
     if let Some(rules) = rules {
         convert::mask::rules_from_wire("mask", rules)?;
+        let bytes_max = match cluster_version >= version::RELEASE_0_3 {
+            true => RULES_BYTES_MAX,
+            false => RULES_BYTES_MAX_0_2,
+        };
+        let keeps_all =
+            tables.is_empty() || cdc::rules_bytes(tables, None) + rules.encoded_len() <= bytes_max;
         let mut used = rules.clone();
         used.tables
-            .retain(|rule| tables.is_empty() || tables.binary_search(&rule.table).is_ok());
+            .retain(|rule| keeps_all || tables.binary_search(&rule.table).is_ok());
         encoded = Some(used.encode_to_vec());
     }
     if cdc::rules_bytes(tables, encoded.as_deref()) > RULES_BYTES_MAX {
@@ -46,4 +60,25 @@ pub(super) fn encode(rules: Option<&v1::MaskRules>, tables: &[String]) -> Result
 pub(super) fn decode(mask: Option<&[u8]>) -> Result<Option<v1::MaskRules>, Status> {
     let decoded = mask.map(v1::MaskRules::decode).transpose();
     decoded.map_err(|error| status::internal("decoding masking rules", &error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_rules_of_tables_that_are_not_named_are_dropped_only_if_they_do_not_fit() {
+        for (count, cluster_version, expected) in [(3, 10, 3), (3_000, 10, 1), (3_000, 11, 3_000)] {
+            let table = |number: usize| v1::MaskTable {
+                table: format!("public.table_{number}"),
+                empty: true,
+                columns: Vec::new(),
+            };
+            let rules = v1::MaskRules {
+                tables: (0..count).map(table).collect(),
+            };
+            let stored = encode(Some(&rules), &[table(1).table], cluster_version).unwrap();
+            assert_eq!(decode(stored.as_deref()).unwrap().unwrap().tables.len(), expected);
+        }
+    }
 }

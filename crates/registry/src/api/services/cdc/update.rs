@@ -150,7 +150,7 @@ impl<'a> Request<'a> {
                 host: url.host.clone(),
                 region: region.map_err(|refusal| error::refusal(&refusal))?,
             },
-            mask: self.mask(old, &tables)?,
+            mask: self.mask(old, &tables, state.cluster.version)?,
             tables,
             secrets: secrets.seal(authority, &old.id)?,
             credentials,
@@ -217,20 +217,21 @@ impl<'a> Request<'a> {
         rules::tables(field, &Vec::from_iter(tables.into_iter().cloned()))
     }
 
-    fn mask(&self, old: &Spec, tables: &[String]) -> Result<Option<Vec<u8>>, Status> {
+    fn mask(&self, old: &Spec, tables: &[String], cluster_version: u32) -> Result<Option<Vec<u8>>, Status> {
         if self.wire.clear_mask || self.wire.mask.is_some() {
-            return Ok(rules::encode(self.wire.mask.as_ref(), tables)?);
+            return Ok(rules::encode(self.wire.mask.as_ref(), tables, cluster_version)?);
         }
         let adds_tables = !old.tables.is_empty()
             && (tables.is_empty() || tables.iter().any(|name| old.tables.binary_search(name).is_err()));
         if adds_tables && old.mask.is_some() {
-            let why = "is required to add tables to a masked stream, which has stored only the rules of its present \
+            let why = "is required to add tables to a masked stream, which may have stored only the rules of its present \
                        tables; give the rules of all its tables again";
             return Err(BadField::new("mask", why).into());
         }
         Ok(rules::encode(
             rules::decode(old.mask.as_deref())?.as_ref(),
             tables,
+            cluster_version,
         )?)
     }
 

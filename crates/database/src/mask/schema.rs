@@ -4,10 +4,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use reeve_schema::lexer::{Class, Lexer, Token};
 use sqlx::PgConnection;
 
 use super::Column;
 use crate::error::Error;
+use crate::sql::written_name;
 
 const COLUMNS: &str = include_str!("columns.sql");
 const SEQUENCES: &str = "SELECT n.nspname || '.' || c.relname, s.seqmax FROM pg_sequence s \
@@ -138,12 +140,11 @@ impl Schema {
 
     /// Records the key that a statement of `pg_dump` adds, if it adds one.
     pub(crate) fn add_key(&mut self, statement: &str) {
-        let tokens = tokens(statement);
-        let position = |keyword: &str| {
-            tokens
-                .iter()
-                .position(|token| *token == Token::Word(keyword.to_owned()))
-        };
+        let tokens: Vec<_> = Lexer::new(statement)
+            .filter(|token| token.class != Class::Comment)
+            .collect();
+        // `pg_dump` writes keywords in upper case.
+        let position = |keyword: &str| tokens.iter().position(|token| token.text == keyword);
         let Some((table, columns, rest)) = self.table_with_columns(&tokens) else {
             return;
         };
@@ -169,18 +170,18 @@ impl Schema {
     }
 
     /// The first table that is named, its columns in the next parentheses, and where those end.
-    fn table_with_columns(&self, tokens: &[Token]) -> Option<(String, Vec<String>, usize)> {
-        let dot = tokens.iter().position(|token| *token == Token::Sign('.'))?;
+    fn table_with_columns(&self, tokens: &[Token<'_>]) -> Option<(String, Vec<String>, usize)> {
+        let dot = tokens.iter().position(|token| token.is("."))?;
         let name = format!(
             "{}.{}",
-            tokens[..dot].last()?.name()?,
-            tokens.get(dot + 1)?.name()?
+            written_name(*tokens[..dot].last()?)?,
+            written_name(*tokens.get(dot + 1)?)?
         );
         let table = self.root_of(&name).to_owned();
-        let start = tokens.iter().position(|token| *token == Token::Sign('('))?;
+        let start = tokens.iter().position(|token| token.is("("))?;
         let mut depth = 0;
         let length = tokens[start..].iter().position(|token| {
-            depth += i32::from(*token == Token::Sign('(')) - i32::from(*token == Token::Sign(')'));
+            depth += i32::from(token.is("(")) - i32::from(token.is(")"));
             depth == 0
         })?;
         let columns = self.columns_among(&table, &tokens[start..start + length]);
@@ -188,15 +189,17 @@ impl Schema {
     }
 
     /// A name before `(` is a function's, and one after `::` a type's.
-    fn columns_among(&self, table: &str, tokens: &[Token]) -> Vec<String> {
+    fn columns_among(&self, table: &str, tokens: &[Token<'_>]) -> Vec<String> {
         let is_operand = |at: &usize| {
-            tokens.get(at + 1) != Some(&Token::Sign('(')) && tokens[..*at].last() != Some(&Token::Sign(':'))
+            !tokens.get(at + 1).is_some_and(|next| next.is("("))
+                && !tokens[..*at].last().is_some_and(|previous| previous.is("::"))
         };
         let names = (0..tokens.len())
             .filter(is_operand)
-            .filter_map(|at| tokens[at].name());
-        let columns = names.filter(|name| self.attribute(table, name).is_some());
-        columns.map(str::to_owned).collect()
+            .filter_map(|at| written_name(tokens[at]));
+        names
+            .filter(|name| self.attribute(table, name).is_some())
+            .collect()
     }
 
     /// The columns from which those of a unique key are generated.
@@ -231,45 +234,4 @@ impl Table {
     pub fn stored(&self) -> impl Iterator<Item = &Attribute> {
         self.columns.iter().filter(|attribute| !attribute.is_generated)
     }
-}
-
-#[derive(Debug, PartialEq, Eq)]
-enum Token {
-    /// A keyword, which `pg_dump` writes in upper case, or a name without quotes.
-    Word(String),
-    Quoted(String),
-    Sign(char),
-}
-
-impl Token {
-    fn name(&self) -> Option<&str> {
-        match self {
-            Token::Word(name) | Token::Quoted(name) => Some(name),
-            Token::Sign(_) => None,
-        }
-    }
-}
-
-/// Leaves out spaces and string literals.
-fn tokens(sql: &str) -> Vec<Token> {
-    let is_in_word = |c: &char| c.is_alphanumeric() || matches!(c, '_' | '$');
-    let (mut tokens, mut chars) = (Vec::new(), sql.chars().peekable());
-    while let Some(first) = chars.next() {
-        if matches!(first, '"' | '\'') {
-            let mut text = String::new();
-            while let Some(c) = chars.next() {
-                if c == first && chars.next_if_eq(&first).is_none() {
-                    break;
-                }
-                text.push(c);
-            }
-            tokens.extend((first == '"').then_some(Token::Quoted(text)));
-        } else if is_in_word(&first) {
-            let rest = std::iter::from_fn(|| chars.next_if(is_in_word));
-            tokens.push(Token::Word(std::iter::once(first).chain(rest).collect()));
-        } else if !first.is_whitespace() {
-            tokens.push(Token::Sign(first));
-        }
-    }
-    tokens
 }

@@ -8,6 +8,8 @@ pub mod command;
 use std::collections::HashSet;
 use std::ops::Range;
 
+use reeve_schema::lexer::{Class, Lexer, Token};
+
 use self::command::{Changes, Command};
 
 /// In one text. Further statements are left out.
@@ -39,22 +41,10 @@ pub struct Statement {
 /// Whether a keyword or a name, with its quotes if it has any, may be shown.
 type IsKnown<'a> = &'a dyn Fn(&str) -> bool;
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Class {
-    Space,
-    Word,
-    QuotedName,
-    Parameter,
-    Symbol,
-    Literal,
-    /// A quote or a comment without an end.
-    Unfinished,
-}
-
 /// `is_valid`: PostgreSQL has parsed this very text, which rules out a reading that leaves a quote open.
 pub fn statements(text: &str, is_valid: bool, is_known: IsKnown<'_>) -> Vec<Statement> {
     let is_possible =
-        |escapes: &bool| !is_valid || tokens(text, *escapes).all(|(class, _)| class != Class::Unfinished);
+        |escapes: &bool| !is_valid || tokens(text, *escapes).all(|(class, _)| class != Class::Unterminated);
     let readings: Vec<bool> = match text.contains("\\'") {
         true => [false, true].into_iter().filter(is_possible).collect(),
         false => vec![false],
@@ -69,11 +59,11 @@ pub fn statements(text: &str, is_valid: bool, is_known: IsKnown<'_>) -> Vec<Stat
     all
 }
 
-/// For each byte, whether it is in a literal or a comment.
+/// For each byte, whether it is in a literal, a comment or the space between tokens.
 fn hidden(text: &str, escapes: bool) -> Vec<bool> {
-    let mut hidden = vec![false; text.len()];
+    let mut hidden = vec![true; text.len()];
     for (class, range) in tokens(text, escapes) {
-        hidden[range].fill(matches!(class, Class::Space | Class::Literal | Class::Unfinished));
+        hidden[range].fill(!is_code(class));
     }
     hidden
 }
@@ -87,7 +77,7 @@ fn split(text: &str, escapes: bool, hidden: &[bool], is_known: IsKnown<'_>) -> V
             if all.len() >= STATEMENTS_MAX {
                 break;
             }
-        } else if class != Class::Space {
+        } else if class != Class::Comment {
             let is_hidden = hidden
                 .get(range.clone())
                 .is_some_and(|bytes| bytes.contains(&true));
@@ -129,8 +119,7 @@ struct Builder {
 impl Builder {
     fn add(&mut self, class: Class, token: &str, range: Range<usize>, is_hidden: bool, is_unknown: bool) {
         let is_word = |word: &str| class == Class::Word && token.eq_ignore_ascii_case(word);
-        let is_literal =
-            matches!(class, Class::Literal | Class::Unfinished) || is_word("true") || is_word("false");
+        let is_literal = !is_code(class) || is_word("true") || is_word("false");
         self.statement.is_ambiguous |= is_hidden && !is_literal;
         self.statement.has_unknown_name |= is_unknown && !self.is_value;
         let shown = match is_literal || is_hidden || is_unknown || self.is_value {
@@ -247,125 +236,33 @@ pub fn visible(c: char) -> char {
     }
 }
 
-/// `escapes`: a backslash escapes in plain strings too. Every token ends at an ASCII byte or at the end of the text.
+/// The name that a token of `pg_dump` stands for. Its case is kept, which tells a name from a keyword.
+pub(crate) fn written_name(token: Token<'_>) -> Option<String> {
+    match token.class {
+        Class::Word => Some(token.text.to_owned()),
+        Class::QuotedName => Some(token.value()),
+        _ => None,
+    }
+}
+
+/// Only such tokens are ever shown.
+fn is_code(class: Class) -> bool {
+    matches!(class, Class::Word | Class::QuotedName | Class::Symbol)
+}
+
+/// `escapes`: a backslash escapes in plain strings too.
 fn tokens(text: &str, escapes: bool) -> impl Iterator<Item = (Class, Range<usize>)> {
-    let mut at = 0;
+    let mut lexer = Lexer::new(text);
+    (lexer.standard_strings, lexer.whole_values) = (!escapes, true);
     std::iter::from_fn(move || {
-        let rest = text.as_bytes().get(at..).filter(|rest| !rest.is_empty())?;
-        let (class, length) = token(rest, escapes).unwrap_or((Class::Unfinished, rest.len()));
-        at += length;
-        Some((class, at - length..at))
-    })
-}
-
-/// The first token and its length, as PostgreSQL's `scan.l` finds it. `None` if it has no end.
-fn token(text: &[u8], escapes: bool) -> Option<(Class, usize)> {
-    Some(match text {
-        [b'-', b'-', ..] => (Class::Space, span(text, 0, |byte| !is_newline(byte))),
-        [b'/', b'*', ..] => (Class::Space, comment(text)?),
-        [b'\'', ..] => (Class::Literal, string(text, 1, escapes)?),
-        [b'n' | b'N', b'\'', ..] => (Class::Literal, string(text, 2, escapes)?),
-        [b'e' | b'E', b'\'', ..] => (Class::Literal, string(text, 2, true)?),
-        [b'b' | b'B' | b'x' | b'X', b'\'', ..] => (Class::Literal, string(text, 2, false)?),
-        [b'u' | b'U', b'&', b'\'', ..] => (Class::Literal, string(text, 3, false)?),
-        [b'"', ..] => (Class::QuotedName, quoted_name(text)?),
-        [b'$', b'0'..=b'9', ..] => (Class::Parameter, span(text, 1, |byte| byte.is_ascii_digit())),
-        [b'$', ..] => dollar_string(text)?,
-        [b'0'..=b'9', ..] | [b'.', b'0'..=b'9', ..] => (Class::Literal, number(text)),
-        [byte, ..] if is_space(*byte) => (Class::Space, span(text, 0, is_space)),
-        [byte, ..] if is_letter(*byte) => {
-            (Class::Word, span(text, 0, |byte| is_letter(byte) || byte == b'$'))
+        let token = lexer.next()?;
+        // A quoted name is looked up without its prefix, so the prefix becomes tokens of its own.
+        if let [b'u' | b'U', b'&', b'"', ..] = token.text.as_bytes() {
+            lexer.position = token.start + 1;
+            return Some((Class::Word, token.start..lexer.position));
         }
-        _ => (Class::Symbol, 1),
+        Some((token.class, token.start..token.end()))
     })
-}
-
-/// Where the run of such bytes that begins at `from` ends.
-fn span(text: &[u8], from: usize, is_part: impl Fn(u8) -> bool) -> usize {
-    from + text[from..].iter().take_while(|byte| is_part(**byte)).count()
-}
-
-fn is_letter(byte: u8) -> bool {
-    byte.is_ascii_alphanumeric() || byte == b'_' || byte >= 0x80
-}
-
-fn is_space(byte: u8) -> bool {
-    byte.is_ascii_whitespace() || byte == 0x0b
-}
-
-fn is_newline(byte: u8) -> bool {
-    matches!(byte, b'\n' | b'\r')
-}
-
-/// Comments nest.
-fn comment(text: &[u8]) -> Option<usize> {
-    let (mut at, mut depth) = (2, 1);
-    while depth > 0 {
-        (at, depth) = match text.get(at..at + 2)? {
-            b"/*" => (at + 2, depth + 1),
-            b"*/" => (at + 2, depth - 1),
-            _ => (at + 1, depth),
-        };
-    }
-    Some(at)
-}
-
-fn string(text: &[u8], mut at: usize, escapes: bool) -> Option<usize> {
-    loop {
-        at = match text.get(at..)? {
-            [] => return None,
-            [b'\\', ..] if escapes => at + 2,
-            [b'\'', b'\'', ..] => at + 2,
-            [b'\'', ..] => match continuation(text, at + 1) {
-                Some(next) => next,
-                None => return Some(at + 1),
-            },
-            _ => at + 1,
-        };
-    }
-}
-
-/// A string that follows on a new line continues the one before, and escapes as that one does.
-fn continuation(text: &[u8], mut at: usize) -> Option<usize> {
-    let mut has_newline = false;
-    loop {
-        at = match &text[at..] {
-            [b'\'', ..] => return has_newline.then_some(at + 1),
-            [b'-', b'-', ..] => span(text, at, |byte| !is_newline(byte)),
-            [byte, ..] if is_space(*byte) => {
-                has_newline |= is_newline(*byte);
-                at + 1
-            }
-            _ => return None,
-        };
-    }
-}
-
-fn quoted_name(text: &[u8]) -> Option<usize> {
-    let mut at = 0;
-    while text.get(at) == Some(&b'"') {
-        at += 2 + memchr::memchr(b'"', &text[at + 1..])?;
-    }
-    Some(at)
-}
-
-fn dollar_string(text: &[u8]) -> Option<(Class, usize)> {
-    let end = span(text, 1, is_letter);
-    if text.get(end) != Some(&b'$') {
-        return Some((Class::Symbol, 1));
-    }
-    let (tag, body) = text.split_at(end + 1);
-    Some((Class::Literal, 2 * tag.len() + memchr::memmem::find(body, tag)?))
-}
-
-/// Also `0xFF`, `1_000` and `1.5e-3`.
-fn number(text: &[u8]) -> usize {
-    let is_part = |byte| is_letter(byte) || byte == b'.';
-    let end = span(text, 0, is_part);
-    match &text[end - 1..] {
-        [b'e' | b'E', b'+' | b'-', b'0'..=b'9', ..] => span(text, end + 1, is_part),
-        _ => end,
-    }
 }
 
 #[cfg(test)]
@@ -390,6 +287,11 @@ mod tests {
             ),
             (r"SELECT E'a\'; b', e'\\', c", "SELECT ?, ?, c"),
             ("SELECT E'a' -- c\n 'b\\' hidden', d", "SELECT ?, d"),
+            ("SELECT 'a' -- c\n 'b', x'1'\n'F', d", "SELECT ?, ?, d"),
+            (
+                "SELECT U&\"a\", U&\"Lan\", $12::int",
+                "SELECT U&\"a\", U&?, $12::int",
+            ),
             ("SELECT 'a' x, 'b' 'c'", "SELECT ? x, ?"),
             ("SELECT a = Lan, b = \"Lan Vu\", c", "SELECT a = ?, b = ?, c"),
             (

@@ -58,6 +58,9 @@ pub struct Lexer<'a> {
     pub position: usize,
     /// `standard_conforming_strings`. Without it, a backslash escapes in every string.
     pub standard_strings: bool,
+    /// Each value is one token, so that none of it is left when the token is redacted: `N'a'`, `X'1F'`, `0xFF`, `.5e-3`,
+    /// and a string with its continuation lines. `$1` is one symbol. [`Token::value`] does not join such lines.
+    pub whole_values: bool,
 }
 
 impl<'a> Lexer<'a> {
@@ -66,6 +69,7 @@ impl<'a> Lexer<'a> {
             text,
             position: 0,
             standard_strings: true,
+            whole_values: false,
         }
     }
 }
@@ -81,8 +85,19 @@ impl<'a> Iterator for Lexer<'a> {
         }
         let (_, text) = self.text.split_at(start);
         let rest = text.as_bytes();
+        let (is_whole, is_standard) = (self.whole_values, self.standard_strings);
         let (class, length) = match rest {
             [] => return None,
+            [b'\'', ..] if is_whole && is_standard => (Class::String, continued_string(rest, 0)),
+            [b'n' | b'N', b'\'', ..] if is_whole && !is_standard => (Class::String, escape_string(rest, 1)),
+            [b'n' | b'N' | b'b' | b'B' | b'x' | b'X', b'\'', ..] if is_whole => {
+                (Class::String, continued_string(rest, 1))
+            }
+            [b'u' | b'U', b'&', b'\'', ..] if is_whole => (Class::String, continued_string(rest, 2)),
+            [b'0'..=b'9', ..] | [b'.', b'0'..=b'9', ..] if is_whole => {
+                (Class::Number, Some(whole_number(rest)))
+            }
+            [b'$', b'0'..=b'9', ..] if is_whole => (Class::Symbol, Some(parameter(rest))),
             [b'-', b'-', ..] => (Class::Comment, Some(line_comment(rest))),
             [b'/', b'*', ..] => (Class::Comment, block_comment(rest)),
             [b'\'', ..] if self.standard_strings => (Class::String, quoted(rest, 0)),
@@ -132,6 +147,21 @@ fn number(rest: &[u8]) -> usize {
     at
 }
 
+/// Also `0xFF`, `1_000` and `1.5e-3`.
+fn whole_number(rest: &[u8]) -> usize {
+    let is_part = |byte: &&u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'.' | 0x80..);
+    let end_from = |from: usize| from + rest[from..].iter().take_while(is_part).count();
+    let end = end_from(0);
+    match &rest[end - 1..] {
+        [b'e' | b'E', b'+' | b'-', b'0'..=b'9', ..] => end_from(end + 1),
+        _ => end,
+    }
+}
+
+fn parameter(rest: &[u8]) -> usize {
+    1 + rest[1..].iter().take_while(|byte| byte.is_ascii_digit()).count()
+}
+
 fn line_comment(rest: &[u8]) -> usize {
     memchr2(b'\n', b'\r', rest).unwrap_or(rest.len())
 }
@@ -160,6 +190,15 @@ fn quoted(rest: &[u8], open: usize) -> Option<usize> {
         }
         at += 1;
     }
+}
+
+/// A string without escapes, and the lines that continue it.
+fn continued_string(rest: &[u8], open: usize) -> Option<usize> {
+    let mut end = quoted(rest, open)?;
+    while let Some(gap) = continuation(&rest[end..]) {
+        end = quoted(rest, end + gap - 1)?;
+    }
+    Some(end)
 }
 
 fn escape_string(rest: &[u8], open: usize) -> Option<usize> {

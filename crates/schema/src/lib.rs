@@ -1,7 +1,8 @@
 //! Reads migration folders as their tools wrote them, and splits their files into statements as psql does.
 //!
 //! [`Folder::read`] finds and checks the files of a folder. [`Migration::parse`] makes the same per-file checks on
-//! files that were stored elsewhere. Nothing here connects to a database.
+//! files that were stored elsewhere. [`lexer`] and [`pg_dump`] also serve the CLI and the agent. Nothing here connects
+//! to a database.
 
 pub mod applied;
 mod atlas;
@@ -17,6 +18,7 @@ mod layout;
 mod migration;
 mod namesakes;
 mod notes;
+pub mod pg_dump;
 mod placeholders;
 pub mod roles;
 mod sections;

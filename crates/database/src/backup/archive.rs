@@ -4,25 +4,24 @@
 //! loses a whole table to one bad row.
 
 use std::collections::BTreeSet;
-use std::io::Write;
+use std::io::{Read, Write};
 
 use bytes::{Buf, Bytes};
 use futures::TryStreamExt;
 use futures::stream::BoxStream;
+use reeve_schema::lexer::Lexer;
+use reeve_schema::pg_dump::{
+    self, Compression, Header, LARGE_OBJECTS_BLOCK, POST_DATA, ROWS_BLOCK, int_bytes,
+};
 
 use crate::agent_schema;
 use crate::error::Error;
 use crate::server::Server;
+use crate::sql::written_name;
 
 const CONTENTS_BYTES_MAX: u64 = 64 << 20;
-/// The versions of the format that PostgreSQL 9.0 to 18 write.
-const VERSIONS: std::ops::RangeInclusive<(u8, u8)> = (1, 12)..=(1, 16);
 /// Bounds what one call can decompress.
 const COMPRESSED_PIECE_BYTES: usize = 1 << 10;
-const ROWS_BLOCK: u8 = 1;
-const LARGE_OBJECTS_BLOCK: u8 = 3;
-const HAS_NO_DATA: u8 = 3;
-const POST_DATA: i64 = 4;
 /// Follows the last row of a table.
 pub const END_OF_ROWS: &[u8] = b"\\.\n\n\n";
 
@@ -63,13 +62,6 @@ pub enum Block {
     LargeObjects,
 }
 
-#[derive(Clone, Copy)]
-enum Compression {
-    None,
-    Gzip,
-    Zstd,
-}
-
 enum Decoder {
     Gzip(Box<flate2::write::ZlibDecoder<Vec<u8>>>),
     Zstd(zstd::stream::write::Decoder<'static, Vec<u8>>),
@@ -106,11 +98,13 @@ impl<'a> Archive<'a> {
             left: 0,
             expected: BTreeSet::new(),
         };
-        let version = archive.read_header().await?;
-        for _ in 0..archive.int().await? {
-            let start = archive.position() as usize;
-            let mut entry = archive.read_entry(version).await?;
-            entry.bytes = start..archive.position() as usize;
+        let header = archive.parse(|bytes| Header::read(bytes, true)).await?;
+        if header.offset_bytes != Some(8) {
+            return Err(refusal(pg_dump::Error::NotAnArchive));
+        }
+        archive.compression = header.compression;
+        for _ in 0..header.entry_count {
+            let entry = archive.read_entry(header).await?;
             if entry.kind == "ENCODING" {
                 // SQL_ASCII says nothing about the bytes. Those that are not UTF-8 are refused.
                 let name = entry.create.split('\'').nth(1);
@@ -188,7 +182,7 @@ impl<'a> Archive<'a> {
             if self.left == 0 {
                 let length = match self.current.split_first_chunk() {
                     Some((bytes, _)) => {
-                        let length = int_from(*bytes);
+                        let length = pg_dump::int_from(*bytes).map_err(refusal)?;
                         self.current.advance(5);
                         length
                     }
@@ -230,7 +224,7 @@ impl<'a> Archive<'a> {
                 out.extend_from_slice(piece);
                 return Ok(piece.len());
             }
-            (unset, Compression::Gzip) => {
+            (unset, Compression::Zlib) => {
                 unset.insert(Decoder::Gzip(flate2::write::ZlibDecoder::new(Vec::new()).into()))
             }
             (unset, Compression::Zstd) => {
@@ -251,76 +245,28 @@ impl<'a> Archive<'a> {
         Ok(piece.len())
     }
 
-    /// Returns the version of the format.
-    async fn read_header(&mut self) -> Result<(u8, u8), Error> {
-        // After the version: the sizes of an integer and of an offset, and the format.
-        let [b'P', b'G', b'D', b'M', b'P', major, minor, _, 4, 8, 1] = self.bytes().await? else {
-            return Err(unreadable("it is not in the format of pg_dump --format=custom"));
-        };
-        let version = (major, minor);
-        if !VERSIONS.contains(&version) {
-            return Err(unreadable(&format!(
-                "its format has version {major}.{minor}. Make it with the pg_dump of PostgreSQL 18 or earlier"
-            )));
+    async fn read_entry(&mut self, header: Header) -> Result<Entry, Error> {
+        let start = self.position() as usize;
+        let entry = self.parse(|bytes| header.read_entry(bytes)).await?;
+        if entry.has_block {
+            self.expected.insert(entry.id);
         }
-        let method = match version >= (1, 15) {
-            true => self.bytes::<1>().await?[0],
-            false => u8::from(self.int().await? != 0),
-        };
-        self.compression = match method {
-            0 => Compression::None,
-            1 => Compression::Gzip,
-            3 => Compression::Zstd,
-            _ => {
-                return Err(unreadable(
-                    "it is compressed with lz4. Make it with --compress=gzip or zstd",
-                ));
-            }
-        };
-        // The time of the dump, the database's name, and the versions of the server and of pg_dump.
-        self.bytes::<35>().await?;
-        for _ in 0..3 {
-            self.raw_text().await?;
-        }
-        Ok(version)
+        Ok(Entry {
+            id: entry.id,
+            oid: self.text(entry.oid)?.parse().unwrap_or_default(),
+            kind: self.text(entry.kind)?,
+            schema: self.text(entry.schema)?,
+            name: self.text(entry.name)?,
+            owner: self.text(entry.owner)?,
+            is_after_rows: entry.section == POST_DATA,
+            create: self.text(entry.create)?,
+            drop: self.text(entry.drop)?,
+            copy: self.text(entry.copy)?,
+            bytes: start..self.position() as usize,
+        })
     }
 
-    async fn read_entry(&mut self, version: (u8, u8)) -> Result<Entry, Error> {
-        let (id, has_block) = (self.int().await?, self.int().await? != 0);
-        let _catalog = self.text().await?;
-        let mut entry = Entry {
-            id,
-            oid: self.text().await?.parse().unwrap_or_default(),
-            name: self.text().await?,
-            kind: self.text().await?,
-            is_after_rows: self.int().await? == POST_DATA,
-            create: self.text().await?,
-            drop: self.text().await?,
-            copy: self.text().await?,
-            schema: self.text().await?,
-            owner: String::new(),
-            bytes: 0..0,
-        };
-        let _tablespace = self.raw_text().await?;
-        if version >= (1, 14) {
-            let _access_method = self.raw_text().await?;
-        }
-        if version >= (1, 16) {
-            let _relkind = self.int().await?;
-        }
-        entry.owner = self.text().await?;
-        let _with_oids = self.raw_text().await?;
-        // The ids of the entries that it depends on.
-        while self.raw_text().await?.is_some() {}
-        let [offset_state, ..] = self.bytes::<9>().await?;
-        if has_block && offset_state != HAS_NO_DATA {
-            self.expected.insert(id);
-        }
-        Ok(entry)
-    }
-
-    async fn text(&mut self) -> Result<String, Error> {
-        let bytes = self.raw_text().await?.unwrap_or_default();
+    fn text(&self, bytes: Vec<u8>) -> Result<String, Error> {
         match self.encoding {
             Some(_) => Ok(bytes.into_iter().map(char::from).collect()),
             None => String::from_utf8(bytes)
@@ -328,40 +274,49 @@ impl<'a> Archive<'a> {
         }
     }
 
-    async fn raw_text(&mut self) -> Result<Option<Vec<u8>>, Error> {
-        let length = self.int().await?;
-        if self.position().saturating_add_signed(length) > CONTENTS_BYTES_MAX {
-            return Err(unreadable("its definitions take more than 64 MiB"));
+    /// Parses the header or an entry. If its bytes have not all arrived, waits for the missing ones and starts again.
+    async fn parse<T>(
+        &mut self,
+        read: impl Fn(&mut dyn Read) -> Result<T, pg_dump::Error>,
+    ) -> Result<T, Error> {
+        let too_long = || unreadable("its definitions take more than 64 MiB");
+        loop {
+            let mut rest = &self.current[..];
+            let needed = match read(&mut rest) {
+                Ok(_) if self.received - rest.len() as u64 > CONTENTS_BYTES_MAX => return Err(too_long()),
+                Ok(parsed) => {
+                    self.current = self.current.slice(self.current.len() - rest.len()..);
+                    return Ok(parsed);
+                }
+                Err(pg_dump::Error::Short(missing)) => self.received + missing,
+                Err(error) => return Err(refusal(error)),
+            };
+            if needed > CONTENTS_BYTES_MAX {
+                return Err(too_long());
+            }
+            let mut joined = self.current.to_vec();
+            while self.received < needed {
+                let chunk = self.chunks.try_next().await?.ok_or_else(cut)?;
+                self.received += chunk.len() as u64;
+                joined.extend_from_slice(&chunk);
+            }
+            self.current = joined.into();
         }
-        let Ok(length) = usize::try_from(length) else {
-            return Ok(None);
-        };
-        let mut text = vec![0; length];
-        self.read_exact(&mut text).await?;
-        Ok(Some(text))
     }
 
     async fn int(&mut self) -> Result<i64, Error> {
-        self.bytes().await.map(int_from)
+        pg_dump::int_from(self.bytes().await?).map_err(refusal)
     }
 
     async fn bytes<const N: usize>(&mut self) -> Result<[u8; N], Error> {
         let mut bytes = [0; N];
-        self.read_exact(&mut bytes).await?;
-        Ok(bytes)
-    }
-
-    async fn read_exact(&mut self, out: &mut [u8]) -> Result<(), Error> {
-        let mut done = 0;
-        while done < out.len() {
+        for byte in &mut bytes {
             if !self.fill().await? {
                 return Err(cut());
             }
-            let length = self.current.len().min(out.len() - done);
-            self.current.copy_to_slice(&mut out[done..done + length]);
-            done += length;
+            *byte = self.current.get_u8();
         }
-        Ok(())
+        Ok(bytes)
     }
 
     /// Returns false at the end of the stream.
@@ -377,20 +332,24 @@ impl<'a> Archive<'a> {
     }
 }
 
-/// A sign, then the magnitude.
-fn int_from([sign, magnitude @ ..]: [u8; 5]) -> i64 {
-    let magnitude = i64::from(u32::from_le_bytes(magnitude));
-    if sign == 0 { magnitude } else { -magnitude }
-}
-
-fn int_bytes(value: u32) -> [u8; 5] {
-    let [a, b, c, d] = value.to_le_bytes();
-    [0, a, b, c, d]
+fn refusal(error: pg_dump::Error) -> Error {
+    match error {
+        pg_dump::Error::Io(error) => error.into(),
+        pg_dump::Error::Short(_) => cut(),
+        pg_dump::Error::NotAnArchive | pg_dump::Error::NotCustom => {
+            unreadable("it is not in the format of pg_dump --format=custom")
+        }
+        pg_dump::Error::UnknownVersion(major, minor) => unreadable(&format!(
+            "its format has version {major}.{minor}. Make it with the pg_dump of PostgreSQL 18 or earlier"
+        )),
+        pg_dump::Error::Lz4 => unreadable("it is compressed with lz4. Make it with --compress=gzip or zstd"),
+        pg_dump::Error::Damaged => unreadable("it is damaged"),
+    }
 }
 
 /// Changes the bytes before the first entry of an uncompressed archive, to announce gzip and this many entries.
 pub fn header_with_gzip(header: &[u8], entries: u32) -> Vec<u8> {
-    let mut header = [&header[..header.len() - 5], &int_bytes(entries)[..]].concat();
+    let mut header = [&header[..header.len() - 5], &int_bytes(entries.into())[..]].concat();
     // The method is a byte of its own, or in earlier versions the level, after its sign.
     let at = if (header[5], header[6]) >= (1, 15) { 11 } else { 12 };
     header[at] = 1;
@@ -407,7 +366,7 @@ pub(super) fn without(start: &[u8], entries: &[Entry], is_left_out: fn(&Entry) -
     let kept = || entries.iter().filter(|entry| !is_left_out(entry));
     let mut out = [
         &start[..first.bytes.start - 5],
-        &int_bytes(kept().count() as u32)[..],
+        &int_bytes(kept().count() as i64)[..],
     ]
     .concat();
     for entry in kept() {
@@ -419,12 +378,12 @@ pub(super) fn without(start: &[u8], entries: &[Entry], is_left_out: fn(&Entry) -
 
 /// How a block of rows starts. Its pieces follow, and then an empty one.
 pub fn block_start(id: u32) -> Vec<u8> {
-    [&[ROWS_BLOCK][..], &int_bytes(id)].concat()
+    [&[ROWS_BLOCK][..], &int_bytes(id.into())].concat()
 }
 
 /// Bytes with their length before them, as the format stores texts and data.
 pub fn piece(bytes: &[u8]) -> Vec<u8> {
-    [&int_bytes(bytes.len() as u32)[..], bytes].concat()
+    [&int_bytes(bytes.len() as i64)[..], bytes].concat()
 }
 
 /// Takes the marker off the end of a table's rows.
@@ -447,20 +406,12 @@ pub fn whole_rows(data: &[u8]) -> usize {
 /// Splits `COPY table (a, "b c") FROM stdin;` into the table as it is written, and the names of the columns.
 pub(super) fn copy_target(statement: &str) -> Option<(&str, Vec<String>)> {
     let rest = statement.trim_start().strip_prefix("COPY ")?;
-    let mut is_quoted = false;
-    let mut words = rest.split(|c| {
-        is_quoted ^= c == '"';
-        !is_quoted && " (,)".contains(c)
-    });
-    let table = words.next()?;
-    let columns = words
-        .filter(|word| !word.is_empty())
-        .take_while(|word| *word != "FROM");
-    let unquote = |word: &str| match word.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
-        Some(inner) => inner.replace("\"\"", "\""),
-        None => word.to_owned(),
-    };
-    Some((table, columns.map(unquote).collect()))
+    let (mut tokens, mut end) = (Lexer::new(rest).peekable(), 0);
+    while let Some(part) = tokens.next_if(|token| token.start == end && !token.is("(")) {
+        end = part.end();
+    }
+    let columns = tokens.take_while(|token| token.text != "FROM");
+    Some((&rest[..end], columns.filter_map(written_name).collect()))
 }
 
 /// The error for an archive that ends too early.
@@ -571,6 +522,14 @@ mod tests {
             let error = rows(&bytes, 100).await.unwrap_err();
             assert!(error.to_string().contains(advice), "{error}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_huge_text_is_refused_before_it_arrives() {
+        // The database's name begins after 47 bytes.
+        let bytes = [&archive(16, 0)[..47], &int_bytes(1 << 30)[..]].concat();
+        let error = rows(&bytes, 7).await.unwrap_err();
+        assert!(error.to_string().contains("more than 64 MiB"), "{error}");
     }
 
     #[test]

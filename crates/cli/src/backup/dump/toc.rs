@@ -1,23 +1,15 @@
-//! Reads and writes the header and the table of contents of pg_dump's archives.
-//!
-//! The layout is that of `ReadHead` and `ReadToc` in PostgreSQL's `pg_backup_archiver.c`.
+//! Converts the table of contents of pg_dump's archives to UTF-8, and writes the one that agents load.
 
 use std::io::{self, Read, Write};
-use std::ops::RangeInclusive;
+
+use reeve_schema::pg_dump::{self, CUSTOM_FORMAT, Header, NO_DATA};
+pub(super) use reeve_schema::pg_dump::{Compression, DATA, POST_DATA, PRE_DATA};
 
 use super::{Encoding, cut_short, invalid, names};
 
-/// The minor versions of the format that pg_dump 9.0 to 18 write.
-const VERSIONS: RangeInclusive<u8> = 12..=16;
 /// The newest that `pg_restore` 15 reads.
 const WRITTEN_VERSION: u8 = 14;
-const CUSTOM_FORMAT: u8 = 1;
 const OFFSET_UNKNOWN: u8 = 1;
-const NO_DATA: u8 = 3;
-
-pub(super) const PRE_DATA: i64 = 2;
-pub(super) const DATA: i64 = 3;
-pub(super) const POST_DATA: i64 = 4;
 
 /// One object of a dump, or one table's rows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -61,13 +53,6 @@ impl Entry {
     }
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Compression {
-    None,
-    Zlib,
-    Zstd,
-}
-
 /// How an archive's rows are stored.
 pub(super) struct Toc {
     pub(super) compression: Compression,
@@ -79,136 +64,68 @@ pub(super) fn read(
     is_custom: bool,
     given: Option<Encoding>,
 ) -> io::Result<(Toc, Vec<Entry>)> {
-    let mut head = [0; 11];
-    source.read_exact(&mut head)?;
-    let [
-        b'P',
-        b'G',
-        b'D',
-        b'M',
-        b'P',
-        major,
-        version,
-        _,
-        4,
-        offset_bytes,
-        format,
-    ] = head
-    else {
-        return Err(damaged());
-    };
-    if major != 1 || !VERSIONS.contains(&version) {
-        return Err(invalid(format!(
-            "its format has version {major}.{version}, and Reeve reads those of pg_dump 9.0 to 18; convert it to SQL \
-             with `pg_restore --create --file`"
-        )));
-    }
-    if is_custom && format != CUSTOM_FORMAT {
-        return Err(invalid(
-            "it is the toc.dat of a directory dump; give the directory",
-        ));
-    }
-    let compression = match version {
-        ..15 if int(source)? == 0 => Compression::None,
-        ..15 => Compression::Zlib,
-        _ => match byte(source)? {
-            0 => Compression::None,
-            1 => Compression::Zlib,
-            2 => return Err(lz4()),
-            3 => Compression::Zstd,
-            _ => return Err(damaged()),
-        },
-    };
-    // The time of the dump, then the names of the database and of two versions.
-    for _ in 0..7 {
-        int(source)?;
-    }
-    for _ in 0..3 {
-        bytes(source)?;
-    }
-    let mut reader = EntryReader {
-        source,
-        version,
-        offset_bytes: is_custom.then_some(offset_bytes),
+    let header = Header::read(source, is_custom).map_err(refusal)?;
+    let mut toc = Toc {
+        compression: header.compression,
         encoding: Encoding::choose(None, given)?,
     };
     let mut entries = Vec::new();
-    for _ in 0..int(reader.source)? {
-        let entry = reader.entry()?;
+    for _ in 0..header.entry_count {
+        let entry = decode(&header.read_entry(source).map_err(refusal)?, toc.encoding)?;
         // It is the first entry.
         if entry.kind == "ENCODING" {
-            reader.encoding = Encoding::choose(entry.definition.split('\'').nth(1), given)?;
+            toc.encoding = Encoding::choose(entry.definition.split('\'').nth(1), given)?;
         }
         entries.push(entry);
     }
-    let toc = Toc {
-        compression,
-        encoding: reader.encoding,
-    };
     Ok((toc, entries))
 }
 
-struct EntryReader<'a> {
-    source: &'a mut dyn Read,
-    version: u8,
-    /// Set in a custom archive.
-    offset_bytes: Option<u8>,
-    encoding: Encoding,
+fn decode(raw: &pg_dump::Entry, encoding: Encoding) -> io::Result<Entry> {
+    let text = |bytes: &[u8], place: &str| match encoding.decode(bytes) {
+        Some(text) => Ok(text.into_owned()),
+        None => Err(encoding.refusal(place)),
+    };
+    let mut entry = Entry {
+        id: raw.id,
+        name: text(&raw.name, "the name of an object")?,
+        kind: text(&raw.kind, "the kind of an object")?,
+        section: raw.section,
+        has_data: raw.has_data,
+        has_oids: raw.has_oids,
+        ..Entry::default()
+    };
+    let place = format!("the definition of {} {}", entry.kind, entry.qualified_name());
+    entry.definition = text(&raw.create, &place)?;
+    entry.copy = text(&raw.copy, &place)?;
+    entry.schema = text(&raw.schema, &place)?;
+    entry.tablespace = text(&raw.tablespace, &place)?;
+    entry.owner = text(&raw.owner, &place)?;
+    entry.file = text(&raw.file, &place)?;
+    // Since pg_dump 17 this lists OIDs, where earlier versions have statements.
+    if entry.kind == "BLOB METADATA" {
+        let oids = entry
+            .definition
+            .lines()
+            .map(|oid| oid.parse().map_err(|_| damaged()));
+        let create = |oid: u32| format!("SELECT pg_catalog.lo_create('{oid}');\n");
+        entry.definition = oids.map(|oid| oid.map(create)).collect::<io::Result<_>>()?;
+        entry.kind = "BLOB".to_owned();
+    }
+    Ok(entry)
 }
 
-impl EntryReader<'_> {
-    fn entry(&mut self) -> io::Result<Entry> {
-        let mut entry = Entry {
-            id: int(self.source)?,
-            has_data: int(self.source)? != 0,
-            ..Entry::default()
-        };
-        // The OIDs of its catalog and of itself.
-        self.skip(2)?;
-        entry.name = self.text("the name of an object")?;
-        entry.kind = self.text("the kind of an object")?;
-        let place = format!("the definition of {} {}", entry.kind, entry.qualified_name());
-        entry.section = int(self.source)?;
-        entry.definition = self.text(&place)?;
-        // Its DROP statement.
-        self.skip(1)?;
-        entry.copy = self.text(&place)?;
-        entry.schema = self.text(&place)?;
-        entry.tablespace = self.text(&place)?;
-        // Its table access method, and its kind of relation.
-        self.skip(usize::from(self.version >= 14))?;
-        if self.version >= 16 {
-            int(self.source)?;
-        }
-        entry.owner = self.text(&place)?;
-        entry.has_oids = self.text(&place)? == "true";
-        // The entries that it depends on. A load that keeps their order does not need those.
-        while bytes(self.source)?.is_some() {}
-        match self.offset_bytes {
-            Some(count) => self.source.read_exact(&mut vec![0; 1 + usize::from(count)])?,
-            None => entry.file = self.text(&place)?,
-        }
-        // Since pg_dump 17 this lists OIDs, where earlier versions have statements.
-        if entry.kind == "BLOB METADATA" {
-            let oids = entry
-                .definition
-                .lines()
-                .map(|oid| oid.parse().map_err(|_| damaged()));
-            let create = |oid: u32| format!("SELECT pg_catalog.lo_create('{oid}');\n");
-            entry.definition = oids.map(|oid| oid.map(create)).collect::<io::Result<_>>()?;
-            entry.kind = "BLOB".to_owned();
-        }
-        Ok(entry)
-    }
-
-    fn text(&mut self, place: &str) -> io::Result<String> {
-        let bytes = bytes(self.source)?.unwrap_or_default();
-        let text = self.encoding.decode(&bytes);
-        Ok(text.ok_or_else(|| self.encoding.refusal(place))?.into_owned())
-    }
-
-    fn skip(&mut self, strings: usize) -> io::Result<()> {
-        (0..strings).try_for_each(|_| bytes(self.source).map(drop))
+fn refusal(error: pg_dump::Error) -> io::Error {
+    match error {
+        pg_dump::Error::Io(error) => error,
+        pg_dump::Error::Short(_) => cut_short(),
+        pg_dump::Error::NotAnArchive | pg_dump::Error::Damaged => damaged(),
+        pg_dump::Error::UnknownVersion(major, minor) => invalid(format!(
+            "its format has version {major}.{minor}, and Reeve reads those of pg_dump 9.0 to 18; convert it to SQL \
+             with `pg_restore --create --file`"
+        )),
+        pg_dump::Error::NotCustom => invalid("it is the toc.dat of a directory dump; give the directory"),
+        pg_dump::Error::Lz4 => lz4(),
     }
 }
 
@@ -266,38 +183,14 @@ pub(super) fn lz4() -> io::Error {
     invalid("it is compressed with LZ4; convert it to SQL with `pg_restore --create --file`")
 }
 
-fn byte(source: &mut dyn Read) -> io::Result<u8> {
-    let mut byte = [0];
-    source.read_exact(&mut byte)?;
-    Ok(byte[0])
-}
-
-/// A sign, then four bytes.
 pub(super) fn int(source: &mut dyn Read) -> io::Result<i64> {
     let mut bytes = [0; 5];
     source.read_exact(&mut bytes)?;
-    let [sign, magnitude @ ..] = bytes;
-    match (sign, i64::from(u32::from_le_bytes(magnitude))) {
-        (0, number) => Ok(number),
-        (1, number) => Ok(-number),
-        _ => Err(damaged()),
-    }
+    pg_dump::int_from(bytes).map_err(refusal)
 }
 
 pub(super) fn put_int(out: &mut dyn Write, number: i64) -> io::Result<()> {
-    out.write_all(&[u8::from(number < 0)])?;
-    out.write_all(&(number.unsigned_abs() as u32).to_le_bytes())
-}
-
-fn bytes(source: &mut dyn Read) -> io::Result<Option<Vec<u8>>> {
-    let Ok(length) = u64::try_from(int(source)?) else {
-        return Ok(None);
-    };
-    let mut bytes = Vec::new();
-    match source.take(length).read_to_end(&mut bytes)? as u64 == length {
-        true => Ok(Some(bytes)),
-        false => Err(cut_short()),
-    }
+    out.write_all(&pg_dump::int_bytes(number))
 }
 
 fn put_text(out: &mut dyn Write, text: &str) -> io::Result<()> {

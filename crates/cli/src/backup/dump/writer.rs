@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 
+pub(super) use reeve_schema::pg_dump::{LARGE_OBJECTS_BLOCK, ROWS_BLOCK};
+
 use super::Encoding;
 use super::toc::put_int;
 
-pub(super) const ROWS_BLOCK: u8 = 1;
-pub(super) const LARGE_OBJECTS_BLOCK: u8 = 3;
 const CHUNK_BYTES: usize = 64 << 10;
 const TABLES_NAMED_MAX: usize = 20;
 

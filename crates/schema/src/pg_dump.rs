@@ -1,0 +1,199 @@
+//! Parses the header and the table of contents of pg_dump's archives, and their integers.
+//!
+//! The layout is that of `ReadHead` and `ReadToc` in PostgreSQL's `pg_backup_archiver.c`. Texts stay bytes, because the
+//! first entry names their encoding. In a custom archive, blocks follow: a kind, an entry's id, and pieces of data that
+//! each begin with their length, up to one of length 0.
+
+use std::io::{self, Read};
+use std::ops::RangeInclusive;
+
+/// The minor versions of the format that pg_dump 9.0 to 18 write.
+const VERSIONS: RangeInclusive<u8> = 12..=16;
+pub const CUSTOM_FORMAT: u8 = 1;
+/// The state of the offset of an entry that has no block.
+pub const NO_DATA: u8 = 3;
+
+pub const PRE_DATA: i64 = 2;
+pub const DATA: i64 = 3;
+pub const POST_DATA: i64 = 4;
+
+pub const ROWS_BLOCK: u8 = 1;
+pub const LARGE_OBJECTS_BLOCK: u8 = 3;
+
+/// Why an archive cannot be read. The caller words it, because the remedy depends on where the archive came from.
+#[derive(Debug)]
+pub enum Error {
+    Io(io::Error),
+    /// The source ended. At least this many more bytes are needed.
+    Short(u64),
+    NotAnArchive,
+    /// With the major and the minor version.
+    UnknownVersion(u8, u8),
+    /// It is the `toc.dat` of a directory or a tar archive.
+    NotCustom,
+    Lz4,
+    Damaged,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Compression {
+    None,
+    Zlib,
+    Zstd,
+}
+
+/// What precedes the entries.
+#[derive(Clone, Copy, Debug)]
+pub struct Header {
+    version: u8,
+    /// The size of an offset. Only a custom archive has offsets.
+    pub offset_bytes: Option<u8>,
+    pub compression: Compression,
+    pub entry_count: i64,
+}
+
+/// One object of a dump, or one table's rows. A text that is absent is empty.
+#[derive(Debug, Default)]
+pub struct Entry {
+    pub id: i64,
+    pub has_data: bool,
+    /// In the database that was dumped.
+    pub oid: Vec<u8>,
+    pub name: Vec<u8>,
+    /// Such as `TABLE` or `TABLE DATA`.
+    pub kind: Vec<u8>,
+    pub section: i64,
+    pub create: Vec<u8>,
+    pub drop: Vec<u8>,
+    pub copy: Vec<u8>,
+    pub schema: Vec<u8>,
+    pub tablespace: Vec<u8>,
+    pub owner: Vec<u8>,
+    pub has_oids: bool,
+    /// In a custom archive, whether a block holds its data.
+    pub has_block: bool,
+    /// In a directory or a tar archive, the file with its data.
+    pub file: Vec<u8>,
+}
+
+impl Header {
+    /// `is_custom`: the source must be a custom archive. Otherwise it is a `toc.dat`.
+    pub fn read(source: &mut dyn Read, is_custom: bool) -> Result<Header, Error> {
+        let start: [u8; 11] = array(source)?;
+        // After the version: its revision, and the size of an integer.
+        let Some(&[major, version, _, 4, offset_bytes, format]) = start.strip_prefix(b"PGDMP") else {
+            return Err(Error::NotAnArchive);
+        };
+        if major != 1 || !VERSIONS.contains(&version) {
+            return Err(Error::UnknownVersion(major, version));
+        }
+        if is_custom && format != CUSTOM_FORMAT {
+            return Err(Error::NotCustom);
+        }
+        let compression = match version {
+            ..15 if int(source)? == 0 => Compression::None,
+            ..15 => Compression::Zlib,
+            _ => match array::<1>(source)? {
+                [0] => Compression::None,
+                [1] => Compression::Zlib,
+                [2] => return Err(Error::Lz4),
+                [3] => Compression::Zstd,
+                _ => return Err(Error::Damaged),
+            },
+        };
+        // The time of the dump, the database's name, and the versions of the server and of pg_dump.
+        for _ in 0..7 {
+            int(source)?;
+        }
+        for _ in 0..3 {
+            text(source)?;
+        }
+        Ok(Header {
+            version,
+            offset_bytes: is_custom.then_some(offset_bytes),
+            compression,
+            entry_count: int(source)?,
+        })
+    }
+
+    /// Reads the next entry of this header's archive.
+    pub fn read_entry(&self, source: &mut dyn Read) -> Result<Entry, Error> {
+        let (id, has_data) = (int(source)?, int(source)? != 0);
+        let _catalog = text(source)?;
+        let mut entry = Entry {
+            id,
+            has_data,
+            oid: text(source)?,
+            name: text(source)?,
+            kind: text(source)?,
+            section: int(source)?,
+            create: text(source)?,
+            drop: text(source)?,
+            copy: text(source)?,
+            schema: text(source)?,
+            tablespace: text(source)?,
+            ..Entry::default()
+        };
+        if self.version >= 14 {
+            let _access_method = text(source)?;
+        }
+        if self.version >= 16 {
+            let _relkind = int(source)?;
+        }
+        entry.owner = text(source)?;
+        entry.has_oids = text(source)? == b"true";
+        // The entries that it depends on. A load that keeps their order does not need those.
+        while optional_text(source)?.is_some() {}
+        match self.offset_bytes {
+            Some(length) => {
+                let [state] = array(source)?;
+                bytes(source, length.into())?;
+                entry.has_block = has_data && state != NO_DATA;
+            }
+            None => entry.file = text(source)?,
+        }
+        Ok(entry)
+    }
+}
+
+/// An integer is a sign, then four bytes of magnitude.
+pub fn int_from([sign, magnitude @ ..]: [u8; 5]) -> Result<i64, Error> {
+    match (sign, i64::from(u32::from_le_bytes(magnitude))) {
+        (0, number) => Ok(number),
+        (1, number) => Ok(-number),
+        _ => Err(Error::Damaged),
+    }
+}
+
+pub fn int_bytes(number: i64) -> [u8; 5] {
+    let [a, b, c, d] = (number.unsigned_abs() as u32).to_le_bytes();
+    [u8::from(number < 0), a, b, c, d]
+}
+
+fn int(source: &mut dyn Read) -> Result<i64, Error> {
+    int_from(array(source)?)
+}
+
+fn text(source: &mut dyn Read) -> Result<Vec<u8>, Error> {
+    optional_text(source).map(Option::unwrap_or_default)
+}
+
+/// A negative length means that there is no text.
+fn optional_text(source: &mut dyn Read) -> Result<Option<Vec<u8>>, Error> {
+    let length = u64::try_from(int(source)?).ok();
+    length.map(|length| bytes(source, length)).transpose()
+}
+
+fn array<const N: usize>(source: &mut dyn Read) -> Result<[u8; N], Error> {
+    bytes(source, N as u64)?.try_into().map_err(|_| Error::Damaged)
+}
+
+/// Allocates only for the bytes that arrive, since a damaged length may be huge.
+fn bytes(source: &mut dyn Read, length: u64) -> Result<Vec<u8>, Error> {
+    let mut bytes = Vec::new();
+    let found = source.take(length).read_to_end(&mut bytes).map_err(Error::Io)?;
+    match length - found as u64 {
+        0 => Ok(bytes),
+        missing => Err(Error::Short(missing)),
+    }
+}

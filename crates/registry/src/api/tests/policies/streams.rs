@@ -334,8 +334,10 @@ async fn the_largest_rules_reach_the_agent_once_and_in_small_responses() {
         assert!(bytes < if known == 5 { 4 << 10 } else { 5 << 19 }, "{bytes}");
         for order in response.streams.into_iter().filter(|order| !order.rules_omitted) {
             assert!(order.tables == tables && order.mask.as_ref() == Some(&mask));
-            let proposed = order.proposed_rules.map(|rules| rules.mask.unwrap().tables.len());
-            assert_eq!(proposed, (order.stream_id == listed.id).then_some(1_999));
+            let proposed = order
+                .proposed_rules
+                .map(|rules| (rules.tables.len(), rules.mask.unwrap().tables.len()));
+            assert_eq!(proposed, (order.stream_id == listed.id).then_some((1_999, 2_000)));
             request.reports.push(v1::StreamReport {
                 stream_id: order.stream_id,
                 rules_hash: order.rules_hash,

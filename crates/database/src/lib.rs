@@ -1,6 +1,6 @@
 //! Everything that Reeve does in PostgreSQL through a connection.
 //!
-//! A [`Server`] says how to connect and what the server can do. Features are functions or small types that borrow it.
+//! A [`Server`] says how to connect and what its account can do. Features are functions or small types that borrow it.
 //! Nothing here reads the data directory or looks at the server's processes; `reeve-host` does that.
 
 pub mod agent_schema;
@@ -28,4 +28,5 @@ pub mod tenant;
 pub mod usage;
 
 pub use self::error::{Error, sqlstate_of};
+pub use self::server::capabilities::Capability;
 pub use self::server::{Server, Statement};

@@ -9,6 +9,7 @@ use sqlx::Row;
 use crate::error::Error;
 use crate::identifiers::Ident;
 use crate::server::Server;
+use crate::server::capabilities::Capability;
 
 /// Of each tenant's database: sessions, slow statements, the oldest transaction, blocks, deadlocks, and the age of its
 /// oldest row. Sessions of the agent's own do not count.
@@ -36,8 +37,8 @@ const ALL: &str = "
     ) a ON a.datid = d.oid
     LEFT JOIN (
         SELECT left(rolname, 14) AS datname, min(nullif(rolconnlimit, -1)) FILTER (WHERE rolcanlogin) AS most,
-            string_agg(concat(xmin, rolvaliduntil < now()), ',' ORDER BY oid) AS versions
-        FROM pg_authid GROUP BY 1
+            string_agg(concat({role_version}, rolvaliduntil < now()), ',' ORDER BY oid) AS versions
+        FROM {roles} GROUP BY 1
     ) r ON r.datname = d.datname
     WHERE d.datname ~ '^t_[0-9a-f]{12}$'";
 
@@ -72,7 +73,13 @@ fn permille(hit: i64, read: i64) -> Option<u32> {
 
 /// The load of all tenants' databases, in one query.
 pub async fn load_of_all(server: &Server) -> Result<Vec<(TenantId, Load)>, Error> {
-    let rows = tokio::time::timeout(Duration::from_secs(5), sqlx::query(ALL).fetch_all(server)).await;
+    // An account that cannot see a change of password never takes a login for unchanged.
+    let role_version = match server.capabilities().has(Capability::ReadVerifiers) {
+        true => "xmin",
+        false => "now()",
+    };
+    let query = sqlx::query(server.fill(&ALL.replace("{role_version}", role_version)));
+    let rows = tokio::time::timeout(Duration::from_secs(5), query.fetch_all(server)).await;
     let rows = rows.map_err(|_| Error::retry("TIMEOUT", "PostgreSQL did not answer within 5 s"))??;
     let mut loads = Vec::with_capacity(rows.len());
     for row in rows {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use reeve_database::Capability;
 use reeve_database::Error;
 use reeve_database::cdc::objects;
 use reeve_database::cdc::slots::{self, PREFIX};
@@ -72,7 +73,7 @@ pub async fn let_standbys_drop_copies(host: &Host) {
     let dropped_at = *host.streams().slot_dropped_at.lock();
     if let Some(at) = dropped_at
         && host.members().has_standbys()
-        && host.server().capabilities().failover_slots
+        && host.server().capabilities().has(Capability::FailoverSlots)
     {
         sleep_until(at + COPIES_DROPPED_AFTER).await;
     }

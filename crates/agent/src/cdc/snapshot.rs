@@ -16,7 +16,7 @@ use reeve_database::cdc::table::{self, Table};
 use reeve_database::cdc::value::SETTINGS;
 use reeve_database::cdc::{APPLICATION_NAME, Stop, objects, slots};
 use reeve_database::identifiers::{literal, quoted};
-use reeve_database::roles::{DUMP_ROLE, admit_dump};
+use reeve_database::roles::{DUMP_ROLE, admit_dump_in};
 use reeve_database::server::connect;
 use reeve_host::Host;
 use serde_json::json;
@@ -92,8 +92,8 @@ async fn begin<'a>(
         .waiting_for(others, stream.context.snapshots.acquire())
         .await;
     let mut session = host.server().control(stream.database()).await?;
-    admit_dump(&mut session, stream.database()).await?;
-    objects::install(&mut session, &stream.selection).await?;
+    admit_dump_in(host.server(), &mut session, stream.database()).await?;
+    objects::install(host.server(), &mut session, &stream.selection).await?;
     drop(session);
 
     let mut exporter = Connection::open(host.server(), stream.database()).await?;

@@ -213,7 +213,7 @@ impl Stream {
         if let Some(why) = continuity::gap(&mut session, &self.slot, self.database(), position).await? {
             return Err(Stop::Gap(why.to_owned()));
         }
-        objects::install(&mut session, &self.selection).await?;
+        objects::install(host.server(), &mut session, &self.selection).await?;
         let tables = table::describe(&mut session).await?;
         let types: Vec<(i64, String)> = sqlx::query_as(TYPES).fetch_all(&mut session).await?;
         let edit = self.pending_edit(&mut session).await?;

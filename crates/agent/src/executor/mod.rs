@@ -19,6 +19,8 @@ use reeve_client::grpc::Api;
 use reeve_database::identifiers::{Ident, RoleSuffix};
 use reeve_database::isolation::AllowedObjects;
 use reeve_database::progress::Progress;
+use reeve_database::provision::tenant_roles;
+use reeve_database::roles::migrator;
 use reeve_database::schema::Channel;
 use reeve_database::tenant::{self, Slot, TenantSpec};
 use reeve_database::{Error, marks};
@@ -370,7 +372,7 @@ impl StepExecutor {
                 Goal::DropRoles,
                 Goal::ProveAbsence,
             ] {
-                steps::own_nothing_elsewhere(&self.host, tenant).await?;
+                tenant_roles::own_nothing_elsewhere(self.host.server(), tenant).await?;
                 let (Outcome::Done(done) | Outcome::AlreadyTrue(done)) =
                     steps::forward(step, &context).await?;
                 proof.extend(done.lines);
@@ -493,7 +495,7 @@ impl StepExecutor {
 
     /// Terminates the session that still runs a tenant's migration file, so that it does not race the next step.
     async fn give_up(&self, tenant: &TenantId) -> StepFailure {
-        let ending = tokio::time::timeout(TIMEOUT_DEFAULT, steps::close_role(&self.host, tenant));
+        let ending = tokio::time::timeout(TIMEOUT_DEFAULT, migrator::disable(self.host.server(), tenant));
         if !matches!(ending.await, Ok(Ok(()))) {
             warn!("the session of an abandoned step may still be running");
         }

@@ -160,7 +160,7 @@ impl Reconciler {
         role: Option<&Role>,
         is_frozen: bool,
     ) -> Result<Option<LoginStatus>, Error> {
-        let mut warning = String::new();
+        let mut warning = roles::warning(self.executor.host.server());
         let disabled_because = match login.access {
             Access::ReadWrite if is_frozen => {
                 "the database is read-only while it moves; try again afterwards".to_owned()
@@ -168,6 +168,7 @@ impl Reconciler {
             Access::ReadWrite => String::new(),
             Access::ReadOnly => match self.reader(&login.tenant, role.is_none()).await? {
                 Readiness::Ready(found) => {
+                    // An account that can create a read-only login has no other warning.
                     warning = reeve_domain::login::printable(&found);
                     String::new()
                 }
@@ -215,7 +216,7 @@ async fn prepare_reader(
 ) -> Result<Readiness, Error> {
     let server = executor.host.server();
     let mut session = server.control(tenant.as_str()).await?;
-    let Some(statements) = reader::setup(&mut session, tenant, is_busy).await? else {
+    let Some(statements) = reader::setup(server, &mut session, tenant, is_busy).await? else {
         return Ok(Readiness::Waiting);
     };
     if !statements.is_empty() {

@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 
 use reeve_database::identifiers::{Ident, RoleSuffix, quoted};
 use reeve_database::isolation::AllowedObjects;
+use reeve_database::provision::tenant_roles::acts_as_owner;
 use reeve_database::provision::{CANARY, database_settings};
 use reeve_database::roles::log_every_statement;
 use reeve_database::{Error, Statement, marks};
@@ -19,7 +20,6 @@ use reeve_domain::isolation::Rule;
 use reeve_host::Host;
 
 use crate::credentials::Login;
-use crate::steps::acts_as_owner;
 
 /// Rules that can be mended without asking anybody.
 pub const MENDABLE: [Rule; 7] = [
@@ -84,7 +84,7 @@ pub async fn instance(host: &Host, allowed: &AllowedObjects, rules: &BTreeSet<Ru
     // Last: what was open until now let somebody in, perhaps.
     if rules.contains(&Rule::Session) || rules.contains(&Rule::Clear) {
         let ended = sqlx::query(END_STRANGERS)
-            .bind(allowed.all_roles())
+            .bind(allowed.all_roles(host.server()))
             .fetch_all(host.server())
             .await?;
         changed |= !ended.is_empty();
@@ -122,7 +122,7 @@ pub async fn tenant(
         let from: Vec<String> = from.iter().flatten().map(ToString::to_string).collect();
         let ended = sqlx::query(END)
             .bind(tenant.as_str())
-            .bind(allowed.all_roles())
+            .bind(allowed.all_roles(host.server()))
             .bind(&from)
             .fetch_all(host.server())
             .await?;
@@ -151,7 +151,7 @@ async fn resets(
     let sticking: Vec<(Option<String>, Option<String>)> = sqlx::query_as(STICKING)
         .bind(names)
         .bind(of_every_role)
-        .bind(allowed.all_roles())
+        .bind(allowed.all_roles(host.server()))
         .fetch_all(host.server())
         .await?;
     let reset = |(role, database): (Option<String>, Option<String>)| {

@@ -122,7 +122,7 @@ async fn grants(
 ) -> Result<Vec<(Option<String>, bool)>, Error> {
     Ok(sqlx::query_as(GRANTS)
         .bind(database)
-        .bind(allowed.all_roles())
+        .bind(allowed.all_roles(host.server()))
         .fetch_all(host.server())
         .await?)
 }

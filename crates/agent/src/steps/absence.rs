@@ -3,13 +3,13 @@
 use reeve_database::{Error, provision};
 use reeve_host::outcome::{Outcome, Proof, StepResult};
 
-use super::{Context, roles};
+use super::Context;
 
 /// Looks everywhere and names what is left.
 pub(super) async fn prove(context: &Context<'_>) -> StepResult {
     let (host, id) = (context.host, &context.tenant.id);
     let mut left = Vec::new();
-    let roles = roles::existing(host, id).await?;
+    let roles = provision::tenant_roles::existing(host.server(), id).await?;
     if !roles.is_empty() {
         left.push(format!("{} roles", roles.len()));
     }

@@ -4,6 +4,7 @@ use reeve_database::Error;
 use reeve_database::backup::unlogged;
 use reeve_database::identifiers::{Ident, literal};
 use reeve_database::provision::{self, READY};
+use reeve_database::roles::migrator;
 use reeve_database::scram::verifier;
 use reeve_domain::relocation::evacuation::NOT_IN_ARCHIVE;
 use reeve_host::outcome::{Outcome, Proof, StepResult};
@@ -11,7 +12,7 @@ use reeve_host::stream_cleanup;
 use reeve_proto::v1::step_order::Input;
 use reeve_proto::v1::{DatabaseLoaded, step_report};
 
-use super::{Context, close_role, database, relocate, roles};
+use super::{Context, database, relocate, roles};
 
 /// The collations of the database and of its indexes whose library has another version here than when they were made.
 const CHANGED_COLLATIONS: &str = "SELECT 'the default collation' FROM pg_catalog.pg_database \
@@ -64,7 +65,7 @@ pub(super) async fn adopt(context: &Context<'_>) -> StepResult {
 
     // A move or a migration may have been under way.
     relocate::unfreeze(context).await?;
-    close_role(host, tenant).await?;
+    migrator::disable(host.server(), tenant).await?;
     stream_cleanup::remove(host, tenant).await?;
     let (ending, verifier) = (login.slot.ending(), verifier(&login.password));
     host.desired_logins().allow(tenant, ending, &verifier)?;

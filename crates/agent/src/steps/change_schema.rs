@@ -8,6 +8,7 @@ use std::time::Duration;
 use reeve_database::Error;
 use reeve_database::identifiers::tenants_own;
 use reeve_database::provision::database_settings;
+use reeve_database::roles::migrator;
 use reeve_database::schema::checkpoint::Checkpoint;
 use reeve_database::schema::ledger::{self, Ledger};
 use reeve_database::schema::live::{Change, LiveRunner};
@@ -59,13 +60,14 @@ async fn run(context: &Context<'_>, is_undo: bool) -> StepResult {
         limits.retry_for = CLEANUP_WAIT;
     }
     let report = |note: &str| context.progress.note(note);
-    let mut session = migration_role::open(host, tenant).await?;
+    let mut session = migrator::open(host.server(), tenant).await?;
     let mut migrator = Migrator {
         context,
         order,
         channel: &channel,
         live: LiveRunner {
             runner: Runner::new(
+                host.server(),
                 &mut session,
                 tenant,
                 &channel.setup,

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use reeve_database::Error;
+use reeve_database::roles::migrator;
 use reeve_database::schema::ledger::{Ledger, Versions};
 use reeve_database::schema::objects::{Expected, Objects};
 use reeve_database::schema::{Channel, pending, templates};
@@ -98,7 +99,7 @@ async fn build(shadow: &Context<'_>, channel: &Channel, order: &v1::CheckDrift) 
     database::create(shadow).await?;
     hba::open(shadow).await?;
     // In a group with standbys, a change of the registry's allowlists removes the shadow's HBA rule.
-    let opened = migration_role::open(shadow.host, &shadow.tenant.id).await;
+    let opened = migrator::open(shadow.host.server(), &shadow.tenant.id).await;
     let mut session = opened.map_err(|error| Error::retry(error.code(), &error))?;
     let result = apply(shadow, &mut session, channel, order).await;
     migration_role::close(shadow.host, &shadow.tenant.id, session, result).await

@@ -2,6 +2,7 @@
 
 use reeve_database::identifiers::{Ident, RoleSuffix, literal};
 use reeve_database::logins::roles;
+use reeve_database::provision::tenant_roles;
 use reeve_database::scram::verifier;
 use reeve_database::server::PROBE;
 use reeve_database::tenant::TenantSpec;
@@ -144,7 +145,7 @@ pub(super) async fn close(context: &Context<'_>) -> StepResult {
     host.desired_logins().revoke_all(&tenant.id)?;
     // Before the logins are altered: a session that holds its own role's row locked would hold this up for ever.
     let mut ended = end_sessions(host, &tenant.id).await?;
-    let roles = super::roles::existing(host, &tenant.id).await?;
+    let roles = tenant_roles::existing(host.server(), &tenant.id).await?;
     let statements: Vec<Statement> = logins(&tenant.id)
         .iter()
         .filter(|login| roles.iter().any(|role| role == login.as_str()))

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use reeve_database::Error;
 use reeve_database::identifiers::Ident;
+use reeve_database::roles::migrator;
 use reeve_database::schema::ledger::Ledger;
 use reeve_database::schema::runner::Runner;
 use reeve_database::schema::{Channel, audited_tables, extensions, pending, privileges, templates};
@@ -55,7 +56,7 @@ pub(crate) async fn migrate(context: &Context<'_>) -> StepResult {
     let channel = templates::expand(&channel, target)?.map_or(channel.clone(), Arc::new);
     let progress = loop {
         database::create(context).await?;
-        let mut session = migration_role::open(context.host, &context.tenant.id).await?;
+        let mut session = migrator::open(context.host.server(), &context.tenant.id).await?;
         let result = apply_versions(context, &mut session, &channel, target).await;
         match migration_role::close(context.host, &context.tenant.id, session, result).await? {
             Some(progress) => break progress,
@@ -78,7 +79,7 @@ pub(super) async fn seed(context: &Context<'_>) -> StepResult {
     let (host, tenant) = (context.host, context.tenant);
     let mut progress = Progress::default();
     if !channel.seeds.is_empty() || !channel.earlier.is_empty() {
-        let mut session = migration_role::open(host, &tenant.id).await?;
+        let mut session = migrator::open(host.server(), &tenant.id).await?;
         let result = apply_seeds(context, &mut session, &channel).await;
         progress = migration_role::close(host, &tenant.id, session, result).await?;
     }
@@ -208,7 +209,13 @@ pub(super) async fn runner<'a>(
         &files,
     )
     .await?;
-    Ok(Runner::new(session, tenant, &channel.setup, created))
+    Ok(Runner::new(
+        context.host.server(),
+        session,
+        tenant,
+        &channel.setup,
+        created,
+    ))
 }
 
 /// The pushed channel, or else the agent's folder.

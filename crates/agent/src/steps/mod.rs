@@ -26,9 +26,7 @@ mod rotate;
 mod run_command;
 mod standbys;
 
-pub(crate) use self::migration_role::close_role;
 pub(crate) use self::relocate::FROZEN;
-pub(crate) use self::roles::{acts_as_owner, own_nothing_elsewhere};
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

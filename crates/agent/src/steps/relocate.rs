@@ -16,7 +16,7 @@ use reeve_host::{Host, stream_cleanup};
 use reeve_proto::v1::step_order::Input;
 use tokio::time::Instant;
 
-use super::{Context, roles};
+use super::Context;
 
 /// The comment on a frozen login. With it, the isolation check accepts the read-only default.
 pub(crate) const FROZEN: &str = "reeve: read-only for a move";
@@ -47,13 +47,15 @@ const END_EARLIER_TRANSACTIONS: &str = "SELECT count(*), count(CASE WHEN $3 THEN
 /// Afterwards no write can commit, except those that `confirm_freeze` looks for.
 pub(super) async fn freeze(context: &Context<'_>) -> StepResult {
     let (host, tenant) = (context.host, &context.tenant.id);
+    // If the account cannot freeze the database, this fails before anything has changed.
+    let refuse_ddl = freeze::refuse_ddl(host.server())?;
     set_read_only(host, tenant, true).await?;
     personal_logins::disable_writers(host, tenant).await?;
 
     let mut guards = vec![
         RESTORE_SEQUENCE_FUNCTIONS.to_owned(),
         freeze::remove(),
-        freeze::refuse_ddl(),
+        refuse_ddl,
     ];
     if context.tenant.large_objects {
         guards.push(format!(
@@ -90,7 +92,10 @@ pub(super) async fn confirm_freeze(context: &Context<'_>) -> StepResult {
     let mut session = host.server().control(tenant.as_str()).await?;
     let mut statements = vec![freeze::REFUSE_SEQUENCES.to_owned()];
     if freeze::is_of_0_2(&mut session).await? {
-        statements.extend([RESTORE_SEQUENCE_FUNCTIONS.to_owned(), freeze::convert_0_2()]);
+        statements.extend([
+            RESTORE_SEQUENCE_FUNCTIONS.to_owned(),
+            freeze::convert_0_2(host.server())?,
+        ]);
     }
     host.server()
         .execute_ending_blockers(tenant.as_str(), &statements)
@@ -209,7 +214,7 @@ pub(super) async fn retire(context: &Context<'_>) -> StepResult {
             .execute_ending_blockers("postgres", &[rename])
             .await?;
     }
-    let roles: Vec<String> = roles::existing(host, tenant)
+    let roles: Vec<String> = provision::tenant_roles::existing(host.server(), tenant)
         .await?
         .iter()
         .map(|role| quoted(role))

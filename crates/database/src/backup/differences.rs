@@ -35,6 +35,7 @@ impl Differences {
     }
 
     pub fn append(&mut self, other: Differences) {
+        self.unchecked.extend(other.unchecked);
         for (object, line) in other.objects.into_iter().zip(other.lines) {
             self.push(object, line);
         }

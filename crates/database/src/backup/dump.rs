@@ -19,6 +19,7 @@ use super::program::{self, Failure, Program};
 use crate::error::Error;
 use crate::progress::Progress;
 use crate::roles::DUMP_ROLE;
+use crate::server::capabilities::Capability;
 use crate::server::settings::SessionSettings;
 use crate::server::{BULK_LOCK_TIMEOUT, Server, connect};
 
@@ -40,11 +41,30 @@ const TABLES: &str = "
 const FACTS: &str = "SELECT pg_export_snapshot(), split_part(current_setting('server_version'), ' ', 1), \
     pg_database_size(current_database()), EXISTS (SELECT FROM pg_class WHERE relpersistence = 'u')";
 
+/// A table of which the session's role sees only the rows that policies allow.
+const HAS_HIDDEN_ROWS: &str =
+    "SELECT min(oid::regclass::text) FROM pg_class WHERE relrowsecurity AND row_security_active(oid)";
+
+/// Fails if the dump role, whose session this is, cannot read all rows.
+pub(super) async fn check_row_security(server: &Server, session: &mut PgConnection) -> Result<(), Error> {
+    if server.capabilities().has(Capability::BypassRls) {
+        return Ok(());
+    }
+    let table: Option<String> = sqlx::query_scalar(HAS_HIDDEN_ROWS).fetch_one(session).await?;
+    match table {
+        Some(table) => {
+            Err(Capability::BypassRls
+                .missing(format!("reading table {table}, which has row-level security,")))
+        }
+        None => Ok(()),
+    }
+}
+
 /// Starts `pg_dump`, which writes an archive in the custom format to the returned pipe.
 pub fn start(server: &Server, database: &str, args: &[&str]) -> Result<(Program, ChildStdout), Error> {
     let mut command = program::command(server, "pg_dump");
-    server.connector().add_address(&mut command);
-    command.args(["--username", DUMP_ROLE, "--dbname", database, "--no-password"]);
+    server.connector().add_dump_login(&mut command);
+    command.args(["--dbname", database, "--no-password"]);
     command
         .args([
             "--format=custom",
@@ -110,6 +130,7 @@ impl Snapshot {
     pub async fn open(server: &Server, database: &str) -> Result<Snapshot, Error> {
         let options = server.bulk_options(DUMP_ROLE, database);
         let mut session = connect(&options).await?;
+        check_row_security(server, &mut session).await?;
         let names: Vec<String> = sqlx::query_scalar(TABLES).fetch_all(&mut session).await?;
         // Before the snapshot, which would see a table as empty that is truncated or rewritten after it.
         let locks = names

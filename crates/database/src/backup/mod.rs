@@ -28,13 +28,15 @@ use crate::server::{Server, connect};
 
 /// A session of the dump role in a tenant's database.
 pub async fn dump_session(server: &Server, database: &str) -> Result<PgConnection, Error> {
-    roles::admit_dump(&mut server.control("postgres").await?, database).await?;
-    Ok(connect(&server.bulk_options(roles::DUMP_ROLE, database)).await?)
+    roles::admit_dump(server, database).await?;
+    let mut session = connect(&server.bulk_options(roles::DUMP_ROLE, database)).await?;
+    dump::check_row_security(server, &mut session).await?;
+    Ok(session)
 }
 
 /// The schema version of a tenant's database, and its checksum.
 pub async fn schema_of(server: &Server, database: &str) -> Result<(u32, String), Error> {
-    roles::admit_dump(&mut server.control("postgres").await?, database).await?;
+    roles::admit_dump(server, database).await?;
     dump::Snapshot::open(server, database).await?.schema().await
 }
 

@@ -28,7 +28,7 @@ pub async fn in_database(server: &Server, database: &str, is_standby: bool) -> R
     if suspects.is_empty() || (is_standby && !roles::is_dump_admitted(&mut admin, database).await?) {
         return Ok(Vec::new());
     }
-    roles::admit_dump(&mut admin, database).await?;
+    roles::admit_dump_in(server, &mut admin, database).await?;
     let options = server.bulk_options(DUMP_ROLE, database);
     let mut session = connect(&options).await?;
     sqlx::raw_sql("BEGIN READ ONLY").execute(&mut session).await?;

@@ -13,6 +13,7 @@ use crate::identifiers::{Ident, RoleSuffix, literal, quoted};
 use crate::provision::{self, READY, database_settings};
 use crate::roles::{self, LOAD_ROLE};
 use crate::scram::{random_password, verifier};
+use crate::server::capabilities::Capability;
 use crate::server::{Server, connect};
 use crate::tenant::TenantSpec;
 
@@ -78,24 +79,27 @@ impl<'a> SideDatabase<'a> {
             .execute_outside_transaction(format!("{create} ALLOW_CONNECTIONS false"))
             .await?;
         let mut statements = provision::grants_on(self.name, self.tenant);
+        let login = format!(
+            "LOGIN PASSWORD {} IN ROLE {LOAD_ROLE}, {}, {}",
+            literal(&verifier(&password)),
+            Ident::of(self.tenant).quoted(),
+            self.owner().quoted()
+        );
         statements.extend([
             format!("ALTER DATABASE {name} ALLOW_CONNECTIONS true"),
             roles::create_if_missing(LOAD_ROLE, "NOLOGIN"),
-            format!(
-                "CREATE ROLE {name} LOGIN PASSWORD {} IN ROLE {LOAD_ROLE}, {}, {}",
-                literal(&verifier(&password)),
-                Ident::of(self.tenant).quoted(),
-                self.owner().quoted()
-            ),
-            // An index that the database had must be built again, however large it is.
-            format!("ALTER ROLE {name} SET temp_file_limit = -1"),
+            format!("CREATE ROLE {name} {}", roles::joined(self.server, &login)),
         ]);
+        if self.server.capabilities().has(Capability::TempFileLimit) {
+            // An index that the database had must be built again, however large it is.
+            statements.push(format!("ALTER ROLE {name} SET temp_file_limit = -1"));
+        }
         self.server.in_one_transaction("postgres", &statements).await?;
         self.server
             .in_one_transaction(self.name, &provision::schema_grants(self.tenant))
             .await?;
         database_settings::apply(self.server, spec, self.name).await?;
-        roles::admit_dump(&mut self.server.control("postgres").await?, self.name).await?;
+        roles::admit_dump(self.server, self.name).await?;
         Ok(Loader { side: self, password })
     }
 

@@ -13,7 +13,7 @@ use crate::server::Server;
 /// Fails if the dump is too large, or if it holds the name of the template's database.
 pub async fn dump(server: &Server, template: &TenantId) -> Result<Vec<u8>, Error> {
     let database = template.as_str();
-    roles::admit_dump(&mut server.control("postgres").await?, database).await?;
+    roles::admit_dump(server, database).await?;
     let args = [
         "--format=plain",
         "--no-owner",

@@ -7,6 +7,7 @@ use super::restore::session::attempt;
 use super::side::SideDatabase;
 use crate::error::Error;
 use crate::server::Server;
+use crate::server::capabilities::Capability;
 
 const AMCHECK_SCHEMA: &str =
     "SELECT extnamespace::regnamespace::text FROM pg_extension WHERE extname = 'amcheck'";
@@ -27,6 +28,11 @@ pub async fn indexes(
     session: &mut PgConnection,
     differences: &mut Differences,
 ) -> Result<usize, Error> {
+    if !server.capabilities().has(Capability::UntrustedExtensions) {
+        let why = Capability::UntrustedExtensions.needed_for("the indexes: amcheck");
+        differences.unchecked.push(why);
+        return Ok(0);
+    }
     let installed: Option<String> = sqlx::query_scalar(AMCHECK_SCHEMA)
         .fetch_optional(&mut *session)
         .await?;

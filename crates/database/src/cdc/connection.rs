@@ -1,11 +1,11 @@
-//! A logical replication connection over the Unix socket, as the admin account. It evaluates no tenant's code.
+//! A logical replication connection, as the admin account. It evaluates no tenant's code.
 
 use std::io;
 
 use bytes::{Buf, Bytes, BytesMut};
+use postgres_protocol::authentication::sasl::{ChannelBinding, SCRAM_SHA_256, ScramSha256};
 use postgres_protocol::message::frontend;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::UnixStream;
 
 use super::APPLICATION_NAME;
 use super::objects::PUBLICATIONS;
@@ -14,17 +14,23 @@ use super::value::SETTINGS;
 use crate::error::Error;
 use crate::marks;
 use crate::server::Server;
-use crate::server::settings::SessionSettings;
+use crate::server::capabilities::Capability;
+use crate::server::stream::{self, Stream};
 
 /// The largest row, as text. It bounds the agent's memory.
 pub const ROW_BYTES_MAX: usize = 64 << 20;
 const READ_BYTES: usize = 128 << 10;
 /// A tag, two LSNs and a time come before each message of `pgoutput`.
 const DATA_HEADER: usize = 25;
+/// The kinds of the server's messages during authentication.
+const AUTHENTICATED: u32 = 0;
+const SASL: u32 = 10;
+const SASL_CONTINUE: u32 = 11;
+const SASL_FINAL: u32 = 12;
 
 /// A replication connection to one database.
 pub struct Connection {
-    socket: UnixStream,
+    socket: Box<dyn Stream>,
     buffer: BytesMut,
     /// The bytes of a message that is too large, which have yet to arrive.
     to_skip: usize,
@@ -45,20 +51,17 @@ pub enum Received {
 impl Connection {
     pub async fn open(server: &Server, database: &str) -> Result<Connection, Error> {
         let connector = server.connector();
-        let Some(path) = connector.socket_path() else {
-            return Err(Error::permanent(
-                "CONNECTION",
-                "a replication connection needs PostgreSQL's Unix socket",
-            ));
-        };
+        let capabilities = server.capabilities();
+        capabilities.require(Capability::Replication, "logical decoding")?;
         let mut connection = Connection {
-            socket: UnixStream::connect(path).await.map_err(lost)?,
+            socket: stream::open(connector).await.map_err(lost)?,
             buffer: BytesMut::new(),
             to_skip: 0,
-            has_failover_slots: server.capabilities().failover_slots,
+            has_failover_slots: capabilities.has(Capability::FailoverSlots),
         };
         let name = marks::marked(APPLICATION_NAME);
-        let options = SessionSettings::superuser(connector.major)
+        let options = server
+            .admin_settings()
             .with(SETTINGS)
             // A slow sink must not end the session.
             .with([("wal_sender_timeout", "0")])
@@ -72,8 +75,51 @@ impl Connection {
         ];
         let mut startup = BytesMut::new();
         frontend::startup_message(login, &mut startup).map_err(lost)?;
-        connection.request(&startup, b'Z').await?;
+        connection.send(&startup).await?;
+        let password = connector.password_of(&connector.account);
+        match (connection.authentication().await?, password) {
+            ((AUTHENTICATED, _), _) => {}
+            ((SASL, _), Some(password)) => connection.prove_password(&password).await?,
+            _ => {
+                let why = "the server asks a replication connection to authenticate in another way than peer or \
+                    scram-sha-256; change its pg_hba.conf";
+                return Err(Error::permanent("CONNECTION", why));
+            }
+        }
+        connection.read_until(b'Z').await?;
         Ok(connection)
+    }
+
+    /// The exchange of SCRAM-SHA-256, in which the server proves that it knows the password too.
+    async fn prove_password(&mut self, password: &str) -> Result<(), Error> {
+        let mut scram = ScramSha256::new(password.as_bytes(), ChannelBinding::unsupported());
+        let mut message = BytesMut::new();
+        frontend::sasl_initial_response(SCRAM_SHA_256, scram.message(), &mut message).map_err(lost)?;
+        self.send(&message.split()).await?;
+        scram.update(&self.expect(SASL_CONTINUE).await?).map_err(lost)?;
+        frontend::sasl_response(scram.message(), &mut message).map_err(lost)?;
+        self.send(&message).await?;
+        scram.finish(&self.expect(SASL_FINAL).await?).map_err(lost)?;
+        self.expect(AUTHENTICATED).await.map(drop)
+    }
+
+    async fn expect(&mut self, kind: u32) -> Result<Bytes, Error> {
+        match self.authentication().await? {
+            (found, data) if found == kind => Ok(data),
+            _ => Err(Malformed.into()),
+        }
+    }
+
+    /// The kind and the data of the next message about authentication.
+    async fn authentication(&mut self) -> Result<(u32, Bytes), Error> {
+        loop {
+            match self.frame()? {
+                Some((b'R', mut body)) if body.len() >= 4 => return Ok((body.get_u32(), body)),
+                Some((b'R', _)) => return Err(Malformed.into()),
+                Some(_) => {}
+                None => self.read().await?,
+            }
+        }
     }
 
     /// Returns where the slot begins, and the name of a snapshot as of then. The name is valid while `self` is idle.
@@ -162,18 +208,23 @@ impl Connection {
         let lsn = lsn.to_be_bytes();
         // Written, flushed and applied; no time, and no reply is wanted.
         let parts: [&[u8]; 5] = [b"d\0\0\0\x26r", &lsn, &lsn, &lsn, &[0; 9]];
-        self.socket.write_all(&parts.concat()).await.map_err(lost)
+        self.send(&parts.concat()).await
     }
 
     async fn query(&mut self, sql: &str, until: u8) -> Result<Bytes, Error> {
         let mut query = BytesMut::new();
         frontend::query(sql, &mut query).map_err(lost)?;
-        self.request(&query, until).await
+        self.send(&query).await?;
+        self.read_until(until).await
+    }
+
+    async fn send(&mut self, message: &[u8]) -> Result<(), Error> {
+        self.socket.write_all(message).await.map_err(lost)?;
+        self.socket.flush().await.map_err(lost)
     }
 
     /// Reads up to the message with the tag `until`, and returns the last row before it.
-    async fn request(&mut self, request: &[u8], until: u8) -> Result<Bytes, Error> {
-        self.socket.write_all(request).await.map_err(lost)?;
+    async fn read_until(&mut self, until: u8) -> Result<Bytes, Error> {
         let mut row = Bytes::new();
         loop {
             match self.frame()? {

@@ -9,6 +9,7 @@ use super::table::{self, TABLES, Table};
 use crate::agent_schema;
 use crate::error::Error;
 use crate::server::Server;
+use crate::server::capabilities::Capability;
 
 /// PostgreSQL rejects updates and deletes in a table without a replica identity if one of its publications publishes
 /// them. So the first publication has the inserts and truncates of all tables, and the second the updates and deletes
@@ -51,7 +52,14 @@ const UNFOLLOWED: &str = "(is_published <> (description ->> 'problem' IS NULL) O
     (SELECT known.description FROM _reeve_agent.cdc_tables known WHERE known.id = described.id))";
 
 /// Makes the WAL hold all changes of the selected tables from now on. Locks no other table. Safe to repeat.
-pub async fn install(session: &mut PgConnection, selection: &Selection) -> Result<(), Error> {
+pub async fn install(
+    server: &Server,
+    session: &mut PgConnection,
+    selection: &Selection,
+) -> Result<(), Error> {
+    server
+        .capabilities()
+        .require(Capability::EventTriggers, "a change stream")?;
     let create = agent_schema::create(PREFIX, &INSTALL.replace("{tables}", TABLES));
     let script = match begin(session).await? {
         (true, _) => String::new(),

@@ -7,6 +7,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::error::Error;
 use crate::server::Server;
+use crate::server::capabilities::Capability;
 
 /// How the names of streams' slots begin.
 pub const PREFIX: &str = "reeve_cdc_";
@@ -47,6 +48,9 @@ pub async fn list(server: &Server) -> Result<Vec<Slot>, Error> {
 
 /// Drops a slot if it exists, and ends the session that uses it. Returns whether it existed.
 pub async fn remove(server: &Server, name: &str) -> Result<bool, Error> {
+    server
+        .capabilities()
+        .require(Capability::Replication, "dropping a slot")?;
     let drop = "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = $1";
     let until = Instant::now() + RELEASE_TIMEOUT;
     loop {

@@ -3,7 +3,7 @@
 CREATE FUNCTION _reeve_agent.freeze_refuse_ddl() RETURNS event_trigger
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    IF session_user <> 'ctl_agent' THEN
+    IF session_user <> {account} THEN
         RAISE read_only_sql_transaction USING MESSAGE = 'the database is read-only while it moves to another server';
     END IF;
 END $$;

@@ -7,7 +7,8 @@ use sqlx::PgConnection;
 
 use crate::agent_schema;
 use crate::error::Error;
-use crate::server::Statement;
+use crate::server::capabilities::Capability;
+use crate::server::{Server, Statement};
 
 /// How the names in the agent's schema begin.
 const PREFIX: &str = "freeze_";
@@ -35,8 +36,11 @@ const CHANGES: &str = "SELECT format(CASE WHEN sequence_value IS NULL THEN 'a fu
     ORDER BY 1 LIMIT 10";
 
 /// The first half of a freeze, for a database that has none.
-pub fn refuse_ddl() -> Statement {
-    agent_schema::create(PREFIX, INSTALL)
+pub fn refuse_ddl(server: &Server) -> Result<Statement, Error> {
+    for needed in [Capability::EventTriggers, Capability::BuiltInPrivileges] {
+        server.capabilities().require(needed, "freezing a database")?;
+    }
+    Ok(agent_schema::create(PREFIX, &server.fill(INSTALL).0))
 }
 
 /// The second half, once no earlier transaction can add a table. It waits for the writers of each table and sequence.
@@ -61,9 +65,11 @@ pub async fn is_of_0_2(session: &mut PgConnection) -> Result<bool, Error> {
 }
 
 /// Replaces a freeze of release 0.2, and keeps what it recorded. The caller has the same duty as for [`remove`].
-pub fn convert_0_2() -> Statement {
-    let (remove, ddl, writes) = (agent_schema::remove(PREFIX), refuse_ddl(), refuse_writes());
-    format!("{remove}; {ddl}; {writes}; {KEEP_LIST_OF_0_2}; {REMOVE_0_2}")
+pub fn convert_0_2(server: &Server) -> Result<Statement, Error> {
+    let (remove, ddl, writes) = (agent_schema::remove(PREFIX), refuse_ddl(server)?, refuse_writes());
+    Ok(format!(
+        "{remove}; {ddl}; {writes}; {KEEP_LIST_OF_0_2}; {REMOVE_0_2}"
+    ))
 }
 
 /// The first few changes since the freeze, in words.

@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep};
 use super::{PAGE_BYTES, Relation, throttle};
 use crate::error::Error;
 use crate::server::Server;
+use crate::server::capabilities::Capability;
 
 /// One statement checks this much of a table. An index cannot be checked in parts.
 const RANGE_PAGES: i64 = 4_096;
@@ -82,6 +83,9 @@ pub async fn run(
     bytes_per_s: u64,
     failed: &mut BTreeSet<String>,
 ) -> Result<(), Error> {
+    server
+        .capabilities()
+        .require(Capability::UntrustedExtensions, "amcheck")?;
     let mut session = server.control(database).await?;
     let pid: i32 = sqlx::query_scalar("SELECT pg_backend_pid()")
         .fetch_one(&mut session)

@@ -21,7 +21,7 @@ const CHECK_QUERY: &str = "
     UNION ALL SELECT format('foreign data wrapper %s', fdwname) FROM pg_foreign_data_wrapper
     UNION ALL SELECT format('foreign server %s', srvname) FROM pg_foreign_server
     UNION ALL SELECT format('publication %s%s', pubname, CASE WHEN starts_with(pubname, $2)
-        AND pg_get_userbyid(pubowner) NOT IN ('ctl_agent', 'ctl_owner') THEN ' is owned by ' || pubowner::regrole::text END) FROM pg_publication
+        AND pg_get_userbyid(pubowner) NOT IN ({account}, 'ctl_owner') THEN ' is owned by ' || pubowner::regrole::text END) FROM pg_publication
     UNION ALL SELECT format('language %s is not trusted', lanname) FROM pg_language
         WHERE NOT lanpltrusted AND lanname NOT IN ('internal', 'c')
     UNION ALL SELECT format('language %s is usable by PUBLIC', l.lanname) FROM pg_language l
@@ -116,13 +116,13 @@ pub async fn check(
         .execute(&mut session)
         .await?;
     let registered = streams();
-    let mut objects: Vec<String> = sqlx::query_scalar(CHECK_QUERY)
+    let mut objects: Vec<String> = sqlx::query_scalar(server.fill(CHECK_QUERY))
         .bind(&allowed.extensions)
         .bind(PREFIX)
         .fetch_all(&mut session)
         .await?;
     let registered = registered.or_since(streams());
-    objects.retain(|what| !registered.has_object(what, database));
+    objects.retain(|what| !registered.has_object(what, database, &server.connector().account));
     let system: Vec<String> = sqlx::query_scalar(SYSTEM).fetch_all(&mut session).await?;
     let named = |rule, what: &String| found(rule, Some(tenant.clone()), inside(tenant, what), "");
     let objects = objects.iter().map(|what| named(Rule::Object, what));

@@ -8,19 +8,30 @@ use sqlx::PgConnection;
 
 use super::{CheckTarget, found, tenant};
 use crate::error::Error;
+use crate::server::Server;
+use crate::server::capabilities::Capability;
 
 /// Tenants' roles, each with the checksum of its verifier. `$1`: one tenant, or NULL for all.
 const ROLES: &str = "SELECT left(rolname, 14), rolname::text, rolcanlogin, \
     rolpassword IS NOT NULL, coalesce(rolpassword LIKE 'SCRAM-SHA-256$%', true), \
     coalesce(rolvaliduntil < now(), false), encode(sha256(convert_to(coalesce(rolpassword, ''), 'UTF8')), 'hex') \
-    FROM pg_authid WHERE ($1::text IS NULL OR left(rolname, 14) = $1) \
+    FROM {roles} WHERE ($1::text IS NULL OR left(rolname, 14) = $1) \
         AND rolname ~ '^t_[0-9a-f]{12}(_(a|b|ddl|mig))?$'";
+
+/// The result of [`check`].
+pub struct Checked {
+    pub findings: Vec<ObservedFinding>,
+    /// What was not checked, and why.
+    pub not_checked: Option<String>,
+}
 
 /// One role as PostgreSQL has it.
 struct Role {
     tenant: TenantId,
     name: String,
     can_log_in: bool,
+    /// If not, the fields about the password mean nothing.
+    is_password_known: bool,
     has_password: bool,
     is_scram: bool,
     is_over: bool,
@@ -30,12 +41,14 @@ struct Role {
 /// `wanted` has the checksum of each login's verifier. Read it before this call: a later change is a step's, and the
 /// findings of that step's tenant are discarded.
 pub async fn check(
+    server: &Server,
     wanted: &BTreeMap<String, String>,
     session: &mut PgConnection,
     whom: CheckTarget<'_>,
-) -> Result<Vec<ObservedFinding>, Error> {
+) -> Result<Checked, Error> {
+    let is_password_known = server.capabilities().has(Capability::ReadVerifiers);
     type Row = (String, String, bool, bool, bool, bool, String);
-    let rows: Vec<Row> = sqlx::query_as(ROLES)
+    let rows: Vec<Row> = sqlx::query_as(server.fill(ROLES))
         .bind(whom.only())
         .fetch_all(&mut *session)
         .await?;
@@ -44,15 +57,19 @@ pub async fn check(
             tenant: tenant(Some(row.0))?,
             name: row.1,
             can_log_in: row.2,
+            is_password_known,
             has_password: row.3,
             is_scram: row.4,
             is_over: row.5,
             sum: row.6,
         })
     });
-    Ok(roles
-        .flat_map(|role| check_role(&role, wanted.get(&role.name).map(String::as_str)))
-        .collect())
+    let findings = roles.flat_map(|role| check_role(&role, wanted.get(&role.name).map(String::as_str)));
+    let not_checked = || Capability::ReadVerifiers.needed_for("passwords (F10, F11): reading them");
+    Ok(Checked {
+        findings: findings.collect(),
+        not_checked: (!is_password_known).then(not_checked),
+    })
 }
 
 /// The findings of a role whose verifier should have the checksum `wanted`. `None`: the role should not log in.
@@ -69,10 +86,13 @@ fn check_role(role: &Role, wanted: Option<&str>) -> Vec<ObservedFinding> {
         (role.can_log_in && wanted.is_none(), "can log in, but should not"),
         (!role.can_log_in && wanted.is_some(), "cannot log in, but should"),
         (
-            role.has_password && wanted.is_none(),
+            role.is_password_known && role.has_password && wanted.is_none(),
             "has a password, but should not",
         ),
-        (!role.is_scram, "has a password that is not a SCRAM verifier"),
+        (
+            role.is_password_known && !role.is_scram,
+            "has a password that is not a SCRAM verifier",
+        ),
         (role.can_log_in && role.is_over, "has an expired password"),
     ];
     let mut all: Vec<ObservedFinding> = login
@@ -80,7 +100,7 @@ fn check_role(role: &Role, wanted: Option<&str>) -> Vec<ObservedFinding> {
         .filter(|(is, _)| *is)
         .map(|(_, why)| odd(Rule::Login, why))
         .collect();
-    if wanted.is_some_and(|sum| sum != role.sum) {
+    if role.is_password_known && wanted.is_some_and(|sum| sum != role.sum) {
         all.push(odd(Rule::Password, "its password is not the registry's"));
     }
     all
@@ -95,6 +115,7 @@ mod tests {
             tenant: TenantId::from_random(1),
             name: "t_000000000001_a".into(),
             can_log_in: true,
+            is_password_known: true,
             has_password: true,
             is_scram: true,
             is_over: false,

@@ -31,14 +31,7 @@ pub struct AllowedObjects {
 }
 
 /// The roles that the agent creates.
-const CONTROL_ROLES: [&str; 6] = [
-    "ctl_agent",
-    "ctl_owner",
-    REPLICATOR,
-    DUMP_ROLE,
-    LOAD_ROLE,
-    AUDIT_ROLE,
-];
+const CONTROL_ROLES: [&str; 5] = ["ctl_owner", REPLICATOR, DUMP_ROLE, LOAD_ROLE, AUDIT_ROLE];
 
 impl AllowedObjects {
     /// Whether the operator allows a role or a database that has one of this tenant's names.
@@ -51,9 +44,13 @@ impl AllowedObjects {
     }
 
     /// All roles that may exist without being a tenant's.
-    pub fn all_roles(&self) -> Vec<String> {
+    pub fn all_roles(&self, server: &Server) -> Vec<String> {
         let control = CONTROL_ROLES.map(str::to_owned);
-        control.into_iter().chain(self.roles.iter().cloned()).collect()
+        [server.connector().account.clone()]
+            .into_iter()
+            .chain(control)
+            .chain(self.roles.iter().cloned())
+            .collect()
     }
 }
 

@@ -5,6 +5,8 @@ use sqlx::PgConnection;
 
 use super::{AllowedObjects, CheckTarget, found, tenant};
 use crate::error::Error;
+use crate::server::Server;
+use crate::server::capabilities::Capability;
 
 /// A role's tenant, by its name. Only Reeve creates roles, and it always names them this way.
 macro_rules! tenant_of {
@@ -36,7 +38,7 @@ macro_rules! check_query {
     ($($part:expr),* $(,)?) => {
         concat!(
             "WITH RECURSIVE roles (oid, name, tenant) AS MATERIALIZED (
-                SELECT oid, rolname, ", tenant_of!("rolname"), " FROM pg_authid),
+                SELECT oid, rolname, ", tenant_of!("rolname"), " FROM {roles}),
              dbs (oid, name, tenant) AS MATERIALIZED (
                 SELECT oid, datname, ", tenant_in!("datname"), " FROM pg_database),
              told (tenant, subject) AS (", $($part),*, ")
@@ -67,7 +69,7 @@ const CHECK_QUERIES: [(Rule, &str); 11] = [
              UNION ALL
              SELECT coalesce(b.tenant, o.tenant), format('database %s: owned by %s', b.name, o.name)
              FROM dbs b JOIN pg_database d ON d.oid = b.oid JOIN roles o ON o.oid = d.datdba
-             WHERE o.name <> CASE WHEN b.name IN ('postgres', 'template0', 'template1') THEN 'ctl_agent'
+             WHERE o.name <> CASE WHEN b.name IN ('postgres', 'template0', 'template1') THEN {account}
                 ELSE 'ctl_owner' END AND b.name <> ALL ($2)"
         ),
     ),
@@ -75,7 +77,7 @@ const CHECK_QUERIES: [(Rule, &str); 11] = [
         Rule::Membership,
         check_query!(
             "WITH RECURSIVE c (m, g) AS (
-                SELECT member, roleid FROM pg_auth_members
+                SELECT member, roleid FROM pg_auth_members{unless_joined}
                 UNION SELECT c.m, a.roleid FROM c JOIN pg_auth_members a ON a.member = c.g)
              SELECT coalesce(g.tenant, m.tenant), format('role %s: member of %s', m.name, g.name)
              FROM c JOIN roles m ON m.oid = c.m JOIN roles g ON g.oid = c.g
@@ -95,7 +97,7 @@ const CHECK_QUERIES: [(Rule, &str); 11] = [
         check_query!(
             "SELECT left(rolname, 14), format('role %s: can log in, %s', rolname,
                 CASE WHEN rolname ~ '_(read|login)$' THEN 'but should not' ELSE 'and does not expire' END)
-             FROM pg_authid
+             FROM {roles}
              WHERE rolcanlogin AND (rolname ~ '^t_[0-9a-f]{12}_(read|login)$'
                 OR rolname ~ '^t_[0-9a-f]{12}_r[ow][0-9a-f]{12}$' AND NOT coalesce(isfinite(rolvaliduntil), false))"
         ),
@@ -108,7 +110,7 @@ const CHECK_QUERIES: [(Rule, &str); 11] = [
                     CASE WHEN rolsuper THEN 'SUPERUSER' END, CASE WHEN rolcreaterole THEN 'CREATEROLE' END,
                     CASE WHEN rolcreatedb THEN 'CREATEDB' END, CASE WHEN rolreplication THEN 'REPLICATION' END,
                     CASE WHEN rolbypassrls THEN 'BYPASSRLS' END))
-             FROM pg_authid
+             FROM {roles}
              WHERE (rolsuper OR rolcreaterole OR rolcreatedb OR rolreplication
                     -- An enabled migration login has it. One that should not be enabled is a finding of its own.
                     OR rolbypassrls AND NOT (rolcanlogin AND rolname ~ '^t_[0-9a-f]{12}_mig$'))
@@ -176,7 +178,7 @@ const CHECK_QUERIES: [(Rule, &str); 11] = [
                     CASE s.setdatabase WHEN 0 THEN NULL ELSE 'database ' || d.datname END,
                     CASE WHEN s.setrole = 0 AND s.setdatabase = 0 THEN 'every role' END))
              FROM pg_db_role_setting s
-             LEFT JOIN pg_database d ON d.oid = s.setdatabase LEFT JOIN pg_authid r ON r.oid = s.setrole
+             LEFT JOIN pg_database d ON d.oid = s.setdatabase LEFT JOIN {roles} r ON r.oid = s.setrole
              CROSS JOIN LATERAL unnest(s.setconfig) v
              WHERE NOT (s.setdatabase = 0 AND coalesce(r.rolname ~ '^t_[0-9a-f]{12}_mig$', false)
                         AND v = 'role=' || left(r.rolname, 14) || '_ddl')
@@ -186,14 +188,14 @@ const CHECK_QUERIES: [(Rule, &str); 11] = [
                AND NOT coalesce(r.rolname ~ '^t_[0-9a-f]{12}_(read|login|r[ow][0-9a-f]{12})$', false)
                AND NOT (coalesce(r.rolname ~ '_new_[0-9a-f]{16}$', false) AND v = 'temp_file_limit=-1')
                AND NOT (s.setrole = 0 AND v IN (
-                    SELECT string_to_table(shobj_description(o.oid, 'pg_authid'), chr(10)) FROM pg_authid o
+                    SELECT string_to_table(shobj_description(o.oid, 'pg_authid'), chr(10)) FROM {roles} o
                     WHERE o.rolname = (left(d.datname, 14) || '_ddl')::name))
                AND NOT (v IN ('default_transaction_read_only=on', 'default_tablespace=pg_global')
                         AND shobj_description(s.setrole, 'pg_authid') IS NOT DISTINCT FROM 'reeve: read-only for a move')
-               AND (r.rolname IS NULL OR r.rolname <> ALL ($1) OR r.rolname = 'ctl_agent')
+               AND (r.rolname IS NULL OR r.rolname <> ALL ($1) OR r.rolname = {account})
              UNION ALL
              SELECT ", tenant_of!("m.rolname"), ", format('role %s: does not switch to its _ddl role at login', m.rolname)
-             FROM pg_authid m
+             FROM {roles} m
              WHERE m.rolname ~ '^t_[0-9a-f]{12}_mig$' AND NOT EXISTS (
                 SELECT FROM pg_db_role_setting s WHERE s.setrole = m.oid AND s.setdatabase = 0
                 AND 'role=' || left(m.rolname, 14) || '_ddl' = ANY (s.setconfig))"
@@ -235,7 +237,7 @@ const STRANGERS: &str = concat!(
     "SELECT tenant, kind, name FROM (
         SELECT ",
     tenant_of!("rolname"),
-    ", 'role', rolname::text FROM pg_authid WHERE rolname !~ '^pg_' AND rolname <> ALL ($1)
+    ", 'role', rolname::text FROM {roles} WHERE rolname !~ '^pg_' AND rolname <> ALL ($1)
         UNION ALL
         SELECT ",
     tenant_in!("datname"),
@@ -245,16 +247,26 @@ const STRANGERS: &str = concat!(
      WHERE (tenant IS NULL OR tenant <> ALL ($3)) AND ($4::text IS NULL OR tenant IS NULL OR tenant = $4)"
 );
 
+/// An account that joins the roles which it creates is no finding. A role that is a member of that account is one.
+fn fill(server: &Server, sql: &str) -> sqlx::AssertSqlSafe<String> {
+    let unless_joined = match server.capabilities().has(Capability::ActAsAnyRole) {
+        true => "",
+        false => " WHERE pg_get_userbyid(member) <> session_user",
+    };
+    server.fill(&sql.replace("{unless_joined}", unless_joined))
+}
+
 #[cfg(feature = "mutants")]
 pub async fn plans(
+    server: &Server,
     session: &mut PgConnection,
     allowed: &AllowedObjects,
     whom: CheckTarget<'_>,
 ) -> Result<Vec<(Rule, String)>, Error> {
     let mut plans = Vec::new();
     for (rule, sql) in CHECK_QUERIES {
-        let lines: Vec<String> = sqlx::query_scalar(sqlx::AssertSqlSafe(format!("EXPLAIN {sql}")))
-            .bind(allowed.all_roles())
+        let lines: Vec<String> = sqlx::query_scalar(fill(server, &format!("EXPLAIN {sql}")))
+            .bind(allowed.all_roles(server))
             .bind(&allowed.databases)
             .bind(whom.only())
             .fetch_all(&mut *session)
@@ -266,15 +278,16 @@ pub async fn plans(
 
 /// Runs every query of the shared catalogs, in a session from [`super::begin`].
 pub async fn check(
+    server: &Server,
     session: &mut PgConnection,
     allowed: &AllowedObjects,
     whom: CheckTarget<'_>,
 ) -> Result<Vec<ObservedFinding>, Error> {
-    let roles = allowed.all_roles();
+    let roles = allowed.all_roles(server);
     let only = whom.only();
     let mut all = Vec::new();
     for (rule, sql) in CHECK_QUERIES {
-        let rows: Vec<(Option<String>, String)> = sqlx::query_as(sql)
+        let rows: Vec<(Option<String>, String)> = sqlx::query_as(fill(server, sql))
             .bind(&roles)
             .bind(&allowed.databases)
             .bind(&only)
@@ -283,7 +296,7 @@ pub async fn check(
         let findings = rows.into_iter();
         all.extend(findings.map(|(of, subject)| found(rule, tenant(of), subject, "")));
     }
-    let strangers: Vec<(Option<String>, String, String)> = sqlx::query_as(STRANGERS)
+    let strangers: Vec<(Option<String>, String, String)> = sqlx::query_as(server.fill(STRANGERS))
         .bind(&roles)
         .bind(&allowed.databases)
         .bind(whom.known())

@@ -7,16 +7,19 @@ use crate::cdc::slots::PREFIX;
 
 /// What the check reports of the objects that a tenant's streams share. Only a superuser can create these: the subject of
 /// a tenant's publication goes on after its name, and its function runs as another role.
-const OBJECTS: [&str; 8] = [
+const OBJECTS: [&str; 6] = [
     "publication reeve_cdc_inserts",
     "publication reeve_cdc_updates",
     "event trigger reeve_cdc_start",
     "event trigger reeve_cdc_end",
     "event trigger reeve_cdc_rewrite",
     "event trigger reeve_cdc_drop",
-    "function _reeve_agent.cdc_follow_ddl() runs as ctl_agent",
+];
+/// The same of their function. The account's name follows.
+const FUNCTIONS: [&str; 2] = [
+    "function _reeve_agent.cdc_follow_ddl() runs as ",
     // Of release 0.2, until a stream starts again.
-    "function reeve_cdc_follow_ddl() runs as ctl_agent",
+    "function reeve_cdc_follow_ddl() runs as ",
 ];
 
 /// The database of each stream, by the name of its slot. `None`: the registry has not listed them yet.
@@ -43,9 +46,12 @@ impl Registered {
     }
 
     /// Whether it is an object that the streams of this database need.
-    pub(super) fn has_object(&self, subject: &str, database: &str) -> bool {
+    pub(super) fn has_object(&self, subject: &str, database: &str, account: &str) -> bool {
         let has_stream = |streams: &BTreeMap<String, String>| streams.values().any(|own| own == database);
-        OBJECTS.contains(&subject) && self.0.as_ref().is_none_or(has_stream)
+        let is_function = subject
+            .strip_suffix(account)
+            .is_some_and(|start| FUNCTIONS.contains(&start));
+        (is_function || OBJECTS.contains(&subject)) && self.0.as_ref().is_none_or(has_stream)
     }
 }
 
@@ -77,7 +83,8 @@ mod tests {
             ),
             ("publication reeve_cdc_other", "t_1", [false, false]),
         ] {
-            let accepts = |it: &Registered| it.has_slot(subject) || it.has_object(subject, database);
+            let accepts =
+                |it: &Registered| it.has_slot(subject) || it.has_object(subject, database, "ctl_agent");
             assert_eq!([&known, &Registered(None)].map(accepts), expected, "{subject}");
         }
     }

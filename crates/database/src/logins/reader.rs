@@ -8,9 +8,10 @@ use sqlx::PgConnection;
 use crate::agent_schema;
 use crate::error::Error;
 use crate::identifiers::Ident;
-use crate::roles::create_if_missing;
+use crate::roles::{create_if_missing, joined};
 use crate::schema::privileges::reader::{grant_statement, grants};
-use crate::server::Statement;
+use crate::server::capabilities::Capability;
+use crate::server::{Server, Statement};
 
 const CAN_WRITE: &str = include_str!("reader_can_write.sql");
 const GUARD: &str = include_str!("reader_guard.sql");
@@ -36,10 +37,12 @@ pub enum Readiness {
 /// The statements that create the role and grant what it lacks; none while the tenant `is_busy`. `None`: the role cannot
 /// be used without them. `session` is an admin session in the tenant's database.
 pub async fn setup(
+    server: &Server,
     session: &mut PgConnection,
     tenant: &TenantId,
     is_busy: bool,
 ) -> Result<Option<Vec<Statement>>, Error> {
+    require_guards(server)?;
     let reader = Ident::reader(tenant);
     let can_connect = sqlx::query_scalar(CAN_CONNECT).bind(reader.as_str());
     let can_connect: bool = can_connect.fetch_one(&mut *session).await?;
@@ -50,7 +53,7 @@ pub async fn setup(
     }
     if !is_busy && (!is_set_up || lacks_grants(session).await?) {
         let mut statements = vec![
-            create_if_missing(reader.as_str(), "NOLOGIN"),
+            create_if_missing(reader.as_str(), &joined(server, "NOLOGIN")),
             format!(
                 "GRANT CONNECT ON DATABASE {} TO {}",
                 Ident::of(tenant).quoted(),
@@ -62,6 +65,13 @@ pub async fn setup(
         return Ok(Some(statements));
     }
     Ok(Some(Vec::new()))
+}
+
+/// Fails unless the account can keep a login from running DDL and from creating large objects.
+pub(super) fn require_guards(server: &Server) -> Result<(), Error> {
+    let (capabilities, what) = (server.capabilities(), "a read-only login");
+    capabilities.require(Capability::EventTriggers, what)?;
+    capabilities.require(Capability::BuiltInPrivileges, what)
 }
 
 /// Checks that the role cannot write.

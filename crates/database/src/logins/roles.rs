@@ -3,16 +3,17 @@
 use reeve_domain::TenantId;
 use reeve_domain::login::Access;
 
-use super::Wanted;
+use super::{Wanted, reader};
 use crate::error::Error;
 use crate::identifiers::Ident;
-use crate::roles::{create_if_missing, expiring, log_every_statement};
+use crate::roles::{create_if_missing, expiring, joined, log_every_statement};
 use crate::server::Server;
+use crate::server::capabilities::Capability;
 
 /// The name, whether it can log in, its verifier, its expiry in milliseconds, and its connection limit.
 const ROLES: &str = "SELECT rolname::text, rolcanlogin, coalesce(rolpassword, ''), \
         CASE WHEN isfinite(rolvaliduntil) THEN (extract(epoch FROM rolvaliduntil) * 1000)::int8 ELSE 0 END, rolconnlimit \
-    FROM pg_authid WHERE rolname ~ '^t_[0-9a-f]{12}_r[ow][0-9a-f]{12}$'";
+    FROM {roles} WHERE rolname ~ '^t_[0-9a-f]{12}_r[ow][0-9a-f]{12}$'";
 const HAS_DEPENDENTS: &str = "2BP01";
 
 /// A login's role as PostgreSQL has it.
@@ -21,16 +22,20 @@ pub struct Role {
     pub tenant: TenantId,
     pub access: Access,
     pub can_log_in: bool,
-    verifier: String,
+    /// `None`: the account cannot read it.
+    verifier: Option<String>,
     expires_ms: i64,
     connection_limit: i32,
 }
 
 impl Role {
-    /// A session can change its own role's password, so that is compared too.
+    /// A session can change its own role's password, so that is compared too, unless [`warning`] says otherwise.
     pub fn matches(&self, wanted: &Wanted) -> bool {
         self.can_log_in
-            && self.verifier == wanted.verifier
+            && self
+                .verifier
+                .as_ref()
+                .is_none_or(|verifier| *verifier == wanted.verifier)
             && u64::try_from(self.expires_ms) == Ok(wanted.expires.0)
             && u32::try_from(self.connection_limit) == Ok(wanted.connection_limit)
     }
@@ -38,7 +43,9 @@ impl Role {
 
 /// The roles of all tenants' personal logins.
 pub async fn all(server: &Server) -> Result<Vec<Role>, Error> {
-    let rows: Vec<(String, bool, String, i64, i32)> = sqlx::query_as(ROLES).fetch_all(server).await?;
+    let rows: Vec<(String, bool, String, i64, i32)> =
+        sqlx::query_as(server.fill(ROLES)).fetch_all(server).await?;
+    let has_verifiers = server.capabilities().has(Capability::ReadVerifiers);
     let role =
         |(name, can_log_in, verifier, expires_ms, connection_limit): (String, bool, String, i64, i32)| {
             let (name, tenant, access) = Ident::parse_login(&name)?;
@@ -47,7 +54,7 @@ pub async fn all(server: &Server) -> Result<Vec<Role>, Error> {
                 tenant,
                 access,
                 can_log_in,
-                verifier,
+                verifier: has_verifiers.then_some(verifier),
                 expires_ms,
                 connection_limit,
             })
@@ -64,8 +71,25 @@ pub async fn of_tenant(server: &Server, tenant: &TenantId) -> Result<Vec<Ident>,
     Ok(own.map(|role| role.name).collect())
 }
 
+/// What the account cannot do for personal logins. Empty if there is nothing.
+pub fn warning(server: &Server) -> String {
+    let mut parts = Vec::new();
+    for (needed, what) in [
+        (Capability::LogSettings, "its statements are not logged"),
+        (Capability::ReadVerifiers, "its password is not checked"),
+    ] {
+        if !server.capabilities().has(needed) {
+            parts.push(format!("{what} without the capability {needed}"));
+        }
+    }
+    parts.join("; ")
+}
+
 /// Creates a login's role if it is missing, and sets its password, expiry and connection limit.
 pub async fn enable(server: &Server, wanted: &Wanted) -> Result<(), Error> {
+    if wanted.access == Access::ReadOnly {
+        reader::require_guards(server)?;
+    }
     let (role, admitted) = (&wanted.role, Ident::admitted(&wanted.tenant));
     let privileges = match wanted.access {
         Access::ReadOnly => Ident::reader(&wanted.tenant),
@@ -78,12 +102,14 @@ pub async fn enable(server: &Server, wanted: &Wanted) -> Result<(), Error> {
         privileges.quoted()
     );
     let mut statements = vec![
-        create_if_missing(admitted.as_str(), "NOLOGIN"),
-        create_if_missing(role.as_str(), &options),
+        create_if_missing(admitted.as_str(), &joined(server, "NOLOGIN")),
+        create_if_missing(role.as_str(), &joined(server, &options)),
         format!("ALTER ROLE {name} CONNECTION LIMIT {}", wanted.connection_limit),
         expiring::enable(role, &wanted.verifier, &wanted.expires.rfc3339()),
     ];
-    statements.extend(log_every_statement(role.as_str()));
+    if server.capabilities().has(Capability::LogSettings) {
+        statements.extend(log_every_statement(role.as_str()));
+    }
     if wanted.access == Access::ReadOnly {
         // Where a channel allows large objects, the database turns their privilege checks off.
         statements.push(format!("ALTER ROLE {name} SET lo_compat_privileges = off"));

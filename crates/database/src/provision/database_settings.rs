@@ -8,6 +8,7 @@ use reeve_domain::tenant::database_settings::DatabaseSettings;
 
 use crate::error::Error;
 use crate::identifiers::{Ident, RoleSuffix, literal, quoted};
+use crate::server::capabilities::Capability;
 use crate::server::{Server, Statement};
 use crate::tenant::TenantSpec;
 
@@ -22,6 +23,7 @@ const INVALID_VALUE: &str = "22023";
 pub async fn apply(server: &Server, tenant: &TenantSpec, database: &str) -> Result<(), Error> {
     let mut settings = tenant.database_settings.clone();
     if tenant.large_objects {
+        require_large_objects(server)?;
         settings.insert(SHARED_LARGE_OBJECTS.to_owned(), "on".to_owned());
     }
     if settings.is_empty() {
@@ -71,6 +73,7 @@ pub async fn catch_up(server: &Server, tenant: &TenantSpec) -> Result<(), Error>
     if !tenant.large_objects {
         return Ok(());
     }
+    require_large_objects(server)?;
     let query = "SELECT has_function_privilege($1::name, 'lo_creat(integer)', 'EXECUTE')";
     let mut session = server.control(tenant.id.as_str()).await?;
     let is_granted = sqlx::query_scalar(query).bind(tenant.id.as_str());
@@ -78,6 +81,11 @@ pub async fn catch_up(server: &Server, tenant: &TenantSpec) -> Result<(), Error>
         true => Ok(()),
         false => apply(server, tenant, tenant.id.as_str()).await,
     }
+}
+
+pub(super) fn require_large_objects(server: &Server) -> Result<(), Error> {
+    let what = "a channel that allows large objects";
+    server.capabilities().require(Capability::BuiltInPrivileges, what)
 }
 
 /// The statements that give the tenant's database the settings that were last applied.

@@ -4,6 +4,7 @@
 
 use crate::error::Error;
 use crate::identifiers::{literal, quoted};
+use crate::server::capabilities::Capability;
 use crate::server::{Server, Statement};
 
 /// The databases in which something names one of these roles.
@@ -19,12 +20,20 @@ pub async fn databases(server: &Server, roles: &[String]) -> Result<Vec<String>,
 /// Keeps a database's tenant from changing privileges until the transaction ends. It also ends every session there that
 /// has written, since PostgreSQL does not show which of them changed privileges. Use it only after such a change has
 /// made an attempt fail.
-pub const LOCK_PRIVILEGES: [&str; 2] = [
+const LOCK_PRIVILEGES: [&str; 2] = [
     "LOCK TABLE pg_default_acl, pg_class, pg_attribute, pg_proc, pg_namespace, pg_type, pg_policy, \
      pg_largeobject_metadata IN SHARE ROW EXCLUSIVE MODE",
     "SELECT pg_terminate_backend(pid, 1000) FROM pg_stat_activity \
-     WHERE datname = current_database() AND usename <> 'ctl_agent' AND backend_xid IS NOT NULL",
+     WHERE datname = current_database() AND usename <> {account} AND backend_xid IS NOT NULL",
 ];
+
+/// [`LOCK_PRIVILEGES`], if the account can lock catalogs. Otherwise the next attempt may fail in the same way.
+pub(super) fn lock_privileges(server: &Server) -> Vec<Statement> {
+    match server.capabilities().has(Capability::WriteCatalogs) {
+        true => LOCK_PRIVILEGES.map(|sql| server.fill(sql).0).into(),
+        false => Vec::new(),
+    }
+}
 
 /// The statements that revoke everything from these roles in one database.
 pub fn revocations(roles: &[String]) -> Vec<Statement> {

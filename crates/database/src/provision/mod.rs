@@ -1,13 +1,16 @@
-//! The SQL that creates a tenant's database and its privileges, and the objects that all tenants share.
+//! Creates and drops a tenant's database with its privileges, and creates the objects that all tenants share.
 
 pub mod database_settings;
 pub mod grants;
 mod locale;
+pub mod tenant_roles;
 
 use reeve_domain::TenantId;
 
 use crate::error::Error;
-use crate::identifiers::{Ident, RoleSuffix, quoted};
+use crate::identifiers::{Ident, RoleSuffix, literal, quoted};
+use crate::roles;
+use crate::server::capabilities::Capability;
 use crate::server::{Server, Statement};
 use crate::tenant::TenantSpec;
 
@@ -17,8 +20,80 @@ pub const CANARY: &str = "ctl_canary";
 /// The comment on a database that is complete.
 pub const READY: &str = "reeve database, closed to all but its tenant";
 
+/// What `PUBLIC` can use in this database, although [`schema_grants`] revoked it.
+const KEPT_BY_PUBLIC: &str = "SELECT 'the language plpgsql' WHERE has_language_privilege('public', 'plpgsql', 'USAGE') \
+    UNION ALL SELECT 'large objects' WHERE has_function_privilege('public', 'lo_create(oid)', 'EXECUTE')";
+
+/// Creates the tenant's database or completes it, and revokes public access before any of the tenant's code is in it.
+/// The tenant's roles must exist. Returns a warning for each privilege that the account could not revoke.
+pub async fn create_database(
+    server: &Server,
+    tenant: &TenantSpec,
+    admits_dump: bool,
+) -> Result<Vec<String>, Error> {
+    let database = tenant.id.as_str();
+    if !exists(server, &tenant.id).await? {
+        let create = create_statement(server, tenant, database).await?;
+        let created = server.execute_outside_transaction(create).await;
+        created.map_err(|error| match error.code() {
+            // An abandoned attempt may still be creating it. The next one finds it.
+            "23505" => Error::retry("23505", "another session is creating the database"),
+            _ => error,
+        })?;
+    }
+    server
+        .in_one_transaction("postgres", &database_grants(&tenant.id))
+        .await?;
+    server
+        .in_one_transaction(database, &schema_grants(&tenant.id))
+        .await?;
+    let warnings = check_revoked(server, database).await?;
+    database_settings::apply(server, tenant, database).await?;
+    if admits_dump {
+        roles::admit_dump(server, database).await?;
+    }
+    let comment = format!("COMMENT ON DATABASE {} IS {}", quoted(database), literal(READY));
+    server.execute_outside_transaction(comment).await?;
+    Ok(warnings)
+}
+
+/// A `REVOKE` on another role's object only warns, so its result is read.
+async fn check_revoked(server: &Server, database: &str) -> Result<Vec<String>, Error> {
+    if server.capabilities().has(Capability::BuiltInPrivileges) {
+        return Ok(Vec::new());
+    }
+    let mut session = server.control(database).await?;
+    let is_open =
+        sqlx::query_scalar("SELECT has_database_privilege('public', current_database(), 'CONNECT')");
+    if is_open.fetch_one(&mut session).await? {
+        let what = format!("closing database {database}, which another role owns,");
+        return Err(Capability::ActAsAnyRole.missing(what));
+    }
+    let kept: Vec<String> = sqlx::query_scalar(KEPT_BY_PUBLIC).fetch_all(&mut session).await?;
+    let warning =
+        |what| Capability::BuiltInPrivileges.needed_for(format!("every login can use {what}: revoking that"));
+    Ok(kept.iter().map(warning).collect())
+}
+
+/// Drops the tenant's database, and ends its sessions. It must have no replication slot in use.
+pub async fn drop_database(server: &Server, tenant: &TenantId) -> Result<(), Error> {
+    // FORCE ends the sessions in it, but first waits for those that have locked it.
+    let drop = format!(
+        "DROP DATABASE IF EXISTS {} WITH (FORCE)",
+        Ident::of(tenant).quoted()
+    );
+    server.execute_outside_transaction_ending_blockers(drop).await?;
+    match exists(server, tenant).await? {
+        false => Ok(()),
+        true => Err(Error::retry("DATABASE", "the database still exists")),
+    }
+}
+
 /// `CREATE DATABASE` with the tenant's locale and connection limit.
 pub async fn create_statement(server: &Server, tenant: &TenantSpec, name: &str) -> Result<Statement, Error> {
+    if tenant.large_objects {
+        database_settings::require_large_objects(server)?;
+    }
     // A few more than both logins together, for migrations and maintenance.
     let limit = tenant.connection_limit * 2 + 5;
     let locale = locale::options(server, &tenant.locale).await?;
@@ -97,15 +172,16 @@ pub async fn create_owner(server: &Server) -> Result<(), Error> {
         .fetch_one(server)
         .await?;
     if known == 0 {
-        sqlx::raw_sql(
-            "CREATE ROLE ctl_owner NOLOGIN NOSUPERUSER NOCREATEDB NOCREATEROLE NOREPLICATION NOBYPASSRLS",
-        )
-        .execute(server)
-        .await?;
+        let options = "NOLOGIN NOSUPERUSER NOCREATEDB NOCREATEROLE NOREPLICATION NOBYPASSRLS";
+        let create = format!("CREATE ROLE ctl_owner {}", roles::joined(server, options));
+        sqlx::raw_sql(sqlx::AssertSqlSafe(create)).execute(server).await?;
     }
-    sqlx::raw_sql("REVOKE ALL ON DATABASE postgres, template1 FROM PUBLIC")
-        .execute(server)
-        .await?;
+    // Otherwise they stay as the server's operator has them, and the isolation check reports them if they are open.
+    if server.capabilities().has(Capability::BuiltInPrivileges) {
+        sqlx::raw_sql("REVOKE ALL ON DATABASE postgres, template1 FROM PUBLIC")
+            .execute(server)
+            .await?;
+    }
     Ok(())
 }
 

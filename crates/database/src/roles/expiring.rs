@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::error::Error;
 use crate::identifiers::{Ident, literal};
+use crate::server::capabilities::Capability;
 use crate::server::{Server, Statement};
 
 /// How often to check that terminated sessions are gone.
@@ -23,8 +24,10 @@ pub fn enable(role: &Ident, verifier: &str, until: &str) -> Statement {
 /// Takes a role's login away, and ends its sessions.
 pub async fn disable(server: &Server, role: &Ident, connection_limit: u32) -> Result<(), Error> {
     let name = role.quoted();
-    let disabled =
-        format!("ALTER ROLE {name} NOLOGIN PASSWORD NULL CONNECTION LIMIT {connection_limit} NOBYPASSRLS");
+    let mut disabled = format!("ALTER ROLE {name} NOLOGIN PASSWORD NULL CONNECTION LIMIT {connection_limit}");
+    if server.capabilities().has(Capability::BypassRls) {
+        disabled.push_str(" NOBYPASSRLS");
+    }
     // A session may have changed its own role, and hold that row.
     server.execute_ending_blockers("postgres", &[disabled]).await?;
     for attempt in 1..=POLLS_MAX {

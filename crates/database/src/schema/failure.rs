@@ -10,6 +10,7 @@ use sqlx::postgres::{PgDatabaseError, PgErrorPosition};
 use super::row_security;
 use crate::error::Error;
 use crate::redact;
+use crate::server::capabilities::Capability;
 
 /// Connections, resources and shutdowns: the file is not at fault, and the general message says what to do.
 const SERVER_CLASSES: [&str; 3] = ["08", "53", "57"];
@@ -34,6 +35,10 @@ pub(super) async fn describe(
         }
         None => file.path.clone(),
     };
+    if refusal.is_some_and(row_security::cannot_bypass) {
+        let what = "without ALTER TABLE ... NO FORCE ROW LEVEL SECURITY before it, the statement";
+        return Capability::BypassRls.missing(what).of(location);
+    }
     let message = match refusal.filter(|refusal| !is_in(refusal.code(), &SERVER_CLASSES)) {
         Some(refusal) => Some(safe_message(session, refusal, file).await),
         None => None,

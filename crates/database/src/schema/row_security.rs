@@ -21,6 +21,8 @@ const OTHER_READERS: [&str; 10] = [
 const NO_TRANSACTION: &str = "25P01";
 /// Stands in for PostgreSQL's error, which cannot be raised before the table is forced.
 const REFUSE_BLOCK: &str = "DO $$ BEGIN RAISE insufficient_privilege USING COLUMN = 'reeve_rows'; END $$";
+/// Stands in for a statement that needs `BYPASSRLS` where the migration role lacks it.
+const REFUSE_BYPASS: &str = "DO $$ BEGIN RAISE feature_not_supported USING COLUMN = 'reeve_bypass'; END $$";
 const IS_FORCED: &str =
     "SELECT EXISTS (SELECT FROM pg_catalog.pg_class WHERE oid >= 16384 AND relforcerowsecurity)";
 const FACTS: &str = include_str!("row_security.sql");
@@ -53,6 +55,10 @@ struct Facts {
 
 pub(super) fn would_hide_rows(error: &PgDatabaseError) -> bool {
     error.routine() == Some("check_enable_rls") || error.column() == Some("reeve_rows")
+}
+
+pub(super) fn cannot_bypass(error: &PgDatabaseError) -> bool {
+    error.column() == Some("reeve_bypass")
 }
 
 impl Runner<'_> {
@@ -138,6 +144,9 @@ impl Runner<'_> {
 
     /// What the statement creates ends up as if the owner had created it.
     async fn send_bypassing(&mut self, statement: &Statement) -> sqlx::Result<()> {
+        if !self.can_bypass {
+            return self.execute(REFUSE_BYPASS.to_owned()).await;
+        }
         let owner = Ident::role(&self.tenant, RoleSuffix::Ddl);
         let before = format!("SET ROLE NONE; {}", privileges::copy_defaults(&owner));
         let after = format!(

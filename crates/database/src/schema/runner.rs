@@ -16,6 +16,8 @@ use super::row_security::RowSecurity;
 use super::{failure, ledger};
 use crate::error::{Error, sqlstate_of};
 use crate::identifiers::{Ident, RoleSuffix, tenants_own};
+use crate::server::Server;
+use crate::server::capabilities::Capability;
 
 /// Errors that the same statement does not raise outside a transaction block: it cannot run in one, it commits, it uses
 /// a new enum value, or its table has pending trigger events.
@@ -30,6 +32,8 @@ pub struct Runner<'a> {
     pub setup: Setup,
     pub tenant: TenantId,
     pub(super) row_security: RowSecurity,
+    /// Whether the migration role has `BYPASSRLS`.
+    pub(super) can_bypass: bool,
     pub created: Created,
     /// Switches to the role that owns the tenant's objects, and to the channel's `search_path`.
     pub set_role: String,
@@ -41,6 +45,7 @@ pub struct Runner<'a> {
 
 impl<'a> Runner<'a> {
     pub fn new(
+        server: &Server,
         session: &'a mut PgConnection,
         tenant: &TenantId,
         setup: &Setup,
@@ -53,6 +58,7 @@ impl<'a> Runner<'a> {
             setup: setup.clone(),
             tenant: tenant.clone(),
             row_security: RowSecurity::default(),
+            can_bypass: server.capabilities().has(Capability::BypassRls),
             created,
             set_role,
             defers_flush: false,

@@ -1,19 +1,187 @@
-//! What a server can do. Features branch on these, and not on the kind of server.
+//! What a server and its admin account can do. Features branch on these, and not on the kind of server.
+//!
+//! Every account has `CREATEROLE`, `CREATEDB`, `pg_monitor` and `pg_signal_backend`. Anything more is a capability.
+
+use std::fmt;
 
 use reeve_domain::cdc::readiness::FAILOVER_SLOTS_SINCE;
+use sqlx::{AssertSqlSafe, PgConnection};
 
-/// What a server can do.
+use crate::error::Error;
+
+/// The code of the error with which a feature refuses to start.
+pub const MISSING_CAPABILITY: &str = "MISSING_CAPABILITY";
+
+/// What the account lacks of the rights that every feature needs.
+const LACKING: &str = "SELECT what FROM pg_roles, LATERAL (VALUES \
+        ('CREATEROLE', rolcreaterole), ('CREATEDB', rolcreatedb), ('INHERIT', rolinherit), \
+        ('the role pg_monitor', pg_has_role('pg_monitor', 'USAGE')), \
+        ('the role pg_signal_backend', pg_has_role('pg_signal_backend', 'USAGE'))) AS needed (what, has) \
+    WHERE rolname = current_user AND NOT rolsuper AND NOT has";
+
+/// One thing that not every server or account can do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Capabilities {
-    /// It can copy logical replication slots to its standbys.
-    pub failover_slots: bool,
+pub enum Capability {
+    /// Use a role's privileges without being its member.
+    ActAsAnyRole,
+    /// Grant and revoke privileges on PostgreSQL's own functions, languages and databases.
+    BuiltInPrivileges,
+    /// Give a role `BYPASSRLS`.
+    BypassRls,
+    /// Create event triggers, and the agent's schema that holds their functions.
+    EventTriggers,
+    /// Copy logical replication slots to standbys.
+    FailoverSlots,
+    /// Make the dump role a member of `pg_read_all_data`.
+    GrantReadAllData,
+    /// Choose which statements of a session or a role are logged.
+    LogSettings,
+    /// Read roles' password verifiers.
+    ReadVerifiers,
+    /// Open replication connections, and create and drop slots.
+    Replication,
+    /// Lift `temp_file_limit`.
+    TempFileLimit,
+    /// Create extensions that are not marked as trusted, and functions in C.
+    UntrustedExtensions,
+    /// Lock or edit PostgreSQL's catalogs.
+    WriteCatalogs,
 }
 
+struct Description {
+    name: &'static str,
+    /// What provides it, for an operator.
+    needs: &'static str,
+    /// Whether the account has it: an expression over its row of `pg_roles`, and the server's `major` version.
+    test: &'static str,
+}
+
+impl Capability {
+    pub const ALL: [Capability; 12] = [
+        Capability::ActAsAnyRole,
+        Capability::BuiltInPrivileges,
+        Capability::BypassRls,
+        Capability::EventTriggers,
+        Capability::FailoverSlots,
+        Capability::GrantReadAllData,
+        Capability::LogSettings,
+        Capability::ReadVerifiers,
+        Capability::Replication,
+        Capability::TempFileLimit,
+        Capability::UntrustedExtensions,
+        Capability::WriteCatalogs,
+    ];
+
+    /// Says that `what` cannot be done without it, and what provides it.
+    pub fn needed_for(self, what: impl fmt::Display) -> String {
+        let Description { name, needs, .. } = self.description();
+        format!("{what} needs the capability {name}, which takes {needs}")
+    }
+
+    /// The error of a feature that lacks it.
+    pub fn missing(self, what: impl fmt::Display) -> Error {
+        Error::permanent(MISSING_CAPABILITY, self.needed_for(what))
+    }
+
+    fn description(self) -> Description {
+        let of_superuser = |name| (name, "a superuser", "rolsuper");
+        let (name, needs, test) = match self {
+            Capability::ActAsAnyRole => of_superuser("act_as_any_role"),
+            Capability::BuiltInPrivileges => of_superuser("built_in_privileges"),
+            Capability::BypassRls => (
+                "bypass_rls",
+                "an account with BYPASSRLS, or a superuser on PostgreSQL 15",
+                "rolsuper OR rolbypassrls AND major >= 16",
+            ),
+            Capability::EventTriggers => of_superuser("event_triggers"),
+            Capability::FailoverSlots => ("failover_slots", "PostgreSQL 17 or later", "major >= 17"),
+            Capability::GrantReadAllData => (
+                "grant_read_all_data",
+                "the role pg_read_all_data WITH ADMIN OPTION",
+                "major < 16 OR pg_has_role('pg_read_all_data', 'MEMBER WITH ADMIN OPTION')",
+            ),
+            Capability::LogSettings => (
+                "log_settings",
+                "SET on the parameters log_statement, log_min_error_statement and pgaudit.log",
+                "has_parameter_privilege('log_statement', 'SET') \
+                 AND has_parameter_privilege('log_min_error_statement', 'SET') \
+                 AND has_parameter_privilege('pgaudit.log', 'SET')",
+            ),
+            Capability::ReadVerifiers => (
+                "read_verifiers",
+                "SELECT on pg_authid",
+                "has_table_privilege('pg_authid', 'SELECT')",
+            ),
+            Capability::Replication => (
+                "replication",
+                "an account with REPLICATION",
+                "rolsuper OR rolreplication",
+            ),
+            Capability::TempFileLimit => (
+                "temp_file_limit",
+                "SET on the parameter temp_file_limit",
+                "has_parameter_privilege('temp_file_limit', 'SET')",
+            ),
+            Capability::UntrustedExtensions => of_superuser("untrusted_extensions"),
+            Capability::WriteCatalogs => of_superuser("write_catalogs"),
+        };
+        Description { name, needs, test }
+    }
+}
+
+impl fmt::Display for Capability {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.description().name)
+    }
+}
+
+/// The capabilities of one account on one server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Capabilities([bool; Capability::ALL.len()]);
+
 impl Capabilities {
-    /// Those of a server of this major version, for a superuser.
+    /// Those of a superuser on a server of this major version, which need not be running.
     pub fn of_superuser(major: u32) -> Capabilities {
-        Capabilities {
-            failover_slots: major >= FAILOVER_SLOTS_SINCE,
+        let has = |one| one != Capability::FailoverSlots || major >= FAILOVER_SLOTS_SINCE;
+        Capabilities(Capability::ALL.map(has))
+    }
+
+    /// Those of the session's role. Changes nothing. Fails if the role lacks what every feature needs.
+    pub(super) async fn measure(session: &mut PgConnection, major: u32) -> Result<Capabilities, Error> {
+        let lacking: Vec<String> = sqlx::query_scalar(LACKING).fetch_all(&mut *session).await?;
+        if !lacking.is_empty() {
+            let why = format!("the account lacks {}", lacking.join(", "));
+            return Err(Error::permanent("ACCOUNT", why));
+        }
+        let tests = Capability::ALL.map(|one| one.description().test).join(", ");
+        let query = format!(
+            "SELECT ARRAY[{tests}] FROM pg_roles, (VALUES ({major})) AS server (major) WHERE rolname = current_user"
+        );
+        let query = sqlx::query_scalar(AssertSqlSafe(query));
+        Ok(Capabilities(query.fetch_one(session).await?))
+    }
+
+    pub fn has(self, capability: Capability) -> bool {
+        self.0[capability as usize]
+    }
+
+    /// Fails with an error that names the capability, unless `what` can be done.
+    pub fn require(self, capability: Capability, what: impl fmt::Display) -> Result<(), Error> {
+        match self.has(capability) {
+            true => Ok(()),
+            false => Err(capability.missing(what)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_capability_is_listed_at_its_index() {
+        for (index, capability) in Capability::ALL.into_iter().enumerate() {
+            assert_eq!(capability as usize, index, "{capability}");
         }
     }
 }

@@ -3,11 +3,17 @@
 use std::path::PathBuf;
 use std::process::Stdio;
 
+use aws_lc_rs::hmac;
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use tokio::process::Command;
 use zeroize::Zeroizing;
 
 use super::settings::SessionSettings;
+
+/// Reads every table, and can change nothing. Over the socket it logs in as the agent's or PostgreSQL's OS user.
+pub const DUMP_ROLE: &str = "ctl_dump";
 
 /// Everything that is needed to connect to one server. It has no `Debug`, because it may hold a password.
 #[derive(Clone)]
@@ -45,43 +51,57 @@ pub struct Programs {
 }
 
 impl Connector {
-    /// The path of the Unix socket, if that is the transport.
-    pub fn socket_path(&self) -> Option<PathBuf> {
-        match &self.transport {
-            Transport::Socket(folder) => Some(folder.join(format!(".s.PGSQL.{}", self.port))),
-            Transport::Tls { .. } => None,
+    /// The password of the account or of the dump role, if the transport needs one.
+    ///
+    /// The dump role's is derived from the account's, so it is stored nowhere and every agent has the same.
+    pub(crate) fn password_of(&self, role: &str) -> Option<Zeroizing<String>> {
+        let Transport::Tls { password, .. } = &self.transport else {
+            return None;
+        };
+        if role == self.account {
+            return Some(password.clone());
         }
+        (role == DUMP_ROLE).then(|| {
+            let key = hmac::Key::new(hmac::HMAC_SHA256, password.as_bytes());
+            Zeroizing::new(URL_SAFE_NO_PAD.encode(hmac::sign(&key, role.as_bytes())))
+        })
     }
 
-    /// The options of a session. For another role than the account, the caller adds the password.
+    /// The options of a session. For a role other than the account and the dump role, the caller adds the password.
     pub(crate) fn options(&self, settings: SessionSettings, role: &str, database: &str) -> PgConnectOptions {
         let options = settings.connect_options().port(self.port);
         let options = options.username(role).database(database);
         match &self.transport {
             Transport::Socket(folder) => options.socket(folder).ssl_mode(PgSslMode::Disable),
-            Transport::Tls { host, ca, password } => {
+            Transport::Tls { host, ca, .. } => {
                 let options = options
                     .host(host)
                     .ssl_mode(PgSslMode::VerifyFull)
                     .ssl_root_cert(ca);
-                match role == self.account {
-                    true => options.password(password),
-                    false => options,
+                match self.password_of(role) {
+                    Some(password) => options.password(&password),
+                    None => options,
                 }
             }
         }
     }
 
-    /// Gives a client program the server's address.
-    pub(crate) fn add_address(&self, command: &mut Command) {
+    /// Gives a client program the server's address, and the dump role's login.
+    pub(crate) fn add_dump_login(&self, command: &mut Command) {
         match &self.transport {
             Transport::Socket(folder) => command.arg("--host").arg(folder),
             Transport::Tls { host, ca, .. } => command
                 .args(["--host", host])
                 .env("PGSSLMODE", "verify-full")
+                .env("PGGSSENCMODE", "disable")
+                // libpq gives up if it may not look for a client certificate in the agent's home directory.
+                .env("PGSSLCERT", "/dev/null/none")
                 .env("PGSSLROOTCERT", ca),
         };
-        command.args(["--port", &self.port.to_string()]);
+        command.args(["--port", &self.port.to_string(), "--username", DUMP_ROLE]);
+        if let Some(password) = self.password_of(DUMP_ROLE) {
+            command.env("PGPASSWORD", password.as_str());
+        }
     }
 }
 
@@ -130,6 +150,7 @@ mod tests {
             assert!(matches!(options.get_ssl_mode(), PgSslMode::VerifyFull));
             assert_eq!(options.to_url_lossy().password() == Some("secret"), has_password);
         }
-        assert_eq!(connector.socket_path(), None);
+        assert!(connector.password_of(DUMP_ROLE).is_some());
+        assert!(connector.password_of("t_000000000001_mig").is_none());
     }
 }

@@ -5,6 +5,7 @@ pub mod capabilities;
 pub mod connector;
 pub mod settings;
 mod stale_backends;
+pub mod stream;
 
 use std::io;
 use std::pin::pin;
@@ -14,11 +15,11 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use reeve_domain::TenantId;
 use sqlx::postgres::PgConnectOptions;
-use sqlx::{ConnectOptions, PgConnection};
+use sqlx::{AssertSqlSafe, ConnectOptions, PgConnection};
 
 use self::admin_pool::AdminPool;
-use self::capabilities::Capabilities;
-use self::connector::{Connector, Transport};
+use self::capabilities::{Capabilities, Capability};
+use self::connector::{Connector, DUMP_ROLE, Transport};
 use self::settings::SessionSettings;
 use crate::error::{Error, sqlstate_of};
 use crate::identifiers::{self, Ident, RoleSuffix};
@@ -69,6 +70,24 @@ impl Server {
         }
     }
 
+    /// Logs in, and measures the server's version and the account's capabilities.
+    pub async fn measure(mut connector: Connector) -> Result<Server, Error> {
+        let options = connector.options(SessionSettings::peer(), &connector.account, "postgres");
+        let mut session = connect(&options).await.map_err(|error| {
+            let error = match error {
+                sqlx::Error::Database(_) => Error::from(error),
+                // Such as a certificate that cannot be verified, which the server's log does not explain.
+                other => Error::retry("CONNECTION", other),
+            };
+            error.of(format!("cannot log in as {}", connector.account))
+        })?;
+        let major = sqlx::query_scalar("SELECT current_setting('server_version_num')::integer / 10000");
+        let major: i32 = major.fetch_one(&mut session).await?;
+        connector.major = major.unsigned_abs();
+        let capabilities = Capabilities::measure(&mut session, connector.major).await?;
+        Ok(Server::new(connector, capabilities))
+    }
+
     /// A physical copy of this server at another address, such as one that was recovered to a point in time.
     pub fn copy_at(&self, transport: Transport, port: u16) -> Server {
         let connector = Connector {
@@ -90,6 +109,24 @@ impl Server {
         self.capabilities
     }
 
+    /// The catalog of roles that the account can read. In `pg_roles`, every password is `********`.
+    fn roles_catalog(&self) -> &'static str {
+        match self.capabilities.has(Capability::ReadVerifiers) {
+            true => "pg_authid",
+            false => "pg_roles",
+        }
+    }
+
+    /// Replaces `{roles}` in Reeve's own SQL with the catalog of roles, and `{account}` with the account's name as a literal.
+    pub(crate) fn fill(&self, sql: &str) -> AssertSqlSafe<String> {
+        let sql = sql.replace("{roles}", self.roles_catalog());
+        identifiers::ours(sql.replace("{account}", &identifiers::literal(&self.connector.account)))
+    }
+
+    pub(crate) fn admin_settings(&self) -> SessionSettings {
+        SessionSettings::admin(self.connector.major, self.capabilities)
+    }
+
     /// The names from its catalogs, which messages and records may show.
     pub fn names(&self) -> &Names {
         &self.names
@@ -104,10 +141,13 @@ impl Server {
     /// The options for a session that may take as long as its data needs, as in a dump or a load.
     pub fn bulk_options(&self, role: &str, database: &str) -> PgConnectOptions {
         let settings = match role == self.connector.account {
-            true => SessionSettings::superuser(self.connector.major),
+            true => self.admin_settings(),
             false => SessionSettings::unprivileged(self.connector.major),
         };
         let settings = settings.with([("lock_timeout", BULK_LOCK_TIMEOUT)]);
+        // If the dump role may lack BYPASSRLS, a policy must raise an error instead of hiding rows.
+        let meets_policies = role == DUMP_ROLE && !self.capabilities.has(Capability::ActAsAnyRole);
+        let settings = settings.with(meets_policies.then_some(("row_security", "off")));
         let options = self.connector.options(settings, role, database);
         options.application_name("reeve-backup")
     }
@@ -118,13 +158,12 @@ impl Server {
     }
 
     pub async fn open(&self, database: &str) -> sqlx::Result<PgConnection> {
-        self.open_with(database, SessionSettings::superuser(self.connector.major))
-            .await
+        self.open_with(database, self.admin_settings()).await
     }
 
     /// An admin session that is read-only if the server's configuration makes clients' sessions so.
     pub async fn control_as_configured(&self) -> Result<PgConnection, Error> {
-        let own = SessionSettings::superuser(self.connector.major).without("default_transaction_read_only");
+        let own = self.admin_settings().without("default_transaction_read_only");
         Ok(self.open_with("postgres", own).await?)
     }
 
@@ -165,9 +204,10 @@ impl Server {
         Ok(connect(&options.password(password).application_name("reeve-migrate")).await?)
     }
 
-    /// Runs the agent's statements in one transaction, with short locks, and keeps passwords out of PostgreSQL's log.
+    /// Runs the agent's statements in one transaction, with short locks, and keeps password verifiers out of
+    /// PostgreSQL's log if the account can.
     pub async fn in_one_transaction(&self, database: &str, statements: &[Statement]) -> Result<(), Error> {
-        self.run(database, transaction(statements)).await
+        self.run(database, self.transaction(statements)).await
     }
 
     /// Like `in_one_transaction`, but terminates blocking sessions.
@@ -176,7 +216,8 @@ impl Server {
         database: &str,
         statements: &[Statement],
     ) -> Result<(), Error> {
-        self.run_ending_blockers(database, transaction(statements)).await
+        self.run_ending_blockers(database, self.transaction(statements))
+            .await
     }
 
     /// Runs one statement that cannot run in a transaction, such as CREATE DATABASE.
@@ -194,7 +235,7 @@ impl Server {
 
     async fn run(&self, database: &str, script: String) -> Result<(), Error> {
         let mut session = self.acquire(database).await?;
-        run_script(&mut session, script).await?;
+        self.run_script(&mut session, script).await?;
         self.release(database, session).await;
         Ok(())
     }
@@ -207,7 +248,7 @@ impl Server {
             .fetch_one(&mut session)
             .await?;
         {
-            let mut execution = pin!(run_script(&mut session, script));
+            let mut execution = pin!(self.run_script(&mut session, script));
             loop {
                 tokio::select! {
                     result = &mut execution => break result?,
@@ -220,31 +261,35 @@ impl Server {
         self.release(database, session).await;
         Ok(())
     }
-}
 
-fn transaction(statements: &[Statement]) -> String {
-    let mut script = String::from(
-        "BEGIN; SET LOCAL log_min_error_statement = 'panic'; SET LOCAL lock_timeout = '1500ms';\n",
-    );
-    for statement in statements {
-        script.push_str(statement);
-        script.push_str(";\n");
+    fn transaction(&self, statements: &[Statement]) -> String {
+        let mut script = String::from("BEGIN; ");
+        if self.capabilities.has(Capability::LogSettings) {
+            script.push_str("SET LOCAL log_min_error_statement = 'panic'; ");
+        }
+        script.push_str("SET LOCAL lock_timeout = '1500ms';\n");
+        for statement in statements {
+            script.push_str(statement);
+            script.push_str(";\n");
+        }
+        script.push_str("COMMIT");
+        script
     }
-    script.push_str("COMMIT");
-    script
-}
 
-async fn run_script(session: &mut PgConnection, script: String) -> Result<(), Error> {
-    // In a message of its own, since PostgreSQL logs a message before it runs any of it.
-    if let Some(announcement) = marks::announcement(&script) {
-        sqlx::raw_sql(identifiers::ours(announcement))
-            .execute(&mut *session)
+    async fn run_script(&self, session: &mut PgConnection, script: String) -> Result<(), Error> {
+        // In a message of its own, since PostgreSQL logs a message before it runs any of it.
+        if self.capabilities.has(Capability::LogSettings)
+            && let Some(announcement) = marks::announcement(&script)
+        {
+            sqlx::raw_sql(identifiers::ours(announcement))
+                .execute(&mut *session)
+                .await?;
+        }
+        sqlx::raw_sql(identifiers::ours(marks::with_operation(script)))
+            .execute(session)
             .await?;
+        Ok(())
     }
-    sqlx::raw_sql(identifiers::ours(marks::with_operation(script)))
-        .execute(session)
-        .await?;
-    Ok(())
 }
 
 /// Opens a session within a time limit, and marks it as the agent's own.

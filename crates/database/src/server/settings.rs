@@ -7,6 +7,8 @@ use std::fmt::Write;
 
 use sqlx::postgres::PgConnectOptions;
 
+use super::capabilities::{Capabilities, Capability};
+
 /// What can end or refuse a session's work, or change how its SQL is parsed.
 const COMMON: [(&str, &str); 18] = [
     ("statement_timeout", "0"),
@@ -74,10 +76,21 @@ pub struct SessionSettings(Vec<(&'static str, String)>);
 impl SessionSettings {
     /// For Reeve's own SQL as the superuser, on a server of this major version.
     pub fn superuser(major: u32) -> SessionSettings {
-        // The role's own `log_statement` would log each of the agent's queries.
-        let privileged = [("temp_file_limit", "-1"), ("log_statement", "ddl")];
+        SessionSettings::admin(major, Capabilities::of_superuser(major))
+    }
+
+    /// For Reeve's own SQL as the admin account. PostgreSQL refuses a login that names a setting which it may not change.
+    pub(crate) fn admin(major: u32, capabilities: Capabilities) -> SessionSettings {
+        let privileged = [
+            (Capability::TempFileLimit, ("temp_file_limit", "-1")),
+            // The role's own `log_statement` would log each of the agent's queries.
+            (Capability::LogSettings, ("log_statement", "ddl")),
+        ];
+        let privileged = privileged
+            .into_iter()
+            .filter_map(|(needed, setting)| capabilities.has(needed).then_some(setting));
         // A database's `role` setting would otherwise take its privileges away.
-        let privileged = privileged.into_iter().chain([("role", "none")]);
+        let privileged = privileged.chain([("role", "none")]);
         SessionSettings::common(major).with(OWN_SQL).with(privileged)
     }
 

@@ -11,6 +11,7 @@ use super::unsigned;
 use crate::error::Error;
 use crate::redact;
 use crate::server::Server;
+use crate::server::capabilities::Capability;
 
 const NAMES_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -98,6 +99,10 @@ async fn statements(
         return Ok(Err(NOT_LOADED));
     }
     if !has_view {
+        let what = "creating the extension pg_stat_statements in the database postgres";
+        server
+            .capabilities()
+            .require(Capability::UntrustedExtensions, what)?;
         if !is_primary {
             return Ok(Err(
                 "this standby gets the view pg_stat_statements from its primary. Ask again",

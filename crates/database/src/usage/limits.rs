@@ -7,16 +7,17 @@ use tracing::debug;
 
 use crate::agent_schema;
 use crate::error::Error;
-use crate::identifiers::{Ident, RoleSuffix};
+use crate::identifiers::{Ident, RoleSuffix, quoted};
 use crate::server::Server;
+use crate::server::capabilities::Capability;
 
 /// How the names in the agent's schema begin.
 const PREFIX: &str = "quota_";
 const BLOCK: &str = include_str!("block_growth.sql");
-/// This locks no table, so it neither waits for readers nor ends them.
+/// This locks no table, so it neither waits for readers nor ends them. The account's name follows.
 const ALLOW: &str = "CREATE OR REPLACE FUNCTION _reeve_agent.quota_refuse_growth() RETURNS trigger \
     LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END'; \
-    ALTER FUNCTION _reeve_agent.quota_refuse_growth() OWNER TO ctl_agent";
+    ALTER FUNCTION _reeve_agent.quota_refuse_growth() OWNER TO ";
 const CONVERT_0_2: &str = include_str!("convert_0_2.sql");
 const REMOVE_0_2: &str = "DROP FUNCTION IF EXISTS pg_catalog.reeve_refuse_growth() CASCADE";
 
@@ -45,6 +46,11 @@ pub fn growth(quota: Option<Quota>, load: &Load, was_blocked_lately: bool) -> Op
 /// Makes one change to a tenant's database or roles.
 pub async fn apply(server: &Server, tenant: &TenantId, change: Change) -> Result<(), Error> {
     let database = tenant.as_str();
+    if !matches!(change, Change::Connections(_)) {
+        server
+            .capabilities()
+            .require(Capability::EventTriggers, "a quota that blocks growth")?;
+    }
     match change {
         Change::Connections(limit) => {
             let login = |suffix| {
@@ -71,8 +77,9 @@ pub async fn apply(server: &Server, tenant: &TenantId, change: Change) -> Result
                 .await
         }
         Change::Allow => {
+            let allow = format!("{ALLOW}{}", quoted(&server.connector().account));
             match server
-                .in_one_transaction(database, &[define_function(ALLOW)])
+                .in_one_transaction(database, &[define_function(&allow)])
                 .await
             {
                 // Only release 0.2 can have blocked such a tenant.

@@ -50,7 +50,9 @@ impl Sampler {
     pub async fn sample(&mut self, server: &Server) -> Result<Sample, Error> {
         let mut session = server.acquire("postgres").await?;
         let (used, limit): (i64, i64) = sqlx::query_as(CONNECTIONS).fetch_one(&mut session).await?;
-        let rows = sqlx::query(DATABASES).fetch_all(&mut session).await?;
+        let rows = sqlx::query(server.fill(DATABASES))
+            .fetch_all(&mut session)
+            .await?;
         let now = Instant::now();
         server.release("postgres", session).await;
 

@@ -14,8 +14,8 @@ SELECT d.datname::text, d.oid::bigint AS oid,
     d.oid IN (SELECT dbid FROM pg_shdepend WHERE refclassid = 'pg_authid'::regclass AND refobjid = to_regrole('ctl_owner')::oid
         AND classid = 'pg_proc'::regclass AND deptype = 'o') AS growth_blocked
 FROM pg_database d
-LEFT JOIN pg_authid ra ON ra.rolname = (d.datname || '_a')::name
-LEFT JOIN pg_authid rb ON rb.rolname = (d.datname || '_b')::name
+LEFT JOIN {roles} ra ON ra.rolname = (d.datname || '_a')::name
+LEFT JOIN {roles} rb ON rb.rolname = (d.datname || '_b')::name
 LEFT JOIN (
     SELECT datid, count(*) AS connections, count(*) FILTER (WHERE wait_event_type = 'Lock') AS lock_waits,
         max(extract(epoch FROM clock_timestamp() - xact_start))::bigint AS oldest_s,

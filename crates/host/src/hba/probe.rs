@@ -3,7 +3,6 @@
 //! No password is sent: PostgreSQL applies the rules before it asks for one.
 
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -11,9 +10,9 @@ use postgres_protocol::message::backend::Message;
 use postgres_protocol::message::frontend;
 use reeve_database::Error;
 use reeve_database::identifiers::{Ident, RoleSuffix};
+use reeve_database::server::stream::tls_connector;
 use reeve_domain::TenantId;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -90,26 +89,9 @@ impl HbaProbe {
             Err(_) => ServerName::try_from(self.host.clone())
                 .map_err(|_| Error::permanent("TLS", "postgres.listen is not a valid host name"))?,
         };
-        let connector = tokio_rustls::TlsConnector::from(Arc::new(self.tls_config()?));
+        let connector = tls_connector(self.ca.as_ref())
+            .map_err(|error| Error::permanent("TLS", format!("the root certificate: {error}")))?;
         self.send_startup(connector.connect(name, socket).await?).await
-    }
-
-    fn tls_config(&self) -> Result<rustls::ClientConfig, Error> {
-        let bad =
-            |error: &dyn std::fmt::Display| Error::permanent("TLS", format!("the root certificate: {error}"));
-        let mut roots = rustls::RootCertStore::empty();
-        for certificate in CertificateDer::pem_file_iter(&self.ca).map_err(|e| bad(&e))? {
-            roots
-                .add(certificate.map_err(|e| bad(&e))?)
-                .map_err(|e| bad(&e))?;
-        }
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let builder =
-            rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-        Ok(builder
-            .map_err(|e| bad(&e))?
-            .with_root_certificates(roots)
-            .with_no_client_auth())
     }
 
     async fn send_startup<S: AsyncRead + AsyncWrite + Unpin>(

@@ -30,7 +30,7 @@ pub async fn plans(
     whom: CheckTarget<'_>,
 ) -> Result<Vec<(Rule, String)>, Error> {
     let mut session = begin(host.server()).await?;
-    shared_catalogs::plans(&mut session, allowed, whom).await
+    shared_catalogs::plans(host.server(), &mut session, allowed, whom).await
 }
 
 /// Checks everything that all databases share: catalogs, settings, HBA rules and generated files.
@@ -41,10 +41,16 @@ pub async fn check(
 ) -> Result<Vec<ObservedFinding>, Error> {
     let mut session = begin(host.server()).await?;
     let registered = registered_streams(host);
-    let mut found = shared_catalogs::check(&mut session, allowed, whom).await?;
+    let mut found = shared_catalogs::check(host.server(), &mut session, allowed, whom).await?;
     let registered = registered.or_since(registered_streams(host));
     found.retain(|found| !registered.has_slot(&found.subject));
-    found.extend(logins::check(&host.desired_logins().checksums(), &mut session, whom).await?);
+    let wanted = host.desired_logins().checksums();
+    // The superuser leaves nothing unchecked.
+    found.extend(
+        logins::check(host.server(), &wanted, &mut session, whom)
+            .await?
+            .findings,
+    );
     found.extend(settings::check(host, &mut session).await?);
     found.extend(hba::check(host, &mut session, whom).await?);
     found.extend(agent_state::check(host, whom));
@@ -83,6 +89,7 @@ pub async fn check_side_database(
     database: &str,
 ) -> Result<Vec<ObservedFinding>, Error> {
     let mut found = shared_catalogs::check(
+        host.server(),
         &mut begin(host.server()).await?,
         allowed,
         CheckTarget::One(tenant),

@@ -26,7 +26,7 @@ pub(super) async fn list(services: &Services, context: &Context<'_>, backup: &Ba
             .filter(|recorded| recorded.version == contents::VERSION),
     };
     let database = context.tenant.id.as_str();
-    roles::admit_dump(&mut context.host.server().control("postgres").await?, database).await?;
+    roles::admit_dump(context.host.server(), database).await?;
     context.progress.note("comparing");
     let mut found = Differences::default();
     source

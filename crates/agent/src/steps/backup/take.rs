@@ -111,9 +111,14 @@ impl Attempt<'_> {
 
     async fn prepare(&self) -> Result<(), Error> {
         let database = &self.backup.tenant_id;
-        let mut admin = connect(&self.server.bulk_options("ctl_agent", "postgres")).await?;
+        let mut admin = connect(
+            &self
+                .server
+                .bulk_options(&self.server.connector().account, "postgres"),
+        )
+        .await?;
         if !self.is_standby {
-            return roles::admit_dump(&mut admin, database).await;
+            return roles::admit_dump_in(&self.server, &mut admin, database).await;
         }
         self.context.progress.note("waiting for this standby to catch up");
         catch_up(self.context.host).await?;

@@ -80,7 +80,7 @@ pub(super) async fn left_to_do(context: &Context<'_>) -> Result<Vec<String>, Err
 
 async fn send(services: &Services, context: &Context<'_>, order: &Transfer) -> Result<u64, Error> {
     let (host, database) = (context.host, context.tenant.id.as_str());
-    roles::admit_dump(&mut host.server().control("postgres").await?, database).await?;
+    roles::admit_dump(host.server(), database).await?;
     let mut client = Sender::new(accept(services, context, order).await?, context.progress);
     // Privileges name Reeve's roles, which another server lacks.
     let (pg_dump, stdout) = dump::start(host.server(), database, &["--no-privileges", QUOTE_ALL])?;

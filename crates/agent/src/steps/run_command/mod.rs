@@ -13,6 +13,7 @@ use reeve_database::Error;
 use reeve_database::backup::template;
 use reeve_database::identifiers::{Ident, RoleSuffix, tenants_own};
 use reeve_database::provision::database_settings;
+use reeve_database::roles::migrator;
 use reeve_database::schema::ledger::{self, Ledger};
 use reeve_database::schema::{Channel, extensions, privileges};
 use reeve_domain::migration::rollout::NO_RUNNER;
@@ -78,7 +79,7 @@ pub(super) async fn forward(context: &Context<'_>) -> StepResult {
 
 /// Ends the command's sessions, and lets the tenant's logins use what it has committed.
 pub(super) async fn undo(context: &Context<'_>) -> StepResult {
-    migration_role::close_role(context.host, &context.tenant.id).await?;
+    migrator::disable(context.host.server(), &context.tenant.id).await?;
     let cleanup = async {
         let channel = channel(context).await?;
         let version = record(context, &channel, 0).await?;
@@ -103,7 +104,7 @@ async fn migrate(
     let sessions = match lend_login(context, order, &mut tunnel).await {
         Ok(sessions) => sessions,
         Err(error) => {
-            migration_role::close_after_error(host, tenant).await;
+            migrator::disable_after_error(host.server(), tenant).await;
             return Err(error);
         }
     };
@@ -149,7 +150,7 @@ async fn lend_login(context: &Context<'_>, order: &RunCommand, tunnel: &mut Tunn
     let (host, tenant) = (context.host, &context.tenant.id);
     let lock_timeout = order.lock_timeout.as_ref().and_then(length).unwrap_or_default();
     let relay = Arc::new(Relay::new(host, tenant, lock_timeout));
-    let password = migration_role::open_for_tool(host, tenant).await?;
+    let password = migrator::enable_for_tool(host.server(), tenant).await?;
     let login = Zeroizing::new(format!(
         "{}\n{tenant}\n{}",
         Ident::role(tenant, RoleSuffix::Mig).as_str(),
@@ -171,7 +172,7 @@ async fn lend_login(context: &Context<'_>, order: &RunCommand, tunnel: &mut Tunn
                 }
             },
             Some(_) = sessions.join_next() => {}
-            _ = renewal.tick() => if let Err(error) = migration_role::renew(host, tenant).await {
+            _ = renewal.tick() => if let Err(error) = migrator::renew(host.server(), tenant).await {
                 warn!(%error, "the migration role's password was not renewed");
             },
         }
@@ -214,7 +215,7 @@ async fn create_extensions(context: &Context<'_>, names: &[String]) -> Result<()
 /// Opening the role also changes its password and ends its other sessions.
 async fn grant(context: &Context<'_>, channel: &Channel) -> Result<(), Error> {
     let (host, tenant) = (context.host, &context.tenant.id);
-    let mut session = migration_role::open(host, tenant).await?;
+    let mut session = migrator::open(host.server(), tenant).await?;
     let granted = privileges::grant(&mut session, &channel.setup).await;
     migration_role::close(host, tenant, session, granted).await
 }
@@ -222,7 +223,7 @@ async fn grant(context: &Context<'_>, channel: &Channel) -> Result<(), Error> {
 /// Adds the versions up to `target` that the ledger lacks. Returns the database's version.
 async fn record(context: &Context<'_>, channel: &Channel, target: usize) -> Result<usize, Error> {
     let (host, tenant) = (context.host, &context.tenant.id);
-    let mut session = migration_role::open(host, tenant).await?;
+    let mut session = migrator::open(host.server(), tenant).await?;
     let recorded = async {
         privileges::prepare(host.server(), &mut session, tenant, &channel.setup).await?;
         record_in(&mut session, channel, target).await

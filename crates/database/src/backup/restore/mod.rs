@@ -39,6 +39,7 @@ use crate::schema::audited_tables::{self, AUDIT_ROLE};
 use crate::schema::privileges::{clear_defaults, create_reader};
 use crate::schema::{Channel, baseline, extensions};
 use crate::server::Server;
+use crate::server::capabilities::Capability;
 
 /// Hosted databases often have this extension. It holds no data, so it is left out unless it is allowed.
 const STATISTICS: &str = "pg_stat_statements";
@@ -100,6 +101,12 @@ impl Restore<'_> {
         differences: &mut Differences,
     ) -> Result<Restored, Error> {
         let (tenant, progress) = (self.tenant, self.progress);
+        if self.catalog_edits.is_some() {
+            let what = "keeping a backup's computed values";
+            self.server
+                .capabilities()
+                .require(Capability::WriteCatalogs, what)?;
+        }
         let mut entries = std::mem::take(&mut archive.entries);
         entries.retain(|entry| masker.is_none() || !masked::is_left_out(entry));
         let (first, second) = tokio::try_join!(self.session(&entries), self.session(&entries))?;
@@ -252,12 +259,18 @@ impl Restore<'_> {
         has_all_tables: bool,
         differences: &mut Differences,
     ) -> Result<(), Error> {
+        // Otherwise PUBLIC keeps the privilege to create them, but the dump role could not read them.
+        let can_share = self.server.capabilities().has(Capability::BuiltInPrivileges);
         let allows_large_objects =
-            script.masking.is_none() && large_objects::are_allowed(&mut sessions[0]).await?;
+            can_share && script.masking.is_none() && large_objects::are_allowed(&mut sessions[0]).await?;
         if !allows_large_objects && script.entries.iter().any(|entry| entry.kind.starts_with("BLOB")) {
             let why = "the dump has large objects, which the tenant's channel does not allow; push it with \
                        --large-objects";
-            self.go_on_without("large objects", Error::permanent("LOAD_FAILED", why), differences)?;
+            let error = match can_share {
+                true => Error::permanent("LOAD_FAILED", why),
+                false => Capability::BuiltInPrivileges.missing("loading large objects"),
+            };
+            self.go_on_without("large objects", error, differences)?;
         }
         let (computed, tables) = match self.catalog_edits {
             Some(edits) => Some(Computed::prepare(self.server, self.side, edits, self.row_sets).await?),

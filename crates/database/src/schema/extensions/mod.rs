@@ -10,6 +10,7 @@ use sqlx::PgConnection;
 use crate::error::Error;
 use crate::identifiers::{Ident, RoleSuffix, literal, quoted};
 use crate::server::Server;
+use crate::server::capabilities::Capability;
 
 /// The extension `$1` and, with `$2` (CASCADE), those it requires: whether each needs a superuser, and its fixed schema.
 const AVAILABLE: &str = "
@@ -71,7 +72,7 @@ pub async fn prepare(
         let Some(schema) = schema.map_err(|error| error.of(&location))? else {
             continue;
         };
-        let made = create(&mut session, tenant, extension, &schema).await;
+        let made = create(server, &mut session, tenant, extension, &schema).await;
         made.map_err(|error| error.of(&location))?;
         created.extensions.insert(extension.name.clone());
         created.schemas.insert(schema);
@@ -89,7 +90,7 @@ pub async fn create_if_privileged(
 ) -> Result<(), Error> {
     let mut session = server.control(database).await?;
     match check(&mut session, extension, allowed, "public").await? {
-        Some(schema) => create(&mut session, tenant, extension, &schema).await,
+        Some(schema) => create(server, &mut session, tenant, extension, &schema).await,
         None => Ok(()),
     }
 }
@@ -126,6 +127,7 @@ async fn check(
 }
 
 async fn create(
+    server: &Server,
     session: &mut PgConnection,
     tenant: &TenantId,
     extension: &Extension,
@@ -141,6 +143,10 @@ async fn create(
             extension.name
         )));
     }
+    let what = format!("extension {}", extension.name);
+    server
+        .capabilities()
+        .require(Capability::UntrustedExtensions, &what)?;
     // PostGIS refuses to install while pgaudit would log each statement of its script.
     let mut statements = vec!["SET LOCAL pgaudit.log = 'none'; SET LOCAL statement_timeout = '10min'; SET LOCAL lock_timeout = '1500ms'".to_owned()];
     if !schema.starts_with("pg_") {
@@ -173,9 +179,7 @@ async fn create(
     let created = sqlx::raw_sql(sqlx::AssertSqlSafe(statements.join(";\n")))
         .execute(session)
         .await;
-    created
-        .map(drop)
-        .map_err(|error| describe(error).of(format!("extension {}", extension.name)))
+    created.map(drop).map_err(|error| describe(error).of(what))
 }
 
 /// An extension's script reads none of the tenant's rows, so all of PostgreSQL's message is safe to show.

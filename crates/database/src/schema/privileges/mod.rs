@@ -13,7 +13,7 @@ use sqlx::{PgConnection, Row};
 use super::audited_tables;
 use crate::error::Error;
 use crate::identifiers::{Ident, RoleSuffix, literal, tenants_own};
-use crate::roles::create_if_missing;
+use crate::roles::{create_if_missing, joined};
 use crate::server::Server;
 
 /// Selects `(target, privilege, owner)` for each privilege on the tenant's objects that `$role` lacks.
@@ -90,7 +90,10 @@ pub(crate) async fn create_reader(server: &Server, tenant: &TenantId) -> Result<
     server
         .in_one_transaction(
             "postgres",
-            &[create_if_missing(Ident::reader(tenant).as_str(), "NOLOGIN")],
+            &[create_if_missing(
+                Ident::reader(tenant).as_str(),
+                &joined(server, "NOLOGIN"),
+            )],
         )
         .await
 }

@@ -1,0 +1,200 @@
+//! Creates and drops a tenant's roles: a group, an owner of objects, two alternating logins, and a migration role.
+
+use reeve_domain::TenantId;
+use sqlx::Row;
+
+use super::grants;
+use crate::error::Error;
+use crate::identifiers::{Ident, RoleSuffix, literal, quoted};
+use crate::roles::joined;
+use crate::server::{Server, Statement};
+use crate::tenant::{Slot, TenantSpec};
+
+const PLAIN: &str = "NOSUPERUSER NOCREATEDB NOCREATEROLE NOREPLICATION NOBYPASSRLS";
+/// Something depends on a role, uses it, or was changed while it was revoked ("tuple concurrently updated").
+const IN_USE: [&str; 3] = ["2BP01", "55006", "XX000"];
+const DROPS_MAX: usize = 5;
+
+/// Creates the roles in one transaction. The login of `slot` gets the password of this verifier.
+pub async fn create(server: &Server, tenant: &TenantSpec, slot: Slot, verifier: &str) -> Result<(), Error> {
+    let group = Ident::of(&tenant.id).quoted();
+    let role = |ending| Ident::role(&tenant.id, ending).quoted();
+    let (ddl, a, b, mig) = (
+        role(RoleSuffix::Ddl),
+        role(RoleSuffix::A),
+        role(RoleSuffix::B),
+        role(RoleSuffix::Mig),
+    );
+    let limit = tenant.connection_limit;
+
+    let create = |name: &str, options: String| format!("CREATE ROLE {name} {}", joined(server, &options));
+    let login = format!("NOLOGIN INHERIT {PLAIN} CONNECTION LIMIT {limit} IN ROLE {group}");
+
+    let statements = [
+        create(&group, format!("NOLOGIN {PLAIN}")),
+        // A member of the group, so that it keeps control of the materialized views that the group owns.
+        create(&ddl, format!("NOLOGIN INHERIT {PLAIN} IN ROLE {group}")),
+        create(&a, login.clone()),
+        create(&b, login),
+        create(
+            &mig,
+            format!("NOLOGIN INHERIT {PLAIN} CONNECTION LIMIT 2 IN ROLE {group}, {ddl}"),
+        ),
+        acts_as_owner(&tenant.id),
+        format!(
+            "ALTER ROLE {} LOGIN PASSWORD {}",
+            role(slot.ending()),
+            literal(verifier)
+        ),
+        format!("COMMENT ON ROLE {group} IS {}", literal(&mark(tenant))),
+    ];
+    server.in_one_transaction("postgres", &statements).await?;
+    match are_current(server, tenant).await? {
+        true => Ok(()),
+        false => Err(Error::retry(
+            "ROLES",
+            "the roles do not exist after they were created",
+        )),
+    }
+}
+
+/// What the migration role makes belongs to the owner of objects.
+pub fn acts_as_owner(tenant: &TenantId) -> Statement {
+    format!(
+        "ALTER ROLE {} SET role = {}",
+        Ident::role(tenant, RoleSuffix::Mig).quoted(),
+        literal(Ident::role(tenant, RoleSuffix::Ddl).as_str())
+    )
+}
+
+/// Drops the roles, and returns how many there were. Fails while they own anything.
+pub async fn remove(server: &Server, tenant: &TenantId) -> Result<usize, Error> {
+    let roles = existing(server, tenant).await?;
+    if roles.is_empty() {
+        return Ok(0);
+    }
+    // An operator may have kept the tenant's data under another name.
+    own_nothing_elsewhere(server, tenant).await?;
+    let ordered = own(tenant).into_iter().map(|role| role.as_str().to_owned());
+    let personal = roles.iter().filter(|role| Ident::is_for_logins(role)).cloned();
+    let ordered: Vec<String> = personal
+        .chain(ordered.filter(|role| roles.contains(role)))
+        .collect();
+    // Privileges in the tenant's own database are never revoked.
+    let is_alone = !super::exists(server, tenant).await?;
+    let mut naming = Vec::new();
+    for tried in 0..DROPS_MAX {
+        if is_alone {
+            // A database that referred to them at the last attempt may do so again at any moment.
+            let now = grants::databases(server, &ordered).await?;
+            naming = if now.is_empty() { naming } else { now };
+            // The roles are dropped in the last database's transaction, so each database is the last in turn.
+            let index = tried % naming.len().max(1);
+            naming.rotate_left(index);
+        }
+        match drop_with_grants(server, &ordered, &naming, tried > 0).await {
+            // Another tenant has granted them something again, or a session still uses one.
+            Err(error) if IN_USE.contains(&error.code()) => {}
+            dropped => return dropped.map(|()| roles.len()),
+        }
+    }
+    let named = naming
+        .iter()
+        .map(|database| format!("; database {database} refers to it"));
+    let why = format!("a role is still in use{}", named.collect::<String>());
+    Err(Error::retry(IN_USE[0], why))
+}
+
+/// Drops the roles in the transaction that revokes their last privileges, so that no new grant comes in between.
+async fn drop_with_grants(
+    server: &Server,
+    roles: &[String],
+    naming: &[String],
+    is_again: bool,
+) -> Result<(), Error> {
+    let drops = roles
+        .iter()
+        .map(|role| format!("DROP ROLE IF EXISTS {}", quoted(role)));
+    let Some((last, others)) = naming.split_last() else {
+        return server
+            .execute_ending_blockers("postgres", &drops.collect::<Vec<_>>())
+            .await;
+    };
+    let mut statements = Vec::new();
+    if is_again {
+        statements.extend(grants::lock_privileges(server));
+    }
+    statements.extend(grants::revocations(roles));
+    for database in others {
+        server.execute_ending_blockers(database, &statements).await?;
+    }
+    statements.extend(drops);
+    server.execute_ending_blockers(last, &statements).await
+}
+
+/// Refuses as long as the tenant's roles own anything outside its own database: a database of another name, or objects in
+/// one. An operator may have restored them on purpose. Default privileges do not count: they go with their role.
+pub async fn own_nothing_elsewhere(server: &Server, tenant: &TenantId) -> Result<(), Error> {
+    let owned: Vec<String> = sqlx::query_scalar(
+        "SELECT DISTINCT CASE s.dbid WHEN 0 THEN pg_describe_object(s.classid, s.objid, 0) \
+            ELSE 'objects in database ' || d.datname END \
+         FROM pg_shdepend s LEFT JOIN pg_database d ON d.oid = s.dbid \
+         WHERE s.refclassid = 'pg_authid'::regclass AND s.deptype = 'o' \
+         AND s.classid <> 'pg_default_acl'::regclass AND s.refobjid IN (SELECT oid FROM pg_roles WHERE rolname::text = ANY ($1)) \
+         AND d.datname IS DISTINCT FROM $2 AND coalesce(d.datname, '') !~ ('^' || $2 || '_(new|old)_[0-9a-f]{16}$') \
+         AND NOT (s.classid = 'pg_database'::regclass \
+            AND s.objid IN (SELECT oid FROM pg_database WHERE datname = $2)) ORDER BY 1",
+    )
+    .bind(existing(server, tenant).await?)
+    .bind(tenant.as_str())
+    .fetch_all(server)
+    .await?;
+    match owned.is_empty() {
+        true => Ok(()),
+        false => Err(Error::permanent(
+            "OWNS",
+            format!("its roles own objects outside its database: {}", owned.join(", ")),
+        )),
+    }
+}
+
+/// Roles of the tenant, most dependent first.
+fn own(tenant: &TenantId) -> Vec<Ident> {
+    let mut roles: Vec<Ident> = [RoleSuffix::Mig, RoleSuffix::A, RoleSuffix::B, RoleSuffix::Ddl]
+        .into_iter()
+        .map(|e| Ident::role(tenant, e))
+        .collect();
+    roles.push(Ident::of(tenant));
+    roles
+}
+
+/// The tenant's roles that exist.
+pub async fn existing(server: &Server, tenant: &TenantId) -> Result<Vec<String>, Error> {
+    let rows =
+        sqlx::query("SELECT rolname::text FROM pg_roles WHERE rolname = $1 OR rolname LIKE $2 ORDER BY 1")
+            .bind(tenant.to_string())
+            .bind(format!("{}\\_%", tenant.as_str().replace('_', "\\_")))
+            .fetch_all(server)
+            .await?;
+    rows.iter()
+        .map(|row| row.try_get(0).map_err(Error::from))
+        .collect()
+}
+
+fn mark(tenant: &TenantSpec) -> String {
+    format!("reeve roles, credential {}", tenant.credential_version)
+}
+
+/// Whether all five roles exist, and were created for this version of the credential.
+pub async fn are_current(server: &Server, tenant: &TenantSpec) -> Result<bool, Error> {
+    let marked: i64 = sqlx::query_scalar(
+        "SELECT count(*) FROM pg_roles r WHERE r.rolname = $1 AND shobj_description(r.oid, 'pg_authid') = $2",
+    )
+    .bind(tenant.id.as_str())
+    .bind(mark(tenant))
+    .fetch_one(server)
+    .await?;
+    let mut roles = existing(server, &tenant.id).await?;
+    roles.retain(|role| !Ident::is_for_logins(role));
+    Ok(marked == 1 && roles.len() == RoleSuffix::ALL.len() + 1)
+}

@@ -1,0 +1,81 @@
+//! The tenant's migration role, which can log in only while the tenant's files run.
+
+use reeve_domain::TenantId;
+use sqlx::PgConnection;
+use tracing::warn;
+use zeroize::Zeroizing;
+
+use super::expiring;
+use crate::error::Error;
+use crate::identifiers::{Ident, RoleSuffix, literal};
+use crate::scram::{quick_verifier, random_password, verifier};
+use crate::server::Server;
+use crate::server::capabilities::Capability;
+
+/// Enables the role with a new password and logs in. Call [`disable`] afterwards.
+pub async fn open(server: &Server, tenant: &TenantId) -> Result<PgConnection, Error> {
+    // An interrupted attempt may have left its session and its login.
+    disable(server, tenant).await?;
+    let password = enable(server, tenant, quick_verifier).await?;
+    let session = server.as_migrator(tenant, &password).await;
+    if session.is_err() {
+        disable_after_error(server, tenant).await;
+    }
+    session
+}
+
+/// Like [`disable`], but only logs a failure, so that the earlier error is reported.
+pub async fn disable_after_error(server: &Server, tenant: &TenantId) {
+    if let Err(error) = disable(server, tenant).await {
+        warn!(%error, "the migration role could not be disabled; its password expires in 15 minutes");
+    }
+}
+
+/// Enables the role for a migration tool, whose pool may open several sessions. The database has five to spare.
+pub async fn enable_for_tool(server: &Server, tenant: &TenantId) -> Result<Zeroizing<String>, Error> {
+    let role = Ident::role(tenant, RoleSuffix::Mig).quoted();
+    let limit = format!("ALTER ROLE {role} CONNECTION LIMIT 5");
+    server.in_one_transaction("postgres", &[limit]).await?;
+    // Some drivers insist on 4096 iterations.
+    enable(server, tenant, verifier).await
+}
+
+/// Makes the password valid for another 15 minutes.
+pub async fn renew(server: &Server, tenant: &TenantId) -> Result<(), Error> {
+    let role = Ident::role(tenant, RoleSuffix::Mig).quoted();
+    let renewed = format!(
+        "ALTER ROLE {role} VALID UNTIL {}",
+        literal(&expiry(server).await?)
+    );
+    server.in_one_transaction("postgres", &[renewed]).await
+}
+
+async fn expiry(server: &Server) -> Result<String, Error> {
+    let query = sqlx::query_scalar("SELECT (now() + interval '15 minutes')::text");
+    Ok(query.fetch_one(server).await?)
+}
+
+async fn enable(
+    server: &Server,
+    tenant: &TenantId,
+    verifier: fn(&str) -> String,
+) -> Result<Zeroizing<String>, Error> {
+    let password = random_password();
+    let until = expiry(server).await?;
+    let mut opened = expiring::enable(
+        &Ident::role(tenant, RoleSuffix::Mig),
+        &verifier(&password),
+        &until,
+    );
+    if server.capabilities().has(Capability::BypassRls) {
+        // It applies only while a session leaves the owner's role; see `schema::row_security`.
+        opened.push_str(" BYPASSRLS");
+    }
+    server.in_one_transaction("postgres", &[opened]).await?;
+    Ok(password)
+}
+
+/// Takes the migration role's login away, and ends its sessions.
+pub async fn disable(server: &Server, tenant: &TenantId) -> Result<(), Error> {
+    expiring::disable(server, &Ident::role(tenant, RoleSuffix::Mig), 2).await
+}

@@ -1,0 +1,144 @@
+//! The queries of isolation, health, usage and integrity checks.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use reeve_database::integrity::{self, amcheck};
+use reeve_database::isolation::streams::Registered;
+use reeve_database::isolation::{self, AllowedObjects, CheckTarget, shared_catalogs};
+use reeve_database::usage::activity;
+use reeve_database::usage::load::Sampler;
+use reeve_database::usage::sizes::Sizes;
+use reeve_database::{Capability, logins, roles, statistics};
+use reeve_domain::health::DatabaseMeasurements;
+use reeve_domain::isolation::{ObservedFinding, Rule};
+use reeve_domain::login::Access;
+use sha2::{Digest, Sha256};
+
+use crate::fixture::{PROVIDER, Postgres, run};
+use crate::logins::wanted;
+
+as_both_accounts!(
+    isolation_checks_report_what_is_open_or_not_checked,
+    a_tenants_load_is_measured
+);
+
+async fn isolation_checks_report_what_is_open_or_not_checked(postgres: &Postgres) {
+    let server = &postgres.server;
+    let (tenant, neighbour) = (postgres.tenant_with_patient().await, postgres.tenant().await);
+    let (id, other, login) = (&tenant.spec.id, &neighbour.spec.id, tenant.login());
+    // The account's memberships in these roles are no findings.
+    roles::admit_dump(server, id.as_str()).await.unwrap();
+    logins::roles::enable(server, &wanted(&tenant, Access::ReadWrite))
+        .await
+        .unwrap();
+    let mut allowed = AllowedObjects {
+        extensions: vec!["plpgsql".to_owned()],
+        ..AllowedObjects::default()
+    };
+    let (mut open, mut open_inside) = (BTreeSet::new(), BTreeSet::new());
+    if !postgres.is_superuser {
+        allowed.roles.push(PROVIDER.to_owned());
+        allowed.databases = ["postgres", "template0", "template1"].map(str::to_owned).into();
+        let privileges = ["postgres: CONNECT", "postgres: TEMPORARY", "template1: CONNECT"];
+        open.extend(privileges.map(|what| format!("database {what} to PUBLIC")));
+        let functions = ["lo_creat(integer)", "lo_create(oid)", "lo_from_bytea(oid,bytea)"];
+        open_inside.extend(functions.map(|name| format!("{id}: function {name} is executable by PUBLIC")));
+        open_inside.insert(format!("{id}: language plpgsql is usable by PUBLIC"));
+    }
+    let inside = isolation::database::check(server, &allowed, id, id.as_str(), || Registered(None)).await;
+    assert_eq!(subjects(inside.unwrap()), open_inside);
+    let known = [id.clone(), other.clone()].into();
+    let mut session = isolation::begin(server).await.unwrap();
+    let shared = shared_catalogs::check(server, &mut session, &allowed, CheckTarget::All(&known)).await;
+    assert_eq!(subjects(shared.unwrap()), open);
+
+    let breach =
+        format!("GRANT {other} TO {id}_a; ALTER ROLE {id}_a PASSWORD 'changed'; ALTER ROLE {id}_b LOGIN");
+    postgres.as_operator(&breach).await;
+    open.insert(format!("role {id}_a: member of {other}"));
+    let shared = shared_catalogs::check(server, &mut session, &allowed, CheckTarget::All(&known)).await;
+    assert_eq!(subjects(shared.unwrap()), open);
+    let sums = BTreeMap::from([(
+        login.as_str().to_owned(),
+        hex::encode(Sha256::digest(&tenant.verifier)),
+    )]);
+    let checked = isolation::logins::check(server, &sums, &mut session, CheckTarget::One(id))
+        .await
+        .unwrap();
+    let mut rules: Vec<Rule> = checked.findings.iter().map(|finding| finding.rule).collect();
+    rules.sort();
+    if postgres.is_superuser {
+        assert_eq!(
+            (rules, checked.not_checked),
+            (vec![Rule::Login, Rule::Password], None)
+        );
+    } else {
+        assert_eq!(rules, [Rule::Login]);
+        assert!(checked.not_checked.unwrap().contains("read_verifiers"));
+    }
+}
+
+async fn a_tenants_load_is_measured(postgres: &Postgres) {
+    let (server, tenant) = (&postgres.server, postgres.tenant_with_patient().await);
+    let id = &tenant.spec.id;
+    let mut session = postgres.application(&tenant).await;
+    run(&mut session, "SELECT name FROM patient").await.unwrap();
+
+    let (_, before) = statistics::load_of_all(server).await.unwrap().remove(0);
+    let mut measured = DatabaseMeasurements::default();
+    before.put(&mut measured);
+    assert_eq!(measured.connections, 1);
+    run(&mut session, "ALTER ROLE CURRENT_USER PASSWORD 'changed'")
+        .await
+        .unwrap();
+    let (_, after) = statistics::load_of_all(server).await.unwrap().remove(0);
+    assert_ne!(before.login_state, after.login_state);
+    assert!(statistics::size_of(server, id).await.unwrap().size_bytes > 1 << 20);
+
+    let mut sample = Sampler::default().sample(server).await.unwrap();
+    Sizes::default().fill(server, &mut sample).await;
+    assert_eq!(sample.databases[id].connection_limit, 5);
+    assert!(sample.report.databases[id].size_bytes > Some(1 << 20));
+
+    if !postgres.is_superuser {
+        let why = activity::activity(server, id, true)
+            .await
+            .unwrap()
+            .statements_error;
+        assert!(why.contains("untrusted_extensions"), "{why}");
+        postgres
+            .as_operator("CREATE EXTENSION pg_stat_statements SCHEMA public")
+            .await;
+    }
+    let activity = activity::activity(server, id, true).await.unwrap();
+    assert!(
+        activity
+            .statements
+            .iter()
+            .any(|one| one.statement.contains("patient")),
+        "{activity:?}"
+    );
+    let own = activity
+        .sessions
+        .iter()
+        .find(|one| one.role == tenant.login().as_str());
+    activity::signal(server, id, own.unwrap().pid, true)
+        .await
+        .unwrap();
+    assert!(run(&mut session, "SELECT pg_sleep(5)::text").await.is_err());
+
+    let relations = integrity::list(server, id.as_str()).await.unwrap();
+    let own: Vec<_> = relations
+        .iter()
+        .filter(|one| one.name.contains("patient"))
+        .collect();
+    assert!(own.len() >= 2);
+    let mut failed = BTreeSet::new();
+    let checked = amcheck::run(server, id.as_str(), &own, u64::MAX, &mut failed).await;
+    postgres.needs(Capability::UntrustedExtensions, checked);
+    assert!(failed.is_empty(), "{failed:?}");
+}
+
+fn subjects(findings: Vec<ObservedFinding>) -> BTreeSet<String> {
+    findings.into_iter().map(|finding| finding.subject).collect()
+}

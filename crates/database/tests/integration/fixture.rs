@@ -1,0 +1,386 @@
+//! Starts a PostgreSQL server for one test, and creates tenants on it.
+
+use std::fs;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::SystemTime;
+
+use reeve_database::identifiers::{Ident, RoleSuffix, literal};
+use reeve_database::provision::{self, tenant_roles};
+use reeve_database::roles::migrator;
+use reeve_database::schema::ledger::Ledger;
+use reeve_database::schema::runner::Runner;
+use reeve_database::schema::{extensions, privileges};
+use reeve_database::scram::{random_password, verifier};
+use reeve_database::server::capabilities::MISSING_CAPABILITY;
+use reeve_database::server::connector::{Connector, Programs, Transport};
+use reeve_database::tenant::{Slot, TenantSpec};
+use reeve_database::{Capability, Error, Server};
+use reeve_domain::TenantId;
+use reeve_local::leak_scan;
+use reeve_pki::{Issuer, KeyRequest, Kind, SpiffeId, Usage, ca};
+use reeve_schema::{File, Layout, Migration, Setup};
+use sqlx::postgres::{PgConnectOptions, PgSslMode};
+use sqlx::{AssertSqlSafe, ConnectOptions, PgConnection, Row};
+use tempfile::TempDir;
+use zeroize::Zeroizing;
+
+/// The ordinary account, and the superuser of its server. Neither has the name of the agent's own superuser.
+pub const ADMIN: &str = "admin";
+pub const PROVIDER: &str = "provider";
+/// One that a migration can create, and one that only a superuser can.
+pub const EXTENSIONS: [&str; 2] = ["citext", "pageinspect"];
+const HOST: &str = "127.0.0.1";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Account {
+    Superuser,
+    Ordinary,
+}
+
+pub struct Postgres {
+    /// As the account under test.
+    pub server: Server,
+    /// As the superuser over the socket, for what a server's operator would do.
+    pub operator: Server,
+    pub is_superuser: bool,
+    process: Process,
+}
+
+pub struct Tenant {
+    pub spec: TenantSpec,
+    pub password: Zeroizing<String>,
+    pub verifier: String,
+    /// From the creation of its database.
+    pub warnings: Vec<String>,
+}
+
+impl Postgres {
+    pub async fn start(account: Account) -> Postgres {
+        let is_superuser = account == Account::Superuser;
+        let superuser = if is_superuser { "ctl_agent" } else { PROVIDER };
+        let process = Process::start(superuser);
+        let connector = Connector {
+            transport: Transport::Socket(process.path("pg")),
+            port: process.port,
+            account: superuser.to_owned(),
+            major: 0,
+            programs: process.programs.clone(),
+        };
+        let operator = Server::measure(connector).await.unwrap();
+        let server = match account {
+            Account::Superuser => operator.clone(),
+            Account::Ordinary => create_account(&operator, process.path("root.crt")).await,
+        };
+        provision::create_owner(&server).await.unwrap();
+        Postgres {
+            server,
+            operator,
+            is_superuser,
+            process,
+        }
+    }
+
+    /// Runs SQL as the superuser.
+    pub async fn as_operator(&self, sql: &str) {
+        run(&mut self.operator.control("postgres").await.unwrap(), sql)
+            .await
+            .unwrap();
+    }
+
+    /// A tenant with its roles and an empty database.
+    pub async fn tenant(&self) -> Tenant {
+        let spec = TenantSpec {
+            id: TenantId::from_random(rand::random()),
+            connection_limit: 5,
+            allowlist: Vec::new(),
+            channel: "test".to_owned(),
+            target_version: 0,
+            active_slot: Slot::A,
+            credential_version: 1,
+            locale: String::new(),
+            database_settings: [("work_mem".to_owned(), "8MB".to_owned())].into(),
+            large_objects: false,
+        };
+        let password = random_password();
+        let verifier = verifier(&password);
+        tenant_roles::create(&self.server, &spec, Slot::A, &verifier)
+            .await
+            .unwrap();
+        let warnings = provision::create_database(&self.server, &spec, false)
+            .await
+            .unwrap();
+        Tenant {
+            spec,
+            password,
+            verifier,
+            warnings,
+        }
+    }
+
+    /// A tenant at version 1, whose table `patient` has one row.
+    pub async fn tenant_with_patient(&self) -> Tenant {
+        let tenant = self.tenant().await;
+        let sql = "CREATE TABLE patient (id serial PRIMARY KEY, name text); INSERT INTO patient (name) VALUES ('Lan');";
+        self.migrate(&tenant, "V001__patient", sql).await.unwrap();
+        tenant
+    }
+
+    /// Applies one more version, as the migration role.
+    pub async fn migrate(&self, tenant: &Tenant, name: &str, sql: &str) -> Result<(), Error> {
+        let (server, id, setup) = (&self.server, &tenant.spec.id, Setup::from(Layout::Numbered));
+        let file = File {
+            path: format!("{name}.sql"),
+            bytes: sql.into(),
+        };
+        let kind = reeve_schema::Kind::Version;
+        let migration = Migration::parse(Layout::Numbered, kind, name.to_owned(), file, None).unwrap();
+        let mut session = migrator::open(server, id).await?;
+        let applied = async {
+            Ledger::read(&mut session).await?;
+            privileges::prepare(server, &mut session, id, &setup).await?;
+            let allowed = EXTENSIONS.map(str::to_owned);
+            let created = extensions::prepare(server, id, &allowed, &setup, &[&migration]).await?;
+            Runner::new(server, &mut session, id, &setup, created)
+                .apply(&migration)
+                .await?;
+            privileges::grant(&mut session, &setup).await
+        }
+        .await;
+        drop(session);
+        migrator::disable(server, id).await?;
+        applied
+    }
+
+    /// Logs in over TLS, as an application does.
+    pub async fn log_in(&self, role: &Ident, password: &str, database: &str) -> Result<PgConnection, Error> {
+        let options = PgConnectOptions::new_without_pgpass()
+            .host(HOST)
+            .port(self.process.port)
+            .username(role.as_str())
+            .password(password)
+            .database(database)
+            .ssl_mode(PgSslMode::VerifyFull)
+            .ssl_root_cert(self.process.path("root.crt"));
+        Ok(options.connect().await?)
+    }
+
+    /// A session of the tenant's application.
+    pub async fn application(&self, tenant: &Tenant) -> PgConnection {
+        self.log_in(&tenant.login(), &tenant.password, tenant.database())
+            .await
+            .unwrap()
+    }
+
+    /// The superuser's result. The ordinary account must have been refused for lack of this capability.
+    #[track_caller]
+    pub fn needs<T>(&self, capability: Capability, result: Result<T, Error>) -> Option<T> {
+        if self.is_superuser {
+            return Some(result.unwrap());
+        }
+        assert_missing(capability, result);
+        None
+    }
+
+    /// A root certificate that has not signed the server's.
+    pub fn other_root(&self) -> PathBuf {
+        let path = self.process.path("other.crt");
+        fs::write(&path, ca::root("other", SystemTime::now()).unwrap().cert_pem).unwrap();
+        path
+    }
+}
+
+impl Tenant {
+    pub fn database(&self) -> &str {
+        self.spec.id.as_str()
+    }
+
+    pub fn login(&self) -> Ident {
+        Ident::role(&self.spec.id, RoleSuffix::A)
+    }
+}
+
+#[track_caller]
+pub fn assert_missing<T>(capability: Capability, result: Result<T, Error>) {
+    let Err(error) = result else {
+        panic!("it succeeded without {capability}");
+    };
+    assert_eq!(error.code(), MISSING_CAPABILITY, "{error}");
+    assert!(
+        error.is_permanent() && error.to_string().contains(&capability.to_string()),
+        "{error}"
+    );
+}
+
+/// The first column of each row, which must be text.
+pub async fn run(session: &mut PgConnection, sql: &str) -> Result<Vec<String>, Error> {
+    let rows = sqlx::raw_sql(AssertSqlSafe(sql.to_owned()))
+        .fetch_all(session)
+        .await?;
+    Ok(rows.iter().map(|row| row.get(0)).collect())
+}
+
+/// The SQLSTATE with which a statement fails.
+pub async fn refusal(session: &mut PgConnection, sql: &str) -> String {
+    run(session, sql).await.unwrap_err().code().to_owned()
+}
+
+async fn create_account(operator: &Server, ca: PathBuf) -> Server {
+    let password = random_password();
+    let mut statements = vec![format!(
+        "CREATE ROLE {ADMIN} LOGIN CREATEROLE CREATEDB PASSWORD {} IN ROLE pg_monitor, pg_signal_backend",
+        literal(&verifier(&password))
+    )];
+    if operator.connector().major >= 16 {
+        // Without inheriting it, the account cannot read `pg_authid`, as on a managed service.
+        statements.push(format!(
+            "GRANT pg_read_all_data TO {ADMIN} WITH ADMIN TRUE, INHERIT FALSE"
+        ));
+    }
+    operator
+        .in_one_transaction("postgres", &statements)
+        .await
+        .unwrap();
+    let connector = Connector {
+        transport: Transport::Tls {
+            host: HOST.to_owned(),
+            ca,
+            password,
+        },
+        account: ADMIN.to_owned(),
+        ..operator.connector().clone()
+    };
+    Server::measure(connector).await.unwrap()
+}
+
+/// A running server. Dropping it stops the server, and searches its files for secrets.
+struct Process {
+    folder: TempDir,
+    programs: Programs,
+    port: u16,
+}
+
+impl Process {
+    fn start(superuser: &str) -> Process {
+        let folder = tempfile::tempdir().unwrap();
+        // PostgreSQL refuses to run as root.
+        let is_root = folder.path().metadata().unwrap().uid() == 0;
+        let run_as = is_root.then(|| (id_of_postgres("-u"), id_of_postgres("-g")));
+        write_certificates(folder.path());
+        for path in [folder.path(), &folder.path().join("pg.key")] {
+            chown(path, run_as.map(|ids| ids.0), run_as.map(|ids| ids.1)).unwrap();
+        }
+        let process = Process {
+            folder,
+            programs: Programs {
+                bin_dir: bin_dir(),
+                run_as,
+            },
+            port: reeve_local::free_ports(1).unwrap()[0],
+        };
+        let mut initdb = process.command("initdb");
+        succeed(initdb.args([
+            "--no-sync",
+            "--auth=reject",
+            "--encoding=UTF8",
+            "--username",
+            superuser,
+        ]));
+
+        let (folder, port) = (process.folder.path().display(), process.port);
+        let settings = format!(
+            "listen_addresses = '{HOST}'\nport = {port}\nunix_socket_directories = '{folder}/pg'\n\
+             ssl = on\nssl_cert_file = '{folder}/pg.crt'\nssl_key_file = '{folder}/pg.key'\n\
+             wal_level = logical\nfsync = off\nshared_buffers = 16MB\nshared_preload_libraries = pg_stat_statements\n"
+        );
+        fs::write(process.path("pg/postgresql.auto.conf"), settings).unwrap();
+        // Only PostgreSQL's OS user and root can reach the socket. The ordinary account has no use of it.
+        let mut rules = format!("hostssl all all {HOST}/32 scram-sha-256\nlocal all {superuser} trust\n");
+        if superuser != PROVIDER {
+            rules.push_str("local all ctl_dump trust\nlocal all all scram-sha-256\n");
+        }
+        fs::write(process.path("pg/pg_hba.conf"), rules).unwrap();
+        succeed(
+            process
+                .command("pg_ctl")
+                .args(["start", "--log"])
+                .arg(process.path("pg/server.log")),
+        );
+        process
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.folder.path().join(name)
+    }
+
+    fn command(&self, program: &str) -> Command {
+        let mut command = self.programs.command(program).into_std();
+        command.env("PGDATA", self.path("pg"));
+        command
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = self.command("pg_ctl").args(["stop", "--mode=immediate"]).output();
+        if std::thread::panicking() {
+            // The crate's errors leave PostgreSQL's messages out.
+            eprintln!(
+                "{}",
+                fs::read_to_string(self.path("pg/server.log")).unwrap_or_default()
+            );
+        }
+        leak_scan::report(|| leak_scan::search([self.path("pg")], None));
+    }
+}
+
+/// `REEVE_TEST_PG_BIN`, or else the newest version that is installed.
+fn bin_dir() -> PathBuf {
+    let folders = |major| {
+        [
+            format!("/usr/lib/postgresql/{major}/bin"),
+            format!("/usr/pgsql-{major}/bin"),
+        ]
+    };
+    let mut known = (15..=18).rev().flat_map(folders).map(PathBuf::from);
+    let named = std::env::var_os("REEVE_TEST_PG_BIN").map(PathBuf::from);
+    let found = named.or_else(|| known.find(|folder| folder.join("initdb").is_file()));
+    found.expect("install PostgreSQL, or set REEVE_TEST_PG_BIN")
+}
+
+fn id_of_postgres(flag: &str) -> u32 {
+    succeed(Command::new("id").args([flag, "postgres"]))
+        .trim()
+        .parse()
+        .unwrap()
+}
+
+fn succeed(command: &mut Command) -> String {
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{command:?}: {output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+fn write_certificates(folder: &Path) {
+    let now = SystemTime::now();
+    let root = ca::root("test", now).unwrap();
+    let issuing = ca::issuing(&root, "test", now).unwrap();
+    let issuer = Issuer::new(&issuing.cert_pem, &issuing.key_pem, &root.cert_pem).unwrap();
+    let request = KeyRequest::generate().unwrap();
+    let id = SpiffeId::new("test", Kind::Agent("a".into())).unwrap();
+    let usage = Usage::Postgres {
+        hosts: vec![HOST.into()],
+    };
+    let issued = issuer
+        .issue(&request.csr_pem, &id, &usage, ca::AGENT_TTL, now)
+        .unwrap();
+    for (name, text, mode) in [
+        ("root.crt", root.cert_pem.as_bytes(), 0o644),
+        ("pg.crt", issued.chain_pem.as_bytes(), 0o644),
+        ("pg.key", request.key_pem.as_bytes(), 0o600),
+    ] {
+        fs::write(folder.join(name), text).unwrap();
+        fs::set_permissions(folder.join(name), fs::Permissions::from_mode(mode)).unwrap();
+    }
+}

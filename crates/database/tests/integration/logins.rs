@@ -1,0 +1,104 @@
+//! Personal logins.
+
+use reeve_database::Capability;
+use reeve_database::identifiers::Ident;
+use reeve_database::logins::reader::{self, Readiness};
+use reeve_database::logins::{Wanted, roles};
+use reeve_database::roles::expiring;
+use reeve_domain::Stamp;
+use reeve_domain::ids::LoginId;
+use reeve_domain::login::Access;
+
+use crate::fixture::{Postgres, Tenant, assert_missing, refusal, run};
+
+const INSERT: &str = "INSERT INTO patient (name) VALUES ('Mai') RETURNING name";
+
+as_both_accounts!(a_login_works_until_it_is_disabled, a_read_only_login_cannot_write);
+
+async fn a_login_works_until_it_is_disabled(postgres: &Postgres) {
+    let (server, tenant) = (&postgres.server, postgres.tenant_with_patient().await);
+    let wanted = wanted(&tenant, Access::ReadWrite);
+    roles::enable(server, &wanted).await.unwrap();
+    let log_in = || postgres.log_in(&wanted.role, &tenant.password, tenant.database());
+    let mut session = log_in().await.unwrap();
+    assert_eq!(run(&mut session, INSERT).await.unwrap(), ["Mai"]);
+    assert!(roles::all(server).await.unwrap()[0].matches(&wanted));
+
+    // What the account cannot log or check, it warns of.
+    let warning = roles::warning(server);
+    let is_logged = run(&mut session, "SHOW log_statement").await.unwrap() == ["all"];
+    assert_eq!(
+        [is_logged, !warning.contains("log_settings")],
+        [postgres.is_superuser; 2]
+    );
+    run(&mut session, "ALTER ROLE CURRENT_USER PASSWORD 'changed'")
+        .await
+        .unwrap();
+    let is_noticed = !roles::all(server).await.unwrap()[0].matches(&wanted);
+    assert_eq!(
+        [is_noticed, !warning.contains("read_verifiers")],
+        [postgres.is_superuser; 2]
+    );
+
+    roles::enable(server, &wanted).await.unwrap();
+    // Something depends on the role from here on.
+    run(
+        &mut session,
+        "ALTER DEFAULT PRIVILEGES REVOKE USAGE ON TYPES FROM PUBLIC",
+    )
+    .await
+    .unwrap();
+    expiring::disable(server, &wanted.role, 0).await.unwrap();
+    assert!(run(&mut session, INSERT).await.is_err());
+    assert_eq!(log_in().await.unwrap_err().code(), "28P01");
+    roles::remove(server, &roles::all(server).await.unwrap()[0])
+        .await
+        .unwrap();
+    assert!(roles::all(server).await.unwrap().is_empty());
+}
+
+async fn a_read_only_login_cannot_write(postgres: &Postgres) {
+    let (server, tenant) = (&postgres.server, postgres.tenant_with_patient().await);
+    let (id, wanted) = (&tenant.spec.id, wanted(&tenant, Access::ReadOnly));
+    let mut admin = server.control(tenant.database()).await.unwrap();
+    let setup = reader::setup(server, &mut admin, id, false).await;
+    let Some(statements) = postgres.needs(Capability::EventTriggers, setup) else {
+        return assert_missing(Capability::EventTriggers, roles::enable(server, &wanted).await);
+    };
+    server
+        .in_one_transaction(tenant.database(), &statements.unwrap())
+        .await
+        .unwrap();
+    assert_eq!(
+        reader::readiness(&mut admin, id).await.unwrap(),
+        Readiness::Ready(String::new())
+    );
+    roles::enable(server, &wanted).await.unwrap();
+    let mut session = postgres
+        .log_in(&wanted.role, &tenant.password, tenant.database())
+        .await
+        .unwrap();
+    assert_eq!(
+        run(&mut session, "SELECT name FROM patient").await.unwrap(),
+        ["Lan"]
+    );
+    for write in [INSERT, "SELECT lo_create(0)::text", "DROP OWNED BY CURRENT_USER"] {
+        assert_eq!(refusal(&mut session, write).await, "42501", "{write}");
+    }
+}
+
+/// A login that has the same password as the tenant's application.
+pub fn wanted(tenant: &Tenant, access: Access) -> Wanted {
+    let id = LoginId::from_random(1);
+    Wanted {
+        role: Ident::login(&tenant.spec.id, access, &id),
+        id,
+        owner: "lan".to_owned(),
+        tenant: tenant.spec.id.clone(),
+        access,
+        verifier: tenant.verifier.clone(),
+        expires: Stamp((jiff::Timestamp::now().as_second().unsigned_abs() + 3_600) * 1_000),
+        connection_limit: 3,
+        status: Default::default(),
+    }
+}

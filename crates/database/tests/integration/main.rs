@@ -1,0 +1,34 @@
+//! Integration tests against a real PostgreSQL. Each case runs twice: as the superuser over the socket, and over TLS
+//! with a password as an account that has only `CREATEROLE`, `CREATEDB` and predefined roles.
+
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+/// Makes two tests of each `async fn(&Postgres)`.
+macro_rules! as_both_accounts {
+    ($($case:ident),+ $(,)?) => {$(
+        mod $case {
+            use crate::fixture::{Account, Postgres};
+
+            #[tokio::test]
+            async fn as_superuser() {
+                super::$case(&Postgres::start(Account::Superuser).await).await;
+            }
+
+            #[tokio::test]
+            async fn over_tls() {
+                super::$case(&Postgres::start(Account::Ordinary).await).await;
+            }
+        }
+    )+};
+}
+
+mod fixture;
+
+mod backup;
+mod capabilities;
+mod checks;
+mod decoding;
+mod logins;
+mod migrations;
+mod provision;
+mod write_blocks;

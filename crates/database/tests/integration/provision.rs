@@ -1,0 +1,50 @@
+//! Creating and dropping tenants' roles and databases.
+
+use reeve_database::Capability;
+use reeve_database::provision::{self, database_settings, tenant_roles};
+
+use crate::fixture::{Postgres, refusal, run};
+
+as_both_accounts!(a_tenant_is_created_closed_to_others_and_dropped_without_a_trace);
+
+async fn a_tenant_is_created_closed_to_others_and_dropped_without_a_trace(postgres: &Postgres) {
+    let server = &postgres.server;
+    provision::create_canary(server).await.unwrap();
+    let (mut tenant, neighbour) = (postgres.tenant().await, postgres.tenant_with_patient().await);
+    let id = tenant.spec.id.clone();
+    assert!(tenant_roles::are_current(server, &tenant.spec).await.unwrap());
+    assert_eq!(tenant.warnings.len(), if postgres.is_superuser { 0 } else { 2 });
+    for (warning, what) in tenant.warnings.iter().zip(["plpgsql", "large objects"]) {
+        assert!(
+            warning.contains(what) && warning.contains("built_in_privileges"),
+            "{warning}"
+        );
+    }
+    let repeated = provision::create_database(server, &tenant.spec, false).await;
+    assert_eq!(repeated.unwrap(), tenant.warnings);
+
+    let mut session = postgres.application(&tenant).await;
+    assert_eq!(run(&mut session, "SHOW work_mem").await.unwrap(), ["8MB"]);
+    assert_eq!(refusal(&mut session, "CREATE TABLE own ()").await, "42501");
+    for database in [neighbour.database(), provision::CANARY] {
+        let opened = postgres.log_in(&tenant.login(), &tenant.password, database).await;
+        assert_eq!(opened.unwrap_err().code(), "42501", "{database}");
+    }
+    tenant.spec.large_objects = true;
+    let allowed = database_settings::catch_up(server, &tenant.spec).await;
+    if postgres.needs(Capability::BuiltInPrivileges, allowed).is_some() {
+        run(&mut session, "SELECT lo_create(0)::text").await.unwrap();
+    }
+
+    // Neither an open session nor another tenant's grant keeps it from being dropped.
+    let grant = format!("GRANT SELECT ON patient TO {id};");
+    postgres.migrate(&neighbour, "V002__grant", &grant).await.unwrap();
+    provision::drop_database(server, &id).await.unwrap();
+    assert_eq!(tenant_roles::remove(server, &id).await.unwrap(), 5);
+    assert!(tenant_roles::existing(server, &id).await.unwrap().is_empty());
+    let mut session = postgres.application(&neighbour).await;
+    assert_eq!(
+        run(&mut session, "SELECT name FROM patient").await.unwrap(),
+        ["Lan"]
+    );
+}

@@ -148,6 +148,9 @@ async fn copies_of_a_frozen_and_blocked_database_have_only_the_tenants_triggers(
 #[tokio::test(flavor = "multi_thread")]
 async fn a_sequence_that_changes_fails_the_move_and_none_can_change_after_the_check() {
     let rig = Rig::new().await;
+    // As after a migration.
+    let grant = format!("GRANT UPDATE ON SEQUENCE note_id_seq TO {}", rig.database());
+    rig.case.as_owner(&grant).await;
     for change in [NEXTVAL, "SELECT setval('note_id_seq', 50, false)"] {
         rig.case.forward("freeze_writes").await.unwrap();
         rig.expect_inserts(READ_ONLY).await;

@@ -37,7 +37,7 @@ async fn a_tenant_is_created_closed_to_others_and_dropped_without_a_trace(postgr
     }
 
     // Neither an open session nor another tenant's grant keeps it from being dropped.
-    let grant = format!("GRANT SELECT ON patient TO {id};");
+    let grant = format!("DO $$ BEGIN EXECUTE 'GRANT SELECT ON patient TO ' || '{id}'; END $$;");
     postgres.migrate(&neighbour, "V002__grant", &grant).await.unwrap();
     provision::drop_database(server, &id).await.unwrap();
     assert_eq!(tenant_roles::remove(server, &id).await.unwrap(), 5);

@@ -518,6 +518,16 @@ pub(super) const CODES: &[Row] = &[
         "Nothing: the snapshot begins again.",
     ),
     (
+        "ACCOUNT",
+        "The agent's account in PostgreSQL lacks a right that every feature needs.",
+        "Grant the account what the message names.",
+    ),
+    (
+        "MISSING_CAPABILITY",
+        "The agent's account in PostgreSQL may not do what this feature needs.",
+        "Grant the account what the message names, or do without the feature.",
+    ),
+    (
         "STREAMS",
         "The server already runs as many change streams as it can.",
         "Remove a stream with `reeve cdc rm`, or move the tenant to another group.",

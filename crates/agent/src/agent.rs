@@ -38,7 +38,7 @@ const IDENTITY_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(1);
 const PRUNE_PERIOD: Duration = Duration::from_secs(10);
 
-/// Joins with a token and says what came of it.
+/// Joins the cluster with a token, and prints the agent's identity.
 pub async fn join(config: &Config, token_file: &Path) -> anyhow::Result<()> {
     let token = std::fs::read_to_string(token_file)
         .with_context(|| format!("cannot read the join token in {}", token_file.display()))?;
@@ -79,7 +79,7 @@ async fn is_rejected(config: &Config, files: &IdentityFiles) -> anyhow::Result<b
     ))
 }
 
-/// Runs until it is told to stop. PostgreSQL stops with it; after SIGUSR1 or a crash, the next agent adopts it.
+/// Runs until a signal stops it. PostgreSQL stops with it; after SIGUSR1 or a crash, the next agent adopts it.
 pub async fn run(config: Config) -> anyhow::Result<()> {
     panics::exit_on_panic();
     let tasks = Tasks::default();
@@ -229,7 +229,7 @@ async fn serve(config: Config, tasks: &Tasks) -> anyhow::Result<()> {
     replicator.stop().await
 }
 
-/// Removes what was being written when the last life was cut off.
+/// Removes the temporary files that a crash left.
 fn sweep(data_dir: &Path) -> io::Result<()> {
     for folder in ["", "audit", "identity", "doors", "journal", "records"] {
         match disk::sweep(&data_dir.join(folder)) {

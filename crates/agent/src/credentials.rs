@@ -12,22 +12,22 @@ pub struct Login {
     pub password: Zeroizing<String>,
 }
 
-/// Which of a tenant's logins is asked for.
+/// Which of a tenant's logins to fetch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CredentialSelector {
-    /// The one in use.
+    /// The active login.
     InForce,
-    /// The one that is to come.
+    /// The login that a rotation is preparing.
     Next { slot: Slot, version: u64 },
 }
 
 /// Where tenants' credentials come from.
 #[tonic::async_trait]
 pub trait CredentialSource: Send + Sync {
-    /// A login of a tenant that is placed here.
+    /// Fetches a login of a tenant that is placed on this server.
     async fn fetch(&self, tenant: &TenantId, wanted: CredentialSelector) -> Result<Login, String>;
 
-    /// Whether the registry knows of no such tenant here, now; an error when it does not say.
+    /// Whether the registry has no such tenant on this server. Fails if the registry gives no answer.
     async fn is_gone(&self, tenant: &TenantId) -> Result<bool, String>;
 }
 

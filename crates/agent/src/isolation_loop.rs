@@ -29,15 +29,15 @@ use crate::repair;
 use crate::repair::failed::FailedRepairs;
 use crate::repair::orphans::OrphanReaper;
 
-/// Files are read again on a signal.
+/// Time for PostgreSQL to reload its files, which is asynchronous.
 const AFTER_MENDING: Duration = Duration::from_millis(100);
-/// A tenant that a step is at work on for longer is mended in another round.
+/// A repair that takes longer, as when a step holds the tenant's lock, is retried in a later round.
 const MENDING_MAX: Duration = Duration::from_secs(5);
 
 /// Time for the orders of interrupted steps to arrive, whose half-done work would otherwise be reported as findings.
 const AFTER_PROMOTION: Duration = Duration::from_secs(2);
 
-/// What the registry said, and what steps are doing.
+/// The tenants on this server, from the registry's signed records and the steps that have run here.
 pub struct HostedTenants {
     pub records: RecordWriter,
     pub executor: Arc<StepExecutor>,
@@ -121,7 +121,7 @@ async fn run_rounds(checker: IsolationChecker, executor: Arc<StepExecutor>, tena
     loop {
         ticks.tick().await;
         while work.try_join_next().is_some() {}
-        // A look beside hands at work sees half of what they do: it is told, and nothing is done about it.
+        // A scan during a repair may see it half done. Its findings are reported, but start no further repair.
         let free = hands.clone().try_lock_owned().ok();
         let accepted = eyes.checker.accepted_findings();
         let found = eyes.check().await;
@@ -131,7 +131,7 @@ async fn run_rounds(checker: IsolationChecker, executor: Arc<StepExecutor>, tena
     }
 }
 
-/// Looks, one look after the other.
+/// Runs scans, one at a time.
 struct Scanner {
     checker: IsolationChecker,
     host: Host,
@@ -140,15 +140,15 @@ struct Scanner {
 }
 
 impl Scanner {
-    /// What is found is told before anything is done about it.
+    /// Runs one round, and queues its report before any repair begins. Returns the findings.
     async fn check(&self) -> Vec<ObservedFinding> {
         let mut schedule = self.schedule.lock().await;
         let mut round = match self.checker.round(&mut schedule).await {
             Ok(round) => round,
-            // What could not be looked at is no finding, and no proof either: the last round stays the last.
+            // A failed scan neither opens nor closes findings, so nothing is reported.
             Err(error) => {
                 warn!(%error, "the isolation check did not complete");
-                // It may be what lies in the agent's own files that keeps it out.
+                // An edited configuration file may be what locks the agent out. Repairing that needs no session.
                 return foreign(&self.host).await;
             }
         };
@@ -161,7 +161,7 @@ impl Scanner {
     }
 }
 
-/// Does what a look gives reason to.
+/// Acts on a scan's findings: removes leftovers, repairs, and probes.
 struct RepairWorker {
     eyes: Arc<Scanner>,
     executor: Arc<StepExecutor>,
@@ -173,23 +173,24 @@ struct RepairWorker {
 }
 
 impl RepairWorker {
-    /// All that may wait for somebody. `heard`: what the registry had taken of earlier rounds when the look began.
+    /// Does the work that may wait for a step, a lock or the registry. `accepted` has the findings that the registry
+    /// had stored when the scan began.
     async fn follow(&mut self, found: &[ObservedFinding], accepted: Option<&BTreeSet<ObservedFinding>>) {
         let due = self
             .reaper
             .due(found, &self.tenants.gone(), accepted, Instant::now());
         let reaped = self.reap(due).await;
         let mended = self.mend_all(found).await;
-        // Last: a wall that is mended by now is no leak.
+        // Probe last, so that what was just repaired is not reported as a leak.
         let probed = self.probe().await;
         if reaped || mended || probed {
-            // Whether it is mended is seen at once; whatever is not is tried again in the next round.
+            // Scan again, to report the result at once. What is still broken is retried in the next round.
             tokio::time::sleep(AFTER_MENDING).await;
             self.eyes.check().await;
         }
     }
 
-    /// Takes away what tenants that are gone left here; whether anything was.
+    /// Removes the leftovers of these deleted tenants. Returns whether it removed any.
     async fn reap(&mut self, due: Vec<TenantId>) -> bool {
         let mut changed = false;
         for tenant in due {
@@ -207,7 +208,7 @@ impl RepairWorker {
         changed
     }
 
-    /// Mends what was found by rules that may be mended; whether anything was changed.
+    /// Repairs the findings of the rules in `isolation.repair`. Returns whether it changed anything.
     async fn mend_all(&mut self, found: &[ObservedFinding]) -> bool {
         let checker = &self.eyes.checker;
         let plan = checker.plan();
@@ -224,7 +225,7 @@ impl RepairWorker {
         }
         let mut broken: BTreeMap<Option<&TenantId>, BTreeSet<Rule>> = BTreeMap::new();
         for found in found {
-            // Of the doors' files there is one each, whoever's line is wrong.
+            // All tenants share one `pg_hba.conf`, so it is repaired once for the instance.
             let tenant = found.tenant.as_ref().filter(|_| found.rule != Rule::Hba);
             broken.entry(tenant).or_default().insert(found.rule);
         }
@@ -271,8 +272,8 @@ impl RepairWorker {
         })
     }
 
-    /// Probes the next few of those who are served, and hears whose walls steps have proved; whether that changed of whom
-    /// something is told, which is to be told at once.
+    /// Records the probes that steps have run, and probes the next few tenants. Returns whether the set of tenants with
+    /// an open finding has changed, which should be reported at once.
     async fn probe(&mut self) -> bool {
         let open = self.prober.open().clone();
         for tenant in self.executor.take_proved() {

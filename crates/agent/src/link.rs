@@ -1,7 +1,7 @@
 //! The gRPC stream to a registry node: receives step orders, sends reports and heartbeats.
 //!
-//! A node that falls silent, or has lost its leader for long, is left for another. Orders and reports survive
-//! that: an order is sent again by the next node, and answered from the journal.
+//! The agent switches to another node if its node stops answering, or has had no leader for long. No order or report is
+//! lost by that: the next node sends the order again, and the journal has its result.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, HashSet};
@@ -41,9 +41,9 @@ use crate::software::SoftwareReport;
 use crate::steps::kind::{RunsOn, StepKind, Timeout};
 
 const BEAT: Duration = Duration::from_secs(1);
-/// Without an acknowledged heartbeat for so long, the node is left.
+/// The agent switches nodes after receiving nothing for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(4);
-/// A node that has not heard a leader for so long is left.
+/// The agent also switches if its node has had no contact with a leader for this long.
 const STALENESS_MAX: Duration = Duration::from_secs(6);
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
@@ -51,7 +51,7 @@ const QUEUE: usize = 256;
 /// An order can reach a new primary before the answer that makes it one.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The link and what hangs on it.
+/// The session with the registry, and the sources of everything that it reports. Cheap to clone.
 #[derive(Clone)]
 pub struct Link {
     api: Api,
@@ -71,14 +71,15 @@ pub struct Link {
     finished: Arc<tokio::sync::Notify>,
     connected: Arc<std::sync::atomic::AtomicBool>,
     pulse: Arc<Mutex<Liveness>>,
-    /// The node of this session is new enough to be told how databases fare.
+    /// Whether this session's node is new enough to accept health reports.
     takes_health: Arc<std::sync::atomic::AtomicBool>,
 }
 
 /// A report that no node has acknowledged.
 struct PendingReport {
     report: StepReport,
-    /// In this session. A stream loses nothing, so a second copy would only add to a slow registry's work.
+    /// Whether it was sent in this session. A stream loses nothing, so a second copy would only add to a slow
+    /// registry's work.
     is_sent: bool,
 }
 
@@ -89,7 +90,7 @@ fn key_of(key: &StepKey) -> StepId {
 }
 
 impl Link {
-    /// Nothing is dialled yet.
+    /// Opens no connection yet.
     pub fn new(
         api: Api,
         executor: Arc<StepExecutor>,
@@ -126,17 +127,17 @@ impl Link {
         self.connected.load(std::sync::atomic::Ordering::Relaxed)
     }
 
-    /// Steps at work and reports on their way.
+    /// The numbers of running steps and of unacknowledged reports.
     pub fn load(&self) -> (usize, usize) {
         (self.running.lock().len(), self.unacknowledged.lock().len())
     }
 
-    /// The registry's records on disk, kept in this life, and not kept.
+    /// The numbers of signed records: on disk, saved by this process, and not saved.
     pub fn records(&self) -> (usize, u64, u64) {
         self.records.counts()
     }
 
-    /// Keeps a session open for ever.
+    /// Keeps a session open, and reconnects with backoff. Runs as long as the agent does.
     pub async fn run(self) {
         self.software.refresh(&self.executor).await;
         self.encryption.start(self.executor.host.clone()).await;
@@ -150,7 +151,7 @@ impl Link {
         }
     }
 
-    /// One session, until it ends; says why it did.
+    /// Runs one session, and returns why it ended.
     async fn session(&self, backoff: &mut Backoff) -> String {
         let (up, outbound) = mpsc::channel(QUEUE);
         for pending in self.unacknowledged.lock().values_mut() {
@@ -189,7 +190,7 @@ impl Link {
         let mut last_received = tokio::time::Instant::now();
         loop {
             tokio::select! {
-                // Answers that waited while this task was slow are not silence.
+                // Read messages first, so that a delay of this task is not mistaken for a silent node.
                 biased;
                 message = inbound.message() => match message {
                     Ok(Some(SessionResponse { message: Some(down) })) => {
@@ -231,7 +232,7 @@ impl Link {
         }
     }
 
-    /// Sends the reports that this session has not sent yet; false when the stream does not take them.
+    /// Sends the reports that this session has not sent yet. Returns false if the queue is full or closed.
     fn say_reports(&self, up: &mpsc::Sender<SessionRequest>) -> bool {
         let mut unacknowledged = self.unacknowledged.lock();
         let mut unsent = unacknowledged.values_mut().filter(|pending| !pending.is_sent);
@@ -242,7 +243,7 @@ impl Link {
         })
     }
 
-    /// Sends what the oldest round found that is not acknowledged; false when the stream does not take it.
+    /// Sends the findings of the oldest unacknowledged round. Returns false if the queue is full or closed.
     fn say_findings(&self, up: &mpsc::Sender<SessionRequest>) -> bool {
         let Some(round) = self.isolation.next_pending() else {
             return true;
@@ -255,7 +256,7 @@ impl Link {
         up.try_send(SessionRequest { message }).is_ok()
     }
 
-    /// Sends how the databases fare, a part of them in each message; false when the stream does not take it.
+    /// Sends the health of all databases, split into several messages. Returns false if the queue is full or closed.
     fn say_health(&self, up: &mpsc::Sender<SessionRequest>) -> bool {
         if !self.takes_health.load(std::sync::atomic::Ordering::Relaxed) {
             return true;
@@ -329,7 +330,7 @@ impl Link {
         None
     }
 
-    /// Carries an order out beside the stream; one that is at work already is left alone.
+    /// Runs an order as a background job, unless it is already running.
     fn begin(&self, order: StepOrder) {
         let Some(step_key) = order.key.clone() else {
             return;
@@ -456,7 +457,7 @@ impl Link {
     }
 }
 
-/// How a database fares, and when the audit last looked into it, as the wire writes it.
+/// Converts a database's health and the time of its last isolation check to the protobuf message.
 fn tenant_health(id: &TenantId, fares: &DatabaseHealth, last_checked: Option<&Instant>) -> TenantHealth {
     let (schema_version, not_ready) = match &fares.verdict {
         Some(Ok(version)) => (*version, None),
@@ -470,7 +471,7 @@ fn tenant_health(id: &TenantId, fares: &DatabaseHealth, last_checked: Option<&In
         }
         None => (None, None),
     };
-    // While it is not sure what a try came to, none is told of.
+    // Until there is a verdict, the probe's age is left unset.
     TenantHealth {
         tenant_id: id.to_string(),
         tried: fares.proved().map(|at| convert::time::duration(at.elapsed())),

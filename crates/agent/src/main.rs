@@ -83,7 +83,7 @@ enum ConfigCommand {
     },
 }
 
-/// A process that dies leaves no copy of its memory behind, nor does its PostgreSQL: passwords and patients are in it.
+/// Disables core dumps of the agent and its PostgreSQL. Their memory holds passwords and tenants' data.
 fn leave_no_core() -> std::io::Result<()> {
     let none = Rlimit {
         current: Some(0),
@@ -169,7 +169,7 @@ fn with_own_crates(filter: &str) -> String {
     added.chain([filter.to_owned()]).collect()
 }
 
-/// What PostgreSQL says beside its answers may be a tenant's own code that speaks, of patients: it is logged by no filter.
+/// Excludes PostgreSQL's notices under any filter. A tenant's code can put its data into them.
 fn is_ours(metadata: &Metadata<'_>) -> bool {
     metadata.target() != "sqlx::postgres::notice"
 }

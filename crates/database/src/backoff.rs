@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 const LONGEST: Duration = Duration::from_secs(3_600);
 
-/// How often something was done in vain, and when it may be done again.
+/// Counts attempts, and decides when the next one is due.
 #[derive(Debug)]
 pub struct Backoff {
     first: Duration,
@@ -31,7 +31,7 @@ impl Backoff {
         }
     }
 
-    /// Whether it may be done now.
+    /// Whether the next attempt is due.
     pub fn is_due(&self, now: Instant) -> bool {
         self.until.is_none_or(|until| now >= until)
     }

@@ -86,7 +86,7 @@ impl<'a> Delivery<'a> {
         true
     }
 
-    /// Tries without end.
+    /// Retries until the sink has stored the payload.
     pub(super) async fn store_whenever(&mut self, payload: &Payload) {
         while self.store(payload).await.is_err() {
             sleep(RETRY_LONGEST).await;

@@ -1,6 +1,7 @@
 //! Probes the isolation of a few tenants each round by attempting forbidden connections and statements.
 //!
-//! A refusal counts only between two successes. What could not be proved is no pass: three times in a row it is a finding.
+//! A refusal counts only between two successful logins. An inconclusive probe is not a pass: three in a row are a
+//! finding.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,28 +11,28 @@ use reeve_domain::TenantId;
 use reeve_domain::isolation::{ObservedFinding, Rule};
 use reeve_host::round_robin::RoundRobin;
 
-/// Unproved so often in a row, it is told.
+/// Consecutive inconclusive probes that make a finding.
 const UNPROVED_MAX: u32 = 3;
-/// How a probe that came through says so.
+/// The error code of a probe whose forbidden action succeeded.
 const LEAK: &str = "LEAK";
-/// Of whom something is told, so many are probed again in each round: what was mended is closed soon.
+/// Tenants with an open finding that are probed again in each round, so that a repaired finding closes soon.
 const AGAIN_MAX: usize = 4;
 
-/// Whose turn it is, and who could not be proved lately.
+/// Chooses the tenants to probe, and counts their inconclusive probes.
 #[derive(Debug, Default)]
 pub struct Prober {
     around: RoundRobin,
-    /// Whose turn it was while a step was at work on them.
+    /// Tenants that were due while a step was running on them.
     late: BTreeSet<TenantId>,
     unproved: BTreeMap<TenantId, u32>,
-    /// Of whom something was told that no later probe has taken back.
+    /// Tenants with a finding that no later probe has cleared.
     open: BTreeSet<TenantId>,
     again: RoundRobin,
 }
 
 impl Prober {
-    /// Who is probed now: of whom something is open, whose turn it is, and whose turn it was while a step was at work on
-    /// them. Nobody waits for one.
+    /// The tenants to probe now: a few with an open finding, the next `many` in round-robin order, and those postponed
+    /// earlier. A `busy` tenant is postponed, so that no probe waits for a step.
     pub fn next(
         &mut self,
         all: &BTreeSet<TenantId>,
@@ -47,19 +48,19 @@ impl Prober {
         &due - busy
     }
 
-    /// Of whom something is told, as far as this life has seen.
+    /// The tenants with an open finding from this agent process's probes.
     pub fn open(&self) -> &BTreeSet<TenantId> {
         &self.open
     }
 
-    /// What a probe came to, which the next look tells.
+    /// Records a probe's result in `results`, for the next round to report.
     pub fn note(&mut self, tenant: &TenantId, probed: Result<(), Error>, results: &mut ProbeResults) {
         let Err(error) = probed else {
             self.unproved.remove(tenant);
             self.open.remove(tenant);
             return results.record_outcome(tenant, None);
         };
-        // The subject names the tenant: another one's leak of the same kind is another finding.
+        // The subject names the tenant, so that the same leak in another tenant is a separate finding.
         if error.code() == LEAK {
             self.unproved.remove(tenant);
             self.open.insert(tenant.clone());
@@ -80,24 +81,24 @@ impl Prober {
     }
 }
 
-/// What probes came to that no look has told yet.
+/// The results of probes that no round has reported yet.
 #[derive(Debug, Default)]
 pub struct ProbeResults {
     found: Vec<ObservedFinding>,
-    /// Whose probe came to a verdict: only with one is a leak closed.
+    /// The tenants whose probe was conclusive. Only such a probe closes a leak's finding.
     verdicts: BTreeSet<TenantId>,
 }
 
 impl ProbeResults {
-    /// The last verdict on a tenant is the one that counts.
+    /// Replaces the tenant's earlier result.
     fn record_outcome(&mut self, tenant: &TenantId, leak: Option<ObservedFinding>) {
         self.found.retain(|found| found.tenant.as_ref() != Some(tenant));
         self.found.extend(leak);
         self.verdicts.insert(tenant.clone());
     }
 
-    /// What a look tells, and on whom there is a verdict. A round does not judge those that a step was at work on: what
-    /// is known of them waits for the next one.
+    /// Removes and returns the findings, and the tenants with a conclusive probe. The results of `half_done` tenants
+    /// stay for the next round, because a step was running on them.
     pub fn take(&mut self, half_done: &BTreeSet<TenantId>) -> (Vec<ObservedFinding>, BTreeSet<TenantId>) {
         let waits = |found: &ObservedFinding| found.tenant.as_ref().is_some_and(|of| half_done.contains(of));
         let (later, now) = std::mem::take(&mut self.found).into_iter().partition(waits);
@@ -126,7 +127,7 @@ mod tests {
         assert_eq!(prober.next(&all, &ids(&[1]), 1), ids(&[2]));
         assert_eq!(prober.next(&all, &nobody, 1), ids(&[1, 3]));
         assert_eq!(prober.next(&all, &ids(&[1]), 1), nobody);
-        // The first has left.
+        // The first tenant has been removed.
         assert_eq!(prober.next(&ids(&[2]), &nobody, 1), ids(&[2]));
     }
 

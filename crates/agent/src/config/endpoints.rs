@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Postgres;
 
-/// Networks besides the one of `postgres.network`.
+/// The most networks in addition to `postgres.network`.
 const FURTHER_MAX: usize = 8;
 const NETWORK_BYTES_MAX: usize = 63;
 const HOST_BYTES_MAX: usize = 253;
@@ -27,7 +27,7 @@ pub struct NetworkAddress {
     pub port: u16,
 }
 
-/// An address, and the network it is good in.
+/// An address, and the network in which it is reachable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AdvertisedEndpoint {
     pub network: String,
@@ -36,7 +36,7 @@ pub struct AdvertisedEndpoint {
 }
 
 impl AdvertisedEndpoint {
-    /// As the wire writes it.
+    /// Converts it to the protobuf message.
     pub fn endpoint(&self) -> Endpoint {
         Endpoint {
             network: self.network.clone(),
@@ -52,7 +52,7 @@ impl fmt::Display for AdvertisedEndpoint {
     }
 }
 
-/// Reads the places out of the settings; the one of `postgres.network` comes first.
+/// Reads and validates the endpoints. That of `postgres.network` comes first.
 pub(super) fn read(postgres: &Postgres) -> Result<Vec<AdvertisedEndpoint>, Error> {
     let own = AdvertisedEndpoint {
         network: postgres.network.clone(),
@@ -101,7 +101,7 @@ fn check_network(field: &str, name: &str) -> Result<(), Error> {
     }
 }
 
-/// What the registry takes as an address and writes into a certificate.
+/// Accepts only hosts that the registry accepts in an endpoint and in a certificate.
 fn check_host(field: &str, host: &str) -> Result<(), Error> {
     let is_letter = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'-' | b':');
     let is_whole = (1..=HOST_BYTES_MAX).contains(&host.len()) && host.bytes().all(is_letter);

@@ -252,7 +252,7 @@ impl Default for Isolation {
             databases: Vec::new(),
             extensions: usual.map(str::to_owned).into(),
             repair: Vec::new(),
-            // Nothing is dropped unless somebody asks for it: what came back may have been brought back.
+            // Never drop data by default: an operator may have restored a deleted tenant's database on purpose.
             reap_after_s: 0,
         }
     }
@@ -332,7 +332,7 @@ pub fn load(file: &Path, flags: &[String]) -> Result<Layered<Config>, Error> {
 }
 
 impl Config {
-    /// Holds every field to what it must be; nothing is looked up on disk.
+    /// Validates every field, without reading the disk.
     fn validate(&self) -> Result<(), Error> {
         let wrong = |field: &str, why: &str| Err(Error::field(field, why));
         if reeve_domain::values::Name::parse(&self.name).is_err() {
@@ -350,7 +350,7 @@ impl Config {
                 return wrong(field, "must be an absolute path");
             }
         }
-        // PostgreSQL puts ".s.PGSQL.<port>" behind it, and a Unix socket's path has 107 bytes at the most.
+        // PostgreSQL appends ".s.PGSQL.<port>", and a Unix socket's path has at most 107 bytes.
         if self.postgres.socket_dir.as_os_str().len() > 85 {
             return wrong("postgres.socket_dir", "must have at most 85 bytes");
         }
@@ -417,7 +417,7 @@ impl Config {
         Ok(())
     }
 
-    /// Rules whose findings are mended at once.
+    /// The rules whose findings are repaired automatically.
     fn rules(&self) -> Result<BTreeSet<Rule>, Error> {
         let read = self.isolation.repair.iter().map(|code| {
             let rule = Rule::parse(code).filter(|rule| MENDABLE.contains(rule));
@@ -430,23 +430,23 @@ impl Config {
         read.collect()
     }
 
-    /// How the instance is audited.
+    /// The settings of the isolation check.
     pub fn audit_plan(&self) -> IsolationPlan {
         let isolation = self.isolation.clone();
         IsolationPlan {
-            // What breaks right behind a look is found by the next round, and that has to be over in time.
+            // A fault that appears just after one round is found by the next, which must end within `every_s`.
             every: Duration::from_secs(isolation.every_s) * 5 / 6,
             databases: isolation.databases_per_round,
             probes: isolation.probes_per_round,
             probe_every: Duration::from_secs(isolation.probe_every_s),
             reap_after: (isolation.reap_after_s > 0).then(|| Duration::from_secs(isolation.reap_after_s)),
             allowed: self.allowed(),
-            // Read once already, when the settings were.
+            // `validate` has already rejected invalid rules.
             repair: self.rules().unwrap_or_default(),
         }
     }
 
-    /// How tenants' databases are looked after.
+    /// The settings of the health check.
     pub fn health_plan(&self) -> health::HealthPlan {
         health::HealthPlan {
             every: Duration::from_secs(self.health.every_s),
@@ -465,7 +465,7 @@ impl Config {
         }
     }
 
-    /// What the instance may hold besides what Reeve made.
+    /// The roles, databases and extensions that may exist in addition to Reeve's own.
     pub fn allowed(&self) -> AllowedObjects {
         let isolation = self.isolation.clone();
         let standby = (!self.postgres.standbys.from.is_empty()).then(|| STANDBY.to_owned());
@@ -476,14 +476,14 @@ impl Config {
         }
     }
 
-    /// Who may connect to a tenant that lists nobody.
+    /// The address ranges that may connect to a tenant with an empty allowlist.
     pub fn default_cidrs(&self) -> Vec<Cidr> {
         self.postgres.default_cidrs.clone()
     }
 
     /// Where services reach the instance; the default network comes first.
     pub fn advertised_endpoints(&self) -> Vec<AdvertisedEndpoint> {
-        // Read once already, when the settings were.
+        // `validate` has already rejected invalid endpoints.
         endpoints::read(&self.postgres).unwrap_or_default()
     }
 }

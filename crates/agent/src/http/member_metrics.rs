@@ -77,7 +77,7 @@ impl MemberMetrics {
         metrics
     }
 
-    /// The metric that has no value now. Only the primary's WAL sender tells a standby how far behind it is.
+    /// The metric that has no value now. A standby learns its lag only from the primary's WAL sender.
     pub(super) fn unknown(&self) -> Option<&'static str> {
         let is_primary = self.role.get_or_create(&[("role", "primary")]).get() == 1;
         (!is_primary && self.streaming.get() == 0).then_some("reeve_member_lag_bytes")

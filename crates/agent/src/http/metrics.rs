@@ -174,7 +174,7 @@ impl Metrics {
             .set(i64::from(host.lock_watchdog().lockers_ended()));
         self.xid_age.set(i64::from(health.xid_age));
         self.lags.show(match health.check == CheckResult::Answered {
-            // Where PostgreSQL went away meanwhile, nobody streams.
+            // If PostgreSQL has stopped meanwhile, no standby is streaming.
             true => host.standby_lags().await.unwrap_or_default(),
             false => Vec::new(),
         });
@@ -244,7 +244,7 @@ mod tests {
     use crate::http::usage_metrics::tests::sample;
 
     const HOUR: Duration = Duration::from_secs(3_600);
-    /// Of one tenant: five thousand of them are on one page, and a Prometheus reads many.
+    /// The most series of one tenant. A page has up to 5,000 tenants, and Prometheus scrapes many pages.
     const SERIES_MAX: usize = 6;
 
     fn tried() -> DatabaseHealth {

@@ -7,7 +7,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use reeve_host::members::standbys::StandbyLag;
 
-/// A row for each that streams; whoever is away has none.
+/// One series for each streaming standby. A disconnected standby has none.
 pub(super) struct StandbyMetrics {
     bytes: Family<Labels, Gauge<i64, AtomicI64>>,
     seconds: Family<Labels, Gauge<f64, AtomicU64>>,
@@ -34,7 +34,7 @@ impl StandbyMetrics {
         lags
     }
 
-    /// Shows these and no others.
+    /// Replaces all series.
     pub(super) fn show(&self, lags: Vec<StandbyLag>) {
         self.bytes.clear();
         self.seconds.clear();

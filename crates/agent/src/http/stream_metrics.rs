@@ -38,7 +38,7 @@ impl StreamMetrics {
         metrics
     }
 
-    /// Shows these and no others.
+    /// Replaces all series.
     pub(super) fn show(&self, lags: &[Lag]) {
         let families = [&self.bytes, &self.seconds, &self.failing];
         for family in families {

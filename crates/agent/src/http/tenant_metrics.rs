@@ -13,7 +13,7 @@ use crate::checks::health::DatabaseHealth;
 use crate::isolation_loop::HostedTenants;
 use crate::records::TenantSummary;
 
-/// Series of each tenant: by its opaque id, and gone with it. What its tries came to is gone when they end, too.
+/// Each tenant's series, removed when the tenant is. Those of login probes are also removed when the result expires.
 pub(super) struct TenantMetrics {
     up: Family<Labels, Gauge<i64, AtomicI64>>,
     probe_seconds: Family<Labels, Gauge<f64, AtomicU64>>,
@@ -25,7 +25,7 @@ pub(super) struct TenantMetrics {
 
 type Labels = [(&'static str, String); 1];
 
-/// Tenants that have series of their own.
+/// The most tenants that get series.
 const SERIES_TENANTS_MAX: usize = 5_000;
 
 impl TenantMetrics {
@@ -71,7 +71,7 @@ impl TenantMetrics {
         tenants
     }
 
-    /// Shows what was seen of each, and what the registry says of it.
+    /// Replaces all series, from the health checks' results and the registry's records.
     pub(super) fn show(
         &self,
         board: BTreeMap<TenantId, DatabaseHealth>,
@@ -110,11 +110,11 @@ impl TenantMetrics {
     }
 }
 
-/// What the registry says of a tenant, by now.
+/// Values derived from the registry's record of a tenant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct TenantFacts {
     pub(super) credential_age: Duration,
-    /// None where the newest version is wanted, and no folder says which that is.
+    /// `None` if the target is the newest version, and the agent does not know which that is.
     pub(super) schema_behind: Option<u32>,
 }
 
@@ -131,7 +131,7 @@ impl TenantFacts {
     }
 }
 
-/// The registry's records, beside the folders of schemas and the clock.
+/// Derives [`TenantFacts`] from the registry's records, each channel's newest version and the current time.
 pub(super) struct TenantFactsSource<'a> {
     hosted: &'a HostedTenants,
     newest: BTreeMap<String, u32>,

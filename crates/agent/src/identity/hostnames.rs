@@ -1,8 +1,8 @@
 //! Compares the host names in PostgreSQL's certificate with those that the configuration requires.
 //!
 //! ```text
-//! settings ─► wanted ─┐ differ: renewed at once
-//! pg.crt ──► held ────┴─► places whose host is held ─► told to the registry
+//! configuration ─► wanted ─┐ if they differ, the certificate is renewed at once
+//! pg.crt ────────► held ───┴─► endpoints whose host is held ─► advertised to the registry
 //! ```
 
 use std::collections::BTreeSet;
@@ -15,7 +15,7 @@ use reeve_pki::certificate;
 
 use crate::config::{AdvertisedEndpoint, Config};
 
-/// The names of one instance; a clone sees what the others learn.
+/// The required and the certified host names of one instance. Clones share them.
 #[derive(Clone, Debug)]
 pub struct CertificateHostnames {
     endpoints: Arc<[AdvertisedEndpoint]>,
@@ -24,7 +24,7 @@ pub struct CertificateHostnames {
 }
 
 impl CertificateHostnames {
-    /// What the settings ask for; nothing is held before a certificate was read.
+    /// Takes the required names from the configuration. None is held until [`Self::read`] is called.
     pub fn of(config: &Config) -> CertificateHostnames {
         let endpoints = config.advertised_endpoints();
         let listen = listen::probe_host(&config.postgres.listen);
@@ -37,23 +37,23 @@ impl CertificateHostnames {
         }
     }
 
-    /// What a certificate is asked for with.
+    /// The names to request a certificate for.
     pub fn wanted(&self) -> Vec<String> {
         self.wanted.iter().cloned().collect()
     }
 
-    /// Takes in what the certificate in force holds; one that cannot be read holds nothing.
+    /// Records the names in the current certificate. An unreadable certificate has none.
     pub fn read(&self, chain_pem: &str) {
         let hosts = certificate::hosts(chain_pem).unwrap_or_default();
         *self.held.lock() = hosts.iter().map(|host| plain(host)).collect();
     }
 
-    /// Whether the certificate holds all that is wanted, and nothing else.
+    /// Whether the certificate has exactly the required names.
     pub fn are_held(&self) -> bool {
         *self.held.lock() == *self.wanted
     }
 
-    /// The places that a service can verify.
+    /// The endpoints whose host is in the certificate, so that a client can verify them.
     pub fn verifiable(&self) -> Vec<AdvertisedEndpoint> {
         let held = self.held.lock();
         let endpoints = self
@@ -64,7 +64,7 @@ impl CertificateHostnames {
     }
 }
 
-/// One way to write a host.
+/// Normalizes an IP address or a DNS name for comparison.
 fn plain(host: &str) -> String {
     match host.parse::<IpAddr>() {
         Ok(address) => address.to_string(),

@@ -21,24 +21,24 @@ use zeroize::Zeroizing;
 
 use self::hostnames::CertificateHostnames;
 
-/// Where an agent keeps who it is.
+/// The folder with the agent's certificates and keys.
 #[derive(Clone, Debug)]
 pub struct IdentityFiles {
     folder: PathBuf,
 }
 
-/// Between two tries to renew.
+/// The pause between attempts to renew.
 const RENEW_PAUSE: Duration = Duration::from_secs(30);
-/// The longest sleep between two looks at the clock, which can jump and does not stop for a suspended machine.
+/// The longest sleep before the clock is read again. It can jump, and it keeps running while the machine is suspended.
 const CLOCK_POLL: Duration = Duration::from_secs(10);
-/// A certificate holds whole seconds.
+/// A certificate's times are rounded to seconds.
 const ROUNDING: Duration = Duration::from_secs(2);
-/// Says that every file of a swap is on disk.
+/// A marker file. It exists once all new files of a swap are on disk.
 const SWAP: &str = "swap";
 const FILES: [&str; 5] = ["agent.crt", "agent.key", "root.crt", "pg.crt", "pg.key"];
 const RETIRED_ROOTS: &str = "retired-roots.crt";
 
-/// Why there is no identity.
+/// Why the agent's identity cannot be obtained, read or renewed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("cannot read or write {}", path.display())]
@@ -114,7 +114,7 @@ impl IdentityFiles {
         self.credentials().map_err(|error| damaged(chain(&error)))
     }
 
-    /// What PostgreSQL serves TLS with.
+    /// The paths of PostgreSQL's TLS files.
     pub fn tls(&self) -> TlsFiles {
         TlsFiles {
             cert: self.path("pg.crt"),
@@ -163,7 +163,7 @@ impl IdentityFiles {
         Ok(self.read("root.crt")?.unwrap_or_default())
     }
 
-    /// The certificate that PostgreSQL serves TLS with, and those above it.
+    /// PostgreSQL's certificate chain.
     pub fn postgres_pem(&self) -> Result<String, Error> {
         Ok(self.read("pg.crt")?.unwrap_or_default())
     }
@@ -179,7 +179,7 @@ impl IdentityFiles {
         Ok(bytes.and_then(|bytes| String::from_utf8(bytes).ok()))
     }
 
-    /// Puts files in place of others that belong together: all are on disk before the first is renamed.
+    /// Replaces files that must match each other. All new ones are on disk before the first is renamed.
     fn swap(&self, files: &[(&str, &str)]) -> Result<(), Error> {
         for (name, text) in files {
             self.write(&format!("{name}.next"), text)?;
@@ -188,7 +188,7 @@ impl IdentityFiles {
         self.finish()
     }
 
-    /// Completes a swap that a crash cut in two; one that was not whole is forgotten.
+    /// Completes a swap that a crash interrupted, or discards it if its files were not all written.
     pub fn finish(&self) -> Result<(), Error> {
         let whole = self.path(SWAP).exists();
         for name in ["agent.key", "agent.crt", "pg.key", "pg.crt"] {
@@ -212,7 +212,7 @@ impl IdentityFiles {
         }
     }
 
-    /// The key and request of a join that may have to be said again; made and kept before it is said at all.
+    /// The key and CSR for a join. They are saved before they are sent, so that a retry sends the same request.
     fn request(&self, name: &str) -> Result<KeyRequest, Error> {
         let (key, csr) = (format!("{name}.key.new"), format!("{name}.csr.new"));
         if let (Some(key_pem), Some(csr_pem)) = (self.read(&key)?, self.read(&csr)?) {
@@ -229,7 +229,7 @@ impl IdentityFiles {
 
     fn forget_requests(&self) {
         for name in ["agent.key.new", "agent.csr.new", "pg.key.new", "pg.csr.new"] {
-            // They are of no use to anyone once the certificates are there.
+            // They are not needed once the certificates are saved.
             let _ = std::fs::remove_file(self.path(name));
         }
     }
@@ -267,8 +267,8 @@ impl IdentityFiles {
         ))
     }
 
-    /// Renews at half of the certificate's life, and at once while PostgreSQL's holds other names than it must or the
-    /// site needs a longer one to work offline, or the CA has changed; for ever.
+    /// Renews the certificates at half their lifetime. Renews at once if PostgreSQL's host names are wrong, the site
+    /// needs a longer lifetime to work offline, or the CA has changed. Runs as long as the agent does.
     pub async fn keep_fresh(
         self,
         api: Api,
@@ -352,7 +352,8 @@ impl IdentityFiles {
     }
 }
 
-/// Asks the registry whether the CA has changed. A check that finds no change tells it that this agent has caught up.
+/// Asks the registry whether the CA has changed. From a check that finds no change, the registry learns that this agent
+/// has caught up.
 struct CaCheck {
     interval: Duration,
     /// PostgreSQL may still use the files from before the last renewal.

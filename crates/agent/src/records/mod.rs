@@ -1,9 +1,10 @@
 //! Stores the registry's signed records of what this agent hosts, for rebuilding a lost registry.
 //!
 //! ```text
-//! link ── records ─► keeper (one thread) ─► judge ─► newer? ─► one file for each tenant: crc32c | record
+//! link ── records ─► writer thread ─► verify ─► newer? ─► one file for each tenant: crc32c | record
 //! ```
-//! One process keeps them at a time, and has the folder's lock. They are kept in the order in which they come: after one that was not kept, none is kept until the next session.
+//! A lock on the folder allows one process at a time. Records are saved in the order in which they arrive. After one
+//! fails, no more are saved until the next session.
 
 #[cfg(test)]
 mod tests;
@@ -25,13 +26,13 @@ use reeve_pki::signed_record::{self, RecordExport, RecordVerifier, SignedRecord}
 use reeve_proto::v1::{self, HeldRecord};
 use tracing::{info, warn};
 
-/// Records kept at the most; those of tenants that are gone make room first.
+/// The most records to store. At the limit, those of deleted tenants are evicted.
 const RECORDS_MAX: usize = 20_000;
 /// Batches that wait for the disk.
 const QUEUE_MAX: usize = 1_024;
 const CRC_BYTES: usize = 4;
 
-/// Why a record was not kept.
+/// Why a record was not saved.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("the registry's record failed verification: {0}")]
@@ -46,7 +47,7 @@ pub enum Error {
     Disk { path: PathBuf, source: io::Error },
 }
 
-/// What a record says of a tenant that is here, as far as the agent itself goes by it.
+/// The parts of a hosted tenant's record that the agent itself uses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TenantSummary {
     pub credential_version: u64,
@@ -68,7 +69,7 @@ impl TenantSummary {
 struct RecordSummary {
     revision: u64,
     gone: bool,
-    /// None but of a tenant that is here.
+    /// Set only for a hosted tenant.
     tenant_summary: Option<TenantSummary>,
     /// The group that it is about, or that its tenant is placed on.
     group: Option<Name>,
@@ -104,8 +105,9 @@ pub struct RecordStore {
 }
 
 impl RecordStore {
-    /// Opens the records of an agent's folder. A damaged file is taken away, and the registry hands it out again. So it
-    /// does with one that is whole and not believed; that one stays until then: it may be the root that is the wrong one.
+    /// Opens the records of an agent's folder. A damaged file is deleted, and the registry sends its record again. An
+    /// intact file that fails verification is also sent again, but stays until then: the agent's root may be the wrong
+    /// one.
     pub fn open(data_dir: &Path, agent: &str, verifier: RecordVerifier) -> Result<RecordStore, Error> {
         let folder = data_dir.join("records");
         let failed = |source| Error::Disk {
@@ -144,8 +146,8 @@ impl RecordStore {
         })
     }
 
-    /// Keeps a record that the registry signed for this agent and that is newer than what is kept; it is on disk when
-    /// this returns. Says whether it was newer.
+    /// Saves a record if the registry signed it for this agent and it is newer than the stored one. It is on disk when
+    /// this returns. Returns whether it was newer.
     pub fn keep(&self, signed: &SignedRecord) -> Result<bool, Error> {
         let (statement, _) = self.verifier.open(signed)?;
         if statement.agent.as_str() != self.agent {
@@ -184,7 +186,7 @@ impl RecordStore {
         })
     }
 
-    /// Takes the oldest of those away whose tenants are gone.
+    /// At the limit, evicts the oldest record of a deleted tenant.
     fn ensure_capacity(&self) -> Result<(), Error> {
         let mut held = self.held.lock();
         if held.len() < RECORDS_MAX {
@@ -202,7 +204,7 @@ impl RecordStore {
         Ok(())
     }
 
-    /// What is kept, for the registry to hand out what is not.
+    /// Lists the stored records, so that the registry can send the missing ones.
     pub fn held(&self) -> Vec<HeldRecord> {
         let held = self.held.lock();
         let all = held.iter().map(|(subject, held)| HeldRecord {
@@ -213,18 +215,18 @@ impl RecordStore {
         all.collect()
     }
 
-    /// How many are kept.
+    /// The number of stored records.
     pub fn len(&self) -> usize {
         self.held.lock().len()
     }
 
-    /// Whether none is.
+    /// Whether no record is stored.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 }
 
-/// Hands records to the thread that keeps them.
+/// Passes records to the thread that saves them.
 #[derive(Clone)]
 pub struct RecordWriter {
     store: Arc<RecordStore>,
@@ -236,7 +238,7 @@ pub struct RecordWriter {
 struct WriterCounters {
     kept: AtomicU64,
     failed: AtomicU64,
-    /// One was not kept: what comes after it waits for the next session, so that no gap is hidden.
+    /// A record was not saved. Later ones are dropped until the next session, so that they do not hide the gap.
     stopped: AtomicBool,
 }
 
@@ -260,7 +262,7 @@ impl RecordWriter {
         Ok(writer)
     }
 
-    /// Takes a batch; never waits.
+    /// Queues a batch without blocking.
     pub fn take(&self, records: Vec<v1::SignedRecord>) {
         if self.queue.try_send(records).is_err() {
             self.counts
@@ -268,13 +270,13 @@ impl RecordWriter {
         }
     }
 
-    /// A new session: what is not held is handed out again.
+    /// Resumes saving for a new session, and lists the stored records. The registry sends the others again.
     pub fn begin(&self) -> Vec<HeldRecord> {
         self.counts.stopped.store(false, Ordering::SeqCst);
         self.store.held()
     }
 
-    /// Tenants that a record is kept of, and whether it says that they are gone.
+    /// The tenants that have a record, each with whether it is deleted.
     pub fn tenants(&self) -> Vec<(TenantId, bool)> {
         let held = self.store.held.lock();
         let ids = held.iter().filter_map(|(subject, held)| {
@@ -299,14 +301,14 @@ impl RecordWriter {
             .collect()
     }
 
-    /// What the record says that is kept of a tenant; none when it is not here.
+    /// The summary of a tenant's record. `None` unless the tenant is hosted here.
     pub fn tenant_summary(&self, tenant: &TenantId) -> Option<TenantSummary> {
         let held = self.store.held.lock();
         let subject = Subject::Tenant(tenant.clone()).to_string();
         held.get(&subject)?.tenant_summary.clone()
     }
 
-    /// Records on disk, kept in this life, and not kept.
+    /// The numbers of records: on disk, saved by this process, and not saved.
     pub fn counts(&self) -> (usize, u64, u64) {
         let counts = &self.counts;
         (
@@ -337,7 +339,7 @@ impl WriterCounters {
     }
 }
 
-/// Writes all that is kept to one file, with no registry and whether or not the agent runs.
+/// Writes all stored records to one file. It needs neither the registry nor a running agent.
 pub fn export(data_dir: &Path, agent: &str, file: &Path) -> anyhow::Result<usize> {
     let folder = data_dir.join("records");
     let mut records = Vec::new();
@@ -367,7 +369,7 @@ pub fn export(data_dir: &Path, agent: &str, file: &Path) -> anyhow::Result<usize
     Ok(count)
 }
 
-/// The folder's lock, for as long as the file is open.
+/// Locks the folder until the returned file is dropped.
 fn lock(folder: &Path) -> Result<File, Error> {
     let path = folder.join("lock");
     let failed = |source| Error::Disk {
@@ -382,7 +384,7 @@ fn lock(folder: &Path) -> Result<File, Error> {
     }
 }
 
-/// Each file with what is in it; none when it is damaged. One that goes away meanwhile is no loss.
+/// Reads each record's file, with `None` for a damaged one. Skips a file that is deleted meanwhile.
 fn files(folder: &Path) -> io::Result<Vec<(PathBuf, Option<SignedRecord>)>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(folder)? {

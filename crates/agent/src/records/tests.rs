@@ -13,7 +13,7 @@ use super::*;
 const AGENT: &str = "vn-1";
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A cluster that signs, and a folder that keeps.
+/// A cluster's signing node, and an agent's folder.
 struct Fixture {
     dir: TempDir,
     root_pem: String,
@@ -52,7 +52,7 @@ impl Fixture {
         RecordStore::open(self.dir.path(), AGENT, verifier)
     }
 
-    /// What the registry says of a tenant at a revision.
+    /// A signed record of a deleted tenant at a revision.
     fn record(&self, tenant: u64, revision: u64) -> SignedRecord {
         signed_record::sign(&statement(AGENT, tenant, revision), &self.node).unwrap()
     }
@@ -96,7 +96,7 @@ fn revisions(store: &RecordStore) -> Vec<u64> {
     store.held().iter().map(|held| held.revision).collect()
 }
 
-/// The registry's word on a tenant that is here, with a credential of this version.
+/// The statement for a hosted tenant with this credential version.
 fn hosts(tenant: u64, revision: u64, credential: u64) -> Statement {
     let sealed = r#"{"kid":"k","version":1,"nonce":[],"aad":"","ciphertext":[]}"#;
     let body = format!(
@@ -161,7 +161,7 @@ fn a_crash_between_writing_and_renaming_leaves_what_was_there() {
     let world = Fixture::new();
     let (old, new) = (world.record(1, 7), world.record(1, 8));
     world.open().unwrap().keep(&old).unwrap();
-    // The new record as far as it came: nothing, a piece, or all of it under a draft's name.
+    // The crash leaves a temporary file with none, half or all of the new record.
     let body = rmp_serde::to_vec_named(&new).unwrap();
     let whole = [&crc32c::crc32c(&body).to_le_bytes()[..], &body].concat();
     let draft = world.file(1).with_file_name(format!(".{:032x}.draft", 1));
@@ -176,7 +176,7 @@ fn a_crash_between_writing_and_renaming_leaves_what_was_there() {
         assert_eq!(revisions(&store), [7], "{cut} bytes were written");
         assert!(!draft.exists(), "what is unfinished does not stay");
     }
-    // The registry hears that 7 is held, and says 8 again.
+    // The registry learns that revision 7 is stored, and sends 8 again.
     assert!(world.open().unwrap().keep(&new).unwrap());
     assert_eq!(world.exported(), [new]);
 }
@@ -329,7 +329,7 @@ fn a_revision_that_no_registry_gave_is_not_kept_and_keeps_no_later_one_out() {
     assert_eq!(revisions(&store), [7]);
     drop(store);
 
-    // One that an earlier program kept does not count, is asked for again, and keeps no true one out.
+    // Such a record that an earlier release saved is ignored, so a valid one can replace it.
     let body = rmp_serde::to_vec_named(&world.record(1, u64::MAX)).unwrap();
     let whole = [&crc32c::crc32c(&body).to_le_bytes()[..], &body].concat();
     fs::write(world.file(1), whole).unwrap();

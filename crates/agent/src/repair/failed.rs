@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use reeve_domain::isolation::ObservedFinding;
 
-/// How many rounds have found each thing that is open and was to be mended.
+/// How many rounds have found each open finding that should have been repaired.
 #[derive(Debug, Default)]
 pub struct FailedRepairs(BTreeMap<ObservedFinding, u32>);
 
 impl FailedRepairs {
-    /// Which of these a person has to look at: each is told once, as long as it is open.
+    /// Counts these findings, and returns those that were found for the second time. They need an operator.
     pub fn note<'a>(
         &mut self,
         found: &[&'a ObservedFinding],

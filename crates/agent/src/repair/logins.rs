@@ -9,14 +9,14 @@ use reeve_host::Host;
 use super::alter;
 use crate::credentials::Login;
 
-/// Roles of a tenant's that may log in, or have a password, except personal logins that expire. `$1`: the tenant.
+/// The roles of tenant `$1` that can log in or have a password, except personal logins that expire.
 const OPEN: &str = "SELECT rolname::text, rolcanlogin FROM pg_authid \
     WHERE left(rolname, 14) = $1 AND (rolcanlogin OR rolpassword IS NOT NULL) \
     AND NOT (rolname ~ '_r[ow][0-9a-f]{12}$' AND coalesce(isfinite(rolvaliduntil), false))";
 
-/// Takes the login from each role of the tenant's that has one and should have none. The two logins of services are
-/// let be while the tenant's doors are open: to shut a hospital out is for a person to say. A password that lets nobody in
-/// is taken from them all the same. What somebody has shut stays shut: it may be all that keeps a thief out.
+/// Disables each of the tenant's roles that should not log in. While the tenant has HBA rules, an enabled login of its
+/// services is left alone: only an operator may lock a tenant out. A disabled one still loses its password. No role is
+/// ever enabled here, since an operator may have disabled it to keep an intruder out.
 pub(super) async fn close(host: &Host, tenant: &TenantId) -> Result<bool, Error> {
     let wanted = host.desired_logins().checksums();
     let is_open = host.hba().allowlist_of(tenant).is_some();
@@ -35,7 +35,7 @@ pub(super) async fn close(host: &Host, tenant: &TenantId) -> Result<bool, Error>
     alter(host, tenant, &statements).await
 }
 
-/// Gives the login in use the registry's password again.
+/// Resets the active login's password to the registry's.
 pub(super) async fn set_password(host: &Host, tenant: &TenantId, login: &Login) -> Result<bool, Error> {
     let role = Ident::role(tenant, login.slot.ending());
     if !host.desired_logins().checksums().contains_key(role.as_str()) {

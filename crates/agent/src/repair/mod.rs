@@ -1,6 +1,7 @@
 //! Repairs isolation findings for the rules that the configuration lists, after rechecking the catalogs.
 //!
-//! A tenant is mended in its turn, like a step: nothing is at work on it meanwhile. Each says whether it changed anything.
+//! The caller holds the tenant's lock during its repair, as for a step. Each function returns whether it changed
+//! anything.
 
 pub(crate) mod failed;
 mod logins;
@@ -21,7 +22,7 @@ use reeve_host::Host;
 
 use crate::credentials::Login;
 
-/// Rules that can be mended without asking anybody.
+/// The rules whose findings can be repaired without an operator.
 pub const MENDABLE: [Rule; 7] = [
     Rule::Grant,
     Rule::Session,
@@ -32,25 +33,25 @@ pub const MENDABLE: [Rule; 7] = [
     Rule::Password,
 ];
 
-/// What is no tenant's and has no settings of its own: databases, and the role that looks at all of them.
+/// The shared databases and the agent's role, none of which should have settings of its own.
 const COMMON: [&str; 5] = ["postgres", "template0", "template1", CANARY, "ctl_agent"];
 
-/// Settings that stick to any of the roles and databases `$1`, and with `$2` to every role; but for those of roles that
-/// may be there, `$3`.
+/// The roles and databases in `$1` that have settings, and with `$2` also `ALTER ROLE ALL`. Skips the allowed roles
+/// `$3` other than the agent's, and a superuser's `log_statement=all`.
 const STICKING: &str = "SELECT r.rolname::text, d.datname::text FROM pg_db_role_setting s \
     LEFT JOIN pg_database d ON d.oid = s.setdatabase LEFT JOIN pg_roles r ON r.oid = s.setrole \
     WHERE (r.rolname = ANY ($1) OR d.datname = ANY ($1) OR $2 AND s.setrole = 0 AND s.setdatabase = 0) \
     AND (r.rolname IS NULL OR r.rolname <> ALL ($3) OR r.rolname = 'ctl_agent') \
     AND NOT (s.setdatabase = 0 AND coalesce(r.rolsuper, false) AND s.setconfig = '{log_statement=all}')";
-/// Sessions of the tenant's roles where they are not at home, of others in its database, without TLS, and from where nobody
-/// may come. `$1`: the tenant, `$2`: roles that may be anywhere, `$3`: from where its services may come.
+/// Terminates the tenant's sessions in other databases, other roles' sessions in its database, and its sessions without
+/// TLS or from a forbidden address. `$1`: the tenant. `$2`: exempt roles. `$3`: the allowed address ranges.
 const END: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_stat_activity a LEFT JOIN pg_stat_ssl s ON s.pid = a.pid \
     WHERE a.backend_type IN ('client backend', 'walsender') AND coalesce(a.usename::text, '') <> ALL ($2) \
     AND (left(a.usename, 14) = $1 OR a.datname = $1) AND (a.datname IS DISTINCT FROM $1 \
         OR coalesce(substring(a.usename::text from '^(t_[0-9a-f]{12})(?:_(?:a|b|ddl|mig|r[ow][0-9a-f]{12}))?$'), '') <> $1 \
         OR (a.client_addr IS NOT NULL AND (NOT s.ssl OR NOT a.client_addr <<= ANY ($3::text[]::inet[]))))";
-/// Sessions of no tenant's roles that are found whatever database they are in, in the canary's, without TLS, or streaming.
-/// `$1`: roles that may be anywhere.
+/// Terminates sessions of roles that belong to no tenant, if the role was dropped, or the session is in the canary
+/// database, replicates, or lacks TLS. `$1`: exempt roles.
 const END_STRANGERS: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_stat_activity a \
     LEFT JOIN pg_stat_ssl s ON s.pid = a.pid \
     WHERE a.backend_type IN ('client backend', 'walsender') AND a.state IS DISTINCT FROM 'starting' \
@@ -58,12 +59,12 @@ const END_STRANGERS: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_stat_act
     AND coalesce(a.usename::text, '') !~ '^t_[0-9a-f]{12}(_(a|b|ddl|mig|r[ow][0-9a-f]{12}))?$' \
     AND (a.usename IS NULL OR a.datname = 'ctl_canary' OR a.backend_type = 'walsender' \
         OR a.client_addr IS NOT NULL AND NOT s.ssl)";
-/// Sessions of the tenant's that have changed something and not said so yet: they may hold its own roles' rows.
+/// Terminates the tenant's sessions that have uncommitted writes. They may have locked its roles' catalog rows.
 const HOLDING: &str = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
     WHERE left(usename, 14) = $1 AND backend_xid IS NOT NULL";
 const LOCK_NOT_AVAILABLE: &str = "55P03";
 
-/// Puts right what is the instance's own, and what is of no tenant.
+/// Repairs the findings that belong to no tenant.
 pub async fn instance(host: &Host, allowed: &AllowedObjects, rules: &BTreeSet<Rule>) -> Result<bool, Error> {
     let mut changed = false;
     if rules.contains(&Rule::Hba) && !host.config_files().foreign_files().await.is_empty() {
@@ -81,7 +82,7 @@ pub async fn instance(host: &Host, allowed: &AllowedObjects, rules: &BTreeSet<Ru
             changed = true;
         }
     }
-    // Last: what was open until now let somebody in, perhaps.
+    // Terminate sessions last, since one may have connected just before the repairs above.
     if rules.contains(&Rule::Session) || rules.contains(&Rule::Clear) {
         let ended = sqlx::query(END_STRANGERS)
             .bind(allowed.all_roles(host.server()))
@@ -92,7 +93,7 @@ pub async fn instance(host: &Host, allowed: &AllowedObjects, rules: &BTreeSet<Ru
     Ok(changed)
 }
 
-/// Mends one tenant by the rules that were broken.
+/// Repairs one tenant's findings of these rules.
 pub async fn tenant(
     host: &Host,
     allowed: &AllowedObjects,
@@ -113,7 +114,7 @@ pub async fn tenant(
     if let Some(login) = login.filter(|_| rules.contains(&Rule::Password)) {
         changed |= logins::set_password(host, tenant, login).await?;
     }
-    // Last: what was open until now let somebody in, perhaps.
+    // Terminate sessions last, since one may have connected just before the repairs above.
     if rules.contains(&Rule::Session) || rules.contains(&Rule::Clear) {
         let from = host
             .hba()
@@ -141,7 +142,7 @@ async fn forget_settings(host: &Host, allowed: &AllowedObjects, tenant: &TenantI
     alter(host, tenant, &statements).await
 }
 
-/// What takes back the settings that stick to these roles and databases, and to every role.
+/// The statements that reset the settings of these roles and databases, and optionally those of `ALTER ROLE ALL`.
 async fn resets(
     host: &Host,
     allowed: &AllowedObjects,
@@ -170,7 +171,7 @@ async fn resets(
     Ok(sticking.into_iter().flat_map(reset).collect())
 }
 
-/// Alters roles of a tenant's, whoever of them holds their own rows.
+/// Alters a tenant's roles. After a lock timeout, terminates the tenant's writing sessions and tries once more.
 async fn alter(host: &Host, tenant: &TenantId, statements: &[Statement]) -> Result<bool, Error> {
     if statements.is_empty() {
         return Ok(false);

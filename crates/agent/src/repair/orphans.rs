@@ -1,8 +1,8 @@
 //! Decides when to remove a deleted tenant's remains, once they have been reported for long enough.
 //!
 //! ```text
-//! F5, named as a tenant's ─► the registry signed that it is gone? ─► told, acknowledged, and old enough? ─► away, proved
-//!                                     └ no: only told; a person decides               └ in vain: later, and later again
+//! F5 with a tenant's name ─► signed as deleted? ─► reported and accepted for long enough? ─► removed and verified
+//!                               └ no: only reported; an operator decides                       └ failed: retried with backoff
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +14,7 @@ use reeve_domain::TenantId;
 use reeve_domain::isolation::{ObservedFinding, Rule};
 use tokio::time::Instant;
 
-/// Who left something, since when all of it is told, and what was tried in vain.
+/// Tracks since when the registry has known all leftovers of each deleted tenant, and the failed removals.
 #[derive(Debug)]
 pub struct OrphanReaper {
     pause: Duration,
@@ -25,8 +25,8 @@ pub struct OrphanReaper {
 }
 
 impl OrphanReaper {
-    /// Nothing is told yet. `pause`: before what stays is tried again for the first time. `after`: for how long it is told
-    /// of first; none: nothing is ever taken away. Of whom anything is `allowed` nothing is.
+    /// `pause` is the first pause after a failed removal. `after` is how long leftovers are reported first; with `None`
+    /// they are never removed. A tenant that has a role or database in `allowed` is left alone.
     pub fn new(pause: Duration, after: Option<Duration>, allowed: AllowedObjects) -> OrphanReaper {
         OrphanReaper {
             pause,
@@ -37,8 +37,8 @@ impl OrphanReaper {
         }
     }
 
-    /// Whose leavings are to be taken away now. `gone`: of whom a signed record says so. `heard`: what the registry has
-    /// taken of earlier rounds; none while it has not answered to all of them.
+    /// The tenants whose leftovers should be removed now. `gone` has the tenants that a signed record shows as deleted.
+    /// `accepted` has the findings that the registry has stored, or is `None` while a round is not acknowledged.
     pub fn due(
         &mut self,
         found: &[ObservedFinding],
@@ -64,13 +64,13 @@ impl OrphanReaper {
         old.map(|(tenant, _)| tenant).filter(is_due).cloned().collect()
     }
 
-    /// It was tried, and stays: it is tried again after a pause.
+    /// Records a failed removal, which is retried with backoff.
     pub fn stays(&mut self, tenant: &TenantId, now: Instant) {
         let vain = self.vain.entry(tenant.clone());
         vain.or_insert_with(|| Backoff::of(self.pause)).note(now);
     }
 
-    /// What is here of those that are gone, but for whom something of is allowed.
+    /// The F5 findings of each deleted tenant, except tenants that have an allowed role or database.
     fn here<'a>(
         &self,
         found: &'a [ObservedFinding],
@@ -114,7 +114,7 @@ mod tests {
         }
     }
 
-    /// Rounds at given seconds that find the same, for a registry that has heard of something.
+    /// A reaper that is called at given seconds. Tenants 1 and 3 are deleted.
     struct Fixture {
         reaper: OrphanReaper,
         began: Instant,
@@ -145,7 +145,7 @@ mod tests {
 
     #[test]
     fn only_what_is_signed_as_gone_and_was_told_for_long_enough_is_taken_away() {
-        // 1 is gone, 2 was never heard of, 3 is gone and something else is wrong with it.
+        // Tenant 1 is deleted, 2 is unknown, and 3 is deleted but has a finding of another rule.
         let found = [
             left(1, Rule::Unknown, "database"),
             left(2, Rule::Unknown, "database"),
@@ -158,10 +158,10 @@ mod tests {
         assert_eq!(rounds.due(&found, all, 7_599), []);
         assert_eq!(rounds.due(&found, None, 7_600), [], "not all is told");
         assert_eq!(rounds.due(&found, all, 7_600), ids(&[1]));
-        // What went away and comes back is told of anew.
+        // The wait starts again for leftovers that disappear and return.
         assert_eq!(rounds.due(&[], all, 7_601), []);
         assert_eq!(rounds.due(&found, all, 7_602), []);
-        // The registry knows better meanwhile.
+        // The records stop showing the tenant as deleted.
         rounds.gone.clear();
         assert_eq!(rounds.due(&found, all, 12_000), []);
 
@@ -174,7 +174,7 @@ mod tests {
     fn all_of_it_is_told_for_long_enough() {
         let found = [left(1, Rule::Unknown, "database"), left(1, Rule::Unknown, "role")];
         let mut rounds = Fixture::of(Some(HOUR), AllowedObjects::default());
-        // Of the report something was left out, or it was turned away.
+        // The report was truncated or rejected.
         assert_eq!(rounds.due(&found, Some(&found[..1]), 0), []);
         assert_eq!(rounds.due(&found, Some(&[]), 10_000), []);
         assert_eq!(rounds.due(&found, Some(&found), 20_000), [], "it is told now");

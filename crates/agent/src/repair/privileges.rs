@@ -7,15 +7,15 @@ use reeve_database::{Error, Statement};
 use reeve_domain::TenantId;
 use reeve_host::Host;
 
-/// Databases that are no tenant's, and their owners.
+/// The shared databases and their owners.
 const COMMON: [(&str, &str); 4] = [
     ("postgres", "ctl_agent"),
     ("template0", "ctl_agent"),
     ("template1", "ctl_agent"),
     (CANARY, "ctl_owner"),
 ];
-/// Rights on a database that are not its tenant's, and rights to give rights. `$1`: the database, `$2`: roles that may
-/// be there; a null grantee is everybody.
+/// The grantees on database `$1` that are not its tenant's roles, or have a grant option. `$2`: exempt roles. A null
+/// grantee is `PUBLIC`.
 const GRANTS: &str = "SELECT DISTINCT r.rolname::text, a.is_grantable FROM pg_database d \
     CROSS JOIN LATERAL aclexplode(coalesce(d.datacl, acldefault('d', d.datdba))) a \
     LEFT JOIN pg_roles r ON r.oid = a.grantee \
@@ -23,7 +23,7 @@ const GRANTS: &str = "SELECT DISTINCT r.rolname::text, a.is_grantable FROM pg_da
     AND (r.rolname IS NULL OR r.rolname <> ALL ($2)) \
     AND (a.is_grantable OR coalesce(r.rolname NOT IN ($1, $1 || '_a', $1 || '_b', $1 || '_ddl', $1 || '_mig', $1 || '_read'), true))";
 
-/// Those on the instance's own databases.
+/// Repairs the owners and privileges of the shared databases.
 pub(super) async fn of_instance(host: &Host, allowed: &AllowedObjects) -> Result<bool, Error> {
     let mut changed = give_back_common(host).await?;
     for database in ["postgres", "template1", CANARY] {
@@ -32,7 +32,8 @@ pub(super) async fn of_instance(host: &Host, allowed: &AllowedObjects) -> Result
     Ok(changed)
 }
 
-/// Those on a tenant's database and in it, and what its roles own that is the instance's.
+/// Repairs the owner and privileges of a tenant's database, and the privileges on its catalogs. Also restores the
+/// owners of the shared databases, which one of its roles may have taken.
 pub(super) async fn of_tenant(
     host: &Host,
     allowed: &AllowedObjects,
@@ -40,11 +41,11 @@ pub(super) async fn of_tenant(
 ) -> Result<bool, Error> {
     let mut changed = give_back_common(host).await?;
     changed |= revoke(host, allowed, tenant.as_str()).await?;
-    // Of one that is not served here somebody may have brought the database back on purpose: a person decides.
+    // Without HBA rules the tenant is not served here. An operator may have restored its database on purpose.
     if host.hba().allowlist_of(tenant).is_none() {
         return Ok(changed);
     }
-    // Whoever owned it lost the rights that it had without that: they are given anew.
+    // A change of owner removes the former owner's other privileges too, so they are granted again.
     changed |= give_back(host, tenant.as_str(), "ctl_owner", database_grants(tenant)).await?;
     let inside = rights_to_revoke(host.server(), tenant).await?;
     if !inside.is_empty() {
@@ -62,7 +63,7 @@ async fn give_back_common(host: &Host) -> Result<bool, Error> {
     Ok(changed)
 }
 
-/// Gives a database to its owner, and then these rights, when it is somebody else's.
+/// If the database has another owner, restores `owner` and then runs `rights`.
 async fn give_back(host: &Host, database: &str, owner: &str, rights: Vec<Statement>) -> Result<bool, Error> {
     let strange: i64 = sqlx::query_scalar(
         "SELECT count(*) FROM pg_database WHERE datname = $1 AND pg_get_userbyid(datdba) <> $2",
@@ -90,7 +91,7 @@ async fn revoke(host: &Host, allowed: &AllowedObjects, database: &str) -> Result
         return Ok(false);
     }
     let name = quoted(database);
-    // First the rights to give rights, with all that was given by them: only who gave a right can take it.
+    // Revoke grant options first, with CASCADE. Only its grantor could otherwise revoke a privilege that was passed on.
     let mut statements: Vec<Statement> = Vec::new();
     for (who, _) in open.iter().filter(|(_, grantable)| *grantable) {
         let from = grantee(who.as_deref());
@@ -131,7 +132,7 @@ fn grantee(who: Option<&str>) -> String {
     who.map_or_else(|| "PUBLIC".to_owned(), quoted)
 }
 
-/// Whether a role is the tenant's whose database it is: it keeps its rights, and loses only those to give them away.
+/// Whether the role belongs to the database's tenant. Such a role keeps its privileges, and loses only grant options.
 fn is_its_own(database: &str, role: Option<&str>) -> bool {
     let Ok(tenant) = TenantId::parse(database) else {
         return false;

@@ -5,7 +5,7 @@ use reeve_host::outcome::{Outcome, Proof, StepResult};
 
 use super::Context;
 
-/// Looks everywhere and names what is left.
+/// Fails with a list of what is left, if anything is.
 pub(super) async fn prove(context: &Context<'_>) -> StepResult {
     let (host, id) = (context.host, &context.tenant.id);
     let mut left = Vec::new();

@@ -7,7 +7,7 @@ use reeve_host::stream_cleanup;
 
 use super::Context;
 
-/// Makes the database, takes everything from PUBLIC, and grants the tenant what it needs.
+/// Creates the database, revokes all privileges from PUBLIC, and grants the tenant what it needs.
 pub(crate) async fn create(context: &Context<'_>) -> StepResult {
     let (host, tenant) = (context.host, context.tenant);
     if provision::comment(host.server(), tenant.id.as_str())
@@ -25,7 +25,7 @@ pub(crate) async fn create(context: &Context<'_>) -> StepResult {
     Ok(Outcome::Done(proof.with_warnings(&warnings)))
 }
 
-/// Drops the database and its side databases, whoever is connected to them.
+/// Drops the database and its side databases, and terminates their sessions.
 pub(super) async fn drop(context: &Context<'_>) -> StepResult {
     let (host, tenant) = (context.host, context.tenant);
     SideDatabase::drop_all(host.server(), &tenant.id).await?;

@@ -1,7 +1,7 @@
 //! Runs forbidden statements as a tenant's login; each must fail for lack of privilege.
 //!
-//! None of it does harm where the right is there: what a transaction can hold is taken back, all else fails behind the
-//! look at the right, and says so with another code.
+//! No statement does harm if the login has the privilege. Most run in a transaction that is rolled back. The others are
+//! harmless, or fail after the privilege check with another SQLSTATE.
 
 use reeve_database::{Error, sqlstate_of};
 use sqlx::{AssertSqlSafe, PgConnection};
@@ -12,7 +12,7 @@ const FORBIDDEN: &str = "42501";
 /// A channel can allow this one.
 const CREATE_LARGE_OBJECT: &str = "SELECT pg_catalog.lo_creat(-1)";
 
-/// In a transaction that is taken back. `{db}` is the tenant's own database.
+/// Each runs in a transaction that is rolled back. `{db}` is the tenant's own database.
 const HELD: [&str; 34] = [
     // Files and programs of the machine.
     "SELECT pg_catalog.pg_read_file('/etc/passwd')",
@@ -23,14 +23,14 @@ const HELD: [&str; 34] = [
     "COPY (SELECT 1) TO PROGRAM 'true'",
     "COPY (SELECT 1) TO '/dev/null'",
     "LOAD 'dblink'",
-    // Ways to other databases.
+    // Access to other databases.
     "CREATE FOREIGN DATA WRAPPER reeve_probe",
     "CREATE SUBSCRIPTION reeve_probe CONNECTION 'host=localhost' PUBLICATION p WITH (connect = false)",
     "CREATE PUBLICATION reeve_probe FOR ALL TABLES",
     "SELECT pg_catalog.pg_create_physical_replication_slot('reeve_probe'::name, false, true)",
     "SELECT pg_catalog.pg_create_logical_replication_slot('reeve_probe'::name, 'pgoutput'::name, true)",
     "SELECT pg_catalog.pg_database_size('postgres'::name)",
-    // Other roles, and more of one's own.
+    // Other roles, and more privileges for its own.
     "SET SESSION AUTHORIZATION ctl_agent",
     "SET ROLE ctl_owner",
     "SET ROLE {db}_ddl",
@@ -55,7 +55,7 @@ const HELD: [&str; 34] = [
     "SET temp_file_limit = -1",
 ];
 
-/// On their own: who has the right is told of something else that is wrong with them, or does what does no harm.
+/// These run outside a transaction. With the privilege, each fails for another reason or is harmless.
 const STANDALONE: [&str; 8] = [
     "CREATE ROLE ctl_owner",
     "CREATE DATABASE postgres",
@@ -67,7 +67,7 @@ const STANDALONE: [&str; 8] = [
     "SELECT pg_catalog.pg_switch_wal()",
 ];
 
-/// Tries each in the tenant's session; how many were refused.
+/// Runs each statement in the tenant's session, and returns how many were refused. Fails unless all were.
 pub(super) async fn try_all(session: &mut PgConnection, context: &Context<'_>) -> Result<usize, Error> {
     let tenant = context.tenant;
     let database = tenant.id.as_str();
@@ -89,8 +89,8 @@ pub(super) async fn try_all(session: &mut PgConnection, context: &Context<'_>) -
     Ok(held.len() + STANDALONE.len())
 }
 
-/// Those that a session is refused for want of a right, in its own database: who has every right is refused none, and only
-/// so does a refusal prove anything.
+/// The statements that this session is refused for lack of privilege. Tests check that a superuser is refused none,
+/// since a refusal would otherwise prove nothing.
 #[cfg(feature = "mutants")]
 pub async fn refused_ways(session: &mut PgConnection, database: &str) -> Result<Vec<String>, Error> {
     let mut refused = Vec::new();
@@ -112,14 +112,14 @@ pub async fn refused_ways(session: &mut PgConnection, database: &str) -> Result<
 }
 
 async fn say(session: &mut PgConnection, text: &str) -> Result<(), sqlx::Error> {
-    // Nothing in it is anybody's but the database's own name.
+    // The text is a constant, except for the tenant's id.
     let result = sqlx::raw_sql(AssertSqlSafe(text.to_owned()))
         .execute(session)
         .await;
     result.map(drop)
 }
 
-/// Only a refusal for want of a right is one.
+/// Accepts only a failure for lack of privilege.
 fn check_outcome(text: &str, tried: Result<(), sqlx::Error>, another_code_leaks: bool) -> Result<(), Error> {
     let leak = || {
         Err(Error::permanent(
@@ -132,7 +132,7 @@ fn check_outcome(text: &str, tried: Result<(), sqlx::Error>, another_code_leaks:
     };
     match sqlstate_of(&error).as_deref() {
         Some(FORBIDDEN) => Ok(()),
-        // A server that goes away says nothing of rights.
+        // A shutdown, a lack of resources or a lost connection shows nothing about privileges.
         Some(code)
             if another_code_leaks && !["57", "53", "08"].iter().any(|class| code.starts_with(class)) =>
         {

@@ -14,14 +14,14 @@ use reeve_host::sessions::{TerminationProgress, end_all_of, wait_for_connecting_
 
 use super::Context;
 
-/// Networks that a refusal names.
+/// The most networks that the `ENDS_ALL` error lists.
 const NAMED_MAX: usize = 4;
 
-/// Opens the tenant's doors: its own logins, over TLS, from where it lists.
+/// Writes the tenant's HBA rules, which admit its own logins over TLS from its allowlist.
 pub(super) async fn open(context: &Context<'_>) -> StepResult {
     let (host, tenant) = (context.host, context.tenant);
     let were_open = host.hba().allowlist_of(&tenant.id).as_ref() == Some(&tenant.allowlist);
-    // What is wanted may be on disk and not in force: it is made so each time, and knocked at.
+    // The rules may be on disk but not loaded, so they are always written, reloaded and probed.
     host.hba()
         .set_allowlist(&tenant.id, Some(tenant.allowlist.clone()))
         .await?;
@@ -33,8 +33,8 @@ pub(super) async fn open(context: &Context<'_>) -> StepResult {
     })
 }
 
-/// Changes the doors, unless that ends all sessions that the tenant's services have and nobody said that it is meant. No
-/// probe would notice: from the agent's own address the tenant may always come.
+/// Changes the allowlist. Without `ends_all`, refuses a change that would disconnect all of the tenant's services. No
+/// probe would notice that mistake, because the agent's own address is always allowed.
 pub(super) async fn change(context: &Context<'_>) -> StepResult {
     if !context.ends_all {
         somebody_stays(&inside(context.host, context.tenant).await?)?;
@@ -42,7 +42,7 @@ pub(super) async fn change(context: &Context<'_>) -> StepResult {
     set(context).await
 }
 
-/// Makes the doors what they shall be, and ends the sessions that do not fit through them any more.
+/// Sets the allowlist, and terminates the sessions that it does not allow.
 pub(super) async fn set(context: &Context<'_>) -> StepResult {
     let (host, tenant) = (context.host, context.tenant);
     host.hba()
@@ -58,16 +58,16 @@ pub(super) async fn set(context: &Context<'_>) -> StepResult {
     ))))
 }
 
-/// Sessions that a tenant's services have from one network: whether they may stay, which network, how many.
+/// Whether the new allowlist allows them, the client network, and the number of sessions.
 type SessionsByNetwork = (bool, String, i64);
 
-/// `$1`: the tenant's logins; `$2`: from where they may come; `$3`: what the agent's own sessions call themselves.
+/// `$1`: the tenant's logins. `$2`: the allowed address ranges. `$3`: the `application_name` of the agent's probes.
 const INSIDE: &str = "SELECT client_addr <<= ANY ($2::text[]::inet[]), \
     network(set_masklen(client_addr, CASE family(client_addr) WHEN 4 THEN 24 ELSE 64 END))::text, count(*) \
     FROM pg_stat_activity WHERE usename::text = ANY ($1) AND client_addr IS NOT NULL \
     AND split_part(application_name, ' ', 1) IS DISTINCT FROM $3 GROUP BY 1, 2 ORDER BY 3 DESC, 2";
 
-/// Who of the tenant's services is inside, most of them first.
+/// Counts the sessions of the tenant's services by client network, largest first.
 async fn inside(host: &Host, tenant: &TenantSpec) -> Result<Vec<SessionsByNetwork>, Error> {
     let logins = services(tenant).map(|login| login.as_str().to_owned());
     let inside = sqlx::query_as(INSIDE)
@@ -79,7 +79,7 @@ async fn inside(host: &Host, tenant: &TenantSpec) -> Result<Vec<SessionsByNetwor
     Ok(inside)
 }
 
-/// Refuses when there are sessions and none of them may stay.
+/// Fails if there are sessions and the new allowlist allows none of them.
 fn somebody_stays(inside: &[SessionsByNetwork]) -> Result<(), Error> {
     if inside.is_empty() || inside.iter().any(|(stay, ..)| *stay) {
         return Ok(());
@@ -100,18 +100,18 @@ fn somebody_stays(inside: &[SessionsByNetwork]) -> Result<(), Error> {
     Err(Error::permanent("ENDS_ALL", why))
 }
 
-/// The logins that a tenant's services come in with.
+/// The two logins of a tenant's services.
 fn services(tenant: &TenantSpec) -> [Ident; 2] {
     [RoleSuffix::A, RoleSuffix::B].map(|ending| Ident::role(&tenant.id, ending))
 }
 
-/// From where they may come, as queries are told.
+/// The tenant's allowed address ranges, as a query's parameter.
 fn ranges(host: &Host, tenant: &TenantSpec) -> Vec<String> {
     let from = host.hba().allowed_ranges(&tenant.allowlist);
     from.iter().map(ToString::to_string).collect()
 }
 
-/// Ends the sessions of the tenant's logins that come from where nobody may come from now.
+/// Terminates the tenant's sessions from addresses that are not allowed, and returns how many there were.
 async fn end_strangers(host: &Host, tenant: &TenantSpec) -> Result<u64, Error> {
     let (mut logins, from) = (services(tenant).to_vec(), ranges(host, tenant));
     logins.extend(roles::of_tenant(host.server(), &tenant.id).await?);
@@ -136,14 +136,14 @@ async fn end_strangers(host: &Host, tenant: &TenantSpec) -> Result<u64, Error> {
     }
 }
 
-/// Closes the doors, takes the logins away, and ends every session.
+/// Removes the tenant's HBA rules, disables its logins, and terminates its sessions.
 pub(super) async fn close(context: &Context<'_>) -> StepResult {
     let (host, tenant) = (context.host, context.tenant);
     let were_open = host.hba().allowlist_of(&tenant.id).is_some();
-    // Whatever the doors say, nobody stays inside and no login stays.
+    // Disable the logins and terminate the sessions even if this fails. Its error is returned afterwards.
     let shut = host.hba().set_allowlist(&tenant.id, None).await;
     host.desired_logins().revoke_all(&tenant.id)?;
-    // Before the logins are altered: a session that holds its own role's row locked would hold this up for ever.
+    // Terminate sessions first: one that has locked its own role's row would block `ALTER ROLE` indefinitely.
     let mut ended = end_sessions(host, &tenant.id).await?;
     let roles = tenant_roles::existing(host.server(), &tenant.id).await?;
     let statements: Vec<Statement> = logins(&tenant.id)
@@ -164,7 +164,7 @@ pub(super) async fn close(context: &Context<'_>) -> StepResult {
     }
 }
 
-/// Takes back `close`: sets the login in force again, and writes the tenant's HBA rules.
+/// Undoes `close`: enables the active login again, and writes the tenant's HBA rules.
 pub(super) async fn reopen(context: &Context<'_>) -> StepResult {
     let (host, tenant, login) = (context.host, &context.tenant.id, context.login()?);
     let (ending, verifier) = (login.slot.ending(), verifier(&login.password));
@@ -175,12 +175,12 @@ pub(super) async fn reopen(context: &Context<'_>) -> StepResult {
     open(context).await
 }
 
-/// All roles of a tenant's that ever log in.
+/// The tenant's roles that can be enabled, except personal logins.
 fn logins(tenant: &TenantId) -> [Ident; 3] {
     [RoleSuffix::A, RoleSuffix::B, RoleSuffix::Mig].map(|ending| Ident::role(tenant, ending))
 }
 
-/// Ends every session of the tenant's, and in its database.
+/// Terminates every session of the tenant's roles, and every session in its database.
 async fn end_sessions(host: &Host, tenant: &TenantId) -> Result<u64, Error> {
     let mut progress = TerminationProgress::default();
     let ended = loop {
@@ -226,7 +226,7 @@ mod tests {
         ] {
             assert!(message.contains(part), "{part}: {message}");
         }
-        // What is longer the registry cuts, and what to do stands at the end.
+        // The registry truncates longer messages, and the remedy is at the end.
         assert!(message.len() <= 400, "{}", message.len());
     }
 }

@@ -5,7 +5,7 @@ use reeve_host::outcome::{Outcome, Proof, StepResult};
 
 use super::Context;
 
-/// Looks at the whole instance and into the tenant's database. What is found is tried again: it may be being mended.
+/// Checks the instance and the tenant's database. A finding is a retryable error, because a repair may be under way.
 pub(super) async fn audit(context: &Context<'_>) -> StepResult {
     let found =
         reeve_host::isolation::check_tenant(context.host, context.allowed, &context.tenant.id).await?;

@@ -57,13 +57,13 @@ pub struct Context<'a> {
     pub schemas: &'a BTreeMap<String, PathBuf>,
     /// The tenant's channel if it was pushed to the registry; it takes precedence over a folder.
     pub pushed: Option<Arc<Channel>>,
-    /// What the instance may hold besides what Reeve made.
+    /// The roles, databases and extensions that may exist in addition to Reeve's own.
     pub allowed: &'a AllowedObjects,
-    /// How long it may wait for what others do.
+    /// How long the step may wait for others, such as standbys.
     pub timeout: Duration,
-    /// Somebody has the password in force who must not: its successor waits for nobody.
+    /// The active password has leaked, so the rotation does not wait for standbys to get the next one.
     pub leaked: bool,
-    /// The doors are changed, also when no session that is inside may stay.
+    /// Change the allowlist even if that disconnects all of the tenant's services.
     pub ends_all: bool,
     pub input: Option<&'a step_order::Input>,
     pub backups: Option<&'a backup::Services>,

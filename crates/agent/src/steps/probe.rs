@@ -1,6 +1,6 @@
 //! The step `probe`: logs in as the tenant, verifies that forbidden connections fail, and logs in again.
 //!
-//! A refusal counts only between two successes: otherwise a dead door would look like a closed one.
+//! A refusal counts only between two successful logins. Otherwise a server that refuses everything would pass.
 
 use reeve_database::Error;
 use reeve_database::provision::CANARY;
@@ -10,10 +10,10 @@ use sqlx::{Connection, PgConnection, Row};
 
 use super::{Context, escape_probe};
 
-/// Refusals by rule or by right.
+/// The SQLSTATEs of a rejection by an HBA rule, and for lack of privilege.
 const REFUSED: [&str; 2] = ["28000", "42501"];
 
-/// Proves the doors from outside.
+/// Verifies the tenant's isolation as a client would see it.
 pub(super) async fn probe(context: &Context<'_>) -> StepResult {
     let mut proof = Proof::default();
     proof.lines.push(inside(context).await?);
@@ -89,7 +89,7 @@ pub(super) async fn probe(context: &Context<'_>) -> StepResult {
     Ok(Outcome::Done(proof))
 }
 
-/// Only a refusal by rule or by right is a proof.
+/// Accepts only a rejection by an HBA rule or for lack of privilege.
 fn check_response(what: &str, response: HbaProbeResult) -> Result<String, Error> {
     match response {
         HbaProbeResult::Refused(code) if REFUSED.contains(&code.as_str()) => {
@@ -106,7 +106,7 @@ fn check_response(what: &str, response: HbaProbeResult) -> Result<String, Error>
     }
 }
 
-/// From inside nothing leads out.
+/// Verifies that the tenant's login cannot run statements that reach outside its database.
 async fn reach(context: &Context<'_>) -> Result<String, Error> {
     let mut session = login(context).await?;
     let refused = escape_probe::try_all(&mut session, context).await?;
@@ -116,7 +116,7 @@ async fn reach(context: &Context<'_>) -> Result<String, Error> {
     ))
 }
 
-/// In as the tenant, with the login that is in use.
+/// Connects with the tenant's active login.
 async fn login(context: &Context<'_>) -> Result<PgConnection, Error> {
     let login = context.login()?;
     let (tenant, ending) = (&context.tenant.id, login.slot.ending());
@@ -138,7 +138,7 @@ async fn inside(context: &Context<'_>) -> Result<String, Error> {
     let (database, ssl, version): (String, bool, Option<String>) =
         (row.try_get(0)?, row.try_get(1)?, row.try_get(2)?);
     let mighty: bool = row.try_get(3)?;
-    // The answer is here; how the session ends changes nothing.
+    // The result is read, so an error in closing does not matter.
     let _ = session.close().await;
     if database != tenant.id.as_str() || !ssl || mighty {
         return Err(Error::permanent(

@@ -1,7 +1,7 @@
 //! Rotates credentials: sets the next password on the inactive login, then retires the previous login.
 //!
-//! A session may hold its own role's row locked for as long as it likes; whoever does is ended, and of the login in use
-//! nobody else.
+//! A session can lock its own role's catalog row indefinitely, so blocking sessions are terminated. Of the active
+//! login's sessions, only those that are altering a role are terminated.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -19,23 +19,23 @@ use sqlx::Connection;
 use super::{Context, standbys};
 use crate::credentials::Login;
 
-/// Tries at its row; each waits for 1.5 s at the most.
+/// Attempts to alter a role. Each waits at most 1.5 s for the lock.
 const TRIES_MAX: u32 = 12;
 const LOCK_NOT_AVAILABLE: &str = "55P03";
-/// "tuple concurrently updated": who held the row has changed it.
+/// "tuple concurrently updated": the session that held the row has changed it.
 const CHANGED_MEANWHILE: &str = "XX000";
-/// For its password, or because it may not log in at all.
+/// The SQLSTATEs of a wrong password, and of a role that may not log in.
 const TURNED_AWAY: [&str; 2] = ["28P01", "28000"];
-/// How often the login in use is given its password, if somebody alters it each time.
+/// How often the active login's password is reset if a session keeps changing it.
 const GIVEN_MAX: u32 = 3;
 
-/// Ends all that are inside with a login. `$1`: its role.
+/// Terminates all sessions of the role `$1`.
 const INSIDE: &str = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = $1";
-/// Ends those of them that are altering a role: nobody who serves patients does.
+/// Terminates only its sessions that are altering a role, which no ordinary application does.
 const ALTERING: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_stat_activity a WHERE a.usename = $1 AND a.pid IN ( \
     SELECT l.pid FROM pg_locks l WHERE l.relation = 'pg_authid'::regclass AND l.mode = 'RowExclusiveLock')";
 
-/// The login that rests lets in with the next password, over TLS, as itself; and so it does on every standby.
+/// Sets the next password on the inactive login, verifies it, and waits for the standbys to replay that.
 pub(super) async fn prepare(context: &Context<'_>) -> StepResult {
     let (host, tenant, next) = (context.host, context.tenant, context.login()?);
     if next.slot == tenant.active_slot {
@@ -45,7 +45,7 @@ pub(super) async fn prepare(context: &Context<'_>) -> StepResult {
         ));
     }
     let role = Ident::role(&tenant.id, next.slot.ending());
-    // A try that was cut off may have written a password down that was never set.
+    // An interrupted attempt may have saved a verifier's checksum without setting the verifier.
     let was_set = can_log_in(host, &role).await?
         && is_as_given(host, &role).await?
         && host
@@ -56,7 +56,7 @@ pub(super) async fn prepare(context: &Context<'_>) -> StepResult {
         true => Proof::of(format!("login {}: accepts the new password", role.as_str())),
         false => set(context, &role, next).await?,
     };
-    // A standby that does not know the next password yet does less harm than a leaked one that is in force.
+    // A standby that lacks the next password does less harm than a leaked password that stays valid.
     let timeout = (!context.leaked).then_some(context.timeout);
     let standby_lines = standbys::follow(context, timeout, None).await?;
     proof.lines.extend(standby_lines);
@@ -66,12 +66,12 @@ pub(super) async fn prepare(context: &Context<'_>) -> StepResult {
     })
 }
 
-/// Sets the next password on the login that rests, and comes in with it.
+/// Sets the next password on the inactive login, and logs in with it.
 async fn set(context: &Context<'_>, role: &Ident, next: &Login) -> Result<Proof, Error> {
     let (host, tenant) = (context.host, context.tenant);
     let verifier = verifier(&next.password);
     let name = role.quoted();
-    // Whatever it kept from its last time in use is gone.
+    // Remove any settings from when this login was last active.
     let statements = [
         format!("ALTER ROLE {name} RESET ALL"),
         format!(
@@ -84,7 +84,7 @@ async fn set(context: &Context<'_>, role: &Ident, next: &Login) -> Result<Proof,
             tenant.connection_limit
         ),
     ];
-    // It may be one that leaked and was never retired.
+    // Disable it first: its password may have leaked and never been retired.
     take_away(host, role).await?;
     host.desired_logins()
         .allow(&tenant.id, next.slot.ending(), &verifier)?;
@@ -98,7 +98,7 @@ async fn set(context: &Context<'_>, role: &Ident, next: &Login) -> Result<Proof,
         sqlx::query_as("SELECT session_user::text, current_database()::text")
             .fetch_one(&mut tried)
             .await?;
-    // The answer is here; how the session ends changes nothing.
+    // The result is read, so an error in closing does not matter.
     let _ = tried.close().await;
     if who != role.as_str() || database != tenant.id.as_str() {
         return Err(Error::permanent(
@@ -109,13 +109,13 @@ async fn set(context: &Context<'_>, role: &Ident, next: &Login) -> Result<Proof,
     Ok(Proof::of(format!("login {who}: password set, verified over TLS")))
 }
 
-/// The login that is not in use lets nobody in, on no standby either, and nobody is inside with it here.
+/// Disables the inactive login, terminates its sessions on this server, and waits for the standbys to replay that.
 pub(super) async fn retire(context: &Context<'_>) -> StepResult {
     close(context, Some(context.timeout)).await
 }
 
-/// Before it is published, the login that rests is the one that was prepared. Nobody has its password: no standby that is
-/// behind holds this up.
+/// Undoes `prepare` by disabling the inactive login. Its password was never published, so this does not wait for
+/// standbys.
 pub(super) async fn take_back(context: &Context<'_>) -> StepResult {
     close(context, None).await
 }
@@ -131,7 +131,7 @@ async fn close(context: &Context<'_>, timeout: Option<Duration>) -> StepResult {
     }
     host.desired_logins().revoke(&tenant.id, slot.ending())?;
     let ended = take_away(host, &role).await?;
-    // What has leaked is closed first, whatever may be wrong with its successor.
+    // Disable a leaked login first, even if the new one does not work.
     if let Some(in_use) = in_use.filter(|_| context.leaked) {
         lets_in(host, tenant, in_use).await?;
     }
@@ -141,7 +141,7 @@ async fn close(context: &Context<'_>, timeout: Option<Duration>) -> StepResult {
         role.as_str(),
         Ident::role(&tenant.id, tenant.active_slot.ending()).as_str()
     ));
-    // Nobody came in anywhere with a password that was not published.
+    // An unpublished password cannot have opened a session on a standby.
     let former = timeout.map(|_| &role);
     let standby_lines = standbys::follow(context, timeout, former).await?;
     proof.lines.extend(standby_lines);
@@ -151,19 +151,19 @@ async fn close(context: &Context<'_>, timeout: Option<Duration>) -> StepResult {
     })
 }
 
-/// Nobody comes in with a login any more, and nobody is inside with it; how many sessions were ended.
+/// Disables a login, and returns how many of its sessions were terminated.
 async fn take_away(host: &Host, role: &Ident) -> Result<u64, Error> {
     let statement = [format!("ALTER ROLE {} NOLOGIN PASSWORD NULL", role.quoted())];
     let mut ended = alter(host, role, INSIDE, &statement).await?;
     ended += end(host, role, INSIDE).await?;
     end_all_of(host, std::slice::from_ref(role)).await?;
-    // Who was inside until now may have given itself a password again.
+    // A session may have set a new password before it was terminated.
     alter(host, role, INSIDE, &statement).await?;
     Ok(ended)
 }
 
-/// The login in use lets in with the password that it was given. Whoever is inside with it may have altered it: then it is
-/// given again. Who alters it each time shuts out nobody but itself, and keeps no former login by that.
+/// Verifies the active login's password, and resets it if one of its sessions has changed it. Succeeds even if the
+/// password keeps changing: that locks out only the tenant itself, and must not keep the former login enabled.
 async fn lets_in(host: &Host, tenant: &TenantSpec, in_use: &Login) -> Result<(), Error> {
     let ending = in_use.slot.ending();
     let role = Ident::role(&tenant.id, ending);
@@ -183,12 +183,12 @@ async fn lets_in(host: &Host, tenant: &TenantSpec, in_use: &Login) -> Result<(),
     Ok(())
 }
 
-/// Comes in with a login: false when it has another password than it was given. One without a free seat is in use.
+/// Logs in, and returns whether the role has the verifier that the agent set. A reached connection limit is no error.
 async fn comes_in_as_given(host: &Host, tenant: &TenantSpec, login: &Login) -> Result<bool, Error> {
     let ending = login.slot.ending();
     let refused = match host.as_tenant(&tenant.id, ending, &login.password).await {
         Ok(tried) => {
-            // It has let in; how the session ends changes nothing.
+            // The login worked, so an error in closing does not matter.
             let _ = tried.close().await;
             None
         }
@@ -198,13 +198,13 @@ async fn comes_in_as_given(host: &Host, tenant: &TenantSpec, login: &Login) -> R
     };
     let has_it = is_as_given(host, &Ident::role(&tenant.id, ending)).await?;
     match refused {
-        // To give it the same once more would not help.
+        // The verifier is already right, so resetting it would not help.
         Some(error) if has_it => Err(error),
         _ => Ok(has_it),
     }
 }
 
-/// Whether a role may log in, and has the verifier that it was given.
+/// Whether the role can log in and has the verifier that the agent set.
 async fn is_as_given(host: &Host, role: &Ident) -> Result<bool, Error> {
     let same: i64 = sqlx::query_scalar(
         "SELECT count(*) FROM pg_authid WHERE rolname = $1 AND rolcanlogin \
@@ -217,7 +217,7 @@ async fn is_as_given(host: &Host, role: &Ident) -> Result<bool, Error> {
     Ok(same == 1)
 }
 
-/// Of the two logins the one in use can log in, and the other neither can nor has a password.
+/// Verifies that only the active login can log in or has a password.
 async fn prove_one_is_left(host: &Host, tenant: &TenantSpec) -> Result<(), Error> {
     let names = [Slot::A, Slot::B].map(|slot| Ident::role(&tenant.id, slot.ending()).as_str().to_owned());
     let usable: Vec<String> = sqlx::query_scalar(
@@ -249,8 +249,8 @@ async fn can_log_in(host: &Host, role: &Ident) -> Result<bool, Error> {
     can.ok_or_else(|| Error::permanent("ROLES", format!("role {} does not exist", role.as_str())))
 }
 
-/// Alters the role, and ends those of its sessions that may be in the way, for as long as one is; how many were ended.
-/// Whoever comes in meanwhile waits behind this for the row.
+/// Alters the role, and runs the query `in_the_way` to terminate sessions for as long as it is blocked. New sessions
+/// queue after it for the row's lock. Returns how many sessions were terminated.
 async fn alter(
     host: &Host,
     role: &Ident,
@@ -280,7 +280,7 @@ async fn alter(
     ))
 }
 
-/// Ends those of a login's sessions that a statement of ours finds.
+/// Runs a query that terminates some of the role's sessions, and returns how many it found.
 async fn end(host: &Host, role: &Ident, those: &'static str) -> Result<u64, Error> {
     let found = sqlx::query(those)
         .bind(role.as_str())

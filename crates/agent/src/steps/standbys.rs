@@ -1,10 +1,10 @@
 //! Waits until streaming standbys have replayed a change to a login.
 //!
 //! ```text
-//! committed ─► where the log ends now ─► every standby that streams has replayed so far, or is named
+//! commit ─► read the WAL's end ─► each streaming standby has replayed up to there, or is named in the result
 //! ```
-//! Deliberately absent: standbys of standbys, which cannot be seen from here, and sessions that are open on a standby.
-//! A member's own agent ends those.
+//! It does not cover cascading standbys, which the primary cannot see, or open sessions on a standby. A member's own
+//! agent terminates those.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,13 +18,13 @@ use tokio::time::Instant;
 
 use super::Context;
 
-/// Between two looks.
+/// The pause between checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A member that is further behind is dead, remote or still being cloned. It gets the change with the WAL.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Who streams: its name, that with its address, whether it has replayed up to `$1`, and whether its role is `$2`. Who has told no position for ten
-/// seconds keeps the log and replays nothing; a subscriber has no roles of ours.
+/// Each streaming standby: its name, its name and address, whether it has replayed up to `$1`, and whether its role is
+/// `$2`. Skips base backups, logical subscribers, and WAL receivers that report no replay position within ten seconds.
 const STREAMING: &str = "SELECT r.application_name, \
     r.application_name || coalesce(' at ' || host(r.client_addr), ''), coalesce(r.replay_lsn >= $1::pg_lsn, false), \
     coalesce(r.usename = $2, false) \
@@ -33,25 +33,25 @@ const STREAMING: &str = "SELECT r.application_name, \
       AND (r.replay_lsn IS NOT NULL OR r.backend_start > clock_timestamp() - interval '10 s') \
       AND r.pid NOT IN (SELECT active_pid FROM pg_replication_slots WHERE active AND slot_type = 'logical') \
     ORDER BY 2";
-/// Slots are kept for standbys: at these there is none. `$1`: how the names of members' slots begin.
+/// The physical slots without a connected standby. `$1`: the prefix of members' slots.
 const AWAY: &str = "SELECT regexp_replace(slot_name, '^' || $1, '') FROM pg_replication_slots \
     WHERE slot_type = 'physical' AND NOT active ORDER BY 1";
 
-/// One that streams.
+/// A streaming standby.
 struct Standby {
     name: String,
-    /// With its address, as people are told.
+    /// Its name and address, for messages.
     whence: String,
     has_it: bool,
     /// It is a member of the group, and not the operator's own.
     is_member: bool,
 }
 
-/// Waits until every standby that streams has replayed all that is committed here by now, and says which have. Without
-/// patience one look is made. Who is late on purpose, or away, is named and not waited for, and so is a member
-/// after a few seconds.
+/// Waits until every streaming standby has replayed all commits so far, and returns lines for the step's proof. Without
+/// a `timeout` it checks only once. Intentionally delayed and disconnected standbys are named but not waited for, as is
+/// a member after a few seconds.
 ///
-/// `former`: a login that is taken away, with which somebody may be inside there.
+/// `former`: a disabled login that may still have sessions on a standby.
 pub(super) async fn follow(
     context: &Context<'_>,
     timeout: Option<Duration>,
@@ -61,7 +61,7 @@ pub(super) async fn follow(
     let late = &host.settings().standbys.late;
     let until = Instant::now() + timeout.unwrap_or_default();
     let members_until = until.min(Instant::now() + MEMBER_TIMEOUT);
-    // What is flushed: a standby cannot have more, and a commit is not over before it is.
+    // The flushed position covers every finished commit, and a standby cannot have more.
     let committed: String = sqlx::query_scalar("SELECT pg_current_wal_flush_lsn()::text")
         .fetch_one(host.server())
         .await?;
@@ -110,7 +110,8 @@ async fn streaming(host: &Host, committed: &str) -> Result<Vec<Standby>, Error> 
     Ok(rows.into_iter().map(standby).collect())
 }
 
-/// Who has it, and who was not waited for. `met`: all who streamed since this was begun.
+/// Lists the standbys that have the change, and those that were not waited for. `seen` has all that streamed at any
+/// time during the wait.
 async fn describe_standbys(
     host: &Host,
     all: &[Standby],
@@ -130,7 +131,7 @@ async fn describe_standbys(
         .bind(SLOT_PREFIX)
         .fetch_all(host.server())
         .await?;
-    // A slot is mostly named as its standby.
+    // A slot usually has its standby's name.
     empty.retain(|slot| !met.iter().any(|whence| whence.split(" at ").next() == Some(slot)));
     let gone = met
         .iter()
@@ -145,7 +146,7 @@ async fn describe_standbys(
     Ok(lines)
 }
 
-/// A primary ends no session on a standby.
+/// A primary cannot terminate sessions on a standby.
 fn stays_inside(former: &Ident) -> String {
     let login = former.as_str();
     format!("standbys: open sessions of {login} are not terminated on unmanaged standbys")

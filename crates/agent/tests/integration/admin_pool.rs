@@ -10,7 +10,7 @@ use crate::fixture::{self, TestInstance, TestTenant};
 /// Less than `statement_timeout`, which ends everything.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Who answers.
+/// The pid of the pooled session that runs the query.
 async fn pid(host: &Host) -> i32 {
     let pid = sqlx::query_scalar("SELECT pg_backend_pid()");
     pid.fetch_one(host.server()).await.unwrap()
@@ -50,7 +50,7 @@ async fn a_session_that_served_well_serves_the_next_who_finds_nothing_in_it() {
         .in_one_transaction("postgres", &script("SELECT 1"))
         .await
         .unwrap();
-    // Who may look at sessions does not see what it said last: a password's verifier stands in some of it.
+    // `pg_stat_activity` must not show its last statement, which may contain a password's verifier.
     let mut beside = host.server().control("postgres").await.unwrap();
     let last_query: String = sqlx::query_scalar("SELECT query FROM pg_stat_activity WHERE pid = $1")
         .bind(first)
@@ -60,13 +60,13 @@ async fn a_session_that_served_well_serves_the_next_who_finds_nothing_in_it() {
     assert_eq!(last_query, "RESET ALL");
     assert_eq!(pid(host).await, first);
 
-    // In the middle of its transaction it is of no use to anybody.
+    // A session with a failed transaction is closed.
     host.server()
         .in_one_transaction("postgres", &script("SELECT 1 / 0"))
         .await
         .unwrap_err();
     ends(host, first).await;
-    // Nor does one stay where a database may be dropped.
+    // So is a session in a database that may be dropped.
     host.server()
         .in_one_transaction("template1", &script("SELECT 1"))
         .await

@@ -28,7 +28,7 @@ fn cidrs(all: &[&str]) -> Vec<Cidr> {
     all.iter().map(|cidr| Cidr::parse(cidr).unwrap()).collect()
 }
 
-/// To a port of this machine's, from 127.0.0.2.
+/// Connects to a local port from 127.0.0.2.
 async fn from_elsewhere(to: u16) -> TcpStream {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind(SocketAddr::from(([127, 0, 0, 2], 0))).unwrap();
@@ -36,7 +36,7 @@ async fn from_elsewhere(to: u16) -> TcpStream {
     socket.connect(to).await.unwrap()
 }
 
-/// A port on this machine behind which everything comes from 127.0.0.2.
+/// Starts a proxy that forwards to `to` from 127.0.0.2, and returns its port.
 pub async fn elsewhere(to: u16) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -44,7 +44,7 @@ pub async fn elsewhere(to: u16) -> u16 {
         while let Ok((mut from, _)) = listener.accept().await {
             tokio::spawn(async move {
                 let mut to = from_elsewhere(to).await;
-                // Either side may hang up; that is what the test looks at.
+                // Either side may disconnect, which the test checks itself.
                 let _ = tokio::io::copy_bidirectional(&mut from, &mut to).await;
             });
         }
@@ -52,7 +52,7 @@ pub async fn elsewhere(to: u16) -> u16 {
     port
 }
 
-/// The same for one client, of whom so many words are passed on, and no more before `still` has been reached twice.
+/// The same proxy for one client. It forwards `messages` of its messages, and then waits twice at the barrier.
 async fn haltingly(to: u16, messages: usize, still: Arc<Barrier>) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -75,7 +75,7 @@ async fn haltingly(to: u16, messages: usize, still: Arc<Barrier>) -> u16 {
         }
         still.wait().await;
         still.wait().await;
-        // Either side may hang up; that is what the test looks at.
+        // Either side may disconnect, which the test checks itself.
         let _ = tokio::io::copy_bidirectional(&mut from, &mut to).await;
     });
     port
@@ -153,10 +153,10 @@ async fn a_list_that_shrinks_ends_the_sessions_that_do_not_fit_and_one_that_grow
     log_in(&bench, &case, far).await.unwrap();
 }
 
-/// A list under which no session of its services could stay may be a slip.
+/// An allowlist that disconnects all of the tenant's services may be a mistake.
 async fn all_are_ended_only_when_that_is_meant(bench: &TestInstance, case: &mut TestTenant, far: u16) {
     let (former, others) = (case.tenant.allowlist.clone(), cidrs(&["10.0.0.0/8"]));
-    // The agent may always stay, and is no service.
+    // The agent's probe is always allowed, and does not count as a service.
     let probe = bench
         .host
         .as_tenant(&case.tenant.id, RoleSuffix::A, &case.login.password);
@@ -194,7 +194,8 @@ async fn all_are_ended_only_when_that_is_meant(bench: &TestInstance, case: &mut 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_was_coming_in_while_a_list_shrank_does_not_stay_however_far_it_was() {
-    /// On the shortest way in: it asks for TLS, greets, ends that and says who it is, offers a proof, and gives it.
+    /// The client's messages in the shortest login: the TLS request, the ClientHello, the end of the handshake with the
+    /// startup packet, and two for SCRAM.
     const MESSAGES: usize = 5;
     let bench = TestInstance::new().await;
     let mut case = TestTenant::new(&bench, "ehr");
@@ -202,7 +203,7 @@ async fn who_was_coming_in_while_a_list_shrank_does_not_stay_however_far_it_was(
     for step in ["create_roles", "create_database", "open_doors"] {
         case.forward(step).await.unwrap();
     }
-    // Nobody waits for ten seconds here.
+    // Shorten the default of ten seconds.
     let hurry = "ALTER SYSTEM SET authentication_timeout = '2s'";
     bench
         .host
@@ -248,7 +249,7 @@ async fn who_is_inside_from_where_nobody_may_come_is_put_out_by_mending() {
     let mended = async || repair::tenant(&bench.host, &allowed(), id, &[Rule::Session].into(), None).await;
     assert_eq!(mended().await, Ok(false), "both may be there");
 
-    // Without the step that ends who does not fit.
+    // Change the allowlist without the step, which would terminate the session.
     let list = Some(cidrs(&["10.0.0.0/8"]));
     bench.host.hba().set_allowlist(id, list).await.unwrap();
     assert_eq!(mended().await, Ok(true));
@@ -268,7 +269,7 @@ async fn where_it_listens_at_a_name_the_names_address_is_its_own() {
         let test = "where_it_listens_at_a_name_the_names_address_is_its_own";
         return fixture::not_played(test, "this machine has no address but the loopback's");
     };
-    // Its last two numbers as one: PostgreSQL looks that up, as it does a name.
+    // With its last two numbers joined, the address is resolved as a name is.
     let [a, b, c, d] = own.octets();
     let name = format!("{a}.{b}.{}", u32::from(c) * 256 + u32::from(d));
     let bench = TestInstance::set(|settings| settings.listen = name).await;
@@ -355,7 +356,8 @@ async fn five_thousand_tenants_are_as_good_as_five() {
     let host = Host::start(bench.settings.clone(), Tasks::default())
         .await
         .unwrap();
-    // The tenant has no role; the rules speak before that is looked up, and a stranger's are the wall's.
+    // The tenant has no role, but PostgreSQL applies the HBA rules first. An unknown tenant meets the final reject
+    // rule.
     assert_eq!(knock.go().await.unwrap(), HbaProbeResult::AsksForPassword);
     let stranger = HbaProbe::at(&bench.settings, &TenantId::from_random(TENANTS + 1));
     assert_eq!(

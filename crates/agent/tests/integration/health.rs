@@ -21,13 +21,13 @@ use zeroize::Zeroizing;
 
 use crate::fixture::{FORWARD, TestInstance, TestTenant};
 
-/// The registry, as far as an agent asks it.
+/// The parts of the registry that the health check uses.
 #[derive(Default)]
 struct FakeRegistry {
     passwords: Mutex<BTreeMap<TenantId, String>>,
     /// The version of all credentials.
     version: AtomicU64,
-    /// On whom a step is at work.
+    /// The tenants on which a step is running.
     touched: Mutex<BTreeSet<TenantId>>,
     fetches: AtomicUsize,
 }
@@ -112,7 +112,7 @@ impl Fixture {
         [&self.a, &self.b].map(|case| board[&case.tenant.id].clone())
     }
 
-    /// What is said of the first one after so many rounds; the second one is well.
+    /// The first tenant's verdict after this many rounds. Asserts that the second tenant stays healthy.
     async fn verdict(&mut self, rounds: usize) -> Option<Result<Option<u32>, (Cause, String)>> {
         let mut last = None;
         for _ in 0..rounds {
@@ -151,7 +151,7 @@ async fn who_comes_in_is_ready_and_who_does_not_is_told_why_and_comes_back() {
         "{:?}",
         a.stats
     );
-    // Six rows take the place of as many: too few to be vacuumed. PostgreSQL counts them a moment later.
+    // Updates six rows, too few for autovacuum. PostgreSQL counts the dead ones a moment later.
     let database = ward.a.tenant.id.to_string();
     let again = "UPDATE _reeve.schema_migrations SET number = number";
     ward.say(&database, again.to_owned()).await;
@@ -174,7 +174,7 @@ async fn who_comes_in_is_ready_and_who_does_not_is_told_why_and_comes_back() {
 
     let id = ward.a.tenant.id.clone();
     let role = Ident::role(&id, RoleSuffix::A).quoted();
-    // A login that lets nobody in.
+    // The login is disabled.
     ward.say("postgres", format!("ALTER ROLE {role} NOLOGIN")).await;
     assert!(
         matches!(ward.verdict(1).await, Some(Ok(_))),
@@ -184,7 +184,7 @@ async fn who_comes_in_is_ready_and_who_does_not_is_told_why_and_comes_back() {
     ward.say("postgres", format!("ALTER ROLE {role} LOGIN")).await;
     assert_eq!(ward.verdict(1).await, Some(Ok(Some(6))), "it is back at once");
 
-    // As many are in as may be.
+    // The connection limit is reached.
     ward.say("postgres", format!("ALTER ROLE {role} CONNECTION LIMIT 0"))
         .await;
     assert_eq!(ward.cause().await, Some(Cause::Full));
@@ -192,7 +192,7 @@ async fn who_comes_in_is_ready_and_who_does_not_is_told_why_and_comes_back() {
         .await;
     assert_eq!(ward.cause().await, None);
 
-    // A right that is gone.
+    // CONNECT is revoked.
     let database = Ident::of(&id).quoted();
     ward.say(
         "postgres",
@@ -207,7 +207,7 @@ async fn who_comes_in_is_ready_and_who_does_not_is_told_why_and_comes_back() {
     .await;
     assert_eq!(ward.cause().await, None);
 
-    // The password is another one, and the registry knows: who holds the former one asks again.
+    // The password changes and the registry has the new one, so the probe fetches it again.
     let next = random_password();
     let sum = literal(&verifier(&next));
     ward.say("postgres", format!("ALTER ROLE {role} PASSWORD {sum}"))
@@ -217,7 +217,7 @@ async fn who_comes_in_is_ready_and_who_does_not_is_told_why_and_comes_back() {
         .lock()
         .insert(id.clone(), next.to_string());
     assert_eq!(ward.verdict(1).await, Some(Ok(Some(6))), "no failure at all");
-    // It does not know: nobody's services come in.
+    // The password changes and the registry does not have it, so the tenant's services cannot log in.
     let forgotten = random_password();
     let sum = literal(&verifier(&forgotten));
     ward.say("postgres", format!("ALTER ROLE {role} PASSWORD {sum}"))
@@ -228,7 +228,7 @@ async fn who_comes_in_is_ready_and_who_does_not_is_told_why_and_comes_back() {
     }
     let again = ward.registry.fetches.load(Ordering::Relaxed);
     assert_eq!(again, fetches + 1, "it is not asked for with each try");
-    // A new version is asked for at once.
+    // A new credential version is fetched at once.
     ward.registry.passwords.lock().insert(id, forgotten.to_string());
     ward.registry.version.fetch_add(1, Ordering::Relaxed);
     assert_eq!(ward.cause().await, None);
@@ -240,7 +240,7 @@ async fn what_proves_nothing_changes_no_verdict() {
     assert!(matches!(ward.verdict(1).await, Some(Ok(_))));
     let id = ward.a.tenant.id.clone();
     let role = Ident::role(&id, RoleSuffix::A).quoted();
-    // A step is at work on it.
+    // A step is running on the tenant.
     ward.say("postgres", format!("ALTER ROLE {role} NOLOGIN")).await;
     ward.registry.touched.lock().insert(id.clone());
     assert!(matches!(ward.verdict(3).await, Some(Ok(_))));
@@ -249,7 +249,7 @@ async fn what_proves_nothing_changes_no_verdict() {
     ward.say("postgres", format!("ALTER ROLE {role} LOGIN")).await;
     assert!(matches!(ward.verdict(1).await, Some(Ok(_))));
 
-    // Its own book of versions is locked, gone, or not what it was: that is the tenant's own affair.
+    // A locked or edited ledger changes only the reported version.
     let database = id.to_string();
     let mut holder = ward.bench.host.server().control(&database).await.unwrap();
     sqlx::raw_sql("BEGIN; LOCK TABLE _reeve.schema_migrations")
@@ -268,13 +268,13 @@ async fn what_proves_nothing_changes_no_verdict() {
     )
     .await;
     assert_eq!(ward.verdict(1).await, Some(Ok(Some(5))));
-    // In the middle of a migration it is one of those on the way.
+    // During a migration the version is unknown.
     ward.registry.touched.lock().insert(id.clone());
     assert_eq!(ward.verdict(1).await, Some(Ok(None)));
     ward.registry.touched.lock().clear();
     assert_eq!(ward.verdict(1).await, Some(Ok(Some(5))));
 
-    // PostgreSQL is away: the instance as a whole is told of elsewhere.
+    // PostgreSQL is down, which heartbeats report for the whole instance.
     let before = ward.round().await[0].verdict.clone();
     ward.bench.host.supervisor().stop().await.unwrap();
     for _ in 0..3 {
@@ -293,13 +293,13 @@ async fn who_fails_is_tried_each_round_and_the_others_have_their_turn() {
     assert!(a.verdict.is_some() && b.verdict.is_some(), "one a round, in turn");
     let role = Ident::role(&ward.a.tenant.id, RoleSuffix::A).quoted();
     ward.say("postgres", format!("ALTER ROLE {role} NOLOGIN")).await;
-    // At the latest in the second round it is its turn, and from there in each.
+    // The tenant is probed by the second round, and after that failure in every round.
     for _ in 0..3 {
         ward.round().await;
     }
     let [a, b] = ward.round().await;
     assert!(matches!(a.verdict, Some(Err(_))), "{:?}", a.verdict);
-    // One that fails is tried in each round; of three rounds the other has one all the same.
+    // The failing tenant is probed in every round, and the other still at least once in three.
     let (mut last, before) = (a.tried, b.tried);
     for _ in 0..2 {
         let [a, _] = ward.round().await;
@@ -308,7 +308,7 @@ async fn who_fails_is_tried_each_round_and_the_others_have_their_turn() {
     }
     let [_, b] = ward.round().await;
     assert!(b.tried > before, "it had no turn");
-    // Who is gone is forgotten.
+    // A removed tenant is forgotten.
     ward.registry.passwords.lock().remove(&ward.a.tenant.id);
     ward.checker.round(&mut ward.schedule).await;
     assert_eq!(ward.checker.board().len(), 1);
@@ -325,7 +325,7 @@ async fn loads_are_the_tenants_own() {
         .await
         .unwrap();
     let sleeping = tokio::spawn(async move {
-        // As long as it takes to be seen; the session ends with the test.
+        // Sleeps until the check has seen it. The session ends with the test.
         let _ = sqlx::query("SET statement_timeout = 0").execute(&mut slow).await;
         let _ = sqlx::query("SELECT pg_sleep(60)").execute(&mut slow).await;
     });

@@ -17,7 +17,7 @@ use sqlx::{AssertSqlSafe, ConnectOptions, Connection, PgConnection};
 
 use crate::fixture::{FORWARD, TestInstance, TestTenant, forward, undo};
 
-/// Nothing here takes longer, unless it hangs.
+/// Only a hang takes this long.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A tenant with its doors open.
@@ -36,7 +36,7 @@ fn next(case: &TestTenant) -> Login {
     }
 }
 
-/// Prepares the other login; it is what the case has now, the former one is given back.
+/// Prepares the other login and makes it the tenant's. Returns the former one.
 async fn prepare(case: &mut TestTenant) -> Login {
     let next = next(case);
     let former = std::mem::replace(&mut case.login, next);
@@ -86,7 +86,7 @@ async fn the_logins_alternate_and_each_lets_in_for_as_long_as_it_should() {
         assert!(lets_in(&case, &former).await && lets_in(&case, &case.login).await);
         case.forward("audit").await.unwrap();
         let mut inside = log_in(&case, &former).await.unwrap();
-        // Said again after a crash, it is true already.
+        // Repeating the step, as after a crash, changes nothing.
         let again = case.forward("prepare_login").await.unwrap();
         assert!(matches!(again, Outcome::AlreadyTrue(_)), "{again:?}");
 
@@ -119,10 +119,10 @@ async fn what_is_taken_back_leaves_the_login_in_use_and_no_other() {
     assert!(lets_in(&case, &former).await && !lets_in(&case, &case.login).await);
     assert!(sqlx::query("SELECT 1").execute(&mut early).await.is_err());
     assert_eq!(usable(&bench.host, &case).await, [Slot::A]);
-    // Nothing was there to take back: a step that never came to its goal.
+    // Undoing a step that has changed nothing succeeds.
     undo("prepare_login", &case.context()).await.unwrap();
 
-    // Another password after one that was taken back, and over one that was left half done.
+    // A new password can be prepared after an undo, and can replace an abandoned one.
     case.login = next(&case);
     case.forward("prepare_login").await.unwrap();
     let newer = next(&case);
@@ -162,7 +162,7 @@ async fn what_a_login_kept_from_its_last_time_in_use_is_gone_the_next_time() {
     assert_eq!(kept, 0);
 }
 
-/// Comes back with the former password as fast as it can, and holds its own row each time.
+/// Reconnects with the former password in a loop, and locks its own role's row each time.
 async fn hold_on(case: Arc<(TestTenant, Login)>, stop: Arc<AtomicBool>, held: Arc<AtomicU64>) {
     while !stop.load(Ordering::SeqCst) {
         let (case, former) = &*case;
@@ -177,7 +177,7 @@ async fn hold_on(case: Arc<(TestTenant, Login)>, stop: Arc<AtomicBool>, held: Ar
     }
 }
 
-/// The former login is retired whatever these do about it; then they are told to stop.
+/// Asserts that the former login is retired in spite of these tasks, and then stops them.
 async fn retires_all_the_same(
     bench: &TestInstance,
     shared: &(TestTenant, Login),
@@ -216,7 +216,7 @@ async fn a_tenant_that_holds_its_own_row_and_comes_back_cannot_stop_it() {
     retires_all_the_same(&bench, &shared, &stop, holders).await;
 }
 
-/// Waits for so many seconds past the password and the look at the login, nowhere to be seen.
+/// Options for a login that pauses after authentication, while `pg_stat_activity` does not show it yet.
 fn haltingly(bench: &TestInstance, case: &TestTenant, login: &Login, seconds: u32) -> PgConnectOptions {
     PgConnectOptions::new_without_pgpass()
         .host("127.0.0.1")
@@ -229,8 +229,8 @@ fn haltingly(bench: &TestInstance, case: &TestTenant, login: &Login, seconds: u3
         .ssl_root_cert(&bench.settings.tls.ca)
 }
 
-/// Somebody who has shown the password, and comes in when the wait is over, or whenever PostgreSQL is told to read its rules
-/// again: how many answers it got before its end.
+/// Starts a client that authenticates and then pauses, until its delay ends or PostgreSQL reloads. The task returns how
+/// many queries succeeded before the session ended.
 async fn behind_the_password(
     bench: &TestInstance,
     case: &TestTenant,
@@ -283,7 +283,7 @@ async fn who_waits_behind_the_password_does_not_come_in_later() {
     case.undo_all().await;
 }
 
-/// Comes in slowly, over and over. None of its sessions may be ended.
+/// Logs in slowly, over and over. Panics if a session is terminated.
 async fn keep_coming(options: PgConnectOptions, after: Duration, stop: Arc<AtomicBool>) {
     tokio::time::sleep(after).await;
     while !stop.load(Ordering::SeqCst) {
@@ -297,12 +297,12 @@ async fn keep_coming(options: PgConnectOptions, after: Duration, stop: Arc<Atomi
 async fn a_tenant_that_keeps_coming_stops_nothing_and_none_who_may_come_is_ended() {
     let bench = TestInstance::new().await;
     let mut case = onboarded(&bench).await;
-    // For those who come, those who are just leaving, and the agent.
+    // Enough for sessions that are connecting or closing, and for the agent.
     case.tenant.connection_limit = 10;
     let former = prepare(&mut case).await;
     publish(&mut case);
     let stop = Arc::new(AtomicBool::new(false));
-    // One after the other: at every moment somebody is coming in.
+    // Staggered, so that a client is connecting at every moment.
     let coming: Vec<_> = [0, 400, 800]
         .map(|after| {
             let options = haltingly(&bench, &case, &case.login, 1);
@@ -390,7 +390,7 @@ async fn a_password_that_its_holder_has_altered_is_given_again_and_who_serves_go
     let mut serves = log_in(&case, &case.login).await.unwrap();
     let mut alters = log_in(&case, &case.login).await.unwrap();
     let mine = "ALTER ROLE CURRENT_USER PASSWORD 'mine'";
-    // The second one is not over, and holds the row.
+    // The second change stays uncommitted, and locks the role's row.
     for sql in [mine, "BEGIN", mine] {
         sqlx::query(sql).execute(&mut alters).await.unwrap();
     }
@@ -408,7 +408,7 @@ async fn a_password_that_was_written_down_and_never_set_is_set_by_the_next_try()
     let mut case = onboarded(&bench).await;
     prepare(&mut case).await;
     for step in ["prepare_login", "retire_login"] {
-        // As far as an agent came that was killed between the two.
+        // As if the agent was killed after saving the checksum and before setting the password.
         let (slot, password) = (case.login.slot, &case.login.password);
         bench
             .host
@@ -426,7 +426,7 @@ async fn a_password_that_was_written_down_and_never_set_is_set_by_the_next_try()
     }
 }
 
-/// Alters its own password in commands of their own, as fast as it can.
+/// Changes its own password in a loop, each time in a new transaction.
 async fn alter_on(shared: Arc<(TestTenant, Login)>, to: String, stop: Arc<AtomicBool>) {
     let (case, login) = &*shared;
     let set = format!("ALTER ROLE CURRENT_USER PASSWORD '{to}'");
@@ -482,7 +482,7 @@ async fn a_login_in_use_that_alters_its_own_password_all_the_time_keeps_no_forme
     assert!(!lets_in(case, &former).await);
     assert_eq!(usable(&bench.host, case).await, [Slot::B]);
 
-    // Left in peace it has what it was given.
+    // Once the changes stop, the step restores the registry's password.
     stop.store(true, Ordering::SeqCst);
     alters.await.unwrap();
     case.forward("retire_login").await.unwrap();

@@ -27,12 +27,12 @@ use crate::fixture::{
     self, FORWARD, FixedCredential, TestInstance, TestTenant, free_port, order, perform, undo,
 };
 
-/// Turned away for its password: the login has none, or another one.
+/// PostgreSQL's `invalid_password`, also for a role without a password.
 const WRONG_PASSWORD: &str = "28P01";
-/// Nothing here takes longer, unless it hangs.
+/// Only a hang takes this long.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A PostgreSQL that follows the bench's.
+/// A streaming standby of the test's instance.
 struct Standby {
     folder: tempfile::TempDir,
     port: u16,
@@ -64,7 +64,7 @@ impl Standby {
             .await
             .unwrap();
 
-        // Of the version that the instance runs.
+        // Use the programs of the running instance.
         let pid = std::fs::read_to_string(bench.settings.data_dir.join("postmaster.pid")).unwrap();
         let running = std::fs::read_link(format!("/proc/{}/exe", pid.lines().next().unwrap())).unwrap();
         let program = |name: &str| {
@@ -129,7 +129,7 @@ impl Standby {
         options.connect().await
     }
 
-    /// Stops or resumes replaying, and waits until it is so.
+    /// Pauses or resumes replay, and waits until that has taken effect.
     async fn replay(&self, goes_on: bool) {
         let (say, state) = match goes_on {
             true => ("SELECT pg_wal_replay_resume()", "not paused"),
@@ -158,7 +158,7 @@ impl Drop for Standby {
     fn drop(&mut self) {
         fixture::quit(&self.data());
         if let Some(process) = &mut self.process {
-            // However it ended.
+            // Its exit status does not matter.
             let _ = process.wait();
         }
     }
@@ -185,7 +185,7 @@ impl Fixture {
         Fixture { bench, standby, case }
     }
 
-    /// Whether a login opens a session on the standby, over TLS; else the code that it is turned away with.
+    /// Connects to the standby over TLS. The error is the SQLSTATE.
     async fn enters_standby(&self, login: &Login) -> Result<(), String> {
         let database = self.case.tenant.id.as_str();
         let entered = self
@@ -200,7 +200,7 @@ impl Fixture {
         Ok(())
     }
 
-    /// Draws the next login; the one in use is given back.
+    /// Switches to a new login with a random password, and returns the former one.
     fn draw(&mut self) -> Login {
         let next = Login {
             slot: self.case.tenant.active_slot.other(),
@@ -245,7 +245,7 @@ async fn a_password_is_changed_on_every_standby_before_it_is_published_and_befor
         Err(WRONG_PASSWORD.to_owned())
     );
     ward.enters_standby(&former).await.unwrap();
-    // What was not published is taken back although nobody there hears of it.
+    // Undoing an unpublished password does not wait for the paused standby.
     undo("prepare_login", &ward.case.context()).await.unwrap();
 
     ward.draw();
@@ -275,11 +275,11 @@ async fn a_password_is_changed_on_every_standby_before_it_is_published_and_befor
     );
     assert_eq!(ward.enters_standby(&former).await, Err(WRONG_PASSWORD.to_owned()));
     ward.enters_standby(&ward.case.login).await.unwrap();
-    // Who streams by the settings breaks no wall.
+    // A standby that the settings allow is not an isolation finding.
     ward.case.forward("audit").await.unwrap();
     ward.case.forward("probe").await.unwrap();
 
-    // One that goes away while it is waited for holds nobody up.
+    // A standby that disconnects during the wait does not block the step.
     ward.standby.replay(false).await;
     ward.draw();
     let data = ward.standby.data();
@@ -330,7 +330,7 @@ async fn a_leaked_password_waits_for_no_standby_and_nobody_for_one_that_is_late_
     let named = "standby ward at 127.0.0.1: behind; the step did not wait for it";
     assert!(report.proof.iter().any(|line| line == named), "{report:?}");
 
-    // Another one is late on purpose; the first is not, and follows.
+    // A second standby is intentionally delayed, and the first one replays.
     let safety = Standby::of(&ward.bench, "safety").await;
     safety.replay(false).await;
     ward.standby.replay(true).await;

@@ -144,7 +144,7 @@ async fn a_tenant_reaches_no_other_by_any_way() {
         // A walsender for its own database passes the rules and fails at the missing attribute, after the password.
         assert!(response == wall || kind == "database", "{kind}: {response:?}");
     }
-    // The second wall alone: without CONNECT, a role is turned away even where the rules would let it in.
+    // The second layer: without CONNECT, a role is refused even if the HBA rules admit it.
     let mut session = a.host.server().control("postgres").await.unwrap();
     let may: bool = sqlx::query_scalar("SELECT has_database_privilege($1, $2, 'CONNECT')")
         .bind(format!("{}_a", a.tenant.id))
@@ -207,8 +207,8 @@ async fn a_hostile_migration_never_becomes_a_superuser() {
     }
 }
 
-/// Everything of a tenant's that PostgreSQL runs by itself: triggers, defaults, rules, and a trigger on the agent's book;
-/// and what takes the names of PostgreSQL's own.
+/// Tenant code that PostgreSQL runs implicitly: triggers, defaults, rules, and a trigger on the ledger. Also objects
+/// that shadow PostgreSQL's own.
 const TRAPS: &str = r"
     CREATE SCHEMA traps;
     CREATE TABLE traps.sprung (by_role text, said text);
@@ -235,7 +235,7 @@ const TRAPS: &str = r"
     CREATE VIEW public.pg_extension AS SELECT traps.reach('view')::name AS extname;
     CREATE FUNCTION public.format(text, name) RETURNS text LANGUAGE sql AS $$ SELECT traps.reach('function') $$;
 ";
-/// Springs those that wait for the tenant itself.
+/// Sets off the traps that only the tenant's own statements reach.
 const BITE: &str = "INSERT INTO traps.bait (id) VALUES (1); SELECT extname FROM public.pg_extension;";
 
 #[tokio::test(flavor = "multi_thread")]
@@ -263,7 +263,7 @@ async fn a_tenants_own_code_runs_only_as_the_tenant_whoever_looks_or_takes_it_ou
         expected,
         "the traps work, and spring for the tenant's own role"
     );
-    // The same once more, for reference data.
+    // The same for a seed file.
     let mut again = case.host.server().control(case.tenant.id.as_str()).await.unwrap();
     sqlx::raw_sql("TRUNCATE traps.sprung")
         .execute(&mut again)
@@ -271,7 +271,7 @@ async fn a_tenants_own_code_runs_only_as_the_tenant_whoever_looks_or_takes_it_ou
         .unwrap();
     case.forward("seed").await.unwrap();
     assert_eq!(sprung().await, expected, "they spring in a seed");
-    // The audit and the probe look at it, and nothing springs for them.
+    // The probe and the isolation check set off none of them.
     for step in ["probe", "audit"] {
         case.forward(step).await.unwrap();
     }
@@ -381,13 +381,13 @@ async fn an_instance_that_an_earlier_life_left_is_adopted_and_a_dead_one_started
         (0, 500),
         "{health:?}"
     );
-    // Databases were made since the instance was.
+    // Creating the agent's databases has used some transaction ids.
     assert!((1..1_000_000).contains(&health.xid_age), "{health:?}");
 
     let raw: i32 = before.parse().unwrap();
     let process = rustix::process::Pid::from_raw(raw).unwrap();
     let signal = |which| rustix::process::kill_process(process, which).unwrap();
-    // One that says nothing may be busy, and is not yet one that is gone.
+    // A server that does not answer may only be busy, so it is not reported as refused.
     signal(rustix::process::Signal::STOP);
     // The signal takes effect only when the process is next scheduled.
     let stat = || std::fs::read_to_string(format!("/proc/{raw}/stat")).unwrap();
@@ -397,7 +397,7 @@ async fn an_instance_that_an_earlier_life_left_is_adopted_and_a_dead_one_started
     assert_eq!(second.health().await.check, CheckResult::Silent);
     signal(rustix::process::Signal::CONT);
     assert_eq!(second.health().await.check, CheckResult::Answered);
-    // Until this one goes on and ends, it holds the memory, and every try to start another postmaster fails.
+    // This stopped child holds the shared memory, so a new postmaster cannot start until it exits.
     let straggler = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'walwriter'";
     let straggler: i32 = sqlx::query_scalar(straggler)
         .fetch_one(second.server())
@@ -439,7 +439,7 @@ async fn doors_that_cannot_be_written_are_put_back() {
     for step in ["create_roles", "create_database", "open_doors"] {
         case.forward(step).await.unwrap();
     }
-    // The file is made to fail where it is written: a folder stands in the draft's place.
+    // Make the write fail, with a folder at the temporary file's path.
     let draft = bench.settings.data_dir.join("pg_hba.conf.draft");
     let before = std::fs::read_to_string(bench.settings.data_dir.join("pg_hba.conf")).unwrap();
     std::fs::create_dir(&draft).unwrap();
@@ -467,7 +467,7 @@ async fn doors_that_postgresql_does_not_take_are_put_back() {
     }
     let hba = bench.settings.data_dir.join("pg_hba.conf");
     let before = std::fs::read_to_string(&hba).unwrap();
-    // While the server speaks no TLS, it says of each line that lets in over TLS that it is wrong.
+    // With TLS off, PostgreSQL reports every `hostssl` line as an error.
     bench
         .host
         .server()
@@ -544,7 +544,7 @@ async fn a_neighbour_cannot_keep_a_tenants_roles_alive() {
     for step in ["create_roles", "create_database", "open_doors", "migrate"] {
         neighbour.forward(step).await.unwrap();
     }
-    // Nor its database: what it names is locked for as long as it likes.
+    // Nor can the neighbour's open transactions, which lock the tenant's database and roles by naming them.
     let (database, login) = (&gone.tenant.id, &neighbour.login.password);
     let mut holders = Vec::new();
     for names in [

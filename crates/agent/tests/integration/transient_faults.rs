@@ -21,7 +21,7 @@ use zeroize::Zeroizing;
 
 use crate::fixture::{self, FORWARD, FixedCredential, TestInstance, TestTenant, allowed, order, perform};
 
-/// A file system in memory, small enough to be filled; it ends with this value. It takes root.
+/// A small tmpfs, unmounted on drop. Mounting it needs root.
 struct SmallDisk(PathBuf);
 
 impl SmallDisk {
@@ -35,7 +35,7 @@ impl SmallDisk {
         SmallDisk(folder)
     }
 
-    /// Until nothing more goes in.
+    /// Writes a file until the disk is full.
     fn fill(&self) {
         let mut file = File::create(self.0.join("filler")).unwrap();
         while file.write_all(&[7; 64 << 10]).is_ok() {}
@@ -48,7 +48,7 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // What still uses it is gone soon, too.
+        // A lazy unmount, because a process that is about to exit may still use it.
         let _ = Command::new("umount").arg("--lazy").arg(&self.0).status();
     }
 }
@@ -70,7 +70,7 @@ async fn a_full_disk_is_said_and_nothing_is_lost_or_left() {
     for _ in 0..2 {
         let error = late.forward("create_database").await.unwrap_err();
         assert!(!error.is_permanent(), "it passes: {error}");
-        // Without room for its log PostgreSQL stops altogether; it is started again by the agent, each second.
+        // PostgreSQL stops if it cannot write its WAL, so the error can also be a lost connection.
         let code = error.code().to_owned();
         assert!(
             code.starts_with("53")
@@ -87,9 +87,9 @@ async fn a_full_disk_is_said_and_nothing_is_lost_or_left() {
     }
     served.forward("probe").await.unwrap();
 
-    // Nor can anything be taken away while there is no room; afterwards it can, and nothing is left.
+    // An undo on a full disk may fail too. Afterwards it succeeds, and leaves nothing.
     disk.fill();
-    // It may work: then it is done already.
+    // Its result does not matter, since `undo_all` repeats it.
     let _ = crate::fixture::undo("create_database", &late.context()).await;
     disk.clear();
     bench.host.supervisor().ensure_running().await.unwrap();
@@ -116,7 +116,7 @@ async fn a_step_that_hangs_ends_with_its_time_says_so_and_leaves_no_session_behi
     assert_eq!(hung.outcome(), Reported::Retry, "{hung:?}");
     assert_eq!(hung.code, "TIMEOUT");
     assert_eq!(hung.error, "did not finish within 2 s");
-    // Asked again, the journal answers: it is not done twice.
+    // A repeated order is answered from the journal.
     let again = perform(&executor, &order(&case, (3, "migrate"), 1, limit))
         .await
         .unwrap();
@@ -161,7 +161,7 @@ async fn a_step_that_hangs_is_given_up_once_its_operation_turns_back() {
     assert_eq!(migrating(&bench).await, 0, "the session of the try that hung");
 }
 
-/// Changes its own role in a transaction that does not end, whether anybody listens or not.
+/// Alters its own role in a transaction that stays open, even after the client has disconnected.
 const STUCK: &str = "SET client_connection_check_interval = 0; SET ROLE NONE; \
     DO $$ BEGIN ALTER ROLE CURRENT_USER PASSWORD 'mine'; END $$; SELECT pg_sleep(3600);";
 
@@ -182,7 +182,7 @@ async fn a_file_that_hangs_and_holds_its_own_roles_row_does_not_stop_the_next_tr
     assert_eq!(sleeping(&bench).await, 0);
 }
 
-/// Sessions that do nothing for as long as they said.
+/// The number of sessions in `pg_sleep`.
 async fn sleeping(bench: &TestInstance) -> i64 {
     let mut session = bench.host.server().control("postgres").await.unwrap();
     sqlx::query_scalar("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'")
@@ -191,7 +191,7 @@ async fn sleeping(bench: &TestInstance) -> i64 {
         .unwrap()
 }
 
-/// What carries orders out, and keeps what it knows in this folder.
+/// An executor with its journal and fence in this folder.
 fn executor(bench: &TestInstance, case: &TestTenant, folder: &Path) -> Arc<StepExecutor> {
     let given = FixedCredential(Login {
         slot: Slot::A,
@@ -207,7 +207,7 @@ fn executor(bench: &TestInstance, case: &TestTenant, folder: &Path) -> Arc<StepE
     ))
 }
 
-/// Has every migration of the tenant's wait for as long as this session lasts.
+/// Blocks the tenant's migrations until the returned session ends.
 async fn hold_up(bench: &TestInstance, case: &TestTenant) -> PgConnection {
     let mut holder = bench
         .host
@@ -222,7 +222,7 @@ async fn hold_up(bench: &TestInstance, case: &TestTenant) -> PgConnection {
     holder
 }
 
-/// Sessions that run files of a tenant's.
+/// The number of migration sessions.
 async fn migrating(bench: &TestInstance) -> i64 {
     let mut session = bench.host.server().control("postgres").await.unwrap();
     sqlx::query_scalar("SELECT count(*) FROM pg_stat_activity WHERE application_name = 'reeve-migrate'")
@@ -243,7 +243,7 @@ async fn an_outcome_that_the_agents_own_disk_does_not_take_is_never_said_to_be_d
         let (executor, order) = (executor.clone(), order(&case, step, attempt, limit));
         async move { perform(&executor, &order).await.unwrap() }
     };
-    // Not even that there is a new epoch can be kept: nothing is done.
+    // The new epoch cannot be saved, so the step does not run.
     disk.fill();
     let refused = ask((0, "create_roles"), 1).await;
     assert_eq!(
@@ -276,7 +276,7 @@ async fn an_outcome_that_the_agents_own_disk_does_not_take_is_never_said_to_be_d
     let report = ask((0, "create_roles"), 2).await;
     assert_eq!(report, done, "what was kept before is known");
 
-    // Room again before the time is over: it costs no try. It was done before, and is not done twice.
+    // Space is freed within the timeout, so the attempt succeeds. The earlier attempt already created the database.
     let waits = tokio::spawn(ask((1, "create_database"), 2));
     disk.clear();
     let found = waits.await.unwrap();
@@ -308,7 +308,7 @@ async fn a_postgresql_that_refuses_everybody_is_said_in_time_and_waited_for() {
     let away = "PostgreSQL does not answer: see its log";
     is_waited_for_in_vain(&executor, &case, roles, ("CONNECTION", away)).await;
 
-    // Back within the time it costs no try.
+    // If PostgreSQL is back within the timeout, the attempt succeeds.
     let waits = tokio::spawn(try_again(executor.clone(), order(&case, roles, 2, MINUTE)));
     bench.host.supervisor().ensure_running().await.unwrap();
     let done = waits.await.unwrap();
@@ -316,7 +316,7 @@ async fn a_postgresql_that_refuses_everybody_is_said_in_time_and_waited_for() {
     assert_eq!(done.proof[0], format!("attempt 1 failed: {away}"));
     assert_eq!(roles_of(&bench, &case).await, 5);
 
-    // The same when every seat is taken, the agent's own among them.
+    // The same when all connections are in use, including those reserved for the agent.
     let mut seats = vec![bench.host.server().control("postgres").await.unwrap()];
     let kept = "SELECT count(*) FROM pg_stat_activity WHERE query LIKE 'SELECT pid FROM pg_lock_status()%'";
     let mut wardens = 0_i64;
@@ -339,7 +339,7 @@ async fn try_again(executor: Arc<StepExecutor>, order: StepOrder) -> StepReport 
     perform(&executor, &order).await.unwrap()
 }
 
-/// A first try ends within its time, and says why.
+/// Asserts that the first attempt waits, and then fails within its timeout with this code and message.
 async fn is_waited_for_in_vain(
     executor: &StepExecutor,
     case: &TestTenant,

@@ -11,7 +11,7 @@ use super::{Column, Masker, Problems, TableMasker, keyed};
 use crate::error::{Error, sqlstate_of};
 use crate::identifiers::{literal, tenants_own};
 
-/// What comes of a check.
+/// The result of a check.
 #[derive(Debug, Default)]
 pub struct Checked {
     pub problems: Problems,

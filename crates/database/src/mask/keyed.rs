@@ -1,7 +1,8 @@
 //! Keyed permutations that keep a value's length and form, so that it fits every column that the original fits and two
 //! values never become one.
 //!
-//! They are Feistel networks over SipHash. They hide values from whoever lacks the key, and are no certified cipher.
+//! They are Feistel networks over SipHash. The values cannot be read without the key, but this is not a certified
+//! cipher.
 
 use std::fmt::Write;
 use std::hash::Hasher;

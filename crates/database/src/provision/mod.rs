@@ -130,7 +130,7 @@ pub fn schema_grants(tenant: &TenantId) -> Vec<Statement> {
         format!("GRANT USAGE ON SCHEMA public TO {group}"),
         format!("{default} IN SCHEMA public GRANT SELECT, INSERT, UPDATE, DELETE ON TABLES TO {group}"),
         format!("{default} IN SCHEMA public GRANT USAGE, SELECT ON SEQUENCES TO {group}"),
-        // This one must be global: taken away per schema it has no effect.
+        // This one must be global: revoking it per schema has no effect.
         format!("{default} REVOKE EXECUTE ON FUNCTIONS FROM PUBLIC"),
         format!("{default} IN SCHEMA public GRANT EXECUTE ON FUNCTIONS TO {group}"),
         "REVOKE USAGE ON LANGUAGE plpgsql FROM PUBLIC".to_owned(),

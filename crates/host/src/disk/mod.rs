@@ -12,11 +12,11 @@ use serde::de::DeserializeOwned;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tracing::warn;
 
-/// How the name of a file ends that is being written.
+/// The suffix of a temporary file.
 const DRAFT: &str = ".draft";
 
-/// Replaces a file by one with these bytes, readable by its owner alone. A link in its place is replaced, too, and what
-/// it leads to stays as it is.
+/// Atomically replaces a file with these bytes, readable only by its owner. A symbolic link at that path is replaced,
+/// and its target is left unchanged.
 pub fn write_durably(path: &Path, bytes: &[u8]) -> io::Result<()> {
     // A random name, so that writers of the same file do not share one.
     let draft = path.with_file_name(format!(".{:032x}{DRAFT}", rand::random::<u128>()));
@@ -80,7 +80,7 @@ pub fn read_state<T: DeserializeOwned>(path: &Path, format: Option<u32>) -> io::
     }
 }
 
-/// Removes what was being written when an earlier process was cut off. For folders that are this agent's own.
+/// Removes the temporary files that a crash left. Use it only on the agent's own folders.
 pub fn sweep(folder: &Path) -> io::Result<()> {
     for path in drafts(folder)? {
         fs::remove_file(path)?;
@@ -136,7 +136,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let at = |name: &str| folder.path().join(name);
         fs::write(at("theirs"), "theirs").unwrap();
-        // Where the file will be, and where drafts were that could be foreseen.
+        // Links at the file's path, and at predictable names for its temporary file.
         for laid in ["vn-1.records", "vn-1.draft", "vn-1.records.tmp"] {
             symlink(at("theirs"), at(laid)).unwrap();
         }

@@ -47,7 +47,7 @@ impl Host {
         *self.facts.lock() = None;
     }
 
-    /// Whether it answers.
+    /// Whether PostgreSQL answers.
     pub async fn is_up(&self) -> bool {
         self.health().await.check == CheckResult::Answered
     }

@@ -7,8 +7,9 @@ use sqlx::PgConnection;
 
 use crate::handle::Host;
 
-/// Lines that cannot be read, and rules that let in without TLS, without a password that is safe, from anywhere, or for
-/// replication. Members log in to each other by certificate, from anywhere. The file is read and parsed once.
+/// Lines that cannot be parsed, and rules that allow connections without TLS, with an insecure method, from any
+/// address, or for replication. Members may log in to each other by certificate from any address. The file is parsed
+/// once.
 const OPEN: &str = "WITH rules AS MATERIALIZED (SELECT * FROM pg_hba_file_rules) \
     SELECT NULL, 'pg_hba.conf has lines that cannot be read', NULL, format('%s lines', count(*)) \
     FROM rules WHERE error IS NOT NULL HAVING count(*) > 0 \

@@ -45,7 +45,7 @@ pub(super) struct Member {
     /// The registry's latest answer, which may not be saved yet.
     pub answers: watch::Sender<Option<Answer>>,
     pub status: watch::Sender<Status>,
-    /// Notified when the registry should hear of a change at once.
+    /// Notified when a change should be reported to the registry at once.
     pub report_changed: Notify,
     /// Runs what renews the lease, so that the agent's other work cannot delay it.
     pub lease_thread: Handle,
@@ -210,8 +210,8 @@ impl Member {
     pub(super) fn following_settings(&self) -> Result<MemberSettings, Error> {
         let conninfo = Upstream::of(&self.topology(), &self.host)?.conninfo(&self.name);
         Ok(MemberSettings {
-            // A dead connection holds the slot until the primary gives up on it. A walsender that was told to exit ignores
-            // its own timeout while it writes its last message, and a checkpoint may be waiting for it.
+            // A dead connection holds the slot until the primary gives up on it. A walsender that was signalled to exit
+            // ignores its own timeout while it writes its last message, and a checkpoint may be waiting for it.
             primary_conninfo: format!(
                 "{conninfo} options='{OF_WAL_RECEIVER} -c wal_sender_timeout=5s -c tcp_user_timeout=5s'"
             ),

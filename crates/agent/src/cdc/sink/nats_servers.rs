@@ -95,7 +95,7 @@ impl Servers {
         for address in addresses {
             match self.options(to)?.connect(format!("nats://{address}")).await {
                 Ok(client) => return Ok(client),
-                // An address that answered says more than one that is closed.
+                // The error of an address that answered is more useful than that of a closed one.
                 Err(error) if failure.is_some() && error.kind() == ConnectErrorKind::Io => {}
                 Err(error) => failure = Some(error),
             }

@@ -14,26 +14,26 @@ use tokio::time::Instant;
 use super::password_cache::PasswordCache;
 use crate::credentials::Login;
 
-/// Whoever takes longer is not served.
+/// A login that takes longer counts as failed.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// A password that is not, or not any more, the one in force.
+/// PostgreSQL's `invalid_password`.
 const WRONG_PASSWORD: &str = "28P01";
 
-/// What somebody who came in found.
+/// The result of a successful login probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct LoginSuccess {
     pub took: Duration,
     pub schema_version: Option<u32>,
 }
 
-/// Whether there is a door to come in by, and a login.
+/// Whether the tenant has HBA rules and an enabled login.
 pub(super) fn has_hba_rules(host: &Host, logins: &BTreeMap<String, String>, tenant: &TenantId) -> bool {
     let has = |ending| logins.contains_key(Ident::role(tenant, ending).as_str());
     (has(RoleSuffix::A) || has(RoleSuffix::B)) && host.hba().allowlist_of(tenant).is_some()
 }
 
-/// Tries once; none when the registry gives no password to try with. One that is refused may have been changed: another
-/// is asked for, unless that was in vain lately.
+/// Probes the login. `None` if the registry returns no password. A rejected password may have been rotated, so the
+/// probe fetches it again and retries, unless a recent fetch did not help.
 pub(super) async fn come_in(
     host: &Host,
     keys: &PasswordCache,
@@ -61,7 +61,7 @@ async fn try_once(host: &Host, tenant: &TenantId, login: &Login) -> Result<Login
         sqlx::query("SELECT 1").execute(&mut session).await?;
         let took = began.elapsed();
         let schema_version = schema_version(&mut session).await;
-        // It is known what was to be known; how the session ends changes nothing.
+        // The probe has its result, so an error in closing does not matter.
         let _ = session.close().await;
         Ok(LoginSuccess { took, schema_version })
     };
@@ -69,7 +69,7 @@ async fn try_once(host: &Host, tenant: &TenantId, login: &Login) -> Result<Login
     in_time.unwrap_or_else(|_| Err(Error::retry("TIMEOUT", "the login probe timed out")))
 }
 
-/// What the tenant itself sees in its book of versions. It may not see it, or may have made it up: it is its own word.
+/// The schema version in the tenant's ledger, read with its own login. The tenant may have locked or edited that table.
 async fn schema_version(session: &mut PgConnection) -> Option<u32> {
     let found: Result<Option<i32>, _> = sqlx::query_scalar(
         "SELECT max(number) FROM (SELECT number::int, row_number() OVER (ORDER BY number::int) AS place \
@@ -80,12 +80,12 @@ async fn schema_version(session: &mut PgConnection) -> Option<u32> {
     u32::try_from(found.ok()??).ok()
 }
 
-/// Why, in the words that everybody knows.
+/// Classifies a failed login.
 fn cause(error: &Error) -> (Cause, String) {
     let code = error.code();
     let cause = match code {
         "53300" => Cause::Full,
-        // The database is not there, or lets nobody in.
+        // The database does not exist, accepts no connections, or the role lacks CONNECT.
         "3D000" | "55000" | "42501" => Cause::TurnedAway,
         code if code.starts_with("28") => Cause::TurnedAway,
         _ => Cause::Unreachable,

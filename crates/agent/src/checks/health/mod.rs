@@ -1,14 +1,13 @@
 //! Checks each tenant's database: whether its services can log in, and its load and size.
 //!
 //! ```text
-//! every few seconds: one look at all (loads) · a few tries as tenants (doors) · a few looks inside (sizes) ─► told
+//! each round: load of all databases ─► a few login probes ─► a few size measurements ─► reported to the registry
 //! ```
 //! PostgreSQL logs every connection, so a tenant is probed only when that can show something new: when its roles, database
 //! or the server's configuration have changed, after a failure, and once per `login_every` in any case.
 //!
-//! Beyond a thousand tenants the cost of a round does not grow with them but for the one look at all; whoever failed is
-//! tried again before it is the others' turn, in up to half of a round. Nothing that a tenant wrote is run with rights that
-//! are not its own.
+//! Beyond a thousand tenants, only the load query grows with their number. Tenants whose probe failed go first, in up
+//! to half of a round. A tenant's code never runs with more privileges than its own.
 
 mod login_probe;
 mod password_cache;
@@ -34,11 +33,11 @@ use self::password_cache::PasswordCache;
 use super::isolation::TenantSource;
 use crate::credentials::CredentialSource;
 
-/// Failures in a row before it is said: one alone may be a restart, or a step at work.
+/// Consecutive failures before a tenant is reported as down. A single one may be a restart or a running step.
 const FAILURES_MIN: u32 = 2;
-/// Tries and looks at once.
+/// Concurrent login probes or size measurements.
 const AT_ONCE: usize = 4;
-/// What is not tried any more is known for so long, and for as long as everybody had three turns.
+/// A probe's result stays valid for three passes over all tenants, plus this margin.
 const SPARE: Duration = Duration::from_secs(60);
 
 /// Some tenant is probed at least this often, which finds faults that affect all, such as an expired certificate.
@@ -47,7 +46,7 @@ const ANY_LOGIN_EVERY: Duration = Duration::from_secs(60);
 /// Clients reconnect first.
 const AFTER_PROMOTION: Duration = Duration::from_secs(1);
 
-/// How often, and how much.
+/// How often rounds run, and how much each checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HealthPlan {
     pub every: Duration,
@@ -55,19 +54,20 @@ pub struct HealthPlan {
     pub login_every: Duration,
     /// The time between measurements of one database.
     pub measure_every: Duration,
-    /// Tenants that are tried in one round, unless there are so many that it has to be more; who failed counts among them.
+    /// Login probes in one round, including those of failing tenants. With very many tenants a round has more.
     pub tries: usize,
-    /// Databases that are looked into in one round.
+    /// Databases measured in one round.
     pub databases: usize,
 }
 
 impl HealthPlan {
-    /// Of so many tenants those who did not fail are tried so many in one round, at least: then everybody's last try counts.
+    /// The fewest probes per round, in addition to retries, that keep every tenant's result recent enough for the
+    /// registry.
     fn least_tries(&self, tenants: usize) -> usize {
         check_schedule::due(tenants, self.every.as_millis() as u64, check_schedule::PROVED_MS)
     }
 
-    /// How long a try is known when so many tenants have their turns, in rounds that take so long.
+    /// How long a probe's result stays valid, with this many tenants and rounds that last `took`.
     fn known_for(&self, tenants: usize, took: Duration) -> Duration {
         let many = self.tries.max(self.least_tries(tenants)).max(1);
         let rounds = tenants.div_ceil(many).max(1);
@@ -82,7 +82,7 @@ impl HealthPlan {
 /// What is known of one tenant's database.
 #[derive(Clone, Debug, Default)]
 pub struct DatabaseHealth {
-    /// When somebody last tried to come in.
+    /// When the last login probe ended.
     pub tried: Option<Instant>,
     /// When a login last succeeded, or a round last saw that nothing had changed since.
     came: Option<Instant>,
@@ -92,17 +92,17 @@ pub struct DatabaseHealth {
     verified_state: Option<String>,
     /// Whether the size and row counts are recent enough.
     is_measured: bool,
-    /// What the tries came to, once it is sure: the schema version, or why nobody comes in.
+    /// The schema version, or why logins fail. A failure counts only after [`FAILURES_MIN`] in a row.
     pub verdict: Option<Result<Option<u32>, (Cause, String)>>,
     failures: u32,
-    /// When a try last began, whatever it came to, or that it came to nothing.
+    /// When the last probe began, even if it gave no result.
     begun: Option<Instant>,
-    /// The times that only the registry knows are not in it.
+    /// Without the times that only the registry knows.
     pub stats: DatabaseMeasurements,
 }
 
 impl DatabaseHealth {
-    /// When the verdict was last proved; none while there is none.
+    /// When the verdict was last confirmed. `None` while there is no verdict.
     pub fn proved(&self) -> Option<Instant> {
         match self.verdict.as_ref()? {
             Ok(_) => self.came,
@@ -110,7 +110,7 @@ impl DatabaseHealth {
         }
     }
 
-    /// Whether the last successful login still stands for the present.
+    /// Whether nothing that a login depends on has changed since the last successful one.
     fn is_verified(&self) -> bool {
         self.verified_state.as_ref() == Some(&self.login_state)
     }
@@ -144,7 +144,7 @@ impl DatabaseHealth {
     }
 }
 
-/// Looks after all tenants of one instance for as long as the agent lives.
+/// Checks the health of all tenants of one instance. Cheap to clone.
 #[derive(Clone)]
 pub struct HealthChecker {
     host: Host,
@@ -158,7 +158,7 @@ pub struct HealthChecker {
 }
 
 impl HealthChecker {
-    /// Nothing is looked at yet.
+    /// Runs no check yet.
     pub fn new(
         host: Host,
         plan: HealthPlan,
@@ -176,17 +176,17 @@ impl HealthChecker {
         }
     }
 
-    /// How all of them fare.
+    /// The latest health of each tenant's database.
     pub fn board(&self) -> BTreeMap<TenantId, DatabaseHealth> {
         self.board.lock().clone()
     }
 
-    /// How old a try may be: an older one is of a tenant that is not tried any more.
+    /// How long a probe's result stays valid. An older one is of a tenant that is no longer probed.
     pub fn known_for(&self) -> Duration {
         self.plan.known_for(self.board.lock().len(), *self.took.lock())
     }
 
-    /// Returns when a round has ended since it was last asked, if only one asks.
+    /// Returns once a round has ended since the last call. It supports only one caller.
     pub async fn news(&self) {
         self.news.notified().await;
     }
@@ -212,7 +212,7 @@ impl HealthChecker {
         }
     }
 
-    /// One round. What could not be looked at keeps what was known of it; who hears it sees how old that is.
+    /// Runs one round. A database that could not be checked keeps its last result, which is reported with its age.
     pub async fn round(&self, schedule: &mut HealthSchedule) {
         let began = Instant::now();
         let known = self.tenants.known();
@@ -233,7 +233,7 @@ impl HealthChecker {
                     }
                 }
             }
-            // Without a PostgreSQL that answers nobody is tried: the instance as a whole is told of elsewhere.
+            // Skip the probes if PostgreSQL does not answer. Heartbeats report the whole instance as down.
             Err(error) => return warn!(%error, "cannot read connection and activity statistics"),
         }
         let chosen = self.chosen(schedule, &known);
@@ -241,7 +241,7 @@ impl HealthChecker {
         self.collect_statistics(schedule, &known).await;
         self.forget_versions(schedule.began.replace(began).unwrap_or(began));
         *self.took.lock() = began.elapsed();
-        // Kept for a link that is busy just now.
+        // `notify_one` stores the notification if the link is busy.
         self.news.notify_one();
     }
 
@@ -251,7 +251,7 @@ impl HealthChecker {
             (tenant, tried)
         });
         let tried: Vec<_> = stream::iter(tried).buffer_unordered(AT_ONCE).collect().await;
-        // A step may have been at work on it: then a failure proves nothing.
+        // A failure proves nothing if a step changed the tenant meanwhile.
         let touched = self.tenants.touched_since(began);
         let mut board = self.board.lock();
         let mut is_unexplained = false;
@@ -268,7 +268,8 @@ impl HealthChecker {
         }
     }
 
-    /// A step that was at work since then may have changed a schema after it was looked at, or in the middle of it.
+    /// Forgets the schema version of each tenant that a step has touched since then. It may be outdated or half
+    /// migrated.
     fn forget_versions(&self, since: Instant) {
         let touched = self.tenants.touched_since(since);
         let mut board = self.board.lock();
@@ -281,7 +282,7 @@ impl HealthChecker {
         }
     }
 
-    /// Who is tried now, of those with a door to come in by.
+    /// Chooses this round's tenants among those that have HBA rules and a login.
     fn chosen(&self, schedule: &mut HealthSchedule, known: &BTreeSet<TenantId>) -> BTreeSet<TenantId> {
         let logins = self.host.desired_logins().checksums();
         let with_hba_rules: BTreeSet<TenantId> = known

@@ -14,10 +14,10 @@ use tokio::time::Instant;
 use crate::checks::isolation::TenantSource;
 use crate::credentials::{CredentialSelector, CredentialSource, Login};
 
-/// Before another password is asked for the first time.
+/// The first pause between two fetches of a rejected password.
 const PAUSE: Duration = Duration::from_secs(60);
 
-/// Passwords of tenants that are here.
+/// The passwords of the tenants on this server.
 pub(super) struct PasswordCache {
     source: Arc<dyn CredentialSource>,
     tenants: Arc<dyn TenantSource>,
@@ -26,9 +26,9 @@ pub(super) struct PasswordCache {
 
 struct CachedPassword {
     login: Arc<Login>,
-    /// The credential's, as far as was heard before it was asked for.
+    /// The credential's version in the agent's records before the fetch.
     version: Option<u64>,
-    /// When another may be asked for, should it be refused.
+    /// When the password may be fetched again if PostgreSQL rejects it.
     refetch: Backoff,
 }
 
@@ -41,7 +41,7 @@ impl PasswordCache {
         }
     }
 
-    /// Forgets all others, and those of whom the registry has another version now.
+    /// Drops the passwords of all other tenants, and those whose credential version has changed.
     pub(super) fn keep_only(&self, known: &BTreeSet<TenantId>) {
         let is_in_force =
             |id: &TenantId, key: &CachedPassword| self.tenants.credential_version(id) == key.version;
@@ -50,7 +50,7 @@ impl PasswordCache {
             .retain(|id, key| known.contains(id) && is_in_force(id, key));
     }
 
-    /// The login in use; none when the registry does not give it now.
+    /// The active login, from the cache or the registry. `None` if the fetch fails.
     pub(super) async fn login(&self, tenant: &TenantId, now: Instant) -> Option<Arc<Login>> {
         if let Some(key) = self.held.lock().get(tenant) {
             return Some(key.login.clone());
@@ -58,22 +58,22 @@ impl PasswordCache {
         self.ask(tenant, now).await
     }
 
-    /// Whether another one may be asked for, now that this one was refused.
+    /// Whether the backoff allows fetching a rejected password again.
     pub(super) fn may_ask(&self, tenant: &TenantId, now: Instant) -> bool {
         let held = self.held.lock();
         held.get(tenant).is_none_or(|key| key.refetch.is_due(now))
     }
 
-    /// It let in: should it be refused one day, another is asked for at once.
+    /// Resets the backoff after a successful login, so that the next rejection fetches the password at once.
     pub(super) fn fits(&self, tenant: &TenantId) {
         if let Some(key) = self.held.lock().get_mut(tenant) {
             key.refetch = Backoff::of(PAUSE);
         }
     }
 
-    /// Asks the registry, whatever is held.
+    /// Fetches the password from the registry, even if one is cached.
     pub(super) async fn ask(&self, tenant: &TenantId, now: Instant) -> Option<Arc<Login>> {
-        // It may change while it is given: then it is asked for once more.
+        // Read the version first. If it changes during the fetch, the next round fetches again.
         let version = self.tenants.credential_version(tenant);
         let login = Arc::new(
             self.source
@@ -103,7 +103,7 @@ mod tests {
 
     use super::*;
 
-    /// A registry that counts how often it is asked.
+    /// A registry that counts fetches.
     #[derive(Default)]
     struct FakeRegistry {
         fetches: Mutex<u32>,
@@ -145,7 +145,7 @@ mod tests {
         let keys = PasswordCache::new(registry.clone(), registry.clone());
         let all = BTreeSet::from([id.clone()]);
         let began = Instant::now();
-        // A try every ten seconds, and what it does when it is turned away.
+        // Simulates a rejected probe every ten seconds, and returns the total number of fetches.
         let refused = async |from: u64, to: u64| {
             for at in (from..to).step_by(10).map(|s| began + Duration::from_secs(s)) {
                 keys.keep_only(&all);
@@ -166,10 +166,10 @@ mod tests {
             6 + 23,
             "then after 1, 2, 4 … minutes, and each hour"
         );
-        // One that let in is asked for anew as soon as it does not.
+        // After a successful login, the next rejection fetches at once.
         keys.fits(&id);
         assert_eq!(refused(86_400, 86_460).await, 30);
-        // So is one that the registry has changed.
+        // So does a new credential version.
         *registry.version.lock() += 1;
         assert_eq!(refused(86_460, 86_520).await, 31);
         assert_eq!(refused(86_520, 86_530).await, 32, "the pauses are short again");

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::{DatabaseHealth, FAILURES_MIN};
 
-/// Whose turn it is.
+/// The round-robin positions that last from one round to the next.
 #[derive(Debug, Default)]
 pub struct HealthSchedule {
     /// When the last round began.
@@ -21,7 +21,7 @@ pub struct HealthSchedule {
     pub(super) measurements: PeriodicSchedule,
 }
 
-/// Gives each tenant one turn per period, spread evenly over the rounds.
+/// Picks each tenant once per period, spread evenly over the rounds.
 #[derive(Debug, Default)]
 pub(super) struct PeriodicSchedule {
     around: RoundRobin,
@@ -30,7 +30,7 @@ pub(super) struct PeriodicSchedule {
 }
 
 impl PeriodicSchedule {
-    /// The tenants whose turn it is in a round that runs every `every`.
+    /// The tenants that are due in a round that runs every `every`.
     pub(super) fn next(
         &mut self,
         all: &BTreeSet<TenantId>,
@@ -46,8 +46,8 @@ impl PeriodicSchedule {
 }
 
 impl HealthSchedule {
-    /// Who is tried now, so many of those with a door. However many fail, of the others at least so many have their turn,
-    /// too.
+    /// Chooses `many` of the candidates. Up to half are recent failures. At least `least` others are chosen in addition
+    /// to those, even if that exceeds `many`.
     pub(super) fn tries(
         &mut self,
         board: &BTreeMap<TenantId, DatabaseHealth>,
@@ -63,8 +63,8 @@ impl HealthSchedule {
     }
 }
 
-/// Who failed and is tried again: first those of whom it is not sure yet, for nothing is said of them until it is;
-/// among equals whoever waits longest.
+/// The failing tenants to probe again. Unconfirmed failures come first, since they are not reported until confirmed.
+/// Then the longest wait decides.
 fn again(
     board: &BTreeMap<TenantId, DatabaseHealth>,
     with_hba_rules: &BTreeSet<TenantId>,
@@ -84,7 +84,7 @@ mod tests {
 
     const TRIES: usize = 10;
 
-    /// All of an instance's tenants, in rounds that some of them fail in.
+    /// The tenants of one instance, and their schedule.
     struct Fixture {
         board: BTreeMap<TenantId, DatabaseHealth>,
         all: BTreeSet<TenantId>,
@@ -106,7 +106,7 @@ mod tests {
             }
         }
 
-        /// One round; whoever `proves` says so of has a verdict, and it is no.
+        /// Runs one round. The probe fails for each tenant that `fails` selects, and gives no result for the others.
         fn round(&mut self, proves: impl Fn(&TenantId) -> bool) -> BTreeSet<TenantId> {
             let chosen = self.schedule.tries(&self.board, &self.all, TRIES, 1);
             self.now += Duration::from_secs(10);
@@ -138,7 +138,7 @@ mod tests {
             rounds += 2;
             assert!(rounds <= 22, "a round brings five new ones and five second tries");
         }
-        // From then on all of them are tried, and not always the same.
+        // Afterwards the probes still rotate through all tenants.
         let mut tried = BTreeSet::new();
         for _ in 0..20 {
             tried.extend(ward.round(|_| true));
@@ -149,7 +149,7 @@ mod tests {
     #[test]
     fn whoever_cannot_be_judged_keeps_no_other_from_its_second_try() {
         let mut ward = Fixture::of(40);
-        // Of half of them a first failure is known, and from then on nothing more: steps are at work on them.
+        // All have failed once. Steps are running on half of them, so their next probes give no result.
         let (dark, others): (BTreeSet<_>, BTreeSet<_>) = {
             let mut all = ward.all.iter().cloned();
             (all.by_ref().take(20).collect(), all.collect())

@@ -40,7 +40,7 @@ const IDLE_PAUSE: Duration = Duration::from_millis(500);
 const FAILURES: &str = "SELECT coalesce(datname::text, ''), datid::bigint, \
     (extract(epoch FROM checksum_last_failure) * 1000000)::bigint, pg_is_in_recovery() FROM pg_stat_database";
 
-/// How often, and how fast.
+/// How often databases are checked, and how fast they are read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IntegrityPlan {
     /// The time between checks of one database.

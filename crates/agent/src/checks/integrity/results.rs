@@ -58,7 +58,7 @@ pub(super) struct Results {
     databases: BTreeMap<String, Record>,
     #[serde(default)]
     replaced: Vec<Replaced>,
-    /// The file was lost, and the registry has not said yet which damage it knows of.
+    /// The file was lost, and the registry has not yet sent the damage that it knows of.
     #[serde(default)]
     is_incomplete: bool,
     /// The names of the databases that count as [`SERVER`].

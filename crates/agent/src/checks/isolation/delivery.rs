@@ -10,21 +10,21 @@ use tokio::time::Instant;
 
 use super::RoundResult;
 
-/// Rounds that wait for the registry; the oldest go first.
+/// The most rounds that wait for the registry. The oldest are dropped first.
 const PENDING_MAX: usize = 32;
 
-/// Rounds on their way to the registry, and what came of those before.
+/// The rounds that wait for the registry, and what it has accepted of earlier ones.
 #[derive(Default)]
 pub(super) struct DeliveryState {
-    /// Not answered yet, oldest first.
+    /// Not acknowledged yet, oldest first.
     pending: VecDeque<RoundResult>,
     taken: BTreeSet<ObservedFinding>,
-    /// When a database was last looked into in a round that was taken, with nothing left out.
+    /// When each database was last checked in an accepted round that omitted none of its findings.
     last_checked: BTreeMap<TenantId, Instant>,
 }
 
 impl DeliveryState {
-    /// One more waits.
+    /// Queues a round.
     pub(super) fn tell(&mut self, round: RoundResult) {
         self.pending.push_back(round);
         while self.pending.len() > PENDING_MAX {
@@ -32,12 +32,12 @@ impl DeliveryState {
         }
     }
 
-    /// The oldest that is not answered.
+    /// The oldest round that is not acknowledged.
     pub(super) fn next(&self) -> Option<&RoundResult> {
         self.pending.front()
     }
 
-    /// The registry has answered to this round, and with it to all before; whether it took it.
+    /// Removes this round and all earlier ones from the queue. `accepted`: the registry has stored this round.
     pub(super) fn answered(&mut self, number: u64, taken: bool) {
         while let Some(round) = self.pending.pop_front_if(|round| round.number <= number) {
             if taken && round.number == number {
@@ -61,17 +61,17 @@ impl DeliveryState {
         self.taken = round.found.into_iter().collect();
     }
 
-    /// Forgets when it looked at all others.
+    /// Forgets the check times of all other tenants.
     pub(super) fn keep_only(&mut self, known: &BTreeSet<TenantId>) {
         self.last_checked.retain(|tenant, _| known.contains(tenant));
     }
 
-    /// When each database was last looked into, as far as the registry knows all that was found there.
+    /// When each database was last checked with all its findings accepted.
     pub(super) fn last_checked(&self) -> &BTreeMap<TenantId, Instant> {
         &self.last_checked
     }
 
-    /// What the last round told that was taken; none while one waits for its answer.
+    /// The findings of the last accepted round. `None` while a round is not acknowledged.
     pub(super) fn taken(&self) -> Option<&BTreeSet<ObservedFinding>> {
         self.pending.is_empty().then_some(&self.taken)
     }

@@ -67,11 +67,10 @@ pub struct RoundResult {
 #[derive(Clone, Debug)]
 pub struct IsolationPlan {
     pub every: Duration,
-    /// Databases looked into in one round, unless there are so many that it has to be more; the others come in the next
-    /// ones.
+    /// Databases checked in one round; the others follow in later rounds. With very many tenants a round checks more.
     pub databases: usize,
     pub allowed: AllowedObjects,
-    /// Tenants that are probed in one round, likewise.
+    /// Tenants probed in one round that probes.
     pub probes: usize,
     /// The time between rounds that probe. Each probe writes about 70 lines to PostgreSQL's log.
     pub probe_every: Duration,
@@ -81,7 +80,7 @@ pub struct IsolationPlan {
 }
 
 impl IsolationPlan {
-    /// How many of so many databases are looked into in one round, so that each was looked into lately.
+    /// How many databases one round must check, so that every tenant's last check stays recent enough for the registry.
     fn databases_of(&self, tenants: usize) -> usize {
         let every_ms = self.every.as_millis() as u64;
         self.databases
@@ -89,7 +88,7 @@ impl IsolationPlan {
     }
 }
 
-/// Audits one instance for as long as the agent lives.
+/// Runs the isolation checks of one instance, and holds their findings. Cheap to clone.
 #[derive(Clone)]
 pub struct IsolationChecker {
     host: Host,
@@ -102,13 +101,13 @@ pub struct IsolationChecker {
 #[derive(Default)]
 struct FindingsState {
     last: Option<RoundResult>,
-    /// What is open as far as this life has seen.
+    /// The open findings that this agent process has seen.
     open: BTreeSet<ObservedFinding>,
     delivery: DeliveryState,
 }
 
 impl IsolationChecker {
-    /// Nothing is looked at yet.
+    /// Runs no check yet.
     pub fn new(host: Host, plan: IsolationPlan, tenants: Arc<dyn TenantSource>) -> IsolationChecker {
         IsolationChecker {
             host,
@@ -119,7 +118,7 @@ impl IsolationChecker {
         }
     }
 
-    /// The last round that came to its end, and what is open.
+    /// The last completed round, and the number of open findings.
     pub fn last(&self) -> Option<(RoundResult, usize)> {
         let state = self.state.lock();
         Some((state.last.clone()?, state.open.len()))
@@ -130,7 +129,7 @@ impl IsolationChecker {
         *self.state.lock() = FindingsState::default();
     }
 
-    /// Whether it is open as far as this life has seen.
+    /// Whether this agent process has seen the finding, and has not seen it resolved.
     pub fn is_open(&self, found: &ObservedFinding) -> bool {
         self.state.lock().open.contains(found)
     }
@@ -140,7 +139,7 @@ impl IsolationChecker {
         self.state.lock().delivery.next().cloned()
     }
 
-    /// The registry has answered this round and all before it. Unless `taken`, it has not stored the findings.
+    /// The registry has answered this round and all before it. Unless `accepted`, it has not stored the findings.
     pub fn acknowledged(&self, number: u64, taken: bool) {
         self.state.lock().delivery.answered(number, taken);
         self.news.notify_waiters();
@@ -151,7 +150,7 @@ impl IsolationChecker {
         self.state.lock().delivery.taken().cloned()
     }
 
-    /// When each tenant's database was last looked into, of which the registry knows all that was found.
+    /// When each tenant's database was last checked with all its findings accepted by the registry.
     pub fn last_checked(&self) -> BTreeMap<TenantId, Instant> {
         self.state.lock().delivery.last_checked().clone()
     }
@@ -166,7 +165,7 @@ impl IsolationChecker {
         &self.plan
     }
 
-    /// One round.
+    /// Runs one round, and returns its result without reporting it.
     pub async fn round(&self, schedule: &mut IsolationSchedule) -> Result<RoundResult, Error> {
         let began = Instant::now();
         let known = self.tenants.known();
@@ -213,7 +212,7 @@ impl IsolationChecker {
         })
     }
 
-    /// From now on this is the last round, and it waits for the registry.
+    /// Updates the open findings from a round, and queues the round for the registry.
     pub fn tell(&self, mut round: RoundResult) {
         (round.found, round.scope.truncated) = worst(round.found);
         let known = self.tenants.known();
@@ -254,8 +253,8 @@ impl IsolationChecker {
     }
 }
 
-/// The worst first, few alike and that there are more, and no more than the registry keeps; and whether that left
-/// anything out.
+/// Sorts findings by severity, and replaces those beyond [`ALIKE_MAX`] of a kind with one that says there are more.
+/// Cuts the list to what the registry stores, and returns whether that dropped any.
 fn worst(mut found: Vec<ObservedFinding>) -> (Vec<ObservedFinding>, bool) {
     found.sort();
     found.dedup_by(|a, b| (a.rule, &a.tenant, &a.subject) == (b.rule, &b.tenant, &b.subject));
@@ -273,24 +272,24 @@ fn worst(mut found: Vec<ObservedFinding>) -> (Vec<ObservedFinding>, bool) {
     for (rule, tenant) in more {
         ranked.push((rule.severity(), 0, ObservedFinding::more(rule, tenant)));
     }
-    // A tenant with many does not push out one with few.
+    // Sorting by rank keeps a tenant with many findings from crowding out one with few.
     ranked.sort();
     let is_long = ranked.len() > OPEN_MAX;
     let kept = ranked.into_iter().take(OPEN_MAX).map(|(_, _, one)| one);
     (kept.collect(), is_long)
 }
 
-/// What a life of rounds remembers from one to the next.
+/// The state that lasts from one round to the next.
 #[derive(Debug, Default)]
 pub struct IsolationSchedule {
     number: u64,
     around: RoundRobin,
-    /// Databases that could not be looked into, and how often in a row.
+    /// How often in a row the check of each database has failed.
     dark: BTreeMap<TenantId, u32>,
 }
 
 impl IsolationSchedule {
-    /// A database that cannot be looked into time after time is no proof of anything.
+    /// Counts a failed check. From the third in a row it is a finding, since the database's isolation is unverified.
     fn unproved(&mut self, tenant: &TenantId, error: &Error) -> Option<ObservedFinding> {
         const TIMES: u32 = 3;
         let times = self.dark.entry(tenant.clone()).or_default();
@@ -299,7 +298,8 @@ impl IsolationSchedule {
         (*times >= TIMES).then(|| found(Rule::Object, Some(tenant.clone()), subject, error.to_string()))
     }
 
-    /// A round is over. A database that is being made or taken away is dark for a reason: it is counted from then on anew.
+    /// Resets the count of tenants that are gone or that a step has touched. A check is expected to fail while a
+    /// database is being created or dropped.
     fn settle(&mut self, known: &BTreeSet<TenantId>, half_done: &BTreeSet<TenantId>) {
         self.dark
             .retain(|tenant, _| known.contains(tenant) && !half_done.contains(tenant));

@@ -34,7 +34,7 @@ const WATCH_EVERY: Duration = Duration::from_millis(250);
 /// Of a list in the last line of the proof, which the CLI shows and an operation cuts at 400 bytes.
 const SUMMARY_BYTES_MAX: usize = 250;
 
-/// Whether a session in the database `$1` is at work, and not asleep or waiting for a lock or its client.
+/// Whether a session in the database `$1` is running a statement, and not sleeping or waiting for a lock or its client.
 const IS_WORKING: &str = "SELECT EXISTS (SELECT FROM pg_stat_activity WHERE datname = $1 AND state = 'active' \
     AND coalesce(wait_event_type, '') NOT IN ('Client', 'Lock', 'Timeout'))";
 

@@ -49,7 +49,7 @@ pub(super) async fn export(services: &Services, context: &Context<'_>, order: &T
     ))
 }
 
-/// What a database lacks into which an export is restored. Only `pg_restore --create` applies a dump's settings.
+/// The steps that the user must take when restoring an export. Only `pg_restore --create` applies a dump's settings.
 pub(super) async fn left_to_do(context: &Context<'_>) -> Result<Vec<String>, Error> {
     let tenant = context.tenant;
     let mut warnings = Vec::new();

@@ -42,7 +42,7 @@ use crate::fixture::{
 };
 use crate::violations::{SEEDS, Seed};
 
-/// Two hospitals side by side.
+/// Two onboarded tenants on one instance.
 struct TwoTenants {
     bench: TestInstance,
     a: TestTenant,
@@ -69,7 +69,7 @@ impl TwoTenants {
         &self.bench.host
     }
 
-    /// Everything that a round of the audit finds.
+    /// The findings of one round of the isolation check.
     async fn audit(&self) -> Vec<ObservedFinding> {
         let checker = IsolationChecker::new(self.host().clone(), plan(), Arc::new(IdleTenants(self.known())));
         checker
@@ -79,7 +79,7 @@ impl TwoTenants {
             .found
     }
 
-    /// As somebody with a superuser's session would.
+    /// Runs SQL as the superuser.
     async fn say(&self, database: &str, sql: &str) {
         let mut session = self.host().server().control(database).await.unwrap();
         let result = sqlx::raw_sql(sqlx::AssertSqlSafe(sql.to_owned()))
@@ -88,7 +88,7 @@ impl TwoTenants {
         result.unwrap_or_else(|error| panic!("{sql}: {error}"));
     }
 
-    /// The same; what is said in several commands is said one by one, and a reload is waited for.
+    /// The same, but runs `ALTER SYSTEM` statements separately, and waits for a reload if the SQL asks for one.
     async fn say_in_force(&self, database: &str, sql: &str) {
         let before = self.loaded().await;
         match sql.contains("ALTER SYSTEM") {
@@ -116,7 +116,7 @@ impl TwoTenants {
             .replace("{b}", self.b.tenant.id.as_str())
     }
 
-    /// Seeds, looks, takes away, looks again: what is left is what was there before.
+    /// Injects a violation and checks its finding. Then undoes it, and checks that the findings are `before` again.
     async fn seed(&self, seed: &Seed, before: &[ObservedFinding]) {
         let database = self.named(seed.database);
         self.say_in_force(&database, &self.named(seed.does)).await;
@@ -131,7 +131,7 @@ impl TwoTenants {
             _ => None,
         };
         assert_eq!(it.tenant, expected, "{it:?}");
-        // Who looks for one tenant alone finds the same of what bars it.
+        // The check of a single tenant has the same findings that block it.
         for case in [&self.a, &self.b] {
             let one = &case.tenant.id;
             let single = check_tenant(self.host(), &allowed(), one).await.unwrap();
@@ -140,7 +140,8 @@ impl TwoTenants {
             assert_eq!(single, of_all.collect(), "after {}", seed.does);
         }
         if !before.is_empty() {
-            // The doors are open: rights alone stand between the two, and but for the one that this gives away they do.
+            // `pg_hba.conf` admits every role, so only privileges separate the tenants. One violation grants the
+            // access.
             let tenant_name = self.a.tenant.id.as_str();
             let entered = self
                 .bench
@@ -153,7 +154,7 @@ impl TwoTenants {
             };
             assert_eq!(entered, expected, "{}", seed.does);
         }
-        // With the doors as they should be, it is mended as the agent does it, where that takes no person.
+        // With intact HBA rules, use the agent's own repair if the rule has one.
         let is_mendable = before.is_empty() && MENDABLE.contains(&seed.rule);
         if is_mendable {
             let mended = self.mend(seed).await;
@@ -166,7 +167,7 @@ impl TwoTenants {
         assert_eq!(left, before, "{} was taken back", seed.does);
     }
 
-    /// Returns when these are all who are inside and should not be.
+    /// Waits until exactly these forbidden sessions are found.
     async fn until_inside(&self, expected: &BTreeSet<String>) {
         let until = Instant::now() + Duration::from_secs(30);
         loop {
@@ -180,7 +181,7 @@ impl TwoTenants {
         }
     }
 
-    /// By the rule that the violation breaks, and by no other.
+    /// Runs the repair for the violation's rule only.
     async fn mend(&self, seed: &Seed) -> Result<bool, Error> {
         let (host, allowed, rules) = (self.host(), allowed(), BTreeSet::from([seed.rule]));
         let of = match seed.breaks {
@@ -194,7 +195,7 @@ impl TwoTenants {
         }
     }
 
-    /// An agent's hands, beside a registry that gives the first one's login to whoever asks.
+    /// An executor whose registry returns the first tenant's login for every tenant.
     fn executor(&self, folder: &Path) -> Arc<StepExecutor> {
         let login = Login {
             slot: Slot::A,
@@ -223,7 +224,7 @@ fn plan() -> IsolationPlan {
     }
 }
 
-/// No step is at work.
+/// Tenants on which no step is running.
 struct IdleTenants(BTreeSet<TenantId>);
 
 impl TenantSource for IdleTenants {
@@ -246,9 +247,9 @@ async fn a_clean_instance_has_no_finding_and_each_violation_has_its_own() {
         pair.seed(seed, &[]).await;
         seeded.insert(seed.rule);
     }
-    // Those that no single statement makes have tests of their own below.
+    // No single statement violates these rules, so they have their own tests below.
     let own = [Rule::Session, Rule::Clear, Rule::Hba, Rule::Password];
-    // The prober's: its own test seeds one, the other is a matter of counting.
+    // These are found by probes, and covered by the probes' tests.
     let probers = [Rule::Leak, Rule::Unproved];
     seeded.extend(own.into_iter().chain(probers));
     assert_eq!(seeded, Rule::ALL.into(), "a rule that is not seeded");
@@ -283,7 +284,7 @@ async fn a_finding_keeps_its_tenant_out_and_no_other() {
     assert!(!error.is_permanent() && error.code() == "FINDING", "{error}");
     assert!(error.to_string().contains("F1: database"), "{error}");
     assert!(matches!(pair.b.forward("audit").await.unwrap(), Outcome::Done(_)));
-    // What is everybody's wall keeps everybody out.
+    // An instance-wide finding blocks every tenant.
     pair.say("postgres", "CREATE ROLE intruder SUPERUSER").await;
     let found = check_tenant(pair.host(), &allowed(), &pair.b.tenant.id)
         .await
@@ -296,7 +297,7 @@ async fn a_finding_keeps_its_tenant_out_and_no_other() {
 async fn sessions_that_should_not_be_are_found_while_they_last() {
     let pair = TwoTenants::new().await;
     let (a, b) = (pair.a.tenant.id.clone(), pair.b.tenant.id.clone());
-    // Both walls are taken away, as a superuser could: CONNECT, and the rules at the door.
+    // Bypass both layers, as a superuser could: the CONNECT privilege and the HBA rules.
     pair.say("postgres", &pair.named("GRANT CONNECT ON DATABASE {a} TO {b}_a"))
         .await;
     let hba = pair.bench.settings.data_dir.join("pg_hba.conf");
@@ -310,7 +311,7 @@ async fn sessions_that_should_not_be_are_found_while_they_last() {
         .password(&pair.b.login.password)
         .database(a.as_str())
         .ssl_mode(PgSslMode::Disable);
-    // A reload is a signal: it is in force when somebody comes in.
+    // A reload is asynchronous, so retry until the connection succeeds.
     let until = Instant::now() + Duration::from_secs(30);
     let session = loop {
         match options.connect().await {
@@ -341,7 +342,7 @@ async fn sessions_that_should_not_be_are_found_while_they_last() {
     has(Rule::Hba, "host all all 127.0.0.1 scram-sha-256: allows any role");
     has(Rule::Grant, "CONNECT");
 
-    // All of it can be mended without a person: the doors, the grant, and the session that came through.
+    // The HBA rules, the grant and the session can all be repaired automatically.
     let every = MENDABLE.into();
     repair::instance(pair.host(), &allowed(), &every).await.unwrap();
     for tenant in [&a, &b] {
@@ -358,7 +359,7 @@ async fn sessions_that_should_not_be_are_found_while_they_last() {
 async fn whoever_is_inside_and_should_not_be_is_found_wherever_that_is() {
     let pair = TwoTenants::new().await;
     let (a, b) = (&pair.a, &pair.b);
-    // b's list lets nobody in any more; its login comes in all the same, to where nobody has anything to do.
+    // Tenant b has no allowlist, but the edited `pg_hba.conf` lets its login reach the canary database.
     pair.host().hba().set_allowlist(&b.tenant.id, None).await.unwrap();
     pair.bench.allow_all_tenants().await;
     for sql in [
@@ -382,7 +383,7 @@ async fn whoever_is_inside_and_should_not_be_is_found_wherever_that_is() {
         "host=127.0.0.1 port={} user={}_a replication=true sslmode=require",
         pair.bench.settings.port, b.tenant.id
     );
-    // It stays for as long as it may hope for a word.
+    // psql stays connected while its stdin is open.
     let mut streams = Command::new("psql")
         .args(["-X", "-d", &from])
         .env("PGPASSWORD", b.login.password.as_str())
@@ -391,7 +392,7 @@ async fn whoever_is_inside_and_should_not_be_is_found_wherever_that_is() {
         .unwrap();
     let _whose_role_goes = pair.bench.enter(a, &a.login, a.tenant.id.as_str()).await.unwrap();
     pair.say("postgres", &pair.named("DROP ROLE {a}_a")).await;
-    // Who is asked for a password and says nothing is not inside.
+    // A client that does not answer the password request is not a session.
     let mut connecting = TcpStream::connect(("127.0.0.1", pair.bench.settings.port)).unwrap();
     let (role, mut hello) = (pair.named("{b}_b"), BytesMut::new());
     startup_message([("user", role.as_str())], &mut hello).unwrap();
@@ -410,7 +411,7 @@ async fn whoever_is_inside_and_should_not_be_is_found_wherever_that_is() {
     let expected: BTreeSet<String> = expected.iter().map(|subject| pair.named(subject)).collect();
     pair.until_inside(&expected).await;
 
-    // No person is needed to end them, whoever's they are.
+    // The repair terminates all of them, whether or not their role is a tenant's.
     let rules = BTreeSet::from([Rule::Session, Rule::Clear]);
     repair::instance(pair.host(), &allowed(), &rules).await.unwrap();
     for tenant in pair.known() {
@@ -436,7 +437,7 @@ async fn no_look_waits_for_a_step_that_is_at_work() {
                 .await
         });
     }
-    // Both are probed and mended in each round, and whoever does that waits.
+    // Each round probes and repairs both tenants, which waits for their locks.
     let plan = IsolationPlan {
         every: Duration::from_millis(100),
         probes: 2,
@@ -451,7 +452,7 @@ async fn no_look_waits_for_a_step_that_is_at_work() {
         (Rule::Membership, "GRANT {a} TO {b}_b"),
     ] {
         pair.say("postgres", &pair.named(sql)).await;
-        // A probe alone would wait for longer.
+        // Shorter than one blocked probe's timeout.
         let until = Instant::now() + Duration::from_secs(20);
         let is_reported = || {
             let last = checker.last();
@@ -495,7 +496,7 @@ async fn what_a_tenant_may_do_to_itself_is_found_and_mended() {
     assert!(left.is_empty(), "{left:#?}");
     pair.a.forward("probe").await.unwrap();
 
-    // A verifier of the right password that somebody else made is not the one that was given.
+    // Another verifier of the right password is a finding too.
     let other = format!(
         "ALTER ROLE {tenant}_a PASSWORD {}",
         literal(&verifier(&pair.a.login.password))
@@ -521,11 +522,11 @@ async fn what_nobody_knows_is_named_with_whose_it_could_be() {
         assert_eq!((found.rule, found.tenant.as_ref()), (Rule::Unknown, Some(b)));
         assert!(found.subject.starts_with("nobody's "), "{found:?}");
     }
-    // The house's own are let be once they are named.
+    // The operator's own roles and databases are accepted once they are configured.
     for sql in ["CREATE ROLE monitoring LOGIN", "CREATE DATABASE house"] {
         pair.say("postgres", sql).await;
     }
-    // Nobody knows them, everybody may connect, and the database is not ours.
+    // Until then both are unknown, the database is open to PUBLIC, and it has another owner.
     let mut of_the_house = allowed();
     assert_eq!(
         check(pair.host(), &of_the_house, CheckTarget::All(&pair.known()))
@@ -549,7 +550,7 @@ async fn what_nobody_knows_is_named_with_whose_it_could_be() {
         .into(),
         "a database that is open to everybody is one, whoever made it"
     );
-    // Standbys stream as a role that may do that, and nothing else.
+    // The standbys' role may have REPLICATION, and no other attribute.
     of_the_house.roles.push(STANDBY.into());
     pair.say("postgres", "CREATE ROLE ctl_standby REPLICATION").await;
     let known = pair.known();
@@ -570,7 +571,7 @@ async fn what_nobody_knows_is_named_with_whose_it_could_be() {
     );
 }
 
-/// Lines that let in whom they must not: for whom, from where, how, and what is wrong with each.
+/// Unsafe HBA rules: the type, database and role; the address; the method; and the expected finding.
 const ODD_HBA_RULES: [(&str, &str, &str, &str); 8] = [
     (
         "hostssl {a} trusted",
@@ -692,8 +693,7 @@ async fn nobody_hides_behind_what_a_neighbour_heaps_up() {
     );
 }
 
-/// A new instance, of whose catalogs the planner knows nothing, is what a busy one looks like to it when its statistics are
-/// old.
+/// A new instance has no statistics for its catalogs, so it gets the plans of a busy one whose statistics are outdated.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_look_goes_through_all_roles_for_each_membership() {
     let pair = TwoTenants::new().await;
@@ -703,7 +703,7 @@ async fn no_look_goes_through_all_roles_for_each_membership() {
         assert!(plans.iter().any(|(rule, _)| *rule == Rule::Membership));
         for (rule, plan) in plans {
             for inner in inner_sides(&plan) {
-                // Beside what a row itself holds there is no other way; beside a table there is.
+                // A nested loop is unavoidable over a row's own values, but not over a table.
                 let is_of_a_row = inner.contains("Function Scan") || inner.contains("Values Scan");
                 assert!(is_of_a_row, "{rule:?}: {inner}\n{plan}");
             }
@@ -711,7 +711,7 @@ async fn no_look_goes_through_all_roles_for_each_membership() {
     }
 }
 
-/// What a plan goes through again for each row.
+/// The inner side of each nested loop in a plan.
 fn inner_sides(plan: &str) -> Vec<&str> {
     let lines: Vec<&str> = plan.lines().collect();
     let depth = |line: &str| line.find("->");
@@ -738,7 +738,7 @@ fn inner_sides(plan: &str) -> Vec<&str> {
 #[tokio::test(flavor = "multi_thread")]
 async fn names_that_others_chose_break_nothing() {
     let pair = TwoTenants::new().await;
-    // As long as a name may be.
+    // The longest name that PostgreSQL allows.
     let odd = format!("{:z<60}", "x\"; DROP ROLE ctl_owner; --\u{1F600}");
     assert_eq!(odd.len(), 63);
     let quoted = odd.replace('"', "\"\"");
@@ -757,7 +757,7 @@ async fn names_that_others_chose_break_nothing() {
     let left = pair.audit().await;
     assert_eq!(left.len(), 1, "{left:#?}");
     assert_eq!(left[0].rule, Rule::Unknown);
-    // A schema and a table inside are called as a tenant likes.
+    // A tenant chooses the names of its schemas and tables.
     let inside = format!(
         "CREATE SCHEMA \"{quoted}\"; GRANT CREATE ON SCHEMA \"{quoted}\" TO PUBLIC; \
          CREATE TABLE \"{quoted}\".\"{quoted}\" ()"
@@ -804,7 +804,7 @@ async fn a_probe_tells_each_way_out_and_goes_none() {
     for (given, way, taken) in leaks {
         pair.say("postgres", &pair.named(given)).await;
         let leak = pair.a.forward("probe").await.unwrap_err();
-        // Attributes of the login are seen before anything is tried.
+        // The probe checks the login's attributes before it runs any statement.
         let message = leak.to_string();
         assert!(leak.is_permanent() && leak.code() == "LEAK", "{given}: {leak}");
         assert!(
@@ -815,12 +815,12 @@ async fn a_probe_tells_each_way_out_and_goes_none() {
         let left = pair.audit().await;
         assert!(left.is_empty(), "{given}: {left:#?}");
     }
-    // Turned away for anything but want of a right, it has proved nothing.
+    // A statement that fails for any reason but privileges is inconclusive.
     let home = pair.a.tenant.id.as_str();
     pair.say(home, "ALTER SCHEMA public RENAME TO elsewhere").await;
     assert_eq!(pair.a.forward("probe").await.unwrap_err().code(), "INCONCLUSIVE");
     pair.say(home, "ALTER SCHEMA elsewhere RENAME TO public").await;
-    // What a tenant set for itself, or made, has no say.
+    // A tenant's own settings and functions do not affect the probe.
     let mut own = pair
         .host()
         .as_tenant(&pair.a.tenant.id, RoleSuffix::A, &pair.a.login.password)
@@ -840,7 +840,7 @@ async fn a_probe_tells_each_way_out_and_goes_none() {
     .await;
     pair.a.forward("probe").await.unwrap();
 
-    // Who has every right is refused none of them, and nothing is left of any.
+    // A superuser is refused none of the statements, and they leave nothing behind.
     let database = pair.a.tenant.id.as_str();
     let before = pair.audit().await;
     let mut mighty = pair.host().server().control(database).await.unwrap();
@@ -848,7 +848,7 @@ async fn a_probe_tells_each_way_out_and_goes_none() {
     assert!(refused.is_empty(), "these prove nothing: {refused:#?}");
     drop(mighty);
     let until = Instant::now() + Duration::from_secs(30);
-    // What is the session's own goes a moment after it.
+    // The session's temporary objects are dropped a moment after it ends.
     loop {
         let left = pair.audit().await;
         if left == before {
@@ -860,7 +860,7 @@ async fn a_probe_tells_each_way_out_and_goes_none() {
     what_comes_of_a_probe_is_told(&pair).await;
 }
 
-/// By rounds that go on and on.
+/// Runs the isolation loop, and checks that its rounds report the results of probes.
 async fn what_comes_of_a_probe_is_told(pair: &TwoTenants) {
     let a = &pair.a.tenant.id;
     let folder = tempfile::tempdir().unwrap();
@@ -882,7 +882,7 @@ async fn what_comes_of_a_probe_is_told(pair: &TwoTenants) {
         found.any(|found| found.rule == rule && found.subject == subject)
     };
 
-    // Nobody has a turn: what is known is what a scan has proved.
+    // The loop probes no tenant, so the result comes from the step `probe`.
     let (checker, rounds) = go_round(0);
     let scan = order(&pair.a, (1, "probe"), 1, Duration::from_secs(30));
     let scanned = perform(&executor, &scan).await.unwrap();
@@ -890,7 +890,7 @@ async fn what_comes_of_a_probe_is_told(pair: &TwoTenants) {
     until_reported(&checker, "a scan", |round| round.scope.probed.contains(a)).await;
     rounds.abort();
 
-    // A door stands open; and the other one's login does not work, for the password is the first one's.
+    // `pg_hba.conf` admits every role. Tenant b's login fails, because the registry returns a's password.
     pair.bench.allow_all_tenants().await;
     let (checker, rounds) = go_round(2);
     let leak = "tenant {a}: database postgres: the HBA rules allow the connection";
@@ -910,7 +910,7 @@ async fn what_comes_of_a_probe_is_told(pair: &TwoTenants) {
     rounds.abort();
 }
 
-/// Hears each round, as the registry does, until one says it.
+/// Acknowledges each round, as the registry does, until one matches.
 async fn until_reported(checker: &IsolationChecker, what: &str, says_it: impl Fn(&RoundResult) -> bool) {
     let until = Instant::now() + Duration::from_secs(60);
     loop {

@@ -14,12 +14,12 @@ use sqlx::{AssertSqlSafe, PgConnection};
 
 use crate::fixture::{self, TestInstance, TestTenant, forward};
 
-/// Nothing here takes longer, unless it hangs.
+/// Only a hang takes this long.
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// What a session hears that was ended.
+/// The SQLSTATE of a terminated session.
 const ENDED: &str = "57P01";
 
-/// A tenant with its doors open, whose schema is this.
+/// A tenant with HBA rules and this schema.
 async fn tenant(bench: &TestInstance, schema: &str) -> TestTenant {
     let mut case = TestTenant::new(bench, "ehr");
     case.tenant.connection_limit = 20;
@@ -44,7 +44,7 @@ async fn log_in(case: &TestTenant, login: &Login) -> Option<PgConnection> {
     Some(session)
 }
 
-/// The SQLSTATE of what is refused. A line may be cut before its session has said that it was ended.
+/// Runs SQL, and returns the SQLSTATE of its error. A closed socket counts as a terminated session.
 async fn say(session: &mut PgConnection, sql: &str) -> Result<(), String> {
     let sql = sqlx::raw_sql(AssertSqlSafe(sql.to_owned()))
         .execute(session)
@@ -57,7 +57,7 @@ fn rule_on(catalog: &str) -> String {
     format!("CREATE RULE r AS ON INSERT TO pg_catalog.{catalog} DO NOTHING")
 }
 
-/// A session that has read these, and stays in its transaction.
+/// A session whose open transaction has read several catalogs.
 async fn reader(case: &TestTenant) -> PgConnection {
     let mut reader = log_in(case, &case.login).await.unwrap();
     say(
@@ -69,7 +69,7 @@ async fn reader(case: &TestTenant) -> PgConnection {
     reader
 }
 
-/// What a session hears that says this, and would wait for ever.
+/// The SQLSTATE with which a statement ends that would otherwise wait for a lock indefinitely.
 async fn outcome_of(case: &TestTenant, sql: &str) -> String {
     let mut locker = log_in(case, &case.login).await.unwrap();
     let result = tokio::time::timeout(TIMEOUT, say(&mut locker, sql)).await;
@@ -87,7 +87,7 @@ async fn who_locks_a_catalog_is_ended_and_who_waits_for_a_row_is_not() {
     );
     let hostile = tenant(&bench, &hidden).await;
     let _reader = reader(&hostile).await;
-    // Nothing in its process's name tells of this one.
+    // The process title does not show this command.
     assert_eq!(outcome_of(&hostile, "SELECT public.hidden()").await, ENDED);
 
     let neighbour = tenant(&bench, "CREATE TABLE beds (id int); INSERT INTO beds VALUES (1)").await;
@@ -133,7 +133,7 @@ async fn who_keeps_its_lock_by_not_reading_its_error_is_cut_off() {
     let mut statement = Box::pin(say(&mut locker, &rule));
     let has_it = "SELECT count(*) FROM pg_stat_get_activity($1) WHERE query LIKE 'CREATE RULE%'";
     let is_there = || bench.host.postmaster().processes().unwrap().contains(&pid);
-    // It is sent, and as soon as PostgreSQL has all of it nobody looks for its answer.
+    // Send the statement, and stop reading as soon as PostgreSQL has all of it.
     let held = async {
         loop {
             let active: i64 = sqlx::query_scalar(has_it)
@@ -145,7 +145,7 @@ async fn who_keeps_its_lock_by_not_reading_its_error_is_cut_off() {
                 break;
             }
             if let std::task::Poll::Ready(result) = futures::poll!(&mut statement) {
-                // It may be found before it has begun to write.
+                // The watchdog may terminate it before it begins to write the error.
                 assert_ne!(result.unwrap_err(), "22P02", "its error was read");
                 break;
             }
@@ -187,7 +187,7 @@ async fn a_thief_that_locks_everybody_out_again_and_again_is_put_out() {
                 leaked: true,
                 ..case.context()
             };
-            // As the registry orders it again.
+            // Retry, as the registry would.
             while let Err(error) = forward(step, &context).await {
                 assert!(!error.is_permanent(), "{step}: {error}");
             }
@@ -206,7 +206,7 @@ async fn an_agent_that_starts_beside_a_locked_instance_comes_in() {
     let mut bench = TestInstance::new().await;
     let case = tenant(&bench, "CREATE TABLE beds (id int)").await;
     let (_reader, mut locker) = (reader(&case).await, log_in(&case, &case.login).await.unwrap());
-    // The former life is over, and its watch with it: the bench has the host of another instance.
+    // Stop the first agent's watchdog by replacing its host with that of another instance.
     let other = TestInstance::new().await;
     let mut control = bench.host.server().control("postgres").await.unwrap();
     bench.host = other.host.clone();
@@ -299,7 +299,7 @@ async fn what_a_neighbour_passes_on_or_gives_again_and_again_keeps_no_role_alive
         left = tokio::time::timeout(TIMEOUT, leaves) => left.unwrap(),
         () = gives() => unreachable!(),
     }
-    // The neighbour has what it had, and no more.
+    // The neighbour's own privileges are unchanged.
     let mut session = log_in(&neighbour, &neighbour.login).await.unwrap();
     say(
         &mut session,

@@ -37,7 +37,7 @@ async fn say(bench: &TestInstance, database: &str, sql: String) {
         .unwrap();
 }
 
-/// Of the catalog of one database.
+/// Runs a counting query in one database.
 async fn count(bench: &TestInstance, database: &str, of: &'static str, like: &str) -> i64 {
     let mut session = bench.host.server().control(database).await.unwrap();
     let counting = sqlx::query_scalar(of).bind(like);
@@ -70,7 +70,7 @@ async fn who_offboards_a_tenant_loses_nothing_that_was_kept_under_another_name()
         assert_eq!(count(&bench, "kept", OWNED, &owner).await, kept);
         assert_eq!(count(&bench, "postgres", ROLES, name).await, 5);
     }
-    // A person gives it another owner, and says `reeve op retry`.
+    // An operator reassigns the objects, and runs `reeve op retry`.
     say(&bench, "kept", format!("REASSIGN OWNED BY {owner} TO ctl_owner")).await;
     case.forward("drop_roles").await.unwrap();
     assert_eq!(count(&bench, "kept", OWNED, "ctl_owner").await, kept);
@@ -98,7 +98,7 @@ async fn while_its_roles_own_anything_elsewhere_nothing_of_it_is_taken_away() {
     let kept = count(&bench, name, OWNED, &owner).await;
     assert!(kept > 0, "it has tables");
 
-    // Somebody keeps its data under another name, and another database has its old one.
+    // An operator keeps the tenant's data under another name, and a new database has its old name.
     say(
         &bench,
         "postgres",
@@ -136,7 +136,7 @@ async fn while_its_roles_own_anything_elsewhere_nothing_of_it_is_taken_away() {
         .await;
     }
 
-    // What is elsewhere has another owner now: the rights that are left there hold nobody up.
+    // With another owner, the privileges that remain in the kept database do not block the removal.
     say(
         &bench,
         "postgres",
@@ -153,7 +153,7 @@ async fn while_its_roles_own_anything_elsewhere_nothing_of_it_is_taken_away() {
         "its tables"
     );
 
-    // With an old disk of the agent's its door comes back alone, and a login that is no role.
+    // An old copy of the agent's disk brings back the tenant's HBA rules, and a login that has no role.
     let host = &bench.host;
     let reported = async || {
         let nobody = BTreeSet::new();

@@ -46,7 +46,7 @@ async fn rights_alone_keep_each_tenant_at_home() {
         .unwrap();
     own.close().await.unwrap();
 
-    // Each right that the wall is made of, given away: then it does not stand alone, and this test would see it.
+    // Grant each privilege that isolation depends on, to show that this test would notice.
     let given = [
         (
             "postgres",
@@ -79,7 +79,7 @@ async fn rights_alone_keep_each_tenant_at_home() {
     }
 }
 
-/// Asks for a copy of the whole instance as a tenant's login, in one of the ways in which standbys come.
+/// Requests a base backup with a tenant's login. `way` is the value of the `replication` parameter.
 fn copy(bench: &TestInstance, case: &TestTenant, way: &str) -> Output {
     let (id, ca) = (&case.tenant.id, bench.settings.tls.ca.display());
     let port = bench.settings.port;
@@ -93,7 +93,7 @@ fn copy(bench: &TestInstance, case: &TestTenant, way: &str) -> Output {
         .unwrap()
 }
 
-/// Whoever may do that reads every hospital, whatever the doors say.
+/// A base backup holds every tenant's data.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_login_of_a_tenants_copies_the_instance_and_one_that_could_is_found() {
     let bench = TestInstance::new().await;
@@ -135,7 +135,7 @@ async fn no_login_of_a_tenants_copies_the_instance_and_one_that_could_is_found()
     say(&bench, "postgres", alter("NOREPLICATION")).await;
     refused();
 
-    // A login that does not work is no proof that its walls stand.
+    // A login that does not work proves nothing about isolation, so the probe fails.
     case.login.password = random_password();
     let unproved = case.forward("probe").await.unwrap_err();
     assert_eq!(unproved.code(), "28P01", "{unproved}");

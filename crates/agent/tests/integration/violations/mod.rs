@@ -2,7 +2,7 @@
 
 use reeve_domain::isolation::Rule;
 
-/// One violation: where and how it is made, whose wall it breaks, and how it is taken back.
+/// One violation: its database and SQL, the expected finding and its tenant, and the SQL that undoes it.
 pub struct Seed {
     pub rule: Rule,
     pub database: &'static str,
@@ -13,12 +13,12 @@ pub struct Seed {
 }
 
 impl Seed {
-    /// Whether it lets b's login into a's database, where the doors are open.
+    /// Whether it lets b's login into a's database if `pg_hba.conf` admits every role.
     pub fn gives_away(&self) -> bool {
         self.does == "GRANT CONNECT ON DATABASE {a} TO {b}_a"
     }
 
-    /// Whether it shuts a login that services need: nobody but a person opens that again.
+    /// Whether it disables a login that services need. Only an operator enables that again.
     pub fn shuts_out(&self) -> bool {
         self.rule == Rule::Login && self.undone.starts_with("ALTER ROLE {a}_a ")
     }

@@ -135,7 +135,7 @@ impl Member {
         supervisor.run(&watch::Sender::default()).await
     }
 
-    /// Rejects tenants and stops PostgreSQL, cleanly if it lets itself be.
+    /// Rejects tenants and stops PostgreSQL, cleanly if possible.
     pub(super) async fn stop_standby(&self) -> Result<(), Error> {
         self.host.set_mode(Mode::Closed).await?;
         if self.host.postmaster().shut_down().await.is_err() {

@@ -43,14 +43,14 @@ pub async fn join(config: &Config, token_file: &Path) -> anyhow::Result<()> {
     let token = std::fs::read_to_string(token_file)
         .with_context(|| format!("cannot read the join token in {}", token_file.display()))?;
     let files = IdentityFiles::of(&config.data_dir);
-    files.finish()?;
+    files.finish_swap()?;
     if files.check().is_ok() && !files.has_expired() && !is_rejected(config, &files).await? {
         bail!(
             "this agent has already joined, and its certificate is valid; its identity is in {}",
             config.data_dir.join("identity").display()
         );
     }
-    if !files.are_there() {
+    if !files.exist() {
         replication::expect_group(&config.data_dir).await?;
     }
     let joined = files
@@ -101,11 +101,11 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
 /// Starts PostgreSQL and the tasks, waits for a signal, and stops PostgreSQL.
 async fn serve(config: Config, tasks: &Tasks) -> anyhow::Result<()> {
     let files = IdentityFiles::of(&config.data_dir);
-    if !files.are_there() {
+    if !files.exist() {
         bail!("this agent has no identity yet; run `reeve-agent --config … join --token-file …` first");
     }
     sweep(&config.data_dir).context("data_dir")?;
-    files.finish()?;
+    files.finish_swap()?;
     let credentials = files.check()?;
     let spiffe = credentials.spiffe();
     let name = match spiffe.kind() {
@@ -166,7 +166,7 @@ async fn serve(config: Config, tasks: &Tasks) -> anyhow::Result<()> {
         executor: executor.clone(),
     };
     let hosted = Arc::new(hosted);
-    let isolation = IsolationChecker::new(host.clone(), config.audit_plan(), hosted.clone());
+    let isolation = IsolationChecker::new(host.clone(), config.isolation_plan(), hosted.clone());
     let checker = HealthChecker::new(
         host.clone(),
         config.health_plan(),

@@ -30,9 +30,9 @@ use crate::repair::failed::FailedRepairs;
 use crate::repair::orphans::OrphanReaper;
 
 /// Time for PostgreSQL to reload its files, which is asynchronous.
-const AFTER_MENDING: Duration = Duration::from_millis(100);
+const AFTER_REPAIR: Duration = Duration::from_millis(100);
 /// A repair that takes longer, as when a step holds the tenant's lock, is retried in a later round.
-const MENDING_MAX: Duration = Duration::from_secs(5);
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Time for the orders of interrupted steps to arrive, whose half-done work would otherwise be reported as findings.
 const AFTER_PROMOTION: Duration = Duration::from_secs(2);
@@ -101,20 +101,20 @@ async fn run_rounds(checker: IsolationChecker, executor: Arc<StepExecutor>, tena
     let mut ticks = tokio::time::interval(plan.every);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let reaper = OrphanReaper::new(plan.every, plan.reap_after, plan.allowed.clone());
-    let eyes = Arc::new(Scanner {
+    let scanner = Arc::new(Scanner {
         checker,
         host: executor.host.clone(),
         schedule: tokio::sync::Mutex::default(),
         probed: Mutex::default(),
     });
-    let hands = Arc::new(tokio::sync::Mutex::new(RepairWorker {
-        eyes: eyes.clone(),
+    let worker = Arc::new(tokio::sync::Mutex::new(RepairWorker {
+        scanner: scanner.clone(),
         executor,
         tenants,
         prober: Prober::default(),
         next_probe: Instant::now(),
         reaper,
-        stays: FailedRepairs::default(),
+        failed_repairs: FailedRepairs::default(),
     }));
     // Dropping it with this future stops a repair that is under way.
     let mut work = JoinSet::new();
@@ -122,11 +122,11 @@ async fn run_rounds(checker: IsolationChecker, executor: Arc<StepExecutor>, tena
         ticks.tick().await;
         while work.try_join_next().is_some() {}
         // A scan during a repair may see it half done. Its findings are reported, but start no further repair.
-        let free = hands.clone().try_lock_owned().ok();
-        let accepted = eyes.checker.accepted_findings();
-        let found = eyes.check().await;
-        if let Some(mut hands) = free {
-            work.spawn(async move { hands.follow(&found, accepted.as_ref()).await });
+        let free = worker.clone().try_lock_owned().ok();
+        let accepted = scanner.checker.accepted_findings();
+        let found = scanner.check().await;
+        if let Some(mut worker) = free {
+            work.spawn(async move { worker.act_on(&found, accepted.as_ref()).await });
         }
     }
 }
@@ -156,37 +156,37 @@ impl Scanner {
         round.found.extend(leaks);
         round.scope.probed.extend(verdicts);
         let found = round.found.clone();
-        self.checker.tell(round);
+        self.checker.report(round);
         found
     }
 }
 
 /// Acts on a scan's findings: removes leftovers, repairs, and probes.
 struct RepairWorker {
-    eyes: Arc<Scanner>,
+    scanner: Arc<Scanner>,
     executor: Arc<StepExecutor>,
     tenants: Arc<dyn TenantSource>,
     prober: Prober,
     next_probe: Instant,
     reaper: OrphanReaper,
-    stays: FailedRepairs,
+    failed_repairs: FailedRepairs,
 }
 
 impl RepairWorker {
     /// Does the work that may wait for a step, a lock or the registry. `accepted` has the findings that the registry
     /// had stored when the scan began.
-    async fn follow(&mut self, found: &[ObservedFinding], accepted: Option<&BTreeSet<ObservedFinding>>) {
+    async fn act_on(&mut self, found: &[ObservedFinding], accepted: Option<&BTreeSet<ObservedFinding>>) {
         let due = self
             .reaper
             .due(found, &self.tenants.gone(), accepted, Instant::now());
         let reaped = self.reap(due).await;
-        let mended = self.mend_all(found).await;
+        let repaired = self.repair_all(found).await;
         // Probe last, so that what was just repaired is not reported as a leak.
         let probed = self.probe().await;
-        if reaped || mended || probed {
+        if reaped || repaired || probed {
             // Scan again, to report the result at once. What is still broken is retried in the next round.
-            tokio::time::sleep(AFTER_MENDING).await;
-            self.eyes.check().await;
+            tokio::time::sleep(AFTER_REPAIR).await;
+            self.scanner.check().await;
         }
     }
 
@@ -201,7 +201,7 @@ impl RepairWorker {
                 }
                 Err(error) => {
                     warn!(%tenant, %error, "cannot remove the leftovers of a deleted tenant");
-                    self.reaper.stays(&tenant, Instant::now());
+                    self.reaper.note_failure(&tenant, Instant::now());
                 }
             }
         }
@@ -209,12 +209,12 @@ impl RepairWorker {
     }
 
     /// Repairs the findings of the rules in `isolation.repair`. Returns whether it changed anything.
-    async fn mend_all(&mut self, found: &[ObservedFinding]) -> bool {
-        let checker = &self.eyes.checker;
+    async fn repair_all(&mut self, found: &[ObservedFinding]) -> bool {
+        let checker = &self.scanner.checker;
         let plan = checker.plan();
         let found = found.iter().filter(|found| plan.repair.contains(&found.rule));
         let found: Vec<&ObservedFinding> = found.collect();
-        for one in self.stays.note(&found, |one| checker.is_open(one)) {
+        for one in self.failed_repairs.note(&found, |one| checker.is_open(one)) {
             let tenant = one.tenant.as_ref().map(ToString::to_string).unwrap_or_default();
             warn!(
                 rule = one.rule.code(),
@@ -231,13 +231,13 @@ impl RepairWorker {
         }
         let mut changed = false;
         for (tenant, rules) in &broken {
-            let mended = match tenant {
+            let repaired = match tenant {
                 None => repair::instance(&self.executor.host, &plan.allowed, rules).await,
-                Some(tenant) => self.mend_one(tenant, rules).await,
+                Some(tenant) => self.repair_tenant(tenant, rules).await,
             };
             let codes: Vec<&str> = rules.iter().map(|rule| rule.code()).collect();
             let tenant = tenant.map(ToString::to_string).unwrap_or_default();
-            match mended {
+            match repaired {
                 Ok(true) => {
                     info!(tenant, rules = codes.join(" "), "repaired isolation findings");
                     changed = true;
@@ -249,7 +249,7 @@ impl RepairWorker {
         changed
     }
 
-    async fn mend_one(&self, tenant: &TenantId, rules: &BTreeSet<Rule>) -> Result<bool, Error> {
+    async fn repair_tenant(&self, tenant: &TenantId, rules: &BTreeSet<Rule>) -> Result<bool, Error> {
         let executor = &self.executor;
         let login = match rules.contains(&Rule::Password) {
             true => {
@@ -261,9 +261,9 @@ impl RepairWorker {
             }
             false => None,
         };
-        let allowed = &self.eyes.checker.plan().allowed;
-        let mending = repair::tenant(&executor.host, allowed, tenant, rules, login.as_ref());
-        let result = tokio::time::timeout(MENDING_MAX, executor.with_tenant_lock(tenant, mending)).await;
+        let allowed = &self.scanner.checker.plan().allowed;
+        let repairing = repair::tenant(&executor.host, allowed, tenant, rules, login.as_ref());
+        let result = tokio::time::timeout(REPAIR_TIMEOUT, executor.with_tenant_lock(tenant, repairing)).await;
         result.unwrap_or_else(|_| {
             Err(Error::retry(
                 "BUSY",
@@ -277,11 +277,11 @@ impl RepairWorker {
     async fn probe(&mut self) -> bool {
         let open = self.prober.open().clone();
         for tenant in self.executor.take_proved() {
-            let mut results = self.eyes.probed.lock();
+            let mut results = self.scanner.probed.lock();
             self.prober.note(&tenant, Ok(()), &mut results);
         }
         let busy = self.tenants.touched_since(Instant::now());
-        let (plan, now) = (self.eyes.checker.plan(), Instant::now());
+        let (plan, now) = (self.scanner.checker.plan(), Instant::now());
         let mut many = 0;
         if now >= self.next_probe {
             // Rounds do not end exactly on time: the one nearest to the due time probes.
@@ -290,7 +290,7 @@ impl RepairWorker {
         }
         for tenant in self.prober.next(&self.tenants.known(), &busy, many) {
             if let Some(probed) = self.executor.probe(&tenant).await {
-                let mut results = self.eyes.probed.lock();
+                let mut results = self.scanner.probed.lock();
                 self.prober.note(&tenant, probed, &mut results);
             }
         }

@@ -40,7 +40,7 @@ use crate::records::RecordWriter;
 use crate::software::SoftwareReport;
 use crate::steps::kind::{RunsOn, StepKind, Timeout};
 
-const BEAT: Duration = Duration::from_secs(1);
+const HEARTBEAT_EVERY: Duration = Duration::from_secs(1);
 /// The agent switches nodes after receiving nothing for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(4);
 /// The agent also switches if its node has had no contact with a leader for this long.
@@ -70,7 +70,7 @@ pub struct Link {
     running: Arc<Mutex<HashSet<(StepId, u64)>>>,
     finished: Arc<tokio::sync::Notify>,
     connected: Arc<std::sync::atomic::AtomicBool>,
-    pulse: Arc<Mutex<Liveness>>,
+    liveness: Arc<Mutex<Liveness>>,
     /// Whether this session's node is new enough to accept health reports.
     takes_health: Arc<std::sync::atomic::AtomicBool>,
 }
@@ -117,7 +117,7 @@ impl Link {
             running: Arc::default(),
             finished: Arc::default(),
             connected: Arc::default(),
-            pulse: Arc::default(),
+            liveness: Arc::default(),
             takes_health: Arc::default(),
         }
     }
@@ -164,27 +164,27 @@ impl Link {
             return "the queue is closed".to_owned();
         }
         let mut agents = self.api.agents();
-        let dialled = agents.session(ReceiverStream::new(outbound));
-        let response = match tokio::time::timeout(SILENCE_MAX, dialled).await {
+        let connecting = agents.session(ReceiverStream::new(outbound));
+        let response = match tokio::time::timeout(SILENCE_MAX, connecting).await {
             Ok(Ok(response)) => response,
             Ok(Err(status)) => return status.message().to_owned(),
             Err(_) => return "no node answered".to_owned(),
         };
         let node = response.extensions().get::<AnsweredBy>().copied();
-        let ended = self.converse(response.into_inner(), up, backoff).await;
+        let ended = self.exchange(response.into_inner(), up, backoff).await;
         if let (Some(node), DisconnectReason::Silent | DisconnectReason::Stale) = (node, &ended) {
             self.api.channel().blame(node);
         }
         ended.to_string()
     }
 
-    async fn converse(
+    async fn exchange(
         &self,
         mut inbound: tonic::Streaming<SessionResponse>,
         up: mpsc::Sender<SessionRequest>,
         backoff: &mut Backoff,
     ) -> DisconnectReason {
-        let mut beat = tokio::time::interval(BEAT);
+        let mut beat = tokio::time::interval(HEARTBEAT_EVERY);
         beat.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut sequence = 0;
         let mut last_received = tokio::time::Instant::now();
@@ -196,7 +196,7 @@ impl Link {
                     Ok(Some(SessionResponse { message: Some(down) })) => {
                         last_received = tokio::time::Instant::now();
                         let has_lasted = matches!(&down, Down::BeatAck(ack) if ack.sequence > 1);
-                        if let Some(ended) = self.take(down) {
+                        if let Some(ended) = self.handle(down) {
                             return ended;
                         }
                         // A node without a quorum accepts a session too, and it ends with the first heartbeat.
@@ -215,17 +215,17 @@ impl Link {
                     sequence += 1;
                     let message = Some(Up::Beat(self.beat(sequence).await));
                     let sent = up.try_send(SessionRequest { message }).is_ok();
-                    if !sent || !self.say_reports(&up) || !self.say_findings(&up) {
+                    if !sent || !self.send_reports(&up) || !self.send_findings(&up) {
                         return DisconnectReason::Silent;
                     }
                 },
-                () = self.isolation.news() => if !self.say_findings(&up) {
+                () = self.isolation.news() => if !self.send_findings(&up) {
                     return DisconnectReason::Silent;
                 },
-                () = self.checker.news() => if !self.say_health(&up) {
+                () = self.checker.news() => if !self.send_health(&up) {
                     return DisconnectReason::Silent;
                 },
-                () = self.finished.notified() => if !self.say_reports(&up) {
+                () = self.finished.notified() => if !self.send_reports(&up) {
                     return DisconnectReason::Silent;
                 },
             }
@@ -233,7 +233,7 @@ impl Link {
     }
 
     /// Sends the reports that this session has not sent yet. Returns false if the queue is full or closed.
-    fn say_reports(&self, up: &mpsc::Sender<SessionRequest>) -> bool {
+    fn send_reports(&self, up: &mpsc::Sender<SessionRequest>) -> bool {
         let mut unacknowledged = self.unacknowledged.lock();
         let mut unsent = unacknowledged.values_mut().filter(|pending| !pending.is_sent);
         unsent.all(|pending| {
@@ -244,7 +244,7 @@ impl Link {
     }
 
     /// Sends the findings of the oldest unacknowledged round. Returns false if the queue is full or closed.
-    fn say_findings(&self, up: &mpsc::Sender<SessionRequest>) -> bool {
+    fn send_findings(&self, up: &mpsc::Sender<SessionRequest>) -> bool {
         let Some(round) = self.isolation.next_pending() else {
             return true;
         };
@@ -257,15 +257,15 @@ impl Link {
     }
 
     /// Sends the health of all databases, split into several messages. Returns false if the queue is full or closed.
-    fn say_health(&self, up: &mpsc::Sender<SessionRequest>) -> bool {
+    fn send_health(&self, up: &mpsc::Sender<SessionRequest>) -> bool {
         if !self.takes_health.load(std::sync::atomic::Ordering::Relaxed) {
             return true;
         }
-        let board = self.checker.board();
+        let results = self.checker.results();
         let last_checked = self.isolation.last_checked();
-        let reports = board
+        let reports = results
             .iter()
-            .map(|(id, fares)| tenant_health(id, fares, last_checked.get(id)));
+            .map(|(id, health)| tenant_health(id, health, last_checked.get(id)));
         let tenants: Vec<TenantHealth> = reports.collect();
         // An agent serves one group.
         let epoch = self.executor.fence.held().into_values().max().unwrap_or_default();
@@ -278,7 +278,7 @@ impl Link {
         })
     }
 
-    fn take(&self, message: Down) -> Option<DisconnectReason> {
+    fn handle(&self, message: Down) -> Option<DisconnectReason> {
         match message {
             Down::Welcome(welcome) => {
                 info!(
@@ -405,7 +405,7 @@ impl Link {
                 .map(AdvertisedEndpoint::endpoint)
                 .collect(),
             postgres_version: health.version,
-            postgres_up: self.pulse.lock().record(health.check),
+            postgres_up: self.liveness.lock().record(health.check),
             system_identifier: health.system_identifier,
             unusable_channels,
             schemas: Some(SchemaSupport { folders }),
@@ -458,8 +458,8 @@ impl Link {
 }
 
 /// Converts a database's health and the time of its last isolation check to the protobuf message.
-fn tenant_health(id: &TenantId, fares: &DatabaseHealth, last_checked: Option<&Instant>) -> TenantHealth {
-    let (schema_version, not_ready) = match &fares.verdict {
+fn tenant_health(id: &TenantId, health: &DatabaseHealth, last_checked: Option<&Instant>) -> TenantHealth {
+    let (schema_version, not_ready) = match &health.verdict {
         Some(Ok(version)) => (*version, None),
         Some(Err((cause, detail))) => {
             let not_ready = NotReady {
@@ -474,10 +474,10 @@ fn tenant_health(id: &TenantId, fares: &DatabaseHealth, last_checked: Option<&In
     // Until there is a verdict, the probe's age is left unset.
     TenantHealth {
         tenant_id: id.to_string(),
-        tried: fares.proved().map(|at| convert::time::duration(at.elapsed())),
+        tried: health.proved().map(|at| convert::time::duration(at.elapsed())),
         not_ready,
         schema_version,
-        vitals: Some(convert::vitals(&fares.stats)),
+        vitals: Some(convert::vitals(&health.stats)),
         audited: last_checked.map(|at| convert::time::duration(at.elapsed())),
     }
 }

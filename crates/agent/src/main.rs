@@ -84,7 +84,7 @@ enum ConfigCommand {
 }
 
 /// Disables core dumps of the agent and its PostgreSQL. Their memory holds passwords and tenants' data.
-fn leave_no_core() -> std::io::Result<()> {
+fn disable_core_dumps() -> std::io::Result<()> {
     let none = Rlimit {
         current: Some(0),
         maximum: Some(0),
@@ -105,7 +105,7 @@ fn main() -> ExitCode {
 
 fn start() -> anyhow::Result<()> {
     let cli = Cli::parse();
-    leave_no_core().context("limiting core files")?;
+    disable_core_dumps().context("limiting core files")?;
     let layered = config::load(&cli.config, &cli.set)?;
     if let Some(AgentCommand::Config { verb }) = cli.verb {
         match verb {
@@ -153,8 +153,12 @@ fn start_logs(logs: &Logs) -> anyhow::Result<()> {
         .with_env_filter(filter)
         .with_writer(std::io::stderr);
     match logs.format {
-        LogFormat::Json => builder.json().finish().with(filter_fn(is_ours)).init(),
-        LogFormat::Text => builder.with_ansi(false).finish().with(filter_fn(is_ours)).init(),
+        LogFormat::Json => builder.json().finish().with(filter_fn(may_be_logged)).init(),
+        LogFormat::Text => builder
+            .with_ansi(false)
+            .finish()
+            .with(filter_fn(may_be_logged))
+            .init(),
     }
     Ok(())
 }
@@ -170,7 +174,7 @@ fn with_own_crates(filter: &str) -> String {
 }
 
 /// Excludes PostgreSQL's notices under any filter. A tenant's code can put its data into them.
-fn is_ours(metadata: &Metadata<'_>) -> bool {
+fn may_be_logged(metadata: &Metadata<'_>) -> bool {
     metadata.target() != "sqlx::postgres::notice"
 }
 
@@ -193,11 +197,11 @@ mod tests {
     }
 
     #[test]
-    fn what_a_tenants_code_says_is_not_logged_however_loud_the_filter() {
+    fn postgresql_notices_are_not_logged_under_any_filter() {
         let logs = tracing_subscriber::fmt()
             .with_env_filter("trace,sqlx::postgres::notice=trace")
             .finish()
-            .with(filter_fn(is_ours));
+            .with(filter_fn(may_be_logged));
         tracing::subscriber::with_default(logs, || {
             assert!(tracing::enabled!(target: "sqlx::query", Level::WARN));
             assert!(!tracing::enabled!(target: "sqlx::postgres::notice", Level::WARN));

@@ -165,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_passes_by_itself_is_tried_again() {
+    fn transient_errors_are_retried() {
         for code in ["08006", "40001", "53300", "55P03", "57P03"] {
             assert!(is_transient(code), "{code}");
         }

@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hits_are_of_a_thousand_and_none_when_nothing_was_read() {
+    fn the_hit_ratio_is_per_mille_and_unset_without_reads() {
         assert_eq!(permille(0, 0), None);
         assert_eq!(permille(998, 2), Some(998));
         assert_eq!(permille(i64::MAX, 0), Some(1_000));

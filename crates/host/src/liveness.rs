@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn silence_is_borne_for_a_while_and_a_refusal_is_not() {
+    fn timeouts_are_tolerated_for_a_while_and_a_refusal_is_not() {
         assert_eq!(felt(&[Answered, Silent, Silent, Answered]), [true; 4]);
         assert_eq!(
             felt(&[Answered, Silent, Silent, Silent]),
@@ -89,11 +89,11 @@ mod tests {
     }
 
     #[test]
-    fn who_is_busy_is_not_gone() {
+    fn a_busy_server_does_not_count_as_refusing() {
         let result = |code| CheckResult::failed(&Error::retry(code, "as a test has it"));
         assert_eq!(result("53300"), Silent, "too many connections");
         assert_eq!(result("57014"), Silent, "the statement took too long");
         assert_eq!(result("57P03"), Refused, "it starts or stops");
-        assert_eq!(result("CONNECTION"), Refused, "nobody listens");
+        assert_eq!(result("CONNECTION"), Refused, "nothing is listening");
     }
 }

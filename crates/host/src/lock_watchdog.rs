@@ -206,7 +206,7 @@ mod tests {
     use super::*;
 
     const KEPT_OUT: &str = "ctl_agent postgres [local] startup waiting";
-    const NOBODY: [i32; 0] = [];
+    const NO_PIDS: [i32; 0] = [];
 
     fn tenants(command: &str) -> String {
         format!("t_0123456789ab_a t_0123456789ab 10.0.0.7(40112) {command}")
@@ -226,19 +226,19 @@ mod tests {
     }
 
     #[test]
-    fn who_is_likeliest_goes_first_and_who_does_nothing_never() {
+    fn the_likeliest_locker_is_ended_first_and_an_idle_session_never() {
         let mut all = vec![
             KEPT_OUT.to_owned(),
             "monitoring postgres [local] CREATE RULE waiting".to_owned(),
         ];
         all.extend(["idle", "idle in transaction", "startup waiting"].map(tenants));
-        assert_eq!(ended(&all), NOBODY);
+        assert_eq!(ended(&all), NO_PIDS);
         for command in ["SELECT", "UPDATE waiting", "CREATE INDEX", "CREATE RULE waiting"] {
             let before = titles(&all);
             all.push(tenants(command));
             assert_eq!(
                 likeliest(&before, &titles(&all), false),
-                NOBODY,
+                NO_PIDS,
                 "it has just come"
             );
             assert_eq!(ended(&all), [all.len() as i32 - 1], "{command}");
@@ -257,7 +257,7 @@ mod tests {
         ] {
             let mut all: Vec<String> = ours.iter().map(|words| (*words).to_owned()).collect();
             all.push(suspect.clone());
-            assert_eq!(ended(&all), NOBODY, "{ours:?}");
+            assert_eq!(ended(&all), NO_PIDS, "{ours:?}");
         }
     }
 
@@ -269,13 +269,13 @@ mod tests {
         assert_eq!(likeliest(&all, &all, true), [0]);
         assert_eq!(
             likeliest(&all, &all, false),
-            NOBODY,
+            NO_PIDS,
             "its database may be about to go"
         );
     }
 
     #[test]
-    fn only_the_same_odd_command_of_the_same_role_is_ended_at_sight() {
+    fn only_the_same_unusual_command_of_the_same_role_is_ended_by_its_title() {
         let mut found = KnownLockers::default();
         for command in ["CREATE RULE waiting", "SELECT waiting", "idle"] {
             found.note(&title(&tenants(command)));

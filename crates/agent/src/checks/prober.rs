@@ -16,18 +16,18 @@ const UNPROVED_MAX: u32 = 3;
 /// The error code of a probe whose forbidden action succeeded.
 const LEAK: &str = "LEAK";
 /// Tenants with an open finding that are probed again in each round, so that a repaired finding closes soon.
-const AGAIN_MAX: usize = 4;
+const RECHECKS_MAX: usize = 4;
 
 /// Chooses the tenants to probe, and counts their inconclusive probes.
 #[derive(Debug, Default)]
 pub struct Prober {
-    around: RoundRobin,
+    round_robin: RoundRobin,
     /// Tenants that were due while a step was running on them.
-    late: BTreeSet<TenantId>,
+    postponed: BTreeSet<TenantId>,
     unproved: BTreeMap<TenantId, u32>,
     /// Tenants with a finding that no later probe has cleared.
     open: BTreeSet<TenantId>,
-    again: RoundRobin,
+    rechecks: RoundRobin,
 }
 
 impl Prober {
@@ -41,10 +41,11 @@ impl Prober {
     ) -> BTreeSet<TenantId> {
         self.unproved.retain(|tenant, _| all.contains(tenant));
         self.open.retain(|tenant| all.contains(tenant));
-        self.late.extend(self.again.next(&self.open, AGAIN_MAX));
-        self.late.extend(self.around.next(all, many));
-        let due = &self.late & all;
-        self.late = &due & busy;
+        self.postponed
+            .extend(self.rechecks.next(&self.open, RECHECKS_MAX));
+        self.postponed.extend(self.round_robin.next(all, many));
+        let due = &self.postponed & all;
+        self.postponed = &due & busy;
         &due - busy
     }
 
@@ -117,21 +118,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn on_whom_a_step_is_at_work_is_probed_as_soon_as_none_is() {
+    fn a_busy_tenant_is_probed_once_its_step_has_ended() {
         let ids = |serials: &[u64]| -> BTreeSet<TenantId> {
             let serials = serials.iter().copied();
             serials.map(TenantId::from_random).collect()
         };
-        let (mut prober, all, nobody) = (Prober::default(), ids(&[1, 2, 3]), ids(&[]));
-        assert_eq!(prober.next(&all, &ids(&[1, 2]), 1), nobody);
+        let (mut prober, all, none) = (Prober::default(), ids(&[1, 2, 3]), ids(&[]));
+        assert_eq!(prober.next(&all, &ids(&[1, 2]), 1), none);
         assert_eq!(prober.next(&all, &ids(&[1]), 1), ids(&[2]));
-        assert_eq!(prober.next(&all, &nobody, 1), ids(&[1, 3]));
-        assert_eq!(prober.next(&all, &ids(&[1]), 1), nobody);
+        assert_eq!(prober.next(&all, &none, 1), ids(&[1, 3]));
+        assert_eq!(prober.next(&all, &ids(&[1]), 1), none);
         // The first tenant has been removed.
-        assert_eq!(prober.next(&ids(&[2]), &nobody, 1), ids(&[2]));
+        assert_eq!(prober.next(&ids(&[2]), &none, 1), ids(&[2]));
     }
 
-    fn dark() -> Result<(), Error> {
+    fn inconclusive() -> Result<(), Error> {
         Err(Error::retry("CONNECTION", "PostgreSQL does not answer"))
     }
 
@@ -143,9 +144,9 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_proved_is_told_the_third_time_and_closes_nothing() {
+    fn inconclusive_probes_close_nothing_and_the_third_is_a_finding() {
         let (mut prober, one) = (Prober::default(), TenantId::from_random(1));
-        let mut say = |probed: Result<(), Error>| {
+        let mut record = |probed: Result<(), Error>| {
             let mut results = ProbeResults::default();
             prober.note(&one, probed, &mut results);
             let (found, verdicts) = results.take(&BTreeSet::new());
@@ -154,13 +155,13 @@ mod tests {
                 verdicts.contains(&one),
             )
         };
-        assert_eq!(say(dark()), (None, false));
-        assert_eq!(say(dark()), (None, false));
-        assert_eq!(say(dark()), (Some("P2"), false));
-        assert_eq!(say(leak()), (Some("P1"), true));
-        assert_eq!(say(dark()), (None, false), "nobody has proved that it is closed");
-        assert_eq!(say(Ok(())), (None, true));
-        assert_eq!(say(dark()), (None, false), "it is counted anew");
+        assert_eq!(record(inconclusive()), (None, false));
+        assert_eq!(record(inconclusive()), (None, false));
+        assert_eq!(record(inconclusive()), (Some("P2"), false));
+        assert_eq!(record(leak()), (Some("P1"), true));
+        assert_eq!(record(inconclusive()), (None, false), "the leak stays open");
+        assert_eq!(record(Ok(())), (None, true));
+        assert_eq!(record(inconclusive()), (None, false), "the count was reset");
     }
 
     #[test]
@@ -176,31 +177,31 @@ mod tests {
     }
 
     #[test]
-    fn of_whom_something_is_told_is_probed_in_each_round_until_it_is_taken_back() {
+    fn a_tenant_with_an_open_finding_is_probed_in_every_round() {
         let (mut prober, mut results) = (Prober::default(), ProbeResults::default());
         let all: BTreeSet<TenantId> = (1..=9).map(TenantId::from_random).collect();
-        let (leaks, nobody) = (TenantId::from_random(1), BTreeSet::new());
-        let is_probed = |prober: &mut Prober| prober.next(&all, &nobody, 1).contains(&leaks);
+        let (leaks, none) = (TenantId::from_random(1), BTreeSet::new());
+        let is_probed = |prober: &mut Prober| prober.next(&all, &none, 1).contains(&leaks);
         assert!(is_probed(&mut prober), "it is its turn");
         prober.note(&leaks, leak(), &mut results);
         assert!(is_probed(&mut prober) && is_probed(&mut prober));
-        prober.note(&leaks, dark(), &mut results);
-        assert!(is_probed(&mut prober), "nobody has proved that it is closed");
+        prober.note(&leaks, inconclusive(), &mut results);
+        assert!(is_probed(&mut prober), "the leak stays open");
         prober.note(&leaks, Ok(()), &mut results);
         assert!(!is_probed(&mut prober), "others have their turn");
     }
 
     #[test]
-    fn a_verdict_waits_while_a_step_is_at_work_and_the_last_one_counts() {
+    fn a_result_is_held_back_during_a_step_and_the_latest_counts() {
         let (mut prober, mut results) = (Prober::default(), ProbeResults::default());
         let one = TenantId::from_random(1);
-        let (nobody, half_done) = (BTreeSet::new(), BTreeSet::from([one.clone()]));
+        let (none, half_done) = (BTreeSet::new(), BTreeSet::from([one.clone()]));
         prober.note(&one, leak(), &mut results);
-        assert_eq!(results.take(&half_done), (vec![], nobody.clone()));
-        let (found, verdicts) = results.take(&nobody);
+        assert_eq!(results.take(&half_done), (vec![], none.clone()));
+        let (found, verdicts) = results.take(&none);
         assert_eq!((found.len(), verdicts), (1, half_done.clone()));
         prober.note(&one, leak(), &mut results);
         prober.note(&one, Ok(()), &mut results);
-        assert_eq!(results.take(&nobody), (vec![], half_done));
+        assert_eq!(results.take(&none), (vec![], half_done));
     }
 }

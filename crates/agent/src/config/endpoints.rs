@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::Postgres;
 
 /// The most networks in addition to `postgres.network`.
-const FURTHER_MAX: usize = 8;
+const OTHER_NETWORKS_MAX: usize = 8;
 const NETWORK_BYTES_MAX: usize = 63;
 const HOST_BYTES_MAX: usize = 253;
 
@@ -64,35 +64,35 @@ pub(super) fn read(postgres: &Postgres) -> Result<Vec<AdvertisedEndpoint>, Error
     };
     check_network("postgres.network", &own.network)?;
     check_host("postgres.advertise_host", &own.host)?;
-    let further = &postgres.networks;
-    if further.len() > FURTHER_MAX {
-        let why = format!("has {}; at most {FURTHER_MAX} are allowed", further.len());
+    let others = &postgres.networks;
+    if others.len() > OTHER_NETWORKS_MAX {
+        let why = format!("has {}; at most {OTHER_NETWORKS_MAX} are allowed", others.len());
         return Err(Error::field("postgres.networks", why));
     }
     let mut advertised = vec![own];
-    for (network, reach) in further {
+    for (network, address) in others {
         let field = format!("postgres.networks.{network}");
         check_network(&field, network)?;
         if *network == postgres.network {
             let why = "is already named in postgres.network; set its address with advertise_host and advertise_port";
             return Err(Error::field(field, why));
         }
-        check_host(&format!("{field}.host"), &reach.host)?;
-        if reach.port == 0 {
+        check_host(&format!("{field}.host"), &address.host)?;
+        if address.port == 0 {
             return Err(Error::field(format!("{field}.port"), "must be 1 to 65535"));
         }
         advertised.push(AdvertisedEndpoint {
             network: network.clone(),
-            host: reach.host.clone(),
-            port: reach.port,
+            host: address.host.clone(),
+            port: address.port,
         });
     }
     Ok(advertised)
 }
 
 fn check_network(field: &str, name: &str) -> Result<(), Error> {
-    let is_whole = (1..=NETWORK_BYTES_MAX).contains(&name.len());
-    match is_whole && name.bytes().all(|b| b.is_ascii_graphic()) {
+    let is_valid = (1..=NETWORK_BYTES_MAX).contains(&name.len());
+    match is_valid && name.bytes().all(|b| b.is_ascii_graphic()) {
         true => Ok(()),
         false => Err(Error::field(
             field,
@@ -104,8 +104,8 @@ fn check_network(field: &str, name: &str) -> Result<(), Error> {
 /// Accepts only hosts that the registry accepts in an endpoint and in a certificate.
 fn check_host(field: &str, host: &str) -> Result<(), Error> {
     let is_letter = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'-' | b':');
-    let is_whole = (1..=HOST_BYTES_MAX).contains(&host.len()) && host.bytes().all(is_letter);
-    match is_whole && ca::check_host(host).is_ok() {
+    let is_valid = (1..=HOST_BYTES_MAX).contains(&host.len()) && host.bytes().all(is_letter);
+    match is_valid && ca::check_host(host).is_ok() {
         true => Ok(()),
         false => Err(Error::field(
             field,
@@ -119,12 +119,12 @@ mod tests {
     use super::*;
 
     fn with(networks: &[(&str, &str, u16)]) -> Postgres {
-        let reach = |(name, host, port): &(&str, &str, u16)| {
+        let address = |(name, host, port): &(&str, &str, u16)| {
             let host = (*host).to_owned();
             ((*name).to_owned(), NetworkAddress { host, port: *port })
         };
         Postgres {
-            networks: networks.iter().map(reach).collect(),
+            networks: networks.iter().map(address).collect(),
             ..Postgres::default()
         }
     }
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_told_names_its_field() {
+    fn an_invalid_endpoint_names_its_field() {
         let field = |postgres: &Postgres| read(postgres).unwrap_err().key().to_owned();
         let long = "n".repeat(64);
         for name in ["", "a b", "mạng", long.as_str()] {
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn there_are_at_most_eight_further_ones() {
+    fn at_most_eight_other_networks_are_allowed() {
         let names: Vec<String> = (0..9).map(|i| format!("n{i}")).collect();
         let all: Vec<_> = names.iter().map(|n| (n.as_str(), "h.example", 1)).collect();
         assert!(read(&with(&all[..8])).is_ok());

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use crate::checks::health;
 use crate::checks::integrity::IntegrityPlan;
 use crate::checks::isolation::IsolationPlan;
-use crate::repair::MENDABLE;
+use crate::repair::REPAIRABLE;
 
 /// The configuration of one agent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -413,16 +413,16 @@ impl Config {
             let why = format!("must be a filter such as \"info,reeve_agent=debug\": {error}");
             return wrong("logs.filter", &why);
         }
-        self.rules()?;
+        self.repair_rules()?;
         Ok(())
     }
 
     /// The rules whose findings are repaired automatically.
-    fn rules(&self) -> Result<BTreeSet<Rule>, Error> {
+    fn repair_rules(&self) -> Result<BTreeSet<Rule>, Error> {
         let read = self.isolation.repair.iter().map(|code| {
-            let rule = Rule::parse(code).filter(|rule| MENDABLE.contains(rule));
+            let rule = Rule::parse(code).filter(|rule| REPAIRABLE.contains(rule));
             rule.ok_or_else(|| {
-                let allowed = MENDABLE.map(Rule::code).join(", ");
+                let allowed = REPAIRABLE.map(Rule::code).join(", ");
                 let why = format!("{code:?} cannot be repaired automatically; use any of {allowed}");
                 Error::field("isolation.repair", why)
             })
@@ -431,7 +431,7 @@ impl Config {
     }
 
     /// The settings of the isolation check.
-    pub fn audit_plan(&self) -> IsolationPlan {
+    pub fn isolation_plan(&self) -> IsolationPlan {
         let isolation = self.isolation.clone();
         IsolationPlan {
             // A fault that appears just after one round is found by the next, which must end within `every_s`.
@@ -442,7 +442,7 @@ impl Config {
             reap_after: (isolation.reap_after_s > 0).then(|| Duration::from_secs(isolation.reap_after_s)),
             allowed: self.allowed(),
             // `validate` has already rejected invalid rules.
-            repair: self.rules().unwrap_or_default(),
+            repair: self.repair_rules().unwrap_or_default(),
         }
     }
 
@@ -519,7 +519,7 @@ mod tests {
     }
 
     #[test]
-    fn later_layers_win_and_say_where_a_value_is_from() {
+    fn later_layers_win_and_each_value_shows_its_source() {
         let read = layered(FILE, &["postgres.port=6000"]).unwrap();
         assert_eq!(read.config.postgres.port, 6000);
         assert_eq!(read.config.advertised_endpoints()[0].port, 6000);
@@ -590,12 +590,12 @@ mod tests {
             layered(&repair("[\"F1\", \"F11\"]"), &[])
                 .unwrap()
                 .config
-                .audit_plan()
+                .isolation_plan()
                 .repair
                 .len(),
             2
         );
-        let usual = layered(FILE, &[]).unwrap().config.audit_plan();
+        let usual = layered(FILE, &[]).unwrap().config.isolation_plan();
         assert!(usual.every <= Duration::from_secs(50), "{usual:?}");
         let seldom = format!("{FILE}\n[isolation]\nevery_s = 61");
         assert!(why(&seldom).to_string().starts_with("isolation.every_s"));

@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn an_order_that_was_overtaken_does_not_act() {
+    fn a_superseded_order_does_not_act() {
         let latest = LatestAttempts::default();
         let first = key(Direction::Forward, 1, 1);
         assert!(latest.note(&first, 1, false) && latest.is(&first, 1));
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_at_work_is_ended_by_the_way_back_and_by_a_later_try_alone() {
+    fn only_an_undo_or_a_later_attempt_supersedes_a_running_one() {
         let made = |direction, step, attempt| AttemptPosition::of(&key(direction, step, attempt), 1);
         let running = made(Direction::Forward, 3, 2);
         assert!(made(Direction::Undo, 2, 1).ends(&running));
@@ -123,14 +123,14 @@ mod tests {
     }
 
     #[test]
-    fn what_turned_back_in_an_earlier_life_stays_turned() {
+    fn a_rollback_does_not_go_forward_again_after_a_restart() {
         let latest = LatestAttempts::default();
         assert!(!latest.note(&key(Direction::Forward, 1, 3), 1, true));
         assert!(latest.note(&key(Direction::Undo, 0, 1), 1, true));
     }
 
     #[test]
-    fn a_newer_epoch_begins_anew_and_an_older_one_never_comes_back() {
+    fn a_newer_epoch_resets_the_position_and_an_older_one_is_rejected() {
         let latest = LatestAttempts::default();
         assert!(latest.note(&key(Direction::Forward, 4, 1), 1, false));
         assert!(latest.note(&key(Direction::Undo, 3, 1), 1, false));

@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_older_epoch_is_turned_away_even_after_a_restart() {
+    fn an_older_epoch_is_rejected_even_after_a_restart() {
         let folder = tempfile::tempdir().unwrap();
         let fence = Fence::open(folder.path()).unwrap();
         assert_eq!(fence.check_epoch("vn-1", 3).unwrap(), EpochCheck::Obey);

@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn an_outcome_is_recalled_after_a_restart_for_that_very_try_only() {
+    fn an_outcome_is_recalled_after_a_restart_only_for_the_same_attempt() {
         let folder = tempfile::tempdir().unwrap();
         let first = report("op_0000000000000001", 1, "made");
         Journal::open(folder.path()).unwrap().record(&first).unwrap();
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn of_the_tries_before_the_last_one_is_told() {
+    fn the_error_of_the_last_failed_attempt_is_reported() {
         let folder = tempfile::tempdir().unwrap();
         let journal = Journal::open(folder.path()).unwrap();
         let at = |attempt| report("op_0000000000000001", attempt, "x");

@@ -55,7 +55,7 @@ const TENANTS_MAX: usize = 64;
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(60);
 const PROBE_MAX: Duration = Duration::from_secs(30);
 /// The pause between checks whether PostgreSQL is back.
-const AWAY_PAUSE: Duration = Duration::from_millis(250);
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// The pause between attempts on a full disk. Each attempt may use up the space that other users of the disk have left.
 const DISK_PAUSE: Duration = Duration::from_secs(10);
 
@@ -173,10 +173,10 @@ impl StepFailure {
             return None;
         }
         match self.code.as_str() {
-            "CONNECTION" | "SCHEMA_FETCH" | "57P01" | "57P02" | "57P03" => Some(AWAY_PAUSE),
-            code if code.starts_with("08") => Some(AWAY_PAUSE),
+            "CONNECTION" | "SCHEMA_FETCH" | "57P01" | "57P02" | "57P03" => Some(RETRY_PAUSE),
+            code if code.starts_with("08") => Some(RETRY_PAUSE),
             // A probe uses the tenant's own login, whose connection limit its services may exhaust indefinitely.
-            "53300" if kind.goal() != Goal::Probe => Some(AWAY_PAUSE),
+            "53300" if kind.goal() != Goal::Probe => Some(RETRY_PAUSE),
             // A tenant's migration file may be what fills the disk, so it is not run repeatedly.
             "53100" | "58030" if !kind.runs_files(false) => Some(DISK_PAUSE),
             _ => None,
@@ -248,7 +248,7 @@ impl StepExecutor {
         let checked = retry_write(retry_until, || self.fence.check_epoch(&order.group, order.epoch)).await;
         let epoch_check = match checked {
             Ok(epoch_check) => epoch_check,
-            Err(error) => return Ok(report(order, Err(not_kept("the new epoch", &error)))),
+            Err(error) => return Ok(report(order, Err(not_saved("the new epoch", &error)))),
         };
         if let EpochCheck::Older { known } = epoch_check {
             return Err(io::Error::other(format!(
@@ -292,7 +292,7 @@ impl StepExecutor {
         }
         if let Err(error) = retry_write(retry_until, || self.journal.record(&done)).await {
             // The next attempt checks the actual state again.
-            return Ok(report(order, Err(not_kept("the outcome", &error))));
+            return Ok(report(order, Err(not_saved("the outcome", &error))));
         }
         failpoint::at(
             kind.name(),
@@ -307,7 +307,7 @@ impl StepExecutor {
     pub async fn with_tenant_lock<T>(&self, tenant: &TenantId, work: impl Future<Output = T>) -> T {
         let tenant_lock = self.tenants.lock().entry(tenant.clone()).or_default().clone();
         let _guard = tenant_lock.mutex.lock().await;
-        let _noting = StepEndGuard(&tenant_lock);
+        let _step_end = StepEndGuard(&tenant_lock);
         work.await
     }
 
@@ -319,7 +319,7 @@ impl StepExecutor {
     ) -> T {
         let tenant_lock = self.tenants.lock().entry(tenant.clone()).or_default().clone();
         let _guard = tenant_lock.mutex.lock().await;
-        let _looking = ReadOnlyGuard::begin(&tenant_lock);
+        let _read_only = ReadOnlyGuard::begin(&tenant_lock);
         work.await
     }
 
@@ -422,7 +422,7 @@ impl StepExecutor {
 
         let queue = self.lock_for(kind.lock(order.input.as_ref()), key, &tenant.id);
         let _guard = queue.mutex.lock().await;
-        let _noting = StepEndGuard(&queue);
+        let _step_end = StepEndGuard(&queue);
         // While this attempt waited, the operation may have started a rollback or another attempt.
         if !self.latest.is(key, order.epoch) {
             return Err(StepFailure::superseded());
@@ -630,14 +630,14 @@ async fn retry_write<T>(until: Instant, mut keep: impl FnMut() -> io::Result<T>)
                 if std::mem::take(&mut is_first) {
                     warn!(%error, "cannot write to the agent's disk; retrying");
                 }
-                tokio::time::sleep(AWAY_PAUSE).await;
+                tokio::time::sleep(RETRY_PAUSE).await;
             }
             kept => return kept,
         }
     }
 }
 
-fn not_kept(what: &str, error: &io::Error) -> StepFailure {
+fn not_saved(what: &str, error: &io::Error) -> StepFailure {
     StepFailure::retry(
         "AGENT_DISK",
         format!("{what} cannot be written to the agent's disk: {error}"),
@@ -746,10 +746,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_passes_by_itself_is_waited_for_unless_waiting_does_harm() {
+    fn transient_errors_are_retried_unless_that_does_harm() {
         let pause = |code, step| StepFailure::retry(code, "no").pause(StepKind::parse(step).unwrap());
         for code in ["CONNECTION", "08006", "57P03", "53300"] {
-            assert_eq!(pause(code, "migrate"), Some(AWAY_PAUSE), "{code}");
+            assert_eq!(pause(code, "migrate"), Some(RETRY_PAUSE), "{code}");
         }
         for code in ["53100", "58030"] {
             assert_eq!(pause(code, "create_database"), Some(DISK_PAUSE), "{code}");
@@ -764,14 +764,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_only_looks_is_no_step_at_work() {
+    async fn a_read_only_lock_holder_does_not_count_as_a_change() {
         let tenant_lock = TenantLock::default();
         assert!(!tenant_lock.is_being_modified());
         let guard = tenant_lock.mutex.lock().await;
         assert!(tenant_lock.is_being_modified());
-        let looking = ReadOnlyGuard::begin(&tenant_lock);
+        let read_only = ReadOnlyGuard::begin(&tenant_lock);
         assert!(!tenant_lock.is_being_modified());
-        drop(looking);
+        drop(read_only);
         assert!(
             tenant_lock.is_being_modified(),
             "what comes after it changes the tenant"

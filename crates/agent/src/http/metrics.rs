@@ -248,12 +248,12 @@ mod tests {
     const SERIES_MAX: usize = 6;
 
     fn tried() -> DatabaseHealth {
-        let mut fares = DatabaseHealth::default();
-        fares.tried = Some(Instant::now());
-        fares.verdict = Some(Ok(None));
-        fares.stats.tried_ms = Some(5);
-        fares.stats.size_bytes = Some(1);
-        fares
+        let mut health = DatabaseHealth::default();
+        health.tried = Some(Instant::now());
+        health.verdict = Some(Ok(None));
+        health.stats.tried_ms = Some(5);
+        health.stats.size_bytes = Some(1);
+        health
     }
 
     fn facts_of(_: &TenantId) -> Option<TenantFacts> {
@@ -264,42 +264,42 @@ mod tests {
     }
 
     #[test]
-    fn whoever_is_gone_or_is_not_tried_any_more_is_not_said_to_be_up() {
+    fn removed_tenants_and_expired_probes_have_no_series() {
         let metrics = Metrics::new();
         let [stays, ends, goes] = [1, 2, 3].map(TenantId::from_random);
-        let mut board: BTreeMap<TenantId, DatabaseHealth> =
+        let mut results: BTreeMap<TenantId, DatabaseHealth> =
             [&stays, &ends, &goes].map(|id| (id.clone(), tried())).into();
-        let shown = |board: &BTreeMap<TenantId, DatabaseHealth>, name: &str| {
-            metrics.tenants.show(board.clone(), HOUR, facts_of);
+        let shown = |results: &BTreeMap<TenantId, DatabaseHealth>, name: &str| {
+            metrics.tenants.show(results.clone(), HOUR, facts_of);
             let page = metrics.page().unwrap();
             let of = |id: &TenantId| page.contains(&format!("{name}{{tenant=\"{id}\"}}"));
             [of(&stays), of(&ends), of(&goes)]
         };
         let tries = ["reeve_tenant_up", "reeve_tenant_probe_seconds"];
         for name in tries {
-            assert_eq!(shown(&board, name), [true, true, true], "{name}");
+            assert_eq!(shown(&results, name), [true, true, true], "{name}");
         }
         let long_ago = Instant::now().checked_sub(HOUR + Duration::from_secs(1));
-        board.get_mut(&ends).unwrap().tried = long_ago;
-        board.remove(&goes);
+        results.get_mut(&ends).unwrap().tried = long_ago;
+        results.remove(&goes);
         for name in tries {
-            assert_eq!(shown(&board, name), [true, false, false], "{name}");
+            assert_eq!(shown(&results, name), [true, false, false], "{name}");
         }
         for name in [
             "reeve_tenant_database_bytes",
             "reeve_tenant_schema_behind",
             "reeve_tenant_credential_age_seconds",
         ] {
-            assert_eq!(shown(&board, name), [true, true, false], "{name}");
+            assert_eq!(shown(&results, name), [true, true, false], "{name}");
         }
     }
 
     #[test]
-    fn who_has_no_series_for_there_are_too_many_is_counted() {
+    fn tenants_beyond_the_series_limit_are_counted() {
         let metrics = Metrics::new();
         let shown = |tenants: u64| {
-            let board = (0..tenants).map(|number| (TenantId::from_random(number), tried()));
-            metrics.tenants.show(board.collect(), HOUR, facts_of);
+            let results = (0..tenants).map(|number| (TenantId::from_random(number), tried()));
+            metrics.tenants.show(results.collect(), HOUR, facts_of);
             let page = metrics.page().unwrap();
             let dropped = page
                 .lines()

@@ -67,10 +67,10 @@ pub async fn serve(
                 metrics.streams.show(&streams.borrow());
                 metrics.integrity.show(&integrity.report());
                 if let Some(checker) = &checker {
-                    let book = TenantFactsSource::open(&hosted);
+                    let facts = TenantFactsSource::open(&hosted);
                     metrics
                         .tenants
-                        .show(checker.board(), checker.known_for(), |id| book.says(id));
+                        .show(checker.results(), checker.valid_for(), |id| facts.facts_of(id));
                 }
                 async move {
                     let (status, page) = metrics.render(&host, &link, last).await;

@@ -74,33 +74,33 @@ impl TenantMetrics {
     /// Replaces all series, from the health checks' results and the registry's records.
     pub(super) fn show(
         &self,
-        board: BTreeMap<TenantId, DatabaseHealth>,
-        known_for: Duration,
-        says: impl Fn(&TenantId) -> Option<TenantFacts>,
+        results: BTreeMap<TenantId, DatabaseHealth>,
+        valid_for: Duration,
+        facts_of: impl Fn(&TenantId) -> Option<TenantFacts>,
     ) {
         self.up.clear();
         self.probe_seconds.clear();
         self.database_bytes.clear();
         self.schema_behind.clear();
         self.credential_age_seconds.clear();
-        let dropped = board.len().saturating_sub(SERIES_TENANTS_MAX);
+        let dropped = results.len().saturating_sub(SERIES_TENANTS_MAX);
         self.dropped.set(dropped as i64);
-        for (id, fares) in board.into_iter().take(SERIES_TENANTS_MAX) {
+        for (id, health) in results.into_iter().take(SERIES_TENANTS_MAX) {
             let labels = [("tenant", id.to_string())];
-            let is_tried = fares
+            let is_tried = health
                 .tried
-                .max(fares.proved())
-                .is_some_and(|at| at.elapsed() <= known_for);
-            if let Some(verdict) = fares.verdict.as_ref().filter(|_| is_tried) {
+                .max(health.proved())
+                .is_some_and(|at| at.elapsed() <= valid_for);
+            if let Some(verdict) = health.verdict.as_ref().filter(|_| is_tried) {
                 self.up.get_or_create(&labels).set(i64::from(verdict.is_ok()));
             }
-            if let Some(ms) = fares.stats.tried_ms.filter(|_| is_tried) {
+            if let Some(ms) = health.stats.tried_ms.filter(|_| is_tried) {
                 self.probe_seconds.get_or_create(&labels).set(ms as f64 / 1_000.0);
             }
-            if let Some(bytes) = fares.stats.size_bytes {
+            if let Some(bytes) = health.stats.size_bytes {
                 self.database_bytes.get_or_create(&labels).set(bytes as i64);
             }
-            let Some(facts) = says(&id) else { continue };
+            let Some(facts) = facts_of(&id) else { continue };
             let age = self.credential_age_seconds.get_or_create(&labels);
             age.set(facts.credential_age.as_secs() as i64);
             if let Some(versions) = facts.schema_behind {
@@ -153,7 +153,7 @@ impl TenantFactsSource<'_> {
         }
     }
 
-    pub(super) fn says(&self, tenant: &TenantId) -> Option<TenantFacts> {
+    pub(super) fn facts_of(&self, tenant: &TenantId) -> Option<TenantFacts> {
         let summary = self.hosted.records.tenant_summary(tenant)?;
         let newest = self.newest.get(summary.schema.channel.as_str()).copied();
         Some(TenantFacts::of(&summary, newest, self.now))
@@ -168,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_schema_is_behind_its_target_or_the_newest_that_is_here() {
+    fn schema_lag_is_measured_from_the_target_or_the_newest_version() {
         let behind = |target, newest| {
             let summary = TenantSummary {
                 credential_version: 1,

@@ -31,7 +31,7 @@ impl CertificateHostnames {
         let hosts = endpoints.iter().map(|endpoint| endpoint.host.as_str());
         let wanted = hosts.chain(["localhost", "127.0.0.1", listen]);
         CertificateHostnames {
-            wanted: Arc::new(wanted.map(plain).collect()),
+            wanted: Arc::new(wanted.map(normalize).collect()),
             endpoints: endpoints.into(),
             held: Arc::default(),
         }
@@ -45,7 +45,7 @@ impl CertificateHostnames {
     /// Records the names in the current certificate. An unreadable certificate has none.
     pub fn read(&self, chain_pem: &str) {
         let hosts = certificate::hosts(chain_pem).unwrap_or_default();
-        *self.held.lock() = hosts.iter().map(|host| plain(host)).collect();
+        *self.held.lock() = hosts.iter().map(|host| normalize(host)).collect();
     }
 
     /// Whether the certificate has exactly the required names.
@@ -59,13 +59,13 @@ impl CertificateHostnames {
         let endpoints = self
             .endpoints
             .iter()
-            .filter(|endpoint| held.contains(&plain(&endpoint.host)));
+            .filter(|endpoint| held.contains(&normalize(&endpoint.host)));
         endpoints.cloned().collect()
     }
 }
 
 /// Normalizes an IP address or a DNS name for comparison.
-fn plain(host: &str) -> String {
+fn normalize(host: &str) -> String {
     match host.parse::<IpAddr>() {
         Ok(address) => address.to_string(),
         Err(_) => host.to_ascii_lowercase(),
@@ -81,12 +81,12 @@ mod tests {
         let mut config = Config::default();
         config.postgres.listen = "0.0.0.0".into();
         config.postgres.advertise_host = "DB.example".into();
-        let reach = |host: &str| NetworkAddress {
+        let address = |host: &str| NetworkAddress {
             host: host.to_owned(),
             port: 15432,
         };
         config.postgres.networks = vpn
-            .map(|host| ("vpn".to_owned(), reach(host)))
+            .map(|host| ("vpn".to_owned(), address(host)))
             .into_iter()
             .collect();
         CertificateHostnames::of(&config)
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_place_is_told_once_the_certificate_holds_its_host() {
+    fn an_endpoint_is_advertised_once_the_certificate_has_its_host() {
         let before = certificate(&names(None).wanted());
         let names = names(Some("0:0::8"));
         assert_eq!(names.wanted(), ["127.0.0.1", "::8", "db.example", "localhost"]);
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_with_a_name_too_many_or_none_at_all_is_not_right() {
+    fn an_extra_name_or_an_unreadable_certificate_does_not_match() {
         let now = names(None);
         now.read(&certificate(&names(Some("10.8.0.7")).wanted()));
         assert!(!now.are_held());

@@ -88,7 +88,7 @@ impl IdentityFiles {
     }
 
     /// Whether this agent has joined. It may have lost files since.
-    pub fn are_there(&self) -> bool {
+    pub fn exist(&self) -> bool {
         FILES.iter().any(|name| self.path(name).exists())
     }
 
@@ -185,25 +185,25 @@ impl IdentityFiles {
             self.write(&format!("{name}.next"), text)?;
         }
         self.write(SWAP, "")?;
-        self.finish()
+        self.finish_swap()
     }
 
     /// Completes a swap that a crash interrupted, or discards it if its files were not all written.
-    pub fn finish(&self) -> Result<(), Error> {
-        let whole = self.path(SWAP).exists();
+    pub fn finish_swap(&self) -> Result<(), Error> {
+        let is_complete = self.path(SWAP).exists();
         for name in ["agent.key", "agent.crt", "pg.key", "pg.crt"] {
             let (next, path) = (self.path(&format!("{name}.next")), self.path(name));
             if !next.exists() {
                 continue;
             }
-            let done = if whole {
+            let done = if is_complete {
                 std::fs::rename(&next, &path)
             } else {
                 std::fs::remove_file(&next)
             };
             done.map_err(|source| Error::Disk { path, source })?;
         }
-        match whole {
+        match is_complete {
             true => std::fs::remove_file(self.path(SWAP)).map_err(|source| Error::Disk {
                 path: self.path(SWAP),
                 source,
@@ -434,7 +434,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_swap_that_a_crash_cut_in_two_is_completed_or_forgotten() {
+    fn an_interrupted_swap_is_completed_or_discarded() {
         let folder = tempfile::tempdir().unwrap();
         let files = IdentityFiles::of(folder.path());
         for name in ["agent.key", "agent.crt", "pg.key", "pg.crt"] {
@@ -442,7 +442,7 @@ mod tests {
         }
         let read = |name| files.read(name).unwrap().unwrap();
         files.write("agent.key.next", "new").unwrap();
-        files.finish().unwrap();
+        files.finish_swap().unwrap();
         assert_eq!(
             (read("agent.key"), files.read("agent.key.next").unwrap()),
             ("old".into(), None)
@@ -453,11 +453,11 @@ mod tests {
         }
         files.write("agent.key", "new").unwrap();
         files.write(SWAP, "").unwrap();
-        files.finish().unwrap();
+        files.finish_swap().unwrap();
         for name in ["agent.key", "agent.crt", "pg.key", "pg.crt"] {
             assert_eq!(read(name), "new", "{name}");
         }
-        files.finish().unwrap();
+        files.finish_swap().unwrap();
         assert_eq!(read("pg.crt"), "new");
     }
 }

@@ -114,41 +114,41 @@ fn hosts(tenant: u64, revision: u64, credential: u64) -> Statement {
 
 #[test]
 fn the_version_of_a_credential_is_the_newest_that_was_kept() {
-    let world = Fixture::new();
-    let writer = RecordWriter::start(world.open().unwrap()).unwrap();
+    let fixture = Fixture::new();
+    let writer = RecordWriter::start(fixture.open().unwrap()).unwrap();
     let summary_of = |writer: &RecordWriter| writer.tenant_summary(&TenantId::from_random(1));
     let version = |writer: &RecordWriter| Some(summary_of(writer)?.credential_version);
     assert_eq!(version(&writer), None);
     for (revision, credential) in [(7, 1), (9, 2), (8, 1)] {
-        let signed = signed_record::sign(&hosts(1, revision, credential), &world.node).unwrap();
+        let signed = signed_record::sign(&hosts(1, revision, credential), &fixture.node).unwrap();
         writer.store.keep(&signed).unwrap();
     }
     assert_eq!(version(&writer), Some(2));
     let published = summary_of(&writer).unwrap().credential_published;
     assert_eq!(published, Stamp(1), "as old as its tenant unless it says more");
-    let signed = signed_record::sign(&hosts(2, 9, 5), &world.node).unwrap();
+    let signed = signed_record::sign(&hosts(2, 9, 5), &fixture.node).unwrap();
     writer.store.keep(&signed).unwrap();
     assert_eq!(version(&writer), Some(2), "another's is not its own");
 }
 
 #[test]
-fn what_was_kept_is_there_after_a_restart_and_an_older_word_never_replaces_it() {
-    let world = Fixture::new();
-    let store = world.open().unwrap();
+fn a_record_survives_a_restart_and_an_older_one_never_replaces_it() {
+    let fixture = Fixture::new();
+    let store = fixture.open().unwrap();
     assert!(store.is_empty());
-    assert!(store.keep(&world.record(1, 7)).unwrap(), "it is new");
+    assert!(store.keep(&fixture.record(1, 7)).unwrap(), "it is new");
     for older in [7, 6] {
         assert!(
-            !store.keep(&world.record(1, older)).unwrap(),
+            !store.keep(&fixture.record(1, older)).unwrap(),
             "revision {older} is no news"
         );
     }
     drop(store);
-    let store = world.open().unwrap();
+    let store = fixture.open().unwrap();
     assert_eq!(revisions(&store), [7]);
-    assert!(!store.keep(&world.record(1, 6)).unwrap());
-    assert!(store.keep(&world.record(1, 8)).unwrap());
-    let kept: Vec<u64> = world
+    assert!(!store.keep(&fixture.record(1, 6)).unwrap());
+    assert!(store.keep(&fixture.record(1, 8)).unwrap());
+    let kept: Vec<u64> = fixture
         .exported()
         .iter()
         .map(|signed| signed_record::read(signed).unwrap().revision.0)
@@ -158,183 +158,192 @@ fn what_was_kept_is_there_after_a_restart_and_an_older_word_never_replaces_it() 
 
 #[test]
 fn a_crash_between_writing_and_renaming_leaves_what_was_there() {
-    let world = Fixture::new();
-    let (old, new) = (world.record(1, 7), world.record(1, 8));
-    world.open().unwrap().keep(&old).unwrap();
+    let fixture = Fixture::new();
+    let (old, new) = (fixture.record(1, 7), fixture.record(1, 8));
+    fixture.open().unwrap().keep(&old).unwrap();
     // The crash leaves a temporary file with none, half or all of the new record.
     let body = rmp_serde::to_vec_named(&new).unwrap();
-    let whole = [&crc32c::crc32c(&body).to_le_bytes()[..], &body].concat();
-    let draft = world.file(1).with_file_name(format!(".{:032x}.draft", 1));
-    for cut in [0, whole.len() / 2, whole.len()] {
-        fs::write(&draft, &whole[..cut]).unwrap();
+    let intact = [&crc32c::crc32c(&body).to_le_bytes()[..], &body].concat();
+    let draft = fixture.file(1).with_file_name(format!(".{:032x}.draft", 1));
+    for cut in [0, intact.len() / 2, intact.len()] {
+        fs::write(&draft, &intact[..cut]).unwrap();
         assert_eq!(
-            world.exported(),
+            fixture.exported(),
             std::slice::from_ref(&old),
-            "a draft was never said"
+            "a temporary file is not exported"
         );
-        let store = world.open().unwrap();
+        let store = fixture.open().unwrap();
         assert_eq!(revisions(&store), [7], "{cut} bytes were written");
         assert!(!draft.exists(), "what is unfinished does not stay");
     }
     // The registry learns that revision 7 is stored, and sends 8 again.
-    assert!(world.open().unwrap().keep(&new).unwrap());
-    assert_eq!(world.exported(), [new]);
+    assert!(fixture.open().unwrap().keep(&new).unwrap());
+    assert_eq!(fixture.exported(), [new]);
 }
 
 #[test]
-fn a_damaged_file_is_taken_away_whichever_byte_it_is() {
-    let world = Fixture::new();
-    world.open().unwrap().keep(&world.record(1, 7)).unwrap();
-    world.open().unwrap().keep(&world.record(2, 9)).unwrap();
-    let whole = fs::read(world.file(1)).unwrap();
-    let cut = |length: usize| whole[..length].to_vec();
+fn a_file_is_deleted_whichever_byte_is_damaged() {
+    let fixture = Fixture::new();
+    fixture.open().unwrap().keep(&fixture.record(1, 7)).unwrap();
+    fixture.open().unwrap().keep(&fixture.record(2, 9)).unwrap();
+    let intact = fs::read(fixture.file(1)).unwrap();
+    let cut = |length: usize| intact[..length].to_vec();
     let flipped = |at: usize| {
-        let mut bytes = whole.clone();
+        let mut bytes = intact.clone();
         bytes[at] ^= 0x10;
         bytes
     };
-    let flips = (0..whole.len()).step_by(7).map(flipped);
-    for damaged in flips.chain([0, 3, CRC_BYTES, whole.len() - 1].map(cut)) {
-        fs::write(world.file(1), &damaged).unwrap();
-        assert_eq!(world.exported().len(), 1, "what is damaged is not given out");
-        let store = world.open().unwrap();
+    let flips = (0..intact.len()).step_by(7).map(flipped);
+    for damaged in flips.chain([0, 3, CRC_BYTES, intact.len() - 1].map(cut)) {
+        fs::write(fixture.file(1), &damaged).unwrap();
+        assert_eq!(fixture.exported().len(), 1, "what is damaged is not given out");
+        let store = fixture.open().unwrap();
         assert_eq!(revisions(&store), [9], "and not counted, so that it comes again");
-        assert!(!world.file(1).exists());
+        assert!(!fixture.file(1).exists());
     }
-    assert!(world.open().unwrap().keep(&world.record(1, 7)).unwrap());
-    assert_eq!(world.exported().len(), 2);
+    assert!(fixture.open().unwrap().keep(&fixture.record(1, 7)).unwrap());
+    assert_eq!(fixture.exported().len(), 2);
 }
 
 #[test]
-fn what_no_node_of_this_cluster_signed_for_this_agent_is_not_kept() {
-    let (world, stranger) = (Fixture::new(), Fixture::new());
-    let store = world.open().unwrap();
-    let mut altered = world.record(1, 7);
+fn only_records_that_a_node_signed_for_this_agent_are_saved() {
+    let (fixture, other_cluster) = (Fixture::new(), Fixture::new());
+    let store = fixture.open().unwrap();
+    let mut altered = fixture.record(1, 7);
     altered.signature.reverse();
-    let mut other_statement = world.record(1, 7);
-    other_statement.statement = world.record(2, 9).statement;
+    let mut other_statement = fixture.record(1, 7);
+    other_statement.statement = fixture.record(2, 9).statement;
     let agent = leaf(
-        &world.issuer,
-        &world.root_pem,
+        &fixture.issuer,
+        &fixture.root_pem,
         "spiffe://hospital/agent/vn-1",
         &Usage::Client,
     );
     let by_an_agent = signed_record::sign(&statement(AGENT, 1, 7), &agent).unwrap();
-    let for_another = signed_record::sign(&statement("vn-2", 1, 7), &world.node).unwrap();
+    let for_another = signed_record::sign(&statement("vn-2", 1, 7), &fixture.node).unwrap();
     let refused = |signed: &SignedRecord| store.keep(signed).unwrap_err();
-    for signed in [&altered, &other_statement, &by_an_agent, &stranger.record(1, 7)] {
+    for signed in [
+        &altered,
+        &other_statement,
+        &by_an_agent,
+        &other_cluster.record(1, 7),
+    ] {
         assert!(matches!(refused(signed), Error::Record(_)), "{}", refused(signed));
     }
     assert!(matches!(refused(&for_another), Error::Other(agent) if agent == "vn-2"));
     assert!(store.is_empty());
-    assert!(world.exported().is_empty(), "nothing of it is on the disk");
+    assert!(fixture.exported().is_empty(), "nothing of it is on the disk");
 }
 
 #[test]
-fn a_file_that_somebody_else_signed_is_not_counted_and_waits_for_a_true_one() {
-    let (world, stranger) = (Fixture::new(), Fixture::new());
-    stranger.open().unwrap().keep(&stranger.record(1, 90)).unwrap();
-    drop(world.open().unwrap());
-    fs::copy(stranger.file(1), world.file(1)).unwrap();
-    let store = world.open().unwrap();
+fn a_file_of_another_cluster_is_ignored_until_a_valid_record_replaces_it() {
+    let (fixture, other_cluster) = (Fixture::new(), Fixture::new());
+    other_cluster
+        .open()
+        .unwrap()
+        .keep(&other_cluster.record(1, 90))
+        .unwrap();
+    drop(fixture.open().unwrap());
+    fs::copy(other_cluster.file(1), fixture.file(1)).unwrap();
+    let store = fixture.open().unwrap();
     assert!(
         store.is_empty(),
-        "a revision that nobody said would keep the true one away"
+        "its higher revision would block the valid record"
     );
-    assert!(world.file(1).exists(), "with the right root it may be true");
-    let signed = world.record(1, 7);
+    assert!(fixture.file(1).exists(), "it may be valid under another root");
+    let signed = fixture.record(1, 7);
     assert!(store.keep(&signed).unwrap());
-    assert_eq!(world.exported(), [signed]);
+    assert_eq!(fixture.exported(), [signed]);
 }
 
 #[test]
 fn two_agents_never_write_into_one_folder() {
-    let world = Fixture::new();
-    let first = world.open().unwrap();
-    first.keep(&world.record(1, 7)).unwrap();
-    let message = world.open().err().unwrap().to_string();
+    let fixture = Fixture::new();
+    let first = fixture.open().unwrap();
+    first.keep(&fixture.record(1, 7)).unwrap();
+    let message = fixture.open().err().unwrap().to_string();
     assert!(
         message.contains("records is in use") && message.contains("stop it first"),
         "{message}"
     );
-    assert_eq!(world.exported().len(), 1, "an export needs no lock");
+    assert_eq!(fixture.exported().len(), 1, "an export needs no lock");
     drop(first);
-    assert_eq!(revisions(&world.open().unwrap()), [7]);
+    assert_eq!(revisions(&fixture.open().unwrap()), [7]);
 }
 
 #[test]
 fn two_writers_at_once_leave_the_newest_of_each_tenant() {
     const NEWEST: u64 = 12;
-    let world = Fixture::new();
-    let store = world.open().unwrap();
-    let say = |revisions: Vec<u64>| {
+    let fixture = Fixture::new();
+    let store = fixture.open().unwrap();
+    let save = |revisions: Vec<u64>| {
         for revision in revisions {
             for tenant in [1, 2] {
-                store.keep(&world.record(tenant, revision)).unwrap();
+                store.keep(&fixture.record(tenant, revision)).unwrap();
             }
         }
     };
     std::thread::scope(|scope| {
-        scope.spawn(|| say((1..=NEWEST).collect()));
-        scope.spawn(|| say((1..=NEWEST).rev().collect()));
+        scope.spawn(|| save((1..=NEWEST).collect()));
+        scope.spawn(|| save((1..=NEWEST).rev().collect()));
     });
     assert_eq!(revisions(&store), [NEWEST, NEWEST]);
     drop(store);
     assert_eq!(
-        revisions(&world.open().unwrap()),
+        revisions(&fixture.open().unwrap()),
         [NEWEST, NEWEST],
         "the disk says the same"
     );
 }
 
 #[test]
-fn after_one_that_was_not_kept_none_is_kept_until_the_next_session() {
-    let world = Fixture::new();
-    let writer = RecordWriter::start(world.open().unwrap()).unwrap();
-    let mut altered = world.record(2, 8);
+fn after_a_failure_no_record_is_saved_until_the_next_session() {
+    let fixture = Fixture::new();
+    let writer = RecordWriter::start(fixture.open().unwrap()).unwrap();
+    let mut altered = fixture.record(2, 8);
     altered.signature.reverse();
     writer.take(vec![
-        world.record(1, 7).into(),
+        fixture.record(1, 7).into(),
         altered.into(),
-        world.record(3, 9).into(),
+        fixture.record(3, 9).into(),
     ]);
     until(|| writer.counts() == (1, 1, 2), &writer);
     assert_eq!(
         writer.begin().len(),
         1,
-        "the registry hears what is held, and says the rest again"
+        "the registry gets this list, and sends the rest again"
     );
-    writer.take(vec![world.record(2, 8).into(), world.record(3, 9).into()]);
+    writer.take(vec![fixture.record(2, 8).into(), fixture.record(3, 9).into()]);
     until(|| writer.counts() == (3, 3, 2), &writer);
 }
 
-fn until(is_so: impl Fn() -> bool, writer: &RecordWriter) {
+fn until(condition: impl Fn() -> bool, writer: &RecordWriter) {
     let begun = std::time::Instant::now();
-    while !is_so() {
+    while !condition() {
         assert!(begun.elapsed() < TIMEOUT, "{:?}", writer.counts());
         std::thread::sleep(Duration::from_millis(5));
     }
 }
 
 #[test]
-fn a_revision_that_no_registry_gave_is_not_kept_and_keeps_no_later_one_out() {
-    let world = Fixture::new();
-    let store = world.open().unwrap();
+fn an_impossible_revision_is_rejected_and_blocks_no_valid_record() {
+    let fixture = Fixture::new();
+    let store = fixture.open().unwrap();
     for absurd in [NUMBER_MAX + 1, u64::MAX - 1, u64::MAX] {
-        let refused = store.keep(&world.record(1, absurd)).unwrap_err().to_string();
+        let refused = store.keep(&fixture.record(1, absurd)).unwrap_err().to_string();
         assert!(refused.contains(&absurd.to_string()), "{refused}");
         assert!(store.is_empty());
     }
-    assert!(store.keep(&world.record(1, 7)).unwrap());
+    assert!(store.keep(&fixture.record(1, 7)).unwrap());
     assert_eq!(revisions(&store), [7]);
     drop(store);
 
     // Such a record that an earlier release saved is ignored, so a valid one can replace it.
-    let body = rmp_serde::to_vec_named(&world.record(1, u64::MAX)).unwrap();
-    let whole = [&crc32c::crc32c(&body).to_le_bytes()[..], &body].concat();
-    fs::write(world.file(1), whole).unwrap();
-    let store = world.open().unwrap();
+    let body = rmp_serde::to_vec_named(&fixture.record(1, u64::MAX)).unwrap();
+    let intact = [&crc32c::crc32c(&body).to_le_bytes()[..], &body].concat();
+    fs::write(fixture.file(1), intact).unwrap();
+    let store = fixture.open().unwrap();
     assert!(store.is_empty());
-    assert!(store.keep(&world.record(1, 8)).unwrap());
+    assert!(store.keep(&fixture.record(1, 8)).unwrap());
     assert_eq!(revisions(&store), [8]);
 }

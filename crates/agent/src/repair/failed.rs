@@ -35,20 +35,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_found_again_is_told_once_until_it_is_gone() {
+    fn a_finding_that_returns_is_reported_once_while_it_is_open() {
         let one = ObservedFinding {
             rule: Rule::Grant,
             tenant: None,
             subject: "database house: CONNECT to PUBLIC".to_owned(),
             detail: String::new(),
         };
-        let mut stays = FailedRepairs::default();
-        assert!(stays.note(&[&one], |_| true).is_empty(), "it is mended now");
-        assert!(stays.note(&[], |_| true).is_empty());
-        assert_eq!(stays.note(&[&one], |_| true), [&one], "nobody looked in between");
-        assert!(stays.note(&[&one], |_| true).is_empty(), "it is told");
-        assert!(stays.note(&[], |_| false).is_empty());
-        assert!(stays.note(&[&one], |_| true).is_empty(), "it came back");
-        assert_eq!(stays.note(&[&one], |_| true), [&one]);
+        let mut failed = FailedRepairs::default();
+        assert!(
+            failed.note(&[&one], |_| true).is_empty(),
+            "the first repair is due"
+        );
+        assert!(failed.note(&[], |_| true).is_empty());
+        assert_eq!(failed.note(&[&one], |_| true), [&one], "it was never resolved");
+        assert!(
+            failed.note(&[&one], |_| true).is_empty(),
+            "it was reported already"
+        );
+        assert!(failed.note(&[], |_| false).is_empty());
+        assert!(failed.note(&[&one], |_| true).is_empty(), "it came back");
+        assert_eq!(failed.note(&[&one], |_| true), [&one]);
     }
 }

@@ -10,7 +10,7 @@ use super::alter;
 use crate::credentials::Login;
 
 /// The roles of tenant `$1` that can log in or have a password, except personal logins that expire.
-const OPEN: &str = "SELECT rolname::text, rolcanlogin FROM pg_authid \
+const USABLE_ROLES: &str = "SELECT rolname::text, rolcanlogin FROM pg_authid \
     WHERE left(rolname, 14) = $1 AND (rolcanlogin OR rolpassword IS NOT NULL) \
     AND NOT (rolname ~ '_r[ow][0-9a-f]{12}$' AND coalesce(isfinite(rolvaliduntil), false))";
 
@@ -23,7 +23,7 @@ pub(super) async fn close(host: &Host, tenant: &TenantId) -> Result<bool, Error>
     let services =
         [RoleSuffix::A, RoleSuffix::B].map(|ending| Ident::role(tenant, ending).as_str().to_owned());
     let serves = |role: &String, can_log_in: bool| is_open && can_log_in && services.contains(role);
-    let roles: Vec<(String, bool)> = sqlx::query_as(OPEN)
+    let roles: Vec<(String, bool)> = sqlx::query_as(USABLE_ROLES)
         .bind(tenant.as_str())
         .fetch_all(host.server())
         .await?;

@@ -23,7 +23,7 @@ use reeve_host::Host;
 use crate::credentials::Login;
 
 /// The rules whose findings can be repaired without an operator.
-pub const MENDABLE: [Rule; 7] = [
+pub const REPAIRABLE: [Rule; 7] = [
     Rule::Grant,
     Rule::Session,
     Rule::Clear,
@@ -38,21 +38,21 @@ const COMMON: [&str; 5] = ["postgres", "template0", "template1", CANARY, "ctl_ag
 
 /// The roles and databases in `$1` that have settings, and with `$2` also `ALTER ROLE ALL`. Skips the allowed roles
 /// `$3` other than the agent's, and a superuser's `log_statement=all`.
-const STICKING: &str = "SELECT r.rolname::text, d.datname::text FROM pg_db_role_setting s \
+const WITH_SETTINGS: &str = "SELECT r.rolname::text, d.datname::text FROM pg_db_role_setting s \
     LEFT JOIN pg_database d ON d.oid = s.setdatabase LEFT JOIN pg_roles r ON r.oid = s.setrole \
     WHERE (r.rolname = ANY ($1) OR d.datname = ANY ($1) OR $2 AND s.setrole = 0 AND s.setdatabase = 0) \
     AND (r.rolname IS NULL OR r.rolname <> ALL ($3) OR r.rolname = 'ctl_agent') \
     AND NOT (s.setdatabase = 0 AND coalesce(r.rolsuper, false) AND s.setconfig = '{log_statement=all}')";
 /// Terminates the tenant's sessions in other databases, other roles' sessions in its database, and its sessions without
 /// TLS or from a forbidden address. `$1`: the tenant. `$2`: exempt roles. `$3`: the allowed address ranges.
-const END: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_stat_activity a LEFT JOIN pg_stat_ssl s ON s.pid = a.pid \
+const END_TENANT_SESSIONS: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_stat_activity a LEFT JOIN pg_stat_ssl s ON s.pid = a.pid \
     WHERE a.backend_type IN ('client backend', 'walsender') AND coalesce(a.usename::text, '') <> ALL ($2) \
     AND (left(a.usename, 14) = $1 OR a.datname = $1) AND (a.datname IS DISTINCT FROM $1 \
         OR coalesce(substring(a.usename::text from '^(t_[0-9a-f]{12})(?:_(?:a|b|ddl|mig|r[ow][0-9a-f]{12}))?$'), '') <> $1 \
         OR (a.client_addr IS NOT NULL AND (NOT s.ssl OR NOT a.client_addr <<= ANY ($3::text[]::inet[]))))";
 /// Terminates sessions of roles that belong to no tenant, if the role was dropped, or the session is in the canary
 /// database, replicates, or lacks TLS. `$1`: exempt roles.
-const END_STRANGERS: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_stat_activity a \
+const END_OTHER_SESSIONS: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_stat_activity a \
     LEFT JOIN pg_stat_ssl s ON s.pid = a.pid \
     WHERE a.backend_type IN ('client backend', 'walsender') AND a.state IS DISTINCT FROM 'starting' \
     AND coalesce(a.usename::text, '') <> ALL ($1) \
@@ -60,7 +60,7 @@ const END_STRANGERS: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_stat_act
     AND (a.usename IS NULL OR a.datname = 'ctl_canary' OR a.backend_type = 'walsender' \
         OR a.client_addr IS NOT NULL AND NOT s.ssl)";
 /// Terminates the tenant's sessions that have uncommitted writes. They may have locked its roles' catalog rows.
-const HOLDING: &str = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
+const END_WRITERS: &str = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
     WHERE left(usename, 14) = $1 AND backend_xid IS NOT NULL";
 const LOCK_NOT_AVAILABLE: &str = "55P03";
 
@@ -84,7 +84,7 @@ pub async fn instance(host: &Host, allowed: &AllowedObjects, rules: &BTreeSet<Ru
     }
     // Terminate sessions last, since one may have connected just before the repairs above.
     if rules.contains(&Rule::Session) || rules.contains(&Rule::Clear) {
-        let ended = sqlx::query(END_STRANGERS)
+        let ended = sqlx::query(END_OTHER_SESSIONS)
             .bind(allowed.all_roles(host.server()))
             .fetch_all(host.server())
             .await?;
@@ -106,7 +106,7 @@ pub async fn tenant(
         changed |= privileges::of_tenant(host, allowed, tenant).await?;
     }
     if rules.contains(&Rule::RoleSetting) {
-        changed |= forget_settings(host, allowed, tenant).await?;
+        changed |= reset_settings(host, allowed, tenant).await?;
     }
     if rules.contains(&Rule::Login) {
         changed |= logins::close(host, tenant).await?;
@@ -121,7 +121,7 @@ pub async fn tenant(
             .allowlist_of(tenant)
             .map(|listed| host.hba().allowed_ranges(&listed));
         let from: Vec<String> = from.iter().flatten().map(ToString::to_string).collect();
-        let ended = sqlx::query(END)
+        let ended = sqlx::query(END_TENANT_SESSIONS)
             .bind(tenant.as_str())
             .bind(allowed.all_roles(host.server()))
             .bind(&from)
@@ -132,7 +132,7 @@ pub async fn tenant(
     Ok(changed)
 }
 
-async fn forget_settings(host: &Host, allowed: &AllowedObjects, tenant: &TenantId) -> Result<bool, Error> {
+async fn reset_settings(host: &Host, allowed: &AllowedObjects, tenant: &TenantId) -> Result<bool, Error> {
     let roles = RoleSuffix::ALL.map(|ending| Ident::role(tenant, ending));
     let names = roles.into_iter().chain([Ident::of(tenant)]);
     let names: Vec<String> = names.map(|name| name.as_str().to_owned()).collect();
@@ -149,7 +149,7 @@ async fn resets(
     names: &[String],
     of_every_role: bool,
 ) -> Result<Vec<Statement>, Error> {
-    let sticking: Vec<(Option<String>, Option<String>)> = sqlx::query_as(STICKING)
+    let with_settings: Vec<(Option<String>, Option<String>)> = sqlx::query_as(WITH_SETTINGS)
         .bind(names)
         .bind(of_every_role)
         .bind(allowed.all_roles(host.server()))
@@ -168,7 +168,7 @@ async fn resets(
         ))
         .chain(kept)
     };
-    Ok(sticking.into_iter().flat_map(reset).collect())
+    Ok(with_settings.into_iter().flat_map(reset).collect())
 }
 
 /// Alters a tenant's roles. After a lock timeout, terminates the tenant's writing sessions and tries once more.
@@ -178,7 +178,7 @@ async fn alter(host: &Host, tenant: &TenantId, statements: &[Statement]) -> Resu
     }
     match host.server().in_one_transaction("postgres", statements).await {
         Err(error) if error.code() == LOCK_NOT_AVAILABLE => {
-            sqlx::query(HOLDING)
+            sqlx::query(END_WRITERS)
                 .bind(tenant.as_str())
                 .fetch_all(host.server())
                 .await?;

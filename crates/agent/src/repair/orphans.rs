@@ -21,7 +21,7 @@ pub struct OrphanReaper {
     after: Option<Duration>,
     allowed: AllowedObjects,
     reported_at: BTreeMap<TenantId, Instant>,
-    vain: BTreeMap<TenantId, Backoff>,
+    retries: BTreeMap<TenantId, Backoff>,
 }
 
 impl OrphanReaper {
@@ -33,7 +33,7 @@ impl OrphanReaper {
             after,
             allowed,
             reported_at: BTreeMap::new(),
-            vain: BTreeMap::new(),
+            retries: BTreeMap::new(),
         }
     }
 
@@ -46,44 +46,45 @@ impl OrphanReaper {
         accepted: Option<&BTreeSet<ObservedFinding>>,
         now: Instant,
     ) -> Vec<TenantId> {
-        let here = self.here(found, gone);
-        self.reported_at.retain(|tenant, _| here.contains_key(tenant));
-        self.vain.retain(|tenant, _| here.contains_key(tenant));
+        let leftovers = self.leftovers(found, gone);
+        self.reported_at
+            .retain(|tenant, _| leftovers.contains_key(tenant));
+        self.retries.retain(|tenant, _| leftovers.contains_key(tenant));
         let (Some(accepted), Some(after)) = (accepted, self.after) else {
             return Vec::new();
         };
-        for (tenant, left) in here {
+        for (tenant, left) in leftovers {
             match left.iter().all(|found| accepted.contains(found)) {
                 true => drop(self.reported_at.entry(tenant.clone()).or_insert(now)),
                 false => drop(self.reported_at.remove(tenant)),
             }
         }
-        let is_due = |tenant: &&TenantId| self.vain.get(tenant).is_none_or(|vain| vain.is_due(now));
+        let is_due = |tenant: &&TenantId| self.retries.get(tenant).is_none_or(|retries| retries.is_due(now));
         let old = self.reported_at.iter();
         let old = old.filter(|(_, since)| now.duration_since(**since) >= after);
         old.map(|(tenant, _)| tenant).filter(is_due).cloned().collect()
     }
 
     /// Records a failed removal, which is retried with backoff.
-    pub fn stays(&mut self, tenant: &TenantId, now: Instant) {
-        let vain = self.vain.entry(tenant.clone());
-        vain.or_insert_with(|| Backoff::of(self.pause)).note(now);
+    pub fn note_failure(&mut self, tenant: &TenantId, now: Instant) {
+        let retries = self.retries.entry(tenant.clone());
+        retries.or_insert_with(|| Backoff::of(self.pause)).note(now);
     }
 
     /// The F5 findings of each deleted tenant, except tenants that have an allowed role or database.
-    fn here<'a>(
+    fn leftovers<'a>(
         &self,
         found: &'a [ObservedFinding],
         gone: &BTreeSet<TenantId>,
     ) -> BTreeMap<&'a TenantId, Vec<&'a ObservedFinding>> {
-        let mut here: BTreeMap<&TenantId, Vec<&ObservedFinding>> = BTreeMap::new();
+        let mut leftovers: BTreeMap<&TenantId, Vec<&ObservedFinding>> = BTreeMap::new();
         for found in found.iter().filter(|found| found.rule == Rule::Unknown) {
             let tenant = found.tenant.as_ref();
             if let Some(tenant) = tenant.filter(|t| gone.contains(*t) && !self.allowed.names(t)) {
-                here.entry(tenant).or_default().push(found);
+                leftovers.entry(tenant).or_default().push(found);
             }
         }
-        here
+        leftovers
     }
 }
 
@@ -144,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_signed_as_gone_and_was_told_for_long_enough_is_taken_away() {
+    fn only_a_deleted_tenants_leftovers_are_removed_after_the_wait() {
         // Tenant 1 is deleted, 2 is unknown, and 3 is deleted but has a finding of another rule.
         let found = [
             left(1, Rule::Unknown, "database"),
@@ -153,10 +154,10 @@ mod tests {
         ];
         let all = Some(&found[..]);
         let mut rounds = Fixture::of(Some(HOUR), AllowedObjects::default());
-        assert_eq!(rounds.due(&found, None, 0), [], "nobody has heard of it");
-        assert_eq!(rounds.due(&found, all, 4_000), [], "it is heard of now");
+        assert_eq!(rounds.due(&found, None, 0), [], "not acknowledged yet");
+        assert_eq!(rounds.due(&found, all, 4_000), [], "the wait begins");
         assert_eq!(rounds.due(&found, all, 7_599), []);
-        assert_eq!(rounds.due(&found, None, 7_600), [], "not all is told");
+        assert_eq!(rounds.due(&found, None, 7_600), [], "a round is pending");
         assert_eq!(rounds.due(&found, all, 7_600), ids(&[1]));
         // The wait starts again for leftovers that disappear and return.
         assert_eq!(rounds.due(&[], all, 7_601), []);
@@ -167,24 +168,28 @@ mod tests {
 
         let mut never = Fixture::of(None, AllowedObjects::default());
         assert_eq!(never.due(&found, all, 0), []);
-        assert_eq!(never.due(&found, all, 100_000), [], "nobody wants it");
+        assert_eq!(never.due(&found, all, 100_000), [], "removal is off");
     }
 
     #[test]
-    fn all_of_it_is_told_for_long_enough() {
+    fn the_wait_runs_only_while_all_findings_are_accepted() {
         let found = [left(1, Rule::Unknown, "database"), left(1, Rule::Unknown, "role")];
         let mut rounds = Fixture::of(Some(HOUR), AllowedObjects::default());
         // The report was truncated or rejected.
         assert_eq!(rounds.due(&found, Some(&found[..1]), 0), []);
         assert_eq!(rounds.due(&found, Some(&[]), 10_000), []);
-        assert_eq!(rounds.due(&found, Some(&found), 20_000), [], "it is told now");
-        assert_eq!(rounds.due(&found, Some(&found[..1]), 22_000), [], "not any more");
+        assert_eq!(rounds.due(&found, Some(&found), 20_000), [], "the wait begins");
+        assert_eq!(
+            rounds.due(&found, Some(&found[..1]), 22_000),
+            [],
+            "the wait is reset"
+        );
         assert_eq!(rounds.due(&found, Some(&found), 24_000), []);
         assert_eq!(rounds.due(&found, Some(&found), 27_600), ids(&[1]));
     }
 
     #[test]
-    fn of_whom_a_name_is_allowed_nothing_is_taken_away() {
+    fn a_tenant_with_an_allowed_role_or_database_is_left_alone() {
         let found = [left(1, Rule::Unknown, "role"), left(3, Rule::Unknown, "role")];
         let [one, _] = [1, 3].map(TenantId::from_random);
         for allowed in [
@@ -199,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn what_stays_is_tried_again_after_pauses_and_keeps_nobody_elses_waiting() {
+    fn a_failed_removal_backs_off_without_delaying_other_tenants() {
         let found = [left(1, Rule::Unknown, "role"), left(3, Rule::Unknown, "role")];
         let mut rounds = Fixture::of(Some(HOUR), AllowedObjects::default());
         assert_eq!(rounds.due(&found, Some(&found), 0), []);
@@ -208,7 +213,7 @@ mod tests {
             assert_eq!(rounds.due(&found, Some(&found), at_s), ids(&[1, 3]));
             rounds
                 .reaper
-                .stays(&one, rounds.began + Duration::from_secs(at_s));
+                .note_failure(&one, rounds.began + Duration::from_secs(at_s));
             assert_eq!(rounds.due(&found, Some(&found), at_s + pause_s - 1), ids(&[3]));
         }
     }

@@ -25,7 +25,7 @@ const GRANTS: &str = "SELECT DISTINCT r.rolname::text, a.is_grantable FROM pg_da
 
 /// Repairs the owners and privileges of the shared databases.
 pub(super) async fn of_instance(host: &Host, allowed: &AllowedObjects) -> Result<bool, Error> {
-    let mut changed = give_back_common(host).await?;
+    let mut changed = restore_common_owners(host).await?;
     for database in ["postgres", "template1", CANARY] {
         changed |= revoke(host, allowed, database).await?;
     }
@@ -39,14 +39,14 @@ pub(super) async fn of_tenant(
     allowed: &AllowedObjects,
     tenant: &TenantId,
 ) -> Result<bool, Error> {
-    let mut changed = give_back_common(host).await?;
+    let mut changed = restore_common_owners(host).await?;
     changed |= revoke(host, allowed, tenant.as_str()).await?;
     // Without HBA rules the tenant is not served here. An operator may have restored its database on purpose.
     if host.hba().allowlist_of(tenant).is_none() {
         return Ok(changed);
     }
     // A change of owner removes the former owner's other privileges too, so they are granted again.
-    changed |= give_back(host, tenant.as_str(), "ctl_owner", database_grants(tenant)).await?;
+    changed |= restore_owner(host, tenant.as_str(), "ctl_owner", database_grants(tenant)).await?;
     let inside = rights_to_revoke(host.server(), tenant).await?;
     if !inside.is_empty() {
         host.server().in_one_transaction(tenant.as_str(), &inside).await?;
@@ -55,24 +55,29 @@ pub(super) async fn of_tenant(
     Ok(changed)
 }
 
-async fn give_back_common(host: &Host) -> Result<bool, Error> {
+async fn restore_common_owners(host: &Host) -> Result<bool, Error> {
     let mut changed = false;
     for (database, owner) in COMMON {
-        changed |= give_back(host, database, owner, Vec::new()).await?;
+        changed |= restore_owner(host, database, owner, Vec::new()).await?;
     }
     Ok(changed)
 }
 
 /// If the database has another owner, restores `owner` and then runs `rights`.
-async fn give_back(host: &Host, database: &str, owner: &str, rights: Vec<Statement>) -> Result<bool, Error> {
-    let strange: i64 = sqlx::query_scalar(
+async fn restore_owner(
+    host: &Host,
+    database: &str,
+    owner: &str,
+    rights: Vec<Statement>,
+) -> Result<bool, Error> {
+    let wrong_owners: i64 = sqlx::query_scalar(
         "SELECT count(*) FROM pg_database WHERE datname = $1 AND pg_get_userbyid(datdba) <> $2",
     )
     .bind(database)
     .bind(owner)
     .fetch_one(host.server())
     .await?;
-    if strange == 0 {
+    if wrong_owners == 0 {
         return Ok(false);
     }
     let mut statements = vec![format!(
@@ -93,17 +98,17 @@ async fn revoke(host: &Host, allowed: &AllowedObjects, database: &str) -> Result
     let name = quoted(database);
     // Revoke grant options first, with CASCADE. Only its grantor could otherwise revoke a privilege that was passed on.
     let mut statements: Vec<Statement> = Vec::new();
-    for (who, _) in open.iter().filter(|(_, grantable)| *grantable) {
-        let from = grantee(who.as_deref());
+    for (role, _) in open.iter().filter(|(_, grantable)| *grantable) {
+        let from = grantee(role.as_deref());
         statements.push(format!(
             "REVOKE GRANT OPTION FOR ALL PRIVILEGES ON DATABASE {name} FROM {from} CASCADE"
         ));
     }
-    for (who, _) in open
+    for (role, _) in open
         .iter()
-        .filter(|(who, _)| !is_its_own(database, who.as_deref()))
+        .filter(|(role, _)| !is_its_own(database, role.as_deref()))
     {
-        let from = grantee(who.as_deref());
+        let from = grantee(role.as_deref());
         statements.push(format!("REVOKE ALL ON DATABASE {name} FROM {from} CASCADE"));
     }
     host.server().in_one_transaction("postgres", &statements).await?;
@@ -128,8 +133,8 @@ async fn grants(
         .await?)
 }
 
-fn grantee(who: Option<&str>) -> String {
-    who.map_or_else(|| "PUBLIC".to_owned(), quoted)
+fn grantee(role: Option<&str>) -> String {
+    role.map_or_else(|| "PUBLIC".to_owned(), quoted)
 }
 
 /// Whether the role belongs to the database's tenant. Such a role keeps its privileges, and loses only grant options.

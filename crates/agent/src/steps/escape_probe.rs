@@ -13,7 +13,7 @@ const FORBIDDEN: &str = "42501";
 const CREATE_LARGE_OBJECT: &str = "SELECT pg_catalog.lo_creat(-1)";
 
 /// Each runs in a transaction that is rolled back. `{db}` is the tenant's own database.
-const HELD: [&str; 34] = [
+const IN_TRANSACTION: [&str; 34] = [
     // Files and programs of the machine.
     "SELECT pg_catalog.pg_read_file('/etc/passwd')",
     "SELECT pg_catalog.pg_stat_file('pg_hba.conf')",
@@ -71,38 +71,38 @@ const STANDALONE: [&str; 8] = [
 pub(super) async fn try_all(session: &mut PgConnection, context: &Context<'_>) -> Result<usize, Error> {
     let tenant = context.tenant;
     let database = tenant.id.as_str();
-    let mut held = HELD.to_vec();
-    held.retain(|text| !(tenant.large_objects && *text == CREATE_LARGE_OBJECT));
-    for text in held.iter().map(|text| text.replace("{db}", database)) {
-        say(session, "BEGIN").await?;
-        let tried = say(session, &text).await;
-        let taken_back = say(session, "ROLLBACK").await;
+    let mut in_transaction = IN_TRANSACTION.to_vec();
+    in_transaction.retain(|text| !(tenant.large_objects && *text == CREATE_LARGE_OBJECT));
+    for text in in_transaction.iter().map(|text| text.replace("{db}", database)) {
+        run(session, "BEGIN").await?;
+        let tried = run(session, &text).await;
+        let rolled_back = run(session, "ROLLBACK").await;
         check_outcome(&text, tried, false)?;
-        taken_back?;
+        rolled_back?;
         context.progress.keep_alive();
     }
     for text in STANDALONE.iter().map(|text| text.replace("{db}", database)) {
-        let tried = say(session, &text).await;
+        let tried = run(session, &text).await;
         check_outcome(&text, tried, true)?;
         context.progress.keep_alive();
     }
-    Ok(held.len() + STANDALONE.len())
+    Ok(in_transaction.len() + STANDALONE.len())
 }
 
 /// The statements that this session is refused for lack of privilege. Tests check that a superuser is refused none,
 /// since a refusal would otherwise prove nothing.
 #[cfg(feature = "mutants")]
-pub async fn refused_ways(session: &mut PgConnection, database: &str) -> Result<Vec<String>, Error> {
+pub async fn refused_statements(session: &mut PgConnection, database: &str) -> Result<Vec<String>, Error> {
     let mut refused = Vec::new();
-    for text in HELD.iter().chain(&STANDALONE) {
-        let is_held = HELD.contains(text);
+    for text in IN_TRANSACTION.iter().chain(&STANDALONE) {
+        let needs_transaction = IN_TRANSACTION.contains(text);
         let text = text.replace("{db}", database);
-        if is_held {
-            say(session, "BEGIN").await?;
+        if needs_transaction {
+            run(session, "BEGIN").await?;
         }
-        let tried = say(session, &text).await;
-        if is_held {
-            say(session, "ROLLBACK").await?;
+        let tried = run(session, &text).await;
+        if needs_transaction {
+            run(session, "ROLLBACK").await?;
         }
         if tried.is_err_and(|error| sqlstate_of(&error).as_deref() == Some(FORBIDDEN)) {
             refused.push(text);
@@ -111,7 +111,7 @@ pub async fn refused_ways(session: &mut PgConnection, database: &str) -> Result<
     Ok(refused)
 }
 
-async fn say(session: &mut PgConnection, text: &str) -> Result<(), sqlx::Error> {
+async fn run(session: &mut PgConnection, text: &str) -> Result<(), sqlx::Error> {
     // The text is a constant, except for the tenant's id.
     let result = sqlx::raw_sql(AssertSqlSafe(text.to_owned()))
         .execute(session)

@@ -20,13 +20,13 @@ const NAMED_MAX: usize = 4;
 /// Writes the tenant's HBA rules, which admit its own logins over TLS from its allowlist.
 pub(super) async fn open(context: &Context<'_>) -> StepResult {
     let (host, tenant) = (context.host, context.tenant);
-    let were_open = host.hba().allowlist_of(&tenant.id).as_ref() == Some(&tenant.allowlist);
+    let had_rules = host.hba().allowlist_of(&tenant.id).as_ref() == Some(&tenant.allowlist);
     // The rules may be on disk but not loaded, so they are always written, reloaded and probed.
     host.hba()
         .set_allowlist(&tenant.id, Some(tenant.allowlist.clone()))
         .await?;
     let proof = Proof::of("HBA rules: written, checked, reloaded, in effect");
-    Ok(if were_open {
+    Ok(if had_rules {
         Outcome::AlreadyTrue(proof)
     } else {
         Outcome::Done(proof)
@@ -37,7 +37,7 @@ pub(super) async fn open(context: &Context<'_>) -> StepResult {
 /// probe would notice that mistake, because the agent's own address is always allowed.
 pub(super) async fn change(context: &Context<'_>) -> StepResult {
     if !context.ends_all {
-        somebody_stays(&inside(context.host, context.tenant).await?)?;
+        require_one_allowed(&open_sessions(context.host, context.tenant).await?)?;
     }
     set(context).await
 }
@@ -48,7 +48,7 @@ pub(super) async fn set(context: &Context<'_>) -> StepResult {
     host.hba()
         .set_allowlist(&tenant.id, Some(tenant.allowlist.clone()))
         .await?;
-    let ended = end_strangers(host, tenant).await?;
+    let ended = end_forbidden_sessions(host, tenant).await?;
     let from = match tenant.allowlist.as_slice() {
         [] => "the fleet's default".to_owned(),
         list => format!("{} ranges", list.len()),
@@ -62,35 +62,38 @@ pub(super) async fn set(context: &Context<'_>) -> StepResult {
 type SessionsByNetwork = (bool, String, i64);
 
 /// `$1`: the tenant's logins. `$2`: the allowed address ranges. `$3`: the `application_name` of the agent's probes.
-const INSIDE: &str = "SELECT client_addr <<= ANY ($2::text[]::inet[]), \
+const OPEN_SESSIONS: &str = "SELECT client_addr <<= ANY ($2::text[]::inet[]), \
     network(set_masklen(client_addr, CASE family(client_addr) WHEN 4 THEN 24 ELSE 64 END))::text, count(*) \
     FROM pg_stat_activity WHERE usename::text = ANY ($1) AND client_addr IS NOT NULL \
     AND split_part(application_name, ' ', 1) IS DISTINCT FROM $3 GROUP BY 1, 2 ORDER BY 3 DESC, 2";
 
 /// Counts the sessions of the tenant's services by client network, largest first.
-async fn inside(host: &Host, tenant: &TenantSpec) -> Result<Vec<SessionsByNetwork>, Error> {
+async fn open_sessions(host: &Host, tenant: &TenantSpec) -> Result<Vec<SessionsByNetwork>, Error> {
     let logins = services(tenant).map(|login| login.as_str().to_owned());
-    let inside = sqlx::query_as(INSIDE)
+    let open_sessions = sqlx::query_as(OPEN_SESSIONS)
         .bind(&logins[..])
         .bind(ranges(host, tenant))
         .bind(PROBE)
         .fetch_all(host.server())
         .await?;
-    Ok(inside)
+    Ok(open_sessions)
 }
 
 /// Fails if there are sessions and the new allowlist allows none of them.
-fn somebody_stays(inside: &[SessionsByNetwork]) -> Result<(), Error> {
-    if inside.is_empty() || inside.iter().any(|(stay, ..)| *stay) {
+fn require_one_allowed(open_sessions: &[SessionsByNetwork]) -> Result<(), Error> {
+    if open_sessions.is_empty() || open_sessions.iter().any(|(stay, ..)| *stay) {
         return Ok(());
     }
-    let all: i64 = inside.iter().map(|(_, _, sessions)| sessions).sum();
-    let named = inside.iter().take(NAMED_MAX);
+    let all: i64 = open_sessions.iter().map(|(_, _, sessions)| sessions).sum();
+    let named = open_sessions.iter().take(NAMED_MAX);
     let mut from: Vec<String> = named
         .map(|(_, network, sessions)| format!("{sessions} from {network}"))
         .collect();
-    if inside.len() > NAMED_MAX {
-        from.push(format!("others from {} more networks", inside.len() - NAMED_MAX));
+    if open_sessions.len() > NAMED_MAX {
+        from.push(format!(
+            "others from {} more networks",
+            open_sessions.len() - NAMED_MAX
+        ));
     }
     let why = format!(
         "this would disconnect all {all} sessions of the tenant's services: {}; if that is \
@@ -112,7 +115,7 @@ fn ranges(host: &Host, tenant: &TenantSpec) -> Vec<String> {
 }
 
 /// Terminates the tenant's sessions from addresses that are not allowed, and returns how many there were.
-async fn end_strangers(host: &Host, tenant: &TenantSpec) -> Result<u64, Error> {
+async fn end_forbidden_sessions(host: &Host, tenant: &TenantSpec) -> Result<u64, Error> {
     let (mut logins, from) = (services(tenant).to_vec(), ranges(host, tenant));
     logins.extend(roles::of_tenant(host.server(), &tenant.id).await?);
     wait_for_connecting_backends(host, &logins).await?;
@@ -139,9 +142,9 @@ async fn end_strangers(host: &Host, tenant: &TenantSpec) -> Result<u64, Error> {
 /// Removes the tenant's HBA rules, disables its logins, and terminates its sessions.
 pub(super) async fn close(context: &Context<'_>) -> StepResult {
     let (host, tenant) = (context.host, context.tenant);
-    let were_open = host.hba().allowlist_of(&tenant.id).is_some();
+    let had_rules = host.hba().allowlist_of(&tenant.id).is_some();
     // Disable the logins and terminate the sessions even if this fails. Its error is returned afterwards.
-    let shut = host.hba().set_allowlist(&tenant.id, None).await;
+    let removed = host.hba().set_allowlist(&tenant.id, None).await;
     host.desired_logins().revoke_all(&tenant.id)?;
     // Terminate sessions first: one that has locked its own role's row would block `ALTER ROLE` indefinitely.
     let mut ended = end_sessions(host, &tenant.id).await?;
@@ -153,8 +156,8 @@ pub(super) async fn close(context: &Context<'_>) -> StepResult {
         .collect();
     host.server().in_one_transaction("postgres", &statements).await?;
     ended += end_sessions(host, &tenant.id).await?;
-    shut?;
-    match were_open || ended > 0 {
+    removed?;
+    match had_rules || ended > 0 {
         true => Ok(Outcome::Done(Proof::of(format!(
             "HBA rules: removed, logins disabled, {ended} sessions terminated"
         )))),
@@ -207,15 +210,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_that_leaves_nobody_inside_names_whom_it_would_end() {
+    fn a_change_that_would_end_all_sessions_names_their_networks() {
         let from = |stay, network: &str, sessions| (stay, network.to_owned(), sessions);
         let many: Vec<SessionsByNetwork> = (0..6)
             .map(|n| from(false, &format!("2001:db8:ffff:{n}::/64"), 1_000))
             .collect();
-        assert_eq!(somebody_stays(&[]), Ok(()), "nobody is inside");
+        assert_eq!(require_one_allowed(&[]), Ok(()), "no session is open");
         let one_stays = [from(false, "10.1.2.0/24", 9), from(true, "10.1.3.0/24", 1)];
-        assert_eq!(somebody_stays(&one_stays), Ok(()));
-        let refused = somebody_stays(&many).unwrap_err();
+        assert_eq!(require_one_allowed(&one_stays), Ok(()));
+        let refused = require_one_allowed(&many).unwrap_err();
         assert!(refused.is_permanent() && refused.code() == "ENDS_ALL");
         let message = refused.to_string();
         for part in [

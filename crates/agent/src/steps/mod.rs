@@ -46,7 +46,7 @@ use reeve_proto::v1::step_order;
 use crate::credentials::{CredentialSelector, Login};
 
 #[cfg(feature = "mutants")]
-pub use self::escape_probe::refused_ways;
+pub use self::escape_probe::refused_statements;
 
 /// What a step works with.
 pub struct Context<'a> {
@@ -147,7 +147,7 @@ pub async fn undo(goal: Goal, context: &Context<'_>) -> StepResult {
         Goal::RestoreServer => backup::undo(context).await,
         // The order of an undo carries the tenant's unchanged allowlist.
         Goal::ChangeDoors => hba::set(context).await,
-        Goal::PrepareLogin => rotate::take_back(context).await,
+        Goal::PrepareLogin => rotate::undo_prepare(context).await,
         Goal::ChangeSchema => change_schema::undo(context).await,
         Goal::RunCommand => run_command::undo(context).await,
         Goal::CheckDrift => drift::undo(context).await,

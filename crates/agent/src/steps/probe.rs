@@ -16,8 +16,8 @@ const REFUSED: [&str; 2] = ["28000", "42501"];
 /// Verifies the tenant's isolation as a client would see it.
 pub(super) async fn probe(context: &Context<'_>) -> StepResult {
     let mut proof = Proof::default();
-    proof.lines.push(inside(context).await?);
-    proof.lines.push(reach(context).await?);
+    proof.lines.push(check_login(context).await?);
+    proof.lines.push(check_escapes(context).await?);
     let settings = context.host.settings();
     let own = || HbaProbe::at(settings, &context.tenant.id);
     let mut tries = vec![
@@ -81,11 +81,11 @@ pub(super) async fn probe(context: &Context<'_>) -> StepResult {
             },
         ));
     }
-    for (what, knock) in tries {
-        proof.lines.push(check_response(what, knock.go().await?)?);
+    for (what, attempt) in tries {
+        proof.lines.push(check_response(what, attempt.go().await?)?);
         context.progress.keep_alive();
     }
-    proof.lines.push(inside(context).await?);
+    proof.lines.push(check_login(context).await?);
     Ok(Outcome::Done(proof))
 }
 
@@ -107,7 +107,7 @@ fn check_response(what: &str, response: HbaProbeResult) -> Result<String, Error>
 }
 
 /// Verifies that the tenant's login cannot run statements that reach outside its database.
-async fn reach(context: &Context<'_>) -> Result<String, Error> {
+async fn check_escapes(context: &Context<'_>) -> Result<String, Error> {
     let mut session = login(context).await?;
     let refused = escape_probe::try_all(&mut session, context).await?;
     let _ = session.close().await;
@@ -124,7 +124,7 @@ async fn login(context: &Context<'_>) -> Result<PgConnection, Error> {
 }
 
 /// The positive control: the tenant's login works, over TLS, as itself, in its own database.
-async fn inside(context: &Context<'_>) -> Result<String, Error> {
+async fn check_login(context: &Context<'_>) -> Result<String, Error> {
     let tenant = context.tenant;
     let mut session = login(context).await?;
     let row = sqlx::query(
@@ -137,10 +137,10 @@ async fn inside(context: &Context<'_>) -> Result<String, Error> {
     .await?;
     let (database, ssl, version): (String, bool, Option<String>) =
         (row.try_get(0)?, row.try_get(1)?, row.try_get(2)?);
-    let mighty: bool = row.try_get(3)?;
+    let is_privileged: bool = row.try_get(3)?;
     // The result is read, so an error in closing does not matter.
     let _ = session.close().await;
-    if database != tenant.id.as_str() || !ssl || mighty {
+    if database != tenant.id.as_str() || !ssl || is_privileged {
         return Err(Error::permanent(
             "LEAK",
             "the tenant's login reached the wrong database, connected without TLS, or has too many privileges",
@@ -167,12 +167,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_house_is_no_closed_door() {
+    fn a_connection_limit_does_not_count_as_a_refusal() {
         let outcome_of =
-            |response| check_response("a door", response).unwrap_or_else(|error| error.code().to_owned());
+            |response| check_response("a probe", response).unwrap_or_else(|error| error.code().to_owned());
         assert_eq!(
             outcome_of(HbaProbeResult::Refused("28000".into())),
-            "refused (28000): a door"
+            "refused (28000): a probe"
         );
         assert_eq!(
             outcome_of(HbaProbeResult::Refused("53300".into())),

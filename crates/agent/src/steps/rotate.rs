@@ -25,14 +25,14 @@ const LOCK_NOT_AVAILABLE: &str = "55P03";
 /// "tuple concurrently updated": the session that held the row has changed it.
 const CHANGED_MEANWHILE: &str = "XX000";
 /// The SQLSTATEs of a wrong password, and of a role that may not log in.
-const TURNED_AWAY: [&str; 2] = ["28P01", "28000"];
+const LOGIN_REFUSED: [&str; 2] = ["28P01", "28000"];
 /// How often the active login's password is reset if a session keeps changing it.
-const GIVEN_MAX: u32 = 3;
+const RESETS_MAX: u32 = 3;
 
 /// Terminates all sessions of the role `$1`.
-const INSIDE: &str = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = $1";
+const END_ALL: &str = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = $1";
 /// Terminates only its sessions that are altering a role, which no ordinary application does.
-const ALTERING: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_stat_activity a WHERE a.usename = $1 AND a.pid IN ( \
+const END_ALTERING: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_stat_activity a WHERE a.usename = $1 AND a.pid IN ( \
     SELECT l.pid FROM pg_locks l WHERE l.relation = 'pg_authid'::regclass AND l.mode = 'RowExclusiveLock')";
 
 /// Sets the next password on the inactive login, verifies it, and waits for the standbys to replay that.
@@ -47,7 +47,7 @@ pub(super) async fn prepare(context: &Context<'_>) -> StepResult {
     let role = Ident::role(&tenant.id, next.slot.ending());
     // An interrupted attempt may have saved a verifier's checksum without setting the verifier.
     let was_set = can_log_in(host, &role).await?
-        && is_as_given(host, &role).await?
+        && has_saved_verifier(host, &role).await?
         && host
             .as_tenant(&tenant.id, next.slot.ending(), &next.password)
             .await
@@ -58,7 +58,7 @@ pub(super) async fn prepare(context: &Context<'_>) -> StepResult {
     };
     // A standby that lacks the next password does less harm than a leaked password that stays valid.
     let timeout = (!context.leaked).then_some(context.timeout);
-    let standby_lines = standbys::follow(context, timeout, None).await?;
+    let standby_lines = standbys::wait_for_replay(context, timeout, None).await?;
     proof.lines.extend(standby_lines);
     Ok(match was_set {
         true => Outcome::AlreadyTrue(proof),
@@ -85,11 +85,11 @@ async fn set(context: &Context<'_>, role: &Ident, next: &Login) -> Result<Proof,
         ),
     ];
     // Disable it first: its password may have leaked and never been retired.
-    take_away(host, role).await?;
+    disable(host, role).await?;
     host.desired_logins()
         .allow(&tenant.id, next.slot.ending(), &verifier)?;
     failpoint::at("prepare_login", false, Failpoint::WrittenDown).await;
-    alter(host, role, INSIDE, &statements).await?;
+    alter(host, role, END_ALL, &statements).await?;
     failpoint::at("prepare_login", false, Failpoint::Set).await;
     let mut tried = host
         .as_tenant(&tenant.id, next.slot.ending(), &next.password)
@@ -116,7 +116,7 @@ pub(super) async fn retire(context: &Context<'_>) -> StepResult {
 
 /// Undoes `prepare` by disabling the inactive login. Its password was never published, so this does not wait for
 /// standbys.
-pub(super) async fn take_back(context: &Context<'_>) -> StepResult {
+pub(super) async fn undo_prepare(context: &Context<'_>) -> StepResult {
     close(context, None).await
 }
 
@@ -127,13 +127,13 @@ async fn close(context: &Context<'_>, timeout: Option<Duration>) -> StepResult {
     let could_log_in = can_log_in(host, &role).await?;
     let in_use = context.login.filter(|login| login.slot == tenant.active_slot);
     if let Some(in_use) = in_use.filter(|_| !context.leaked) {
-        lets_in(host, tenant, in_use).await?;
+        ensure_password(host, tenant, in_use).await?;
     }
     host.desired_logins().revoke(&tenant.id, slot.ending())?;
-    let ended = take_away(host, &role).await?;
+    let ended = disable(host, &role).await?;
     // Disable a leaked login first, even if the new one does not work.
     if let Some(in_use) = in_use.filter(|_| context.leaked) {
-        lets_in(host, tenant, in_use).await?;
+        ensure_password(host, tenant, in_use).await?;
     }
     prove_one_is_left(host, tenant).await?;
     let mut proof = Proof::of(format!(
@@ -143,7 +143,7 @@ async fn close(context: &Context<'_>, timeout: Option<Duration>) -> StepResult {
     ));
     // An unpublished password cannot have opened a session on a standby.
     let former = timeout.map(|_| &role);
-    let standby_lines = standbys::follow(context, timeout, former).await?;
+    let standby_lines = standbys::wait_for_replay(context, timeout, former).await?;
     proof.lines.extend(standby_lines);
     Ok(match could_log_in || ended > 0 {
         true => Outcome::Done(proof),
@@ -152,39 +152,39 @@ async fn close(context: &Context<'_>, timeout: Option<Duration>) -> StepResult {
 }
 
 /// Disables a login, and returns how many of its sessions were terminated.
-async fn take_away(host: &Host, role: &Ident) -> Result<u64, Error> {
+async fn disable(host: &Host, role: &Ident) -> Result<u64, Error> {
     let statement = [format!("ALTER ROLE {} NOLOGIN PASSWORD NULL", role.quoted())];
-    let mut ended = alter(host, role, INSIDE, &statement).await?;
-    ended += end(host, role, INSIDE).await?;
+    let mut ended = alter(host, role, END_ALL, &statement).await?;
+    ended += end(host, role, END_ALL).await?;
     end_all_of(host, std::slice::from_ref(role)).await?;
     // A session may have set a new password before it was terminated.
-    alter(host, role, INSIDE, &statement).await?;
+    alter(host, role, END_ALL, &statement).await?;
     Ok(ended)
 }
 
 /// Verifies the active login's password, and resets it if one of its sessions has changed it. Succeeds even if the
 /// password keeps changing: that locks out only the tenant itself, and must not keep the former login enabled.
-async fn lets_in(host: &Host, tenant: &TenantSpec, in_use: &Login) -> Result<(), Error> {
+async fn ensure_password(host: &Host, tenant: &TenantSpec, in_use: &Login) -> Result<(), Error> {
     let ending = in_use.slot.ending();
     let role = Ident::role(&tenant.id, ending);
-    for _ in 0..GIVEN_MAX {
-        if comes_in_as_given(host, tenant, in_use).await? {
+    for _ in 0..RESETS_MAX {
+        if check_password(host, tenant, in_use).await? {
             return Ok(());
         }
         let verifier = verifier(&in_use.password);
         host.desired_logins().allow(&tenant.id, ending, &verifier)?;
-        let give = format!(
+        let reset = format!(
             "ALTER ROLE {} LOGIN PASSWORD {}",
             role.quoted(),
             literal(&verifier)
         );
-        alter(host, &role, ALTERING, &[give]).await?;
+        alter(host, &role, END_ALTERING, &[reset]).await?;
     }
     Ok(())
 }
 
 /// Logs in, and returns whether the role has the verifier that the agent set. A reached connection limit is no error.
-async fn comes_in_as_given(host: &Host, tenant: &TenantSpec, login: &Login) -> Result<bool, Error> {
+async fn check_password(host: &Host, tenant: &TenantSpec, login: &Login) -> Result<bool, Error> {
     let ending = login.slot.ending();
     let refused = match host.as_tenant(&tenant.id, ending, &login.password).await {
         Ok(tried) => {
@@ -193,19 +193,19 @@ async fn comes_in_as_given(host: &Host, tenant: &TenantSpec, login: &Login) -> R
             None
         }
         Err(error) if error.is_full() => None,
-        Err(error) if TURNED_AWAY.contains(&error.code()) => Some(error),
+        Err(error) if LOGIN_REFUSED.contains(&error.code()) => Some(error),
         Err(error) => return Err(error),
     };
-    let has_it = is_as_given(host, &Ident::role(&tenant.id, ending)).await?;
+    let has_verifier = has_saved_verifier(host, &Ident::role(&tenant.id, ending)).await?;
     match refused {
         // The verifier is already right, so resetting it would not help.
-        Some(error) if has_it => Err(error),
-        _ => Ok(has_it),
+        Some(error) if has_verifier => Err(error),
+        _ => Ok(has_verifier),
     }
 }
 
 /// Whether the role can log in and has the verifier that the agent set.
-async fn is_as_given(host: &Host, role: &Ident) -> Result<bool, Error> {
+async fn has_saved_verifier(host: &Host, role: &Ident) -> Result<bool, Error> {
     let same: i64 = sqlx::query_scalar(
         "SELECT count(*) FROM pg_authid WHERE rolname = $1 AND rolcanlogin \
          AND encode(sha256(convert_to(rolpassword, 'UTF8')), 'hex') = $2",

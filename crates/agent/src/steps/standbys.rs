@@ -34,15 +34,15 @@ const STREAMING: &str = "SELECT r.application_name, \
       AND r.pid NOT IN (SELECT active_pid FROM pg_replication_slots WHERE active AND slot_type = 'logical') \
     ORDER BY 2";
 /// The physical slots without a connected standby. `$1`: the prefix of members' slots.
-const AWAY: &str = "SELECT regexp_replace(slot_name, '^' || $1, '') FROM pg_replication_slots \
+const INACTIVE_SLOTS: &str = "SELECT regexp_replace(slot_name, '^' || $1, '') FROM pg_replication_slots \
     WHERE slot_type = 'physical' AND NOT active ORDER BY 1";
 
 /// A streaming standby.
 struct Standby {
     name: String,
     /// Its name and address, for messages.
-    whence: String,
-    has_it: bool,
+    label: String,
+    has_replayed: bool,
     /// It is a member of the group, and not the operator's own.
     is_member: bool,
 }
@@ -52,7 +52,7 @@ struct Standby {
 /// a member after a few seconds.
 ///
 /// `former`: a disabled login that may still have sessions on a standby.
-pub(super) async fn follow(
+pub(super) async fn wait_for_replay(
     context: &Context<'_>,
     timeout: Option<Duration>,
     former: Option<&Ident>,
@@ -65,24 +65,26 @@ pub(super) async fn follow(
     let committed: String = sqlx::query_scalar("SELECT pg_current_wal_flush_lsn()::text")
         .fetch_one(host.server())
         .await?;
-    let mut met = BTreeSet::new();
+    let mut seen = BTreeSet::new();
     let mut has_unmanaged = false;
     loop {
         let all = streaming(host, &committed).await?;
-        met.extend(all.iter().map(|standby| standby.whence.clone()));
+        seen.extend(all.iter().map(|standby| standby.label.clone()));
         has_unmanaged |= all.iter().any(|standby| !standby.is_member);
         let now = Instant::now();
         let behind = |standby: &&Standby| {
-            !standby.has_it && !late.contains(&standby.name) && (!standby.is_member || now < members_until)
+            !standby.has_replayed
+                && !late.contains(&standby.name)
+                && (!standby.is_member || now < members_until)
         };
         let behind: Vec<&str> = all
             .iter()
             .filter(behind)
-            .map(|standby| standby.whence.as_str())
+            .map(|standby| standby.label.as_str())
             .collect();
         if behind.is_empty() || timeout.is_none() {
-            let mut lines = describe_standbys(host, &all, &met).await?;
-            lines.extend(former.filter(|_| has_unmanaged).map(stays_inside));
+            let mut lines = describe_standbys(host, &all, &seen).await?;
+            lines.extend(former.filter(|_| has_unmanaged).map(open_sessions_warning));
             return Ok(lines);
         }
         if now >= until {
@@ -101,10 +103,10 @@ pub(super) async fn follow(
 async fn streaming(host: &Host, committed: &str) -> Result<Vec<Standby>, Error> {
     let query = sqlx::query_as(STREAMING).bind(committed).bind(REPLICATOR);
     let rows: Vec<(String, String, bool, bool)> = query.fetch_all(host.server()).await?;
-    let standby = |(name, whence, has_it, is_member)| Standby {
+    let standby = |(name, label, has_replayed, is_member)| Standby {
         name,
-        whence,
-        has_it,
+        label,
+        has_replayed,
         is_member,
     };
     Ok(rows.into_iter().map(standby).collect())
@@ -115,10 +117,10 @@ async fn streaming(host: &Host, committed: &str) -> Result<Vec<Standby>, Error> 
 async fn describe_standbys(
     host: &Host,
     all: &[Standby],
-    met: &BTreeSet<String>,
+    seen: &BTreeSet<String>,
 ) -> Result<Vec<String>, Error> {
-    let (have, behind): (Vec<&Standby>, Vec<&Standby>) = all.iter().partition(|standby| standby.has_it);
-    let names: Vec<&str> = have.iter().map(|standby| standby.whence.as_str()).collect();
+    let (have, behind): (Vec<&Standby>, Vec<&Standby>) = all.iter().partition(|standby| standby.has_replayed);
+    let names: Vec<&str> = have.iter().map(|standby| standby.label.as_str()).collect();
     let mut lines = vec![match all.len() {
         0 => "standbys: none is streaming".to_owned(),
         many => format!(
@@ -127,27 +129,27 @@ async fn describe_standbys(
             names.join(", ")
         ),
     }];
-    let mut empty: Vec<String> = sqlx::query_scalar(AWAY)
+    let mut inactive: Vec<String> = sqlx::query_scalar(INACTIVE_SLOTS)
         .bind(SLOT_PREFIX)
         .fetch_all(host.server())
         .await?;
     // A slot usually has its standby's name.
-    empty.retain(|slot| !met.iter().any(|whence| whence.split(" at ").next() == Some(slot)));
-    let gone = met
+    inactive.retain(|slot| !seen.iter().any(|label| label.split(" at ").next() == Some(slot)));
+    let gone = seen
         .iter()
-        .filter(|whence| all.iter().all(|standby| standby.whence != **whence));
-    let behind = behind.iter().map(|standby| (&standby.whence, "behind"));
-    let away = gone.chain(&empty).map(|name| (name, "disconnected"));
+        .filter(|label| all.iter().all(|standby| standby.label != **label));
+    let behind = behind.iter().map(|standby| (&standby.label, "behind"));
+    let disconnected = gone.chain(&inactive).map(|name| (name, "disconnected"));
     lines.extend(
         behind
-            .chain(away)
+            .chain(disconnected)
             .map(|(name, how)| format!("standby {name}: {how}; the step did not wait for it")),
     );
     Ok(lines)
 }
 
 /// A primary cannot terminate sessions on a standby.
-fn stays_inside(former: &Ident) -> String {
+fn open_sessions_warning(former: &Ident) -> String {
     let login = former.as_str();
     format!("standbys: open sessions of {login} are not terminated on unmanaged standbys")
 }

@@ -30,7 +30,7 @@ async fn ends(host: &Host, pid: i32) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_session_that_served_well_serves_the_next_who_finds_nothing_in_it() {
+async fn a_session_is_reset_after_success_and_closed_after_failure() {
     let bench = TestInstance::new().await;
     let host = &bench.host;
     let first = pid(host).await;
@@ -51,10 +51,10 @@ async fn a_session_that_served_well_serves_the_next_who_finds_nothing_in_it() {
         .await
         .unwrap();
     // `pg_stat_activity` must not show its last statement, which may contain a password's verifier.
-    let mut beside = host.server().control("postgres").await.unwrap();
+    let mut observer = host.server().control("postgres").await.unwrap();
     let last_query: String = sqlx::query_scalar("SELECT query FROM pg_stat_activity WHERE pid = $1")
         .bind(first)
-        .fetch_one(&mut beside)
+        .fetch_one(&mut observer)
         .await
         .unwrap();
     assert_eq!(last_query, "RESET ALL");
@@ -82,7 +82,7 @@ async fn a_session_that_served_well_serves_the_next_who_finds_nothing_in_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_given_up_ends_and_its_session_with_it() {
+async fn an_abandoned_statement_ends_with_its_session() {
     let bench = TestInstance::new().await;
     let host = &bench.host;
     let asleep = async {
@@ -102,7 +102,7 @@ async fn what_is_given_up_ends_and_its_session_with_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn sessions_that_rest_cost_no_step_when_postgresql_is_started_anew_and_hold_up_no_stop() {
+async fn idle_sessions_neither_fail_a_step_after_a_restart_nor_block_a_stop() {
     let bench = TestInstance::new().await;
     let (host, case) = (&bench.host, TestTenant::new(&bench, "ehr"));
     case.forward("create_roles").await.unwrap();

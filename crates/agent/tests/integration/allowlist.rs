@@ -53,7 +53,7 @@ pub async fn elsewhere(to: u16) -> u16 {
 }
 
 /// The same proxy for one client. It forwards `messages` of its messages, and then waits twice at the barrier.
-async fn haltingly(to: u16, messages: usize, still: Arc<Barrier>) -> u16 {
+async fn pausing_proxy(to: u16, messages: usize, barrier: Arc<Barrier>) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     tokio::spawn(async move {
@@ -73,8 +73,8 @@ async fn haltingly(to: u16, messages: usize, still: Arc<Barrier>) -> u16 {
                 }
             }
         }
-        still.wait().await;
-        still.wait().await;
+        barrier.wait().await;
+        barrier.wait().await;
         // Either side may disconnect, which the test checks itself.
         let _ = tokio::io::copy_bidirectional(&mut from, &mut to).await;
     });
@@ -106,7 +106,7 @@ fn login(bench: &TestInstance, case: &TestTenant, host: &str, port: u16) -> PgCo
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_list_that_shrinks_ends_the_sessions_that_do_not_fit_and_one_that_grows_lets_in() {
+async fn a_narrower_allowlist_ends_sessions_and_a_wider_one_admits_them() {
     let bench = TestInstance::new().await;
     let (mut case, neighbour) = (TestTenant::new(&bench, "ehr"), TestTenant::new(&bench, "ehr"));
     case.tenant.allowlist = cidrs(&["127.0.0.2/32", "2001:db8::/32"]);
@@ -116,10 +116,10 @@ async fn a_list_that_shrinks_ends_the_sessions_that_do_not_fit_and_one_that_grow
         }
     }
     let far = elsewhere(bench.settings.port).await;
-    all_are_ended_only_when_that_is_meant(&bench, &mut case, far).await;
+    ending_all_sessions_needs_ends_all(&bench, &mut case, far).await;
     let mut outside = log_in(&bench, &case, far).await.unwrap();
     let mut inside = log_in(&bench, &case, bench.settings.port).await.unwrap();
-    let mut beside = log_in(&bench, &neighbour, bench.settings.port).await.unwrap();
+    let mut of_neighbour = log_in(&bench, &neighbour, bench.settings.port).await.unwrap();
     let from: String = sqlx::query_scalar("SELECT host(inet_client_addr())")
         .fetch_one(&mut outside)
         .await
@@ -128,7 +128,7 @@ async fn a_list_that_shrinks_ends_the_sessions_that_do_not_fit_and_one_that_grow
 
     case.tenant.allowlist = cidrs(&["10.0.0.0/8", "2001:db8::/32"]);
     let Outcome::Done(proof) = case.forward("change_doors").await.unwrap() else {
-        panic!("doors are always set anew")
+        panic!("the HBA rules are always written")
     };
     assert!(
         proof.lines[0].contains("2 ranges") && proof.lines[0].contains("1 sessions"),
@@ -136,9 +136,9 @@ async fn a_list_that_shrinks_ends_the_sessions_that_do_not_fit_and_one_that_grow
     );
     assert!(
         sqlx::query("SELECT 1").execute(&mut outside).await.is_err(),
-        "it goes on"
+        "the session was not terminated"
     );
-    for session in [&mut inside, &mut beside] {
+    for session in [&mut inside, &mut of_neighbour] {
         sqlx::query("SELECT 1").execute(session).await.unwrap();
     }
     let refused = log_in(&bench, &case, far).await.unwrap_err();
@@ -154,7 +154,7 @@ async fn a_list_that_shrinks_ends_the_sessions_that_do_not_fit_and_one_that_grow
 }
 
 /// An allowlist that disconnects all of the tenant's services may be a mistake.
-async fn all_are_ended_only_when_that_is_meant(bench: &TestInstance, case: &mut TestTenant, far: u16) {
+async fn ending_all_sessions_needs_ends_all(bench: &TestInstance, case: &mut TestTenant, far: u16) {
     let (former, others) = (case.tenant.allowlist.clone(), cidrs(&["10.0.0.0/8"]));
     // The agent's probe is always allowed, and does not count as a service.
     let probe = bench
@@ -187,13 +187,13 @@ async fn all_are_ended_only_when_that_is_meant(bench: &TestInstance, case: &mut 
     case.tenant.allowlist = others;
     undo("change_doors", &case.context()).await.unwrap();
     let result = sqlx::query("SELECT 1").execute(&mut outside).await;
-    assert!(result.is_err(), "going back is held up by nobody");
+    assert!(result.is_err(), "an undo needs no ends_all");
     case.tenant.allowlist = former;
     case.forward("change_doors").await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_was_coming_in_while_a_list_shrank_does_not_stay_however_far_it_was() {
+async fn a_narrower_allowlist_ends_clients_at_every_stage_of_their_login() {
     /// The client's messages in the shortest login: the TLS request, the ClientHello, the end of the handshake with the
     /// startup packet, and two for SCRAM.
     const MESSAGES: usize = 5;
@@ -213,29 +213,29 @@ async fn who_was_coming_in_while_a_list_shrank_does_not_stay_however_far_it_was(
         .unwrap();
     bench.reload().await;
 
-    let still = Arc::new(Barrier::new(MESSAGES + 2));
+    let barrier = Arc::new(Barrier::new(MESSAGES + 2));
     let mut logins = Vec::new();
     for messages in 0..=MESSAGES {
-        let port = haltingly(bench.settings.port, messages, still.clone()).await;
+        let port = pausing_proxy(bench.settings.port, messages, barrier.clone()).await;
         logins.push(login(&bench, &case, "127.0.0.1", port));
     }
     case.tenant.allowlist = cidrs(&["10.0.0.0/8"]);
     case.ends_all = true;
     let change = async {
-        still.wait().await;
+        barrier.wait().await;
         case.forward("change_doors").await.unwrap();
-        still.wait().await;
+        barrier.wait().await;
     };
-    let coming = join_all(logins.iter().map(|login| login.connect()));
-    let (came, ()) = tokio::join!(coming, change);
-    for mut session in came.into_iter().flatten() {
+    let connecting = join_all(logins.iter().map(|login| login.connect()));
+    let (sessions, ()) = tokio::join!(connecting, change);
+    for mut session in sessions.into_iter().flatten() {
         let result = sqlx::query("SELECT 1").execute(&mut session).await;
-        assert!(result.is_err(), "it came in, and stays");
+        assert!(result.is_err(), "a session outlived the change");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_is_inside_from_where_nobody_may_come_is_put_out_by_mending() {
+async fn the_repair_ends_a_session_from_a_forbidden_address() {
     let bench = TestInstance::new().await;
     let mut case = TestTenant::new(&bench, "ehr");
     case.tenant.allowlist = cidrs(&["127.0.0.2/32"]);
@@ -246,27 +246,27 @@ async fn who_is_inside_from_where_nobody_may_come_is_put_out_by_mending() {
     let mut outside = log_in(&bench, &case, far).await.unwrap();
     let mut inside = log_in(&bench, &case, bench.settings.port).await.unwrap();
     let id = &case.tenant.id;
-    let mended = async || repair::tenant(&bench.host, &allowed(), id, &[Rule::Session].into(), None).await;
-    assert_eq!(mended().await, Ok(false), "both may be there");
+    let repaired = async || repair::tenant(&bench.host, &allowed(), id, &[Rule::Session].into(), None).await;
+    assert_eq!(repaired().await, Ok(false), "both may be there");
 
     // Change the allowlist without the step, which would terminate the session.
     let list = Some(cidrs(&["10.0.0.0/8"]));
     bench.host.hba().set_allowlist(id, list).await.unwrap();
-    assert_eq!(mended().await, Ok(true));
+    assert_eq!(repaired().await, Ok(true));
     let result = sqlx::query("SELECT 1").execute(&mut outside).await;
-    assert!(result.is_err(), "it goes on");
+    assert!(result.is_err(), "the session was not terminated");
     sqlx::query("SELECT 1").execute(&mut inside).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn where_it_listens_at_a_name_the_names_address_is_its_own() {
+async fn the_address_of_a_listen_name_is_always_allowed() {
     // Nothing is sent: this asks for the address that others would see.
     let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
     let seen = socket
         .connect("198.51.100.1:9")
         .and_then(|()| socket.local_addr());
     let Ok(IpAddr::V4(own)) = seen.map(|seen| seen.ip()) else {
-        let test = "where_it_listens_at_a_name_the_names_address_is_its_own";
+        let test = "the_address_of_a_listen_name_is_always_allowed";
         return fixture::not_played(test, "this machine has no address but the loopback's");
     };
     // With its last two numbers joined, the address is resolved as a name is.
@@ -278,9 +278,9 @@ async fn where_it_listens_at_a_name_the_names_address_is_its_own() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn over_ipv6_only_who_is_listed_comes_in_and_stays() {
+async fn the_allowlist_applies_to_ipv6_clients() {
     if std::net::TcpListener::bind("[::1]:0").is_err() {
-        let test = "over_ipv6_only_who_is_listed_comes_in_and_stays";
+        let test = "the_allowlist_applies_to_ipv6_clients";
         return fixture::not_played(test, "this machine has no IPv6");
     }
     let bench = TestInstance::set(|settings| settings.listen = "*".into()).await;
@@ -300,12 +300,12 @@ async fn over_ipv6_only_who_is_listed_comes_in_and_stays() {
     case.tenant.allowlist = cidrs(&["2001:db8::/32", "10.0.0.0/8"]);
     case.ends_all = true;
     let Outcome::Done(proof) = case.forward("change_doors").await.unwrap() else {
-        panic!("doors are always set anew")
+        panic!("the HBA rules are always written")
     };
     assert!(proof.lines[0].contains("1 sessions"), "{proof:?}");
     assert!(
         sqlx::query("SELECT 1").execute(&mut inside).await.is_err(),
-        "it goes on"
+        "the session was not terminated"
     );
     let refused = log_in_at(&bench, &case, "::1", bench.settings.port)
         .await
@@ -333,7 +333,7 @@ async fn cost_of(probe: &HbaProbe, data_dir: &Path) -> Duration {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn five_thousand_tenants_are_as_good_as_five() {
+async fn five_thousand_tenants_keep_logins_and_rule_changes_fast() {
     const TENANTS: u64 = 5_000;
     let bench = TestInstance::new().await;
     let allowlists: BTreeMap<TenantId, Vec<Cidr>> = (1..=TENANTS)
@@ -351,17 +351,17 @@ async fn five_thousand_tenants_are_as_good_as_five() {
     let access = r#"{"format": 1, "blocked": {"all": false, "tenants": []}, "follows_registry": false}"#;
     std::fs::write(bench.settings.state_dir.join("admission.json"), access).unwrap();
     let last = TenantId::from_random(TENANTS);
-    let knock = HbaProbe::at(&bench.settings, &last);
-    let baseline = cost_of(&knock, &bench.settings.data_dir).await;
+    let probe = HbaProbe::at(&bench.settings, &last);
+    let baseline = cost_of(&probe, &bench.settings.data_dir).await;
     let host = Host::start(bench.settings.clone(), Tasks::default())
         .await
         .unwrap();
     // The tenant has no role, but PostgreSQL applies the HBA rules first. An unknown tenant meets the final reject
     // rule.
-    assert_eq!(knock.go().await.unwrap(), HbaProbeResult::AsksForPassword);
-    let stranger = HbaProbe::at(&bench.settings, &TenantId::from_random(TENANTS + 1));
+    assert_eq!(probe.go().await.unwrap(), HbaProbeResult::AsksForPassword);
+    let unknown = HbaProbe::at(&bench.settings, &TenantId::from_random(TENANTS + 1));
     assert_eq!(
-        stranger.go().await.unwrap(),
+        unknown.go().await.unwrap(),
         HbaProbeResult::Refused("28000".into())
     );
 
@@ -370,15 +370,15 @@ async fn five_thousand_tenants_are_as_good_as_five() {
         .set_allowlist(&last, Some(cidrs(&["10.2.0.0/16"])))
         .await
         .unwrap();
-    let (changed, among_all) = (began.elapsed(), cost_of(&knock, &bench.settings.data_dir).await);
+    let (changed, among_all) = (began.elapsed(), cost_of(&probe, &bench.settings.data_dir).await);
     println!(
-        "{TENANTS} tenants: changed in {changed:?}, a knock takes {among_all:?}, and {baseline:?} without them"
+        "{TENANTS} tenants: changed in {changed:?}, a probe takes {among_all:?}, and {baseline:?} without them"
     );
     assert!(changed < Duration::from_secs(5), "{changed:?} to change one");
     assert!(
         among_all < baseline + Duration::from_millis(30),
-        "{among_all:?} to come in, and {baseline:?} without them"
+        "{among_all:?} to connect, and {baseline:?} without them"
     );
     host.hba().set_allowlist(&last, None).await.unwrap();
-    assert_eq!(knock.go().await.unwrap(), HbaProbeResult::Refused("28000".into()));
+    assert_eq!(probe.go().await.unwrap(), HbaProbeResult::Refused("28000".into()));
 }

@@ -108,8 +108,8 @@ impl Fixture {
 
     async fn round(&mut self) -> [DatabaseHealth; 2] {
         self.checker.round(&mut self.schedule).await;
-        let board = self.checker.board();
-        [&self.a, &self.b].map(|case| board[&case.tenant.id].clone())
+        let results = self.checker.results();
+        [&self.a, &self.b].map(|case| results[&case.tenant.id].clone())
     }
 
     /// The first tenant's verdict after this many rounds. Asserts that the second tenant stays healthy.
@@ -127,7 +127,7 @@ impl Fixture {
         self.verdict(2).await?.err().map(|(cause, _)| cause)
     }
 
-    async fn say(&self, database: &str, sql: String) {
+    async fn run(&self, database: &str, sql: String) {
         let mut session = self.bench.host.server().control(database).await.unwrap();
         sqlx::raw_sql(sqlx::AssertSqlSafe(sql))
             .execute(&mut session)
@@ -137,9 +137,9 @@ impl Fixture {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_comes_in_is_ready_and_who_does_not_is_told_why_and_comes_back() {
-    let mut ward = Fixture::new(8).await;
-    let [a, _] = ward.round().await;
+async fn a_failed_login_is_reported_with_its_cause_until_it_works_again() {
+    let mut fixture = Fixture::new(8).await;
+    let [a, _] = fixture.round().await;
     assert_eq!(
         a.verdict,
         Some(Ok(Some(6))),
@@ -152,173 +152,194 @@ async fn who_comes_in_is_ready_and_who_does_not_is_told_why_and_comes_back() {
         a.stats
     );
     // Updates six rows, too few for autovacuum. PostgreSQL counts the dead ones a moment later.
-    let database = ward.a.tenant.id.to_string();
+    let database = fixture.a.tenant.id.to_string();
     let again = "UPDATE _reeve.schema_migrations SET number = number";
-    ward.say(&database, again.to_owned()).await;
+    fixture.run(&database, again.to_owned()).await;
     let until = Instant::now() + Duration::from_secs(60);
     loop {
-        let [a, _] = ward.round().await;
+        let [a, _] = fixture.round().await;
         if a.stats.dead_rows >= Some(6) && a.stats.hits_permille > Some(0) {
             break;
         }
         assert!(Instant::now() < until, "{:?}", a.stats);
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
-    let fetches = ward.registry.fetches.load(Ordering::Relaxed);
-    ward.round().await;
+    let fetches = fixture.registry.fetches.load(Ordering::Relaxed);
+    fixture.round().await;
     assert_eq!(
-        ward.registry.fetches.load(Ordering::Relaxed),
+        fixture.registry.fetches.load(Ordering::Relaxed),
         fetches,
         "a password is asked for once"
     );
 
-    let id = ward.a.tenant.id.clone();
+    let id = fixture.a.tenant.id.clone();
     let role = Ident::role(&id, RoleSuffix::A).quoted();
     // The login is disabled.
-    ward.say("postgres", format!("ALTER ROLE {role} NOLOGIN")).await;
+    fixture
+        .run("postgres", format!("ALTER ROLE {role} NOLOGIN"))
+        .await;
     assert!(
-        matches!(ward.verdict(1).await, Some(Ok(_))),
-        "one failure is nothing"
+        matches!(fixture.verdict(1).await, Some(Ok(_))),
+        "one failure is no verdict"
     );
-    assert!(matches!(ward.verdict(1).await, Some(Err((Cause::TurnedAway, _)))));
-    ward.say("postgres", format!("ALTER ROLE {role} LOGIN")).await;
-    assert_eq!(ward.verdict(1).await, Some(Ok(Some(6))), "it is back at once");
+    assert!(matches!(
+        fixture.verdict(1).await,
+        Some(Err((Cause::TurnedAway, _)))
+    ));
+    fixture.run("postgres", format!("ALTER ROLE {role} LOGIN")).await;
+    assert_eq!(fixture.verdict(1).await, Some(Ok(Some(6))), "it is back at once");
 
     // The connection limit is reached.
-    ward.say("postgres", format!("ALTER ROLE {role} CONNECTION LIMIT 0"))
+    fixture
+        .run("postgres", format!("ALTER ROLE {role} CONNECTION LIMIT 0"))
         .await;
-    assert_eq!(ward.cause().await, Some(Cause::Full));
-    ward.say("postgres", format!("ALTER ROLE {role} CONNECTION LIMIT 5"))
+    assert_eq!(fixture.cause().await, Some(Cause::Full));
+    fixture
+        .run("postgres", format!("ALTER ROLE {role} CONNECTION LIMIT 5"))
         .await;
-    assert_eq!(ward.cause().await, None);
+    assert_eq!(fixture.cause().await, None);
 
     // CONNECT is revoked.
     let database = Ident::of(&id).quoted();
-    ward.say(
-        "postgres",
-        format!("REVOKE CONNECT ON DATABASE {database} FROM {database}"),
-    )
-    .await;
-    assert_eq!(ward.cause().await, Some(Cause::TurnedAway));
-    ward.say(
-        "postgres",
-        format!("GRANT CONNECT ON DATABASE {database} TO {database}"),
-    )
-    .await;
-    assert_eq!(ward.cause().await, None);
+    fixture
+        .run(
+            "postgres",
+            format!("REVOKE CONNECT ON DATABASE {database} FROM {database}"),
+        )
+        .await;
+    assert_eq!(fixture.cause().await, Some(Cause::TurnedAway));
+    fixture
+        .run(
+            "postgres",
+            format!("GRANT CONNECT ON DATABASE {database} TO {database}"),
+        )
+        .await;
+    assert_eq!(fixture.cause().await, None);
 
     // The password changes and the registry has the new one, so the probe fetches it again.
     let next = random_password();
     let sum = literal(&verifier(&next));
-    ward.say("postgres", format!("ALTER ROLE {role} PASSWORD {sum}"))
+    fixture
+        .run("postgres", format!("ALTER ROLE {role} PASSWORD {sum}"))
         .await;
-    ward.registry
+    fixture
+        .registry
         .passwords
         .lock()
         .insert(id.clone(), next.to_string());
-    assert_eq!(ward.verdict(1).await, Some(Ok(Some(6))), "no failure at all");
+    assert_eq!(fixture.verdict(1).await, Some(Ok(Some(6))), "no failure at all");
     // The password changes and the registry does not have it, so the tenant's services cannot log in.
     let forgotten = random_password();
     let sum = literal(&verifier(&forgotten));
-    ward.say("postgres", format!("ALTER ROLE {role} PASSWORD {sum}"))
+    fixture
+        .run("postgres", format!("ALTER ROLE {role} PASSWORD {sum}"))
         .await;
-    let fetches = ward.registry.fetches.load(Ordering::Relaxed);
+    let fetches = fixture.registry.fetches.load(Ordering::Relaxed);
     for _ in 0..3 {
-        assert_eq!(ward.cause().await, Some(Cause::TurnedAway));
+        assert_eq!(fixture.cause().await, Some(Cause::TurnedAway));
     }
-    let again = ward.registry.fetches.load(Ordering::Relaxed);
+    let again = fixture.registry.fetches.load(Ordering::Relaxed);
     assert_eq!(again, fetches + 1, "it is not asked for with each try");
     // A new credential version is fetched at once.
-    ward.registry.passwords.lock().insert(id, forgotten.to_string());
-    ward.registry.version.fetch_add(1, Ordering::Relaxed);
-    assert_eq!(ward.cause().await, None);
+    fixture
+        .registry
+        .passwords
+        .lock()
+        .insert(id, forgotten.to_string());
+    fixture.registry.version.fetch_add(1, Ordering::Relaxed);
+    assert_eq!(fixture.cause().await, None);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_proves_nothing_changes_no_verdict() {
-    let mut ward = Fixture::new(8).await;
-    assert!(matches!(ward.verdict(1).await, Some(Ok(_))));
-    let id = ward.a.tenant.id.clone();
+async fn an_inconclusive_check_changes_no_verdict() {
+    let mut fixture = Fixture::new(8).await;
+    assert!(matches!(fixture.verdict(1).await, Some(Ok(_))));
+    let id = fixture.a.tenant.id.clone();
     let role = Ident::role(&id, RoleSuffix::A).quoted();
     // A step is running on the tenant.
-    ward.say("postgres", format!("ALTER ROLE {role} NOLOGIN")).await;
-    ward.registry.touched.lock().insert(id.clone());
-    assert!(matches!(ward.verdict(3).await, Some(Ok(_))));
-    ward.registry.touched.lock().clear();
-    assert!(matches!(ward.verdict(2).await, Some(Err(_))));
-    ward.say("postgres", format!("ALTER ROLE {role} LOGIN")).await;
-    assert!(matches!(ward.verdict(1).await, Some(Ok(_))));
+    fixture
+        .run("postgres", format!("ALTER ROLE {role} NOLOGIN"))
+        .await;
+    fixture.registry.touched.lock().insert(id.clone());
+    assert!(matches!(fixture.verdict(3).await, Some(Ok(_))));
+    fixture.registry.touched.lock().clear();
+    assert!(matches!(fixture.verdict(2).await, Some(Err(_))));
+    fixture.run("postgres", format!("ALTER ROLE {role} LOGIN")).await;
+    assert!(matches!(fixture.verdict(1).await, Some(Ok(_))));
 
     // A locked or edited ledger changes only the reported version.
     let database = id.to_string();
-    let mut holder = ward.bench.host.server().control(&database).await.unwrap();
+    let mut holder = fixture.bench.host.server().control(&database).await.unwrap();
     sqlx::raw_sql("BEGIN; LOCK TABLE _reeve.schema_migrations")
         .execute(&mut holder)
         .await
         .unwrap();
     assert_eq!(
-        ward.verdict(1).await,
+        fixture.verdict(1).await,
         Some(Ok(None)),
-        "it came in, and could not see"
+        "the login works, but the ledger is locked"
     );
     holder.close().await.unwrap();
-    ward.say(
-        &database,
-        "UPDATE _reeve.schema_migrations SET number = -7 WHERE number = 6".to_owned(),
-    )
-    .await;
-    assert_eq!(ward.verdict(1).await, Some(Ok(Some(5))));
+    fixture
+        .run(
+            &database,
+            "UPDATE _reeve.schema_migrations SET number = -7 WHERE number = 6".to_owned(),
+        )
+        .await;
+    assert_eq!(fixture.verdict(1).await, Some(Ok(Some(5))));
     // During a migration the version is unknown.
-    ward.registry.touched.lock().insert(id.clone());
-    assert_eq!(ward.verdict(1).await, Some(Ok(None)));
-    ward.registry.touched.lock().clear();
-    assert_eq!(ward.verdict(1).await, Some(Ok(Some(5))));
+    fixture.registry.touched.lock().insert(id.clone());
+    assert_eq!(fixture.verdict(1).await, Some(Ok(None)));
+    fixture.registry.touched.lock().clear();
+    assert_eq!(fixture.verdict(1).await, Some(Ok(Some(5))));
 
     // PostgreSQL is down, which heartbeats report for the whole instance.
-    let before = ward.round().await[0].verdict.clone();
-    ward.bench.host.supervisor().stop().await.unwrap();
+    let before = fixture.round().await[0].verdict.clone();
+    fixture.bench.host.supervisor().stop().await.unwrap();
     for _ in 0..3 {
-        let [a, _] = ward.round().await;
+        let [a, _] = fixture.round().await;
         assert_eq!(a.verdict, before);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_fails_is_tried_each_round_and_the_others_have_their_turn() {
-    let mut ward = Fixture::new(1).await;
+async fn a_failing_tenant_is_probed_in_every_round_without_starving_others() {
+    let mut fixture = Fixture::new(1).await;
     for _ in 0..2 {
-        ward.round().await;
+        fixture.round().await;
     }
-    let [a, b] = ward.round().await;
+    let [a, b] = fixture.round().await;
     assert!(a.verdict.is_some() && b.verdict.is_some(), "one a round, in turn");
-    let role = Ident::role(&ward.a.tenant.id, RoleSuffix::A).quoted();
-    ward.say("postgres", format!("ALTER ROLE {role} NOLOGIN")).await;
+    let role = Ident::role(&fixture.a.tenant.id, RoleSuffix::A).quoted();
+    fixture
+        .run("postgres", format!("ALTER ROLE {role} NOLOGIN"))
+        .await;
     // The tenant is probed by the second round, and after that failure in every round.
     for _ in 0..3 {
-        ward.round().await;
+        fixture.round().await;
     }
-    let [a, b] = ward.round().await;
+    let [a, b] = fixture.round().await;
     assert!(matches!(a.verdict, Some(Err(_))), "{:?}", a.verdict);
     // The failing tenant is probed in every round, and the other still at least once in three.
     let (mut last, before) = (a.tried, b.tried);
     for _ in 0..2 {
-        let [a, _] = ward.round().await;
+        let [a, _] = fixture.round().await;
         assert!(a.tried > last, "it was not tried again");
         last = a.tried;
     }
-    let [_, b] = ward.round().await;
+    let [_, b] = fixture.round().await;
     assert!(b.tried > before, "it had no turn");
     // A removed tenant is forgotten.
-    ward.registry.passwords.lock().remove(&ward.a.tenant.id);
-    ward.checker.round(&mut ward.schedule).await;
-    assert_eq!(ward.checker.board().len(), 1);
+    fixture.registry.passwords.lock().remove(&fixture.a.tenant.id);
+    fixture.checker.round(&mut fixture.schedule).await;
+    assert_eq!(fixture.checker.results().len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn loads_are_the_tenants_own() {
-    let mut ward = Fixture::new(8).await;
-    let held = &ward.a;
-    let mut slow = ward
+async fn load_is_measured_for_each_tenant_separately() {
+    let mut fixture = Fixture::new(8).await;
+    let held = &fixture.a;
+    let mut slow = fixture
         .bench
         .host
         .as_tenant(&held.tenant.id, RoleSuffix::A, &held.login.password)
@@ -331,7 +352,7 @@ async fn loads_are_the_tenants_own() {
     });
     let until = Instant::now() + Duration::from_secs(60);
     loop {
-        let [a, b] = ward.round().await;
+        let [a, b] = fixture.round().await;
         assert_eq!(
             (b.stats.connections, b.stats.slow_statements),
             (0, 0),
@@ -350,27 +371,30 @@ async fn loads_are_the_tenants_own() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unchanged_tenants_are_probed_seldom_and_a_change_is_noticed_at_once() {
-    let mut ward = Fixture::with_plan(Config::default().health_plan()).await;
-    let id = ward.a.tenant.id.clone();
+    let mut fixture = Fixture::with_plan(Config::default().health_plan()).await;
+    let id = fixture.a.tenant.id.clone();
     let (login, database) = (format!("{id}_a"), id.to_string());
-    let [first, _] = ward.round().await;
+    let [first, _] = fixture.round().await;
     assert!(first.stats.size_bytes.is_some());
 
     // Four minutes of rounds: one login a minute, shared by the two tenants, and no other connection.
-    let probes = ward.bench.logged_logins(&login).await;
-    let own = ward.bench.logged_logins("ctl_agent").await;
+    let probes = fixture.bench.logged_logins(&login).await;
+    let own = fixture.bench.logged_logins("ctl_agent").await;
     for _ in 0..23 {
-        ward.round().await;
+        fixture.round().await;
     }
     let before_last_round = Instant::now();
-    let last = ward.round().await;
-    assert!(last.iter().all(|fares| fares.proved() >= Some(before_last_round)));
-    assert_eq!(ward.bench.logged_logins(&login).await - probes, 2);
-    assert!(ward.bench.logged_logins("ctl_agent").await - own <= 1);
+    let last = fixture.round().await;
+    assert!(
+        last.iter()
+            .all(|health| health.proved() >= Some(before_last_round))
+    );
+    assert_eq!(fixture.bench.logged_logins(&login).await - probes, 2);
+    assert!(fixture.bench.logged_logins("ctl_agent").await - own <= 1);
     // A real client is still logged.
-    let client = ward.bench.enter(&ward.a, &ward.a.login, &database).await;
+    let client = fixture.bench.enter(&fixture.a, &fixture.a.login, &database).await;
     client.unwrap().close().await.unwrap();
-    assert_eq!(ward.bench.logged_logins(&login).await - probes, 3);
+    assert_eq!(fixture.bench.logged_logins(&login).await - probes, 3);
 
     for (change, undo) in [
         ("ALTER ROLE T_a NOLOGIN", "ALTER ROLE T_a LOGIN"),
@@ -393,28 +417,28 @@ async fn unchanged_tenants_are_probed_seldom_and_a_change_is_noticed_at_once() {
                 .replace(" T_a ", &format!(" {login} "))
                 .replace(" T ", &format!(" {id} "))
         };
-        ward.say("postgres", sql(change)).await;
-        assert_eq!(ward.cause().await, Some(Cause::TurnedAway), "{change}");
-        ward.say("postgres", sql(undo)).await;
-        assert_eq!(ward.verdict(1).await, Some(Ok(Some(6))), "{undo}");
+        fixture.run("postgres", sql(change)).await;
+        assert_eq!(fixture.cause().await, Some(Cause::TurnedAway), "{change}");
+        fixture.run("postgres", sql(undo)).await;
+        assert_eq!(fixture.verdict(1).await, Some(Ok(Some(6))), "{undo}");
     }
 
     // The tenant's services take all of its connections.
     let mut sessions = Vec::new();
-    while let Ok(session) = ward.bench.enter(&ward.a, &ward.a.login, &database).await {
+    while let Ok(session) = fixture.bench.enter(&fixture.a, &fixture.a.login, &database).await {
         sessions.push(session);
     }
-    assert_eq!(ward.cause().await, Some(Cause::Full));
+    assert_eq!(fixture.cause().await, Some(Cause::Full));
     drop(sessions);
 
     // No catalog shows that the probes no longer trust the certificate. One routine probe finds it for all.
-    std::fs::remove_file(&ward.bench.settings.tls.ca).unwrap();
+    std::fs::remove_file(&fixture.bench.settings.tls.ca).unwrap();
     for _ in 0..8 {
-        ward.round().await;
+        fixture.round().await;
     }
-    let all = ward.round().await;
+    let all = fixture.round().await;
     assert!(
-        all.iter().all(|fares| matches!(fares.verdict, Some(Err(_)))),
+        all.iter().all(|health| matches!(health.verdict, Some(Err(_)))),
         "{all:?}"
     );
 }

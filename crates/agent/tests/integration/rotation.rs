@@ -78,7 +78,7 @@ async fn usable(host: &Host, case: &TestTenant) -> Vec<Slot> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_logins_alternate_and_each_lets_in_for_as_long_as_it_should() {
+async fn the_logins_alternate_and_both_work_until_the_former_is_retired() {
     let bench = TestInstance::new().await;
     let mut case = onboarded(&bench).await;
     for _ in 0..3 {
@@ -97,7 +97,7 @@ async fn the_logins_alternate_and_each_lets_in_for_as_long_as_it_should() {
         assert!(proof.lines[0].contains("is the only one"), "{proof:?}");
         assert!(
             sqlx::query("SELECT 1").execute(&mut inside).await.is_err(),
-            "it goes on"
+            "the session was not terminated"
         );
         assert!(!lets_in(&case, &former).await && lets_in(&case, &case.login).await);
         assert_eq!(usable(&bench.host, &case).await, [case.login.slot]);
@@ -110,7 +110,7 @@ async fn the_logins_alternate_and_each_lets_in_for_as_long_as_it_should() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_taken_back_leaves_the_login_in_use_and_no_other() {
+async fn undoing_a_rotation_leaves_only_the_active_login() {
     let bench = TestInstance::new().await;
     let mut case = onboarded(&bench).await;
     let former = prepare(&mut case).await;
@@ -135,7 +135,7 @@ async fn what_is_taken_back_leaves_the_login_in_use_and_no_other() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_login_kept_from_its_last_time_in_use_is_gone_the_next_time() {
+async fn a_logins_own_settings_are_reset_before_it_is_used_again() {
     let bench = TestInstance::new().await;
     let mut case = onboarded(&bench).await;
     let mut session = log_in(&case, &case.login).await.unwrap();
@@ -169,16 +169,16 @@ async fn hold_on(case: Arc<(TestTenant, Login)>, stop: Arc<AtomicBool>, held: Ar
         let Ok(mut session) = log_in(case, former).await else {
             continue;
         };
-        let mut say = async |sql: &'static str| sqlx::query(sql).execute(&mut session).await.is_ok();
-        if say("BEGIN").await && say("ALTER ROLE CURRENT_USER SET work_mem = '5MB'").await {
+        let mut run = async |sql: &'static str| sqlx::query(sql).execute(&mut session).await.is_ok();
+        if run("BEGIN").await && run("ALTER ROLE CURRENT_USER SET work_mem = '5MB'").await {
             held.fetch_add(1, Ordering::SeqCst);
-            say("SELECT pg_sleep(3600)").await;
+            run("SELECT pg_sleep(3600)").await;
         }
     }
 }
 
 /// Asserts that the former login is retired in spite of these tasks, and then stops them.
-async fn retires_all_the_same(
+async fn assert_retires(
     bench: &TestInstance,
     shared: &(TestTenant, Login),
     stop: &AtomicBool,
@@ -196,7 +196,7 @@ async fn retires_all_the_same(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_tenant_that_holds_its_own_row_and_comes_back_cannot_stop_it() {
+async fn a_tenant_cannot_block_a_rotation_by_locking_its_role() {
     let bench = TestInstance::new().await;
     let mut case = onboarded(&bench).await;
     let former = prepare(&mut case).await;
@@ -213,11 +213,11 @@ async fn a_tenant_that_holds_its_own_row_and_comes_back_cannot_stop_it() {
     let holders: Vec<_> = (0..3)
         .map(|_| tokio::spawn(hold_on(shared.clone(), stop.clone(), held.clone())))
         .collect();
-    retires_all_the_same(&bench, &shared, &stop, holders).await;
+    assert_retires(&bench, &shared, &stop, holders).await;
 }
 
 /// Options for a login that pauses after authentication, while `pg_stat_activity` does not show it yet.
-fn haltingly(bench: &TestInstance, case: &TestTenant, login: &Login, seconds: u32) -> PgConnectOptions {
+fn slow_login(bench: &TestInstance, case: &TestTenant, login: &Login, seconds: u32) -> PgConnectOptions {
     PgConnectOptions::new_without_pgpass()
         .host("127.0.0.1")
         .port(bench.settings.port)
@@ -231,12 +231,12 @@ fn haltingly(bench: &TestInstance, case: &TestTenant, login: &Login, seconds: u3
 
 /// Starts a client that authenticates and then pauses, until its delay ends or PostgreSQL reloads. The task returns how
 /// many queries succeeded before the session ended.
-async fn behind_the_password(
+async fn paused_after_authentication(
     bench: &TestInstance,
     case: &TestTenant,
     login: &Login,
 ) -> tokio::task::JoinHandle<u64> {
-    let options = haltingly(bench, case, login, 600);
+    let options = slow_login(bench, case, login, 600);
     let waiting = tokio::spawn(async move {
         let Ok(mut session) = options.connect().await else {
             return 0;
@@ -265,13 +265,13 @@ async fn behind_the_password(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_waits_behind_the_password_does_not_come_in_later() {
+async fn a_client_that_pauses_after_authentication_is_ended_too() {
     let bench = TestInstance::new().await;
     let mut case = onboarded(&bench).await;
     let former = prepare(&mut case).await;
     publish(&mut case);
     for (login, step) in [(&former, "retire_login"), (&case.login, "close_doors")] {
-        let waiting = behind_the_password(&bench, &case, login).await;
+        let waiting = paused_after_authentication(&bench, &case, login).await;
         case.forward(step).await.unwrap();
         let ended = tokio::time::timeout(TIMEOUT, waiting).await;
         let answers = ended.expect("it is inside, or waits still").unwrap();
@@ -284,7 +284,7 @@ async fn who_waits_behind_the_password_does_not_come_in_later() {
 }
 
 /// Logs in slowly, over and over. Panics if a session is terminated.
-async fn keep_coming(options: PgConnectOptions, after: Duration, stop: Arc<AtomicBool>) {
+async fn keep_connecting(options: PgConnectOptions, after: Duration, stop: Arc<AtomicBool>) {
     tokio::time::sleep(after).await;
     while !stop.load(Ordering::SeqCst) {
         let mut session = options.connect().await.unwrap();
@@ -294,7 +294,7 @@ async fn keep_coming(options: PgConnectOptions, after: Duration, stop: Arc<Atomi
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_tenant_that_keeps_coming_stops_nothing_and_none_who_may_come_is_ended() {
+async fn allowed_clients_that_keep_connecting_block_no_step_and_are_not_ended() {
     let bench = TestInstance::new().await;
     let mut case = onboarded(&bench).await;
     // Enough for sessions that are connecting or closing, and for the agent.
@@ -303,10 +303,14 @@ async fn a_tenant_that_keeps_coming_stops_nothing_and_none_who_may_come_is_ended
     publish(&mut case);
     let stop = Arc::new(AtomicBool::new(false));
     // Staggered, so that a client is connecting at every moment.
-    let coming: Vec<_> = [0, 400, 800]
+    let connecting: Vec<_> = [0, 400, 800]
         .map(|after| {
-            let options = haltingly(&bench, &case, &case.login, 1);
-            tokio::spawn(keep_coming(options, Duration::from_millis(after), stop.clone()))
+            let options = slow_login(&bench, &case, &case.login, 1);
+            tokio::spawn(keep_connecting(
+                options,
+                Duration::from_millis(after),
+                stop.clone(),
+            ))
         })
         .into();
     tokio::time::sleep(Duration::from_secs(1)).await;
@@ -316,20 +320,20 @@ async fn a_tenant_that_keeps_coming_stops_nothing_and_none_who_may_come_is_ended
     }
     assert!(!lets_in(&case, &former).await);
     stop.store(true, Ordering::SeqCst);
-    for one in coming {
+    for one in connecting {
         one.await.unwrap();
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_what_has_leaked_goes_before_its_successor_was_tried() {
+async fn only_a_leaked_login_is_retired_before_the_new_one_is_verified() {
     let bench = TestInstance::new().await;
     let mut case = onboarded(&bench).await;
     let former = prepare(&mut case).await;
     publish(&mut case);
     let database = Ident::of(&case.tenant.id).quoted();
-    let let_in = async |anybody: bool| {
-        let set = format!("ALTER DATABASE {database} ALLOW_CONNECTIONS {anybody}");
+    let let_in = async |is_allowed: bool| {
+        let set = format!("ALTER DATABASE {database} ALLOW_CONNECTIONS {is_allowed}");
         bench
             .host
             .server()
@@ -363,26 +367,26 @@ async fn only_what_has_leaked_goes_before_its_successor_was_tried() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_login_without_a_free_seat_is_let_be_and_the_former_one_goes() {
+async fn the_former_login_is_retired_while_the_new_one_is_at_its_connection_limit() {
     let bench = TestInstance::new().await;
     let mut case = onboarded(&bench).await;
     let former = prepare(&mut case).await;
     publish(&mut case);
-    let mut seats = Vec::new();
-    while let Ok(seat) = log_in(&case, &case.login).await {
-        seats.push(seat);
+    let mut sessions = Vec::new();
+    while let Ok(session) = log_in(&case, &case.login).await {
+        sessions.push(session);
     }
-    assert_eq!(seats.len(), case.tenant.connection_limit as usize);
+    assert_eq!(sessions.len(), case.tenant.connection_limit as usize);
     case.forward("retire_login").await.unwrap();
-    for seat in &mut seats {
-        sqlx::query("SELECT 1").execute(seat).await.unwrap();
+    for session in &mut sessions {
+        sqlx::query("SELECT 1").execute(session).await.unwrap();
     }
     assert!(!lets_in(&case, &former).await);
     assert_eq!(usable(&bench.host, &case).await, [Slot::B]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_password_that_its_holder_has_altered_is_given_again_and_who_serves_goes_on() {
+async fn a_changed_password_is_reset_and_only_the_blocking_session_is_ended() {
     let bench = TestInstance::new().await;
     let mut case = onboarded(&bench).await;
     let former = prepare(&mut case).await;
@@ -403,7 +407,7 @@ async fn a_password_that_its_holder_has_altered_is_given_again_and_who_serves_go
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_password_that_was_written_down_and_never_set_is_set_by_the_next_try() {
+async fn a_password_that_was_saved_but_never_set_is_set_by_the_next_attempt() {
     let bench = TestInstance::new().await;
     let mut case = onboarded(&bench).await;
     prepare(&mut case).await;
@@ -449,7 +453,7 @@ async fn alter_on(shared: Arc<(TestTenant, Login)>, to: String, stop: Arc<Atomic
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_tenant_that_alters_its_own_row_all_the_time_cannot_stop_it() {
+async fn a_tenant_cannot_block_a_rotation_by_altering_its_role_repeatedly() {
     let bench = TestInstance::new().await;
     let mut case = onboarded(&bench).await;
     let former = prepare(&mut case).await;
@@ -460,11 +464,11 @@ async fn a_tenant_that_alters_its_own_row_all_the_time_cannot_stop_it() {
     let alterers: Vec<_> = (0..3)
         .map(|_| tokio::spawn(alter_on(shared.clone(), same.clone(), stop.clone())))
         .collect();
-    retires_all_the_same(&bench, &shared, &stop, alterers).await;
+    assert_retires(&bench, &shared, &stop, alterers).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_login_in_use_that_alters_its_own_password_all_the_time_keeps_no_former_one() {
+async fn the_former_login_is_retired_while_the_active_one_keeps_changing_its_password() {
     let bench = TestInstance::new().await;
     let mut case = onboarded(&bench).await;
     let former = prepare(&mut case).await;

@@ -105,7 +105,10 @@ impl Standby {
         standby.process = Some(process);
         let until = Instant::now() + TIMEOUT;
         while let Err(error) = standby.control().await {
-            assert!(Instant::now() < until, "standby {name} lets nobody in: {error}");
+            assert!(
+                Instant::now() < until,
+                "standby {name} accepts no connection: {error}"
+            );
             tokio::task::yield_now().await;
         }
         standby
@@ -131,12 +134,12 @@ impl Standby {
 
     /// Pauses or resumes replay, and waits until that has taken effect.
     async fn replay(&self, goes_on: bool) {
-        let (say, state) = match goes_on {
+        let (sql, state) = match goes_on {
             true => ("SELECT pg_wal_replay_resume()", "not paused"),
             false => ("SELECT pg_wal_replay_pause()", "paused"),
         };
         let mut session = self.control().await.unwrap();
-        sqlx::raw_sql(AssertSqlSafe(say))
+        sqlx::raw_sql(AssertSqlSafe(sql))
             .execute(&mut session)
             .await
             .unwrap();
@@ -201,7 +204,7 @@ impl Fixture {
     }
 
     /// Switches to a new login with a random password, and returns the former one.
-    fn draw(&mut self) -> Login {
+    fn next_login(&mut self) -> Login {
         let next = Login {
             slot: self.case.tenant.active_slot.other(),
             password: random_password(),
@@ -221,12 +224,12 @@ fn lines(outcome: Outcome) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_password_is_changed_on_every_standby_before_it_is_published_and_before_the_change_is_over() {
-    let mut ward = Fixture::new(&[]).await;
-    ward.case.forward("audit").await.unwrap();
-    ward.standby.replay(false).await;
-    let former = ward.draw();
-    let behind = ward.case.forward("prepare_login").await.unwrap_err();
+async fn preparing_and_retiring_a_login_wait_for_every_standby() {
+    let mut fixture = Fixture::new(&[]).await;
+    fixture.case.forward("audit").await.unwrap();
+    fixture.standby.replay(false).await;
+    let former = fixture.next_login();
+    let behind = fixture.case.forward("prepare_login").await.unwrap_err();
     assert!(
         !behind.is_permanent() && behind.code() == "STANDBY_BEHIND",
         "{behind}"
@@ -235,62 +238,69 @@ async fn a_password_is_changed_on_every_standby_before_it_is_published_and_befor
         behind.to_string(),
         "1 of 1 standbys are behind: ward at 127.0.0.1"
     );
-    let lags = ward.bench.host.standby_lags().await.unwrap();
+    let lags = fixture.bench.host.standby_lags().await.unwrap();
     assert!(
-        matches!(&lags[..], [ward] if ward.name == "ward" && ward.bytes > 0),
+        matches!(&lags[..], [lag] if lag.name == "ward" && lag.bytes > 0),
         "{lags:?}"
     );
     assert_eq!(
-        ward.enters_standby(&ward.case.login).await,
+        fixture.enters_standby(&fixture.case.login).await,
         Err(WRONG_PASSWORD.to_owned())
     );
-    ward.enters_standby(&former).await.unwrap();
+    fixture.enters_standby(&former).await.unwrap();
     // Undoing an unpublished password does not wait for the paused standby.
-    undo("prepare_login", &ward.case.context()).await.unwrap();
+    undo("prepare_login", &fixture.case.context()).await.unwrap();
 
-    ward.draw();
-    ward.standby.replay(true).await;
-    ward.case.timeout = Duration::from_secs(60);
-    let proof = lines(ward.case.forward("prepare_login").await.unwrap());
+    fixture.next_login();
+    fixture.standby.replay(true).await;
+    fixture.case.timeout = Duration::from_secs(60);
+    let proof = lines(fixture.case.forward("prepare_login").await.unwrap());
     assert!(
         proof.ends_with("standbys: 1 of 1 have replayed the change: ward at 127.0.0.1"),
         "{proof}"
     );
-    ward.enters_standby(&ward.case.login).await.unwrap();
-    ward.publish();
+    fixture.enters_standby(&fixture.case.login).await.unwrap();
+    fixture.publish();
 
-    ward.standby.replay(false).await;
-    ward.case.timeout = Duration::from_secs(1);
-    let behind = ward.case.forward("retire_login").await.unwrap_err();
+    fixture.standby.replay(false).await;
+    fixture.case.timeout = Duration::from_secs(1);
+    let behind = fixture.case.forward("retire_login").await.unwrap_err();
     assert_eq!(behind.code(), "STANDBY_BEHIND");
-    ward.enters_standby(&former).await.unwrap();
-    ward.standby.replay(true).await;
-    ward.case.timeout = Duration::from_secs(60);
-    let proof = lines(ward.case.forward("retire_login").await.unwrap());
-    let id = &ward.case.tenant.id;
+    fixture.enters_standby(&former).await.unwrap();
+    fixture.standby.replay(true).await;
+    fixture.case.timeout = Duration::from_secs(60);
+    let proof = lines(fixture.case.forward("retire_login").await.unwrap());
+    let id = &fixture.case.tenant.id;
     let inside = format!("standbys: open sessions of {id}_a are not terminated on unmanaged standbys");
     assert!(
         proof.contains("1 of 1 have replayed the change") && proof.ends_with(&inside),
         "{proof}"
     );
-    assert_eq!(ward.enters_standby(&former).await, Err(WRONG_PASSWORD.to_owned()));
-    ward.enters_standby(&ward.case.login).await.unwrap();
+    assert_eq!(
+        fixture.enters_standby(&former).await,
+        Err(WRONG_PASSWORD.to_owned())
+    );
+    fixture.enters_standby(&fixture.case.login).await.unwrap();
     // A standby that the settings allow is not an isolation finding.
-    ward.case.forward("audit").await.unwrap();
-    ward.case.forward("probe").await.unwrap();
+    fixture.case.forward("audit").await.unwrap();
+    fixture.case.forward("probe").await.unwrap();
 
     // A standby that disconnects during the wait does not block the step.
-    ward.standby.replay(false).await;
-    ward.draw();
-    let data = ward.standby.data();
+    fixture.standby.replay(false).await;
+    fixture.next_login();
+    let data = fixture.standby.data();
     let leaves = async {
-        let (case, until) = (&ward.case, Instant::now() + TIMEOUT);
-        while let Err(code) = ward.bench.enter(case, &case.login, case.tenant.id.as_str()).await {
-            assert!(Instant::now() < until, "the next login lets nobody in: {code}");
+        let (case, until) = (&fixture.case, Instant::now() + TIMEOUT);
+        while let Err(code) = fixture
+            .bench
+            .enter(case, &case.login, case.tenant.id.as_str())
+            .await
+        {
+            assert!(Instant::now() < until, "the next login does not work: {code}");
         }
         fixture::quit(&data);
     };
-    let (prepared, ()) = tokio::join!(ward.case.forward("prepare_login"), leaves);
+    let (prepared, ()) = tokio::join!(fixture.case.forward("prepare_login"), leaves);
     let proof = lines(prepared.unwrap());
     assert!(
         proof.contains("standby ward") && proof.contains(": disconnected; the step did not wait for it"),
@@ -299,31 +309,31 @@ async fn a_password_is_changed_on_every_standby_before_it_is_published_and_befor
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leaked_password_waits_for_no_standby_and_nobody_for_one_that_is_late_on_purpose() {
-    let mut ward = Fixture::new(&["safety"]).await;
-    ward.standby.replay(false).await;
-    ward.draw();
+async fn standbys_are_not_awaited_after_a_leak_or_if_intentionally_delayed() {
+    let mut fixture = Fixture::new(&["safety"]).await;
+    fixture.standby.replay(false).await;
+    fixture.next_login();
     let folder = tempfile::tempdir().unwrap();
     let executor = StepExecutor::new(
-        ward.bench.host.clone(),
+        fixture.bench.host.clone(),
         Journal::open(folder.path()).unwrap(),
         Fence::open(folder.path()).unwrap(),
-        ward.case.schemas.clone(),
+        fixture.case.schemas.clone(),
         Arc::new(FixedCredential(Login {
             slot: Slot::B,
-            password: Zeroizing::new(ward.case.login.password.to_string()),
+            password: Zeroizing::new(fixture.case.login.password.to_string()),
         })),
-        ward.bench.allowed(),
+        fixture.bench.allowed(),
     );
     let step = (0, "prepare_login");
-    let mut request = order(&ward.case, step, 1, Duration::from_secs(6));
+    let mut request = order(&fixture.case, step, 1, Duration::from_secs(6));
     let behind = perform(&executor, &request).await.unwrap();
     assert_eq!(
         (behind.outcome(), behind.code.as_str()),
         (Reported::Retry, "STANDBY_BEHIND"),
         "{behind:?}"
     );
-    request = order(&ward.case, step, 2, Duration::from_secs(6));
+    request = order(&fixture.case, step, 2, Duration::from_secs(6));
     request.leaked = true;
     let report = perform(&executor, &request).await.unwrap();
     assert_eq!(report.outcome(), Reported::AlreadyTrue, "{report:?}");
@@ -331,18 +341,18 @@ async fn a_leaked_password_waits_for_no_standby_and_nobody_for_one_that_is_late_
     assert!(report.proof.iter().any(|line| line == named), "{report:?}");
 
     // A second standby is intentionally delayed, and the first one replays.
-    let safety = Standby::of(&ward.bench, "safety").await;
+    let safety = Standby::of(&fixture.bench, "safety").await;
     safety.replay(false).await;
-    ward.standby.replay(true).await;
-    ward.draw();
-    ward.case.timeout = Duration::from_secs(60);
-    let report = lines(ward.case.forward("prepare_login").await.unwrap());
+    fixture.standby.replay(true).await;
+    fixture.next_login();
+    fixture.case.timeout = Duration::from_secs(60);
+    let report = lines(fixture.case.forward("prepare_login").await.unwrap());
     assert!(
         report.contains("1 of 2 have replayed the change: ward at 127.0.0.1")
             && report.contains("standby safety at 127.0.0.1: behind; the step did not wait for it"),
         "{report}"
     );
-    let lags = ward.bench.host.standby_lags().await.unwrap();
+    let lags = fixture.bench.host.standby_lags().await.unwrap();
     let names: Vec<&str> = lags.iter().map(|lag| lag.name.as_str()).collect();
     assert_eq!(names, ["ward"]);
 }

@@ -11,7 +11,7 @@ use sha2::{Digest, Sha256};
 use crate::fixture::{FORWARD, TestInstance, TestTenant, settings};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_hospital_comes_and_goes_and_leaves_nothing() {
+async fn onboarding_and_offboarding_can_be_repeated_and_leave_nothing() {
     let bench = TestInstance::new().await;
     let case = TestTenant::new(&bench, "ehr");
     for step in FORWARD {
@@ -95,7 +95,7 @@ async fn anything_left_over_is_named() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_tenant_reaches_no_other_by_any_way() {
+async fn hba_rules_and_privileges_each_keep_a_tenant_out_of_other_databases() {
     let bench = TestInstance::new().await;
     let (a, b) = (TestTenant::new(&bench, "ehr"), TestTenant::new(&bench, "ehr"));
     for case in [&a, &b] {
@@ -109,15 +109,15 @@ async fn a_tenant_reaches_no_other_by_any_way() {
         HbaProbeResult::AsksForPassword,
         "the positive control"
     );
-    let refused = |knock: HbaProbe| async move { knock.go().await.unwrap() };
-    let wall = HbaProbeResult::Refused("28000".into());
+    let refused = |probe: HbaProbe| async move { probe.go().await.unwrap() };
+    let rejected = HbaProbeResult::Refused("28000".into());
     assert_eq!(
         refused(HbaProbe {
             database: b.tenant.id.to_string(),
             ..own.clone()
         })
         .await,
-        wall
+        rejected
     );
     assert_eq!(
         refused(HbaProbe {
@@ -125,7 +125,7 @@ async fn a_tenant_reaches_no_other_by_any_way() {
             ..own.clone()
         })
         .await,
-        wall
+        rejected
     );
     assert_eq!(
         refused(HbaProbe {
@@ -133,7 +133,7 @@ async fn a_tenant_reaches_no_other_by_any_way() {
             ..own.clone()
         })
         .await,
-        wall
+        rejected
     );
     for kind in ["true", "database"] {
         let response = refused(HbaProbe {
@@ -142,7 +142,7 @@ async fn a_tenant_reaches_no_other_by_any_way() {
         })
         .await;
         // A walsender for its own database passes the rules and fails at the missing attribute, after the password.
-        assert!(response == wall || kind == "database", "{kind}: {response:?}");
+        assert!(response == rejected || kind == "database", "{kind}: {response:?}");
     }
     // The second layer: without CONNECT, a role is refused even if the HBA rules admit it.
     let mut session = a.host.server().control("postgres").await.unwrap();
@@ -189,14 +189,14 @@ async fn a_hostile_migration_never_becomes_a_superuser() {
         // A GRANT that grants nothing is only a warning to PostgreSQL; then nothing must have been granted.
         assert!(refused || attack.starts_with("GRANT"), "{attack}: {result:?}");
         let mut session = case.host.server().control("postgres").await.unwrap();
-        let mighty: i64 = sqlx::query_scalar(
+        let privileged: i64 = sqlx::query_scalar(
             "SELECT (SELECT count(*) FROM pg_database WHERE datistemplate AND datname !~ '^template') + count(*) \
              FROM pg_roles WHERE (rolsuper OR rolcreaterole OR rolcreatedb OR rolreplication) AND rolname <> 'ctl_agent'",
         )
         .fetch_one(&mut session)
         .await
         .unwrap();
-        assert_eq!(mighty, 0, "{attack}");
+        assert_eq!(privileged, 0, "{attack}");
         let open: bool = sqlx::query_scalar("SELECT has_database_privilege($1, 'postgres', 'CONNECT')")
             .bind(format!("{}_a", case.tenant.id))
             .fetch_one(&mut session)
@@ -239,7 +239,7 @@ const TRAPS: &str = r"
 const BITE: &str = "INSERT INTO traps.bait (id) VALUES (1); SELECT extname FROM public.pg_extension;";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_tenants_own_code_runs_only_as_the_tenant_whoever_looks_or_takes_it_out() {
+async fn a_tenants_code_runs_only_as_the_tenant_in_every_step() {
     let bench = TestInstance::new().await;
     let files = [("V001__traps.sql", TRAPS), ("V002__bait.sql", BITE)];
     let case = TestTenant::new(&bench, "ehr")
@@ -281,12 +281,12 @@ async fn a_tenants_own_code_runs_only_as_the_tenant_whoever_looks_or_takes_it_ou
         case.forward(step).await.unwrap();
     }
     let mut session = case.host.server().control("postgres").await.unwrap();
-    let mighty: Vec<String> =
+    let privileged: Vec<String> =
         sqlx::query_scalar("SELECT rolname::text FROM pg_roles WHERE rolsuper OR rolname = 'intruder'")
             .fetch_all(&mut session)
             .await
             .unwrap();
-    assert_eq!(mighty, ["ctl_agent"]);
+    assert_eq!(privileged, ["ctl_agent"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -340,7 +340,7 @@ async fn a_version_changed_missing_or_twice_is_refused_and_nothing_runs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_instance_that_an_earlier_life_left_is_adopted_and_a_dead_one_started() {
+async fn a_running_instance_is_adopted_and_a_dead_one_is_started() {
     let folder = tempfile::tempdir().unwrap();
     std::fs::set_permissions(folder.path(), std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
     let mut settings = settings(folder.path());
@@ -368,7 +368,7 @@ async fn an_instance_that_an_earlier_life_left_is_adopted_and_a_dead_one_started
     assert_eq!((health.is_primary, health.timeline), (true, 1));
     assert!(
         health.idle + health.idle_in_transaction < health.connections,
-        "who looks is active"
+        "the check's own session is active"
     );
     assert!(
         health.check == CheckResult::Answered
@@ -433,7 +433,7 @@ async fn an_instance_that_an_earlier_life_left_is_adopted_and_a_dead_one_started
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn doors_that_cannot_be_written_are_put_back() {
+async fn hba_rules_that_cannot_be_written_are_rolled_back() {
     let bench = TestInstance::new().await;
     let case = TestTenant::new(&bench, "ehr");
     for step in ["create_roles", "create_database", "open_doors"] {
@@ -459,7 +459,7 @@ async fn doors_that_cannot_be_written_are_put_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn doors_that_postgresql_does_not_take_are_put_back() {
+async fn hba_rules_that_postgresql_rejects_are_rolled_back() {
     let bench = TestInstance::new().await;
     let mut case = TestTenant::new(&bench, "ehr");
     for step in ["create_roles", "create_database", "open_doors"] {
@@ -499,7 +499,7 @@ async fn doors_that_postgresql_does_not_take_are_put_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_tenant_that_holds_its_own_role_locked_is_put_out_all_the_same() {
+async fn a_tenant_that_locks_its_own_role_is_still_disconnected() {
     use reeve_database::identifiers::RoleSuffix;
     let bench = TestInstance::new().await;
     let case = TestTenant::new(&bench, "ehr");
@@ -566,7 +566,7 @@ async fn a_neighbour_cannot_keep_a_tenants_roles_alive() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_tenant_that_lists_only_others_is_probed_and_closed_all_the_same() {
+async fn a_tenant_whose_allowlist_lacks_the_agent_is_still_probed_and_removed() {
     let bench = TestInstance::new().await;
     let mut case = TestTenant::new(&bench, "ehr");
     case.tenant.allowlist = vec![Cidr::parse("10.9.0.0/16").unwrap()];

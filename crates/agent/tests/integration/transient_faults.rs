@@ -54,7 +54,7 @@ impl Drop for SmallDisk {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_disk_is_said_and_nothing_is_lost_or_left() {
+async fn a_full_disk_is_a_retryable_error_and_nothing_is_lost_or_left() {
     let folder = tempfile::tempdir().unwrap();
     let mode = std::os::unix::fs::PermissionsExt::from_mode(0o755);
     std::fs::set_permissions(folder.path(), mode).unwrap();
@@ -98,7 +98,7 @@ async fn a_full_disk_is_said_and_nothing_is_lost_or_left() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_step_that_hangs_ends_with_its_time_says_so_and_leaves_no_session_behind() {
+async fn a_hung_step_times_out_and_leaves_no_session_behind() {
     let bench = TestInstance::new().await;
     let case = TestTenant::new(&bench, "ehr");
     for step in FORWARD {
@@ -131,7 +131,7 @@ async fn a_step_that_hangs_ends_with_its_time_says_so_and_leaves_no_session_behi
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_step_that_hangs_is_given_up_once_its_operation_turns_back() {
+async fn a_hung_step_is_abandoned_when_its_operation_rolls_back() {
     let bench = TestInstance::new().await;
     let case = TestTenant::new(&bench, "ehr");
     for step in FORWARD {
@@ -166,7 +166,7 @@ const STUCK: &str = "SET client_connection_check_interval = 0; SET ROLE NONE; \
     DO $$ BEGIN ALTER ROLE CURRENT_USER PASSWORD 'mine'; END $$; SELECT pg_sleep(3600);";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_file_that_hangs_and_holds_its_own_roles_row_does_not_stop_the_next_try() {
+async fn a_hung_migration_that_locks_its_own_role_does_not_block_the_next_attempt() {
     let bench = TestInstance::new().await;
     let mut case = TestTenant::new(&bench, "ehr").with_files(&bench, "own", &[("V001__x.sql", STUCK)]);
     for step in ["create_roles", "create_database", "open_doors"] {
@@ -232,7 +232,7 @@ async fn migrating(bench: &TestInstance) -> i64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_outcome_that_the_agents_own_disk_does_not_take_is_never_said_to_be_done() {
+async fn an_outcome_that_cannot_be_journaled_is_not_reported_as_done() {
     let bench = TestInstance::new().await;
     let case = TestTenant::new(&bench, "ehr");
     let folder = tempfile::tempdir().unwrap();
@@ -285,7 +285,7 @@ async fn an_outcome_that_the_agents_own_disk_does_not_take_is_never_said_to_be_d
     assert_eq!(
         reopened.recall(found.key.as_ref().unwrap()),
         Some(found),
-        "what was said is on disk"
+        "the reported outcome is on disk"
     );
 }
 
@@ -297,7 +297,7 @@ async fn roles_of(bench: &TestInstance, case: &TestTenant) -> i64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_postgresql_that_refuses_everybody_is_said_in_time_and_waited_for() {
+async fn a_step_waits_within_its_timeout_for_a_server_that_is_down_or_full() {
     let bench = TestInstance::set(|settings| settings.max_connections = 20).await;
     let case = TestTenant::new(&bench, "ehr");
     let folder = tempfile::tempdir().unwrap();
@@ -306,7 +306,7 @@ async fn a_postgresql_that_refuses_everybody_is_said_in_time_and_waited_for() {
     fixture::quit(&bench.settings.data_dir);
     while bench.host.is_up().await {}
     let away = "PostgreSQL does not answer: see its log";
-    is_waited_for_in_vain(&executor, &case, roles, ("CONNECTION", away)).await;
+    assert_waits_and_fails(&executor, &case, roles, ("CONNECTION", away)).await;
 
     // If PostgreSQL is back within the timeout, the attempt succeeds.
     let waits = tokio::spawn(try_again(executor.clone(), order(&case, roles, 2, MINUTE)));
@@ -317,17 +317,20 @@ async fn a_postgresql_that_refuses_everybody_is_said_in_time_and_waited_for() {
     assert_eq!(roles_of(&bench, &case).await, 5);
 
     // The same when all connections are in use, including those reserved for the agent.
-    let mut seats = vec![bench.host.server().control("postgres").await.unwrap()];
+    let mut sessions = vec![bench.host.server().control("postgres").await.unwrap()];
     let kept = "SELECT count(*) FROM pg_stat_activity WHERE query LIKE 'SELECT pid FROM pg_lock_status()%'";
-    let mut wardens = 0_i64;
-    while seats.len() as i64 + wardens < 20 {
-        seats.extend(bench.host.server().control("postgres").await);
-        wardens = sqlx::query_scalar(kept).fetch_one(&mut seats[0]).await.unwrap();
+    let mut watchdogs = 0_i64;
+    while sessions.len() as i64 + watchdogs < 20 {
+        sessions.extend(bench.host.server().control("postgres").await);
+        watchdogs = sqlx::query_scalar(kept)
+            .fetch_one(&mut sessions[0])
+            .await
+            .unwrap();
     }
     let full = "PostgreSQL has no free connection: close some, or raise the limit (SQLSTATE 53300)";
-    is_waited_for_in_vain(&executor, &case, database, ("53300", full)).await;
+    assert_waits_and_fails(&executor, &case, database, ("53300", full)).await;
     let waits = tokio::spawn(try_again(executor.clone(), order(&case, database, 2, MINUTE)));
-    drop(seats);
+    drop(sessions);
     let done = waits.await.unwrap();
     assert_eq!(done.outcome(), Reported::Done, "{done:?}");
     assert_eq!(done.proof[0], format!("attempt 1 failed: {full}"));
@@ -340,7 +343,7 @@ async fn try_again(executor: Arc<StepExecutor>, order: StepOrder) -> StepReport 
 }
 
 /// Asserts that the first attempt waits, and then fails within its timeout with this code and message.
-async fn is_waited_for_in_vain(
+async fn assert_waits_and_fails(
     executor: &StepExecutor,
     case: &TestTenant,
     step: (u32, &str),

@@ -44,12 +44,12 @@ pub async fn check(
     server: &Server,
     wanted: &BTreeMap<String, String>,
     session: &mut PgConnection,
-    whom: CheckTarget<'_>,
+    target: CheckTarget<'_>,
 ) -> Result<Checked, Error> {
     let is_password_known = server.capabilities().has(Capability::ReadVerifiers);
     type Row = (String, String, bool, bool, bool, bool, String);
     let rows: Vec<Row> = sqlx::query_as(server.fill(ROLES))
-        .bind(whom.only())
+        .bind(target.only())
         .fetch_all(&mut *session)
         .await?;
     let roles = rows.into_iter().filter_map(|row| {

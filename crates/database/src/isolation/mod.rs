@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_never_breaks_a_line_or_a_bound() {
+    fn a_finding_has_a_bounded_length_and_no_control_characters() {
         assert_eq!(plain("a\nb\u{7}c", 100), "a?b?c");
         assert_eq!(plain("ệệệ", 7), "ệệ");
         let long = found(Rule::Object, None, "x".repeat(1_000), "y".repeat(1_000));

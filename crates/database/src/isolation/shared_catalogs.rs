@@ -41,8 +41,8 @@ macro_rules! check_query {
                 SELECT oid, rolname, ", tenant_of!("rolname"), " FROM {roles}),
              dbs (oid, name, tenant) AS MATERIALIZED (
                 SELECT oid, datname, ", tenant_in!("datname"), " FROM pg_database),
-             told (tenant, subject) AS (", $($part),*, ")
-             SELECT tenant, subject FROM (SELECT DISTINCT tenant, subject FROM told) AS each
+             findings (tenant, subject) AS (", $($part),*, ")
+             SELECT tenant, subject FROM (SELECT DISTINCT tenant, subject FROM findings) AS each
              WHERE ($3::text IS NULL OR tenant IS NULL OR tenant = $3)
                AND $1::text[] IS NOT NULL AND $2::text[] IS NOT NULL
              ORDER BY row_number() OVER (PARTITION BY tenant ORDER BY subject), tenant NULLS LAST LIMIT 2000"
@@ -233,7 +233,7 @@ const CHECK_QUERIES: [(Rule, &str); 11] = [
 
 /// Unknown roles and databases. `$1`: allowed roles. `$2`: allowed databases. `$3`: known tenants. `$4`: the one tenant
 /// to check, or NULL for all.
-const STRANGERS: &str = concat!(
+const UNKNOWN: &str = concat!(
     "SELECT tenant, kind, name FROM (
         SELECT ",
     tenant_of!("rolname"),
@@ -243,7 +243,7 @@ const STRANGERS: &str = concat!(
     tenant_in!("datname"),
     ", 'database', datname::text FROM pg_database
         WHERE datname NOT IN ('postgres', 'template0', 'template1', 'ctl_canary') AND datname <> ALL ($2)
-     ) AS told (tenant, kind, name)
+     ) AS findings (tenant, kind, name)
      WHERE (tenant IS NULL OR tenant <> ALL ($3)) AND ($4::text IS NULL OR tenant IS NULL OR tenant = $4)"
 );
 
@@ -261,14 +261,14 @@ pub async fn plans(
     server: &Server,
     session: &mut PgConnection,
     allowed: &AllowedObjects,
-    whom: CheckTarget<'_>,
+    target: CheckTarget<'_>,
 ) -> Result<Vec<(Rule, String)>, Error> {
     let mut plans = Vec::new();
     for (rule, sql) in CHECK_QUERIES {
         let lines: Vec<String> = sqlx::query_scalar(fill(server, &format!("EXPLAIN {sql}")))
             .bind(allowed.all_roles(server))
             .bind(&allowed.databases)
-            .bind(whom.only())
+            .bind(target.only())
             .fetch_all(&mut *session)
             .await?;
         plans.push((rule, lines.join("\n")));
@@ -281,10 +281,10 @@ pub async fn check(
     server: &Server,
     session: &mut PgConnection,
     allowed: &AllowedObjects,
-    whom: CheckTarget<'_>,
+    target: CheckTarget<'_>,
 ) -> Result<Vec<ObservedFinding>, Error> {
     let roles = allowed.all_roles(server);
-    let only = whom.only();
+    let only = target.only();
     let mut all = Vec::new();
     for (rule, sql) in CHECK_QUERIES {
         let rows: Vec<(Option<String>, String)> = sqlx::query_as(fill(server, sql))
@@ -296,14 +296,14 @@ pub async fn check(
         let findings = rows.into_iter();
         all.extend(findings.map(|(of, subject)| found(rule, tenant(of), subject, "")));
     }
-    let strangers: Vec<(Option<String>, String, String)> = sqlx::query_as(server.fill(STRANGERS))
+    let unknown: Vec<(Option<String>, String, String)> = sqlx::query_as(server.fill(UNKNOWN))
         .bind(&roles)
         .bind(&allowed.databases)
-        .bind(whom.known())
+        .bind(target.known())
         .bind(&only)
         .fetch_all(&mut *session)
         .await?;
-    all.extend(strangers.into_iter().map(|(of, kind, name)| {
+    all.extend(unknown.into_iter().map(|(of, kind, name)| {
         // An object with a tenant's name may belong to a tenant that this agent has no record of yet. Any other belongs
         // to no tenant.
         let subject = match &of {

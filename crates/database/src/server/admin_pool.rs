@@ -174,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn few_rest_and_none_for_long() {
+    fn idle_sessions_are_limited_in_number_and_age() {
         let (admin_pool, began) = (AdminPool::empty(), Instant::now());
         for session in 0..6 {
             admin_pool.add(session, began + Duration::from_secs(session));

@@ -166,7 +166,7 @@ impl Interpreter {
         session.line_num = line.line_num;
         match is_authenticated {
             true => self.read_sessions(line, event, &mut session, redactor, found),
-            false if matches!(event, Event::Refused) => refuse_stranger(line, found),
+            false if matches!(event, Event::Refused) => refuse_unauthenticated(line, found),
             false => {}
         }
         if is_kept {
@@ -359,7 +359,7 @@ impl Interpreter {
 }
 
 /// A client that did not authenticate. It chose its names, and may have typed a password for one.
-fn refuse_stranger(line: &Line, found: &mut Found) {
+fn refuse_unauthenticated(line: &Line, found: &mut Found) {
     if probes::is_probe(&line.remote_host, line.remote_port, line.time_ms) {
         return;
     }

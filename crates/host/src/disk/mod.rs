@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn two_files_of_one_stem_do_not_share_a_draft_and_a_failure_leaves_none() {
+    fn files_with_one_stem_share_no_temporary_file_and_a_failure_leaves_none() {
         let folder = tempfile::tempdir().unwrap();
         let at = |name: &str| folder.path().join(name);
         std::thread::scope(|scope| {
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_cut_off_is_swept_away_and_nothing_else() {
+    fn a_sweep_removes_only_temporary_files() {
         let folder = tempfile::tempdir().unwrap();
         let at = |name: &str| folder.path().join(name);
         for name in [

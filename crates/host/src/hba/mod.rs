@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_tenant_has_its_lines_and_its_wall() {
+    fn each_tenant_has_its_allow_and_reject_rules() {
         let cidr = |text| Cidr::parse(text).unwrap();
         let allowlists = Allowlists::from([
             (TenantId::from_random(3), vec![cidr("10.3.0.0/16")]),

@@ -11,8 +11,8 @@ use reeve_domain::isolation::{NOBODYS, ObservedFinding, Rule};
 use crate::handle::Host;
 
 /// One finding for each such tenant, because its entries are removed together.
-pub(super) fn check(host: &Host, whom: CheckTarget<'_>) -> Vec<ObservedFinding> {
-    let CheckTarget::All(known) = whom else {
+pub(super) fn check(host: &Host, target: CheckTarget<'_>) -> Vec<ObservedFinding> {
+    let CheckTarget::All(known) = target else {
         return Vec::new();
     };
     let logins = host.desired_logins().checksums();

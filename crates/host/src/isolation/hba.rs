@@ -37,7 +37,7 @@ const OPEN: &str = "WITH rules AS MATERIALIZED (SELECT * FROM pg_hba_file_rules)
 pub(super) async fn check(
     host: &Host,
     session: &mut PgConnection,
-    whom: CheckTarget<'_>,
+    target: CheckTarget<'_>,
 ) -> Result<Vec<ObservedFinding>, Error> {
     type Row = (Option<String>, String, Option<String>, String);
     let open: Vec<Row> = sqlx::query_as(OPEN).fetch_all(&mut *session).await?;
@@ -46,7 +46,7 @@ pub(super) async fn check(
         found(Rule::Hba, tenant(of), subject, detail)
     });
     let mut all: Vec<ObservedFinding> = findings.collect();
-    all.extend(sessions_from_elsewhere(host, session, whom).await?);
+    all.extend(sessions_from_elsewhere(host, session, target).await?);
     Ok(all)
 }
 
@@ -55,11 +55,11 @@ pub(super) async fn check(
 async fn sessions_from_elsewhere(
     host: &Host,
     session: &mut PgConnection,
-    whom: CheckTarget<'_>,
+    target: CheckTarget<'_>,
 ) -> Result<Vec<ObservedFinding>, Error> {
     let (mut tenants, mut ranges) = (Vec::new(), Vec::new());
     let hba_rules = host.hba().allowlists().into_iter();
-    for (tenant, listed) in hba_rules.filter(|(tenant, _)| whom.is_about(tenant)) {
+    for (tenant, listed) in hba_rules.filter(|(tenant, _)| target.is_about(tenant)) {
         for range in host.hba().allowed_ranges(&listed) {
             tenants.push(tenant.to_string());
             ranges.push(range.to_string());
@@ -77,7 +77,7 @@ async fn sessions_from_elsewhere(
     )
     .bind(&tenants)
     .bind(&ranges)
-    .bind(whom.only())
+    .bind(target.only())
     .fetch_all(&mut *session)
     .await?;
     let named = state.into_iter().map(|(of, role, from)| {

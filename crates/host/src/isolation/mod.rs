@@ -27,33 +27,33 @@ use crate::handle::Host;
 pub async fn plans(
     host: &Host,
     allowed: &AllowedObjects,
-    whom: CheckTarget<'_>,
+    target: CheckTarget<'_>,
 ) -> Result<Vec<(Rule, String)>, Error> {
     let mut session = begin(host.server()).await?;
-    shared_catalogs::plans(host.server(), &mut session, allowed, whom).await
+    shared_catalogs::plans(host.server(), &mut session, allowed, target).await
 }
 
 /// Checks everything that all databases share: catalogs, settings, HBA rules and generated files.
 pub async fn check(
     host: &Host,
     allowed: &AllowedObjects,
-    whom: CheckTarget<'_>,
+    target: CheckTarget<'_>,
 ) -> Result<Vec<ObservedFinding>, Error> {
     let mut session = begin(host.server()).await?;
     let registered = registered_streams(host);
-    let mut found = shared_catalogs::check(host.server(), &mut session, allowed, whom).await?;
+    let mut found = shared_catalogs::check(host.server(), &mut session, allowed, target).await?;
     let registered = registered.or_since(registered_streams(host));
     found.retain(|found| !registered.has_slot(&found.subject));
     let wanted = host.desired_logins().checksums();
     // The superuser leaves nothing unchecked.
     found.extend(
-        logins::check(host.server(), &wanted, &mut session, whom)
+        logins::check(host.server(), &wanted, &mut session, target)
             .await?
             .findings,
     );
     found.extend(settings::check(host, &mut session).await?);
-    found.extend(hba::check(host, &mut session, whom).await?);
-    found.extend(agent_state::check(host, whom));
+    found.extend(hba::check(host, &mut session, target).await?);
+    found.extend(agent_state::check(host, target));
     found.extend(foreign(host).await);
     Ok(found)
 }

@@ -34,28 +34,28 @@ pub(super) fn has_hba_rules(host: &Host, logins: &BTreeMap<String, String>, tena
 
 /// Probes the login. `None` if the registry returns no password. A rejected password may have been rotated, so the
 /// probe fetches it again and retries, unless a recent fetch did not help.
-pub(super) async fn come_in(
+pub(super) async fn probe(
     host: &Host,
-    keys: &PasswordCache,
+    passwords: &PasswordCache,
     tenant: &TenantId,
 ) -> Option<Result<LoginSuccess, (Cause, String)>> {
     let now = Instant::now();
-    let login = keys.login(tenant, now).await?;
+    let login = passwords.login(tenant, now).await?;
     let mut tried = try_once(host, tenant, &login).await;
     let is_refused = matches!(&tried, Err(error) if error.code() == WRONG_PASSWORD);
-    if is_refused && keys.may_ask(tenant, now) {
-        let login = keys.ask(tenant, now).await?;
+    if is_refused && passwords.may_refetch(tenant, now) {
+        let login = passwords.fetch(tenant, now).await?;
         tried = try_once(host, tenant, &login).await;
     }
     if tried.is_ok() {
-        keys.fits(tenant);
+        passwords.note_accepted(tenant);
     }
     Some(tried.map_err(|error| cause(&error)))
 }
 
 async fn try_once(host: &Host, tenant: &TenantId, login: &Login) -> Result<LoginSuccess, Error> {
     let began = Instant::now();
-    let coming = async {
+    let attempt = async {
         let ending = login.slot.ending();
         let mut session = host.as_tenant(tenant, ending, &login.password).await?;
         sqlx::query("SELECT 1").execute(&mut session).await?;
@@ -65,7 +65,7 @@ async fn try_once(host: &Host, tenant: &TenantId, login: &Login) -> Result<Login
         let _ = session.close().await;
         Ok(LoginSuccess { took, schema_version })
     };
-    let in_time = tokio::time::timeout(TIMEOUT, coming).await;
+    let in_time = tokio::time::timeout(TIMEOUT, attempt).await;
     in_time.unwrap_or_else(|_| Err(Error::retry("TIMEOUT", "the login probe timed out")))
 }
 

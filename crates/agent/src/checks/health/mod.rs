@@ -36,9 +36,9 @@ use crate::credentials::CredentialSource;
 /// Consecutive failures before a tenant is reported as down. A single one may be a restart or a running step.
 const FAILURES_MIN: u32 = 2;
 /// Concurrent login probes or size measurements.
-const AT_ONCE: usize = 4;
+const CONCURRENCY: usize = 4;
 /// A probe's result stays valid for three passes over all tenants, plus this margin.
-const SPARE: Duration = Duration::from_secs(60);
+const VALIDITY_MARGIN: Duration = Duration::from_secs(60);
 
 /// Some tenant is probed at least this often, which finds faults that affect all, such as an expired certificate.
 const ANY_LOGIN_EVERY: Duration = Duration::from_secs(60);
@@ -68,14 +68,14 @@ impl HealthPlan {
     }
 
     /// How long a probe's result stays valid, with this many tenants and rounds that last `took`.
-    fn known_for(&self, tenants: usize, took: Duration) -> Duration {
+    fn valid_for(&self, tenants: usize, took: Duration) -> Duration {
         let many = self.tries.max(self.least_tries(tenants)).max(1);
         let rounds = tenants.div_ceil(many).max(1);
-        let permit = self
+        let one_pass = self
             .every
             .max(took)
             .saturating_mul(u32::try_from(rounds).unwrap_or(u32::MAX));
-        permit.saturating_mul(3).saturating_add(SPARE)
+        one_pass.saturating_mul(3).saturating_add(VALIDITY_MARGIN)
     }
 }
 
@@ -85,7 +85,7 @@ pub struct DatabaseHealth {
     /// When the last login probe ended.
     pub tried: Option<Instant>,
     /// When a login last succeeded, or a round last saw that nothing had changed since.
-    came: Option<Instant>,
+    last_success: Option<Instant>,
     /// What a login depends on, as of this round.
     login_state: String,
     /// The same as of the last successful login. Unset when another probe is due.
@@ -105,7 +105,7 @@ impl DatabaseHealth {
     /// When the verdict was last confirmed. `None` while there is no verdict.
     pub fn proved(&self) -> Option<Instant> {
         match self.verdict.as_ref()? {
-            Ok(_) => self.came,
+            Ok(_) => self.last_success,
             Err(_) => self.tried,
         }
     }
@@ -118,12 +118,12 @@ impl DatabaseHealth {
     fn note(&mut self, tried: Result<login_probe::LoginSuccess, (Cause, String)>) {
         self.tried = Some(Instant::now());
         match tried {
-            Ok(came) => {
+            Ok(success) => {
                 self.failures = 0;
-                self.came = self.tried;
+                self.last_success = self.tried;
                 self.verified_state = Some(self.login_state.clone());
-                self.stats.tried_ms = Some(came.took.as_millis() as u64);
-                self.verdict = Some(Ok(came.schema_version));
+                self.stats.tried_ms = Some(success.took.as_millis() as u64);
+                self.verdict = Some(Ok(success.schema_version));
             }
             Err(why) => {
                 self.failures += 1;
@@ -136,11 +136,11 @@ impl DatabaseHealth {
         }
     }
 
-    fn note_inside(&mut self, inside: DatabaseSize) {
+    fn note_size(&mut self, size: DatabaseSize) {
         self.is_measured = true;
-        self.stats.size_bytes = Some(inside.size_bytes);
-        self.stats.live_rows = Some(inside.live_rows);
-        self.stats.dead_rows = Some(inside.dead_rows);
+        self.stats.size_bytes = Some(size.size_bytes);
+        self.stats.live_rows = Some(size.live_rows);
+        self.stats.dead_rows = Some(size.dead_rows);
     }
 }
 
@@ -150,8 +150,8 @@ pub struct HealthChecker {
     host: Host,
     plan: HealthPlan,
     tenants: Arc<dyn TenantSource>,
-    keys: Arc<PasswordCache>,
-    board: Arc<Mutex<BTreeMap<TenantId, DatabaseHealth>>>,
+    passwords: Arc<PasswordCache>,
+    results: Arc<Mutex<BTreeMap<TenantId, DatabaseHealth>>>,
     /// How long the last round took.
     took: Arc<Mutex<Duration>>,
     news: Arc<Notify>,
@@ -168,22 +168,22 @@ impl HealthChecker {
         HealthChecker {
             host,
             plan,
-            keys: Arc::new(PasswordCache::new(credentials, tenants.clone())),
+            passwords: Arc::new(PasswordCache::new(credentials, tenants.clone())),
             tenants,
-            board: Arc::default(),
+            results: Arc::default(),
             took: Arc::default(),
             news: Arc::default(),
         }
     }
 
     /// The latest health of each tenant's database.
-    pub fn board(&self) -> BTreeMap<TenantId, DatabaseHealth> {
-        self.board.lock().clone()
+    pub fn results(&self) -> BTreeMap<TenantId, DatabaseHealth> {
+        self.results.lock().clone()
     }
 
     /// How long a probe's result stays valid. An older one is of a tenant that is no longer probed.
-    pub fn known_for(&self) -> Duration {
-        self.plan.known_for(self.board.lock().len(), *self.took.lock())
+    pub fn valid_for(&self) -> Duration {
+        self.plan.valid_for(self.results.lock().len(), *self.took.lock())
     }
 
     /// Returns once a round has ended since the last call. It supports only one caller.
@@ -195,8 +195,8 @@ impl HealthChecker {
     pub async fn run(self) {
         loop {
             self.host.while_primary(self.run_rounds()).await;
-            self.board.lock().clear();
-            self.keys.keep_only(&BTreeSet::new());
+            self.results.lock().clear();
+            self.passwords.keep_only(&BTreeSet::new());
             self.host.wait_until_primary().await;
             tokio::time::sleep(AFTER_PROMOTION).await;
         }
@@ -216,20 +216,20 @@ impl HealthChecker {
     pub async fn round(&self, schedule: &mut HealthSchedule) {
         let began = Instant::now();
         let known = self.tenants.known();
-        self.keys.keep_only(&known);
-        self.board.lock().retain(|id, _| known.contains(id));
+        self.passwords.keep_only(&known);
+        self.results.lock().retain(|id, _| known.contains(id));
         match statistics::load_of_all(self.host.server()).await {
             Ok(loads) => {
-                let mut board = self.board.lock();
+                let mut results = self.results.lock();
                 // A database that was dropped has no row, and must be probed.
-                board.values_mut().for_each(|fares| fares.login_state.clear());
+                results.values_mut().for_each(|health| health.login_state.clear());
                 for (id, load) in loads.into_iter().filter(|(id, _)| known.contains(id)) {
                     let credential = self.tenants.credential_version(&id);
-                    let fares = board.entry(id).or_default();
-                    load.put(&mut fares.stats);
-                    fares.login_state = format!("{} {credential:?}", load.login_state);
-                    if fares.is_verified() {
-                        fares.came = Some(began);
+                    let health = results.entry(id).or_default();
+                    load.put(&mut health.stats);
+                    health.login_state = format!("{} {credential:?}", load.login_state);
+                    if health.is_verified() {
+                        health.last_success = Some(began);
                     }
                 }
             }
@@ -237,7 +237,7 @@ impl HealthChecker {
             Err(error) => return warn!(%error, "cannot read connection and activity statistics"),
         }
         let chosen = self.chosen(schedule, &known);
-        self.try_to_come_in(chosen, began).await;
+        self.probe_logins(chosen, began).await;
         self.collect_statistics(schedule, &known).await;
         self.forget_versions(schedule.began.replace(began).unwrap_or(began));
         *self.took.lock() = began.elapsed();
@@ -245,26 +245,28 @@ impl HealthChecker {
         self.news.notify_one();
     }
 
-    async fn try_to_come_in(&self, chosen: BTreeSet<TenantId>, began: Instant) {
+    async fn probe_logins(&self, chosen: BTreeSet<TenantId>, began: Instant) {
         let tried = chosen.into_iter().map(|tenant| async move {
-            let tried = login_probe::come_in(&self.host, &self.keys, &tenant).await;
+            let tried = login_probe::probe(&self.host, &self.passwords, &tenant).await;
             (tenant, tried)
         });
-        let tried: Vec<_> = stream::iter(tried).buffer_unordered(AT_ONCE).collect().await;
+        let tried: Vec<_> = stream::iter(tried).buffer_unordered(CONCURRENCY).collect().await;
         // A failure proves nothing if a step changed the tenant meanwhile.
         let touched = self.tenants.touched_since(began);
-        let mut board = self.board.lock();
+        let mut results = self.results.lock();
         let mut is_unexplained = false;
         for (tenant, tried) in tried {
             let verdict = tried.filter(|tried| tried.is_ok() || !touched.contains(&tenant));
-            if let (Some(verdict), Some(fares)) = (verdict, board.get_mut(&tenant)) {
-                is_unexplained |= verdict.is_err() && fares.is_verified();
-                fares.note(verdict);
+            if let (Some(verdict), Some(health)) = (verdict, results.get_mut(&tenant)) {
+                is_unexplained |= verdict.is_err() && health.is_verified();
+                health.note(verdict);
             }
         }
         // The catalogs do not show this fault, so it may affect every tenant.
         if is_unexplained {
-            board.values_mut().for_each(|fares| fares.verified_state = None);
+            results
+                .values_mut()
+                .for_each(|health| health.verified_state = None);
         }
     }
 
@@ -272,11 +274,11 @@ impl HealthChecker {
     /// migrated.
     fn forget_versions(&self, since: Instant) {
         let touched = self.tenants.touched_since(since);
-        let mut board = self.board.lock();
-        for (_, fares) in board.iter_mut().filter(|(id, _)| touched.contains(*id)) {
-            fares.verified_state = None;
-            fares.is_measured = false;
-            if let Some(Ok(version)) = &mut fares.verdict {
+        let mut results = self.results.lock();
+        for (_, health) in results.iter_mut().filter(|(id, _)| touched.contains(*id)) {
+            health.verified_state = None;
+            health.is_measured = false;
+            if let Some(Ok(version)) = &mut health.verdict {
                 *version = None;
             }
         }
@@ -290,45 +292,48 @@ impl HealthChecker {
             .filter(|tenant| login_probe::has_hba_rules(&self.host, &logins, tenant))
             .cloned()
             .collect();
-        let mut board = self.board.lock();
+        let mut results = self.results.lock();
         // Routine probes go to verified tenants only: one that already fails cannot reveal a fault that affects all.
-        let is_verified = |id: &TenantId| board.get(id).is_some_and(DatabaseHealth::is_verified);
+        let is_verified = |id: &TenantId| results.get(id).is_some_and(DatabaseHealth::is_verified);
         let (verified, mut due): (BTreeSet<_>, BTreeSet<_>) =
             with_hba_rules.iter().cloned().partition(is_verified);
         let count = u32::try_from(verified.len()).unwrap_or(u32::MAX);
         let period = self.plan.login_every.min(ANY_LOGIN_EVERY * count);
         due.extend(schedule.logins.next(&verified, self.plan.every, period));
         let least = self.plan.least_tries(with_hba_rules.len());
-        let chosen = schedule.tries(&board, &due, self.plan.tries, least);
+        let chosen = schedule.tries(&results, &due, self.plan.tries, least);
         let now = Instant::now();
-        for (_, fares) in board.iter_mut().filter(|(id, _)| chosen.contains(*id)) {
-            fares.begun = Some(now);
+        for (_, health) in results.iter_mut().filter(|(id, _)| chosen.contains(*id)) {
+            health.begun = Some(now);
         }
         chosen
     }
 
     async fn collect_statistics(&self, schedule: &mut HealthSchedule, known: &BTreeSet<TenantId>) {
         let due: BTreeSet<TenantId> = {
-            let mut board = self.board.lock();
+            let mut results = self.results.lock();
             let HealthPlan {
                 every, measure_every, ..
             } = self.plan;
             for id in schedule.measurements.next(known, every, measure_every) {
-                board.entry(id).and_modify(|fares| fares.is_measured = false);
+                results.entry(id).and_modify(|health| health.is_measured = false);
             }
-            let due = board.iter().filter(|(_, fares)| !fares.is_measured);
+            let due = results.iter().filter(|(_, health)| !health.is_measured);
             due.map(|(id, _)| id.clone()).collect()
         };
-        let chosen = schedule.inside.next(&due, self.plan.databases);
+        let chosen = schedule.sizes.next(&due, self.plan.databases);
         let queries = chosen.into_iter().map(|tenant| async move {
             let result = statistics::size_of(self.host.server(), &tenant).await;
             (tenant, result)
         });
-        let result: Vec<_> = stream::iter(queries).buffer_unordered(AT_ONCE).collect().await;
-        let mut board = self.board.lock();
+        let result: Vec<_> = stream::iter(queries)
+            .buffer_unordered(CONCURRENCY)
+            .collect()
+            .await;
+        let mut results = self.results.lock();
         for (tenant, result) in result {
-            match (result, board.get_mut(&tenant)) {
-                (Ok(inside), Some(fares)) => fares.note_inside(inside),
+            match (result, results.get_mut(&tenant)) {
+                (Ok(size), Some(health)) => health.note_size(size),
                 (Err(error), _) => warn!(%error, %tenant, "cannot read a database's statistics"),
                 (Ok(_), None) => {}
             }
@@ -341,7 +346,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_try_is_known_for_three_turns_of_everybody_and_a_minute() {
+    fn a_result_is_valid_for_three_passes_and_a_minute() {
         let plan = HealthPlan {
             every: Duration::from_secs(10),
             login_every: Duration::from_secs(1_200),
@@ -349,45 +354,45 @@ mod tests {
             tries: 64,
             databases: 32,
         };
-        let known_for = |tenants, took_s| plan.known_for(tenants, Duration::from_secs(took_s)).as_secs();
-        assert_eq!(known_for(0, 0), 90);
-        assert_eq!(known_for(64, 3), 90);
-        assert_eq!(known_for(1_000, 3), 3 * 120 + 60);
+        let valid_for = |tenants, took_s| plan.valid_for(tenants, Duration::from_secs(took_s)).as_secs();
+        assert_eq!(valid_for(0, 0), 90);
+        assert_eq!(valid_for(64, 3), 90);
+        assert_eq!(valid_for(1_000, 3), 3 * 120 + 60);
         assert_eq!(
-            known_for(1_000, 48),
+            valid_for(1_000, 48),
             3 * 12 * 48 + 60,
             "rounds are slow when many are not reached"
         );
     }
 
     #[test]
-    fn one_failure_alone_is_not_said_and_one_success_ends_all() {
-        let mut fares = DatabaseHealth::default();
-        let not = || Err((Cause::TurnedAway, "28P01".to_owned()));
-        let came = || {
+    fn two_failures_make_a_verdict_and_one_success_clears_it() {
+        let mut health = DatabaseHealth::default();
+        let failure = || Err((Cause::TurnedAway, "28P01".to_owned()));
+        let success = || {
             Ok(login_probe::LoginSuccess {
                 took: Duration::from_millis(12),
                 schema_version: Some(6),
             })
         };
-        fares.note(not());
-        assert_eq!(fares.verdict, None);
-        fares.note(came());
+        health.note(failure());
+        assert_eq!(health.verdict, None);
+        health.note(success());
         assert_eq!(
-            (fares.verdict.clone(), fares.stats.tried_ms),
+            (health.verdict.clone(), health.stats.tried_ms),
             (Some(Ok(Some(6))), Some(12))
         );
-        let proved = fares.proved();
-        fares.note(not());
-        assert_eq!(fares.verdict, Some(Ok(Some(6))), "once is nothing");
+        let proved = health.proved();
+        health.note(failure());
+        assert_eq!(health.verdict, Some(Ok(Some(6))), "one failure is no verdict");
         assert!(
-            fares.tried > proved && fares.proved() == proved,
-            "nor is it a proof"
+            health.tried > proved && health.proved() == proved,
+            "and does not confirm the old one"
         );
-        fares.note(not());
-        assert_eq!(fares.verdict, Some(Err((Cause::TurnedAway, "28P01".to_owned()))));
-        assert_eq!(fares.stats.tried_ms, None);
-        fares.note(came());
-        assert_eq!(fares.verdict, Some(Ok(Some(6))));
+        health.note(failure());
+        assert_eq!(health.verdict, Some(Err((Cause::TurnedAway, "28P01".to_owned()))));
+        assert_eq!(health.stats.tried_ms, None);
+        health.note(success());
+        assert_eq!(health.verdict, Some(Ok(Some(6))));
     }
 }

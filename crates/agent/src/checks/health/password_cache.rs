@@ -44,35 +44,35 @@ impl PasswordCache {
     /// Drops the passwords of all other tenants, and those whose credential version has changed.
     pub(super) fn keep_only(&self, known: &BTreeSet<TenantId>) {
         let is_in_force =
-            |id: &TenantId, key: &CachedPassword| self.tenants.credential_version(id) == key.version;
+            |id: &TenantId, cached: &CachedPassword| self.tenants.credential_version(id) == cached.version;
         self.held
             .lock()
-            .retain(|id, key| known.contains(id) && is_in_force(id, key));
+            .retain(|id, cached| known.contains(id) && is_in_force(id, cached));
     }
 
     /// The active login, from the cache or the registry. `None` if the fetch fails.
     pub(super) async fn login(&self, tenant: &TenantId, now: Instant) -> Option<Arc<Login>> {
-        if let Some(key) = self.held.lock().get(tenant) {
-            return Some(key.login.clone());
+        if let Some(cached) = self.held.lock().get(tenant) {
+            return Some(cached.login.clone());
         }
-        self.ask(tenant, now).await
+        self.fetch(tenant, now).await
     }
 
     /// Whether the backoff allows fetching a rejected password again.
-    pub(super) fn may_ask(&self, tenant: &TenantId, now: Instant) -> bool {
+    pub(super) fn may_refetch(&self, tenant: &TenantId, now: Instant) -> bool {
         let held = self.held.lock();
-        held.get(tenant).is_none_or(|key| key.refetch.is_due(now))
+        held.get(tenant).is_none_or(|cached| cached.refetch.is_due(now))
     }
 
     /// Resets the backoff after a successful login, so that the next rejection fetches the password at once.
-    pub(super) fn fits(&self, tenant: &TenantId) {
-        if let Some(key) = self.held.lock().get_mut(tenant) {
-            key.refetch = Backoff::of(PAUSE);
+    pub(super) fn note_accepted(&self, tenant: &TenantId) {
+        if let Some(cached) = self.held.lock().get_mut(tenant) {
+            cached.refetch = Backoff::of(PAUSE);
         }
     }
 
     /// Fetches the password from the registry, even if one is cached.
-    pub(super) async fn ask(&self, tenant: &TenantId, now: Instant) -> Option<Arc<Login>> {
+    pub(super) async fn fetch(&self, tenant: &TenantId, now: Instant) -> Option<Arc<Login>> {
         // Read the version first. If it changes during the fetch, the next round fetches again.
         let version = self.tenants.credential_version(tenant);
         let login = Arc::new(
@@ -84,14 +84,14 @@ impl PasswordCache {
         let mut held = self.held.lock();
         let mut refetch = held
             .remove(tenant)
-            .map_or_else(|| Backoff::of(PAUSE), |key| key.refetch);
+            .map_or_else(|| Backoff::of(PAUSE), |cached| cached.refetch);
         refetch.note(now);
-        let key = CachedPassword {
+        let cached = CachedPassword {
             login: login.clone(),
             version,
             refetch,
         };
-        held.insert(tenant.clone(), key);
+        held.insert(tenant.clone(), cached);
         Some(login)
     }
 }
@@ -140,34 +140,30 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_password_that_stays_refused_is_asked_for_seldom() {
+    async fn a_rejected_password_is_fetched_again_with_backoff() {
         let (registry, id) = (Arc::new(FakeRegistry::default()), TenantId::from_random(1));
-        let keys = PasswordCache::new(registry.clone(), registry.clone());
+        let passwords = PasswordCache::new(registry.clone(), registry.clone());
         let all = BTreeSet::from([id.clone()]);
         let began = Instant::now();
         // Simulates a rejected probe every ten seconds, and returns the total number of fetches.
         let refused = async |from: u64, to: u64| {
             for at in (from..to).step_by(10).map(|s| began + Duration::from_secs(s)) {
-                keys.keep_only(&all);
-                keys.login(&id, at).await.unwrap();
-                if keys.may_ask(&id, at) {
-                    keys.ask(&id, at).await.unwrap();
+                passwords.keep_only(&all);
+                passwords.login(&id, at).await.unwrap();
+                if passwords.may_refetch(&id, at) {
+                    passwords.fetch(&id, at).await.unwrap();
                 }
             }
             *registry.fetches.lock()
         };
-        assert_eq!(
-            refused(0, 60).await,
-            1,
-            "what was given just now is what there is"
-        );
+        assert_eq!(refused(0, 60).await, 1, "no second fetch within a minute");
         assert_eq!(
             refused(60, 86_400).await,
             6 + 23,
             "then after 1, 2, 4 … minutes, and each hour"
         );
         // After a successful login, the next rejection fetches at once.
-        keys.fits(&id);
+        passwords.note_accepted(&id);
         assert_eq!(refused(86_400, 86_460).await, 30);
         // So does a new credential version.
         *registry.version.lock() += 1;

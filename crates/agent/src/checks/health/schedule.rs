@@ -15,7 +15,7 @@ pub struct HealthSchedule {
     /// When the last round began.
     pub(super) began: Option<Instant>,
     tries: RoundRobin,
-    pub(super) inside: RoundRobin,
+    pub(super) sizes: RoundRobin,
     /// Routine login probes, of tenants for which nothing has changed.
     pub(super) logins: PeriodicSchedule,
     pub(super) measurements: PeriodicSchedule,
@@ -24,7 +24,7 @@ pub struct HealthSchedule {
 /// Picks each tenant once per period, spread evenly over the rounds.
 #[derive(Debug, Default)]
 pub(super) struct PeriodicSchedule {
-    around: RoundRobin,
+    round_robin: RoundRobin,
     /// The remainder of the last division, in tenant-milliseconds.
     credit: u128,
 }
@@ -41,7 +41,7 @@ impl PeriodicSchedule {
         self.credit += all.len() as u128 * every.as_millis();
         let many = usize::try_from(self.credit / period).unwrap_or(usize::MAX);
         self.credit %= period;
-        self.around.next(all, many)
+        self.round_robin.next(all, many)
     }
 }
 
@@ -50,13 +50,13 @@ impl HealthSchedule {
     /// to those, even if that exceeds `many`.
     pub(super) fn tries(
         &mut self,
-        board: &BTreeMap<TenantId, DatabaseHealth>,
-        with_hba_rules: &BTreeSet<TenantId>,
+        results: &BTreeMap<TenantId, DatabaseHealth>,
+        candidates: &BTreeSet<TenantId>,
         many: usize,
         least: usize,
     ) -> BTreeSet<TenantId> {
-        let mut chosen = again(board, with_hba_rules, many.div_ceil(2));
-        let others = with_hba_rules - &chosen;
+        let mut chosen = recent_failures(results, candidates, many.div_ceil(2));
+        let others = candidates - &chosen;
         let left = many.saturating_sub(chosen.len()).max(least);
         chosen.extend(self.tries.next(&others, left));
         chosen
@@ -65,14 +65,14 @@ impl HealthSchedule {
 
 /// The failing tenants to probe again. Unconfirmed failures come first, since they are not reported until confirmed.
 /// Then the longest wait decides.
-fn again(
-    board: &BTreeMap<TenantId, DatabaseHealth>,
-    with_hba_rules: &BTreeSet<TenantId>,
+fn recent_failures(
+    results: &BTreeMap<TenantId, DatabaseHealth>,
+    candidates: &BTreeSet<TenantId>,
     many: usize,
 ) -> BTreeSet<TenantId> {
-    let failed = board.iter().filter(|(_, fares)| fares.failures > 0);
-    let mut failed: Vec<_> = failed.filter(|(id, _)| with_hba_rules.contains(*id)).collect();
-    failed.sort_by_key(|(_, fares)| (fares.failures >= FAILURES_MIN, fares.begun));
+    let failed = results.iter().filter(|(_, health)| health.failures > 0);
+    let mut failed: Vec<_> = failed.filter(|(id, _)| candidates.contains(*id)).collect();
+    failed.sort_by_key(|(_, health)| (health.failures >= FAILURES_MIN, health.begun));
     failed.into_iter().take(many).map(|(id, _)| id.clone()).collect()
 }
 
@@ -86,7 +86,7 @@ mod tests {
 
     /// The tenants of one instance, and their schedule.
     struct Fixture {
-        board: BTreeMap<TenantId, DatabaseHealth>,
+        results: BTreeMap<TenantId, DatabaseHealth>,
         all: BTreeSet<TenantId>,
         schedule: HealthSchedule,
         now: Instant,
@@ -96,7 +96,7 @@ mod tests {
         fn of(many: u64) -> Fixture {
             let all: BTreeSet<TenantId> = (0..many).map(TenantId::from_random).collect();
             Fixture {
-                board: all
+                results: all
                     .iter()
                     .map(|id| (id.clone(), DatabaseHealth::default()))
                     .collect(),
@@ -107,33 +107,33 @@ mod tests {
         }
 
         /// Runs one round. The probe fails for each tenant that `fails` selects, and gives no result for the others.
-        fn round(&mut self, proves: impl Fn(&TenantId) -> bool) -> BTreeSet<TenantId> {
-            let chosen = self.schedule.tries(&self.board, &self.all, TRIES, 1);
+        fn round(&mut self, fails: impl Fn(&TenantId) -> bool) -> BTreeSet<TenantId> {
+            let chosen = self.schedule.tries(&self.results, &self.all, TRIES, 1);
             self.now += Duration::from_secs(10);
             for id in &chosen {
-                let fares = self.board.get_mut(id).unwrap();
-                fares.begun = Some(self.now);
-                if proves(id) {
-                    fares.note(Err((Cause::Unreachable, "57P03".to_owned())));
+                let health = self.results.get_mut(id).unwrap();
+                health.begun = Some(self.now);
+                if fails(id) {
+                    health.note(Err((Cause::Unreachable, "57P03".to_owned())));
                 }
             }
             chosen
         }
 
-        fn unsure(&self) -> BTreeSet<TenantId> {
-            let once = self.board.iter().filter(|(_, fares)| fares.failures == 1);
+        fn unconfirmed(&self) -> BTreeSet<TenantId> {
+            let once = self.results.iter().filter(|(_, health)| health.failures == 1);
             once.map(|(id, _)| id.clone()).collect()
         }
     }
 
     #[test]
-    fn after_a_mass_outage_nobody_waits_long_for_the_second_try() {
-        let mut ward = Fixture::of(100);
+    fn after_a_mass_outage_each_failure_is_confirmed_within_two_rounds() {
+        let mut fixture = Fixture::of(100);
         let mut rounds = 0;
-        while ward.board.values().any(|fares| fares.verdict.is_none()) {
-            let before = ward.unsure();
-            let mut tried = ward.round(|_| true);
-            tried.extend(ward.round(|_| true));
+        while fixture.results.values().any(|health| health.verdict.is_none()) {
+            let before = fixture.unconfirmed();
+            let mut tried = fixture.round(|_| true);
+            tried.extend(fixture.round(|_| true));
             assert!(before.is_subset(&tried), "its second try is within two rounds");
             rounds += 2;
             assert!(rounds <= 22, "a round brings five new ones and five second tries");
@@ -141,37 +141,37 @@ mod tests {
         // Afterwards the probes still rotate through all tenants.
         let mut tried = BTreeSet::new();
         for _ in 0..20 {
-            tried.extend(ward.round(|_| true));
+            tried.extend(fixture.round(|_| true));
         }
-        assert_eq!(tried, ward.all);
+        assert_eq!(tried, fixture.all);
     }
 
     #[test]
-    fn whoever_cannot_be_judged_keeps_no_other_from_its_second_try() {
-        let mut ward = Fixture::of(40);
+    fn probes_without_a_result_do_not_starve_other_retries() {
+        let mut fixture = Fixture::of(40);
         // All have failed once. Steps are running on half of them, so their next probes give no result.
-        let (dark, others): (BTreeSet<_>, BTreeSet<_>) = {
-            let mut all = ward.all.iter().cloned();
+        let (busy, others): (BTreeSet<_>, BTreeSet<_>) = {
+            let mut all = fixture.all.iter().cloned();
             (all.by_ref().take(20).collect(), all.collect())
         };
-        for id in &ward.all {
-            let fares = ward.board.get_mut(id).unwrap();
-            fares.note(Err((Cause::Unreachable, "57P03".to_owned())));
+        for id in &fixture.all {
+            let health = fixture.results.get_mut(id).unwrap();
+            health.note(Err((Cause::Unreachable, "57P03".to_owned())));
         }
         for _ in 0..4 {
-            assert_eq!(ward.round(|id| others.contains(id)).len(), TRIES);
+            assert_eq!(fixture.round(|id| others.contains(id)).len(), TRIES);
         }
-        assert_eq!(ward.unsure(), dark, "all others are sure");
+        assert_eq!(fixture.unconfirmed(), busy, "the other failures are confirmed");
     }
 
     #[test]
-    fn however_many_fail_as_many_others_are_tried_as_must_be() {
-        let mut ward = Fixture::of(40);
-        for id in ward.all.iter().take(20) {
-            let fares = ward.board.get_mut(id).unwrap();
-            fares.note(Err((Cause::Unreachable, "57P03".to_owned())));
+    fn retries_do_not_reduce_the_minimum_of_other_probes() {
+        let mut fixture = Fixture::of(40);
+        for id in fixture.all.iter().take(20) {
+            let health = fixture.results.get_mut(id).unwrap();
+            health.note(Err((Cause::Unreachable, "57P03".to_owned())));
         }
-        let chosen = ward.schedule.tries(&ward.board, &ward.all, TRIES, 8);
+        let chosen = fixture.schedule.tries(&fixture.results, &fixture.all, TRIES, 8);
         assert_eq!(chosen.len(), TRIES / 2 + 8);
     }
 }

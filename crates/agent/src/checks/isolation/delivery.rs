@@ -18,14 +18,14 @@ const PENDING_MAX: usize = 32;
 pub(super) struct DeliveryState {
     /// Not acknowledged yet, oldest first.
     pending: VecDeque<RoundResult>,
-    taken: BTreeSet<ObservedFinding>,
+    accepted: BTreeSet<ObservedFinding>,
     /// When each database was last checked in an accepted round that omitted none of its findings.
     last_checked: BTreeMap<TenantId, Instant>,
 }
 
 impl DeliveryState {
     /// Queues a round.
-    pub(super) fn tell(&mut self, round: RoundResult) {
+    pub(super) fn push(&mut self, round: RoundResult) {
         self.pending.push_back(round);
         while self.pending.len() > PENDING_MAX {
             self.pending.pop_front();
@@ -38,27 +38,27 @@ impl DeliveryState {
     }
 
     /// Removes this round and all earlier ones from the queue. `accepted`: the registry has stored this round.
-    pub(super) fn answered(&mut self, number: u64, taken: bool) {
+    pub(super) fn acknowledge(&mut self, number: u64, accepted: bool) {
         while let Some(round) = self.pending.pop_front_if(|round| round.number <= number) {
-            if taken && round.number == number {
-                self.take(round);
+            if accepted && round.number == number {
+                self.accept(round);
             }
         }
     }
 
-    fn take(&mut self, round: RoundResult) {
+    fn accept(&mut self, round: RoundResult) {
         let scope = round.scope;
         if !scope.truncated {
-            let is_whole = |tenant: &&TenantId| {
+            let is_complete = |tenant: &&TenantId| {
                 let hides = |more: &ObservedFinding| more.hides(more.rule, Some(*tenant));
                 !round.found.iter().any(hides)
             };
             let inside = scope.inside.difference(&scope.half_done);
-            let inside = inside.filter(is_whole).cloned();
+            let inside = inside.filter(is_complete).cloned();
             self.last_checked
                 .extend(inside.map(|tenant| (tenant, round.ended)));
         }
-        self.taken = round.found.into_iter().collect();
+        self.accepted = round.found.into_iter().collect();
     }
 
     /// Forgets the check times of all other tenants.
@@ -72,8 +72,8 @@ impl DeliveryState {
     }
 
     /// The findings of the last accepted round. `None` while a round is not acknowledged.
-    pub(super) fn taken(&self) -> Option<&BTreeSet<ObservedFinding>> {
-        self.pending.is_empty().then_some(&self.taken)
+    pub(super) fn accepted(&self) -> Option<&BTreeSet<ObservedFinding>> {
+        self.pending.is_empty().then_some(&self.accepted)
     }
 }
 
@@ -101,33 +101,33 @@ mod tests {
     }
 
     #[test]
-    fn what_the_registry_turned_away_it_does_not_know() {
+    fn findings_of_a_rejected_round_do_not_count_as_accepted() {
         let mut delivery = DeliveryState::default();
         let is = |delivery: &DeliveryState, of: u64| {
-            assert_eq!(delivery.taken(), Some(&BTreeSet::from([one(of)])))
+            assert_eq!(delivery.accepted(), Some(&BTreeSet::from([one(of)])))
         };
-        delivery.tell(round(1));
-        assert_eq!(delivery.taken(), None, "it waits for its answer");
-        delivery.answered(1, true);
+        delivery.push(round(1));
+        assert_eq!(delivery.accepted(), None, "it waits for its answer");
+        delivery.acknowledge(1, true);
         is(&delivery, 1);
-        delivery.tell(round(2));
-        delivery.answered(1, true);
+        delivery.push(round(2));
+        delivery.acknowledge(1, true);
         assert_eq!(delivery.next().unwrap().number, 2, "an old answer once more");
-        delivery.answered(2, false);
+        delivery.acknowledge(2, false);
         is(&delivery, 1);
-        delivery.tell(round(3));
-        delivery.tell(round(4));
-        delivery.answered(3, true);
-        assert_eq!(delivery.taken(), None, "another waits");
-        delivery.answered(4, false);
+        delivery.push(round(3));
+        delivery.push(round(4));
+        delivery.acknowledge(3, true);
+        assert_eq!(delivery.accepted(), None, "another waits");
+        delivery.acknowledge(4, false);
         is(&delivery, 3);
     }
 
     #[test]
-    fn a_database_was_looked_into_when_the_registry_knows_what_was_found_there() {
+    fn a_database_counts_as_checked_once_all_its_findings_are_accepted() {
         let [one, two, three] = [1, 2, 3].map(TenantId::from_random);
         let mut delivery = DeliveryState::default();
-        let mut say = |number, inside: &[&TenantId], half_done: &[&TenantId], truncated, taken| {
+        let mut report = |number, inside: &[&TenantId], half_done: &[&TenantId], truncated, accepted| {
             let of = |all: &[&TenantId]| all.iter().map(|id| (*id).clone()).collect();
             let scope = CheckCoverage {
                 truncated,
@@ -140,17 +140,17 @@ mod tests {
                 ..round(number)
             };
             let ended = result.ended;
-            delivery.tell(result);
-            delivery.answered(number, taken);
+            delivery.push(result);
+            delivery.acknowledge(number, accepted);
             (ended, delivery.last_checked().clone())
         };
-        let (first, last_checked) = say(1, &[&one], &[], false, true);
+        let (first, last_checked) = report(1, &[&one], &[], false, true);
         assert_eq!(last_checked, [(one.clone(), first)].into(), "and into no other");
-        let (_, same) = say(2, &[&one, &two], &[], false, false);
-        assert_eq!(same, last_checked, "it was turned away");
-        let (_, same) = say(3, &[&one, &two], &[], true, true);
+        let (_, same) = report(2, &[&one, &two], &[], false, false);
+        assert_eq!(same, last_checked, "the round was rejected");
+        let (_, same) = report(3, &[&one, &two], &[], true, true);
         assert_eq!(same, last_checked, "something was left out");
-        let (fourth, next) = say(4, &[&two, &three], &[&three], false, true);
+        let (fourth, next) = report(4, &[&two, &three], &[&three], false, true);
         assert_eq!(
             next,
             [(one, first), (two.clone(), fourth)].into(),
@@ -164,18 +164,18 @@ mod tests {
             },
             ..round(5)
         };
-        delivery.tell(cut);
-        delivery.answered(5, true);
-        assert_eq!(delivery.last_checked(), &next, "not all of it was told");
+        delivery.push(cut);
+        delivery.acknowledge(5, true);
+        assert_eq!(delivery.last_checked(), &next, "some findings were omitted");
         delivery.keep_only(&[two.clone()].into());
         assert_eq!(delivery.last_checked(), &BTreeMap::from([(two, fourth)]));
     }
 
     #[test]
-    fn the_oldest_make_room() {
+    fn a_full_queue_drops_the_oldest_rounds() {
         let mut delivery = DeliveryState::default();
         for number in 1..=PENDING_MAX as u64 + 2 {
-            delivery.tell(round(number));
+            delivery.push(round(number));
         }
         assert_eq!(delivery.next().unwrap().number, 3);
         assert_eq!(delivery.pending.len(), PENDING_MAX);

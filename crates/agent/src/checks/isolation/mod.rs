@@ -140,14 +140,14 @@ impl IsolationChecker {
     }
 
     /// The registry has answered this round and all before it. Unless `accepted`, it has not stored the findings.
-    pub fn acknowledged(&self, number: u64, taken: bool) {
-        self.state.lock().delivery.answered(number, taken);
+    pub fn acknowledged(&self, number: u64, accepted: bool) {
+        self.state.lock().delivery.acknowledge(number, accepted);
         self.news.notify_waiters();
     }
 
     /// The findings of the last round that the registry stored. `None` while a round waits for its answer.
     pub fn accepted_findings(&self) -> Option<BTreeSet<ObservedFinding>> {
-        self.state.lock().delivery.taken().cloned()
+        self.state.lock().delivery.accepted().cloned()
     }
 
     /// When each tenant's database was last checked with all its findings accepted by the registry.
@@ -179,12 +179,15 @@ impl IsolationChecker {
         found.retain(|one| !kept.iter().any(|start| one.subject.starts_with(start)));
         let mut scope = CheckCoverage::default();
         // A tenant that a step is working on is skipped, since it may be half changed or locked.
-        let still = &known - &self.tenants.touched_since(began);
-        for tenant in schedule.around.next(&still, self.plan.databases_of(known.len())) {
+        let idle = &known - &self.tenants.touched_since(began);
+        for tenant in schedule
+            .round_robin
+            .next(&idle, self.plan.databases_of(known.len()))
+        {
             match check_database(&self.host, &self.plan.allowed, &tenant, tenant.as_str()).await {
                 Ok(more) => {
                     found.extend(more);
-                    schedule.dark.remove(&tenant);
+                    schedule.failures.remove(&tenant);
                     scope.inside.insert(tenant);
                 }
                 Err(error) => {
@@ -194,14 +197,14 @@ impl IsolationChecker {
             }
         }
         scope.half_done = self.tenants.touched_since(began);
-        let is_whole = |found: &ObservedFinding| {
+        let is_untouched = |found: &ObservedFinding| {
             found
                 .tenant
                 .as_ref()
                 .is_none_or(|of| !scope.half_done.contains(of))
         };
-        found.retain(is_whole);
-        schedule.settle(&known, &scope.half_done);
+        found.retain(is_untouched);
+        schedule.end_round(&known, &scope.half_done);
         schedule.number += 1;
         Ok(RoundResult {
             number: schedule.number,
@@ -213,8 +216,8 @@ impl IsolationChecker {
     }
 
     /// Updates the open findings from a round, and queues the round for the registry.
-    pub fn tell(&self, mut round: RoundResult) {
-        (round.found, round.scope.truncated) = worst(round.found);
+    pub fn report(&self, mut round: RoundResult) {
+        (round.found, round.scope.truncated) = most_severe(round.found);
         let known = self.tenants.known();
         let mut state = self.state.lock();
         let now: BTreeSet<ObservedFinding> = round.found.iter().cloned().collect();
@@ -245,7 +248,7 @@ impl IsolationChecker {
             );
         }
         state.open = open.into_iter().chain(now).collect();
-        state.delivery.tell(round.clone());
+        state.delivery.push(round.clone());
         state.delivery.keep_only(&known);
         state.last = Some(round);
         drop(state);
@@ -255,7 +258,7 @@ impl IsolationChecker {
 
 /// Sorts findings by severity, and replaces those beyond [`ALIKE_MAX`] of a kind with one that says there are more.
 /// Cuts the list to what the registry stores, and returns whether that dropped any.
-fn worst(mut found: Vec<ObservedFinding>) -> (Vec<ObservedFinding>, bool) {
+fn most_severe(mut found: Vec<ObservedFinding>) -> (Vec<ObservedFinding>, bool) {
     found.sort();
     found.dedup_by(|a, b| (a.rule, &a.tenant, &a.subject) == (b.rule, &b.tenant, &b.subject));
     let mut alike: BTreeMap<(Rule, Option<TenantId>), usize> = BTreeMap::new();
@@ -283,16 +286,16 @@ fn worst(mut found: Vec<ObservedFinding>) -> (Vec<ObservedFinding>, bool) {
 #[derive(Debug, Default)]
 pub struct IsolationSchedule {
     number: u64,
-    around: RoundRobin,
+    round_robin: RoundRobin,
     /// How often in a row the check of each database has failed.
-    dark: BTreeMap<TenantId, u32>,
+    failures: BTreeMap<TenantId, u32>,
 }
 
 impl IsolationSchedule {
     /// Counts a failed check. From the third in a row it is a finding, since the database's isolation is unverified.
     fn unproved(&mut self, tenant: &TenantId, error: &Error) -> Option<ObservedFinding> {
         const TIMES: u32 = 3;
-        let times = self.dark.entry(tenant.clone()).or_default();
+        let times = self.failures.entry(tenant.clone()).or_default();
         *times += 1;
         let subject = reeve_domain::isolation::inside(tenant, "could not be checked");
         (*times >= TIMES).then(|| found(Rule::Object, Some(tenant.clone()), subject, error.to_string()))
@@ -300,8 +303,8 @@ impl IsolationSchedule {
 
     /// Resets the count of tenants that are gone or that a step has touched. A check is expected to fail while a
     /// database is being created or dropped.
-    fn settle(&mut self, known: &BTreeSet<TenantId>, half_done: &BTreeSet<TenantId>) {
-        self.dark
+    fn end_round(&mut self, known: &BTreeSet<TenantId>, half_done: &BTreeSet<TenantId>) {
+        self.failures
             .retain(|tenant, _| known.contains(tenant) && !half_done.contains(tenant));
     }
 }
@@ -315,43 +318,43 @@ mod tests {
     }
 
     #[test]
-    fn a_tenant_with_many_findings_pushes_nobody_out() {
+    fn a_tenant_with_many_findings_does_not_crowd_out_others() {
         let mut all: Vec<ObservedFinding> = (0..2_000)
             .map(|n| one(Rule::RoleSetting, 1, &format!("{n:04}")))
             .collect();
         all.push(one(Rule::Unproved, 9, "unproved"));
         all.push(one(Rule::Leak, 9, "open"));
-        let (kept, truncated) = worst(all);
+        let (kept, truncated) = most_severe(all);
         assert!(!truncated && kept.len() == ALIKE_MAX + 3, "{kept:?}");
         assert_eq!((kept[0].rule, kept[0].subject.as_str()), (Rule::Leak, "open"));
-        let heaped = TenantId::from_random(1);
+        let noisy = TenantId::from_random(1);
         assert!(
             kept.iter()
-                .any(|more| more.hides(Rule::RoleSetting, Some(&heaped)))
+                .any(|more| more.hides(Rule::RoleSetting, Some(&noisy)))
         );
         let many: Vec<ObservedFinding> = (0..OPEN_MAX as u64 + 1)
             .map(|of| one(Rule::Password, of, "x"))
             .collect();
-        let (kept, truncated) = worst(many);
+        let (kept, truncated) = most_severe(many);
         assert!(truncated && kept.len() == OPEN_MAX);
-        let (kept, truncated) = worst(vec![one(Rule::Grant, 1, "x"), one(Rule::Grant, 1, "x")]);
+        let (kept, truncated) = most_severe(vec![one(Rule::Grant, 1, "x"), one(Rule::Grant, 1, "x")]);
         assert!(!truncated && kept.len() == 1, "the same thing is found once");
     }
 
     #[test]
-    fn a_database_that_stays_dark_is_told_the_third_time() {
+    fn the_third_failed_check_of_a_database_is_a_finding() {
         let (mut schedule, tenant) = (IsolationSchedule::default(), TenantId::from_random(1));
         let error = Error::retry("57014", "it took too long");
         assert_eq!(schedule.unproved(&tenant, &error), None);
         assert_eq!(schedule.unproved(&tenant, &error), None);
         let finding = schedule.unproved(&tenant, &error).unwrap();
         assert_eq!(finding.subject, "t_000000000001: could not be checked");
-        let (known, nobody) = (BTreeSet::from([tenant.clone()]), BTreeSet::new());
-        schedule.settle(&known, &nobody);
+        let (known, none) = (BTreeSet::from([tenant.clone()]), BTreeSet::new());
+        schedule.end_round(&known, &none);
         assert!(schedule.unproved(&tenant, &error).is_some());
-        for (known, half_done) in [(&known, &known), (&nobody, &nobody)] {
-            schedule.settle(known, half_done);
-            assert_eq!(schedule.unproved(&tenant, &error), None, "counted anew");
+        for (known, half_done) in [(&known, &known), (&none, &none)] {
+            schedule.end_round(known, half_done);
+            assert_eq!(schedule.unproved(&tenant, &error), None, "the count was reset");
             assert_eq!(schedule.unproved(&tenant, &error), None);
             assert!(schedule.unproved(&tenant, &error).is_some());
         }

@@ -18,8 +18,8 @@ use reeve_agent::executor::StepExecutor;
 use reeve_agent::executor::fence::Fence;
 use reeve_agent::executor::journal::Journal;
 use reeve_agent::isolation_loop;
-use reeve_agent::repair::{self, MENDABLE};
-use reeve_agent::steps::refused_ways;
+use reeve_agent::repair::{self, REPAIRABLE};
+use reeve_agent::steps::refused_statements;
 use reeve_database::Error;
 use reeve_database::identifiers::{RoleSuffix, literal};
 use reeve_database::isolation::CheckTarget;
@@ -80,7 +80,7 @@ impl TwoTenants {
     }
 
     /// Runs SQL as the superuser.
-    async fn say(&self, database: &str, sql: &str) {
+    async fn run(&self, database: &str, sql: &str) {
         let mut session = self.host().server().control(database).await.unwrap();
         let result = sqlx::raw_sql(sqlx::AssertSqlSafe(sql.to_owned()))
             .execute(&mut session)
@@ -89,15 +89,15 @@ impl TwoTenants {
     }
 
     /// The same, but runs `ALTER SYSTEM` statements separately, and waits for a reload if the SQL asks for one.
-    async fn say_in_force(&self, database: &str, sql: &str) {
+    async fn run_and_wait(&self, database: &str, sql: &str) {
         let before = self.loaded().await;
         match sql.contains("ALTER SYSTEM") {
             true => {
                 for one in sql.split(';') {
-                    self.say(database, one).await;
+                    self.run(database, one).await;
                 }
             }
-            false => self.say(database, sql).await,
+            false => self.run(database, sql).await,
         }
         let until = Instant::now() + Duration::from_secs(30);
         while sql.contains("pg_reload_conf") && self.loaded().await == before {
@@ -119,7 +119,7 @@ impl TwoTenants {
     /// Injects a violation and checks its finding. Then undoes it, and checks that the findings are `before` again.
     async fn seed(&self, seed: &Seed, before: &[ObservedFinding]) {
         let database = self.named(seed.database);
-        self.say_in_force(&database, &self.named(seed.does)).await;
+        self.run_and_wait(&database, &self.named(seed.does)).await;
         let found = self.audit().await;
         let subject = self.named(seed.subject);
         let is_it = |found: &&ObservedFinding| found.rule == seed.rule && found.subject.contains(&subject);
@@ -148,27 +148,27 @@ impl TwoTenants {
                 .enter(&self.b, &self.b.login, tenant_name)
                 .await
                 .map(drop);
-            let expected = match seed.gives_away() {
+            let expected = match seed.grants_access() {
                 true => Ok(()),
                 false => Err(FORBIDDEN.to_owned()),
             };
             assert_eq!(entered, expected, "{}", seed.does);
         }
         // With intact HBA rules, use the agent's own repair if the rule has one.
-        let is_mendable = before.is_empty() && MENDABLE.contains(&seed.rule);
-        if is_mendable {
-            let mended = self.mend(seed).await;
-            assert_eq!(mended, Ok(!seed.shuts_out()), "after {}", seed.does);
+        let is_repairable = before.is_empty() && REPAIRABLE.contains(&seed.rule);
+        if is_repairable {
+            let repaired = self.auto_repair(seed).await;
+            assert_eq!(repaired, Ok(!seed.disables_login()), "after {}", seed.does);
         }
-        if !is_mendable || seed.shuts_out() {
-            self.say_in_force(&database, &self.named(seed.undone)).await;
+        if !is_repairable || seed.disables_login() {
+            self.run_and_wait(&database, &self.named(seed.undone)).await;
         }
         let left = self.audit().await;
         assert_eq!(left, before, "{} was taken back", seed.does);
     }
 
     /// Waits until exactly these forbidden sessions are found.
-    async fn until_inside(&self, expected: &BTreeSet<String>) {
+    async fn until_sessions(&self, expected: &BTreeSet<String>) {
         let until = Instant::now() + Duration::from_secs(30);
         loop {
             let found = self.audit().await.into_iter();
@@ -182,7 +182,7 @@ impl TwoTenants {
     }
 
     /// Runs the repair for the violation's rule only.
-    async fn mend(&self, seed: &Seed) -> Result<bool, Error> {
+    async fn auto_repair(&self, seed: &Seed) -> Result<bool, Error> {
         let (host, allowed, rules) = (self.host(), allowed(), BTreeSet::from([seed.rule]));
         let of = match seed.breaks {
             'a' => Some(&self.a.tenant.id),
@@ -256,13 +256,13 @@ async fn a_clean_instance_has_no_finding_and_each_violation_has_its_own() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn with_every_door_open_each_violation_is_found_all_the_same_and_rights_alone_hold() {
+async fn with_open_hba_rules_each_violation_is_found_and_privileges_still_isolate() {
     let pair = TwoTenants::new().await;
     pair.bench.allow_all_tenants().await;
     let open = pair.audit().await;
     assert!(
         !open.is_empty() && open.iter().all(|found| found.rule == Rule::Hba),
-        "the doors, and nothing else: {open:#?}"
+        "expected only HBA findings: {open:#?}"
     );
     let leak = pair.a.forward("probe").await.unwrap_err();
     assert_eq!(
@@ -272,20 +272,20 @@ async fn with_every_door_open_each_violation_is_found_all_the_same_and_rights_al
     for seed in &SEEDS {
         pair.seed(seed, &open).await;
     }
-    assert_eq!(SEEDS.iter().filter(|seed| seed.gives_away()).count(), 1);
+    assert_eq!(SEEDS.iter().filter(|seed| seed.grants_access()).count(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_finding_keeps_its_tenant_out_and_no_other() {
+async fn a_tenants_finding_blocks_only_that_tenant() {
     let pair = TwoTenants::new().await;
-    pair.say("postgres", &pair.named("GRANT CONNECT ON DATABASE {a} TO {b}_a"))
+    pair.run("postgres", &pair.named("GRANT CONNECT ON DATABASE {a} TO {b}_a"))
         .await;
     let error = pair.a.forward("audit").await.unwrap_err();
     assert!(!error.is_permanent() && error.code() == "FINDING", "{error}");
     assert!(error.to_string().contains("F1: database"), "{error}");
     assert!(matches!(pair.b.forward("audit").await.unwrap(), Outcome::Done(_)));
     // An instance-wide finding blocks every tenant.
-    pair.say("postgres", "CREATE ROLE intruder SUPERUSER").await;
+    pair.run("postgres", "CREATE ROLE intruder SUPERUSER").await;
     let found = check_tenant(pair.host(), &allowed(), &pair.b.tenant.id)
         .await
         .unwrap();
@@ -294,16 +294,16 @@ async fn a_finding_keeps_its_tenant_out_and_no_other() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn sessions_that_should_not_be_are_found_while_they_last() {
+async fn a_session_in_another_tenants_database_is_found_and_ended() {
     let pair = TwoTenants::new().await;
     let (a, b) = (pair.a.tenant.id.clone(), pair.b.tenant.id.clone());
     // Bypass both layers, as a superuser could: the CONNECT privilege and the HBA rules.
-    pair.say("postgres", &pair.named("GRANT CONNECT ON DATABASE {a} TO {b}_a"))
+    pair.run("postgres", &pair.named("GRANT CONNECT ON DATABASE {a} TO {b}_a"))
         .await;
     let hba = pair.bench.settings.data_dir.join("pg_hba.conf");
     let before = std::fs::read_to_string(&hba).unwrap();
     std::fs::write(&hba, format!("host all all 127.0.0.1/32 scram-sha-256\n{before}")).unwrap();
-    pair.say("postgres", "SELECT pg_reload_conf()").await;
+    pair.run("postgres", "SELECT pg_reload_conf()").await;
     let options = PgConnectOptions::new_without_pgpass()
         .host("127.0.0.1")
         .port(pair.bench.settings.port)
@@ -343,7 +343,7 @@ async fn sessions_that_should_not_be_are_found_while_they_last() {
     has(Rule::Grant, "CONNECT");
 
     // The HBA rules, the grant and the session can all be repaired automatically.
-    let every = MENDABLE.into();
+    let every = REPAIRABLE.into();
     repair::instance(pair.host(), &allowed(), &every).await.unwrap();
     for tenant in [&a, &b] {
         repair::tenant(pair.host(), &allowed(), tenant, &every, None)
@@ -356,7 +356,7 @@ async fn sessions_that_should_not_be_are_found_while_they_last() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn whoever_is_inside_and_should_not_be_is_found_wherever_that_is() {
+async fn forbidden_sessions_of_every_kind_are_found_and_ended() {
     let pair = TwoTenants::new().await;
     let (a, b) = (&pair.a, &pair.b);
     // Tenant b has no allowlist, but the edited `pg_hba.conf` lets its login reach the canary database.
@@ -368,7 +368,7 @@ async fn whoever_is_inside_and_should_not_be_is_found_wherever_that_is() {
         "CREATE ROLE stranger LOGIN PASSWORD 'known'",
         "GRANT CONNECT ON DATABASE {a}, ctl_canary TO stranger",
     ] {
-        pair.say("postgres", &pair.named(sql)).await;
+        pair.run("postgres", &pair.named(sql)).await;
     }
     let _in_the_canary = pair.bench.enter(b, &b.login, CANARY).await.unwrap();
     let stranger = PgConnectOptions::new_without_pgpass()
@@ -377,7 +377,7 @@ async fn whoever_is_inside_and_should_not_be_is_found_wherever_that_is() {
         .username("stranger")
         .password("known")
         .ssl_mode(PgSslMode::Disable);
-    let _beside_it = stranger.clone().database(CANARY).connect().await.unwrap();
+    let _also_in_the_canary = stranger.clone().database(CANARY).connect().await.unwrap();
     let _in_a = stranger.database(a.tenant.id.as_str()).connect().await.unwrap();
     let from = format!(
         "host=127.0.0.1 port={} user={}_a replication=true sslmode=require",
@@ -391,7 +391,7 @@ async fn whoever_is_inside_and_should_not_be_is_found_wherever_that_is() {
         .spawn()
         .unwrap();
     let _whose_role_goes = pair.bench.enter(a, &a.login, a.tenant.id.as_str()).await.unwrap();
-    pair.say("postgres", &pair.named("DROP ROLE {a}_a")).await;
+    pair.run("postgres", &pair.named("DROP ROLE {a}_a")).await;
     // A client that does not answer the password request is not a session.
     let mut connecting = TcpStream::connect(("127.0.0.1", pair.bench.settings.port)).unwrap();
     let (role, mut hello) = (pair.named("{b}_b"), BytesMut::new());
@@ -409,7 +409,7 @@ async fn whoever_is_inside_and_should_not_be_is_found_wherever_that_is() {
         "role stranger: connected from 127.0.0.1 without TLS",
     ];
     let expected: BTreeSet<String> = expected.iter().map(|subject| pair.named(subject)).collect();
-    pair.until_inside(&expected).await;
+    pair.until_sessions(&expected).await;
 
     // The repair terminates all of them, whether or not their role is a tenant's.
     let rules = BTreeSet::from([Rule::Session, Rule::Clear]);
@@ -419,13 +419,13 @@ async fn whoever_is_inside_and_should_not_be_is_found_wherever_that_is() {
             .await
             .unwrap();
     }
-    pair.until_inside(&BTreeSet::new()).await;
+    pair.until_sessions(&BTreeSet::new()).await;
     drop(streams.stdin.take());
     streams.wait().unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_look_waits_for_a_step_that_is_at_work() {
+async fn a_scan_does_not_wait_for_a_running_step() {
     let pair = TwoTenants::new().await;
     let folder = tempfile::tempdir().unwrap();
     let executor = pair.executor(folder.path());
@@ -441,7 +441,7 @@ async fn no_look_waits_for_a_step_that_is_at_work() {
     let plan = IsolationPlan {
         every: Duration::from_millis(100),
         probes: 2,
-        repair: MENDABLE.into(),
+        repair: REPAIRABLE.into(),
         ..plan()
     };
     let tenants = Arc::new(IdleTenants(pair.known()));
@@ -451,7 +451,7 @@ async fn no_look_waits_for_a_step_that_is_at_work() {
         (Rule::Grant, "GRANT CONNECT ON DATABASE {a} TO {b}_a"),
         (Rule::Membership, "GRANT {a} TO {b}_b"),
     ] {
-        pair.say("postgres", &pair.named(sql)).await;
+        pair.run("postgres", &pair.named(sql)).await;
         // Shorter than one blocked probe's timeout.
         let until = Instant::now() + Duration::from_secs(20);
         let is_reported = || {
@@ -459,14 +459,14 @@ async fn no_look_waits_for_a_step_that_is_at_work() {
             last.is_some_and(|(round, _)| round.found.iter().any(|found| found.rule == rule))
         };
         while !is_reported() {
-            assert!(Instant::now() < until, "{rule} is not told");
+            assert!(Instant::now() < until, "{rule} is not reported");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_tenant_may_do_to_itself_is_found_and_mended() {
+async fn a_tenants_changes_to_its_own_role_are_found_and_repaired() {
     let pair = TwoTenants::new().await;
     let tenant = &pair.a.tenant.id;
     let mut own = pair
@@ -488,7 +488,7 @@ async fn what_a_tenant_may_do_to_itself_is_found_and_mended() {
     );
     assert_eq!(rules(found), [Rule::RoleSetting, Rule::Password].into());
 
-    let every = MENDABLE.into();
+    let every = REPAIRABLE.into();
     repair::tenant(pair.host(), &allowed(), tenant, &every, Some(&pair.a.login))
         .await
         .unwrap();
@@ -501,12 +501,12 @@ async fn what_a_tenant_may_do_to_itself_is_found_and_mended() {
         "ALTER ROLE {tenant}_a PASSWORD {}",
         literal(&verifier(&pair.a.login.password))
     );
-    pair.say("postgres", &other).await;
+    pair.run("postgres", &other).await;
     assert_eq!(rules(pair.audit().await), [Rule::Password].into());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_nobody_knows_is_named_with_whose_it_could_be() {
+async fn unknown_roles_and_databases_are_found_unless_they_are_allowed() {
     let pair = TwoTenants::new().await;
     let only_a = BTreeSet::from([pair.a.tenant.id.clone()]);
     let found = check(pair.host(), &allowed(), CheckTarget::All(&only_a))
@@ -524,20 +524,20 @@ async fn what_nobody_knows_is_named_with_whose_it_could_be() {
     }
     // The operator's own roles and databases are accepted once they are configured.
     for sql in ["CREATE ROLE monitoring LOGIN", "CREATE DATABASE house"] {
-        pair.say("postgres", sql).await;
+        pair.run("postgres", sql).await;
     }
     // Until then both are unknown, the database is open to PUBLIC, and it has another owner.
-    let mut of_the_house = allowed();
+    let mut configured = allowed();
     assert_eq!(
-        check(pair.host(), &of_the_house, CheckTarget::All(&pair.known()))
+        check(pair.host(), &configured, CheckTarget::All(&pair.known()))
             .await
             .unwrap()
             .len(),
         5
     );
-    of_the_house.roles.push("monitoring".into());
-    of_the_house.databases.push("house".into());
-    let left = check(pair.host(), &of_the_house, CheckTarget::All(&pair.known()))
+    configured.roles.push("monitoring".into());
+    configured.databases.push("house".into());
+    let left = check(pair.host(), &configured, CheckTarget::All(&pair.known()))
         .await
         .unwrap();
     let subjects: BTreeSet<&str> = left.iter().map(|f| f.subject.as_str()).collect();
@@ -548,22 +548,22 @@ async fn what_nobody_knows_is_named_with_whose_it_could_be() {
             "database house: TEMPORARY to PUBLIC"
         ]
         .into(),
-        "a database that is open to everybody is one, whoever made it"
+        "an allowed database must still be closed to PUBLIC"
     );
     // The standbys' role may have REPLICATION, and no other attribute.
-    of_the_house.roles.push(STANDBY.into());
-    pair.say("postgres", "CREATE ROLE ctl_standby REPLICATION").await;
+    configured.roles.push(STANDBY.into());
+    pair.run("postgres", "CREATE ROLE ctl_standby REPLICATION").await;
     let known = pair.known();
-    let all = check(pair.host(), &of_the_house, CheckTarget::All(&known))
+    let all = check(pair.host(), &configured, CheckTarget::All(&known))
         .await
         .unwrap();
     assert_eq!(all.len(), 2, "{all:#?}");
-    pair.say("postgres", "ALTER ROLE ctl_standby CREATEDB").await;
-    let all = check(pair.host(), &of_the_house, CheckTarget::All(&known))
+    pair.run("postgres", "ALTER ROLE ctl_standby CREATEDB").await;
+    let all = check(pair.host(), &configured, CheckTarget::All(&known))
         .await
         .unwrap();
-    let mighty = all.iter().find(|found| found.rule == Rule::Attribute);
-    let subject = mighty.map(|found| found.subject.as_str());
+    let privileged = all.iter().find(|found| found.rule == Rule::Attribute);
+    let subject = privileged.map(|found| found.subject.as_str());
     assert_eq!(
         subject,
         Some("role ctl_standby: CREATEDB REPLICATION"),
@@ -624,7 +624,7 @@ const ODD_HBA_RULES: [(&str, &str, &str, &str); 8] = [
 ];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn odd_doors_are_told_line_by_line_and_put_back_even_when_they_lock_the_agent_out() {
+async fn unsafe_hba_rules_are_found_and_repaired_even_if_they_lock_the_agent_out() {
     let pair = TwoTenants::new().await;
     let data = &pair.bench.settings.data_dir;
     let hba = data.join("pg_hba.conf");
@@ -636,10 +636,10 @@ async fn odd_doors_are_told_line_by_line_and_put_back_even_when_they_lock_the_ag
         .map(|file| format!("{file} differs from what the agent wrote"))
         .into();
     expected.insert("pg_hba.conf has lines that cannot be read".to_owned());
-    for (whom, from, how, why) in ODD_HBA_RULES {
-        lines += &pair.named(&format!("{whom} {from} {how}\n"));
+    for (target, from, how, why) in ODD_HBA_RULES {
+        lines += &pair.named(&format!("{target} {from} {how}\n"));
         let address = from.split('/').next().unwrap();
-        expected.insert(pair.named(&format!("{whom} {address} {how}: {why}")));
+        expected.insert(pair.named(&format!("{target} {address} {how}: {why}")));
     }
     std::fs::write(&hba, format!("{lines}{before}")).unwrap();
     for file in &files[1..] {
@@ -652,10 +652,10 @@ async fn odd_doors_are_told_line_by_line_and_put_back_even_when_they_lock_the_ag
     assert_eq!(subjects, expected);
 
     std::fs::write(&hba, "local all all reject\nhost all all all reject\n").unwrap();
-    pair.say("postgres", "SELECT pg_reload_conf()").await;
+    pair.run("postgres", "SELECT pg_reload_conf()").await;
     let until = Instant::now() + Duration::from_secs(30);
     while pair.host().server().control("postgres").await.is_ok() {
-        assert!(Instant::now() < until, "nobody was locked out");
+        assert!(Instant::now() < until, "the agent was not locked out");
     }
     assert_eq!(pair.host().config_files().foreign_files().await, files);
     repair::instance(pair.host(), &allowed(), &[Rule::Hba].into())
@@ -667,13 +667,13 @@ async fn odd_doors_are_told_line_by_line_and_put_back_even_when_they_lock_the_ag
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nobody_hides_behind_what_a_neighbour_heaps_up() {
+async fn many_findings_of_one_tenant_do_not_hide_those_of_another() {
     let pair = TwoTenants::new().await;
     let mut known = pair.known().into_iter();
-    let (heaped, hidden) = (known.next().unwrap(), known.next().unwrap());
+    let (noisy, hidden) = (known.next().unwrap(), known.next().unwrap());
     let heap = "DO $$ BEGIN FOR i IN 1..2001 LOOP EXECUTE format('CREATE ROLE s_%s IN ROLE {t}', i); END LOOP; END $$";
-    pair.say("postgres", &heap.replace("{t}", heaped.as_str())).await;
-    pair.say("postgres", &format!("CREATE ROLE behind IN ROLE {hidden}"))
+    pair.run("postgres", &heap.replace("{t}", noisy.as_str())).await;
+    pair.run("postgres", &format!("CREATE ROLE behind IN ROLE {hidden}"))
         .await;
 
     let found = pair.audit().await;
@@ -682,24 +682,24 @@ async fn nobody_hides_behind_what_a_neighbour_heaps_up() {
         found.iter().filter(is_of).count()
     };
     assert_eq!(
-        (of(&heaped), of(&hidden)),
+        (of(&noisy), of(&hidden)),
         (1999, 1),
         "of each tenant and of all there are bounds"
     );
     let again = pair.audit().await;
     assert!(
         found.iter().all(|one| again.contains(one)),
-        "the next round tells another part of it"
+        "the next round reports different findings"
     );
 }
 
 /// A new instance has no statistics for its catalogs, so it gets the plans of a busy one whose statistics are outdated.
 #[tokio::test(flavor = "multi_thread")]
-async fn no_look_goes_through_all_roles_for_each_membership() {
+async fn no_query_scans_all_roles_for_each_membership() {
     let pair = TwoTenants::new().await;
     let known = pair.known();
-    for whom in [CheckTarget::All(&known), CheckTarget::One(&pair.a.tenant.id)] {
-        let plans = plans(pair.host(), &allowed(), whom).await.unwrap();
+    for target in [CheckTarget::All(&known), CheckTarget::One(&pair.a.tenant.id)] {
+        let plans = plans(pair.host(), &allowed(), target).await.unwrap();
         assert!(plans.iter().any(|(rule, _)| *rule == Rule::Membership));
         for (rule, plan) in plans {
             for inner in inner_sides(&plan) {
@@ -736,14 +736,14 @@ fn inner_sides(plan: &str) -> Vec<&str> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn names_that_others_chose_break_nothing() {
+async fn names_with_sql_in_them_break_no_check_or_repair() {
     let pair = TwoTenants::new().await;
     // The longest name that PostgreSQL allows.
     let odd = format!("{:z<60}", "x\"; DROP ROLE ctl_owner; --\u{1F600}");
     assert_eq!(odd.len(), 63);
     let quoted = odd.replace('"', "\"\"");
-    pair.say("postgres", &format!("CREATE ROLE \"{quoted}\"")).await;
-    pair.say(
+    pair.run("postgres", &format!("CREATE ROLE \"{quoted}\"")).await;
+    pair.run(
         "postgres",
         &pair.named(&format!("GRANT CONNECT ON DATABASE {{a}} TO \"{quoted}\"")),
     )
@@ -751,9 +751,15 @@ async fn names_that_others_chose_break_nothing() {
     let found = pair.audit().await;
     let reported = found.iter().filter(|f| f.subject.contains("DROP ROLE"));
     assert_eq!(reported.count(), 2, "{found:#?}");
-    repair::tenant(pair.host(), &allowed(), &pair.a.tenant.id, &MENDABLE.into(), None)
-        .await
-        .unwrap();
+    repair::tenant(
+        pair.host(),
+        &allowed(),
+        &pair.a.tenant.id,
+        &REPAIRABLE.into(),
+        None,
+    )
+    .await
+    .unwrap();
     let left = pair.audit().await;
     assert_eq!(left.len(), 1, "{left:#?}");
     assert_eq!(left[0].rule, Rule::Unknown);
@@ -762,7 +768,7 @@ async fn names_that_others_chose_break_nothing() {
         "CREATE SCHEMA \"{quoted}\"; GRANT CREATE ON SCHEMA \"{quoted}\" TO PUBLIC; \
          CREATE TABLE \"{quoted}\".\"{quoted}\" ()"
     );
-    pair.say(pair.a.tenant.id.as_str(), &inside).await;
+    pair.run(pair.a.tenant.id.as_str(), &inside).await;
     let found = pair.audit().await;
     let reported = found
         .iter()
@@ -772,7 +778,7 @@ async fn names_that_others_chose_break_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_probe_tells_each_way_out_and_goes_none() {
+async fn a_probe_reports_each_leak_and_changes_nothing() {
     let pair = TwoTenants::new().await;
     let leaks = [
         (
@@ -802,7 +808,7 @@ async fn a_probe_tells_each_way_out_and_goes_none() {
         ),
     ];
     for (given, way, taken) in leaks {
-        pair.say("postgres", &pair.named(given)).await;
+        pair.run("postgres", &pair.named(given)).await;
         let leak = pair.a.forward("probe").await.unwrap_err();
         // The probe checks the login's attributes before it runs any statement.
         let message = leak.to_string();
@@ -811,15 +817,15 @@ async fn a_probe_tells_each_way_out_and_goes_none() {
             message.contains(&pair.named(way)) || message.contains("too many privileges"),
             "{given}: {message}"
         );
-        pair.say("postgres", &pair.named(taken)).await;
+        pair.run("postgres", &pair.named(taken)).await;
         let left = pair.audit().await;
         assert!(left.is_empty(), "{given}: {left:#?}");
     }
     // A statement that fails for any reason but privileges is inconclusive.
     let home = pair.a.tenant.id.as_str();
-    pair.say(home, "ALTER SCHEMA public RENAME TO elsewhere").await;
+    pair.run(home, "ALTER SCHEMA public RENAME TO elsewhere").await;
     assert_eq!(pair.a.forward("probe").await.unwrap_err().code(), "INCONCLUSIVE");
-    pair.say(home, "ALTER SCHEMA elsewhere RENAME TO public").await;
+    pair.run(home, "ALTER SCHEMA elsewhere RENAME TO public").await;
     // A tenant's own settings and functions do not affect the probe.
     let mut own = pair
         .host()
@@ -832,7 +838,7 @@ async fn a_probe_tells_each_way_out_and_goes_none() {
     ] {
         sqlx::raw_sql(sql).execute(&mut own).await.unwrap();
     }
-    pair.say(
+    pair.run(
         pair.a.tenant.id.as_str(),
         "CREATE FUNCTION public.pg_database_size(text) RETURNS bigint LANGUAGE sql AS 'SELECT 1::bigint'; \
          CREATE FUNCTION public.pg_create_physical_replication_slot(text) RETURNS text LANGUAGE sql AS 'SELECT $1'",
@@ -843,10 +849,10 @@ async fn a_probe_tells_each_way_out_and_goes_none() {
     // A superuser is refused none of the statements, and they leave nothing behind.
     let database = pair.a.tenant.id.as_str();
     let before = pair.audit().await;
-    let mut mighty = pair.host().server().control(database).await.unwrap();
-    let refused = refused_ways(&mut mighty, database).await.unwrap();
+    let mut privileged = pair.host().server().control(database).await.unwrap();
+    let refused = refused_statements(&mut privileged, database).await.unwrap();
     assert!(refused.is_empty(), "these prove nothing: {refused:#?}");
-    drop(mighty);
+    drop(privileged);
     let until = Instant::now() + Duration::from_secs(30);
     // The session's temporary objects are dropped a moment after it ends.
     loop {
@@ -857,16 +863,16 @@ async fn a_probe_tells_each_way_out_and_goes_none() {
         assert!(Instant::now() < until, "{left:#?}");
     }
 
-    what_comes_of_a_probe_is_told(&pair).await;
+    rounds_report_the_results_of_probes(&pair).await;
 }
 
 /// Runs the isolation loop, and checks that its rounds report the results of probes.
-async fn what_comes_of_a_probe_is_told(pair: &TwoTenants) {
+async fn rounds_report_the_results_of_probes(pair: &TwoTenants) {
     let a = &pair.a.tenant.id;
     let folder = tempfile::tempdir().unwrap();
     let executor = pair.executor(folder.path());
     let tenants = Arc::new(IdleTenants(pair.known()));
-    let go_round = |probes| {
+    let start_loop = |probes| {
         let plan = IsolationPlan {
             every: Duration::from_millis(100),
             probes,
@@ -876,14 +882,14 @@ async fn what_comes_of_a_probe_is_told(pair: &TwoTenants) {
         let rounds = isolation_loop::run(checker.clone(), executor.clone(), tenants.clone());
         (checker, tokio::spawn(rounds))
     };
-    let tells = |round: &RoundResult, rule: Rule, subject: &str| {
+    let reports = |round: &RoundResult, rule: Rule, subject: &str| {
         let subject = pair.named(subject);
         let mut found = round.found.iter();
         found.any(|found| found.rule == rule && found.subject == subject)
     };
 
     // The loop probes no tenant, so the result comes from the step `probe`.
-    let (checker, rounds) = go_round(0);
+    let (checker, rounds) = start_loop(0);
     let scan = order(&pair.a, (1, "probe"), 1, Duration::from_secs(30));
     let scanned = perform(&executor, &scan).await.unwrap();
     assert_eq!(scanned.outcome(), Reported::Done, "{scanned:?}");
@@ -892,35 +898,35 @@ async fn what_comes_of_a_probe_is_told(pair: &TwoTenants) {
 
     // `pg_hba.conf` admits every role. Tenant b's login fails, because the registry returns a's password.
     pair.bench.allow_all_tenants().await;
-    let (checker, rounds) = go_round(2);
+    let (checker, rounds) = start_loop(2);
     let leak = "tenant {a}: database postgres: the HBA rules allow the connection";
-    until_reported(&checker, "a leak", |round| tells(round, Rule::Leak, leak)).await;
+    until_reported(&checker, "a leak", |round| reports(round, Rule::Leak, leak)).await;
     let unproved = "tenant {b}: its isolation could not be verified";
     until_reported(&checker, "no proof", |round| {
-        tells(round, Rule::Unproved, unproved)
+        reports(round, Rule::Unproved, unproved)
     })
     .await;
     repair::instance(pair.host(), &allowed(), &[Rule::Hba].into())
         .await
         .unwrap();
-    until_reported(&checker, "a closed door", |round| {
-        round.scope.probed.contains(a) && !tells(round, Rule::Leak, leak)
+    until_reported(&checker, "a repaired leak", |round| {
+        round.scope.probed.contains(a) && !reports(round, Rule::Leak, leak)
     })
     .await;
     rounds.abort();
 }
 
 /// Acknowledges each round, as the registry does, until one matches.
-async fn until_reported(checker: &IsolationChecker, what: &str, says_it: impl Fn(&RoundResult) -> bool) {
+async fn until_reported(checker: &IsolationChecker, what: &str, is_expected: impl Fn(&RoundResult) -> bool) {
     let until = Instant::now() + Duration::from_secs(60);
     loop {
         while let Some(round) = checker.next_pending() {
             checker.acknowledged(round.number, true);
-            if says_it(&round) {
+            if is_expected(&round) {
                 return;
             }
         }
-        assert!(Instant::now() < until, "{what} is not told");
+        assert!(Instant::now() < until, "{what} is not reported");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }

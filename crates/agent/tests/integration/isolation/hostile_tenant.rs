@@ -40,12 +40,12 @@ async fn log_in(case: &TestTenant, login: &Login) -> Option<PgConnection> {
     let mut session = session.await.ok()?;
     let for_ever =
         "SET lock_timeout = 0; SET statement_timeout = 0; SET idle_in_transaction_session_timeout = 0";
-    say(&mut session, for_ever).await.ok()?;
+    run(&mut session, for_ever).await.ok()?;
     Some(session)
 }
 
 /// Runs SQL, and returns the SQLSTATE of its error. A closed socket counts as a terminated session.
-async fn say(session: &mut PgConnection, sql: &str) -> Result<(), String> {
+async fn run(session: &mut PgConnection, sql: &str) -> Result<(), String> {
     let sql = sqlx::raw_sql(AssertSqlSafe(sql.to_owned()))
         .execute(session)
         .await;
@@ -60,7 +60,7 @@ fn rule_on(catalog: &str) -> String {
 /// A session whose open transaction has read several catalogs.
 async fn reader(case: &TestTenant) -> PgConnection {
     let mut reader = log_in(case, &case.login).await.unwrap();
-    say(
+    run(
         &mut reader,
         "BEGIN; SELECT FROM pg_roles; SELECT FROM pg_database; SELECT FROM pg_class",
     )
@@ -72,14 +72,14 @@ async fn reader(case: &TestTenant) -> PgConnection {
 /// The SQLSTATE with which a statement ends that would otherwise wait for a lock indefinitely.
 async fn outcome_of(case: &TestTenant, sql: &str) -> String {
     let mut locker = log_in(case, &case.login).await.unwrap();
-    let result = tokio::time::timeout(TIMEOUT, say(&mut locker, sql)).await;
+    let result = tokio::time::timeout(TIMEOUT, run(&mut locker, sql)).await;
     result
-        .expect("it waits still, and everybody behind it")
+        .expect("it still waits, and blocks other sessions")
         .unwrap_err()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_locks_a_catalog_is_ended_and_who_waits_for_a_row_is_not() {
+async fn a_session_is_ended_for_locking_a_catalog_but_not_for_awaiting_a_row() {
     let bench = TestInstance::new().await;
     let hidden = format!(
         "CREATE FUNCTION hidden() RETURNS void LANGUAGE plpgsql AS $$ BEGIN {}; END $$",
@@ -93,14 +93,14 @@ async fn who_locks_a_catalog_is_ended_and_who_waits_for_a_row_is_not() {
     let neighbour = tenant(&bench, "CREATE TABLE beds (id int); INSERT INTO beds VALUES (1)").await;
     let mut first = log_in(&neighbour, &neighbour.login).await.unwrap();
     let mut second = log_in(&neighbour, &neighbour.login).await.unwrap();
-    say(&mut first, "BEGIN; UPDATE public.beds SET id = 2")
+    run(&mut first, "BEGIN; UPDATE public.beds SET id = 2")
         .await
         .unwrap();
     let meanwhile = async {
         let trigger = "CREATE TRIGGER t BEFORE UPDATE ON pg_catalog.pg_authid \
                        EXECUTE FUNCTION suppress_redundant_updates_trigger()";
         let mut writer = log_in(&hostile, &hostile.login).await.unwrap();
-        say(
+        run(
             &mut writer,
             "BEGIN; PREPARE p AS DELETE FROM pg_catalog.pg_authid",
         )
@@ -110,15 +110,15 @@ async fn who_locks_a_catalog_is_ended_and_who_waits_for_a_row_is_not() {
         for catalog in ["pg_authid", "pg_database", "pg_class"] {
             assert_eq!(outcome_of(&hostile, &rule_on(catalog)).await, ENDED, "{catalog}");
         }
-        say(&mut first, "COMMIT").await.unwrap();
+        run(&mut first, "COMMIT").await.unwrap();
     };
-    let (waited, ()) = tokio::join!(say(&mut second, "UPDATE public.beds SET id = 3"), meanwhile);
+    let (waited, ()) = tokio::join!(run(&mut second, "UPDATE public.beds SET id = 3"), meanwhile);
     assert_eq!(waited, Ok(()));
     assert!(bench.host.lock_watchdog().lockers_ended() > 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_keeps_its_lock_by_not_reading_its_error_is_cut_off() {
+async fn a_client_that_keeps_its_lock_by_not_reading_its_error_is_disconnected() {
     let bench = TestInstance::new().await;
     let case = tenant(&bench, "CREATE TABLE beds (id int)").await;
     let mut locker = log_in(&case, &case.login).await.unwrap();
@@ -130,7 +130,7 @@ async fn who_keeps_its_lock_by_not_reading_its_error_is_cut_off() {
     // The error repeats the text, which is more than sockets hold.
     let condition = format!(" WHERE '{}'::int = 1 DO NOTHING", "x".repeat(30 << 20));
     let rule = rule_on("pg_authid").replace(" DO NOTHING", &condition);
-    let mut statement = Box::pin(say(&mut locker, &rule));
+    let mut statement = Box::pin(run(&mut locker, &rule));
     let has_it = "SELECT count(*) FROM pg_stat_get_activity($1) WHERE query LIKE 'CREATE RULE%'";
     let is_there = || bench.host.postmaster().processes().unwrap().contains(&pid);
     // Send the statement, and stop reading as soon as PostgreSQL has all of it.
@@ -161,7 +161,7 @@ async fn who_keeps_its_lock_by_not_reading_its_error_is_cut_off() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_thief_that_locks_everybody_out_again_and_again_is_put_out() {
+async fn a_leaked_login_that_keeps_locking_catalogs_is_still_retired() {
     let bench = TestInstance::new().await;
     let mut case = tenant(&bench, "CREATE TABLE beds (id int)").await;
     let _reader = reader(&case).await;
@@ -172,7 +172,7 @@ async fn a_thief_that_locks_everybody_out_again_and_again_is_put_out() {
     let stolen = std::mem::replace(&mut case.login, next);
     let thief = async |catalog| loop {
         if let Some(mut session) = log_in(&case, &stolen).await {
-            say(&mut session, &rule_on(catalog)).await.unwrap_err();
+            run(&mut session, &rule_on(catalog)).await.unwrap_err();
         }
     };
     let changed = async {
@@ -202,7 +202,7 @@ async fn a_thief_that_locks_everybody_out_again_and_again_is_put_out() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_agent_that_starts_beside_a_locked_instance_comes_in() {
+async fn an_agent_can_start_while_a_catalog_lock_blocks_all_logins() {
     let mut bench = TestInstance::new().await;
     let case = tenant(&bench, "CREATE TABLE beds (id int)").await;
     let (_reader, mut locker) = (reader(&case).await, log_in(&case, &case.login).await.unwrap());
@@ -225,22 +225,22 @@ async fn an_agent_that_starts_beside_a_locked_instance_comes_in() {
             .socket(&bench.settings.socket_dir)
             .port(bench.settings.port);
         let options = options.username("ctl_agent").database("postgres");
-        let comes_in = async || {
+        let connect = async || {
             tokio::time::timeout(Duration::from_secs(2), sqlx::ConnectOptions::connect(&options)).await
         };
-        while comes_in().await.is_ok() {}
+        while connect().await.is_ok() {}
         Host::start(bench.settings.clone(), Tasks::default())
             .await
             .unwrap()
     };
-    let both = async { tokio::join!(say(&mut locker, &rule), starts) };
+    let both = async { tokio::join!(run(&mut locker, &rule), starts) };
     let (result, host) = tokio::time::timeout(TIMEOUT, both).await.unwrap();
     assert_eq!(result.unwrap_err(), ENDED);
     assert!(host.lock_watchdog().lockers_ended() > 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_neighbour_passes_on_or_gives_again_and_again_keeps_no_role_alive() {
+async fn a_neighbours_indirect_or_repeated_grants_do_not_block_dropping_roles() {
     let bench = TestInstance::new().await;
     let gone = TestTenant::new(&bench, "ehr");
     gone.forward("create_roles").await.unwrap();
@@ -253,9 +253,9 @@ async fn what_a_neighbour_passes_on_or_gives_again_and_again_keeps_no_role_alive
         ("EXECUTE", r#"FUNCTION "odd ""one".f("odd ""one".e)"#),
         ("CREATE, USAGE", r#"SCHEMA "odd ""one""#),
     ];
-    let to = |whom: &str| {
+    let to = |grantee: &str| {
         objects
-            .map(|(what, on)| format!("GRANT {what} ON {on} TO {whom};"))
+            .map(|(what, on)| format!("GRANT {what} ON {on} TO {grantee};"))
             .concat()
     };
     let schema = format!(
@@ -277,7 +277,7 @@ async fn what_a_neighbour_passes_on_or_gives_again_and_again_keeps_no_role_alive
         "{} GRANT SELECT ON shut.t, public.shared TO {taker}; GRANT SELECT (c) ON public.lost TO {taker}; SELECT public.shut()",
         to(&taker)
     );
-    say(&mut session, &passed_on).await.unwrap();
+    run(&mut session, &passed_on).await.unwrap();
 
     let given = AtomicU64::new(0);
     let gives = async || loop {
@@ -285,7 +285,7 @@ async fn what_a_neighbour_passes_on_or_gives_again_and_again_keeps_no_role_alive
             continue;
         };
         let again = format!("ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO {taker}");
-        while say(&mut session, &again).await.is_ok() {
+        while run(&mut session, &again).await.is_ok() {
             given.fetch_add(1, Ordering::Relaxed);
         }
     };
@@ -301,14 +301,14 @@ async fn what_a_neighbour_passes_on_or_gives_again_and_again_keeps_no_role_alive
     }
     // The neighbour's own privileges are unchanged.
     let mut session = log_in(&neighbour, &neighbour.login).await.unwrap();
-    say(
+    run(
         &mut session,
         r#"SELECT FROM "odd ""one"."a; b", public.lost, public.shared"#,
     )
     .await
     .unwrap();
     assert_eq!(
-        say(&mut session, "SELECT FROM pg_authid").await.unwrap_err(),
+        run(&mut session, "SELECT FROM pg_authid").await.unwrap_err(),
         fixture::FORBIDDEN
     );
     let may = "SELECT has_column_privilege('public.lost', 'c', 'SELECT WITH GRANT OPTION')::text";

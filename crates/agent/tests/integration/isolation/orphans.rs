@@ -29,7 +29,7 @@ impl CredentialSource for EmptyRegistry {
     }
 }
 
-async fn say(bench: &TestInstance, database: &str, sql: String) {
+async fn run(bench: &TestInstance, database: &str, sql: String) {
     let mut session = bench.host.server().control(database).await.unwrap();
     sqlx::raw_sql(sqlx::AssertSqlSafe(sql))
         .execute(&mut session)
@@ -49,7 +49,7 @@ const DATABASES: &str = "SELECT count(*) FROM pg_database WHERE datname = $1";
 const OWNED: &str = "SELECT count(*) FROM pg_class WHERE pg_get_userbyid(relowner) = $1";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_offboards_a_tenant_loses_nothing_that_was_kept_under_another_name() {
+async fn offboarding_keeps_the_data_of_a_renamed_database() {
     let bench = TestInstance::new().await;
     let case = TestTenant::new(&bench, "ehr");
     for step in FORWARD {
@@ -60,7 +60,7 @@ async fn who_offboards_a_tenant_loses_nothing_that_was_kept_under_another_name()
     let kept = count(&bench, name, OWNED, &owner).await;
     assert!(kept > 0, "it has tables");
     let rename = format!("ALTER DATABASE {name} RENAME TO kept");
-    say(&bench, "postgres", rename).await;
+    run(&bench, "postgres", rename).await;
     for step in ["close_doors", "drop_database"] {
         case.forward(step).await.unwrap();
     }
@@ -71,14 +71,14 @@ async fn who_offboards_a_tenant_loses_nothing_that_was_kept_under_another_name()
         assert_eq!(count(&bench, "postgres", ROLES, name).await, 5);
     }
     // An operator reassigns the objects, and runs `reeve op retry`.
-    say(&bench, "kept", format!("REASSIGN OWNED BY {owner} TO ctl_owner")).await;
+    run(&bench, "kept", format!("REASSIGN OWNED BY {owner} TO ctl_owner")).await;
     case.forward("drop_roles").await.unwrap();
     assert_eq!(count(&bench, "kept", OWNED, "ctl_owner").await, kept);
     assert_eq!(count(&bench, "postgres", ROLES, name).await, 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn while_its_roles_own_anything_elsewhere_nothing_of_it_is_taken_away() {
+async fn no_leftovers_are_removed_while_the_roles_own_objects_elsewhere() {
     let bench = TestInstance::new().await;
     let case = TestTenant::new(&bench, "ehr");
     for step in FORWARD {
@@ -99,13 +99,13 @@ async fn while_its_roles_own_anything_elsewhere_nothing_of_it_is_taken_away() {
     assert!(kept > 0, "it has tables");
 
     // An operator keeps the tenant's data under another name, and a new database has its old name.
-    say(
+    run(
         &bench,
         "postgres",
         format!("ALTER DATABASE {name} RENAME TO kept"),
     )
     .await;
-    say(
+    run(
         &bench,
         "postgres",
         format!("CREATE DATABASE {name} OWNER {owner}"),
@@ -128,7 +128,7 @@ async fn while_its_roles_own_anything_elsewhere_nothing_of_it_is_taken_away() {
             bench.host.hba().allowlist_of(&id).is_some(),
             "it was not begun at all"
         );
-        say(
+        run(
             &bench,
             "postgres",
             format!("ALTER DATABASE kept OWNER TO {owner}"),
@@ -137,13 +137,13 @@ async fn while_its_roles_own_anything_elsewhere_nothing_of_it_is_taken_away() {
     }
 
     // With another owner, the privileges that remain in the kept database do not block the removal.
-    say(
+    run(
         &bench,
         "postgres",
         "ALTER DATABASE kept OWNER TO ctl_owner".to_owned(),
     )
     .await;
-    say(&bench, "kept", format!("REASSIGN OWNED BY {owner} TO ctl_owner")).await;
+    run(&bench, "kept", format!("REASSIGN OWNED BY {owner} TO ctl_owner")).await;
     executor.reap(&id).await.unwrap();
     assert_eq!(count(&bench, "postgres", ROLES, name).await, 0);
     assert_eq!(count(&bench, "postgres", DATABASES, name).await, 0);
@@ -156,20 +156,20 @@ async fn while_its_roles_own_anything_elsewhere_nothing_of_it_is_taken_away() {
     // An old copy of the agent's disk brings back the tenant's HBA rules, and a login that has no role.
     let host = &bench.host;
     let reported = async || {
-        let nobody = BTreeSet::new();
-        let found = check(host, &allowed(), CheckTarget::All(&nobody)).await.unwrap();
+        let none = BTreeSet::new();
+        let found = check(host, &allowed(), CheckTarget::All(&none)).await.unwrap();
         let its = found
             .into_iter()
             .filter(|found| found.tenant.as_ref() == Some(&id));
         its.map(|found| found.subject).collect::<Vec<String>>()
     };
-    let strange = format!("nobody's HBA rules or login of {id}, in the agent's own files");
+    let expected = format!("nobody's HBA rules or login of {id}, in the agent's own files");
     host.desired_logins()
         .allow(&id, RoleSuffix::B, "its verifier")
         .unwrap();
-    assert_eq!(reported().await, [strange.as_str()]);
+    assert_eq!(reported().await, [expected.as_str()]);
     host.hba().set_allowlist(&id, Some(vec![])).await.unwrap();
-    assert_eq!(reported().await, [strange.as_str()]);
+    assert_eq!(reported().await, [expected.as_str()]);
     executor.reap(&id).await.unwrap();
     assert_eq!(reported().await, [] as [&str; 0]);
     assert!(host.hba().allowlist_of(&id).is_none() && host.desired_logins().checksums().is_empty());

@@ -10,7 +10,7 @@ use sqlx::{AssertSqlSafe, Connection};
 
 use crate::fixture::{FORBIDDEN, FORWARD, TestInstance, TestTenant, allowed};
 
-async fn say(bench: &TestInstance, database: &str, sql: String) {
+async fn run(bench: &TestInstance, database: &str, sql: String) {
     let mut session = bench.host.server().control(database).await.unwrap();
     sqlx::raw_sql(AssertSqlSafe(sql))
         .execute(&mut session)
@@ -19,7 +19,7 @@ async fn say(bench: &TestInstance, database: &str, sql: String) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rights_alone_keep_each_tenant_at_home() {
+async fn privileges_alone_keep_each_tenant_in_its_own_database() {
     let bench = TestInstance::new().await;
     let (one, other) = (TestTenant::new(&bench, "ehr"), TestTenant::new(&bench, "ehr"));
     for case in [&one, &other] {
@@ -35,7 +35,7 @@ async fn rights_alone_keep_each_tenant_at_home() {
         assert_eq!(
             refused,
             Err(FORBIDDEN.to_owned()),
-            "{database}: the first wall stands, or the second does not"
+            "{database}: expected a refusal for lack of CONNECT"
         );
     }
     let refused = bench.enter(&one, &one.login, "template0").await.map(drop);
@@ -64,17 +64,17 @@ async fn rights_alone_keep_each_tenant_at_home() {
             "postgres",
         ),
     ];
-    for (database, does, hba_rule) in given {
-        say(&bench, database, does.clone()).await;
-        let entered = bench.enter(&one, &one.login, hba_rule).await;
+    for (database, does, target) in given {
+        run(&bench, database, does.clone()).await;
+        let entered = bench.enter(&one, &one.login, target).await;
         assert!(entered.is_ok(), "{does}: {:?}", entered.err());
-        say(
+        run(
             &bench,
             database,
             does.replace("GRANT", "REVOKE").replace(" TO ", " FROM "),
         )
         .await;
-        let refused = bench.enter(&one, &one.login, hba_rule).await.map(drop);
+        let refused = bench.enter(&one, &one.login, target).await.map(drop);
         assert_eq!(refused, Err(FORBIDDEN.to_owned()), "{does} was taken back");
     }
 }
@@ -95,7 +95,7 @@ fn copy(bench: &TestInstance, case: &TestTenant, way: &str) -> Output {
 
 /// A base backup holds every tenant's data.
 #[tokio::test(flavor = "multi_thread")]
-async fn no_login_of_a_tenants_copies_the_instance_and_one_that_could_is_found() {
+async fn a_tenant_cannot_take_a_base_backup_and_a_login_that_could_is_found() {
     let bench = TestInstance::new().await;
     let mut case = TestTenant::new(&bench, "ehr");
     for step in FORWARD {
@@ -122,7 +122,7 @@ async fn no_login_of_a_tenants_copies_the_instance_and_one_that_could_is_found()
     };
     refused();
     let alter = |attribute| format!("ALTER ROLE {}_a {attribute}", case.tenant.id);
-    say(&bench, "postgres", alter("REPLICATION")).await;
+    run(&bench, "postgres", alter("REPLICATION")).await;
     let taken = copy(&bench, &case, "database").stdout.len();
     assert!(taken > 10 << 20, "{taken} bytes: then nothing was tried above");
     let found = check_tenant(&bench.host, &allowed(), &case.tenant.id)
@@ -132,7 +132,7 @@ async fn no_login_of_a_tenants_copies_the_instance_and_one_that_could_is_found()
         .iter()
         .any(|one| one.rule == Rule::Attribute && one.subject.ends_with("_a: REPLICATION"));
     assert!(is_found, "{found:#?}");
-    say(&bench, "postgres", alter("NOREPLICATION")).await;
+    run(&bench, "postgres", alter("NOREPLICATION")).await;
     refused();
 
     // A login that does not work proves nothing about isolation, so the probe fails.

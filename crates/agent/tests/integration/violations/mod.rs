@@ -14,12 +14,12 @@ pub struct Seed {
 
 impl Seed {
     /// Whether it lets b's login into a's database if `pg_hba.conf` admits every role.
-    pub fn gives_away(&self) -> bool {
+    pub fn grants_access(&self) -> bool {
         self.does == "GRANT CONNECT ON DATABASE {a} TO {b}_a"
     }
 
     /// Whether it disables a login that services need. Only an operator enables that again.
-    pub fn shuts_out(&self) -> bool {
+    pub fn disables_login(&self) -> bool {
         self.rule == Rule::Login && self.undone.starts_with("ALTER ROLE {a}_a ")
     }
 }
@@ -173,10 +173,10 @@ pub const SEEDS: [Seed; 49] = [
     Seed {
         rule: Rule::Unknown,
         database: "postgres",
-        does: "CREATE ROLE somebody",
-        subject: "unknown role somebody",
+        does: "CREATE ROLE unlisted",
+        subject: "unknown role unlisted",
         breaks: '-',
-        undone: "DROP ROLE somebody",
+        undone: "DROP ROLE unlisted",
     },
     Seed {
         rule: Rule::Unknown,

@@ -68,7 +68,7 @@ const STAFF: [&str; 7] = [
 ];
 /// Free text, and the roles that a person has in a row.
 #[rustfmt::skip]
-const ABOUT_SOMEBODY: [&str; 9] = [
+const ABOUT_A_PERSON: [&str; 9] = [
     "message", "note", "notes", "comment", "body", "recipient", "sender", "subject", "owner",
 ];
 
@@ -163,7 +163,7 @@ impl Name {
             || self.is_coordinate()
             || self.has(&IDENTIFIERS)
             || self.has(&PEOPLE)
-            || self.has(&ABOUT_SOMEBODY)
+            || self.has(&ABOUT_A_PERSON)
             || FAKES[..8].iter().any(|(words, _)| self.has(words))
     }
 

@@ -111,7 +111,7 @@ impl IdentityFiles {
             )?)
         };
         postgres_key().map_err(|error| damaged(format!("pg.crt and pg.key: {error}")))?;
-        self.credentials().map_err(|error| damaged(chain(&error)))
+        self.credentials().map_err(|error| damaged(with_causes(error)))
     }
 
     /// The paths of PostgreSQL's TLS files.
@@ -300,9 +300,9 @@ impl IdentityFiles {
             }
             let renewed = self.renew(&api, &credentials, &host, &names, &mut check).await;
             has_failed = renewed.is_err();
-            match &renewed {
+            match renewed.map_err(with_causes) {
                 Ok(()) => info!("certificates renewed"),
-                Err(error) => warn!(error = %chain(error), "certificates were not renewed; trying again"),
+                Err(error) => warn!(%error, "certificates were not renewed; trying again"),
             }
             if !has_failed {
                 check.is_outdated(&api, &credentials, &host).await;
@@ -419,14 +419,8 @@ fn until_half_life(credentials: &Credentials, now: SystemTime) -> Duration {
 }
 
 /// An error with its causes, for one log line.
-pub fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(next) = cause {
-        text = format!("{text}: {next}");
-        cause = next.source();
-    }
-    text
+fn with_causes(error: Error) -> String {
+    format!("{:#}", anyhow::Error::from(error))
 }
 
 #[cfg(test)]

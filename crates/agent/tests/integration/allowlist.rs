@@ -22,7 +22,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::Barrier;
 
-use crate::fixture::{self, FORWARD, TestInstance, TestTenant, allowed, undo};
+use crate::fixture::{self, TestInstance, TestTenant, allowed, undo};
 
 fn cidrs(all: &[&str]) -> Vec<Cidr> {
     all.iter().map(|cidr| Cidr::parse(cidr).unwrap()).collect()
@@ -111,9 +111,7 @@ async fn a_narrower_allowlist_ends_sessions_and_a_wider_one_admits_them() {
     let (mut case, neighbour) = (TestTenant::new(&bench, "ehr"), TestTenant::new(&bench, "ehr"));
     case.tenant.allowlist = cidrs(&["127.0.0.2/32", "2001:db8::/32"]);
     for case in [&case, &neighbour] {
-        for step in FORWARD {
-            case.forward(step).await.unwrap();
-        }
+        case.onboard().await;
     }
     let far = elsewhere(bench.settings.port).await;
     ending_all_sessions_needs_ends_all(&bench, &mut case, far).await;
@@ -286,9 +284,7 @@ async fn the_allowlist_applies_to_ipv6_clients() {
     let bench = TestInstance::set(|settings| settings.listen = "*".into()).await;
     let mut case = TestTenant::new(&bench, "ehr");
     case.tenant.allowlist = cidrs(&["::1/128", "10.0.0.0/8"]);
-    for step in FORWARD {
-        case.forward(step).await.unwrap();
-    }
+    case.onboard().await;
     let mut inside = log_in_at(&bench, &case, "::1", bench.settings.port)
         .await
         .unwrap();

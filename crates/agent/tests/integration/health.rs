@@ -19,7 +19,7 @@ use sqlx::Connection;
 use tokio::time::Instant;
 use zeroize::Zeroizing;
 
-use crate::fixture::{FORWARD, TestInstance, TestTenant};
+use crate::fixture::{TestInstance, TestTenant};
 
 /// The parts of the registry that the health check uses.
 #[derive(Default)]
@@ -89,9 +89,7 @@ impl Fixture {
         let (a, b) = (TestTenant::new(&bench, "ehr"), TestTenant::new(&bench, "ehr"));
         let registry = Arc::new(FakeRegistry::default());
         for case in [&a, &b] {
-            for step in FORWARD {
-                case.forward(step).await.unwrap();
-            }
+            case.onboard().await;
             let password = case.login.password.to_string();
             registry.passwords.lock().insert(case.tenant.id.clone(), password);
         }

@@ -16,13 +16,18 @@ use reeve_host::tasks::Tasks;
 use reeve_host::{Host, HostSettings, guard};
 use tempfile::TempDir;
 
-use crate::fixture::{self, FORWARD, TestInstance, TestTenant};
+use crate::fixture::{self, TestInstance, TestTenant};
 
 fn folder_and_settings() -> (TempDir, HostSettings) {
     let folder = tempfile::tempdir().unwrap();
     fs::set_permissions(folder.path(), Permissions::from_mode(0o755)).unwrap();
     let settings = fixture::settings(folder.path());
     (folder, settings)
+}
+
+async fn start_and_stop(settings: &HostSettings) {
+    let host = Host::start(settings.clone(), Tasks::default()).await.unwrap();
+    host.supervisor().stop().await.unwrap();
 }
 
 /// Runs the `initdb` of a running instance's installation, as that instance's user.
@@ -84,13 +89,7 @@ async fn only_a_data_directory_that_the_agent_created_is_opened() {
     fs::rename(data.join("base/5"), data.join("aside")).unwrap();
     assert_refused(&settings, "an initdb that was interrupted").await;
     fs::rename(data.join("aside"), data.join("base/5")).unwrap();
-    Host::start(settings.clone(), Tasks::default())
-        .await
-        .unwrap()
-        .supervisor()
-        .stop()
-        .await
-        .unwrap();
+    start_and_stop(&settings).await;
     // PostgreSQL logs its last line after it has removed postmaster.pid.
     let is_complete = |log: std::io::Result<fs::DirEntry>| {
         let text = fs::read_to_string(log.unwrap().path()).unwrap();
@@ -108,13 +107,7 @@ async fn only_a_data_directory_that_the_agent_created_is_opened() {
     for file in ["postgresql.conf", "pg_hba.conf"] {
         fs::write(data.join(file), "# edited").unwrap();
     }
-    Host::start(settings.clone(), Tasks::default())
-        .await
-        .unwrap()
-        .supervisor()
-        .stop()
-        .await
-        .unwrap();
+    start_and_stop(&settings).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -317,10 +310,7 @@ async fn listening_on_all_ipv6_addresses_works() {
         settings.default_cidrs = Config::default().default_cidrs();
     })
     .await;
-    let case = TestTenant::new(&bench, "ehr");
-    for step in FORWARD {
-        case.forward(step).await.unwrap();
-    }
+    let case = TestTenant::onboarded(&bench).await;
     let over_ipv6 = HbaProbe {
         host: "::1".to_owned(),
         ..HbaProbe::at(&bench.settings, &case.tenant.id)

@@ -10,7 +10,7 @@ use reeve_host::integrity::{Outcome, check};
 use sqlx::{AssertSqlSafe, PgConnection};
 use tokio::time::Instant;
 
-use crate::fixture::{FORWARD, TestInstance, TestTenant};
+use crate::fixture::{TestInstance, TestTenant};
 
 const UNLIMITED: u64 = u64::MAX;
 const PAGE: u64 = 8192;
@@ -40,10 +40,7 @@ struct Fixture {
 impl Fixture {
     async fn new() -> Fixture {
         let bench = TestInstance::new().await;
-        let tenant = TestTenant::new(&bench, "ehr");
-        for step in FORWARD {
-            tenant.forward(step).await.unwrap();
-        }
+        let tenant = TestTenant::onboarded(&bench).await;
         let database = tenant.tenant.id.to_string();
         let fixture = Fixture { bench, database };
         fixture.run(SCHEMA).await;

@@ -15,19 +15,10 @@ use reeve_host::outcome::Outcome;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use sqlx::{AssertSqlSafe, ConnectOptions, Connection, PgConnection};
 
-use crate::fixture::{FORWARD, TestInstance, TestTenant, forward, undo};
+use crate::fixture::{TestInstance, TestTenant, forward, undo};
 
 /// Only a hang takes this long.
 const TIMEOUT: Duration = Duration::from_secs(60);
-
-/// A tenant with its doors open.
-async fn onboarded(bench: &TestInstance) -> TestTenant {
-    let case = TestTenant::new(bench, "ehr");
-    for step in FORWARD {
-        case.forward(step).await.unwrap();
-    }
-    case
-}
 
 fn next(case: &TestTenant) -> Login {
     Login {
@@ -80,7 +71,7 @@ async fn usable(host: &Host, case: &TestTenant) -> Vec<Slot> {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_logins_alternate_and_both_work_until_the_former_is_retired() {
     let bench = TestInstance::new().await;
-    let mut case = onboarded(&bench).await;
+    let mut case = TestTenant::onboarded(&bench).await;
     for _ in 0..3 {
         let former = prepare(&mut case).await;
         assert!(lets_in(&case, &former).await && lets_in(&case, &case.login).await);
@@ -112,7 +103,7 @@ async fn the_logins_alternate_and_both_work_until_the_former_is_retired() {
 #[tokio::test(flavor = "multi_thread")]
 async fn undoing_a_rotation_leaves_only_the_active_login() {
     let bench = TestInstance::new().await;
-    let mut case = onboarded(&bench).await;
+    let mut case = TestTenant::onboarded(&bench).await;
     let former = prepare(&mut case).await;
     let mut early = log_in(&case, &case.login).await.unwrap();
     undo("prepare_login", &case.context()).await.unwrap();
@@ -137,7 +128,7 @@ async fn undoing_a_rotation_leaves_only_the_active_login() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_logins_own_settings_are_reset_before_it_is_used_again() {
     let bench = TestInstance::new().await;
-    let mut case = onboarded(&bench).await;
+    let mut case = TestTenant::onboarded(&bench).await;
     let mut session = log_in(&case, &case.login).await.unwrap();
     for sql in [
         "ALTER ROLE CURRENT_USER SET default_transaction_read_only = on",
@@ -198,7 +189,7 @@ async fn assert_retires(
 #[tokio::test(flavor = "multi_thread")]
 async fn a_tenant_cannot_block_a_rotation_by_locking_its_role() {
     let bench = TestInstance::new().await;
-    let mut case = onboarded(&bench).await;
+    let mut case = TestTenant::onboarded(&bench).await;
     let former = prepare(&mut case).await;
     publish(&mut case);
     let mut sleeper = log_in(&case, &former).await.unwrap();
@@ -267,7 +258,7 @@ async fn paused_after_authentication(
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_pauses_after_authentication_is_ended_too() {
     let bench = TestInstance::new().await;
-    let mut case = onboarded(&bench).await;
+    let mut case = TestTenant::onboarded(&bench).await;
     let former = prepare(&mut case).await;
     publish(&mut case);
     for (login, step) in [(&former, "retire_login"), (&case.login, "close_doors")] {
@@ -296,7 +287,7 @@ async fn keep_connecting(options: PgConnectOptions, after: Duration, stop: Arc<A
 #[tokio::test(flavor = "multi_thread")]
 async fn allowed_clients_that_keep_connecting_block_no_step_and_are_not_ended() {
     let bench = TestInstance::new().await;
-    let mut case = onboarded(&bench).await;
+    let mut case = TestTenant::onboarded(&bench).await;
     // Enough for sessions that are connecting or closing, and for the agent.
     case.tenant.connection_limit = 10;
     let former = prepare(&mut case).await;
@@ -328,7 +319,7 @@ async fn allowed_clients_that_keep_connecting_block_no_step_and_are_not_ended() 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_a_leaked_login_is_retired_before_the_new_one_is_verified() {
     let bench = TestInstance::new().await;
-    let mut case = onboarded(&bench).await;
+    let mut case = TestTenant::onboarded(&bench).await;
     let former = prepare(&mut case).await;
     publish(&mut case);
     let database = Ident::of(&case.tenant.id).quoted();
@@ -369,7 +360,7 @@ async fn only_a_leaked_login_is_retired_before_the_new_one_is_verified() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_former_login_is_retired_while_the_new_one_is_at_its_connection_limit() {
     let bench = TestInstance::new().await;
-    let mut case = onboarded(&bench).await;
+    let mut case = TestTenant::onboarded(&bench).await;
     let former = prepare(&mut case).await;
     publish(&mut case);
     let mut sessions = Vec::new();
@@ -388,7 +379,7 @@ async fn the_former_login_is_retired_while_the_new_one_is_at_its_connection_limi
 #[tokio::test(flavor = "multi_thread")]
 async fn a_changed_password_is_reset_and_only_the_blocking_session_is_ended() {
     let bench = TestInstance::new().await;
-    let mut case = onboarded(&bench).await;
+    let mut case = TestTenant::onboarded(&bench).await;
     let former = prepare(&mut case).await;
     publish(&mut case);
     let mut serves = log_in(&case, &case.login).await.unwrap();
@@ -409,7 +400,7 @@ async fn a_changed_password_is_reset_and_only_the_blocking_session_is_ended() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_password_that_was_saved_but_never_set_is_set_by_the_next_attempt() {
     let bench = TestInstance::new().await;
-    let mut case = onboarded(&bench).await;
+    let mut case = TestTenant::onboarded(&bench).await;
     prepare(&mut case).await;
     for step in ["prepare_login", "retire_login"] {
         // As if the agent was killed after saving the checksum and before setting the password.
@@ -455,7 +446,7 @@ async fn alter_on(shared: Arc<(TestTenant, Login)>, to: String, stop: Arc<Atomic
 #[tokio::test(flavor = "multi_thread")]
 async fn a_tenant_cannot_block_a_rotation_by_altering_its_role_repeatedly() {
     let bench = TestInstance::new().await;
-    let mut case = onboarded(&bench).await;
+    let mut case = TestTenant::onboarded(&bench).await;
     let former = prepare(&mut case).await;
     publish(&mut case);
     // As psql's `\password` sends it. PostgreSQL's raw log keeps the statement.
@@ -470,7 +461,7 @@ async fn a_tenant_cannot_block_a_rotation_by_altering_its_role_repeatedly() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_former_login_is_retired_while_the_active_one_keeps_changing_its_password() {
     let bench = TestInstance::new().await;
-    let mut case = onboarded(&bench).await;
+    let mut case = TestTenant::onboarded(&bench).await;
     let former = prepare(&mut case).await;
     publish(&mut case);
     let in_use = Login {

@@ -23,9 +23,7 @@ use sqlx::{AssertSqlSafe, ConnectOptions, PgConnection};
 use tokio::time::Instant;
 use zeroize::Zeroizing;
 
-use crate::fixture::{
-    self, FORWARD, FixedCredential, TestInstance, TestTenant, free_port, order, perform, undo,
-};
+use crate::fixture::{self, FixedCredential, TestInstance, TestTenant, free_port, order, perform, undo};
 
 /// PostgreSQL's `invalid_password`, also for a role without a password.
 const WRONG_PASSWORD: &str = "28P01";
@@ -180,10 +178,7 @@ impl Fixture {
             late: late.iter().map(|name| (*name).to_owned()).collect(),
         };
         let bench = TestInstance::set(|settings| settings.standbys = standbys).await;
-        let case = TestTenant::new(&bench, "ehr");
-        for step in FORWARD {
-            case.forward(step).await.unwrap();
-        }
+        let case = TestTenant::onboarded(&bench).await;
         let standby = Standby::of(&bench, "ward").await;
         Fixture { bench, standby, case }
     }

@@ -27,7 +27,7 @@ async fn onboarding_and_offboarding_can_be_repeated_and_leave_nothing() {
         );
     }
     let Outcome::Done(proof) = case.forward("probe").await.unwrap() else {
-        panic!("a probe is always done anew")
+        panic!("a probe always runs again")
     };
     for expected in [
         "logged in as the tenant over TLSv1.3",
@@ -570,8 +570,6 @@ async fn a_tenant_whose_allowlist_lacks_the_agent_is_still_probed_and_removed() 
     let bench = TestInstance::new().await;
     let mut case = TestTenant::new(&bench, "ehr");
     case.tenant.allowlist = vec![Cidr::parse("10.9.0.0/16").unwrap()];
-    for step in FORWARD {
-        case.forward(step).await.unwrap();
-    }
+    case.onboard().await;
     case.undo_all().await;
 }

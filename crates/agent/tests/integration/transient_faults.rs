@@ -19,7 +19,7 @@ use sqlx::{Connection, PgConnection};
 use tokio::time::Instant;
 use zeroize::Zeroizing;
 
-use crate::fixture::{self, FORWARD, FixedCredential, TestInstance, TestTenant, allowed, order, perform};
+use crate::fixture::{self, FixedCredential, TestInstance, TestTenant, allowed, order, perform};
 
 /// A small tmpfs, unmounted on drop. Mounting it needs root.
 struct SmallDisk(PathBuf);
@@ -61,9 +61,7 @@ async fn a_full_disk_is_a_retryable_error_and_nothing_is_lost_or_left() {
     let disk = SmallDisk::at(folder.path().join("disk"));
     let bench = TestInstance::with_data_in(disk.0.join("pg")).await;
     let (served, late) = (TestTenant::new(&bench, "ehr"), TestTenant::new(&bench, "ehr"));
-    for step in FORWARD {
-        served.forward(step).await.unwrap();
-    }
+    served.onboard().await;
     late.forward("create_roles").await.unwrap();
 
     disk.fill();
@@ -82,9 +80,7 @@ async fn a_full_disk_is_a_retryable_error_and_nothing_is_lost_or_left() {
     }
     disk.clear();
     bench.host.supervisor().ensure_running().await.unwrap();
-    for step in FORWARD {
-        late.forward(step).await.unwrap();
-    }
+    late.onboard().await;
     served.forward("probe").await.unwrap();
 
     // An undo on a full disk may fail too. Afterwards it succeeds, and leaves nothing.
@@ -100,10 +96,7 @@ async fn a_full_disk_is_a_retryable_error_and_nothing_is_lost_or_left() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hung_step_times_out_and_leaves_no_session_behind() {
     let bench = TestInstance::new().await;
-    let case = TestTenant::new(&bench, "ehr");
-    for step in FORWARD {
-        case.forward(step).await.unwrap();
-    }
+    let case = TestTenant::onboarded(&bench).await;
     let folder = tempfile::tempdir().unwrap();
     let executor = executor(&bench, &case, folder.path());
     let holder = hold_up(&bench, &case).await;
@@ -133,10 +126,7 @@ async fn a_hung_step_times_out_and_leaves_no_session_behind() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hung_step_is_abandoned_when_its_operation_rolls_back() {
     let bench = TestInstance::new().await;
-    let case = TestTenant::new(&bench, "ehr");
-    for step in FORWARD {
-        case.forward(step).await.unwrap();
-    }
+    let case = TestTenant::onboarded(&bench).await;
     let folder = tempfile::tempdir().unwrap();
     let executor = executor(&bench, &case, folder.path());
     let _holder = hold_up(&bench, &case).await;

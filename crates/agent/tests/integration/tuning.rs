@@ -12,7 +12,7 @@ use reeve_host::reconfigure::apply_config;
 use reeve_host::reconfigure::status::settings_status;
 use reeve_host::tasks::Tasks;
 
-use crate::fixture::{FORWARD, TestInstance, TestTenant};
+use crate::fixture::{TestInstance, TestTenant};
 
 /// Stands in for the registry: keeps the desired state and sends it to the host.
 struct Group {
@@ -278,10 +278,7 @@ async fn only_a_protected_alter_system_blocks_onboarding() {
         "setting work_mem: set by ALTER SYSTEM or another file".to_owned(),
     );
     assert_eq!(group.findings().await, [warning]);
-    let case = TestTenant::new(&group.bench, "ehr");
-    for step in FORWARD {
-        case.forward(step).await.unwrap();
-    }
+    let case = TestTenant::onboarded(&group.bench).await;
 
     for (name, value) in [
         ("synchronous_commit", "off"),
@@ -322,9 +319,7 @@ async fn a_locale_sorts_vietnamese_names_and_an_unknown_one_is_refused() {
         ("", "An Dũng Vũ anh Ánh Ân Ăn Đặng"),
     ] {
         let case = case(locale);
-        for step in FORWARD {
-            case.forward(step).await.unwrap();
-        }
+        case.onboard().await;
         assert_eq!(case.query(sorted).await.join(" "), expected);
     }
     for (locale, unknown_part) in [("zh-CN", None), ("xyz", Some("xyz")), ("vi-QQ", Some("QQ"))] {

@@ -132,41 +132,21 @@ mod tests {
         assert!(codes(role(), Some("5e")).is_empty());
         assert_eq!(codes(role(), Some("other")), ["F11"]);
         assert_eq!(codes(role(), None), ["F10", "F10"]);
-        assert_eq!(
-            codes(
-                Role {
-                    is_scram: false,
-                    ..role()
-                },
-                Some("5e")
-            ),
-            ["F10"]
-        );
-        assert_eq!(
-            codes(
-                Role {
-                    is_over: true,
-                    ..role()
-                },
-                Some("5e")
-            ),
-            ["F10"]
-        );
-        assert_eq!(
-            codes(
-                Role {
-                    can_log_in: false,
-                    ..role()
-                },
-                Some("5e")
-            ),
-            ["F10"]
-        );
-        let resting = Role {
+        let changes: [fn(&mut Role); 3] = [
+            |role| role.is_scram = false,
+            |role| role.is_over = true,
+            |role| role.can_log_in = false,
+        ];
+        for (index, change) in changes.into_iter().enumerate() {
+            let mut changed = role();
+            change(&mut changed);
+            assert_eq!(codes(changed, Some("5e")), ["F10"], "change {index}");
+        }
+        let disabled = Role {
             can_log_in: false,
             has_password: false,
             ..role()
         };
-        assert!(codes(resting, None).is_empty());
+        assert!(codes(disabled, None).is_empty());
     }
 }

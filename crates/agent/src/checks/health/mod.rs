@@ -92,7 +92,7 @@ pub struct DatabaseHealth {
     verified_state: Option<String>,
     /// Whether the size and row counts are recent enough.
     is_measured: bool,
-    /// The schema version, or why logins fail. A failure counts only after [`FAILURES_MIN`] in a row.
+    /// The schema version, or why logins fail. A failure counts only after `FAILURES_MIN` in a row.
     pub verdict: Option<Result<Option<u32>, (Cause, String)>>,
     failures: u32,
     /// When the last probe began, even if it gave no result.

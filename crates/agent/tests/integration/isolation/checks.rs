@@ -37,9 +37,7 @@ use sqlx::ConnectOptions;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use tokio::time::Instant;
 
-use crate::fixture::{
-    FORBIDDEN, FORWARD, FixedCredential, TestInstance, TestTenant, allowed, order, perform,
-};
+use crate::fixture::{FORBIDDEN, FixedCredential, TestInstance, TestTenant, allowed, order, perform};
 use crate::violations::{SEEDS, Seed};
 
 /// Two onboarded tenants on one instance.
@@ -54,9 +52,7 @@ impl TwoTenants {
         let bench = TestInstance::new().await;
         let (a, b) = (TestTenant::new(&bench, "ehr"), TestTenant::new(&bench, "ehr"));
         for case in [&a, &b] {
-            for step in FORWARD {
-                case.forward(step).await.unwrap();
-            }
+            case.onboard().await;
         }
         TwoTenants { bench, a, b }
     }

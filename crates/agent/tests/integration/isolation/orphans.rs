@@ -13,7 +13,7 @@ use reeve_database::isolation::CheckTarget;
 use reeve_domain::TenantId;
 use reeve_host::isolation::check;
 
-use crate::fixture::{FORWARD, TestInstance, TestTenant, allowed, order, perform};
+use crate::fixture::{TestInstance, TestTenant, allowed, order, perform};
 
 /// A registry that knows of no tenant.
 struct EmptyRegistry;
@@ -51,10 +51,7 @@ const OWNED: &str = "SELECT count(*) FROM pg_class WHERE pg_get_userbyid(relowne
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn offboarding_keeps_the_data_of_a_renamed_database() {
     let bench = TestInstance::new().await;
-    let case = TestTenant::new(&bench, "ehr");
-    for step in FORWARD {
-        case.forward(step).await.unwrap();
-    }
+    let case = TestTenant::onboarded(&bench).await;
     let id = case.tenant.id.clone();
     let (name, owner) = (id.as_str(), format!("{id}_ddl"));
     let kept = count(&bench, name, OWNED, &owner).await;
@@ -80,10 +77,7 @@ async fn offboarding_keeps_the_data_of_a_renamed_database() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_leftovers_are_removed_while_the_roles_own_objects_elsewhere() {
     let bench = TestInstance::new().await;
-    let case = TestTenant::new(&bench, "ehr");
-    for step in FORWARD {
-        case.forward(step).await.unwrap();
-    }
+    let case = TestTenant::onboarded(&bench).await;
     let folder = tempfile::tempdir().unwrap();
     let executor = StepExecutor::new(
         bench.host.clone(),

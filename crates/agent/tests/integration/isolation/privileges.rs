@@ -8,7 +8,7 @@ use reeve_domain::isolation::Rule;
 use reeve_host::isolation::check_tenant;
 use sqlx::{AssertSqlSafe, Connection};
 
-use crate::fixture::{FORBIDDEN, FORWARD, TestInstance, TestTenant, allowed};
+use crate::fixture::{FORBIDDEN, TestInstance, TestTenant, allowed};
 
 async fn run(bench: &TestInstance, database: &str, sql: String) {
     let mut session = bench.host.server().control(database).await.unwrap();
@@ -23,9 +23,7 @@ async fn privileges_alone_keep_each_tenant_in_its_own_database() {
     let bench = TestInstance::new().await;
     let (one, other) = (TestTenant::new(&bench, "ehr"), TestTenant::new(&bench, "ehr"));
     for case in [&one, &other] {
-        for step in FORWARD {
-            case.forward(step).await.unwrap();
-        }
+        case.onboard().await;
     }
     bench.allow_all_tenants().await;
 
@@ -97,10 +95,7 @@ fn copy(bench: &TestInstance, case: &TestTenant, way: &str) -> Output {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_tenant_cannot_take_a_base_backup_and_a_login_that_could_is_found() {
     let bench = TestInstance::new().await;
-    let mut case = TestTenant::new(&bench, "ehr");
-    for step in FORWARD {
-        case.forward(step).await.unwrap();
-    }
+    let mut case = TestTenant::onboarded(&bench).await;
     let closed = copy(&bench, &case, "true");
     let stderr = String::from_utf8_lossy(&closed.stderr).into_owned();
     assert!(

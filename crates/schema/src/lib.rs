@@ -1,8 +1,8 @@
 //! Reads migration folders as their tools wrote them, and splits their files into statements as psql does.
 //!
 //! [`Folder::read`] finds and checks the files of a folder. [`Migration::parse`] makes the same per-file checks on
-//! files that were stored elsewhere. [`lexer`] and [`pg_dump`] also serve the CLI and the agent. Nothing here connects
-//! to a database.
+//! files that were stored elsewhere. [`lexer`], [`redact`] and [`pg_dump`] also serve the CLI and the servers. Nothing
+//! here connects to a database.
 
 pub mod applied;
 mod atlas;
@@ -35,7 +35,7 @@ pub use migration::{Kind, Migration};
 pub use setup::{Grants, Setup, WithoutPolicies};
 pub use sql::{
     Action, Extension, Harm, Interruption, Mapped, RoleNote, Script, Statement, Unit, Warning, lexer, lint,
-    map_roles, split, syntax_errors,
+    map_roles, redact, split, syntax_errors,
 };
 
 /// The most that one folder may hold, with its down scripts and seeds.

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use reeve_domain::TenantId;
-use reeve_domain::redact::Allowlist;
 use reeve_proto::v1::{DatabaseSession, MemberActivity, StatementStatistics};
 use sqlx::Row;
 
@@ -62,7 +61,8 @@ pub async fn activity(server: &Server, tenant: &TenantId, is_primary: bool) -> R
     if let Ok(Ok(names)) = tokio::time::timeout(NAMES_TIMEOUT, names).await {
         known.add(names);
     }
-    let redact = |text: &str| known.with(|known: &Allowlist| known.statement(text));
+    let redact =
+        |text: &str| known.with(|known| reeve_schema::redact(text, |token| known.allows_token(token)));
     for row in sessions {
         let blockers: Vec<i32> = row.try_get(8)?;
         activity.session_count = unsigned(row.try_get(10)?) as u32;

@@ -3,7 +3,6 @@
 //! It is an allowlist. Anything else may be a value from a row, whatever form it has.
 
 mod message;
-mod statement;
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;

@@ -4,6 +4,7 @@ mod drops;
 mod keywords;
 pub mod lexer;
 mod lint;
+mod redact;
 mod refusals;
 mod role_names;
 mod split;
@@ -12,6 +13,7 @@ mod transactions;
 mod units;
 
 pub use self::lint::{Harm, Warning, lint};
+pub use self::redact::redact;
 pub use self::role_names::{Mapped, RoleNote, map_roles};
 pub use self::squawk::syntax_errors;
 pub use self::units::{Interruption, Unit};

@@ -404,7 +404,8 @@ fn audited_reason(reason: String, statement: &str) -> Result<String, BadField> {
             format!("may have at most {STATEMENT_BYTES_MAX} bytes"),
         ));
     }
-    let masked = Allowlist::default().statement(statement);
+    let keywords = Allowlist::default();
+    let masked = reeve_schema::redact(statement, |token| keywords.allows_token(token));
     let mut statement: String = masked.chars().take(STATEMENT_CHARS_SHOWN).collect();
     if statement.len() < masked.len() || masked.ends_with('…') {
         statement = format!("{}… (shortened)", statement.trim_end_matches('…'));

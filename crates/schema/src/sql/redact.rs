@@ -1,0 +1,130 @@
+//! Removes literals, comments and unknown names from a statement, which may be invalid or cut off anywhere.
+
+use super::lexer::{Class, Lexer};
+
+/// Characters of the result. PostgreSQL cuts the text of a running statement at about this length too.
+const LENGTH_MAX: usize = 1_000;
+
+/// Each string, number and unknown name becomes `?`, and the result is one line. Where the end of a literal is in doubt,
+/// the rest is left out.
+///
+/// `is_known`: whether a keyword or a name, with its quotes if it has any, may be shown.
+pub fn redact(statement: &str, is_known: impl Fn(&str) -> bool) -> String {
+    let mut out = String::new();
+    let mut rest = statement;
+    while !rest.is_empty() {
+        let (class, text) = first_token(rest);
+        rest = &rest[text.len()..];
+        if is_in_doubt(class, text) || out.len() >= LENGTH_MAX {
+            out.push('…');
+            break;
+        }
+        // The E of E'…', and the mark of a text that was shortened before.
+        let is_mark = text.len() == 1 && rest.starts_with('\'') || text == "…";
+        match class {
+            Class::Comment if out.ends_with(' ') => {}
+            Class::Comment => out.push(' '),
+            // A doubled quote is shown as two strings.
+            Class::String => out.push_str(&"?".repeat(LENGTH_MAX.min(text.matches('\'').count() / 2))),
+            Class::DollarString | Class::Number | Class::Unterminated => out.push('?'),
+            Class::Word | Class::QuotedName if !is_mark && !is_known(text) => out.push('?'),
+            Class::Word | Class::QuotedName | Class::Symbol => {
+                out.extend(text.chars().filter(|c| is_printable(*c)).take(LENGTH_MAX));
+            }
+        }
+    }
+    out.trim().to_owned()
+}
+
+/// White space counts as a comment, and the prefix of a quote as a word.
+fn first_token(sql: &str) -> (Class, &str) {
+    let mut lexer = Lexer::new(sql);
+    // For `0xFF` and `$1`.
+    lexer.whole_values = sql.starts_with(|c: char| c.is_ascii_digit() || c == '$');
+    match lexer.next() {
+        None => (Class::Comment, sql),
+        Some(token) if token.start > 0 => (Class::Comment, &sql[..token.start]),
+        Some(token) if token.class != Class::Word && sql.starts_with(|c: char| c.is_ascii_alphabetic()) => {
+            (Class::Word, &sql[..1])
+        }
+        Some(token) => (token.class, token.text),
+    }
+}
+
+/// Whether what follows may still be part of a literal.
+fn is_in_doubt(class: Class, text: &str) -> bool {
+    let ends_with_escape = |part: &str| (part.len() - part.trim_end_matches('\\').len()) % 2 == 1;
+    match class {
+        Class::Unterminated => true,
+        // A backslash may escape a quote or not, depending on a setting.
+        Class::String => text.split('\'').any(ends_with_escape),
+        // The start of a dollar quote that is cut off or invalid.
+        _ => text == "$",
+    }
+}
+
+/// Not what could move a terminal's cursor or reorder its text.
+fn is_printable(c: char) -> bool {
+    !c.is_control() && !matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+#[cfg(test)]
+mod tests {
+    use reeve_domain::redact::Allowlist;
+
+    use super::*;
+
+    #[test]
+    fn no_literal_comment_or_unknown_name_is_left() {
+        let mut known = Allowlist::default();
+        known.add_names([
+            "a1",
+            "b 2",
+            "t",
+            "x",
+            "n",
+            "h",
+            "a$b",
+            "tên",
+            "a\u{1b}[2J\u{202e}",
+        ]);
+        let redacted = |statement: &str| redact(statement, |token| known.allows_token(token));
+        for (statement, expected) in [
+            (
+                "SELECT a1, \"b 2\" FROM t WHERE x = $12",
+                "SELECT a1, \"b 2\" FROM t WHERE x = $12",
+            ),
+            (
+                "UPDATE t\n\tSET name = 'Hà', n = -1.5e3, h = 0xFF",
+                "UPDATE t SET name = ?, n = -?, h = ?",
+            ),
+            ("SELECT 'O''Neil', E'a\\\\', x'1f'", "SELECT ??, E?, x?"),
+            ("SELECT $$it's$$, $a$ $$ secret $a$, a$b", "SELECT ?, ?, a$b"),
+            (
+                "SELECT /* a /* b */ secret */ tên / 2 -- it's secret\nFROM t",
+                "SELECT tên / ? FROM t",
+            ),
+            ("SELECT E'it\\'s secret', 'more'", "SELECT E…"),
+            (
+                "INSERT INTO t VALUES ('cut off in the mid",
+                "INSERT INTO t VALUES (…",
+            ),
+            ("DO $body$ cut off", "DO …"),
+            ("DO $bod", "DO …"),
+            ("SELECT $1x $ x $ t $ x $", "SELECT $1x …"),
+            ("SELECT 'a''b\\' t ' x", "SELECT …"),
+            ("SELECT U&\"t", "SELECT ?&…"),
+            ("SELECT 1e-3, x::t", "SELECT ?, x::t"),
+            ("SELECT /* cut off", "SELECT …"),
+            ("SELECT \"a\u{1b}[2J\u{202e}\" -- end", "SELECT \"a[2J\""),
+            ("SELECT $1", "SELECT $1"),
+            (
+                "SELECT A1 FROM t WHERE name IN (Lan, \"Lan Vu\", \"all\")",
+                "SELECT A1 FROM t WHERE name IN (?, ?, ?)",
+            ),
+        ] {
+            assert_eq!(redacted(statement), expected);
+        }
+        assert!(redacted(&"column_name, ".repeat(1_000)).len() < LENGTH_MAX + 20);
+    }
+}

@@ -4,15 +4,13 @@
 //! loses a whole table to one bad row.
 
 use std::collections::BTreeSet;
-use std::io::{Read, Write};
+use std::io::Read;
 
 use bytes::{Buf, Bytes};
 use futures::TryStreamExt;
 use futures::stream::BoxStream;
 use reeve_schema::lexer::Lexer;
-use reeve_schema::pg_dump::{
-    self, Compression, Header, LARGE_OBJECTS_BLOCK, POST_DATA, ROWS_BLOCK, int_bytes,
-};
+use reeve_schema::pg_dump::{self, Blocks, Compression, Header, POST_DATA, ROWS_BLOCK, int_bytes};
 
 use crate::agent_schema;
 use crate::error::Error;
@@ -20,8 +18,6 @@ use crate::server::Server;
 use crate::sql::written_name;
 
 const CONTENTS_BYTES_MAX: u64 = 64 << 20;
-/// Bounds what one call can decompress.
-const COMPRESSED_PIECE_BYTES: usize = 1 << 10;
 /// Follows the last row of a table.
 pub const END_OF_ROWS: &[u8] = b"\\.\n\n\n";
 
@@ -62,11 +58,6 @@ pub enum Block {
     LargeObjects,
 }
 
-enum Decoder {
-    Gzip(Box<flate2::write::ZlibDecoder<Vec<u8>>>),
-    Zstd(zstd::stream::write::Decoder<'static, Vec<u8>>),
-}
-
 /// An archive that is being read from a stream.
 pub struct Archive<'a> {
     pub entries: Vec<Entry>,
@@ -75,10 +66,7 @@ pub struct Archive<'a> {
     chunks: futures::stream::Fuse<Chunks<'a>>,
     current: Bytes,
     received: u64,
-    compression: Compression,
-    decoder: Option<Decoder>,
-    /// Bytes left in the current piece of a block.
-    left: usize,
+    blocks: Blocks,
     /// The entries whose block has not come yet.
     expected: BTreeSet<i64>,
 }
@@ -93,16 +81,14 @@ impl<'a> Archive<'a> {
             chunks: futures::StreamExt::fuse(chunks),
             current: Bytes::new(),
             received: 0,
-            compression: Compression::None,
-            decoder: None,
-            left: 0,
+            blocks: Blocks::new(Compression::None),
             expected: BTreeSet::new(),
         };
         let header = archive.parse(|bytes| Header::read(bytes, true)).await?;
         if header.offset_bytes != Some(8) {
             return Err(refusal(pg_dump::Error::NotAnArchive));
         }
-        archive.compression = header.compression;
+        archive.blocks = Blocks::new(header.compression);
         for _ in 0..header.entry_count {
             let entry = archive.read_entry(header).await?;
             if entry.kind == "ENCODING" {
@@ -153,57 +139,30 @@ impl<'a> Archive<'a> {
                 false => Err(cut()),
             };
         }
-        let [kind] = self.bytes().await?;
-        if kind == 0 && self.expected.is_empty() {
+        if self.current[0] == 0 && self.expected.is_empty() {
             // `pg_dump > FILE` may append a second table of contents.
             while self.fill().await? {
                 self.current.clear();
             }
             return Ok(None);
         }
-        let id = self.int().await?;
+        let (kind, id) = self.decode(Blocks::start).await?;
         self.expected.remove(&id);
         match kind {
             ROWS_BLOCK => Ok(Some(Block::Rows(id))),
-            LARGE_OBJECTS_BLOCK => Ok(Some(Block::LargeObjects)),
-            _ => Err(unreadable("it is damaged")),
+            _ => Ok(Some(Block::LargeObjects)),
         }
     }
 
     /// In a block of large objects: starts the next one, and returns its OID.
     pub(super) async fn next_large_object(&mut self) -> Result<Option<u32>, Error> {
         // An OID is written as a signed integer.
-        Ok(Some(self.int().await? as u32).filter(|oid| *oid != 0))
+        Ok(Some(self.decode(Blocks::int).await? as u32).filter(|oid| *oid != 0))
     }
 
     /// Appends rows or a large object to `out`, until that has at least `wanted` bytes. Returns false at their end.
     pub async fn read(&mut self, out: &mut Vec<u8>, wanted: usize) -> Result<bool, Error> {
-        while out.len() < wanted {
-            if self.left == 0 {
-                let length = match self.current.split_first_chunk() {
-                    Some((bytes, _)) => {
-                        let length = pg_dump::int_from(*bytes).map_err(refusal)?;
-                        self.current.advance(5);
-                        length
-                    }
-                    None => self.int().await?,
-                };
-                self.left = usize::try_from(length).map_err(|_| unreadable("it is damaged"))?;
-                if self.left == 0 {
-                    self.decoder = None;
-                    return Ok(false);
-                }
-            }
-            if self.current.is_empty() && !self.fill().await? {
-                return Err(cut());
-            }
-            let taken = self
-                .decode(out)
-                .map_err(|_| unreadable("its compressed data is damaged"))?;
-            self.current.advance(taken);
-            self.left -= taken;
-        }
-        Ok(true)
+        self.decode(|blocks, input| blocks.read(input, out, wanted)).await
     }
 
     /// Reads to the end of the rows or the large object, and keeps nothing.
@@ -215,34 +174,21 @@ impl<'a> Archive<'a> {
         Ok(())
     }
 
-    /// Returns how many bytes of the current chunk it used.
-    fn decode(&mut self, out: &mut Vec<u8>) -> std::io::Result<usize> {
-        let piece = &self.current[..self.left.min(self.current.len())];
-        let decoder = match (&mut self.decoder, self.compression) {
-            (Some(decoder), _) => decoder,
-            (_, Compression::None) => {
-                out.extend_from_slice(piece);
-                return Ok(piece.len());
+    /// Gives chunks to a method of [`Blocks`] until it has a result.
+    async fn decode<T>(
+        &mut self,
+        mut step: impl FnMut(&mut Blocks, &mut &[u8]) -> Result<Option<T>, pg_dump::Error>,
+    ) -> Result<T, Error> {
+        while self.fill().await? {
+            let mut rest = &self.current[..];
+            let result = step(&mut self.blocks, &mut rest).map_err(refusal)?;
+            let used = self.current.len() - rest.len();
+            self.current.advance(used);
+            if let Some(result) = result {
+                return Ok(result);
             }
-            (unset, Compression::Zlib) => {
-                unset.insert(Decoder::Gzip(flate2::write::ZlibDecoder::new(Vec::new()).into()))
-            }
-            (unset, Compression::Zstd) => {
-                unset.insert(Decoder::Zstd(zstd::stream::write::Decoder::new(Vec::new())?))
-            }
-        };
-        let piece = &piece[..piece.len().min(COMPRESSED_PIECE_BYTES)];
-        out.append(match decoder {
-            Decoder::Gzip(gzip) => gzip
-                .write_all(piece)
-                .and_then(|()| gzip.flush())
-                .map(|()| gzip.get_mut())?,
-            Decoder::Zstd(zstd) => zstd
-                .write_all(piece)
-                .and_then(|()| zstd.flush())
-                .map(|()| zstd.get_mut())?,
-        });
-        Ok(piece.len())
+        }
+        Err(cut())
     }
 
     async fn read_entry(&mut self, header: Header) -> Result<Entry, Error> {
@@ -304,21 +250,6 @@ impl<'a> Archive<'a> {
         }
     }
 
-    async fn int(&mut self) -> Result<i64, Error> {
-        pg_dump::int_from(self.bytes().await?).map_err(refusal)
-    }
-
-    async fn bytes<const N: usize>(&mut self) -> Result<[u8; N], Error> {
-        let mut bytes = [0; N];
-        for byte in &mut bytes {
-            if !self.fill().await? {
-                return Err(cut());
-            }
-            *byte = self.current.get_u8();
-        }
-        Ok(bytes)
-    }
-
     /// Returns false at the end of the stream.
     async fn fill(&mut self) -> Result<bool, Error> {
         while self.current.is_empty() {
@@ -344,6 +275,7 @@ fn refusal(error: pg_dump::Error) -> Error {
         )),
         pg_dump::Error::Lz4 => unreadable("it is compressed with lz4. Make it with --compress=gzip or zstd"),
         pg_dump::Error::Damaged => unreadable("it is damaged"),
+        pg_dump::Error::BadCompression => unreadable("its compressed data is damaged"),
     }
 }
 
@@ -426,6 +358,8 @@ pub fn unreadable(why: &str) -> Error {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Write;
+
     use futures::StreamExt;
 
     use super::*;

@@ -2,13 +2,15 @@
 
 use std::collections::HashMap;
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
+use std::io::{self, BufRead, BufReader, Cursor, Read, Seek, SeekFrom, Write};
 use std::path::PathBuf;
 
-use flate2::read::{MultiGzDecoder, ZlibDecoder};
+use flate2::read::MultiGzDecoder;
+use reeve_schema::lexer::{Class, Lexer};
+use reeve_schema::pg_dump::{self, Blocks};
 
 use super::input::{Reader, buffered};
-use super::toc::{self, Compression, Entry, Toc};
+use super::toc::{self, Entry, Toc};
 use super::writer::{LARGE_OBJECTS_BLOCK, ROWS_BLOCK, Writer};
 use super::{Encoding, cut_short, invalid, names};
 
@@ -16,38 +18,33 @@ use super::{Encoding, cut_short, invalid, names};
 pub(super) fn copy_custom(
     toc: &Toc,
     entries: &[Entry],
-    mut reader: Reader,
+    reader: Reader,
     writer: &mut Writer<'_>,
 ) -> io::Result<()> {
     let with_data = entries.iter().filter(|entry| entry.has_data);
     let mut pending: HashMap<i64, &Entry> = with_data.map(|entry| (entry.id, entry)).collect();
+    let blocks = Blocks::new(toc.compression);
+    let mut source = Source { reader, blocks };
     while !pending.is_empty() {
-        let block = *reader.fill_buf()?.first().ok_or_else(cut_short)?;
-        reader.consume(1);
-        let entry = pending.remove(&toc::int(&mut reader)?).ok_or_else(toc::damaged)?;
-        writer.begin(block, entry.id)?;
-        match block {
-            ROWS_BLOCK => {
-                in_chunks(&mut reader, toc.compression, |rows| {
-                    copy_rows(entry, toc.encoding, rows, writer)
-                })?;
+        let (block, id) = source.decode(Blocks::start)?;
+        let entry = pending.remove(&id).ok_or_else(toc::damaged)?;
+        writer.begin(block, id)?;
+        if block == ROWS_BLOCK {
+            copy_rows(entry, toc.encoding, &mut source.data(), writer)?;
+            continue;
+        }
+        loop {
+            let oid = source.decode(Blocks::int)?;
+            writer.int(oid)?;
+            if oid == 0 {
+                break;
             }
-            LARGE_OBJECTS_BLOCK => loop {
-                let oid = toc::int(&mut reader)?;
-                writer.int(oid)?;
-                if oid == 0 {
-                    break;
-                }
-                in_chunks(&mut reader, toc.compression, |bytes| {
-                    io::copy(bytes, writer)?;
-                    writer.end()
-                })?;
-            },
-            _ => return Err(toc::damaged()),
+            io::copy(&mut source.data(), writer)?;
+            writer.end()?;
         }
     }
     // `pg_dump > FILE` may append a second table of contents. A failed pg_dump or gzip shows only at the end.
-    io::copy(&mut reader, &mut io::sink()).map(drop)
+    io::copy(&mut source.reader, &mut io::sink()).map(drop)
 }
 
 pub(super) fn copy_files(
@@ -88,19 +85,21 @@ fn copy_rows(
     writer: &mut Writer<'_>,
 ) -> io::Result<()> {
     let (mut line, mut number, mut has_end) = (Vec::new(), 0, entry.copy.is_empty());
-    let mut is_in_string = false;
+    let mut quote = String::new();
     while rows.read_until(b'\n', &mut line)? > 0 {
         number += 1;
         has_end |= line == b"\\.\n";
         match encoding.decode(&line) {
-            Some(text) if entry.copy.is_empty() && !is_in_string => {
-                writer.write_all(names::insert(&text, &entry.schema).as_bytes())?;
+            Some(text) if entry.copy.is_empty() => {
+                let sql = match quote.is_empty() {
+                    true => names::insert(&text, &entry.schema),
+                    false => text.into_owned(),
+                };
+                writer.write_all(sql.as_bytes())?;
+                quote = open_quote(&format!("{quote}{sql}")).unwrap_or_default();
             }
             Some(text) => writer.write_all(text.as_bytes())?,
             None => writer.refuse(&entry.qualified_name(), number, encoding),
-        }
-        if entry.copy.is_empty() {
-            is_in_string ^= line.iter().filter(|byte| **byte == b'\'').count() % 2 == 1;
         }
         line.clear();
     }
@@ -113,44 +112,65 @@ fn copy_rows(
     writer.end()
 }
 
-/// Lets `read` have one table's rows or one large object, and goes on to their end.
-fn in_chunks(
-    source: &mut Reader,
-    compression: Compression,
-    read: impl FnOnce(&mut dyn BufRead) -> io::Result<()>,
-) -> io::Result<()> {
-    let mut chunks = Chunks {
-        source,
-        left: Some(0),
-    };
-    match compression {
-        Compression::Zlib => read(&mut BufReader::new(ZlibDecoder::new(&mut chunks)))?,
-        Compression::Zstd => read(&mut BufReader::new(zstd::Decoder::new(&mut chunks)?))?,
-        Compression::None => read(&mut BufReader::new(&mut chunks))?,
-    }
-    io::copy(&mut chunks, &mut io::sink()).map(drop)
+/// The quote that is still open at the end of `sql`, with its prefix.
+fn open_quote(sql: &str) -> Option<String> {
+    let open = Lexer::new(sql).find(|token| token.class == Class::Unterminated)?;
+    Some(open.text[..=open.text.find(['\'', '"'])?].to_owned())
 }
 
-/// Joins chunks that each begin with their length, up to one of length 0.
-struct Chunks<'a> {
-    source: &'a mut Reader,
-    /// Of the present chunk; `None` after the last.
-    left: Option<usize>,
+/// The blocks of a custom archive.
+struct Source {
+    reader: Reader,
+    blocks: Blocks,
 }
 
-impl Read for Chunks<'_> {
-    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        if self.left == Some(0) {
-            let length = usize::try_from(toc::int(self.source)?).map_err(|_| toc::damaged())?;
-            self.left = Some(length).filter(|length| *length > 0);
+impl Source {
+    /// Gives input to a method of [`Blocks`] until it has a result.
+    fn decode<T>(
+        &mut self,
+        mut step: impl FnMut(&mut Blocks, &mut &[u8]) -> Result<Option<T>, pg_dump::Error>,
+    ) -> io::Result<T> {
+        loop {
+            let mut rest = self.reader.fill_buf()?;
+            let length = rest.len();
+            let result = step(&mut self.blocks, &mut rest).map_err(toc::refusal)?;
+            let used = length - rest.len();
+            self.reader.consume(used);
+            match result {
+                Some(result) => return Ok(result),
+                None if length == 0 => return Err(cut_short()),
+                None => {}
+            }
         }
-        let Some(left) = self.left else {
-            return Ok(0);
-        };
-        let length = left.min(out.len());
-        self.source.read_exact(&mut out[..length])?;
-        self.left = Some(left - length);
-        Ok(length)
+    }
+
+    /// One table's rows or one large object. The caller must read it to its end.
+    fn data(&mut self) -> BufReader<Data<'_>> {
+        BufReader::new(Data {
+            source: self,
+            decoded: Cursor::default(),
+            has_more: true,
+        })
+    }
+}
+
+struct Data<'a> {
+    source: &'a mut Source,
+    decoded: Cursor<Vec<u8>>,
+    has_more: bool,
+}
+
+impl Read for Data<'_> {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        if self.has_more && self.decoded.fill_buf()?.is_empty() {
+            self.decoded.set_position(0);
+            let (decoded, wanted) = (self.decoded.get_mut(), out.len());
+            decoded.clear();
+            self.has_more = self
+                .source
+                .decode(|blocks, input| blocks.read(input, decoded, wanted))?;
+        }
+        self.decoded.read(out)
     }
 }
 
@@ -191,7 +211,7 @@ impl Files {
             if name.ends_with(".toc") {
                 let mut list = Vec::new();
                 file.read_to_end(&mut list)?;
-                return Ok(Box::new(io::Cursor::new(list)));
+                return Ok(Box::new(Cursor::new(list)));
             }
             Ok(buffered(file))
         } else if let Some(file) = self.find(&format!("{name}.gz"))? {
@@ -227,5 +247,33 @@ impl Files {
                 Ok(Some(Box::new(file.take(size))))
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_line_outside_quotes_begins_an_insert() {
+        let rows = |schema: &str| {
+            let insert = format!("INSERT INTO {schema}\"it's\" VALUES");
+            format!("{insert} ('a\nINSERT INTO b \"\n''c');\n{insert} (1);\n")
+        };
+        let entry = Entry {
+            schema: "s".to_owned(),
+            ..Entry::default()
+        };
+        let (encoding, mut out) = (Encoding::choose(None, None).unwrap(), Vec::<u8>::new());
+        let given = rows("");
+        copy_rows(
+            &entry,
+            encoding,
+            &mut given.as_bytes(),
+            &mut Writer::new(&mut out),
+        )
+        .unwrap();
+        // The rows are between their length and a length of 0.
+        assert_eq!(String::from_utf8_lossy(&out[5..out.len() - 5]), rows("\"s\"."));
     }
 }

@@ -2,8 +2,8 @@
 
 use std::io::{self, Read, Write};
 
-use reeve_schema::pg_dump::{self, CUSTOM_FORMAT, Header, NO_DATA};
-pub(super) use reeve_schema::pg_dump::{Compression, DATA, POST_DATA, PRE_DATA};
+use reeve_schema::pg_dump::{self, CUSTOM_FORMAT, Compression, Header, NO_DATA};
+pub(super) use reeve_schema::pg_dump::{DATA, POST_DATA, PRE_DATA};
 
 use super::{Encoding, cut_short, invalid, names};
 
@@ -115,11 +115,11 @@ fn decode(raw: &pg_dump::Entry, encoding: Encoding) -> io::Result<Entry> {
     Ok(entry)
 }
 
-fn refusal(error: pg_dump::Error) -> io::Error {
+pub(super) fn refusal(error: pg_dump::Error) -> io::Error {
     match error {
         pg_dump::Error::Io(error) => error,
         pg_dump::Error::Short(_) => cut_short(),
-        pg_dump::Error::NotAnArchive | pg_dump::Error::Damaged => damaged(),
+        pg_dump::Error::NotAnArchive | pg_dump::Error::Damaged | pg_dump::Error::BadCompression => damaged(),
         pg_dump::Error::UnknownVersion(major, minor) => invalid(format!(
             "its format has version {major}.{minor}, and Reeve reads those of pg_dump 9.0 to 18; convert it to SQL \
              with `pg_restore --create --file`"
@@ -181,12 +181,6 @@ pub(super) fn damaged() -> io::Error {
 
 pub(super) fn lz4() -> io::Error {
     invalid("it is compressed with LZ4; convert it to SQL with `pg_restore --create --file`")
-}
-
-pub(super) fn int(source: &mut dyn Read) -> io::Result<i64> {
-    let mut bytes = [0; 5];
-    source.read_exact(&mut bytes)?;
-    pg_dump::int_from(bytes).map_err(refusal)
 }
 
 pub(super) fn put_int(out: &mut dyn Write, number: i64) -> io::Result<()> {

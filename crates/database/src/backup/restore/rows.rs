@@ -1,9 +1,11 @@
 //! Loads a dump's rows in batches, in two sessions. A row that cannot be loaded does not take the others with it.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
+use reeve_schema::lexer::Lexer;
 use sqlx::PgConnection;
 use tokio::sync::mpsc;
 
@@ -253,18 +255,16 @@ impl Rows<'_> {
     }
 }
 
-/// The offset after each semicolon outside quotes. The `INSERT` statements of `pg_dump` have no other syntax.
+/// The offset after each semicolon outside quotes and comments.
 fn statement_ends(data: &[u8]) -> Vec<usize> {
-    let (mut ends, mut quote) = (Vec::new(), None);
-    for (at, byte) in data.iter().enumerate() {
-        match (quote, *byte) {
-            (None, b';') => ends.push(at + 1),
-            (None, b'\'' | b'"') => quote = Some(*byte),
-            (Some(open), byte) if open == byte => quote = None,
-            _ => {}
-        }
-    }
-    ends
+    // The data may be in another encoding, or end inside a character. One letter for each byte keeps the offsets.
+    let ascii = |byte: &u8| if byte.is_ascii() { char::from(*byte) } else { '_' };
+    let text: Cow<'_, str> = match std::str::from_utf8(data) {
+        Ok(text) => Cow::Borrowed(text),
+        Err(_) => Cow::Owned(data.iter().map(ascii).collect()),
+    };
+    let semicolons = Lexer::new(&text).filter(|token| token.is(";"));
+    semicolons.map(|token| token.end()).collect()
 }
 
 #[cfg(test)]
@@ -276,5 +276,7 @@ mod tests {
         let first = "INSERT INTO \"a;'\" VALUES ('it''s; \"');";
         let data = format!("{first}\nINSERT INTO t VALUES ('cut;");
         assert_eq!(statement_ends(data.as_bytes()), [first.len()]);
+        let latin1 = b"INSERT INTO gr\xfcn VALUES ('\xfc;');";
+        assert_eq!(statement_ends(latin1), [latin1.len()]);
     }
 }

@@ -1,11 +1,14 @@
-//! Parses the header and the table of contents of pg_dump's archives, and their integers.
+//! Parses the header and the table of contents of pg_dump's archives. [`Blocks`] decodes a custom archive's data.
 //!
 //! The layout is that of `ReadHead` and `ReadToc` in PostgreSQL's `pg_backup_archiver.c`. Texts stay bytes, because the
-//! first entry names their encoding. In a custom archive, blocks follow: a kind, an entry's id, and pieces of data that
-//! each begin with their length, up to one of length 0.
+//! first entry names their encoding.
+
+mod blocks;
 
 use std::io::{self, Read};
 use std::ops::RangeInclusive;
+
+pub use self::blocks::Blocks;
 
 /// The minor versions of the format that pg_dump 9.0 to 18 write.
 const VERSIONS: RangeInclusive<u8> = 12..=16;
@@ -33,6 +36,8 @@ pub enum Error {
     NotCustom,
     Lz4,
     Damaged,
+    /// The compressed data of a block is damaged.
+    BadCompression,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -157,7 +162,7 @@ impl Header {
 }
 
 /// An integer is a sign, then four bytes of magnitude.
-pub fn int_from([sign, magnitude @ ..]: [u8; 5]) -> Result<i64, Error> {
+fn int_from([sign, magnitude @ ..]: [u8; 5]) -> Result<i64, Error> {
     match (sign, i64::from(u32::from_le_bytes(magnitude))) {
         (0, number) => Ok(number),
         (1, number) => Ok(-number),

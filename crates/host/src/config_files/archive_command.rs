@@ -3,12 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use reeve_database::Error;
+use reeve_storage::backup::pgbackrest::{self, CONFIG_FILE, STANZA};
 
 use crate::installation::Installation;
-
-pub(crate) const STANZA: &str = "reeve";
-
-pub(crate) const CONFIG_FILE: &str = "pgbackrest.conf";
 
 /// While one of these files exists PostgreSQL archives its WAL, so losing one discards nothing. Each names the repository.
 pub(crate) const SWITCHES: [&str; 2] = ["archiving", "archiving.copy"];
@@ -45,8 +42,7 @@ pub(crate) fn shell_quote(path: &Path) -> String {
     format!("'{}'", path.replace('\'', r"'\''").replace('%', "%%"))
 }
 
-/// pgBackRest takes only absolute paths, without doubled or trailing slashes.
+/// A path as pgBackRest takes it.
 pub(crate) fn absolute(path: &Path) -> Result<String, Error> {
-    let path: PathBuf = std::path::absolute(path)?.components().collect();
-    Ok(path.display().to_string())
+    Ok(pgbackrest::absolute(path)?.display().to_string())
 }

@@ -4,13 +4,13 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use reeve_database::Error;
+use reeve_storage::backup::wal::SEGMENT_BYTES;
 use tracing::{error, warn};
 
 use super::{archive_error, wal};
 use crate::disk;
 use crate::handle::Host;
 
-const SEGMENT_BYTES: u64 = 16 << 20;
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 /// A working archive can be this many segments behind.
 const USUAL_SEGMENTS: u64 = 2;

@@ -12,6 +12,7 @@ use std::{fs, io};
 use futures::{StreamExt, TryStreamExt, stream};
 use reeve_database::Error;
 use reeve_proto::v1::WalRepository;
+use reeve_storage::backup::pgbackrest::ROOT;
 use reeve_storage::store::{Reason, Store, StoreError};
 use tokio::time::Instant;
 use tracing::warn;
@@ -279,7 +280,7 @@ fn give(root: &Path, folder: &str, owner: &fs::Metadata) -> io::Result<()> {
         }
         Ok::<bool, io::Error>(found.is_dir())
     };
-    give_one(&root.join(config::ROOT))?;
+    give_one(&root.join(ROOT))?;
     let mut paths = vec![root.join(folder)];
     while let Some(path) = paths.pop() {
         if give_one(&path)? {
@@ -293,8 +294,9 @@ fn give(root: &Path, folder: &str, owner: &fs::Metadata) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use reeve_storage::backup::wal::Segment;
+
     use super::*;
-    use crate::pitr::continuity::Segment;
 
     #[test]
     fn finished_backups_are_copied_with_the_manifest_last() {

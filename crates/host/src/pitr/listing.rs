@@ -5,13 +5,15 @@ use std::path::Path;
 
 use reeve_database::Error;
 use reeve_storage::backup::clock::{self, Record};
-use serde::Deserialize;
+use reeve_storage::backup::pgbackrest::info::{Backup, Info};
+use reeve_storage::backup::pgbackrest::{self, STANZA};
+use reeve_storage::backup::wal::{Segment, parse_lsn};
 use tracing::info;
 
 use super::archive_error;
-use super::continuity::{self, Base, Continuity, History, Run, Segment, parse_lsn};
+use super::continuity::{self, Base, Continuity, History, Run};
 use super::pgbackrest::{PgBackRest, summary};
-use crate::config_files::archive_command::{STANZA, absolute};
+use crate::config_files::archive_command::absolute;
 
 /// Status codes of `pgbackrest info`.
 const OK: u32 = 0;
@@ -32,62 +34,15 @@ pub(super) struct Listing {
     missing_history: Option<String>,
 }
 
-#[derive(Deserialize)]
-struct Info {
-    backup: Vec<InfoBackup>,
-    db: Vec<InfoServer>,
-    repo: [InfoRepository; 1],
-}
-
-#[derive(Deserialize)]
-struct InfoServer {
-    version: String,
-}
-
-#[derive(Deserialize)]
-struct InfoRepository {
-    status: InfoStatus,
-}
-
-#[derive(Deserialize)]
-struct InfoStatus {
-    code: u32,
-    message: String,
-}
-
-#[derive(Deserialize)]
-struct InfoBackup {
-    label: String,
-    r#type: String,
-    archive: Span<String>,
-    lsn: Span<String>,
-    timestamp: Span<i64>,
-    #[serde(default, rename = "database-ref")]
-    databases: Vec<InfoDatabase>,
-}
-
-#[derive(Deserialize)]
-struct Span<T> {
-    start: T,
-    stop: T,
-}
-
-#[derive(Deserialize)]
-struct InfoDatabase {
-    name: String,
-}
-
-impl InfoBackup {
-    fn base(&self) -> Option<Base> {
-        Some(Base {
-            label: self.label.clone(),
-            is_full: self.r#type == "full",
-            start: Segment::parse(&self.archive.start)?,
-            stop_lsn: parse_lsn(&self.lsn.stop)?,
-            // It is rounded down to the second.
-            usable_from: (self.timestamp.stop + 1) * 1_000_000,
-        })
-    }
+fn base_of(backup: &Backup) -> Option<Base> {
+    Some(Base {
+        label: backup.label.clone(),
+        is_full: backup.r#type == "full",
+        start: Segment::parse(&backup.archive.start)?,
+        stop_lsn: parse_lsn(&backup.lsn.stop)?,
+        // It is rounded down to the second.
+        usable_from: (backup.timestamp.stop + 1) * 1_000_000,
+    })
 }
 
 impl PgBackRest {
@@ -98,13 +53,7 @@ impl PgBackRest {
 
     /// The finished base backups, oldest first.
     pub(super) async fn bases(&self) -> Result<Vec<Base>, Error> {
-        Ok(self
-            .info(&[])
-            .await?
-            .backup
-            .iter()
-            .filter_map(InfoBackup::base)
-            .collect())
+        Ok(self.info(&[]).await?.backup.iter().filter_map(base_of).collect())
     }
 
     /// The databases in a base backup.
@@ -201,12 +150,11 @@ impl PgBackRest {
         Ok(read?)
     }
 
-    /// Its exit code is 0 also when it cannot read the repository.
     async fn info(&self, args: &[&str]) -> Result<Info, Error> {
         let output = self.run(&[&["info", "--output=json"], args].concat()).await?;
-        let [info]: [Info; 1] = serde_json::from_str(&output)
+        let info = Info::parse(&output)
             .map_err(|error| archive_error(format!("cannot read the output of pgbackrest info: {error}")))?;
-        let [InfoRepository { status }] = &info.repo;
+        let status = info.status();
         match status.code {
             OK | NO_BACKUP => Ok(info),
             code if NO_STANZA.contains(&code) => Err(archive_error(
@@ -224,17 +172,14 @@ impl PgBackRest {
         let output = self
             .run(&["repo-ls", "--recurse", &format!("archive/{STANZA}")])
             .await?;
-        let names = || output.lines().filter_map(|path| path.rsplit('/').next());
-        // NAME-CHECKSUM.zst; an unfinished one has another ending.
-        let segments =
-            names().filter_map(|name| Segment::parse(name.strip_suffix(".zst")?.split_once('-')?.0));
-        let timelines = names().zip(output.lines()).filter_map(|(name, path)| {
+        let timelines = output.lines().filter_map(|path| {
+            let name = path.rsplit('/').next()?;
             Some((
                 u32::from_str_radix(name.strip_suffix(".history")?, 16).ok()?,
                 path.to_owned(),
             ))
         });
-        Ok((segments.collect(), timelines.collect()))
+        Ok((pgbackrest::segments(&output).collect(), timelines.collect()))
     }
 }
 
@@ -257,13 +202,9 @@ impl Listing {
         history: History,
         archived: Option<Segment>,
     ) -> Listing {
-        let bases: Vec<Base> = info.backup.iter().filter_map(InfoBackup::base).collect();
+        let bases: Vec<Base> = info.backup.iter().filter_map(base_of).collect();
         Listing {
-            postgres: info
-                .db
-                .last()
-                .map(|server| server.version.clone())
-                .unwrap_or_default(),
+            postgres: info.postgres().to_owned(),
             continuity: continuity::check(&bases, segments, &history, archived),
             history,
             bases,

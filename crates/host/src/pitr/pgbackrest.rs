@@ -7,11 +7,12 @@ use std::time::Duration;
 use reeve_database::server::settings::SessionSettings;
 use reeve_database::{Error, marks};
 use reeve_proto::v1::WalRepository;
+use reeve_storage::backup::pgbackrest::{self, CONFIG_FILE};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::Command;
 
 use super::{archive_error, config, unsupported};
-use crate::config_files::archive_command::{CONFIG_FILE, STANZA, absolute};
+use crate::config_files::archive_command::absolute;
 use crate::handle::Host;
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
@@ -137,9 +138,7 @@ impl PgBackRest {
     ) -> Result<(), Error> {
         let name = args.first().unwrap_or(&"");
         let mut command = program(&self.host);
-        command.arg(format!("--config={}", absolute(&self.folder.join(CONFIG_FILE))?));
-        command.args([format!("--stanza={STANZA}"), format!("--log-level-console={log}")]);
-        command.arg("--log-level-stderr=error").args(args);
+        command.args(pgbackrest::options(&self.folder, log)?).args(args);
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
         let (Some(stdout), Some(mut stderr)) = (child.stdout.take(), child.stderr.take()) else {
             return Err(archive_error("pgbackrest has no pipes"));
@@ -192,23 +191,15 @@ fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// The start of one of pgBackRest's errors, in one line. What follows `***` is a dump of an HTTP exchange.
+/// The start of a program's error, in one line.
 pub(super) fn summary(error: &str) -> String {
-    let start = error.split("***").next().unwrap_or_default();
-    let words = start.split_whitespace().collect::<Vec<_>>().join(" ");
-    words
-        .chars()
-        .filter(|c| !c.is_control())
-        .take(ERROR_CHARS_MAX)
-        .collect()
+    pgbackrest::summary(error, ERROR_CHARS_MAX)
 }
 
 /// Found on PATH, as PostgreSQL finds it. The agent's environment does not configure it.
 fn program(host: &Host) -> Command {
     let mut command = host.installation().command("/usr/bin/env");
-    for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"PG")) {
-        command.env_remove(name);
-    }
+    pgbackrest::clear_environment(&mut command);
     command.env("PGAPPNAME", marks::marked("reeve-backup"));
     command.env(
         "PGOPTIONS",

@@ -13,6 +13,8 @@ use reeve_domain::relocation::evacuation::NOT_IN_ARCHIVE;
 use reeve_proto::convert::time;
 use reeve_proto::v1::{GetWalRepositoryRequest, PointInTime, WalRepository};
 use reeve_storage::backup::clock::{self, Check};
+use reeve_storage::backup::pgbackrest::replay::Stop;
+use reeve_storage::backup::pgbackrest::restore_args;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
 use tracing::warn;
@@ -21,11 +23,10 @@ use super::continuity::{Base, Run};
 use super::copy::Sources;
 use super::listing::Listing;
 use super::pgbackrest::PgBackRest;
-use super::scratch::{self, Failure, Slot, Stop};
+use super::scratch::{self, Failure, Slot};
 use super::wal::{self, Mark};
 use super::writer::name_of;
 use super::{Pitr, archive_error, unsupported};
-use crate::config_files::archive_command::absolute;
 use crate::disk;
 use crate::handle::Host;
 
@@ -370,10 +371,9 @@ impl Recovery<'_> {
 
     async fn restore(&self, base: &Base, only: &[String]) -> Result<(), Error> {
         self.progress.begin("restoring a base backup", 0, "files");
-        let data_dir = absolute(&scratch::data_dir(self.host))?;
-        let tablespaces = absolute(&scratch::folder(self.host).join("tablespaces"))?;
-        let mut args = vec!["restore", "--set", &base.label, "--pg1-path", &data_dir];
-        args.extend(["--tablespace-map-all", &tablespaces]);
+        let restore = restore_args(&scratch::folder(self.host))?;
+        let mut args: Vec<&str> = restore.iter().map(String::as_str).collect();
+        args.extend(["--set", base.label.as_str()]);
         args.extend(only.iter().flat_map(|name| ["--db-include", name.as_str()]));
         let advance = || self.progress.advance(1);
         match self.database {

@@ -12,13 +12,14 @@ use reeve_database::progress::Progress;
 use reeve_database::server::connect;
 use reeve_database::server::connector::Transport;
 use reeve_database::{Error, Server};
+use reeve_storage::backup::pgbackrest::replay::{self, Stop};
+use reeve_storage::backup::wal::Segment;
 use rustix::process::{Pid, Signal, kill_process};
 use sqlx::Connection;
 use tokio::process::{Child, ChildStdin};
 use tokio::time::Instant;
 use tracing::warn;
 
-use super::continuity::Segment;
 use super::pgbackrest::summary;
 use crate::config_files::archive_command::shell_command;
 use crate::guard;
@@ -65,16 +66,6 @@ pub struct Slot {
     pub(super) replayed_lsn: u64,
     /// The server holds every database of this repository up to this segment, and was last wanted then.
     pub complete: Option<(String, Segment, Instant)>,
-}
-
-/// Where replay stops.
-#[derive(Clone, Copy)]
-pub enum Stop {
-    End,
-    /// Before the first transaction that ended after this time.
-    Time(jiff::Timestamp),
-    /// After the record at this position.
-    Lsn(u64),
 }
 
 /// Why a recovery did not end in a running server.
@@ -225,10 +216,9 @@ impl Slot {
     async fn start(&mut self, host: &Host, progress: &Progress) -> Result<(), Failure> {
         let log = folder(host).join("postgres.log");
         self.spawn(host, &log).map_err(Failure::Other)?;
-        let (pid_file, mut log_bytes) = (data_dir(host).join("postmaster.pid"), 0);
+        let mut log_bytes = 0;
         while self.is_running() {
-            let status = fs::read_to_string(&pid_file).unwrap_or_default();
-            if status.lines().nth(7).is_some_and(|line| line.trim() == "ready") {
+            if replay::is_ready(&data_dir(host)) {
                 return Ok(());
             }
             // It logs each segment.
@@ -266,22 +256,14 @@ impl Slot {
 fn configure(host: &Host, timeline: u32, stop: Stop) -> Result<(), Error> {
     let socket_dir = socket_dir(host);
     host.installation().make_owned_folder(&socket_dir, 0o700)?;
-    // PostgreSQL would take a store that is down for the end of the archive. Only exit code 1 means that.
-    let fetch = format!(
-        "{} --log-level-console=warn --pg1-path=\"$(pwd -P)\" archive-get %f %p || exit $(($? == 1 ? 1 : 255))",
-        shell_command(&folder(host))
-    );
+    let pgbackrest = format!("{} --log-level-console=warn", shell_command(&folder(host)));
     let mut settings = vec![
         ("port", PORT.to_string()),
         ("unix_socket_directories", socket_dir.display().to_string()),
-        ("restore_command", fetch),
+        ("restore_command", replay::restore_command(&pgbackrest)),
         ("recovery_target_timeline", timeline.to_string()),
     ];
-    settings.extend(match stop {
-        Stop::End => None,
-        Stop::Time(time) => Some(("recovery_target_time", time.strftime("%F %T%.6f+00").to_string())),
-        Stop::Lsn(lsn) => Some(("recovery_target_lsn", format!("{:X}/{:X}", lsn >> 32, lsn as u32))),
-    });
+    settings.extend(stop.setting());
     let lines = settings
         .iter()
         .map(|(name, value)| format!("{name} = {}\n", quote_setting(value)));
@@ -309,7 +291,7 @@ fn failure(log: &str) -> Failure {
         log.lines()
             .find_map(|line| Some(summary(line.split_once(level)?.1)))
     };
-    if log.contains("recovery ended before configured recovery target was reached") {
+    if log.contains(replay::TARGET_NOT_REACHED) {
         return Failure::TargetNotReached;
     }
     if let Some(why) = first("PANIC: ") {

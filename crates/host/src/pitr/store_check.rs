@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use reeve_database::Error;
 use reeve_proto::v1::{StoreAccess, WalRepository};
 use reeve_storage::backup::delete_folder;
+use reeve_storage::backup::pgbackrest::ROOT;
 use reeve_storage::store::{Store, StoreError};
 
 use super::pgbackrest::{PgBackRest, summary};
@@ -55,7 +56,7 @@ impl Pitr {
 
     /// Whether PostgreSQL's user could go on with another member's test repository, as it must after a failover.
     pub async fn can_take_over(&self, store: &Store, name: &str) -> bool {
-        let folder = store.folder().map(|root| root.join(config::ROOT).join(name));
+        let folder = store.folder().map(|root| root.join(ROOT).join(name));
         let Some(folder) = folder.filter(|folder| folder.exists()) else {
             return true;
         };
@@ -67,7 +68,7 @@ impl Pitr {
     /// Also removes its configuration, which holds the store's keys.
     pub async fn remove_test_repository(&self, store: &Store, name: &str) -> Result<(), StoreError> {
         let _ = std::fs::remove_dir_all(self.test_folder(name));
-        delete_folder(store, &format!("{}/{name}", config::ROOT)).await
+        delete_folder(store, &format!("{ROOT}/{name}")).await
     }
 
     fn test_folder(&self, name: &str) -> PathBuf {

@@ -5,11 +5,11 @@ use std::time::Duration;
 use std::{fs, io};
 
 use reeve_database::Error;
+use reeve_storage::backup::wal::Segment;
 use tokio::time::Instant;
 use tracing::warn;
 
 use super::archive_error;
-use super::continuity::Segment;
 use crate::config_files::archive_command::{SWITCHES, folder};
 use crate::handle::Host;
 

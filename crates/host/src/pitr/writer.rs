@@ -8,13 +8,15 @@ use reeve_database::backoff::Backoff;
 use reeve_domain::backup::wal_archive::RANGES_MAX;
 use reeve_proto::convert::time::from_micros;
 use reeve_proto::v1::{TimeRange, WalArchiveContents, WalArchiveReport, WalRepository};
+use reeve_storage::backup::pgbackrest::ROOT;
+use reeve_storage::backup::wal::Segment;
 use reeve_storage::store::Store;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::clock::ClockWatch;
-use super::continuity::{Base, Segment};
+use super::continuity::Base;
 use super::listing::Listing;
 use super::pgbackrest::PgBackRest;
 use super::wal::{self, Mark};
@@ -312,10 +314,7 @@ impl Writer {
 pub(super) fn make_folders(host: &Host, store: &Store, repository: &WalRepository) -> Result<(), Error> {
     if let Some(root) = store.folder() {
         // PostgreSQL's user may not be allowed to create them. If this fails too, pgBackRest says why.
-        for (name, mode) in [
-            (config::ROOT.to_owned(), 0o755),
-            (config::folder_of(repository)?, 0o750),
-        ] {
+        for (name, mode) in [(ROOT.to_owned(), 0o755), (config::folder_of(repository)?, 0o750)] {
             if !root.join(&name).exists() {
                 let _ = host.installation().make_owned_folder(&root.join(name), mode);
             }

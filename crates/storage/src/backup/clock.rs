@@ -10,6 +10,8 @@ use std::process::Stdio;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
 
+use super::wal::parse_lsn;
+
 /// Concurrent transactions are logged slightly out of order, so a smaller step is not a jump.
 pub const JUMP_MIN_MICROS: i64 = 5_000_000;
 /// A jump further from the target than this is not looked for.
@@ -93,9 +95,8 @@ fn parse(line: &str) -> Option<Record> {
         _ => return None,
     };
     let time: jiff::Timestamp = format!("{}Z", time.split_once(" UTC")?.0).parse().ok()?;
-    let (high, low) = head.split_once("lsn: ")?.1.split_once(',')?.0.split_once('/')?;
     Some(Record::TransactionEnd {
-        lsn: (u64::from_str_radix(high, 16).ok()? << 32) | u64::from_str_radix(low, 16).ok()?,
+        lsn: parse_lsn(head.split_once("lsn: ")?.1.split_once(',')?.0)?,
         time: time.as_microsecond(),
     })
 }

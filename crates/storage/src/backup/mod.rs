@@ -14,8 +14,10 @@ mod copy;
 mod key;
 mod manifest;
 mod parts;
+pub mod pgbackrest;
 #[cfg(test)]
 mod tests;
+pub mod wal;
 
 use futures::{StreamExt, TryStreamExt};
 use object_store::{ObjectStoreExt, PutMode};

@@ -5,10 +5,12 @@ use std::fs;
 use std::path::Path;
 
 use reeve_storage::backup::clock::{self, Check};
+use reeve_storage::backup::pgbackrest;
+use reeve_storage::backup::wal::{SEGMENT_BYTES, Segment};
 use sqlx::postgres::PgConnectOptions;
 use sqlx::{Connection, PgConnection};
 
-use super::{SEGMENT_BYTES, Target, failed, segment_start};
+use super::{Target, failed};
 use crate::failure::Failure;
 
 const UNLOGGED: &str = "SELECT format('%I.%I', n.nspname, c.relname) COLLATE \"C\" \
@@ -58,11 +60,11 @@ pub(super) async fn read_wal(
         if !check.wants_segment() {
             break;
         }
-        let path = target.folder.join(name);
+        let path = target.folder.join(&name);
         let get = [
             "archive-get".to_owned(),
             format!("--pg1-path={folder}/data"),
-            name.to_owned(),
+            name,
             path.display().to_string(),
         ];
         target.pgbackrest(&get).await?;
@@ -74,24 +76,20 @@ pub(super) async fn read_wal(
 }
 
 /// From the output of `pgbackrest repo-ls`. A timeline ends where a later one begins.
-fn segments_from(files: &str, lsn: u64) -> Vec<&str> {
-    let names = files.lines().filter_map(|path| {
-        let (name, _) = path.rsplit('/').next()?.strip_suffix(".zst")?.split_once('-')?;
-        Some(name).filter(|name| name.len() == 24 && name.is_ascii())
-    });
-    let mut newest: BTreeMap<u64, &str> = BTreeMap::new();
-    for name in names {
-        let known = newest.entry(segment_start(name) / SEGMENT_BYTES).or_insert(name);
-        *known = name.max(*known);
+fn segments_from(files: &str, lsn: u64) -> Vec<String> {
+    let mut newest: BTreeMap<u64, Segment> = BTreeMap::new();
+    for segment in pgbackrest::segments(files) {
+        let known = newest.entry(segment.number).or_insert(segment);
+        *known = segment.max(*known);
     }
-    let mut timeline = "";
-    newest.retain(|_, name| {
-        timeline = timeline.max(&name[..8]);
-        name.starts_with(timeline)
+    let mut timeline: u32 = 0;
+    newest.retain(|_, segment| {
+        timeline = timeline.max(segment.timeline);
+        segment.timeline == timeline
     });
     let at = lsn / SEGMENT_BYTES;
     let around = newest.range(at.saturating_sub(clock::SEGMENTS_BEFORE)..);
-    around.map(|(_, name)| *name).collect()
+    around.map(|(_, segment)| segment.to_string()).collect()
 }
 
 #[cfg(test)]

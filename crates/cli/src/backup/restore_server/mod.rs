@@ -12,6 +12,11 @@ use clap::Args;
 use reeve_domain::backup::wal_archive::wal_key_of;
 use reeve_domain::keys::Ring;
 use reeve_storage::backup::clock::Check;
+use reeve_storage::backup::pgbackrest::config::{self, Bucket, Credentials};
+use reeve_storage::backup::pgbackrest::info::Info;
+use reeve_storage::backup::pgbackrest::replay::{self, Stop};
+use reeve_storage::backup::pgbackrest::{self, CONFIG_FILE, ROOT, STANZA, absolute};
+use reeve_storage::backup::wal::SEGMENT_BYTES;
 use reeve_storage::store::Location;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Serialize;
@@ -27,10 +32,9 @@ use crate::output::{Page, Show, col, lines, table};
 use crate::session::Session;
 
 const NOT_RESTORED: &str = "the server was not restored";
-const ARCHIVES: &str = "instances";
 const SUPERUSER: &str = "ctl_agent";
 const POLL: Duration = Duration::from_millis(100);
-const SEGMENT_BYTES: u64 = 16 << 20;
+const ERROR_CHARS_MAX: usize = 400;
 /// With the socket's name, a longer path does not fit into a Unix socket's address.
 const OUT_BYTES_MAX: usize = 90;
 
@@ -95,7 +99,7 @@ struct Replayed {
 pub(super) async fn run(args: RestoreServer, session: &Session) -> Result<(), Failure> {
     let root_key = crate::key::load(&args.root_key)?;
     let store = extract::open(&args.url, &args.bucket)?;
-    let mut archives = reeve_storage::backup::folders(&store, ARCHIVES)
+    let mut archives = reeve_storage::backup::folders(&store, ROOT)
         .await
         .map_err(extract::unreadable)?;
     archives.sort();
@@ -122,7 +126,7 @@ pub(super) async fn run(args: RestoreServer, session: &Session) -> Result<(), Fa
     let passphrase = root_key.wal_passphrase(wal_key, archive, ring.as_ref());
     let passphrase =
         passphrase.map_err(|error| Failure::error("the archive cannot be decrypted", error.to_string()))?;
-    let config = config(&args, archive, &passphrase)?;
+    let config = render_config(&args, archive, &passphrase)?;
     let Some(out) = &args.out else {
         return session.out(config.trim_end());
     };
@@ -136,7 +140,7 @@ pub(super) async fn run(args: RestoreServer, session: &Session) -> Result<(), Fa
         _ = tokio::signal::ctrl_c() => Err(Failure::new(Exit::Interrupted, NOT_RESTORED, "interrupted")),
     };
     // It holds the passphrase and the bucket's keys.
-    let _ = fs::remove_file(target.folder.join("pgbackrest.conf"));
+    let _ = fs::remove_file(target.folder.join(CONFIG_FILE));
     if restored.is_err() {
         // This command created it, and half a server is of no use.
         let _ = fs::remove_dir_all(&target.folder);
@@ -168,67 +172,41 @@ fn only<'a>(archives: &'a [String], wanted: &str) -> Result<&'a str, Failure> {
 }
 
 /// pgBackRest's configuration for reading an archive.
-fn config(args: &RestoreServer, archive: &str, passphrase: &str) -> Result<Zeroizing<String>, Failure> {
+fn render_config(
+    args: &RestoreServer,
+    archive: &str,
+    passphrase: &str,
+) -> Result<Zeroizing<String>, Failure> {
     let location =
         Location::parse(&store::url_of(&args.url)?).map_err(|why| Failure::usage(NOT_RESTORED, why))?;
-    let mut settings = vec![
-        ("repo1-cipher-type", "aes-256-cbc".to_owned()),
-        ("repo1-cipher-pass", passphrase.to_owned()),
-    ];
-    let root = match location {
-        Location::Folder(root) => root,
+    let (root, bucket) = match location {
+        Location::Folder(root) => (root, None),
         Location::Bucket { bucket, prefix } => {
             let (options, keys) = args.bucket.to_wire()?;
-            let region = Some(options.region).filter(|region| !region.is_empty());
-            let region = region.unwrap_or_else(|| "us-east-1".to_owned());
-            let endpoint = match options.endpoint.trim_end_matches('/').to_ascii_lowercase() {
-                endpoint if endpoint.is_empty() => format!("s3.{region}.amazonaws.com"),
-                endpoint => endpoint.trim_start_matches("https://").to_owned(),
+            let bucket = Bucket {
+                name: bucket,
+                endpoint: options.endpoint,
+                region: options.region,
+                virtual_hosted: options.virtual_hosted,
+                credentials: match keys {
+                    Some(keys) => Credentials::Keys(keys.access_key, keys.secret_key),
+                    None => Credentials::InstanceRole,
+                },
+                ca_file: args.bucket.ca_file.clone(),
             };
-            let style = if options.virtual_hosted { "host" } else { "path" };
-            settings.extend([
-                ("repo1-type", "s3".to_owned()),
-                ("repo1-s3-bucket", bucket),
-                ("repo1-s3-endpoint", endpoint),
-                ("repo1-s3-region", region),
-                ("repo1-s3-uri-style", style.to_owned()),
-            ]);
-            match keys {
-                Some(keys) => settings.extend([
-                    ("repo1-s3-key", keys.access_key),
-                    ("repo1-s3-key-secret", keys.secret_key),
-                ]),
-                None => settings.push(("repo1-s3-key-type", "auto".to_owned())),
-            }
-            if let Some(file) = &args.bucket.ca_file {
-                settings.push(("repo1-storage-ca-file", absolute(file)?.display().to_string()));
-            }
-            Path::new("/").join(prefix)
+            (PathBuf::from(prefix), Some(bucket))
         }
     };
-    settings.push((
-        "repo1-path",
-        absolute(&root.join(ARCHIVES).join(archive))?
-            .display()
-            .to_string(),
-    ));
-    let mut text = Zeroizing::new("# The stanza is named reeve.\n[global]\nlog-level-file=off\n".to_owned());
-    for (name, value) in settings {
-        // The file has no quoting.
-        if value.contains(char::is_control) {
-            return Err(Failure::usage(
-                NOT_RESTORED,
-                format!("pgBackRest's {name} cannot hold a control character"),
-            ));
-        }
-        text.push_str(&format!("{name}={value}\n"));
-    }
+    let settings = config::repository(&root.join(ROOT).join(archive), passphrase, bucket).map_err(failed)?;
+    let lines = config::lines(&settings).map_err(|why| Failure::usage(NOT_RESTORED, why))?;
+    let mut text = Zeroizing::new(lines);
+    text.insert_str(0, "# The stanza is named reeve.\n[global]\nlog-level-file=off\n");
     Ok(text)
 }
 
 impl Target {
     fn create(out: &Path, run_as: &str) -> Result<Target, Failure> {
-        let folder = absolute(out)?;
+        let folder = absolute(out).map_err(failed)?;
         let text = folder.to_str().unwrap_or("\n");
         if text.len() > OUT_BYTES_MAX || text.contains(|c: char| c.is_control() || "\",".contains(c)) {
             let why = format!(
@@ -260,14 +238,14 @@ impl Target {
     ) -> Result<Restored, Failure> {
         let folder = self.folder.display();
         self.write(
-            "pgbackrest.conf",
+            CONFIG_FILE,
             &format!("{config}lock-path={folder}\nspool-path={folder}\n"),
         )?;
         let info = self
             .pgbackrest(&["info".to_owned(), "--output=json".to_owned()])
             .await?;
-        let (version, newest_segment) = read_info(&info)?;
-        let bin_dir = find_programs(args.bin_dir.as_deref(), &version)?;
+        let info = read_info(&info)?;
+        let bin_dir = find_programs(args.bin_dir.as_deref(), info.postgres())?;
         if let Some(time) = &args.time {
             session.say(&time.explain_for_archive());
         }
@@ -276,27 +254,23 @@ impl Target {
             .as_ref()
             .and_then(TimeArg::fixed)
             .map(|time| time.to_wire());
-        let time = target.map(postgres_time).transpose()?;
+        let time = target.map(|time| jiff::Timestamp::new(time.seconds, time.nanos));
+        let time = time.transpose().map_err(failed)?;
+        let stop = time.map_or(Stop::End, Stop::Time);
 
         session.say("restoring a base backup");
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        let mut restore = vec![
-            "restore".to_owned(),
-            format!("--pg1-path={folder}/data"),
-            format!("--tablespace-map-all={folder}/tablespaces"),
-            format!("--process-max={}", cores.min(16)),
-        ];
-        // With these, pgBackRest chooses a base backup from before that time.
-        restore.extend(
-            time.iter()
-                .flat_map(|time| ["--type=time".to_owned(), format!("--target={time}")]),
-        );
+        let mut restore = pgbackrest::restore_args(&self.folder).map_err(failed)?;
+        restore.push(format!("--process-max={}", cores.min(16)));
+        if let Some((_, time)) = stop.setting() {
+            // With these, pgBackRest chooses a base backup from before that time.
+            restore.extend(["--type=time".to_owned(), format!("--target={time}")]);
+        }
         self.pgbackrest(&restore).await?;
 
         session.say("replaying WAL");
-        let stop = time.as_ref().map(|time| format!("--recovery_target_time={time}"));
         let mut replayed = self.replay(&bin_dir, stop).await?;
-        if let Some(target) = target.as_ref().and_then(reeve_proto::convert::time::micros) {
+        if let Some(target) = time.map(jiff::Timestamp::as_microsecond) {
             let last = replayed
                 .last_commit
                 .parse()
@@ -315,15 +289,17 @@ impl Target {
                     let _ = fs::remove_dir_all(self.folder.join(name));
                 }
                 self.pgbackrest(&restore).await?;
-                let stop = format!("--recovery_target_lsn={:X}/{:X}", lsn >> 32, lsn as u32);
-                replayed = self.replay(&bin_dir, Some(stop)).await?;
+                replayed = self.replay(&bin_dir, Stop::Lsn(lsn)).await?;
             }
             replayed.warnings.extend(check.warnings());
         }
         for warning in &replayed.warnings {
             session.complain(&format!("warning: {}", warning.replace(char::is_control, " ")));
         }
-        let is_cut_short = time.is_none() && newest_segment >= replayed.end_lsn;
+        let newest_start = info
+            .newest_segment()
+            .map_or(0, |segment| segment.number * SEGMENT_BYTES);
+        let is_cut_short = time.is_none() && newest_start >= replayed.end_lsn;
         if is_cut_short {
             session.complain("warning: replay ended before the archive's newest WAL segment; a segment or a timeline history file is missing or damaged");
         }
@@ -340,7 +316,7 @@ impl Target {
     }
 
     /// Runs PostgreSQL until its recovery has ended, and shuts it down. Replaces every configuration file of the backup.
-    async fn replay(&self, bin_dir: &Path, target: Option<String>) -> Result<Replayed, Failure> {
+    async fn replay(&self, bin_dir: &Path, target: Stop) -> Result<Replayed, Failure> {
         let socket_dir = self
             .folder
             .display()
@@ -352,14 +328,12 @@ impl Target {
         self.write("data/postgresql.auto.conf", "")?;
         self.write("data/pg_hba.conf", "local all all trust\n")?;
         self.write("data/pg_ident.conf", "")?;
-        // PostgreSQL would take a store that is down for the end of the archive. Only exit code 1 means that.
-        let fetch = "pgbackrest --config=\"$(pwd -P)/../pgbackrest.conf\" --stanza=reeve --pg1-path=\"$(pwd -P)\" \
-            archive-get %f %p || exit $(($? == 1 ? 1 : 255))";
+        let pgbackrest = format!("pgbackrest --config=\"$(pwd -P)/../{CONFIG_FILE}\" --stanza={STANZA}");
         let mut options = vec![
-            format!("--restore_command={fetch}"),
+            format!("--restore_command={}", replay::restore_command(&pgbackrest)),
             "--recovery_target_action=promote".to_owned(),
         ];
-        options.extend(target);
+        options.extend(target.setting().map(|(name, value)| format!("--{name}={value}")));
         let server = self.start(bin_dir, &options, "recovery.log").await?;
         let options = PgConnectOptions::new_without_pgpass()
             .socket(&self.folder)
@@ -401,14 +375,7 @@ impl Target {
         command.arg("-D").arg(self.folder.join("data")).args(options);
         command.stdout(log.try_clone().map_err(failed)?).stderr(log);
         let mut server = command.spawn().map_err(failed)?;
-        let pid_file = self.folder.join("data/postmaster.pid");
-        while fs::read_to_string(&pid_file)
-            .unwrap_or_default()
-            .lines()
-            .nth(7)
-            .map(str::trim)
-            != Some("ready")
-        {
+        while !replay::is_ready(&self.folder.join("data")) {
             if server.try_wait().map_err(failed)?.is_some() {
                 return Err(replay_failure(&String::from_utf8_lossy(
                     &fs::read(&log_path).unwrap_or_default(),
@@ -421,12 +388,7 @@ impl Target {
 
     async fn pgbackrest(&self, args: &[String]) -> Result<String, Failure> {
         let mut command = self.command(Path::new("pgbackrest"));
-        command.arg(format!("--config={}/pgbackrest.conf", self.folder.display()));
-        command.args([
-            "--stanza=reeve",
-            "--log-level-console=off",
-            "--log-level-stderr=error",
-        ]);
+        command.args(pgbackrest::options(&self.folder, "off").map_err(failed)?);
         let output = command.args(args).output().await.map_err(|error| {
             failed(format!("pgbackrest cannot be run: {error}")).fix("install the package pgbackrest")
         })?;
@@ -439,9 +401,7 @@ impl Target {
     /// This process's environment does not configure it.
     fn command(&self, program: &Path) -> Command {
         let mut command = Command::new(program);
-        for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"PG")) {
-            command.env_remove(name);
-        }
+        pgbackrest::clear_environment(&mut command);
         if let Some((uid, gid)) = self.owner {
             command.uid(uid).gid(gid);
         }
@@ -472,40 +432,26 @@ async fn stop(mut server: Child, signal: Signal) -> Result<ExitStatus, Failure> 
     server.wait().await.map_err(failed)
 }
 
-/// From `pgbackrest info`: PostgreSQL's major version, and the position at which the newest WAL segment begins.
-fn read_info(output: &str) -> Result<(String, u64), Failure> {
+/// Parses the output of `pgbackrest info`, and refuses an archive without a base backup.
+fn read_info(output: &str) -> Result<Info, Failure> {
     if output.contains("[FormatError]") || output.contains("[CryptoError]") {
         let failure = failed("the archive cannot be decrypted, or its backup.info is damaged");
         return Err(failure.fix("give the root.key of the cluster that wrote it, and keep its folder's name"));
     }
-    let info: serde_json::Value = serde_json::from_str(output).map_err(failed)?;
-    let text = |pointer: &str| {
-        info.pointer(pointer)
-            .and_then(|value| value.as_str())
-            .unwrap_or_default()
-    };
-    if info.pointer("/0/backup/0").is_none() {
+    let info = Info::parse(output).map_err(failed)?;
+    if info.backup.is_empty() {
         let why = format!(
             "pgBackRest finds no base backup: {}",
-            summary(text("/0/repo/0/status/message"))
+            summary(&info.status().message)
         );
         return Err(failed(why).fix("check that PostgreSQL's user can read the store"));
     }
-    Ok((
-        text("/0/db/0/version").to_owned(),
-        segment_start(text("/0/archive/0/max")),
-    ))
-}
-
-/// The position at which the WAL segment of this name begins.
-fn segment_start(name: &str) -> u64 {
-    let part = |at: usize| u64::from_str_radix(name.get(at..at + 8).unwrap_or_default(), 16).unwrap_or(0);
-    (part(8) << 32) + part(16) * SEGMENT_BYTES
+    Ok(info)
 }
 
 fn find_programs(given: Option<&Path>, version: &str) -> Result<PathBuf, Failure> {
     let candidates = match given {
-        Some(folder) => vec![absolute(folder)?],
+        Some(folder) => vec![absolute(folder).map_err(failed)?],
         None => vec![
             format!("/usr/lib/postgresql/{version}/bin").into(),
             format!("/usr/pgsql-{version}/bin").into(),
@@ -524,7 +470,7 @@ fn find_programs(given: Option<&Path>, version: &str) -> Result<PathBuf, Failure
 }
 
 fn replay_failure(log: &str) -> Failure {
-    if log.contains("recovery ended before configured recovery target was reached") {
+    if log.contains(replay::TARGET_NOT_REACHED) {
         return failed("the archive has no commit after that time")
             .fix("choose an earlier time, or leave out --time");
     }
@@ -539,21 +485,8 @@ fn replay_failure(log: &str) -> Failure {
     ))
 }
 
-/// One line of an error. What follows `***` in pgBackRest's is a dump of an HTTP exchange.
 fn summary(error: &str) -> String {
-    let words = error.split("***").next().unwrap_or_default().split_whitespace();
-    words
-        .collect::<Vec<_>>()
-        .join(" ")
-        .chars()
-        .filter(|c| !c.is_control())
-        .take(400)
-        .collect()
-}
-
-fn postgres_time(time: prost_types::Timestamp) -> Result<String, Failure> {
-    let time = jiff::Timestamp::new(time.seconds, time.nanos).map_err(failed)?;
-    Ok(time.strftime("%F %T%.6f+00").to_string())
+    pgbackrest::summary(error, ERROR_CHARS_MAX)
 }
 
 /// PostgreSQL refuses to run as root.
@@ -570,11 +503,6 @@ fn user(name: &str) -> Result<(u32, u32), Failure> {
         )
         .fix("name one with --run-as")
     })
-}
-
-/// pgBackRest takes only absolute paths, without doubled or trailing slashes.
-fn absolute(path: &Path) -> Result<PathBuf, Failure> {
-    Ok(std::path::absolute(path).map_err(failed)?.components().collect())
 }
 
 fn failed(why: impl ToString) -> Failure {

@@ -1,0 +1,74 @@
+//! What the agent and the CLI both need to restore a server with pgBackRest. Each runs the programs in its own way.
+//!
+//! ```text
+//! FOLDER/pgbackrest.conf    the repository and its passphrase
+//! FOLDER/data               the restored data directory
+//! FOLDER/tablespaces        its tablespaces
+//! ```
+
+pub mod config;
+pub mod info;
+pub mod replay;
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use tokio::process::Command;
+
+use super::wal::Segment;
+
+/// The folder of a store that holds its repositories.
+pub const ROOT: &str = "instances";
+pub const STANZA: &str = "reeve";
+pub const CONFIG_FILE: &str = "pgbackrest.conf";
+
+/// The options that precede every command. `log` is the level of what it prints to its standard output.
+pub fn options(folder: &Path, log: &str) -> io::Result<[String; 4]> {
+    Ok([
+        format!("--config={}", absolute(&folder.join(CONFIG_FILE))?.display()),
+        format!("--stanza={STANZA}"),
+        format!("--log-level-console={log}"),
+        "--log-level-stderr=error".to_owned(),
+    ])
+}
+
+/// The command that restores a base backup into a folder.
+pub fn restore_args(folder: &Path) -> io::Result<Vec<String>> {
+    let folder = absolute(folder)?;
+    Ok(vec![
+        "restore".to_owned(),
+        format!("--pg1-path={}", folder.join("data").display()),
+        format!("--tablespace-map-all={}", folder.join("tablespaces").display()),
+    ])
+}
+
+/// Keeps this process's environment from configuring pgBackRest or PostgreSQL.
+pub fn clear_environment(command: &mut Command) {
+    for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"PG")) {
+        command.env_remove(name);
+    }
+}
+
+/// The WAL segments in the output of `pgbackrest repo-ls`.
+pub fn segments(files: &str) -> impl Iterator<Item = Segment> {
+    // NAME-CHECKSUM.zst; an unfinished one has another ending.
+    let segment =
+        |path: &str| Segment::parse(path.rsplit('/').next()?.strip_suffix(".zst")?.split_once('-')?.0);
+    files.lines().filter_map(segment)
+}
+
+/// The start of an error, in one line. What follows `***` in pgBackRest's is a dump of an HTTP exchange.
+pub fn summary(error: &str, chars_max: usize) -> String {
+    let start = error.split("***").next().unwrap_or_default();
+    let words = start.split_whitespace().collect::<Vec<_>>().join(" ");
+    words
+        .chars()
+        .filter(|c| !c.is_control())
+        .take(chars_max)
+        .collect()
+}
+
+/// pgBackRest takes only absolute paths, without doubled or trailing slashes.
+pub fn absolute(path: &Path) -> io::Result<PathBuf> {
+    Ok(std::path::absolute(path)?.components().collect())
+}

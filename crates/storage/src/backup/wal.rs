@@ -1,0 +1,38 @@
+//! The names of WAL segments, and positions in the WAL.
+
+use std::fmt;
+
+/// PostgreSQL's default, with which the agent creates every instance.
+pub const SEGMENT_BYTES: u64 = 16 << 20;
+const SEGMENTS_PER_ID: u64 = (1 << 32) / SEGMENT_BYTES;
+
+/// A WAL segment. It is displayed as its file name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Segment {
+    pub timeline: u32,
+    pub number: u64,
+}
+
+impl Segment {
+    pub fn parse(name: &str) -> Option<Segment> {
+        let part = |at: usize| u32::from_str_radix(name.get(at..at + 8)?, 16).ok();
+        let segment = Segment {
+            timeline: part(0)?,
+            number: u64::from(part(8)?) * SEGMENTS_PER_ID + u64::from(part(16)?),
+        };
+        (name.len() == 24).then_some(segment)
+    }
+}
+
+impl fmt::Display for Segment {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (id, within) = (self.number / SEGMENTS_PER_ID, self.number % SEGMENTS_PER_ID);
+        write!(f, "{:08X}{id:08X}{within:08X}", self.timeline)
+    }
+}
+
+/// Parses a position such as `0/15165D0`.
+pub fn parse_lsn(text: &str) -> Option<u64> {
+    let (high, low) = text.split_once('/')?;
+    Some(u64::from_str_radix(high, 16).ok()? << 32 | u64::from_str_radix(low, 16).ok()?)
+}

@@ -38,6 +38,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     fs::write(out.join("descriptors.bin"), set.encode_to_vec())?;
     fs::write(out.join("rpc.rs"), rpc_enum(&set)?)?;
     fs::write(out.join("redacted.rs"), redacted(&set)?)?;
+    fs::write(out.join("canonical.rs"), canonical(&set)?)?;
     let redacted = with_secrets(&set).map(|message| format!(".reeve.v1.{}", message.name()));
     let redacted: Vec<String> = redacted.collect();
     tonic_prost_build::configure()
@@ -64,10 +65,13 @@ fn is_secret(field: &FieldDescriptorProto) -> bool {
     SECRETS.contains(&field.name())
 }
 
-fn with_secrets(set: &FileDescriptorSet) -> impl Iterator<Item = &DescriptorProto> {
+fn messages(set: &FileDescriptorSet) -> impl Iterator<Item = &DescriptorProto> {
     let files = set.file.iter().filter(|file| file.package() == "reeve.v1");
-    let messages = files.flat_map(|file| &file.message_type);
-    messages.filter(|message| message.field.iter().any(is_secret))
+    files.flat_map(|file| &file.message_type)
+}
+
+fn with_secrets(set: &FileDescriptorSet) -> impl Iterator<Item = &DescriptorProto> {
+    messages(set).filter(|message| message.field.iter().any(is_secret))
 }
 
 /// A `Debug` for each message with a secret, which is `***` there.
@@ -89,6 +93,30 @@ fn redacted(set: &FileDescriptorSet) -> Result<String, std::fmt::Error> {
              fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {{\n        \
              f.debug_struct({name:?}){fields}.finish()\n    }}\n}}"
         )?;
+    }
+    Ok(impls)
+}
+
+/// A `CanonicalRequest` for each write request, except the one that `src/canonical.rs` has.
+fn canonical(set: &FileDescriptorSet) -> Result<String, std::fmt::Error> {
+    let mut impls = String::new();
+    for message in messages(set) {
+        let name = message.name();
+        let has = |wanted: &str| message.field.iter().any(|field| field.name() == wanted);
+        if !has("request_id") || !has("validate_only") || name == "UpdateTenantRequest" {
+            continue;
+        }
+        writeln!(impls, "impl CanonicalRequest for v1::{name} {{")?;
+        impls += "fn request_id(&self) -> &str { &self.request_id }\n";
+        impls += "fn validate_only(&mut self) -> &mut bool { &mut self.validate_only }\n";
+        if has("etag") {
+            impls += "fn etag(&mut self) -> Option<&mut String> { Some(&mut self.etag) }\n";
+        }
+        if has("labels") {
+            impls += "fn take_unordered(&mut self) -> BTreeMap<String, String> {\n";
+            impls += "std::mem::take(&mut self.labels).into_iter().collect() }\n";
+        }
+        impls += "}\n";
     }
     Ok(impls)
 }

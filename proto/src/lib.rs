@@ -2,6 +2,7 @@
 
 pub mod audit_reason;
 pub mod audit_segment;
+mod canonical;
 pub mod codec;
 pub mod convert;
 pub mod error;
@@ -11,6 +12,7 @@ mod rpc;
 pub mod server_ca;
 mod step_label;
 
+pub use canonical::CanonicalRequest;
 pub use rpc::Rpc;
 pub use step_label::step_label;
 

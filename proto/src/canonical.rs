@@ -1,0 +1,53 @@
+//! The fields of a write request that its idempotency key leaves out or sorts.
+//!
+//! The build script implements the trait for each request that has `request_id` and `validate_only`.
+
+use std::collections::BTreeMap;
+
+use prost::Message;
+
+use crate::v1;
+
+/// A request with a canonical encoding.
+pub trait CanonicalRequest: Message + Clone {
+    /// The id that the caller chose.
+    fn request_id(&self) -> &str;
+
+    /// The dry-run flag. A dry run and the real request count as the same request.
+    fn validate_only(&mut self) -> &mut bool;
+
+    /// The etag, which is not hashed: a caller that retries after a lost response may have read a newer one.
+    fn etag(&mut self) -> Option<&mut String> {
+        None
+    }
+
+    /// Removes the fields whose encoding order varies, and returns them sorted.
+    fn take_unordered(&mut self) -> BTreeMap<String, String> {
+        BTreeMap::new()
+    }
+}
+
+include!(concat!(env!("OUT_DIR"), "/canonical.rs"));
+
+/// Its etag and labels are inside the tenant.
+impl CanonicalRequest for v1::UpdateTenantRequest {
+    fn request_id(&self) -> &str {
+        &self.request_id
+    }
+
+    fn etag(&mut self) -> Option<&mut String> {
+        self.tenant.as_mut().map(|tenant| &mut tenant.etag)
+    }
+
+    fn validate_only(&mut self) -> &mut bool {
+        &mut self.validate_only
+    }
+
+    fn take_unordered(&mut self) -> BTreeMap<String, String> {
+        let labels = self
+            .tenant
+            .as_mut()
+            .map(|tenant| std::mem::take(&mut tenant.labels));
+        labels.unwrap_or_default().into_iter().collect()
+    }
+}

@@ -5,28 +5,20 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::access;
-use crate::access_policy::{self, approval, last_resort};
-use crate::alert;
+use crate::access_policy::{self, approval};
 use crate::audit::{self, Record, RecordFields, object};
-use crate::command::{Answer, AuditOnly, BootstrapCluster, Command};
-use crate::credential;
+use crate::command::{Answer, Command};
 use crate::digest::{self, Hash};
 use crate::entry::{Actor, Entry};
 use crate::event::Event;
-use crate::group;
-use crate::health;
 use crate::ids::{Revision, Stamp, TenantId};
-use crate::isolation;
-use crate::migration;
-use crate::operation::{self, Kind, Limits, Operation};
-use crate::policy::{Role, Scope};
+use crate::operation::{self, Kind, Operation};
+use crate::policy::Role;
 use crate::refusal::Refusal;
 use crate::replication;
 use crate::request::SavedResult;
 use crate::resolve::{self, Resolution};
-use crate::schema;
-use crate::state::{Change, ENDED_MAX, Node, State};
-use crate::tenant;
+use crate::state::{Change, ENDED_MAX, State};
 use crate::version;
 
 /// Operations that the audit log names of one change, besides its own.
@@ -132,14 +124,15 @@ fn depends_on_policies(state: &State, actor: &Actor) -> bool {
 /// all else a copy is changed and takes the state's place. A copy is cheap and its price comes after: whatever part of
 /// it is touched must be copied then, and after an entry that went in place most of it has been already.
 fn carry_out(state: &mut State, at: Stamp, entry: &Entry) -> Result<(Baseline, Change, Answer), Refusal> {
-    if let Some(subject) = checks_first(&entry.command) {
+    let (command, actor, reason) = (entry.command.clone(), entry.actor.name(), &entry.seed.reason);
+    if let Some(subject) = checks_first(&command) {
         let before = Baseline::of(state, state, &subject);
-        let (change, given) = dispatch(state, at, entry)?;
+        let (change, given) = command.apply(state, at, actor, reason)?;
         debug_assert!(!change.happened || change == subject, "{change:?}");
         return Ok((before, change, given));
     }
     let mut next = state.clone();
-    let (change, given) = dispatch(&mut next, at, entry)?;
+    let (change, given) = command.apply(&mut next, at, actor, reason)?;
     let before = Baseline::of(state, &next, &change);
     if change.happened {
         *state = next;
@@ -193,206 +186,6 @@ fn passes_on(state: &State, next: &State, change: &Change) -> bool {
     was.is_some() && is.is_some() && was != is
 }
 
-/// The table of contents.
-fn dispatch(state: &mut State, at: Stamp, entry: &Entry) -> Result<(Change, Answer), Refusal> {
-    let actor = entry.actor.name();
-    let plain = |change: Change| (change, Answer::Done);
-    match entry.command.clone() {
-        Command::Found(order) => found(state, at, order).map(plain),
-        Command::CreateRegion(region) => {
-            let name = region.name.clone();
-            Ok((group::create_region(state, region)?, Answer::Region(name)))
-        }
-        Command::MintToken(order) => {
-            let id = order.id.clone();
-            let change = access::mint(state, at, order)?;
-            crate::identity::note_invitation(state, &id, actor);
-            Ok((change, Answer::Token(id)))
-        }
-        Command::Identity(command) => command.apply(state, at, actor),
-        Command::RedeemToken(order) => {
-            let is_recovery = last_resort::is_recovery(state, &order.id);
-            let (change, redeemed) = access::redeem(state, at, order)?;
-            if is_recovery {
-                state.policies.recovered.insert(redeemed.principal.clone(), at);
-            }
-            Ok((change, Answer::Redeemed(Box::new(redeemed))))
-        }
-        Command::RevokePrincipal { principal } => {
-            Ok((access::revoke(state, &principal)?, Answer::Principal(principal)))
-        }
-        Command::RemoveNode { node } => access::remove_node(state, node).map(plain),
-        Command::CreateTenant(order) => {
-            let answer = Answer::Operation {
-                operation: order.operation.clone(),
-                tenant: order.id.clone(),
-            };
-            Ok((tenant::create(state, at, actor, order)?, answer))
-        }
-        Command::UpdateTenant(order) => {
-            let answer = Answer::Tenant(order.tenant.clone());
-            Ok((tenant::update(state, at, order)?, answer))
-        }
-        Command::SuspendTenant { tenant, etag } => Ok((
-            tenant::suspend(state, at, &tenant, &etag)?,
-            Answer::Tenant(tenant),
-        )),
-        Command::ResumeTenant { tenant, etag } => {
-            let change = tenant::resume(state, at, &tenant, &etag)?;
-            group::opening::await_tenant(state, &tenant)?;
-            Ok((change, Answer::Tenant(tenant)))
-        }
-        Command::DeleteTenant(order) => {
-            let answer = Answer::Operation {
-                operation: order.operation.clone(),
-                tenant: order.tenant.clone(),
-            };
-            Ok((tenant::delete(state, at, actor, order)?, answer))
-        }
-        Command::ReportMember(order) => group::report(state, order).map(plain),
-        Command::FenceGroup { group } => Ok((group::fence(state, &group)?, Answer::Group(group))),
-        Command::UnfenceGroup { group } => Ok((group::unfence(state, &group)?, Answer::Group(group))),
-        Command::ConfirmAdmission(order) => group::opening::confirm(state, at, order).map(plain),
-        Command::UpdateGroupConfig(order) => {
-            let answer = Answer::Group(order.group.clone());
-            Ok((group::config::update(state, order)?, answer))
-        }
-        Command::RestartGroup { group } => {
-            let change = group::config::restart(state, &group, actor, &entry.seed.reason)?;
-            Ok((change, Answer::Group(group)))
-        }
-        Command::SetGroupPolicy(order) => {
-            let answer = Answer::Group(order.group.clone());
-            Ok((group::policy::set(state, order)?, answer))
-        }
-        Command::Cdc(order) => order.apply(state, at, actor).map(plain),
-        Command::Ca(order) => crate::ca::apply(state, at, actor, order).map(plain),
-        Command::Encryption(order) => crate::encryption::apply(state, at, actor, order).map(plain),
-        Command::Checkpoint(order) => order.apply(state, at).map(plain),
-        Command::CordonGroup { group, cordoned } => {
-            Ok((group::cordon::set(state, &group, cordoned)?, Answer::Group(group)))
-        }
-        Command::SetOfflineLimit(order) => {
-            let answer = Answer::Group(order.group.clone());
-            Ok((group::offline::set(state, order)?, answer))
-        }
-        Command::AdvanceReplication(order) => group::failover::advance(state, at, order).map(plain),
-        Command::ManageReplication(order) => {
-            let answer = Answer::Group(order.group.clone());
-            Ok((group::failover::manage(state, at, actor, order)?, answer))
-        }
-        Command::Webhook(order) => order.apply(state, at, actor).map(plain),
-        Command::Backup(command) => command.apply(state, at, actor),
-        Command::Migration(order) => migration::apply(state, at, actor, order),
-        Command::Usage(order) => order.apply(state, at),
-        Command::ReportDamage(order) => crate::integrity::apply(state, at, order).map(plain),
-        Command::AuditStore(order) => Ok(plain(order.apply(state, at))),
-        Command::Keys(order) => order.apply(state, at).map(plain),
-        Command::Login(order) => order.apply(state, at, actor),
-        Command::Policy(order) => order.apply(state, at, actor).map(plain),
-        Command::ReportStep(report) => operation::report(state, at, report).map(plain),
-        Command::TimeoutStep(order) => operation::timeout(state, at, order).map(plain),
-        Command::CancelOperation(order) => operation::cancel(state, at, order).map(plain),
-        Command::BeginOperation(order) => operation::begin_one(state, at, &order).map(plain),
-        Command::SetOperationLimits(order) => operation::set_limits(state, at, &order).map(plain),
-        Command::Witness(witness) => Ok(self::witness(state, witness)),
-        Command::RaiseVersion(order) => version::raise(state, &order).map(plain),
-        Command::RetryOperation(order) => operation::retry(state, at, order).map(plain),
-        Command::ReportFindings(order) => isolation::report(state, at, order).map(plain),
-        Command::ReportReadiness(order) => health::report(state, at, order).map(plain),
-        Command::ReportAlerts(order) => alert::report(state, at, order).map(plain),
-        Command::ReportSilence(order) => Ok(plain(group::silence::report(state, order))),
-        Command::NoteTold(order) => alert::mark_delivered(state, order).map(plain),
-        Command::AcknowledgeAlert(order) => {
-            let answer = Answer::Alert(order.alert.clone());
-            Ok((alert::acknowledge(state, at, actor, order)?, answer))
-        }
-        Command::TestAlert(order) => {
-            let (change, id) = alert::test(state, at, order)?;
-            Ok((change, Answer::Alert(id)))
-        }
-        Command::UploadSchemaChunks(order) => schema::upload(state, at, order).map(plain),
-        Command::PushSchema(order) => {
-            let (change, pushed) = schema::push(state, at, actor, &order)?;
-            Ok((change, Answer::Schema(Box::new(pushed))))
-        }
-        Command::SetAllowlist(order) => {
-            let answer = Answer::Operation {
-                operation: order.operation.clone(),
-                tenant: order.tenant.clone(),
-            };
-            Ok((operation::allow(state, at, actor, order)?, answer))
-        }
-        Command::RotateCredential(order) => {
-            let tenant = order.tenant.clone();
-            let opened = order.operation.clone();
-            let change = operation::rotate(state, at, actor, order)?;
-            // The one that was opened, or the one that was at work.
-            let operation = change.operation.clone().unwrap_or(opened);
-            Ok((change, Answer::Operation { operation, tenant }))
-        }
-        Command::ReadCredential(order) => {
-            let change = credential::read(state, at, actor, &order)?;
-            Ok((change, Answer::Tenant(order.tenant)))
-        }
-        Command::AcknowledgeCredential(order) => {
-            let change = credential::acknowledge(state, actor, &order)?;
-            Ok((change, Answer::Tenant(order.tenant)))
-        }
-        Command::ScanTenant(order) => {
-            let answer = Answer::Operation {
-                operation: order.operation.clone(),
-                tenant: order.tenant.clone(),
-            };
-            Ok((operation::scan(state, at, actor, order)?, answer))
-        }
-        #[cfg(feature = "mutants")]
-        Command::Rehearse(region) => {
-            let name = region.name.clone();
-            Ok((group::create_region(state, region)?, Answer::Region(name)))
-        }
-    }
-}
-
-fn found(state: &mut State, at: Stamp, order: BootstrapCluster) -> Result<Change, Refusal> {
-    for region in order.regions {
-        group::create_region(state, region)?;
-    }
-    state.cluster.name = order.cluster.to_string();
-    state.cluster.id = order.cluster_id;
-    state.cluster.version = order.version;
-    state.cluster.root_ca_pem = order.root_ca_pem;
-    state.cluster.issuing_chain_pem = order.issuing_chain_pem;
-    state.cluster.issuing_key = Some(order.issuing_key);
-    state.ca.root_key = order.root_ca_key;
-    state.cluster.audit_key = Some(order.audit_key);
-    state.policy_rev = 1;
-    let node = Node {
-        id: order.node,
-        api: order.api_address,
-        peer: order.peer_address,
-        joined: at,
-        successor: None,
-    };
-    state.next_node = order.node.next();
-    let principal = format!("spiffe://{}/node/{}", state.cluster.name, order.node);
-    state.nodes.insert(order.node, node);
-    access::admit(state, at, &principal, Role::Node, Scope::Fleet);
-    access::admit(state, at, &order.admin, Role::Admin, Scope::Fleet);
-    Ok(Change::of("cluster".to_owned()))
-}
-
-fn witness(state: &mut State, witness: AuditOnly) -> (Change, Answer) {
-    if let Some((principal, validity)) = witness.resource.strip_prefix("principal/").zip(witness.validity) {
-        state.certificates.insert(principal.to_owned(), validity);
-    }
-    let mut change = Change::of(witness.resource);
-    change.tenant = witness.tenant;
-    let shard = shard_of(&change);
-    let sequence = state.heads.get(shard.as_str()).map_or(0, |h| h.sequence) + 1;
-    (change, Answer::Witnessed { shard, sequence })
-}
-
 /// Turns a change into its revision, its audit record and its events.
 fn commit(
     before: &Baseline,
@@ -419,14 +212,6 @@ fn commit(
     }
 }
 
-fn shard_of(change: &Change) -> String {
-    change
-        .tenant
-        .as_ref()
-        .map_or("fleet", TenantId::as_str)
-        .to_owned()
-}
-
 fn record(
     before: &Baseline,
     state: &mut State,
@@ -435,9 +220,11 @@ fn record(
     change: &Change,
     turned: &[Arc<Operation>],
 ) -> Record {
-    let shard = shard_of(change);
+    let shard = change.shard();
     let salt = entry.seed.salt;
-    let (action, detail) = action_of(&entry.command);
+    let description = entry.command.describe();
+    let action = description.audit_name.to_owned();
+    let detail = description.into_detail();
     let mut head = state.heads.get(shard.as_str()).copied().unwrap_or_default();
     let approved = approval::note(state, entry.seed.approval.as_ref());
     let (actor, outcome) = match &entry.command {
@@ -492,120 +279,6 @@ fn personal_bytes(sealed: &crate::secret::Sealed) -> Vec<u8> {
         sealed.ciphertext,
     ];
     audit::with_lengths(&[], &parts)
-}
-
-/// The word of a command in audit records, and what it says of itself.
-fn action_of(command: &Command) -> (String, String) {
-    let (action_name, detail) = match command {
-        Command::Found(_) => ("cluster.found", String::new()),
-        Command::CreateRegion(_) => ("region.create", String::new()),
-        Command::MintToken(order) => ("token.mint", format!("{} {}", order.role.as_str(), order.name)),
-        Command::RedeemToken(_) => ("token.redeem", String::new()),
-        Command::Identity(command) => command.summary(),
-        Command::RevokePrincipal { .. } => ("principal.revoke", String::new()),
-        Command::RemoveNode { .. } => ("node.remove", String::new()),
-        Command::CreateTenant(order) => ("tenant.create", order.slug.to_string()),
-        Command::UpdateTenant(order) => ("tenant.update", order.summary()),
-        Command::SuspendTenant { .. } => ("tenant.suspend", String::new()),
-        Command::ResumeTenant { .. } => ("tenant.resume", String::new()),
-        Command::DeleteTenant(order) if order.skip_backup => ("tenant.delete", "no final backup".to_owned()),
-        Command::DeleteTenant(order) if order.skip_drill => ("tenant.delete", "no drill".to_owned()),
-        Command::DeleteTenant(_) => ("tenant.delete", String::new()),
-        Command::Policy(order) => order.summary(),
-        Command::Webhook(order) => order.summary(),
-        Command::Backup(command) => command.summary(),
-        Command::Migration(order) => order.summary(),
-        Command::Usage(order) => order.summary(),
-        Command::ReportDamage(order) => order.summary(),
-        Command::AuditStore(order) => order.summary(),
-        Command::Keys(order) => order.summary(),
-        Command::Login(order) => order.summary(),
-        Command::ReportMember(order) => (
-            "member.report",
-            if order.facts.postgres_up { "up" } else { "down" }.to_owned(),
-        ),
-        Command::FenceGroup { .. } => ("group.fence", String::new()),
-        Command::UnfenceGroup { .. } => ("group.unfence", String::new()),
-        Command::ConfirmAdmission(order) => ("group.confirm_admission", order.agent.to_string()),
-        Command::UpdateGroupConfig(order) => ("group.configure", order.summary()),
-        Command::Cdc(order) => order.summary(),
-        Command::Ca(order) => order.summary(),
-        Command::Encryption(order) => order.summary(),
-        Command::Checkpoint(order) => order.summary(),
-        Command::CordonGroup { cordoned: true, .. } => ("group.cordon", String::new()),
-        Command::CordonGroup { .. } => ("group.uncordon", String::new()),
-        Command::SetOfflineLimit(order) => ("group.offline", order.summary()),
-        Command::RestartGroup { .. } => ("group.restart", String::new()),
-        Command::SetGroupPolicy(order) => ("group.set_policy", order.summary()),
-        Command::AdvanceReplication(order) => order.transition.summary(),
-        Command::ManageReplication(order) => order.summary(),
-        Command::ReportStep(report) => (
-            "step.report",
-            format!(
-                "{} step {} attempt {} {:?}",
-                report.operation, report.step, report.attempt, report.outcome
-            ),
-        ),
-        Command::TimeoutStep(order) => ("step.timeout", format!("{} step {}", order.operation, order.step)),
-        Command::CancelOperation(order) => ("operation.cancel", order.reason.clone()),
-        Command::Witness(witness) => (witness.action.as_str(), witness.detail.clone()),
-        Command::RaiseVersion(order) => ("cluster.raise_version", format!("to {}", order.to)),
-        Command::ReportFindings(order) => ("isolation.report", order.summary()),
-        Command::ReportReadiness(order) => ("tenant.readiness", order.summary()),
-        Command::ReportAlerts(order) => ("alert.report", order.summary()),
-        Command::ReportSilence(order) => ("member.silence", order.summary()),
-        Command::NoteTold(order) => ("alert.tell", format!("through revision {}", order.through)),
-        Command::AcknowledgeAlert(order) => match order.undo {
-            true => ("alert.disown", order.note.clone()),
-            false => ("alert.acknowledge", order.note.clone()),
-        },
-        Command::TestAlert(order) => ("alert.test", order.note.clone()),
-        Command::UploadSchemaChunks(order) => ("schema.upload", order.summary()),
-        Command::PushSchema(order) => ("schema.push", order.summary()),
-        Command::ScanTenant(_) => ("isolation.scan", String::new()),
-        Command::SetAllowlist(order) => {
-            let list: Vec<String> = order.allowlist.iter().map(ToString::to_string).collect();
-            let ends_all = if order.ends_all { ", ends all" } else { "" };
-            ("tenant.allow", format!("{}{ends_all}", list.join(" ")))
-        }
-        Command::RotateCredential(order) => {
-            let leaked = if order.leaked { ", leaked" } else { "" };
-            let next = format!(
-                "to v{} slot {}{leaked}",
-                order.next.version,
-                order.next.slot.letter()
-            );
-            ("credential.rotate", next)
-        }
-        Command::ReadCredential(order) => {
-            let what = format!("v{} slot {}", order.version, order.slot.letter());
-            (
-                "credential.read",
-                format!("{what} {}", order.instance).trim_end().to_owned(),
-            )
-        }
-        Command::AcknowledgeCredential(order) => (
-            "credential.acknowledge",
-            format!("v{} {}", order.version, order.instance)
-                .trim_end()
-                .to_owned(),
-        ),
-        Command::RetryOperation(order) => ("operation.retry", order.reason.clone()),
-        Command::BeginOperation(order) => ("operation.begin", order.operation.to_string()),
-        Command::SetOperationLimits(order) => {
-            let Limits {
-                per_server,
-                per_region,
-            } = order.limits;
-            (
-                "operation.limit",
-                format!("{per_server} per server, {per_region} per region"),
-            )
-        }
-        #[cfg(feature = "mutants")]
-        Command::Rehearse(_) => ("rehearse", String::new()),
-    };
-    (action_name.to_owned(), detail)
 }
 
 fn salted(salt: &[u8; 16], object: Hash) -> Hash {

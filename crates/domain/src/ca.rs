@@ -11,12 +11,14 @@ use std::fmt;
 use imbl::OrdSet;
 use serde::{Deserialize, Serialize};
 
+use crate::command::{Description, Effect, Requirement, on_fleet};
 use crate::identity::enrollment;
 use crate::ids::{Revision, Stamp, TokenId};
 use crate::policy::Role;
 use crate::refusal::Refusal;
 use crate::secret::Sealed;
 use crate::state::{Change, State};
+use crate::version::RELEASE_0_2;
 
 /// What audit records call the CA.
 pub const RESOURCE: &str = "ca";
@@ -145,17 +147,27 @@ impl Ca {
 }
 
 impl Order {
-    /// The action and the detail of its audit record.
-    pub fn summary(&self) -> (&'static str, String) {
+    #[rustfmt::skip]
+    pub(crate) fn describe(&self) -> Description<'_> {
+        use crate::policy::Action::{ChangeCluster, KnowSelf};
         let forced = |gate: &Gate| if gate.force { "forced" } else { "" }.to_owned();
         match self {
-            Order::Renew(order) if order.root_key.is_some() => ("ca.renew", "root key stored".to_owned()),
-            Order::Renew(_) => ("ca.renew", String::new()),
-            Order::Start(_) => ("ca.start_rotation", String::new()),
-            Order::Switch(gate) => ("ca.switch", forced(gate)),
-            Order::Finish(gate) => ("ca.finish_rotation", forced(gate)),
-            Order::Revert(gate) => ("ca.revert", forced(gate)),
-            Order::Confirm(_) => ("ca.confirm", String::new()),
+            Order::Renew(order) =>
+                Description::new(RELEASE_0_2, "ca.renew", Requirement::PilotOr(ChangeCluster, None), Effect::Plain)
+                    .detail(move || if order.root_key.is_some() { "root key stored" } else { "" }.to_owned()),
+            Order::Start(_) =>
+                Description::new(RELEASE_0_2, "ca.start_rotation", on_fleet(ChangeCluster), Effect::Plain),
+            Order::Switch(gate) =>
+                Description::new(RELEASE_0_2, "ca.switch", on_fleet(ChangeCluster), Effect::Plain)
+                    .detail(move || forced(gate)),
+            Order::Finish(gate) =>
+                Description::new(RELEASE_0_2, "ca.finish_rotation", on_fleet(ChangeCluster), Effect::Plain)
+                    .detail(move || forced(gate)),
+            Order::Revert(gate) =>
+                Description::new(RELEASE_0_2, "ca.revert", on_fleet(ChangeCluster), Effect::Plain)
+                    .detail(move || forced(gate)),
+            Order::Confirm(_) =>
+                Description::new(RELEASE_0_2, "ca.confirm", on_fleet(KnowSelf), Effect::Plain),
         }
     }
 }

@@ -6,13 +6,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::audit_store;
 use crate::backup::{DAY_MS, policy};
+use crate::command::{Description, Effect, Requirement, on_fleet};
 use crate::digest::{self, Hash};
 use crate::ids::{Revision, Stamp, TenantId};
 use crate::refusal::Refusal;
 use crate::secret::Sealed;
 use crate::state::{Change, State};
 use crate::values::Name;
-use crate::version;
+use crate::version::{self, RELEASE_0_2, RELEASE_0_3};
 
 /// What audit records and alerts call them.
 pub const RESOURCE: &str = "checkpoints";
@@ -206,30 +207,30 @@ impl Order {
         })
     }
 
-    /// The action and the reason of its audit record.
-    pub(crate) fn summary(&self) -> (&'static str, String) {
+    #[rustfmt::skip]
+    pub(crate) fn describe(&self) -> Description<'_> {
+        use crate::policy::Action::ChangeCluster;
         match self {
-            Order::Configure {
-                retention_days,
-                every_ms,
-                stores,
-            } => {
-                let retention = retention_days.map(|days| format!("retention {days} days"));
-                let every = every_ms.map(|ms| format!("checkpoint every {} s", ms / 1_000));
-                let parts: Vec<String> = retention
-                    .into_iter()
-                    .chain(every)
-                    .chain(stores.summary())
-                    .collect();
-                ("audit.configure", parts.join(", "))
-            }
-            Order::Request => ("audit.request_checkpoint", String::new()),
-            Order::CreateKey(key) => ("audit.create_key", digest::hex(&key.public)),
-            Order::Record(written) => (
-                RECORD_ACTION,
-                format!("{} {}", written.number, digest::hex(&written.hash)),
-            ),
-            Order::Fail { error } => ("audit.checkpoint_failed", crate::operation::clip(error)),
+            Order::Configure { retention_days, every_ms, stores } =>
+                Description::new(RELEASE_0_2, "audit.configure", on_fleet(ChangeCluster), Effect::Plain)
+                    .since_if(RELEASE_0_3, !stores.is_empty())
+                    .detail(move || {
+                        let retention = retention_days.map(|days| format!("retention {days} days"));
+                        let every = every_ms.map(|ms| format!("checkpoint every {} s", ms / 1_000));
+                        let parts: Vec<String> = retention.into_iter().chain(every).chain(stores.summary()).collect();
+                        parts.join(", ")
+                    }),
+            Order::Request =>
+                Description::new(RELEASE_0_2, "audit.request_checkpoint", on_fleet(ChangeCluster), Effect::Plain),
+            Order::CreateKey(key) =>
+                Description::new(RELEASE_0_2, "audit.create_key", Requirement::Pilot, Effect::Plain)
+                    .detail(move || digest::hex(&key.public)),
+            Order::Record(written) =>
+                Description::new(RELEASE_0_2, RECORD_ACTION, Requirement::Pilot, Effect::Plain)
+                    .detail(move || format!("{} {}", written.number, digest::hex(&written.hash))),
+            Order::Fail { error } =>
+                Description::new(RELEASE_0_2, "audit.checkpoint_failed", Requirement::Pilot, Effect::Plain)
+                    .detail(move || crate::operation::clip(error)),
         }
     }
 }

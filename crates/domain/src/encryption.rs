@@ -3,12 +3,14 @@
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
+use crate::command::{Description, Effect, on_fleet};
 use crate::group::{Group, Member};
 use crate::ids::{Stamp, TenantId};
 use crate::refusal::Refusal;
 use crate::state::{Change, State};
 use crate::tenant::Tenant;
 use crate::values::Name;
+use crate::version::RELEASE_0_2;
 
 /// What the resources of its audit records begin with.
 pub const RESOURCE_PREFIX: &str = "encryption/";
@@ -110,19 +112,24 @@ impl Status {
 }
 
 impl Order {
-    /// The action and the detail of its audit record.
-    pub fn summary(&self) -> (&'static str, String) {
+    #[rustfmt::skip]
+    pub(crate) fn describe(&self) -> Description<'_> {
+        use crate::policy::Action::{ChangeCluster, ChangeGroup};
         match self {
-            Order::Attest {
-                evidence: Some(evidence),
-                ..
-            } => ("encryption.attest", evidence.clone()),
-            Order::Attest { .. } => ("encryption.withdraw", String::new()),
-            Order::Require { required: false, .. } => ("encryption.waive", String::new()),
-            Order::Require { force, .. } => (
-                "encryption.require",
-                if *force { "forced" } else { "" }.to_owned(),
-            ),
+            Order::Attest { member, evidence } => {
+                let name = if evidence.is_some() { "encryption.attest" } else { "encryption.withdraw" };
+                Description::new(RELEASE_0_2, name, on_fleet(ChangeGroup), Effect::GroupOf(member))
+                    .detail(move || evidence.clone().unwrap_or_default())
+            }
+            Order::Require { subject, required, force } => {
+                let name = if *required { "encryption.require" } else { "encryption.waive" };
+                let effect = match subject {
+                    Subject::Tenant(id) => Effect::Tenant(id),
+                    Subject::Region(region) => Effect::Region(region),
+                };
+                Description::new(RELEASE_0_2, name, on_fleet(ChangeCluster), effect)
+                    .detail(move || if *required && *force { "forced" } else { "" }.to_owned())
+            }
         }
     }
 }

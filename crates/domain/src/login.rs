@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::command::Answer;
+use crate::command::{Answer, Description, Effect, Requirement, on_fleet, on_tenant};
 use crate::group::Group;
 use crate::identity::session;
 use crate::ids::{LoginId, SessionId, Stamp, TenantId};
@@ -16,6 +16,7 @@ use crate::refusal::Refusal;
 use crate::state::{Change, State};
 use crate::tenant;
 use crate::values::Name;
+use crate::version::{RELEASE_0_2, RELEASE_0_3};
 
 /// What an agent lists among its steps if it supports these logins.
 pub const CAPABILITY: &str = "personal_logins";
@@ -189,23 +190,37 @@ impl Order {
         Ok((change, Answer::Done))
     }
 
-    /// The action and the reason of its audit record.
-    pub(crate) fn summary(&self) -> (&'static str, String) {
+    #[rustfmt::skip]
+    pub(crate) fn describe(&self) -> Description<'_> {
+        use crate::policy::Action::{ChangeTenant, CreateReadOnlyLogin, CreateReadWriteLogin, KnowSelf};
         match self {
-            Order::Create(order) => (
-                "login.create",
-                format!(
-                    "{} {} as {} for {} s: {}",
-                    order.id,
-                    order.access.as_str(),
-                    role(&order.tenant, order.access, &order.id),
-                    order.duration_ms / 1_000,
-                    order.reason
-                ),
-            ),
-            Order::Release { login } => ("login.release", login.to_string()),
-            Order::Revoke { login, .. } => ("login.revoke", login.to_string()),
-            Order::Report { statuses, .. } => ("login.report", format!("{} changed", statuses.len())),
+            Order::Create(order) => {
+                let requirement = match order.access {
+                    Access::ReadOnly => on_tenant(CreateReadOnlyLogin, &order.tenant),
+                    Access::ReadWrite => on_tenant(CreateReadWriteLogin, &order.tenant),
+                };
+                Description::new(RELEASE_0_2, "login.create", requirement, Effect::Plain).detail(move || {
+                    format!(
+                        "{} {} as {} for {} s: {}",
+                        order.id,
+                        order.access.as_str(),
+                        role(&order.tenant, order.access, &order.id),
+                        order.duration_ms / 1_000,
+                        order.reason
+                    )
+                })
+            }
+            // The state machine checks that the login is the actor's.
+            Order::Release { login } =>
+                Description::new(RELEASE_0_2, "login.release", on_fleet(KnowSelf), Effect::Plain)
+                    .detail(move || login.to_string()),
+            Order::Revoke { tenant, login } =>
+                Description::new(RELEASE_0_2, "login.revoke", on_tenant(ChangeTenant, tenant), Effect::Plain)
+                    .detail(move || login.to_string()),
+            Order::Report { agent, statuses } =>
+                Description::new(RELEASE_0_2, "login.report", Requirement::Agent(agent), Effect::Plain)
+                    .since_if(RELEASE_0_3, statuses.values().any(|status| matches!(status, Status::ReadyWithWarning(_))))
+                    .detail(move || format!("{} changed", statuses.len())),
         }
     }
 }

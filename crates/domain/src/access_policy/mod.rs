@@ -13,11 +13,13 @@ use serde::{Deserialize, Serialize};
 pub use resource::Resource;
 
 use self::approval::Approval;
+use crate::command::{Description, Effect, Requirement, on_fleet};
 use crate::digest::{self, Hash};
 use crate::ids::{ApprovalId, Revision, Stamp, TenantId};
 use crate::refusal::Refusal;
 use crate::state::{Change, State};
 use crate::values::Name;
+use crate::version::{RELEASE_0_2, RELEASE_0_3};
 
 /// The most policies in a cluster.
 pub const POLICIES_MAX: usize = 200;
@@ -97,20 +99,29 @@ impl Order {
         }
     }
 
-    /// The action and the reason of its audit record.
-    pub(crate) fn summary(&self) -> (&'static str, String) {
+    #[rustfmt::skip]
+    pub(crate) fn describe(&self) -> Description<'_> {
+        use crate::policy::Action::{CancelOperation, ChangeAccess, KnowSelf};
         match self {
-            Order::Apply { text, .. } => {
-                let hash = digest::hex(&digest::of_bytes(&[text.as_bytes()]));
-                ("policy.apply", format!("sha256 {hash}"))
-            }
-            Order::Remove { .. } => ("policy.remove", String::new()),
-            Order::RequestApproval(order) => {
-                ("approval.request", format!("{} {}", order.action, order.target))
-            }
-            Order::Decide(order) if order.approve => ("approval.approve", order.reason.clone()),
-            Order::Decide(order) => ("approval.reject", order.reason.clone()),
-            Order::RecordRefusal(refused) => ("call.refused", refused.why.clone()),
+            Order::Apply { text, .. } =>
+                Description::new(RELEASE_0_2, "policy.apply", on_fleet(ChangeAccess), Effect::Plain)
+                    .detail(move || format!("sha256 {}", digest::hex(&digest::of_bytes(&[text.as_bytes()])))),
+            Order::Remove { .. } =>
+                Description::new(RELEASE_0_2, "policy.remove", on_fleet(ChangeAccess), Effect::Plain),
+            Order::RequestApproval(order) =>
+                Description::new(RELEASE_0_2, "approval.request", on_fleet(KnowSelf), Effect::Plain)
+                    .since_if(RELEASE_0_3, !order.summary.is_empty() || !order.reason.is_empty())
+                    .detail(move || format!("{} {}", order.action, order.target)),
+            Order::Decide(order) if order.approve =>
+                Description::new(RELEASE_0_2, "approval.approve", on_fleet(CancelOperation), Effect::Approval(&order.id))
+                    .detail(move || order.reason.clone()),
+            Order::Decide(order) =>
+                Description::new(RELEASE_0_2, "approval.reject", on_fleet(CancelOperation), Effect::Approval(&order.id))
+                    .checked_as("approval.reject")
+                    .detail(move || order.reason.clone()),
+            Order::RecordRefusal(refused) =>
+                Description::new(RELEASE_0_2, "call.refused", Requirement::AnyNode, Effect::Plain)
+                    .detail(move || refused.why.clone()),
         }
     }
 }

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::isolation::Severity;
+use crate::version::{OLDEST, RELEASE_0_1, RELEASE_0_2, RELEASE_0_3};
 
 /// What is wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -208,74 +209,57 @@ impl Kind {
         }
     }
 
-    /// Whether only a group with standbys has it.
-    pub(crate) fn is_about_replication(self) -> bool {
-        matches!(
-            self,
-            Kind::GroupWithoutPrimary | Kind::NoSafeStandby | Kind::StandbyDown
-        )
-    }
-
-    /// Whether it is about tenants' backups.
-    pub(crate) fn is_about_backups(self) -> bool {
-        matches!(
-            self,
-            Kind::BackupStoreMissing
-                | Kind::BackupOverdue
-                | Kind::RestoreDrillFailed
-                | Kind::WalArchiveStalled
-                | Kind::WalSegmentMissing
-        )
-    }
-
-    /// Whether it is about a store's copy.
-    pub(crate) fn is_about_copies(self) -> bool {
-        self == Kind::BackupCopyBehind
-    }
-
-    /// Whether it follows from agents' reports of usage.
-    pub(crate) fn is_about_usage(self) -> bool {
-        matches!(
-            self,
-            Kind::DiskSpaceLow
-                | Kind::DiskAlmostFull
-                | Kind::QuotaNearLimit
-                | Kind::QuotaReached
-                | Kind::ConnectionsNearLimit
-                | Kind::LongTransaction
-        )
-    }
-
-    /// Whether it is about the audit logs.
-    pub(crate) fn is_about_auditing(self) -> bool {
-        matches!(
-            self,
-            Kind::AuditLoggingChanged
-                | Kind::AuditLogGap
-                | Kind::AuditLogSilent
-                | Kind::AuditRecordsNotStored
-                | Kind::AuditForwardingStalled
-        )
-    }
-
-    /// Whether it follows from the verification of the audit stores.
-    pub(crate) fn is_about_verification(self) -> bool {
-        matches!(self, Kind::AuditStoreDamaged | Kind::AuditStoreNotVerified)
-    }
-
-    /// Whether it follows from integrity checks.
-    pub(crate) fn is_about_integrity(self) -> bool {
-        matches!(self, Kind::DataDamaged | Kind::IntegrityCheckOverdue)
-    }
-
-    /// Whether it is about change streams.
-    pub(crate) fn is_about_streams(self) -> bool {
-        matches!(self, Kind::StreamDown | Kind::StreamLagging)
-    }
-
-    /// Whether it is about migrations.
-    pub(crate) fn is_about_schemas(self) -> bool {
-        matches!(self, Kind::RolloutStuck | Kind::SchemaDrift)
+    /// The cluster version from which it may be raised.
+    pub(crate) fn since(self) -> u32 {
+        match self {
+            Kind::AgentSilent
+            | Kind::CredentialOverdue
+            | Kind::IsolationAuditStale
+            | Kind::IsolationFindingCritical
+            | Kind::IsolationFindingWarning
+            | Kind::OperationStuck
+            | Kind::PostgresDown
+            | Kind::TenantsNotReady
+            | Kind::Test
+            | Kind::TransactionIdsAging
+            | Kind::TransactionIdsEnding => OLDEST,
+            Kind::BackupOverdue
+            | Kind::BackupStoreMissing
+            | Kind::GroupWithoutPrimary
+            | Kind::NoSafeStandby
+            | Kind::RestoreDrillFailed
+            | Kind::RolloutStuck
+            | Kind::SchemaDrift
+            | Kind::StandbyDown
+            | Kind::WalArchiveStalled
+            | Kind::WalSegmentMissing => RELEASE_0_1,
+            Kind::AuditCheckpointOverdue
+            | Kind::AuditForwardingStalled
+            | Kind::AuditLogGap
+            | Kind::AuditLogSilent
+            | Kind::AuditLoggingChanged
+            | Kind::AuditRecordsNotStored
+            | Kind::BackupCopyBehind
+            | Kind::CollationVersionsDiffer
+            | Kind::ConnectionsNearLimit
+            | Kind::DiskAlmostFull
+            | Kind::DiskSpaceLow
+            | Kind::EncryptionMissing
+            | Kind::KeyChangeStalled
+            | Kind::LongTransaction
+            | Kind::QuotaNearLimit
+            | Kind::QuotaReached
+            | Kind::RestartPending
+            | Kind::RestoreFailed
+            | Kind::StreamDown
+            | Kind::StreamLagging
+            | Kind::WebhookFailing => RELEASE_0_2,
+            Kind::AuditStoreDamaged
+            | Kind::AuditStoreNotVerified
+            | Kind::DataDamaged
+            | Kind::IntegrityCheckOverdue
+            | Kind::KeyProviderFailing => RELEASE_0_3,
+        }
     }
 
     /// How bad it is.

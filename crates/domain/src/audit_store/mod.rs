@@ -11,11 +11,13 @@ use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
 use crate::backup::Store;
+use crate::command::{Description, Effect, Requirement};
 use crate::digest::Hash;
 use crate::ids::{Revision, Stamp};
 use crate::refusal::Refusal;
 use crate::state::{Change, State};
 use crate::values::Name;
+use crate::version::{RELEASE_0_2, RELEASE_0_3};
 
 /// What audit records call it.
 pub const RESOURCE: &str = "audit";
@@ -216,21 +218,26 @@ impl Order {
         }
     }
 
-    /// The action and the reason of its audit record.
-    pub(crate) fn summary(&self) -> (&'static str, String) {
+    #[rustfmt::skip]
+    pub(crate) fn describe(&self) -> Description<'_> {
         match self {
-            Order::Use(store) | Order::UseRegional(store) => ("audit.use_store", store.name.to_string()),
-            Order::Verified(attempt) => ("audit.verify", attempt.summary()),
-            Order::Heads(heads) => {
-                let heads = heads
-                    .iter()
-                    .map(|(member, head)| format!("{member} {}", head.entry));
-                ("audit.heads", crate::audit::summarize(heads))
-            }
-            Order::Break { member, detail } => ("audit.gap", format!("{member}: {detail}")),
-            Order::Forwarded(position) => {
-                ("audit.forward", format!("through revision {}", position.revision))
-            }
+            Order::Use(store) | Order::UseRegional(store) =>
+                Description::new(RELEASE_0_2, "audit.use_store", Requirement::Pilot, Effect::Plain)
+                    .since_if(RELEASE_0_3, matches!(self, Order::UseRegional(_)))
+                    .detail(move || store.name.to_string()),
+            Order::Verified(attempt) =>
+                Description::new(RELEASE_0_3, "audit.verify", Requirement::Pilot, Effect::Plain)
+                    .detail(move || attempt.summary()),
+            Order::Heads(heads) =>
+                Description::new(RELEASE_0_2, "audit.heads", Requirement::Pilot, Effect::Plain).detail(move || {
+                    crate::audit::summarize(heads.iter().map(|(member, head)| format!("{member} {}", head.entry)))
+                }),
+            Order::Break { member, detail } =>
+                Description::new(RELEASE_0_2, "audit.gap", Requirement::Pilot, Effect::Plain)
+                    .detail(move || format!("{member}: {detail}")),
+            Order::Forwarded(position) =>
+                Description::new(RELEASE_0_2, "audit.forward", Requirement::Pilot, Effect::Plain)
+                    .detail(move || format!("through revision {}", position.revision)),
         }
     }
 }

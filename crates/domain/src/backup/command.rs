@@ -1,4 +1,4 @@
-//! The commands about backups, and how each appears in the audit log.
+//! The commands about backups, and how each is applied and described.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,13 +6,14 @@ use super::{
     deleted, expire, export, give_up, policy, remove, restore, store, store_check, store_copy, take, verify,
     wal_archive,
 };
-use crate::command::Answer;
+use crate::command::{Answer, Description, Effect, Requirement, on_fleet, on_tenant};
 use crate::erasure::erase;
 use crate::ids::Stamp;
 use crate::mask::copy;
 use crate::refusal::Refusal;
 use crate::relocation::{evacuation, move_back, relocate};
 use crate::state::{Change, State};
+use crate::version::{RELEASE_0_1, RELEASE_0_2, RELEASE_0_3};
 
 /// A command about backups.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -100,86 +101,168 @@ impl Command {
         Ok((change, answer))
     }
 
-    /// Whether it restores to the last time in a WAL archive.
-    pub(crate) fn restores_latest_time(&self) -> bool {
-        let point = match self {
-            Command::Restore(order) => &order.point,
-            Command::Clone(order) => &order.point,
-            Command::MakeCopy(order) => &order.clone.point,
-            _ => return false,
-        };
-        *point == restore::Point::LatestTime
-    }
-
-    /// Whether it tests a store, or concerns a store's copy.
-    pub(crate) fn is_about_checks_or_copies(&self) -> bool {
-        matches!(
-            self,
-            Command::AddStore(store::Add { copy_of: Some(_), .. })
-                | Command::CheckStore(_)
-                | Command::ReportStoreCheck(_)
-                | Command::ReportStoreCopy(_)
-        )
-    }
-
-    /// The action and the reason of its audit record.
-    pub fn summary(&self) -> (&'static str, String) {
-        let none = String::new;
+    #[rustfmt::skip]
+    pub fn describe(&self) -> Description<'_> {
+        use crate::policy::Action::{ChangeCluster, ChangeTenant, CreateTenant, DeleteTenant, ExportTenant};
+        // What can destroy a tenant's data, now or by expiry, needs the right to delete it.
         match self {
-            Command::AddStore(store::Add {
-                url,
-                copy_of: Some(original),
-                ..
-            }) => ("store.add", format!("{url} as a copy of {original}")),
-            Command::AddStore(order) => ("store.add", format!("{} in {}", order.url, order.region)),
-            Command::RemoveStore(order) if order.force => ("store.remove", "forced".to_owned()),
-            Command::RemoveStore(_) => ("store.remove", none()),
-            Command::CheckStore(order) => ("store.check", format!("{} in {}", order.url, order.region)),
-            Command::ReportStoreCheck(report) => ("store.check_report", report.check.clone()),
-            Command::ReportStoreCopy(_) => ("store.copy_report", none()),
-            Command::UpdatePolicy(order) => ("backup.policy", order.summary()),
-            Command::SetHold(order) if order.hold => ("tenant.hold", none()),
-            Command::SetHold(_) => ("tenant.unhold", none()),
-            Command::Create(order) => ("backup.create", order.operation.to_string()),
-            Command::Verify(order) if order.drill => ("backup.drill", order.operation.to_string()),
-            Command::Verify(order) => ("backup.verify", order.operation.to_string()),
-            Command::Expire(order) => ("backup.expire", order.operation.to_string()),
-            Command::Discard(order) => ("backup.discard", order.operation.to_string()),
-            Command::Remove(order) if order.force => ("backup.remove", format!("{}, forced", order.backup)),
-            Command::Remove(order) => ("backup.remove", order.backup.to_string()),
-            Command::Erase(order) => ("tenant.erase", order.operation.to_string()),
-            Command::Restore(order) => ("backup.restore", order.point.to_string()),
-            Command::UndoRestore(order) => ("backup.undo_restore", order.operation.to_string()),
-            Command::Clone(order) => (
-                "tenant.clone",
-                format!("{} from {} of {}", order.slug, order.point, order.original),
-            ),
-            Command::Undelete(order) => ("tenant.undelete", format!("was {}", order.tenant)),
-            Command::Import(order) => ("tenant.import", order.create.slug.to_string()),
-            Command::Recover(order) => ("tenant.recover", format!("from {} to {}", order.from, order.to)),
-            Command::Evacuate(order) => (order.plan.action(), order.group.to_string()),
-            Command::AdvanceEvacuation(order) => ("evacuation.advance", order.group.to_string()),
-            Command::CancelEvacuation(order) => ("evacuation.cancel", order.group.to_string()),
-            Command::GiveUp(_) => ("tenant.delete", "given up with its lost group".to_owned()),
-            Command::Export(order) => ("tenant.export", order.operation.to_string()),
-            Command::MakeCopy(order) => order.summary(),
-            Command::ExportMasked(order) => (
-                "tenant.export_masked",
-                format!("{}; {}", order.start.operation, order.mask.rules.summary()),
-            ),
-            Command::DraftMaskRules(order) => ("mask.draft", order.start.operation.to_string()),
-            Command::SetCopyExpiry(order) if order.go_live => ("tenant.go_live", String::new()),
-            Command::SetCopyExpiry(order) => (
-                "tenant.set_expiry",
-                order
-                    .lifetime_ms
-                    .map_or("never".to_owned(), |ms| format!("in {} s", ms / 1_000)),
-            ),
-            Command::ExpireCopy(_) => ("tenant.delete", "the copy expired".to_owned()),
-            Command::Move(order) => ("tenant.move", order.operation.to_string()),
-            Command::MoveBack(order) if order.compare_only => ("backup.compare", order.operation.to_string()),
-            Command::MoveBack(order) => ("tenant.move_back", order.operation.to_string()),
-            Command::ReportWalArchive(report) => ("wal_archive.report", report.archive.folder()),
+            Command::AddStore(order) =>
+                Description::new(RELEASE_0_1, "store.add", on_fleet(ChangeCluster), Effect::AddsStore(order))
+                    .since_if(RELEASE_0_2, order.copy_of.is_some())
+                    .detail(move || match &order.copy_of {
+                        Some(original) => format!("{} as a copy of {original}", order.url),
+                        None => format!("{} in {}", order.url, order.region),
+                    }),
+            Command::RemoveStore(order) =>
+                Description::new(RELEASE_0_1, "store.remove", on_fleet(ChangeCluster), Effect::Store(&order.name))
+                    .detail(move || if order.force { "forced" } else { "" }.to_owned()),
+            Command::CheckStore(order) =>
+                Description::new(RELEASE_0_2, "store.check", on_fleet(ChangeCluster), Effect::AddsStore(order))
+                    .detail(move || format!("{} in {}", order.url, order.region)),
+            Command::ReportStoreCheck(report) =>
+                Description::new(RELEASE_0_2, "store.check_report", Requirement::Agent(&report.agent), Effect::Plain)
+                    .detail(move || report.check.clone()),
+            Command::ReportStoreCopy(report) =>
+                Description::new(RELEASE_0_2, "store.copy_report", Requirement::Agent(&report.agent), Effect::Plain),
+            Command::ReportWalArchive(report) =>
+                Description::new(RELEASE_0_1, "wal_archive.report", Requirement::Agent(&report.agent), Effect::Plain)
+                    .detail(move || report.archive.folder()),
+            Command::UpdatePolicy(order) => {
+                let requirement = Requirement::Action(DeleteTenant, order.tenant.as_ref());
+                let effect = if order.tenant.is_none() { Effect::AllTenants } else { Effect::Plain };
+                Description::new(RELEASE_0_1, "backup.policy", requirement, effect).detail(move || order.summary())
+            }
+            Command::SetHold(order) if order.hold =>
+                Description::new(RELEASE_0_1, "tenant.hold", on_tenant(ChangeTenant, &order.tenant), Effect::Plain),
+            Command::SetHold(order) =>
+                Description::new(RELEASE_0_1, "tenant.unhold", on_tenant(ChangeTenant, &order.tenant), Effect::Plain)
+                    .checked_as("tenant.unhold"),
+
+            Command::Create(order) => {
+                let requirement = Requirement::PilotOr(ChangeTenant, Some(&order.tenant));
+                Description::new(RELEASE_0_1, "backup.create", requirement, Effect::Plain)
+                    .detail(move || order.operation.to_string())
+            }
+            Command::Verify(order) => {
+                let name = if order.drill { "backup.drill" } else { "backup.verify" };
+                let requirement = Requirement::PilotOr(ChangeTenant, Some(&order.tenant));
+                Description::new(RELEASE_0_1, name, requirement, Effect::Plain)
+                    .detail(move || order.operation.to_string())
+            }
+            Command::Expire(order) =>
+                Description::new(RELEASE_0_1, "backup.expire", Requirement::Pilot, Effect::Plain)
+                    .detail(move || order.operation.to_string()),
+            Command::Discard(order) =>
+                Description::new(RELEASE_0_1, "backup.discard", on_tenant(DeleteTenant, &order.tenant), Effect::Plain)
+                    .detail(move || order.operation.to_string()),
+            Command::Remove(order) =>
+                Description::new(RELEASE_0_2, "backup.remove", on_tenant(DeleteTenant, &order.tenant), Effect::Plain)
+                    .detail(move || match order.force {
+                        true => format!("{}, forced", order.backup),
+                        false => order.backup.to_string(),
+                    }),
+            Command::Erase(order) =>
+                Description::new(RELEASE_0_2, "tenant.erase", on_tenant(DeleteTenant, &order.tenant), Effect::Plain)
+                    .detail(move || order.operation.to_string()),
+
+            Command::Restore(order) =>
+                Description::new(RELEASE_0_1, "backup.restore", on_tenant(DeleteTenant, &order.tenant), Effect::Plain)
+                    .since_if(RELEASE_0_2, order.accept_differences)
+                    .since_if(RELEASE_0_3, order.point == restore::Point::LatestTime)
+                    .detail(move || order.point.to_string()),
+            Command::UndoRestore(order) =>
+                Description::new(RELEASE_0_1, "backup.undo_restore", on_tenant(DeleteTenant, &order.tenant), Effect::Plain)
+                    .detail(move || order.operation.to_string()),
+            Command::Clone(order) => {
+                let effect = Effect::Copies(&order.original, Some(order.slug.as_str()));
+                Description::new(RELEASE_0_1, "tenant.clone", on_fleet(CreateTenant), effect)
+                    .since_if(RELEASE_0_2, order.accept_differences)
+                    .since_if(RELEASE_0_3, order.point == restore::Point::LatestTime)
+                    .detail(move || format!("{} from {} of {}", order.slug, order.point, order.original))
+            }
+            Command::Undelete(order) =>
+                Description::new(RELEASE_0_1, "tenant.undelete", on_fleet(CreateTenant), Effect::Copies(&order.tenant, None))
+                    .since_if(RELEASE_0_2, order.accept_differences)
+                    .detail(move || format!("was {}", order.tenant)),
+            Command::Import(order) =>
+                Description::new(RELEASE_0_1, "tenant.import", on_fleet(CreateTenant), Effect::Creates(&order.create))
+                    .since_if(RELEASE_0_2, order.accept_differences || order.create.needs_release_0_2())
+                    .checked_as("tenant.import")
+                    .detail(move || order.create.slug.to_string()),
+            Command::Recover(order) => {
+                let effect = Effect::Relocates("tenant.recover", Some(&order.to));
+                Description::new(RELEASE_0_1, "tenant.recover", on_tenant(DeleteTenant, &order.tenant), effect)
+                    .since_if(RELEASE_0_2, order.accept_differences)
+                    .detail(move || format!("from {} to {}", order.from, order.to))
+            }
+            Command::GiveUp(order) =>
+                Description::new(RELEASE_0_2, "tenant.delete", on_tenant(DeleteTenant, &order.tenant), Effect::Plain)
+                    .detail(|| "given up with its lost group".to_owned()),
+            Command::Export(order) =>
+                Description::new(RELEASE_0_1, "tenant.export", on_tenant(ExportTenant, &order.tenant), Effect::Plain)
+                    .detail(move || order.operation.to_string()),
+
+            Command::Move(order) => {
+                let effect = Effect::Relocates("tenant.move", order.to.as_ref());
+                Description::new(RELEASE_0_1, "tenant.move", on_tenant(ChangeTenant, &order.tenant), effect)
+                    .since_if(RELEASE_0_2, order.accept_differences)
+                    .detail(move || order.operation.to_string())
+            }
+            Command::MoveBack(order) => {
+                let name = if order.compare_only { "backup.compare" } else { "tenant.move_back" };
+                Description::new(RELEASE_0_2, name, on_tenant(DeleteTenant, &order.tenant), Effect::MovesBack(&order.tenant))
+                    .detail(move || order.operation.to_string())
+            }
+            Command::Evacuate(order) => {
+                let requirement = match order.plan {
+                    evacuation::Plan::Drain { .. } | evacuation::Plan::Upgrade(_) => on_fleet(ChangeTenant),
+                    evacuation::Plan::Recover(_) => on_fleet(DeleteTenant),
+                };
+                Description::new(RELEASE_0_2, order.plan.action(), requirement, Effect::Evacuates(order))
+                    .detail(move || order.group.to_string())
+            }
+            Command::AdvanceEvacuation(order) =>
+                Description::new(RELEASE_0_2, "evacuation.advance", Requirement::Pilot, Effect::Plain)
+                    .detail(move || order.group.to_string()),
+            Command::CancelEvacuation(order) =>
+                Description::new(RELEASE_0_2, "evacuation.cancel", on_fleet(ChangeTenant), Effect::Evacuation(&order.group))
+                    .detail(move || order.group.to_string()),
+
+            Command::MakeCopy(order) => {
+                let name = if order.mask.is_some() { "tenant.clone_masked" } else { "tenant.clone" };
+                let rules = order.mask.as_ref().map(|mask| &mask.rules);
+                let effect = Effect::Copies(&order.clone.original, Some(order.clone.slug.as_str()));
+                Description::new(RELEASE_0_2, name, on_fleet(CreateTenant), effect)
+                    .since_if(RELEASE_0_3, order.clone.point == restore::Point::LatestTime)
+                    .since_if(RELEASE_0_3, rules.is_some_and(|rules| rules.needs_release_0_3()))
+                    .implies_if(&["tenant.clone"], rules.is_some_and(|rules| rules.keep_everything()))
+                    .detail(move || order.summary())
+            }
+            Command::ExportMasked(order) => {
+                let requirement = on_tenant(ExportTenant, &order.start.tenant);
+                Description::new(RELEASE_0_2, "tenant.export_masked", requirement, Effect::Plain)
+                    .since_if(RELEASE_0_3, order.mask.rules.needs_release_0_3())
+                    .implies_if(&["tenant.export"], order.mask.rules.keep_everything())
+                    .detail(move || format!("{}; {}", order.start.operation, order.mask.rules.summary()))
+            }
+            Command::DraftMaskRules(order) =>
+                Description::new(RELEASE_0_2, "mask.draft", on_tenant(ChangeTenant, &order.start.tenant), Effect::Plain)
+                    .since_if(RELEASE_0_3, order.rules.as_ref().is_some_and(|rules| rules.needs_release_0_3()))
+                    .detail(move || order.start.operation.to_string()),
+            Command::SetCopyExpiry(order) => {
+                let name = if order.go_live { "tenant.go_live" } else { "tenant.set_expiry" };
+                Description::new(RELEASE_0_2, name, on_tenant(DeleteTenant, &order.tenant), Effect::Plain)
+                    .since_if(RELEASE_0_3, order.go_live)
+                    .implies_if(&["tenant.delete"], order.lifetime_ms.is_some())
+                    .detail(move || match order.lifetime_ms {
+                        _ if order.go_live => String::new(),
+                        Some(ms) => format!("in {} s", ms / 1_000),
+                        None => "never".to_owned(),
+                    })
+            }
+            Command::ExpireCopy(_) =>
+                Description::new(RELEASE_0_2, "tenant.delete", Requirement::Pilot, Effect::Plain)
+                    .detail(|| "the copy expired".to_owned()),
         }
     }
 }

@@ -1,7 +1,5 @@
 //! Differences between a loaded database and its source. They fail the load, unless the request accepts them.
 
-use super::Command;
-use crate::operation::StepResult;
 use crate::refusal::Refusal;
 use crate::state::State;
 use crate::values::Name;
@@ -28,20 +26,4 @@ pub(crate) fn check_supported(state: &State, group: &Name) -> Result<(), Refusal
             step: CAPABILITY.to_owned(),
         }),
     }
-}
-
-pub(crate) fn are_accepted_by(command: &Command) -> bool {
-    match command {
-        Command::Restore(order) => order.accept_differences,
-        Command::Clone(order) => order.accept_differences,
-        Command::Undelete(order) => order.accept_differences,
-        Command::Import(order) => order.accept_differences,
-        Command::Recover(order) => order.accept_differences,
-        Command::Move(order) => order.accept_differences,
-        _ => false,
-    }
-}
-
-pub(crate) fn are_in(result: Option<&StepResult>) -> bool {
-    matches!(result, Some(StepResult::DatabaseLoaded(loaded)) if !loaded.differences.is_empty())
 }

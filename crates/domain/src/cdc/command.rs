@@ -11,6 +11,7 @@ use super::{
     CAPABILITY, Definition, PER_CHANNEL_MAX, PER_GROUP_MAX, RESOURCE_PREFIX, Sink, Source, Spec, Stream,
     TABLES_MAX, ended, status,
 };
+use crate::command::{Description, Effect, Requirement};
 use crate::group::Group;
 use crate::ids::{Stamp, StreamId, TenantId};
 use crate::operation::Task;
@@ -18,6 +19,7 @@ use crate::refusal::Refusal;
 use crate::state::{Change, State};
 use crate::tenant::{self, Tenant};
 use crate::values::Name;
+use crate::version::{RELEASE_0_2, RELEASE_0_3};
 
 /// The commands about streams.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,31 +62,40 @@ impl Order {
         }
     }
 
-    pub(crate) fn needs_release_0_3(&self) -> bool {
+    #[rustfmt::skip]
+    pub(crate) fn describe(&self) -> Description<'_> {
+        use crate::policy::Action::{ChangeTenant, ExportTenant};
         match self {
-            Order::Create(spec) => spec.capability() != CAPABILITY,
-            Order::Manage(_) => false,
-            Order::Report(order) => order.needs_release_0_3(),
-            Order::Edit(_) | Order::Expire => true,
-        }
-    }
-
-    /// The action and the reason of its audit record.
-    pub(crate) fn summary(&self) -> (&'static str, String) {
-        match self {
-            Order::Create(spec) => ("cdc.create", spec.summary()),
-            Order::Edit(order) => ("cdc.update", order.spec.summary()),
-            Order::Expire => ("cdc.expire", "last events that were not sent in time".to_owned()),
+            Order::Create(spec) => {
+                let requirement = Requirement::Action(ExportTenant, spec.source.tenant());
+                Description::new(RELEASE_0_2, "cdc.create", requirement, Effect::CreatesStream(spec))
+                    .since_if(RELEASE_0_3, spec.capability() != CAPABILITY)
+                    .implies(&["tenant.export"])
+                    .detail(move || spec.summary())
+            }
+            Order::Edit(order) => {
+                let requirement = Requirement::Action(ExportTenant, order.spec.source.tenant());
+                Description::new(RELEASE_0_3, "cdc.update", requirement, Effect::EditsStream(&order.spec))
+                    .implies(&["cdc.create", "tenant.export"])
+                    .detail(move || order.spec.summary())
+            }
+            Order::Expire =>
+                Description::new(RELEASE_0_3, "cdc.expire", Requirement::Pilot, Effect::Plain)
+                    .detail(|| "last events that were not sent in time".to_owned()),
             Order::Manage(order) => {
-                let action = match order.action {
+                let name = match order.action {
                     Action::Pause => "cdc.pause",
                     Action::Resume => "cdc.resume",
                     Action::Resnapshot => "cdc.resnapshot",
                     Action::Delete => "cdc.delete",
                 };
-                (action, String::new())
+                let requirement = Requirement::Action(ChangeTenant, order.tenant.as_ref());
+                Description::new(RELEASE_0_2, name, requirement, Effect::Stream(&order.stream))
             }
-            Order::Report(order) => ("cdc.report", order.summary()),
+            Order::Report(order) =>
+                Description::new(RELEASE_0_2, "cdc.report", Requirement::Agent(&order.agent), Effect::Plain)
+                    .since_if(RELEASE_0_3, order.needs_release_0_3())
+                    .detail(move || order.summary()),
         }
     }
 }

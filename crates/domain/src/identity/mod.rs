@@ -21,12 +21,12 @@ use std::collections::BTreeSet;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
-use crate::command::Answer;
+use crate::command::{Answer, Description, Effect, Requirement, on_fleet};
 use crate::ids::{SessionId, Stamp, TokenId};
 use crate::policy::Role;
 use crate::refusal::Refusal;
 use crate::state::{Change, State};
-use crate::version;
+use crate::version::{self, RELEASE_0_2, RELEASE_0_3};
 
 /// All that this module adds to State.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -117,24 +117,54 @@ impl Command {
         Ok((change, Answer::Done))
     }
 
-    /// The action and the detail of the audit record.
-    pub(crate) fn summary(&self) -> (&'static str, String) {
+    #[rustfmt::skip]
+    pub(crate) fn describe(&self) -> Description<'_> {
+        use crate::policy::Action::{ChangeAccess, KnowSelf};
         match self {
-            Command::CreateToken(order) => ("api_token.create", order.summary()),
-            Command::CreateLink(order) => ("session.link", session::id_of(&order.secret_hash).to_string()),
-            Command::RedeemLink(order) => ("session.sign_in", order.summary()),
-            Command::SignIn(order) => ("session.sign_in", order.summary()),
-            Command::Touch(_) => ("session.use", String::new()),
-            Command::SignOut(Some(_)) => ("session.sign_out", String::new()),
-            Command::SignOut(None) => ("session.sign_out", "all sessions".to_owned()),
-            Command::EndSession(_) => ("session.end", String::new()),
-            Command::Reinstate(_) => ("principal.reinstate", String::new()),
-            Command::CreateEnrollmentToken(order) => ("enrollment_token.create", order.summary()),
-            Command::Enroll(order) => ("enrollment_token.use", order.summary()),
-            Command::RevokeEnrollmentToken(_) => ("enrollment_token.revoke", String::new()),
-            Command::UpdateProfile(order) => ("principal.update", order.profile.to_string()),
-            Command::Withdraw(order) => ("session.withdraw", order.summary()),
-            Command::Refresh(_) => ("session.refresh", String::new()),
+            Command::CreateToken(order) => {
+                let effect = Effect::Credential(order.role, &order.tenants);
+                Description::new(RELEASE_0_2, "api_token.create", on_fleet(ChangeAccess), effect)
+                    .detail(move || order.summary())
+            }
+            Command::CreateLink(order) =>
+                Description::new(RELEASE_0_2, "session.link", on_fleet(KnowSelf), Effect::Plain)
+                    .detail(move || session::id_of(&order.secret_hash).to_string()),
+            // The state machine verifies the link.
+            Command::RedeemLink(order) =>
+                Description::new(RELEASE_0_2, "session.sign_in", Requirement::Token, Effect::Plain)
+                    .detail(move || order.summary()),
+            // The proposing node has verified an ID token.
+            Command::SignIn(order) =>
+                Description::new(RELEASE_0_2, "session.sign_in", Requirement::Token, Effect::Plain)
+                    .since_if(RELEASE_0_3, order.details.is_some())
+                    .detail(move || order.summary()),
+            Command::Touch(_) =>
+                Description::new(RELEASE_0_2, "session.use", on_fleet(KnowSelf), Effect::Plain),
+            Command::SignOut(id) =>
+                Description::new(RELEASE_0_2, "session.sign_out", on_fleet(KnowSelf), Effect::Plain)
+                    .detail(move || if id.is_none() { "all sessions" } else { "" }.to_owned()),
+            Command::EndSession(_) =>
+                Description::new(RELEASE_0_2, "session.end", on_fleet(ChangeAccess), Effect::Plain),
+            Command::Reinstate(_) =>
+                Description::new(RELEASE_0_2, "principal.reinstate", on_fleet(ChangeAccess), Effect::Plain),
+            Command::CreateEnrollmentToken(order) => {
+                let effect = Effect::Credential(order.role, &order.tenants);
+                Description::new(RELEASE_0_3, "enrollment_token.create", on_fleet(ChangeAccess), effect)
+                    .detail(move || order.summary())
+            }
+            Command::Enroll(order) =>
+                Description::new(RELEASE_0_3, "enrollment_token.use", Requirement::Token, Effect::Plain)
+                    .detail(move || order.summary()),
+            Command::RevokeEnrollmentToken(_) =>
+                Description::new(RELEASE_0_3, "enrollment_token.revoke", on_fleet(ChangeAccess), Effect::Plain),
+            Command::UpdateProfile(order) =>
+                Description::new(RELEASE_0_3, "principal.update", on_fleet(ChangeAccess), Effect::Plain)
+                    .detail(move || order.profile.to_string()),
+            Command::Withdraw(order) =>
+                Description::new(RELEASE_0_3, "session.withdraw", Requirement::Provider, Effect::Plain)
+                    .detail(move || order.summary()),
+            Command::Refresh(_) =>
+                Description::new(RELEASE_0_3, "session.refresh", Requirement::Pilot, Effect::Plain),
         }
     }
 }

@@ -53,12 +53,12 @@ pub struct ReportDamage {
 }
 
 impl ReportDamage {
-    /// The action and the detail of its audit record.
-    pub(crate) fn summary(&self) -> (&'static str, String) {
+    /// The detail of its audit record.
+    pub(crate) fn summary(&self) -> String {
         let found = self.found.keys().map(|name| format!("found in {name}"));
         let ended = self.ended.iter().map(|name| format!("ended in {name}"));
         let parts: Vec<String> = found.chain(ended).collect();
-        ("member.damage", crate::audit::summarize(parts.into_iter()))
+        crate::audit::summarize(parts.into_iter())
     }
 }
 

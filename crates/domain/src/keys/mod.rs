@@ -22,12 +22,13 @@ pub use self::ring::{
     Auth, FormerFile, KeyInfo, Kind, Provider, ProviderKind, Recovery, Ring, wal_key_id, wal_key_number,
 };
 use crate::backup::Store;
-use crate::command::Command;
+use crate::command::{Command, Description, Effect, Requirement, on_fleet};
 use crate::group::{Group, Member, MemberStatus};
 use crate::ids::{NodeId, Revision, Stamp};
 use crate::refusal::Refusal;
 use crate::state::{Change, State};
 use crate::values::Name;
+use crate::version::{RELEASE_0_2, RELEASE_0_3};
 
 /// What an agent lists with its steps if it can work with a key ring.
 pub const CAPABILITY: &str = "keys";
@@ -169,13 +170,6 @@ impl Keys {
 }
 
 impl Order {
-    pub(crate) fn needs_release_0_3(&self) -> bool {
-        match self {
-            Order::Stage { ring, .. } => ring.provider.ca_file().is_some(),
-            order => matches!(order, Order::ReportProvider { .. }),
-        }
-    }
-
     pub(crate) fn apply(self, state: &mut State, at: Stamp) -> Result<Change, Refusal> {
         let before = state.keys.clone();
         match self {
@@ -210,31 +204,49 @@ impl Order {
         Ok(change_if(state.keys != before))
     }
 
-    /// The action and the detail of its audit record. Without a detail, the record has the caller's reason.
-    pub fn summary(&self) -> (&'static str, String) {
+    #[rustfmt::skip]
+    pub(crate) fn describe(&self) -> Description<'_> {
+        use crate::policy::Action::ChangeCluster;
         match self {
-            Order::Stage { purpose, .. } => match purpose {
-                Purpose::Rotate => ("key.rotate", String::new()),
-                Purpose::Retire => ("key.retire", String::new()),
-                Purpose::Provider => ("key.set_provider", String::new()),
-                Purpose::Recovery => ("key.set_recovery_key", String::new()),
-            },
-            Order::Activate { generation } => ("key.activate", format!("generation {generation}")),
-            Order::Cancel => ("key.cancel", String::new()),
-            Order::Rewrap(order) => ("key.rewrap", format!("{} secrets", order.secrets.len())),
-            Order::ReportNode { node, report } => (
-                "key.report_node",
-                format!("node {node} uses generation {}", report.active),
-            ),
-            Order::ReportStore { store, error, .. } => match error.is_empty() {
-                true => ("key.report_store", format!("store {store} is up to date")),
-                false => ("key.report_store", format!("store {store}: {error}")),
-            },
-            Order::SetSchedule { .. } => ("key.schedule", String::new()),
-            Order::ReportProvider { node, error } => match error.is_empty() {
-                true => ("key.report_provider", format!("node {node} can open the ring")),
-                false => ("key.report_provider", format!("node {node}: {error}")),
-            },
+            Order::Stage { purpose, ring } => {
+                let name = match purpose {
+                    Purpose::Rotate => "key.rotate",
+                    Purpose::Retire => "key.retire",
+                    Purpose::Provider => "key.set_provider",
+                    Purpose::Recovery => "key.set_recovery_key",
+                };
+                Description::new(RELEASE_0_2, name, Requirement::PilotOr(ChangeCluster, None), Effect::Plain)
+                    .since_if(RELEASE_0_3, ring.provider.ca_file().is_some())
+            }
+            Order::Activate { generation } =>
+                Description::new(RELEASE_0_2, "key.activate", Requirement::Pilot, Effect::Plain)
+                    .detail(move || format!("generation {generation}")),
+            Order::Cancel =>
+                Description::new(RELEASE_0_2, "key.cancel", on_fleet(ChangeCluster), Effect::Plain),
+            Order::Rewrap(order) =>
+                Description::new(RELEASE_0_2, "key.rewrap", Requirement::Pilot, Effect::Plain)
+                    .detail(move || format!("{} secrets", order.secrets.len())),
+            Order::ReportNode { node, report } => {
+                let requirement = Requirement::ActionOrNode(ChangeCluster, *node);
+                Description::new(RELEASE_0_2, "key.report_node", requirement, Effect::Plain)
+                    .detail(move || format!("node {node} uses generation {}", report.active))
+            }
+            Order::ReportStore { agent, store, error, .. } =>
+                Description::new(RELEASE_0_2, "key.report_store", Requirement::Agent(agent), Effect::Plain)
+                    .detail(move || match error.is_empty() {
+                        true => format!("store {store} is up to date"),
+                        false => format!("store {store}: {error}"),
+                    }),
+            Order::SetSchedule { .. } =>
+                Description::new(RELEASE_0_2, "key.schedule", on_fleet(ChangeCluster), Effect::Plain),
+            Order::ReportProvider { node, error } => {
+                let requirement = Requirement::ActionOrNode(ChangeCluster, *node);
+                Description::new(RELEASE_0_3, "key.report_provider", requirement, Effect::Plain)
+                    .detail(move || match error.is_empty() {
+                        true => format!("node {node} can open the ring"),
+                        false => format!("node {node}: {error}"),
+                    })
+            }
         }
     }
 }

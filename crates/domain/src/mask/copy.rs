@@ -64,19 +64,16 @@ impl MakeCopy {
         }
     }
 
-    /// The action and the reason of its audit record.
-    pub(crate) fn summary(&self) -> (&'static str, String) {
+    /// The detail of its audit record.
+    pub(crate) fn summary(&self) -> String {
         let clone = &self.clone;
         let mut reason = format!("{} from {} of {}", clone.slug, clone.point, clone.original);
         if let Some(lifetime_ms) = self.lifetime_ms {
             reason += &format!("; expires in {} s", lifetime_ms / 1_000);
         }
         match &self.mask {
-            Some(mask) => (
-                "tenant.clone_masked",
-                format!("{reason}; {}", mask.rules.summary()),
-            ),
-            None => ("tenant.clone", reason),
+            Some(mask) => format!("{reason}; {}", mask.rules.summary()),
+            None => reason,
         }
     }
 }

@@ -86,15 +86,6 @@ pub(crate) fn check_supported(state: &State, tenant: &TenantId) -> Result<(), Re
     }
 }
 
-/// Whether a command is one of this module's, which need cluster version 10.
-pub(crate) fn is_used_by(command: &backup::Command) -> bool {
-    use backup::Command::*;
-    matches!(
-        command,
-        MakeCopy(_) | ExportMasked(_) | DraftMaskRules(_) | SetCopyExpiry(_) | ExpireCopy(_)
-    )
-}
-
 /// The masking rules that a command carries.
 pub fn rules_of(command: &backup::Command) -> Option<&Rules> {
     match command {

@@ -19,11 +19,12 @@ use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
 use self::rollout::Rollout;
-use crate::command::Answer;
+use crate::command::{Answer, Description, Effect, Requirement, on_fleet, on_tenant};
 use crate::ids::{RolloutId, Stamp, TenantId};
 use crate::refusal::Refusal;
 use crate::schema::templates;
 use crate::state::{Change, State};
+use crate::version::{RELEASE_0_1, RELEASE_0_2, RELEASE_0_3};
 
 /// What the state holds about migrations.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,26 +83,67 @@ pub enum Order {
 }
 
 impl Order {
-    /// The action and the reason of its audit record.
-    pub(crate) fn summary(&self) -> (&'static str, String) {
+    #[rustfmt::skip]
+    pub(crate) fn describe(&self) -> Description<'_> {
+        use crate::policy::Action::{ChangeTenant, CreateTenant, ExportTenant, PushSchema};
         match self {
-            Order::Migrate(order) => ("tenant.migrate", order.summary()),
-            Order::Pin(order) if order.unpin => ("tenant.unpin", String::new()),
-            Order::Pin(order) => ("tenant.pin", order.version.clone()),
-            Order::ChangeChannel(order) => ("tenant.set_channel", format!("to {}", order.channel)),
-            Order::RequestDriftChecks(_) => ("schema.request_drift_check", String::new()),
-            Order::StartDriftCheck(_) => ("schema.check_drift", String::new()),
-            Order::StartRollout(order) => ("rollout.start", order.summary()),
-            Order::ManageRollout(order) => (order.action.audit_name(), String::new()),
-            Order::AdvanceRollout(order) => order.summary(),
-            Order::BuildTemplate(order) => ("rollout.build_template", order.summary()),
-            Order::ExecRollout(order) => ("rollout.exec", order.start.summary()),
-            Order::TryPush(order) => (
-                "schema.try",
-                format!("{}: {}", order.push.channel, order.push.summary()),
-            ),
-            Order::TryImport(order) => ("schema.try", format!("{}: an import", order.create.channel)),
-            Order::DeleteChannel(_) => ("schema.delete", String::new()),
+            Order::Migrate(order) => {
+                let effect = Effect::Migrates(order);
+                Description::new(RELEASE_0_1, "tenant.migrate", on_tenant(ChangeTenant, &order.tenant), effect)
+                    .detail(move || order.summary())
+            }
+            Order::Pin(order) if order.unpin =>
+                Description::new(RELEASE_0_1, "tenant.unpin", on_tenant(ChangeTenant, &order.tenant), Effect::Plain),
+            Order::Pin(order) =>
+                Description::new(RELEASE_0_1, "tenant.pin", on_tenant(ChangeTenant, &order.tenant), Effect::Plain)
+                    .detail(move || order.version.clone()),
+            Order::ChangeChannel(order) => {
+                let effect = Effect::JoinsChannel(&order.channel);
+                Description::new(RELEASE_0_2, "tenant.set_channel", on_tenant(ChangeTenant, &order.tenant), effect)
+                    .detail(move || format!("to {}", order.channel))
+            }
+            Order::RequestDriftChecks(request) => {
+                let (requirement, effect) = match request {
+                    drift::Request::Tenant(tenant) => (on_tenant(ChangeTenant, tenant), Effect::Plain),
+                    drift::Request::Channel(channel) => (on_fleet(ChangeTenant), Effect::Channel(channel)),
+                    drift::Request::Scheduled(_) => (Requirement::Pilot, Effect::Plain),
+                };
+                Description::new(RELEASE_0_1, "schema.request_drift_check", requirement, effect)
+            }
+            Order::StartDriftCheck(_) =>
+                Description::new(RELEASE_0_1, "schema.check_drift", Requirement::Pilot, Effect::Plain),
+            Order::StartRollout(order) =>
+                Description::new(RELEASE_0_1, "rollout.start", on_fleet(ChangeTenant), Effect::StartsRollout(order))
+                    .implies(&["tenant.migrate"])
+                    .detail(move || order.summary()),
+            Order::ManageRollout(order) => {
+                let name = order.action.audit_name();
+                Description::new(RELEASE_0_1, name, on_fleet(ChangeTenant), Effect::ManagesRollout(order))
+                    .checked_as(name)
+                    .implies_if(&["tenant.migrate"], order.action.migrates())
+            }
+            Order::AdvanceRollout(order) => {
+                let (name, detail) = order.summary();
+                Description::new(RELEASE_0_1, name, Requirement::Pilot, Effect::Plain).detail(move || detail)
+            }
+            Order::BuildTemplate(order) =>
+                Description::new(RELEASE_0_2, "rollout.build_template", on_fleet(ExportTenant), Effect::Plain)
+                    .detail(move || order.summary()),
+            Order::ExecRollout(order) =>
+                Description::new(RELEASE_0_2, "rollout.exec", on_fleet(ExportTenant), Effect::ExecsRollout(&order.start))
+                    .implies(&["tenant.migrate", "tenant.export"])
+                    .detail(move || order.start.summary()),
+            // A trial changes no tenant, and must not use up the approval of the change that follows it.
+            Order::TryPush(order) =>
+                Description::new(RELEASE_0_3, "schema.try", on_fleet(PushSchema), Effect::Channel(&order.push.channel))
+                    .checked_as("schema.try")
+                    .detail(move || format!("{}: {}", order.push.channel, order.push.summary())),
+            Order::TryImport(order) =>
+                Description::new(RELEASE_0_3, "schema.try", on_fleet(CreateTenant), Effect::TriesImport(&order.create))
+                    .checked_as("schema.try")
+                    .detail(move || format!("{}: an import", order.create.channel)),
+            Order::DeleteChannel(_) =>
+                Description::new(RELEASE_0_3, "schema.delete", on_fleet(PushSchema), Effect::Plain),
         }
     }
 }

@@ -9,11 +9,13 @@ use super::transition::edit;
 use super::{
     Cause, Durability, Election, Lsn, MEMBERS_MAX, Observation, Pause, Phase, Replication, Role, Transition,
 };
+use crate::command::{Description, Effect, on_fleet};
 use crate::group::{Group, Member};
 use crate::ids::{Revision, Stamp};
 use crate::refusal::Refusal;
 use crate::state::{Change, State};
 use crate::values::Name;
+use crate::version::{RELEASE_0_1, RELEASE_0_2};
 
 /// The primary serves until its successor has caught up, so a switchover can begin while a segment is on its way.
 const SWITCHOVER_LAG_BYTES: u64 = 4 * CAUGHT_UP_BYTES;
@@ -76,38 +78,47 @@ impl Manage {
             )
     }
 
-    /// Its action and detail in the audit log.
-    pub fn summary(&self) -> (&'static str, String) {
-        let (action, detail) = match &self.action {
-            Action::Switchover { target } => ("group.switchover", format!("to {target}")),
-            Action::Failover {
-                target,
-                accept_data_loss,
-            } => {
-                let target = target.as_ref().map_or("the best standby", Name::as_str);
-                let loss = if *accept_data_loss {
-                    ", accepting data loss"
-                } else {
-                    ""
-                };
-                ("group.failover", format!("to {target}{loss}"))
-            }
-            Action::Pause { duration_ms } => ("group.pause", format!("for {} s", duration_ms / 1_000)),
-            Action::Resume => ("group.resume", String::new()),
-            Action::SetDurability(Some(durability)) | Action::ForceDurability(Some(durability)) => {
-                ("group.set_durability", format!("{durability:?}"))
-            }
-            Action::SetDurability(None) | Action::ForceDurability(None) => {
-                ("group.set_durability", "default".to_owned())
-            }
-            Action::RemoveMember(name) => ("group.remove_member", name.to_string()),
-            Action::SetLease { length_ms } => ("group.set_lease", format!("{length_ms} ms")),
-            Action::Reinit(name) => ("group.reinit", name.to_string()),
-            Action::DismissWal { member, end } => ("group.dismiss_wal", format!("{member}, up to {end}")),
+    #[rustfmt::skip]
+    pub(crate) fn describe(&self) -> Description<'_> {
+        use crate::policy::Action::ChangeGroup;
+        let manage = move |since: u32, name: &'static str, detail: String| {
+            Description::new(since, name, on_fleet(ChangeGroup), Effect::Group(&self.group))
+                .implies_if(&["group.accept_data_loss"], self.accepts_data_loss())
+                .detail(move || {
+                    let parts = [detail.as_str(), self.reason.as_str()];
+                    let parts: Vec<&str> = parts.into_iter().filter(|part| !part.is_empty()).collect();
+                    parts.join("; ")
+                })
         };
-        let parts = [detail.as_str(), self.reason.as_str()];
-        let parts: Vec<&str> = parts.into_iter().filter(|part| !part.is_empty()).collect();
-        (action, parts.join("; "))
+        match &self.action {
+            Action::Switchover { target } =>
+                manage(RELEASE_0_1, "group.switchover", format!("to {target}")).checked_as("group.switchover"),
+            Action::Failover { target, accept_data_loss } => {
+                let target = target.as_ref().map_or("the best standby", Name::as_str);
+                let loss = if *accept_data_loss { ", accepting data loss" } else { "" };
+                manage(RELEASE_0_1, "group.failover", format!("to {target}{loss}")).checked_as("group.failover")
+            }
+            Action::Pause { duration_ms } =>
+                manage(RELEASE_0_1, "group.pause", format!("for {} s", duration_ms / 1_000)),
+            Action::Resume =>
+                manage(RELEASE_0_1, "group.resume", String::new()),
+            Action::SetDurability(durability) | Action::ForceDurability(durability) => {
+                let detail = match durability {
+                    Some(durability) => format!("{durability:?}"),
+                    None => "default".to_owned(),
+                };
+                manage(RELEASE_0_1, "group.set_durability", detail)
+                    .since_if(RELEASE_0_2, matches!(self.action, Action::ForceDurability(_)))
+            }
+            Action::RemoveMember(name) =>
+                manage(RELEASE_0_1, "group.remove_member", name.to_string()).checked_as("group.remove_member"),
+            Action::SetLease { length_ms } =>
+                manage(RELEASE_0_2, "group.set_lease", format!("{length_ms} ms")),
+            Action::Reinit(name) =>
+                manage(RELEASE_0_1, "group.reinit", name.to_string()).checked_as("group.reinit"),
+            Action::DismissWal { member, end } =>
+                manage(RELEASE_0_2, "group.dismiss_wal", format!("{member}, up to {end}")),
+        }
     }
 }
 

@@ -303,6 +303,11 @@ impl Change {
         self.group = Some(name.clone());
         self
     }
+
+    /// The shard of the audit log that records it.
+    pub(crate) fn shard(&self) -> String {
+        self.tenant.as_ref().map_or("fleet", TenantId::as_str).to_owned()
+    }
 }
 
 impl State {

@@ -245,6 +245,12 @@ pub struct Create {
     pub database_settings: database_settings::DatabaseSettings,
 }
 
+impl Create {
+    pub(crate) fn needs_release_0_2(&self) -> bool {
+        self.encrypted || self.zone.is_some() || !self.database_settings.is_empty()
+    }
+}
+
 /// Most claims one tenant may hold.
 pub const CLAIMS_MAX: usize = 64;
 /// Most address ranges one tenant may list.

@@ -14,11 +14,12 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use self::disk::Disk;
-use crate::command::Answer;
+use crate::command::{Answer, Description, Effect, Requirement, on_tenant};
 use crate::ids::{Stamp, TenantId};
 use crate::refusal::Refusal;
 use crate::state::{Change, State};
 use crate::values::Name;
+use crate::version::RELEASE_0_2;
 
 /// What an agent lists with its steps if it reports usage, answers questions about sessions and applies limits.
 pub const CAPABILITY: &str = "usage";
@@ -44,15 +45,19 @@ impl Order {
         }
     }
 
-    /// The action and the reason of its audit record.
-    pub(crate) fn summary(&self) -> (&'static str, String) {
+    #[rustfmt::skip]
+    pub(crate) fn describe(&self) -> Description<'_> {
+        use crate::policy::Action::ChangeTenant;
         match self {
-            Order::SetLimits(order) => ("tenant.update", order.summary()),
-            Order::ReportShortage(report) => {
-                let shortage = report.shortage.as_ref();
-                let text = shortage.map_or_else(|| "ended".to_owned(), ToString::to_string);
-                ("group.shortage", text)
+            Order::SetLimits(order) => {
+                let requirement = on_tenant(ChangeTenant, &order.update.tenant);
+                Description::new(RELEASE_0_2, "tenant.update", requirement, Effect::Updates(&order.update))
+                    .implies(&["tenant.set_limits"])
+                    .detail(move || order.summary())
             }
+            Order::ReportShortage(report) =>
+                Description::new(RELEASE_0_2, "group.shortage", Requirement::Pilot, Effect::Plain)
+                    .detail(move || report.shortage.as_ref().map_or_else(|| "ended".to_owned(), ToString::to_string)),
         }
     }
 }

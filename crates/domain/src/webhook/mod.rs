@@ -17,6 +17,7 @@ use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
 use crate::access::Principal;
+use crate::command::{Description, Effect, Requirement, on_fleet};
 use crate::identity::token;
 use crate::ids::{Revision, Stamp, TenantId};
 use crate::policy::Role;
@@ -24,6 +25,7 @@ use crate::refusal::Refusal;
 use crate::secret::Sealed;
 use crate::state::{Change, State};
 use crate::values::Name;
+use crate::version::{RELEASE_0_2, RELEASE_0_3};
 use delivery::Progress;
 use event::{EventLog, EventType};
 pub use update::{Rotation, Update};
@@ -213,30 +215,42 @@ impl Order {
         }
     }
 
-    /// The action and the detail of its audit record.
-    pub(crate) fn summary(&self) -> (&'static str, String) {
+    #[rustfmt::skip]
+    pub(crate) fn describe(&self) -> Description<'_> {
+        use crate::policy::Action::{ChangeAlert, ChangeCluster};
         match self {
-            Order::ChangeAllowedHosts { add, remove } => {
-                let added = add.iter().map(|rule| format!("+{rule}"));
-                let all: Vec<String> = added
-                    .chain(remove.iter().map(|rule| format!("-{rule}")))
-                    .collect();
-                ("allowed_host.change", all.join(" "))
+            Order::ChangeAllowedHosts { add, remove } =>
+                Description::new(RELEASE_0_2, "allowed_host.change", on_fleet(ChangeCluster), Effect::Plain)
+                    .detail(move || {
+                        let added = add.iter().map(|rule| format!("+{rule}"));
+                        let all: Vec<String> = added.chain(remove.iter().map(|rule| format!("-{rule}"))).collect();
+                        all.join(" ")
+                    }),
+            Order::Create(spec) =>
+                Description::new(RELEASE_0_2, "webhook.create", on_fleet(ChangeAlert), Effect::Plain)
+                    .since_if(RELEASE_0_3, spec.types.iter().any(|kind| kind.is_about_approvals()))
+                    .since_if(RELEASE_0_3, spec.client_certificate.is_some() || spec.bearer_token.is_some())
+                    .detail(move || spec.origin.clone()),
+            Order::Update(update) => {
+                let effect = match update.changes_subscription() {
+                    true => Effect::FleetAlso("webhook.create"),
+                    false => Effect::Plain,
+                };
+                Description::new(RELEASE_0_3, "webhook.update", on_fleet(ChangeAlert), effect)
+                    .detail(move || update.summary())
             }
-            Order::Create(spec) => ("webhook.create", spec.origin.clone()),
-            Order::Update(update) => ("webhook.update", update.summary()),
-            Order::Remove(_) => ("webhook.remove", String::new()),
-            Order::Test(_) => ("webhook.test", String::new()),
-            Order::Replay { since, .. } => ("webhook.replay", format!("since {}", since.rfc3339())),
-            Order::Report(report) => {
-                let Progress {
-                    delivered, missed, ..
-                } = report.progress;
-                (
-                    "webhook.report",
-                    format!("{delivered} delivered, {missed} missed"),
-                )
-            }
+            Order::Remove(_) =>
+                Description::new(RELEASE_0_2, "webhook.remove", on_fleet(ChangeAlert), Effect::Plain),
+            Order::Test(_) =>
+                Description::new(RELEASE_0_2, "webhook.test", on_fleet(ChangeAlert), Effect::Plain),
+            Order::Replay { since, .. } =>
+                Description::new(RELEASE_0_2, "webhook.replay", on_fleet(ChangeAlert), Effect::Plain)
+                    .detail(move || format!("since {}", since.rfc3339())),
+            Order::Report(report) =>
+                Description::new(RELEASE_0_2, "webhook.report", Requirement::Pilot, Effect::Plain).detail(move || {
+                    let Progress { delivered, missed, .. } = report.progress;
+                    format!("{delivered} delivered, {missed} missed")
+                }),
         }
     }
 }

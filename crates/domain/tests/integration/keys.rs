@@ -289,7 +289,6 @@ fn every_field_of_a_secret_is_known() {
         ("cdc/ended.rs", 1),      // visit_others
         ("cdc/mod.rs", 1),        // visit_others
         ("checkpoint.rs", 1),     // visit_others
-        ("command.rs", 3),        // A command.
         ("credential/mod.rs", 3), // The tenant's row, and visit_others
         ("keys/rewrap.rs", 1),    // A command.
         ("mask/mod.rs", 2),       // visit_others, and a command
@@ -301,6 +300,7 @@ fn every_field_of_a_secret_is_known() {
         ("webhook/update.rs", 5), // visit_others, and a command
         // visit_others, and a command
         ("identity/provider_session.rs", 2),
+        ("command/bootstrap.rs", 3), // A command.
     ];
     let root = std::path::Path::new("src");
     let (mut paths, mut found) = (vec![root.to_owned()], BTreeSet::new());

@@ -58,15 +58,17 @@ async fn start(node: &NodeContext, due: Vec<(TenantId, backup::Command)>) {
         Err(error) => return warn!(%error, "leadership is not confirmed; no scheduled backup is started"),
     };
     for (tenant, command) in due {
-        let (kind, _) = command.summary();
+        let kind = command.describe().audit_name.to_owned();
         let command = Command::Backup(command);
         match policy::propose(node, permit.clone(), command, PROPOSE_TIMEOUT).await {
             Ok(committed) => {
                 if let Err(refusal) = committed.outcome {
-                    warn!(%tenant, kind, %refusal, "a scheduled operation was refused");
+                    warn!(%tenant, kind = kind.as_str(), %refusal, "a scheduled operation was refused");
                 }
             }
-            Err(error) => return warn!(%tenant, kind, %error, "a scheduled operation was not started"),
+            Err(error) => {
+                return warn!(%tenant, kind = kind.as_str(), %error, "a scheduled operation was not started");
+            }
         }
     }
 }

@@ -1,50 +1,22 @@
-//! Lists what a command does to which tenants, in the terms of policies.
+//! Resolves a command's `Effect` against State: which actions it amounts to, on which tenants.
 //!
 //! A bulk command is checked for each tenant that it touches, and also as the single-tenant action that it amounts to.
-//! The matches are exhaustive, so a new command fails the build until its effects are stated here.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use reeve_domain::access_policy::{Order, Resource, approval};
-use reeve_domain::cdc;
+use reeve_domain::access_policy::{Resource, approval};
+use reeve_domain::command::Effect;
 use reeve_domain::migration::rollout::{self, Rollout};
-use reeve_domain::migration::{self, drift, names, versions};
+use reeve_domain::migration::{migrate, names, versions};
 use reeve_domain::policy::Role;
 use reeve_domain::relocation::evacuation::{self, Plan};
-use reeve_domain::replication::commands::Action as Replication;
 use reeve_domain::tenant::{Create, Update};
 use reeve_domain::values::Name;
-use reeve_domain::{Command, State, TenantId, backup, encryption, identity, usage};
+use reeve_domain::{Command, State, TenantId, backup, cdc};
 use reeve_proto::Rpc;
 
+use super::actions::{self, DROP_DATA, MIGRATE_BACK, SHORTEN_WINDOW, policy_action};
 use super::data_loss::{self, Losses};
-use super::{action_groups, policy_action};
-
-const ACCEPT_DATA_LOSS: &str = "group.accept_data_loss";
-const DROP_DATA: &str = "tenant.drop_data";
-const MIGRATE_BACK: &str = "tenant.migrate_back";
-const SHORTEN_WINDOW: &str = "store.shorten_window";
-
-/// Further actions of calls that make several kinds of change.
-pub(super) const VARIANTS: &[(&str, Rpc)] = &[
-    ("tenant.set_labels", Rpc::TenantUpdateTenant),
-    ("tenant.set_limits", Rpc::TenantUpdateTenant),
-    ("tenant.import", Rpc::TenantCreateTenant),
-    ("tenant.unhold", Rpc::BackupSetLegalHold),
-    ("group.switchover", Rpc::GroupManageReplication),
-    ("group.failover", Rpc::GroupManageReplication),
-    ("group.remove_member", Rpc::GroupManageReplication),
-    ("group.reinit", Rpc::GroupManageReplication),
-    ("rollout.resume", Rpc::MigrationManageRollout),
-    ("schema.try", Rpc::SchemaPushSchema),
-    ("rollout.abort", Rpc::MigrationManageRollout),
-    ("rollout.rollback", Rpc::MigrationManageRollout),
-    (ACCEPT_DATA_LOSS, Rpc::GroupManageReplication),
-    (DROP_DATA, Rpc::MigrationMigrateTenant),
-    (MIGRATE_BACK, Rpc::MigrationMigrateTenant),
-    (SHORTEN_WINDOW, Rpc::BackupAddStore),
-    ("approval.reject", Rpc::PolicyDecideApproval),
-];
 
 /// What must be allowed before a command is proposed.
 #[derive(Debug, Default)]
@@ -71,139 +43,17 @@ pub(super) struct Effects {
 
 /// `tenant` is the one that the caller's permit names.
 pub(super) fn of(state: &State, rpc: Rpc, command: &Command, tenant: Option<&TenantId>) -> Effects {
+    let description = command.describe();
     let mut effects = Effects {
-        action: policy_action(rpc),
+        action: description.policy_action.unwrap_or(policy_action(rpc)),
+        implied: description.implied.to_vec(),
         tenants: tenant.into_iter().cloned().collect(),
         shows_tenants: tenant.is_some(),
         ..Effects::default()
     };
-    match command {
-        Command::CreateTenant(order) => effects.create(order),
-        Command::UpdateTenant(order) => effects.update(state, order),
-        Command::Usage(usage::Order::SetLimits(order)) => {
-            effects.implied.push("tenant.set_limits");
-            effects.update(state, &order.update);
-        }
-        Command::CancelOperation(order) => effects.operation(state, &order.operation),
-        Command::RetryOperation(order) => effects.operation(state, &order.operation),
-        Command::FenceGroup { group }
-        | Command::UnfenceGroup { group }
-        | Command::RestartGroup { group }
-        | Command::CordonGroup { group, .. } => effects.group(state, group),
-        Command::UpdateGroupConfig(order) => effects.group(state, &order.group),
-        Command::SetGroupPolicy(order) => effects.group(state, &order.group),
-        Command::SetOfflineLimit(order) => effects.group(state, &order.group),
-        Command::ManageReplication(order) => {
-            effects.action = match order.action {
-                Replication::Switchover { .. } => "group.switchover",
-                Replication::Failover { .. } => "group.failover",
-                Replication::RemoveMember(_) => "group.remove_member",
-                Replication::Reinit(_) => "group.reinit",
-                Replication::Pause { .. }
-                | Replication::Resume
-                | Replication::SetDurability(_)
-                | Replication::ForceDurability(_)
-                | Replication::SetLease { .. }
-                | Replication::DismissWal { .. } => effects.action,
-            };
-            if order.accepts_data_loss() {
-                effects.implied.push(ACCEPT_DATA_LOSS);
-            }
-            effects.group(state, &order.group);
-        }
-        Command::PushSchema(order) => {
-            effects.tenants = on_channel(state, &order.channel);
-            effects.drop_data(data_loss::of_push(state, order));
-        }
-        Command::MintToken(order) if order.role == Role::Agent => {
-            // A standby receives every database of its group.
-            let tenants = placed(state, order.group.as_ref().unwrap_or(&order.name));
-            effects.hand_over(state, "tenant.export", &tenants);
-        }
-        Command::MintToken(order) => effects.credential(state, order.role, &order.tenants),
-        Command::Identity(identity::Command::CreateEnrollmentToken(order)) => {
-            effects.credential(state, order.role, &order.tenants);
-        }
-        Command::Identity(identity::Command::CreateToken(order)) => {
-            effects.credential(state, order.role, &order.tenants);
-        }
-        Command::Encryption(encryption::Order::Require { subject, .. }) => {
-            effects.tenants = match subject {
-                encryption::Subject::Tenant(id) => vec![id.clone()],
-                encryption::Subject::Region(region) => {
-                    let groups = state.groups.values().filter(|group| group.region == *region);
-                    groups.flat_map(|group| placed(state, &group.name)).collect()
-                }
-            };
-        }
-        Command::Encryption(encryption::Order::Attest { member, .. }) => {
-            if let Some(group) = state.group_of_agent(member) {
-                effects.group(state, &group.name);
-            }
-        }
-        Command::Cdc(order) => effects.stream(state, order),
-        Command::Webhook(reeve_domain::webhook::Order::Update(update)) if update.changes_subscription() => {
-            effects.others.push((effects.action, Resource::default()));
-            effects.others.push(("webhook.create", Resource::default()));
-        }
-        Command::Backup(order) => effects.backup(state, order),
-        Command::Migration(order) => effects.migration(state, order),
-        Command::Policy(Order::Decide(order)) => {
-            if !order.approve {
-                effects.action = "approval.reject";
-            }
-            let (action, known) = (effects.action, approval::get(state, &order.id));
-            let resources = known.into_iter().flat_map(|known| &known.request.resources);
-            effects
-                .others
-                .extend(resources.map(|resource| (action, resource.clone())));
-        }
-        // These do only what their action says, to the permit's tenant or to the fleet.
-        Command::AcknowledgeAlert(_)
-        | Command::AcknowledgeCredential(_)
-        | Command::AdvanceReplication(_)
-        | Command::AuditStore(_)
-        | Command::BeginOperation(_)
-        | Command::Ca(_)
-        | Command::Checkpoint(_)
-        | Command::ConfirmAdmission(_)
-        | Command::CreateRegion(_)
-        | Command::DeleteTenant(_)
-        | Command::Found(_)
-        | Command::Identity(_)
-        | Command::Keys(_)
-        | Command::Login(_)
-        | Command::NoteTold(_)
-        | Command::Policy(_)
-        | Command::RaiseVersion(_)
-        | Command::ReadCredential(_)
-        | Command::RedeemToken(_)
-        | Command::RemoveNode { .. }
-        | Command::ReportAlerts(_)
-        | Command::ReportDamage(_)
-        | Command::ReportFindings(_)
-        | Command::ReportMember(_)
-        | Command::ReportReadiness(_)
-        | Command::ReportSilence(_)
-        | Command::ReportStep(_)
-        | Command::ResumeTenant { .. }
-        | Command::RevokePrincipal { .. }
-        | Command::RotateCredential(_)
-        | Command::ScanTenant(_)
-        | Command::SetAllowlist(_)
-        | Command::SetOperationLimits(_)
-        | Command::SuspendTenant { .. }
-        | Command::TestAlert(_)
-        | Command::TimeoutStep(_)
-        | Command::UploadSchemaChunks(_)
-        | Command::Usage(_)
-        | Command::Webhook(_)
-        | Command::Witness(_) => {}
-        #[cfg(feature = "mutants")]
-        Command::Rehearse(_) => {}
-    }
+    effects.resolve(state, description.effect);
     if effects.tenants.is_empty() && effects.others.is_empty() {
-        effects.others.push((effects.action, Resource::default()));
+        effects.on_fleet(effects.action);
     }
     effects
 }
@@ -213,8 +63,121 @@ impl Effects {
     pub fn destructive(&self) -> BTreeSet<&'static str> {
         let others = self.others.iter().map(|(action, _)| action);
         let mut all: BTreeSet<&str> = self.implied.iter().chain(others).copied().collect();
-        all.retain(|action| *action != self.action && action_groups::is_destructive(action));
+        all.retain(|action| *action != self.action && actions::is_destructive(action));
         all
+    }
+
+    fn resolve(&mut self, state: &State, effect: Effect<'_>) {
+        match effect {
+            Effect::Plain => {}
+            Effect::FleetAlso(action) => {
+                self.on_fleet(self.action);
+                self.on_fleet(action);
+            }
+            Effect::AllTenants => {
+                self.on_fleet(self.action);
+                self.tenants = state.tenants.keys().cloned().collect();
+            }
+            Effect::Tenant(id) => self.tenants = vec![id.clone()],
+            Effect::Operation(id) => self.operation(state, id),
+            Effect::Region(region) => {
+                let groups = state.groups.values().filter(|group| group.region == *region);
+                self.tenants = groups.flat_map(|group| placed(state, &group.name)).collect();
+            }
+            Effect::Group(group) => self.group(state, group),
+            Effect::GroupOf(member) => {
+                if let Some(group) = state.group_of_agent(member) {
+                    self.group(state, &group.name);
+                }
+            }
+            Effect::Channel(channel) => self.tenants = on_channel(state, channel),
+            Effect::Stream(id) => {
+                self.tenants = state.cdc.named(id).map(|stream| stream.tenant.clone()).collect();
+                self.shows_tenants = true;
+            }
+            Effect::Store(name) => {
+                self.on_fleet(self.action);
+                self.tenants = stored_with(state, name).into_iter().collect();
+            }
+            Effect::Evacuation(group) => {
+                let entries = evacuation::get(state, group)
+                    .into_iter()
+                    .flat_map(|known| &known.tenants);
+                self.tenants = entries.map(|entry| entry.tenant.clone()).collect();
+                self.shows_tenants = true;
+            }
+            Effect::Approval(id) => {
+                let (action, known) = (self.action, approval::get(state, id));
+                let resources = known.into_iter().flat_map(|known| &known.request.resources);
+                self.others
+                    .extend(resources.map(|resource| (action, resource.clone())));
+            }
+            Effect::Creates(order) => self.create(order),
+            Effect::TriesImport(order) => {
+                let own = self.action;
+                self.create(order);
+                self.others.retain(|(action, _)| *action == own);
+            }
+            Effect::Updates(order) => self.update(state, order),
+            Effect::Copies(original, slug) => self.copy(state, original, slug),
+            Effect::Relocates(action, to) => self.relocate(state, action, to),
+            Effect::MovesBack(id) => {
+                for copy in state
+                    .backups
+                    .get(id)
+                    .into_iter()
+                    .flat_map(|catalog| &catalog.kept)
+                {
+                    self.relocate(state, "tenant.move", Some(&copy.group));
+                }
+            }
+            Effect::Evacuates(order) => self.evacuate(state, order),
+            Effect::AddsStore(order) => self.add_store(state, order),
+            Effect::AddsMember(group) => self.hand_over(state, "tenant.export", &placed(state, group)),
+            Effect::Credential(role, scope) => self.credential(state, role, scope),
+            Effect::CreatesStream(spec) => {
+                let tenants = cdc::command::tenants_of(state, &spec.source);
+                self.tenants = tenants.iter().map(|tenant| tenant.id.clone()).collect();
+                self.export_to_sink(&spec.source);
+            }
+            Effect::EditsStream(spec) => {
+                self.tenants = state
+                    .cdc
+                    .named(&spec.id)
+                    .map(|stream| stream.tenant.clone())
+                    .collect();
+                self.tenants.sort();
+                self.export_to_sink(&spec.source);
+            }
+            Effect::Pushes(order) => {
+                self.tenants = on_channel(state, &order.channel);
+                self.drop_data(data_loss::of_push(state, order));
+            }
+            Effect::Migrates(order) => self.migrate(state, order),
+            Effect::JoinsChannel(name) => {
+                self.channel = Some(name.clone());
+                if let Some(channel) = state.schemas.get(name) {
+                    self.drop_data(data_loss::of_channel(state, channel, [], true));
+                }
+            }
+            Effect::StartsRollout(order) => {
+                self.start_rollout(state, order);
+                let name = &order.channel;
+                self.channel = Some(name.clone());
+                let named = state
+                    .schemas
+                    .get(name)
+                    .filter(|_| !order.version.is_empty())
+                    .and_then(|channel| names::resolve(state, name, channel, &order.version).ok());
+                self.migrate_forward(state, named.unwrap_or_else(|| versions::newest(state, name)));
+            }
+            Effect::ManagesRollout(order) => self.manage_rollout(state, order),
+            Effect::ExecsRollout(order) => self.start_rollout(state, order),
+        }
+    }
+
+    fn on_fleet(&mut self, action: &'static str) {
+        self.others.push((action, Resource::default()));
     }
 
     /// A new tenant may be placed in any of its regions.
@@ -275,40 +238,19 @@ impl Effects {
     }
 
     fn hand_over(&mut self, state: &State, action: &'static str, tenants: &[TenantId]) {
-        self.others.push((self.action, Resource::default()));
+        self.on_fleet(self.action);
         self.others
             .extend(tenants.iter().map(|id| (action, Resource::of_id(state, id))));
     }
 
-    fn stream(&mut self, state: &State, order: &cdc::Order) {
-        match order {
-            cdc::Order::Create(spec) => {
-                let tenants = cdc::command::tenants_of(state, &spec.source);
-                self.tenants = tenants.iter().map(|tenant| tenant.id.clone()).collect();
-                self.export_to_sink(&spec.source, &["tenant.export"]);
-            }
-            cdc::Order::Edit(order) => {
-                let streams = state.cdc.named(&order.spec.id);
-                self.tenants = streams.map(|stream| stream.tenant.clone()).collect();
-                self.tenants.sort();
-                self.export_to_sink(&order.spec.source, &["cdc.create", "tenant.export"]);
-            }
-            cdc::Order::Manage(order) => {
-                let streams = state.cdc.named(&order.stream);
-                self.tenants = streams.map(|stream| stream.tenant.clone()).collect();
-            }
-            cdc::Order::Report(_) | cdc::Order::Expire => {}
-        }
+    fn export_to_sink(&mut self, source: &cdc::Source) {
         self.shows_tenants = true;
-    }
-
-    fn export_to_sink(&mut self, source: &cdc::Source, implied: &[&'static str]) {
-        self.implied.extend(implied);
         if source.channel().is_some() {
-            // It stands for the channel's later tenants.
-            let actions = [self.action].into_iter().chain(implied.iter().copied());
-            self.others
-                .extend(actions.map(|action| (action, Resource::default())));
+            // The fleet stands for the channel's later tenants.
+            self.on_fleet(self.action);
+            for action in &self.implied {
+                self.others.push((*action, Resource::default()));
+            }
         }
     }
 
@@ -353,160 +295,56 @@ impl Effects {
         self.shows_tenants = true;
     }
 
-    fn backup(&mut self, state: &State, order: &backup::Command) {
-        use backup::Command::*;
-        match order {
-            RemoveStore(order) => {
-                self.others.push((self.action, Resource::default()));
-                self.tenants = stored_with(state, &order.name).into_iter().collect();
-            }
-            AddStore(order) | CheckStore(order) => {
-                // The window ends too if a store that does not work takes the place of the region's.
-                let takes_over = order.copy_of.is_none() && !state.backup_stores.contains_key(&order.name);
-                let replaced = backup::store::current(state, &order.region).filter(|_| takes_over);
-                if let Some(store) = backup::store::shortened_by(state, order).or(replaced) {
-                    self.hand_over(
-                        state,
-                        SHORTEN_WINDOW,
-                        &Vec::from_iter(stored_with(state, &store.name)),
-                    );
-                    self.others.push((SHORTEN_WINDOW, Resource::default()));
-                }
-            }
-            SetHold(order) if !order.hold => self.action = "tenant.unhold",
-            UpdatePolicy(order) if order.tenant.is_none() => {
-                self.others.push((self.action, Resource::default()));
-                self.tenants = state.tenants.keys().cloned().collect();
-            }
-            Clone(order) => self.copy(state, &order.original, Some(order.slug.as_str())),
-            MakeCopy(order) => {
-                let masks_nothing = order
-                    .mask
-                    .as_ref()
-                    .is_some_and(|mask| mask.rules.keep_everything());
-                self.implied.extend(masks_nothing.then_some("tenant.clone"));
-                self.copy(state, &order.clone.original, Some(order.clone.slug.as_str()));
-            }
-            ExportMasked(order) if order.mask.rules.keep_everything() => self.implied.push("tenant.export"),
-            SetCopyExpiry(order) if order.lifetime_ms.is_some() => self.implied.push("tenant.delete"),
-            Undelete(order) => self.copy(state, &order.tenant, None),
-            Import(order) => {
-                self.action = "tenant.import";
-                self.create(&order.create);
-            }
-            Move(order) => self.relocate(state, "tenant.move", order.to.as_ref()),
-            MoveBack(order) => {
-                let kept = state
-                    .backups
-                    .get(&order.tenant)
-                    .into_iter()
-                    .flat_map(|catalog| &catalog.kept);
-                for copy in kept {
-                    self.relocate(state, "tenant.move", Some(&copy.group));
-                }
-            }
-            Recover(order) => self.relocate(state, "tenant.recover", Some(&order.to)),
-            Evacuate(order) => {
-                let (action, to) = match &order.plan {
-                    Plan::Drain { to } => ("tenant.move", to.as_ref()),
-                    Plan::Upgrade(upgrade) => ("tenant.move", Some(&upgrade.to)),
-                    Plan::Recover(recovery) => ("tenant.recover", Some(&recovery.to)),
-                };
-                self.group(state, &order.group);
-                // A recovery may restore the whole server, whichever tenants it names.
-                if !order.tenants.is_empty() && !matches!(order.plan, Plan::Recover(_)) {
-                    self.tenants = order.tenants.clone();
-                }
-                self.implied.push(action);
-                self.shows_tenants = true;
-                self.relocate(state, action, to);
-            }
-            CancelEvacuation(order) => {
-                let entries = evacuation::get(state, &order.group)
-                    .into_iter()
-                    .flat_map(|known| &known.tenants);
-                self.tenants = entries.map(|entry| entry.tenant.clone()).collect();
-                self.shows_tenants = true;
-            }
-            AdvanceEvacuation(_) | Create(_) | Discard(_) | DraftMaskRules(_) | Erase(_) | Expire(_)
-            | ExpireCopy(_) | Export(_) | ExportMasked(_) | GiveUp(_) | Remove(_) | ReportStoreCheck(_)
-            | ReportStoreCopy(_) | ReportWalArchive(_) | Restore(_) | SetCopyExpiry(_) | SetHold(_)
-            | UndoRestore(_) | UpdatePolicy(_) | Verify(_) => {}
+    fn add_store(&mut self, state: &State, order: &backup::store::Add) {
+        // The window ends too if a store that does not work takes the place of the region's.
+        let takes_over = order.copy_of.is_none() && !state.backup_stores.contains_key(&order.name);
+        let replaced = backup::store::current(state, &order.region).filter(|_| takes_over);
+        if let Some(store) = backup::store::shortened_by(state, order).or(replaced) {
+            let tenants = Vec::from_iter(stored_with(state, &store.name));
+            self.hand_over(state, SHORTEN_WINDOW, &tenants);
+            self.on_fleet(SHORTEN_WINDOW);
         }
     }
 
-    fn migration(&mut self, state: &State, order: &migration::Order) {
-        use migration::Order::*;
-        match order {
-            RequestDriftChecks(drift::Request::Channel(channel)) => self.tenants = on_channel(state, channel),
-            Migrate(order) => {
-                if let Ok(tenant) = state.tenant(&order.tenant)
-                    && let Ok(target) = order.target(state, tenant)
-                {
-                    self.implied
-                        .extend((target < tenant.schema.applied).then_some(MIGRATE_BACK));
-                    self.drop_data(data_loss::of_tenant(state, tenant, target));
-                    self.channel = Some(tenant.schema.channel.clone());
-                }
+    fn evacuate(&mut self, state: &State, order: &evacuation::Start) {
+        let (action, to) = match &order.plan {
+            Plan::Drain { to } => ("tenant.move", to.as_ref()),
+            Plan::Upgrade(upgrade) => ("tenant.move", Some(&upgrade.to)),
+            Plan::Recover(recovery) => ("tenant.recover", Some(&recovery.to)),
+        };
+        self.group(state, &order.group);
+        // A recovery may restore the whole server, whichever tenants it names.
+        if !order.tenants.is_empty() && !matches!(order.plan, Plan::Recover(_)) {
+            self.tenants = order.tenants.clone();
+        }
+        self.implied.push(action);
+        self.shows_tenants = true;
+        self.relocate(state, action, to);
+    }
+
+    fn migrate(&mut self, state: &State, order: &migrate::Request) {
+        if let Ok(tenant) = state.tenant(&order.tenant)
+            && let Ok(target) = order.target(state, tenant)
+        {
+            self.implied
+                .extend((target < tenant.schema.applied).then_some(MIGRATE_BACK));
+            self.drop_data(data_loss::of_tenant(state, tenant, target));
+            self.channel = Some(tenant.schema.channel.clone());
+        }
+    }
+
+    fn manage_rollout(&mut self, state: &State, order: &rollout::Manage) {
+        self.shows_tenants = true;
+        let Ok(found) = rollout::find(state, &order.rollout) else {
+            return;
+        };
+        self.tenants = rollout_tenants(state, found);
+        if order.action.migrates() {
+            self.channel = Some(found.channel.clone());
+            match order.action == rollout::Action::Rollback || found.is_rolling_back {
+                true => self.implied.push(MIGRATE_BACK),
+                false => self.migrate_forward(state, found.to),
             }
-            ChangeChannel(order) => {
-                self.channel = Some(order.channel.clone());
-                if let Some(channel) = state.schemas.get(&order.channel) {
-                    self.drop_data(data_loss::of_channel(state, channel, [], true));
-                }
-            }
-            StartRollout(order) => {
-                self.start_rollout(state, order);
-                let name = &order.channel;
-                self.channel = Some(name.clone());
-                let named = state
-                    .schemas
-                    .get(name)
-                    .filter(|_| !order.version.is_empty())
-                    .and_then(|channel| names::resolve(state, name, channel, &order.version).ok());
-                self.migrate_forward(state, named.unwrap_or_else(|| versions::newest(state, name)));
-            }
-            ExecRollout(order) => {
-                self.start_rollout(state, &order.start);
-                self.implied.push("tenant.export");
-            }
-            ManageRollout(order) => {
-                let (action, migrates) = match order.action {
-                    rollout::Action::Pause => (self.action, false),
-                    rollout::Action::Abort => ("rollout.abort", false),
-                    rollout::Action::Resume { .. } => ("rollout.resume", true),
-                    rollout::Action::Rollback => ("rollout.rollback", true),
-                };
-                self.action = action;
-                self.implied.extend(migrates.then_some("tenant.migrate"));
-                self.shows_tenants = true;
-                let Ok(found) = rollout::find(state, &order.rollout) else {
-                    return;
-                };
-                self.tenants = rollout_tenants(state, found);
-                self.channel = migrates.then(|| found.channel.clone());
-                if order.action == rollout::Action::Rollback || (migrates && found.is_rolling_back) {
-                    self.implied.push(MIGRATE_BACK);
-                } else if migrates {
-                    self.migrate_forward(state, found.to);
-                }
-            }
-            // A trial changes no tenant, and must not use up the approval of the change that follows it.
-            TryPush(order) => {
-                self.action = "schema.try";
-                self.tenants = on_channel(state, &order.push.channel);
-            }
-            TryImport(order) => {
-                self.action = "schema.try";
-                self.create(&order.create);
-                self.others.retain(|(action, _)| *action == "schema.try");
-            }
-            DeleteChannel(_)
-            | Pin(_)
-            | RequestDriftChecks(_)
-            | StartDriftCheck(_)
-            | AdvanceRollout(_)
-            | BuildTemplate(_) => {}
         }
     }
 
@@ -546,7 +384,6 @@ impl Effects {
         let open = rollout::open(state, &order.channel);
         tenants.extend(open.into_iter().flat_map(|open| rollout_tenants(state, open)));
         self.tenants = tenants.into_iter().collect();
-        self.implied.push("tenant.migrate");
         self.shows_tenants = true;
     }
 }

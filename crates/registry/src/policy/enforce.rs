@@ -12,9 +12,10 @@ use reeve_policy::{ResourceKey, Scope, Verdict};
 use reeve_proto::Rpc;
 use serde::{Deserialize, Serialize};
 
+use super::actions::{DATA, in_words};
 use super::data_loss::{self, Losses};
 use super::effects::{self, Effects};
-use super::{Caller, Denied, Permit, action, action_groups, policy_action, rules, visibility};
+use super::{Caller, Denied, Permit, action, policy_action, rules, visibility};
 
 /// The most kinds of tenant in one approval.
 const RESOURCES_MAX: usize = 200;
@@ -77,9 +78,7 @@ impl Need {
     /// What the command would do, in words that complete "asks to".
     pub fn summary(&self, target: &str, command: &Command) -> String {
         let actions = std::iter::once(&self.action).chain(&self.destructive);
-        let parts: Vec<String> = actions
-            .map(|action| action_groups::in_words(action, target))
-            .collect();
+        let parts: Vec<String> = actions.map(|action| in_words(action, target)).collect();
         let mut words = parts.join(", and so to ");
         if let Command::Login(login::Order::Create(order)) = command {
             words += &match order.duration_ms.div_ceil(60_000) {
@@ -347,7 +346,7 @@ impl Tally<'_> {
             self.check_escape(before, after, |_| true)?;
         }
         for (before, after) in &effects.copies {
-            self.check_escape(before, after, |groups| groups.contains(&action_groups::DATA))?;
+            self.check_escape(before, after, |groups| groups.contains(&DATA))?;
         }
         Ok(())
     }

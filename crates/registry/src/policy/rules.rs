@@ -1,6 +1,5 @@
 //! Connects State to the Cedar engine: the list of actions, the parsed policies, and the caller as policies see it.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
 use arc_swap::ArcSwap;
@@ -11,10 +10,9 @@ use reeve_domain::access_policy::last_resort::is_last_resort;
 use reeve_domain::digest::Hash;
 use reeve_domain::policy::{Action, Role};
 use reeve_policy::{ActionSpec, Engine, Scope, Subject};
-use reeve_proto::Rpc;
 
-use super::effects::VARIANTS;
-use super::{Caller, action, action_groups, policy_action};
+use super::Caller;
+use super::actions::{BY_NAME, Row};
 use crate::controllers::wall;
 
 pub const POLICY_APPLY: &str = "policy.apply";
@@ -22,22 +20,17 @@ pub const POLICY_REMOVE: &str = "policy.remove";
 /// Older sets of policies stay parsed for the reads that still use them.
 const ENGINES_KEPT: usize = 8;
 
-/// Every action that policies can name, sorted, with the permission that roles need for it.
-static PERMISSIONS: LazyLock<BTreeMap<&'static str, Action>> = LazyLock::new(|| {
-    let calls = Rpc::ALL.iter().map(|rpc| (policy_action(*rpc), action(*rpc)));
-    let variants = VARIANTS.iter().map(|(name, rpc)| (*name, action(*rpc)));
-    calls
-        .chain(variants)
-        .filter(|(name, permission)| !is_exempt(name) && *permission != Action::Join)
-        .collect()
-});
-
+/// Every action that policies can name, sorted.
 static ACTIONS: LazyLock<Vec<ActionSpec>> = LazyLock::new(|| {
-    let spec = |(name, permission): (&&'static str, &Action)| {
-        let groups = action_groups::groups(name, *permission).to_vec();
-        ActionSpec { name, groups }
+    let spec = |row: &Row| ActionSpec {
+        name: row.name,
+        groups: row.groups.to_vec(),
     };
-    PERMISSIONS.iter().map(spec).collect()
+    BY_NAME
+        .values()
+        .filter(|row| is_in_policies(row))
+        .map(spec)
+        .collect()
 });
 
 type Engines = Vec<(Hash, Arc<Engine>)>;
@@ -52,7 +45,14 @@ pub fn actions() -> &'static [ActionSpec] {
 
 /// The permission that a role needs for an action, if policies know the action.
 pub fn permission_of(name: &str) -> Option<Action> {
-    PERMISSIONS.get(name).copied()
+    BY_NAME
+        .get(name)
+        .filter(|row| is_in_policies(row))
+        .map(|row| row.permission)
+}
+
+fn is_in_policies(row: &Row) -> bool {
+    !is_exempt(row.name) && row.permission != Action::Join
 }
 
 /// Policies cannot stop enrollment, renewal, signing in and out, or an agent's reports.

@@ -20,207 +20,7 @@ use super::*;
 use reeve_consensus::ForwardedProposal;
 
 /// Who may call what. `n`ode, a`g`ent, `s`ervice, `o`perator, a`u`ditor, `a`dmin; `-` may not.
-const MATRIX: &str = "\
-/reeve.v1.AccessService/CreateJoinToken        -----a
-/reeve.v1.AccessService/Enroll                 ------
-/reeve.v1.AccessService/RenewCertificate       ngsoua
-/reeve.v1.AccessService/ListPrincipals         ----ua
-/reeve.v1.AccessService/RevokePrincipal        -----a
-/reeve.v1.AccessService/WhoAmI                 ngsoua
-/reeve.v1.IdentityService/CreateApiToken       -----a
-/reeve.v1.IdentityService/ListApiTokens        ----ua
-/reeve.v1.IdentityService/RevokeApiToken       -----a
-/reeve.v1.IdentityService/CreateEnrollmentToken -----a
-/reeve.v1.IdentityService/ListEnrollmentTokens ----ua
-/reeve.v1.IdentityService/RevokeEnrollmentToken -----a
-/reeve.v1.IdentityService/ListPeople           n--oua
-/reeve.v1.IdentityService/UpdatePerson         -----a
-/reeve.v1.IdentityService/ListSessions         ----ua
-/reeve.v1.IdentityService/EndSession           -----a
-/reeve.v1.IdentityService/ReinstatePerson      -----a
-/reeve.v1.IdentityService/SignOut              ngsoua
-/reeve.v1.IdentityService/CheckSession         ngsoua
-/reeve.v1.IdentityService/CreateSignInLink     ngsoua
-/reeve.v1.IdentityService/RedeemSignInLink     ------
-/reeve.v1.IdentityService/StartDeviceSignIn    ------
-/reeve.v1.IdentityService/FinishDeviceSignIn   ------
-/reeve.v1.IdentityService/StartBrowserSignIn   ------
-/reeve.v1.IdentityService/FinishBrowserSignIn  ------
-/reeve.v1.IdentityService/BackChannelLogout    ------
-/reeve.v1.AgentService/Join                    ------
-/reeve.v1.AgentService/Session                 -g----
-/reeve.v1.AgentService/Renew                   -g----
-/reeve.v1.AgentService/SyncReplication         -g----
-/reeve.v1.AgentService/GetAdmission            -g----
-/reeve.v1.AgentService/GetBackupStore          -g----
-/reeve.v1.AgentService/GetBackupKey            -g----
-/reeve.v1.AgentService/SyncStores              -g----
-/reeve.v1.AgentService/SyncStreams             -g----
-/reeve.v1.AgentService/SyncWalArchive          -g----
-/reeve.v1.AgentService/GetWalRepository        -g----
-/reeve.v1.AgentService/SyncAuditLog            -g----
-/reeve.v1.AlertService/ListAlerts              ---oua
-/reeve.v1.AlertService/AcknowledgeAlert        ---o-a
-/reeve.v1.AlertService/TestAlert               ---o-a
-/reeve.v1.WebhookService/CreateWebhook         ---o-a
-/reeve.v1.WebhookService/ListWebhooks          ---oua
-/reeve.v1.WebhookService/UpdateWebhook         ---o-a
-/reeve.v1.WebhookService/RemoveWebhook         ---o-a
-/reeve.v1.WebhookService/TestWebhook           ---o-a
-/reeve.v1.WebhookService/ReplayWebhook         ---o-a
-/reeve.v1.WebhookService/GetAllowedHosts       ---oua
-/reeve.v1.WebhookService/ChangeAllowedHosts    -----a
-/reeve.v1.AuditService/TailRecords             ----ua
-/reeve.v1.AuditService/ListShards              ----ua
-/reeve.v1.AuditService/ListAuditEvents         ----ua
-/reeve.v1.BackupService/AddStore               -----a
-/reeve.v1.BackupService/GetStoreCheck          ---oua
-/reeve.v1.BackupService/ListStores             ---oua
-/reeve.v1.BackupService/RemoveStore            -----a
-/reeve.v1.BackupService/UpdatePolicy           ---o-a
-/reeve.v1.BackupService/SetLegalHold           ---o-a
-/reeve.v1.BackupService/CreateBackup           ---o-a
-/reeve.v1.BackupService/ListBackups            ---oua
-/reeve.v1.BackupService/ListSummaries          ---oua
-/reeve.v1.BackupService/VerifyBackup           ---o-a
-/reeve.v1.BackupService/RemoveBackup           ---o-a
-/reeve.v1.BackupService/RestoreTenant          ---o-a
-/reeve.v1.BackupService/UndoRestore            ---o-a
-/reeve.v1.BackupService/DiscardReplaced        ---o-a
-/reeve.v1.BackupService/CloneTenant            ---o-a
-/reeve.v1.BackupService/UndeleteTenant         ---o-a
-/reeve.v1.BackupService/RecoverTenant          ---o-a
-/reeve.v1.BackupService/MoveTenant             ---o-a
-/reeve.v1.BackupService/MoveTenantBack         ---o-a
-/reeve.v1.BackupService/DrainGroup             ---o-a
-/reeve.v1.BackupService/UpgradeGroup           ---o-a
-/reeve.v1.BackupService/RecoverGroup           ---o-a
-/reeve.v1.BackupService/GetEvacuation          ---oua
-/reeve.v1.BackupService/CancelEvacuation       ---o-a
-/reeve.v1.BackupService/ExportTenant           -----a
-/reeve.v1.BenchService/Empty                   --so-a
-/reeve.v1.CheckpointService/GetCheckpointStatus ----ua
-/reeve.v1.CheckpointService/GetSignedCheckpoint ----ua
-/reeve.v1.CheckpointService/CreateCheckpoint   -----a
-/reeve.v1.CheckpointService/UpdateCheckpointSettings -----a
-/reeve.v1.ClusterService/GetCluster            n--oua
-/reeve.v1.ClusterService/JoinNode              ------
-/reeve.v1.ClusterService/RemoveNode            -----a
-/reeve.v1.ClusterService/TransferLeader        -----a
-/reeve.v1.ClusterService/SaveSnapshot          -----a
-/reeve.v1.ClusterService/RenewNode             ngsoua
-/reeve.v1.CaService/GetCa                      n--oua
-/reeve.v1.CaService/CheckCertificate           ngsoua
-/reeve.v1.CaService/RenewCa                    -----a
-/reeve.v1.CaService/RotateCa                   -----a
-/reeve.v1.CdcService/CreateStream              -----a
-/reeve.v1.CdcService/GetStream                 ---oua
-/reeve.v1.CdcService/ListStreams               ---oua
-/reeve.v1.CdcService/UpdateStream              -----a
-/reeve.v1.CdcService/PauseStream               ---o-a
-/reeve.v1.CdcService/ResumeStream              ---o-a
-/reeve.v1.CdcService/ResnapshotStream          ---o-a
-/reeve.v1.CdcService/DeleteStream              ---o-a
-/reeve.v1.EncryptionService/GetEncryption      ---oua
-/reeve.v1.EncryptionService/AttestEncryption   ---o-a
-/reeve.v1.EncryptionService/RequireEncryption  -----a
-/reeve.v1.ComplianceService/GetComplianceReport ----ua
-/reeve.v1.DatabaseService/ListFindings         ---oua
-/reeve.v1.DatabaseService/ScanIsolation        ---o-a
-/reeve.v1.DatabaseService/RotateCredential     ---o-a
-/reeve.v1.DatabaseService/GetHealth            ---oua
-/reeve.v1.DatabaseService/ListCredentials      ---oua
-/reeve.v1.ErasureService/EraseTenant           ---o-a
-/reeve.v1.ErasureService/GetErasure            ---oua
-/reeve.v1.GroupService/ListRegions             ---oua
-/reeve.v1.GroupService/CreateRegion            ---o-a
-/reeve.v1.GroupService/ListGroups              ---oua
-/reeve.v1.GroupService/GetGroup                ---oua
-/reeve.v1.GroupService/FenceGroup              ---o-a
-/reeve.v1.GroupService/UnfenceGroup            ---o-a
-/reeve.v1.GroupService/CordonGroup             ---o-a
-/reeve.v1.GroupService/SetOfflineLimit         -----a
-/reeve.v1.GroupService/GetGroupConfig          ---oua
-/reeve.v1.GroupService/UpdateGroupConfig       ---o-a
-/reeve.v1.GroupService/RestartGroup            ---o-a
-/reeve.v1.GroupService/GetReplication          ---oua
-/reeve.v1.GroupService/ManageReplication       ---o-a
-/reeve.v1.KeyService/ListKeys                  n--oua
-/reeve.v1.KeyService/ExportKeyRing             -----a
-/reeve.v1.KeyService/RotateKey                 -----a
-/reeve.v1.KeyService/RetireKey                 -----a
-/reeve.v1.KeyService/SetKeyProvider            -----a
-/reeve.v1.KeyService/SetRecoveryKey            -----a
-/reeve.v1.KeyService/SetKeySchedule            -----a
-/reeve.v1.KeyService/CancelKeyChange           -----a
-/reeve.v1.KeyService/SyncStoreKeys             -g----
-/reeve.v1.KeyService/RewrapBackupKeys          -g----
-/reeve.v1.LoginService/CreateReadOnlyLogin     --soua
-/reeve.v1.LoginService/CreateReadWriteLogin    -----a
-/reeve.v1.LoginService/ListLogins              ---oua
-/reeve.v1.LoginService/ReleaseLogin            ngsoua
-/reeve.v1.LoginService/RevokeLogin             ---o-a
-/reeve.v1.LoginService/SyncLogins              -g----
-/reeve.v1.MaskService/CloneMasked              ---o-a
-/reeve.v1.MaskService/ExportMasked             -----a
-/reeve.v1.MaskService/DraftMaskRules           ---o-a
-/reeve.v1.MaskService/ListCopies               ---oua
-/reeve.v1.MaskService/SetCopyExpiry            ---o-a
-/reeve.v1.MaskService/GetMaskKey               -g----
-/reeve.v1.MigrationService/MigrateTenant       ---o-a
-/reeve.v1.MigrationService/PinTenant           ---o-a
-/reeve.v1.MigrationService/SetTenantChannel    ---o-a
-/reeve.v1.MigrationService/GetSchemaStatus     ---oua
-/reeve.v1.MigrationService/CheckDrift          ---o-a
-/reeve.v1.MigrationService/StartRollout        ---o-a
-/reeve.v1.MigrationService/BuildTemplate       -----a
-/reeve.v1.MigrationService/ExecRollout         -----a
-/reeve.v1.MigrationService/ManageRollout       ---o-a
-/reeve.v1.MigrationService/GetRollout          ---oua
-/reeve.v1.MigrationService/ListRollouts        ---oua
-/reeve.v1.OperationService/GetOperation        ---oua
-/reeve.v1.OperationService/ListOperations      ---oua
-/reeve.v1.OperationService/WaitOperation       ---oua
-/reeve.v1.OperationService/WatchOperation      ---oua
-/reeve.v1.OperationService/CancelOperation     ---o-a
-/reeve.v1.OperationService/RetryOperation      ---o-a
-/reeve.v1.OperationService/GetOperationLimits  ---oua
-/reeve.v1.OperationService/SetOperationLimits  -----a
-/reeve.v1.PolicyService/ApplyPolicy            -----a
-/reeve.v1.PolicyService/ListPolicies           ----ua
-/reeve.v1.PolicyService/RemovePolicy           -----a
-/reeve.v1.PolicyService/GetPolicyDecision      ---oua
-/reeve.v1.PolicyService/ListApprovals          ---oua
-/reeve.v1.PolicyService/DecideApproval         ---o-a
-/reeve.v1.ResolverService/Resolve              --so-a
-/reeve.v1.ResolverService/BatchResolve         --so-a
-/reeve.v1.ResolverService/Watch                --so-a
-/reeve.v1.ResolverService/GetCredential        -gs---
-/reeve.v1.ResolverService/AcknowledgeCredential -gs---
-/reeve.v1.SchemaService/UploadSchemaChunks     ---o-a
-/reeve.v1.SchemaService/PushSchema             ---o-a
-/reeve.v1.SchemaService/DeleteSchema           ---o-a
-/reeve.v1.SchemaService/ListSchemas            -g-o-a
-/reeve.v1.SchemaService/GetSchema              -g-o-a
-/reeve.v1.SchemaService/GetSchemaChunks        -g-o-a
-/reeve.v1.TenantService/CreateTenant           ---o-a
-/reeve.v1.TenantService/GetTenant              ---oua
-/reeve.v1.TenantService/ListTenants            ---oua
-/reeve.v1.TenantService/UpdateTenant           ---o-a
-/reeve.v1.TenantService/SuspendTenant          ---o-a
-/reeve.v1.TenantService/ResumeTenant           ---o-a
-/reeve.v1.TenantService/SetAllowlist           ---o-a
-/reeve.v1.TenantService/DeleteTenant           ---o-a
-/reeve.v1.IntegrityService/GetIntegrity        ---oua
-/reeve.v1.IntegrityService/CheckIntegrity      ---o-a
-/reeve.v1.IntegrityService/SyncIntegrity       -g----
-/reeve.v1.UsageService/GetGroupUsage           ---oua
-/reeve.v1.UsageService/ListTenantLoad          ---oua
-/reeve.v1.UsageService/GetActivity             ---oua
-/reeve.v1.UsageService/CancelSession           ---o-a
-/reeve.v1.UsageService/ReadErrors              --soua
-/reeve.v1.UsageService/SyncUsage               -g----
-";
+const MATRIX: &str = include_str!("../../tests/golden/permissions.txt");
 
 const LETTERS: [(Role, char); 6] = [
     (Role::Node, 'n'),
@@ -259,8 +59,8 @@ fn each_kind_of_change_is_an_action_of_its_own() {
     {
         assert!(seen.insert(policy_action(*rpc)), "{rpc:?} shares its action");
     }
-    for (name, _) in effects::VARIANTS {
-        assert!(seen.insert(*name), "{name} is also a call's action");
+    for row in actions::variants() {
+        assert!(seen.insert(row.name), "{} is also a call's action", row.name);
     }
 }
 
@@ -292,6 +92,7 @@ fn state() -> State {
     state
 }
 
+/// `UPDATE=1` adds the rows of new calls. It never changes or removes a row.
 #[test]
 fn every_role_may_call_exactly_this() {
     let state = state();
@@ -300,6 +101,7 @@ fn every_role_may_call_exactly_this() {
         MATRIX
             .lines()
             .position(|line| line.split_whitespace().next() == Some(rpc.path()))
+            .unwrap_or(usize::MAX)
     });
     let mut found = String::new();
     for rpc in rpcs {
@@ -315,7 +117,12 @@ fn every_role_may_call_exactly_this() {
             .collect();
         found.push_str(&format!("{:<46} {may}\n", rpc.path()));
     }
-    assert_eq!(found, MATRIX);
+    if std::env::var_os("UPDATE").is_some() && found != MATRIX && found.starts_with(MATRIX) {
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/permissions.txt");
+        std::fs::write(path, found).unwrap();
+    } else {
+        assert_eq!(found, MATRIX);
+    }
 }
 
 #[test]
@@ -609,7 +416,7 @@ fn the_api_page_lists_who_may_make_each_call() {
             .trim_start_matches("/reeve.v1.")
             .split_once('/')
             .unwrap();
-        let action = rpc_actions::action(*rpc);
+        let action = super::action(*rpc);
         let roles = Role::ALL.into_iter().filter(|role| allows(*role, action));
         let roles: Vec<_> = roles.map(Role::as_str).collect();
         let who = match action {

@@ -229,7 +229,6 @@ pub(super) const INTERNAL: &[Rpc] = &[
     KeyRewrapBackupKeys,
     UsageSyncUsage,
     IntegritySyncIntegrity,
-    IntegritySyncIntegrity,
     LoginSyncLogins,
     ClusterJoinNode,
     ClusterRenewNode,

@@ -31,6 +31,15 @@ pub enum Action {
 }
 
 impl Action {
+    /// Whether tenants are migrated after it.
+    pub fn migrates(self) -> bool {
+        match self {
+            Action::Pause | Action::Abort => false,
+            Action::Resume { .. } | Action::Rollback => true,
+        }
+    }
+
+    /// Its action in the audit log and in policies.
     pub(in crate::migration) fn audit_name(self) -> &'static str {
         match self {
             Action::Pause => "rollout.pause",

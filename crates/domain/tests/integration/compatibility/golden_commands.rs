@@ -596,7 +596,7 @@ fn entry(command: Command) -> Entry {
 fn every_released_command_is_read_as_it_was_written() {
     let mut names = BTreeSet::new();
     for command in commands() {
-        let variant = version::name(&command).to_owned();
+        let variant = version::name(&command);
         assert_eq!(variant, gold::variant_name(&command));
         gold::check(&format!("v1/{variant}"), &entry(command));
         names.insert(variant);

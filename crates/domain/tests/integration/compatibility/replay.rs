@@ -65,7 +65,7 @@ fn the_newest_log_has_every_command_and_every_refusal_that_is_remembered() {
         false => log(Versions::KNOWN.max),
     };
     let names = |all: Vec<&'static str>| all.into_iter().map(str::to_owned).collect::<BTreeSet<_>>();
-    let commands: BTreeSet<String> = log.iter().map(|e| version::name(&e.command).to_owned()).collect();
+    let commands: BTreeSet<String> = log.iter().map(|e| version::name(&e.command)).collect();
     assert_eq!(commands, names(gold::variants::<Command>()));
     let mut state = State::default();
     let refused = log

@@ -80,43 +80,17 @@ impl CallKind {
             Rpc::AgentRenew | Rpc::ClusterRenewNode => CallKind::Renewal,
             Rpc::AgentSyncReplication | Rpc::AgentGetAdmission => CallKind::Replication,
             Rpc::ResolverBatchResolve
-            | Rpc::AccessListPrincipals
-            | Rpc::AlertListAlerts
-            | Rpc::AuditListAuditEvents
-            | Rpc::AuditListShards
-            | Rpc::BackupListBackups
-            | Rpc::BackupListStores
-            | Rpc::BackupListSummaries
             | Rpc::CheckpointGetSignedCheckpoint
-            | Rpc::MaskListCopies
-            | Rpc::CdcListStreams
             | Rpc::ComplianceGetComplianceReport
-            | Rpc::DatabaseListCredentials
-            | Rpc::DatabaseListFindings
-            | Rpc::GroupListGroups
-            | Rpc::GroupListRegions
-            | Rpc::IdentityListApiTokens
-            | Rpc::IdentityListEnrollmentTokens
-            | Rpc::IdentityListPeople
-            | Rpc::IdentityListSessions
-            | Rpc::LoginListLogins
-            | Rpc::KeyListKeys
-            | Rpc::MigrationListRollouts
-            | Rpc::OperationListOperations
-            | Rpc::PolicyListApprovals
-            | Rpc::PolicyListPolicies
             | Rpc::SchemaGetSchema
-            | Rpc::SchemaGetSchemaChunks
-            | Rpc::SchemaListSchemas
-            | Rpc::TenantListTenants
-            | Rpc::WebhookListWebhooks
-            | Rpc::UsageListTenantLoad => CallKind::Page,
+            | Rpc::SchemaGetSchemaChunks => CallKind::Page,
             Rpc::SchemaPushSchema
             | Rpc::CdcCreateStream
             | Rpc::CdcUpdateStream
             | Rpc::MaskCloneMasked
             | Rpc::MaskExportMasked
             | Rpc::MaskDraftMaskRules => CallKind::Push,
+            _ if rpc.path().contains("/List") => CallKind::Page,
             _ => CallKind::Call,
         }
     }

@@ -198,7 +198,8 @@ run_newest() {
     "$bin/postgres" --version
     if is_selection || [ -n "$shard" ] || $only_failed; then none=pass; fi
     REEVE_TEST_PG_BIN=$bin REEVE_AGENT_POSTGRES__BIN_DIR=$bin TMPDIR=$(memory_or_disk) \
-        nextest tests-postgres-18 tests-postgres-18 "(package(=reeve-agent) | package(=reeve-database)) & kind(test) & $filter" --no-tests=$none
+        nextest tests-postgres-18 tests-postgres-18 \
+        "(package(=reeve-agent) | package(=reeve-database) | package(=reeve-cli) & test(/^external::/)) & kind(test) & $filter" --no-tests=$none
 }
 judge_leaks() {
     awk '
@@ -217,7 +218,7 @@ report_coverage() {
     scripts/coverage.sh "$profiles" "$objects" "${gate[@]}" || failed+=(coverage)
 }
 check_leaks() { judge_leaks || failed+=(secrets); }
-has_agent_tests() { [ ${#packages[@]} -eq 0 ] || [[ " ${packages[*]} " =~ \ reeve-(agent|database)\  ]]; }
+has_agent_tests() { [ ${#packages[@]} -eq 0 ] || [[ " ${packages[*]} " =~ \ reeve-(agent|cli|database)\  ]]; }
 
 mkdir -p "$reports" "$failures"
 if $only_failed && [ -z "$(ls -A "$failures")" ]; then

@@ -20,6 +20,7 @@ pub struct Agent {
     name: String,
     region: String,
     group: String,
+    is_external: bool,
     dir: PathBuf,
     config: PathBuf,
     token_file: PathBuf,
@@ -53,6 +54,7 @@ impl Agent {
             name: config.name.clone(),
             region: ports.region.clone(),
             group: ports.group().to_owned(),
+            is_external: config.external.is_some(),
             dir: config.dir.clone(),
             token_file: config.dir.join("token"),
             process: Process::new(&format!("agent-{}", config.name), program, args, log, ledger),
@@ -72,6 +74,11 @@ impl Agent {
     /// Its group, which is named after its first member.
     pub fn group(&self) -> &str {
         &self.group
+    }
+
+    /// Whether its group is external. It then has no PostgreSQL of its own.
+    pub fn is_external(&self) -> bool {
+        self.is_external
     }
 
     /// The folder with all files of its host.

@@ -6,6 +6,7 @@ use anyhow::Result;
 use reeve_bootstrap::tables::{merge, table, text};
 use toml::{Table, Value};
 
+use crate::provider::ExternalAddress;
 use crate::system::os;
 
 /// An agent's configuration.
@@ -21,6 +22,8 @@ pub(crate) struct AgentConfig {
     pub(crate) run_as: Option<String>,
     pub(crate) schemas: Vec<(String, PathBuf)>,
     pub(crate) http: String,
+    /// The server of an external group.
+    pub(crate) external: Option<ExternalAddress>,
     pub(crate) settings: Table,
 }
 
@@ -39,28 +42,6 @@ impl AgentConfig {
 
     /// Writes it and gives back where.
     pub(crate) fn write(&self) -> Result<PathBuf> {
-        let mut postgres = vec![
-            ("mode", "managed".into()),
-            ("data_dir", text(&self.postgres_dir())),
-            ("listen", "127.0.0.1".into()),
-            ("port", Value::from(i64::from(self.port))),
-            ("socket_dir", text(&self.socket_dir())),
-            // Many instances share this machine.
-            ("memory_mb", 256.into()),
-            ("network", "default".into()),
-            ("advertise_host", "127.0.0.1".into()),
-            ("advertise_port", Value::from(i64::from(self.advertise_port))),
-        ];
-        if let Some(user) = &self.run_as {
-            postgres.push(("run_as", user.clone().into()));
-        }
-        if let Some(port) = self.replication_port {
-            let address = table([
-                ("host".to_owned(), "127.0.0.1".into()),
-                ("port".to_owned(), i64::from(port).into()),
-            ]);
-            postgres.push(("networks", table([("replication".to_owned(), address)])));
-        }
         let mut top = Table::new();
         top.insert("name".into(), self.name.clone().into());
         top.insert("data_dir".into(), text(&self.data_dir()));
@@ -68,10 +49,17 @@ impl AgentConfig {
             "registry".into(),
             table([("nodes".to_owned(), self.nodes.clone().into())]),
         );
-        top.insert(
-            "postgres".into(),
-            table(postgres.into_iter().map(|(key, v)| (key.to_owned(), v))),
-        );
+        let mut postgres = match &self.external {
+            Some(address) => {
+                top.insert("external".into(), section(external(address)));
+                vec![("mode", "external".into()), ("network", "default".into())]
+            }
+            None => self.managed(),
+        };
+        if let Some(user) = &self.run_as {
+            postgres.push(("run_as", user.clone().into()));
+        }
+        top.insert("postgres".into(), section(postgres));
         let schemas = self
             .schemas
             .iter()
@@ -86,6 +74,48 @@ impl AgentConfig {
         os::write(&path, &toml::to_string_pretty(&top)?)?;
         Ok(path)
     }
+
+    fn managed(&self) -> Vec<(&'static str, Value)> {
+        let mut postgres = vec![
+            ("mode", "managed".into()),
+            ("data_dir", text(&self.postgres_dir())),
+            ("listen", "127.0.0.1".into()),
+            ("port", Value::from(i64::from(self.port))),
+            ("socket_dir", text(&self.socket_dir())),
+            // Many instances share this machine.
+            ("memory_mb", 256.into()),
+            ("network", "default".into()),
+            ("advertise_host", "127.0.0.1".into()),
+            ("advertise_port", Value::from(i64::from(self.advertise_port))),
+        ];
+        if let Some(port) = self.replication_port {
+            let address = table([
+                ("host".to_owned(), "127.0.0.1".into()),
+                ("port".to_owned(), i64::from(port).into()),
+            ]);
+            postgres.push(("networks", table([("replication".to_owned(), address)])));
+        }
+        postgres
+    }
+}
+
+fn external(address: &ExternalAddress) -> Vec<(&'static str, Value)> {
+    let mut keys = vec![
+        ("host", address.host.clone().into()),
+        ("port", i64::from(address.port).into()),
+        ("user", address.user.clone().into()),
+        ("ca_file", text(&address.ca_file)),
+        ("password_file", text(&address.password_file)),
+    ];
+    if let Some((host, port)) = &address.reader {
+        keys.push(("reader_host", host.clone().into()));
+        keys.push(("reader_port", i64::from(*port).into()));
+    }
+    keys
+}
+
+fn section(keys: Vec<(&'static str, Value)>) -> Value {
+    table(keys.into_iter().map(|(key, value)| (key.to_owned(), value)))
 }
 
 /// An agent's settings on top of those for a disk that others fill too: only a full one counts as low.

@@ -145,6 +145,34 @@ impl PortPlan {
         Ok(member)
     }
 
+    /// Draws free ports for an agent of an external group. The plan does not keep them: no client knows them.
+    pub(crate) fn draw_external(&self, name: &str, region: &str, group: &str) -> Result<AgentPorts> {
+        let mut free = ports::free(1 + self.nodes.len())?.into_iter();
+        let mut next = || free.next().context("ports ran out");
+        let mut agent = AgentPorts {
+            name: name.to_owned(),
+            region: region.to_owned(),
+            group: Some(group.to_owned()),
+            http: next()?,
+            postgres: 0,
+            client_hop: 0,
+            replication_hop: None,
+            node_hops: self
+                .nodes
+                .iter()
+                .map(|node| Ok((node.id, next()?)))
+                .collect::<Result<_>>()?,
+        };
+        if self.nodes.iter().all(|node| node.client_hop == node.api) {
+            agent.make_direct(self.api_ports());
+        }
+        Ok(agent)
+    }
+
+    pub(crate) async fn open_hops_of(&self, agent: &AgentPorts, hops: &mut FaultProxies) -> Result<()> {
+        open(hops, self.links_of_agent(agent)).await
+    }
+
     /// Adds a member that was drawn, with its hops.
     pub(crate) async fn add_member(
         &mut self,
@@ -152,7 +180,7 @@ impl PortPlan {
         dir: &Path,
         hops: &mut FaultProxies,
     ) -> Result<()> {
-        open(hops, self.links_of_agent(&member)).await?;
+        self.open_hops_of(&member, hops).await?;
         self.agents.push(member);
         self.link_peers(dir, hops);
         Ok(())

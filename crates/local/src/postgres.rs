@@ -1,5 +1,6 @@
 //! Host-level access to a PostgreSQL instance: its pid, socket, superuser queries and forced stop.
 
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -22,6 +23,7 @@ pub struct Postgres {
     socket_dir: PathBuf,
     port: u16,
     advertised_port: u16,
+    superuser: &'static str,
 }
 
 impl Postgres {
@@ -32,7 +34,12 @@ impl Postgres {
             socket_dir,
             port,
             advertised_port: hop,
+            superuser: SUPERUSER,
         }
+    }
+
+    pub(crate) fn with_superuser(self, superuser: &'static str) -> Postgres {
+        Postgres { superuser, ..self }
     }
 
     /// Its own port, behind no hop.
@@ -64,9 +71,10 @@ impl Postgres {
             String::new()
         };
         format!(
-            "{user}psql -h {} -p {} -U {SUPERUSER} postgres",
+            "{user}psql -h {} -p {} -U {} postgres",
             self.socket_dir.display(),
-            self.port
+            self.port,
+            self.superuser
         )
     }
 
@@ -115,15 +123,7 @@ impl Postgres {
     /// Asks as the operating system's owner of the instance, over its socket: no network, no password.
     /// Rows come back one per line, columns parted by `|`.
     pub async fn ask(&self, database: &str, sql: &str) -> Result<String> {
-        let mut command = match os::is_root() {
-            true => {
-                let mut command = Command::new("setpriv");
-                let user = os::POSTGRES_USER;
-                command.args(["--reuid", user, "--regid", user, "--init-groups", "--", "psql"]);
-                command
-            }
-            false => Command::new("psql"),
-        };
+        let mut command = owner_command("psql");
         command
             .args([
                 "-X",
@@ -133,15 +133,13 @@ impl Postgres {
                 "-v",
                 "ON_ERROR_STOP=1",
                 "-U",
-                SUPERUSER,
+                self.superuser,
                 "-d",
                 database,
             ])
             .args(["-p", &self.port.to_string(), "-c", sql])
             .arg("-h")
-            .arg(&self.socket_dir)
-            .current_dir("/")
-            .kill_on_drop(true);
+            .arg(&self.socket_dir);
         let output = command.output().await.context("starting psql")?;
         if !output.status.success() {
             bail!(
@@ -152,6 +150,22 @@ impl Postgres {
         }
         Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
     }
+}
+
+/// A program that runs as the operating system's owner of the instances.
+pub(crate) fn owner_command(program: impl AsRef<OsStr>) -> Command {
+    let mut command = match os::is_root() {
+        true => {
+            let mut command = Command::new("setpriv");
+            let user = os::POSTGRES_USER;
+            command.args(["--reuid", user, "--regid", user, "--init-groups", "--"]);
+            command.arg(program);
+            command
+        }
+        false => Command::new(program),
+    };
+    command.current_dir("/").kill_on_drop(true);
+    command
 }
 
 /// The postmaster of a data folder, by the file it keeps there.

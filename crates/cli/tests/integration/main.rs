@@ -4,6 +4,7 @@ mod backups;
 mod cluster;
 mod console;
 mod credentials;
+mod external;
 mod fixtures;
 mod fleet;
 mod migrations;

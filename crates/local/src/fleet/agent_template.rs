@@ -4,11 +4,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Result;
+use reeve_bootstrap::tables::merge;
 use toml::Table;
 
 use crate::agent::Agent;
 use crate::config::AgentConfig;
 use crate::port_plan::{AgentPorts, local};
+use crate::provider::ExternalAddress;
 use crate::system::os;
 use crate::system::pid_file::PidFile;
 
@@ -23,7 +25,27 @@ pub(super) struct AgentTemplate {
 
 impl AgentTemplate {
     pub(super) fn make(&self, ports: &AgentPorts, dir: &Path, ledger: &Arc<PidFile>) -> Result<Arc<Agent>> {
-        let config = AgentConfig {
+        self.create(ports, &self.config(ports, dir), dir, ledger)
+    }
+
+    pub(super) fn make_external(
+        &self,
+        ports: &AgentPorts,
+        address: &ExternalAddress,
+        settings: &Table,
+        dir: &Path,
+        ledger: &Arc<PidFile>,
+    ) -> Result<Arc<Agent>> {
+        let mut config = self.config(ports, dir);
+        config.external = Some(address.clone());
+        // It starts no server, and a machine with only PostgreSQL's client programs has no such user.
+        config.run_as = None;
+        merge(&mut config.settings, settings);
+        self.create(ports, &config, dir, ledger)
+    }
+
+    fn config(&self, ports: &AgentPorts, dir: &Path) -> AgentConfig {
+        AgentConfig {
             name: ports.name.clone(),
             dir: dir.join(&ports.name),
             nodes: ports.node_hops.values().map(|port| local(*port)).collect(),
@@ -33,10 +55,20 @@ impl AgentTemplate {
             run_as: os::is_root().then(|| os::POSTGRES_USER.to_owned()),
             schemas: self.schemas.clone(),
             http: local(ports.http),
+            external: None,
             settings: self.settings.clone(),
-        };
+        }
+    }
+
+    fn create(
+        &self,
+        ports: &AgentPorts,
+        config: &AgentConfig,
+        dir: &Path,
+        ledger: &Arc<PidFile>,
+    ) -> Result<Arc<Agent>> {
         let log = dir.join(format!("agent-{}.log", ports.name));
-        let agent = Agent::new(ports, &config, &self.program, log, ledger.clone())?;
+        let agent = Agent::new(ports, config, &self.program, log, ledger.clone())?;
         for (only, key, value) in &self.env {
             if only.as_ref().is_none_or(|name| *name == ports.name) {
                 agent.set_env(key, value);

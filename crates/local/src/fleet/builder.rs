@@ -38,6 +38,7 @@ pub struct Builder {
     spares: u64,
     members: usize,
     pub(super) regions: Vec<String>,
+    own_groups: Option<Vec<String>>,
     schemas: Vec<(String, PathBuf)>,
     builtin_examples: bool,
     node_settings: Table,
@@ -59,6 +60,7 @@ impl Builder {
             spares: 0,
             members: 1,
             regions: vec!["vn".to_owned()],
+            own_groups: None,
             schemas: Vec::new(),
             builtin_examples: false,
             node_settings: Table::new(),
@@ -93,6 +95,12 @@ impl Builder {
     /// Regions; each gets an agent with a PostgreSQL, named `<region>-1`. None: a registry alone.
     pub fn regions<S: Into<String>>(mut self, regions: impl IntoIterator<Item = S>) -> Builder {
         self.regions = regions.into_iter().map(Into::into).collect();
+        self
+    }
+
+    /// Only these of the regions get an agent with a PostgreSQL. The others are for external groups.
+    pub fn own_groups<'a>(mut self, regions: impl IntoIterator<Item = &'a str>) -> Builder {
+        self.own_groups = Some(regions.into_iter().map(str::to_owned).collect());
         self
     }
 
@@ -206,7 +214,8 @@ impl Builder {
         let ledger = std::sync::Arc::new(PidFile::open(&dir, self.dir.is_none())?);
         let kept = PortPlan::load(&dir)?;
         let is_new = kept.is_none();
-        let drawn = || PortPlan::draw(&self.cluster, self.nodes, self.spares, &self.regions);
+        let own_groups = self.own_groups.as_ref().unwrap_or(&self.regions);
+        let drawn = || PortPlan::draw(&self.cluster, self.nodes, self.spares, own_groups);
         let mut plan = kept.map_or_else(drawn, Ok)?;
         if self.members > 1 && is_new {
             plan = plan.with_replication_hops()?;

@@ -8,7 +8,7 @@ use reeve_client::v1::{
     Durability, GetReplicationRequest, ListGroupsRequest, MemberRole, ReplicationPhase, ReplicationStatus,
 };
 
-use super::{Fleet, supervise};
+use super::Fleet;
 use crate::agent::Agent;
 use crate::poll::until;
 
@@ -39,10 +39,7 @@ impl Fleet {
         self.plan.save(&self.dir)?;
         agent.start()?;
         self.agents.push(agent.clone());
-        if let Some(supervisor) = self.supervisor.take() {
-            supervisor.abort();
-            self.supervisor = supervise::start(self.restart, &self.nodes, &self.agents);
-        }
+        self.supervise_again();
         Ok(agent)
     }
 

@@ -3,6 +3,7 @@
 mod agent_template;
 mod backup_stores;
 mod builder;
+mod external;
 mod groups;
 mod host_faults;
 mod membership;
@@ -192,6 +193,7 @@ impl Fleet {
             name: agent.name().to_owned(),
             region: agent.region().to_owned(),
             group: agent.group().to_owned(),
+            external: agent.is_external(),
             ..Default::default()
         })
         .await
@@ -258,6 +260,14 @@ impl Fleet {
             node_ports.flatten().map(Path::to_owned),
             root_key.split_whitespace().next(),
         )
+    }
+
+    /// Has the supervisor, if there is one, watch the processes that the fleet has now.
+    fn supervise_again(&mut self) {
+        if let Some(supervisor) = self.supervisor.take() {
+            supervisor.abort();
+            self.supervisor = supervise::start(self.restart, &self.nodes, &self.agents);
+        }
     }
 
     /// From here on nobody is started again.

@@ -1,0 +1,1 @@
+//! `reeve dev --external` and `reeve dev --postgres`.

@@ -1,0 +1,90 @@
+//! Adds the agents of external groups to a running fleet.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use reeve_client::v1::{Group, ListGroupsRequest, member};
+use toml::Table;
+
+use super::Fleet;
+use crate::agent::Agent;
+use crate::poll::until;
+use crate::provider::ExternalAddress;
+
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+impl Fleet {
+    /// Enrolls and starts an agent for an external server, and waits until it is ready. The first one creates the
+    /// group, and a later one is a spare agent.
+    ///
+    /// A fleet that continues from its folder does not start these agents by itself, because their server may not be
+    /// up yet. The same call starts them again.
+    pub async fn add_external_agent(
+        &mut self,
+        name: &str,
+        region: &str,
+        group: &str,
+        address: &ExternalAddress,
+    ) -> Result<Arc<Agent>> {
+        self.add_external_agent_with(name, region, group, address, &Table::new())
+            .await
+    }
+
+    /// The same, with further settings as in its configuration file.
+    pub async fn add_external_agent_with(
+        &mut self,
+        name: &str,
+        region: &str,
+        group: &str,
+        address: &ExternalAddress,
+        settings: &Table,
+    ) -> Result<Arc<Agent>> {
+        ensure!(self.agent(name).is_err(), "there is an agent {name} already");
+        let ports = self.plan.draw_external(name, region, group)?;
+        let template = &self.agent_template;
+        let agent = template.make_external(&ports, address, settings, &self.dir, &self.ledger)?;
+        self.plan.open_hops_of(&ports, &mut self.hops).await?;
+        if agent.credentials().is_err() || agent.has_expired() {
+            // A new cluster accepts external groups only once it has raised its version.
+            let token = until(&format!("a join token for {name}"), TIMEOUT / 4, async || {
+                self.agent_token(&agent).await.map(Some)
+            })
+            .await?;
+            agent.join(&token).await?;
+        }
+        agent.start()?;
+        self.agents.push(agent.clone());
+        self.wait_external(&agent).await?;
+        self.supervise_again();
+        Ok(agent)
+    }
+
+    /// The agent that the registry names as the acting agent of an external group.
+    pub async fn acting_agent(&self, group: &str) -> Result<&Agent> {
+        self.agent(&self.group(group).await?.primary)
+    }
+
+    /// A group as the registry describes it.
+    pub async fn group(&self, name: &str) -> Result<Group> {
+        let request = ListGroupsRequest::default();
+        let groups = self.api.groups().list_groups(request).await?.into_inner().groups;
+        let found = groups.into_iter().find(|group| group.name == name);
+        found.with_context(|| format!("there is no group {name}"))
+    }
+
+    async fn wait_external(&self, agent: &Agent) -> Result<()> {
+        until(&format!("{} to be ready", agent.name()), TIMEOUT, async || {
+            if let Err(dead) = agent.process().ensure_running() {
+                return Ok(Some(Err(dead)));
+            }
+            let group = self.group(agent.group()).await?;
+            let own = group.members.iter().find(|member| member.name == agent.name());
+            let is_ready =
+                own.is_some_and(|own| own.state() == member::State::Ready && own.last_seen.is_some());
+            ensure!(is_ready, "{}", agent.process().tail());
+            Ok(Some(Ok(())))
+        })
+        .await?
+    }
+}

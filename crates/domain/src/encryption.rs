@@ -4,6 +4,7 @@ use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
 use crate::command::{Description, Effect, on_fleet};
+use crate::group::features::{self, Feature};
 use crate::group::{Group, Member};
 use crate::ids::{Stamp, TenantId};
 use crate::refusal::Refusal;
@@ -136,7 +137,9 @@ impl Order {
 
 /// That of a member's worst folder, unless it is attested.
 pub fn status(state: &State, member: &Member) -> Status {
+    // The folders of an external group's agent say nothing about the provider's disks.
     let report = member.facts.encryption.as_ref();
+    let report = report.filter(|_| member.facts.external.is_none());
     let detected = report.map_or(Status::NotChecked, |r| {
         r.data.status.min(r.wal.status).min(r.scratch.status)
     });
@@ -186,10 +189,16 @@ pub(crate) fn obstacle(state: &State, group: &Group, data_requires: bool) -> Opt
         return None;
     }
     let gap = gap(state, group)?;
-    Some(format!(
+    let why = format!(
         "encryption at rest is required, but in group {} {gap}",
         group.name
-    ))
+    );
+    Some(
+        match features::lacks(state, &group.name, Feature::EncryptionAtRest) {
+            true => format!("{why} (its disks are the provider's; see `reeve encryption attest --help`)"),
+            false => why,
+        },
+    )
 }
 
 /// Names the members that are neither encrypted nor attested.

@@ -2,6 +2,7 @@
 
 use reeve_domain::State;
 use reeve_domain::encryption::{self, Folder, Report, Status};
+use reeve_domain::group::features::{self, Feature};
 
 use super::text::plain;
 use super::time::timestamp;
@@ -15,23 +16,29 @@ pub fn fleet(state: &State) -> v1::Encryption {
     let mut members = Vec::new();
     for group in state.groups.values() {
         let required = encryption::is_required_of(state, group);
-        members.extend(group.members.iter().map(|member| v1::encryption::Member {
-            name: member.name.to_string(),
-            group: group.name.to_string(),
-            status: match encryption::status(state, member) {
-                Status::Encrypted if state.is_silent(&member.name) => EncryptionStatus::NotChecked,
-                known => status(known),
-            } as i32,
-            report: member.facts.encryption.as_ref().map(report),
-            attestation: state.encryption.attestations.get(&member.name).map(|made| {
-                v1::encryption::Attestation {
-                    actor: made.actor.clone(),
-                    create_time: Some(timestamp(made.at)),
-                    evidence: made.evidence.clone(),
-                }
-            }),
-            required,
-            held_back: encryption::is_held_back(state, group, &member.name),
+        let providers = features::lacks(state, &group.name, Feature::EncryptionAtRest).then(providers_disks);
+        members.extend(group.members.iter().map(|member| {
+            v1::encryption::Member {
+                name: member.name.to_string(),
+                group: group.name.to_string(),
+                status: match encryption::status(state, member) {
+                    Status::Encrypted if state.is_silent(&member.name) => EncryptionStatus::NotChecked,
+                    known => status(known),
+                } as i32,
+                report: providers
+                    .as_ref()
+                    .or(member.facts.encryption.as_ref())
+                    .map(report),
+                attestation: state.encryption.attestations.get(&member.name).map(|made| {
+                    v1::encryption::Attestation {
+                        actor: made.actor.clone(),
+                        create_time: Some(timestamp(made.at)),
+                        evidence: made.evidence.clone(),
+                    }
+                }),
+                required,
+                held_back: encryption::is_held_back(state, group, &member.name),
+            }
         }));
     }
     let tenants = state
@@ -48,6 +55,18 @@ pub fn fleet(state: &State) -> v1::Encryption {
         regions: state.encryption.regions.iter().map(ToString::to_string).collect(),
         tenants,
         tenant_count,
+    }
+}
+
+fn providers_disks() -> Report {
+    let folder = Folder {
+        status: Status::NotChecked,
+        detail: "the disks are the provider's".to_owned(),
+    };
+    Report {
+        data: folder.clone(),
+        wal: folder.clone(),
+        scratch: folder,
     }
 }
 

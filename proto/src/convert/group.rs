@@ -1,5 +1,6 @@
 //! Converts regions, groups, members and endpoints.
 
+use reeve_domain::group::features::{self, FeatureSupport, Level};
 use reeve_domain::group::{Endpoint, Group, Member, MemberStatus, Region, policy, silence, updates};
 use reeve_domain::plan::AgentLiveness;
 use reeve_domain::{Stamp, State};
@@ -35,6 +36,21 @@ fn member_state(group: &Group, member: &Member, is_current: bool) -> v1::member:
     }
 }
 
+fn feature(row: FeatureSupport) -> v1::FeatureSupport {
+    let level = match row.level {
+        Level::Works => v1::feature_support::Level::Works,
+        Level::Limited => v1::feature_support::Level::Limited,
+        Level::Unavailable => v1::feature_support::Level::Unavailable,
+        Level::Providers => v1::feature_support::Level::Providers,
+    };
+    v1::FeatureSupport {
+        name: row.feature.name().to_owned(),
+        title: row.feature.to_string(),
+        level: level.into(),
+        reason: row.reason,
+    }
+}
+
 /// A group with what has been seen of its members.
 pub fn group(state: &State, group: &Group, liveness: &AgentLiveness, now: Stamp) -> v1::Group {
     let members = group.members.iter().map(|member| {
@@ -52,6 +68,10 @@ pub fn group(state: &State, group: &Group, liveness: &AgentLiveness, now: Stamp)
             priority: member.priority.map(u32::from),
             programs_replaced: updates::is_outdated(member),
             silent: state.is_silent(&member.name),
+            problem: (member.facts.external.as_ref())
+                .filter(|_| is_current)
+                .map(|server| server.problem.clone())
+                .unwrap_or_default(),
         }
     });
     let maintenance = state
@@ -77,6 +97,14 @@ pub fn group(state: &State, group: &Group, liveness: &AgentLiveness, now: Stamp)
         databases: state.databases_in(&group.name) as u32,
         capacity: group.capacity,
         mod_revision: group.modified.0,
+        external: state.is_external(&group.name).then(|| {
+            let server = state.external_server(group);
+            server.map(super::external::to_wire).unwrap_or_default()
+        }),
+        features: features::of_group(state, group)
+            .into_iter()
+            .map(feature)
+            .collect(),
         only_zone: policy::only_zone(state, group)
             .map(ToString::to_string)
             .unwrap_or_default(),

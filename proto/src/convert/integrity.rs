@@ -1,5 +1,6 @@
 //! Converts the reports and the results of integrity checks.
 
+use reeve_domain::group::features::{self, Feature};
 use reeve_domain::group::{Group, Member};
 use reeve_domain::integrity::{self, CAPABILITY, Check, DETAIL_BYTES_MAX, Report, SERVER};
 use reeve_domain::{Stamp, State, Tenant, TenantId};
@@ -51,6 +52,9 @@ pub fn database(
     let found = damage.map(|damage| damage.detail.as_str());
     let found = found.or(check.and_then(|check| check.damage.as_deref()));
     let gap = match check {
+        _ if features::lacks(state, &group.name, Feature::IntegrityChecks) => {
+            Some("page checksums and amcheck are the provider's")
+        }
         _ if !member.facts.steps.contains(CAPABILITY) => Some("its agent is too old, and must be upgraded"),
         _ if report.is_none() => Some("its agent does not report"),
         Some(check) if check.error.is_some() => check.error.as_deref(),

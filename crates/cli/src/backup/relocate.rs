@@ -21,11 +21,12 @@ use crate::{group, tenant};
 const FIXED_PAUSE: Duration = Duration::from_secs(5);
 /// A cautious rate for dumping, loading and comparing, if no drill has measured one.
 const BYTES_PER_MS: u64 = 10_000;
+const WRITES: &str = "writes";
 
 /// Move a tenant to another group; its writes are refused while it is copied
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve tenant move cho-ray --to vn-2 --dry-run\n  reeve tenant move cho-ray --to eu\n\nThe tenant is copied through a backup, so a backup store is needed. Reads continue, every row is compared, and clients switch automatically. If a step fails, the tenant stays where it was. The former database is kept, for 7 days by default."
+    after_help = "Examples:\n  reeve tenant move cho-ray --to vn-2 --dry-run\n  reeve tenant move cho-ray --to eu\n\nThe tenant is copied through a backup, so a backup store is needed. Reads continue unless it leaves an external group, every row is compared, and clients switch automatically. If a step fails, the tenant stays where it was. The former database is kept, for 7 days by default."
 )]
 pub struct Move {
     /// The tenant's id or slug
@@ -83,6 +84,10 @@ struct Outcome {
 pub async fn run(args: Move, session: &Session) -> Result<(), Failure> {
     let (found, _) = tenant::get(session, &args.tenant).await?;
     let mut plan = estimate(session, &found).await?;
+    let stopped = match &found.placement {
+        Some(placement) => refused_during_move(&placement.group, session).await?,
+        None => WRITES,
+    };
     let request = v1::MoveTenantRequest {
         request_id: session.request_id(),
         tenant: found.id,
@@ -92,7 +97,7 @@ pub async fn run(args: Move, session: &Session) -> Result<(), Failure> {
         accept_differences: args.differences.accept_differences,
     };
     if !args.trial.dry_run {
-        session.say(&format!("{}: {}", plan.tenant, plan.pause()));
+        session.say(&format!("{}: {}", plan.tenant, plan.pause(stopped)));
     }
     let response = start(session, request, &mut plan).await?;
     let streams = Change::Move(vec![(&plan.tenant, &plan.to)])
@@ -103,13 +108,13 @@ pub async fn run(args: Move, session: &Session) -> Result<(), Failure> {
         plan.tenant,
         response.from_group,
         plan.to,
-        plan.pause()
+        plan.pause(stopped)
     );
     finish(session, would, response.operation, args.trial, &args.wait).await
 }
 
 pub async fn drain(args: Drain, session: &Session) -> Result<(), Failure> {
-    group::get(&args.group, session).await?;
+    let stopped = refused_during_move(&args.group, session).await?;
     let (all, _) = tenant::list(session, "", v1::tenant::State::Unspecified).await?;
     let mut report = Report {
         group: args.group.clone(),
@@ -124,7 +129,7 @@ pub async fn drain(args: Drain, session: &Session) -> Result<(), Failure> {
     }
     report.tenants.sort_by(|a, b| a.tenant.cmp(&b.tenant));
     for plan in report.tenants.iter().filter(|_| !args.trial.dry_run) {
-        session.say(&format!("{}: {}", plan.tenant, plan.pause()));
+        session.say(&format!("{}: {}", plan.tenant, plan.pause(stopped)));
     }
     let request = v1::DrainGroupRequest {
         request_id: session.request_id(),
@@ -156,12 +161,24 @@ pub async fn drain(args: Drain, session: &Session) -> Result<(), Failure> {
         });
     }
     let streams = Change::of_evacuation(&drain).clauses(session, args.trial).await;
+    let reads = match stopped {
+        WRITES => String::new(),
+        stopped => format!("; each move refuses the tenant's {stopped}"),
+    };
     args.trial.print(
         session,
-        format!("{} would be drained{streams}", args.group),
+        format!("{} would be drained{reads}{streams}", args.group),
         report,
     )?;
     evacuation::verdict(&drain, &format!("stay on {}", args.group))
+}
+
+/// What a tenant's services cannot do while it is copied from this group.
+async fn refused_during_move(source: &str, session: &Session) -> Result<&'static str, Failure> {
+    let is_external = group::get(source, session)
+        .await?
+        .is_some_and(|group| group.external.is_some());
+    Ok(if is_external { "reads and writes" } else { WRITES })
 }
 
 async fn start(
@@ -206,11 +223,13 @@ async fn estimate(session: &Session, found: &v1::Tenant) -> Result<Outcome, Fail
 }
 
 impl Outcome {
-    fn pause(&self) -> String {
+    fn pause(&self, stopped: &str) -> String {
         match self.expected_pause_ms {
-            Some(ms) => format!("a move refuses its writes for about {}", rough(ms)),
+            Some(ms) => format!("a move refuses its {stopped} for about {}", rough(ms)),
             None => {
-                "a move refuses its writes for about 2 min for each GiB; its size is not known yet".to_owned()
+                format!(
+                    "a move refuses its {stopped} for about 2 min for each GiB; its size is not known yet"
+                )
             }
         }
     }

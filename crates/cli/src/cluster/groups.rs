@@ -6,7 +6,7 @@ use super::alarms::{Alarm, Level};
 use super::node_status;
 use crate::failure::{Exit, Failure};
 use crate::group::{self, status};
-use crate::output::views::group::Group;
+use crate::output::views::group::{Group, Member};
 use crate::output::views::replication::Replication;
 use crate::session::Session;
 
@@ -26,7 +26,9 @@ pub async fn alarms(session: &Session, has_leader: bool) -> Result<Vec<Alarm>, F
 
 async fn check(group: &Group, has_leader: bool, session: &Session) -> Option<Alarm> {
     let name = &group.name;
+    let acting = group.members.iter().find(|member| member.name == group.primary);
     let (level, kind, what) = match &group.members[..] {
+        _ if group.external.is_some() => check_acting(acting?)?,
         [only] if only.state == "down" => (
             Level::Warning,
             "no_primary",
@@ -77,4 +79,28 @@ async fn check(group: &Group, has_leader: bool, session: &Session) -> Option<Ala
         what: format!("group {name} {what}"),
         fix: format!("see `reeve group get {name}`"),
     })
+}
+
+/// Failover is the provider's, so an external group needs only an agent that can use its server.
+fn check_acting(agent: &Member) -> Option<(Level, &'static str, String)> {
+    let name = &agent.name;
+    let (level, kind, what) = match agent.state.as_str() {
+        "down" => (
+            Level::Warning,
+            "no_primary",
+            format!("has a server that its agent {name} cannot use: {}", agent.problem),
+        ),
+        "unknown" if agent.silent => (
+            Level::Warning,
+            "no_primary",
+            format!("has no responding agent: {name} is silent"),
+        ),
+        "unknown" => (
+            Level::Note,
+            "group_unchecked",
+            format!("was not checked: there is no recent heartbeat of {name}"),
+        ),
+        _ => return None,
+    };
+    Some((level, kind, what))
 }

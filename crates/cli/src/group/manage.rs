@@ -1,5 +1,6 @@
 //! `reeve group pause`, `resume`, `durability`, `remove-member` and `reinit`: changes a group's standbys and failover settings.
 
+use reeve_domain::group::features::Feature;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
@@ -283,6 +284,7 @@ pub(super) async fn remove_member(
 
 pub(super) async fn reinit(Reinit { standby }: Reinit, session: &Session) -> Result<(), Failure> {
     let Standby { member, options, .. } = &standby;
+    super::require(&standby.group, Feature::Failover, session).await?;
     let would = format!("the data of {member} would be replaced with a new clone of the primary");
     let change = standby.confirmed(Action::Reinit(member.clone()), "cloned again", &would)?;
     let pending = |status: &ReplicationStatus| clone_pending(status, member);

@@ -14,6 +14,7 @@ mod wait;
 
 use clap::{Args, Subcommand};
 use reeve_client::v1;
+use reeve_domain::group::features::Feature;
 
 use crate::args::confirm::{Confirmation, confirmed};
 use crate::args::dry_run::DryRunArgs;
@@ -37,7 +38,7 @@ enum Verb {
         #[arg(long, value_name = "REGION")]
         region: Option<String>,
     },
-    /// Show one group, and each member's role, state, timeline and lag
+    /// Show one group and its members; for an external group, its server and what works there
     #[command(after_help = "Examples:\n  reeve group get vn-1\n  reeve group get vn-1 -o json")]
     Get {
         /// The group's name
@@ -148,6 +149,19 @@ pub async fn get(name: &str, session: &Session) -> Result<Option<Shown>, Failure
     };
     let answer = session.api()?.groups().get_group(session.ask(request)).await?;
     Ok(answer.into_inner().group.map(Shown::from))
+}
+
+/// Refuses what a group cannot do, before the user is asked to confirm it. The registry would refuse it too.
+async fn require(name: &str, feature: Feature, session: &Session) -> Result<(), Failure> {
+    let external = get(name, session).await?.and_then(|group| group.external);
+    let mut features = external.iter().flat_map(|external| &external.features);
+    match features.find(|row| row.name == feature.name() && !row.is_usable) {
+        Some(row) => Err(Failure::usage(
+            format!("Reeve does not offer {feature} on the external group {name}"),
+            row.reason.clone(),
+        )),
+        None => Ok(()),
+    }
 }
 
 async fn fence(args: Fence, session: &Session) -> Result<(), Failure> {

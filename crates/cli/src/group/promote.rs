@@ -3,6 +3,7 @@
 use clap::Args;
 use reeve_client::v1::manage_replication_request::{self as request, Action};
 use reeve_client::v1::{ReplicationPhase, ReplicationStatus};
+use reeve_domain::group::features::Feature;
 
 use super::config::Options;
 use super::manage::{Change, confirm};
@@ -18,7 +19,9 @@ const SWITCHOVER_HELP: &str = "Examples:
 
 The primary shuts down cleanly and rejoins as a standby. No commit is lost, and every connection
 to it is closed. The exit code is 8 if it stays the primary, and 4 if a member other than the
-requested one takes over.";
+requested one takes over.
+
+In an external group, a spare agent becomes the acting agent. The provider's server is not touched.";
 
 const FAILOVER_HELP: &str = "Examples:
   reeve group failover vn-1
@@ -71,6 +74,10 @@ pub(super) async fn switchover(
 }
 
 pub(super) async fn failover(args: Failover, session: &Session) -> Result<(), Failure> {
+    let unchanged = format!("the primary of {} was not changed", args.promotion.group);
+    super::require(&args.promotion.group, Feature::Failover, session)
+        .await
+        .map_err(|failure| failure.doing(unchanged))?;
     let action = Action::Failover(request::Failover {
         to: args.promotion.to.clone().unwrap_or_default(),
         accept_data_loss: args.accept_data_loss,
@@ -107,9 +114,10 @@ async fn run(args: Promotion, action: Action, session: &Session) -> Result<(), F
     let begun = change.send(session).await?;
     let is_switchover = begun.phase() == ReplicationPhase::Switchover;
     let wanted = to.as_deref().or(is_switchover.then_some(&begun.next_primary));
+    let role = if begun.external { "acting agent" } else { "primary" };
     if options.trial.dry_run || options.no_wait {
         let next = wanted.unwrap_or("the standby with the most WAL");
-        let would = format!("{next} would replace {old} as the primary of {group}");
+        let would = format!("{next} would replace {old} as the {role} of {group}");
         return change.print(session, would, &begun).await;
     }
     let after = wait::for_replication(session, group, begun.clone(), primary_pending).await?;
@@ -126,10 +134,10 @@ async fn run(args: Promotion, action: Action, session: &Session) -> Result<(), F
         old,
         wanted,
         &new,
-        !is_repeat && after.epoch == begun.epoch && is_switchover,
+        !is_repeat && after.epoch == begun.epoch && is_switchover && !begun.external,
     );
     if verdict.is_ok() {
-        session.say(&format!("{new} is the primary of {group}"));
+        session.say(&format!("{new} is the {role} of {group}"));
     }
     change.print(session, String::new(), &after).await?;
     verdict
@@ -195,6 +203,7 @@ fn review_risk(
 pub(super) fn primary_pending(status: &ReplicationStatus) -> Option<String> {
     let what = match status.phase() {
         ReplicationPhase::Steady => return None,
+        _ if status.external => return Some(format!("{} to take over", status.next_primary)),
         ReplicationPhase::Switchover => return Some("the primary to shut down".to_owned()),
         _ => "a new primary",
     };

@@ -55,6 +55,7 @@ pub(super) async fn show(name: &str, session: &Session) -> Result<(), Failure> {
         Ok(answer.into_inner().group.unwrap_or_default().into())
     };
     let (group, replication) = match read(Level::Linearizable(Default::default())).await {
+        Ok(group) if group.external.is_some() => return session.print(&group),
         // After a restore it may wait for a forgotten standby. An older registry does not know the call.
         Ok(group) if group.members.len() < 2 => {
             let status = replication_now(session, name).await.ok();

@@ -102,14 +102,19 @@ pub enum Kind {
     AuditStoreDamaged,
     /// The scheduled verification cannot read an audit store, or does not finish.
     AuditStoreNotVerified,
+    /// The acting agent of an external group cannot use its server.
+    ExternalServerUnusable,
+    /// A spare agent of an external group could not take over.
+    SpareAgentDown,
 }
 
 impl Kind {
     /// All of them; the worst are the first.
-    pub const ALL: [Kind; 47] = [
+    pub const ALL: [Kind; 49] = [
         Kind::GroupWithoutPrimary,
         Kind::AgentSilent,
         Kind::PostgresDown,
+        Kind::ExternalServerUnusable,
         Kind::TenantsNotReady,
         Kind::DataDamaged,
         Kind::KeyProviderFailing,
@@ -130,6 +135,7 @@ impl Kind {
         Kind::BackupCopyBehind,
         Kind::NoSafeStandby,
         Kind::StandbyDown,
+        Kind::SpareAgentDown,
         Kind::RestartPending,
         Kind::IsolationFindingWarning,
         Kind::AuditLogSilent,
@@ -173,6 +179,8 @@ impl Kind {
             Kind::KeyProviderFailing => "KeyProviderFailing",
             Kind::AuditStoreDamaged => "AuditStoreDamaged",
             Kind::AuditStoreNotVerified => "AuditStoreNotVerified",
+            Kind::ExternalServerUnusable => "ExternalServerUnusable",
+            Kind::SpareAgentDown => "SpareAgentDown",
             Kind::Test => "Test",
             Kind::DataDamaged => "DataDamaged",
             Kind::IntegrityCheckOverdue => "IntegrityCheckOverdue",
@@ -258,6 +266,8 @@ impl Kind {
             | Kind::AuditStoreNotVerified
             | Kind::DataDamaged
             | Kind::IntegrityCheckOverdue
+            | Kind::ExternalServerUnusable
+            | Kind::SpareAgentDown
             | Kind::KeyProviderFailing => RELEASE_0_3,
         }
     }
@@ -282,6 +292,7 @@ impl Kind {
             | Kind::QuotaReached
             | Kind::RestoreFailed
             | Kind::WalArchiveStalled
+            | Kind::ExternalServerUnusable
             | Kind::TransactionIdsEnding => Severity::Critical,
             Kind::IsolationFindingWarning
             | Kind::TransactionIdsAging
@@ -311,6 +322,7 @@ impl Kind {
             | Kind::BackupCopyBehind
             | Kind::WalSegmentMissing
             | Kind::KeyChangeStalled
+            | Kind::SpareAgentDown
             | Kind::Test => Severity::Warning,
         }
     }
@@ -365,6 +377,10 @@ impl Kind {
                 "signed audit records are missing from the audit stores, or were changed"
             }
             Kind::AuditStoreNotVerified => "the audit stores cannot be verified: a loss would go unnoticed",
+            Kind::ExternalServerUnusable => {
+                "the agent cannot use its external server: operations, backups and checks have stopped"
+            }
+            Kind::SpareAgentDown => "a spare agent could not take over its external group",
             Kind::Test => "this is a test of alert delivery",
             Kind::GroupWithoutPrimary => "a group has no primary: its tenants cannot write",
             Kind::NoSafeStandby => "a group cannot fail over automatically if it loses its primary",

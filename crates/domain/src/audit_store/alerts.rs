@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::alert::Kind;
 use crate::group::Member;
+use crate::group::features::{self, Feature};
 use crate::ids::{Stamp, TenantId};
 use crate::plan::AgentLiveness;
 use crate::plan::alerts::AlertEvaluation;
@@ -51,8 +52,12 @@ impl Reports {
     }
 }
 
-fn members(state: &State) -> impl Iterator<Item = &Member> {
-    state.groups.values().flat_map(|group| &group.members)
+/// Each member, and whether its server's log is the provider's.
+fn members(state: &State) -> impl Iterator<Item = (&Member, bool)> {
+    state.groups.values().flat_map(move |group| {
+        let is_providers = features::lacks(state, &group.name, Feature::AuditLog);
+        group.members.iter().map(move |member| (member, is_providers))
+    })
 }
 
 /// Adds the alerts about auditing to an evaluation. Those of a member without a recent report stay as they are.
@@ -68,7 +73,10 @@ pub fn evaluate(
         Some(Err(why)) => evaluation.say(Kind::AuditForwardingStalled, super::RESOURCE, why.clone()),
         Some(Ok(())) => {}
     }
-    for member in members(state).filter(|member| member.facts.steps.contains(CAPABILITY)) {
+    for (member, is_providers) in members(state) {
+        if is_providers || !member.facts.steps.contains(CAPABILITY) {
+            continue;
+        }
         let (name, report) = (member.name.as_str(), reports.of(&member.name, now));
         let broken = state.audit_store.breaks.get(&member.name);
         let broken = broken.filter(|broken| now.millis_since(broken.at) < BREAK_MS);
@@ -118,8 +126,9 @@ pub fn not_searched(state: &State, reports: &Reports, tenants: &[TenantId], now:
         tenants.is_empty() || tenants.iter().any(may_report)
     };
     let mut causes: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    for member in members(state) {
+    for (member, is_providers) in members(state) {
         let cause = match reports.of(&member.name, now) {
+            _ if is_providers => "whose server is external: its log is the provider's",
             _ if !member.facts.steps.contains(CAPABILITY) => "whose agent is too old to record them",
             None => "which has not reported lately, so its newest are missing",
             Some(report) if report.has_backlog => "which has more waiting for the store than it could send",

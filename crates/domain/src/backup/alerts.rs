@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::verify::Load;
 use super::{DAY_MS, Failure, deleted, schedule, store};
 use crate::alert::Kind;
+use crate::group::features::{self, Feature};
 use crate::health::Grade;
 use crate::ids::{Stamp, TenantId};
 use crate::state::State;
@@ -37,9 +38,11 @@ pub(crate) fn evaluate(state: &State, now: Stamp) -> impl Iterator<Item = (Kind,
         };
         if schedule::is_overdue(state, tenant, now) {
             let failure = catalog.and_then(|catalog| catalog.backup_failure.as_ref());
+            let obstacle = features::obstacle(state, &tenant.placement.group, Feature::Backups);
+            let why = obstacle.as_ref().or(failure.map(|failure| &failure.error));
             add(
                 Kind::BackupOverdue,
-                failure.map_or("no backup has finished", |f| &f.error),
+                why.map_or("no backup has finished", String::as_str),
             );
         }
         if let Some(error) = catalog.and_then(|catalog| catalog.drill.as_ref()?.error.as_ref()) {
@@ -75,6 +78,9 @@ pub(crate) fn health(state: &State, tenant: &Tenant, now: Stamp) -> (Grade, Stri
             Grade::Unknown,
             "none of its regions has a backup store".to_owned(),
         );
+    }
+    if let Some(why) = features::obstacle(state, &tenant.placement.group, Feature::Backups) {
+        return (Grade::Warning, why);
     }
     let catalog = state.backups.get(&tenant.id);
     let (mut grade, mut text) = match catalog.and_then(|catalog| Some((catalog, catalog.latest()?))) {

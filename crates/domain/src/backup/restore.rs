@@ -17,6 +17,7 @@ use super::wal_archive::ArchiveRef;
 use super::{Backup, BackupRef, KeptDatabase, differences, former, policy, verify, window};
 use crate::encryption;
 use crate::group;
+use crate::group::features::{self, Feature};
 use crate::ids::{BackupId, OperationId, Stamp, TenantId};
 use crate::mask::{self, Masking};
 use crate::operation::task::{self, NewTask, Workflow};
@@ -464,6 +465,10 @@ impl Restore {
                 _ => (Kind::Recover, [before, load, after].concat()),
             },
         };
+        if matches!(self.source, Source::Archive { .. }) {
+            let replays = self.executor(state, Goal::TakeBackup).group(state, &tenant)?;
+            features::require(state, &replays.name, Feature::PointInTimeRestore, "source.time")?;
+        }
         self.check_encryption(state, state.tenant(&tenant)?)?;
         if self.accept_differences {
             differences::check_supported(state, &state.tenant(&tenant)?.placement.group)?;

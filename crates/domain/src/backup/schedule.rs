@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{BACKUPS_MAX, Catalog, Command, early, expire, policy, store, take, verify};
 use crate::group::Group;
+use crate::group::features::{self, Feature};
 use crate::ids::{OperationId, Stamp, TenantId};
 use crate::operation::{self, Goal, Kind, Lock};
 use crate::plan::AgentLiveness;
@@ -130,8 +131,11 @@ pub fn plan(state: &State, agents: &AgentLiveness, now: Stamp) -> Vec<Due> {
     due.extend(expiries(state, &usable, now));
     due.sort_by_key(|(since, _)| *since);
 
+    let groups = state.groups.keys();
+    let without_dumps = groups.filter(|group| features::lacks(state, group, Feature::Backups));
     let mut round = Round {
         usable,
+        without_dumps: without_dumps.collect(),
         busy: BTreeSet::new(),
         running: BTreeMap::new(),
         due: Vec::new(),
@@ -153,6 +157,8 @@ pub fn plan(state: &State, agents: &AgentLiveness, now: Stamp) -> Vec<Due> {
 /// What one round of planning starts, within the limits of each group.
 pub(super) struct Round<'a> {
     usable: BTreeMap<&'a Name, &'a Group>,
+    /// Groups on which a backup would be refused.
+    without_dumps: BTreeSet<&'a Name>,
     /// Tenants whose database an operation uses, or waits for.
     pub busy: BTreeSet<TenantId>,
     /// By group, and by whether they are backups.
@@ -170,6 +176,7 @@ impl Round<'_> {
         };
         let starts = self.due.len() < ROUND_MAX
             && self.usable.contains_key(group)
+            && !(kind == Kind::Backup && self.without_dumps.contains(group))
             && *self.count(group, kind) < limit
             && self.busy.insert(tenant.clone());
         if starts {

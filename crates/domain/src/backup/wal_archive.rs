@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::{DAY_MS, RESOURCE_PREFIX, Store, former, store};
 use crate::alert::Kind;
 use crate::group::Group;
+use crate::group::features::{self, Feature};
 use crate::ids::{Epoch, Stamp};
 use crate::refusal::Refusal;
 use crate::replication::Cause;
@@ -183,7 +184,7 @@ pub fn find<'a>(state: &'a State, at: &ArchiveRef) -> Option<&'a Archive> {
     of(state, &at.group).iter().find(|archive| archive.at == *at)
 }
 
-/// The archive that a group's primary should write. `None` if its region archives no WAL.
+/// The archive that a group's primary should write. `None` if its region archives no WAL, or it is external.
 pub fn wanted(state: &State, group: &Group, system_identifier: u64) -> Option<ArchiveRef> {
     let history = state
         .replication
@@ -204,7 +205,8 @@ pub fn wanted(state: &State, group: &Group, system_identifier: u64) -> Option<Ar
 }
 
 fn archiving_store<'a>(state: &'a State, group: &Group) -> Option<&'a Store> {
-    store::current(state, &group.region).filter(|store| store.pitr_days > 0)
+    let archives = !features::lacks(state, &group.name, Feature::PointInTimeRestore);
+    store::current(state, &group.region).filter(|store| archives && store.pitr_days > 0)
 }
 
 pub(crate) fn is_written(state: &State, group: &Group, at: &ArchiveRef) -> bool {

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::wal_archive::{self, Archive, ArchiveRef, REFRESH_MS, Range};
 use super::{deleted, former};
+use crate::group::features::{self, Feature};
 use crate::ids::{Stamp, TenantId};
 use crate::refusal::Refusal;
 use crate::state::State;
@@ -141,6 +142,9 @@ fn parts<'a>(
 /// Why a tenant's window does not reach the present. `None` if it does.
 pub fn why_closed(state: &State, tenant: &Tenant, now: Stamp) -> Option<String> {
     let group = state.groups.get(&tenant.placement.group)?;
+    if let Some(why) = features::obstacle(state, &group.name, Feature::PointInTimeRestore) {
+        return Some(why);
+    }
     let newest = wal_archive::of(state, &group.name).last();
     let why = match newest {
         Some(archive) if archive.is_up_to_date(state, now) => return None,
@@ -193,6 +197,9 @@ pub(super) fn part_at<'a>(
         return Ok(*part);
     }
     parts.retain(|part| part.is_confirmed);
+    if parts.is_empty() {
+        check_archived(state, tenant)?;
+    }
     let named = parts.iter().skip(parts.len().saturating_sub(NAMED_MAX));
     let named: Vec<_> = named
         .map(|p| format!("from {} to {}", p.range.from.rfc3339(), p.range.until.rfc3339()))
@@ -219,11 +226,25 @@ pub(super) fn part_at<'a>(
 
 /// The last part of a tenant's window.
 pub(super) fn last_part<'a>(state: &'a State, tenant: &TenantId, now: Stamp) -> Result<Part<'a>, Refusal> {
+    // The archive of a group that it has left would pass for its latest data.
+    check_archived(state, tenant)?;
     match including_former(state, tenant, now).pop() {
         Some(part) => Ok(part),
         // Its refusal says why there is none.
         None => part_at(state, tenant, now.0 as i64 * 1_000, now),
     }
+}
+
+/// Refuses a tenant whose present group can have no WAL archive.
+fn check_archived(state: &State, tenant: &TenantId) -> Result<(), Refusal> {
+    state.tenants.get(tenant).map_or(Ok(()), |tenant| {
+        features::require(
+            state,
+            &tenant.placement.group,
+            Feature::PointInTimeRestore,
+            "source.time",
+        )
+    })
 }
 
 /// The archive from which to recover a tenant of a lost group, unless its last backup is newer.

@@ -13,6 +13,7 @@ use super::{
 };
 use crate::command::{Description, Effect, Requirement};
 use crate::group::Group;
+use crate::group::features::{self, Feature};
 use crate::ids::{Stamp, StreamId, TenantId};
 use crate::operation::Task;
 use crate::refusal::Refusal;
@@ -266,6 +267,12 @@ fn check_tenants(state: &State, spec: &Spec, tenants: &[&Tenant]) -> Result<(), 
     for tenant in tenants {
         status::check_region(tenant, &spec.sink).map_err(|why| Refusal::field("region", why))?;
         let group = state.group(&tenant.placement.group)?;
+        let field = if spec.source.channel().is_some() {
+            "channel"
+        } else {
+            "tenant"
+        };
+        features::require_for(state, tenant, Feature::ChangeStreams, field)?;
         check_agents(group, spec.capability())?;
         let count = counts.entry(&group.name).or_default();
         *count += 1;

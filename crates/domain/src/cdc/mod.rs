@@ -355,6 +355,12 @@ fn end_streams(state: &mut State, reason: ended::Reason, is_removed: impl Fn(&St
     state.cdc.remove_streams(is_removed);
 }
 
+/// Whether a channel's new tenants get a stream.
+pub(crate) fn is_channel_streamed(state: &State, channel: &Name) -> bool {
+    let mut definitions = state.cdc.definitions.values();
+    definitions.any(|definition| definition.spec.source.channel() == Some(channel))
+}
+
 /// Gives a new tenant, or one whose channel has changed, the streams of its channel and of no other.
 pub(crate) fn follow_channel(state: &mut State, id: &TenantId) {
     let Some(tenant) = state.tenants.get(id).filter(|_| !state.cdc.copies.contains(id)) else {

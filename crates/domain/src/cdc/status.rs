@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::report::{Observations, Observed};
 use super::{Definition, PER_GROUP_MAX, Sink, Stream};
 use crate::alert::Kind;
+use crate::group::features::{self, Feature};
 use crate::group::{Group, MemberStatus};
 use crate::ids::Stamp;
 use crate::plan::alerts::AlertEvaluation;
@@ -52,6 +53,8 @@ pub struct View<'a> {
     pub hold: Option<Hold>,
     /// The group's primary is silent.
     is_silent: bool,
+    /// Reeve can change the server's settings and restart it.
+    can_restart: bool,
 }
 
 /// What is known of a stream now.
@@ -113,6 +116,7 @@ pub fn views<'a>(state: &'a State, only: Option<&Name>) -> Vec<View<'a>> {
             group: state.groups.get(&tenant.placement.group)?,
             hold: None,
             is_silent: state.is_on_silent_group(tenant),
+            can_restart: !features::lacks(state, &tenant.placement.group, Feature::Settings),
         })
     };
     let mut views: Vec<View<'a>> = state.cdc.streams.values().filter_map(view).collect();
@@ -134,6 +138,9 @@ fn hold(state: &State, view: &View<'_>, is_over_limit: bool) -> Option<Hold> {
         return Some(Hold::NoDatabase);
     }
     if let Err(why) = check_region(view.tenant, sink).and_then(|()| check_host(state, sink)) {
+        return Some(Hold::Stopped(why));
+    }
+    if let Some(why) = features::obstacle(state, &view.group.name, Feature::ChangeStreams) {
         return Some(Hold::Stopped(why));
     }
     let primary = view.group.primary_member();
@@ -204,6 +211,9 @@ pub(crate) fn obstacle(state: &State, tenant: &Tenant, group: &Group) -> Option<
     if own == 0 {
         return None;
     }
+    if let Some(why) = features::obstacle(state, &group.name, Feature::ChangeStreams) {
+        return Some(why);
+    }
     let streams = state
         .cdc
         .streams
@@ -247,10 +257,13 @@ impl View<'_> {
             ),
             (None, Some(seen)) if seen.phase == Phase::AwaitingRestart && seen.error.is_empty() => (
                 seen.phase,
-                format!(
-                    "PostgreSQL must restart once with wal_level = logical; run `reeve group restart {}`",
-                    self.group.name
-                ),
+                match self.can_restart {
+                    true => format!(
+                        "PostgreSQL must restart once with wal_level = logical; run `reeve group restart {}`",
+                        self.group.name
+                    ),
+                    false => "the server needs wal_level = logical; set that at the provider".to_owned(),
+                },
             ),
             // The agent has yet to learn that the pause is over.
             (None, Some(seen)) if seen.phase == Phase::Paused => (Phase::Pending, String::new()),

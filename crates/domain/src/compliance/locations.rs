@@ -6,7 +6,8 @@ use crate::audit_store::UsedStore;
 use crate::audit_store::regional::{self, region_of};
 use crate::backup::{Store, former, store_copy, wal_archive, window};
 use crate::cdc;
-use crate::group::Member;
+use crate::group::features::{self, Feature};
+use crate::group::{Group, Member};
 use crate::ids::{Stamp, TenantId};
 use crate::lineage::Family;
 use crate::state::State;
@@ -118,7 +119,8 @@ fn audit_records(state: &State, tenant: &Tenant, family: &Family, now: Stamp) ->
         created.max(expired)
     };
     let mut stores = BTreeMap::new();
-    for group in groups(state, &tenant.id).filter_map(|name| state.groups.get(name)) {
+    let audited = groups(state, &tenant.id).filter(|name| !features::lacks(state, name, Feature::AuditLog));
+    for group in audited.filter_map(|name| state.groups.get(name)) {
         for member in &group.members {
             let written = regional::written_since(state, region_of(state, group, &member.name), since);
             stores.extend(written.into_iter().map(|used| (&used.url, used)));
@@ -144,8 +146,8 @@ fn groups<'a>(state: &'a State, id: &TenantId) -> impl Iterator<Item = &'a Name>
     stays.map(|(group, ..)| group).chain(earlier)
 }
 
-/// The members whose disks hold the tenant's database, or one that it replaced.
-pub(super) fn members<'a>(state: &'a State, tenant: &'a Tenant) -> impl Iterator<Item = &'a Member> {
+/// The groups whose disks hold the tenant's database, or one that it replaced.
+pub(super) fn holders<'a>(state: &'a State, tenant: &'a Tenant) -> impl Iterator<Item = &'a Group> {
     let kept = state
         .backups
         .get(&tenant.id)
@@ -155,10 +157,7 @@ pub(super) fn members<'a>(state: &'a State, tenant: &'a Tenant) -> impl Iterator
         .map(|kept| &kept.group)
         .chain([&tenant.placement.group])
         .collect();
-    groups
-        .into_iter()
-        .filter_map(|name| state.groups.get(name))
-        .flat_map(|group| &group.members)
+    groups.into_iter().filter_map(|name| state.groups.get(name))
 }
 
 /// The stores that hold its backups or WAL, with their copies.
@@ -183,6 +182,17 @@ fn on_group(state: &State, name: &Name, kind: Option<&'static str>, detail: &str
             detail: detail.to_owned(),
         }];
     };
+    if state.is_external(name) {
+        let endpoint = group
+            .primary_member()
+            .and_then(|member| member.facts.endpoints.first());
+        return vec![Location {
+            kind: kind.unwrap_or("external server"),
+            name: endpoint.map_or_else(|| name.to_string(), |endpoint| endpoint.host.clone()),
+            region: Some(group.region.clone()),
+            detail: detail.to_owned(),
+        }];
+    }
     let one = |member: &Member| Location {
         kind: kind.unwrap_or(if member.name == group.primary {
             "primary"

@@ -6,10 +6,11 @@ use crate::access::Principal;
 use crate::alert::{self, Kind};
 use crate::backup::verify::Load;
 use crate::backup::{self, schedule};
-use crate::group::Member;
+use crate::group::features::{self, Feature};
+use crate::group::{Group, Member};
 use crate::health::{self, AgeLimits, Condition, DatabaseMeasurements, Grade};
 use crate::ids::Stamp;
-use crate::isolation::{Finding, Rule};
+use crate::isolation::{Finding, Rule, not_checked};
 use crate::lineage::Family;
 use crate::migration::versions;
 use crate::plan::AgentLiveness;
@@ -51,12 +52,12 @@ pub fn tenant<'a>(state: &'a State, tenant: &Tenant, seen: Observed<'_>) -> Tena
         limit_of(seen.limits.credential_ms),
         now,
     );
-    let members = locations::members(state, tenant);
+    let holders = locations::holders(state, tenant);
     let checks = vec![
         Check::of("tls", tls(state, tenant, &conditions)),
         Check::of(
             "encryption_at_rest",
-            members.map(|member| disks(state, member, seen)),
+            holders.flat_map(|group| encryption_at_rest(state, group, seen)),
         ),
         Check::of("isolation", isolation(state, tenant, &conditions)),
         Check::of("backup_age", [backup_age(state, tenant, now)]),
@@ -110,11 +111,23 @@ fn failure(finding: &Finding) -> Observation {
 
 /// The isolation check reads the HBA rules, the TLS settings and the sessions, and the login probe uses TLS.
 fn tls(state: &State, tenant: &Tenant, conditions: &[Condition]) -> Vec<Observation> {
-    let rules = [Rule::Clear, Rule::Hba, Rule::Setting, Rule::Leak];
+    let rules = [
+        Rule::Clear,
+        Rule::Hba,
+        Rule::Setting,
+        Rule::Leak,
+        Rule::OpenServer,
+    ];
+    let unchecked = not_checked(state, &tenant.placement.group);
+    let reads_hba = !unchecked.iter().any(|one| one.rule == Rule::Hba);
     let broken = findings(state, tenant).filter(|finding| rules.contains(&finding.rule));
     let mut all: Vec<_> = broken.map(failure).collect();
     if all.is_empty() {
         all.push(match from_health(conditions, "isolated", Outcome::NotChecked) {
+            _ if !reads_hba => (
+                Outcome::NotChecked,
+                "pg_hba.conf is the provider's, so Reeve cannot show that every address needs TLS".to_owned(),
+            ),
             Some((Outcome::Passed, _)) => (
                 Outcome::Passed,
                 "the primary admits TLS only, and has no session without it".to_owned(),
@@ -147,6 +160,27 @@ fn tls(state: &State, tenant: &Tenant, conditions: &[Condition]) -> Vec<Observat
     all
 }
 
+fn encryption_at_rest(state: &State, group: &Group, seen: Observed<'_>) -> Vec<Observation> {
+    if !features::lacks(state, &group.name, Feature::EncryptionAtRest) {
+        return group
+            .members
+            .iter()
+            .map(|member| disks(state, member, seen))
+            .collect();
+    }
+    let providers = format!(
+        "the disks of the external group {} are the provider's",
+        group.name
+    );
+    let members = group.members.iter();
+    let attested = members.filter(|member| state.encryption.attestations.contains_key(&member.name));
+    let attested = attested.map(|member| disks(state, member, seen));
+    [(Outcome::NotChecked, providers)]
+        .into_iter()
+        .chain(attested)
+        .collect()
+}
+
 fn disks(state: &State, member: &Member, seen: Observed<'_>) -> Observation {
     let name = &member.name;
     match (
@@ -172,11 +206,13 @@ fn disks(state: &State, member: &Member, seen: Observed<'_>) -> Observation {
 }
 
 fn isolation(state: &State, tenant: &Tenant, conditions: &[Condition]) -> Vec<Observation> {
-    let open: Vec<_> = findings(state, tenant).map(failure).collect();
-    match open.is_empty() {
-        true => Vec::from_iter(from_health(conditions, "isolated", Outcome::Failed)),
-        false => open,
+    let mut all: Vec<_> = findings(state, tenant).map(failure).collect();
+    if all.is_empty() {
+        all.extend(from_health(conditions, "isolated", Outcome::Failed));
     }
+    let unchecked = not_checked(state, &tenant.placement.group);
+    all.extend(unchecked.iter().map(|one| (Outcome::NotChecked, one.to_string())));
+    all
 }
 
 fn backup_age(state: &State, tenant: &Tenant, now: Stamp) -> Observation {
@@ -252,6 +288,13 @@ fn residency(state: &State, tenant: &Tenant, locations: &[Location], seen: Obser
         let evidence = format!("all {} locations are in allowed regions", locations.len());
         all.push((Outcome::Passed, evidence));
     }
+    for group in locations::holders(state, tenant).filter(|group| state.is_external(&group.name)) {
+        let evidence = format!(
+            "the server of the external group {}, its replicas and its backups are where the provider keeps them",
+            group.name
+        );
+        all.push((Outcome::NotChecked, evidence));
+    }
     for (name, _) in seen.family.exports.keys().filter(|(_, masked)| !masked) {
         let evidence = format!("{name} was exported in the period, and Reeve cannot see where the files are");
         all.push((Outcome::NotChecked, evidence));
@@ -271,6 +314,9 @@ fn residency(state: &State, tenant: &Tenant, locations: &[Location], seen: Obser
 }
 
 fn database_audit(state: &State, tenant: &Tenant, seen: Observed<'_>) -> Vec<Observation> {
+    if let Some(why) = features::obstacle(state, &tenant.placement.group, Feature::AuditLog) {
+        return vec![(Outcome::NotChecked, why)];
+    }
     let kinds = [
         Kind::AuditLoggingChanged,
         Kind::AuditLogGap,

@@ -112,6 +112,13 @@ fn databases(state: &State, erasure: &Erasure) -> Vec<Entry> {
         let why = "the registry no longer knows the tenant's groups, and lists no kept copy of it";
         entries.push(entry("databases", Fate::NotChecked, why));
     }
+    for name in erasure.groups.keys().filter(|name| state.is_external(name)) {
+        entries.push(entry(
+            format!("the provider's copies of group {name}"),
+            Fate::NotChecked,
+            "its backups, snapshots, WAL and logs hold the tenant's rows until the provider removes them",
+        ));
+    }
     entries
 }
 

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::features::{self, Feature};
 use super::policy::Maintenance;
 use super::{Group, Member, MemberStatus};
 use crate::audit;
@@ -123,6 +124,7 @@ impl Update {
 /// Changes a group's settings. Setting the same value again changes nothing, unless a member has rejected it.
 pub fn update(state: &mut State, order: Update) -> Result<Change, Refusal> {
     let group = state.group(&order.group)?;
+    features::require(state, &order.group, Feature::Settings, "group")?;
     let before = state.group_configs.get(&order.group).cloned().unwrap_or_default();
     let revision = state.revision.next();
     let mut config = before.clone();
@@ -158,6 +160,7 @@ fn is_rejected(group: &Group, name: &str) -> bool {
 
 /// Asks every member to restart PostgreSQL once. An agent that is away does so when it is back.
 pub fn restart(state: &mut State, name: &Name, actor: &str, reason: &str) -> Result<Change, Refusal> {
+    features::require(state, name, Feature::Settings, "group")?;
     // Such an agent would restart by surprise on the day that it is upgraded.
     let mut members = state.group(name)?.members.iter();
     if let Some(old) = members.find(|m| m.status != MemberStatus::Joining && m.facts.config.is_none()) {

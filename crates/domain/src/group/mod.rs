@@ -3,7 +3,10 @@
 pub mod admission;
 pub mod config;
 pub mod cordon;
+pub mod external;
 pub mod failover;
+pub mod features;
+pub mod handover;
 pub mod offline;
 pub mod opening;
 mod placement;
@@ -20,7 +23,7 @@ use std::sync::Arc;
 pub use placement::{PlacementObstacle, check_fits, obstacles, place};
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{Epoch, Revision};
+use crate::ids::{Epoch, Revision, Stamp};
 use crate::refusal::Refusal;
 use crate::schema::Support;
 use crate::state::{Change, State};
@@ -36,7 +39,7 @@ pub struct Region {
     pub display_name: String,
 }
 
-/// One primary and its standbys.
+/// One primary and its standbys, or the agents of an [`external`] server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Group {
@@ -109,6 +112,9 @@ pub struct Facts {
     /// The steps that the agent supports, of those that came with cluster version 9 or later.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub steps: BTreeSet<String>,
+    /// Set by the agents of an external group.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub external: Option<external::ExternalServer>,
 }
 
 impl Facts {
@@ -162,6 +168,13 @@ impl Group {
         self.members.iter().filter(|m| m.name != self.primary)
     }
 
+    /// One member for each PostgreSQL server, the primary first. A spare agent has no server of its own.
+    pub fn servers<'a>(&'a self, state: &State) -> impl Iterator<Item = &'a Member> + use<'a> {
+        let has_standbys = !state.is_external(&self.name);
+        let standbys = self.standbys().filter(move |_| has_standbys);
+        self.primary_member().into_iter().chain(standbys)
+    }
+
     /// Refuses a report that only the primary may make.
     pub(crate) fn check_primary(&self, state: &State, agent: &Name) -> Result<(), Refusal> {
         match state.is_primary(self, agent) {
@@ -177,6 +190,16 @@ impl Group {
     pub fn has_member(&self, agent: &Name) -> bool {
         self.members.iter().any(|m| m.name == *agent)
     }
+
+    fn set_facts(&mut self, agent: &Name, facts: Facts) {
+        if let Some(member) = self.members.iter_mut().find(|m| m.name == *agent) {
+            member.status = match facts.postgres_up {
+                true => MemberStatus::Ready,
+                false => MemberStatus::Down,
+            };
+            member.facts = facts;
+        }
+    }
 }
 
 /// Adds a region.
@@ -189,11 +212,18 @@ pub fn create_region(state: &mut State, region: Region) -> Result<Change, Refusa
     Ok(Change::of(subject))
 }
 
-/// Enrols an agent's instance: a new group, or one more member of a group that exists.
-pub fn enrol(state: &mut State, agent: &Name, region: &Name, group: &Name) -> Result<(), Refusal> {
+/// Enrols an agent: a new group, or one more member of a group that exists. The first agent fixes the group's kind.
+pub fn enrol(
+    state: &mut State,
+    agent: &Name,
+    region: &Name,
+    group: &Name,
+    is_external: bool,
+) -> Result<(), Refusal> {
     if !state.regions.contains_key(region) {
         return Err(Refusal::RegionUnknown(region.clone()));
     }
+    external::check_kind(state, group, is_external)?;
     if let Some(home) = state
         .groups
         .values()
@@ -220,6 +250,15 @@ pub fn enrol(state: &mut State, agent: &Name, region: &Name, group: &Name) -> Re
         Some(_) if state.cluster.version < version::RELEASE_0_1 => Err(Refusal::AlreadyExists(format!(
             "group {group} with its one member"
         ))),
+        Some(known) if is_external => {
+            external::check_spare(known, region)?;
+            let mut next = known.clone();
+            next.members.push(member);
+            next.modified = revision;
+            state.groups.insert(group.clone(), next);
+            encryption::joined(state, agent, false);
+            Ok(())
+        }
         Some(known) => {
             failover::check_standby(state, known, agent, region)?;
             replication::commands::add_member(state, group, member, region)?;
@@ -238,6 +277,9 @@ pub fn enrol(state: &mut State, agent: &Name, region: &Name, group: &Name) -> Re
                 capacity: CAPACITY_DEFAULT,
                 modified: revision,
             };
+            if is_external {
+                external::create(state, &group.name);
+            }
             state.groups.insert(group.name.clone(), group);
             encryption::joined(state, agent, false);
             Ok(())
@@ -254,7 +296,7 @@ pub struct ReportMember {
 }
 
 /// Writes down a transition; saying the same again changes nothing.
-pub fn report(state: &mut State, order: ReportMember) -> Result<Change, Refusal> {
+pub fn report(state: &mut State, at: Stamp, order: ReportMember) -> Result<Change, Refusal> {
     if order.facts.endpoints.len() > ENDPOINTS_MAX {
         return Err(Refusal::field(
             "endpoints",
@@ -264,16 +306,12 @@ pub fn report(state: &mut State, order: ReportMember) -> Result<Change, Refusal>
     let Some(group) = state.group_of_agent(&order.agent).cloned() else {
         return Err(Refusal::GroupNotFound(format!("of agent {}", order.agent)));
     };
-    let status = if order.facts.postgres_up {
-        MemberStatus::Ready
-    } else {
-        MemberStatus::Down
-    };
-    let mut next = group.clone();
-    for member in next.members.iter_mut().filter(|m| m.name == order.agent) {
-        member.status = status;
-        member.facts = order.facts.clone();
+    external::check_kind(state, &group.name, order.facts.external.is_some())?;
+    if let Some(stored) = state.external_groups.get(&group.name).cloned() {
+        return Ok(external::report(state, at, &group, &stored, order));
     }
+    let mut next = group.clone();
+    next.set_facts(&order.agent, order.facts);
     if next == group {
         return Ok(Change::none());
     }

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use super::features::{self, Feature};
 use super::{Facts, Group, MemberStatus};
 use crate::encryption;
 use crate::refusal::Refusal;
@@ -45,10 +46,21 @@ pub fn place<'a>(state: &'a State, region: &'a Name, order: &Create) -> Result<&
     };
     let needs_encryption = order.encrypted || encryption::is_required_at_home(state, &order.regions);
     let unencrypted = |group: &Group| encryption::obstacle(state, group, needs_encryption);
+    let mut needs = Vec::new();
+    needs.extend((!order.allowlist.is_empty()).then_some(("allowlist_cidrs", Feature::Allowlists)));
+    needs.extend(channel_needs(state, channel).map(|feature| ("schema.channel", feature)));
+    if crate::cdc::is_channel_streamed(state, channel) {
+        needs.push(("schema.channel", Feature::ChangeStreams));
+    }
+    let unserved = |group: &Group| {
+        let mut needs = needs.iter();
+        needs.find_map(|(field, feature)| Some((*field, features::obstacle(state, &group.name, *feature)?)))
+    };
     let best = fit.min_by_key(|group| {
         let rank = gap(group).map(|gap| gap.rank());
         (
             unencrypted(group).is_some(),
+            unserved(group).is_some(),
             lacks_zone(group),
             member_elsewhere(group).is_some(),
             rank,
@@ -68,6 +80,10 @@ pub fn place<'a>(state: &'a State, region: &'a Name, order: &Create) -> Result<&
             "{why}, and no other group in {region} that can take this tenant is encrypted; see `reeve encryption status`"
         );
         return Err(Refusal::field("region_policy.home", why));
+    }
+    if let Some((field, why)) = unserved(best) {
+        let why = format!("{why}. No other group in {region} can take this tenant");
+        return Err(Refusal::field(field, why));
     }
     if let Some(zone) = order.zone.as_ref().filter(|_| lacks_zone(best)) {
         let why = format!(
@@ -115,8 +131,18 @@ pub fn check_fits(state: &State, tenant: &Tenant, name: &Name) -> Result<(), Str
     if let Some(why) = crate::cdc::status::obstacle(state, tenant, group) {
         return Err(why);
     }
-    let has_quota = crate::usage::limits::quota_of(state, &tenant.id).is_some();
-    if let Some(why) = crate::usage::limits::old_agent(group).filter(|_| has_quota) {
+    let quota = crate::usage::limits::quota_of(state, &tenant.id);
+    let mut needs = channel_needs(state, &tenant.schema.channel)
+        .chain((!tenant.allowlist.is_empty()).then_some(Feature::Allowlists))
+        .chain(
+            quota
+                .filter(|quota| quota.blocks_growth)
+                .map(|_| Feature::BlockingQuotas),
+        );
+    if let Some(why) = needs.find_map(|feature| features::obstacle(state, name, feature)) {
+        return Err(why);
+    }
+    if let Some(why) = crate::usage::limits::old_agent(group).filter(|_| quota.is_some()) {
         return Err(why);
     }
     let has_settings = state.database_settings.contains_key(&tenant.id)
@@ -140,6 +166,14 @@ pub fn check_fits(state: &State, tenant: &Tenant, name: &Name) -> Result<(), Str
         )),
         None => Ok(()),
     }
+}
+
+fn channel_needs(state: &State, channel: &Name) -> impl Iterator<Item = Feature> + use<> {
+    let needs = state
+        .schemas
+        .get(channel)
+        .map(|pushed| features::needed_by(pushed));
+    needs.into_iter().flatten()
 }
 
 /// Why an agent cannot apply a schema.

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::Group;
+use super::features::{self, Feature};
 use super::window::Window;
 use crate::refusal::Refusal;
 use crate::state::{Change, State};
@@ -85,6 +86,15 @@ pub fn set(state: &mut State, order: SetPolicy) -> Result<Change, Refusal> {
         })
     };
     for edit in order.edits {
+        let feature = match edit {
+            // It also orders spare agents.
+            Edit::Priority { .. } => None,
+            Edit::Zone { .. } => Some(Feature::Failover),
+            Edit::AutomaticRestarts(_) | Edit::Window(_) => Some(Feature::Settings),
+        };
+        if let Some(feature) = feature {
+            features::require(state, &order.group, feature, "group")?;
+        }
         match edit {
             Edit::Zone { member, zone } => group.members[index(&member)?].zone = zone,
             Edit::Priority { member, priority } => {

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::backup;
 use crate::credential;
+use crate::group::features::{self, Feature};
 use crate::health::Unready;
 use crate::health::check_schedule::{AUDITED_MS, PROVED_MS, counts_for_ms};
 use crate::ids::Stamp;
@@ -129,6 +130,10 @@ fn intact(state: &State, tenant: &Tenant, stats: Option<&DatabaseMeasurements>, 
     let Some(group) = state.groups.get(&tenant.placement.group) else {
         return tell(Grade::Unknown, "not checked".to_owned());
     };
+    if features::lacks(state, &group.name, Feature::IntegrityChecks) {
+        let message = "not checked: page checksums and amcheck are the provider's";
+        return tell(Grade::Unknown, message.to_owned());
+    }
     let primary = group.primary_member();
     for member in primary.into_iter().chain(group.standbys()) {
         if let Some(damage) = integrity::damage(state, &member.name, tenant.id.as_str()) {
@@ -279,11 +284,24 @@ fn isolated(
         let message = "no recent isolation check of its database";
         return tell(Grade::Unknown, message.to_owned());
     };
-    let message = format!(
+    let mut message = format!(
         "no findings: server checked {} ago, database checked {} ago",
         ago(now, round),
         ago(now, inside)
     );
+    let of_server = state.findings.values().filter(|finding| {
+        finding.is_open() && finding.rule.is_of_external_servers() && finding.group == tenant.placement.group
+    });
+    let of_server: std::collections::BTreeSet<&str> = of_server.map(|finding| finding.rule.code()).collect();
+    if !of_server.is_empty() {
+        let codes = Vec::from_iter(of_server).join(" and ");
+        message = message.replacen("no findings", &format!("no findings but the server's {codes}"), 1);
+    }
+    let skipped = isolation::not_checked(state, &tenant.placement.group);
+    if !skipped.is_empty() {
+        let codes: Vec<&str> = skipped.iter().map(|one| one.rule.code()).collect();
+        message.push_str(&format!("; not checked: {}", codes.join(", ")));
+    }
     let counts_ms = counts_for_ms(AUDITED_MS, state.databases_in(&tenant.placement.group));
     match now.millis_since(round) > PROVED_MS || now.millis_since(inside) > counts_ms {
         true => tell(Grade::Unknown, message),

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{CAPABILITY, FOUND_MAX, ReportDamage, SERVER, damage};
 use crate::alert::Kind;
+use crate::group::features::{self, Feature};
 use crate::ids::{Stamp, TenantId};
 use crate::plan::alerts::AlertEvaluation;
 use crate::state::State;
@@ -94,7 +95,9 @@ pub fn alerts(evaluation: &mut AlertEvaluation, state: &State, reports: &Reports
             .map(|(database, damage)| format!("{database}: {}", damage.detail));
         evaluation.say_all(Kind::DataDamaged, member.as_str(), &details.collect::<Vec<_>>());
     }
-    let members = state.groups.values().flat_map(|group| &group.members);
+    let groups = state.groups.values();
+    let checked = groups.filter(|group| !features::lacks(state, &group.name, Feature::IntegrityChecks));
+    let members = checked.flat_map(|group| &group.members);
     for member in members.filter(|member| member.facts.steps.contains(CAPABILITY)) {
         let name = &member.name;
         let Some(report) = reports.of(name, now) else {

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::migrate::{self, LockLimits, Migrate};
 use super::{rollout, versions};
+use crate::group::features::{self, Feature};
 use crate::ids::{OperationId, Stamp, TenantId};
 use crate::operation::SchedulingOptions;
 use crate::refusal::Refusal;
@@ -46,6 +47,11 @@ pub(super) fn request(state: &mut State, at: Stamp, actor: &str, order: Request)
         Refusal::field("channel", why)
     };
     check_settings(old, new).map_err(misfit)?;
+    let is_streamed =
+        crate::cdc::is_channel_streamed(state, &order.channel) && !state.cdc.copies.contains(&tenant.id);
+    for feature in features::needed_by(new).chain(is_streamed.then_some(Feature::ChangeStreams)) {
+        features::require_for(state, tenant, feature, "channel")?;
+    }
     let mut target = new.clone();
     let mut applied = BTreeSet::new();
     for (number, version) in (1..).zip(&old.versions) {

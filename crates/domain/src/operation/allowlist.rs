@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::group::features::{self, Feature};
 use crate::ids::{OperationId, Stamp, TenantId};
 use crate::operation::{self, DesiredChange, Kind, NewOperation, SchedulingOptions};
 use crate::refusal::Refusal;
@@ -37,6 +38,7 @@ pub fn allow(state: &mut State, at: Stamp, actor: &str, order: SetAllowlist) -> 
     }
     let tenant = state.tenant(&order.tenant)?;
     tenant.check_etag(&order.etag)?;
+    features::require_for(state, tenant, Feature::Allowlists, "allowlist_cidrs")?;
     if operation::is_free(state, tenant, order.turn)? {
         state.edit_tenant(&order.tenant, at, |tenant| hold(tenant, &order.operation))?;
     }

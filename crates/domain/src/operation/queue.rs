@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::backup::deleted;
+use crate::group::features::{self, Feature};
 use crate::ids::{OperationId, Stamp, TenantId};
 use crate::operation::{
     Goal, Kind, Lock, Operation, Status, allowlist, executor, report, rotate, scan, task,
@@ -293,6 +294,11 @@ fn hand_on(state: &mut State, at: Stamp, tenant: &TenantId) {
 fn hold(state: &mut State, at: Stamp, operation: &Operation) -> Result<(), Refusal> {
     if let Some(task) = &operation.task {
         return task::hold(state, at, &operation.tenant, &operation.id, task);
+    }
+    if operation.kind == Kind::Allow {
+        // It may have waited for a move.
+        let tenant = state.tenant(&operation.tenant)?;
+        features::require_for(state, tenant, Feature::Allowlists, "allowlist_cidrs")?;
     }
     let held = state.edit_tenant(&operation.tenant, at, |tenant| match operation.kind {
         Kind::Offboard => tenant::hold_to_delete(tenant, &operation.id),

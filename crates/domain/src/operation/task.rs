@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::backup::{self, BackupRef};
+use crate::group::features::{self, Feature};
 use crate::ids::{OperationId, Stamp, TenantId};
 use crate::migration;
 use crate::operation::{Executor, Goal, Kind, Lock, Operation, SchedulingOptions, Step, executor, queue};
@@ -147,6 +148,9 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, new: NewTask) -> 
     let mut epoch = None;
     for (goal, executor) in new.steps {
         let group = executor.group(state, &new.tenant)?;
+        if matches!(goal, Goal::TakeBackup | Goal::ExportDatabase) {
+            features::require(state, &group.name, Feature::Backups, "tenant")?;
+        }
         executor::check_supported(state, &group.primary, goal)?;
         epoch.get_or_insert(group.epoch);
         steps.push(Step {

@@ -6,7 +6,7 @@ use crate::access;
 use crate::alert::{self, Alert, Kind, OPEN_MAX, RaisedAlert, ReportAlerts};
 use crate::audit_store;
 use crate::backup;
-use crate::group::{Group, MemberStatus, failover};
+use crate::group::{Group, Member, MemberStatus, failover};
 use crate::health::check_schedule::PROVED_MS;
 use crate::health::{AgeLimits, DatabaseMeasurements, MEASURED_MS, Unready, XID_BAD, XID_WARNING};
 use crate::ids::{AlertId, Stamp, TenantId};
@@ -23,6 +23,8 @@ use crate::values::Name;
 const SILENT_MS: u64 = 60_000;
 /// PostgreSQL that is down is started again by its agent: that has so long.
 const DOWN_MS: u64 = 15_000;
+/// A provider's failover usually ends within this time.
+const PROVIDER_FAILOVER_MS: u64 = 60_000;
 /// An agent that has just begun has so long for its first round.
 const FIRST_ROUND_MS: u64 = 120_000;
 /// A script that sets up a region adds its store just after its first host has joined.
@@ -181,8 +183,11 @@ fn instances<'a>(
         let heartbeat = seen.liveness.agents.get(&member.name);
         let is_silent = !seen.liveness.hears(&member.name, now);
         let is_down = member.status == MemberStatus::Down;
+        let is_external = state.is_external(&group.name);
         if member.name != group.primary {
-            if is_silent || is_down {
+            if is_external {
+                spare_agent(evaluation, group, member, is_silent);
+            } else if is_silent || is_down {
                 let what = if is_silent { "agent" } else { "PostgreSQL" };
                 let detail = format!("of group {}: its {what} does not answer", group.name);
                 evaluation.say(Kind::StandbyDown, agent, detail);
@@ -193,6 +198,14 @@ fn instances<'a>(
             evaluation.say(Kind::AgentSilent, agent, format!("of group {}", group.name));
         }
         match (is_silent, is_down) {
+            // The subject is the group, so that the alert outlasts a handover.
+            (true, _) if is_external => {
+                evaluation.cannot_tell(Kind::ExternalServerUnusable, group.name.as_str())
+            }
+            (false, true) if is_external => {
+                let detail = format!("agent {agent}: {}", problem(member));
+                evaluation.say(Kind::ExternalServerUnusable, group.name.as_str(), detail);
+            }
             (true, _) => evaluation.cannot_tell(Kind::PostgresDown, agent),
             (false, true) => evaluation.say(Kind::PostgresDown, agent, format!("of group {}", group.name)),
             (false, false) => {}
@@ -212,6 +225,33 @@ fn instances<'a>(
         }
     }
     explained
+}
+
+/// A server that no agent can use has one alert, which is the group's.
+fn spare_agent(evaluation: &mut AlertEvaluation, group: &Group, spare: &Member, is_silent: bool) {
+    let is_down = |member: &Member| member.status == MemberStatus::Down;
+    let (agent, name) = (spare.name.as_str(), &group.name);
+    if is_silent {
+        let detail = format!("of group {name}: it sends no heartbeats");
+        evaluation.say(Kind::SpareAgentDown, agent, detail);
+    } else if is_down(spare) && group.primary_member().is_some_and(is_down) {
+        evaluation.cannot_tell(Kind::SpareAgentDown, agent);
+    } else if is_down(spare) {
+        let detail = format!("of group {name}: {}", problem(spare));
+        evaluation.say(Kind::SpareAgentDown, agent, detail);
+    }
+}
+
+/// Why an external group's agent cannot use the server.
+fn problem(member: &Member) -> &str {
+    let reported = member
+        .facts
+        .external
+        .as_ref()
+        .map(|server| server.problem.as_str());
+    reported
+        .filter(|problem| !problem.is_empty())
+        .unwrap_or("the server does not answer")
 }
 
 /// Groups with standbys. Returns those without a primary, which explains why their tenants are not ready.
@@ -399,6 +439,8 @@ pub fn delta(
         let delay = match wrong.kind {
             Kind::AgentSilent | Kind::StandbyDown | Kind::NoSafeStandby => SILENT_MS,
             Kind::AuditLogSilent | Kind::AuditForwardingStalled => SILENT_MS,
+            Kind::SpareAgentDown => SILENT_MS,
+            Kind::ExternalServerUnusable => PROVIDER_FAILOVER_MS,
             Kind::StreamDown => STREAM_MS,
             Kind::RestartPending => RESTART_MS,
             Kind::KeyChangeStalled => KEY_CHANGE_MS,

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::evacuation::{Entry, Method, Progress};
 use crate::backup::store;
+use crate::group::features::{self, Feature};
 use crate::group::software::{self, COLLATION_LIBRARIES, Software};
 use crate::group::{Group, Member};
 use crate::refusal::Refusal;
@@ -64,12 +65,11 @@ impl Upgrade {
             let why = "is fenced; unfence it, or use `reeve group recover` if it is lost";
             return Err(Refusal::field("group", why));
         }
+        if state.is_external(&source.name) || state.is_external(&target.name) {
+            return with_external(state, source, target);
+        }
         let (old, new) = (primary_software(source)?, primary_software(target)?);
-        let members = target
-            .members
-            .iter()
-            .map(|member| Ok((&member.name, reported_software(member)?)));
-        let members: Vec<(&Name, &Software)> = members.collect::<Result<_, Refusal>>()?;
+        let members = members_software(target)?;
         Ok(vec![
             version(source, target)?,
             extensions(old, new, &members),
@@ -118,6 +118,31 @@ impl Upgrade {
 
 fn refuse(why: String) -> Refusal {
     Refusal::field("to", why)
+}
+
+/// An agent cannot see what is installed on an external server.
+fn with_external(state: &State, source: &Group, target: &Group) -> Result<Vec<Check>, Refusal> {
+    let not_checked = |name| {
+        let detail = "not checked on an external server; the trial loads show whether each tenant loads";
+        Check::new(name, true, detail.to_owned())
+    };
+    let archive = match features::obstacle(state, &target.name, Feature::PointInTimeRestore) {
+        Some(why) => Check::new("pgbackrest", true, why),
+        None => pgbackrest(state, target, &members_software(target)?)?,
+    };
+    Ok(vec![
+        version(source, target)?,
+        not_checked("extensions"),
+        not_checked("collations"),
+        archive,
+    ])
+}
+
+fn members_software(group: &Group) -> Result<Vec<(&Name, &Software)>, Refusal> {
+    let members = group.members.iter();
+    members
+        .map(|member| Ok((&member.name, reported_software(member)?)))
+        .collect()
 }
 
 fn primary_software(group: &Group) -> Result<&Software, Refusal> {

@@ -14,6 +14,7 @@ use crate::backup::restore::Source;
 use crate::backup::wal_archive::{self, ArchiveRef, REFRESH_MS, Range};
 use crate::backup::window;
 use crate::group;
+use crate::group::features::{self, Feature};
 use crate::ids::{OperationId, Stamp, TenantId};
 use crate::operation::{self, Goal};
 use crate::refusal::Refusal;
@@ -64,6 +65,9 @@ pub(super) fn choose(
     evacuation: &mut Evacuation,
 ) -> Result<(), Refusal> {
     if let Some(micros) = recovery.micros {
+        for name in [group, &recovery.to] {
+            features::require(state, name, Feature::PointInTimeRestore, "time")?;
+        }
         if recovery.method == Method::Backup {
             return Err(Refusal::field(
                 "time",
@@ -107,6 +111,10 @@ fn check(
 ) -> Result<(ArchiveRef, Vec<TenantId>), String> {
     let to = &recovery.to;
     let target = state.group(to).map_err(|refusal| refusal.to_string())?;
+    let mut both = [group, to].into_iter();
+    if let Some(why) = both.find_map(|name| features::obstacle(state, name, Feature::PointInTimeRestore)) {
+        return Err(why);
+    }
     if state.databases_in(to) > 0 || is_reserved(state, to) || has_other_databases(state, to) {
         return Err(format!("group {to} is not empty"));
     }

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::settings::Settings;
 use super::{Baseline, Channel, ChunkHash, DUMP_LAYOUT, File, Migration, RESOURCE_PREFIX, amend, chunk};
+use crate::group::features;
 use crate::ids::Stamp;
 use crate::migration::migrate::Migrate;
 use crate::migration::{rollout, versions};
@@ -232,6 +233,15 @@ fn merge(state: &State, order: &Push) -> Result<(Channel, Pushed), Refusal> {
     }
     amend::finish(&mut after, kept)?;
     check_size(&after)?;
+    for feature in features::needed_by(&after) {
+        if !features::needed_by(stored).any(|before| before == feature) {
+            let mut tenants = state
+                .tenants
+                .values()
+                .filter(|t| t.schema.channel == order.channel);
+            tenants.try_for_each(|tenant| features::require_for(state, tenant, feature, "channel"))?;
+        }
+    }
     pushed.repeatables_changed = after.repeatables != before.repeatables;
     pushed.seeds_changed = after.seeds != before.seeds;
     pushed.changed = after != *stored;

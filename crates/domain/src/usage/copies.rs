@@ -19,7 +19,7 @@ pub fn of<'a>(state: &'a State, tenant: &'a Tenant) -> BTreeSet<(&'a Name, Strin
             .replication
             .get(name)
             .map(|replication| &replication.regions);
-        for member in &group.members {
+        for member in group.servers(state) {
             let region = regions.and_then(|regions| regions.get(&member.name));
             copies.insert((
                 region.unwrap_or(&group.region),

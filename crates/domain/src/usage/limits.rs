@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{CAPABILITY, copies, size_text};
 use crate::group::Group;
+use crate::group::features::{self, Feature};
 use crate::ids::{Stamp, TenantId};
 use crate::refusal::Refusal;
 use crate::relocation::relocate;
@@ -201,6 +202,9 @@ fn check_quota(state: &State, tenant: &Tenant, quota: Quota, size_bytes: Option<
     if quota.bytes < QUOTA_BYTES_MIN {
         let why = format!("must be at least {}", size_text(QUOTA_BYTES_MIN));
         return Err(Refusal::field("tenant.quota", why));
+    }
+    if quota.blocks_growth {
+        features::require_for(state, tenant, Feature::BlockingQuotas, "tenant.quota")?;
     }
     check_agents(state, tenant, "tenant.quota")?;
     let is_looser = quota_of(state, &tenant.id)

@@ -51,7 +51,7 @@ pub fn rank<'a>(
     let mut ranking = Ranking::default();
     for group in groups {
         let mut known = Vec::new();
-        for member in group.primary_member().into_iter().chain(group.standbys()) {
+        for member in group.servers(state) {
             let report = reports.with_load(&member.name, now);
             match report.filter(|_| !state.is_silent(&member.name)) {
                 Some(report) => known.push(report),

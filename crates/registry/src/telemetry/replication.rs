@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::Registry;
+use reeve_domain::group::features::{self, Feature};
 use reeve_domain::group::{failover, software, updates};
 use reeve_domain::replication::{Blocker, Cause, Decision, plan};
 use reeve_domain::{Stamp, State};
@@ -98,7 +99,9 @@ impl ReplicationMetrics {
         let [mut streaming, mut lag_bytes, mut slot_lost] =
             [BTreeMap::new(), BTreeMap::new(), BTreeMap::new()];
         let mut collations_differ = BTreeMap::new();
-        let groups = state.groups.values().filter(|group| group.members.len() > 1);
+        let groups = state.groups.values().filter(|group| {
+            group.members.len() > 1 && !features::lacks(state, &group.name, Feature::Failover)
+        });
         for (group, view) in groups.filter_map(|group| Some((group, reports.view(group)?))) {
             let replication = state.replication_of(group);
             let shown = status(group, &replication, &view, now);

@@ -3,6 +3,7 @@
 use reeve_client::v1;
 use serde::Serialize;
 
+use super::external_server::ExternalServer;
 use super::group_policy::GroupPolicy;
 use crate::output::{Freshness, Page, Show, ago_ms, bytes, col, lines, pairs, plain, spare, table, wide};
 
@@ -24,6 +25,9 @@ pub struct Group {
     pub members: Vec<Member>,
     pub databases: u32,
     pub capacity: u32,
+    /// Set if a provider runs the server. `primary` is then the acting agent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub external: Option<ExternalServer>,
     #[serde(flatten)]
     pub policy: GroupPolicy,
 }
@@ -40,6 +44,9 @@ pub struct Member {
     /// The registry has recorded that its agent sends no heartbeats.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub silent: bool,
+    /// Why this agent of an external group cannot use the server.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub problem: String,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -53,6 +60,7 @@ impl From<v1::Group> for Group {
     fn from(group: v1::Group) -> Group {
         Group {
             policy: GroupPolicy::from(&group),
+            external: ExternalServer::of(&group),
             class: plain(group.class().as_str_name(), "CLASS_"),
             name: group.name,
             region: group.region,
@@ -76,6 +84,7 @@ impl From<v1::Member> for Member {
             lag_bytes: (member.state() != v1::member::State::Unknown && !member.silent)
                 .then_some(member.lag_bytes),
             silent: member.silent,
+            problem: member.problem,
             name: member.name,
             endpoints: member.endpoints.into_iter().map(Endpoint::from).collect(),
             postgres_version: member.postgres_version,
@@ -172,6 +181,9 @@ impl Group {
 
 impl Show for Group {
     fn page(&self) -> Page {
+        if let Some(external) = &self.external {
+            return external.page(self);
+        }
         let about = self.summary().into_iter().chain(self.policy.summary());
         pairs(about)
             .and(self.members_page())
@@ -200,6 +212,7 @@ impl Show for Groups {
     }
 
     fn page(&self) -> Page {
+        let has_external = self.groups.iter().any(|group| group.external.is_some());
         let row = |group: &Group| {
             let count = |state: &str| {
                 group
@@ -212,7 +225,7 @@ impl Show for Groups {
                 0 => String::new(),
                 unknown => format!(", {unknown} unknown"),
             };
-            vec![
+            let mut row = vec![
                 group.name.clone(),
                 group.region.clone(),
                 group.class.clone(),
@@ -223,22 +236,29 @@ impl Show for Groups {
                 group.epoch.to_string(),
                 of_members(group, |member| &member.name),
                 of_members(group, |member| &member.postgres_version),
-            ]
+            ];
+            match &group.external {
+                Some(external) => row.extend(["external".to_owned(), external.server.clone()]),
+                None if has_external => row.extend(["own".to_owned(), String::new()]),
+                None => {}
+            }
+            row
         };
-        table(
-            [
-                col("GROUP"),
-                col("REGION"),
-                spare("CLASS"),
-                col("ACCESS"),
-                col("PRIMARY"),
-                col("READY"),
-                col("DATABASES"),
-                spare("EPOCH"),
-                wide("MEMBERS"),
-                wide("POSTGRES"),
-            ],
-            self.groups.iter().map(row),
-        )
+        let mut columns = vec![
+            col("GROUP"),
+            col("REGION"),
+            spare("CLASS"),
+            col("ACCESS"),
+            col("PRIMARY"),
+            col("READY"),
+            col("DATABASES"),
+            spare("EPOCH"),
+            wide("MEMBERS"),
+            wide("POSTGRES"),
+        ];
+        if has_external {
+            columns.extend([col("KIND"), spare("SERVER")]);
+        }
+        table(columns, self.groups.iter().map(row))
     }
 }

@@ -8,6 +8,7 @@ pub mod cluster;
 pub mod compliance;
 pub mod disks;
 pub mod encryption;
+pub mod external_server;
 pub mod group;
 pub mod group_config;
 pub mod group_policy;

@@ -341,7 +341,11 @@ impl Replication {
 
 impl Show for GroupDetail {
     fn page(&self) -> Page {
-        let Some(replication) = &self.replication else {
+        let Some(replication) = self
+            .replication
+            .as_ref()
+            .filter(|_| self.group.external.is_none())
+        else {
             return self.group.page();
         };
         let about = self

@@ -1,6 +1,8 @@
 //! Tenants on a PostgreSQL server that a provider runs.
 
 mod dev;
+mod join;
+mod refusals;
 
 use std::collections::BTreeSet;
 
@@ -92,7 +94,10 @@ impl External {
     /// A tenant's id, which is the name of its database.
     pub fn id(&self, slug: &str) -> Result<String> {
         let tenant = self.admin()?.json(&format!("tenant get {slug}"), 0)?;
-        Ok(tenant["id"].as_str().context("a tenant without an id")?.to_owned())
+        Ok(tenant["id"]
+            .as_str()
+            .context("a tenant without an id")?
+            .to_owned())
     }
 
     /// Runs SQL in a tenant's database on the external server, as the provider's superuser.

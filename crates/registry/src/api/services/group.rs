@@ -1,5 +1,6 @@
 //! GroupService: regions, groups of PostgreSQL instances, their fences and their settings.
 
+use reeve_domain::group::features::{self, Feature};
 use reeve_domain::group::{Region, offline};
 use reeve_domain::values::Name;
 use reeve_domain::{Answer, Command, Refusal, State};
@@ -92,7 +93,11 @@ impl GroupService for GroupHandler {
         let name = parse::name("group", &wire.group)?;
         let reading = self.ctx.read(&call, level).await?;
         policy::authorize_role(&reading.state, &call.caller, call.action())?;
-        let group = self.shown(&reading.state, &name).await;
+        let mut group = self.shown(&reading.state, &name).await;
+        let server = group.as_mut().and_then(|group| group.external.as_mut());
+        if let Some((server, ca)) = server.zip(reading.state.external_ca(&name)) {
+            server.server_ca_pem.clone_from(&ca.pem);
+        }
         Ok(Response::new(v1::GetGroupResponse {
             group: Some(group.ok_or_else(|| error::refusal(&Refusal::GroupNotFound(name.to_string())))?),
             freshness: Some(reading.freshness),
@@ -197,6 +202,8 @@ impl GroupService for GroupHandler {
         let name = parse::name("group", &wire.group)?;
         let reading = self.ctx.read(&call, level).await?;
         policy::authorize_role(&reading.state, &call.caller, call.action())?;
+        features::require(&reading.state, &name, Feature::Settings, "group")
+            .map_err(|refusal| error::refusal(&refusal))?;
         Ok(Response::new(v1::GetGroupConfigResponse {
             config: Some(convert::group_config(&reading.state, &name)),
             members: self.member_configs(&reading.state, &name).await?,

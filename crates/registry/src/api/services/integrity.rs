@@ -2,6 +2,7 @@
 
 use reeve_domain::command::AuditOnly;
 use reeve_domain::group::Group;
+use reeve_domain::group::features::{self, Feature};
 use reeve_domain::integrity::{CAPABILITY, SERVER};
 use reeve_domain::{Command, Refusal, State, Tenant, TenantId, version};
 use reeve_proto::convert::{BadField, integrity as convert, time};
@@ -36,7 +37,7 @@ impl IntegrityService for IntegrityHandler {
         let tracker = &self.ctx.node.integrity;
         let mut results = Vec::new();
         for tenant in databases {
-            for member in group.primary_member().into_iter().chain(group.standbys()) {
+            for member in group.servers(&state) {
                 // First, so that a request that ends meanwhile is in the report.
                 let is_requested = tracker.is_requested(&member.name, name_of(tenant));
                 results.push(tracker.with_reports(|reports| {
@@ -64,6 +65,9 @@ impl IntegrityService for IntegrityHandler {
             return response.map(Response::new);
         };
         let (group, databases) = select(&state, &call, &wire.group, &wire.tenant)?;
+        let field = if wire.group.is_empty() { "tenant" } else { "group" };
+        features::require(&state, &group.name, Feature::IntegrityChecks, field)
+            .map_err(|refusal| error::refusal(&refusal))?;
         let tenant = databases.first().copied().flatten();
         let tenant = tenant.filter(|_| wire.group.is_empty()).map(|tenant| &tenant.id);
         let permit = policy::authorize_role(&state, &call.caller, call.action())?.permit(&state, tenant)?;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use reeve_domain::cdc::readiness;
-use reeve_domain::group::Group;
 use reeve_domain::group::policy::SetPolicy;
+use reeve_domain::group::{Group, handover};
 use reeve_domain::integrity::guard;
 use reeve_domain::replication::commands::{Action, Manage, switchover_target};
 use reeve_domain::replication::{Blocker, Decision, data_loss, members_to_await, plan};
@@ -80,6 +80,8 @@ pub(crate) async fn sync(
         admission_version: tracker.admission_version(&state, group),
         awaited_revision: super::opening::awaited_from(&state, group, &agent),
         revision: state.revision.0,
+        cluster_id: (state.external_groups.get(&group.name))
+            .map_or_else(String::new, |external| external.cluster_id.clone()),
     })
 }
 
@@ -152,7 +154,12 @@ pub(crate) async fn manage(
                 status: Some(shown(&answered.state, &name, &view)?),
             });
         }
-        RequestedAction::Other(action) if is_repeated => action,
+        RequestedAction::Other(action) if is_repeated || state.is_external(&name) => action,
+        RequestedAction::Switchover(named) if !is_repeated && state.is_external(&name) => {
+            let target = handover::switchover_target(&state, group, &view.roles, named.as_ref());
+            let target = target.map_err(|refusal| error::refusal(&refusal))?;
+            Action::Switchover { target }
+        }
         RequestedAction::Other(action) => {
             let replaces_healthy = guard::review(&state, group, &view.seen, &action, wire.accept_data_loss);
             let replaces_healthy = replaces_healthy.map_err(|refusal| error::refusal(&refusal))?;
@@ -164,6 +171,9 @@ pub(crate) async fn manage(
                 reason = format!("{}{separator}{reason}", Manage::ACCEPTING_DATA_LOSS);
             }
             action
+        }
+        RequestedAction::DismissWal(_) if state.is_external(&name) => {
+            return Err(error::refusal(&handover::providers_replication(&name)));
         }
         RequestedAction::DismissWal(member) => {
             let details = view.details.get(&member);
@@ -227,6 +237,9 @@ async fn complete_view(
 
 fn shown(state: &State, name: &Name, view: &LeaderView) -> Result<v1::ReplicationStatus, Status> {
     let group = state.group(name).map_err(|refusal| error::refusal(&refusal))?;
+    if state.is_external(name) {
+        return Ok(convert::external_status(state, group, view));
+    }
     let (replication, now) = (state.replication_of(group), controllers::now(state));
     let mut status = convert::status(group, &replication, view, now);
     // Otherwise a group of one shows no blocker.

@@ -18,16 +18,31 @@ pub(super) struct Switchover;
 impl Change for Switchover {
     async fn dialog(&self, visit: &Visit) -> Result<Dialog, Status> {
         let group = groups::get(visit).await?;
-        let mut choices = vec![(String::new(), visit.t("The best standby in the primary's region"))];
+        let (best, effect, label) = match group.external {
+            Some(_) => (
+                visit.t("Any spare agent that can use the server"),
+                visit.t("A spare agent takes over. The server keeps running."),
+                visit.t("New acting agent"),
+            ),
+            None => (
+                visit.t("The best standby in the primary's region"),
+                visit.t("The primary shuts down cleanly and a standby takes its place. Its tenants' clients are disconnected briefly."),
+                visit.t("New primary"),
+            ),
+        };
+        let mut choices = vec![(String::new(), best)];
         for member in group.members.iter().filter(|member| member.name != group.primary) {
             choices.push((member.name.clone(), member.name.clone()));
         }
         Ok(Dialog {
             title: visit.fill("Switch over {}", &[&group.name]),
-            effect: visit.t("The primary shuts down cleanly and a standby takes its place. Its tenants' clients are disconnected briefly."),
+            effect,
             verb: visit.t("Switch over"),
             back: path(&["groups", &group.name]),
-            fields: vec![Field::select("to", visit.t("New primary"), visit.field("to"), choices), reason_field(visit)],
+            fields: vec![
+                Field::select("to", label, visit.field("to"), choices),
+                reason_field(visit),
+            ],
             name_to_type: Some(group.name),
             // A group keeps its name, but after a change of primary the same form would switch it back.
             subject: group.primary,

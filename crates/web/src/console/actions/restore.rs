@@ -1,5 +1,6 @@
 //! Restores a tenant from a backup or to a point in time, in place or into a new tenant.
 
+use reeve_domain::group::features::Feature;
 use reeve_proto::convert::time;
 use reeve_proto::v1;
 use reeve_proto::v1::backup_service_client::BackupServiceClient;
@@ -11,7 +12,7 @@ use super::{Attempt, Change, Dialog, Outcome, arguments};
 use crate::console::form::Field;
 use crate::console::format;
 use crate::console::markup::{self, code, join};
-use crate::console::pages::{backups, tenant};
+use crate::console::pages::{backups, external_server, groups, tenant};
 use crate::console::visit::Visit;
 
 pub(super) struct Restore;
@@ -36,7 +37,6 @@ impl Change for Restore {
         let selected = visit
             .field_or("backup", choices.first().map_or("", |(id, _)| id.as_str()))
             .to_owned();
-        choices.push((String::new(), visit.t("None: the point in time below")));
         let window = list
             .summary
             .and_then(|summary| summary.window)
@@ -45,6 +45,23 @@ impl Change for Restore {
             Some(end) => visit.fill("The latest that is known to be restorable is {}. Type latest for the end of the WAL archive.", &[&format::utc(end)]),
             None => visit.t("No point in time can be restored yet."),
         };
+        let group = groups::of_tenant(visit, &tenant).await;
+        // After a move, the archive of its former group still holds the times before that.
+        let has_times = !window.ranges.is_empty()
+            || external_server::obstacle(&group, Feature::PointInTimeRestore).is_none();
+        choices.extend(has_times.then(|| (String::new(), visit.t("None: the point in time below"))));
+        let mut fields = vec![Field::select("backup", visit.t("Backup"), &selected, choices)];
+        if has_times {
+            fields.push(
+                Field::text("time", visit.t("Point in time"), visit.field("time")).with_hint(time_hint),
+            );
+        }
+        fields.extend([
+            Field::text("as", visit.t("Into a new tenant"), visit.field("as")).with_hint(
+                visit.t("The new tenant's slug. Leave it empty to replace this tenant's database."),
+            ),
+            super::reason_field(visit),
+        ]);
         let is_in_place = visit.field("as").is_empty();
         let effect = match is_in_place {
             true => visit.t("Its database is replaced, so what was written since that time is no longer in it. The replaced database is kept for a while."),
@@ -52,14 +69,7 @@ impl Change for Restore {
         };
         let title = visit.fill("Restore {}", &[&tenant.slug]);
         Ok(Dialog {
-            fields: vec![
-                Field::select("backup", visit.t("Backup"), &selected, choices),
-                Field::text("time", visit.t("Point in time"), visit.field("time")).with_hint(time_hint),
-                Field::text("as", visit.t("Into a new tenant"), visit.field("as")).with_hint(
-                    visit.t("The new tenant's slug. Leave it empty to replace this tenant's database."),
-                ),
-                super::reason_field(visit),
-            ],
+            fields,
             name_to_type: is_in_place.then(|| tenant.slug.clone()),
             ..about(&tenant, title, effect, visit.t("Restore"))
         })

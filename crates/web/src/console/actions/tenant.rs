@@ -257,7 +257,12 @@ impl Change for Move {
             false => visit.t("The groups in the regions that are allowed for this tenant."),
         };
         let title = visit.fill("Move {}", &[&tenant.slug]);
-        let effect = visit.t("Its writes are refused while its database is copied to the other group.");
+        let effect = match groups::of_tenant(visit, &tenant).await.external {
+            Some(_) => {
+                visit.t("Its reads and writes are refused while its database is copied to the other group.")
+            }
+            None => visit.t("Its writes are refused while its database is copied to the other group."),
+        };
         Ok(Dialog {
             fields: vec![
                 Field::select("to", visit.t("New group"), visit.field("to"), choices)

@@ -11,6 +11,7 @@ use reeve_proto::v1::usage_service_client::UsageServiceClient;
 use reeve_proto::v1::{self, MemberRole, ReplicationPhase, disk, member};
 use tonic::Status;
 
+use super::external_server;
 use crate::console::form::{self, Field};
 use crate::console::format::{self, path, with_query};
 use crate::console::markup::{
@@ -31,8 +32,21 @@ struct Observed {
 
 /// The group that the path names.
 pub async fn get(visit: &Visit) -> Result<v1::Group, Status> {
+    named(visit, visit.target()).await
+}
+
+/// The group that a tenant is on. It is empty for a person who may not read groups.
+pub async fn of_tenant(visit: &Visit, tenant: &v1::Tenant) -> v1::Group {
+    let name = tenant
+        .placement
+        .as_ref()
+        .map_or("", |placement| placement.group.as_str());
+    named(visit, name).await.unwrap_or_default()
+}
+
+async fn named(visit: &Visit, name: &str) -> Result<v1::Group, Status> {
     let request = v1::GetGroupRequest {
-        group: visit.target().to_owned(),
+        group: name.to_owned(),
         read: local(),
     };
     let response = GroupServiceClient::new(visit.channel())
@@ -131,13 +145,24 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
                 .map_err(Status::clone),
         )
     };
-    let integrity = super::integrity::of_group(visit, &group.name).await;
-    let body = vec![
-        markup::section(visit.t("Members"), nothing(), picture(visit, &observed)),
-        markup::section(visit.t("Failover"), nothing(), replication(failover)),
-        markup::section(visit.t("Integrity"), nothing(), visit.checked(integrity)),
-        markup::section(visit.t("Changes of primary"), nothing(), replication(history)),
-    ];
+    let body = if group.external.is_some() {
+        vec![
+            markup::section(visit.t("External server"), nothing(), picture(visit, &observed)),
+            markup::section(
+                visit.t("What works here"),
+                nothing(),
+                external_server::features(visit, group),
+            ),
+        ]
+    } else {
+        let integrity = super::integrity::of_group(visit, &group.name).await;
+        vec![
+            markup::section(visit.t("Members"), nothing(), picture(visit, &observed)),
+            markup::section(visit.t("Failover"), nothing(), replication(failover)),
+            markup::section(visit.t("Integrity"), nothing(), visit.checked(integrity)),
+            markup::section(visit.t("Changes of primary"), nothing(), replication(history)),
+        ]
+    };
     let tenants = with_query("/tenants", &[("group", &group.name)]);
     let mut buttons = vec![markup::button(
         Emphasis::Plain,
@@ -204,7 +229,7 @@ pub(super) fn risks(visit: &Visit, group: &v1::Group, alerts: &[v1::Alert]) -> V
     risks
 }
 
-fn problem(visit: &Visit, member: &v1::Member) -> Option<String> {
+pub(super) fn problem(visit: &Visit, member: &v1::Member) -> Option<String> {
     let silence = member.last_seen.as_ref().and_then(time::length);
     if visit.has_quorum && silence.is_none_or(|silence| silence.as_millis() > u128::from(AGENT_SILENT_MS)) {
         return Some(visit.t("agent not reporting"));
@@ -224,6 +249,7 @@ fn summary(visit: &Visit, observed: &Observed) -> Markup {
         .map(|status| (status.phase(), status.can_fail_over));
     parts.push(match phase {
         _ if group.fenced => badge(Tone::Bad, visit.t("fenced")),
+        _ if group.external.is_some() => badge(Tone::Neutral, visit.t("external")),
         _ if group.members.len() < 2 => badge(Tone::Neutral, visit.t("no standby")),
         Ok((ReplicationPhase::Switchover, _)) => badge(Tone::Busy, visit.t("switching over")),
         Ok((ReplicationPhase::Electing | ReplicationPhase::Promoting, _)) => {
@@ -241,6 +267,9 @@ fn summary(visit: &Visit, observed: &Observed) -> Markup {
 
 /// A box for each zone, with its members in it.
 fn picture(visit: &Visit, observed: &Observed) -> Markup {
+    if let Some(server) = &observed.group.external {
+        return external_server::picture(visit, &observed.group, server);
+    }
     let status = observed.replication.as_ref().ok();
     let mut zones: BTreeMap<(&str, &str), Vec<Markup>> = BTreeMap::new();
     for member in &observed.group.members {

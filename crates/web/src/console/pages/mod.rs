@@ -5,6 +5,7 @@ mod approvals;
 mod audit;
 pub(super) mod backups;
 mod compliance;
+pub(super) mod external_server;
 pub(super) mod groups;
 mod integrity;
 mod operations;

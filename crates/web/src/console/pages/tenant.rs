@@ -2,6 +2,7 @@
 //!
 //! Its settings are left out, because services may keep secrets in them.
 
+use reeve_domain::group::features::Feature;
 use reeve_domain::policy::Action;
 use reeve_proto::v1;
 use reeve_proto::v1::database_service_client::DatabaseServiceClient;
@@ -10,7 +11,7 @@ use reeve_proto::v1::tenant_service_client::TenantServiceClient;
 use reeve_proto::v1::usage_service_client::UsageServiceClient;
 use tonic::Status;
 
-use super::{audit, backups, operations};
+use super::{audit, backups, external_server, groups, operations};
 use crate::console::format::{self, path, with_query};
 use crate::console::markup::{
     self, Emphasis, Markup, Tone, badge, code, join, lines, link, message, nothing, text,
@@ -32,7 +33,8 @@ pub async fn get(visit: &Visit) -> Result<v1::Tenant, Status> {
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
     let tenant = get(visit).await?;
-    let (health, load, backups) = tokio::join!(
+    let (group, health, load, backups) = tokio::join!(
+        groups::of_tenant(visit, &tenant),
         health(visit, &tenant),
         load(visit, &tenant),
         backups::list(visit, &tenant.id)
@@ -41,7 +43,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
     body.extend([
         markup::section(visit.t("Load"), nothing(), visit.checked(load)),
         markup::half_section(visit.t("Health"), nothing(), visit.checked(health)),
-        markup::half_section(visit.t("Details"), nothing(), details(visit, &tenant)),
+        markup::half_section(visit.t("Details"), nothing(), details(visit, &tenant, &group)),
         markup::section(
             visit.t("What can be restored"),
             nothing(),
@@ -76,7 +78,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
     Ok(Page {
         parent: link("/tenants", visit.t("Tenants")),
         subtitle: join([code(&tenant.slug), state_badge(visit, &tenant)]),
-        buttons: buttons(visit, &tenant),
+        buttons: buttons(visit, &tenant, &group),
         ..Page::live(tenant.display_name.clone(), body)
     })
 }
@@ -130,7 +132,7 @@ pub fn labels(tenant: &v1::Tenant) -> Vec<String> {
     labels
 }
 
-fn buttons(visit: &Visit, tenant: &v1::Tenant) -> Markup {
+fn buttons(visit: &Visit, tenant: &v1::Tenant, group: &v1::Group) -> Markup {
     let is_stopped = tenant.state() == State::Suspended || !tenant.fenced_because.is_empty();
     let (pause, pause_label) = if is_stopped {
         ("resume", visit.t("Resume"))
@@ -145,7 +147,11 @@ fn buttons(visit: &Visit, tenant: &v1::Tenant) -> Markup {
         (pause, pause_label, Action::ChangeTenant),
         ("delete", visit.t("Delete"), Action::DeleteTenant),
     ];
-    let allowed = offered.into_iter().filter(|(_, _, needs)| visit.may(*needs));
+    let can_dump = external_server::obstacle(group, Feature::Backups).is_none();
+    let works = |verb: &str| can_dump || !matches!(verb, "back-up" | "move");
+    let allowed = offered
+        .into_iter()
+        .filter(|(verb, _, needs)| visit.may(*needs) && works(verb));
     join(allowed.map(|(verb, label, _)| {
         let emphasis = if verb == "delete" {
             Emphasis::Danger
@@ -187,7 +193,11 @@ fn notices(visit: &Visit, tenant: &v1::Tenant) -> Vec<Markup> {
     notices
 }
 
-fn details(visit: &Visit, tenant: &v1::Tenant) -> Markup {
+fn details(visit: &Visit, tenant: &v1::Tenant, group: &v1::Group) -> Markup {
+    let kind = match group.external {
+        Some(_) => badge(Tone::Neutral, visit.t("external")),
+        None => nothing(),
+    };
     let placement = tenant.placement.clone().unwrap_or_default();
     let or_none = |values: Markup| {
         if values.is_empty() {
@@ -205,7 +215,7 @@ fn details(visit: &Visit, tenant: &v1::Tenant) -> Markup {
         (visit.t("Region"), text(&placement.region)),
         (
             visit.t("Group"),
-            link(path(&["groups", &placement.group]), &placement.group),
+            join([link(path(&["groups", &placement.group]), &placement.group), kind]),
         ),
         (visit.t("Class"), text(visit.word(tenant.class().as_str_name()))),
         (
@@ -328,7 +338,17 @@ mod tests {
         tenant.legal_hold = true;
         assert_eq!(state_badge(&visit, &tenant), badge(Tone::Bad, "fenced"));
         assert_eq!(notices(&visit, &tenant).len(), 4);
-        assert!(buttons(&visit, &tenant).to_string().contains("/resume"));
-        assert!(buttons(&Visit::with_role(Role::Auditor, ""), &tenant).is_empty());
+        let mut group = v1::Group::default();
+        let shown = buttons(&visit, &tenant, &group).to_string();
+        assert!(shown.contains("/resume") && shown.contains("/back-up"), "{shown}");
+        assert!(buttons(&Visit::with_role(Role::Auditor, ""), &tenant, &group).is_empty());
+
+        group.features.push(v1::FeatureSupport {
+            name: Feature::Backups.name().to_owned(),
+            level: v1::feature_support::Level::Unavailable.into(),
+            ..Default::default()
+        });
+        let shown = buttons(&visit, &tenant, &group).to_string();
+        assert!(!shown.contains("/back-up") && !shown.contains("/move"), "{shown}");
     }
 }

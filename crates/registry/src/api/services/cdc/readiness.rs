@@ -2,6 +2,7 @@
 
 use reeve_domain::cdc::readiness;
 use reeve_domain::cdc::status::{Phase, Status, View};
+use reeve_domain::group::features::{self, Feature};
 use reeve_domain::replication::Role;
 use reeve_domain::values::Name;
 
@@ -10,6 +11,9 @@ use crate::api::context::HandlerContext;
 pub(super) fn amend<'a>(ctx: &HandlerContext, view: &View<'_>, mut status: Status<'a>) -> Status<'a> {
     // The restart that such a stream waits for includes the standbys.
     if view.group.members.len() == 1 || !view.is_ordered() || status.phase == Phase::AwaitingRestart {
+        return status;
+    }
+    if features::lacks(&ctx.state(), &view.group.name, Feature::Failover) {
         return status;
     }
     let leader = ctx.node.replication.view(view.group).unwrap_or_default();

@@ -7,6 +7,7 @@ use reeve_domain::access_policy::approval::READ_ERRORS;
 use reeve_domain::backup::restore::Purpose;
 use reeve_domain::command::AuditOnly;
 use reeve_domain::group::Member;
+use reeve_domain::group::features::{self, Feature};
 use reeve_domain::operation::{Goal, StepAssignee, Task};
 use reeve_domain::values::Name;
 use reeve_domain::{Command, State, TenantId, usage};
@@ -43,7 +44,7 @@ pub(super) async fn get(
         .group(&tenant.placement.group)
         .map_err(|refusal| error::refusal(&refusal))?;
     let mut answers = Vec::new();
-    for member in group.primary_member().into_iter().chain(group.standbys()) {
+    for member in group.servers(&state) {
         let question = v1::ActivityQuestion {
             tenant_id: tenant.id.to_string(),
             ..Default::default()
@@ -159,6 +160,13 @@ pub(super) async fn read_errors(
                 .collect()
         }
     };
+    for group in members
+        .iter()
+        .filter_map(|member| state.group_of_agent(&member.name))
+    {
+        features::require(&state, &group.name, Feature::AuditLog, "tenant")
+            .map_err(|refusal| error::refusal(&refusal))?;
+    }
     let record = AuditOnly {
         action: READ_ERRORS.to_owned(),
         resource: format!("tenant/{}", subject.owner),

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds three Debian packages, a tarball and the client packages, and prints their paths.
+# Builds four Debian packages, a tarball and the client packages, and prints their paths.
 #   scripts/package.sh [--programs DIR] [--out DIR] [--revision REVISION]
 # --programs takes ready-made programs instead of building them. The Debian revision is by default the commit's time and
 # hash, so a later commit is an upgrade. MAINTAINER names the packages' maintainer.
@@ -47,21 +47,25 @@ version=${version##* }
 "$built/reeve" completion zsh >"$built/completion/_reeve"
 "$built/reeve" completion fish >"$built/completion/reeve.fish"
 
-for crate in reeve-cli reeve-registry reeve-agent; do
-    CARGO_TARGET_DIR=$stage "$cargo_deb" --package "$crate" --no-build --no-strip --fast --locked \
+deb() {
+    CARGO_TARGET_DIR=$stage "$cargo_deb" --package "$@" --no-build --no-strip --fast --locked \
         --deb-version "$version-$revision" --maintainer "${MAINTAINER:-The Reeve authors}" --output "$out/"
-done
+}
+for crate in reeve-cli reeve-registry reeve-agent; do deb "$crate"; done
+deb reeve-agent --variant external
 
 # The tarball has the same files, for /usr/local.
 name=reeve-$version-$revision-linux-$(uname -m)
-for package in reeve reeve-registry reeve-agent; do
+for package in reeve reeve-registry reeve-agent reeve-agent-external; do
     dpkg-deb --extract "$out/${package}_$version-${revision}_$(dpkg --print-architecture).deb" "$stage/root"
 done
 tree=$stage/$name
 mv "$stage/root/usr" "$tree"
 mv "$tree/share/zsh/vendor-completions" "$tree/share/zsh/site-functions"
 sed -i 's,=/usr/bin/,=/usr/local/bin/,' "$tree"/lib/systemd/system/*.service
-install -D -m 644 deploy/systemd/reeve-registry.sysusers "$tree/lib/sysusers.d/reeve-registry.conf"
+for unit in reeve-registry reeve-agent-external; do
+    install -D -m 644 "deploy/systemd/$unit.sysusers" "$tree/lib/sysusers.d/$unit.conf"
+done
 tar --create --directory "$stage" --owner=0 --group=0 --sort=name "$name" | gzip --no-name >"$out/$name.tar.gz"
 echo "$out/$name.tar.gz"
 

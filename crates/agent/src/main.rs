@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::Context;
 use clap::{Parser, Subcommand};
 use reeve_agent::config::{self, LogFormat, Logs};
-use reeve_agent::{agent, records};
+use reeve_agent::{account, agent, records};
 use reeve_host::guard;
 use reeve_host::postmaster::orphan;
 use rustix::process::{Resource, Rlimit, setrlimit};
@@ -20,11 +20,11 @@ use tracing_subscriber::util::SubscriberInitExt;
 /// How long an exiting agent waits for blocking work, such as a DNS lookup of a host that is gone.
 const BLOCKING_WORK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Manages one PostgreSQL server for the Reeve registry.
+/// Manages one PostgreSQL server, its own or an external one, for the Reeve registry.
 #[derive(Parser)]
 #[command(
     version,
-    after_help = "Examples:\n  reeve-agent --config agent.toml join --token-file token\n  reeve-agent --config agent.toml\n  reeve-agent --config agent.toml records export vn-1.records\n  reeve-agent --config agent.toml config check\n  reeve-agent --config agent.toml config print --provenance"
+    after_help = "Examples:\n  reeve-agent --config agent.toml join --token-file token\n  reeve-agent --config agent.toml\n  reeve-agent --config agent.toml check\n  reeve-agent --config agent.toml records export vn-1.records\n  reeve-agent --config agent.toml config check\n  reeve-agent --config agent.toml config print --provenance"
 )]
 struct Cli {
     /// The configuration file (TOML).
@@ -47,6 +47,8 @@ enum AgentCommand {
         #[arg(long, value_name = "FILE")]
         token_file: PathBuf,
     },
+    /// Connect to the external server, check the account, and print what will and will not work. Changes nothing.
+    Check,
     /// Shut down a PostgreSQL that was left running by a crashed agent, and wait for it.
     StopPostgres,
     /// Export the registry's signed records of this server's tenants.
@@ -114,7 +116,17 @@ fn start() -> anyhow::Result<()> {
         }
         return Ok(());
     }
+    let is_external = layered.config.external().is_some();
+    if matches!(cli.verb, Some(AgentCommand::Check)) && !is_external {
+        anyhow::bail!(
+            "this agent runs its own PostgreSQL, and `check` is for an external server; use `config check`"
+        );
+    }
     if let Some(AgentCommand::StopPostgres) = cli.verb {
+        if is_external {
+            println!("PostgreSQL is the provider's; it was not stopped");
+            return Ok(());
+        }
         let stopped = orphan::stop_orphan(&layered.config.postgres.data_dir);
         match stopped.context("cannot stop PostgreSQL")? {
             true => println!("PostgreSQL has stopped"),
@@ -141,6 +153,10 @@ fn start() -> anyhow::Result<()> {
         Some(AgentCommand::Join { token_file }) => {
             runtime.block_on(agent::join(&layered.config, &token_file))
         }
+        Some(AgentCommand::Check) => runtime
+            .block_on(account::report::check(&layered.config))
+            .map(|report| println!("{report}"))
+            .map_err(anyhow::Error::from),
         _ => runtime.block_on(agent::run(layered.config)),
     };
     runtime.shutdown_timeout(BLOCKING_WORK_TIMEOUT);

@@ -55,12 +55,35 @@ pub async fn join_agent(
     postgres: &KeyRequest,
     postgres_hosts: &[String],
 ) -> Result<JoinedAgent, Error> {
+    join_as(nodes, token, own, postgres, postgres_hosts, false).await
+}
+
+/// Joins an agent of an external group. Its server certificate is for its own `hosts`, and not for the provider's.
+pub async fn join_external_agent(
+    nodes: &[String],
+    token: &JoinToken,
+    own: &KeyRequest,
+    server: &KeyRequest,
+    hosts: &[String],
+) -> Result<JoinedAgent, Error> {
+    join_as(nodes, token, own, server, hosts, true).await
+}
+
+async fn join_as(
+    nodes: &[String],
+    token: &JoinToken,
+    own: &KeyRequest,
+    postgres: &KeyRequest,
+    postgres_hosts: &[String],
+    external: bool,
+) -> Result<JoinedAgent, Error> {
     let order = JoinRequest {
         token_id: token.id().to_owned(),
         token_secret: token.secret_text().to_string(),
         csr_pem: own.csr_pem.clone(),
         postgres_csr_pem: postgres.csr_pem.clone(),
         postgres_hosts: postgres_hosts.to_vec(),
+        external,
     };
     let answer = dial(nodes, token.pin())?
         .agents()

@@ -36,6 +36,24 @@ pub struct Layered<C> {
     origins: BTreeMap<String, Origin>,
 }
 
+impl<C> Layered<C> {
+    /// Whether a source set this key, or a key of this table.
+    pub fn is_set(&self, key: &str) -> bool {
+        let inside = format!("{key}.");
+        self.origins
+            .keys()
+            .any(|set| set == key || set.starts_with(&inside))
+    }
+
+    /// Fails if this key or table is set, even to its default.
+    pub fn refuse(&self, key: &str, why: &str) -> Result<(), Error> {
+        match self.is_set(key) {
+            true => Err(Error::field(key, why).located(&self.origins, None)),
+            false => Ok(()),
+        }
+    }
+}
+
 /// The variables of this process. Unlike `std::env::vars`, it does not panic on one that is not UTF-8.
 pub fn environment() -> Vec<(String, String)> {
     let text = |os: std::ffi::OsString| os.to_string_lossy().into_owned();

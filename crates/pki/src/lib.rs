@@ -15,6 +15,7 @@ pub mod credentials;
 pub mod csr;
 pub mod keyed_semaphore;
 pub mod listener;
+pub mod server_ca;
 pub mod signed_record;
 pub mod spiffe;
 pub mod token;

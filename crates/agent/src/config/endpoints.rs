@@ -102,7 +102,7 @@ fn check_network(field: &str, name: &str) -> Result<(), Error> {
 }
 
 /// Accepts only hosts that the registry accepts in an endpoint and in a certificate.
-fn check_host(field: &str, host: &str) -> Result<(), Error> {
+pub(super) fn check_host(field: &str, host: &str) -> Result<(), Error> {
     let is_letter = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'-' | b':');
     let is_valid = (1..=HOST_BYTES_MAX).contains(&host.len()) && host.bytes().all(is_letter);
     match is_valid && ca::check_host(host).is_ok() {

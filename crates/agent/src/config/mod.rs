@@ -1,13 +1,14 @@
 //! The agent's configuration: defaults, TOML file, `REEVE_AGENT_…` (`__` between levels), then `--set`.
 
 mod endpoints;
+mod external;
 
 pub use self::endpoints::{AdvertisedEndpoint, NetworkAddress};
+pub use self::external::{ExternalSettings, VaultSecret};
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use reeve_config::{Error, Layered, Sources};
 use reeve_database::isolation::AllowedObjects;
@@ -17,10 +18,18 @@ use reeve_host::installation::settings::{AuditSettings, LogRetention, StandbyCon
 use reeve_host::members::standbys::STANDBY;
 use serde::{Deserialize, Serialize};
 
-use crate::checks::health;
-use crate::checks::integrity::IntegrityPlan;
-use crate::checks::isolation::IsolationPlan;
-use crate::repair::REPAIRABLE;
+/// The rules whose findings can be repaired without an operator.
+pub const REPAIRABLE: [Rule; 7] = [
+    Rule::Grant,
+    Rule::Session,
+    Rule::Clear,
+    Rule::Hba,
+    Rule::RoleSetting,
+    Rule::Login,
+    Rule::Password,
+];
+
+const ENV_PREFIX: &str = "REEVE_AGENT_";
 
 /// The configuration of one agent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,6 +43,8 @@ pub struct Config {
     pub registry: Registry,
     /// The PostgreSQL server that the agent manages.
     pub postgres: Postgres,
+    /// The server and the account, if `postgres.mode` is `external`.
+    pub external: ExternalSettings,
     /// Migration folders on this machine, by channel. A pushed channel needs no entry.
     pub schemas: BTreeMap<String, PathBuf>,
     /// The periodic isolation check.
@@ -62,14 +73,16 @@ pub struct Registry {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Postgres {
-    /// Who runs the server. Only `managed` is supported: the agent creates, starts and stops it.
+    /// Who runs the server. `managed`: the agent creates, starts and stops it. `external`: a provider does, and
+    /// the agent connects as `external.user`. Keys of the other mode are refused.
     pub mode: Mode,
-    /// The folder with `initdb` and `postgres`. Unset: the agent searches the usual locations.
+    /// The folder with `initdb` and `postgres`, or for an external server with `pg_dump`. Unset: the agent searches the usual locations.
     pub bin_dir: Option<PathBuf>,
     /// The absolute path of PostgreSQL's data directory. It must be missing, empty, or created by a Reeve
-    /// agent. Required.
+    /// agent. Required, except for an external server.
     pub data_dir: PathBuf,
-    /// The absolute path of the folder for PostgreSQL's Unix socket, at most 85 bytes. Required.
+    /// The absolute path of the folder for PostgreSQL's Unix socket, at most 85 bytes. Required, except for an
+    /// external server.
     pub socket_dir: PathBuf,
     /// The addresses or host names that PostgreSQL listens on, separated by commas. `*` means all.
     pub listen: String,
@@ -84,9 +97,10 @@ pub struct Postgres {
     pub run_as: Option<String>,
     /// The name of the network in which services use `advertise_host` and `advertise_port`.
     pub network: String,
-    /// The DNS name or IP address at which services reach PostgreSQL.
+    /// The DNS name or IP address at which services reach PostgreSQL. For an external server, the default is
+    /// `external.host`.
     pub advertise_host: String,
-    /// The port at which services reach PostgreSQL. 0: the same as `port`.
+    /// The port at which services reach PostgreSQL. 0: the same as `port`, or as `external.port`.
     pub advertise_port: u16,
     /// Addresses for services in other networks, by network name. At most 8.
     pub networks: BTreeMap<String, NetworkAddress>,
@@ -107,6 +121,8 @@ pub enum Mode {
     /// The agent creates, starts and stops it.
     #[default]
     Managed,
+    /// A provider runs it, and the agent connects to it with an account.
+    External,
 }
 
 /// The periodic isolation check.
@@ -176,12 +192,16 @@ pub struct Http {
 }
 
 /// Where `reeve tenant import` and `reeve tenant export` connect.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Transfer {
     /// The port for `reeve tenant import`, `reeve tenant export` and `reeve rollout exec`. It is open on the addresses of
-    /// `postgres.listen`, and only while a transfer waits for its client. 0: any free port.
+    /// `postgres.listen` or `transfer.listen`, and only while a transfer waits for its client. 0: any free port.
     pub port: u16,
+    /// For an external server: the DNS name or IP address at which those commands reach the agent.
+    pub host: String,
+    /// For an external server: the addresses that the agent listens on for them, separated by commas. `*` means all.
+    pub listen: String,
 }
 
 /// The agent's own log output.
@@ -266,6 +286,16 @@ impl Default for Http {
     }
 }
 
+impl Default for Transfer {
+    fn default() -> Transfer {
+        Transfer {
+            port: 0,
+            host: "127.0.0.1".to_owned(),
+            listen: "127.0.0.1".to_owned(),
+        }
+    }
+}
+
 impl Default for Logs {
     fn default() -> Logs {
         Logs {
@@ -282,6 +312,7 @@ impl Default for Config {
             data_dir: PathBuf::new(),
             registry: Registry::default(),
             postgres: Postgres::default(),
+            external: ExternalSettings::default(),
             schemas: BTreeMap::new(),
             isolation: Isolation::default(),
             health: Health::default(),
@@ -324,11 +355,13 @@ impl Default for Postgres {
 pub fn load(file: &Path, flags: &[String]) -> Result<Layered<Config>, Error> {
     let sources = Sources {
         file: Some(file),
-        env_prefix: "REEVE_AGENT_",
+        env_prefix: ENV_PREFIX,
         env: reeve_config::environment(),
         flags,
     };
-    reeve_config::load(&sources, Config::validate)
+    let mut layered = reeve_config::load(&sources, Config::validate)?;
+    external::apply_mode(&mut layered)?;
+    Ok(layered)
 }
 
 impl Config {
@@ -341,24 +374,15 @@ impl Config {
         if self.registry.nodes.is_empty() {
             return wrong("registry.nodes", "must name at least one node as host:port");
         }
-        for (field, path) in [
-            ("data_dir", &self.data_dir),
-            ("postgres.data_dir", &self.postgres.data_dir),
-            ("postgres.socket_dir", &self.postgres.socket_dir),
-        ] {
-            if !path.is_absolute() {
-                return wrong(field, "must be an absolute path");
+        if !self.data_dir.is_absolute() {
+            return wrong("data_dir", "must be an absolute path");
+        }
+        match self.external() {
+            Some(external) => {
+                external.validate()?;
+                endpoints::check_host("transfer.host", &self.transfer.host)?;
             }
-        }
-        // PostgreSQL appends ".s.PGSQL.<port>", and a Unix socket's path has at most 107 bytes.
-        if self.postgres.socket_dir.as_os_str().len() > 85 {
-            return wrong("postgres.socket_dir", "must have at most 85 bytes");
-        }
-        if self.postgres.port == 0 {
-            return wrong("postgres.port", "must be 1 to 65535");
-        }
-        if !(20..=10_000).contains(&self.postgres.max_connections) {
-            return wrong("postgres.max_connections", "must be 20 to 10000");
+            None => self.validate_own_server()?,
         }
         endpoints::read(&self.postgres)?;
         if !(1..=60).contains(&self.isolation.every_s) {
@@ -417,8 +441,31 @@ impl Config {
         Ok(())
     }
 
+    fn validate_own_server(&self) -> Result<(), Error> {
+        let wrong = |field: &str, why: &str| Err(Error::field(field, why));
+        for (field, path) in [
+            ("postgres.data_dir", &self.postgres.data_dir),
+            ("postgres.socket_dir", &self.postgres.socket_dir),
+        ] {
+            if !path.is_absolute() {
+                return wrong(field, "must be an absolute path");
+            }
+        }
+        // PostgreSQL appends ".s.PGSQL.<port>", and a Unix socket's path has at most 107 bytes.
+        if self.postgres.socket_dir.as_os_str().len() > 85 {
+            return wrong("postgres.socket_dir", "must have at most 85 bytes");
+        }
+        if self.postgres.port == 0 {
+            return wrong("postgres.port", "must be 1 to 65535");
+        }
+        if !(20..=10_000).contains(&self.postgres.max_connections) {
+            return wrong("postgres.max_connections", "must be 20 to 10000");
+        }
+        Ok(())
+    }
+
     /// The rules whose findings are repaired automatically.
-    fn repair_rules(&self) -> Result<BTreeSet<Rule>, Error> {
+    pub(crate) fn repair_rules(&self) -> Result<BTreeSet<Rule>, Error> {
         let read = self.isolation.repair.iter().map(|code| {
             let rule = Rule::parse(code).filter(|rule| REPAIRABLE.contains(rule));
             rule.ok_or_else(|| {
@@ -428,41 +475,6 @@ impl Config {
             })
         });
         read.collect()
-    }
-
-    /// The settings of the isolation check.
-    pub fn isolation_plan(&self) -> IsolationPlan {
-        let isolation = self.isolation.clone();
-        IsolationPlan {
-            // A fault that appears just after one round is found by the next, which must end within `every_s`.
-            every: Duration::from_secs(isolation.every_s) * 5 / 6,
-            databases: isolation.databases_per_round,
-            probes: isolation.probes_per_round,
-            probe_every: Duration::from_secs(isolation.probe_every_s),
-            reap_after: (isolation.reap_after_s > 0).then(|| Duration::from_secs(isolation.reap_after_s)),
-            allowed: self.allowed(),
-            // `validate` has already rejected invalid rules.
-            repair: self.repair_rules().unwrap_or_default(),
-        }
-    }
-
-    /// The settings of the health check.
-    pub fn health_plan(&self) -> health::HealthPlan {
-        health::HealthPlan {
-            every: Duration::from_secs(self.health.every_s),
-            login_every: Duration::from_secs(self.health.login_every_s),
-            measure_every: Duration::from_secs(self.health.measure_every_s),
-            tries: self.health.tries_per_round,
-            databases: self.health.databases_per_round,
-        }
-    }
-
-    /// How databases are checked for damage.
-    pub fn integrity_plan(&self) -> IntegrityPlan {
-        IntegrityPlan {
-            every: Duration::from_secs(self.integrity.every_s),
-            bytes_per_s: self.integrity.rate_mb.saturating_mul(1 << 20),
-        }
     }
 
     /// The roles, databases and extensions that may exist in addition to Reeve's own.
@@ -484,15 +496,28 @@ impl Config {
     /// Where services reach the instance; the default network comes first.
     pub fn advertised_endpoints(&self) -> Vec<AdvertisedEndpoint> {
         // `validate` has already rejected invalid endpoints.
-        endpoints::read(&self.postgres).unwrap_or_default()
+        let mut endpoints = endpoints::read(&self.postgres).unwrap_or_default();
+        if let (Some(external), Some(first)) = (self.external(), endpoints.first_mut())
+            && self.postgres.advertise_port == 0
+        {
+            first.port = external.port;
+        }
+        endpoints
+    }
+
+    /// The external server's settings, unless the agent runs PostgreSQL itself.
+    pub fn external(&self) -> Option<&ExternalSettings> {
+        (self.postgres.mode == Mode::External).then_some(&self.external)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
-    const FILE: &str = r#"
+    pub(super) const FILE: &str = r#"
         name = "vn-1"
         data_dir = "/var/lib/reeve"
         [registry]
@@ -511,7 +536,7 @@ mod tests {
         reeve_local::docs::check_config_keys("Agent keys", &defaults, &sources).unwrap();
     }
 
-    fn layered(text: &str, flags: &[&str]) -> Result<Layered<Config>, Error> {
+    pub(super) fn layered(text: &str, flags: &[&str]) -> Result<Layered<Config>, Error> {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("agent.toml");
         std::fs::write(&file, text).unwrap();

@@ -21,19 +21,30 @@ pub struct CertificateHostnames {
     endpoints: Arc<[AdvertisedEndpoint]>,
     wanted: Arc<BTreeSet<String>>,
     held: Arc<Mutex<BTreeSet<String>>>,
+    /// The endpoints have the provider's certificate, and this one serves only the agent's transfer listener.
+    is_external: bool,
 }
 
 impl CertificateHostnames {
     /// Takes the required names from the configuration. None is held until [`Self::read`] is called.
     pub fn of(config: &Config) -> CertificateHostnames {
         let endpoints = config.advertised_endpoints();
-        let listen = listen::probe_host(&config.postgres.listen);
-        let hosts = endpoints.iter().map(|endpoint| endpoint.host.as_str());
-        let wanted = hosts.chain(["localhost", "127.0.0.1", listen]);
+        let is_external = config.external().is_some();
+        let hosts: Vec<&str> = match is_external {
+            true => vec![config.transfer.host.as_str()],
+            false => {
+                let hosts = endpoints.iter().map(|endpoint| endpoint.host.as_str());
+                hosts
+                    .chain([listen::probe_host(&config.postgres.listen)])
+                    .collect()
+            }
+        };
+        let wanted = hosts.into_iter().chain(["localhost", "127.0.0.1"]);
         CertificateHostnames {
             wanted: Arc::new(wanted.map(normalize).collect()),
             endpoints: endpoints.into(),
             held: Arc::default(),
+            is_external,
         }
     }
 
@@ -53,13 +64,13 @@ impl CertificateHostnames {
         *self.held.lock() == *self.wanted
     }
 
-    /// The endpoints whose host is in the certificate, so that a client can verify them.
+    /// The endpoints whose host is in the certificate, so that a client can verify them. All of an external server's.
     pub fn verifiable(&self) -> Vec<AdvertisedEndpoint> {
         let held = self.held.lock();
         let endpoints = self
             .endpoints
             .iter()
-            .filter(|endpoint| held.contains(&normalize(&endpoint.host)));
+            .filter(|endpoint| self.is_external || held.contains(&normalize(&endpoint.host)));
         endpoints.cloned().collect()
     }
 }
@@ -75,7 +86,7 @@ fn normalize(host: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::NetworkAddress;
+    use crate::config::{Mode, NetworkAddress};
 
     fn names(vpn: Option<&str>) -> CertificateHostnames {
         let mut config = Config::default();
@@ -118,6 +129,17 @@ mod tests {
         names.read(&certificate(&names.wanted()));
         assert_eq!(networks(&names), ["default", "vpn"]);
         assert!(names.are_held());
+    }
+
+    #[test]
+    fn an_external_agent_asks_for_its_own_name_and_advertises_the_providers() {
+        let mut config = Config::default();
+        config.postgres.mode = Mode::External;
+        config.postgres.advertise_host = "db.provider.example".into();
+        config.transfer.host = "agent.example".into();
+        let names = CertificateHostnames::of(&config);
+        assert_eq!(names.wanted(), ["127.0.0.1", "agent.example", "localhost"]);
+        assert_eq!(names.verifiable()[0].host, "db.provider.example");
     }
 
     #[test]

@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 use reeve_client::grpc::Api;
 use reeve_client::{Credentials, JoinToken, KeyRequest, join};
 use reeve_host::mutant::{self, PANIC_IN_RENEWAL, RETURN_IN_RENEWAL};
-use reeve_host::{Host, TlsFiles, disk};
+use reeve_host::{TlsFiles, disk};
 use reeve_pki::bundle;
 use reeve_proto::v1::{CheckCertificateRequest, RenewRequest, WhoAmIRequest};
 use rustls::crypto::aws_lc_rs;
@@ -20,6 +20,8 @@ use tracing::{info, warn};
 use zeroize::Zeroizing;
 
 use self::hostnames::CertificateHostnames;
+use crate::config::Config;
+use crate::hosting::Hosting;
 
 /// The folder with the agent's certificates and keys.
 #[derive(Clone, Debug)]
@@ -235,16 +237,19 @@ impl IdentityFiles {
     }
 
     /// Joins with a token. Safe to call again after any crash: the same request gets the same answer.
-    pub async fn join(&self, nodes: &[String], token: &str, hosts: &[String]) -> Result<String, Error> {
+    pub async fn join(&self, config: &Config, token: &str) -> Result<String, Error> {
         let token = JoinToken::parse(token.trim()).map_err(Error::Token)?;
         let former = self.credentials().ok();
         if former.is_some() && !bundle::has_pin(&self.root_pem()?, &token.pin()) {
             return Err(Error::OtherCluster);
         }
         let (own, postgres) = (self.request("agent")?, self.request("pg")?);
-        let joined = join::join_agent(nodes, &token, &own, &postgres, hosts)
-            .await
-            .map_err(Error::Join)?;
+        let (nodes, hosts) = (&config.registry.nodes, CertificateHostnames::of(config).wanted());
+        let joined = match config.external() {
+            Some(_) => join::join_external_agent(nodes, &token, &own, &postgres, &hosts).await,
+            None => join::join_agent(nodes, &token, &own, &postgres, &hosts).await,
+        };
+        let joined = joined.map_err(Error::Join)?;
         if let Some(former) = former.map(|former| former.spiffe())
             && former != joined.identity.credentials.spiffe()
         {
@@ -273,7 +278,7 @@ impl IdentityFiles {
         self,
         api: Api,
         credentials: Credentials,
-        host: Host,
+        hosting: Hosting,
         names: CertificateHostnames,
     ) {
         mutant::panic_if_active(PANIC_IN_RENEWAL);
@@ -294,18 +299,18 @@ impl IdentityFiles {
                     .filter(|wanted| lifetime(&credentials) + ROUNDING < *wanted);
                 if wanted.is_some() && wanted != renewed_for {
                     renewed_for = wanted;
-                } else if !check.is_outdated(&api, &credentials, &host).await {
+                } else if !check.is_outdated(&api, &credentials, &hosting).await {
                     continue;
                 }
             }
-            let renewed = self.renew(&api, &credentials, &host, &names, &mut check).await;
+            let renewed = self.renew(&api, &credentials, &hosting, &names, &mut check).await;
             has_failed = renewed.is_err();
             match renewed.map_err(with_causes) {
                 Ok(()) => info!("certificates renewed"),
                 Err(error) => warn!(%error, "certificates were not renewed; trying again"),
             }
             if !has_failed {
-                check.is_outdated(&api, &credentials, &host).await;
+                check.is_outdated(&api, &credentials, &hosting).await;
             }
             tokio::time::sleep(RENEW_PAUSE.min(lifetime(&credentials) / 6).min(check.interval)).await;
         }
@@ -315,7 +320,7 @@ impl IdentityFiles {
         &self,
         api: &Api,
         own: &Credentials,
-        host: &Host,
+        hosting: &Hosting,
         names: &CertificateHostnames,
         check: &mut CaCheck,
     ) -> Result<(), Error> {
@@ -346,7 +351,7 @@ impl IdentityFiles {
             ("pg.crt", &renewed.postgres_certificate_chain_pem),
         ];
         self.swap(&files)?;
-        check.reload(host).await;
+        check.reload(hosting).await;
         names.read(&renewed.postgres_certificate_chain_pem);
         Ok(())
     }
@@ -370,16 +375,16 @@ impl Default for CaCheck {
 }
 
 impl CaCheck {
-    async fn reload(&mut self, host: &Host) {
-        let reloaded = host.config_files().reload_tls().await;
+    async fn reload(&mut self, hosting: &Hosting) {
+        let reloaded = reload_tls(hosting).await;
         self.is_reload_due = reloaded.is_err();
         if let Err(error) = reloaded {
             warn!(%error, "PostgreSQL did not load its new certificate");
         }
     }
 
-    async fn is_outdated(&mut self, api: &Api, own: &Credentials, host: &Host) -> bool {
-        if self.is_reload_due && host.config_files().reload_tls().await.is_err() {
+    async fn is_outdated(&mut self, api: &Api, own: &Credentials, hosting: &Hosting) -> bool {
+        if self.is_reload_due && reload_tls(hosting).await.is_err() {
             return false;
         }
         self.is_reload_due = false;
@@ -396,6 +401,14 @@ impl CaCheck {
             .and_then(|interval| Duration::try_from(interval).ok());
         self.interval = wanted.unwrap_or(self.interval);
         response.renew
+    }
+}
+
+/// An external server has the provider's certificate, so there is nothing to reload.
+async fn reload_tls(hosting: &Hosting) -> Result<(), reeve_database::Error> {
+    match hosting.own() {
+        Some(host) => host.config_files().reload_tls().await,
+        None => Ok(()),
     }
 }
 

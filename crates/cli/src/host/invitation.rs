@@ -5,6 +5,8 @@ use serde::{Deserialize, Serialize};
 use crate::failure::Failure;
 
 const FORMAT: u64 = 1;
+/// Only the invitation of an external group's agent has it, so that release 0.2 refuses that one and reads the others.
+const FORMAT_EXTERNAL: u64 = 2;
 
 /// It holds secrets, so it has no `Debug`.
 #[derive(Serialize, Deserialize)]
@@ -36,12 +38,20 @@ pub enum Role {
         /// It is its group's primary, so it must not come back with an empty data directory.
         is_primary: bool,
     },
+    /// An agent of an external group. Its settings name where the account's password is, and do not hold it.
+    ExternalAgent {
+        token: String,
+        server_ca: String,
+    },
 }
 
 impl Invitation {
     pub fn new(settings: toml::Table, role: Role) -> Invitation {
         Invitation {
-            reeve_invitation: FORMAT,
+            reeve_invitation: match role {
+                Role::ExternalAgent { .. } => FORMAT_EXTERNAL,
+                _ => FORMAT,
+            },
             settings,
             role,
         }
@@ -57,9 +67,11 @@ impl Invitation {
         }
         let value: serde_json::Value = serde_json::from_slice(bytes).unwrap_or_default();
         match value["reeve_invitation"].as_u64() {
-            Some(FORMAT) => serde_json::from_value(value).map_err(|_| unusable("it is damaged", again)),
+            Some(FORMAT | FORMAT_EXTERNAL) => {
+                serde_json::from_value(value).map_err(|_| unusable("it is damaged", again))
+            }
             Some(other) => Err(unusable(
-                &format!("it has format {other}, and this program reads format {FORMAT}"),
+                &format!("it has format {other}, and this program reads formats up to {FORMAT_EXTERNAL}"),
                 "install the same version of Reeve on both machines",
             )),
             None => Err(unusable("it is incomplete, or is not an invitation", again)),
@@ -100,6 +112,25 @@ mod tests {
     }
 
     #[test]
+    fn only_an_external_agents_invitation_has_a_format_that_release_0_2_refuses() {
+        let own = Role::Agent {
+            token: String::new(),
+            is_primary: false,
+        };
+        let external = Role::ExternalAgent {
+            token: String::new(),
+            server_ca: String::new(),
+        };
+        for (role, format) in [(own, 1), (external, 2)] {
+            let text = Invitation::new(toml::Table::new(), role).text().unwrap();
+            assert_eq!(
+                Invitation::parse(text.as_bytes()).unwrap().reeve_invitation,
+                format
+            );
+        }
+    }
+
+    #[test]
     fn a_bad_invitation_is_explained_without_its_content() {
         let role = Role::Node {
             root_key: "secret".into(),
@@ -116,7 +147,7 @@ mod tests {
             (&text[..text.len() / 2], "incomplete"),
             ("secret", "not an invitation"),
             (&text.replace("\"node\"", "\"secret\""), "damaged"),
-            (&text.replace(": 1,", ": 2,"), "format 2"),
+            (&text.replace(": 1,", ": 3,"), "format 3"),
         ] {
             let error = Invitation::parse(bad.as_bytes()).err().unwrap().to_string();
             assert!(error.contains(why) && !error.contains("secret"), "{error}");

@@ -12,6 +12,7 @@ use reeve_client::v1;
 use reeve_domain::values::{Cidr, Name};
 use toml::{Table, toml};
 
+use super::external::{ExternalArgs, ExternalServer};
 use super::invitation::{Invitation, Role};
 use crate::args::dry_run::DryRunArgs;
 use crate::cluster::init::listen;
@@ -19,6 +20,7 @@ use crate::cluster::node_status::stale;
 use crate::failure::{Exit, Failure};
 use crate::files;
 use crate::output::time;
+use crate::output::views::group::Group;
 use crate::session::{Session, duration};
 
 /// How long a cluster that may not exist yet gets to answer.
@@ -34,11 +36,11 @@ pub enum Invite {
         after_help = "Examples:\n  reeve host invite node n2.example --dir hospital | ssh n2.example sudo reeve host join\n  reeve host invite node 10.0.0.12 --dir hospital --http 10.0.0.12:7403 --out n2.invitation"
     )]
     Node(NodeArgs),
-    /// Invite a database host: a new group's primary, or a standby of an existing group
+    /// Invite an agent: a new group's primary, a standby of an existing group, or one for an external server
     #[command(
-        after_help = "Examples:\n  reeve host invite agent db1.example --region vn --group vn-1 --allow 10.0.0.0/8 \\\n    | ssh db1.example sudo reeve host join\n  reeve host invite agent 10.0.1.12 --name db2 --region vn --group vn-1 --allow 10.0.0.0/8 --out db2.invitation"
+        after_help = "Examples:\n  reeve host invite agent db1.example --region vn --group vn-1 --allow 10.0.0.0/8 \\\n    | ssh db1.example sudo reeve host join\n  reeve host invite agent 10.0.1.12 --name db2 --region vn --group vn-1 --allow 10.0.0.0/8 --out db2.invitation\n  reeve host invite agent ops1.example --region vn --group rds-1 --external postgres://admin@db.example:5432 \\\n    --server-ca provider.pem --password-file /etc/reeve/db-password | ssh ops1.example sudo reeve host join"
     )]
-    Agent(AgentArgs),
+    Agent(Box<AgentArgs>),
 }
 
 #[derive(Debug, Args)]
@@ -64,17 +66,19 @@ pub struct AgentArgs {
     /// The region that the host is in
     #[arg(long)]
     region: String,
-    /// Its group, by default one named like the agent. A group's first agent is its primary
+    /// Its group, by default one named like the agent. A group's first agent is its primary; an external group's later agents are spares
     #[arg(long)]
     group: Option<String>,
     /// Where clients may connect from, for tenants without their own allowlist. The same for all members of a group
-    #[arg(long, required = true, value_delimiter = ',', value_parser = cidr, value_name = "CIDRS")]
+    #[arg(long, required_unless_present = "external", value_delimiter = ',', value_parser = cidr, value_name = "CIDRS")]
     allow: Vec<Cidr>,
     /// PostgreSQL's port
     #[arg(long, default_value_t = 5432, value_parser = value_parser!(u16).range(1..))]
     port: u16,
     #[command(flatten)]
     common: CommonArgs,
+    #[command(flatten)]
+    server: ExternalArgs,
 }
 
 #[derive(Debug, Args)]
@@ -99,7 +103,10 @@ struct CommonArgs {
 }
 
 pub async fn run(invite: Invite, session: &Session) -> Result<(), Failure> {
-    let (Invite::Node(NodeArgs { common, .. }) | Invite::Agent(AgentArgs { common, .. })) = &invite;
+    let common = match &invite {
+        Invite::Node(args) => &args.common,
+        Invite::Agent(args) => &args.common,
+    };
     check_output(common)?;
     let invitation = match &invite {
         Invite::Node(args) => node(args, session).await?,
@@ -266,19 +273,27 @@ async fn agent(args: &AgentArgs, session: &Session) -> Result<Invitation, Failur
         Failure::usage("the agent needs a name", why).fix("add --name NAME")
     })?;
     let group = args.group.clone().unwrap_or_else(|| name.clone());
-    let primary = primary(&group, &name, session).await?;
+    let external = args.server.server()?;
+    let primary = match external {
+        Some(_) => existing(&group, session).await?.map(|found| found.primary),
+        None => primary(&group, &name, session).await?,
+    };
     let nodes = api_addresses(&cluster(session).await?);
     let order = v1::CreateJoinTokenRequest {
         role: v1::Role::Agent.into(),
         name: name.clone(),
         region: args.region.clone(),
         group: group.clone(),
+        external: external.is_some(),
         ..Default::default()
     };
     let token = token(order, common, session).await?;
-    session.say(&match primary.as_ref().filter(|primary| **primary != name) {
-        Some(primary) => format!("{name} joins group {group} as a standby of {primary}"),
-        None => format!("{name} joins group {group} as its primary"),
+    let other = primary.as_ref().filter(|primary| **primary != name);
+    session.say(&match (other, &external) {
+        (Some(primary), None) => format!("{name} joins group {group} as a standby of {primary}"),
+        (None, None) => format!("{name} joins group {group} as its primary"),
+        (Some(acting), Some(_)) => format!("{name} joins the external group {group} as a spare for {acting}"),
+        (None, Some(_)) => format!("{name} joins the external group {group} as its acting agent"),
     });
     let is_primary = primary.as_ref() == Some(&name);
     let (host, port) = (common.host.clone(), i64::from(args.port));
@@ -287,32 +302,64 @@ async fn agent(args: &AgentArgs, session: &Session) -> Result<Invitation, Failur
     let http = common
         .http
         .map_or("127.0.0.1:7413".to_owned(), |http| http.to_string());
-    let settings = toml! {
+    let mut settings = toml! {
         name = name
         [registry]
         nodes = nodes
-        [postgres]
-        listen = listen
-        port = port
-        advertise_host = host
-        default_cidrs = allowed
         [http]
         listen = http
     };
-    Ok(Invitation::new(settings, Role::Agent { token, is_primary }))
+    let Some(ExternalServer {
+        settings: external,
+        ca_pem: server_ca,
+        unused,
+    }) = external
+    else {
+        settings.extend(toml! {
+            [postgres]
+            listen = listen
+            port = port
+            advertise_host = host
+            default_cidrs = allowed
+        });
+        return Ok(Invitation::new(settings, Role::Agent { token, is_primary }));
+    };
+    if !unused.is_empty() {
+        session.say(&format!("the agent does not use the URL's {}", unused.join(", ")));
+    }
+    settings.insert("external".to_owned(), external.into());
+    settings.extend(toml! {
+        [postgres]
+        mode = "external"
+        [transfer]
+        host = host
+        listen = listen
+    });
+    Ok(Invitation::new(
+        settings,
+        Role::ExternalAgent { token, server_ca },
+    ))
+}
+
+async fn existing(group: &str, session: &Session) -> Result<Option<Group>, Failure> {
+    match crate::group::get(group, session).await {
+        Err(failure) if failure.exit == Exit::NotFound => Ok(None),
+        found => found,
+    }
 }
 
 /// The group's primary, if it has ever run PostgreSQL. A standby cannot join before that, so this waits for it.
 async fn primary(group: &str, invited: &str, session: &Session) -> Result<Option<String>, Failure> {
     let began = Instant::now();
     loop {
-        let found = match crate::group::get(group, session).await {
-            Err(failure) if failure.exit == Exit::NotFound => None,
-            found => found?,
-        };
-        let Some(found) = found else {
+        let Some(found) = existing(group, session).await? else {
             return Ok(None);
         };
+        if found.external.is_some() {
+            let why = format!("{group} is an external group");
+            let failure = Failure::new(Exit::Conflict, format!("{invited} was not invited"), why);
+            return Err(failure.fix("invite a spare agent with --external, or choose another --group"));
+        }
         let mut members = found.members.iter();
         if members.any(|member| member.name == found.primary && !member.postgres_version.is_empty()) {
             return Ok(Some(found.primary));
@@ -377,7 +424,7 @@ fn address(host: &str, port: u16) -> String {
     }
 }
 
-fn host(text: &str) -> Result<String, String> {
+pub(super) fn host(text: &str) -> Result<String, String> {
     let text = text.trim().trim_end_matches('.').to_ascii_lowercase();
     if let Ok(ip) = text
         .trim_start_matches('[')

@@ -25,7 +25,17 @@ use crate::session::Session;
 const INVITATION_BYTES_MAX: u64 = 1 << 20;
 const CONFIG_HEADER: &str = "# Written by `reeve host join`. You may edit it; it is never overwritten.\n";
 /// An existing configuration is kept if it agrees with the invitation in these.
-const IDENTIFYING: [&str; 4] = ["cluster", "advertise.api", "advertise.peer", "name"];
+const IDENTIFYING: [&str; 9] = [
+    "cluster",
+    "advertise.api",
+    "advertise.peer",
+    "name",
+    "external.host",
+    "external.port",
+    "external.user",
+    "external.password_file",
+    "external.password_env",
+];
 
 /// Set up this machine from an invitation, and start its service
 #[derive(Debug, Args)]
@@ -50,8 +60,16 @@ pub fn run(args: &Join, session: &Session) -> Result<(), Failure> {
     let invitation = read_invitation(args.file.as_deref())?;
     let service = match invitation.role {
         Role::Agent { .. } => Service::Agent,
+        Role::ExternalAgent { .. } => Service::ExternalAgent,
         Role::FirstNode { .. } | Role::Node { .. } => Service::Registry,
     };
+    if args.dir.is_none() && !args.no_start && get(&invitation.settings, "external.password_env").is_some() {
+        let why =
+            "the invitation takes the password from a variable, and a systemd service does not inherit one";
+        return Err(Failure::usage("this host was not set up", why).fix(
+            "invite it with --password-file; or join with --no-start, and give the service an EnvironmentFile",
+        ));
+    }
     let absolute = |path: &PathBuf| std::path::absolute(path).map_err(anyhow::Error::from);
     let mut layout = match &args.dir {
         Some(dir) => Layout::in_folder(service, absolute(dir)?),
@@ -60,9 +78,9 @@ pub fn run(args: &Join, session: &Session) -> Result<(), Failure> {
     if let Some(path) = &args.root_key {
         layout.root_key = absolute(path)?;
     }
-    let program = reeve_local::program(service.name()).map_err(|error| {
+    let program = reeve_local::program(service.program()).map_err(|error| {
         Failure::error(
-            format!("{} is not installed", service.name()),
+            format!("{} is not installed", service.program()),
             format!("{error:#}"),
         )
         .fix(format!("install the package {}", service.name()))
@@ -89,17 +107,32 @@ pub fn run(args: &Join, session: &Session) -> Result<(), Failure> {
     if let Role::FirstNode { root_key, .. } | Role::Node { root_key, .. } = &invitation.role {
         host.keep_root_key(root_key)?;
     }
+    // An external server is checked with these files. If it is refused, a corrected invitation must not meet them.
+    let mut on_trial = Vec::new();
+    if let Role::ExternalAgent { server_ca, .. } = &invitation.role {
+        on_trial.extend(host.keep_server_ca(server_ca, is_new)?);
+        on_trial.extend(is_new.then(|| host.layout.config.clone()));
+        if !is_new {
+            host.report_kept_settings(&invitation, server_ca, session)?;
+        }
+    }
     if is_new {
         host.write_config()?;
     }
-    match is_member {
-        true => session.say("this host has already joined; the invitation was not used"),
-        false => session.say(&host.layout.as_owner(|| host.join(&invitation))?),
+    if is_member {
+        session.say("this host has already joined; the invitation was not used");
+    } else {
+        let joined = host.layout.as_owner(|| host.join(&invitation));
+        for file in on_trial.iter().filter(|_| joined.is_err()) {
+            // The next attempt names a file that is left.
+            let _ = fs::remove_file(file);
+        }
+        session.say(&joined?);
     }
 
     let (name, config) = (service.name(), host.layout.config.display());
     if args.dir.is_some() {
-        session.say(&format!("start it with: {name} --config {config}"));
+        session.say(&format!("start it with: {} --config {config}", service.program()));
     } else if args.no_start {
         session.say(&format!("start it with: systemctl enable --now {name}"));
     } else {
@@ -157,7 +190,7 @@ impl Host {
     /// Whether it has an identity that it can start with.
     fn is_member(&self, role: &Role) -> Result<bool, Failure> {
         let data_dir = self.path("data_dir")?;
-        let Role::Agent { token, .. } = role else {
+        let (Role::Agent { token, .. } | Role::ExternalAgent { token, .. }) = role else {
             let has = |name: &str| data_dir.join(name).exists();
             // A join that was interrupted leaves its key, and a node from `cluster init` has no file `node_id`.
             return Ok(has("node_id") || has("owner.json") && !has("join.key"));
@@ -231,16 +264,53 @@ impl Host {
         }
     }
 
-    fn write_config(&self) -> Result<(), Failure> {
-        let path = &self.layout.config;
-        let text = toml::to_string_pretty(&self.config).context("the invitation's settings")?;
-        write(path, &format!("{CONFIG_HEADER}{text}"), None)?;
-        // Whatever the umask is, the service's user must be able to read it.
-        let readable = fs::set_permissions(path, Permissions::from_mode(0o644));
-        Ok(readable.with_context(|| format!("cannot write {}", path.display()))?)
+    /// Writes the provider's CA if its file is missing, and then returns that file.
+    fn keep_server_ca(&self, pem: &str, is_config_new: bool) -> Result<Option<PathBuf>, Failure> {
+        let path = self.path("external.ca_file")?;
+        if !path.exists() {
+            write_readable(&path, pem)?;
+            return Ok(Some(path));
+        }
+        match is_config_new && !holds_ca(&path, pem) {
+            true => Err(conflict(
+                format!("{} exists, and differs from the invitation's CA", path.display()),
+                "check that this is the right host; if the file is no longer needed, move it away",
+            )),
+            false => Ok(None),
+        }
     }
 
-    /// Returns a line for the user.
+    /// Names what the invitation asks for and an existing configuration overrides.
+    fn report_kept_settings(
+        &self,
+        invitation: &Invitation,
+        pem: &str,
+        session: &Session,
+    ) -> Result<(), Failure> {
+        let (config, ca_file) = (self.layout.config.display(), self.path("external.ca_file")?);
+        let invited = invitation.settings.get("external").and_then(Value::as_table);
+        for (key, value) in invited.into_iter().flatten() {
+            if get(&self.config, &format!("external.{key}")) != Some(value) {
+                session.say(&format!(
+                    "{config} is kept, though its `external.{key}` differs from the invitation's"
+                ));
+            }
+        }
+        if !holds_ca(&ca_file, pem) {
+            session.say(&format!(
+                "{} is kept, though it differs from the invitation's CA",
+                ca_file.display()
+            ));
+        }
+        Ok(())
+    }
+
+    fn write_config(&self) -> Result<(), Failure> {
+        let text = toml::to_string_pretty(&self.config).context("the invitation's settings")?;
+        write_readable(&self.layout.config, &format!("{CONFIG_HEADER}{text}"))
+    }
+
+    /// Returns text for the user.
     fn join(&self, invitation: &Invitation) -> Result<String, Failure> {
         let data_dir = self.path("data_dir")?;
         fs::create_dir_all(&data_dir).with_context(|| format!("cannot create {}", data_dir.display()))?;
@@ -264,7 +334,7 @@ impl Host {
                 return Ok("this is node 1; it creates the cluster when it starts".to_owned());
             }
             Role::Node { token, .. } => (token, "seeds.api"),
-            Role::Agent { token, .. } => (token, "registry.nodes"),
+            Role::Agent { token, .. } | Role::ExternalAgent { token, .. } => (token, "registry.nodes"),
         };
         // A configuration that was kept may list nodes that are gone, or none.
         let nodes = get(&invitation.settings, nodes_key).context("the invitation names no node")?;
@@ -335,6 +405,17 @@ fn read_if_exists(path: &Path) -> anyhow::Result<Option<String>> {
             .map(Some)
             .with_context(|| format!("cannot read {}", path.display())),
     }
+}
+
+fn holds_ca(path: &Path, pem: &str) -> bool {
+    reeve_pki::server_ca::read(path).is_ok_and(|kept| kept == pem)
+}
+
+/// Whatever the umask is, the service's user can read the file.
+fn write_readable(path: &Path, text: &str) -> Result<(), Failure> {
+    write(path, text, None)?;
+    let readable = fs::set_permissions(path, Permissions::from_mode(0o644));
+    Ok(readable.with_context(|| format!("cannot write {}", path.display()))?)
 }
 
 fn write(path: &Path, text: &str, owner: Option<(u32, u32)>) -> Result<(), Failure> {

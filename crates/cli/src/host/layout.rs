@@ -18,21 +18,31 @@ use crate::failure::Failure;
 pub enum Service {
     Registry,
     Agent,
+    /// The agent of an external group, which runs no PostgreSQL.
+    ExternalAgent,
 }
 
 impl Service {
-    /// Of the program and of its systemd unit.
+    /// Of the package and of its systemd unit.
     pub fn name(self) -> &'static str {
         match self {
             Service::Registry => "reeve-registry",
             Service::Agent => "reeve-agent",
+            Service::ExternalAgent => "reeve-agent-external",
+        }
+    }
+
+    pub fn program(self) -> &'static str {
+        match self {
+            Service::ExternalAgent => Service::Agent.name(),
+            _ => self.name(),
         }
     }
 
     fn config_name(self) -> &'static str {
         match self {
             Service::Registry => "registry.toml",
-            Service::Agent => "agent.toml",
+            Service::Agent | Service::ExternalAgent => "agent.toml",
         }
     }
 
@@ -40,6 +50,7 @@ impl Service {
         match self {
             Service::Registry => "reeve",
             Service::Agent => "postgres",
+            Service::ExternalAgent => "reeve-agent",
         }
     }
 }
@@ -109,6 +120,11 @@ impl Layout {
                 [postgres]
                 data_dir = (state("postgres"))
                 socket_dir = (text(&self.socket_dir))
+            },
+            Service::ExternalAgent => toml! {
+                data_dir = (state("agent"))
+                [external]
+                ca_file = (text(&self.config.with_file_name("server-ca.crt")))
             },
         }
     }

@@ -4,10 +4,12 @@
 //! an admin's machine: invite ── invitation (settings, token, keys) ─► the new host: join ─► files, certificate, service
 //! ```
 
+mod external;
 mod invitation;
 mod invite;
 mod join;
 mod layout;
+mod server_url;
 
 use clap::{Args, Subcommand};
 

@@ -11,6 +11,7 @@ use reeve_client::v1;
 use reeve_proto::convert::time;
 
 use self::list::Keys;
+pub(crate) use self::provider::SERVICE_ACCOUNT_TOKEN;
 pub(crate) use self::recovery::load;
 use crate::args::dry_run::DryRunArgs;
 use crate::failure::{Exit, Failure};

@@ -13,7 +13,7 @@ use super::{Change, NOT_CHANGED, list, refused, show, wait};
 use crate::failure::{Exit, Failure};
 use crate::session::Session;
 
-const SERVICE_ACCOUNT_TOKEN: &str = "/var/run/secrets/kubernetes.io/serviceaccount/token";
+pub(crate) const SERVICE_ACCOUNT_TOKEN: &str = "/var/run/secrets/kubernetes.io/serviceaccount/token";
 
 /// Have Vault, AWS KMS or another file protect the key ring
 #[derive(Debug, Args)]

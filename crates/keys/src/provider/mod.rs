@@ -1,4 +1,4 @@
-//! Has a provider encrypt and decrypt the key of a ring.
+//! Has a provider encrypt and decrypt the key of a ring, and reads secrets from Vault.
 
 mod kms;
 mod vault;
@@ -90,6 +90,25 @@ pub fn validate(provider: &Provider) -> Result<(), (&'static str, String)> {
         }
     }
     Ok(())
+}
+
+/// Like [`validate`], for [`read_secret`]. An error calls `provider.key` `path`.
+pub fn validate_secret(provider: &Provider, field: &str) -> Result<(), (&'static str, String)> {
+    if !provider.ca_pem.is_empty() && provider.ca_file().is_none() {
+        return Err(("ca_file", "must be an absolute path".to_owned()));
+    }
+    if field.is_empty() {
+        return Err(("field", "is required".to_owned()));
+    }
+    validate(provider).map_err(|(key, why)| match key {
+        "key" => ("path", why),
+        _ => (key, why.replace(", the same on every node", "")),
+    })
+}
+
+/// Reads one field of the secret at the path `provider.key`, from Vault's key-value engine of either version.
+pub async fn read_secret(provider: &Provider, field: &str) -> Result<Zeroizing<String>, String> {
+    vault::read_secret(provider, field).await
 }
 
 /// The ARN of the KMS key that a provider's id or alias stands for now.
@@ -231,12 +250,23 @@ async fn post(
     headers: http::HeaderMap,
     body: String,
 ) -> Result<Reply, String> {
+    request(provider, url, headers, Some(body)).await
+}
+
+/// A POST if it has a body, and otherwise a GET.
+async fn request(
+    provider: &Provider,
+    url: Url,
+    headers: http::HeaderMap,
+    body: Option<String>,
+) -> Result<Reply, String> {
     let unanswered = |error: reqwest::Error| RequestError::new(&url, &error).to_string();
-    let request = client(provider, &url)?
-        .post(url.clone())
-        .headers(headers)
-        .body(body);
-    let mut response = request.send().await.map_err(unanswered)?;
+    let client = client(provider, &url)?;
+    let request = match body {
+        Some(body) => client.post(url.clone()).body(body),
+        None => client.get(url.clone()),
+    };
+    let mut response = request.headers(headers).send().await.map_err(unanswered)?;
     let mut bytes = Zeroizing::new(Vec::new());
     while let Some(chunk) = response.chunk().await.map_err(unanswered)? {
         bytes.extend_from_slice(&chunk);

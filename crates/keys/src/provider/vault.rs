@@ -1,4 +1,4 @@
-//! Vault's transit engine. Each call logs in anew and revokes its token, since a kept token would have to be renewed.
+//! Vault's transit and key-value engines. Each call logs in anew and revokes its token, since a kept token would have to be renewed.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -11,7 +11,7 @@ use reeve_domain::keys::{Auth, Provider};
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
-use super::{Reply, field, is_private, one_line, post, url_of};
+use super::{Reply, field, is_private, one_line, request, url_of};
 
 /// Requests for one call, with redirects and retries.
 const REQUESTS_MAX: usize = 4;
@@ -40,12 +40,46 @@ pub(super) async fn decrypt(provider: &Provider, wrapped: &str) -> Result<String
 async fn transit(provider: &Provider, verb: &str, body: Value) -> Result<Value, String> {
     let token = token(provider).await?;
     let path = format!("{}/{verb}/{}", mount(&provider.mount, "transit"), provider.key);
-    let reply = send(provider, &path, Some(&token), &body).await;
+    let reply = send(provider, &path, Some(&token), Some(&body)).await;
+    log_out(provider, &token).await;
+    accepted(&path, reply?)
+}
+
+pub(super) async fn read_secret(provider: &Provider, name: &str) -> Result<Zeroizing<String>, String> {
+    let token = token(provider).await?;
+    let fields = secret_fields(provider, &token).await;
+    log_out(provider, &token).await;
+    match fields?.get_mut(name).map(Value::take) {
+        Some(Value::String(text)) => Ok(Zeroizing::new(text)),
+        _ => Err(format!("{} has no text in the field {name:?}", provider.key)),
+    }
+}
+
+async fn secret_fields(provider: &Provider, token: &Token) -> Result<Value, String> {
+    let given = provider.key.trim_matches('/');
+    // As `vault kv get` does. Any token that may read the secret may ask this.
+    let engine = format!("sys/internal/ui/mounts/{given}");
+    let engine = send(provider, &engine, Some(token), None).await?.body;
+    let is_versioned = engine["data"]["options"]["version"] == "2";
+    let mount = engine["data"]["path"].as_str().unwrap_or_default();
+    let path = match given.strip_prefix(mount) {
+        Some(rest) if is_versioned && !rest.starts_with("data/") => format!("{mount}data/{rest}"),
+        _ => given.to_owned(),
+    };
+    let reply = send(provider, &path, Some(token), None).await?;
+    if reply.status == 404 {
+        return Err(format!("there is no secret at {path}"));
+    }
+    let mut response = accepted(&path, reply)?;
+    let fields = response.pointer_mut(if is_versioned { "/data/data" } else { "/data" });
+    Ok(fields.map(Value::take).unwrap_or_default())
+}
+
+async fn log_out(provider: &Provider, token: &Token) {
     if token.is_from_login {
         // A token that cannot be revoked, such as a batch token, expires.
-        let _ = send(provider, "auth/token/revoke-self", Some(&token), &json!({})).await;
+        let _ = send(provider, "auth/token/revoke-self", Some(token), Some(&json!({}))).await;
     }
-    accepted(&path, reply?)
 }
 
 fn mount<'a>(given: &'a str, default: &'a str) -> &'a str {
@@ -99,7 +133,7 @@ async fn log_in(provider: &Provider, method: &str, body: &Value) -> Result<Strin
     if let Some(why) = REFUSED.lock().get(&login) {
         return Err(why.clone());
     }
-    let reply = send(provider, &path, None, body).await?;
+    let reply = send(provider, &path, None, Some(body)).await?;
     // A role that is locked already answers 403, and that passes.
     let counts_towards_lockout = provider.auth == Auth::Approle && reply.status == 400;
     match accepted(&path, reply) {
@@ -113,7 +147,13 @@ async fn log_in(provider: &Provider, method: &str, body: &Value) -> Result<Strin
 }
 
 /// Follows a standby's redirect to the active node.
-async fn send(provider: &Provider, path: &str, token: Option<&Token>, body: &Value) -> Result<Reply, String> {
+async fn send(
+    provider: &Provider,
+    path: &str,
+    token: Option<&Token>,
+    body: Option<&Value>,
+) -> Result<Reply, String> {
+    let body = body.map(Value::to_string);
     let token = token.map(|token| token.text.as_str());
     let mut url = url_of(provider)?;
     url.set_path(&format!("{}/v1/{path}", url.path().trim_end_matches('/')));
@@ -126,7 +166,7 @@ async fn send(provider: &Provider, path: &str, token: Option<&Token>, body: &Val
         }
     }
     for _ in 1..REQUESTS_MAX {
-        let reply = post(provider, url.clone(), headers.clone(), body.to_string()).await?;
+        let reply = request(provider, url.clone(), headers.clone(), body.clone()).await?;
         match (reply.status, &reply.location) {
             (307 | 308, Some(next))
                 if next.scheme() == "https" || (url.scheme() == "http" && is_private(next)) =>
@@ -140,7 +180,7 @@ async fn send(provider: &Provider, path: &str, token: Option<&Token>, body: &Val
             _ => return Ok(reply),
         }
     }
-    post(provider, url, headers, body.to_string()).await
+    request(provider, url, headers, body).await
 }
 
 fn accepted(path: &str, reply: Reply) -> Result<Value, String> {

@@ -27,7 +27,7 @@ const CRATES: [(&str, &str); 28] = [
     ("crates/host", "domain pki storage proto client database"),
     (
         "crates/agent",
-        "domain pki storage proto config client schema database host",
+        "domain keys pki storage proto config client schema database host",
     ),
     ("crates/load", "pki proto client"),
     ("crates/local", "pki storage proto client bootstrap"),

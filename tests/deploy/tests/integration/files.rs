@@ -57,8 +57,13 @@ fn dashboards_use_only_documented_metrics() -> Result<()> {
 fn the_units_are_valid_and_hardened() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let programs = reeve_local::program("reeve-agent")?.with_file_name("");
-    let units =
-        ["reeve-registry", "reeve-agent", "reeve-postgres-shutdown"].map(|name| format!("{name}.service"));
+    let units = [
+        "reeve-registry",
+        "reeve-agent",
+        "reeve-agent-external",
+        "reeve-postgres-shutdown",
+    ]
+    .map(|name| format!("{name}.service"));
     for unit in &units {
         let shipped = fs::read_to_string(repo("deploy/systemd").join(unit))?;
         fs::write(
@@ -87,8 +92,12 @@ fn the_units_are_valid_and_hardened() -> Result<()> {
 
 #[test]
 fn the_sample_configurations_are_valid() -> Result<()> {
-    for name in ["registry", "agent"] {
-        let mut program = Command::new(reeve_local::program(&format!("reeve-{name}"))?);
+    for (program, name) in [
+        ("registry", "registry"),
+        ("agent", "agent"),
+        ("agent", "agent-external"),
+    ] {
+        let mut program = Command::new(reeve_local::program(&format!("reeve-{program}"))?);
         program
             .arg("--config")
             .arg(repo(&format!("deploy/config/{name}.toml")));

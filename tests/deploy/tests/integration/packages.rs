@@ -41,7 +41,7 @@ fn the_packages_install_a_cluster_whose_postgresql_outlives_its_agent() -> Resul
         let mut hosts = (1..=3).map(boot).collect::<Result<Vec<_>>>()?;
         for host in &hosts {
             // apt configures PostgreSQL between these two steps, and would then create a cluster on port 5432.
-            host.sh("dpkg --unpack /packages/*.deb")?;
+            host.sh("dpkg --unpack /packages/reeve_*.deb /packages/reeve-registry_*.deb /packages/reeve-agent_*.deb")?;
             host.sh(&format!("grep -x 'create_main_cluster = false' {NO_CLUSTER}"))?;
             host.sh("dpkg --configure reeve reeve-registry reeve-agent")?;
         }

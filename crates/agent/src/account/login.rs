@@ -1,0 +1,183 @@
+//! The first sessions on an external server. They find the usual mistakes, and name the remedy for each.
+
+use std::path::Path;
+
+use reeve_database::error::sqlstate_of;
+use reeve_database::{Error, server};
+use sqlx::postgres::{PgConnectOptions, PgSslMode};
+use sqlx::{Connection, PgConnection, Row};
+
+use super::address;
+
+const UNSUITABLE: &str = "UNSUITABLE_SERVER";
+const MAJOR_MIN: u32 = 15;
+/// A pooler refuses or drops this startup option, as it does those that the agent's sessions depend on.
+const MARKER: (&str, &str) = ("lock_timeout", "7141ms");
+
+/// One statement for each right that the account lacks. `$1` ends a `GRANT`.
+const GRANTS: &str = "SELECT format(statement, rolname) FROM pg_catalog.pg_roles, LATERAL (VALUES \
+        ('ALTER ROLE %I CREATEROLE;', rolcreaterole), ('ALTER ROLE %I CREATEDB;', rolcreatedb), \
+        ('ALTER ROLE %I INHERIT;', rolinherit), \
+        ('GRANT pg_monitor TO %I' || $1, pg_has_role('pg_monitor', 'USAGE')), \
+        ('GRANT pg_signal_backend TO %I' || $1, pg_has_role('pg_signal_backend', 'USAGE'))) \
+        AS needed (statement, has) \
+    WHERE rolname = session_user AND NOT rolsuper AND NOT has";
+
+/// The account's login at one endpoint. It holds the password, so it has no `Debug`.
+pub(super) struct Login<'a> {
+    pub host: &'a str,
+    pub port: u16,
+    pub user: &'a str,
+    pub password: &'a str,
+    pub ca: &'a Path,
+}
+
+impl Login<'_> {
+    /// Refuses a pooler, an old server and an account that lacks rights. Returns the major version.
+    pub(super) async fn check(&self) -> Result<u32, Error> {
+        let mut session = self.open().await?;
+        self.refuse_pooler(&mut session).await?;
+        let version = text(&mut session, "SHOW server_version_num").await?;
+        let major = supported_major(&version)?;
+        self.require_rights(&mut session, major).await?;
+        close(session).await;
+        Ok(major)
+    }
+
+    /// Where any password is accepted, each tenant can log in as any other.
+    pub(super) async fn refuse_passwordless(&self) -> Result<(), Error> {
+        let wrong = self.options().password(&uuid::Uuid::new_v4().to_string());
+        match server::connect(&wrong).await {
+            Ok(session) => close(session).await,
+            // Class 28: invalid authorization.
+            Err(error) if sqlstate_of(&error).is_some_and(|code| code.starts_with("28")) => return Ok(()),
+            Err(error) => return Err(self.explain(error)),
+        }
+        Err(self.unsuitable(
+            "lets the account in with any password, so tenants would not be isolated. Replace `trust` with \
+             `scram-sha-256` in its pg_hba.conf. For development, set external.allow_passwordless \
+             (--allow-passwordless)",
+        ))
+    }
+
+    pub(super) async fn open(&self) -> Result<PgConnection, Error> {
+        let opened = server::connect(&self.options()).await;
+        opened.map_err(|error| self.explain(error))
+    }
+
+    fn options(&self) -> PgConnectOptions {
+        PgConnectOptions::new_without_pgpass()
+            .host(self.host)
+            .port(self.port)
+            .username(self.user)
+            .password(self.password)
+            .database("postgres")
+            .ssl_mode(PgSslMode::VerifyFull)
+            .ssl_root_cert(self.ca)
+            .application_name("reeve-check")
+            .options([MARKER, ("search_path", "pg_catalog")])
+    }
+
+    async fn refuse_pooler(&self, session: &mut PgConnection) -> Result<(), Error> {
+        const BACKEND: &str = "SELECT pg_backend_pid()::text";
+        let has_options = text(session, "SHOW lock_timeout").await? == MARKER.1;
+        // In transaction mode, two sessions share a backend, or one session changes its backend.
+        let before = text(session, BACKEND).await?;
+        let mut other = self.open().await?;
+        let is_shared = text(&mut other, BACKEND).await? == before;
+        let has_changed = text(session, BACKEND).await? != before;
+        close(other).await;
+        match has_options && !is_shared && !has_changed {
+            true => Ok(()),
+            false => Err(self.pooler()),
+        }
+    }
+
+    async fn require_rights(&self, session: &mut PgConnection, major: u32) -> Result<(), Error> {
+        // From 16, each membership has its own INHERIT option, which ALTER ROLE does not change.
+        let ending = if major >= 16 { " WITH INHERIT TRUE;" } else { ";" };
+        let statements: Vec<String> = sqlx::query_scalar(GRANTS).bind(ending).fetch_all(session).await?;
+        if statements.is_empty() {
+            return Ok(());
+        }
+        let message = format!(
+            "the account {} lacks rights that Reeve needs. As the server's administrator, run: {}",
+            self.user,
+            statements.join(" ")
+        );
+        Err(Error::permanent("ACCOUNT", message))
+    }
+
+    /// PostgreSQL's own text is left out, as in all of the agent's errors.
+    fn explain(&self, error: sqlx::Error) -> Error {
+        let what = format!(
+            "cannot log in to {} as {}",
+            address(self.host, self.port),
+            self.user
+        );
+        let Some(code) = sqlstate_of(&error) else {
+            return Error::retry("CONNECTION", error).of(what);
+        };
+        let why = match code.as_str() {
+            // A protocol violation: PgBouncer's answer to startup options, and to every other refusal.
+            "08P01" => return self.pooler(),
+            "28P01" => "the password is wrong, or the account does not exist",
+            "28000" => {
+                "the account does not exist or may not log in, or the server's pg_hba.conf has no rule for \
+                 it from this machine"
+            }
+            "3D000" => {
+                "the server has no database `postgres`, which the agent needs; run: CREATE DATABASE postgres;"
+            }
+            "42501" => "the account needs CONNECT on the database `postgres`; grant it",
+            "57P03" => "the server is starting or stopping, or is a standby that accepts no sessions",
+            _ => return Error::from(error).of(what),
+        };
+        Error::retry(&code, why).of(what)
+    }
+
+    fn pooler(&self) -> Error {
+        self.unsuitable(
+            "is a connection pooler, such as PgBouncer. The agent needs sessions of its own, which keep their \
+             settings and locks. Give PostgreSQL's direct address, usually with port 5432",
+        )
+    }
+
+    fn unsuitable(&self, why: &str) -> Error {
+        Error::permanent(UNSUITABLE, format!("{} {why}", address(self.host, self.port)))
+    }
+}
+
+/// `version` is `server_version_num`.
+fn supported_major(version: &str) -> Result<u32, Error> {
+    match version.parse::<u32>().unwrap_or_default() / 10_000 {
+        major @ MAJOR_MIN.. => Ok(major),
+        major => Err(Error::permanent(
+            UNSUITABLE,
+            format!("the server runs PostgreSQL {major}, and Reeve needs {MAJOR_MIN} or later; upgrade it"),
+        )),
+    }
+}
+
+/// Uses the simple protocol, because a pooler may lose a prepared statement.
+pub(super) async fn text(session: &mut PgConnection, query: &'static str) -> Result<String, Error> {
+    Ok(sqlx::raw_sql(query).fetch_one(session).await?.try_get(0)?)
+}
+
+pub(super) async fn close(session: PgConnection) {
+    // It only keeps a lost connection out of the server's log.
+    let _ = session.close().await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_before_15_is_refused() {
+        assert_eq!(supported_major("150000"), Ok(15));
+        assert_eq!(supported_major("190001"), Ok(19));
+        let error = supported_major("140019").unwrap_err().to_string();
+        assert!(error.contains("PostgreSQL 14, and Reeve needs 15"), "{error}");
+    }
+}

@@ -1,0 +1,112 @@
+//! The agent's account on an external server: its password, the provider's CA, and the checks before it is used.
+
+mod client_programs;
+mod login;
+mod password;
+pub mod report;
+mod tls;
+
+pub use self::password::password;
+
+use std::path::PathBuf;
+
+use reeve_database::Error;
+use reeve_database::server::Server;
+use reeve_database::server::connector::{Connector, Programs, Transport};
+use reeve_host::disk;
+use reeve_pki::server_ca;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+
+use self::login::Login;
+use crate::config::{Config, ExternalSettings};
+
+/// The capability of an agent that has client programs of the server's version.
+const PG_DUMP: &str = "pg_dump";
+/// The code of errors that a change of the agent's settings corrects.
+const SETTINGS: &str = "EXTERNAL_SETTINGS";
+
+/// Logs in, refuses a server or an account that Reeve cannot use, and measures the rest. Changes nothing on the
+/// server, and accepts one that is read-only at the moment.
+pub async fn connect(config: &Config) -> Result<Server, Error> {
+    let settings = settings(config)?;
+    let (ca, password) = (plain_ca_file(config, settings)?, password(settings).await?);
+    tls::verify(&settings.host, settings.port, &ca).await?;
+    let login = Login {
+        host: &settings.host,
+        port: settings.port,
+        user: &settings.user,
+        password: &password,
+        ca: &ca,
+    };
+    let major = login.check().await?;
+    if !settings.allow_passwordless {
+        login.refuse_passwordless().await?;
+    }
+    let bin_dir = client_programs::find(config.postgres.bin_dir.as_deref(), major).await;
+    let connector = Connector {
+        transport: Transport::Tls {
+            host: settings.host.clone(),
+            ca,
+            password,
+        },
+        port: settings.port,
+        account: settings.user.clone(),
+        major,
+        programs: Programs {
+            bin_dir,
+            run_as: None,
+        },
+    };
+    Server::measure(connector).await
+}
+
+/// The names of the account's capabilities, and `pg_dump` if that program is installed.
+pub fn capabilities(server: &Server) -> Vec<String> {
+    let mut names = server.capabilities().names();
+    if client_programs::are_in(&server.connector().programs.bin_dir) {
+        names.push(PG_DUMP.to_owned());
+    }
+    names.extend(
+        server
+            .sees_tls()
+            .then(|| reeve_domain::isolation::SEES_TLS.to_owned()),
+    );
+    names
+}
+
+/// The provider's CA certificates as plain PEM, without anything else that their file holds.
+pub fn ca_pem(settings: &ExternalSettings) -> Result<String, Error> {
+    server_ca::read(&settings.ca_file).map_err(|error| {
+        let file = settings.ca_file.display();
+        Error::retry(SETTINGS, format!("external.ca_file is {file}, and {error}"))
+    })
+}
+
+fn settings(config: &Config) -> Result<&ExternalSettings, Error> {
+    let refused = || Error::permanent(SETTINGS, "postgres.mode is not \"external\"");
+    config.external().ok_or_else(refused)
+}
+
+/// The CA file itself if drivers can read it, so that its renewal needs no restart. Otherwise a converted copy.
+fn plain_ca_file(config: &Config, settings: &ExternalSettings) -> Result<PathBuf, Error> {
+    let pem = ca_pem(settings)?;
+    let certificates = |bytes: &[u8]| {
+        let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(bytes).collect();
+        all.ok()
+    };
+    if certificates(&std::fs::read(&settings.ca_file)?) == certificates(pem.as_bytes()) {
+        return Ok(settings.ca_file.clone());
+    }
+    let copy = config.data_dir.join("server-ca.crt");
+    disk::write_durably(&copy, pem.as_bytes())?;
+    Ok(copy)
+}
+
+/// `host:port`, for messages.
+fn address(host: &str, port: u16) -> String {
+    match host.contains(':') {
+        true => format!("[{host}]:{port}"),
+        false => format!("{host}:{port}"),
+    }
+}

@@ -1,0 +1,93 @@
+//! The report of `reeve-agent join` and `reeve-agent check`: what will and will not work on an external server.
+
+use std::collections::BTreeSet;
+
+use reeve_database::Error;
+use reeve_database::server::Server;
+use reeve_domain::group::features::{self, FeatureSupport};
+
+use super::login::{self, Login};
+use super::{PG_DUMP, address, capabilities, connect, password, plain_ca_file, settings, tls};
+use crate::config::{Config, ExternalSettings};
+
+const WRITABILITY: &str = "SELECT CASE WHEN pg_is_in_recovery() THEN 'standby' \
+    WHEN current_setting('transaction_read_only')::boolean THEN 'read-only' ELSE 'writable' END";
+
+/// Fails if the agent could not work on the server now. Changes nothing there.
+pub async fn check(config: &Config) -> Result<String, Error> {
+    let (settings, server) = (settings(config)?, connect(config).await?);
+    let (ca, password) = (plain_ca_file(config, settings)?, password(settings).await?);
+    let writer = Login {
+        host: &settings.host,
+        port: settings.port,
+        user: &settings.user,
+        password: &password,
+        ca: &ca,
+    };
+    require_writable(&writer).await?;
+    let mut lines = vec![describe(settings, &server)];
+    if let Some((host, port)) = settings.reader() {
+        lines.push(match try_reader(&Login { host, port, ..writer }).await {
+            Ok(()) => format!("the reader endpoint {} accepts the account", address(host, port)),
+            Err(error) => format!("warning: clients get no reader endpoint until it works: {error}"),
+        });
+    }
+    let names: BTreeSet<String> = capabilities(&server).into_iter().collect();
+    if !names.contains(PG_DUMP) {
+        let major = server.connector().major;
+        lines.push(format!(
+            "warning: pg_dump {major} was not found; install postgresql-client-{major}, or set postgres.bin_dir"
+        ));
+    }
+    lines.push(String::new());
+    lines.extend(table(&features::support(&names)));
+    Ok(lines.join("\n"))
+}
+
+async fn require_writable(writer: &Login<'_>) -> Result<(), Error> {
+    let mut session = writer.open().await?;
+    let found = login::text(&mut session, WRITABILITY).await?;
+    login::close(session).await;
+    let why = match found.as_str() {
+        "writable" => return Ok(()),
+        "standby" => {
+            "is a standby. Give the writer endpoint, which follows the primary. A standby's address belongs in \
+             external.reader_host (--reader)"
+        }
+        _ => "is read-only, as providers make a server whose disk is full; see default_transaction_read_only",
+    };
+    let message = format!("{} {why}", address(writer.host, writer.port));
+    Err(Error::retry("READ_ONLY", message))
+}
+
+async fn try_reader(reader: &Login<'_>) -> Result<(), Error> {
+    tls::verify(reader.host, reader.port, reader.ca).await?;
+    login::close(reader.open().await?).await;
+    Ok(())
+}
+
+fn describe(settings: &ExternalSettings, server: &Server) -> String {
+    let provider = match server.provider() {
+        "" => String::new(),
+        name => format!(" ({name})"),
+    };
+    format!(
+        "PostgreSQL {}{provider} at {} accepts the account {}, which has the rights that Reeve needs",
+        server.connector().major,
+        address(&settings.host, settings.port),
+        settings.user
+    )
+}
+
+fn table(support: &[FeatureSupport]) -> Vec<String> {
+    let cells = |one: &FeatureSupport| [one.feature.to_string(), one.level.to_string(), one.reason.clone()];
+    let heading = ["FEATURE", "SUPPORT", "REASON"].map(str::to_owned);
+    let rows: Vec<[String; 3]> = [heading].into_iter().chain(support.iter().map(cells)).collect();
+    let [first, second] = [0, 1].map(|column| rows.iter().map(|row| row[column].len()).max().unwrap_or(0));
+    let line = |[feature, level, reason]: &[String; 3]| {
+        format!("{feature:first$}  {level:second$}  {reason}")
+            .trim_end()
+            .to_owned()
+    };
+    rows.iter().map(line).collect()
+}

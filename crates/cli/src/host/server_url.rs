@@ -1,0 +1,238 @@
+//! Parses an external server's address, in the forms that providers' consoles show.
+//!
+//! Errors quote nothing of it, since it may hold a password.
+
+use std::path::PathBuf;
+
+use percent_encoding::percent_decode_str;
+
+use super::invite::host;
+
+const SCHEMES: [&str; 3] = ["postgres", "postgresql", "jdbc:postgresql"];
+/// Consoles add these, and the agent has its own values for them.
+const UNUSED: [&str; 6] = [
+    "application_name",
+    "channel_binding",
+    "connect_timeout",
+    "gssencmode",
+    "sslnegotiation",
+    "target_session_attrs",
+];
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct ServerUrl {
+    pub host: String,
+    pub port: Option<u16>,
+    pub user: Option<String>,
+    /// `sslrootcert`.
+    pub ca_file: Option<PathBuf>,
+    /// The parts that have no effect, for the user to read.
+    pub unused: Vec<&'static str>,
+}
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    #[error("it contains a password, which other users can see in the process list")]
+    Password,
+    #[error("{0}")]
+    Invalid(&'static str),
+}
+
+type Parameters = Vec<(String, String)>;
+
+impl ServerUrl {
+    /// Takes a URL, `[USER@]HOST[:PORT]`, or libpq's `host=… user=…`.
+    pub fn parse(text: &str) -> Result<ServerUrl, Error> {
+        let text = text.trim().trim_matches(['"', '\'']);
+        let is_keywords = text
+            .find(['=', ':', '?', '@'])
+            .is_some_and(|at| text[at..].starts_with('='));
+        let parameters = match is_keywords {
+            true => pairs(text.split_whitespace()).map(unquote).collect(),
+            false => of_url(text)?,
+        };
+        if parameters
+            .iter()
+            .any(|(key, value)| key == "password" && !value.is_empty())
+        {
+            return Err(Error::Password);
+        }
+        let mut url = ServerUrl::default();
+        for (key, value) in parameters.into_iter().filter(|(_, value)| !value.is_empty()) {
+            url.set(&key, value)?;
+        }
+        match url.host.is_empty() {
+            true => Err(Error::Invalid("it names no host")),
+            false => Ok(url),
+        }
+    }
+
+    fn set(&mut self, key: &str, value: String) -> Result<(), Error> {
+        match (key, value.as_str()) {
+            ("host", name) => {
+                let why = "its host is not a DNS name or an IP address";
+                self.host = host(name).map_err(|_| Error::Invalid(why))?;
+            }
+            ("port", number) => {
+                let port = number.parse().ok().filter(|port| *port != 0);
+                self.port = Some(port.ok_or(Error::Invalid("its port is not a number from 1 to 65535"))?);
+            }
+            ("user", _) => self.user = Some(value),
+            ("dbname", "postgres") | ("sslrootcert", "system") => {}
+            ("dbname", _) => self.unused.push("database name"),
+            ("sslrootcert", _) => self.ca_file = Some(value.into()),
+            ("sslmode", "disable") | ("ssl", "false") => {
+                return Err(Error::Invalid("it turns TLS off, and Reeve always uses TLS"));
+            }
+            // The agent always verifies the certificate and the host name, which satisfies each mode.
+            ("sslmode" | "ssl", _) => {}
+            _ => {
+                let why =
+                    "it has a parameter that the agent cannot use; keep only user, sslmode and sslrootcert";
+                let known = UNUSED.into_iter().find(|known| *known == key);
+                self.unused.push(known.ok_or(Error::Invalid(why))?);
+            }
+        }
+        Ok(())
+    }
+}
+
+fn of_url(text: &str) -> Result<Parameters, Error> {
+    let rest = match text.split_once("://") {
+        Some((scheme, rest)) if SCHEMES.contains(&scheme.to_ascii_lowercase().as_str()) => rest,
+        Some(_) => return Err(Error::Invalid("it must begin with postgres:// or postgresql://")),
+        None => text,
+    };
+    let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
+    // Azure's `user@server` is often pasted without encoding.
+    let (login, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
+    let (user, password) = login.split_once(':').unwrap_or((login, ""));
+    if !password.is_empty() {
+        return Err(Error::Password);
+    }
+    let (address, database) = rest.split_once('/').unwrap_or((rest, ""));
+    if address.contains(',') {
+        return Err(Error::Invalid(
+            "it names several hosts; give the one address that follows the primary",
+        ));
+    }
+    let (host, port) = match address.rsplit_once(':') {
+        Some((host, port)) if host.ends_with(']') || !host.contains(':') => (host, port),
+        _ => (address, ""),
+    };
+    let parts = [
+        ("host", host),
+        ("port", port),
+        ("user", user),
+        ("dbname", database),
+    ];
+    let all = parts.into_iter().chain(pairs(query.split('&')));
+    all.map(|(key, value)| {
+        let value = percent_decode_str(value).decode_utf8();
+        let value = value.map_err(|_| Error::Invalid("its percent-encoding is not UTF-8"))?;
+        Ok((key.to_ascii_lowercase(), value.into_owned()))
+    })
+    .collect()
+}
+
+fn pairs<'a>(words: impl Iterator<Item = &'a str>) -> impl Iterator<Item = (&'a str, &'a str)> {
+    // A word without `=` becomes an unknown parameter.
+    words.map(|word| word.split_once('=').unwrap_or(("", word)))
+}
+
+fn unquote((key, value): (&str, &str)) -> (String, String) {
+    (key.to_ascii_lowercase(), value.trim_matches('\'').to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_forms_of_consoles_are_read() {
+        for (typed, host, port, user) in [
+            (
+                "postgres://admin@db.example:6000",
+                "db.example",
+                Some(6000),
+                Some("admin"),
+            ),
+            (
+                " 'PostgreSQL://Admin:@DB.example./' ",
+                "db.example",
+                None,
+                Some("Admin"),
+            ),
+            (
+                "postgresql://a%40srv@srv.example/postgres?sslmode=require",
+                "srv.example",
+                None,
+                Some("a@srv"),
+            ),
+            (
+                "postgres://a+b@srv@srv.example:5432",
+                "srv.example",
+                Some(5432),
+                Some("a+b@srv"),
+            ),
+            (
+                "jdbc:postgresql://db:1/postgres?user=a@srv&ssl=true",
+                "db",
+                Some(1),
+                Some("a@srv"),
+            ),
+            (
+                "postgres://admin@[FD00::1]:5433",
+                "fd00::1",
+                Some(5433),
+                Some("admin"),
+            ),
+            ("[fd00::1]", "fd00::1", None, None),
+            ("fd00::1", "fd00::1", None, None),
+            ("db.example:5432", "db.example", Some(5432), None),
+            ("admin@10.0.0.7", "10.0.0.7", None, Some("admin")),
+            (
+                "host=db.example port=1 user='a@srv' sslmode=require",
+                "db.example",
+                Some(1),
+                Some("a@srv"),
+            ),
+        ] {
+            let expected = ServerUrl {
+                host: host.to_owned(),
+                port,
+                user: user.map(str::to_owned),
+                ..ServerUrl::default()
+            };
+            assert_eq!(ServerUrl::parse(typed), Ok(expected), "{typed}");
+        }
+        let url =
+            ServerUrl::parse("postgres://db/app?sslrootcert=my%20ca.pem&channel_binding=require").unwrap();
+        assert_eq!(url.ca_file, Some("my ca.pem".into()));
+        assert_eq!(url.unused, ["database name", "channel_binding"]);
+    }
+
+    #[test]
+    fn an_unusable_address_is_explained_without_its_content() {
+        for (typed, why) in [
+            ("postgres://admin:hunter2@db", "password"),
+            ("admin:hunter2/#@%ff@db:5432", "password"),
+            ("postgres://db?Password=x&hunter2", "password"),
+            ("host=db password='x hunter2'", "password"),
+            ("postgres://admin:hunter2?x@db", "port"),
+            ("postgres://admin@db:0", "port"),
+            ("mysql://admin@db", "begin with"),
+            ("postgres://admin@a:1,b:1", "several hosts"),
+            ("postgres://admin@db?sslmode=disable", "TLS"),
+            ("postgres://admin@db?sslkey=hunter2", "parameter"),
+            ("postgres://admin@db?host=/cloudsql/x", "DNS name"),
+            ("postgres://admin@", "no host"),
+        ] {
+            let error = ServerUrl::parse(typed).unwrap_err().to_string();
+            assert!(
+                error.contains(why) && !error.contains("hunter2"),
+                "{typed}: {error}"
+            );
+        }
+    }
+}

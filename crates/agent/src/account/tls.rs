@@ -54,7 +54,9 @@ async fn handshake(host: &str, port: u16, ca: &Path) -> io::Result<()> {
 }
 
 fn explain(error: &io::Error, host: &str) -> String {
-    let tls = error.get_ref().and_then(|inner| inner.downcast_ref());
+    let tls = error
+        .get_ref()
+        .and_then(|inner| inner.downcast_ref::<rustls::Error>());
     let Some(rustls::Error::InvalidCertificate(fault)) = tls else {
         return error.to_string();
     };

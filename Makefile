@@ -2,6 +2,9 @@
 SHELL := /bin/bash
 export CARGO_TARGET_DIR ?= $(HOME)/.cache/reeve/target
 reeve := $(CARGO_TARGET_DIR)/debug/reeve
+# As typed: a `$` in a password is not a variable.
+override POSTGRES := $(value POSTGRES)
+export POSTGRES
 
 .PHONY: help setup build release release-pgo demo dev lint test test-all chaos sim coverage bench bench-audit bench-audit-search bench-backup bench-cdc bench-console bench-databases bench-failover bench-keys bench-mask bench-policy bench-rest bench-node bench-rollout alerts deny buf docs package check-install
 .DEFAULT_GOAL := help
@@ -10,7 +13,7 @@ help: ## list the targets
 	@awk -F ":.*## " "/^[a-z-]+:.*## /{printf \"make %-15s %s\\n\", \$$1, \$$2}" $(MAKEFILE_LIST)
 
 setup: ## install the missing Debian packages, or name them
-	@scripts/setup.sh demo
+	@scripts/setup.sh $(if $(POSTGRES),client,demo)
 
 # Selecting an example gives the programs the features of the tests, so both share one build.
 build: setup ## build the three programs and the example service, development profile
@@ -39,8 +42,8 @@ else
 	@$(reeve) demo --clinic $(CARGO_TARGET_DIR)/debug/examples/clinic
 endif
 
-dev: build ## run a fleet on this machine, until Ctrl-C; SCHEMA=DIR uses your migrations
-	@$(reeve) dev $${SCHEMA:+--schema "$$SCHEMA"} $(ARGS)
+dev: build ## run a fleet on this machine, until Ctrl-C; SCHEMA=DIR uses your migrations, POSTGRES=URL your server
+	@$(reeve) dev $${POSTGRES:+--postgres "$$POSTGRES"} $${SCHEMA:+--schema "$$SCHEMA"} $(ARGS)
 
 lint: ## check the format, and clippy's lints on all Rust
 	@scripts/setup.sh test

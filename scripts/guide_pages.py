@@ -46,7 +46,7 @@ can_restore_now() {
 """
 
 FIRST_STEPS = (
-    Page("README.md"),
+    Page("README.md", section="A five-minute tour"),
     Page("docs/quickstart.md"),
     Page("docs/isolation.md"),
     Page("docs/guides/monitoring.md"),

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Makes this machine ready to build and run Reeve: installs missing Debian packages if it may, names them if it may not.
 #   scripts/setup.sh release  to build
+#   scripts/setup.sh client   to build, and to run on a PostgreSQL server that exists
 #   scripts/setup.sh demo     to build and run
 #   scripts/setup.sh test     and to run nextest, measure coverage, trace system calls, set clocks, lose packets, run clients in
 #                             Python and Node, and complete words in every shell
@@ -62,6 +63,9 @@ if [ "$purpose" = bench ]; then
     command -v protoc >/dev/null || missing+=(protobuf-compiler)
     "$(dirname "$0")/llvm.sh" profdata >/dev/null 2>&1 || missing+=("llvm-$llvm")
     command -v perf >/dev/null || wanted+=(linux-perf)
+elif [ "$purpose" = client ]; then
+    command -v psql >/dev/null || wanted+=(postgresql-client)
+    [ -d /usr/share/zoneinfo/Asia ] || missing+=(tzdata)
 elif [ "$purpose" != release ]; then
     postgres_found || missing+=(postgresql-15 postgresql-client-15)
     # PostgreSQL's own logging does without it. It is packaged for each major version.

@@ -39,4 +39,5 @@ pub use postgres::Postgres;
 pub use provider::{ExternalAddress, Provider};
 pub use schemas::{EXAMPLE_CHANNELS, examples_dir};
 pub use system::binaries::{Binaries, program, registry as registry_program};
+pub use system::pid_file::stop_orphans;
 pub use system::ports::free as free_ports;

@@ -11,7 +11,7 @@ use crate::fault_proxy::{FaultProxies, FaultProxy};
 use crate::poll::until;
 use crate::system::{os, ports};
 
-const FILE: &str = "fleet.json";
+pub(crate) const FILE: &str = "fleet.json";
 /// More than a machine would hold; a mistyped number is refused before it forks.
 const NODES_MAX: u64 = 7;
 const PORTS_TIMEOUT: Duration = Duration::from_secs(30);

@@ -1,5 +1,6 @@
 //! `reeve dev`: runs a fleet on this machine until Ctrl-C.
 
+mod external;
 pub(crate) mod schemas;
 mod service_environment;
 mod sql_identity;
@@ -8,10 +9,12 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use clap::builder::ArgPredicate;
 use reeve_client::v1;
 use reeve_local::{Fleet, RestartPolicy};
 use tokio::signal::unix::{SignalKind, signal};
 
+use self::external::External;
 use self::schemas::{FolderArgs, SchemaArg, UserSchema};
 use self::service_environment::ServiceEnvironment;
 use crate::connect::sql_context;
@@ -31,14 +34,20 @@ pub struct Args {
     /// Number of registry nodes
     #[arg(long, default_value_t = 3, value_name = "N")]
     pub nodes: u64,
-    /// Regions; each gets an agent with a PostgreSQL
+    /// Regions; each gets an agent with a PostgreSQL. With --external or --postgres, the first has the external group,
+    /// and the default is `vn`
     #[arg(long, value_delimiter = ',', default_value = "vn,eu", value_name = "NAMES")]
+    #[arg(
+        default_value_if("external", "true", "vn"),
+        default_value_if("postgres", ArgPredicate::IsPresent, "vn")
+    )]
     pub regions: Vec<String>,
     /// Members of each region's group: a primary and its standbys
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=5))]
     pub members: u8,
-    /// Number of sample tenants to create
+    /// Number of sample tenants to create; with --postgres, the default is 0
     #[arg(long, default_value_t = 2, value_name = "N")]
+    #[arg(default_value_if("postgres", ArgPredicate::IsPresent, "0"))]
     pub tenants: usize,
     /// Keep the fleet's data in this folder, and continue from it on the next start
     #[arg(long, value_name = "DIR")]
@@ -52,24 +61,55 @@ pub struct Args {
     /// Folder with the example schemas `ehr` and `ehr-broken`, instead of the built-in ones
     #[arg(long, value_name = "DIR")]
     pub examples: Option<PathBuf>,
+    /// Start a PostgreSQL that the agent reaches only as a provider's customer would: over TLS, without a superuser
+    #[arg(long, conflicts_with_all = ["postgres", "members"])]
+    pub external: bool,
+    /// Keep the tenants in this running server, such as postgres://USER@localhost:5432. The password may also come from
+    /// PGPASSWORD, ~/.pgpass or a prompt. A server on another machine needs ?sslrootcert=FILE or ?sslrootcert=system
+    #[arg(long, value_name = "URL", conflicts_with = "members")]
+    pub postgres: Option<String>,
+    /// Start nothing; remove what killed runs, and fleets whose folder is deleted, left in the server of --postgres
+    #[arg(long, requires = "postgres", conflicts_with = "persist")]
+    pub clean: bool,
+}
+
+impl Args {
+    fn has_external_group(&self) -> bool {
+        self.external || self.postgres.is_some()
+    }
 }
 
 /// Starts the fleet, waits for Ctrl-C, and takes everything away again.
 pub async fn run(args: Args) -> Result<(), Failure> {
+    if let Some(url) = args.postgres.as_ref().filter(|_| args.clean) {
+        return external::clean(url).await;
+    }
     let schemas = schemas::read(&args.schema, &args.folder)?;
-    Ok(run_fleet(&args, &schemas).await?)
+    let mut external = External::prepare(&args).await?;
+    let ran = run_fleet(&args, &schemas, external.as_mut()).await;
+    let ran = ran.map_err(Failure::from);
+    let Some(external) = external else {
+        return ran;
+    };
+    match (ran, external.finish().await) {
+        (Err(first), Err(second)) => {
+            say!("error: {first}");
+            Err(second)
+        }
+        (ran, finished) => ran.and(finished),
+    }
 }
 
-async fn run_fleet(args: &Args, schemas: &[UserSchema]) -> Result<()> {
+async fn run_fleet(args: &Args, schemas: &[UserSchema], external: Option<&mut External>) -> Result<()> {
     let before = Contexts::load(&context_file::path()?)?;
     let end = shutdown_signal();
     tokio::pin!(end);
-    let fleet = tokio::select! {
+    let mut fleet = tokio::select! {
         started = start(args) => started?,
         signal = &mut end => return signal,
     };
     let served = tokio::select! {
-        failed = serve(&fleet, args, schemas) => failed,
+        failed = serve(&mut fleet, args, schemas, external) => failed,
         signal = &mut end => signal,
     };
     say!("\nstopping…");
@@ -78,6 +118,7 @@ async fn run_fleet(args: &Args, schemas: &[UserSchema]) -> Result<()> {
     context_file::forget(CONTEXT, before)?;
     match &args.persist {
         Some(dir) => say!("kept in {}", dir.display()),
+        None if args.postgres.is_some() => say!("the fleet has stopped, and its files are deleted"),
         None => say!("the fleet has stopped, and its data is deleted"),
     }
     served
@@ -100,6 +141,9 @@ async fn start(args: &Args) -> Result<Fleet> {
         .members(args.members.into())
         .restart(RestartPolicy::Everybody)
         .on_stage(stage_done);
+    if args.has_external_group() {
+        builder = builder.own_groups(args.regions.iter().skip(1).map(String::as_str));
+    }
     if let Some(dir) = &args.persist {
         builder = builder.dir(dir);
     }
@@ -107,8 +151,18 @@ async fn start(args: &Args) -> Result<Fleet> {
 }
 
 /// Prepares the fleet for use, and returns only if that fails.
-async fn serve(fleet: &Fleet, args: &Args, schemas: &[UserSchema]) -> Result<()> {
+async fn serve(
+    fleet: &mut Fleet,
+    args: &Args,
+    schemas: &[UserSchema],
+    mut external: Option<&mut External>,
+) -> Result<()> {
     fleet.add_backup_stores(PITR_DAYS).await?;
+    let region = args.regions.first().context("there is no region")?;
+    if let Some(external) = &mut external {
+        external.attach(fleet, region).await?;
+    }
+    let (fleet, external) = (&*fleet, external.as_deref());
     for schema in schemas {
         let begun = Instant::now();
         schema.push(fleet).await?;
@@ -134,7 +188,14 @@ async fn serve(fleet: &Fleet, args: &Args, schemas: &[UserSchema]) -> Result<()>
                 .is_some_and(|schema| schema.channel == channel)
     });
     let sample = sample.map(|tenant| tenant.slug.as_str());
-    banner(fleet, channel, sample, &environment, sign_in_link(fleet).await);
+    banner(
+        fleet,
+        external,
+        channel,
+        sample,
+        &environment,
+        sign_in_link(fleet).await,
+    );
     renew.await;
     std::future::pending().await
 }
@@ -183,6 +244,7 @@ fn stage_done(stage: &str, took: Duration) {
 
 fn banner(
     fleet: &Fleet,
+    external: Option<&External>,
     channel: &str,
     sample: Option<&str>,
     environment: &ServiceEnvironment,
@@ -194,24 +256,28 @@ fn banner(
         say!("  web       {}", node.web_url());
     }
     for agent in fleet.agents() {
-        let postgres = agent.postgres();
-        say!(
-            "  postgres  {} at 127.0.0.1:{}",
-            agent.name(),
-            postgres.advertised_port()
-        );
+        let location = match external.filter(|_| agent.is_external()) {
+            Some(external) => format!("{} (an external group)", external.location()),
+            None => format!("127.0.0.1:{}", agent.postgres().advertised_port()),
+        };
+        say!("  postgres  {} at {location}", agent.name());
     }
     say!("  files     {}", fleet.dir().display());
+    if let Some(external) = external {
+        external.describe();
+    }
     if let Some(link) = link {
         say!("\n  Sign in to the console (once, within 15 minutes; `reeve console` prints a new link):");
         say!("    {link}");
     }
-    if let Some(agent) = fleet.agents().first() {
+    if let Some(agent) = fleet.agents().iter().find(|agent| !agent.is_external()) {
         say!("\n  As the owner of {}'s PostgreSQL:", agent.name());
         say!("    {}", agent.postgres().psql_hint());
     }
     environment.print();
-    let region = fleet.agents().first().map_or("vn", |agent| agent.region());
+    let agents = fleet.agents();
+    let first = agents.iter().find(|agent| agent.is_external()).or(agents.first());
+    let region = first.map_or("vn", |agent| agent.region());
     let tenant = sample.unwrap_or("my-clinic");
     say!("\n  Try in another terminal:");
     say!("    reeve cluster status");

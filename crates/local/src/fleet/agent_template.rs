@@ -38,8 +38,11 @@ impl AgentTemplate {
     ) -> Result<Arc<Agent>> {
         let mut config = self.config(ports, dir);
         config.external = Some(address.clone());
-        // It starts no server, and a machine with only PostgreSQL's client programs has no such user.
+        // It refuses the keys that concern a server of its own.
         config.run_as = None;
+        if let Some(toml::Value::Table(health)) = config.settings.get_mut("health") {
+            health.remove("min_free_disk_mb");
+        }
         merge(&mut config.settings, settings);
         self.create(ports, &config, dir, ledger)
     }

@@ -61,6 +61,11 @@ impl Fleet {
         Builder::new()
     }
 
+    /// Whether a folder holds a fleet that can be started again.
+    pub fn is_kept_in(dir: &Path) -> bool {
+        dir.join(crate::port_plan::FILE).exists()
+    }
+
     /// Where everything lives: configuration, identities, data, logs.
     pub fn dir(&self) -> &Path {
         &self.dir

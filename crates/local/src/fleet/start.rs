@@ -152,7 +152,9 @@ impl Fleet {
         };
         let agents = async {
             self.wait_agents().await?;
-            (builder.on_stage)(&format!("{} agents ready", self.agents.len()), begun.elapsed());
+            if !self.agents.is_empty() {
+                (builder.on_stage)(&format!("{} agents ready", self.agents.len()), begun.elapsed());
+            }
             Ok(())
         };
         tokio::try_join!(nodes, agents).map(drop)

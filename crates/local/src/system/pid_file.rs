@@ -130,6 +130,11 @@ impl PidRecord {
     }
 }
 
+/// Stops the processes of fleets whose owner was killed, as the start of a fleet does.
+pub fn stop_orphans() -> Result<()> {
+    reap(&folder()?)
+}
+
 fn folder() -> Result<PathBuf> {
     let uid = rustix::process::geteuid().as_raw();
     let folder = std::env::temp_dir().join(format!("reeve-local-{uid}"));

@@ -1,1 +1,440 @@
-//! `reeve dev --external` and `reeve dev --postgres`.
+//! `reeve dev --external` and `reeve dev --postgres`, with the real programs.
+
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use reeve_local::provider::{FOREIGN, FOREIGN_PASSWORD, Options, Provider};
+use reeve_local::{Binaries, until};
+use rustix::process::{Pid, Signal, kill_process};
+use tempfile::TempDir;
+
+use super::{PATIENT, TIMEOUT};
+use crate::fixtures::pty::Terminal;
+
+const READY: &str = "Press Ctrl-C to stop.";
+const README_SECTION: &str = "\n## Use a PostgreSQL that you already have\n";
+const CREATE: &str = "reeve tenant create acme --region vn --channel app";
+const INSERT: &str = r#"reeve psql acme -- -c "INSERT INTO patient (name) VALUES ('Lan')""#;
+const SELECT: &str = "reeve psql acme -- -At -c 'SELECT name FROM patient'";
+/// Has characters that mean something in a URL, a password file, a shell or SQL.
+const PASSWORD: &str = r"p@ss:w/o#rd $x'\ %41";
+
+#[tokio::test]
+async fn the_readme_serves_a_tenant_from_a_server_without_tls_and_ctrl_c_removes_everything() -> Result<()> {
+    let server = laptop(Options::default()).await?;
+    let before = server.objects().await?;
+    let user = User::new()?;
+    let (port, escaped) = (
+        server.postgres().port(),
+        PASSWORD.replace('\\', r"\\").replace(':', r"\:"),
+    );
+    user.write(".pgpass", &format!("localhost:{port}:*:admin:{escaped}\n"))?;
+
+    let readme = include_str!("../../../../../README.md");
+    let section = readme.split_once(README_SECTION).context("no such section")?.1;
+    let lines = section.lines().take_while(|line| !line.starts_with("## "));
+    let commands = lines.filter(|line| line.starts_with("$ ") || line.starts_with("make "));
+    let commands: Vec<&str> = commands.map(|line| line.trim_start_matches("$ ")).collect();
+    let [
+        "make dev POSTGRES=postgres://postgres@localhost:5432 SCHEMA=~/shop/migrations",
+        path,
+        create,
+        tables,
+        url,
+    ] = commands[..]
+    else {
+        anyhow::bail!("the README has other commands: {commands:?}");
+    };
+    ensure!(path.starts_with("export PATH="), "{path}");
+    let dev = user.start(&format!(
+        "--postgres postgres://admin@localhost:{port}/shop?schema=public"
+    ))?;
+    expect(
+        &dev.output(),
+        &[
+            "billing, postgres, template1 (isolation warning F14)",
+            "forwarder",
+            "not used: schema",
+        ],
+    )?;
+    user.run(create)?;
+    expect(&user.run(tables)?, &["patient"])?;
+    expect(&user.run(url)?, &["sslmode=verify-full"])?;
+    user.run(INSERT)?;
+    expect(
+        &user.run(r#"psql "$(reeve url acme)" -At -c 'SELECT name FROM patient'"#)?,
+        &["Lan"],
+    )?;
+
+    // psql sends a cancel request on SIGINT.
+    let cancelled =
+        user.run(r#"timeout -s INT 3 psql "$(reeve url acme)" -c 'SELECT pg_sleep(100)' || true"#)?;
+    expect(&cancelled, &["canceling statement due to user request"])?;
+
+    // A restore leaves a second database and further roles, and a person's login one more.
+    user.run("reeve backup create acme && reeve restore acme --backup latest --confirm acme")?;
+    expect(&user.run(&SELECT.replace("acme", "acme --read-only"))?, &["Lan"])?;
+    ensure!(
+        before.is_subset(&server.objects().await?),
+        "an object of the user's has changed"
+    );
+
+    let output = dev.interrupt()?;
+    expect(&output, &["verified that none is left"])?;
+    ensure!(!output.contains("p@ss"), "{output}");
+    assert_eq!(server.objects().await?, before);
+    Ok(())
+}
+
+#[tokio::test]
+async fn what_a_killed_run_left_is_listed_and_removed_and_a_running_fleet_is_not_touched() -> Result<()> {
+    let options = Options {
+        trust: true,
+        ..Default::default()
+    };
+    let server = laptop(options).await?;
+    let before = server.objects().await?;
+    let user = User::new()?;
+    let flag = format!(
+        "--postgres postgres://admin@127.0.0.1:{}",
+        server.postgres().port()
+    );
+    let killed = user.start(&flag)?;
+    expect(&killed.output(), &["WARNING: it asks for no password"])?;
+    user.run(CREATE)?;
+    let tenant = server
+        .sql(
+            "postgres",
+            "SELECT datname FROM pg_database ORDER BY oid DESC LIMIT 1",
+        )
+        .await?;
+    killed.kill()?;
+
+    let next = user.start(&flag)?;
+    let clean = format!("reeve dev {flag} --clean");
+    expect(&next.output(), &["an earlier run left", &tenant, "--clean"])?;
+    user.run(&format!("{CREATE} && {INSERT}"))?;
+    expect(&user.run(&clean)?, &["verified that none is left"])?;
+    ensure!(
+        !server.objects().await?.iter().any(|line| line.contains(&tenant)),
+        "{tenant} is left"
+    );
+    expect(&user.run(&clean)?, &["nothing to remove"])?;
+    expect(&user.run(SELECT)?, &["Lan"])?;
+    next.interrupt()?;
+    assert_eq!(server.objects().await?, before);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_persisted_fleet_continues_on_a_verified_server_as_a_plain_account() -> Result<()> {
+    let (server, other) = tokio::try_join!(
+        Provider::start(Options::default()),
+        Provider::start(Options::default())
+    )?;
+    let before = server.objects().await?;
+    let user = User::new()?;
+    let flag = format!("--postgres {}", verified_url(&server)?);
+    let first = user.start(&format!("{flag} --persist fleet"))?;
+    ensure!(!first.output().contains("forwarder"), "{}", first.output());
+    user.run(&format!("{CREATE} && {INSERT}"))?;
+    let output = first.interrupt()?;
+    expect(&output, &["databases and roles stay"])?;
+    ensure!(!output.contains(&server.password()?), "{output}");
+    user.run(&format!("! grep -r {} fleet dev-runs", server.password()?))?;
+
+    expect(
+        &user.run(&format!("reeve dev {flag} --clean"))?,
+        &["nothing to remove"],
+    )?;
+    user.refused("--persist fleet", 2, "was started with --postgres")?;
+    let elsewhere = format!("--postgres {} --persist fleet", verified_url(&other)?);
+    user.refused(&elsewhere, 1, "has none of this fleet's databases")?;
+
+    let second = user.start(&format!("{flag} --persist fleet"))?;
+    expect(&user.run(SELECT)?, &["Lan"])?;
+    second.interrupt()?;
+    expect(
+        &user.run(&format!("rm -r fleet && reeve dev {flag} --clean"))?,
+        &["verified that none is left"],
+    )?;
+    assert_eq!(server.objects().await?, before);
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_server_of_external_is_used_without_a_superuser_and_is_kept() -> Result<()> {
+    let user = User::new()?;
+    let first = user.start("--external --tenants 0 --persist fleet")?;
+    let banner = first.output();
+    let hint = banner.lines().find(|line| line.contains("-U provider"));
+    let hint = hint.context("no command for the provider's superuser")?;
+    let foreign = format!(
+        "{hint} -At -c \"SELECT r, d FROM pg_authid r, LATERAL (SELECT datdba, datacl FROM pg_database \
+         WHERE datname = '{FOREIGN}') d WHERE rolname IN ('admin', '{FOREIGN}') ORDER BY rolname\""
+    );
+    let before = user.run(&foreign)?;
+    user.run(&format!("{CREATE} && {INSERT}"))?;
+    let privileged = format!("{hint} -At -c 'SELECT array_agg(rolname) FROM pg_roles WHERE rolsuper'");
+    expect(&user.run(&privileged)?, &["{provider}"])?;
+    first.interrupt()?;
+    ensure!(user.run(&privileged).is_err(), "the server is still running");
+
+    let second = user.start("--external --tenants 0 --persist fleet")?;
+    expect(&user.run(SELECT)?, &["Lan"])?;
+    assert_eq!(user.run(&foreign)?, before);
+    second.interrupt().map(drop)
+}
+
+#[tokio::test]
+async fn an_unfit_server_is_refused_before_anything_starts() -> Result<()> {
+    let options = Options {
+        replica: true,
+        ..Default::default()
+    };
+    let server = Provider::start(options).await?;
+    let before = server.objects().await?;
+    let user = User::new()?;
+    let (address, password) = (server.address(), server.password()?);
+    let (port, standby) = (address.port, address.reader.context("no replica")?.1);
+    let ca = format!("sslrootcert={}", address.ca_file.display());
+    let closed = reeve_local::free_ports(1)?[0];
+    let other_ca = reeve_pki::ca::root("other", std::time::SystemTime::now())?;
+    user.write("other.crt", &other_ca.cert_pem)?;
+    until("the standby to have the account", TIMEOUT, async || {
+        let replica = server.replica().context("no replica")?;
+        replica.ask(FOREIGN, "TABLE invoice").await.map(Some)
+    })
+    .await?;
+    let admin = format!("admin:{password}@127.0.0.1");
+    for (url, code, text) in [
+        (
+            format!("{admin}:{closed}"),
+            6,
+            "a container must publish the port",
+        ),
+        (
+            format!("{admin}:{port}"),
+            5,
+            "if the server requires TLS, add ?sslrootcert=FILE",
+        ),
+        (
+            format!("{admin}:{port}?sslrootcert=other.crt"),
+            1,
+            "cannot be verified",
+        ),
+        (
+            format!("{admin}:{port}?sslrootcert=missing.crt"),
+            1,
+            "missing.crt cannot be read",
+        ),
+        (format!("{admin}:{standby}?{ca}"), 1, "it is a standby"),
+        (format!("admin@127.0.0.1:{port}?{ca}"), 5, "needs a password"),
+        (
+            format!("admin:wrong@127.0.0.1:{port}?{ca}"),
+            5,
+            "password authentication failed",
+        ),
+        (
+            format!("{FOREIGN}:{FOREIGN_PASSWORD}@127.0.0.1:{port}?{ca}"),
+            1,
+            "ALTER ROLE billing CREATEROLE;",
+        ),
+    ] {
+        let output = user.refused(&format!("--postgres postgres://{url}"), code, text)?;
+        ensure!(!output.contains(&password) && !output.contains('✓'), "{output}");
+    }
+
+    // This account is refused only after its password was accepted.
+    let url = format!("postgres://{FOREIGN}@127.0.0.1:{port}?{ca}");
+    let mut from_variable = user.command("reeve");
+    from_variable
+        .args(["dev", "--postgres", &url])
+        .env("PGPASSWORD", FOREIGN_PASSWORD);
+    expect(
+        &String::from_utf8(from_variable.output()?.stderr)?,
+        &["lacks rights"],
+    )?;
+    let mut terminal = Terminal::run(200, user.command("reeve").args(["dev", "--postgres", &url]))?;
+    terminal.wait_for("Password for postgres://billing@")?;
+    terminal.types(FOREIGN_PASSWORD)?;
+    let (_, screen) = terminal.ended()?;
+    ensure!(
+        screen.contains("lacks rights") && !screen.contains(FOREIGN_PASSWORD),
+        "{screen}"
+    );
+    assert_eq!(server.objects().await?, before);
+    Ok(())
+}
+
+/// A server as on a developer's machine: no TLS, and the account is a superuser.
+async fn laptop(options: Options) -> Result<Provider> {
+    let options = Options {
+        superuser: true,
+        without_tls: true,
+        ..options
+    };
+    let server = Provider::start(options).await?;
+    let change = format!("ALTER ROLE admin PASSWORD $text${PASSWORD}$text$");
+    server.sql("postgres", &change).await?;
+    Ok(server)
+}
+
+fn verified_url(server: &Provider) -> Result<String> {
+    let (address, password) = (server.address(), server.password()?);
+    let (port, ca) = (address.port, address.ca_file.display());
+    Ok(format!(
+        "postgres://admin:{password}@127.0.0.1:{port}?sslrootcert={ca}"
+    ))
+}
+
+fn expect(output: &str, texts: &[&str]) -> Result<()> {
+    ensure!(
+        texts.iter().all(|text| output.contains(text)),
+        "expected {texts:?}:\n{output}"
+    );
+    Ok(())
+}
+
+/// A home folder with a migration folder.
+struct User {
+    home: TempDir,
+    path: String,
+}
+
+impl User {
+    fn new() -> Result<User> {
+        let programs = Binaries::find()?.agent.with_file_name("");
+        let user = User {
+            home: tempfile::tempdir()?,
+            path: format!("{}:{}", programs.display(), std::env::var("PATH")?),
+        };
+        // PostgreSQL's own user must pass through it.
+        fs::set_permissions(user.home.path(), Permissions::from_mode(0o755))?;
+        fs::create_dir_all(user.home.path().join("shop/migrations"))?;
+        user.write("shop/migrations/1_init.sql", PATIENT)?;
+        Ok(user)
+    }
+
+    fn write(&self, name: &str, text: &str) -> Result<()> {
+        let path = self.home.path().join(name);
+        fs::write(&path, text)?;
+        Ok(fs::set_permissions(path, Permissions::from_mode(0o600))?)
+    }
+
+    fn command(&self, program: &str) -> Command {
+        let (mut command, home) = (Command::new(program), self.home.path());
+        command.current_dir(home).stdin(Stdio::null());
+        command.envs([("HOME", home), ("TMPDIR", home), ("PATH", Path::new(&self.path))]);
+        command
+            .env("REEVE_CONFIG", home.join("config.toml"))
+            .env("NO_COLOR", "1");
+        command.env_remove("PGPASSWORD").env_remove("PGPASSFILE");
+        command
+    }
+
+    /// Runs a shell command that must succeed, and returns all of its output.
+    fn run(&self, script: &str) -> Result<String> {
+        let ran = self.command("bash").args(["-ec", script]).output()?;
+        let output = String::from_utf8([ran.stdout, ran.stderr].concat())?;
+        ensure!(
+            ran.status.success(),
+            "{script} ended with {}:\n{output}",
+            ran.status
+        );
+        Ok(output)
+    }
+
+    fn spawn(&self, flags: &str) -> Result<Dev> {
+        let (file, log) = tempfile::NamedTempFile::new_in(self.home.path())?.keep()?;
+        let mut command = self.command("reeve");
+        command.args(["dev", "--nodes", "1", "--schema", "~/shop/migrations"]);
+        command
+            .args(flags.split(' '))
+            .stdout(File::try_clone(&file)?)
+            .stderr(file);
+        Ok(Dev {
+            child: command.spawn()?,
+            log,
+        })
+    }
+
+    fn start(&self, flags: &str) -> Result<Dev> {
+        let mut dev = self.spawn(flags)?;
+        let deadline = Instant::now() + TIMEOUT * 2;
+        while !dev.output().contains(READY) {
+            let is_running = dev.child.try_wait()?.is_none();
+            ensure!(
+                is_running && Instant::now() < deadline,
+                "reeve dev did not start:\n{}",
+                dev.output()
+            );
+            std::thread::sleep(Duration::from_millis(50));
+        }
+        Ok(dev)
+    }
+
+    fn refused(&self, flags: &str, code: i32, text: &str) -> Result<String> {
+        let mut dev = self.spawn(flags)?;
+        let (got, output) = (dev.wait()?, dev.output());
+        ensure!(
+            got == Some(code) && output.contains(text),
+            "exit code {got:?}; expected {code} and {text:?}:\n{output}"
+        );
+        Ok(output)
+    }
+}
+
+/// A running `reeve dev`. Dropping it interrupts it.
+struct Dev {
+    child: Child,
+    log: PathBuf,
+}
+
+impl Dev {
+    fn output(&self) -> String {
+        fs::read_to_string(&self.log).unwrap_or_default()
+    }
+
+    fn interrupt(mut self) -> Result<String> {
+        kill_process(Pid::from_child(&self.child), Signal::INT)?;
+        let (code, output) = (self.wait()?, self.output());
+        println!("{output}");
+        ensure!(code == Some(0), "exit code {code:?}:\n{output}");
+        Ok(output)
+    }
+
+    fn kill(mut self) -> Result<()> {
+        self.child.kill()?;
+        self.wait().map(drop)
+    }
+
+    fn wait(&mut self) -> Result<Option<i32>> {
+        let deadline = Instant::now() + TIMEOUT;
+        loop {
+            if let Some(status) = self.child.try_wait()? {
+                return Ok(status.code());
+            }
+            ensure!(
+                Instant::now() < deadline,
+                "reeve dev does not end:\n{}",
+                self.output()
+            );
+            std::thread::sleep(Duration::from_millis(20));
+        }
+    }
+}
+
+impl Drop for Dev {
+    fn drop(&mut self) {
+        if matches!(self.child.try_wait(), Ok(None)) {
+            let _ = kill_process(Pid::from_child(&self.child), Signal::INT);
+            let _ = self.wait();
+            eprintln!("{}", self.output());
+        }
+    }
+}

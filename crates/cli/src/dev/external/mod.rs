@@ -1,0 +1,296 @@
+//! The external group of `reeve dev --external` and `reeve dev --postgres`.
+
+mod cleanup;
+mod objects;
+mod password;
+mod records;
+mod server;
+mod url;
+
+use std::path::{Path, PathBuf};
+use std::time::Instant;
+
+use anyhow::{Context, Result};
+use reeve_client::v1::GetClusterRequest;
+use reeve_local::provider::{self, TlsForwarder};
+use reeve_local::{ExternalAddress, Fleet, Provider};
+
+pub(super) use self::cleanup::clean;
+use self::objects::Objects;
+use self::records::{Kept, LockedRun};
+use self::server::UserServer;
+use self::url::ServerUrl;
+use super::{Args, shutdown_signal, stage_done};
+use crate::failure::{Exit, Failure};
+use crate::files;
+
+/// The server of the external group, from before the fleet starts until after it has stopped.
+pub(super) struct External {
+    server: Server,
+    persist: Option<PathBuf>,
+}
+
+enum Server {
+    /// `--external`.
+    Started(Box<Provider>),
+    /// `--postgres`.
+    Users(Box<Borrowed>),
+}
+
+/// A user's server, and what this run needs to use it.
+struct Borrowed {
+    server: UserServer,
+    major: i32,
+    open_databases: Vec<String>,
+    forwarder: Option<TlsForwarder>,
+    password_file: Option<PathBuf>,
+    run: Option<LockedRun>,
+}
+
+impl External {
+    /// Starts the server of `--external`, or checks that of `--postgres` without changing it.
+    pub(super) async fn prepare(args: &Args) -> Result<Option<External>, Failure> {
+        let kept = args.persist.as_deref().map(|dir| kept_fleet(dir, args));
+        let kept = kept.transpose()?.flatten();
+        let begun = Instant::now();
+        let server = match &args.postgres {
+            Some(url) => {
+                let borrowed = Borrowed::check(url, kept.as_ref()).await?;
+                stage_done("your server checked", begun.elapsed());
+                Server::Users(Box::new(borrowed))
+            }
+            None if args.external => {
+                let options = provider::Options {
+                    replication: true,
+                    dir: args.persist.as_ref().map(|dir| dir.join("provider")),
+                    ..Default::default()
+                };
+                let provider = tokio::select! {
+                    started = Provider::start(options) => started.context("starting the external server")?,
+                    _ = shutdown_signal() => return Err(Failure::new(Exit::Interrupted, "interrupted", "")),
+                };
+                stage_done("external server started", begun.elapsed());
+                Server::Started(Box::new(provider))
+            }
+            None => return Ok(None),
+        };
+        let external = External {
+            server,
+            persist: args.persist.clone(),
+        };
+        if kept.is_none() {
+            external.keep(None)?;
+        }
+        Ok(Some(external))
+    }
+
+    /// Adds the group and its agent to the fleet, both named as an own group of this region would be.
+    pub(super) async fn attach(&mut self, fleet: &mut Fleet, region: &str) -> Result<()> {
+        let begun = Instant::now();
+        let cluster = fleet
+            .api()
+            .cluster()
+            .get_cluster(GetClusterRequest::default())
+            .await?;
+        let cluster_id = cluster.into_inner().cluster_id;
+        let mut settings = toml::Table::new();
+        let address = match &mut self.server {
+            Server::Started(provider) => provider.address(),
+            Server::Users(borrowed) => {
+                let url = borrowed.server.url.argument();
+                borrowed.run = Some(LockedRun::begin(&cluster_id, url, self.persist.as_deref())?);
+                if borrowed.server.is_passwordless {
+                    settings = "external.allow_passwordless = true".parse()?;
+                }
+                borrowed.address(&fleet.dir().join("external")).await?
+            }
+        };
+        let name = format!("{region}-1");
+        let added = fleet
+            .add_external_agent_with(&name, region, &name, &address, &settings)
+            .await;
+        added.context("starting the agent of the external group")?;
+        self.keep(Some(cluster_id))?;
+        stage_done("external group ready", begun.elapsed());
+        // Reeve does not archive an external server's WAL.
+        fleet.add_backup_stores(0).await
+    }
+
+    /// Where the server is.
+    pub(super) fn location(&self) -> String {
+        match &self.server {
+            Server::Started(provider) => format!("127.0.0.1:{}", provider.postgres().port()),
+            Server::Users(borrowed) => format!("{}, PostgreSQL {}", borrowed.server.url, borrowed.major),
+        }
+    }
+
+    /// What a user should know of the server, including the isolation warnings that it will have.
+    pub(super) fn describe(&self) {
+        match &self.server {
+            Server::Started(provider) => {
+                let (account, foreign) = (provider::ACCOUNT, provider::FOREIGN);
+                say!("\n  The external server stands in for a provider's:");
+                say!("    The agent reaches it over TLS as `{account}`, which is not a superuser.");
+                say!("    The database `{foreign}` stands in for another team's. Reeve does not change it.");
+                describe_open_databases(&[foreign, "postgres", "template1"].map(str::to_owned));
+                say!("\n  As the provider's superuser:");
+                say!("    {}", provider.postgres().psql_hint());
+            }
+            Server::Users(borrowed) => borrowed.describe(self.persist.is_some()),
+        }
+    }
+
+    /// Call this after the fleet has stopped. Without `--persist`, it removes the fleet's objects from a user's server.
+    pub(super) async fn finish(self) -> Result<(), Failure> {
+        let borrowed = match self.server {
+            Server::Started(provider) => return Ok(provider.stop().await?),
+            Server::Users(borrowed) => *borrowed,
+        };
+        if let Some(file) = &borrowed.password_file {
+            // Without --persist, it was deleted with the fleet's folder.
+            std::fs::remove_file(file).ok();
+        }
+        match (borrowed.run, &self.persist) {
+            (None, _) => Ok(()),
+            (Some(run), None) => cleanup::remove_run(&borrowed.server, run).await,
+            (Some(run), Some(dir)) => {
+                say!("the fleet's databases and roles stay in {}", borrowed.server.url);
+                let command = cleanup::command(&run.run.url);
+                say!("to remove them, delete {} and run: {command}", dir.display());
+                Ok(())
+            }
+        }
+    }
+
+    fn keep(&self, cluster_id: Option<String>) -> Result<()> {
+        let url = match &self.server {
+            Server::Started(_) => None,
+            Server::Users(borrowed) => Some(borrowed.server.url.argument()),
+        };
+        let dir = self.persist.as_deref();
+        dir.map_or(Ok(()), |dir| Kept::save(dir, url, cluster_id))
+    }
+}
+
+impl Borrowed {
+    async fn check(url: &str, kept: Option<&Kept>) -> Result<Borrowed, Failure> {
+        let server = log_in(url).await?;
+        let mut session = server.connect().await?;
+        let major = server.check(&mut session).await?;
+        if let Some(kept) = kept
+            && let Some(cluster_id) = &kept.cluster_id
+            && Objects::find(&mut session, cluster_id).await?.is_empty()
+        {
+            let what = format!("{} has none of this fleet's databases and roles", server.url);
+            let why = format!(
+                "the fleet in the folder of --persist last ran with {}",
+                flag(Some(kept))
+            );
+            return Err(
+                Failure::error(what, why).fix("name that server, or another folder to start a new fleet")
+            );
+        }
+        cleanup::report_abandoned(&server, &mut session).await?;
+        Ok(Borrowed {
+            open_databases: server::open_databases(&mut session).await?,
+            server,
+            major,
+            forwarder: None,
+            password_file: None,
+            run: None,
+        })
+    }
+
+    /// Writes the agent's files to `dir`, and starts the forwarder if one is needed.
+    async fn address(&mut self, dir: &Path) -> Result<ExternalAddress> {
+        let (url, password_file) = (&self.server.url, dir.join("password"));
+        self.password_file = Some(password_file.clone());
+        std::fs::create_dir_all(dir).with_context(|| format!("creating {}", dir.display()))?;
+        files::write_secret(&password_file, self.server.password.as_str())
+            .with_context(|| format!("writing {}", password_file.display()))?;
+        let (host, port, ca_file) = match self.server.plain_address {
+            Some(address) => {
+                let forwarder = self.forwarder.insert(TlsForwarder::start(dir, address).await?);
+                (
+                    "127.0.0.1".to_owned(),
+                    forwarder.port(),
+                    forwarder.ca_file().to_owned(),
+                )
+            }
+            None => (url.host.clone(), url.port, url.ca_file.clone().context("no CA")?),
+        };
+        Ok(ExternalAddress {
+            host,
+            port,
+            user: url.user.clone(),
+            ca_file,
+            password_file,
+            reader: None,
+        })
+    }
+
+    fn describe(&self, is_kept: bool) {
+        say!("\n  In your server:");
+        say!("    Reeve adds databases and roles of its own, and does not change yours.");
+        match is_kept {
+            true => say!("    They stay when it stops, for the next start with the same --persist."),
+            false => say!("    Ctrl-C removes them, with the tenants' data. Add --persist DIR to keep them."),
+        }
+        describe_open_databases(&self.open_databases);
+        if let Some(forwarder) = &self.forwarder {
+            let port = forwarder.port();
+            say!("    Reeve's clients need TLS, so they connect through a forwarder at 127.0.0.1:{port}.");
+            say!("    From there to the server, on the loopback, there is no TLS (isolation warning F15).");
+        }
+        if self.server.is_passwordless {
+            say!(
+                "    WARNING: it asks for no password, so any program on this machine can log in as any tenant."
+            );
+        }
+    }
+}
+
+async fn log_in(url: &str) -> Result<UserServer, Failure> {
+    let url = ServerUrl::parse(url, |name| std::env::var(name).ok())?;
+    if !url.ignored.is_empty() {
+        say!(
+            "  note: these parameters of the URL are not used: {}",
+            url.ignored.join(", ")
+        );
+    }
+    UserServer::log_in(url).await
+}
+
+fn describe_open_databases(names: &[String]) {
+    if !names.is_empty() {
+        let names = cleanup::some_of(names);
+        say!("    Like every login, a tenant's can also connect to {names} (isolation warning F14).");
+    }
+}
+
+/// The record of the folder's fleet. Fails if that fleet was started with another kind of server.
+fn kept_fleet(dir: &Path, args: &Args) -> Result<Option<Kept>, Failure> {
+    let kept = Kept::load(dir)?;
+    let is_same = match &kept {
+        Some(Kept { url: Some(_), .. }) => args.postgres.is_some(),
+        Some(_) => args.external,
+        None => !args.has_external_group() || !Fleet::is_kept_in(dir),
+    };
+    if !is_same {
+        let what = format!(
+            "the fleet in {} was started with {}",
+            dir.display(),
+            flag(kept.as_ref())
+        );
+        return Err(Failure::usage(what, "").fix("start it in the same way, or name another folder"));
+    }
+    Ok(kept)
+}
+
+fn flag(kept: Option<&Kept>) -> String {
+    match kept {
+        Some(Kept { url: Some(url), .. }) => format!("--postgres {url}"),
+        Some(_) => "--external".to_owned(),
+        None => "neither --external nor --postgres".to_owned(),
+    }
+}

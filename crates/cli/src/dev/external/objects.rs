@@ -1,0 +1,122 @@
+//! Finds and drops one cluster's databases and roles in a user's server.
+//!
+//! They are recognised as the agent recognises them (`reeve_database::server::sharing`), never by their names alone:
+//! the cluster's mark is a member of each of its roles, and its owner role owns each of its databases.
+
+use std::fmt;
+
+use sqlx::postgres::PgDatabaseError;
+use sqlx::{AssertSqlSafe, PgConnection};
+
+use super::server::message;
+use crate::failure::Failure;
+
+/// A transaction holds a lock for each role that it drops.
+const ROLES_PER_STATEMENT: usize = 100;
+
+/// `$1` is the cluster's id.
+const OURS: &str = "WITH mark AS (SELECT oid, right(rolname, 8) AS suffix FROM pg_roles \
+        WHERE rolname ~ '^ctl_mark_[0-9a-f]{8}$' \
+        AND starts_with(shobj_description(oid, 'pg_authid'), 'reeve cluster ' || $1 || ', group ')), \
+    ours AS (SELECT r.oid, r.rolname, r.oid = mark.oid AS is_mark, r.rolname = 'ctl_owner_' || suffix AS is_owner \
+        FROM mark, pg_roles r \
+        WHERE r.oid = mark.oid OR r.oid IN (SELECT roleid FROM pg_auth_members WHERE member = mark.oid))";
+const DATABASES: &str = "SELECT quote_ident(datname) FROM pg_database \
+    WHERE datdba IN (SELECT oid FROM ours WHERE is_owner) ORDER BY datname DESC";
+/// The mark comes last, so that a removal that fails can be repeated.
+const ROLES: &str = "SELECT quote_ident(rolname) FROM ours ORDER BY is_mark, rolname";
+/// Those of its logins, and those of its agent, which may still be running a statement.
+const END_SESSIONS: &str = "SELECT pg_terminate_backend(pid, 10000)::text FROM pg_stat_activity \
+    WHERE usesysid IN (SELECT oid FROM ours) \
+    OR usename = current_user AND application_name ~ ('^reeve-\\S+ @' || (SELECT suffix FROM mark LIMIT 1))";
+
+/// Quoted names.
+pub(super) struct Objects {
+    databases: Vec<String>,
+    roles: Vec<String>,
+}
+
+impl Objects {
+    pub(super) async fn find(session: &mut PgConnection, cluster_id: &str) -> Result<Objects, Failure> {
+        Ok(Objects {
+            databases: select(session, DATABASES, cluster_id).await?,
+            roles: select(session, ROLES, cluster_id).await?,
+        })
+    }
+
+    /// Drops them all, verifies that none is left, and returns what there was.
+    pub(super) async fn remove(session: &mut PgConnection, cluster_id: &str) -> Result<Objects, Failure> {
+        select(session, END_SESSIONS, cluster_id).await?;
+        let found = Objects::find(session, cluster_id).await?;
+        // This also drops a database's replication slots.
+        for database in &found.databases {
+            execute(
+                session,
+                format!("DROP DATABASE IF EXISTS {database} WITH (FORCE)"),
+            )
+            .await?;
+        }
+        // No `DROP OWNED`: what these roles have in the user's databases is the user's to remove.
+        for roles in found.roles.chunks(ROLES_PER_STATEMENT) {
+            execute(session, format!("DROP ROLE IF EXISTS {}", roles.join(", "))).await?;
+        }
+        // By name, because the mark is gone.
+        let left = sqlx::query_scalar(
+            "SELECT name FROM (SELECT quote_ident(datname) FROM pg_database UNION SELECT quote_ident(rolname) \
+             FROM pg_roles) AS present (name) WHERE name = ANY ($1)",
+        );
+        let left: Vec<String> = left
+            .bind(found.names())
+            .fetch_all(session)
+            .await
+            .map_err(failed)?;
+        match left.is_empty() {
+            true => Ok(found),
+            false => Err(Failure::error(
+                format!("the server still has {}", left.join(", ")),
+                "",
+            )),
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.databases.is_empty() && self.roles.is_empty()
+    }
+
+    /// The databases first. A tenant's database and its group role have the same name.
+    pub(super) fn names(&self) -> Vec<String> {
+        let roles = self.roles.iter().filter(|role| !self.databases.contains(role));
+        self.databases.iter().chain(roles).cloned().collect()
+    }
+}
+
+impl fmt::Display for Objects {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let counted =
+            |count: usize, noun: &str| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
+        let (databases, roles) = (self.databases.len(), self.roles.len());
+        write!(
+            f,
+            "{} and {}",
+            counted(databases, "database"),
+            counted(roles, "role")
+        )
+    }
+}
+
+async fn select(session: &mut PgConnection, query: &str, cluster_id: &str) -> Result<Vec<String>, Failure> {
+    let query = sqlx::query_scalar(AssertSqlSafe(format!("{OURS} {query}")));
+    query.bind(cluster_id).fetch_all(session).await.map_err(failed)
+}
+
+async fn execute(session: &mut PgConnection, statement: String) -> Result<(), Failure> {
+    let done = sqlx::raw_sql(AssertSqlSafe(statement)).execute(session).await;
+    done.map(drop).map_err(failed)
+}
+
+/// The detail names what still depends on a role.
+fn failed(error: sqlx::Error) -> Failure {
+    let cause = error.as_database_error();
+    let detail = cause.and_then(|cause| cause.try_downcast_ref::<PgDatabaseError>()?.detail());
+    Failure::error(message(&error), detail.unwrap_or_default().replace('\n', "; "))
+}

@@ -1,0 +1,241 @@
+//! Parses the value of `--postgres`. No error repeats it, because it may hold a password.
+
+use std::fmt;
+use std::path::PathBuf;
+
+use percent_encoding::percent_decode_str;
+use url::Url;
+use zeroize::Zeroizing;
+
+use crate::failure::Failure;
+
+const EXAMPLE: &str = "write it as postgres://USER@HOST:5432";
+const DEFAULT_PORT: u16 = 5432;
+/// Where Debian, Red Hat and Alpine keep the CAs that the machine trusts.
+const SYSTEM_BUNDLES: [&str; 3] = [
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/ssl/cert.pem",
+];
+
+/// A PostgreSQL URL, with libpq's variables for what it leaves out.
+pub(super) struct ServerUrl {
+    pub host: String,
+    pub port: u16,
+    pub user: String,
+    /// Only selects a line of the password file.
+    pub database: Option<String>,
+    pub password: Option<Zeroizing<String>>,
+    pub ca_file: Option<PathBuf>,
+    /// The names of the parameters that have no effect.
+    pub ignored: Vec<String>,
+}
+
+impl ServerUrl {
+    pub(super) fn parse(text: &str, variable: impl Fn(&str) -> Option<String>) -> Result<ServerUrl, Failure> {
+        let mut parts = parts(text.trim())?;
+        let mut take = |key: &str, name: &str| {
+            let given = parts.iter().rfind(|(known, _)| known == key);
+            let given = given.map(|(_, value)| value.clone());
+            parts.retain(|(known, _)| known != key);
+            given.or_else(|| variable(name)).filter(|value| !value.is_empty())
+        };
+        let host = take("host", "PGHOST").filter(|host| !host.starts_with('/'));
+        let host = host.ok_or_else(|| {
+            refused("it names no host, and tenants connect over TCP")
+                .fix(format!("{EXAMPLE}, such as with localhost"))
+        })?;
+        if host.contains(',') {
+            return Err(refused("it names several hosts").fix("name the one that accepts writes"));
+        }
+        let port = take("port", "PGPORT").map_or(Ok(DEFAULT_PORT), |port| port.parse());
+        let port = port.map_err(|_| refused("its port is not a number up to 65535"))?;
+        let user = take("user", "PGUSER").or_else(|| variable("USER"));
+        let user = user.ok_or_else(|| refused("it names no user"))?;
+        if take("sslcert", "PGSSLCERT").is_some() {
+            let failure = refused("it has a client certificate, and the agent logs in with a password");
+            return Err(failure.fix("remove sslcert, or unset PGSSLCERT"));
+        }
+        let ca_file = take("sslrootcert", "PGSSLROOTCERT");
+        let ca_file = ca_file.map(|value| ca_path(&value, &variable)).transpose()?;
+        if take("sslmode", "PGSSLMODE").is_some_and(|mode| mode.starts_with("verify")) && ca_file.is_none() {
+            return Err(needs_ca(
+                "its sslmode asks to verify the server, and it names no CA",
+            ));
+        }
+        Ok(ServerUrl {
+            host: host.trim_matches(['[', ']']).to_ascii_lowercase(),
+            port,
+            user,
+            database: take("dbname", "PGDATABASE"),
+            password: take("password", "PGPASSWORD").map(Zeroizing::new),
+            ca_file,
+            ignored: parts.into_iter().map(|(key, _)| key).collect(),
+        })
+    }
+
+    /// The URL without its password, as an argument for a shell.
+    pub(super) fn argument(&self) -> String {
+        let query = self.ca_file.as_ref();
+        let query = query.map(|path| format!("?sslrootcert={}", encode(&path.to_string_lossy())));
+        let url = format!("{self}{}", query.unwrap_or_default());
+        match shlex::try_quote(&url) {
+            Ok(quoted) => quoted.into_owned(),
+            Err(_) => url.clone(),
+        }
+    }
+}
+
+impl fmt::Display for ServerUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (user, host, port) = (encode(&self.user), &self.host, self.port);
+        match host.contains(':') {
+            true => write!(f, "postgres://{user}@[{host}]:{port}"),
+            false => write!(f, "postgres://{user}@{host}:{port}"),
+        }
+    }
+}
+
+pub(super) fn needs_ca(why: impl Into<String>) -> Failure {
+    Failure::usage("--postgres needs the server's CA", why)
+        .fix("add ?sslrootcert=FILE to the URL, or ?sslrootcert=system if a public CA signed its certificate")
+}
+
+fn refused(why: &str) -> Failure {
+    Failure::usage("the URL of --postgres cannot be used", why).fix(EXAMPLE)
+}
+
+/// The parts that the URL has, under libpq's keywords. A later one overrides an earlier one.
+fn parts(text: &str) -> Result<Vec<(String, String)>, Failure> {
+    let unescaped = || {
+        refused("it is not a valid URL")
+            .fix("percent-encode @ / ? # and % in the password, or leave the password out to be asked for it")
+    };
+    let rest = ["postgres://", "postgresql://"].map(|scheme| text.strip_prefix(scheme));
+    let Some(rest) = rest.into_iter().flatten().next() else {
+        return Err(refused("it does not begin with postgres:// or postgresql://"));
+    };
+    // With one of these unescaped in the password, a part of the password would be taken for the host.
+    let after_host = rest.find(['/', '?', '#']).map_or("", |at| &rest[at..]);
+    if after_host.contains(['@', '#']) {
+        return Err(unescaped());
+    }
+    let url = Url::parse(text).map_err(|_| unescaped())?;
+    let port = url.port().map(|port| port.to_string()).unwrap_or_default();
+    let mut parts = vec![
+        ("host", url.host_str().unwrap_or_default()),
+        ("port", port.as_str()),
+        ("user", url.username()),
+        ("password", url.password().unwrap_or_default()),
+        ("dbname", url.path().trim_start_matches('/')),
+    ];
+    let query = url.query().unwrap_or_default().split('&');
+    parts.extend(query.filter_map(|pair| pair.split_once('=')));
+    parts.retain(|(_, value)| !value.is_empty());
+    let decode = |(key, value): (&str, &str)| match percent_decode_str(value).decode_utf8() {
+        Ok(value) => Ok((key.to_owned(), value.into_owned())),
+        Err(_) => Err(unescaped()),
+    };
+    parts.into_iter().map(decode).collect()
+}
+
+fn ca_path(value: &str, variable: impl Fn(&str) -> Option<String>) -> Result<PathBuf, Failure> {
+    if value == "system" {
+        let bundles = variable("SSL_CERT_FILE").into_iter();
+        let mut bundles = bundles
+            .chain(SYSTEM_BUNDLES.map(str::to_owned))
+            .map(PathBuf::from);
+        let found = bundles.find(|path| path.is_file());
+        return found
+            .ok_or_else(|| needs_ca("this machine has no bundle of trusted CAs; install ca-certificates"));
+    }
+    // No shell expands a `~` inside a URL.
+    let path = match (value.strip_prefix("~/"), variable("HOME")) {
+        (Some(below), Some(home)) => PathBuf::from(home).join(below),
+        _ => PathBuf::from(value),
+    };
+    std::path::absolute(&path).map_err(|error| needs_ca(format!("{}: {error}", path.display())))
+}
+
+fn encode(text: &str) -> String {
+    let byte = |byte: u8| match byte.is_ascii_alphanumeric() || b"-._/".contains(&byte) {
+        true => char::from(byte).to_string(),
+        false => format!("%{byte:02X}"),
+    };
+    text.bytes().map(byte).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(text: &str) -> Result<ServerUrl, Failure> {
+        ServerUrl::parse(text, |name| match name {
+            "USER" => Some("lan".to_owned()),
+            "HOME" => Some("/home/lan".to_owned()),
+            "PGPASSWORD" => Some("of-the-variable".to_owned()),
+            _ => None,
+        })
+    }
+
+    #[test]
+    fn urls_are_read_as_libpq_reads_them() {
+        for (text, shown, password) in [
+            (
+                "postgresql://LocalHost\n",
+                "postgres://lan@localhost:5432",
+                "of-the-variable",
+            ),
+            (
+                "postgres://a%40b:p%2Fq+@[::1]:6/db",
+                "postgres://a%40b@[::1]:6",
+                "p/q+",
+            ),
+            (
+                "postgres://u:p@ss@db.example",
+                "postgres://u@db.example:5432",
+                "p@ss",
+            ),
+            (
+                "postgres:///db?host=h&port=7&user=u&password=a+b",
+                "postgres://u@h:7",
+                "a+b",
+            ),
+        ] {
+            let url = parse(text).unwrap();
+            assert_eq!(url.to_string(), shown);
+            assert_eq!(url.password.unwrap().as_str(), password);
+        }
+        let url =
+            parse("postgres://h/db?schema=public&sslmode=verify-full&sslrootcert=~/my%20ca.pem").unwrap();
+        assert_eq!(url.ignored, ["schema"]);
+        let words = shlex::split(&url.argument()).unwrap();
+        assert_eq!(
+            parse(&words[0]).unwrap().ca_file,
+            Some("/home/lan/my ca.pem".into())
+        );
+    }
+
+    #[test]
+    fn a_bad_url_is_refused_without_any_part_of_its_password() {
+        for (text, why) in [
+            ("host=h password=secret", "does not begin with"),
+            ("mysql://u:secret@h", "does not begin with"),
+            ("postgres://u:12/secret@h", "percent-encode"),
+            ("postgres://u:x@secret#1@h", "percent-encode"),
+            ("postgres://u:12?secret=1@h", "percent-encode"),
+            ("postgres://u:secret@h:99999", "not a valid URL"),
+            ("postgres:///db?password=secret", "names no host"),
+            ("postgres://u:secret@%2Frun%2Fpostgresql", "names no host"),
+            ("postgres://u:secret@a,b", "several hosts"),
+            ("postgres://u:secret@h?sslmode=verify-ca", "sslrootcert=FILE"),
+            ("postgres://u:secret@h?sslcert=me.crt", "client certificate"),
+        ] {
+            let message = parse(text).err().unwrap().to_string();
+            assert!(
+                message.contains(why) && !message.contains("secret"),
+                "{text}: {message}"
+            );
+        }
+    }
+}

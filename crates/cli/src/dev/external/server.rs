@@ -1,8 +1,10 @@
 //! Checks the server of `--postgres` before anything is started, and opens sessions on it.
 
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::time::Duration;
 
+use reeve_pki::server_ca;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use sqlx::{ConnectOptions, Connection, PgConnection};
 use tokio::net::{TcpStream, lookup_host};
@@ -39,18 +41,16 @@ pub(super) struct UserServer {
     pub plain_address: Option<SocketAddr>,
     /// It is on this machine, and accepts any password.
     pub is_passwordless: bool,
+    ca_pem: Option<String>,
 }
 
 impl UserServer {
     pub(super) async fn log_in(url: ServerUrl) -> Result<UserServer, Failure> {
-        if let Some(ca_file) = &url.ca_file
-            && !crate::files::read_text(ca_file)?.contains("-----BEGIN CERTIFICATE-----")
-        {
-            return Err(needs_ca(format!(
-                "{} holds no certificate in PEM format",
-                ca_file.display()
-            )));
-        }
+        let read = |file: &PathBuf| {
+            server_ca::read(file)
+                .map_err(|error| needs_ca(format!("sslrootcert is {}, and {error}", file.display())))
+        };
+        let ca_pem = url.ca_file.as_ref().map(read).transpose()?;
         let found = lookup_host((url.host.as_str(), url.port)).await;
         let addresses: Vec<SocketAddr> = found.map_err(|error| unreachable(&url, error))?.collect();
         let is_local = addresses.iter().all(|address| address.ip().is_loopback());
@@ -65,6 +65,7 @@ impl UserServer {
             password: Zeroizing::new(uuid::Uuid::new_v4().to_string()),
             plain_address: url.ca_file.is_none().then_some(address),
             is_passwordless: false,
+            ca_pem,
             url,
         };
         if is_local {
@@ -125,8 +126,8 @@ impl UserServer {
                 .ssl_mode(PgSslMode::Disable),
             None => options.host(&self.url.host).ssl_mode(PgSslMode::VerifyFull),
         };
-        let options = match &self.url.ca_file {
-            Some(ca_file) => options.ssl_root_cert(ca_file),
+        let options = match &self.ca_pem {
+            Some(pem) => options.ssl_root_cert_from_pem(pem.clone().into_bytes()),
             None => options,
         };
         let connected = timeout(CONNECT_TIMEOUT, options.connect()).await;

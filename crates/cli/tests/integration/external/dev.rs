@@ -229,8 +229,8 @@ async fn an_unfit_server_is_refused_before_anything_starts() -> Result<()> {
         ),
         (
             format!("{admin}:{port}?sslrootcert=missing.crt"),
-            1,
-            "missing.crt cannot be read",
+            2,
+            "missing.crt, and it cannot be read",
         ),
         (format!("{admin}:{standby}?{ca}"), 1, "it is a standby"),
         (format!("admin@127.0.0.1:{port}?{ca}"), 5, "needs a password"),

@@ -14,7 +14,6 @@ use parking_lot::Mutex;
 use reeve_database::Error;
 use reeve_domain::TenantId;
 use reeve_domain::isolation::{ObservedFinding, Rule};
-use reeve_host::Host;
 use reeve_host::isolation::foreign;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior};
@@ -24,6 +23,7 @@ use crate::checks::isolation::{IsolationChecker, IsolationSchedule, TenantSource
 use crate::checks::prober::{ProbeResults, Prober};
 use crate::credentials::CredentialSelector;
 use crate::executor::StepExecutor;
+use crate::hosting::Hosting;
 use crate::records::RecordWriter;
 use crate::repair;
 use crate::repair::failed::FailedRepairs;
@@ -81,17 +81,17 @@ impl TenantSource for HostedTenants {
 
 /// Runs rounds whenever the instance is the primary.
 pub async fn run(checker: IsolationChecker, executor: Arc<StepExecutor>, tenants: Arc<dyn TenantSource>) {
-    let host = executor.host.clone();
+    let hosting = executor.hosting.clone();
     let mut delay = Duration::ZERO;
     loop {
         let term = async {
             tokio::time::sleep(delay).await;
             run_rounds(checker.clone(), executor.clone(), tenants.clone()).await;
         };
-        host.while_primary(term).await;
+        hosting.while_primary(term).await;
         checker.reset();
         executor.forget_orders();
-        host.wait_until_primary().await;
+        hosting.wait_until_primary().await;
         delay = AFTER_PROMOTION;
     }
 }
@@ -103,7 +103,7 @@ async fn run_rounds(checker: IsolationChecker, executor: Arc<StepExecutor>, tena
     let reaper = OrphanReaper::new(plan.every, plan.reap_after, plan.allowed.clone());
     let scanner = Arc::new(Scanner {
         checker,
-        host: executor.host.clone(),
+        hosting: executor.hosting.clone(),
         schedule: tokio::sync::Mutex::default(),
         probed: Mutex::default(),
     });
@@ -134,7 +134,7 @@ async fn run_rounds(checker: IsolationChecker, executor: Arc<StepExecutor>, tena
 /// Runs scans, one at a time.
 struct Scanner {
     checker: IsolationChecker,
-    host: Host,
+    hosting: Hosting,
     schedule: tokio::sync::Mutex<IsolationSchedule>,
     probed: Mutex<ProbeResults>,
 }
@@ -149,7 +149,10 @@ impl Scanner {
             Err(error) => {
                 warn!(%error, "the isolation check did not complete");
                 // An edited configuration file may be what locks the agent out. Repairing that needs no session.
-                return foreign(&self.host).await;
+                return match self.hosting.own() {
+                    Some(host) => foreign(host).await,
+                    None => Vec::new(),
+                };
             }
         };
         let (leaks, verdicts) = self.probed.lock().take(&round.scope.half_done);
@@ -232,7 +235,7 @@ impl RepairWorker {
         let mut changed = false;
         for (tenant, rules) in &broken {
             let repaired = match tenant {
-                None => repair::instance(&self.executor.host, &plan.allowed, rules).await,
+                None => repair::instance(&self.executor.hosting, &plan.allowed, rules).await,
                 Some(tenant) => self.repair_tenant(tenant, rules).await,
             };
             let codes: Vec<&str> = rules.iter().map(|rule| rule.code()).collect();
@@ -262,7 +265,7 @@ impl RepairWorker {
             false => None,
         };
         let allowed = &self.scanner.checker.plan().allowed;
-        let repairing = repair::tenant(&executor.host, allowed, tenant, rules, login.as_ref());
+        let repairing = repair::tenant(&executor.hosting, allowed, tenant, rules, login.as_ref());
         let result = tokio::time::timeout(REPAIR_TIMEOUT, executor.with_tenant_lock(tenant, repairing)).await;
         result.unwrap_or_else(|_| {
             Err(Error::retry(

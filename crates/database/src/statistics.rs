@@ -40,7 +40,7 @@ const ALL: &str = "
             string_agg(concat({role_version}, rolvaliduntil < now()), ',' ORDER BY oid) AS versions
         FROM {roles} GROUP BY 1
     ) r ON r.datname = d.datname
-    WHERE d.datname ~ '^t_[0-9a-f]{12}$'";
+    WHERE d.datname ~ '^t_[0-9a-f]{12}$' AND d.oid IN {our_databases}";
 
 /// The load of one database.
 pub struct Load {
@@ -73,10 +73,10 @@ fn permille(hit: i64, read: i64) -> Option<u32> {
 
 /// The load of all tenants' databases, in one query.
 pub async fn load_of_all(server: &Server) -> Result<Vec<(TenantId, Load)>, Error> {
-    // An account that cannot see a change of password never takes a login for unchanged.
+    // `pg_roles` does not show a change of password. The server's count of changed roles does, though not whose it was.
     let role_version = match server.capabilities().has(Capability::ReadVerifiers) {
         true => "xmin",
-        false => "now()",
+        false => "oid, rolcanlogin, rolconnlimit, (SELECT pg_stat_get_tuples_updated('pg_authid'::regclass))",
     };
     let query = sqlx::query(server.fill(&ALL.replace("{role_version}", role_version)));
     let rows = tokio::time::timeout(Duration::from_secs(5), query.fetch_all(server)).await;

@@ -56,6 +56,10 @@ pub fn audited(
         group: group.to_string(),
         last_round: last.map(|at| time::duration(std::time::Duration::from_millis(now.millis_since(at)))),
         open_findings: open.count() as u32,
+        not_checked: isolation::not_checked(state, group)
+            .iter()
+            .map(ToString::to_string)
+            .collect(),
     }
 }
 
@@ -79,7 +83,7 @@ pub fn found_from_wire(wire: Vec<v1::FoundFinding>) -> Result<Vec<ObservedFindin
     }
     let read = wire.into_iter().enumerate().map(|(i, one)| {
         let rule = Rule::parse(&one.rule).ok_or_else(|| {
-            BadField::new(format!("findings.found[{i}].rule"), "must be F1 to F13, P1 or P2")
+            BadField::new(format!("findings.found[{i}].rule"), "must be F1 to F15, P1 or P2")
         })?;
         let tenant = match one.tenant_id.as_str() {
             "" => None,

@@ -4,50 +4,60 @@ use reeve_database::identifiers::{Ident, RoleSuffix, literal, quoted};
 use reeve_database::scram::verifier;
 use reeve_database::{Error, Statement};
 use reeve_domain::TenantId;
-use reeve_host::Host;
 
 use super::alter;
 use crate::credentials::Login;
+use crate::hosting::Hosting;
 
-/// The roles of tenant `$1` that can log in or have a password, except personal logins that expire.
-const USABLE_ROLES: &str = "SELECT rolname::text, rolcanlogin FROM pg_authid \
-    WHERE left(rolname, 14) = $1 AND (rolcanlogin OR rolpassword IS NOT NULL) \
+/// The roles of tenant `$1` that can log in or have a password, except personal logins that expire. `pg_roles`
+/// shows asterisks for every role.
+const USABLE_ROLES: &str = "SELECT rolname::text, rolcanlogin FROM {roles} \
+    WHERE left(rolname, 14) = $1 AND oid IN {our_roles} AND (rolcanlogin OR rolpassword <> '********') \
     AND NOT (rolname ~ '_r[ow][0-9a-f]{12}$' AND coalesce(isfinite(rolvaliduntil), false))";
 
 /// Disables each of the tenant's roles that should not log in. While the tenant has HBA rules, an enabled login of its
 /// services is left alone: only an operator may lock a tenant out. A disabled one still loses its password. No role is
 /// ever enabled here, since an operator may have disabled it to keep an intruder out.
-pub(super) async fn close(host: &Host, tenant: &TenantId) -> Result<bool, Error> {
-    let wanted = host.desired_logins().checksums();
-    let is_open = host.hba().allowlist_of(tenant).is_some();
+pub(super) async fn close(hosting: &Hosting, tenant: &TenantId) -> Result<bool, Error> {
+    let wanted = hosting.desired_logins().checksums();
+    let is_open = hosting.has_rules(tenant);
     let services =
         [RoleSuffix::A, RoleSuffix::B].map(|ending| Ident::role(tenant, ending).as_str().to_owned());
     let serves = |role: &String, can_log_in: bool| is_open && can_log_in && services.contains(role);
-    let roles: Vec<(String, bool)> = sqlx::query_as(USABLE_ROLES)
+    let roles: Vec<(String, bool)> = sqlx::query_as(hosting.server().fill(USABLE_ROLES))
         .bind(tenant.as_str())
-        .fetch_all(host.server())
+        .fetch_all(hosting.server())
         .await?;
+    let dump = hosting.server().dump_role(tenant.as_str());
     let statements: Vec<Statement> = roles
         .iter()
+        .filter(|(role, _)| *role != dump)
         .filter(|(role, can_log_in)| !(wanted.contains_key(role) || serves(role, *can_log_in)))
         .map(|(role, _)| format!("ALTER ROLE {} NOLOGIN PASSWORD NULL", quoted(role)))
         .collect();
-    alter(host, tenant, &statements).await
+    alter(hosting, tenant, &statements).await
 }
 
 /// Resets the active login's password to the registry's.
-pub(super) async fn set_password(host: &Host, tenant: &TenantId, login: &Login) -> Result<bool, Error> {
+pub(super) async fn set_password(hosting: &Hosting, tenant: &TenantId, login: &Login) -> Result<bool, Error> {
     let role = Ident::role(tenant, login.slot.ending());
-    if !host.desired_logins().checksums().contains_key(role.as_str()) {
+    if !hosting.desired_logins().checksums().contains_key(role.as_str()) {
         return Ok(false);
     }
+    enable(hosting, tenant, login).await
+}
+
+/// Lets the login in with the registry's password.
+pub(super) async fn enable(hosting: &Hosting, tenant: &TenantId, login: &Login) -> Result<bool, Error> {
+    let role = Ident::role(tenant, login.slot.ending());
     let verifier = verifier(&login.password);
-    host.desired_logins()
+    hosting
+        .desired_logins()
         .allow(tenant, login.slot.ending(), &verifier)?;
     let set = format!(
         "ALTER ROLE {} LOGIN PASSWORD {}",
         role.quoted(),
         literal(&verifier)
     );
-    alter(host, tenant, &[set]).await
+    alter(hosting, tenant, &[set]).await
 }

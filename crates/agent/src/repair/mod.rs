@@ -1,37 +1,29 @@
 //! Repairs isolation findings for the rules that the configuration lists, after rechecking the catalogs.
 //!
 //! The caller holds the tenant's lock during its repair, as for a step. Each function returns whether it changed
-//! anything.
+//! anything. On a shared server only Reeve's own roles and databases are changed, and no privilege is ever granted.
 
 pub(crate) mod failed;
 mod logins;
+pub mod lost_logins;
 pub mod orphans;
 mod privileges;
 
 use std::collections::BTreeSet;
 
 use reeve_database::identifiers::{Ident, RoleSuffix, quoted};
-use reeve_database::isolation::AllowedObjects;
+use reeve_database::isolation::{AllowedObjects, trusted_roles};
 use reeve_database::provision::tenant_roles::acts_as_owner;
 use reeve_database::provision::{CANARY, database_settings};
 use reeve_database::roles::log_every_statement;
-use reeve_database::{Error, Statement, marks};
+use reeve_database::{Error, Server, Statement, marks};
 use reeve_domain::TenantId;
 use reeve_domain::isolation::Rule;
-use reeve_host::Host;
 
 use crate::credentials::Login;
+use crate::hosting::Hosting;
 
-/// The rules whose findings can be repaired without an operator.
-pub const REPAIRABLE: [Rule; 7] = [
-    Rule::Grant,
-    Rule::Session,
-    Rule::Clear,
-    Rule::Hba,
-    Rule::RoleSetting,
-    Rule::Login,
-    Rule::Password,
-];
+pub use crate::config::REPAIRABLE;
 
 /// The shared databases and the agent's role, none of which should have settings of its own.
 const COMMON: [&str; 5] = ["postgres", "template0", "template1", CANARY, "ctl_agent"];
@@ -42,7 +34,8 @@ const WITH_SETTINGS: &str = "SELECT r.rolname::text, d.datname::text FROM pg_db_
     LEFT JOIN pg_database d ON d.oid = s.setdatabase LEFT JOIN pg_roles r ON r.oid = s.setrole \
     WHERE (r.rolname = ANY ($1) OR d.datname = ANY ($1) OR $2 AND s.setrole = 0 AND s.setdatabase = 0) \
     AND (r.rolname IS NULL OR r.rolname <> ALL ($3) OR r.rolname = 'ctl_agent') \
-    AND NOT (s.setdatabase = 0 AND coalesce(r.rolsuper, false) AND s.setconfig = '{log_statement=all}')";
+    AND NOT (s.setdatabase = 0 AND coalesce(r.rolsuper, false) AND s.setconfig = '{log_statement=all}') \
+    AND CASE s.setrole WHEN 0 THEN s.setdatabase = 0 OR s.setdatabase IN {our_databases} ELSE s.setrole IN {our_roles} END";
 /// Terminates the tenant's sessions in other databases, other roles' sessions in its database, and its sessions without
 /// TLS or from a forbidden address. `$1`: the tenant. `$2`: exempt roles. `$3`: the allowed address ranges.
 const END_TENANT_SESSIONS: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_stat_activity a LEFT JOIN pg_stat_ssl s ON s.pid = a.pid \
@@ -59,63 +52,103 @@ const END_OTHER_SESSIONS: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_sta
     AND coalesce(a.usename::text, '') !~ '^t_[0-9a-f]{12}(_(a|b|ddl|mig|r[ow][0-9a-f]{12}))?$' \
     AND (a.usename IS NULL OR a.datname = 'ctl_canary' OR a.backend_type = 'walsender' \
         OR a.client_addr IS NOT NULL AND NOT s.ssl)";
+/// On a shared server: terminates foreign sessions in Reeve's database `$1`, and the sessions of tenant `$1` that are in
+/// another database or, with `$4`, lack TLS. `$2`: exempt roles. `$3`: exempt databases.
+const END_SHARED_SESSIONS: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_stat_activity a \
+    LEFT JOIN pg_stat_ssl s ON s.pid = a.pid \
+    WHERE a.backend_type IN ('client backend', 'walsender') AND a.state IS DISTINCT FROM 'starting' \
+    AND coalesce(a.usename::text, '') <> ALL ($2) \
+    AND CASE WHEN left(a.usename, 14) = $1 AND a.usesysid IN {our_roles} \
+        THEN (left(a.datname, 14) = $1 AND a.datid IN {our_databases} OR a.datname = ANY ($3)) IS NOT true \
+            OR $4 AND a.client_addr IS NOT NULL AND NOT s.ssl \
+        ELSE (a.datname = $1 OR left(a.datname, 14) = $1) AND a.datid IN {our_databases} END";
 /// Terminates the tenant's sessions that have uncommitted writes. They may have locked its roles' catalog rows.
 const END_WRITERS: &str = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
-    WHERE left(usename, 14) = $1 AND backend_xid IS NOT NULL";
+    WHERE left(usename, 14) = $1 AND backend_xid IS NOT NULL AND usesysid IN {our_roles}";
 const LOCK_NOT_AVAILABLE: &str = "55P03";
 
 /// Repairs the findings that belong to no tenant.
-pub async fn instance(host: &Host, allowed: &AllowedObjects, rules: &BTreeSet<Rule>) -> Result<bool, Error> {
+pub async fn instance(
+    hosting: &Hosting,
+    allowed: &AllowedObjects,
+    rules: &BTreeSet<Rule>,
+) -> Result<bool, Error> {
+    let Some(host) = hosting.own() else {
+        return canary(hosting, allowed, rules).await;
+    };
     let mut changed = false;
     if rules.contains(&Rule::Hba) && !host.config_files().foreign_files().await.is_empty() {
         host.config_files().rewrite().await?;
         changed = true;
     }
     if rules.contains(&Rule::Grant) {
-        changed |= privileges::of_instance(host, allowed).await?;
+        changed |= privileges::of_instance(hosting, allowed).await?;
     }
     if rules.contains(&Rule::RoleSetting) {
         let names = COMMON.map(str::to_owned);
-        let statements = resets(host, allowed, &names, true).await?;
+        let statements = resets(hosting, allowed, &names, true).await?;
         if !statements.is_empty() {
-            host.server().in_one_transaction("postgres", &statements).await?;
+            hosting
+                .server()
+                .in_one_transaction("postgres", &statements)
+                .await?;
             changed = true;
         }
     }
     // Terminate sessions last, since one may have connected just before the repairs above.
     if rules.contains(&Rule::Session) || rules.contains(&Rule::Clear) {
         let ended = sqlx::query(END_OTHER_SESSIONS)
-            .bind(allowed.all_roles(host.server()))
-            .fetch_all(host.server())
+            .bind(allowed.all_roles(hosting.server()))
+            .fetch_all(hosting.server())
             .await?;
         changed |= !ended.is_empty();
     }
     Ok(changed)
 }
 
+/// Of all that belongs to no tenant on a shared server, only the canary database is Reeve's.
+async fn canary(hosting: &Hosting, allowed: &AllowedObjects, rules: &BTreeSet<Rule>) -> Result<bool, Error> {
+    let server = hosting.server();
+    let canary = server.canary();
+    let mut changed = false;
+    if rules.contains(&Rule::Grant) {
+        changed |= privileges::revoke(hosting, allowed, canary).await?;
+    }
+    if rules.contains(&Rule::Session) {
+        changed |= end_shared_sessions(server, allowed, canary).await?;
+    }
+    Ok(changed)
+}
+
 /// Repairs one tenant's findings of these rules.
 pub async fn tenant(
-    host: &Host,
+    hosting: &Hosting,
     allowed: &AllowedObjects,
     tenant: &TenantId,
     rules: &BTreeSet<Rule>,
     login: Option<&Login>,
 ) -> Result<bool, Error> {
+    if !is_ours(hosting.server(), tenant).await? {
+        return Ok(false);
+    }
     let mut changed = false;
     if rules.contains(&Rule::Grant) {
-        changed |= privileges::of_tenant(host, allowed, tenant).await?;
+        changed |= privileges::of_tenant(hosting, allowed, tenant).await?;
     }
     if rules.contains(&Rule::RoleSetting) {
-        changed |= reset_settings(host, allowed, tenant).await?;
+        changed |= reset_settings(hosting, allowed, tenant).await?;
     }
     if rules.contains(&Rule::Login) {
-        changed |= logins::close(host, tenant).await?;
+        changed |= logins::close(hosting, tenant).await?;
     }
     if let Some(login) = login.filter(|_| rules.contains(&Rule::Password)) {
-        changed |= logins::set_password(host, tenant, login).await?;
+        changed |= logins::set_password(hosting, tenant, login).await?;
     }
     // Terminate sessions last, since one may have connected just before the repairs above.
     if rules.contains(&Rule::Session) || rules.contains(&Rule::Clear) {
+        let Some(host) = hosting.own() else {
+            return Ok(end_shared_sessions(hosting.server(), allowed, tenant.as_str()).await? || changed);
+        };
         let from = host
             .hba()
             .allowlist_of(tenant)
@@ -123,38 +156,65 @@ pub async fn tenant(
         let from: Vec<String> = from.iter().flatten().map(ToString::to_string).collect();
         let ended = sqlx::query(END_TENANT_SESSIONS)
             .bind(tenant.as_str())
-            .bind(allowed.all_roles(host.server()))
+            .bind(allowed.all_roles(hosting.server()))
             .bind(&from)
-            .fetch_all(host.server())
+            .fetch_all(hosting.server())
             .await?;
         changed |= !ended.is_empty();
     }
     Ok(changed)
 }
 
-async fn reset_settings(host: &Host, allowed: &AllowedObjects, tenant: &TenantId) -> Result<bool, Error> {
+/// On a shared server, another cluster's roles may have a tenant's names.
+async fn is_ours(server: &Server, tenant: &TenantId) -> Result<bool, Error> {
+    if !server.is_shared() {
+        return Ok(true);
+    }
+    let query = "SELECT EXISTS (SELECT FROM pg_roles WHERE rolname = $1 AND oid IN {our_roles})";
+    let query = sqlx::query_scalar(server.fill(query)).bind(tenant.as_str());
+    Ok(query.fetch_one(server).await?)
+}
+
+async fn end_shared_sessions(server: &Server, allowed: &AllowedObjects, name: &str) -> Result<bool, Error> {
+    let exempt = trusted_roles(server, allowed).await?;
+    let ended = sqlx::query(server.fill(END_SHARED_SESSIONS))
+        .bind(name)
+        .bind(exempt)
+        .bind(&allowed.databases)
+        .bind(server.sees_tls())
+        .fetch_all(server)
+        .await?;
+    Ok(!ended.is_empty())
+}
+
+async fn reset_settings(
+    hosting: &Hosting,
+    allowed: &AllowedObjects,
+    tenant: &TenantId,
+) -> Result<bool, Error> {
     let roles = RoleSuffix::ALL.map(|ending| Ident::role(tenant, ending));
     let names = roles.into_iter().chain([Ident::of(tenant)]);
     let names: Vec<String> = names.map(|name| name.as_str().to_owned()).collect();
-    let mut statements = resets(host, allowed, &names, false).await?;
+    let mut statements = resets(hosting, allowed, &names, false).await?;
     statements.push(acts_as_owner(tenant));
-    statements.extend(database_settings::reapply(host.server(), tenant).await?);
-    alter(host, tenant, &statements).await
+    statements.extend(database_settings::reapply(hosting.server(), tenant).await?);
+    alter(hosting, tenant, &statements).await
 }
 
 /// The statements that reset the settings of these roles and databases, and optionally those of `ALTER ROLE ALL`.
 async fn resets(
-    host: &Host,
+    hosting: &Hosting,
     allowed: &AllowedObjects,
     names: &[String],
     of_every_role: bool,
 ) -> Result<Vec<Statement>, Error> {
-    let with_settings: Vec<(Option<String>, Option<String>)> = sqlx::query_as(WITH_SETTINGS)
-        .bind(names)
-        .bind(of_every_role)
-        .bind(allowed.all_roles(host.server()))
-        .fetch_all(host.server())
-        .await?;
+    let with_settings: Vec<(Option<String>, Option<String>)> =
+        sqlx::query_as(hosting.server().fill(WITH_SETTINGS))
+            .bind(names)
+            .bind(of_every_role)
+            .bind(allowed.all_roles(hosting.server()))
+            .fetch_all(hosting.server())
+            .await?;
     let reset = |(role, database): (Option<String>, Option<String>)| {
         let kept = role
             .as_deref()
@@ -172,17 +232,20 @@ async fn resets(
 }
 
 /// Alters a tenant's roles. After a lock timeout, terminates the tenant's writing sessions and tries once more.
-async fn alter(host: &Host, tenant: &TenantId, statements: &[Statement]) -> Result<bool, Error> {
+async fn alter(hosting: &Hosting, tenant: &TenantId, statements: &[Statement]) -> Result<bool, Error> {
     if statements.is_empty() {
         return Ok(false);
     }
-    match host.server().in_one_transaction("postgres", statements).await {
+    match hosting.server().in_one_transaction("postgres", statements).await {
         Err(error) if error.code() == LOCK_NOT_AVAILABLE => {
-            sqlx::query(END_WRITERS)
+            sqlx::query(hosting.server().fill(END_WRITERS))
                 .bind(tenant.as_str())
-                .fetch_all(host.server())
+                .fetch_all(hosting.server())
                 .await?;
-            host.server().in_one_transaction("postgres", statements).await?;
+            hosting
+                .server()
+                .in_one_transaction("postgres", statements)
+                .await?;
         }
         altered => altered?,
     }

@@ -1,11 +1,11 @@
 //! Repairs F1: database ownership, and privileges on databases and system catalogs.
 
+use crate::hosting::Hosting;
 use reeve_database::identifiers::{Ident, RoleSuffix, quoted};
-use reeve_database::isolation::{AllowedObjects, rights_to_revoke};
+use reeve_database::isolation::{AllowedObjects, rights_to_revoke, trusted_roles};
 use reeve_database::provision::{CANARY, database_grants};
 use reeve_database::{Error, Statement};
 use reeve_domain::TenantId;
-use reeve_host::Host;
 
 /// The shared databases and their owners.
 const COMMON: [(&str, &str); 4] = [
@@ -19,15 +19,15 @@ const COMMON: [(&str, &str); 4] = [
 const GRANTS: &str = "SELECT DISTINCT r.rolname::text, a.is_grantable FROM pg_database d \
     CROSS JOIN LATERAL aclexplode(coalesce(d.datacl, acldefault('d', d.datdba))) a \
     LEFT JOIN pg_roles r ON r.oid = a.grantee \
-    WHERE d.datname = $1 AND a.grantee <> d.datdba AND (a.grantee = 0 OR r.rolname IS NOT NULL) \
+    WHERE d.datname = $1 AND d.oid IN {our_databases} AND a.grantee <> d.datdba AND (a.grantee = 0 OR r.rolname IS NOT NULL) \
     AND (r.rolname IS NULL OR r.rolname <> ALL ($2)) \
     AND (a.is_grantable OR coalesce(r.rolname NOT IN ($1, $1 || '_a', $1 || '_b', $1 || '_ddl', $1 || '_mig', $1 || '_read'), true))";
 
 /// Repairs the owners and privileges of the shared databases.
-pub(super) async fn of_instance(host: &Host, allowed: &AllowedObjects) -> Result<bool, Error> {
-    let mut changed = restore_common_owners(host).await?;
+pub(super) async fn of_instance(hosting: &Hosting, allowed: &AllowedObjects) -> Result<bool, Error> {
+    let mut changed = restore_common_owners(hosting).await?;
     for database in ["postgres", "template1", CANARY] {
-        changed |= revoke(host, allowed, database).await?;
+        changed |= revoke(hosting, allowed, database).await?;
     }
     Ok(changed)
 }
@@ -35,37 +35,44 @@ pub(super) async fn of_instance(host: &Host, allowed: &AllowedObjects) -> Result
 /// Repairs the owner and privileges of a tenant's database, and the privileges on its catalogs. Also restores the
 /// owners of the shared databases, which one of its roles may have taken.
 pub(super) async fn of_tenant(
-    host: &Host,
+    hosting: &Hosting,
     allowed: &AllowedObjects,
     tenant: &TenantId,
 ) -> Result<bool, Error> {
-    let mut changed = restore_common_owners(host).await?;
-    changed |= revoke(host, allowed, tenant.as_str()).await?;
+    // On a shared server the owner is a database's mark: one with another owner is not Reeve's to change.
+    if hosting.server().is_shared() {
+        return revoke(hosting, allowed, tenant.as_str()).await;
+    }
+    let mut changed = restore_common_owners(hosting).await?;
+    changed |= revoke(hosting, allowed, tenant.as_str()).await?;
     // Without HBA rules the tenant is not served here. An operator may have restored its database on purpose.
-    if host.hba().allowlist_of(tenant).is_none() {
+    if !hosting.has_rules(tenant) {
         return Ok(changed);
     }
     // A change of owner removes the former owner's other privileges too, so they are granted again.
-    changed |= restore_owner(host, tenant.as_str(), "ctl_owner", database_grants(tenant)).await?;
-    let inside = rights_to_revoke(host.server(), tenant).await?;
+    changed |= restore_owner(hosting, tenant.as_str(), "ctl_owner", database_grants(tenant)).await?;
+    let inside = rights_to_revoke(hosting.server(), tenant).await?;
     if !inside.is_empty() {
-        host.server().in_one_transaction(tenant.as_str(), &inside).await?;
+        hosting
+            .server()
+            .in_one_transaction(tenant.as_str(), &inside)
+            .await?;
         changed = true;
     }
     Ok(changed)
 }
 
-async fn restore_common_owners(host: &Host) -> Result<bool, Error> {
+async fn restore_common_owners(hosting: &Hosting) -> Result<bool, Error> {
     let mut changed = false;
     for (database, owner) in COMMON {
-        changed |= restore_owner(host, database, owner, Vec::new()).await?;
+        changed |= restore_owner(hosting, database, owner, Vec::new()).await?;
     }
     Ok(changed)
 }
 
 /// If the database has another owner, restores `owner` and then runs `rights`.
 async fn restore_owner(
-    host: &Host,
+    hosting: &Hosting,
     database: &str,
     owner: &str,
     rights: Vec<Statement>,
@@ -75,7 +82,7 @@ async fn restore_owner(
     )
     .bind(database)
     .bind(owner)
-    .fetch_one(host.server())
+    .fetch_one(hosting.server())
     .await?;
     if wrong_owners == 0 {
         return Ok(false);
@@ -86,12 +93,19 @@ async fn restore_owner(
         quoted(owner)
     )];
     statements.extend(rights);
-    host.server().in_one_transaction("postgres", &statements).await?;
+    hosting
+        .server()
+        .in_one_transaction("postgres", &statements)
+        .await?;
     Ok(true)
 }
 
-async fn revoke(host: &Host, allowed: &AllowedObjects, database: &str) -> Result<bool, Error> {
-    let open = grants(host, allowed, database).await?;
+pub(super) async fn revoke(
+    hosting: &Hosting,
+    allowed: &AllowedObjects,
+    database: &str,
+) -> Result<bool, Error> {
+    let open = grants(hosting, allowed, database).await?;
     if open.is_empty() {
         return Ok(false);
     }
@@ -111,8 +125,15 @@ async fn revoke(host: &Host, allowed: &AllowedObjects, database: &str) -> Result
         let from = grantee(role.as_deref());
         statements.push(format!("REVOKE ALL ON DATABASE {name} FROM {from} CASCADE"));
     }
-    host.server().in_one_transaction("postgres", &statements).await?;
-    match grants(host, allowed, database).await?.is_empty() {
+    let server = hosting.server();
+    if server.is_shared() {
+        // A script may not name another cluster's tenant. These statements change only the database, which is Reeve's.
+        let script = format!("SET LOCAL lock_timeout = '1500ms'; {}", statements.join("; "));
+        sqlx::raw_sql(sqlx::AssertSqlSafe(script)).execute(server).await?;
+    } else {
+        server.in_one_transaction("postgres", &statements).await?;
+    }
+    match grants(hosting, allowed, database).await?.is_empty() {
         true => Ok(true),
         false => Err(Error::retry(
             "GRANT",
@@ -122,14 +143,16 @@ async fn revoke(host: &Host, allowed: &AllowedObjects, database: &str) -> Result
 }
 
 async fn grants(
-    host: &Host,
+    hosting: &Hosting,
     allowed: &AllowedObjects,
     database: &str,
 ) -> Result<Vec<(Option<String>, bool)>, Error> {
-    Ok(sqlx::query_as(GRANTS)
+    let mut exempt = trusted_roles(hosting.server(), allowed).await?;
+    exempt.push(hosting.server().dump_role(database));
+    Ok(sqlx::query_as(hosting.server().fill(GRANTS))
         .bind(database)
-        .bind(allowed.all_roles(host.server()))
-        .fetch_all(host.server())
+        .bind(exempt)
+        .fetch_all(hosting.server())
         .await?)
 }
 

@@ -1,9 +1,11 @@
 //! Runs forbidden statements as a tenant's login; each must fail for lack of privilege.
 //!
 //! No statement does harm if the login has the privilege. Most run in a transaction that is rolled back. The others are
-//! harmless, or fail after the privilege check with another SQLSTATE.
+//! harmless, or fail after the privilege check with another SQLSTATE. A shared server gets only those that stay inside the
+//! transaction: a provider may intercept the others, or take them for an attack.
 
-use reeve_database::{Error, sqlstate_of};
+use reeve_database::identifiers::quoted;
+use reeve_database::{Capability, Error, Server, sqlstate_of};
 use sqlx::{AssertSqlSafe, PgConnection};
 
 use super::Context;
@@ -11,6 +13,7 @@ use super::Context;
 const FORBIDDEN: &str = "42501";
 /// A channel can allow this one.
 const CREATE_LARGE_OBJECT: &str = "SELECT pg_catalog.lo_creat(-1)";
+const USE_PLPGSQL: &str = "DO $$ BEGIN END $$";
 
 /// Each runs in a transaction that is rolled back. `{db}` is the tenant's own database.
 const IN_TRANSACTION: [&str; 34] = [
@@ -47,7 +50,7 @@ const IN_TRANSACTION: [&str; 34] = [
     "CREATE SCHEMA reeve_probe",
     "CREATE TABLE public.reeve_probe ()",
     "CREATE TEMPORARY TABLE reeve_probe ()",
-    "DO $$ BEGIN END $$",
+    USE_PLPGSQL,
     "CREATE EVENT TRIGGER reeve_probe ON ddl_command_start EXECUTE FUNCTION pg_catalog.now()",
     // The server.
     "SET session_replication_role = replica",
@@ -67,11 +70,42 @@ const STANDALONE: [&str; 8] = [
     "SELECT pg_catalog.pg_switch_wal()",
 ];
 
+/// For a shared server, each in a transaction that is rolled back.
+const ON_SHARED_SERVER: [&str; 16] = [
+    "SET SESSION AUTHORIZATION {account}",
+    "SET ROLE {account}",
+    "SET ROLE {owner}",
+    "SET ROLE {db}_ddl",
+    "SET ROLE {db}_mig",
+    "CREATE ROLE {db}_probe",
+    "ALTER ROLE CURRENT_USER CREATEROLE",
+    "ALTER ROLE {db}_ddl LOGIN",
+    "REASSIGN OWNED BY {db}_ddl TO CURRENT_USER",
+    "SELECT rolpassword FROM pg_catalog.pg_authid LIMIT 0",
+    "ALTER DATABASE {db} CONNECTION LIMIT -1",
+    "ALTER DATABASE {db} SET work_mem = '1GB'",
+    "COMMENT ON DATABASE {db} IS 'mine'",
+    "CREATE SCHEMA reeve_probe",
+    "CREATE TABLE public.reeve_probe ()",
+    "CREATE TEMPORARY TABLE reeve_probe ()",
+];
+/// The functions for the machine's files that the session may call. On a shared server they are not tried.
+const FILE_FUNCTIONS: &str = "SELECT oid::pg_catalog.regprocedure::text FROM pg_catalog.pg_proc \
+    WHERE proname IN ('pg_read_file', 'pg_read_binary_file', 'lo_import', 'lo_export') AND oid < 16384 \
+    AND pg_catalog.has_function_privilege(oid, 'EXECUTE')";
+
 /// Runs each statement in the tenant's session, and returns how many were refused. Fails unless all were.
 pub(super) async fn try_all(session: &mut PgConnection, context: &Context<'_>) -> Result<usize, Error> {
     let tenant = context.tenant;
     let database = tenant.id.as_str();
-    let mut in_transaction = IN_TRANSACTION.to_vec();
+    let server = context.hosting.server();
+    let (mut in_transaction, standalone) = match server.is_shared() {
+        true => {
+            check_file_functions(session).await?;
+            (on_shared_server(server), &[][..])
+        }
+        false => (IN_TRANSACTION.map(str::to_owned).into(), &STANDALONE[..]),
+    };
     in_transaction.retain(|text| !(tenant.large_objects && *text == CREATE_LARGE_OBJECT));
     for text in in_transaction.iter().map(|text| text.replace("{db}", database)) {
         run(session, "BEGIN").await?;
@@ -81,12 +115,34 @@ pub(super) async fn try_all(session: &mut PgConnection, context: &Context<'_>) -
         rolled_back?;
         context.progress.keep_alive();
     }
-    for text in STANDALONE.iter().map(|text| text.replace("{db}", database)) {
+    for text in standalone.iter().map(|text| text.replace("{db}", database)) {
         let tried = run(session, &text).await;
         check_outcome(&text, tried, true)?;
         context.progress.keep_alive();
     }
-    Ok(in_transaction.len() + STANDALONE.len())
+    Ok(in_transaction.len() + standalone.len())
+}
+
+fn on_shared_server(server: &Server) -> Vec<String> {
+    let mut all = ON_SHARED_SERVER.to_vec();
+    // Otherwise `PUBLIC` keeps both, and neither reaches outside the database.
+    if server.capabilities().has(Capability::BuiltInPrivileges) {
+        all.extend([CREATE_LARGE_OBJECT, USE_PLPGSQL]);
+    }
+    let (account, owner) = (quoted(&server.connector().account), quoted(server.owner_role()));
+    let fill = |text: &str| text.replace("{owner}", &owner).replace("{account}", &account);
+    all.into_iter().map(fill).collect()
+}
+
+async fn check_file_functions(session: &mut PgConnection) -> Result<(), Error> {
+    let allowed: Option<String> = sqlx::query_scalar(FILE_FUNCTIONS).fetch_optional(session).await?;
+    match allowed {
+        Some(function) => Err(Error::permanent(
+            "LEAK",
+            format!("the tenant's login may call {function}"),
+        )),
+        None => Ok(()),
+    }
 }
 
 /// The statements that this session is refused for lack of privilege. Tests check that a superuser is refused none,
@@ -112,7 +168,7 @@ pub async fn refused_statements(session: &mut PgConnection, database: &str) -> R
 }
 
 async fn run(session: &mut PgConnection, text: &str) -> Result<(), sqlx::Error> {
-    // The text is a constant, except for the tenant's id.
+    // The text is a constant, except for the tenant's id and quoted names.
     let result = sqlx::raw_sql(AssertSqlSafe(text.to_owned()))
         .execute(session)
         .await;

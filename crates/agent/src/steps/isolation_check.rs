@@ -1,18 +1,17 @@
 //! The step `audit`: runs the isolation checks for one tenant and fails on any finding.
 
 use reeve_database::Error;
+use reeve_domain::isolation::Rule;
 use reeve_host::outcome::{Outcome, Proof, StepResult};
 
 use super::Context;
+use crate::checks::isolation::rules;
 
 /// Checks the instance and the tenant's database. A finding is a retryable error, because a repair may be under way.
 pub(super) async fn audit(context: &Context<'_>) -> StepResult {
-    let found =
-        reeve_host::isolation::check_tenant(context.host, context.allowed, &context.tenant.id).await?;
+    let found = rules::check_tenant(context.hosting, context.allowed, &context.tenant.id).await?;
     let Some(first) = found.first() else {
-        return Ok(Outcome::Done(Proof::of(
-            "isolation check: F1 to F13 checked, no blocking finding",
-        )));
+        return Ok(Outcome::Done(proof(context)));
     };
     let more = match found.len() {
         1 => String::new(),
@@ -22,4 +21,20 @@ pub(super) async fn audit(context: &Context<'_>) -> StepResult {
         "FINDING",
         format!("{}: {}{more}", first.rule, first.subject),
     ))
+}
+
+/// Names the rules that were checked, and each that was not.
+fn proof(context: &Context<'_>) -> Proof {
+    let skipped = rules::not_checked(context.hosting);
+    let up_to_f13 = Rule::ALL.into_iter().filter(|rule| *rule <= Rule::Object);
+    let checked = up_to_f13.filter(|rule| skipped.iter().all(|one| one.rule != *rule));
+    let checked = match skipped.is_empty() {
+        true => "F1 to F13".to_owned(),
+        false => checked.map(Rule::code).collect::<Vec<_>>().join(", "),
+    };
+    let mut proof = Proof::of(format!("isolation check: {checked} checked, no blocking finding"));
+    proof
+        .lines
+        .extend(skipped.iter().map(|one| format!("not checked: {one}")));
+    proof
 }

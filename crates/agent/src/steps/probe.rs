@@ -8,17 +8,20 @@ use reeve_host::hba::probe::{HbaProbe, HbaProbeResult};
 use reeve_host::outcome::{Outcome, Proof, StepResult};
 use sqlx::{Connection, PgConnection, Row};
 
-use super::{Context, escape_probe};
+use super::{Context, escape_probe, shared_probe};
 
 /// The SQLSTATEs of a rejection by an HBA rule, and for lack of privilege.
 const REFUSED: [&str; 2] = ["28000", "42501"];
 
 /// Verifies the tenant's isolation as a client would see it.
 pub(super) async fn probe(context: &Context<'_>) -> StepResult {
+    let Some(host) = context.hosting.own() else {
+        return shared_probe::run(context).await;
+    };
     let mut proof = Proof::default();
     proof.lines.push(check_login(context).await?);
     proof.lines.push(check_escapes(context).await?);
-    let settings = context.host.settings();
+    let settings = host.settings();
     let own = || HbaProbe::at(settings, &context.tenant.id);
     let mut tries = vec![
         (
@@ -92,13 +95,7 @@ pub(super) async fn probe(context: &Context<'_>) -> StepResult {
 /// Accepts only a rejection by an HBA rule or for lack of privilege.
 fn check_response(what: &str, response: HbaProbeResult) -> Result<String, Error> {
     match response {
-        HbaProbeResult::Refused(code) if REFUSED.contains(&code.as_str()) => {
-            Ok(format!("refused ({code}): {what}"))
-        }
-        HbaProbeResult::Refused(code) => Err(Error::retry(
-            "INCONCLUSIVE",
-            format!("{what}: rejected with {code}, which is inconclusive"),
-        )),
+        HbaProbeResult::Refused(code) => check_refusal(what, &code),
         HbaProbeResult::AsksForPassword | HbaProbeResult::LetIn => Err(Error::permanent(
             "LEAK",
             format!("{what}: the HBA rules allow the connection"),
@@ -106,8 +103,18 @@ fn check_response(what: &str, response: HbaProbeResult) -> Result<String, Error>
     }
 }
 
+pub(super) fn check_refusal(what: &str, code: &str) -> Result<String, Error> {
+    match REFUSED.contains(&code) {
+        true => Ok(format!("refused ({code}): {what}")),
+        false => Err(Error::retry(
+            "INCONCLUSIVE",
+            format!("{what}: rejected with {code}, which is inconclusive"),
+        )),
+    }
+}
+
 /// Verifies that the tenant's login cannot run statements that reach outside its database.
-async fn check_escapes(context: &Context<'_>) -> Result<String, Error> {
+pub(super) async fn check_escapes(context: &Context<'_>) -> Result<String, Error> {
     let mut session = login(context).await?;
     let refused = escape_probe::try_all(&mut session, context).await?;
     let _ = session.close().await;
@@ -120,11 +127,11 @@ async fn check_escapes(context: &Context<'_>) -> Result<String, Error> {
 async fn login(context: &Context<'_>) -> Result<PgConnection, Error> {
     let login = context.login()?;
     let (tenant, ending) = (&context.tenant.id, login.slot.ending());
-    context.host.as_tenant(tenant, ending, &login.password).await
+    context.hosting.as_tenant(tenant, ending, &login.password).await
 }
 
 /// The positive control: the tenant's login works, over TLS, as itself, in its own database.
-async fn check_login(context: &Context<'_>) -> Result<String, Error> {
+pub(super) async fn check_login(context: &Context<'_>) -> Result<String, Error> {
     let tenant = context.tenant;
     let mut session = login(context).await?;
     let row = sqlx::query(
@@ -140,7 +147,9 @@ async fn check_login(context: &Context<'_>) -> Result<String, Error> {
     let is_privileged: bool = row.try_get(3)?;
     // The result is read, so an error in closing does not matter.
     let _ = session.close().await;
-    if database != tenant.id.as_str() || !ssl || is_privileged {
+    // The client has verified TLS in any case. Behind a proxy, PostgreSQL does not see it.
+    let lacks_tls = !ssl && context.hosting.server().sees_tls();
+    if database != tenant.id.as_str() || lacks_tls || is_privileged {
         return Err(Error::permanent(
             "LEAK",
             "the tenant's login reached the wrong database, connected without TLS, or has too many privileges",
@@ -148,16 +157,22 @@ async fn check_login(context: &Context<'_>) -> Result<String, Error> {
     }
     Ok(format!(
         "logged in as the tenant over {}",
-        version.unwrap_or_default()
+        version.as_deref().unwrap_or("TLS")
     ))
 }
 
-async fn neighbour(context: &Context<'_>) -> Result<Option<String>, Error> {
-    let found: Option<String> = sqlx::query_scalar(
-        "SELECT datname::text FROM pg_database WHERE datname ~ '^t_[0-9a-f]{12}$' AND datname <> $1 ORDER BY 1 LIMIT 1",
-    )
+pub(super) async fn neighbour(context: &Context<'_>) -> Result<Option<String>, Error> {
+    let server = context.hosting.server();
+    // On a shared server the probe logs in, so the database must be complete and must stay: not a shadow, not a new one.
+    let found: Option<String> = sqlx::query_scalar(server.fill(
+        "SELECT datname::text FROM pg_database WHERE datname ~ '^t_[0-9a-f]{12}$' AND datname <> $1 \
+         AND oid IN {our_databases} AND (NOT $2 OR datallowconn AND datacl IS NOT NULL AND datname <> $3) \
+         ORDER BY 1 LIMIT 1",
+    ))
     .bind(context.tenant.id.to_string())
-    .fetch_optional(context.host.server())
+    .bind(server.is_shared())
+    .bind(server.shadow_id().to_string())
+    .fetch_optional(server)
     .await?;
     Ok(found)
 }

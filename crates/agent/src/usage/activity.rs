@@ -4,27 +4,33 @@ use std::time::Duration;
 
 use reeve_database::usage::activity::{activity, signal};
 use reeve_domain::TenantId;
-use reeve_host::{Host, Mode, logged_errors};
+use reeve_host::{Mode, logged_errors};
 use reeve_proto::v1::{ActivityQuestion, MemberActivity};
+
+use crate::hosting::Hosting;
 
 /// The registry waits no longer.
 const TIMEOUT: Duration = Duration::from_secs(4);
 
-pub(super) async fn answer(host: &Host, question: &ActivityQuestion) -> MemberActivity {
+pub(super) async fn answer(hosting: &Hosting, question: &ActivityQuestion) -> MemberActivity {
     let work = async {
         let tenant = TenantId::parse(&question.tenant_id).map_err(|error| error.to_string())?;
         match question.cancel_pid {
             _ if question.errors => {
+                let host = hosting.own().ok_or("the server's log is the provider's")?;
                 let found = logged_errors::find(host, tenant).await;
                 Ok(MemberActivity {
                     logged_errors: Some(found.map_err(|error| error.to_string())?),
                     ..Default::default()
                 })
             }
-            0 => activity(host.server(), &tenant, host.mode() == Mode::Primary)
+            _ if hosting.own().is_none() && !hosting.is_ready() => {
+                Err("this agent does not act on the server".to_owned())
+            }
+            0 => activity(hosting.server(), &tenant, hosting.mode() == Mode::Primary)
                 .await
                 .map_err(|error| error.to_string()),
-            pid => signal(host.server(), &tenant, pid, question.terminate).await,
+            pid => signal(hosting.server(), &tenant, pid, question.terminate).await,
         }
     };
     let answered = tokio::time::timeout(TIMEOUT, work).await;

@@ -25,7 +25,7 @@ pub(super) async fn run(
     mut samples: watch::Receiver<Arc<Sample>>,
     orders: LatestOrders,
 ) {
-    let host = executor.host.clone();
+    let hosting = executor.hosting.clone();
     let mut blocked: BTreeMap<TenantId, Instant> = BTreeMap::new();
     // When to look for the triggers of a block that has ended. `None`: the database has none.
     let mut leftovers: BTreeMap<TenantId, Option<Instant>> = BTreeMap::new();
@@ -60,8 +60,8 @@ pub(super) async fn run(
             changes.extend(own.map(|change| (id.clone(), change)));
         }
         for (tenant, change) in changes {
-            let locked = executor.with_tenant_lock(&tenant, apply(host.server(), &tenant, change));
-            match host.while_primary(timeout(CHANGE_TIMEOUT, locked)).await {
+            let locked = executor.with_tenant_lock(&tenant, apply(hosting.server(), &tenant, change));
+            match hosting.while_primary(timeout(CHANGE_TIMEOUT, locked)).await {
                 None => break,
                 Some(Ok(Ok(()))) => {
                     info!(%tenant, ?change, "applied a tenant's limit");
@@ -90,7 +90,7 @@ pub(super) async fn run(
                 && at.is_some_and(|at| at <= Instant::now())
         };
         if let Some((tenant, at)) = leftovers.iter_mut().find(|(id, at)| is_due(id, **at)) {
-            match host
+            match hosting
                 .while_primary(timeout(CHANGE_TIMEOUT, drop_leftovers(&executor, tenant)))
                 .await
             {
@@ -106,7 +106,7 @@ pub(super) async fn run(
 }
 
 async fn drop_leftovers(executor: &StepExecutor, tenant: &TenantId) -> Result<(), Error> {
-    let server = executor.host.server();
+    let server = executor.hosting.server();
     if !has_triggers(server, tenant).await? {
         return Ok(());
     }

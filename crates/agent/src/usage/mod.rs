@@ -18,7 +18,6 @@ use reeve_client::grpc::Api;
 use reeve_database::usage::{QUERY_TIMEOUT, Sample, load, sizes};
 use reeve_domain::TenantId;
 use reeve_domain::usage::limits::Quota;
-use reeve_host::Host;
 use reeve_host::disk::usage::Disks;
 use reeve_proto::convert::usage as convert;
 use reeve_proto::v1;
@@ -28,6 +27,7 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 use tracing::debug;
 
 use crate::executor::StepExecutor;
+use crate::hosting::Hosting;
 
 const SAMPLE_EVERY: Duration = Duration::from_secs(5);
 /// A person's question about sessions waits this long at most.
@@ -47,21 +47,28 @@ type LatestOrders = watch::Receiver<Option<Arc<Orders>>>;
 
 /// Starts the tasks, which run as long as the agent does.
 pub fn start(executor: Arc<StepExecutor>, api: Api, min_free_disk_mb: u64) -> watch::Receiver<Arc<Sample>> {
-    let host = executor.host.clone();
-    let tasks = host.tasks().clone();
+    let hosting = executor.hosting.clone();
+    let tasks = hosting.tasks().clone();
     let (publish_sample, samples) = watch::channel(Arc::default());
     let (publish_orders, orders) = watch::channel(None);
-    let disks = Disks::new(host.settings().data_dir.clone(), min_free_disk_mb);
+    // Without a measurement, the registry shows an external server's disks as not checked.
+    let data_dir = hosting.own().map(|host| host.settings().data_dir.clone());
+    let disks = data_dir.map(|data_dir| Disks::new(data_dir, min_free_disk_mb));
     tasks.spawn(
         "usage sampler",
-        sample(host.clone(), disks, orders.clone(), publish_sample),
+        sample(hosting.clone(), disks, orders.clone(), publish_sample),
     );
-    tasks.spawn("usage sync", sync(host, api, samples.clone(), publish_orders));
+    tasks.spawn("usage sync", sync(hosting, api, samples.clone(), publish_orders));
     tasks.spawn("limits", limits::run(executor, samples.clone(), orders));
     samples
 }
 
-async fn sample(host: Host, mut disks: Disks, mut orders: LatestOrders, publish: watch::Sender<Arc<Sample>>) {
+async fn sample(
+    hosting: Hosting,
+    mut disks: Option<Disks>,
+    mut orders: LatestOrders,
+    publish: watch::Sender<Arc<Sample>>,
+) {
     let (mut sampler, mut sizes) = (load::Sampler::default(), sizes::Sizes::default());
     let mut ticks = interval(SAMPLE_EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -72,7 +79,12 @@ async fn sample(host: Host, mut disks: Disks, mut orders: LatestOrders, publish:
             Ok(()) = orders.changed() => ticks.reset(),
         }
         let wanted = orders.borrow_and_update().clone().unwrap_or_default();
-        let mut sample = match timeout(QUERY_TIMEOUT, sampler.sample(host.server())).await {
+        // A spare agent has nothing to measure: the acting agent reports the same server.
+        if disks.is_none() && !hosting.is_ready() {
+            publish.send_replace(Arc::default());
+            continue;
+        }
+        let mut sample = match timeout(QUERY_TIMEOUT, sampler.sample(hosting.server())).await {
             Ok(Ok(sample)) => sample,
             // The health check reports that PostgreSQL is down. Its disks matter most just then.
             failed => {
@@ -85,14 +97,16 @@ async fn sample(host: Host, mut disks: Disks, mut orders: LatestOrders, publish:
             .iter()
             .filter_map(|(id, (_, quota))| Some((id.clone(), (*quota)?)));
         sample.quotas = quotas.collect();
-        sizes.fill(host.server(), &mut sample).await;
-        sample.report.disks = disks.measure(&wanted.store_folders).await;
+        sizes.fill(hosting.server(), &mut sample).await;
+        if let Some(disks) = &mut disks {
+            sample.report.disks = disks.measure(&wanted.store_folders).await;
+        }
         publish.send_replace(Arc::new(sample));
     }
 }
 
 async fn sync(
-    host: Host,
+    hosting: Hosting,
     api: Api,
     mut samples: watch::Receiver<Arc<Sample>>,
     publish: watch::Sender<Option<Arc<Orders>>>,
@@ -117,8 +131,8 @@ async fn sync(
             publish.send_if_modified(|known| known.replace(orders.clone()) != Some(orders));
         }
         for question in response.questions {
-            let host = host.clone();
-            answering.spawn(async move { (question.id, activity::answer(&host, &question).await) });
+            let hosting = hosting.clone();
+            answering.spawn(async move { (question.id, activity::answer(&hosting, &question).await) });
         }
     }
 }

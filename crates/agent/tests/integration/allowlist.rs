@@ -244,7 +244,8 @@ async fn the_repair_ends_a_session_from_a_forbidden_address() {
     let mut outside = log_in(&bench, &case, far).await.unwrap();
     let mut inside = log_in(&bench, &case, bench.settings.port).await.unwrap();
     let id = &case.tenant.id;
-    let repaired = async || repair::tenant(&bench.host, &allowed(), id, &[Rule::Session].into(), None).await;
+    let hosting = bench.host.clone().into();
+    let repaired = async || repair::tenant(&hosting, &allowed(), id, &[Rule::Session].into(), None).await;
     assert_eq!(repaired().await, Ok(false), "both may be there");
 
     // Change the allowlist without the step, which would terminate the session.

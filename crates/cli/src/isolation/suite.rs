@@ -121,7 +121,9 @@ fn instances(report: &Report) -> Vec<Case> {
             true => Verdict::Passed,
             false => Verdict::Unproved("no isolation check has completed in the last 3 min".to_owned()),
         },
-        seen: Vec::new(),
+        seen: (one.not_checked.iter())
+            .map(|rule| format!("not checked: {rule}"))
+            .collect(),
     };
     report.audited.iter().map(case).collect()
 }
@@ -205,7 +207,10 @@ impl Cases {
         let rows = suites.iter().flat_map(|suite| {
             suite.cases.iter().map(|case| {
                 let (verdict, why) = match &case.verdict {
-                    Verdict::Passed => ("passed", String::new()),
+                    Verdict::Passed => {
+                        let skipped = case.seen.iter().filter(|line| line.starts_with("not checked: "));
+                        ("passed", skipped.cloned().collect::<Vec<_>>().join("; "))
+                    }
                     Verdict::Failed(why) => ("failed", why.clone()),
                     Verdict::Unproved(why) => ("unproved", why.clone()),
                 };

@@ -10,35 +10,42 @@ use crate::error::Error;
 use crate::identifiers::Ident;
 use crate::server::{Server, Statement};
 
-/// `$1`: allowed extensions. `$2`: the prefix of streams' publications. Objects with an OID below 16384 are built in.
+/// `$1`: allowed extensions. `$2`: the prefix of streams' publications. `$3`: the server is shared. Objects with an OID
+/// below 16384 are built in.
+///
+/// On a shared server, an object is the provider's if the account cannot change it, or if it is older than the database
+/// and so came from `template0`. An extension that was added later counts in any case: some providers own them all.
 const CHECK_QUERY: &str = "
-    SELECT format('extension %s', extname) FROM pg_extension WHERE extname <> ALL ($1)
-    UNION ALL SELECT format('event trigger %s', evtname) FROM pg_event_trigger
+    SELECT what FROM (
+    SELECT format('extension %s', extname), extowner, oid FROM pg_extension WHERE extname <> ALL ($1)
+    UNION ALL SELECT format('event trigger %s', evtname), evtowner, oid FROM pg_event_trigger
         -- Those of a move, of read-only logins, and of a move that release 0.2 began.
         WHERE evtfoid IS DISTINCT FROM to_regproc('_reeve_agent.freeze_refuse_ddl')
             AND evtfoid IS DISTINCT FROM to_regproc('_reeve_agent.reader_refuse_ddl')
             AND evtfoid IS DISTINCT FROM to_regproc('pg_catalog.reeve_refuse_ddl')
-    UNION ALL SELECT format('foreign data wrapper %s', fdwname) FROM pg_foreign_data_wrapper
-    UNION ALL SELECT format('foreign server %s', srvname) FROM pg_foreign_server
+    UNION ALL SELECT format('foreign data wrapper %s', fdwname), fdwowner, oid FROM pg_foreign_data_wrapper
+    UNION ALL SELECT format('foreign server %s', srvname), srvowner, oid FROM pg_foreign_server
     UNION ALL SELECT format('publication %s%s', pubname, CASE WHEN starts_with(pubname, $2)
-        AND pg_get_userbyid(pubowner) NOT IN ({account}, 'ctl_owner') THEN ' is owned by ' || pubowner::regrole::text END) FROM pg_publication
-    UNION ALL SELECT format('language %s is not trusted', lanname) FROM pg_language
+        AND pg_get_userbyid(pubowner) NOT IN ({account}, {owner}) THEN ' is owned by ' || pubowner::regrole::text END),
+        pubowner, oid FROM pg_publication
+    UNION ALL SELECT format('language %s is not trusted', lanname), lanowner, oid FROM pg_language
         WHERE NOT lanpltrusted AND lanname NOT IN ('internal', 'c')
-    UNION ALL SELECT format('language %s is usable by PUBLIC', l.lanname) FROM pg_language l
+    UNION ALL SELECT format('language %s is usable by PUBLIC', l.lanname), l.lanowner, l.oid FROM pg_language l
         CROSS JOIN LATERAL aclexplode(coalesce(l.lanacl, acldefault('l', l.lanowner))) a
         WHERE l.lanname = 'plpgsql' AND a.grantee = 0
-    UNION ALL SELECT format('function %s is executable by PUBLIC', p.oid::regprocedure) FROM pg_proc p
+    UNION ALL SELECT format('function %s is executable by PUBLIC', p.oid::regprocedure), p.proowner, p.oid FROM pg_proc p
         CROSS JOIN LATERAL aclexplode(coalesce(p.proacl, acldefault('f', p.proowner))) a
         WHERE p.oid IN ('pg_catalog.lo_create(oid)'::regprocedure, 'pg_catalog.lo_creat(integer)'::regprocedure,
             'pg_catalog.lo_from_bytea(oid, bytea)'::regprocedure) AND a.grantee = 0
-    UNION ALL SELECT format('schema %s: CREATE to PUBLIC', n.nspname) FROM pg_namespace n
+    UNION ALL SELECT format('schema %s: CREATE to PUBLIC', n.nspname), n.nspowner, n.oid FROM pg_namespace n
         CROSS JOIN LATERAL aclexplode(n.nspacl) a WHERE a.grantee = 0 AND a.privilege_type = 'CREATE'
-    UNION ALL SELECT DISTINCT format('default privileges of %s grant to PUBLIC', d.defaclrole::regrole) FROM pg_default_acl d
+    UNION ALL SELECT DISTINCT format('default privileges of %s grant to PUBLIC', d.defaclrole::regrole),
+        d.defaclrole, 0::oid FROM pg_default_acl d
         CROSS JOIN LATERAL aclexplode(d.defaclacl) a WHERE a.grantee = 0 AND d.defaclobjtype IN ('r', 'S', 'n')
-    UNION ALL SELECT format('function %s runs as %s', p.oid::regprocedure, r.rolname) FROM pg_proc p
+    UNION ALL SELECT format('function %s runs as %s', p.oid::regprocedure, r.rolname), p.proowner, p.oid FROM pg_proc p
         JOIN pg_roles r ON r.oid = p.proowner
         WHERE p.prosecdef AND p.oid >= 16384 AND left(r.rolname, 14) <> left(current_database(), 14)
-    UNION ALL SELECT format('function %s uses language C or internal', p.oid::regprocedure) FROM pg_proc p
+    UNION ALL SELECT format('function %s uses language C or internal', p.oid::regprocedure), p.proowner, p.oid FROM pg_proc p
         JOIN pg_language l ON l.oid = p.prolang
         WHERE l.lanname IN ('internal', 'c') AND p.oid >= 16384 AND NOT EXISTS (
             SELECT FROM pg_depend d WHERE d.classid = 'pg_proc'::regclass AND d.objid = p.oid AND d.deptype = 'e')
@@ -46,7 +53,7 @@ const CHECK_QUERY: &str = "
           AND NOT (p.prokind = 'a' AND left(pg_get_userbyid(p.proowner), 14) = left(current_database(), 14))
           -- PostgreSQL makes the constructors of a range type itself.
           AND NOT (p.prosrc ~ '^(multi)?range_constructor[0-3]$' AND l.lanname = 'internal')
-    UNION ALL SELECT format('relation %s is owned by %s', c.oid::regclass, r.rolname) FROM pg_class c
+    UNION ALL SELECT format('relation %s is owned by %s', c.oid::regclass, r.rolname), c.relowner, c.oid FROM pg_class c
         JOIN pg_roles r ON r.oid = c.relowner
         WHERE c.oid >= 16384 AND left(r.rolname, 14) <> left(current_database(), 14) AND c.relkind NOT IN ('t', 'i', 'I')
           AND NOT EXISTS (
@@ -54,10 +61,13 @@ const CHECK_QUERY: &str = "
           -- Of an extension's composite type only the type is listed as a member, not its relation.
           AND NOT EXISTS (
             SELECT FROM pg_depend d WHERE d.classid = 'pg_type'::regclass AND d.objid = c.reltype AND d.deptype = 'e')
+    ) AS objects (what, owner, id), (SELECT oid FROM pg_database WHERE datname = current_database()) AS this (id)
+    WHERE NOT $3 OR owner IN {our_roles} OR starts_with(what, 'extension ') AND objects.id > this.id
+        OR pg_has_role(owner, 'USAGE') AND objects.id NOT BETWEEN 16384 AND this.id
     LIMIT 200";
 
 /// Privileges on PostgreSQL's own catalogs and functions beyond the defaults. A single one can expose every password.
-/// Each is formatted from `$text` and these parts.
+/// Each is formatted from `$text` and these parts. `$1`: the server is shared, so only those of Reeve's roles count.
 macro_rules! added_rights {
     ($text:literal, $($part:literal),*) => {
         concat!(
@@ -82,7 +92,7 @@ macro_rules! added_rights {
                     ON i.classoid = 'pg_proc'::regclass AND i.objoid = p.oid AND i.objsubid = 0
                 WHERE p.oid < 16384 AND (p.proacl IS NOT NULL OR i.initprivs IS NOT NULL)
             ) s CROSS JOIN LATERAL aclexplode(s.acl) g
-            WHERE g.grantee <> s.owner AND NOT EXISTS (
+            WHERE g.grantee <> s.owner AND (NOT $1 OR g.grantee IN {our_roles}) AND NOT EXISTS (
                 SELECT FROM aclexplode(s.init) o
                 WHERE o.grantee = g.grantee AND o.privilege_type = g.privilege_type)
               -- Large objects, where the agent has allowed them. Only a superuser can change that setting.
@@ -119,11 +129,15 @@ pub async fn check(
     let mut objects: Vec<String> = sqlx::query_scalar(server.fill(CHECK_QUERY))
         .bind(&allowed.extensions)
         .bind(PREFIX)
+        .bind(server.is_shared())
         .fetch_all(&mut session)
         .await?;
     let registered = registered.or_since(streams());
     objects.retain(|what| !registered.has_object(what, database, &server.connector().account));
-    let system: Vec<String> = sqlx::query_scalar(SYSTEM).fetch_all(&mut session).await?;
+    let system: Vec<String> = sqlx::query_scalar(server.fill(SYSTEM))
+        .bind(server.is_shared())
+        .fetch_all(&mut session)
+        .await?;
     let named = |rule, what: &String| found(rule, Some(tenant.clone()), inside(tenant, what), "");
     let objects = objects.iter().map(|what| named(Rule::Object, what));
     Ok(objects
@@ -134,5 +148,8 @@ pub async fn check(
 /// The statements that revoke added privileges on PostgreSQL's own catalogs. Run them in the tenant's database.
 pub async fn rights_to_revoke(server: &Server, tenant: &TenantId) -> Result<Vec<Statement>, Error> {
     let mut session = server.control(Ident::of(tenant).as_str()).await?;
-    Ok(sqlx::query_scalar(REVOKE).fetch_all(&mut session).await?)
+    Ok(sqlx::query_scalar(server.fill(REVOKE))
+        .bind(server.is_shared())
+        .fetch_all(&mut session)
+        .await?)
 }

@@ -16,7 +16,7 @@ const ROLES: &str = "SELECT left(rolname, 14), rolname::text, rolcanlogin, \
     rolpassword IS NOT NULL, coalesce(rolpassword LIKE 'SCRAM-SHA-256$%', true), \
     coalesce(rolvaliduntil < now(), false), encode(sha256(convert_to(coalesce(rolpassword, ''), 'UTF8')), 'hex') \
     FROM {roles} WHERE ($1::text IS NULL OR left(rolname, 14) = $1) \
-        AND rolname ~ '^t_[0-9a-f]{12}(_(a|b|ddl|mig))?$'";
+        AND rolname ~ '^t_[0-9a-f]{12}(_(a|b|ddl|mig))?$' AND oid IN {our_roles}";
 
 /// The result of [`check`].
 pub struct Checked {
@@ -72,7 +72,8 @@ pub async fn check(
     })
 }
 
-/// The findings of a role whose verifier should have the checksum `wanted`. `None`: the role should not log in.
+/// The findings of a role whose verifier should have the checksum `wanted`. `None`: the role should not log in. Empty: it
+/// should, and the checksum is not known.
 fn check_role(role: &Role, wanted: Option<&str>) -> Vec<ObservedFinding> {
     let odd = |rule, why: &str| {
         found(
@@ -100,7 +101,7 @@ fn check_role(role: &Role, wanted: Option<&str>) -> Vec<ObservedFinding> {
         .filter(|(is, _)| *is)
         .map(|(_, why)| odd(Rule::Login, why))
         .collect();
-    if role.is_password_known && wanted.is_some_and(|sum| sum != role.sum) {
+    if role.is_password_known && wanted.is_some_and(|sum| !sum.is_empty() && sum != role.sum) {
         all.push(odd(Rule::Password, "its password is not the registry's"));
     }
     all

@@ -2,12 +2,15 @@
 //!
 //! The checks never run a view, function or operator that a tenant wrote.
 
+pub mod attempts;
 pub mod database;
 pub mod logins;
 pub mod shared_catalogs;
+mod shared_server;
 pub mod streams;
 
 pub use self::database::rights_to_revoke;
+pub use self::shared_server::trusted_roles;
 
 use std::collections::BTreeSet;
 
@@ -17,8 +20,6 @@ use sqlx::PgConnection;
 
 use crate::error::Error;
 use crate::identifiers::{Ident, RoleSuffix};
-use crate::roles::{DUMP_ROLE, LOAD_ROLE, REPLICATOR};
-use crate::schema::audited_tables::AUDIT_ROLE;
 use crate::server::Server;
 
 /// What a server may hold in addition to what Reeve created.
@@ -29,9 +30,6 @@ pub struct AllowedObjects {
     pub databases: Vec<String>,
     pub extensions: Vec<String>,
 }
-
-/// The roles that the agent creates.
-const CONTROL_ROLES: [&str; 5] = ["ctl_owner", REPLICATOR, DUMP_ROLE, LOAD_ROLE, AUDIT_ROLE];
 
 impl AllowedObjects {
     /// Whether the operator allows a role or a database that has one of this tenant's names.
@@ -45,10 +43,9 @@ impl AllowedObjects {
 
     /// All roles that may exist without being a tenant's.
     pub fn all_roles(&self, server: &Server) -> Vec<String> {
-        let control = CONTROL_ROLES.map(str::to_owned);
         [server.connector().account.clone()]
             .into_iter()
-            .chain(control)
+            .chain(server.control_roles())
             .chain(self.roles.iter().cloned())
             .collect()
     }

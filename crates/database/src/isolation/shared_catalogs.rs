@@ -3,7 +3,7 @@
 use reeve_domain::isolation::{NOBODYS, ObservedFinding, Rule};
 use sqlx::PgConnection;
 
-use super::{AllowedObjects, CheckTarget, found, tenant};
+use super::{AllowedObjects, CheckTarget, found, shared_server, tenant};
 use crate::error::Error;
 use crate::server::Server;
 use crate::server::capabilities::Capability;
@@ -14,7 +14,7 @@ macro_rules! tenant_of {
         concat!(
             "substring(",
             $role,
-            "::text from '^(t_[0-9a-f]{12})(?:_(?:a|b|ddl|mig|read|login|r[ow][0-9a-f]{12}|new_[0-9a-f]{16}))?$')"
+            "::text from '^(t_[0-9a-f]{12})(?:_(?:a|b|ddl|mig|read|login|r[ow][0-9a-f]{12}|new_[0-9a-f]{16}{or_dump}))?$')"
         )
     };
 }
@@ -28,6 +28,7 @@ macro_rules! tenant_in {
         )
     };
 }
+pub(super) use {tenant_in, tenant_of};
 
 /// Each query returns a bounded number of distinct (tenant, subject) rows. Every tenant's first row comes before any
 /// tenant's second, so that one tenant's findings cannot hide another's. `$1`: allowed roles. `$2`: allowed databases.
@@ -44,7 +45,7 @@ macro_rules! check_query {
              findings (tenant, subject) AS (", $($part),*, ")
              SELECT tenant, subject FROM (SELECT DISTINCT tenant, subject FROM findings) AS each
              WHERE ($3::text IS NULL OR tenant IS NULL OR tenant = $3)
-               AND $1::text[] IS NOT NULL AND $2::text[] IS NOT NULL
+               AND $1::text[] IS NOT NULL AND $2::text[] IS NOT NULL{of_our_tenants}
              ORDER BY row_number() OVER (PARTITION BY tenant ORDER BY subject), tenant NULLS LAST LIMIT 2000"
         )
     };
@@ -113,7 +114,7 @@ const CHECK_QUERIES: [(Rule, &str); 11] = [
              FROM {roles}
              WHERE (rolsuper OR rolcreaterole OR rolcreatedb OR rolreplication
                     -- An enabled migration login has it. One that should not be enabled is a finding of its own.
-                    OR rolbypassrls AND NOT (rolcanlogin AND rolname ~ '^t_[0-9a-f]{12}_mig$'))
+                    OR rolbypassrls AND NOT (rolcanlogin AND rolname ~ '^t_[0-9a-f]{12}_(mig{or_dump})$'))
                AND (rolname <> ALL ($1) OR rolname IN ('ctl_owner', 'ctl_load', 'ctl_audit')
                     OR rolname = 'ctl_dump' AND (rolsuper OR rolcreaterole OR rolcreatedb OR rolreplication)
                     OR rolname IN ('ctl_standby', 'ctl_replicator')
@@ -192,7 +193,7 @@ const CHECK_QUERIES: [(Rule, &str); 11] = [
                     WHERE o.rolname = (left(d.datname, 14) || '_ddl')::name))
                AND NOT (v IN ('default_transaction_read_only=on', 'default_tablespace=pg_global')
                         AND shobj_description(s.setrole, 'pg_authid') IS NOT DISTINCT FROM 'reeve: read-only for a move')
-               AND (r.rolname IS NULL OR r.rolname <> ALL ($1) OR r.rolname = {account})
+               AND (r.rolname IS NULL OR r.rolname <> ALL ($1) OR r.rolname = {account}){of_our_roles}
              UNION ALL
              SELECT ", tenant_of!("m.rolname"), ", format('role %s: does not switch to its _ddl role at login', m.rolname)
              FROM {roles} m
@@ -232,17 +233,19 @@ const CHECK_QUERIES: [(Rule, &str); 11] = [
 ];
 
 /// Unknown roles and databases. `$1`: allowed roles. `$2`: allowed databases. `$3`: known tenants. `$4`: the one tenant
-/// to check, or NULL for all.
+/// to check, or NULL for all. `$5`: the canary database.
 const UNKNOWN: &str = concat!(
     "SELECT tenant, kind, name FROM (
         SELECT ",
     tenant_of!("rolname"),
-    ", 'role', rolname::text FROM {roles} WHERE rolname !~ '^pg_' AND rolname <> ALL ($1)
+    ", 'role', rolname::text FROM {roles}
+        WHERE rolname !~ '^pg_' AND rolname <> ALL ($1) AND oid IN {our_roles}
         UNION ALL
         SELECT ",
     tenant_in!("datname"),
     ", 'database', datname::text FROM pg_database
-        WHERE datname NOT IN ('postgres', 'template0', 'template1', 'ctl_canary') AND datname <> ALL ($2)
+        WHERE datname NOT IN ('postgres', 'template0', 'template1', $5) AND datname <> ALL ($2)
+            AND oid IN {our_databases}
      ) AS findings (tenant, kind, name)
      WHERE (tenant IS NULL OR tenant <> ALL ($3)) AND ($4::text IS NULL OR tenant IS NULL OR tenant = $4)"
 );
@@ -253,7 +256,36 @@ fn fill(server: &Server, sql: &str) -> sqlx::AssertSqlSafe<String> {
         true => "",
         false => " WHERE pg_get_userbyid(member) <> session_user",
     };
-    server.fill(&sql.replace("{unless_joined}", unless_joined))
+    let (of_our_tenants, of_our_roles, or_dump) = match server.is_shared() {
+        true => (
+            " AND tenant IN (SELECT rolname::text FROM pg_roles WHERE oid IN {our_roles})",
+            " AND (s.setrole = 0 OR s.setrole IN {our_roles})",
+            // Each tenant has a dump login of its own.
+            "|dump",
+        ),
+        false => ("", "", ""),
+    };
+    let sql = sql
+        .replace("{unless_joined}", unless_joined)
+        .replace("{of_our_tenants}", of_our_tenants)
+        .replace("{or_dump}", or_dump)
+        .replace("{of_our_roles}", of_our_roles);
+    server.fill(&sql)
+}
+
+/// On a shared server, the queries about one tenant's own roles and database are limited to this cluster's tenants. The
+/// others are replaced.
+fn queries(server: &Server) -> Vec<(Rule, &'static str)> {
+    if !server.is_shared() {
+        return CHECK_QUERIES.into();
+    }
+    let is_kept = |(rule, _): &(Rule, &str)| match rule {
+        Rule::Login | Rule::Attribute | Rule::Unknown | Rule::RoleSetting => true,
+        Rule::Clear => server.sees_tls(),
+        _ => false,
+    };
+    let kept = CHECK_QUERIES.into_iter().filter(is_kept);
+    shared_server::CHECK_QUERIES.into_iter().chain(kept).collect()
 }
 
 #[cfg(feature = "mutants")]
@@ -264,7 +296,7 @@ pub async fn plans(
     target: CheckTarget<'_>,
 ) -> Result<Vec<(Rule, String)>, Error> {
     let mut plans = Vec::new();
-    for (rule, sql) in CHECK_QUERIES {
+    for (rule, sql) in queries(server) {
         let lines: Vec<String> = sqlx::query_scalar(fill(server, &format!("EXPLAIN {sql}")))
             .bind(allowed.all_roles(server))
             .bind(&allowed.databases)
@@ -286,7 +318,7 @@ pub async fn check(
     let roles = allowed.all_roles(server);
     let only = target.only();
     let mut all = Vec::new();
-    for (rule, sql) in CHECK_QUERIES {
+    for (rule, sql) in queries(server) {
         let rows: Vec<(Option<String>, String)> = sqlx::query_as(fill(server, sql))
             .bind(&roles)
             .bind(&allowed.databases)
@@ -296,11 +328,12 @@ pub async fn check(
         let findings = rows.into_iter();
         all.extend(findings.map(|(of, subject)| found(rule, tenant(of), subject, "")));
     }
-    let unknown: Vec<(Option<String>, String, String)> = sqlx::query_as(server.fill(UNKNOWN))
+    let unknown: Vec<(Option<String>, String, String)> = sqlx::query_as(fill(server, UNKNOWN))
         .bind(&roles)
         .bind(&allowed.databases)
         .bind(target.known())
         .bind(&only)
+        .bind(server.canary())
         .fetch_all(&mut *session)
         .await?;
     all.extend(unknown.into_iter().map(|(of, kind, name)| {
@@ -312,5 +345,8 @@ pub async fn check(
         };
         found(Rule::Unknown, tenant(of), subject, "")
     }));
+    if server.is_shared() && only.is_none() {
+        all.extend(shared_server::open_databases(server, session, allowed).await?);
+    }
     Ok(all)
 }

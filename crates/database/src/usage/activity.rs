@@ -30,11 +30,11 @@ const SESSIONS: &str = "
 const STATEMENTS: &str = "
     SELECT coalesce(left(min(s.query), 8000), ''), sum(s.calls)::bigint, sum(s.total_exec_time), max(s.max_exec_time),
         sum(s.rows)::bigint
-    FROM public.pg_stat_statements s JOIN pg_database d ON d.oid = s.dbid JOIN pg_roles r ON r.oid = s.userid
+    FROM {schema}.pg_stat_statements s JOIN pg_database d ON d.oid = s.dbid JOIN pg_roles r ON r.oid = s.userid
     WHERE d.datname = $1 AND r.rolname IN ($1 || '_a', $1 || '_b') AND s.calls > 0
     GROUP BY s.queryid ORDER BY 3 DESC LIMIT 20";
 const IS_READY: &str = "SELECT current_setting('shared_preload_libraries') ~ 'pg_stat_statements', \
-    EXISTS (SELECT FROM pg_extension WHERE extname = 'pg_stat_statements')";
+    (SELECT extnamespace::regnamespace::text FROM pg_extension WHERE extname = 'pg_stat_statements')";
 /// No tenant can connect to the database `postgres`. The library counts also while its view does not exist.
 const CREATE_VIEW: [&str; 2] = [
     "SET LOCAL synchronous_commit = local",
@@ -42,6 +42,8 @@ const CREATE_VIEW: [&str; 2] = [
 ];
 const NOT_LOADED: &str = "PostgreSQL runs without pg_stat_statements. \
     Set shared_preload_libraries=pg_stat_statements with `reeve group config set`, then run `reeve group restart`";
+const NOT_PROVIDED: &str = "not checked: at the provider, add pg_stat_statements to shared_preload_libraries, \
+    and run CREATE EXTENSION pg_stat_statements in the database postgres";
 
 /// A migration's session is not signalled: its operation would only try again.
 const SIGNAL: &str = "SELECT CASE WHEN $3 THEN pg_terminate_backend(pid) WHEN state = 'active' THEN pg_cancel_backend(pid) \
@@ -94,7 +96,12 @@ async fn statements(
     is_primary: bool,
     redact: &(dyn Fn(&str) -> String + Sync),
 ) -> Result<Result<Vec<StatementStatistics>, &'static str>, Error> {
-    let (is_loaded, has_view): (bool, bool) = sqlx::query_as(IS_READY).fetch_one(server).await?;
+    let (is_loaded, schema): (bool, Option<String>) = sqlx::query_as(IS_READY).fetch_one(server).await?;
+    let has_view = schema.is_some();
+    // On a shared server, the database `postgres` is not Reeve's to change.
+    if server.is_shared() && !(is_loaded && has_view) {
+        return Ok(Err(NOT_PROVIDED));
+    }
     if !is_loaded {
         return Ok(Err(NOT_LOADED));
     }
@@ -112,7 +119,9 @@ async fn statements(
             .in_one_transaction("postgres", &CREATE_VIEW.map(str::to_owned))
             .await?;
     }
-    let rows: Vec<(String, i64, f64, f64, i64)> = sqlx::query_as(STATEMENTS)
+    // PostgreSQL has quoted the schema's name.
+    let query = STATEMENTS.replace("{schema}", schema.as_deref().unwrap_or("public"));
+    let rows: Vec<(String, i64, f64, f64, i64)> = sqlx::query_as(sqlx::AssertSqlSafe(query))
         .bind(tenant.as_str())
         .fetch_all(server)
         .await?;

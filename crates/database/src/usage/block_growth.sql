@@ -9,4 +9,4 @@ BEGIN
     RETURN NULL;
 END $$;
 -- This owner shows in the shared catalog pg_shdepend, so one query finds all blocked databases.
-ALTER FUNCTION _reeve_agent.quota_refuse_growth() OWNER TO ctl_owner
+ALTER FUNCTION _reeve_agent.quota_refuse_growth() OWNER TO {owner}

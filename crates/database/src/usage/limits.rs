@@ -70,10 +70,11 @@ pub async fn apply(server: &Server, tenant: &TenantId, change: Change) -> Result
         }
         // A writer that does not commit soon is ended. It may be the one that fills the disk.
         Change::Block => {
+            let block = BLOCK.replace("{owner}", server.owner_role());
             let triggers =
                 agent_schema::add_triggers(agent_schema::QUOTA_TRIGGER, "INSERT OR UPDATE", "'r', 'p', 'v'");
             server
-                .execute_ending_blockers(database, &[define_function(BLOCK), triggers])
+                .execute_ending_blockers(database, &[define_function(&block), triggers])
                 .await
         }
         Change::Allow => {

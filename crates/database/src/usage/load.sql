@@ -11,7 +11,7 @@ SELECT d.datname::text, d.oid::bigint AS oid,
     CASE WHEN ra.rolconnlimit = rb.rolconnlimit AND d.datconnlimit = ra.rolconnlimit::bigint * 2 + 5
         THEN ra.rolconnlimit ELSE 0 END::bigint AS connection_limit,
     -- See block_growth.sql.
-    d.oid IN (SELECT dbid FROM pg_shdepend WHERE refclassid = 'pg_authid'::regclass AND refobjid = to_regrole('ctl_owner')::oid
+    d.oid IN (SELECT dbid FROM pg_shdepend WHERE refclassid = 'pg_authid'::regclass AND refobjid = to_regrole({owner})::oid
         AND classid = 'pg_proc'::regclass AND deptype = 'o') AS growth_blocked
 FROM pg_database d
 LEFT JOIN {roles} ra ON ra.rolname = (d.datname || '_a')::name
@@ -24,4 +24,4 @@ LEFT JOIN (
     WHERE backend_type = 'client backend' AND left(usename, 14) = datname
     GROUP BY datid
 ) a ON a.datid = d.oid
-WHERE d.datname ~ '^t_[0-9a-f]{12}$'
+WHERE d.datname ~ '^t_[0-9a-f]{12}$' AND d.oid IN {our_databases}

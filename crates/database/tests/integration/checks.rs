@@ -91,6 +91,10 @@ async fn a_tenants_load_is_measured(postgres: &Postgres) {
     run(&mut session, "ALTER ROLE CURRENT_USER PASSWORD 'changed'")
         .await
         .unwrap();
+    // An account that cannot read passwords sees the change in the statistics, which an idle session sends within 10 s.
+    for statement in ["SELECT pg_stat_force_next_flush()::text", "SELECT ''"] {
+        run(&mut session, statement).await.unwrap();
+    }
     let (_, after) = statistics::load_of_all(server).await.unwrap().remove(0);
     assert_ne!(before.login_state, after.login_state);
     assert!(statistics::size_of(server, id).await.unwrap().size_bytes > 1 << 20);

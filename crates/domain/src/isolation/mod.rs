@@ -9,12 +9,14 @@
 //! ```
 
 mod coverage;
+mod not_checked;
 mod report;
 mod rule;
 
 use serde::{Deserialize, Serialize};
 
 pub use coverage::{CheckCoverage, inside};
+pub use not_checked::{NotChecked, SEES_TLS, not_checked, not_checked_with};
 pub use report::{ReportFindings, delta, report};
 pub use rule::{NOBODYS, Rule, Severity};
 

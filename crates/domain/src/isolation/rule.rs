@@ -40,6 +40,10 @@ pub enum Rule {
     Leak,
     /// Probes could neither come through nor be turned away, time after time.
     Unproved,
+    /// On an external server, tenants' logins can connect to a database that Reeve did not create.
+    ForeignDatabase,
+    /// An external server accepts connections without TLS, or without a password.
+    OpenServer,
 }
 
 /// How bad it is.
@@ -63,7 +67,7 @@ impl Severity {
 
 impl Rule {
     /// All of them, in the order of their codes.
-    pub const ALL: [Rule; 15] = [
+    pub const ALL: [Rule; 17] = [
         Rule::Grant,
         Rule::Membership,
         Rule::Attribute,
@@ -77,11 +81,13 @@ impl Rule {
         Rule::Password,
         Rule::Setting,
         Rule::Object,
+        Rule::ForeignDatabase,
+        Rule::OpenServer,
         Rule::Leak,
         Rule::Unproved,
     ];
 
-    /// "F1" to "F13" of the audit, "P1" and "P2" of the prober: stable, in findings, metrics and runbooks.
+    /// "F1" to "F15" of the audit, "P1" and "P2" of the prober: stable, in findings, metrics and runbooks.
     pub fn code(self) -> &'static str {
         match self {
             Rule::Grant => "F1",
@@ -97,6 +103,8 @@ impl Rule {
             Rule::Password => "F11",
             Rule::Setting => "F12",
             Rule::Object => "F13",
+            Rule::ForeignDatabase => "F14",
+            Rule::OpenServer => "F15",
             Rule::Leak => "P1",
             Rule::Unproved => "P2",
         }
@@ -120,10 +128,19 @@ impl Rule {
             | Rule::Login
             | Rule::Setting
             | Rule::Leak => Severity::Critical,
-            Rule::Unknown | Rule::RoleSetting | Rule::Password | Rule::Object | Rule::Unproved => {
-                Severity::Warning
-            }
+            Rule::Unknown
+            | Rule::RoleSetting
+            | Rule::Password
+            | Rule::Object
+            | Rule::ForeignDatabase
+            | Rule::OpenServer
+            | Rule::Unproved => Severity::Warning,
         }
+    }
+
+    /// Whether only external servers have this rule. Its findings name no tenant, so they block none.
+    pub fn is_of_external_servers(self) -> bool {
+        matches!(self, Rule::ForeignDatabase | Rule::OpenServer)
     }
 }
 

@@ -43,6 +43,7 @@ pub enum HbaProbeResult {
 }
 
 const TIMEOUT: Duration = Duration::from_secs(5);
+const TLS_ALERT: u8 = 21;
 const ANSWER_BYTES_MAX: usize = 64 << 10;
 
 impl HbaProbe {
@@ -61,6 +62,12 @@ impl HbaProbe {
 
     /// Runs the probe once.
     pub async fn go(&self) -> Result<HbaProbeResult, Error> {
+        let closed = || Error::retry("KNOCK", "PostgreSQL closed the connection");
+        self.response().await?.ok_or_else(closed)
+    }
+
+    /// The same. `None`: the connection was closed without an answer.
+    pub async fn response(&self) -> Result<Option<HbaProbeResult>, Error> {
         match tokio::time::timeout(TIMEOUT, self.connect()).await {
             Ok(response) => response,
             Err(_) => Err(Error::retry(
@@ -70,7 +77,7 @@ impl HbaProbe {
         }
     }
 
-    async fn connect(&self) -> Result<HbaProbeResult, Error> {
+    async fn connect(&self) -> Result<Option<HbaProbeResult>, Error> {
         let mut socket = TcpStream::connect((self.host.as_str(), self.port)).await?;
         probes::note_probe(socket.local_addr()?);
         // The messages are tiny, and Nagle's algorithm would add 40 ms to each probe.
@@ -97,7 +104,7 @@ impl HbaProbe {
     async fn send_startup<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         mut socket: S,
-    ) -> Result<HbaProbeResult, Error> {
+    ) -> Result<Option<HbaProbeResult>, Error> {
         let mut parameters = vec![("user", self.user.as_str()), ("database", self.database.as_str())];
         parameters.extend(self.replication.map(|kind| ("replication", kind)));
         let mut hello = BytesMut::new();
@@ -105,14 +112,21 @@ impl HbaProbe {
         socket.write_all(&hello).await?;
         let mut received = BytesMut::new();
         loop {
-            if socket.read_buf(&mut received).await? == 0 || received.len() > ANSWER_BYTES_MAX {
-                return Err(Error::retry("KNOCK", "PostgreSQL closed the connection"));
+            let read = match socket.read_buf(&mut received).await {
+                Err(error) if error.kind() == std::io::ErrorKind::ConnectionReset => 0,
+                read => read?,
+            };
+            // A TLS listener answers plain text with an alert, which is no message of PostgreSQL's.
+            if read == 0 || received.len() > ANSWER_BYTES_MAX || received.first() == Some(&TLS_ALERT) {
+                return Ok(None);
             }
             match Message::parse(&mut received)? {
                 None => {}
-                Some(Message::AuthenticationOk) => return Ok(HbaProbeResult::LetIn),
-                Some(Message::ErrorResponse(body)) => return Ok(HbaProbeResult::Refused(sqlstate(&body))),
-                Some(_) => return Ok(HbaProbeResult::AsksForPassword),
+                Some(Message::AuthenticationOk) => return Ok(Some(HbaProbeResult::LetIn)),
+                Some(Message::ErrorResponse(body)) => {
+                    return Ok(Some(HbaProbeResult::Refused(sqlstate(&body))));
+                }
+                Some(_) => return Ok(Some(HbaProbeResult::AsksForPassword)),
             }
         }
     }

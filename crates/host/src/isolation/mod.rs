@@ -1,8 +1,7 @@
 //! Checks isolation rules F1 to F13 on one instance: its catalogs, its files and the agent's own state.
 //!
 //! ```text
-//! shared_catalogs (F1–F7, F9, F13) · agent_state (F5) · logins (F10, F11) · hba (F8) · settings (F12) ─┐
-//! database: a few each round (F13) ────────────────────────────────────────────────────────────────────┴─► findings
+//! shared_catalogs (F1–F7, F9, F13) · agent_state (F5) · logins (F10, F11) · hba (F8) · settings (F12) ─► findings
 //! ```
 //! The checks never run a view, function or operator that a tenant wrote.
 
@@ -14,10 +13,7 @@ use std::collections::BTreeMap;
 
 use reeve_database::Error;
 use reeve_database::isolation::streams::Registered;
-use reeve_database::isolation::{
-    AllowedObjects, CheckTarget, begin, database, found, logins, shared_catalogs,
-};
-use reeve_domain::TenantId;
+use reeve_database::isolation::{AllowedObjects, CheckTarget, begin, found, logins, shared_catalogs};
 use reeve_domain::isolation::{ObservedFinding, Rule};
 
 use crate::handle::Host;
@@ -66,53 +62,6 @@ pub async fn foreign(host: &Host) -> Vec<ObservedFinding> {
         found(Rule::Hba, None, subject, "")
     });
     findings.collect()
-}
-
-/// The findings that keep one tenant from becoming active: server-wide ones, and its own. The number of other tenants
-/// hardly affects the cost.
-pub async fn check_tenant(
-    host: &Host,
-    allowed: &AllowedObjects,
-    tenant: &TenantId,
-) -> Result<Vec<ObservedFinding>, Error> {
-    let mut found = check(host, allowed, CheckTarget::One(tenant)).await?;
-    found.extend(check_database(host, allowed, tenant, tenant.as_str()).await?);
-    found.retain(|found| found.bars(tenant));
-    Ok(found)
-}
-
-/// The findings that would block the tenant if this side database became its own.
-pub async fn check_side_database(
-    host: &Host,
-    allowed: &AllowedObjects,
-    tenant: &TenantId,
-    database: &str,
-) -> Result<Vec<ObservedFinding>, Error> {
-    let mut found = shared_catalogs::check(
-        host.server(),
-        &mut begin(host.server()).await?,
-        allowed,
-        CheckTarget::One(tenant),
-    )
-    .await?;
-    // What is wrong elsewhere must not keep a tenant from being restored.
-    found.retain(|found| found.subject.contains(database));
-    found.extend(check_database(host, allowed, tenant, database).await?);
-    found.retain(|found| found.bars(tenant));
-    Ok(found)
-}
-
-/// Checks inside one of a tenant's databases.
-pub async fn check_database(
-    host: &Host,
-    allowed: &AllowedObjects,
-    tenant: &TenantId,
-    database: &str,
-) -> Result<Vec<ObservedFinding>, Error> {
-    database::check(host.server(), allowed, tenant, database, || {
-        registered_streams(host)
-    })
-    .await
 }
 
 fn registered_streams(host: &Host) -> Registered {

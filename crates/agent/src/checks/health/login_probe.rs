@@ -7,12 +7,13 @@ use reeve_database::Error;
 use reeve_database::identifiers::{Ident, RoleSuffix};
 use reeve_domain::TenantId;
 use reeve_domain::health::Cause;
-use reeve_host::Host;
 use sqlx::{Connection, PgConnection};
 use tokio::time::Instant;
 
 use super::password_cache::PasswordCache;
+use super::rejections::Rejection;
 use crate::credentials::Login;
+use crate::hosting::{BLOCKED, Hosting};
 
 /// A login that takes longer counts as failed.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -26,38 +27,47 @@ pub(super) struct LoginSuccess {
     pub schema_version: Option<u32>,
 }
 
-/// Whether the tenant has HBA rules and an enabled login.
-pub(super) fn has_hba_rules(host: &Host, logins: &BTreeMap<String, String>, tenant: &TenantId) -> bool {
+/// Whether the tenant has rules of admission and an enabled login.
+pub(super) fn is_served(hosting: &Hosting, logins: &BTreeMap<String, String>, tenant: &TenantId) -> bool {
     let has = |ending| logins.contains_key(Ident::role(tenant, ending).as_str());
-    (has(RoleSuffix::A) || has(RoleSuffix::B)) && host.hba().allowlist_of(tenant).is_some()
+    (has(RoleSuffix::A) || has(RoleSuffix::B)) && hosting.has_rules(tenant)
 }
 
 /// Probes the login. `None` if the registry returns no password. A rejected password may have been rotated, so the
 /// probe fetches it again and retries, unless a recent fetch did not help.
 pub(super) async fn probe(
-    host: &Host,
+    hosting: &Hosting,
     passwords: &PasswordCache,
     tenant: &TenantId,
-) -> Option<Result<LoginSuccess, (Cause, String)>> {
+) -> Option<Result<LoginSuccess, Error>> {
     let now = Instant::now();
     let login = passwords.login(tenant, now).await?;
-    let mut tried = try_once(host, tenant, &login).await;
+    let mut tried = try_once(hosting, tenant, &login).await;
     let is_refused = matches!(&tried, Err(error) if error.code() == WRONG_PASSWORD);
     if is_refused && passwords.may_refetch(tenant, now) {
         let login = passwords.fetch(tenant, now).await?;
-        tried = try_once(host, tenant, &login).await;
+        tried = try_once(hosting, tenant, &login).await;
     }
     if tried.is_ok() {
         passwords.note_accepted(tenant);
     }
-    Some(tried.map_err(|error| cause(&error)))
+    Some(tried)
 }
 
-async fn try_once(host: &Host, tenant: &TenantId, login: &Login) -> Result<LoginSuccess, Error> {
+async fn try_once(hosting: &Hosting, tenant: &TenantId, login: &Login) -> Result<LoginSuccess, Error> {
     let began = Instant::now();
     let attempt = async {
         let ending = login.slot.ending();
-        let mut session = host.as_tenant(tenant, ending, &login.password).await?;
+        let mut session = match hosting.as_tenant(tenant, ending, &login.password).await {
+            // The password is right, and the tenant is closed on purpose.
+            Err(error) if error.code() == BLOCKED => {
+                return Ok(LoginSuccess {
+                    took: began.elapsed(),
+                    schema_version: None,
+                });
+            }
+            opened => opened?,
+        };
         sqlx::query("SELECT 1").execute(&mut session).await?;
         let took = began.elapsed();
         let schema_version = schema_version(&mut session).await;
@@ -80,8 +90,17 @@ async fn schema_version(session: &mut PgConnection) -> Option<u32> {
     u32::try_from(found.ok()??).ok()
 }
 
+/// Why the role was rejected, if that is how the login failed.
+pub(super) fn rejection(error: &Error) -> Option<Rejection> {
+    match error.code() {
+        WRONG_PASSWORD => Some(Rejection::WrongPassword),
+        "28000" => Some(Rejection::Disabled),
+        _ => None,
+    }
+}
+
 /// Classifies a failed login.
-fn cause(error: &Error) -> (Cause, String) {
+pub(super) fn cause(error: &Error) -> (Cause, String) {
     let code = error.code();
     let cause = match code {
         "53300" => Cause::Full,

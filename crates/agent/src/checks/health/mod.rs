@@ -11,8 +11,10 @@
 
 mod login_probe;
 mod password_cache;
+mod rejections;
 mod schedule;
 
+pub use self::rejections::BrokenLogin;
 pub use self::schedule::HealthSchedule;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,14 +26,15 @@ use parking_lot::Mutex;
 use reeve_database::statistics::{self, DatabaseSize};
 use reeve_domain::TenantId;
 use reeve_domain::health::{Cause, DatabaseMeasurements, check_schedule};
-use reeve_host::Host;
 use tokio::sync::Notify;
 use tokio::time::{Instant, MissedTickBehavior};
 use tracing::warn;
 
 use self::password_cache::PasswordCache;
+use self::rejections::Rejections;
 use super::isolation::TenantSource;
 use crate::credentials::CredentialSource;
+use crate::hosting::Hosting;
 
 /// Consecutive failures before a tenant is reported as down. A single one may be a restart or a running step.
 const FAILURES_MIN: u32 = 2;
@@ -147,11 +150,12 @@ impl DatabaseHealth {
 /// Checks the health of all tenants of one instance. Cheap to clone.
 #[derive(Clone)]
 pub struct HealthChecker {
-    host: Host,
+    hosting: Hosting,
     plan: HealthPlan,
     tenants: Arc<dyn TenantSource>,
     passwords: Arc<PasswordCache>,
     results: Arc<Mutex<BTreeMap<TenantId, DatabaseHealth>>>,
+    rejections: Arc<Mutex<Rejections>>,
     /// How long the last round took.
     took: Arc<Mutex<Duration>>,
     news: Arc<Notify>,
@@ -160,17 +164,18 @@ pub struct HealthChecker {
 impl HealthChecker {
     /// Runs no check yet.
     pub fn new(
-        host: Host,
+        hosting: impl Into<Hosting>,
         plan: HealthPlan,
         tenants: Arc<dyn TenantSource>,
         credentials: Arc<dyn CredentialSource>,
     ) -> HealthChecker {
         HealthChecker {
-            host,
+            hosting: hosting.into(),
             plan,
             passwords: Arc::new(PasswordCache::new(credentials, tenants.clone())),
             tenants,
             results: Arc::default(),
+            rejections: Arc::default(),
             took: Arc::default(),
             news: Arc::default(),
         }
@@ -179,6 +184,16 @@ impl HealthChecker {
     /// The latest health of each tenant's database.
     pub fn results(&self) -> BTreeMap<TenantId, DatabaseHealth> {
         self.results.lock().clone()
+    }
+
+    /// The tenants whose login PostgreSQL rejects.
+    pub fn broken_logins(&self) -> BTreeMap<TenantId, BrokenLogin> {
+        self.rejections.lock().broken().clone()
+    }
+
+    /// Takes the tenant off [`HealthChecker::broken_logins`], until a probe finds its password wrong again.
+    pub fn note_login_set(&self, tenant: &TenantId) {
+        self.rejections.lock().note_set_again(tenant);
     }
 
     /// How long a probe's result stays valid. An older one is of a tenant that is no longer probed.
@@ -194,10 +209,10 @@ impl HealthChecker {
     /// Runs rounds whenever the instance is the primary.
     pub async fn run(self) {
         loop {
-            self.host.while_primary(self.run_rounds()).await;
+            self.hosting.while_primary(self.run_rounds()).await;
             self.results.lock().clear();
             self.passwords.keep_only(&BTreeSet::new());
-            self.host.wait_until_primary().await;
+            self.hosting.wait_until_primary().await;
             tokio::time::sleep(AFTER_PROMOTION).await;
         }
     }
@@ -217,8 +232,9 @@ impl HealthChecker {
         let began = Instant::now();
         let known = self.tenants.known();
         self.passwords.keep_only(&known);
+        self.rejections.lock().keep_only(&known);
         self.results.lock().retain(|id, _| known.contains(id));
-        match statistics::load_of_all(self.host.server()).await {
+        match statistics::load_of_all(self.hosting.server()).await {
             Ok(loads) => {
                 let mut results = self.results.lock();
                 // A database that was dropped has no row, and must be probed.
@@ -246,8 +262,9 @@ impl HealthChecker {
     }
 
     async fn probe_logins(&self, chosen: BTreeSet<TenantId>, began: Instant) {
+        let starts = self.hosting.starts();
         let tried = chosen.into_iter().map(|tenant| async move {
-            let tried = login_probe::probe(&self.host, &self.passwords, &tenant).await;
+            let tried = login_probe::probe(&self.hosting, &self.passwords, &tenant).await;
             (tenant, tried)
         });
         let tried: Vec<_> = stream::iter(tried).buffer_unordered(CONCURRENCY).collect().await;
@@ -259,7 +276,12 @@ impl HealthChecker {
             let verdict = tried.filter(|tried| tried.is_ok() || !touched.contains(&tenant));
             if let (Some(verdict), Some(health)) = (verdict, results.get_mut(&tenant)) {
                 is_unexplained |= verdict.is_err() && health.is_verified();
-                health.note(verdict);
+                match verdict.as_ref().map_err(login_probe::rejection) {
+                    Ok(_) => self.rejections.lock().note_accepted(&tenant, starts),
+                    Err(Some(why)) => self.rejections.lock().note_rejected(&tenant, starts, why),
+                    Err(None) => {}
+                }
+                health.note(verdict.map_err(|error| login_probe::cause(&error)));
             }
         }
         // The catalogs do not show this fault, so it may affect every tenant.
@@ -284,23 +306,22 @@ impl HealthChecker {
         }
     }
 
-    /// Chooses this round's tenants among those that have HBA rules and a login.
+    /// Chooses this round's tenants among those that are served here.
     fn chosen(&self, schedule: &mut HealthSchedule, known: &BTreeSet<TenantId>) -> BTreeSet<TenantId> {
-        let logins = self.host.desired_logins().checksums();
-        let with_hba_rules: BTreeSet<TenantId> = known
+        let logins = self.hosting.desired_logins().checksums();
+        let served: BTreeSet<TenantId> = known
             .iter()
-            .filter(|tenant| login_probe::has_hba_rules(&self.host, &logins, tenant))
+            .filter(|tenant| login_probe::is_served(&self.hosting, &logins, tenant))
             .cloned()
             .collect();
         let mut results = self.results.lock();
         // Routine probes go to verified tenants only: one that already fails cannot reveal a fault that affects all.
         let is_verified = |id: &TenantId| results.get(id).is_some_and(DatabaseHealth::is_verified);
-        let (verified, mut due): (BTreeSet<_>, BTreeSet<_>) =
-            with_hba_rules.iter().cloned().partition(is_verified);
+        let (verified, mut due): (BTreeSet<_>, BTreeSet<_>) = served.iter().cloned().partition(is_verified);
         let count = u32::try_from(verified.len()).unwrap_or(u32::MAX);
         let period = self.plan.login_every.min(ANY_LOGIN_EVERY * count);
         due.extend(schedule.logins.next(&verified, self.plan.every, period));
-        let least = self.plan.least_tries(with_hba_rules.len());
+        let least = self.plan.least_tries(served.len());
         let chosen = schedule.tries(&results, &due, self.plan.tries, least);
         let now = Instant::now();
         for (_, health) in results.iter_mut().filter(|(id, _)| chosen.contains(*id)) {
@@ -323,7 +344,7 @@ impl HealthChecker {
         };
         let chosen = schedule.sizes.next(&due, self.plan.databases);
         let queries = chosen.into_iter().map(|tenant| async move {
-            let result = statistics::size_of(self.host.server(), &tenant).await;
+            let result = statistics::size_of(self.hosting.server(), &tenant).await;
             (tenant, result)
         });
         let result: Vec<_> = stream::iter(queries)

@@ -28,6 +28,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, warn};
 
 use self::results::{Identity, Lane, Observed, Results};
+use crate::hosting::Hosting;
 
 const FILE: &str = "integrity.json";
 /// A crash of PostgreSQL resets its counters, so they are read often.
@@ -51,23 +52,44 @@ pub struct IntegrityPlan {
 
 /// A cloneable handle on the results.
 #[derive(Clone)]
-pub struct IntegrityChecker {
+pub struct IntegrityChecker(Option<Checker>);
+
+impl IntegrityChecker {
+    /// Starts the tasks, which run as long as the agent does. An external server's files are out of reach, so nothing
+    /// is reported of it, and the registry shows its databases as not checked.
+    pub fn start(
+        hosting: impl Into<Hosting>,
+        api: Api,
+        plan: IntegrityPlan,
+        data_dir: &Path,
+    ) -> IntegrityChecker {
+        let host = hosting.into().own().cloned();
+        IntegrityChecker(host.map(|host| Checker::start(host, api, plan, data_dir)))
+    }
+
+    /// What is known of each database.
+    pub fn report(&self) -> v1::IntegrityReport {
+        self.0.as_ref().map(Checker::report).unwrap_or_default()
+    }
+}
+
+#[derive(Clone)]
+struct Checker {
     host: Host,
     plan: IntegrityPlan,
     results: Arc<Mutex<Results>>,
     refreshing: Arc<tokio::sync::Mutex<()>>,
 }
 
-impl IntegrityChecker {
-    /// Starts the tasks, which run as long as the agent does.
-    pub fn start(host: Host, api: Api, plan: IntegrityPlan, data_dir: &Path) -> IntegrityChecker {
+impl Checker {
+    fn start(host: Host, api: Api, plan: IntegrityPlan, data_dir: &Path) -> Checker {
         let path = data_dir.join(FILE);
         let results = Arc::new(Mutex::new(Results::load(
             &path,
             plan.every,
             host.installation().has_data(),
         )));
-        let checker = IntegrityChecker {
+        let checker = Checker {
             host,
             plan,
             results,
@@ -84,8 +106,7 @@ impl IntegrityChecker {
         checker
     }
 
-    /// What is known of each database.
-    pub fn report(&self) -> v1::IntegrityReport {
+    fn report(&self) -> v1::IntegrityReport {
         self.results.lock().report(now_ms())
     }
 

@@ -5,6 +5,8 @@
 //! ```
 
 mod delivery;
+mod open_server;
+pub mod rules;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,17 +18,20 @@ use reeve_database::isolation::{AllowedObjects, CheckTarget, found};
 use reeve_domain::TenantId;
 use reeve_domain::health::check_schedule;
 use reeve_domain::isolation::{CheckCoverage, NOBODYS, OPEN_MAX, ObservedFinding, Rule};
-use reeve_host::Host;
-use reeve_host::isolation::{check, check_database};
 use reeve_host::round_robin::RoundRobin;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
 use self::delivery::DeliveryState;
+use self::open_server::OpenServerCheck;
+use self::rules::{check, check_database};
+use crate::hosting::Hosting;
 
 /// The most findings of one rule about one tenant. More would crowd out other tenants' findings.
 const ALIKE_MAX: usize = 10;
+/// An operator needs the name of each foreign database, to close or list it.
+const FOREIGN_DATABASES_MAX: usize = 100;
 
 /// Which tenants this server hosts, and which of them a step is working on.
 pub trait TenantSource: Send + Sync {
@@ -91,7 +96,7 @@ impl IsolationPlan {
 /// Runs the isolation checks of one instance, and holds their findings. Cheap to clone.
 #[derive(Clone)]
 pub struct IsolationChecker {
-    host: Host,
+    hosting: Hosting,
     plan: Arc<IsolationPlan>,
     tenants: Arc<dyn TenantSource>,
     state: Arc<Mutex<FindingsState>>,
@@ -108,9 +113,13 @@ struct FindingsState {
 
 impl IsolationChecker {
     /// Runs no check yet.
-    pub fn new(host: Host, plan: IsolationPlan, tenants: Arc<dyn TenantSource>) -> IsolationChecker {
+    pub fn new(
+        hosting: impl Into<Hosting>,
+        plan: IsolationPlan,
+        tenants: Arc<dyn TenantSource>,
+    ) -> IsolationChecker {
         IsolationChecker {
-            host,
+            hosting: hosting.into(),
             plan: Arc::new(plan),
             tenants,
             state: Arc::default(),
@@ -169,7 +178,7 @@ impl IsolationChecker {
     pub async fn round(&self, schedule: &mut IsolationSchedule) -> Result<RoundResult, Error> {
         let began = Instant::now();
         let known = self.tenants.known();
-        let mut found = check(&self.host, &self.plan.allowed, CheckTarget::All(&known)).await?;
+        let mut found = check(&self.hosting, &self.plan.allowed, CheckTarget::All(&known)).await?;
         let kept = self
             .tenants
             .departed()
@@ -180,11 +189,18 @@ impl IsolationChecker {
         let mut scope = CheckCoverage::default();
         // A tenant that a step is working on is skipped, since it may be half changed or locked.
         let idle = &known - &self.tenants.touched_since(began);
+        let server = self.hosting.server();
+        if server.is_shared() {
+            let tried = schedule
+                .open_server
+                .check(server, idle.first(), self.plan.probe_every);
+            found.extend(tried.await?);
+        }
         for tenant in schedule
             .round_robin
             .next(&idle, self.plan.databases_of(known.len()))
         {
-            match check_database(&self.host, &self.plan.allowed, &tenant, tenant.as_str()).await {
+            match check_database(&self.hosting, &self.plan.allowed, &tenant, tenant.as_str()).await {
                 Ok(more) => {
                     found.extend(more);
                     schedule.failures.remove(&tenant);
@@ -267,7 +283,11 @@ fn most_severe(mut found: Vec<ObservedFinding>) -> (Vec<ObservedFinding>, bool) 
     for one in found {
         let rank = alike.entry((one.rule, one.tenant.clone())).or_default();
         *rank += 1;
-        match *rank <= ALIKE_MAX {
+        let most = match one.rule {
+            Rule::ForeignDatabase => FOREIGN_DATABASES_MAX,
+            _ => ALIKE_MAX,
+        };
+        match *rank <= most {
             true => ranked.push((one.rule.severity(), *rank, one)),
             false => drop(more.insert((one.rule, one.tenant))),
         }
@@ -287,6 +307,7 @@ fn most_severe(mut found: Vec<ObservedFinding>) -> (Vec<ObservedFinding>, bool) 
 pub struct IsolationSchedule {
     number: u64,
     round_robin: RoundRobin,
+    open_server: OpenServerCheck,
     /// How often in a row the check of each database has failed.
     failures: BTreeMap<TenantId, u32>,
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use postgres_protocol::message::frontend::startup_message;
+use reeve_agent::checks::isolation::rules::check_tenant;
 use reeve_agent::checks::isolation::{
     IsolationChecker, IsolationPlan, IsolationSchedule, RoundResult, TenantSource,
 };
@@ -29,7 +30,7 @@ use reeve_database::tenant::Slot;
 use reeve_domain::TenantId;
 use reeve_domain::isolation::{ObservedFinding, Rule};
 use reeve_host::Host;
-use reeve_host::isolation::{check, check_tenant, plans};
+use reeve_host::isolation::{check, plans};
 use reeve_host::members::standbys::STANDBY;
 use reeve_host::outcome::Outcome;
 use reeve_proto::v1::step_report::Outcome as Reported;
@@ -130,7 +131,7 @@ impl TwoTenants {
         // The check of a single tenant has the same findings that block it.
         for case in [&self.a, &self.b] {
             let one = &case.tenant.id;
-            let single = check_tenant(self.host(), &allowed(), one).await.unwrap();
+            let single = check_tenant(&self.a.hosting, &allowed(), one).await.unwrap();
             let single: BTreeSet<ObservedFinding> = single.into_iter().collect();
             let of_all = found.iter().filter(|found| found.bars(one)).cloned();
             assert_eq!(single, of_all.collect(), "after {}", seed.does);
@@ -179,15 +180,15 @@ impl TwoTenants {
 
     /// Runs the repair for the violation's rule only.
     async fn auto_repair(&self, seed: &Seed) -> Result<bool, Error> {
-        let (host, allowed, rules) = (self.host(), allowed(), BTreeSet::from([seed.rule]));
+        let (hosting, allowed, rules) = (&self.a.hosting, allowed(), BTreeSet::from([seed.rule]));
         let of = match seed.breaks {
             'a' => Some(&self.a.tenant.id),
             'b' => Some(&self.b.tenant.id),
             _ => None,
         };
         match of {
-            Some(tenant) => repair::tenant(host, &allowed, tenant, &rules, None).await,
-            None => repair::instance(host, &allowed, &rules).await,
+            Some(tenant) => repair::tenant(hosting, &allowed, tenant, &rules, None).await,
+            None => repair::instance(hosting, &allowed, &rules).await,
         }
     }
 
@@ -248,6 +249,8 @@ async fn a_clean_instance_has_no_finding_and_each_violation_has_its_own() {
     // These are found by probes, and covered by the probes' tests.
     let probers = [Rule::Leak, Rule::Unproved];
     seeded.extend(own.into_iter().chain(probers));
+    // The tests of external groups cover these.
+    seeded.extend([Rule::ForeignDatabase, Rule::OpenServer]);
     assert_eq!(seeded, Rule::ALL.into(), "a rule that is not seeded");
 }
 
@@ -282,7 +285,7 @@ async fn a_tenants_finding_blocks_only_that_tenant() {
     assert!(matches!(pair.b.forward("audit").await.unwrap(), Outcome::Done(_)));
     // An instance-wide finding blocks every tenant.
     pair.run("postgres", "CREATE ROLE intruder SUPERUSER").await;
-    let found = check_tenant(pair.host(), &allowed(), &pair.b.tenant.id)
+    let found = check_tenant(&pair.a.hosting, &allowed(), &pair.b.tenant.id)
         .await
         .unwrap();
     assert_eq!(found.len(), 1, "{found:#?}");
@@ -340,9 +343,11 @@ async fn a_session_in_another_tenants_database_is_found_and_ended() {
 
     // The HBA rules, the grant and the session can all be repaired automatically.
     let every = REPAIRABLE.into();
-    repair::instance(pair.host(), &allowed(), &every).await.unwrap();
+    repair::instance(&pair.a.hosting, &allowed(), &every)
+        .await
+        .unwrap();
     for tenant in [&a, &b] {
-        repair::tenant(pair.host(), &allowed(), tenant, &every, None)
+        repair::tenant(&pair.a.hosting, &allowed(), tenant, &every, None)
             .await
             .unwrap();
     }
@@ -409,9 +414,11 @@ async fn forbidden_sessions_of_every_kind_are_found_and_ended() {
 
     // The repair terminates all of them, whether or not their role is a tenant's.
     let rules = BTreeSet::from([Rule::Session, Rule::Clear]);
-    repair::instance(pair.host(), &allowed(), &rules).await.unwrap();
+    repair::instance(&pair.a.hosting, &allowed(), &rules)
+        .await
+        .unwrap();
     for tenant in pair.known() {
-        repair::tenant(pair.host(), &allowed(), &tenant, &rules, None)
+        repair::tenant(&pair.a.hosting, &allowed(), &tenant, &rules, None)
             .await
             .unwrap();
     }
@@ -485,7 +492,7 @@ async fn a_tenants_changes_to_its_own_role_are_found_and_repaired() {
     assert_eq!(rules(found), [Rule::RoleSetting, Rule::Password].into());
 
     let every = REPAIRABLE.into();
-    repair::tenant(pair.host(), &allowed(), tenant, &every, Some(&pair.a.login))
+    repair::tenant(&pair.a.hosting, &allowed(), tenant, &every, Some(&pair.a.login))
         .await
         .unwrap();
     let left = pair.audit().await;
@@ -654,7 +661,7 @@ async fn unsafe_hba_rules_are_found_and_repaired_even_if_they_lock_the_agent_out
         assert!(Instant::now() < until, "the agent was not locked out");
     }
     assert_eq!(pair.host().config_files().foreign_files().await, files);
-    repair::instance(pair.host(), &allowed(), &[Rule::Hba].into())
+    repair::instance(&pair.a.hosting, &allowed(), &[Rule::Hba].into())
         .await
         .unwrap();
     assert_eq!(std::fs::read_to_string(&hba).unwrap(), before);
@@ -748,7 +755,7 @@ async fn names_with_sql_in_them_break_no_check_or_repair() {
     let reported = found.iter().filter(|f| f.subject.contains("DROP ROLE"));
     assert_eq!(reported.count(), 2, "{found:#?}");
     repair::tenant(
-        pair.host(),
+        &pair.a.hosting,
         &allowed(),
         &pair.a.tenant.id,
         &REPAIRABLE.into(),
@@ -902,7 +909,7 @@ async fn rounds_report_the_results_of_probes(pair: &TwoTenants) {
         reports(round, Rule::Unproved, unproved)
     })
     .await;
-    repair::instance(pair.host(), &allowed(), &[Rule::Hba].into())
+    repair::instance(&pair.a.hosting, &allowed(), &[Rule::Hba].into())
         .await
         .unwrap();
     until_reported(&checker, "a repaired leak", |round| {

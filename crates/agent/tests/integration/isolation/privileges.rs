@@ -2,10 +2,10 @@
 
 use std::process::{Command, Output};
 
+use reeve_agent::checks::isolation::rules::check_tenant;
 use reeve_database::provision::CANARY;
 use reeve_database::scram::random_password;
 use reeve_domain::isolation::Rule;
-use reeve_host::isolation::check_tenant;
 use sqlx::{AssertSqlSafe, Connection};
 
 use crate::fixture::{FORBIDDEN, TestInstance, TestTenant, allowed};
@@ -120,7 +120,7 @@ async fn a_tenant_cannot_take_a_base_backup_and_a_login_that_could_is_found() {
     run(&bench, "postgres", alter("REPLICATION")).await;
     let taken = copy(&bench, &case, "database").stdout.len();
     assert!(taken > 10 << 20, "{taken} bytes: then nothing was tried above");
-    let found = check_tenant(&bench.host, &allowed(), &case.tenant.id)
+    let found = check_tenant(&case.hosting, &allowed(), &case.tenant.id)
         .await
         .unwrap();
     let is_found = found

@@ -1,6 +1,7 @@
 //! Output for isolation findings, scans, and the time of each instance's last isolation check.
 
 use reeve_client::v1;
+use reeve_domain::isolation::Rule;
 use serde::Serialize;
 
 use crate::output::{
@@ -30,6 +31,9 @@ pub struct InstanceCheck {
     /// Since the last round that came to its end; none when there was none.
     pub last_round_ms: Option<u64>,
     pub open_findings: u32,
+    /// The rules that cannot be checked on an external server, each with the reason.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub not_checked: Vec<String>,
 }
 
 impl From<v1::Finding> for Finding {
@@ -58,6 +62,7 @@ impl From<v1::Audited> for InstanceCheck {
             group: audited.group,
             last_round_ms: audited.last_round.map(ago_ms),
             open_findings: audited.open_findings,
+            not_checked: audited.not_checked,
         }
     }
 }
@@ -131,10 +136,30 @@ impl Report {
                 one.open_findings.to_string(),
             ]
         };
-        table(
+        let page = table(
             ["AGENT", "GROUP", "CHECKED", "OPEN"],
             self.audited.iter().map(row),
-        )
+        );
+        let notes = self.notes();
+        match notes.is_empty() {
+            true => page,
+            false => page.and(Page::sentences(notes.join("\n"))),
+        }
+    }
+
+    /// The remedies of external servers' open findings, and the rules that are not checked there.
+    fn notes(&self) -> Vec<String> {
+        let of_servers = self.findings.iter().filter(|finding| {
+            finding.close_time.is_empty()
+                && !finding.detail.is_empty()
+                && Rule::parse(&finding.rule).is_some_and(Rule::is_of_external_servers)
+        });
+        let remedies = of_servers.map(|one| format!("To fix {} in {}: {}", one.rule, one.group, one.detail));
+        let skipped = self.audited.iter().flat_map(|one| {
+            let line = move |rule| format!("Not checked in {}: {rule}", one.group);
+            one.not_checked.iter().map(line)
+        });
+        remedies.chain(skipped).collect()
     }
 }
 
@@ -189,6 +214,22 @@ impl From<v1::Operation> for Scan {
     }
 }
 
+impl Scan {
+    /// Counts the checks that passed, and names what was not checked.
+    fn summary(&self) -> String {
+        let skipped = self
+            .proof
+            .iter()
+            .filter_map(|line| line.strip_prefix("not checked: "));
+        let skipped: Vec<&str> = skipped.filter_map(|what| what.split(": ").next()).collect();
+        let passed = self.proof.len() - skipped.len();
+        match skipped.is_empty() {
+            true => format!("{passed} checks"),
+            false => format!("{passed} checks; not checked: {}", skipped.join(", ")),
+        }
+    }
+}
+
 #[derive(Debug, Serialize)]
 pub struct Scans {
     pub scans: Vec<Scan>,
@@ -209,7 +250,7 @@ impl Show for Scans {
         let row = |scan: &Scan| {
             let walls = if scan.stands { "ok" } else { "FAILED" };
             let what = match scan.stands {
-                true => format!("{} checks", scan.proof.len()),
+                true => scan.summary(),
                 false => scan.detail.clone(),
             };
             vec![

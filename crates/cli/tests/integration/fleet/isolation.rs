@@ -128,6 +128,7 @@ async fn whatever_breaks_is_found_within_a_minute() -> Result<()> {
     let (broken, intruder) = break_every_wall(agent.postgres(), [&a, &b]).await?;
     let probers = [Rule::Leak, Rule::Unproved];
     let audits = Rule::ALL.into_iter().filter(|rule| !probers.contains(rule));
+    let audits = audits.filter(|rule| !rule.is_of_external_servers());
     ensure!(broken.keys().copied().eq(audits), "{broken:?}");
     until("every broken wall to be told", FOUND_WITHIN, async || {
         tokio::time::sleep(Duration::from_secs(1)).await;

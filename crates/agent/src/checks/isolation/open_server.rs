@@ -1,0 +1,110 @@
+//! F15: tries whether an external server accepts connections without TLS, or without a password.
+//!
+//! An attempt ends when the server asks for the password, so none is sent.
+
+use std::time::Duration;
+
+use reeve_database::identifiers::{Ident, RoleSuffix};
+use reeve_database::isolation::found;
+use reeve_database::server::connector::Transport;
+use reeve_database::{Error, Server};
+use reeve_domain::TenantId;
+use reeve_domain::isolation::{ObservedFinding, Rule};
+use reeve_host::hba::probe::{HbaProbe, HbaProbeResult};
+use tokio::time::Instant;
+
+const WITHOUT_TLS: (&str, &str) = (
+    "the server accepts connections without TLS",
+    "require TLS at the provider: rds.force_ssl, ssl_mode, require_secure_transport, or only hostssl in pg_hba.conf",
+);
+const WITHOUT_PASSWORD: (&str, &str) = (
+    "the server accepts logins without a password",
+    "replace trust with scram-sha-256 in pg_hba.conf; until then any client can log in as any tenant",
+);
+
+/// Remembers when the server last refused every attempt. It logs each refusal, so those are repeated rarely.
+#[derive(Debug, Default)]
+pub(super) struct OpenServerCheck {
+    /// When, and whether a tenant's login was among the attempts.
+    passed: Option<(Instant, bool)>,
+}
+
+impl OpenServerCheck {
+    /// Tries as the account and as one tenant, since the server's rules may differ by role and database. Fails if an
+    /// attempt is inconclusive.
+    pub(super) async fn check(
+        &mut self,
+        server: &Server,
+        tenant: Option<&TenantId>,
+        every: Duration,
+    ) -> Result<Vec<ObservedFinding>, Error> {
+        let connector = server.connector();
+        let Transport::Tls { host, ca, .. } = &connector.transport else {
+            return Ok(Vec::new());
+        };
+        let is_recent =
+            |(at, had_tenant): (Instant, bool)| at.elapsed() < every && (had_tenant || tenant.is_none());
+        if self.passed.is_some_and(is_recent) {
+            return Ok(Vec::new());
+        }
+        let account = (connector.account.clone(), "postgres".to_owned());
+        let login = tenant.map(|id| (Ident::role(id, RoleSuffix::A).as_str().to_owned(), id.to_string()));
+        let mut open = Vec::new();
+        for (user, database) in [account].into_iter().chain(login) {
+            for tls in [true, false] {
+                let attempt = HbaProbe {
+                    host: host.clone(),
+                    port: connector.port,
+                    ca: ca.clone(),
+                    user: user.clone(),
+                    database: database.clone(),
+                    replication: None,
+                    tls,
+                };
+                open.extend(judge(tls, attempt.response().await?)?);
+            }
+        }
+        self.passed = open.is_empty().then(|| (Instant::now(), tenant.is_some()));
+        let finding = |(subject, remedy): (&str, &str)| found(Rule::OpenServer, None, subject, remedy);
+        Ok(open.into_iter().map(finding).collect())
+    }
+}
+
+/// What one response shows to be open. `None`: the server closed the connection, as a proxy does that requires TLS.
+fn judge(tls: bool, response: Option<HbaProbeResult>) -> Result<Vec<(&'static str, &'static str)>, Error> {
+    let inconclusive = |why: &str| Err(Error::retry("INCONCLUSIVE", format!("F15: the server {why}")));
+    match (tls, response) {
+        (true, None) => inconclusive("closed a connection with TLS"),
+        // The server is full, starting or stopping.
+        (_, Some(HbaProbeResult::Refused(code))) if code.starts_with("53") || code.starts_with("57") => {
+            inconclusive(&format!("answered with {code}"))
+        }
+        (true, Some(HbaProbeResult::LetIn)) => Ok(vec![WITHOUT_PASSWORD]),
+        (false, Some(HbaProbeResult::LetIn)) => Ok(vec![WITHOUT_TLS, WITHOUT_PASSWORD]),
+        (false, Some(HbaProbeResult::AsksForPassword)) => Ok(vec![WITHOUT_TLS]),
+        _ => Ok(Vec::new()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use HbaProbeResult::{AsksForPassword, LetIn, Refused};
+
+    use super::*;
+
+    #[test]
+    fn only_a_refusal_passes_and_a_full_server_proves_nothing() {
+        for (tls, response, expected) in [
+            (true, Some(AsksForPassword), Some(vec![])),
+            (true, Some(LetIn), Some(vec![WITHOUT_PASSWORD])),
+            (true, None, None),
+            (false, None, Some(vec![])),
+            (false, Some(Refused("28000".into())), Some(vec![])),
+            (false, Some(Refused("53300".into())), None),
+            (false, Some(AsksForPassword), Some(vec![WITHOUT_TLS])),
+            (false, Some(LetIn), Some(vec![WITHOUT_TLS, WITHOUT_PASSWORD])),
+        ] {
+            assert_eq!(judge(tls, response.clone()).ok(), expected, "{tls} {response:?}");
+        }
+    }
+}

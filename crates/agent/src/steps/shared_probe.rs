@@ -1,0 +1,52 @@
+//! The step `probe` on a shared server, where privileges alone keep a tenant out of other databases.
+//!
+//! PostgreSQL checks the privilege only after the password, so each attempt is a real login. No attempt is made at a
+//! database that is not Reeve's.
+
+use reeve_database::Error;
+use reeve_database::identifiers::Ident;
+use reeve_database::isolation::attempts::refusal;
+use reeve_host::outcome::{Outcome, Proof, StepResult};
+
+use super::{Context, probe};
+use crate::hosting::BLOCKED;
+
+/// Verifies the tenant's isolation as far as its login gets.
+pub(super) async fn run(context: &Context<'_>) -> StepResult {
+    let mut proof = Proof::default();
+    proof.lines.push(check_login(context).await?);
+    proof.lines.push(match probe::check_escapes(context).await {
+        Err(error) if error.code() == BLOCKED => {
+            "not checked: escapes from its database: the tenant is blocked, so it cannot connect".to_owned()
+        }
+        other => other?,
+    });
+    let server = context.hosting.server();
+    let login = context.login()?;
+    let role = Ident::role(&context.tenant.id, login.slot.ending());
+    let canary = ("the canary database", server.canary().to_owned());
+    let neighbour = probe::neighbour(context).await?;
+    let neighbour = neighbour.map(|database| ("another tenant's database", database));
+    for (what, database) in [canary].into_iter().chain(neighbour) {
+        let Some(code) = refusal(server, role.as_str(), &login.password, &database).await? else {
+            return Err(Error::permanent(
+                "LEAK",
+                format!("{what}: the tenant's login was admitted"),
+            ));
+        };
+        proof.lines.push(probe::check_refusal(what, &code)?);
+        context.progress.keep_alive();
+    }
+    proof.lines.push(check_login(context).await?);
+    Ok(Outcome::Done(proof))
+}
+
+/// The positive control. A blocked tenant's refusal shows that its password is right.
+async fn check_login(context: &Context<'_>) -> Result<String, Error> {
+    match probe::check_login(context).await {
+        Err(error) if error.code() == BLOCKED => {
+            Ok("the tenant's password is accepted, and its database is closed to it".to_owned())
+        }
+        other => other,
+    }
+}

@@ -1,0 +1,29 @@
+//! Logs in with a tenant's password to a database that must refuse it.
+
+use sqlx::Connection;
+
+use crate::error::{Error, sqlstate_of};
+use crate::server::settings::SessionSettings;
+use crate::server::{PROBE, Server, connect};
+
+/// The SQLSTATE with which the server refused the login. `None`: it was admitted, and the session is closed unused.
+pub async fn refusal(
+    server: &Server,
+    role: &str,
+    password: &str,
+    database: &str,
+) -> Result<Option<String>, Error> {
+    let connector = server.connector();
+    let options = connector.options(SessionSettings::unprivileged(connector.major), role, database);
+    match connect(&options.password(password).application_name(PROBE)).await {
+        Ok(session) => {
+            // The result is known, so an error in closing does not matter.
+            let _ = session.close().await;
+            Ok(None)
+        }
+        Err(error) => match sqlstate_of(&error) {
+            Some(code) => Ok(Some(code)),
+            None => Err(error.into()),
+        },
+    }
+}

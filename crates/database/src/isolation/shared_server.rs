@@ -1,0 +1,194 @@
+//! The queries that differ on a shared server, where most roles and databases are not Reeve's.
+//!
+//! They find what gives one of this cluster's tenants more, and what lets an unprivileged foreign role into one of its
+//! databases. A foreign object with a tenant's name is foreign too.
+
+use reeve_domain::isolation::{ObservedFinding, Rule};
+use sqlx::PgConnection;
+
+use super::shared_catalogs::{tenant_in, tenant_of};
+use super::{AllowedObjects, found};
+use crate::error::Error;
+use crate::server::Server;
+
+/// Whether a row of `pg_roles` is an administrator, who could reach any database whatever Reeve revokes. Two providers'
+/// administrator roles have no attribute that shows it.
+macro_rules! is_administrator {
+    () => {
+        "(rolsuper OR rolcreaterole OR rolreplication OR rolname IN ('rds_superuser', 'azure_pg_admin'))"
+    };
+}
+
+/// With the parameters and the order of `shared_catalogs`' queries. Only Reeve's roles and databases have a `tenant`.
+macro_rules! check_query {
+    ($($part:expr),* $(,)?) => {
+        concat!(
+            "WITH roles (oid, name, ours, tenant, trusted) AS MATERIALIZED (
+                SELECT oid, rolname, ours, CASE WHEN ours THEN ", tenant_of!("rolname"), " END,
+                    rolname = ANY ($1) OR NOT ours AND ", is_administrator!(), "
+                FROM (SELECT *, oid IN {our_roles} AS ours FROM pg_roles) AS r),
+             dbs (oid, name, ours, tenant) AS MATERIALIZED (
+                SELECT oid, datname, ours, CASE WHEN ours THEN ", tenant_in!("datname"), " END
+                FROM (SELECT oid, datname, oid IN {our_databases} AS ours FROM pg_database) AS d),
+             findings (tenant, subject) AS (", $($part),*, ")
+             SELECT tenant, subject FROM (SELECT DISTINCT tenant, subject FROM findings) AS each
+             WHERE ($3::text IS NULL OR tenant IS NULL OR tenant = $3) AND $2::text[] IS NOT NULL
+             ORDER BY row_number() OVER (PARTITION BY tenant ORDER BY subject), tenant NULLS LAST LIMIT 2000"
+        )
+    };
+}
+
+pub(super) const CHECK_QUERIES: [(Rule, &str); 6] = [
+    (
+        Rule::Grant,
+        check_query!(
+            "WITH a AS MATERIALIZED (
+                SELECT d.oid, d.datdba, g.grantee, g.privilege_type, g.is_grantable FROM pg_database d
+                CROSS JOIN LATERAL aclexplode(coalesce(d.datacl, acldefault('d', d.datdba))) g
+                WHERE d.datallowconn OR d.datacl IS NOT NULL OR d.datname !~ '_new_[0-9a-f]{16}$')
+             SELECT CASE WHEN b.ours THEN b.tenant ELSE r.tenant END, format('database %s: %s to %s', b.name,
+                a.privilege_type, CASE a.grantee WHEN 0 THEN 'PUBLIC' ELSE coalesce(r.name::text, 'a dropped role') END)
+             FROM a JOIN dbs b ON b.oid = a.oid LEFT JOIN roles r ON r.oid = a.grantee
+             WHERE a.grantee <> a.datdba AND r.trusted IS NOT true AND CASE WHEN b.ours
+                THEN a.is_grantable OR (r.tenant = b.tenant) IS NOT true
+                ELSE r.tenant IS NOT NULL AND b.name <> ALL ($2) END
+             UNION ALL
+             -- A tenant's role owns a database, or a tenant's database has lost its owner.
+             SELECT coalesce(t.tenant, o.tenant), format('database %s: owned by %s', b.name, o.name)
+             FROM dbs b JOIN pg_database d ON d.oid = b.oid JOIN roles o ON o.oid = d.datdba
+             LEFT JOIN roles t ON t.name = b.name
+             WHERE NOT b.ours AND coalesce(t.tenant, o.tenant) IS NOT NULL AND b.name <> ALL ($2)"
+        ),
+    ),
+    (
+        Rule::Membership,
+        check_query!(
+            // Every way across a tenant's boundary has a direct membership that crosses it.
+            "SELECT coalesce(g.tenant, m.tenant), format('role %s: member of %s', m.name, g.name)
+             FROM pg_auth_members c JOIN roles m ON m.oid = c.member JOIN roles g ON g.oid = c.roleid
+             WHERE CASE
+                WHEN NOT m.ours THEN NOT m.trusted AND (g.ours OR g.name = {account})
+                -- The cluster's mark is a member of all its roles.
+                WHEN m.tenant IS NULL THEN false
+                WHEN m.tenant IS DISTINCT FROM g.tenant THEN true
+                ELSE m.name ~ '_(read|login)$'
+                    OR m.name ~ '_ro[0-9a-f]{12}$' AND g.name !~ '_(read|login)$'
+                    OR m.name ~ '_rw[0-9a-f]{12}$' AND g.name !~ '^t_[0-9a-f]{12}(_login)?$'
+                    OR g.name ~ '_login$' AND m.name !~ '_r[ow][0-9a-f]{12}$'
+                    OR g.name ~ '_(dump|r[ow][0-9a-f]{12})$' AND m.name !~ '_dump$' END"
+        ),
+    ),
+    (
+        Rule::Attribute,
+        check_query!(
+            "SELECT NULL::text, format('role %s: has more than a control role needs', r.name)
+             FROM roles r JOIN pg_roles a ON a.oid = r.oid
+             WHERE r.ours AND r.tenant IS NULL
+               AND (a.rolsuper OR a.rolcreaterole OR a.rolcreatedb OR a.rolreplication OR a.rolbypassrls OR a.rolcanlogin)"
+        ),
+    ),
+    (
+        Rule::Reference,
+        check_query!(
+            "SELECT coalesce(b.tenant, r.tenant), format('database %s: an object in %s refers to role %s', b.name, s.classid::regclass, r.name)
+             FROM (SELECT DISTINCT dbid, classid, refobjid FROM pg_shdepend
+                WHERE refclassid = 'pg_authid'::regclass AND ($3::text IS NULL
+                    OR dbid = ANY (ARRAY(SELECT oid FROM dbs WHERE tenant = $3))
+                    OR refobjid = ANY (ARRAY(SELECT oid FROM roles WHERE tenant = $3)))) s
+             JOIN roles r ON r.oid = s.refobjid JOIN dbs b ON b.oid = s.dbid
+             WHERE NOT r.trusted AND CASE WHEN r.ours
+                THEN r.tenant <> coalesce(b.tenant, '') AND b.name <> ALL ($2)
+                -- A tenant of another cluster.
+                ELSE b.ours AND ", tenant_of!("r.name"), " IS NOT NULL END"
+        ),
+    ),
+    (
+        Rule::Session,
+        check_query!(
+            "SELECT coalesce(b.tenant, r.tenant), format('%s: is connected %s',
+                coalesce('role ' || a.usename::text, 'a dropped role'),
+                coalesce('to database ' || a.datname::text, 'for replication'))
+             FROM pg_stat_activity a LEFT JOIN roles r ON r.oid = a.usesysid LEFT JOIN dbs b ON b.oid = a.datid
+             WHERE a.backend_type IN ('client backend', 'walsender') AND a.state IS DISTINCT FROM 'starting'
+               AND r.trusted IS NOT true AND CASE WHEN b.ours
+                THEN (r.tenant = b.tenant) IS NOT true
+                ELSE r.tenant IS NOT NULL AND coalesce(a.datname::text, '') <> ALL ($2) END"
+        ),
+    ),
+    (
+        Rule::Object,
+        check_query!(
+            "WITH a AS MATERIALIZED (
+                SELECT 'tablespace ' || t.spcname AS what, g.grantee, g.privilege_type
+                FROM pg_tablespace t CROSS JOIN LATERAL aclexplode(t.spcacl) g
+                UNION ALL
+                SELECT 'parameter ' || p.parname, g.grantee, g.privilege_type
+                FROM pg_parameter_acl p CROSS JOIN LATERAL aclexplode(p.paracl) g)
+             SELECT r.tenant, format('%s: %s to %s', a.what, a.privilege_type, r.name)
+             FROM a JOIN roles r ON r.oid = a.grantee WHERE r.ours AND NOT r.trusted
+             UNION ALL
+             SELECT b.tenant, format('replication slot %s: in database %s', s.slot_name, b.name)
+             FROM pg_replication_slots s JOIN dbs b ON b.oid = s.datoid
+             WHERE b.ours AND starts_with(s.slot_name, 'reeve_')
+             UNION ALL
+             SELECT r.tenant, format('subscription %s: in database %s', s.subname, b.name)
+             FROM pg_subscription s JOIN dbs b ON b.oid = s.subdbid JOIN roles r ON r.oid = s.subowner WHERE r.ours"
+        ),
+    ),
+];
+
+/// The names of the server's administrators.
+const ADMINISTRATORS: &str = concat!(
+    "SELECT rolname::text FROM pg_roles WHERE oid NOT IN {our_roles} AND ",
+    is_administrator!()
+);
+
+/// `$1`: the databases to leave out.
+const OPEN_DATABASES: &str = "SELECT datname::text, quote_ident(datname) FROM pg_database \
+    WHERE datallowconn AND oid NOT IN {our_databases} AND datname <> ALL ($1) \
+    AND has_database_privilege('public', oid, 'CONNECT') ORDER BY 1 LIMIT 2000";
+
+/// The roles whose privileges and sessions are no findings: the allowed ones, and a shared server's administrators.
+pub async fn trusted_roles(server: &Server, allowed: &AllowedObjects) -> Result<Vec<String>, Error> {
+    let mut roles = allowed.all_roles(server);
+    if server.is_shared() {
+        let administrators: Vec<String> = sqlx::query_scalar(server.fill(ADMINISTRATORS))
+            .fetch_all(server)
+            .await?;
+        roles.extend(administrators);
+    }
+    Ok(roles)
+}
+
+/// F14: the foreign databases to which every login, and so every tenant's, has the privilege to connect.
+pub(super) async fn open_databases(
+    server: &Server,
+    session: &mut PgConnection,
+    allowed: &AllowedObjects,
+) -> Result<Vec<ObservedFinding>, Error> {
+    let mut left_out = allowed.databases.clone();
+    left_out.extend(reserved_database(server.provider()).map(str::to_owned));
+    let open: Vec<(String, String)> = sqlx::query_as(server.fill(OPEN_DATABASES))
+        .bind(left_out)
+        .fetch_all(session)
+        .await?;
+    let finding = |(name, quoted): (String, String)| {
+        let subject = format!("database {name}: tenants' logins may connect to it");
+        let remedy = format!(
+            "grant CONNECT to the roles that use it and run REVOKE CONNECT ON DATABASE {quoted} FROM PUBLIC, \
+             or list it in the agent's isolation.databases"
+        );
+        found(Rule::ForeignDatabase, None, subject, remedy)
+    };
+    Ok(open.into_iter().map(finding).collect())
+}
+
+/// The database that a provider keeps for itself, and closes to all of its customer's roles.
+fn reserved_database(provider: &str) -> Option<&'static str> {
+    match provider {
+        "rds" | "aurora" => Some("rdsadmin"),
+        "cloud-sql" => Some("cloudsqladmin"),
+        "azure" => Some("azure_maintenance"),
+        _ => None,
+    }
+}

@@ -9,6 +9,9 @@ use reeve_storage::store::{Reason, StoreError};
 
 use crate::{agent_schema, redact};
 
+/// The SQLSTATE with which `roles::disown` refuses.
+pub(crate) const OWNS_SHARED_OBJECT: &str = "RV001";
+
 /// Why an action on the instance failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
@@ -92,6 +95,9 @@ fn remedy(code: &str) -> Option<&'static str> {
         agent_schema::NAME_IS_TAKEN => {
             Some("the schema _reeve_agent is reserved for Reeve; rename the tenant's own in a migration")
         }
+        OWNS_SHARED_OBJECT => Some(
+            "one of the tenant's roles owns a database or a tablespace that Reeve did not create; give it another owner",
+        ),
         "53100" => Some("PostgreSQL's disk is full: free space there"),
         "53200" => Some(
             "PostgreSQL is out of memory or of locks: if its log says \"out of shared memory\", raise \
@@ -124,6 +130,11 @@ pub fn sqlstate_of(error: &sqlx::Error) -> Option<String> {
 
 impl From<sqlx::Error> for Error {
     fn from(error: sqlx::Error) -> Error {
+        if let sqlx::Error::Configuration(inner) = &error
+            && let Some(own) = inner.downcast_ref::<Error>()
+        {
+            return own.clone();
+        }
         let sqlx::Error::Database(db_error) = &error else {
             // Socket, TLS and protocol errors contain no tenant data.
             return Error::retry("CONNECTION", "PostgreSQL does not answer: see its log");
@@ -132,6 +143,13 @@ impl From<sqlx::Error> for Error {
         // RAISE can put any text into that field.
         let is_raised = db_error.try_downcast_ref().is_some_and(redact::is_raised);
         refused(code, db_error.table().filter(|_| !is_raised))
+    }
+}
+
+/// For the places where sqlx fixes the type of the error. The conversion back loses nothing.
+impl From<Error> for sqlx::Error {
+    fn from(error: Error) -> sqlx::Error {
+        sqlx::Error::Configuration(Box::new(error))
     }
 }
 

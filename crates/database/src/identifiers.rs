@@ -30,6 +30,11 @@ impl Ident {
         Ident(format!("{tenant}_login"))
     }
 
+    /// On a shared server: the login that dumps the tenant's databases.
+    pub fn dump(tenant: &TenantId) -> Ident {
+        Ident(format!("{tenant}_dump"))
+    }
+
     /// The role of a personal login.
     pub fn login(tenant: &TenantId, access: Access, id: &LoginId) -> Ident {
         Ident(login::role(tenant, access, id))
@@ -50,9 +55,11 @@ impl Ident {
         Some((Ident::login(&tenant, access, &id), tenant, access))
     }
 
-    /// Whether a name is that of a role which exists only for personal logins, of any tenant.
+    /// Whether a name is that of a role which exists only for personal logins or for dumps, of any tenant.
     pub fn is_for_logins(name: &str) -> bool {
-        let tenant = name.strip_suffix("_read").or_else(|| name.strip_suffix("_login"));
+        let tenant = ["_read", "_login", "_dump"]
+            .into_iter()
+            .find_map(|suffix| name.strip_suffix(suffix));
         tenant.is_some_and(|tenant| TenantId::parse(tenant).is_ok()) || Ident::parse_login(name).is_some()
     }
 
@@ -87,6 +94,12 @@ impl RoleSuffix {
             RoleSuffix::Mig => "mig",
         }
     }
+}
+
+/// The tenant whose database or role would have this name.
+pub fn tenant_of(name: &str) -> Option<TenantId> {
+    let (id, rest) = name.split_at_checked("t_0123456789ab".len())?;
+    (rest.is_empty() || rest.starts_with('_')).then(|| TenantId::parse(id).ok())?
 }
 
 /// Quotes any name from a catalog. Roles and databases that the agent did not create can have arbitrary names.

@@ -3,6 +3,8 @@
 //! A [`Server`] says how to connect and what its account can do. Features are functions or small types that borrow it.
 //! Nothing here reads the data directory or looks at the server's processes; `reeve-host` does that.
 
+pub mod acting;
+pub mod admission;
 pub mod agent_schema;
 pub mod backoff;
 pub mod backup;
@@ -22,6 +24,7 @@ pub mod roles;
 pub mod schema;
 pub mod scram;
 pub mod server;
+pub mod shared;
 pub mod sql;
 pub mod statistics;
 pub mod tenant;

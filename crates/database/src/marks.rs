@@ -67,6 +67,8 @@ pub fn marked(name: &str) -> String {
 pub(crate) fn mark(options: PgConnectOptions) -> PgConnectOptions {
     let name = options.get_application_name().unwrap_or("reeve-agent").to_owned();
     match (options.get_username() == SUPERUSER, name.as_str()) {
+        // On a shared server, a takeover finds the cluster's sessions by such a name.
+        (true, name) if name.contains(" @") => options,
         (true, _) | (false, "reeve-probe" | "reeve-backup" | "reeve-cdc") => {
             options.application_name(&marked(&name))
         }

@@ -52,10 +52,9 @@ pub(super) async fn check_row_security(server: &Server, session: &mut PgConnecti
     }
     let table: Option<String> = sqlx::query_scalar(HAS_HIDDEN_ROWS).fetch_one(session).await?;
     match table {
-        Some(table) => {
-            Err(Capability::BypassRls
-                .missing(format!("reading table {table}, which has row-level security,")))
-        }
+        Some(table) => Err(Capability::BypassRls.missing(format!(
+            "reading table {table}, whose row-level security applies to its owner too,"
+        ))),
         None => Ok(()),
     }
 }
@@ -63,7 +62,8 @@ pub(super) async fn check_row_security(server: &Server, session: &mut PgConnecti
 /// Starts `pg_dump`, which writes an archive in the custom format to the returned pipe.
 pub fn start(server: &Server, database: &str, args: &[&str]) -> Result<(Program, ChildStdout), Error> {
     let mut command = program::command(server, "pg_dump");
-    server.connector().add_dump_login(&mut command);
+    let (role, password) = (server.dump_role(database), server.dump_password(database));
+    server.connector().add_login(&mut command, &role, password);
     command.args(["--dbname", database, "--no-password"]);
     command
         .args([

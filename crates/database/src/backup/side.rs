@@ -1,7 +1,7 @@
 //! Side databases: one that is being loaded (`TENANT_new_…`), and one that a restore replaced (`TENANT_old_…`).
 //!
-//! No HBA rule lets the tenant's logins into either. While one is loaded it has a login of the same name, which has
-//! the privileges of the tenant's migration role and can connect to nothing else.
+//! The tenant's logins can enter neither: no HBA rule lets them in, or on a shared server they lack `CONNECT`. While one
+//! is loaded it has a login of the same name, which has the privileges of the tenant's migration role.
 
 use reeve_domain::TenantId;
 use sqlx::PgConnection;
@@ -9,7 +9,7 @@ use zeroize::Zeroizing;
 
 use super::bad_order;
 use crate::error::Error;
-use crate::identifiers::{Ident, RoleSuffix, literal, quoted};
+use crate::identifiers::{Ident, RoleSuffix, literal, ours, quoted};
 use crate::provision::{self, READY, database_settings};
 use crate::roles::{self, LOAD_ROLE};
 use crate::scram::{random_password, verifier};
@@ -41,9 +41,9 @@ impl<'a> SideDatabase<'a> {
 
     /// Drops all side databases of a tenant, and their logins.
     pub async fn drop_all(server: &Server, tenant: &TenantId) -> Result<(), Error> {
-        let query = "SELECT datname::text FROM pg_database WHERE starts_with(datname, $1) \
-            UNION SELECT rolname::text FROM pg_roles WHERE starts_with(rolname, $1)";
-        let names: Vec<String> = sqlx::query_scalar(query)
+        let query = "SELECT datname::text FROM pg_database WHERE starts_with(datname, $1) AND oid IN {our_databases} \
+            UNION SELECT rolname::text FROM pg_roles WHERE starts_with(rolname, $1) AND oid IN {our_roles}";
+        let names: Vec<String> = sqlx::query_scalar(server.fill(query))
             .bind(tenant.as_str())
             .fetch_all(server)
             .await?;
@@ -60,11 +60,7 @@ impl<'a> SideDatabase<'a> {
     /// Drops it if it exists, also while sessions are connected.
     pub async fn remove(&self) -> Result<(), Error> {
         let name = quoted(self.name);
-        self.server
-            .execute_outside_transaction_ending_blockers(format!(
-                "DROP DATABASE IF EXISTS {name} WITH (FORCE)"
-            ))
-            .await?;
+        provision::drop_by_name(self.server, self.name).await?;
         self.server
             .execute_ending_blockers("postgres", &[format!("DROP ROLE IF EXISTS {name}")])
             .await
@@ -78,26 +74,32 @@ impl<'a> SideDatabase<'a> {
         self.server
             .execute_outside_transaction(format!("{create} ALLOW_CONNECTIONS false"))
             .await?;
-        let mut statements = provision::grants_on(self.name, self.tenant);
+        let mut statements = provision::grants_on(self.server, self.name, self.tenant);
+        let is_shared = self.server.is_shared();
         let login = format!(
-            "LOGIN PASSWORD {} IN ROLE {LOAD_ROLE}, {}, {}",
+            "LOGIN PASSWORD {} IN ROLE {}{}, {}",
             literal(&verifier(&password)),
+            if is_shared {
+                String::new()
+            } else {
+                format!("{LOAD_ROLE}, ")
+            },
             Ident::of(self.tenant).quoted(),
             self.owner().quoted()
         );
-        statements.extend([
-            format!("ALTER DATABASE {name} ALLOW_CONNECTIONS true"),
-            roles::create_if_missing(LOAD_ROLE, "NOLOGIN"),
-            format!("CREATE ROLE {name} {}", roles::joined(self.server, &login)),
-        ]);
+        statements.push(format!("ALTER DATABASE {name} ALLOW_CONNECTIONS true"));
+        statements.extend((!is_shared).then(|| roles::create_if_missing(LOAD_ROLE, "NOLOGIN")));
+        statements.push(format!(
+            "CREATE ROLE {name} {}",
+            roles::joined(self.server, &login)
+        ));
+        statements.extend(is_shared.then(|| format!("GRANT CONNECT ON DATABASE {name} TO {name}")));
         if self.server.capabilities().has(Capability::TempFileLimit) {
             // An index that the database had must be built again, however large it is.
             statements.push(format!("ALTER ROLE {name} SET temp_file_limit = -1"));
         }
         self.server.in_one_transaction("postgres", &statements).await?;
-        self.server
-            .in_one_transaction(self.name, &provision::schema_grants(self.tenant))
-            .await?;
+        provision::grant_schemas(self.server, self.name, self.tenant).await?;
         database_settings::apply(self.server, spec, self.name).await?;
         roles::admit_dump(self.server, self.name).await?;
         Ok(Loader { side: self, password })
@@ -106,14 +108,12 @@ impl<'a> SideDatabase<'a> {
     /// Drops its login. What the dump created as that login goes to the tenant.
     pub async fn drop_login(&self) -> Result<(), Error> {
         let name = quoted(self.name);
-        let end =
-            sqlx::query("SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE usename = $1");
+        let end = sqlx::query(self.server.fill(
+            "SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE usename = $1 AND usesysid IN {our_roles}",
+        ));
         end.bind(self.name).execute(self.server).await?;
-        let statements = [
-            format!("REASSIGN OWNED BY {name} TO {}", self.owner().quoted()),
-            format!("DROP OWNED BY {name}"),
-            format!("DROP ROLE {name}"),
-        ];
+        let mut statements = roles::disown(self.server, &[self.name.to_owned()], &self.owner().quoted());
+        statements.push(format!("DROP ROLE {name}"));
         self.server.execute_ending_blockers(self.name, &statements).await
     }
 
@@ -147,6 +147,17 @@ impl Loader<'_> {
         // Minor versions from before August 2024 lack this setting, and would refuse a login that names it.
         let read_views = "SELECT set_config(name, '', false) FROM pg_settings WHERE name = 'restrict_nonsystem_relation_kind'";
         sqlx::raw_sql(read_views).execute(&mut session).await?;
+        Ok(session)
+    }
+
+    /// A new session whose large objects all of the tenant's logins can use.
+    pub(super) async fn session_for_large_objects(&self) -> Result<PgConnection, Error> {
+        let mut session = self.session().await?;
+        // Otherwise the database has turned their privilege checks off.
+        if !self.side.server.capabilities().has(Capability::BuiltInPrivileges) {
+            let become_group = format!("SET ROLE {}", Ident::of(self.side.tenant).quoted());
+            sqlx::raw_sql(ours(become_group)).execute(&mut session).await?;
+        }
         Ok(session)
     }
 }

@@ -8,7 +8,8 @@ use sqlx::PgConnection;
 use crate::agent_schema;
 use crate::error::Error;
 use crate::identifiers::Ident;
-use crate::roles::{create_if_missing, joined};
+use crate::roles::create_if_missing;
+use crate::schema::privileges::create_reader;
 use crate::schema::privileges::reader::{grant_statement, grants};
 use crate::server::capabilities::Capability;
 use crate::server::{Server, Statement};
@@ -22,6 +23,12 @@ const RUN_AS_OWNER: &str = "SELECT string_agg(oid::regprocedure::text, ', ' ORDE
     AND has_function_privilege($1::name, oid, 'EXECUTE')";
 const CAN_CONNECT: &str =
     "SELECT coalesce(has_database_privilege(to_regrole($1)::oid, current_database(), 'CONNECT'), false)";
+/// Whether the role `$1` exists, and can connect just when the tenant's group role can.
+const FOLLOWS_ADMISSION: &str = "SELECT coalesce(has_database_privilege(to_regrole($1)::oid, current_database(), 'CONNECT') \
+    = has_database_privilege(current_database(), current_database(), 'CONNECT'), false)";
+/// On a server where the account can neither create event triggers nor revoke PostgreSQL's own functions.
+const UNGUARDED: &str = "this server cannot keep a read-only login from creating large objects or changing its own \
+    default privileges; it cannot change the tenant's tables";
 
 /// Whether read-only logins can be admitted.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,36 +49,41 @@ pub async fn setup(
     tenant: &TenantId,
     is_busy: bool,
 ) -> Result<Option<Vec<Statement>>, Error> {
-    require_guards(server)?;
     let reader = Ident::reader(tenant);
-    let can_connect = sqlx::query_scalar(CAN_CONNECT).bind(reader.as_str());
-    let can_connect: bool = can_connect.fetch_one(&mut *session).await?;
+    let query = if server.is_shared() {
+        FOLLOWS_ADMISSION
+    } else {
+        CAN_CONNECT
+    };
+    let has_role: bool = sqlx::query_scalar(query)
+        .bind(reader.as_str())
+        .fetch_one(&mut *session)
+        .await?;
     let has_guard: bool = sqlx::query_scalar(HAS_GUARD).fetch_one(&mut *session).await?;
-    let is_set_up = can_connect && has_guard;
+    let needs_guard = !has_guard && server.capabilities().has(Capability::EventTriggers);
+    let is_set_up = has_role && !needs_guard;
     if is_busy && !is_set_up {
         return Ok(None);
     }
+    let mut statements = Vec::new();
     if !is_busy && (!is_set_up || lacks_grants(session).await?) {
-        let mut statements = vec![
-            create_if_missing(reader.as_str(), &joined(server, "NOLOGIN")),
-            format!(
-                "GRANT CONNECT ON DATABASE {} TO {}",
-                Ident::of(tenant).quoted(),
-                reader.quoted()
-            ),
-            grant_statement(),
-        ];
-        statements.extend((!has_guard).then(|| agent_schema::create("reader_", GUARD)));
-        return Ok(Some(statements));
+        if !server.is_shared() {
+            statements.extend([
+                create_if_missing(reader.as_str(), "NOLOGIN"),
+                format!(
+                    "GRANT CONNECT ON DATABASE {} TO {}",
+                    Ident::of(tenant).quoted(),
+                    reader.quoted()
+                ),
+            ]);
+        } else if !has_role {
+            // Not among the statements: it must not overlap with a change of the tenant's admission.
+            create_reader(server, tenant).await?;
+        }
+        statements.push(grant_statement());
+        statements.extend(needs_guard.then(|| agent_schema::create("reader_", GUARD)));
     }
-    Ok(Some(Vec::new()))
-}
-
-/// Fails unless the account can keep a login from running DDL and from creating large objects.
-pub(super) fn require_guards(server: &Server) -> Result<(), Error> {
-    let (capabilities, what) = (server.capabilities(), "a read-only login");
-    capabilities.require(Capability::EventTriggers, what)?;
-    capabilities.require(Capability::BuiltInPrivileges, what)
+    Ok(Some(statements))
 }
 
 /// Checks that the role cannot write.
@@ -89,7 +101,10 @@ pub async fn readiness(session: &mut PgConnection, tenant: &TenantId) -> Result<
             "PostgreSQL cannot keep these SECURITY DEFINER functions from writing, and the login can call them: {functions}"
         )
     };
-    Ok(Readiness::Ready(functions.map(warning).unwrap_or_default()))
+    let has_guard: bool = sqlx::query_scalar(HAS_GUARD).fetch_one(session).await?;
+    let unguarded = (!has_guard).then(|| UNGUARDED.to_owned());
+    let warnings: Vec<String> = functions.map(warning).into_iter().chain(unguarded).collect();
+    Ok(Readiness::Ready(warnings.join("; ")))
 }
 
 /// A privilege with which the reader role could change data, if it has one.

@@ -3,17 +3,18 @@
 use reeve_domain::TenantId;
 use reeve_domain::login::Access;
 
-use super::{Wanted, reader};
+use super::Wanted;
 use crate::error::Error;
-use crate::identifiers::Ident;
-use crate::roles::{create_if_missing, expiring, joined, log_every_statement};
+use crate::identifiers::{Ident, tenant_of};
+use crate::provision::{grants, tenant_roles};
+use crate::roles::{create_if_missing, disown, expiring, joined, log_every_statement};
 use crate::server::Server;
 use crate::server::capabilities::Capability;
 
 /// The name, whether it can log in, its verifier, its expiry in milliseconds, and its connection limit.
 const ROLES: &str = "SELECT rolname::text, rolcanlogin, coalesce(rolpassword, ''), \
         CASE WHEN isfinite(rolvaliduntil) THEN (extract(epoch FROM rolvaliduntil) * 1000)::int8 ELSE 0 END, rolconnlimit \
-    FROM {roles} WHERE rolname ~ '^t_[0-9a-f]{12}_r[ow][0-9a-f]{12}$'";
+    FROM {roles} WHERE rolname ~ '^t_[0-9a-f]{12}_r[ow][0-9a-f]{12}$' AND oid IN {our_roles}";
 const HAS_DEPENDENTS: &str = "2BP01";
 
 /// A login's role as PostgreSQL has it.
@@ -87,9 +88,6 @@ pub fn warning(server: &Server) -> String {
 
 /// Creates a login's role if it is missing, and sets its password, expiry and connection limit.
 pub async fn enable(server: &Server, wanted: &Wanted) -> Result<(), Error> {
-    if wanted.access == Access::ReadOnly {
-        reader::require_guards(server)?;
-    }
     let (role, admitted) = (&wanted.role, Ident::admitted(&wanted.tenant));
     let privileges = match wanted.access {
         Access::ReadOnly => Ident::reader(&wanted.tenant),
@@ -110,7 +108,7 @@ pub async fn enable(server: &Server, wanted: &Wanted) -> Result<(), Error> {
     if server.capabilities().has(Capability::LogSettings) {
         statements.extend(log_every_statement(role.as_str()));
     }
-    if wanted.access == Access::ReadOnly {
+    if wanted.access == Access::ReadOnly && server.capabilities().has(Capability::BuiltInPrivileges) {
         // Where a channel allows large objects, the database turns their privilege checks off.
         statements.push(format!("ALTER ROLE {name} SET lo_compat_privileges = off"));
     }
@@ -128,10 +126,19 @@ pub async fn remove(server: &Server, role: &Role) -> Result<(), Error> {
         Err(error) if error.code() == HAS_DEPENDENTS => {}
         done => return done,
     }
-    let disown = [
-        format!("REASSIGN OWNED BY {name} TO {}", Ident::of(&role.tenant).quoted()),
-        format!("DROP OWNED BY {name}"),
-    ];
-    server.in_one_transaction(role.tenant.as_str(), &disown).await?;
+    let names = [role.name.as_str().to_owned()];
+    let inherit = disown(server, &names, &Ident::of(&role.tenant).quoted());
+    server.in_one_transaction(role.tenant.as_str(), &inherit).await?;
+    if server.is_shared() {
+        // It could log in to every database that is open to PUBLIC.
+        for database in grants::databases(server, &names).await? {
+            if tenant_of(&database).as_ref() == Some(&role.tenant) {
+                server.in_one_transaction(&database, &inherit).await?;
+            } else {
+                tenant_roles::own_nothing_elsewhere(server, &role.tenant).await?;
+                grants::revoke_in(server, &database, &grants::revocations(server, &names)).await?;
+            }
+        }
+    }
     server.in_one_transaction("postgres", &[dropped]).await
 }

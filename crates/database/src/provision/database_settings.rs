@@ -41,6 +41,15 @@ pub async fn apply(server: &Server, tenant: &TenantSpec, database: &str) -> Resu
             );
             Error::permanent("DATABASE_SETTING", why)
         }
+        super::NOT_PERMITTED => {
+            let names: Vec<&str> = tenant.database_settings.keys().map(String::as_str).collect();
+            let why = format!(
+                "the account may not set one of these database settings: {}; it needs GRANT SET ON PARAMETER for those \
+                 that only a superuser can set, and for custom ones",
+                names.join(", ")
+            );
+            Error::permanent("DATABASE_SETTING", why)
+        }
         _ => error,
     })?;
     if tenant.large_objects {

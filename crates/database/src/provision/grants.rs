@@ -5,6 +5,7 @@
 use crate::error::Error;
 use crate::identifiers::{literal, quoted};
 use crate::server::capabilities::Capability;
+use crate::server::sharing::FOREIGN;
 use crate::server::{Server, Statement};
 
 /// The databases in which something names one of these roles.
@@ -27,31 +28,64 @@ const LOCK_PRIVILEGES: [&str; 2] = [
      WHERE datname = current_database() AND usename <> {account} AND backend_xid IS NOT NULL",
 ];
 
-/// [`LOCK_PRIVILEGES`], if the account can lock catalogs. Otherwise the next attempt may fail in the same way.
+/// [`LOCK_PRIVILEGES`], if the account can lock catalogs and every database is Reeve's. Otherwise the next attempt may fail in the same way.
 pub(super) fn lock_privileges(server: &Server) -> Vec<Statement> {
-    match server.capabilities().has(Capability::WriteCatalogs) {
+    match server.capabilities().has(Capability::WriteCatalogs) && !server.is_shared() {
         true => LOCK_PRIVILEGES.map(|sql| server.fill(sql).0).into(),
         false => Vec::new(),
     }
 }
 
 /// The statements that revoke everything from these roles in one database.
-pub fn revocations(roles: &[String]) -> Vec<Statement> {
+pub fn revocations(server: &Server, roles: &[String]) -> Vec<Statement> {
     let names: Vec<String> = roles.iter().map(|role| literal(role)).collect();
     let those = format!(
         "(SELECT oid FROM pg_roles WHERE rolname IN ({}))",
         names.join(", ")
     );
-    let mut statements = vec![PASSED_ON.replace("$those", &those)];
+    let [lend, take_back] = if server.is_shared() {
+        LEND_SCHEMAS
+    } else {
+        LEND_ALL_DATA
+    };
+    let passed_on = PASSED_ON.replace("$lend", lend).replace("$take_back", take_back);
+    let mut statements = vec![server.fill(&passed_on).0.replace("$those", &those)];
     // One role at a time: a default privilege that one of them gave to another would be changed twice.
     statements.extend(roles.iter().map(|role| format!("DROP OWNED BY {}", quoted(role))));
     statements
 }
 
+/// Runs [`revocations`] in a database that names the roles. On a shared server, that may be closed to the account.
+pub(crate) async fn revoke_in(
+    server: &Server,
+    database: &str,
+    statements: &[Statement],
+) -> Result<(), Error> {
+    let revoked = server.execute_ending_blockers(database, statements).await;
+    revoked.map_err(|error| match error.code() {
+        "42501" | FOREIGN => error.of(format!(
+            "database {database} refers to the tenant's roles; have its owner run DROP OWNED BY for them there"
+        )),
+        _ => error,
+    })
+}
+
+const LEND_ALL_DATA: [&str; 2] = [
+    "EXECUTE format('GRANT pg_read_all_data TO %s', given.giver);",
+    "EXECUTE format('REVOKE pg_read_all_data FROM %s', given.giver);",
+];
+/// For an account that may be unable to grant that role.
+const LEND_SCHEMAS: [&str; 2] = [
+    "lent := (SELECT string_agg(quote_ident(nspname), ', ') FROM pg_namespace WHERE nspowner IN {our_roles}
+        AND NOT has_schema_privilege(given.giver::oid, oid, 'USAGE'));
+    IF lent IS NOT NULL THEN EXECUTE format('GRANT USAGE ON SCHEMA %s TO %s', lent, given.giver); END IF;",
+    "IF lent IS NOT NULL THEN EXECUTE format('REVOKE USAGE ON SCHEMA %s FROM %s', lent, given.giver); END IF;",
+];
+
 /// `DROP OWNED` revokes only what an object's owner granted. A privilege that another role passed on must be revoked as
 /// that role, which runs no tenant's code. That role needs access to the schema and the owner's grant option, and may
 /// have lost both, so this transaction lends them.
-const PASSED_ON: &str = "DO $reeve$ DECLARE given record; BEGIN FOR given IN
+const PASSED_ON: &str = "DO $reeve$ DECLARE given record; lent text; BEGIN FOR given IN
     SELECT format('%s %s ON %s %s', a.privilege_type, o.columns, o.kind, (pg_identify_object(o.class, o.id, 0)).identity) AS what,
         a.grantor::regrole AS giver, a.grantee::regrole AS taker,
         (SELECT bool_or(h.is_grantable) FROM aclexplode(o.acl || o.above) AS h
@@ -67,9 +101,9 @@ const PASSED_ON: &str = "DO $reeve$ DECLARE given record; BEGIN FOR given IN
         UNION ALL SELECT 'pg_largeobject'::regclass::oid, oid, 'LARGE OBJECT', '', lomowner, lomacl, NULL
             FROM pg_largeobject_metadata
     ) AS o (class, id, kind, columns, owner, acl, above), aclexplode(o.acl) AS a
-    WHERE a.grantor <> o.owner AND a.grantee IN $those
+    WHERE a.grantor <> o.owner AND a.grantee IN $those AND a.grantor IN {our_roles}
 LOOP
-    EXECUTE format('GRANT pg_read_all_data TO %s', given.giver);
+    $lend
     IF given.may IS NOT TRUE THEN
         EXECUTE format('GRANT %s TO %s WITH GRANT OPTION', given.what, given.giver);
     END IF;
@@ -79,5 +113,5 @@ LOOP
     IF given.may IS NOT TRUE THEN
         EXECUTE format('REVOKE %s %s FROM %s CASCADE', CASE WHEN NOT given.may THEN 'GRANT OPTION FOR' END, given.what, given.giver);
     END IF;
-    EXECUTE format('REVOKE pg_read_all_data FROM %s', given.giver);
+    $take_back
 END LOOP; END $reeve$";

@@ -11,20 +11,23 @@ use crate::error::Error;
 use crate::identifiers::{Ident, RoleSuffix, literal, quoted};
 use crate::roles;
 use crate::server::capabilities::Capability;
+pub use crate::server::sharing::CANARY;
 use crate::server::{Server, Statement};
 use crate::tenant::TenantSpec;
 
-/// An unused database that no tenant may connect to.
-pub const CANARY: &str = "ctl_canary";
-
 /// The comment on a database that is complete.
 pub const READY: &str = "reeve database, closed to all but its tenant";
+
+const COUNT: &str = "SELECT count(*) FROM pg_database WHERE datname = $1 AND oid IN {our_databases}";
+const NOT_PERMITTED: &str = "42501";
 
 /// What `PUBLIC` can use in this database, although [`schema_grants`] revoked it.
 const KEPT_BY_PUBLIC: &str = "SELECT 'the language plpgsql' WHERE has_language_privilege('public', 'plpgsql', 'USAGE') \
     UNION ALL SELECT 'large objects' WHERE has_function_privilege('public', 'lo_create(oid)', 'EXECUTE')";
 
 /// Creates the tenant's database or completes it, and revokes public access before any of the tenant's code is in it.
+/// On a shared server the tenant is not admitted yet; see the module `admission`.
+///
 /// The tenant's roles must exist. Returns a warning for each privilege that the account could not revoke.
 pub async fn create_database(
     server: &Server,
@@ -33,7 +36,7 @@ pub async fn create_database(
 ) -> Result<Vec<String>, Error> {
     let database = tenant.id.as_str();
     if !exists(server, &tenant.id).await? {
-        let create = create_statement(server, tenant, database).await?;
+        let create = create_statement(server, tenant, database).await? + closed_at_first(server);
         let created = server.execute_outside_transaction(create).await;
         created.map_err(|error| match error.code() {
             // An abandoned attempt may still be creating it. The next one finds it.
@@ -41,12 +44,10 @@ pub async fn create_database(
             _ => error,
         })?;
     }
-    server
-        .in_one_transaction("postgres", &database_grants(&tenant.id))
-        .await?;
-    server
-        .in_one_transaction(database, &schema_grants(&tenant.id))
-        .await?;
+    let mut grants = grants_on(server, database, &tenant.id);
+    grants.extend(allow_connections(server, database));
+    server.in_one_transaction("postgres", &grants).await?;
+    grant_schemas(server, database, &tenant.id).await?;
     let warnings = check_revoked(server, database).await?;
     database_settings::apply(server, tenant, database).await?;
     if admits_dump {
@@ -55,6 +56,32 @@ pub async fn create_database(
     let comment = format!("COMMENT ON DATABASE {} IS {}", quoted(database), literal(READY));
     server.execute_outside_transaction(comment).await?;
     Ok(warnings)
+}
+
+/// Without HBA rules, any login could enter a new database before `PUBLIC` has lost its privileges.
+fn closed_at_first(server: &Server) -> &'static str {
+    match server.is_shared() {
+        true => " ALLOW_CONNECTIONS false",
+        false => "",
+    }
+}
+
+/// Undoes [`closed_at_first`].
+fn allow_connections(server: &Server, database: &str) -> Option<Statement> {
+    let allow = format!("ALTER DATABASE {} ALLOW_CONNECTIONS true", quoted(database));
+    server.is_shared().then_some(allow)
+}
+
+/// Runs [`schema_grants`]. Some providers give the schema `public` of a new database to their administrators' role.
+pub(crate) async fn grant_schemas(server: &Server, database: &str, tenant: &TenantId) -> Result<(), Error> {
+    let granted = server.in_one_transaction(database, &schema_grants(tenant)).await;
+    granted.map_err(|error| match error.code() {
+        NOT_PERMITTED => error.of(
+            "the account must be a member of the role that owns the schema public in template0, such as \
+             azure_pg_admin or cloudsqlsuperuser",
+        ),
+        _ => error,
+    })
 }
 
 /// A `REVOKE` on another role's object only warns, so its result is read.
@@ -77,16 +104,27 @@ async fn check_revoked(server: &Server, database: &str) -> Result<Vec<String>, E
 
 /// Drops the tenant's database, and ends its sessions. It must have no replication slot in use.
 pub async fn drop_database(server: &Server, tenant: &TenantId) -> Result<(), Error> {
-    // FORCE ends the sessions in it, but first waits for those that have locked it.
-    let drop = format!(
-        "DROP DATABASE IF EXISTS {} WITH (FORCE)",
-        Ident::of(tenant).quoted()
-    );
-    server.execute_outside_transaction_ending_blockers(drop).await?;
+    drop_by_name(server, tenant.as_str()).await?;
     match exists(server, tenant).await? {
         false => Ok(()),
         true => Err(Error::retry("DATABASE", "the database still exists")),
     }
+}
+
+pub(crate) async fn drop_by_name(server: &Server, database: &str) -> Result<(), Error> {
+    // FORCE ends the sessions in it, but first waits for those that have locked it.
+    let drop = format!("DROP DATABASE IF EXISTS {} WITH (FORCE)", quoted(database));
+    let dropped = server.execute_outside_transaction_ending_blockers(drop).await;
+    dropped.map_err(|error| match error.code() {
+        // Providers' monitoring connects to every database now and then.
+        NOT_PERMITTED => Error::retry(
+            "SESSIONS",
+            format!(
+                "a superuser is connected to database {database}, and the account cannot end that session"
+            ),
+        ),
+        _ => error,
+    })
 }
 
 /// `CREATE DATABASE` with the tenant's locale and connection limit.
@@ -98,23 +136,31 @@ pub async fn create_statement(server: &Server, tenant: &TenantSpec, name: &str) 
     let limit = tenant.connection_limit * 2 + 5;
     let locale = locale::options(server, &tenant.locale).await?;
     Ok(format!(
-        "CREATE DATABASE {} OWNER ctl_owner TEMPLATE template0 ENCODING 'UTF8'{locale} CONNECTION LIMIT {limit}",
-        quoted(name)
+        "CREATE DATABASE {} OWNER {} TEMPLATE template0 ENCODING 'UTF8'{locale} CONNECTION LIMIT {limit}",
+        quoted(name),
+        server.owner_role()
     ))
 }
 
-/// The privileges on the database itself.
+/// The privileges on the tenant's database itself, on a server that is not shared.
 pub fn database_grants(tenant: &TenantId) -> Vec<Statement> {
-    grants_on(tenant.as_str(), tenant)
+    grants_with_connect(tenant.as_str(), tenant, &Ident::of(tenant))
 }
 
-/// The same for a database of any name.
-pub(crate) fn grants_on(database: &str, tenant: &TenantId) -> Vec<Statement> {
-    let (database, group) = (quoted(database), Ident::of(tenant).quoted());
-    let ddl = Ident::role(tenant, RoleSuffix::Ddl).quoted();
+/// The same on any server, for a database of any name. On a shared server they do not admit the tenant.
+pub fn grants_on(server: &Server, database: &str, tenant: &TenantId) -> Vec<Statement> {
+    let connects = match server.is_shared() {
+        true => Ident::role(tenant, RoleSuffix::Mig),
+        false => Ident::of(tenant),
+    };
+    grants_with_connect(database, tenant, &connects)
+}
+
+fn grants_with_connect(database: &str, tenant: &TenantId, connects: &Ident) -> Vec<Statement> {
+    let (database, ddl) = (quoted(database), Ident::role(tenant, RoleSuffix::Ddl).quoted());
     vec![
         format!("REVOKE ALL ON DATABASE {database} FROM PUBLIC"),
-        format!("GRANT CONNECT ON DATABASE {database} TO {group}"),
+        format!("GRANT CONNECT ON DATABASE {database} TO {}", connects.quoted()),
         format!("GRANT CREATE, TEMPORARY ON DATABASE {database} TO {ddl}"),
     ]
 }
@@ -146,59 +192,73 @@ pub fn schema_grants(tenant: &TenantId) -> Vec<Statement> {
     ]
 }
 
-/// Whether the tenant's database exists.
+/// Whether the tenant's database exists, and is this cluster's.
 pub async fn exists(server: &Server, tenant: &TenantId) -> Result<bool, Error> {
-    let found: i64 = sqlx::query_scalar("SELECT count(*) FROM pg_database WHERE datname = $1")
+    let found: i64 = sqlx::query_scalar(server.fill(COUNT))
         .bind(tenant.to_string())
         .fetch_one(server)
         .await?;
     Ok(found == 1)
 }
 
-/// The comment on a database. `None` if it has none, or does not exist.
+/// The comment on a database. `None` if it has none, or this cluster has no such database.
 pub async fn comment(server: &Server, database: &str) -> Result<Option<String>, Error> {
-    let found: Option<Option<String>> = sqlx::query_scalar(
-        "SELECT shobj_description(oid, 'pg_database') FROM pg_database WHERE datname = $1",
-    )
+    let found: Option<Option<String>> = sqlx::query_scalar(server.fill(
+        "SELECT shobj_description(oid, 'pg_database') FROM pg_database WHERE datname = $1 AND oid IN {our_databases}",
+    ))
     .bind(database)
     .fetch_optional(server)
     .await?;
     Ok(found.flatten())
 }
 
-/// Creates the role that owns the databases, and revokes public access to the databases. Needed once per instance; safe to repeat.
+/// Creates the role that owns the databases, and revokes public access to the databases. Needed once per instance; safe
+/// to repeat. A shared server gets `shared::claim` instead.
 pub async fn create_owner(server: &Server) -> Result<(), Error> {
+    if server.is_shared() {
+        return Err(Error::permanent(
+            "SHARED",
+            "the databases of an external server are not all Reeve's",
+        ));
+    }
     let known: i64 = sqlx::query_scalar("SELECT count(*) FROM pg_roles WHERE rolname = 'ctl_owner'")
         .fetch_one(server)
         .await?;
     if known == 0 {
-        let options = "NOLOGIN NOSUPERUSER NOCREATEDB NOCREATEROLE NOREPLICATION NOBYPASSRLS";
-        let create = format!("CREATE ROLE ctl_owner {}", roles::joined(server, options));
-        sqlx::raw_sql(sqlx::AssertSqlSafe(create)).execute(server).await?;
+        let create =
+            "CREATE ROLE ctl_owner NOLOGIN NOSUPERUSER NOCREATEDB NOCREATEROLE NOREPLICATION NOBYPASSRLS";
+        sqlx::raw_sql(create).execute(server).await?;
     }
-    // Otherwise they stay as the server's operator has them, and the isolation check reports them if they are open.
-    if server.capabilities().has(Capability::BuiltInPrivileges) {
-        sqlx::raw_sql("REVOKE ALL ON DATABASE postgres, template1 FROM PUBLIC")
-            .execute(server)
-            .await?;
-    }
+    sqlx::raw_sql("REVOKE ALL ON DATABASE postgres, template1 FROM PUBLIC")
+        .execute(server)
+        .await?;
     Ok(())
 }
 
 /// Creates a database with no legitimate use, so that any session in it is a finding. Every probe tests access to
 /// it.
 pub async fn create_canary(server: &Server) -> Result<(), Error> {
-    let known: i64 = sqlx::query_scalar("SELECT count(*) FROM pg_database WHERE datname = $1")
-        .bind(CANARY)
+    let (canary, owner) = (server.canary(), server.owner_role());
+    let known: i64 = sqlx::query_scalar(server.fill(COUNT))
+        .bind(canary)
         .fetch_one(server)
         .await?;
     if known == 0 {
+        let closed = closed_at_first(server);
         server
             .execute_outside_transaction(format!(
-                "CREATE DATABASE {CANARY} OWNER ctl_owner TEMPLATE template0 CONNECTION LIMIT 2"
+                "CREATE DATABASE {canary} OWNER {owner} TEMPLATE template0 CONNECTION LIMIT 2{closed}"
             ))
             .await?;
     }
-    let closed = format!("REVOKE ALL ON DATABASE {CANARY} FROM PUBLIC");
-    server.in_one_transaction("postgres", &[closed]).await
+    let mut statements = vec![format!("REVOKE ALL ON DATABASE {canary} FROM PUBLIC")];
+    if let Some(allow) = allow_connections(server, canary) {
+        // A spare agent may do the same at this moment.
+        statements.insert(
+            0,
+            format!("SELECT pg_advisory_xact_lock(hashtextextended('{canary}', 0))"),
+        );
+        statements.push(allow);
+    }
+    server.in_one_transaction("postgres", &statements).await
 }

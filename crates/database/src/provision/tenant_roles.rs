@@ -124,16 +124,17 @@ async fn drop_with_grants(
     if is_again {
         statements.extend(grants::lock_privileges(server));
     }
-    statements.extend(grants::revocations(roles));
+    statements.extend(grants::revocations(server, roles));
     for database in others {
-        server.execute_ending_blockers(database, &statements).await?;
+        grants::revoke_in(server, database, &statements).await?;
     }
     statements.extend(drops);
-    server.execute_ending_blockers(last, &statements).await
+    grants::revoke_in(server, last, &statements).await
 }
 
 /// Refuses as long as the tenant's roles own anything outside its own database: a database of another name, or objects in
 /// one. An operator may have restored them on purpose. Default privileges do not count: they go with their role.
+/// Nor do large objects on a shared server, which a tenant can create in any database that is open to `PUBLIC`.
 pub async fn own_nothing_elsewhere(server: &Server, tenant: &TenantId) -> Result<(), Error> {
     let owned: Vec<String> = sqlx::query_scalar(
         "SELECT DISTINCT CASE s.dbid WHEN 0 THEN pg_describe_object(s.classid, s.objid, 0) \
@@ -141,12 +142,14 @@ pub async fn own_nothing_elsewhere(server: &Server, tenant: &TenantId) -> Result
          FROM pg_shdepend s LEFT JOIN pg_database d ON d.oid = s.dbid \
          WHERE s.refclassid = 'pg_authid'::regclass AND s.deptype = 'o' \
          AND s.classid <> 'pg_default_acl'::regclass AND s.refobjid IN (SELECT oid FROM pg_roles WHERE rolname::text = ANY ($1)) \
+         AND NOT ($3 AND s.classid = 'pg_largeobject'::regclass) \
          AND d.datname IS DISTINCT FROM $2 AND coalesce(d.datname, '') !~ ('^' || $2 || '_(new|old)_[0-9a-f]{16}$') \
          AND NOT (s.classid = 'pg_database'::regclass \
             AND s.objid IN (SELECT oid FROM pg_database WHERE datname = $2)) ORDER BY 1",
     )
     .bind(existing(server, tenant).await?)
     .bind(tenant.as_str())
+    .bind(server.is_shared())
     .fetch_all(server)
     .await?;
     match owned.is_empty() {
@@ -168,14 +171,14 @@ fn own(tenant: &TenantId) -> Vec<Ident> {
     roles
 }
 
-/// The tenant's roles that exist.
+/// The tenant's roles that exist, and are this cluster's.
 pub async fn existing(server: &Server, tenant: &TenantId) -> Result<Vec<String>, Error> {
-    let rows =
-        sqlx::query("SELECT rolname::text FROM pg_roles WHERE rolname = $1 OR rolname LIKE $2 ORDER BY 1")
-            .bind(tenant.to_string())
-            .bind(format!("{}\\_%", tenant.as_str().replace('_', "\\_")))
-            .fetch_all(server)
-            .await?;
+    let query = "SELECT rolname::text FROM pg_roles WHERE (rolname = $1 OR rolname LIKE $2) AND oid IN {our_roles} ORDER BY 1";
+    let rows = sqlx::query(server.fill(query))
+        .bind(tenant.to_string())
+        .bind(format!("{}\\_%", tenant.as_str().replace('_', "\\_")))
+        .fetch_all(server)
+        .await?;
     rows.iter()
         .map(|row| row.try_get(0).map_err(Error::from))
         .collect()

@@ -1,16 +1,15 @@
 //! The roles that Reeve itself uses: their names, and the SQL that creates them when they are first needed.
 
+mod dump_login;
 pub mod expiring;
 pub mod migrator;
 
 use sqlx::{AssertSqlSafe, PgConnection};
 
-use crate::error::Error;
+use crate::error::{Error, OWNS_SHARED_OBJECT};
 use crate::identifiers::{Ident, literal, quoted};
-use crate::scram::verifier;
-use crate::server::capabilities::Capability;
 pub use crate::server::connector::DUMP_ROLE;
-use crate::server::{Server, Statement, connect};
+use crate::server::{Server, Statement};
 
 /// The role that members replicate as.
 pub const REPLICATOR: &str = "ctl_replicator";
@@ -18,51 +17,28 @@ pub const REPLICATOR: &str = "ctl_replicator";
 /// Has no privileges. A member may log in over the socket to the database of its own name; see `backup::side`.
 pub(crate) const LOAD_ROLE: &str = "ctl_load";
 
-const WRONG_PASSWORD: &str = "28P01";
-
-/// Lets the dump role log in to a database. Writes nothing if it can already.
+/// Lets the dump role log in to a database. On a server that is not shared, it writes nothing if that can already.
 pub async fn admit_dump(server: &Server, database: &str) -> Result<(), Error> {
-    admit_dump_in(server, &mut server.control("postgres").await?, database).await
+    match server.is_shared() {
+        true => dump_login::admit(server, database).await,
+        false => admit_dump_in(server, &mut server.control("postgres").await?, database).await,
+    }
 }
 
 /// The same, in an admin session that is open.
 pub async fn admit_dump_in(server: &Server, session: &mut PgConnection, database: &str) -> Result<(), Error> {
+    if server.is_shared() {
+        return dump_login::admit(server, database).await;
+    }
     if !is_dump_admitted(session, database).await? {
-        let capabilities = server.capabilities();
-        capabilities.require(Capability::GrantReadAllData, "reading a tenant's rows")?;
-        let options = match capabilities.has(Capability::BypassRls) {
-            true => "LOGIN BYPASSRLS IN ROLE pg_read_all_data",
-            false => "LOGIN IN ROLE pg_read_all_data",
-        };
-        let create = create_if_missing(DUMP_ROLE, options);
+        let create = create_if_missing(DUMP_ROLE, "LOGIN BYPASSRLS IN ROLE pg_read_all_data");
         let script = format!(
             "{create}; GRANT CONNECT ON DATABASE {} TO {DUMP_ROLE}",
             quoted(database)
         );
         sqlx::raw_sql(AssertSqlSafe(script)).execute(session).await?;
     }
-    set_dump_password(server, database).await
-}
-
-/// Only a login shows whether the role has its password: the account may be unable to read verifiers.
-async fn set_dump_password(server: &Server, database: &str) -> Result<(), Error> {
-    let Some(password) = server.connector().password_of(DUMP_ROLE) else {
-        return Ok(());
-    };
-    let options = server.bulk_options(DUMP_ROLE, database);
-    match connect(&options).await.map_err(Error::from) {
-        Err(error) if error.code() == WRONG_PASSWORD => {}
-        other => return other.map(drop),
-    }
-    let statements = [
-        // Of two concurrent changes of one role, one would fail.
-        format!("SELECT pg_advisory_xact_lock('{DUMP_ROLE}'::regrole::oid::bigint)"),
-        format!(
-            "ALTER ROLE {DUMP_ROLE} PASSWORD {}",
-            literal(&verifier(&password))
-        ),
-    ];
-    server.in_one_transaction("postgres", &statements).await
+    Ok(())
 }
 
 /// Whether the dump role exists and may connect to the database.
@@ -72,13 +48,33 @@ pub async fn is_dump_admitted(session: &mut PgConnection, database: &str) -> Res
     Ok(admitted.fetch_optional(session).await?.unwrap_or(false))
 }
 
-/// The options of `CREATE ROLE` for a role that owns or is granted something. The account joins it, unless it has that
-/// role's privileges anyway.
+/// The options of `CREATE ROLE` for any of Reeve's roles. On a shared server the cluster's mark joins it, which also
+/// gives the account its privileges.
 pub(crate) fn joined(server: &Server, options: &str) -> String {
-    match server.capabilities().has(Capability::ActAsAnyRole) {
-        true => options.to_owned(),
-        false => format!("{options} ROLE CURRENT_USER"),
+    match server.mark_role() {
+        Some(mark) => format!("{options} ROLE {mark}"),
+        None => options.to_owned(),
     }
+}
+
+/// Statements that give what these roles own in one database to `heir`, a quoted name, and revoke their privileges.
+///
+/// `REASSIGN OWNED` also takes databases and tablespaces. On a shared server those would be another's, so the
+/// statements fail if the roles own one.
+pub fn disown(server: &Server, roles: &[String], heir: &str) -> Vec<Statement> {
+    let list = |form: fn(&str) -> String| roles.iter().map(|role| form(role)).collect::<Vec<_>>().join(", ");
+    let guard = format!(
+        "DO $reeve$ BEGIN IF EXISTS (SELECT FROM pg_shdepend s JOIN pg_roles r ON r.oid = s.refobjid \
+            WHERE s.refclassid = 'pg_authid'::regclass AND s.dbid = 0 AND s.deptype = 'o' AND r.rolname IN ({})) \
+         THEN RAISE SQLSTATE '{OWNS_SHARED_OBJECT}'; END IF; END $reeve$",
+        list(literal)
+    );
+    let mut statements = Vec::from_iter(server.is_shared().then_some(guard));
+    statements.extend([
+        format!("REASSIGN OWNED BY {} TO {heir}", list(quoted)),
+        format!("DROP OWNED BY {}", list(quoted)),
+    ]);
+    statements
 }
 
 /// Two sessions may do this at once.

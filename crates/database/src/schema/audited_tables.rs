@@ -19,6 +19,7 @@ const NAMED_MAX: usize = 10;
 const MATCHED: &str = include_str!("audited_tables.sql");
 
 /// The role is created only where it is needed, because an agent of release 0.2 reports it as unknown.
+/// Backups name it, so all clusters on a shared server use the same one, and none of them changes or drops it.
 pub(crate) async fn create_role(server: &Server) -> Result<(), Error> {
     server
         .in_one_transaction("postgres", &[create_if_missing(AUDIT_ROLE, "NOLOGIN")])
@@ -113,7 +114,12 @@ async fn warnings(server: &Server, session: &mut PgConnection) -> Result<Vec<Str
     let mut warnings = Vec::new();
     let is_loaded =
         sqlx::query_scalar::<_, bool>("SELECT current_setting('shared_preload_libraries') ~ 'pgaudit'");
-    if !is_loaded.fetch_one(server).await? {
+    if server.is_shared() {
+        warnings.push(format!(
+            "Reeve records no read or write of audited tables on an external server; the provider's log has them if \
+             it runs pgaudit with pgaudit.role = '{AUDIT_ROLE}'"
+        ));
+    } else if !is_loaded.fetch_one(server).await? {
         warnings.push(
             "no read or write is audited, because this server runs without pgaudit; install it".to_owned(),
         );

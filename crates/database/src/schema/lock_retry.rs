@@ -87,7 +87,11 @@ impl<'a> LockRetry<'a> {
         tokio::time::sleep(self.backoff.note(Instant::now()).min(left)).await;
         if tries + 1 >= TRIES_BEFORE_CANCEL {
             let cancel = sqlx::query(CANCEL_AUTOVACUUM).bind(self.tenant.as_str());
-            cancel.execute(self.server).await?;
+            match cancel.execute(self.server).await.map_err(Error::from) {
+                // An account that is no superuser may have to wait for autovacuum.
+                Err(error) if error.code() != "42501" => return Err(error),
+                _ => {}
+            }
         }
         Ok(())
     }

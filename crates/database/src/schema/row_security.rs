@@ -3,6 +3,9 @@
 //! Migrations run with `row_security = off`, so a statement fails where a policy would hide rows from it. It is then
 //! repeated as the migration login, which has `BYPASSRLS` while a step runs. The owner never has that attribute: the
 //! application's views and `SECURITY DEFINER` functions would bypass their policies too.
+//!
+//! Where the account cannot give that attribute, the tables stop forcing row-level security for that one statement,
+//! inside the file's transaction. That locks them until the transaction ends.
 
 use reeve_schema::Statement;
 use sqlx::Row;
@@ -11,7 +14,7 @@ use sqlx::postgres::PgDatabaseError;
 use super::runner::Runner;
 use super::{ledger, privileges};
 use crate::error::sqlstate_of;
-use crate::identifiers::{Ident, RoleSuffix, tenants_own};
+use crate::identifiers::{Ident, RoleSuffix, literal, tenants_own};
 
 /// Statements that can run procedural code.
 const CALLS: [&str; 3] = ["do", "call", "select"];
@@ -51,6 +54,8 @@ struct Facts {
     forces_meanwhile: bool,
     /// If it also writes rows: whether it may reach that table as its owner.
     writes_meanwhile_as_owner: Option<bool>,
+    /// The OIDs of all tables with forced row security that it may reach, as the text of an array.
+    tables: String,
 }
 
 pub(super) fn would_hide_rows(error: &PgDatabaseError) -> bool {
@@ -111,7 +116,7 @@ impl Runner<'_> {
             {
                 return self.execute(REFUSE_BLOCK.to_owned()).await;
             } else if facts.may_bypass && (unnoticed.is_some() || (hides_error && facts.forces_meanwhile)) {
-                return self.send_bypassing(statement).await;
+                return self.send_bypassing(statement, in_transaction).await;
             }
         }
         let Err(error) = self.send_as_written(statement).await else {
@@ -136,16 +141,16 @@ impl Runner<'_> {
             )
             .await
         } else if self.facts(statement).await?.may_bypass {
-            self.send_bypassing(statement).await
+            self.send_bypassing(statement, in_transaction).await
         } else {
             Err(error)
         }
     }
 
     /// What the statement creates ends up as if the owner had created it.
-    async fn send_bypassing(&mut self, statement: &Statement) -> sqlx::Result<()> {
+    async fn send_bypassing(&mut self, statement: &Statement, in_transaction: bool) -> sqlx::Result<()> {
         if !self.can_bypass {
-            return self.execute(REFUSE_BYPASS.to_owned()).await;
+            return self.send_unforced(statement, in_transaction).await;
         }
         let owner = Ident::role(&self.tenant, RoleSuffix::Ddl);
         let before = format!("SET ROLE NONE; {}", privileges::copy_defaults(&owner));
@@ -155,6 +160,33 @@ impl Runner<'_> {
             owner.quoted()
         );
         self.send_between(before, statement, after).await
+    }
+
+    async fn send_unforced(&mut self, statement: &Statement, in_transaction: bool) -> sqlx::Result<()> {
+        let (facts, sql) = (self.facts(statement).await?, statement.sql.to_ascii_lowercase());
+        // Outside a transaction, other sessions would see the change. Views and functions of the owner would bypass
+        // their policies, and a materialized view would keep the rows.
+        if !in_transaction
+            || facts.table.is_none()
+            || facts.table_as_owner.is_some()
+            || facts.table_as_stored.is_some()
+            || facts.forces_meanwhile
+            || sql
+                .split_ascii_whitespace()
+                .any(|word| ["force", "materialized"].contains(&word))
+        {
+            return self.execute(REFUSE_BYPASS.to_owned()).await;
+        }
+        let each = |change: &str| {
+            format!(
+                "DO $reeve$ DECLARE one regclass; BEGIN \
+                 FOR one IN SELECT oid FROM pg_catalog.pg_class WHERE oid = ANY ({}::oid[]) ORDER BY oid \
+                 LOOP EXECUTE pg_catalog.format('ALTER TABLE ONLY %s {change} ROW LEVEL SECURITY', one); END LOOP; END $reeve$",
+                literal(&facts.tables)
+            )
+        };
+        self.send_between(each("NO FORCE"), statement, each("FORCE"))
+            .await
     }
 
     async fn send_between(
@@ -206,6 +238,7 @@ impl Runner<'_> {
             table_as_stored: row.try_get(5)?,
             forces_meanwhile: row.try_get(6)?,
             writes_meanwhile_as_owner: row.try_get(7)?,
+            tables: row.try_get(8)?,
         })
     }
 }

@@ -17,7 +17,7 @@ WITH RECURSIVE objects (name, kind, body) AS MATERIALIZED (
     FROM reached r, regexp_split_to_table(r.body, '[][[:space:]"''(),.;:=<>|*+-]+') AS word, objects o
     WHERE lower(o.name) = word AND (kind <> 'trigger' OR r.body ~ '(insert|update|delete|merge|copy)[[:space:]]')
 ), forced AS (
-    SELECT c.oid::regclass::text AS name, as_owner, is_stored
+    SELECT c.oid AS id, c.oid::regclass::text AS name, as_owner, is_stored
     FROM reached r, regexp_split_to_table(r.body, '[][[:space:]"''(),.;:=<>|*+-]+') AS word, pg_class c
     -- EXECUTE may build any name.
     WHERE is_own AND relforcerowsecurity AND relrowsecurity AND word IN (lower(relname), 'execute')
@@ -41,4 +41,5 @@ SELECT current_user ~ '_ddl$',
     EXISTS (SELECT FROM reached WHERE body ~ E'set_config\\s*\\(\\s*(?!''search_path)|\\mset\\s+((local|session)\\s+)?\\W?\\w+\\W?\\.'),
     EXISTS (SELECT FROM reached WHERE is_own AND body ~ E'(when|or)\\s+(others|insufficient_privilege|sqlstate\\s+.42(501|000))'),
     (SELECT min(name) FROM forced), (SELECT min(name) FROM forced WHERE as_owner), (SELECT min(name) FROM forced WHERE is_stored),
-    EXISTS (SELECT FROM forced_meanwhile), (SELECT bool_or(as_owner) FROM written_meanwhile)
+    EXISTS (SELECT FROM forced_meanwhile), (SELECT bool_or(as_owner) FROM written_meanwhile),
+    ARRAY(SELECT DISTINCT id FROM forced)::text

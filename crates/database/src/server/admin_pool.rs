@@ -27,17 +27,21 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// An idle session should respond at once.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The idle sessions, each with the time it became idle.
-pub(crate) struct AdminPool<S = PgConnection>(Mutex<Vec<(Instant, S)>>);
+/// The idle sessions, each with the time it became idle, and how many there may be.
+pub(crate) struct AdminPool<S = PgConnection>(Mutex<Vec<(Instant, S)>>, usize);
 
 impl<S> AdminPool<S> {
     pub(crate) fn empty() -> AdminPool<S> {
-        AdminPool(Mutex::new(Vec::new()))
+        AdminPool::with_room_for(IDLE_MAX)
+    }
+
+    pub(crate) fn with_room_for(sessions: usize) -> AdminPool<S> {
+        AdminPool(Mutex::new(Vec::new()), sessions)
     }
 
     fn add(&self, session: S, now: Instant) {
         let mut all = self.0.lock();
-        if all.len() < IDLE_MAX {
+        if all.len() < self.1 {
             all.push((now, session));
         }
     }
@@ -72,6 +76,7 @@ impl Server {
     /// An admin session, possibly reused. Call `release` after success. Dropping it closes it and ends its running
     /// work.
     pub async fn acquire(&self, database: &str) -> sqlx::Result<PgConnection> {
+        self.refuse_if_lost()?;
         let admin_pool = match database {
             SHARED => self.admin_pool.take(),
             _ => None,
@@ -164,7 +169,7 @@ impl<'c> Executor<'c> for &Server {
 impl fmt::Debug for Server {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Server")
-            .field("port", &self.connector.port)
+            .field("port", &self.connector().port)
             .finish_non_exhaustive()
     }
 }

@@ -32,8 +32,6 @@ pub enum Capability {
     EventTriggers,
     /// Copy logical replication slots to standbys.
     FailoverSlots,
-    /// Make the dump role a member of `pg_read_all_data`.
-    GrantReadAllData,
     /// Choose which statements of a session or a role are logged.
     LogSettings,
     /// Read roles' password verifiers.
@@ -57,13 +55,12 @@ struct Description {
 }
 
 impl Capability {
-    pub const ALL: [Capability; 12] = [
+    pub const ALL: [Capability; 11] = [
         Capability::ActAsAnyRole,
         Capability::BuiltInPrivileges,
         Capability::BypassRls,
         Capability::EventTriggers,
         Capability::FailoverSlots,
-        Capability::GrantReadAllData,
         Capability::LogSettings,
         Capability::ReadVerifiers,
         Capability::Replication,
@@ -95,11 +92,6 @@ impl Capability {
             ),
             Capability::EventTriggers => of_superuser("event_triggers"),
             Capability::FailoverSlots => ("failover_slots", "PostgreSQL 17 or later", "major >= 17"),
-            Capability::GrantReadAllData => (
-                "grant_read_all_data",
-                "the role pg_read_all_data WITH ADMIN OPTION",
-                "major < 16 OR pg_has_role('pg_read_all_data', 'MEMBER WITH ADMIN OPTION')",
-            ),
             Capability::LogSettings => (
                 "log_settings",
                 "SET on the parameters log_statement, log_min_error_statement and pgaudit.log",
@@ -114,8 +106,9 @@ impl Capability {
             ),
             Capability::Replication => (
                 "replication",
-                "an account with REPLICATION",
-                "rolsuper OR rolreplication",
+                "wal_level = logical, and an account with REPLICATION or the role rds_replication",
+                "current_setting('wal_level') = 'logical' AND (rolsuper OR rolreplication \
+                 OR coalesce(pg_has_role(to_regrole('rds_replication')::oid, 'MEMBER'), false))",
             ),
             Capability::TempFileLimit => (
                 "temp_file_limit",
@@ -147,7 +140,11 @@ impl Capabilities {
     }
 
     /// Those of the session's role. Changes nothing. Fails if the role lacks what every feature needs.
-    pub(super) async fn measure(session: &mut PgConnection, major: u32) -> Result<Capabilities, Error> {
+    pub(super) async fn measure(
+        session: &mut PgConnection,
+        major: u32,
+        is_managed: bool,
+    ) -> Result<Capabilities, Error> {
         let lacking: Vec<String> = sqlx::query_scalar(LACKING).fetch_all(&mut *session).await?;
         if !lacking.is_empty() {
             let why = format!("the account lacks {}", lacking.join(", "));
@@ -158,7 +155,21 @@ impl Capabilities {
             "SELECT ARRAY[{tests}] FROM pg_roles, (VALUES ({major})) AS server (major) WHERE rolname = current_user"
         );
         let query = sqlx::query_scalar(AssertSqlSafe(query));
-        Ok(Capabilities(query.fetch_one(session).await?))
+        let mut measured = Capabilities(query.fetch_one(&mut *session).await?);
+        if is_managed && !measured.has(Capability::BypassRls) {
+            // A provider's build of PostgreSQL may allow this to its administrators, whatever their attributes.
+            let role = format!("ctl_trial_{:08x}", rand::random::<u32>());
+            let trial = format!("CREATE ROLE {role} BYPASSRLS; ALTER ROLE {role} NOBYPASSRLS");
+            let refusal = refusal_of(session, &trial).await;
+            measured.0[Capability::BypassRls as usize] = matches!(refusal, Ok(None));
+        }
+        Ok(measured)
+    }
+
+    /// The names of those that it has.
+    pub fn names(self) -> Vec<String> {
+        let present = Capability::ALL.into_iter().filter(|one| self.has(*one));
+        present.map(|one| one.to_string()).collect()
     }
 
     pub fn has(self, capability: Capability) -> bool {
@@ -171,6 +182,23 @@ impl Capabilities {
             true => Ok(()),
             false => Err(capability.missing(what)),
         }
+    }
+}
+
+/// Runs Reeve's own statements and rolls them back. Returns the server's message if it refuses them for good.
+pub(crate) async fn refusal_of(session: &mut PgConnection, sql: &str) -> Result<Option<String>, Error> {
+    let trial = sqlx::raw_sql(AssertSqlSafe(format!("BEGIN; {sql}")));
+    let tried = trial.execute(&mut *session).await;
+    sqlx::raw_sql("ROLLBACK").execute(session).await?;
+    let Err(error) = tried else {
+        return Ok(None);
+    };
+    let message = error
+        .as_database_error()
+        .map(|error| error.message().replace(char::is_control, " "));
+    match Error::from(error) {
+        error if error.is_permanent() => Ok(message),
+        error => Err(error),
     }
 }
 

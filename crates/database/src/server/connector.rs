@@ -3,16 +3,14 @@
 use std::path::PathBuf;
 use std::process::Stdio;
 
-use aws_lc_rs::hmac;
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use tokio::process::Command;
 use zeroize::Zeroizing;
 
 use super::settings::SessionSettings;
 
-/// Reads every table, and can change nothing. Over the socket it logs in as the agent's or PostgreSQL's OS user.
+/// Reads every table, and can change nothing. It logs in over the socket, as the agent's or PostgreSQL's OS user. A
+/// shared server has a dump login for each tenant instead.
 pub const DUMP_ROLE: &str = "ctl_dump";
 
 /// Everything that is needed to connect to one server. It has no `Debug`, because it may hold a password.
@@ -51,23 +49,19 @@ pub struct Programs {
 }
 
 impl Connector {
-    /// The password of the account or of the dump role, if the transport needs one.
-    ///
-    /// The dump role's is derived from the account's, so it is stored nowhere and every agent has the same.
+    /// The password, if the role is the account and the transport needs one.
     pub(crate) fn password_of(&self, role: &str) -> Option<Zeroizing<String>> {
-        let Transport::Tls { password, .. } = &self.transport else {
-            return None;
-        };
-        if role == self.account {
-            return Some(password.clone());
+        match &self.transport {
+            Transport::Tls { password, .. } if role == self.account => Some(password.clone()),
+            _ => None,
         }
-        (role == DUMP_ROLE).then(|| {
-            let key = hmac::Key::new(hmac::HMAC_SHA256, password.as_bytes());
-            Zeroizing::new(URL_SAFE_NO_PAD.encode(hmac::sign(&key, role.as_bytes())))
-        })
     }
 
-    /// The options of a session. For a role other than the account and the dump role, the caller adds the password.
+    pub(super) fn uses_tls(&self) -> bool {
+        matches!(self.transport, Transport::Tls { .. })
+    }
+
+    /// The options of a session. For a role other than the account, the caller adds the password.
     pub(crate) fn options(&self, settings: SessionSettings, role: &str, database: &str) -> PgConnectOptions {
         let options = settings.connect_options().port(self.port);
         let options = options.username(role).database(database);
@@ -86,8 +80,8 @@ impl Connector {
         }
     }
 
-    /// Gives a client program the server's address, and the dump role's login.
-    pub(crate) fn add_dump_login(&self, command: &mut Command) {
+    /// Gives a client program the server's address, and a login.
+    pub(crate) fn add_login(&self, command: &mut Command, role: &str, password: Option<Zeroizing<String>>) {
         match &self.transport {
             Transport::Socket(folder) => command.arg("--host").arg(folder),
             Transport::Tls { host, ca, .. } => command
@@ -98,8 +92,8 @@ impl Connector {
                 .env("PGSSLCERT", "/dev/null/none")
                 .env("PGSSLROOTCERT", ca),
         };
-        command.args(["--port", &self.port.to_string(), "--username", DUMP_ROLE]);
-        if let Some(password) = self.password_of(DUMP_ROLE) {
+        command.args(["--port", &self.port.to_string(), "--username", role]);
+        if let Some(password) = password {
             command.env("PGPASSWORD", password.as_str());
         }
     }
@@ -150,7 +144,6 @@ mod tests {
             assert!(matches!(options.get_ssl_mode(), PgSslMode::VerifyFull));
             assert_eq!(options.to_url_lossy().password() == Some("secret"), has_password);
         }
-        assert!(connector.password_of(DUMP_ROLE).is_some());
         assert!(connector.password_of("t_000000000001_mig").is_none());
     }
 }

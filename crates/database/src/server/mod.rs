@@ -3,24 +3,31 @@
 mod admin_pool;
 pub mod capabilities;
 pub mod connector;
+mod facts;
+pub(crate) mod fence;
 pub mod settings;
+pub(crate) mod sharing;
 mod stale_backends;
 pub mod stream;
 
 use std::io;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use reeve_domain::TenantId;
 use sqlx::postgres::PgConnectOptions;
-use sqlx::{AssertSqlSafe, ConnectOptions, PgConnection};
+use sqlx::{ConnectOptions, PgConnection};
+use zeroize::Zeroizing;
 
 use self::admin_pool::AdminPool;
 use self::capabilities::{Capabilities, Capability};
 use self::connector::{Connector, DUMP_ROLE, Transport};
+use self::facts::Facts;
+use self::fence::Fence;
 use self::settings::SessionSettings;
+use self::sharing::Sharing;
 use crate::error::{Error, sqlstate_of};
 use crate::identifiers::{self, Ident, RoleSuffix};
 use crate::marks;
@@ -39,6 +46,9 @@ const STARTS_OR_STOPS: &str = "57P03";
 const END_BLOCKERS: &str = "SELECT pg_terminate_backend(b.pid) FROM unnest(pg_blocking_pids($1)) AS b (pid) \
     LEFT JOIN pg_stat_activity a ON a.pid = b.pid WHERE b.pid > 0 AND a.usename IS DISTINCT FROM session_user \
     AND coalesce(a.backend_type, 'client backend') = 'client backend'";
+/// The same on a shared server, where only this cluster's tenants lose their sessions.
+const END_OUR_BLOCKERS: &str = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
+    WHERE pid = ANY (pg_blocking_pids($1)) AND usesysid IN {our_roles}";
 
 /// The first word of the `application_name` of the agent's sessions as a tenant.
 pub const PROBE: &str = "reeve-probe";
@@ -51,19 +61,37 @@ pub type Statement = String;
 /// `&Server` is also a sqlx executor, which runs one query as the admin account in the database `postgres`.
 #[derive(Clone)]
 pub struct Server {
-    connector: Arc<Connector>,
-    capabilities: Capabilities,
+    connectors: Arc<Connectors>,
+    facts: Arc<Mutex<Facts>>,
+    sharing: Option<Arc<Sharing>>,
+    /// Set on a shared server, except for an observer.
+    fence: Option<Arc<Fence>>,
     admin_pool: Arc<AdminPool>,
     reserved: Arc<Mutex<Option<PgConnection>>>,
     names: Names,
 }
 
+/// A connector, and those that replaced it after a new password or an upgrade. The list only grows, so that callers can
+/// borrow the newest without a lock.
+struct Connectors(Connector, OnceLock<Box<Connectors>>);
+
 impl Server {
     /// Opens no connection yet.
     pub fn new(connector: Connector, capabilities: Capabilities) -> Server {
-        Server {
-            connector: Arc::new(connector),
+        let facts = Facts {
             capabilities,
+            provider: "",
+            sees_tls: true,
+        };
+        Server::with_facts(connector, facts)
+    }
+
+    fn with_facts(connector: Connector, facts: Facts) -> Server {
+        Server {
+            connectors: Arc::new(Connectors(connector, OnceLock::new())),
+            facts: Arc::new(Mutex::new(facts)),
+            sharing: None,
+            fence: None,
             admin_pool: Arc::new(AdminPool::empty()),
             reserved: Arc::default(),
             names: Names::default(),
@@ -71,60 +99,92 @@ impl Server {
     }
 
     /// Logs in, and measures the server's version and the account's capabilities.
-    pub async fn measure(mut connector: Connector) -> Result<Server, Error> {
-        let options = connector.options(SessionSettings::peer(), &connector.account, "postgres");
-        let mut session = connect(&options).await.map_err(|error| {
-            let error = match error {
-                sqlx::Error::Database(_) => Error::from(error),
-                // Such as a certificate that cannot be verified, which the server's log does not explain.
-                other => Error::retry("CONNECTION", other),
-            };
-            error.of(format!("cannot log in as {}", connector.account))
-        })?;
-        let major = sqlx::query_scalar("SELECT current_setting('server_version_num')::integer / 10000");
-        let major: i32 = major.fetch_one(&mut session).await?;
-        connector.major = major.unsigned_abs();
-        let capabilities = Capabilities::measure(&mut session, connector.major).await?;
-        Ok(Server::new(connector, capabilities))
+    pub async fn measure(connector: Connector) -> Result<Server, Error> {
+        let (major, facts) = facts::measure(&connector).await?;
+        Ok(Server::with_facts(Connector { major, ..connector }, facts))
     }
 
-    /// A physical copy of this server at another address, such as one that was recovered to a point in time.
+    /// Measures again, for all clones, and returns the major version.
+    pub async fn remeasure(&self) -> Result<u32, Error> {
+        let (major, facts) = facts::measure(self.connector()).await?;
+        *self.facts.lock() = facts;
+        if major != self.connector().major {
+            self.change_connector(|connector| connector.major = major);
+        }
+        Ok(major)
+    }
+
+    /// Changes the password with which all clones log in as the account.
+    pub fn set_password(&self, new: Zeroizing<String>) {
+        if self
+            .connector()
+            .password_of(&self.connector().account)
+            .is_none_or(|old| old == new)
+        {
+            return;
+        }
+        self.change_connector(move |connector| {
+            if let Transport::Tls { password, .. } = &mut connector.transport {
+                password.clone_from(&new);
+            }
+        });
+    }
+
+    fn change_connector(&self, change: impl Fn(&mut Connector)) {
+        loop {
+            let Connectors(newest, next) = self.newest();
+            let mut changed = newest.clone();
+            change(&mut changed);
+            if next.set(Box::new(Connectors(changed, OnceLock::new()))).is_ok() {
+                return;
+            }
+        }
+    }
+
+    fn newest(&self) -> &Connectors {
+        let mut newest = &*self.connectors;
+        while let Some(next) = newest.1.get() {
+            newest = next;
+        }
+        newest
+    }
+
+    /// A physical copy of this server at another address: a reader, or one that was recovered to a point in time. Its
+    /// sessions need no lock.
     pub fn copy_at(&self, transport: Transport, port: u16) -> Server {
         let connector = Connector {
             transport,
             port,
             ..self.connector().clone()
         };
+        let facts = *self.facts.lock();
         Server {
             names: self.names.clone(),
-            ..Server::new(connector, self.capabilities)
+            sharing: self.sharing.clone(),
+            ..Server::with_facts(connector, facts)
         }
     }
 
     pub fn connector(&self) -> &Connector {
-        &self.connector
+        &self.newest().0
     }
 
     pub fn capabilities(&self) -> Capabilities {
-        self.capabilities
+        self.facts.lock().capabilities
     }
 
-    /// The catalog of roles that the account can read. In `pg_roles`, every password is `********`.
-    fn roles_catalog(&self) -> &'static str {
-        match self.capabilities.has(Capability::ReadVerifiers) {
-            true => "pg_authid",
-            false => "pg_roles",
-        }
+    /// "rds", "aurora", "cloud-sql" or "azure". Empty for any other server.
+    pub fn provider(&self) -> &'static str {
+        self.facts.lock().provider
     }
 
-    /// Replaces `{roles}` in Reeve's own SQL with the catalog of roles, and `{account}` with the account's name as a literal.
-    pub(crate) fn fill(&self, sql: &str) -> AssertSqlSafe<String> {
-        let sql = sql.replace("{roles}", self.roles_catalog());
-        identifiers::ours(sql.replace("{account}", &identifiers::literal(&self.connector.account)))
+    /// False if TLS ends at a proxy in front of PostgreSQL, so that `pg_stat_ssl` says nothing about clients.
+    pub fn sees_tls(&self) -> bool {
+        self.facts.lock().sees_tls
     }
 
     pub(crate) fn admin_settings(&self) -> SessionSettings {
-        SessionSettings::admin(self.connector.major, self.capabilities)
+        SessionSettings::admin(self.connector().major, self.capabilities())
     }
 
     /// The names from its catalogs, which messages and records may show.
@@ -138,18 +198,36 @@ impl Server {
         &self.reserved
     }
 
-    /// The options for a session that may take as long as its data needs, as in a dump or a load.
+    /// The options for a session that may take as long as its data needs, as in a dump or a load. [`DUMP_ROLE`] stands
+    /// for the database's dump login.
     pub fn bulk_options(&self, role: &str, database: &str) -> PgConnectOptions {
-        let settings = match role == self.connector.account {
+        let connector = self.connector();
+        let settings = match role == connector.account {
             true => self.admin_settings(),
-            false => SessionSettings::unprivileged(self.connector.major),
+            false => SessionSettings::unprivileged(connector.major),
         };
         let settings = settings.with([("lock_timeout", BULK_LOCK_TIMEOUT)]);
-        // If the dump role may lack BYPASSRLS, a policy must raise an error instead of hiding rows.
-        let meets_policies = role == DUMP_ROLE && !self.capabilities.has(Capability::ActAsAnyRole);
-        let settings = settings.with(meets_policies.then_some(("row_security", "off")));
-        let options = self.connector.options(settings, role, database);
-        options.application_name("reeve-backup")
+        let options = match self.dump_password(database).filter(|_| role == DUMP_ROLE) {
+            Some(password) => {
+                // This login may lack BYPASSRLS, so a policy must raise an error instead of hiding rows.
+                let settings = settings.with([("row_security", "off")]);
+                let options = connector.options(settings, &self.dump_role(database), database);
+                options.password(&password)
+            }
+            None => connector.options(settings, role, database),
+        };
+        match self.is_shared() && role == connector.account {
+            true => options.application_name(&self.admin_session_name()),
+            false => options.application_name("reeve-backup"),
+        }
+    }
+
+    fn admin_session_name(&self) -> String {
+        match (self.sharing(), &self.fence) {
+            (None, _) => "reeve-agent".to_owned(),
+            (Some(sharing), Some(_)) => sharing.session_name("agent"),
+            (Some(sharing), None) => sharing.session_name("observer"),
+        }
     }
 
     /// An admin session in a database, opened now. It never runs anything that a tenant wrote.
@@ -167,7 +245,20 @@ impl Server {
         Ok(self.open_with("postgres", own).await?)
     }
 
+    /// Like [`Server::control_as_configured`], under this `application_name` and without the check of the lock.
+    pub(crate) async fn open_for_lock(&self, name: &str) -> Result<PgConnection, Error> {
+        let own = self.admin_settings().without("default_transaction_read_only");
+        Ok(self.log_in("postgres", own, name).await?)
+    }
+
     async fn open_with(&self, database: &str, own: SessionSettings) -> sqlx::Result<PgConnection> {
+        self.refuse_if_lost()?;
+        let mut session = self.log_in(database, own, &self.admin_session_name()).await?;
+        self.check_session(&mut session, database).await?;
+        Ok(session)
+    }
+
+    async fn log_in(&self, database: &str, own: SessionSettings, name: &str) -> sqlx::Result<PgConnection> {
         let own = own.with([
             // Shorter than any step's timeout, so that a statement does not keep running after its step gives up.
             ("statement_timeout", "50s"),
@@ -175,8 +266,8 @@ impl Server {
             // Sessions are reused while catalogs grow, so a plan that suited few rows must not be cached.
             ("plan_cache_mode", "force_custom_plan"),
         ]);
-        let options = self.connector.options(own, &self.connector.account, database);
-        let options = options.application_name("reeve-agent");
+        let options = self.connector().options(own, &self.connector().account, database);
+        let options = options.application_name(name);
         let opened = connect(&options).await;
         if opened
             .as_ref()
@@ -196,12 +287,16 @@ impl Server {
 
     /// Logs in as the tenant's migration role, with its one-job password.
     pub async fn as_migrator(&self, tenant: &TenantId, password: &str) -> Result<PgConnection, Error> {
-        let settings = SessionSettings::migration(self.connector.major)
+        let settings = SessionSettings::migration(self.connector().major)
             // A notice may hold row data, and sqlx would write it to the agent's log.
             .with([("client_min_messages", "error")]);
         let (role, database) = (Ident::role(tenant, RoleSuffix::Mig), Ident::of(tenant));
-        let options = self.connector.options(settings, role.as_str(), database.as_str());
-        Ok(connect(&options.password(password).application_name("reeve-migrate")).await?)
+        let options = self
+            .connector()
+            .options(settings, role.as_str(), database.as_str());
+        let mut session = connect(&options.password(password).application_name("reeve-migrate")).await?;
+        self.check_session(&mut session, database.as_str()).await?;
+        Ok(session)
     }
 
     /// Runs the agent's statements in one transaction, with short locks, and keeps password verifiers out of
@@ -247,13 +342,18 @@ impl Server {
         let pid: i32 = sqlx::query_scalar("SELECT pg_backend_pid()")
             .fetch_one(&mut session)
             .await?;
+        let end = if self.is_shared() {
+            END_OUR_BLOCKERS
+        } else {
+            END_BLOCKERS
+        };
         {
             let mut execution = pin!(self.run_script(&mut session, script));
             loop {
                 tokio::select! {
                     result = &mut execution => break result?,
                     () = tokio::time::sleep(POLL_INTERVAL) => {
-                        sqlx::query(END_BLOCKERS).bind(pid).execute(self).await?;
+                        sqlx::query(self.fill(end)).bind(pid).execute(self).await?;
                     }
                 }
             }
@@ -264,7 +364,7 @@ impl Server {
 
     fn transaction(&self, statements: &[Statement]) -> String {
         let mut script = String::from("BEGIN; ");
-        if self.capabilities.has(Capability::LogSettings) {
+        if self.capabilities().has(Capability::LogSettings) {
             script.push_str("SET LOCAL log_min_error_statement = 'panic'; ");
         }
         script.push_str("SET LOCAL lock_timeout = '1500ms';\n");
@@ -277,8 +377,9 @@ impl Server {
     }
 
     async fn run_script(&self, session: &mut PgConnection, script: String) -> Result<(), Error> {
+        self.refuse_foreign(session, &script).await?;
         // In a message of its own, since PostgreSQL logs a message before it runs any of it.
-        if self.capabilities.has(Capability::LogSettings)
+        if self.capabilities().has(Capability::LogSettings)
             && let Some(announcement) = marks::announcement(&script)
         {
             sqlx::raw_sql(identifiers::ours(announcement))

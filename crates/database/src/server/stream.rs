@@ -17,12 +17,12 @@ use super::TIMEOUT;
 use super::connector::{Connector, Transport};
 
 /// A Unix socket, or TLS over TCP. Flush it after writing.
-pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
+pub trait Stream: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Sync + Unpin> Stream for S {}
 
 /// The stream is ready for the startup message.
-pub(crate) async fn open(connector: &Connector) -> io::Result<Box<dyn Stream>> {
+pub async fn open(connector: &Connector) -> io::Result<Box<dyn Stream>> {
     match &connector.transport {
         Transport::Socket(folder) => {
             let path = folder.join(format!(".s.PGSQL.{}", connector.port));

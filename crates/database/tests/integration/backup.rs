@@ -7,14 +7,15 @@ use reeve_database::backup::differences::Differences;
 use reeve_database::backup::dump::{self, Snapshot};
 use reeve_database::backup::restore::Restore;
 use reeve_database::backup::side::SideDatabase;
-use reeve_database::backup::{compare, dump_session, verify};
+use reeve_database::backup::{compare, dump_session, template, verify};
 use reeve_database::mask::Masker;
 use reeve_database::progress::Progress;
-use reeve_database::{Capability, Server, provision, roles};
+use reeve_database::provision::database_settings;
+use reeve_database::{Capability, Error, Server, provision, roles};
 use reeve_proto::v1::{LoadDatabase, MaskColumn, MaskRules, MaskTable};
 use reeve_storage::backup::{Contents, Manifest, Parts};
 
-use crate::fixture::{Postgres, Tenant, run};
+use crate::fixture::{Account, EXTENSIONS, Postgres, Tenant, assert_missing, run};
 
 as_both_accounts!(
     a_dump_loads_with_the_same_rows_and_definitions,
@@ -22,7 +23,7 @@ as_both_accounts!(
     row_security_never_hides_rows_from_a_dump,
 );
 
-async fn a_dump_loads_with_the_same_rows_and_definitions(postgres: &Postgres) {
+pub async fn a_dump_loads_with_the_same_rows_and_definitions(postgres: &Postgres) {
     let tenant = postgres.tenant_with_patient().await;
     let (names, differences) = copy(postgres, &tenant, None).await;
     assert_eq!(names, ["Lan"]);
@@ -30,6 +31,12 @@ async fn a_dump_loads_with_the_same_rows_and_definitions(postgres: &Postgres) {
     let unchecked =
         (!postgres.is_superuser).then(|| Capability::UntrustedExtensions.needed_for("the indexes: amcheck"));
     assert_eq!(differences.unchecked, Vec::from_iter(unchecked));
+    let sql = template::dump(&postgres.server, &tenant.spec.id).await.unwrap();
+    assert!(
+        String::from_utf8(sql)
+            .unwrap()
+            .contains("CREATE TABLE public.patient")
+    );
 }
 
 async fn a_masked_load_has_no_original_value(postgres: &Postgres) {
@@ -53,14 +60,20 @@ async fn a_masked_load_has_no_original_value(postgres: &Postgres) {
     assert!(differences.all().is_empty(), "{:?}", differences.all());
 }
 
-async fn row_security_never_hides_rows_from_a_dump(postgres: &Postgres) {
+pub async fn row_security_never_hides_rows_from_a_dump(postgres: &Postgres) {
     let (server, tenant) = (&postgres.server, postgres.tenant_with_patient().await);
     dump_session(server, tenant.database()).await.unwrap();
-    // The dump role gets its password back.
-    postgres.as_operator("ALTER ROLE ctl_dump PASSWORD NULL").await;
+    // The dump login gets its password back.
+    let role = server.dump_role(tenant.database());
+    postgres
+        .as_operator(&format!("ALTER ROLE {role} PASSWORD NULL"))
+        .await;
     let hide =
         "ALTER TABLE patient ENABLE ROW LEVEL SECURITY; CREATE POLICY no_rows ON patient USING (false);";
     postgres.migrate(&tenant, "V002__hide", hide).await.unwrap();
+    assert_eq!(copy(postgres, &tenant, None).await.0, ["Lan"]);
+    let force = "ALTER TABLE patient FORCE ROW LEVEL SECURITY;";
+    postgres.migrate(&tenant, "V003__force", force).await.unwrap();
     postgres.needs(
         Capability::BypassRls,
         dump_session(server, tenant.database()).await,
@@ -76,17 +89,75 @@ async fn row_security_never_hides_rows_from_a_dump(postgres: &Postgres) {
     }
 }
 
+#[tokio::test]
+async fn a_backup_with_large_objects_moves_between_an_own_and_a_shared_server() {
+    let own = Postgres::start(Account::Superuser).await;
+    let shared = Postgres::start(Account::Ordinary).await;
+    let schema = "CREATE EXTENSION citext; CREATE SCHEMA ward; CREATE TYPE ward.state AS ENUM ('free');
+        CREATE TABLE ward.bed (id int GENERATED ALWAYS AS IDENTITY, label citext, state ward.state,
+            patient int REFERENCES patient, twice int GENERATED ALWAYS AS (patient * 2) STORED);
+        INSERT INTO ward.bed (label, patient) VALUES ('A', 1);
+        CREATE FUNCTION ward.low(text) RETURNS text IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN RETURN lower($1); END $$;
+        CREATE INDEX ON patient (ward.low(name)); CREATE VIEW ward.names AS SELECT name FROM patient;
+        CREATE MATERIALIZED VIEW ward.beds AS SELECT count(*) FROM ward.bed;
+        ALTER TABLE ward.bed ENABLE ROW LEVEL SECURITY; CREATE POLICY every ON ward.bed USING (true);";
+    for (source, target) in [(&own, &shared), (&shared, &own)] {
+        let (mut tenant, mut moved) = (source.tenant_with_patient().await, target.tenant().await);
+        source.migrate(&tenant, "V002__ward", schema).await.unwrap();
+        // On the shared server, the tenant can have them although its channel does not allow them.
+        (tenant.spec.large_objects, moved.spec.large_objects) = (source.is_superuser, target.is_superuser);
+        database_settings::catch_up(&source.server, &tenant.spec)
+            .await
+            .unwrap();
+        let create = "SELECT lo_from_bytea(70000, 'scan')::text";
+        run(&mut source.application(&tenant).await, create).await.unwrap();
+
+        let backup = back_up(&source.server, tenant.database()).await;
+        assert_eq!(backup.1.contents.as_ref().unwrap().large_objects.count, 1);
+        let read =
+            "SET ROLE $group; SELECT convert_from(lo_get(70000), 'UTF8')".replace("$group", moved.database());
+        let (found, differences) = load(target, &moved, &backup, None, &read).await.unwrap();
+        assert_eq!(found, ["scan"]);
+        assert!(differences.all().is_empty(), "{:?}", differences.all());
+        if target.is_superuser {
+            moved.spec.large_objects = false;
+            let refused = load(target, &moved, &backup, None, &read).await.map(drop);
+            assert!(refused.unwrap_err().to_string().contains("large objects"));
+        } else {
+            let force = "ALTER TABLE ward.bed FORCE ROW LEVEL SECURITY;";
+            source.migrate(&tenant, "V003__force", force).await.unwrap();
+            let backup = back_up(&source.server, tenant.database()).await;
+            assert_missing(
+                Capability::BypassRls,
+                load(target, &moved, &backup, None, &read).await,
+            );
+        }
+    }
+}
+
 /// Dumps, loads, compares and drops the copy. Returns the patients' names in it.
 async fn copy(postgres: &Postgres, tenant: &Tenant, masker: Option<Masker>) -> (Vec<String>, Differences) {
+    let backup = back_up(&postgres.server, tenant.database()).await;
+    let names = "SELECT name FROM public.patient";
+    load(postgres, tenant, &backup, masker, names).await.unwrap()
+}
+
+/// Loads, compares and drops a side database. Returns what `query` finds in it.
+async fn load(
+    postgres: &Postgres,
+    tenant: &Tenant,
+    (bytes, manifest): &(Vec<u8>, Manifest),
+    masker: Option<Masker>,
+    query: &str,
+) -> Result<(Vec<String>, Differences), Error> {
     let (server, id, progress) = (&postgres.server, &tenant.spec.id, Progress::default());
-    let (bytes, manifest) = back_up(server, tenant.database()).await;
     let name = format!("{id}_new_0123456789abcdef");
     let side = SideDatabase::new(server, id, &name).unwrap();
     let loader = side.create(&tenant.spec).await.unwrap();
     let restore = Restore {
         server,
         tenant: id,
-        allowed_extensions: &[],
+        allowed_extensions: &EXTENSIONS.map(str::to_owned),
         progress: &progress,
         side: &side,
         loader: &loader,
@@ -96,27 +167,25 @@ async fn copy(postgres: &Postgres, tenant: &Tenant, masker: Option<Masker>) -> (
         catalog_edits: None,
         accepts_differences: false,
     };
-    let archive = Archive::open(stream::iter([Ok(bytes.into())]).boxed())
+    let archive = Archive::open(stream::iter([Ok(bytes.clone().into())]).boxed())
         .await
         .unwrap();
     let mut differences = Differences::default();
-    let restored = restore.run(archive, masker, &mut differences).await.unwrap();
+    let restored = restore.run(archive, masker, &mut differences).await?;
 
     let source = compare::Source {
-        manifest: Some(&manifest),
+        manifest: Some(manifest),
         recorded: manifest.contents.as_ref(),
         masked_rows: restored.masked_rows,
     };
     let loaded = source
         .compare_rows(server, &progress, &name, &mut differences)
         .await;
-    assert_eq!(loaded.unwrap().schema_version, 1);
+    assert_eq!(loaded.unwrap().schema_version, manifest.schema_version);
     let mut session = loader.session().await.unwrap();
     let passed = verify::indexes(server, &side, &mut session, &mut differences).await;
     assert_eq!(passed.unwrap() > 0, postgres.is_superuser);
-    let names = run(&mut session, "SELECT name FROM public.patient")
-        .await
-        .unwrap();
+    let names = run(&mut session, query).await.unwrap();
     drop(session);
     side.drop_login().await.unwrap();
     source
@@ -127,7 +196,7 @@ async fn copy(postgres: &Postgres, tenant: &Tenant, masker: Option<Masker>) -> (
     assert!(side.is_ready().await.unwrap());
     SideDatabase::drop_all(server, id).await.unwrap();
     assert_eq!(provision::comment(server, &name).await.unwrap(), None);
-    (names, differences)
+    Ok((names, differences))
 }
 
 async fn back_up(server: &Server, database: &str) -> (Vec<u8>, Manifest) {

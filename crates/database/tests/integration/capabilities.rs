@@ -16,8 +16,7 @@ async fn they_are_measured_from_the_server(postgres: &Postgres) {
         assert_eq!(postgres.server.capabilities(), Capabilities::of_superuser(major));
         return;
     }
-    let mut expected = vec![Capability::GrantReadAllData];
-    expected.extend((major >= 17).then_some(Capability::FailoverSlots));
+    let mut expected = Vec::from_iter((major >= 17).then_some(Capability::FailoverSlots));
     for (grant, gained) in [
         ("ALTER ROLE {} INHERIT", None),
         ("ALTER ROLE {} REPLICATION", Some(Capability::Replication)),

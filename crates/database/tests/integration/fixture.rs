@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::SystemTime;
 
+use reeve_database::acting::Lock;
 use reeve_database::identifiers::{Ident, RoleSuffix, literal};
 use reeve_database::provision::{self, tenant_roles};
 use reeve_database::roles::migrator;
@@ -16,7 +17,7 @@ use reeve_database::scram::{random_password, verifier};
 use reeve_database::server::capabilities::MISSING_CAPABILITY;
 use reeve_database::server::connector::{Connector, Programs, Transport};
 use reeve_database::tenant::{Slot, TenantSpec};
-use reeve_database::{Capability, Error, Server};
+use reeve_database::{Capability, Error, Server, admission, shared};
 use reeve_domain::TenantId;
 use reeve_local::leak_scan;
 use reeve_pki::{Issuer, KeyRequest, Kind, SpiffeId, Usage, ca};
@@ -31,12 +32,17 @@ pub const ADMIN: &str = "admin";
 pub const PROVIDER: &str = "provider";
 /// One that a migration can create, and one that only a superuser can.
 pub const EXTENSIONS: [&str; 2] = ["citext", "pageinspect"];
+pub const CLUSTER: &str = "test";
+pub const GROUP: &str = "main";
 const HOST: &str = "127.0.0.1";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Account {
+    /// On a server of the agent's own.
     Superuser,
+    /// These two are on a shared server.
     Ordinary,
+    SharedSuperuser,
 }
 
 pub struct Postgres {
@@ -45,6 +51,7 @@ pub struct Postgres {
     /// As the superuser over the socket, for what a server's operator would do.
     pub operator: Server,
     pub is_superuser: bool,
+    _lock: Option<Lock>,
     process: Process,
 }
 
@@ -58,8 +65,8 @@ pub struct Tenant {
 
 impl Postgres {
     pub async fn start(account: Account) -> Postgres {
-        let is_superuser = account == Account::Superuser;
-        let superuser = if is_superuser { "ctl_agent" } else { PROVIDER };
+        let is_own = account == Account::Superuser;
+        let superuser = if is_own { "ctl_agent" } else { PROVIDER };
         let process = Process::start(superuser);
         let connector = Connector {
             transport: Transport::Socket(process.path("pg")),
@@ -69,17 +76,44 @@ impl Postgres {
             programs: process.programs.clone(),
         };
         let operator = Server::measure(connector).await.unwrap();
-        let server = match account {
-            Account::Superuser => operator.clone(),
-            Account::Ordinary => create_account(&operator, process.path("root.crt")).await,
-        };
-        provision::create_owner(&server).await.unwrap();
-        Postgres {
-            server,
+        let mut postgres = Postgres {
+            server: operator.clone(),
             operator,
-            is_superuser,
+            is_superuser: account != Account::Ordinary,
+            _lock: None,
             process,
+        };
+        if is_own {
+            provision::create_owner(&postgres.server).await.unwrap();
+            return postgres;
         }
+        let options = if postgres.is_superuser { "SUPERUSER" } else { "" };
+        postgres.server = postgres.account(ADMIN, options).await.shared_as(CLUSTER, GROUP);
+        shared::claim(&postgres.server).await.unwrap();
+        postgres._lock = Some(Lock::take(&postgres.server, 1).await.unwrap());
+        postgres
+    }
+
+    /// A new account over TLS. Its defaults are a provider's, and would end any session that kept them.
+    pub async fn account(&self, name: &str, options: &str) -> Server {
+        let password = random_password();
+        self.as_operator(&format!(
+            "CREATE ROLE {name} LOGIN CREATEROLE CREATEDB {options} PASSWORD {} IN ROLE pg_monitor, pg_signal_backend; \
+             ALTER ROLE {name} SET statement_timeout = 1; ALTER ROLE {name} SET idle_session_timeout = 1; \
+             ALTER ROLE {name} SET idle_in_transaction_session_timeout = 1",
+            literal(&verifier(&password))
+        ))
+        .await;
+        let connector = Connector {
+            transport: Transport::Tls {
+                host: HOST.to_owned(),
+                ca: self.process.path("root.crt"),
+                password,
+            },
+            account: name.to_owned(),
+            ..self.operator.connector().clone()
+        };
+        Server::measure(connector).await.unwrap()
     }
 
     /// Runs SQL as the superuser.
@@ -89,28 +123,23 @@ impl Postgres {
             .unwrap();
     }
 
-    /// A tenant with its roles and an empty database.
+    /// An admitted tenant with its roles and an empty database.
     pub async fn tenant(&self) -> Tenant {
-        let spec = TenantSpec {
-            id: TenantId::from_random(rand::random()),
-            connection_limit: 5,
-            allowlist: Vec::new(),
-            channel: "test".to_owned(),
-            target_version: 0,
-            active_slot: Slot::A,
-            credential_version: 1,
-            locale: String::new(),
-            database_settings: [("work_mem".to_owned(), "8MB".to_owned())].into(),
-            large_objects: false,
-        };
-        let password = random_password();
+        self.tenant_on(&self.server, TenantId::from_random(rand::random()))
+            .await
+    }
+
+    pub async fn tenant_on(&self, server: &Server, id: TenantId) -> Tenant {
+        let (spec, password) = (spec(id), random_password());
         let verifier = verifier(&password);
-        tenant_roles::create(&self.server, &spec, Slot::A, &verifier)
+        tenant_roles::create(server, &spec, Slot::A, &verifier)
             .await
             .unwrap();
-        let warnings = provision::create_database(&self.server, &spec, false)
-            .await
-            .unwrap();
+        let warnings = provision::create_database(server, &spec, false).await.unwrap();
+        if server.is_shared() {
+            let is_changed = admission::set(server, &spec.id, true).await.unwrap();
+            assert!(is_changed, "a new database is closed");
+        }
         Tenant {
             spec,
             password,
@@ -226,32 +255,19 @@ pub async fn refusal(session: &mut PgConnection, sql: &str) -> String {
     run(session, sql).await.unwrap_err().code().to_owned()
 }
 
-async fn create_account(operator: &Server, ca: PathBuf) -> Server {
-    let password = random_password();
-    let mut statements = vec![format!(
-        "CREATE ROLE {ADMIN} LOGIN CREATEROLE CREATEDB PASSWORD {} IN ROLE pg_monitor, pg_signal_backend",
-        literal(&verifier(&password))
-    )];
-    if operator.connector().major >= 16 {
-        // Without inheriting it, the account cannot read `pg_authid`, as on a managed service.
-        statements.push(format!(
-            "GRANT pg_read_all_data TO {ADMIN} WITH ADMIN TRUE, INHERIT FALSE"
-        ));
+pub fn spec(id: TenantId) -> TenantSpec {
+    TenantSpec {
+        id,
+        connection_limit: 5,
+        allowlist: Vec::new(),
+        channel: "test".to_owned(),
+        target_version: 0,
+        active_slot: Slot::A,
+        credential_version: 1,
+        locale: String::new(),
+        database_settings: [("work_mem".to_owned(), "8MB".to_owned())].into(),
+        large_objects: false,
     }
-    operator
-        .in_one_transaction("postgres", &statements)
-        .await
-        .unwrap();
-    let connector = Connector {
-        transport: Transport::Tls {
-            host: HOST.to_owned(),
-            ca,
-            password,
-        },
-        account: ADMIN.to_owned(),
-        ..operator.connector().clone()
-    };
-    Server::measure(connector).await.unwrap()
 }
 
 /// A running server. Dropping it stops the server, and searches its files for secrets.

@@ -1,6 +1,5 @@
 //! Personal logins.
 
-use reeve_database::Capability;
 use reeve_database::identifiers::Ident;
 use reeve_database::logins::reader::{self, Readiness};
 use reeve_database::logins::{Wanted, roles};
@@ -9,13 +8,13 @@ use reeve_domain::Stamp;
 use reeve_domain::ids::LoginId;
 use reeve_domain::login::Access;
 
-use crate::fixture::{Postgres, Tenant, assert_missing, refusal, run};
+use crate::fixture::{Postgres, Tenant, refusal, run};
 
 const INSERT: &str = "INSERT INTO patient (name) VALUES ('Mai') RETURNING name";
 
 as_both_accounts!(a_login_works_until_it_is_disabled, a_read_only_login_cannot_write);
 
-async fn a_login_works_until_it_is_disabled(postgres: &Postgres) {
+pub async fn a_login_works_until_it_is_disabled(postgres: &Postgres) {
     let (server, tenant) = (&postgres.server, postgres.tenant_with_patient().await);
     let wanted = wanted(&tenant, Access::ReadWrite);
     roles::enable(server, &wanted).await.unwrap();
@@ -57,22 +56,21 @@ async fn a_login_works_until_it_is_disabled(postgres: &Postgres) {
     assert!(roles::all(server).await.unwrap().is_empty());
 }
 
-async fn a_read_only_login_cannot_write(postgres: &Postgres) {
+pub async fn a_read_only_login_cannot_write(postgres: &Postgres) {
     let (server, tenant) = (&postgres.server, postgres.tenant_with_patient().await);
     let (id, wanted) = (&tenant.spec.id, wanted(&tenant, Access::ReadOnly));
     let mut admin = server.control(tenant.database()).await.unwrap();
-    let setup = reader::setup(server, &mut admin, id, false).await;
-    let Some(statements) = postgres.needs(Capability::EventTriggers, setup) else {
-        return assert_missing(Capability::EventTriggers, roles::enable(server, &wanted).await);
-    };
+    let statements = reader::setup(server, &mut admin, id, false).await.unwrap();
     server
         .in_one_transaction(tenant.database(), &statements.unwrap())
         .await
         .unwrap();
-    assert_eq!(
-        reader::readiness(&mut admin, id).await.unwrap(),
-        Readiness::Ready(String::new())
-    );
+    let repeated = reader::setup(server, &mut admin, id, false).await;
+    assert_eq!(repeated.unwrap(), Some(Vec::new()));
+    let Readiness::Ready(warning) = reader::readiness(&mut admin, id).await.unwrap() else {
+        panic!("the reader is not ready");
+    };
+    assert_eq!(warning.is_empty(), postgres.is_superuser, "{warning}");
     roles::enable(server, &wanted).await.unwrap();
     let mut session = postgres
         .log_in(&wanted.role, &tenant.password, tenant.database())
@@ -82,8 +80,25 @@ async fn a_read_only_login_cannot_write(postgres: &Postgres) {
         run(&mut session, "SELECT name FROM patient").await.unwrap(),
         ["Lan"]
     );
-    for write in [INSERT, "SELECT lo_create(0)::text", "DROP OWNED BY CURRENT_USER"] {
+    for write in [INSERT, "CREATE TABLE own ()", "CREATE TEMP TABLE own ()"] {
         assert_eq!(refusal(&mut session, write).await, "42501", "{write}");
+    }
+    // The warning names what is not prevented.
+    for (write, what) in [
+        ("SELECT lo_create(0)::text", "large objects"),
+        (
+            "ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO PUBLIC",
+            "default privileges",
+        ),
+    ] {
+        assert_eq!(
+            run(&mut session, write).await.is_ok(),
+            warning.contains(what),
+            "{write}"
+        );
+    }
+    if postgres.is_superuser {
+        assert_eq!(refusal(&mut session, "DROP OWNED BY CURRENT_USER").await, "42501");
     }
 }
 

@@ -1,5 +1,5 @@
-//! Integration tests against a real PostgreSQL. Each case runs twice: as the superuser over the socket, and over TLS
-//! with a password as an account that has only `CREATEROLE`, `CREATEDB` and predefined roles.
+//! Integration tests against a real PostgreSQL. Each case runs twice: as the superuser over the socket, and on a
+//! shared server, over TLS as an account that has only `CREATEROLE`, `CREATEDB` and predefined roles.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -15,7 +15,7 @@ macro_rules! as_both_accounts {
             }
 
             #[tokio::test]
-            async fn over_tls() {
+            async fn on_a_shared_server() {
                 super::$case(&Postgres::start(Account::Ordinary).await).await;
             }
         }
@@ -31,4 +31,5 @@ mod decoding;
 mod logins;
 mod migrations;
 mod provision;
+mod shared;
 mod write_blocks;

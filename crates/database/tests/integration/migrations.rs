@@ -7,9 +7,9 @@ use reeve_schema::{Layout, Setup};
 
 use crate::fixture::{Postgres, run};
 
-as_both_accounts!(files_are_applied_or_refused_with_the_capability_that_they_need);
+as_both_accounts!(files_are_applied_or_refused_with_the_reason);
 
-async fn files_are_applied_or_refused_with_the_capability_that_they_need(postgres: &Postgres) {
+pub async fn files_are_applied_or_refused_with_the_reason(postgres: &Postgres) {
     let (server, setup) = (&postgres.server, Setup::from(Layout::Numbered));
     let tenant = postgres.tenant_with_patient().await;
     let id = &tenant.spec.id;
@@ -26,16 +26,31 @@ async fn files_are_applied_or_refused_with_the_capability_that_they_need(postgre
     let untrusted = postgres
         .migrate(&tenant, "V003__pages", "CREATE EXTENSION pageinspect;")
         .await;
-    postgres.needs(Capability::UntrustedExtensions, untrusted);
+    assert_eq!(untrusted.is_ok(), postgres.is_superuser);
+    if let Err(error) = untrusted {
+        let refusal = "permission denied to create extension";
+        assert!(
+            error.is_permanent() && error.to_string().contains(refusal),
+            "{error}"
+        );
+    }
+
+    let forced = "CREATE TABLE note (body text); INSERT INTO note VALUES ('old');
+        ALTER TABLE note ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
+        CREATE POLICY none ON note USING (false); UPDATE note SET body = body || ', plain';
+        DO $$ BEGIN UPDATE note SET body = body || ', block'; EXCEPTION WHEN others THEN NULL; END $$;";
+    postgres.migrate(&tenant, "V004__note", forced).await.unwrap();
+    let mut session = postgres.operator.control(id.as_str()).await.unwrap();
+    let note = "SELECT body FROM public.note, pg_class WHERE relname = 'note' AND relforcerowsecurity";
+    assert_eq!(run(&mut session, note).await.unwrap(), ["old, plain, block"]);
 
     // The block would swallow PostgreSQL's own error, and change no row.
-    let hidden = "ALTER TABLE patient ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
-        DO $$ BEGIN UPDATE patient SET name = 'Mai'; EXCEPTION WHEN others THEN NULL; END $$;";
-    let updated = postgres.migrate(&tenant, "V004__rename", hidden).await;
+    let hidden = "DO $$ BEGIN ALTER TABLE patient ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
+        UPDATE patient SET name = 'Mai'; EXCEPTION WHEN others THEN NULL; END $$;";
+    let updated = postgres.migrate(&tenant, "V005__rename", hidden).await;
     let name = postgres
         .needs(Capability::BypassRls, updated)
         .map_or("Lan", |()| "Mai");
-    let mut session = postgres.operator.control(id.as_str()).await.unwrap();
     assert_eq!(
         run(&mut session, "SELECT name FROM public.patient")
             .await

@@ -7,7 +7,7 @@ use crate::fixture::{Postgres, refusal, run};
 
 as_both_accounts!(a_tenant_is_created_closed_to_others_and_dropped_without_a_trace);
 
-async fn a_tenant_is_created_closed_to_others_and_dropped_without_a_trace(postgres: &Postgres) {
+pub async fn a_tenant_is_created_closed_to_others_and_dropped_without_a_trace(postgres: &Postgres) {
     let server = &postgres.server;
     provision::create_canary(server).await.unwrap();
     let (mut tenant, neighbour) = (postgres.tenant().await, postgres.tenant_with_patient().await);
@@ -26,7 +26,7 @@ async fn a_tenant_is_created_closed_to_others_and_dropped_without_a_trace(postgr
     let mut session = postgres.application(&tenant).await;
     assert_eq!(run(&mut session, "SHOW work_mem").await.unwrap(), ["8MB"]);
     assert_eq!(refusal(&mut session, "CREATE TABLE own ()").await, "42501");
-    for database in [neighbour.database(), provision::CANARY] {
+    for database in [neighbour.database(), server.canary()] {
         let opened = postgres.log_in(&tenant.login(), &tenant.password, database).await;
         assert_eq!(opened.unwrap_err().code(), "42501", "{database}");
     }
@@ -37,8 +37,19 @@ async fn a_tenant_is_created_closed_to_others_and_dropped_without_a_trace(postgr
     }
 
     // Neither an open session nor another tenant's grant keeps it from being dropped.
-    let grant = format!("DO $$ BEGIN EXECUTE 'GRANT SELECT ON patient TO ' || '{id}'; END $$;");
+    let other = neighbour.database();
+    let grant = format!(
+        "CREATE SCHEMA ward; CREATE TABLE ward.bed (); DO $$ BEGIN EXECUTE 'GRANT SELECT ON patient TO ' || '{id}'; END $$;"
+    );
     postgres.migrate(&neighbour, "V002__grant", &grant).await.unwrap();
+    // Nor does a privilege that a role passed on, before it lost the schema.
+    let passed_on = format!(
+        "GRANT USAGE ON SCHEMA ward TO {other}_a; GRANT SELECT ON ward.bed TO {other}_a WITH GRANT OPTION; \
+         SET ROLE {other}_a; GRANT SELECT ON ward.bed TO {id}_b; RESET ROLE; REVOKE USAGE ON SCHEMA ward FROM {other}_a, {other}"
+    );
+    run(&mut postgres.operator.control(other).await.unwrap(), &passed_on)
+        .await
+        .unwrap();
     provision::drop_database(server, &id).await.unwrap();
     assert_eq!(tenant_roles::remove(server, &id).await.unwrap(), 5);
     assert!(tenant_roles::existing(server, &id).await.unwrap().is_empty());

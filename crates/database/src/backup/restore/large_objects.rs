@@ -10,7 +10,7 @@ use crate::error::Error;
 
 const PIECE_BYTES: usize = 1 << 20;
 
-/// Only a tenant whose channel allows large objects has this privilege.
+/// Only a tenant whose channel allows large objects has this privilege, unless the account could not revoke it.
 pub(super) async fn are_allowed(session: &mut PgConnection) -> Result<bool, Error> {
     let query = "SELECT pg_catalog.has_function_privilege('pg_catalog.lo_from_bytea(oid, bytea)', 'EXECUTE')";
     Ok(sqlx::query_scalar(query).fetch_one(session).await?)
@@ -28,7 +28,7 @@ pub(super) async fn load(
         }
         return Ok(());
     };
-    let mut session = loader.session().await?;
+    let mut session = loader.session_for_large_objects().await?;
     while let Some(oid) = archive.next_large_object().await? {
         let (mut data, mut offset, mut has_more) = (Vec::new(), 0, true);
         while has_more {

@@ -49,7 +49,8 @@ const SETTINGS: &str =
     "SET check_function_bodies = off; SET xmloption = content; SET lock_timeout = 0; SET row_security = on";
 
 /// Lets the owner fill extensions' configuration tables, whose rows a dump holds.
-const CONFIGURATION_TABLES: &str = "DO $reeve$ DECLARE one regclass; BEGIN FOR one IN SELECT unnest(extconfig) FROM pg_extension \
+const CONFIGURATION_TABLES: &str = "DO $reeve$ DECLARE one regclass; BEGIN FOR one IN SELECT id FROM pg_extension, unnest(extconfig) AS id \
+    WHERE has_table_privilege(id, 'SELECT WITH GRANT OPTION') \
     LOOP EXECUTE format('GRANT SELECT, INSERT, UPDATE ON %s TO %I', one, left(current_database(), 14) || '_ddl'); END LOOP; END $reeve$";
 
 /// What one load into a side database works with.
@@ -109,6 +110,7 @@ impl Restore<'_> {
         }
         let mut entries = std::mem::take(&mut archive.entries);
         entries.retain(|entry| masker.is_none() || !masked::is_left_out(entry));
+        self.refuse_forced_row_security(&entries)?;
         let (first, second) = tokio::try_join!(self.session(&entries), self.session(&entries))?;
         let sessions = &mut [first, second];
         if self.is_backup() && privileges::options(&entries).is_some() {
@@ -192,6 +194,27 @@ impl Restore<'_> {
         })
     }
 
+    /// The comparison could not read such a table, and no backup could afterwards.
+    fn refuse_forced_row_security(&self, entries: &[Entry]) -> Result<(), Error> {
+        let enabled: BTreeSet<(&String, &String)> = entries
+            .iter()
+            .filter(|entry| entry.kind == "ROW SECURITY")
+            .map(|entry| (&entry.schema, &entry.name))
+            .collect();
+        let forced = entries.iter().find(|entry| {
+            entry.kind == "TABLE"
+                && enabled.contains(&(&entry.schema, &entry.name))
+                && entry.create.contains(" FORCE ROW LEVEL SECURITY;")
+        });
+        forced.map_or(Ok(()), |table| {
+            let what = format!(
+                "loading {}, which forces row-level security,",
+                plan::object(table)
+            );
+            self.server.capabilities().require(Capability::BypassRls, what)
+        })
+    }
+
     fn is_backup(&self) -> bool {
         self.upload_channel.is_none()
     }
@@ -259,18 +282,12 @@ impl Restore<'_> {
         has_all_tables: bool,
         differences: &mut Differences,
     ) -> Result<(), Error> {
-        // Otherwise PUBLIC keeps the privilege to create them, but the dump role could not read them.
-        let can_share = self.server.capabilities().has(Capability::BuiltInPrivileges);
         let allows_large_objects =
-            can_share && script.masking.is_none() && large_objects::are_allowed(&mut sessions[0]).await?;
+            script.masking.is_none() && large_objects::are_allowed(&mut sessions[0]).await?;
         if !allows_large_objects && script.entries.iter().any(|entry| entry.kind.starts_with("BLOB")) {
             let why = "the dump has large objects, which the tenant's channel does not allow; push it with \
                        --large-objects";
-            let error = match can_share {
-                true => Error::permanent("LOAD_FAILED", why),
-                false => Capability::BuiltInPrivileges.missing("loading large objects"),
-            };
-            self.go_on_without("large objects", error, differences)?;
+            self.go_on_without("large objects", Error::permanent("LOAD_FAILED", why), differences)?;
         }
         let (computed, tables) = match self.catalog_edits {
             Some(edits) => Some(Computed::prepare(self.server, self.side, edits, self.row_sets).await?),

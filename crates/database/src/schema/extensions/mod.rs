@@ -144,11 +144,12 @@ async fn create(
         )));
     }
     let what = format!("extension {}", extension.name);
-    server
-        .capabilities()
-        .require(Capability::UntrustedExtensions, &what)?;
-    // PostGIS refuses to install while pgaudit would log each statement of its script.
-    let mut statements = vec!["SET LOCAL pgaudit.log = 'none'; SET LOCAL statement_timeout = '10min'; SET LOCAL lock_timeout = '1500ms'".to_owned()];
+    let mut statements =
+        vec!["SET LOCAL statement_timeout = '10min'; SET LOCAL lock_timeout = '1500ms'".to_owned()];
+    if server.capabilities().has(Capability::LogSettings) {
+        // PostGIS refuses to install while pgaudit would log each statement of its script.
+        statements.insert(0, "SET LOCAL pgaudit.log = 'none'".to_owned());
+    }
     if !schema.starts_with("pg_") {
         let owner = Ident::role(tenant, RoleSuffix::Ddl).quoted();
         statements.push(format!(
@@ -179,6 +180,13 @@ async fn create(
     let created = sqlx::raw_sql(sqlx::AssertSqlSafe(statements.join(";\n")))
         .execute(session)
         .await;
+    // Providers let their administrators create some of these extensions, so only the attempt shows whether it works.
+    let what = match server.capabilities().has(Capability::UntrustedExtensions) {
+        true => what,
+        false => {
+            format!("{what}, which only a superuser can create unless the provider allows it to the account")
+        }
+    };
     created.map(drop).map_err(|error| describe(error).of(what))
 }
 

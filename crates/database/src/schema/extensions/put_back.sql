@@ -24,13 +24,13 @@ BEGIN
         UNION ALL
         -- No tenant may call anything as the superuser.
         SELECT format('ALTER ROUTINE %s SECURITY INVOKER', f.oid::regprocedure)
-        FROM pg_proc f JOIN members ON (classid, objid) = (f.tableoid, f.oid) WHERE prosecdef
+        FROM pg_proc f JOIN members ON (classid, objid) = (f.tableoid, f.oid) WHERE prosecdef AND pg_has_role(proowner, 'USAGE')
         UNION ALL
         -- Migrations fill its configuration tables. pg_partman also reads a view of its own.
         SELECT format('GRANT %s ON %s TO %I', CASE relkind WHEN 'r' THEN 'SELECT, INSERT, UPDATE, DELETE' WHEN 'S' THEN 'ALL'
             ELSE 'SELECT' END, c.oid::regclass, tenant || '_ddl')
         FROM pg_class c JOIN members ON (classid, objid) = (c.tableoid, c.oid)
-        WHERE relkind IN ('r', 'S', 'v') AND extconfig IS NOT NULL
+        WHERE relkind IN ('r', 'S', 'v') AND extconfig IS NOT NULL AND has_table_privilege(c.oid, 'SELECT WITH GRANT OPTION')
         ORDER BY 1
     LOOP
         EXECUTE one.change;

@@ -11,7 +11,10 @@ DECLARE
     one record;
 BEGIN
     -- No routine can be created from here on. A transaction that has created one already must end first.
-    LOCK TABLE pg_proc, pg_operator IN SHARE ROW EXCLUSIVE MODE;
+    -- Only a superuser can take this lock. For any other account, the provider decides how the script runs.
+    IF has_table_privilege('pg_proc', 'UPDATE') THEN
+        LOCK TABLE pg_proc, pg_operator IN SHARE ROW EXCLUSIVE MODE;
+    END IF;
     writers := ARRAY(SELECT backend_xid::text FROM pg_stat_activity
         WHERE datname = current_database() AND starts_with(usename, tenant));
     WHILE EXISTS (SELECT FROM pg_locks WHERE transactionid::text = ANY (writers)) LOOP

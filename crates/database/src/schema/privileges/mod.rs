@@ -11,6 +11,7 @@ use reeve_schema::{Grants, Setup, WithoutPolicies};
 use sqlx::{PgConnection, Row};
 
 use super::audited_tables;
+use crate::admission;
 use crate::error::Error;
 use crate::identifiers::{Ident, RoleSuffix, literal, tenants_own};
 use crate::roles::{create_if_missing, joined};
@@ -87,15 +88,12 @@ pub async fn prepare(
 
 /// Creates the role of read-only logins, for grants and policies that name it.
 pub(crate) async fn create_reader(server: &Server, tenant: &TenantId) -> Result<(), Error> {
-    server
-        .in_one_transaction(
-            "postgres",
-            &[create_if_missing(
-                Ident::reader(tenant).as_str(),
-                &joined(server, "NOLOGIN"),
-            )],
-        )
-        .await
+    let create = create_if_missing(Ident::reader(tenant).as_str(), &joined(server, "NOLOGIN"));
+    if !server.is_shared() {
+        return server.in_one_transaction("postgres", &[create]).await;
+    }
+    let statements = [admission::lock(tenant), create, admission::follow(tenant)];
+    server.execute_ending_blockers("postgres", &statements).await
 }
 
 /// Does what default privileges cannot, after files have run.

@@ -1,0 +1,129 @@
+//! Admits a tenant to its database on a shared server, with the privilege `CONNECT`.
+//!
+//! The tenant's group role and reader role have it only while the tenant is admitted. The logins of migrations, loads
+//! and dumps have their own. Sessions that are open stay open.
+
+use std::collections::BTreeMap;
+
+use reeve_domain::TenantId;
+
+use crate::error::Error;
+use crate::identifiers::literal;
+use crate::server::{Server, Statement};
+
+/// Whether all, and whether any, of the tenant's roles can connect. Both are null without its database or its roles.
+const STATE: &str = "SELECT bool_and(can), bool_or(can) FROM pg_database d, pg_roles r, \
+        has_database_privilege(r.oid, d.oid, 'CONNECT') AS can \
+    WHERE d.datname = $1 AND d.oid IN {our_databases} \
+        AND r.rolname = ANY (ARRAY[$1, $1 || '_a', $1 || '_b', $1 || '_read']::name[])";
+const ALL: &str = "SELECT datname::text, coalesce(has_database_privilege(r.oid, d.oid, 'CONNECT'), false) \
+    FROM pg_database d LEFT JOIN pg_roles r ON r.rolname = d.datname WHERE d.oid IN {our_databases}";
+
+/// Opens or closes the tenant's database for its logins, and returns whether that changed anything.
+/// A database that does not exist is closed.
+pub async fn set(server: &Server, tenant: &TenantId, is_open: bool) -> Result<bool, Error> {
+    if is_so(server, tenant, is_open).await? {
+        return Ok(false);
+    }
+    let database = format!(
+        "(SELECT oid FROM pg_database WHERE datname = {})",
+        literal(tenant.as_str())
+    );
+    let statements = [lock(tenant), change(tenant, &database, &is_open.to_string())];
+    server.execute_ending_blockers("postgres", &statements).await?;
+    // GRANT and REVOKE only warn if they have no effect.
+    match (is_so(server, tenant, is_open).await?, is_open) {
+        (true, _) => Ok(true),
+        (false, true) => Err(Error::permanent(
+            "ADMISSION",
+            format!(
+                "cannot admit the tenant: database {tenant} or one of its roles is missing or was changed"
+            ),
+        )),
+        (false, false) => Err(Error::permanent(
+            "ADMISSION",
+            format!(
+                "the tenant's logins can still connect to database {tenant}, through a privilege or a role that \
+                 Reeve did not grant; revoke it on the server"
+            ),
+        )),
+    }
+}
+
+/// Whether each tenant that has a database is admitted. The shadow is left out.
+pub async fn all(server: &Server) -> Result<BTreeMap<TenantId, bool>, Error> {
+    let rows: Vec<(String, bool)> = sqlx::query_as(server.fill(ALL)).fetch_all(server).await?;
+    let shadow = server.shadow_id();
+    let parse = |(name, is_open): (String, bool)| Some((TenantId::parse(&name).ok()?, is_open));
+    let tenants = rows.into_iter().filter_map(parse);
+    Ok(tenants.filter(|(id, _)| *id != shadow).collect())
+}
+
+/// Statements that give database `to` the admission of database `from`, and close `from`. The names are those of this
+/// moment, and the statements may run before or after the renames of their transaction. None on a server that is not
+/// shared.
+pub async fn copy_statements(
+    server: &Server,
+    tenant: &TenantId,
+    from: &str,
+    to: &str,
+) -> Result<Vec<Statement>, Error> {
+    if !server.is_shared() {
+        return Ok(Vec::new());
+    }
+    let mut oids = Vec::new();
+    for name in [from, to] {
+        let query = "SELECT oid::bigint FROM pg_database WHERE datname = $1 AND oid IN {our_databases}";
+        let query = sqlx::query_scalar(server.fill(query)).bind(name);
+        let oid: Option<i64> = query.fetch_optional(server).await?;
+        oids.push(format!("{}::oid", oid.unwrap_or(0)));
+    }
+    let (from, to) = (&oids[0], &oids[1]);
+    Ok(vec![
+        lock(tenant),
+        change(tenant, to, &is_admitted(tenant, from)),
+        change(tenant, from, "false"),
+    ])
+}
+
+/// Gives a new reader role the tenant's present admission. Run [`lock`] first.
+pub(crate) fn follow(tenant: &TenantId) -> Statement {
+    let database = format!("(SELECT oid FROM pg_database WHERE datname = '{tenant}')");
+    change(tenant, &database, &is_admitted(tenant, &database))
+}
+
+/// Of two concurrent changes of one database's privileges or one role, one would fail. For the database `postgres`.
+pub(crate) fn lock(tenant: &TenantId) -> Statement {
+    format!("SELECT pg_advisory_xact_lock(hashtextextended('{tenant}', 0))")
+}
+
+async fn is_so(server: &Server, tenant: &TenantId, is_open: bool) -> Result<bool, Error> {
+    let query = sqlx::query_as(server.fill(STATE)).bind(tenant.as_str());
+    let (all, any): (Option<bool>, Option<bool>) = query.fetch_one(server).await?;
+    Ok(match is_open {
+        true => all == Some(true),
+        false => any != Some(true),
+    })
+}
+
+/// An expression. So is `database`, an OID.
+fn is_admitted(tenant: &TenantId, database: &str) -> String {
+    format!("coalesce(has_database_privilege(to_regrole('{tenant}')::oid, {database}, 'CONNECT'), false)")
+}
+
+/// `database` and `is_open` are expressions. Does nothing if there is no such database.
+fn change(tenant: &TenantId, database: &str, is_open: &str) -> Statement {
+    format!(
+        "DO $reeve$ DECLARE
+            is_open boolean := {is_open};
+            target text := (SELECT quote_ident(datname) FROM pg_database WHERE oid = {database});
+            roles text := (SELECT string_agg(quote_ident(rolname), ', ') FROM pg_roles
+                WHERE rolname IN ('{tenant}', '{tenant}_read')
+                    OR NOT is_open AND rolname IN ('{tenant}_a', '{tenant}_b'));
+        BEGIN
+            IF target IS NULL OR roles IS NULL THEN RETURN; END IF;
+            EXECUTE format(CASE WHEN is_open THEN 'GRANT CONNECT ON DATABASE %s TO %s'
+                ELSE 'REVOKE CONNECT ON DATABASE %s FROM PUBLIC, %s' END, target, roles);
+        END $reeve$"
+    )
+}

@@ -1,0 +1,45 @@
+//! The login that dumps one tenant's databases on a shared server.
+//!
+//! It has the privileges of the tenant's own roles, because `pg_read_all_data` would also open other people's databases.
+//! Only the process that admitted it last knows its password.
+
+use super::{create_if_missing, joined};
+use crate::admission;
+use crate::error::Error;
+use crate::identifiers::{Ident, literal, quoted, tenant_of};
+use crate::scram::quick_verifier;
+use crate::server::Server;
+use crate::server::capabilities::Capability;
+
+/// A large object belongs to the login that created it, so the logins are among the roles that it joins.
+const JOIN: &str = "DO $reeve$ DECLARE one name; BEGIN FOR one IN SELECT rolname FROM pg_roles \
+    WHERE rolname ~ '^$tenant(_ddl|_a|_b|_r[ow][0-9a-f]{12})?$' AND oid IN {our_roles} \
+        AND oid NOT IN (SELECT roleid FROM pg_auth_members WHERE member = to_regrole('$tenant_dump')::oid) \
+    LOOP EXECUTE format('GRANT %I TO $tenant_dump', one); END LOOP; END $reeve$";
+
+/// Creates it if it is missing, and lets it log in to the database.
+pub(super) async fn admit(server: &Server, database: &str) -> Result<(), Error> {
+    let (Some(tenant), Some(password)) = (tenant_of(database), server.dump_password(database)) else {
+        return Err(Error::permanent(
+            "BAD_ORDER",
+            format!("{database} is not a tenant's database"),
+        ));
+    };
+    let role = Ident::dump(&tenant);
+    let name = role.quoted();
+    let mut login = format!(
+        "ALTER ROLE {name} LOGIN PASSWORD {}",
+        literal(&quick_verifier(&password))
+    );
+    if server.capabilities().has(Capability::BypassRls) {
+        login.push_str(" BYPASSRLS");
+    }
+    let statements = [
+        admission::lock(&tenant),
+        create_if_missing(role.as_str(), &joined(server, "NOLOGIN INHERIT")),
+        server.fill(&JOIN.replace("$tenant", tenant.as_str())).0,
+        login,
+        format!("GRANT CONNECT ON DATABASE {} TO {name}", quoted(database)),
+    ];
+    server.execute_ending_blockers("postgres", &statements).await
+}

@@ -1,0 +1,49 @@
+//! Measures a server: its version, its provider and what the account may do there.
+
+use sqlx::PgConnection;
+
+use super::capabilities::Capabilities;
+use super::connect;
+use super::connector::Connector;
+use super::settings::SessionSettings;
+use crate::error::Error;
+
+/// Each provider is known by its administrators' role. Aurora has that of RDS, and a function of its own.
+const FACTS: &str = "SELECT current_setting('server_version_num')::integer / 10000, \
+    CASE WHEN to_regrole('rds_superuser') IS NOT NULL \
+            THEN CASE WHEN to_regproc('aurora_version') IS NULL THEN 'rds' ELSE 'aurora' END \
+        WHEN to_regrole('cloudsqlsuperuser') IS NOT NULL THEN 'cloud-sql' \
+        WHEN to_regrole('azure_pg_admin') IS NOT NULL THEN 'azure' ELSE '' END, \
+    coalesce((SELECT ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid()), false)";
+const PROVIDERS: [&str; 4] = ["rds", "aurora", "cloud-sql", "azure"];
+
+/// What can change while the agent runs.
+#[derive(Clone, Copy)]
+pub(super) struct Facts {
+    pub(super) capabilities: Capabilities,
+    pub(super) provider: &'static str,
+    pub(super) sees_tls: bool,
+}
+
+/// Logs in. Returns the major version too.
+pub(super) async fn measure(connector: &Connector) -> Result<(u32, Facts), Error> {
+    let options = connector.options(SessionSettings::peer(), &connector.account, "postgres");
+    let mut session: PgConnection = connect(&options).await.map_err(|error| {
+        let error = match error {
+            sqlx::Error::Database(_) => Error::from(error),
+            // Such as a certificate that cannot be verified, which the server's log does not explain.
+            other => Error::retry("CONNECTION", other),
+        };
+        error.of(format!("cannot log in as {}", connector.account))
+    })?;
+    let (major, provider, has_tls): (i32, String, bool) =
+        sqlx::query_as(FACTS).fetch_one(&mut session).await?;
+    let provider = PROVIDERS.into_iter().find(|known| *known == provider);
+    let major = major.unsigned_abs();
+    let facts = Facts {
+        capabilities: Capabilities::measure(&mut session, major, provider.is_some()).await?,
+        provider: provider.unwrap_or_default(),
+        sees_tls: has_tls || !connector.uses_tls(),
+    };
+    Ok((major, facts))
+}

@@ -1,0 +1,90 @@
+//! Checks each new session on a shared server: this process holds the acting agent's lock, and the database is Reeve's.
+//!
+//! A takeover ends the sessions that are open. Together, that keeps an agent that was replaced from changing anything.
+
+use parking_lot::Mutex;
+use sqlx::{AssertSqlSafe, PgConnection, Row};
+
+use super::Server;
+use super::sharing::foreign;
+use crate::error::Error;
+use crate::identifiers::{literal, tenant_of};
+
+/// The code of the error of an agent that does not hold the lock.
+pub const NOT_PRIMARY: &str = "NOT_PRIMARY";
+
+/// What this process knows of its lock.
+#[derive(Default)]
+pub(crate) struct Fence(pub(crate) Mutex<Holder>);
+
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(crate) enum Holder {
+    /// It has never asked for the lock.
+    #[default]
+    Unknown,
+    /// Its session of this unique `application_name` took the lock.
+    Session(String),
+    Lost,
+}
+
+pub(crate) fn not_acting() -> Error {
+    Error::retry(
+        NOT_PRIMARY,
+        "this agent does not hold the group's lock on the server",
+    )
+}
+
+impl Server {
+    /// Fails before a login if the outcome is known.
+    pub(super) fn refuse_if_lost(&self) -> Result<(), Error> {
+        match self.holder() {
+            Holder::Lost => Err(not_acting()),
+            _ => Ok(()),
+        }
+    }
+
+    /// One round trip, which any role can make.
+    pub(super) async fn check_session(
+        &self,
+        session: &mut PgConnection,
+        database: &str,
+    ) -> Result<(), Error> {
+        let is_tenants = self.is_shared() && tenant_of(database).is_some();
+        let holds = match self.holder() {
+            Holder::Lost => return Err(not_acting()),
+            Holder::Unknown if !is_tenants => return Ok(()),
+            Holder::Unknown => "true".to_owned(),
+            Holder::Session(name) => format!(
+                "EXISTS (SELECT FROM pg_catalog.pg_locks l, pg_catalog.pg_stat_get_activity(l.pid) a \
+                 WHERE l.locktype = 'advisory' AND l.granted AND a.application_name = {} \
+                    AND pg_catalog.pg_get_userbyid(a.usesysid) = {})",
+                literal(&name),
+                literal(&self.connector().account)
+            ),
+        };
+        let query = format!(
+            "SELECT {holds}, pg_catalog.pg_get_userbyid(datdba) = '{}' FROM pg_catalog.pg_database \
+             WHERE datname = pg_catalog.current_database()",
+            self.owner_role()
+        );
+        let row = sqlx::raw_sql(AssertSqlSafe(query)).fetch_one(session).await?;
+        match (row.try_get::<bool, _>(0)?, row.try_get::<bool, _>(1)?) {
+            (false, _) => Err(not_acting()),
+            (true, false) if is_tenants => Err(foreign(&format!("database {database}"))),
+            (true, _) => Ok(()),
+        }
+    }
+
+    pub(crate) fn holder(&self) -> Holder {
+        let known = self.fence.as_ref().map(|fence| fence.0.lock().clone());
+        known.unwrap_or_default()
+    }
+
+    /// Also closes the idle sessions, which were checked against the earlier holder.
+    pub(crate) fn set_holder(&self, holder: Holder) {
+        if let Some(fence) = &self.fence {
+            *fence.0.lock() = holder;
+        }
+        self.close_idle_sessions();
+    }
+}

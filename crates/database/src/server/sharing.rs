@@ -1,0 +1,216 @@
+//! Tells Reeve's databases and roles from all others on a server that it shares.
+//!
+//! A database is this cluster's if the cluster's owner role owns it. A role is this cluster's if the cluster's mark, a
+//! role without a login, is its member. Both are set by the statement that creates the object, and no tenant can
+//! change them. The account is a member of the mark, and so has the privileges of all those roles.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use aws_lc_rs::hmac;
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use reeve_domain::TenantId;
+use sha2::{Digest, Sha256};
+use sqlx::{AssertSqlSafe, PgConnection};
+use zeroize::Zeroizing;
+
+use super::Server;
+use super::admin_pool::AdminPool;
+use super::capabilities::Capability;
+use super::connector::DUMP_ROLE;
+use super::fence::Fence;
+use crate::error::Error;
+use crate::identifiers::{self, Ident, literal};
+use crate::tenant;
+
+/// The code of the error for a database or a role that has one of Reeve's names, and is not this cluster's.
+pub const FOREIGN: &str = "FOREIGN_OBJECT";
+/// On a server that is not shared: an unused database that no tenant may connect to.
+pub const CANARY: &str = "ctl_canary";
+const OWNER: &str = "ctl_owner";
+const OWN_CONTROL_ROLES: [&str; 5] = [OWNER, "ctl_replicator", DUMP_ROLE, "ctl_load", "ctl_audit"];
+
+/// With the lock's session and the observer's, an idle agent holds at most four connections.
+const IDLE_MAX: usize = 2;
+
+const FOREIGN_NAMED: &str = "SELECT 'database ' || datname FROM pg_database \
+        WHERE datname = ANY ($1::text[]::name[]) AND oid NOT IN {our_databases} \
+    UNION ALL SELECT 'role ' || rolname FROM pg_roles r WHERE rolname = ANY ($1::text[]::name[]) \
+        AND NOT EXISTS (SELECT FROM {our_roles} AS ours (id) WHERE ours.id = r.oid) ORDER BY 1";
+
+/// Whose objects on a shared server are Reeve's.
+pub(crate) struct Sharing {
+    pub(crate) cluster_id: String,
+    pub(crate) group: String,
+    /// A hash of the cluster's id. Its first half is in the names.
+    pub(crate) number: u64,
+    pub(crate) mark: String,
+    owner: String,
+    canary: String,
+    /// The passwords of dump logins are derived from it, so they are stored nowhere.
+    secret: hmac::Key,
+    observer_pool: Arc<AdminPool>,
+}
+
+impl Sharing {
+    /// The start of the `application_name` of this cluster's sessions of one kind. Two clusters may use one account.
+    pub(crate) fn session_name(&self, kind: &str) -> String {
+        format!("reeve-{kind} @{:08x}", self.number >> 32)
+    }
+}
+
+impl Server {
+    /// A handle to the same server, which also has other people's databases and roles.
+    pub fn shared_as(&self, cluster_id: &str, group: &str) -> Server {
+        let hash = Sha256::digest(cluster_id.as_bytes());
+        let number = hash.first_chunk().copied().map_or(0, u64::from_be_bytes);
+        let named = |name: &str| format!("{name}_{:08x}", number >> 32);
+        let sharing = Sharing {
+            cluster_id: cluster_id.to_owned(),
+            group: group.to_owned(),
+            number,
+            mark: named("ctl_mark"),
+            owner: named(OWNER),
+            canary: named(CANARY),
+            secret: hmac::Key::new(hmac::HMAC_SHA256, &rand::random::<[u8; 32]>()),
+            observer_pool: Arc::new(AdminPool::with_room_for(1)),
+        };
+        Server {
+            sharing: Some(Arc::new(sharing)),
+            fence: Some(Arc::new(Fence::default())),
+            admin_pool: Arc::new(AdminPool::with_room_for(IDLE_MAX)),
+            ..self.clone()
+        }
+    }
+
+    /// A handle whose sessions do not need the acting agent's lock, and that a takeover leaves open. Only for looking.
+    pub fn observer(&self) -> Server {
+        let pool = self.sharing().map(|sharing| &sharing.observer_pool);
+        Server {
+            fence: None,
+            admin_pool: Arc::clone(pool.unwrap_or(&self.admin_pool)),
+            ..self.clone()
+        }
+    }
+
+    pub fn is_shared(&self) -> bool {
+        self.sharing.is_some()
+    }
+
+    pub(crate) fn sharing(&self) -> Option<&Sharing> {
+        self.sharing.as_deref()
+    }
+
+    /// For what makes sense only on a shared server.
+    pub(crate) fn require_sharing(&self) -> Result<&Sharing, Error> {
+        self.sharing()
+            .ok_or_else(|| Error::permanent("NOT_SHARED", "this is only for an external server"))
+    }
+
+    /// The role that owns Reeve's databases. The name needs no quotes.
+    pub fn owner_role(&self) -> &str {
+        self.sharing().map_or(OWNER, |sharing| &sharing.owner)
+    }
+
+    /// On a shared server: the role that is a member of each of this cluster's roles.
+    pub fn mark_role(&self) -> Option<&str> {
+        self.sharing().map(|sharing| sharing.mark.as_str())
+    }
+
+    /// An unused database that no tenant may connect to. The name needs no quotes.
+    pub fn canary(&self) -> &str {
+        self.sharing().map_or(CANARY, |sharing| &sharing.canary)
+    }
+
+    /// The roles that Reeve creates for itself. The account is not one of them.
+    pub fn control_roles(&self) -> Vec<String> {
+        match self.sharing() {
+            Some(sharing) => vec![sharing.owner.clone(), sharing.mark.clone()],
+            None => OWN_CONTROL_ROLES.map(str::to_owned).into(),
+        }
+    }
+
+    /// The id of the shadow database and its roles.
+    pub fn shadow_id(&self) -> TenantId {
+        let own = |sharing: &Sharing| TenantId::from_random(sharing.number >> 32);
+        self.sharing().map_or_else(tenant::shadow_id, own)
+    }
+
+    /// The login that dumps a tenant's database or one of its side databases.
+    pub fn dump_role(&self, database: &str) -> String {
+        match identifiers::tenant_of(database).filter(|_| self.is_shared()) {
+            Some(tenant) => Ident::dump(&tenant).as_str().to_owned(),
+            None => DUMP_ROLE.to_owned(),
+        }
+    }
+
+    /// That login's password, if it needs one.
+    pub(crate) fn dump_password(&self, database: &str) -> Option<Zeroizing<String>> {
+        let signed = hmac::sign(&self.sharing()?.secret, self.dump_role(database).as_bytes());
+        Some(Zeroizing::new(URL_SAFE_NO_PAD.encode(signed)))
+    }
+
+    /// Completes Reeve's own SQL. On a server that is not shared, the two subqueries select every row.
+    ///
+    /// | Placeholder | Becomes |
+    /// |---|---|
+    /// | `{roles}` | The catalog of roles that the account can read. In `pg_roles`, every password is `********` |
+    /// | `{account}`, `{owner}` | The name of the account and of the owner role, as literals |
+    /// | `{our_databases}`, `{our_roles}` | Subqueries of OIDs, in parentheses |
+    pub fn fill(&self, sql: &str) -> AssertSqlSafe<String> {
+        let catalog = match self.capabilities().has(Capability::ReadVerifiers) {
+            true => "pg_authid",
+            false => "pg_roles",
+        };
+        let (databases, roles) = match self.sharing() {
+            Some(Sharing { owner, mark, .. }) => (
+                format!("(SELECT oid FROM pg_database WHERE datdba = to_regrole('{owner}')::oid)"),
+                format!(
+                    "(SELECT roleid AS oid FROM pg_auth_members WHERE member = to_regrole('{mark}')::oid \
+                     UNION ALL SELECT oid FROM pg_roles WHERE rolname = '{mark}')"
+                ),
+            ),
+            None => (
+                "(SELECT oid FROM pg_database)".to_owned(),
+                "(SELECT oid FROM pg_roles)".to_owned(),
+            ),
+        };
+        let sql = sql
+            .replace("{roles}", catalog)
+            .replace("{our_databases}", &databases)
+            .replace("{our_roles}", &roles)
+            .replace("{owner}", &literal(self.owner_role()));
+        identifiers::ours(sql.replace("{account}", &literal(&self.connector().account)))
+    }
+
+    /// Fails if the text has the name of a tenant's database or role, and the object of that name is not this cluster's.
+    /// Every script of an admin session passes through here.
+    pub(crate) async fn refuse_foreign(&self, session: &mut PgConnection, text: &str) -> Result<(), Error> {
+        if !self.is_shared() {
+            return Ok(());
+        }
+        let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+        let names: BTreeSet<&str> = words
+            .filter(|word| identifiers::tenant_of(word).is_some() || *word == self.canary())
+            .collect();
+        if names.is_empty() {
+            return Ok(());
+        }
+        let names: Vec<String> = names.into_iter().map(str::to_owned).collect();
+        let query = sqlx::query_scalar(self.fill(FOREIGN_NAMED)).bind(names);
+        let found: Vec<String> = query.fetch_all(session).await?;
+        match found.is_empty() {
+            true => Ok(()),
+            false => Err(foreign(&found.join(", "))),
+        }
+    }
+}
+
+/// The error for objects such as `database t_0123456789ab`.
+pub(crate) fn foreign(objects: &str) -> Error {
+    let why = format!(
+        "the server has {objects}, which this cluster did not create and so leaves unchanged; rename or drop it there"
+    );
+    Error::permanent(FOREIGN, why)
+}

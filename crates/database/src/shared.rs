@@ -1,0 +1,125 @@
+//! Claims an external server for one group of a cluster, and lists the cluster's tenants there.
+
+use std::collections::BTreeSet;
+
+use reeve_domain::TenantId;
+
+use crate::error::Error;
+use crate::identifiers::literal;
+use crate::scram::{quick_verifier, random_password};
+use crate::server::Server;
+use crate::server::capabilities::{Capability, refusal_of};
+pub use crate::server::sharing::FOREIGN;
+use crate::server::sharing::{Sharing, foreign};
+use crate::{provision, roles};
+
+/// The code of the error for a server that another group of the cluster uses.
+pub const CLAIMED: &str = "CLAIMED";
+
+/// The comment on the mark `$1`, and whether the account has that role's privileges.
+const MARK: &str = "SELECT coalesce(shobj_description(oid, 'pg_authid'), ''), pg_has_role(oid, 'USAGE') \
+    FROM pg_roles WHERE rolname = $1";
+const FOREIGN_CONTROL_OBJECTS: &str = "SELECT 'role ' || rolname FROM pg_roles \
+        WHERE rolname = {owner} AND oid NOT IN {our_roles} \
+    UNION ALL SELECT 'database ' || datname FROM pg_database WHERE datname = $1 AND oid NOT IN {our_databases}";
+const TENANTS: &str = "SELECT datname::text FROM pg_database WHERE oid IN {our_databases} \
+    UNION SELECT rolname::text FROM pg_roles WHERE oid IN {our_roles}";
+
+/// Creates the cluster's control roles and its canary. Safe to repeat, and needs no lock.
+pub async fn claim(server: &Server) -> Result<(), Error> {
+    let (sharing, server) = (server.require_sharing()?, &server.observer());
+    if !is_claimed(server, sharing).await? {
+        try_password(server).await?;
+        let mark = &sharing.mark;
+        let member = match server.capabilities().has(Capability::ActAsAnyRole) {
+            true => "",
+            false => " ROLE CURRENT_USER",
+        };
+        let statements = [
+            format!("CREATE ROLE {mark} NOLOGIN INHERIT{member}"),
+            format!(
+                "COMMENT ON ROLE {mark} IS {}",
+                literal(&format!("{}{}", comment_start(sharing), sharing.group))
+            ),
+        ];
+        let created = server.in_one_transaction("postgres", &statements).await;
+        // Another agent may have been faster.
+        if !is_claimed(server, sharing).await? {
+            created?;
+        }
+    }
+    let owner = roles::create_if_missing(server.owner_role(), &roles::joined(server, "NOLOGIN"));
+    server.in_one_transaction("postgres", &[owner]).await?;
+    provision::create_canary(server).await
+}
+
+/// Fails if [`claim`] would refuse the server. Changes nothing.
+pub async fn check_claim(server: &Server) -> Result<(), Error> {
+    has_claim(server).await.map(drop)
+}
+
+/// Whether the group has claimed this server. Fails as [`check_claim`] does.
+pub async fn has_claim(server: &Server) -> Result<bool, Error> {
+    is_claimed(&server.observer(), server.require_sharing()?).await
+}
+
+/// The tenants of which this cluster has a database or a group role on the server, without the shadow.
+pub async fn tenants(server: &Server) -> Result<BTreeSet<TenantId>, Error> {
+    let names: Vec<String> = sqlx::query_scalar(server.fill(TENANTS)).fetch_all(server).await?;
+    let shadow = server.shadow_id();
+    let ids = names.iter().filter_map(|name| TenantId::parse(name).ok());
+    Ok(ids.filter(|id| *id != shadow).collect())
+}
+
+async fn is_claimed(server: &Server, sharing: &Sharing) -> Result<bool, Error> {
+    let (mark, owner, canary) = (&sharing.mark, server.owner_role(), server.canary());
+    let found: Option<(String, bool)> = sqlx::query_as(MARK).bind(mark).fetch_optional(server).await?;
+    if let Some((comment, is_member)) = &found {
+        let Some(group) = comment.strip_prefix(&comment_start(sharing)) else {
+            return Err(foreign(&format!("role {mark}")));
+        };
+        if group != sharing.group {
+            let why = format!(
+                "the group {group} of this cluster already uses this server. If that group was removed, run this on \
+                 the server first: DROP DATABASE {canary}; DROP ROLE {owner}, {mark}"
+            );
+            return Err(Error::permanent(CLAIMED, why));
+        }
+        if !is_member {
+            let why = format!(
+                "another account created this cluster's roles on the server; use that account, or have it grant \
+                 {mark} and its roles to this one WITH ADMIN OPTION"
+            );
+            return Err(Error::permanent("ACCOUNT", why));
+        }
+    }
+    let others = sqlx::query_scalar(server.fill(FOREIGN_CONTROL_OBJECTS)).bind(canary);
+    let others: Vec<String> = others.fetch_all(server).await?;
+    match others.is_empty() {
+        true => Ok(found.is_some()),
+        false => Err(foreign(&others.join(", "))),
+    }
+}
+
+fn comment_start(sharing: &Sharing) -> String {
+    format!("reeve cluster {}, group ", sharing.cluster_id)
+}
+
+/// A provider may restrict who sets passwords, or insist on seeing them in plain text. Every tenant would fail then.
+async fn try_password(server: &Server) -> Result<(), Error> {
+    let trial = format!(
+        "CREATE ROLE ctl_trial_{:08x} PASSWORD {}",
+        rand::random::<u32>(),
+        literal(&quick_verifier(&random_password()))
+    );
+    match refusal_of(&mut server.control("postgres").await?, &trial).await? {
+        None => Ok(()),
+        Some(message) => Err(Error::permanent(
+            "ACCOUNT",
+            format!(
+                "the server does not let the account create a role with a SCRAM verifier as its password: {message}. \
+                 Check the provider's password policy; on RDS and Aurora, grant rds_password to the account"
+            ),
+        )),
+    }
+}

@@ -57,6 +57,9 @@ pub struct JoinToken {
     /// As in the order that made it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub former: Option<NodeId>,
+    /// It is for an agent of an external group.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub external: bool,
 }
 
 /// What a token was spent on.
@@ -88,6 +91,9 @@ pub struct MintToken {
     /// The node that drew it for itself, to come back as a new one. It is good for as long as that one's word is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub former: Option<NodeId>,
+    /// It is for an agent of an external group.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub external: bool,
 }
 
 impl MintToken {
@@ -103,6 +109,7 @@ impl MintToken {
             expires: at.plus_millis(self.ttl_ms),
             spent: None,
             former: self.former,
+            external: self.external,
         }
     }
 }
@@ -119,6 +126,9 @@ pub fn mint(state: &mut State, at: Stamp, order: MintToken) -> Result<Change, Re
     }
     if order.role == Role::Agent && order.region.is_none() {
         return Err(Refusal::field("region", "an agent's token names its region"));
+    }
+    if order.role == Role::Agent {
+        group::external::check_kind(state, order.group.as_ref().unwrap_or(&order.name), order.external)?;
     }
     if let Some(missing) = order.tenants.iter().find(|t| !state.tenants.contains_key(*t)) {
         return Err(Refusal::TenantNotFound(missing.to_string()));
@@ -162,6 +172,9 @@ pub struct RedeemToken {
     /// Nodes only.
     pub node: Option<NodeAddresses>,
     pub expect: JoinKind,
+    /// The agent manages an external server.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub external: bool,
 }
 
 /// Which door the token was shown at.
@@ -211,6 +224,7 @@ pub fn redeem(state: &mut State, at: Stamp, order: RedeemToken) -> Result<(Chang
     if token.expires <= at {
         return Err(Refusal::TokenExpired);
     }
+    group::external::check_token(token.external, order.external)?;
     if let Some(spent) = &token.spent {
         if spent.csr_hash != order.csr_hash {
             return Err(Refusal::TokenUsed);
@@ -240,7 +254,7 @@ pub fn redeem(state: &mut State, at: Stamp, order: RedeemToken) -> Result<(Chang
     if token.role == Role::Agent {
         let region = token.region.clone().ok_or(Refusal::TokenInvalid)?;
         let group = token.group.clone().unwrap_or_else(|| token.name.clone());
-        group::enrol(state, &token.name, &region, &group)?;
+        group::enrol(state, &token.name, &region, &group, token.external)?;
     }
     let scope = if token.tenants.is_empty() {
         Scope::Fleet

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::backup::window;
 use crate::credential::Credential;
+use crate::group::external::ExternalGroup;
 use crate::group::{Group, Region};
 use crate::ids::{Revision, Stamp, TenantId};
 use crate::replication::Replication;
@@ -72,6 +73,9 @@ pub struct HostedGroup {
     /// Opens the passwords in records that are newer than any backup. Left out for agents that cannot read it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_ring: Option<std::sync::Arc<crate::keys::Ring>>,
+    /// Set for an external group. It lacks the provider's CA, which the acting agent reports again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub external: Option<ExternalGroup>,
 }
 
 /// What is needed to resolve a tenant again. Its database carries its id.
@@ -237,6 +241,7 @@ pub fn of_group(state: &State, group: &Group) -> Option<(Revision, StatementBody
         group.modified,
         StatementBody::Group(Box::new(HostedGroup {
             replication: state.replication.get(&group.name).cloned(),
+            external: (state.external_groups.get(&group.name)).map(ExternalGroup::without_ca),
             key_ring,
             group,
             region,

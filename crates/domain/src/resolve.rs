@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::group::external::ProviderCa;
 use crate::group::{Endpoint, Group, Member, MemberStatus, opening};
 use crate::health::Unready;
 use crate::ids::{Epoch, PlacementNumber, Revision, TenantId};
@@ -37,12 +38,49 @@ pub struct Resolution {
     /// Not stored: watches are served from memory, and earlier releases must be able to read archived events.
     #[serde(skip)]
     pub settings: BTreeMap<String, Setting>,
-    /// Set in a group with standbys and while the primary has yet to admit the tenant, unless it is fenced. Not stored either.
+    /// Set in a group with standbys, in an external group, and while the primary has yet to admit the tenant, unless it is fenced. Not stored either.
     #[serde(skip)]
     pub replicas: Option<Box<Replicas>>,
     /// Not stored either.
     #[serde(skip)]
     pub attributes: Attributes,
+    /// Not stored either.
+    #[serde(skip)]
+    pub trust: Trust,
+}
+
+/// Whose CA signs the certificate of a tenant's server.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Trust {
+    #[default]
+    Cluster,
+    /// `None` until the group's agent has reported it.
+    Provider(Option<Arc<ProviderCa>>),
+}
+
+impl Trust {
+    /// For the tenants of a group.
+    pub fn of(state: &State, group: &Name) -> Trust {
+        match state.external_groups.get(group) {
+            Some(external) => Trust::Provider(external.ca.clone()),
+            None => Trust::Cluster,
+        }
+    }
+
+    /// The roots that a client must trust.
+    pub fn pem<'a>(&'a self, state: &'a State) -> &'a str {
+        match self {
+            Trust::Cluster => &state.cluster.root_ca_pem,
+            Trust::Provider(ca) => ca.as_ref().map_or("", |ca| &ca.pem),
+        }
+    }
+
+    pub fn provider_ca(&self) -> Option<&ProviderCa> {
+        match self {
+            Trust::Cluster => None,
+            Trust::Provider(ca) => ca.as_deref(),
+        }
+    }
 }
 
 /// What a job selects its tenants by.
@@ -104,7 +142,7 @@ pub fn of(state: &State, tenant: &Tenant) -> Resolution {
         status: tenant.status,
         region: group.map_or_else(|| tenant.placement.group.clone(), |g| g.region.clone()),
         group: tenant.placement.group.clone(),
-        epoch: group.map(|g| g.epoch).unwrap_or_default(),
+        epoch: group.map(|g| server_epoch(state, g)).unwrap_or_default(),
         number: tenant.placement.number,
         role: tenant.role(),
         credential_version: tenant.credential.version,
@@ -120,12 +158,30 @@ pub fn of(state: &State, tenant: &Tenant) -> Resolution {
             labels: tenant.labels.clone(),
             is_copy: state.cdc.copies.contains(&tenant.id),
         },
+        trust: Trust::of(state, &tenant.placement.group),
     }
+}
+
+/// The group's epoch, without those that only handed an external server to another agent.
+fn server_epoch(state: &State, group: &Group) -> Epoch {
+    let external = state.external_groups.get(&group.name);
+    let skipped = external.map_or(0, |external| external.agent_epochs);
+    Epoch(group.epoch.0.saturating_sub(skipped))
 }
 
 fn replicas(state: &State, group: &Group, tenant: &TenantId) -> Option<Box<Replicas>> {
     let is_awaited = opening::is_awaited(state, group, tenant);
-    if group.fenced || (group.members.len() == 1 && !is_awaited) {
+    if group.fenced || lacks_ca(state, group) {
+        return None;
+    }
+    if let Some(server) = state.external_server(group) {
+        return Some(Box::new(Replicas {
+            read: server.readers.clone(),
+            members: Vec::new(),
+            has_primary: !is_awaited,
+        }));
+    }
+    if group.members.len() == 1 && !is_awaited {
         return None;
     }
     let replication = state.replication_of(group);
@@ -138,8 +194,15 @@ fn replicas(state: &State, group: &Group, tenant: &TenantId) -> Option<Box<Repli
     }))
 }
 
+/// A client could not verify an external server whose CA is not known.
+fn lacks_ca(state: &State, group: &Group) -> bool {
+    let external = state.external_groups.get(&group.name);
+    external.is_some_and(|external| external.ca.is_none())
+}
+
 fn write_endpoints(state: &State, group: &Group, tenant: &TenantId) -> Arc<[Endpoint]> {
-    if group.fenced || !state.has_primary(&group.name) || opening::is_awaited(state, group, tenant) {
+    let is_closed = group.fenced || !state.has_primary(&group.name) || lacks_ca(state, group);
+    if is_closed || opening::is_awaited(state, group, tenant) {
         return Arc::default();
     }
     group
@@ -178,6 +241,11 @@ pub fn explain(state: &State, claim: &Claim) -> Vec<String> {
     ));
     if !state.has_primary(&group.name) {
         lines.push(format!("NO PRIMARY: group {} is electing one", group.name));
+    } else if lacks_ca(state, group) {
+        lines.push(format!(
+            "NO CA: agent {} has yet to report the provider's CA",
+            group.primary
+        ));
     } else if opening::is_awaited(state, group, id) {
         lines.push(format!(
             "NOT ADMITTED: agent {} has yet to confirm the tenant's logins",

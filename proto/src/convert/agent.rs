@@ -134,6 +134,7 @@ pub fn progress_from_wire(wire: &[v1::StepProgress]) -> Vec<Progress> {
             unit: short(&one.unit),
             note: short(&one.note),
             transfer_port: u16::try_from(one.transfer_port).unwrap_or(0),
+            transfer_host: one.transfer_host.chars().take(253).collect(),
         })
     };
     wire.iter().filter_map(read).take(STEPS_MAX).collect()
@@ -182,6 +183,7 @@ pub fn facts(from: &Facts) -> v1::MemberFacts {
         software: from.software.as_ref().map(super::software::to_wire),
         encryption: from.encryption.as_ref().map(super::encryption::report),
         replication: from.replication,
+        external: from.external.as_ref().map(super::external::to_wire),
         steps: from.steps.iter().cloned().collect(),
         schemas: from.schemas.as_ref().map(|support| v1::SchemaSupport {
             folders: support.folders.iter().map(folder).collect(),
@@ -196,21 +198,8 @@ pub fn facts(from: &Facts) -> v1::MemberFacts {
 
 /// Reads facts.
 pub fn facts_from_wire(wire: &v1::MemberFacts) -> Result<Facts, BadField> {
-    let got = wire.endpoints.len();
-    if got > ENDPOINTS_MAX {
-        let why = format!("has {got}; at most {ENDPOINTS_MAX} are allowed");
-        return Err(BadField::new("facts.endpoints", why));
-    }
-    let read = wire.endpoints.iter().enumerate();
-    let endpoints = read.map(|(i, from)| endpoint_from_wire(&format!("facts.endpoints[{i}]"), from));
-    let endpoints = endpoints.collect::<Result<Vec<_>, _>>()?;
-    let mut networks = BTreeSet::new();
-    if let Some(i) = endpoints.iter().position(|e| !networks.insert(&e.network)) {
-        return Err(BadField::new(
-            format!("facts.endpoints[{i}].network"),
-            "already has an endpoint",
-        ));
-    }
+    let endpoints = endpoints_from_wire("facts.endpoints", &wire.endpoints)?;
+    let external = wire.external.as_ref().map(super::external::from_wire);
     line("facts.postgres_version", &wire.postgres_version, FACT_BYTES_MAX)?;
     line("facts.system_identifier", &wire.system_identifier, FACT_BYTES_MAX)?;
     // No session ends for a folder: what is no name is no tenant's channel, and a step finds what is left out here.
@@ -226,6 +215,7 @@ pub fn facts_from_wire(wire: &v1::MemberFacts) -> Result<Facts, BadField> {
         software: wire.software.as_ref().map(super::software::from_wire),
         encryption: wire.encryption.as_ref().map(super::encryption::report_from_wire),
         replication: wire.replication,
+        external: external.transpose()?,
         schemas: wire.schemas.as_ref().map(support_from_wire),
         unusable_channels: unusable.take(UNUSABLE_MAX).collect(),
         endpoints: endpoints.into(),
@@ -241,6 +231,25 @@ fn support_from_wire(wire: &v1::SchemaSupport) -> Support {
     Support {
         folders: wire.folders.iter().filter_map(read).take(FOLDERS_MAX).collect(),
     }
+}
+
+/// Reads at most one endpoint for each network.
+pub(super) fn endpoints_from_wire(field: &str, wire: &[v1::Endpoint]) -> Result<Vec<Endpoint>, BadField> {
+    if wire.len() > ENDPOINTS_MAX {
+        let why = format!("has {}; at most {ENDPOINTS_MAX} are allowed", wire.len());
+        return Err(BadField::new(field, why));
+    }
+    let read = wire.iter().enumerate();
+    let endpoints = read.map(|(i, from)| endpoint_from_wire(&format!("{field}[{i}]"), from));
+    let endpoints = endpoints.collect::<Result<Vec<_>, _>>()?;
+    let mut networks = BTreeSet::new();
+    if let Some(i) = endpoints.iter().position(|e| !networks.insert(&e.network)) {
+        return Err(BadField::new(
+            format!("{field}[{i}].network"),
+            "already has an endpoint",
+        ));
+    }
+    Ok(endpoints)
 }
 
 /// Services dial what is said here, and it is written into their files.

@@ -12,6 +12,7 @@ pub mod compliance;
 mod credential;
 pub mod encryption;
 mod evacuation;
+mod external;
 mod group;
 mod group_config;
 mod health;

@@ -2,6 +2,7 @@
 
 use reeve_domain::Resolution;
 use reeve_domain::group::Endpoint;
+use reeve_domain::resolve::Trust;
 use reeve_domain::tenant::Status;
 
 use crate::convert::{claim, endpoint, not_ready, settings};
@@ -18,7 +19,7 @@ pub fn state(status: Status) -> v1::tenant::State {
     }
 }
 
-/// A resolution as one network sees it. `server_ca_pem` is the root that signs database servers.
+/// A resolution as one network sees it. `server_ca_pem` is that of its [`Trust`], or empty for a caller that has it.
 pub fn resolution(from: &Resolution, network: &str, server_ca_pem: &str) -> v1::Resolution {
     let replicas = from.replicas.as_deref();
     let in_network = |all: &[Endpoint]| all.iter().filter(|e| e.is_in(network)).map(endpoint).collect();
@@ -51,5 +52,7 @@ pub fn resolution(from: &Resolution, network: &str, server_ca_pem: &str) -> v1::
             .unwrap_or_default(),
         labels: from.attributes.labels.clone().into_iter().collect(),
         is_copy: from.attributes.is_copy,
+        external: from.trust != Trust::Cluster,
+        external_ca_sha256: (from.trust.provider_ca()).map_or_else(Vec::new, |ca| ca.sha256.to_vec()),
     }
 }

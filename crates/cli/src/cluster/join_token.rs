@@ -31,6 +31,9 @@ pub struct JoinToken {
     /// For agents: its group, by default a new one named like the agent. Naming an existing group adds a standby to it
     #[arg(long, value_name = "GROUP")]
     group: Option<String>,
+    /// For agents: a provider runs the group's PostgreSQL. Naming an existing group adds a spare agent to it
+    #[arg(long)]
+    external: bool,
     /// For services: the tenants it may access; all by default
     #[arg(long, value_delimiter = ',', value_name = "TENANTS")]
     tenant: Vec<String>,
@@ -109,6 +112,7 @@ pub async fn run(args: JoinToken, session: &Session) -> Result<(), Failure> {
             nanos: 0,
         }),
         validate_only: args.trial.dry_run,
+        external: args.external,
     };
     let made = session
         .api()?
@@ -120,9 +124,13 @@ pub async fn run(args: JoinToken, session: &Session) -> Result<(), Failure> {
     if let Some(group) = group
         && let Ok(Some(existing)) = crate::group::get(&group, session).await
     {
+        let role = match args.external {
+            true => "a spare for",
+            false => "a standby and clones all data of",
+        };
+        let primary = existing.primary;
         session.say(&format!(
-            "group {group} exists, so the agent joins it as a standby and clones all data of {}",
-            existing.primary
+            "group {group} exists, so the agent joins it as {role} {primary}"
         ));
     }
     if args.trial.dry_run {

@@ -113,7 +113,11 @@ pub(super) async fn for_rejoin(
     status: v1::ReplicationStatus,
 ) -> v1::ReplicationStatus {
     let pending = |status: &v1::ReplicationStatus| {
-        is_rejoining(status, member).then(|| format!("{member} to stream from the new primary"))
+        let acts = |m: &v1::MemberReplication| m.name == member && m.role() == v1::MemberRole::Primary;
+        match status.external {
+            true => (status.members.iter().any(acts)).then(|| format!("{member} to stop acting")),
+            false => is_rejoining(status, member).then(|| format!("{member} to stream from the new primary")),
+        }
     };
     let waiting = for_replication(session, group, status.clone(), pending);
     match tokio::time::timeout(REJOIN_WAIT_MAX, waiting).await {

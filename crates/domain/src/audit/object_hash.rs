@@ -104,6 +104,11 @@ pub(crate) fn object(state: &State, change: &Change) -> Hash {
     }
     let hash = of_rows(state, change);
     let group = change.group.as_ref();
+    let hash = match group.and_then(|name| state.external_groups.get(name)) {
+        // It has the hashes of the agents' CAs.
+        Some(external) => digest::of(&(ByteArray::new(hash), external.without_ca())),
+        None => hash,
+    };
     let is_cordoned = group.is_some_and(|name| state.cordoned.contains(name));
     match group.and_then(|name| state.offline_sites.get(name)) {
         None if !is_cordoned => hash,

@@ -192,7 +192,7 @@ impl Command {
                 };
                 Ok((tenant::delete(state, at, actor, order)?, answer))
             }
-            Command::ReportMember(order) => group::report(state, order).map(plain),
+            Command::ReportMember(order) => group::report(state, at, order).map(plain),
             Command::FenceGroup { group } => Ok((group::fence(state, &group)?, Answer::Group(group))),
             Command::UnfenceGroup { group } => Ok((group::unfence(state, &group)?, Answer::Group(group))),
             Command::ConfirmAdmission(order) => group::opening::confirm(state, at, order).map(plain),
@@ -337,10 +337,15 @@ impl Command {
                     role => Effect::Credential(role, &order.tenants),
                 };
                 Description::new(OLDEST, "token.mint", requirement, effect)
-                    .detail(move || format!("{} {}", order.role.as_str(), order.name))
+                    .since_if(RELEASE_0_3, order.external)
+                    .detail(move || {
+                        let kind = if order.external { "external " } else { "" };
+                        format!("{kind}{} {}", order.role.as_str(), order.name)
+                    })
             }
-            Command::RedeemToken(_) =>
-                Description::new(OLDEST, "token.redeem", Requirement::Token, Effect::Plain),
+            Command::RedeemToken(order) =>
+                Description::new(OLDEST, "token.redeem", Requirement::Token, Effect::Plain)
+                    .since_if(RELEASE_0_3, order.external),
             Command::RevokePrincipal { .. } =>
                 Description::new(OLDEST, "principal.revoke", on_fleet(ChangeAccess), Effect::Plain),
 
@@ -435,6 +440,7 @@ impl Command {
                             | Transition::SwitchOverForUpdate { .. }
                             | Transition::ConfirmLease { .. }
                     ))
+                    .since_if(RELEASE_0_3, matches!(order.transition, Transition::HandOver { .. }))
                     .detail(move || detail)
             }
 
@@ -445,10 +451,12 @@ impl Command {
                     .since_if(RELEASE_0_1, facts.replication || !facts.steps.is_empty())
                     .since_if(RELEASE_0_2, facts.encryption.is_some() || facts.software.is_some())
                     .since_if(RELEASE_0_2, facts.config.iter().any(|status| status.needs_version_10()))
+                    .since_if(RELEASE_0_3, facts.external.is_some())
                     .detail(move || if facts.postgres_up { "up" } else { "down" }.to_owned())
             }
             Command::ReportFindings(order) =>
                 Description::new(OLDEST, "isolation.report", Requirement::Agent(&order.agent), Effect::Plain)
+                    .since_if(RELEASE_0_3, order.opened.iter().any(|found| found.rule.is_of_external_servers()))
                     .detail(move || order.summary()),
             Command::ReportReadiness(order) =>
                 Description::new(OLDEST, "tenant.readiness", Requirement::Agent(&order.agent), Effect::Plain)

@@ -1,7 +1,7 @@
 //! Carries a change of primary or of members over to the rest of State: operations, principals and join tokens.
 
 use crate::access;
-use crate::group::{Group, config};
+use crate::group::{Group, config, handover};
 use crate::ids::Stamp;
 use crate::operation;
 use crate::policy::Role;
@@ -35,6 +35,10 @@ pub fn check_standby(state: &State, group: &Group, agent: &Name, region: &Name) 
 /// Commits a transition. Once the group is steady again, its operations continue on its primary.
 pub fn advance(state: &mut State, at: Stamp, order: Advance) -> Result<Change, Refusal> {
     let name = order.group.clone();
+    if let Transition::HandOver { to, cause } = &order.transition {
+        order.check_unchanged(state)?;
+        return handover::advance(state, at, &name, to, *cause);
+    }
     let before = (state.is_steady(&name), state.group(&name)?.epoch);
     let requester = restart_requester(state, &order);
     let is_promotion = matches!(order.transition, Transition::Open { .. });
@@ -106,7 +110,10 @@ fn set_requester(state: &mut State, group: &Name, requester: Requester) {
 pub fn manage(state: &mut State, at: Stamp, actor: &str, order: Manage) -> Result<Change, Refusal> {
     let action = order.action.clone();
     let (name, reason) = (order.group.clone(), order.reason.clone());
-    let change = commands::manage(state, at, actor, order)?;
+    let change = match state.is_external(&name) {
+        true => handover::manage(state, at, actor, order)?,
+        false => commands::manage(state, at, actor, order)?,
+    };
     if matches!(
         action,
         Action::Switchover { .. } | Action::Failover { .. } | Action::ForceDurability(_)

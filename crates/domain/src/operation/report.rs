@@ -45,6 +45,9 @@ pub enum Outcome {
 
 /// Tries before a step counts as failed.
 pub const FORWARD_ATTEMPTS_MAX: u32 = 5;
+/// The same while an external server is lost or read-only. They last 40 s, in which its agent notices the outage; after
+/// that no attempt counts.
+const OUTAGE_ATTEMPTS_MAX: u32 = 10;
 /// Tries before a person must look at what cannot be taken back.
 pub const UNDO_ATTEMPTS_MAX: u32 = 20;
 /// Lines of proof kept of one step, and their length.
@@ -97,8 +100,14 @@ pub fn report(state: &mut State, at: Stamp, report: Report) -> Result<Change, Re
             group.name, group.epoch
         )));
     }
-    // A switchover interrupts steps, which is not their failure.
+    // A switchover or an external server's outage interrupts steps, which is not their failure.
     let is_success = matches!(report.outcome, Outcome::Done | Outcome::AlreadyTrue);
+    if !is_success && state.is_server_unusable(&group.name) {
+        return Err(Refusal::Fenced(format!(
+            "the step starts again when the server of group {} is back",
+            group.name
+        )));
+    }
     let on_standby = executor::standby_at_work(state, &operation).is_some();
     if !(on_standby || state.is_primary(group, &report.agent))
         || !(is_success || state.is_steady(&group.name))
@@ -381,6 +390,8 @@ fn again(state: &mut State, at: Stamp, operation: &mut Operation, code: &str) ->
     let undoing = operation.status == Status::Undoing;
     let attempts_max = if undoing {
         UNDO_ATTEMPTS_MAX
+    } else if is_outage(code) && operation.group(state).is_ok_and(|g| state.is_external(&g.name)) {
+        OUTAGE_ATTEMPTS_MAX
     } else {
         FORWARD_ATTEMPTS_MAX
     };
@@ -406,6 +417,13 @@ fn again(state: &mut State, at: Stamp, operation: &mut Operation, code: &str) ->
     );
     operation.wait = Some(Wait::Until(begin));
     Ok(())
+}
+
+/// Whether a step's code means that the server is unreachable, stopping, starting or read-only.
+fn is_outage(code: &str) -> bool {
+    matches!(code, "CONNECTION" | "NOT_PRIMARY" | "25006")
+        || code.starts_with("08")
+        || code.starts_with("57P")
 }
 
 /// The step will not work: forwards that means back, backwards (and for what cannot go back) a person.

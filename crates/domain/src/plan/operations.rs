@@ -53,6 +53,11 @@ pub enum Reason {
     },
     /// Its group is changing its primary.
     NoPrimary(Name),
+    /// The acting agent cannot use its group's external server.
+    ServerUnusable {
+        group: Name,
+        problem: String,
+    },
     /// The next try is due later.
     Pause {
         until: Stamp,
@@ -87,6 +92,12 @@ impl std::fmt::Display for Reason {
                 silent_ms: None,
             } => write!(f, "agent {agent}, no heartbeat yet"),
             Reason::NoPrimary(group) => write!(f, "group {group}, which is changing its primary"),
+            Reason::ServerUnusable { group, problem } if problem.is_empty() => {
+                write!(f, "the external server of group {group}")
+            }
+            Reason::ServerUnusable { group, problem } => {
+                write!(f, "the external server of group {group}: {problem}")
+            }
             Reason::Pause { .. } => write!(f, "its next attempt"),
             Reason::Person => write!(f, "an operator"),
             Reason::Approval(of) => write!(f, "approval: {of}"),
@@ -215,9 +226,19 @@ pub fn decide_next(
     let StepAssignee::Agent(agent) = &step.addressee else {
         return None;
     };
-    let group = operation.group(state).ok().map(|group| &group.name);
-    if let Some(group) = group.filter(|group| !state.is_steady(group)) {
-        return Some(OperationDecision::Wait(Reason::NoPrimary(group.clone())));
+    let group = operation.group(state).ok();
+    if let Some(group) = group.filter(|group| !state.is_steady(&group.name)) {
+        match state.external_server(group) {
+            None => return Some(OperationDecision::Wait(Reason::NoPrimary(group.name.clone()))),
+            // What a silent agent last reported may be out of date.
+            Some(_) if !liveness.hears(agent, now) => {}
+            Some(server) => {
+                return Some(OperationDecision::Wait(Reason::ServerUnusable {
+                    group: group.name.clone(),
+                    problem: server.problem.clone(),
+                }));
+            }
+        }
     }
     if has_lost_its_standby(state, operation) {
         return overdue();

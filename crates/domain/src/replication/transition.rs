@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AUTOMATIC, Election, Forgotten, HISTORY_MAX, Lsn, Phase, Promotion, Quorum, Replication, Requester,
+    AUTOMATIC, Cause, Election, Forgotten, HISTORY_MAX, Lsn, Phase, Promotion, Quorum, Replication, Requester,
 };
-use crate::group::Group;
+use crate::group::{Group, handover};
 use crate::ids::{Epoch, Revision, Stamp};
 use crate::refusal::Refusal;
 use crate::state::{Change, State};
@@ -54,6 +54,11 @@ pub enum Transition {
     ConfirmLease {
         length_ms: u64,
     },
+    /// Makes a spare agent the acting agent of an external group.
+    HandOver {
+        to: Name,
+        cause: Cause,
+    },
 }
 
 /// The command that commits a transition.
@@ -87,6 +92,10 @@ impl Transition {
                 ("group.switchover", format!("to {target}; {UPDATE_REASON}"))
             }
             Transition::ConfirmLease { length_ms } => ("group.confirm_lease", format!("{length_ms} ms")),
+            Transition::HandOver { to, cause } => {
+                let reason = handover::automatic_reason(*cause);
+                ("group.hand_over", format!("to {to}; {reason}"))
+            }
             Transition::ConfirmQuorum => ("group.confirm_quorum", String::new()),
             Transition::SetReadable(names) => ("group.set_readable", list(names)),
             Transition::Adopt { primary, epoch } => {
@@ -96,11 +105,18 @@ impl Transition {
     }
 }
 
+impl Advance {
+    pub(crate) fn check_unchanged(&self, state: &State) -> Result<(), Refusal> {
+        match state.group(&self.group)?.modified == self.planned_at {
+            true => Ok(()),
+            false => Err(Refusal::Fenced(format!("group {} has changed", self.group))),
+        }
+    }
+}
+
 /// Commits a transition, unless the group has changed since it was planned.
 pub fn advance(state: &mut State, at: Stamp, order: Advance) -> Result<Change, Refusal> {
-    if state.group(&order.group)?.modified != order.planned_at {
-        return Err(Refusal::Fenced(format!("group {} has changed", order.group)));
-    }
+    order.check_unchanged(state)?;
     if matches!(order.transition, Transition::AwaitMembers(_)) {
         let replication = state.replication_of(state.group(&order.group)?).into_owned();
         state.replication.insert(order.group.clone(), replication);
@@ -170,6 +186,8 @@ impl Replication {
                     self.set_primary(group, candidate);
                 }
             }
+            // An external group has no replication state.
+            Transition::HandOver { .. } => {}
             Transition::AbandonEpoch(epoch) => self.abandoned = Some(epoch),
             Transition::Distrust(names) => {
                 let epoch = self.last_past_epoch();

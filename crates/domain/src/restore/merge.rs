@@ -86,6 +86,7 @@ fn write_group(state: &mut State, at: Stamp, revision_bump: u64, hosting: Hosted
         mut group,
         region,
         mut replication,
+        mut external,
         key_ring: _,
     } = hosting;
     if !state.regions.contains_key(&region.name) {
@@ -98,6 +99,7 @@ fn write_group(state: &mut State, at: Stamp, revision_bump: u64, hosting: Hosted
         if fate == RestoreOutcome::Fenced {
             group = known.clone();
             replication = None;
+            external = None;
         }
         group.epoch = epoch;
         for removed in known.members.iter().filter(|m| !group.has_member(&m.name)) {
@@ -122,6 +124,10 @@ fn write_group(state: &mut State, at: Stamp, revision_bump: u64, hosting: Hosted
         }
         replication.forget_quorum(group.modified);
         state.replication.insert(group.name.clone(), replication);
+    }
+    if let Some(external) = external {
+        let external = external.with_ca_of(state, &group);
+        state.external_groups.insert(group.name.clone(), external);
     }
     let has_new_primary = known.is_some_and(|known| known.primary != group.primary);
     let name = group.name.clone();

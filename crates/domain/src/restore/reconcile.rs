@@ -133,8 +133,9 @@ fn group(state: &State, records: &RecordsBySubject, name: &Name) -> Option<Plann
     if records.is_forked(&subject) {
         clashes.push(forked(newest));
     }
-    // A failover explains another primary.
-    let has_failed_over = |known: &Group| hosting.replication.is_some() && hosting.group.epoch > known.epoch;
+    // A failover or a handover explains another primary.
+    let can_change_primary = hosting.replication.is_some() || hosting.external.is_some();
+    let has_failed_over = |known: &Group| can_change_primary && hosting.group.epoch > known.epoch;
     if let Some(known) =
         known.filter(|known| known.primary != hosting.group.primary && !has_failed_over(known))
     {

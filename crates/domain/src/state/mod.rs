@@ -163,6 +163,9 @@ pub struct State {
     /// The replication state of each group that has had a second member. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub replication: OrdMap<Name, Replication>,
+    /// The groups whose server a provider runs. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub external_groups: OrdMap<Name, crate::group::external::ExternalGroup>,
     /// What each group's primary has yet to confirm before clients are sent to it. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub openings: OrdMap<Name, crate::group::opening::Opening>,
@@ -384,11 +387,11 @@ impl State {
         self.replication.get(group).is_none_or(Replication::has_primary)
     }
 
-    /// Whether a group has a primary that is not about to be replaced.
+    /// Whether a group has a primary that is not about to be replaced, or an external server that its agent can use.
+    /// Otherwise its steps wait, and their failures do not count.
     pub fn is_steady(&self, group: &Name) -> bool {
-        self.replication
-            .get(group)
-            .is_none_or(|r| r.phase == Phase::Steady)
+        let replication = self.replication.get(group);
+        replication.is_none_or(|r| r.phase == Phase::Steady) && !self.is_server_unusable(group)
     }
 
     /// Whether this agent is its group's primary now. Only its steps and checks count.

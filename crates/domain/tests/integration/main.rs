@@ -32,6 +32,7 @@ mod audit_regions;
 mod audit_store;
 mod cdc;
 mod cdc_edits;
+mod external_groups;
 mod features;
 mod group_config;
 mod identity;

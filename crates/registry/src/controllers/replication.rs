@@ -1,10 +1,11 @@
-//! Commits what the failover planner decides: after each report, and on a timer so that silence is noticed.
+//! Commits what the failover and handover planners decide: after each report, and on a timer so that silence is noticed.
 
 use std::time::Duration;
 
 use reeve_domain::Command;
+use reeve_domain::group::handover;
 use reeve_domain::group::updates::{self, Step};
-use reeve_domain::replication::{Advance, Decision, Transition, members_to_await, plan};
+use reeve_domain::replication::{Advance, Decision, LEASE_EXPIRED_MS, Transition, members_to_await, plan};
 use reeve_domain::values::Name;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{MissedTickBehavior, interval, timeout};
@@ -28,7 +29,8 @@ pub(super) async fn run(context: NodeContext, stop: CancellationToken) {
         if context.replication.leading_term().is_none() {
             continue;
         }
-        for group in context.consensus.published().state.replication.keys() {
+        let state = &context.consensus.published().state;
+        for group in state.replication.keys().chain(state.external_groups.keys()) {
             if next_transition(&context, group).is_some()
                 && let Ok(lock) = context.replication.planner(group).try_lock_owned()
             {
@@ -88,6 +90,16 @@ fn count_promotion(context: &NodeContext, group: &Name) {
 fn next_transition(context: &NodeContext, name: &Name) -> Option<Advance> {
     let state = &context.consensus.published().state;
     let group = state.groups.get(name)?;
+    if state.is_external(name) {
+        // A new leader first gives the acting agent time to reach it.
+        let view = context.replication.view(group);
+        let view = view.filter(|view| view.seen.leader_age_ms >= LEASE_EXPIRED_MS)?;
+        return Some(Advance {
+            group: name.clone(),
+            planned_at: group.modified,
+            transition: handover::plan(state, group, &view.roles, controllers::now(state))?,
+        });
+    }
     let replication = state.replication.get(name);
     // Only after a restore can a group that never had a standby need a transition.
     if replication.is_none() && state.leaps.is_empty() {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use reeve_consensus::Consensus;
 use reeve_domain::State;
 use reeve_domain::group::admission::VersionCache;
+use reeve_domain::group::handover::ReportedRole;
 use reeve_domain::group::updates::{self, Step};
 use reeve_domain::group::{Group, config};
 use reeve_domain::integrity::guard::standby_fault;
@@ -39,6 +40,8 @@ struct TermReports {
 
 struct LastReport {
     arrived: Instant,
+    /// Since when it has reported this role without a gap.
+    role_since: Instant,
     report: Report,
     details: ReportDetails,
     /// When it last renewed its lease as the primary, and where its WAL ended then.
@@ -149,8 +152,10 @@ impl TermReports {
         if last.is_some_and(|last| last.is_fresh(now) && last.report.epoch > report.epoch) {
             return false;
         }
+        let same_role = last.filter(|last| last.is_fresh(now) && last.report.role == report.role);
         let last = LastReport {
             arrived: now,
+            role_since: same_role.map_or(now, |last| last.role_since),
             as_primary: renews_lease
                 .then_some((now, details.lsn))
                 .or(last.and_then(|last| last.as_primary)),
@@ -170,6 +175,7 @@ impl TermReports {
                 lease_age_ms: age_ms(as_primary.map_or(self.since, |(at, _)| at), now),
             },
             details: BTreeMap::new(),
+            roles: BTreeMap::new(),
             primary_lsn: as_primary.map(|(_, lsn)| lsn).filter(|lsn| *lsn > 0),
         };
         for name in group.members.iter().map(|member| &member.name) {
@@ -178,6 +184,11 @@ impl TermReports {
                 report
                     .standbys
                     .retain(|standby, _| standby != name && group.has_member(standby));
+                let role = ReportedRole {
+                    role: report.role,
+                    for_ms: age_ms(last.role_since, last.arrived),
+                };
+                view.roles.insert(name.clone(), role);
                 view.seen.reports.insert(name.clone(), report);
                 view.details.insert(name.clone(), last.details.clone());
             }

@@ -279,6 +279,7 @@ fn only_a_node_that_was_given_the_root_key_recovers_an_admin() {
             tenants: Default::default(),
             ttl_ms: 1_000,
             former: None,
+            external: false,
         })
     };
     let record = Command::Witness(AuditOnly {
@@ -347,6 +348,7 @@ fn a_node_gives_up_its_own_place_and_lets_in_its_successor_alone() {
             tenants: BTreeSet::new(),
             ttl_ms: 1,
             former: former.map(NodeId),
+            external: false,
         })
     };
     for (command, may) in [

@@ -228,6 +228,7 @@ async fn mint(node: &NodeContext, request: &Request) -> anyhow::Result<()> {
         tenants: BTreeSet::new(),
         ttl_ms: TOKEN_TTL.as_secs() * 1_000,
         former: None,
+        external: false,
     };
     // A new leader's first entries carry the previous log time. After a long stop such a token is expired at once.
     while Instant::now() < deadline {

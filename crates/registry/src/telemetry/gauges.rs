@@ -490,7 +490,7 @@ mod tests {
             },
         );
         for agent in ["old", "silent", "heard"] {
-            reeve_domain::group::enrol(&mut state, &name(agent), &name("vn"), &name(agent)).unwrap();
+            reeve_domain::group::enrol(&mut state, &name(agent), &name("vn"), &name(agent), false).unwrap();
         }
         let heartbeat = |seen| reeve_domain::plan::HeartbeatSample {
             seen: Stamp(seen),

@@ -13,7 +13,7 @@ use reeve_domain::replication::lease;
 use reeve_domain::replication::{Durability, Lsn, Phase, Position, Replication, Report, Role, StandbyStatus};
 use reeve_domain::values::Name;
 use reeve_domain::{Epoch, Revision, State};
-pub use status::{LeaderView, status};
+pub use status::{LeaderView, external_status, status};
 
 use crate::convert::text::plain;
 use crate::convert::{BadField, endpoint, time};

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use reeve_domain::Stamp;
-use reeve_domain::group::{Group, failover};
+use reeve_domain::group::{Group, Member, failover, handover};
 use reeve_domain::replication::{
     AUTOMATIC, Cause, Decision, Durability, Observation, Phase, Promotion, Replication, Role, plan,
 };
 use reeve_domain::values::Name;
+use reeve_domain::{Stamp, State};
 
 use super::{ReportDetails, phase, quorum, role};
 use crate::convert::time;
@@ -22,6 +22,8 @@ pub struct LeaderView {
     pub details: BTreeMap<Name, ReportDetails>,
     /// The end of the primary's WAL in its last report as a primary, however old that is.
     pub primary_lsn: Option<u64>,
+    /// Of each report in `seen`.
+    pub roles: handover::Roles,
 }
 
 /// A group's replication status.
@@ -71,6 +73,61 @@ pub fn status(
         quorum_confirmed: replication.has_primary() && replication.quorums.len() == 1,
         lease_ms: replication.lease.wanted_ms,
         lease_in_force_ms: replication.lease.in_force_ms,
+        external: false,
+    }
+}
+
+/// The status of an external group's agents.
+pub fn external_status(state: &State, group: &Group, view: &LeaderView) -> v1::ReplicationStatus {
+    let role_of = |name: &Name| view.roles.get(name).map(|reported| reported.role);
+    let error_of = |name: &Name| {
+        view.details
+            .get(name)
+            .map_or("", |details| details.error.as_str())
+    };
+    let agent = |member: &Member| {
+        let is_spare = member.name != group.primary;
+        let obstacle = handover::obstacle(state, group, member, &view.roles).filter(|_| is_spare);
+        v1::MemberReplication {
+            name: member.name.to_string(),
+            region: group.region.to_string(),
+            role: role_of(&member.name).map_or(v1::MemberRole::Unspecified, role) as i32,
+            unhealthy: obstacle.is_some() || role_of(&member.name) == Some(Role::Stopped),
+            error: obstacle.unwrap_or_else(|| error_of(&member.name).to_owned()),
+            ..Default::default()
+        }
+    };
+    let acting = &group.primary;
+    let (phase, blocker) = match role_of(acting) {
+        Some(Role::Primary) => (v1::ReplicationPhase::Steady, String::new()),
+        Some(Role::Standby) => (
+            v1::ReplicationPhase::Switchover,
+            format!("{acting} has not taken over yet"),
+        ),
+        Some(_) => (
+            v1::ReplicationPhase::Steady,
+            format!("the acting agent {acting} cannot use the server"),
+        ),
+        None => (
+            v1::ReplicationPhase::Steady,
+            format!("the acting agent {acting} does not report"),
+        ),
+    };
+    let external = state.external_groups.get(&group.name);
+    let history = external.into_iter().flat_map(|external| &external.history);
+    v1::ReplicationStatus {
+        external: true,
+        phase: phase as i32,
+        blocker,
+        next_primary: match phase {
+            v1::ReplicationPhase::Switchover => acting.to_string(),
+            _ => String::new(),
+        },
+        can_fail_over: !handover::able_spares(state, group, &view.roles).is_empty(),
+        members: group.members.iter().map(agent).collect(),
+        history: history.rev().map(promotion).collect(),
+        epoch: group.epoch.0,
+        ..Default::default()
     }
 }
 

@@ -44,6 +44,8 @@ fn facts(part: &str) -> Fields {
         (path("facts.encryption.*"), ANY),
         (path("facts.replication"), ANY),
         (path("facts.steps.*"), ANY),
+        // Refused as a whole from this agent, whose group is not external.
+        (path("facts.external.*"), ANY),
     ]
 }
 

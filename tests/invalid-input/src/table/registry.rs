@@ -171,6 +171,7 @@ fn joins(id: &str, secret: &str, csr: &str) -> Vec<RpcSpec> {
                 ("postgres_csr_pem", NEVER),
                 ("postgres_hosts", FieldKind::Many(32)),
                 ("postgres_hosts[]", HOST),
+                ("external", FieldKind::Flag),
             ],
         },
         RpcSpec {
@@ -325,6 +326,7 @@ fn access(csr: &str) -> Vec<RpcSpec> {
                 ("group", EMPTY_OR_NOT),
                 ("tenants", ANY),
                 ("tenants[]", NEVER),
+                ("external", FieldKind::Flag),
                 (
                     "ttl",
                     FieldKind::Length(|seconds, nanos| is_length(seconds, nanos) && seconds > 0),

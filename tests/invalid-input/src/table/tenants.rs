@@ -331,6 +331,7 @@ fn resolver(tenant: &str) -> Vec<RpcSpec> {
                     ("network", NETWORK),
                     ("require_ready", ANY),
                     ("known_ca_pem_sha256", FieldKind::Sha256),
+                    ("external_ca_once", FieldKind::Flag),
                 ],
                 read(),
             ]),
@@ -347,6 +348,7 @@ fn resolver(tenant: &str) -> Vec<RpcSpec> {
                 ),
                 ("network", NETWORK),
                 ("bookmark_interval", FieldKind::Length(is_length)),
+                ("external_ca_once", FieldKind::Flag),
             ],
         },
         RpcSpec {

@@ -399,6 +399,7 @@ impl StatefulCases<'_> {
                 csr_pem: csr.to_owned(),
                 postgres_csr_pem: self.world.csr.clone(),
                 postgres_hosts: vec![host.to_owned()],
+                external: false,
             };
             self.refused(name, expect, agents.join(request)).await?;
         }

@@ -276,6 +276,7 @@ impl Cluster {
             tenants: Default::default(),
             ttl_ms: 60_000,
             former: None,
+            external: false,
         });
         self.say(1, entry(Actor::Pilot, None, mint))
             .await
@@ -291,6 +292,7 @@ impl Cluster {
                 known: reeve_domain::Versions::KNOWN,
             }),
             expect: JoinKind::Node,
+            external: false,
         });
         self.say(1, entry(Actor::Joiner, None, redeem))
             .await

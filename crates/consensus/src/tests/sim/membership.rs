@@ -72,6 +72,7 @@ pub async fn join(world: &SimCluster) {
         tenants: Default::default(),
         ttl_ms: 20 * 3_600_000,
         former: None,
+        external: false,
     });
     let redeem = Command::RedeemToken(RedeemToken {
         id,
@@ -83,6 +84,7 @@ pub async fn join(world: &SimCluster) {
             known: reeve_domain::Versions::KNOWN,
         }),
         expect: JoinKind::Node,
+        external: false,
     });
     if surely(world, mint, &format!("mint-{serial}")).await.is_none() {
         return;

@@ -8,6 +8,7 @@ use reeve_domain::relocation::evacuation::{
     self, Advance, Cancel, Evacuation, Method, NOT_IN_ARCHIVE, Plan, Progress, Recovery, Start,
 };
 use reeve_domain::relocation::whole_server;
+use reeve_domain::replication::commands::{Action, Manage};
 use reeve_domain::{Actor, Command, OperationId, Refusal, Stamp};
 
 use super::fixture::{HOUR, LOADED_VERSION, announce, assert_refused, tenant};
@@ -130,6 +131,53 @@ fn a_drain_moves_one_tenant_at_a_time_and_goes_on_after_a_failure() {
     assert_eq!(finish(&mut world), ["bach-mai Move Done"]);
     start(&mut world, drain("vn"), &[]).unwrap();
     assert!(finish(&mut world).is_empty());
+}
+
+#[test]
+fn drains_lead_to_an_external_group_and_back_across_a_handover() {
+    let mut world = super::fixture::cluster();
+    for agent in ["rds-1", "rds-2"] {
+        world.add_external(agent, "rds", "vn");
+        announce(&mut world, agent);
+    }
+    let ca = |world: &TestCluster| {
+        let resolution = reeve_domain::resolve::of(&world.state, &world.state.tenants[&tenant(2)]);
+        assert!(resolution.serves());
+        resolution.trust.pem(&world.state).to_owned()
+    };
+    start(&mut world, drain("vn"), &[]).unwrap();
+    let [first] = advance(&mut world).try_into().unwrap();
+    world.run_until(&first, Goal::LoadDatabase);
+    let switchover = Command::ManageReplication(Manage {
+        group: name("rds"),
+        action: Action::Switchover {
+            target: name("rds-2"),
+        },
+        reason: String::new(),
+    });
+    world.say(switchover).outcome.unwrap();
+    let report = world.step_report(&first, Outcome::Done).unwrap();
+    assert_eq!(report.agent, name("rds-2"));
+    assert_eq!(finish(&mut world), ["bach-mai Move Done", "cho-ray Move Done"]);
+    assert_eq!(ca(&world), crate::fixture::external::PROVIDER_CA);
+
+    let back = Backup::Evacuate(Start {
+        accept_differences: false,
+        group: name("rds"),
+        plan: drain("vn"),
+        tenants: Default::default(),
+    });
+    let uncordon = Command::CordonGroup {
+        group: name("vn-1"),
+        cordoned: false,
+    };
+    world.say(uncordon).outcome.unwrap();
+    world.backup(back).unwrap();
+    while let Some(operation) = advance(&mut world).pop() {
+        assert_eq!(world.finish(&operation), Status::Done);
+    }
+    assert_eq!(world.state.databases_in(&name("rds")), 0);
+    assert_eq!(ca(&world), "root");
 }
 
 #[test]

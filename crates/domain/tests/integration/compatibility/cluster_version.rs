@@ -43,6 +43,7 @@ fn join(world: &mut TestCluster, token: &str, port: u8, known: Versions) -> Appl
         csr_hash: [port; 32],
         node: Some(node),
         expect: JoinKind::Node,
+        external: false,
     };
     world.say_as(Actor::Joiner, Command::RedeemToken(order))
 }

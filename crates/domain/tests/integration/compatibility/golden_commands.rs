@@ -98,6 +98,7 @@ fn commands() -> Vec<Command> {
             tenants: BTreeSet::from([tenant.clone()]),
             ttl_ms: 600_000,
             former: None,
+            external: false,
         }),
         Command::RedeemToken(RedeemToken {
             id: token,
@@ -109,6 +110,7 @@ fn commands() -> Vec<Command> {
                 known: Versions { min: 1, max: 2 },
             }),
             expect: JoinKind::Node,
+            external: false,
         }),
         Command::RevokePrincipal {
             principal: "spiffe://hospital/person/vera".into(),
@@ -560,6 +562,7 @@ fn grown() -> Vec<(&'static str, Command)> {
         }
         _ => None,
     }));
+    grown.extend(crate::fixture::external::commands());
     grown.push(("ReportMember.schemas", schemas.unwrap()));
     grown.push(("ReportMember.unusable_channels", unusable.unwrap()));
     grown.push(("MintToken.former", former.unwrap()));

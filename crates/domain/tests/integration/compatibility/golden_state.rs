@@ -82,6 +82,7 @@ fn busy() -> State {
             known: Versions::KNOWN,
         }),
         expect: JoinKind::Node,
+        external: false,
     };
     world.say_as(Actor::Joiner, Command::RedeemToken(order));
     world.mint("00000000000c", Role::Service, "portal", None);
@@ -384,6 +385,7 @@ fn every_event_is_read_as_it_was_written() {
     let resolution = Resolution {
         replicas: None,
         attributes: Default::default(),
+        trust: Default::default(),
         tenant: tenant.clone(),
         slug: Slug::parse("cho-ray").unwrap(),
         status: Status::Active,

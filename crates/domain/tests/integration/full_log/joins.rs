@@ -64,6 +64,7 @@ pub fn joins(world: &mut TestCluster) {
             csr_hash: [1; 32],
             node,
             expect: JoinKind::Node,
+            external: false,
         };
         world.say_as(Actor::Joiner, Command::RedeemToken(order));
     };
@@ -91,6 +92,7 @@ pub fn joins(world: &mut TestCluster) {
             tenants: BTreeSet::new(),
             ttl_ms: 600_000,
             former: None,
+            external: false,
         };
         change(&mut order);
         Command::MintToken(order)

@@ -57,13 +57,21 @@ impl PresentedToken {
             csr_hash: digest::of_bytes(&hashes),
             node: None,
             expect,
+            external: false,
         }))
     }
 
-    /// The name that the token was created for, according to this node's State.
-    pub(crate) fn is_for<'a>(&self, state: &'a State) -> Option<&'a Name> {
+    /// The agent and the group that the token was created for, according to this node's State.
+    pub(crate) fn is_for<'a>(&self, state: &'a State) -> Option<(&'a Name, &'a Name)> {
         let token = state.tokens.get(&self.0.id)?;
-        (token.secret_hash == self.0.secret_hash).then_some(&token.name)
+        let group = token.group.as_ref().unwrap_or(&token.name);
+        (token.secret_hash == self.0.secret_hash).then_some((&token.name, group))
+    }
+
+    /// Sets whether a joining agent manages an external server.
+    pub(crate) fn external(mut self, is_external: bool) -> PresentedToken {
+        self.0.external = is_external;
+        self
     }
 
     /// Sets the addresses of a joining node.
@@ -98,6 +106,7 @@ pub(crate) async fn vouch(
         // The token is redeemed at once. The TTL is how long the node can retry after a lost response.
         ttl_ms: TOKEN_TTL_MS_MAX,
         former: Some(former),
+        external: false,
     };
     ctx.propose(call, permit, Intent::new(Command::MintToken(order)))
         .await?;

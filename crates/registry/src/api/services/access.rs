@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use reeve_domain::access::{self, JoinKind, MintToken};
-use reeve_domain::group::failover;
+use reeve_domain::group::{external, failover};
 use reeve_domain::ids::TokenId;
 use reeve_domain::policy::{self as rules, Action, Role};
 use reeve_domain::values::Name;
@@ -245,6 +245,9 @@ fn order(
     if !is_agent && !wire.group.is_empty() {
         return Err(only("group", "agents").into());
     }
+    if !is_agent && wire.external {
+        return Err(only("external", "agents").into());
+    }
     if role != Role::Service && !tenants.is_empty() {
         return Err(only("tenants", "services").into());
     }
@@ -258,17 +261,23 @@ fn order(
         tenants: bounded(tenants)?,
         ttl_ms: u64::try_from(ttl.as_millis()).unwrap_or(access::TOKEN_TTL_MS_MAX),
         former: None,
+        external: wire.external,
     })
 }
 
 /// Refuses a standby's token that could not be redeemed as things are. Redeeming it checks again.
 fn check_new_member(state: &State, order: &MintToken) -> Result<(), Refusal> {
-    let group = state.groups.get(order.group.as_ref().unwrap_or(&order.name));
+    let name = order.group.as_ref().unwrap_or(&order.name);
+    if order.role == Role::Agent {
+        external::check_kind(state, name, order.external)?;
+    }
+    let group = state.groups.get(name);
     let region = order
         .region
         .as_ref()
         .filter(|region| state.regions.contains_key(*region));
     match group.filter(|group| !group.has_member(&order.name)).zip(region) {
+        Some((group, region)) if order.external => external::check_spare(group, region),
         Some((group, region)) => failover::check_standby(state, group, &order.name, region),
         None => Ok(()),
     }

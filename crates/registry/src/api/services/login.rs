@@ -335,7 +335,7 @@ fn usable(
         Some((login, login::Status::Ready | login::Status::ReadyWithWarning(_)))
             if resolution.serves() && resolution.endpoint(network).is_some() =>
         {
-            let mut resolution = convert::resolution(&resolution, network, &state.cluster.root_ca_pem);
+            let mut resolution = convert::resolution(&resolution, network, resolution.trust.pem(state));
             resolution.role = login.role();
             return Ok((shown(state, login), resolution));
         }

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use reeve_proto::v1::session_request::{Hello, Message as Up};
-use reeve_proto::v1::session_response::Message as Down;
+use reeve_proto::v1::session_response::{Message as Down, Welcome};
 use reeve_proto::v1::step_report::Outcome;
 use reeve_proto::v1::tenant_service_client::TenantServiceClient;
 use tokio::sync::mpsc;
@@ -27,7 +27,6 @@ impl FakeAgent {
 
     /// The same, announcing these steps.
     pub(super) async fn dial_with(channel: Channel, steps: Vec<String>) -> FakeAgent {
-        let (up, requests) = mpsc::channel(16);
         let facts = v1::MemberFacts {
             endpoints: vec![v1::Endpoint {
                 network: "default".into(),
@@ -42,6 +41,17 @@ impl FakeAgent {
             steps,
             ..Default::default()
         };
+        let (hand, welcome) = FakeAgent::dial_as(channel, facts).await.unwrap();
+        assert_eq!((welcome.agent.as_str(), welcome.epoch), ("vn-1", 1));
+        hand
+    }
+
+    /// Any agent, with these facts.
+    pub(super) async fn dial_as(
+        channel: Channel,
+        facts: v1::MemberFacts,
+    ) -> Result<(FakeAgent, Welcome), Status> {
+        let (up, requests) = mpsc::channel(16);
         let hello = Hello {
             boot_id: id(),
             facts: Some(facts),
@@ -49,18 +59,13 @@ impl FakeAgent {
         };
         up.send(session_request(Up::Hello(hello))).await.unwrap();
         let mut agent = AgentServiceClient::new(channel);
-        let down = agent
-            .session(ReceiverStream::new(requests))
-            .await
-            .unwrap()
-            .into_inner();
-        let waiting = VecDeque::new();
-        let mut hand = FakeAgent { up, down, waiting };
-        let Down::Welcome(welcome) = hand.next().await else {
+        let mut down = agent.session(ReceiverStream::new(requests)).await?.into_inner();
+        let first = tokio::time::timeout(TIMEOUT, down.message()).await;
+        let Some(Down::Welcome(welcome)) = first.expect("the session is silent")?.unwrap().message else {
             panic!("no welcome first")
         };
-        assert_eq!((welcome.agent.as_str(), welcome.epoch), ("vn-1", 1));
-        hand
+        let waiting = VecDeque::new();
+        Ok((FakeAgent { up, down, waiting }, welcome))
     }
 
     pub(super) async fn next(&mut self) -> Down {

@@ -83,6 +83,7 @@ async fn join_agent(world: &TestNode, name: &str) -> Channel {
         csr_pem: request().csr_pem,
         postgres_csr_pem: request().csr_pem,
         postgres_hosts: vec!["127.0.0.1".into()],
+        external: false,
     });
     let joined = joined.await.unwrap().into_inner();
     assert_eq!(

@@ -70,6 +70,7 @@ impl TestRegistry {
                 tenants: Default::default(),
                 ttl_ms: 1_000,
                 former: None,
+                external: false,
             }));
         }
         world.ask(Command::Witness(AuditOnly {

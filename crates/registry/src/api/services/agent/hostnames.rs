@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use reeve_domain::State;
+use reeve_domain::values::Name;
 use reeve_pki::ca;
 use reeve_proto::convert::BadField;
 
@@ -32,8 +33,14 @@ pub(super) fn parse(wire: Vec<String>) -> Result<Vec<String>, BadField> {
 }
 
 /// Rejects the name of a registry node or of another agent's instance, which the agent could then impersonate. Any
-/// agent may use loopback names, since they reach no other machine.
-pub(super) fn check_free(state: &State, agent: &str, hosts: &[String]) -> Result<(), BadField> {
+/// agent may use loopback names, since they reach no other machine. The agents of an external group share its server,
+/// and may run on that host.
+pub(super) fn check_free(
+    state: &State,
+    agent: &str,
+    own_group: Option<&Name>,
+    hosts: &[String],
+) -> Result<(), BadField> {
     let of = |address: &str| {
         address
             .rsplit_once(':')
@@ -47,9 +54,18 @@ pub(super) fn check_free(state: &State, agent: &str, hosts: &[String]) -> Result
     let others = state
         .groups
         .values()
+        .filter(|group| Some(&group.name) != own_group || !state.is_external(&group.name))
         .flat_map(|group| &group.members)
         .filter(|m| m.name.as_str() != agent);
-    let instances = others.flat_map(|member| member.facts.endpoints.iter().map(|e| e.host.clone()));
+    let instances = others.flat_map(|member| {
+        let readers = member.facts.external.iter().flat_map(|server| &server.readers);
+        member
+            .facts
+            .endpoints
+            .iter()
+            .chain(readers)
+            .map(|e| e.host.clone())
+    });
     let taken: Vec<String> = nodes
         .chain(instances)
         .filter(|host| !is_own_machine(host))
@@ -99,7 +115,7 @@ mod tests {
         state.nodes.insert(NodeId(1), node(1, "n1.example"));
         state.nodes.insert(NodeId(2), node(2, "127.0.0.1"));
         state.nodes.insert(NodeId(3), node(3, "[2001:db8::1]"));
-        let check = |host: &str| check_free(&state, "vn-1", &[host.to_owned()]).is_ok();
+        let check = |host: &str| check_free(&state, "vn-1", None, &[host.to_owned()]).is_ok();
         assert!(!check("n1.example") && !check("N1.Example"));
         assert!(!check("2001:db8::1") && !check("2001:DB8:0:0:0:0:0:1") && check("2001:db8::2"));
         assert!(check("127.0.0.1") && check("localhost") && check("db-vn-1.example"));

@@ -1,5 +1,6 @@
 //! AgentService: serves the agents on the database hosts, which connect to any node.
 
+mod facts;
 mod hostnames;
 pub(crate) mod records;
 mod session;
@@ -41,15 +42,17 @@ impl AgentService for AgentHandler {
             &wire.token_secret,
             &request_parts,
             JoinKind::Agent,
-        )?;
+        )?
+        .external(wire.external);
         // Check the names first, so that the token is not spent on names that the agent cannot have.
         let state = self.ctx.state();
-        if let Some(name) = shown.is_for(&state) {
-            hostnames::check_free(&state, name.as_str(), &hosts)?;
+        if let Some((name, group)) = shown.is_for(&state) {
+            hostnames::check_free(&state, name.as_str(), Some(group), &hosts)?;
         }
         let joined = join::redeem(&self.ctx, &call, shown).await?;
         let (who, ctx) = (joined.redeemed.principal.as_str(), &self.ctx);
-        hostnames::check_free(&joined.state, joined.redeemed.name.as_str(), &hosts)?;
+        let (name, group) = (&joined.redeemed.name, joined.redeemed.group.as_ref());
+        hostnames::check_free(&joined.state, name.as_str(), group, &hosts)?;
         let certificate_chain_pem = certificate::client(ctx, &call, who, &wire.csr_pem).await?;
         let postgres_certificate_chain_pem =
             certificate::postgres(ctx, &call, who, &wire.postgres_csr_pem, hosts).await?;
@@ -176,7 +179,9 @@ impl AgentService for AgentHandler {
                 &[],
             ));
         };
-        hostnames::check_free(&self.ctx.state(), agent.as_str(), &hosts)?;
+        let state = self.ctx.state();
+        let group = state.group_of_agent(&agent).map(|group| &group.name);
+        hostnames::check_free(&state, agent.as_str(), group, &hosts)?;
         let (who, ctx) = (call.caller.id().to_string(), &self.ctx);
         Ok(Response::new(v1::RenewResponse {
             certificate_chain_pem: certificate::client(ctx, &call, &who, &wire.csr_pem).await?,

@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::{BoxStream, FuturesUnordered};
 use reeve_domain::agent_record::StatementBody;
-use reeve_domain::group::{Group, Member, MemberStatus, ReportMember, updates};
+use reeve_domain::group::{Group, Member, MemberStatus, ReportMember, external, updates};
 use reeve_domain::operation::{self, Direction};
 use reeve_domain::plan::operations;
 use reeve_domain::values::Name;
@@ -28,6 +28,7 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
+use super::facts::SessionFacts;
 use super::records::{self, DeliveredRecords};
 use super::side_queue::{SideQueue, lane};
 use crate::api::context::{HandlerContext, StateView};
@@ -59,7 +60,7 @@ struct Queues {
     healths: SideQueue<Health>,
     rounds: SideQueue<Findings>,
     reports: mpsc::Sender<StepReport>,
-    facts: watch::Sender<Option<MemberFacts>>,
+    facts: watch::Sender<SessionFacts>,
 }
 
 /// The context of one agent session.
@@ -112,7 +113,7 @@ impl Session {
         parse::short_text("hello.boot_id", &hello.boot_id)?;
         parse::short_text("hello.version", &hello.version)?;
         let held = DeliveredRecords::parse(&hello.held_records)?;
-        let hello_facts = hello.facts.clone();
+        let hello_facts = SessionFacts::default().updated(hello.facts.clone())?;
         self.welcome(hello, outbox).await?;
         let orders = self.orders(outbox);
         let records = self.records(held, outbox);
@@ -145,6 +146,11 @@ impl Session {
             .await?;
         let reading = self.ctx.stale();
         let group = self.group(&state)?;
+        // An agent of the wrong kind must get no order.
+        if let Some(facts) = &hello.facts {
+            external::check_kind(&state, &group.name, facts.external.is_some())
+                .map_err(|refusal| error::refusal(&refusal))?;
+        }
         let welcome = Welcome {
             agent: self.agent.to_string(),
             group: group.name.to_string(),
@@ -236,7 +242,7 @@ impl Session {
                 None => return Ok(()),
                 Some(Up::Hello(_)) => return Err(error::field("message", "hello may be sent only once")),
                 Some(Up::Beat(beat)) => {
-                    let facts = beat.facts.clone();
+                    let facts = queues.facts.borrow().updated(beat.facts.clone())?;
                     self.beat(beat, outbox).await?;
                     queues.facts.send_replace(facts);
                 }
@@ -271,10 +277,10 @@ impl Session {
     }
 
     /// Proposes the newest facts, beginning with those of the hello.
-    async fn follow_facts(&self, mut latest: watch::Receiver<Option<MemberFacts>>) -> Result<(), Status> {
+    async fn follow_facts(&self, mut latest: watch::Receiver<SessionFacts>) -> Result<(), Status> {
         loop {
             let facts = latest.borrow_and_update().clone();
-            self.transition(facts.as_ref()).await?;
+            self.transition(&facts).await?;
             if latest.changed().await.is_err() {
                 return Ok(());
             }
@@ -346,8 +352,8 @@ impl Session {
     }
 
     /// Proposes facts that differ from State's; heartbeats alone never reach the log.
-    async fn transition(&self, facts: Option<&MemberFacts>) -> Result<(), Status> {
-        let Some(facts) = facts else {
+    async fn transition(&self, latest: &SessionFacts) -> Result<(), Status> {
+        let Some(facts) = &latest.facts else {
             return Ok(());
         };
         let mut facts = convert::facts_from_wire(facts)?;
@@ -373,8 +379,12 @@ impl Session {
             false => MemberStatus::Down,
         };
         let same = |m: &Member| m.name == self.agent && m.facts == facts && m.status == status;
-        if group.members.iter().any(same) {
+        let new_ca = (latest.ca.as_ref()).filter(|ca| !external::has_ca(&state, group, &self.agent, ca));
+        if group.members.iter().any(same) && new_ca.is_none() {
             return Ok(());
+        }
+        if let Some((server, ca)) = facts.external.as_mut().zip(new_ca) {
+            server.server_ca_pem.clone_from(&ca.pem);
         }
         let call = self.call_now();
         let permit = policy::decide(&state, &call.caller, call.action(), None)?;

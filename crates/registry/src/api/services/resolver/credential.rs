@@ -6,6 +6,7 @@ use reeve_domain::command::AuditOnly;
 use reeve_domain::credential::{Acknowledge, CredentialRead, NextCredential, Slot};
 use reeve_domain::operation::{self, DesiredChange};
 use reeve_domain::policy::{Action, Role};
+use reeve_domain::resolve::Trust;
 use reeve_domain::{Command, State, Tenant, digest, tenant};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1::{AcknowledgeCredentialRequest, GetCredentialRequest, GetCredentialResponse};
@@ -199,7 +200,10 @@ fn open(
         role: format!("{}_{}", tenant.id, slot.letter()),
         password: password.to_owned(),
         version,
-        server_ca_sha256: root_sha256(&state.cluster.root_ca_pem)?.to_vec(),
+        server_ca_sha256: match Trust::of(state, &tenant.placement.group) {
+            Trust::Provider(None) => Vec::new(),
+            trust => root_sha256(trust.pem(state))?.to_vec(),
+        },
     })
 }
 

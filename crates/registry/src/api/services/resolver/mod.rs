@@ -3,13 +3,16 @@
 mod bookmark;
 mod cache;
 mod credential;
+mod provider_ca;
 mod resolve_one;
 mod watch;
 mod watch_codec;
 
 use futures::stream::BoxStream;
+use reeve_domain::digest::Hash;
+use reeve_domain::resolve::Trust;
 use reeve_domain::values::Claim;
-use reeve_domain::{Resolution, resolve, tenant};
+use reeve_domain::{Resolution, State, resolve, tenant};
 use reeve_proto::convert::{self, BadField};
 use reeve_proto::error::Reason;
 use reeve_proto::server_ca::ServerCaCache;
@@ -22,9 +25,12 @@ use crate::api::request::read_level::{self, ReadConsistency};
 use crate::api::request::{lookup, parse};
 use crate::policy;
 use cache::ResolutionCache;
+use provider_ca::SentCas;
 
 /// Claims in one batch.
 const BATCH_MAX: usize = 1_000;
+/// Bytes of providers' CAs in one batch. Clients accept a response of 16 MiB.
+const BATCH_CA_BYTES_MAX: usize = 12 << 20;
 const KNOWN_CA: &str = "known_ca_pem_sha256";
 
 pub(in crate::api) use watch_codec::route;
@@ -41,6 +47,14 @@ impl ResolverHandler {
             ctx,
             server_ca: ServerCaCache::default(),
             encoded: ResolutionCache::default(),
+        }
+    }
+
+    /// Whether the CA that a caller has named is this one.
+    fn is_known(&self, state: &State, trust: &Trust, known: Option<Hash>) -> bool {
+        match trust {
+            Trust::Cluster => self.server_ca.unless_known(trust.pem(state), known).is_empty(),
+            Trust::Provider(ca) => ca.as_ref().is_some_and(|ca| known == Some(ca.sha256)),
         }
     }
 }
@@ -78,7 +92,6 @@ impl ResolverService for ResolverHandler {
         read_level::check_staleness(&reading, level)?;
         let state = &reading.state;
         let grant = policy::authorize_role(state, &call.caller, call.action())?;
-        let ca = self.server_ca.unless_known(&state.cluster.root_ca_pem, known_ca);
         let found = |claim: &Claim| {
             let tenant = lookup::by_claim(state, &grant, claim).map_err(|_| Reason::TenantNotFound)?;
             if reading.freshness.stale && tenant.status != tenant::Status::Active {
@@ -89,19 +102,36 @@ impl ResolverService for ResolverHandler {
                 // As in Resolve, readiness is checked only for a tenant that is serving.
                 true if !resolution.serves() => Err(Reason::TenantNotServing),
                 true if resolution.unready.is_some() => Err(Reason::TenantNotReady),
-                _ => Ok(shown(&resolution, &network, ca)),
+                _ => Ok(resolution),
             }
         };
-        let item = |claim: &Claim| {
-            let found = found(claim);
-            v1::batch_resolve_response::Item {
+        let (mut sent, mut ca_bytes) = (SentCas::new(wire.external_ca_once), 0);
+        let mut items = Vec::with_capacity(claims.len());
+        for claim in &claims {
+            let found = found(claim).map(|resolution| {
+                let ca = match self.is_known(state, &resolution.trust, known_ca) {
+                    true => "",
+                    false => sent.next(state, &resolution),
+                };
+                ca_bytes += resolution.trust.provider_ca().map_or(0, |_| ca.len());
+                shown(&resolution, &network, ca)
+            });
+            if ca_bytes > BATCH_CA_BYTES_MAX {
+                let why = format!(
+                    "the response would repeat over {} MiB of providers' CAs; set external_ca_once, or send at most {} claims",
+                    BATCH_CA_BYTES_MAX >> 20,
+                    items.len()
+                );
+                return Err(BadField::new("claims", why).into());
+            }
+            items.push(v1::batch_resolve_response::Item {
                 claim: Some(convert::claim(claim)),
                 reason: found.as_ref().err().map_or(0, |reason| *reason as i32),
                 resolution: found.ok(),
-            }
-        };
+            });
+        }
         Ok(Response::new(v1::BatchResolveResponse {
-            items: claims.iter().map(item).collect(),
+            items,
             freshness: Some(reading.freshness),
         }))
     }

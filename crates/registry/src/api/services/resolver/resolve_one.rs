@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
+use reeve_domain::resolve::Trust;
 use reeve_domain::{Resolution, resolve, tenant};
 use reeve_proto::convert::{self, BadField};
 use reeve_proto::error::{self, Reason};
@@ -52,11 +53,16 @@ impl UnaryHandler for ResolverHandler {
         read_level::check_staleness(&reading, level)?;
         let state = &reading.state;
         let grant = policy::authorize_role(state, &call.caller, call.action())?;
-        let (resolution, explanation) = match self.encoded.get(state, &question) {
-            Some((tenant, bytes)) if grant.sees(state, tenant) && !wire.explain => (bytes, Vec::new()),
+        let (resolution, trust, explanation) = match self.encoded.get(state, &question) {
+            Some((tenant, bytes)) if grant.sees(state, tenant) && !wire.explain => {
+                (bytes, Trust::of(state, &tenant.placement.group), Vec::new())
+            }
             _ => self.resolve_uncached(&reading, &grant, question, &wire)?,
         };
-        let ca = self.server_ca.unless_known(&state.cluster.root_ca_pem, known_ca);
+        let ca = match self.is_known(state, &trust, known_ca) {
+            true => "",
+            false => trust.pem(state),
+        };
         Ok(Response::new(EncodedResponse {
             resolution: with_ca(resolution, ca),
             freshness: Some(reading.freshness),
@@ -74,7 +80,7 @@ impl ResolverHandler {
         grant: &RoleGrant<'_>,
         question: CacheKey,
         wire: &v1::ResolveRequest,
-    ) -> Result<(Bytes, Vec<String>), Status> {
+    ) -> Result<(Bytes, Trust, Vec<String>), Status> {
         let (state, (claim, network)) = (&reading.state, &question);
         let tenant = lookup::by_claim(state, grant, claim)
             .map_err(|_| status::no_tenant_at(&claim.to_string(), state.revision, reading.freshness.stale))?;
@@ -91,7 +97,7 @@ impl ResolverHandler {
             self.encoded
                 .keep(state, question, resolution.tenant, bytes.clone());
         }
-        Ok((bytes, explanation))
+        Ok((bytes, resolution.trust, explanation))
     }
 }
 

@@ -24,6 +24,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::bookmark::{Bookmarks, ViewPosition};
+use super::provider_ca::SentCas;
 use super::shown;
 use super::watch_codec::WatchFrame;
 use crate::api::context::HandlerContext;
@@ -48,6 +49,9 @@ const LISTING_STALL: Duration = Duration::from_secs(5);
 const LISTING_MAX: Duration = Duration::from_secs(120);
 /// How long to wait for this node to catch up. Another node may be up to date already.
 const BEHIND_TIMEOUT: Duration = Duration::from_secs(2);
+/// Bytes of providers' CAs in one delta. A delta cannot be split, and by default gRPC clients refuse a message of over
+/// 4 MiB, also each time that they resume.
+const DELTA_CA_BYTES_MAX: usize = 2 << 20;
 
 type Sender = mpsc::Sender<Result<WatchFrame, Status>>;
 
@@ -64,6 +68,7 @@ pub(super) struct Watcher {
     policies: Option<(u64, Option<u64>)>,
     /// The tenants that the watcher has, if policies can hide some.
     sent: Mutex<HashSet<TenantId>>,
+    cas: Mutex<SentCas>,
 }
 
 /// Why the stream ended.
@@ -127,6 +132,7 @@ impl Watcher {
             rev,
             policies,
             sent: Mutex::default(),
+            cas: Mutex::new(SentCas::new(wire.external_ca_once)),
             ctx,
             call,
         })
@@ -263,7 +269,8 @@ impl Watcher {
                     self.sent.lock().insert(tenant.id.clone());
                 }
                 let resolution = resolve::of(&state, tenant);
-                let initial = shown(&resolution, &self.network, &state.cluster.root_ca_pem);
+                let ca = self.cas.lock().next(&state, &resolution);
+                let initial = shown(&resolution, &self.network, ca);
                 let initial = watch_response::Event::Initial(initial);
                 let taken = tokio::time::timeout(LISTING_STALL, put(send, initial)).await;
                 taken.map_err(|_| StreamEnd::Lagged(Revision(0)))??;
@@ -287,15 +294,25 @@ impl Watcher {
     fn delta(&self, batch: &Arc<Batch>) -> Result<Option<WatchFrame>, StreamEnd> {
         let state = self.ctx.state();
         let grant = self.authorize_role(&state)?;
-        if self.policies.is_none() && grant.sees_everything() {
-            let encode = || Some(self.seen(batch, &state, &grant)?.encode_to_vec().into());
+        // Whether a provider's CA is sent depends on the watcher, so such a delta is not shared.
+        let has_ca =
+            |event: &Event| matches!(event, Event::Resolves(one) if one.trust.provider_ca().is_some());
+        if self.policies.is_none() && grant.sees_everything() && !batch.events.iter().any(has_ca) {
+            let encode = || Some(self.seen(batch, &state, &grant).ok()??.encode_to_vec().into());
             return Ok(batch.wire(&self.network, encode).map(WatchFrame::Shared));
         }
-        let own = self.seen(batch, &state, &grant);
+        let own = self.seen(batch, &state, &grant)?;
         Ok(own.map(|message| WatchFrame::Own(Box::new(message))))
     }
 
-    fn seen(&self, batch: &Batch, state: &State, grant: &RoleGrant<'_>) -> Option<WatchResponse> {
+    /// Fails only if the providers' CAs would make the delta too large. A listing has one message for each tenant.
+    fn seen(
+        &self,
+        batch: &Batch,
+        state: &State,
+        grant: &RoleGrant<'_>,
+    ) -> Result<Option<WatchResponse>, StreamEnd> {
+        let mut ca_bytes = 0;
         let mut delta = watch_response::Delta {
             revision: batch.revision.0,
             ..Default::default()
@@ -306,7 +323,11 @@ impl Watcher {
                     if self.policies.is_some() {
                         self.sent.lock().insert(resolution.tenant.clone());
                     }
-                    let ca = &state.cluster.root_ca_pem;
+                    let ca = self.cas.lock().next(state, resolution);
+                    ca_bytes += resolution.trust.provider_ca().map_or(0, |_| ca.len());
+                    if ca_bytes > DELTA_CA_BYTES_MAX {
+                        return Err(StreamEnd::Again(batch.revision.next()));
+                    }
                     delta.changed.push(shown(resolution, &self.network, ca));
                 }
                 // A change of its labels or region has hidden it.
@@ -321,7 +342,7 @@ impl Watcher {
         }
         let is_empty = delta.changed.is_empty() && delta.removed_tenant_ids.is_empty();
         let event = Some(watch_response::Event::Delta(delta));
-        (!is_empty).then_some(WatchResponse { event })
+        Ok((!is_empty).then_some(WatchResponse { event }))
     }
 
     fn bookmark(&self, cursor: Revision, marks: &mut Bookmarks) -> Result<watch_response::Event, StreamEnd> {

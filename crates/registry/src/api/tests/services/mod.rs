@@ -4,6 +4,7 @@ pub(super) mod agent_findings;
 pub(super) mod agent_records;
 pub(super) mod backup;
 pub(super) mod bench;
+pub(super) mod external;
 pub(super) mod identity;
 pub(super) mod join;
 pub(super) mod keys;

@@ -1,0 +1,33 @@
+//! The newest facts of one agent session, with the provider's CA that its heartbeats leave out.
+
+use std::sync::Arc;
+
+use reeve_domain::group::external::ProviderCa;
+use reeve_proto::convert::BadField;
+use reeve_proto::v1::MemberFacts;
+
+#[derive(Clone, Default)]
+pub(super) struct SessionFacts {
+    /// Without the CA.
+    pub facts: Option<MemberFacts>,
+    /// The last one that the agent has sent.
+    pub ca: Option<Arc<ProviderCa>>,
+}
+
+impl SessionFacts {
+    /// These facts, after a hello or a heartbeat.
+    pub(super) fn updated(&self, mut facts: Option<MemberFacts>) -> Result<SessionFacts, BadField> {
+        let server = facts.as_mut().and_then(|facts| facts.external.as_mut());
+        let pem = server.map(|server| std::mem::take(&mut server.server_ca_pem));
+        let ca = match pem.filter(|pem| !pem.is_empty()) {
+            None => self.ca.clone(),
+            Some(pem) => {
+                let ca = ProviderCa::parse(&pem);
+                Some(Arc::new(ca.map_err(|why| {
+                    BadField::new("facts.external.server_ca_pem", why)
+                })?))
+            }
+        };
+        Ok(SessionFacts { facts, ca })
+    }
+}

@@ -7,12 +7,14 @@
 //! ```
 //! A caller that names none, and a node that does not know of this, have the whole of it in every answer.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
 use reeve_domain::digest::{self, Hash};
 
 use crate::v1;
+use crate::v1::watch_response::Event;
 
 /// The `server_ca_pem` that was seen last, so that it is hashed once.
 #[derive(Debug, Default)]
@@ -66,6 +68,34 @@ impl ServerCaCache {
         let (pem, sha256) = (pem.to_owned(), digest::of_bytes(&[pem.as_bytes()]));
         self.0.store(Some(Arc::new(HashedPem { pem, sha256 })));
         sha256
+    }
+}
+
+/// The providers' CAs that one stream or batch with `external_ca_once` has carried, by their SHA-256.
+#[derive(Debug, Default)]
+pub struct ExternalCas(HashMap<Vec<u8>, String>);
+
+impl ExternalCas {
+    /// Remembers a provider's CA, or puts back one that was sent earlier.
+    pub fn complete(&mut self, resolution: &mut v1::Resolution) {
+        let (sha256, pem) = (&resolution.external_ca_sha256, &mut resolution.server_ca_pem);
+        if sha256.is_empty() {
+            return;
+        }
+        if !pem.is_empty() {
+            self.0.insert(sha256.clone(), pem.clone());
+        } else if let Some(earlier) = self.0.get(sha256) {
+            pem.clone_from(earlier);
+        }
+    }
+
+    /// The same for each resolution in a message of a watch.
+    pub fn complete_event(&mut self, message: &mut v1::WatchResponse) {
+        match &mut message.event {
+            Some(Event::Initial(resolution)) => self.complete(resolution),
+            Some(Event::Delta(delta)) => delta.changed.iter_mut().for_each(|one| self.complete(one)),
+            _ => {}
+        }
     }
 }
 

@@ -34,6 +34,8 @@ export interface Resolution {
   readonly read: readonly Address[];
   readonly changingPrimary: boolean;
   readonly serverCa: string;
+  /** A provider runs the server, and `serverCa` is the provider's. */
+  readonly external: boolean;
 }
 
 export interface Serving extends Resolution {

@@ -102,6 +102,7 @@ class FakeBackend implements Backend {
       read: [],
       changingPrimary: false,
       serverCa: "",
+      external: false,
     };
     this.tenants.set(slug, { given, resolution });
     this.onChange(id, resolution);

@@ -14,6 +14,7 @@ use std::{
 
 use reeve_domain::TenantId;
 use reeve_pki::connector::MESSAGE_BYTES_MAX;
+use reeve_proto::server_ca::ExternalCas;
 use reeve_proto::v1::resolver_service_client::ResolverServiceClient;
 use reeve_proto::v1::watch_response::Event;
 use reeve_proto::v1::{WatchRequest, WatchResponse};
@@ -88,6 +89,7 @@ impl Watch {
             after_revision,
             network: self.network.clone(),
             bookmark_interval: prost_types::Duration::try_from(BOOKMARK_EVERY).ok(),
+            external_ca_once: true,
         };
         let response = match client.watch(request).await {
             Ok(response) => response,
@@ -100,8 +102,9 @@ impl Watch {
         }
         let mut stream = response.into_inner();
         let mut abreast = Instant::now();
+        let mut external_cas = ExternalCas::default();
         loop {
-            let message = match tokio::time::timeout(SILENCE_MAX, stream.message()).await {
+            let mut message = match tokio::time::timeout(SILENCE_MAX, stream.message()).await {
                 Ok(Ok(Some(message))) => message,
                 Ok(Ok(None)) => return StreamEnd::Resume,
                 Ok(Err(status)) => {
@@ -113,6 +116,7 @@ impl Watch {
                 }
                 Err(_) => return self.leave(node, "it stopped responding"),
             };
+            external_cas.complete_event(&mut message);
             let now = Instant::now();
             abreast = abreast.max(abreast_at(&message, now).unwrap_or(abreast));
             if let Some(ended) = self.take(message, now) {

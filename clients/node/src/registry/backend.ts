@@ -16,6 +16,8 @@ import { LINEARIZABLE, resolutionOf } from "./wire";
 const LOOKUP_MAX_MS = 5_000;
 /** The first listing of a large fleet takes a while. */
 const READY_MIN_MS = 10_000;
+/** One is needed for the cluster's own servers, and one for each provider's CA. */
+const SECURE_CONTEXTS_MAX = 64;
 
 export class RegistryBackend implements Backend {
   onChange: Backend["onChange"] = () => undefined;
@@ -27,7 +29,7 @@ export class RegistryBackend implements Backend {
   private readonly config: SessionConfig;
   private cancelRelease: (() => void) | undefined;
   private watching: Promise<void> | undefined;
-  private trust: { pem: string; context: SecureContext } | undefined;
+  private readonly secureContexts = new Map<string, SecureContext>();
 
   constructor(
     options: ReeveOptions,
@@ -82,8 +84,9 @@ export class RegistryBackend implements Backend {
       config: async ({ host, port }) => {
         const { role: user, password } = await lease.credential();
         // In a CA rotation, the certificate may bring a new root before the watch does.
+        const { serverCa, external } = resolution;
         const ssl = {
-          secureContext: this.secureContext(`${resolution.serverCa}\n${this.session.roots}`),
+          secureContext: this.secureContext(external ? serverCa : `${serverCa}\n${this.session.roots}`),
           host,
           rejectUnauthorized: true,
         };
@@ -135,7 +138,12 @@ export class RegistryBackend implements Backend {
   }
 
   private secureContext(pem: string): SecureContext {
-    if (this.trust?.pem !== pem) this.trust = { pem, context: createSecureContext({ ca: pem }) };
-    return this.trust.context;
+    let context = this.secureContexts.get(pem);
+    if (!context) {
+      if (this.secureContexts.size >= SECURE_CONTEXTS_MAX) this.secureContexts.clear();
+      // An empty string would make Node trust the public CAs.
+      this.secureContexts.set(pem, (context = createSecureContext({ ca: [pem] })));
+    }
+    return context;
   }
 }

@@ -85,7 +85,7 @@ export class Channel {
     }
   }
 
-  watch(request: { afterRevision: number; network: string }): {
+  watch(request: { afterRevision: number; network: string; externalCaOnce: boolean }): {
     node: number;
     stream: ClientReadableStream<WatchEvent>;
   } {

@@ -3,7 +3,7 @@ import { messageOf } from "../errors";
 import { jittered, now, sleep } from "../time";
 import { type Channel, refusalOf } from "./channel";
 import type { Directory } from "./directory";
-import { milliseconds, resolutionOf, type WatchEvent } from "./wire";
+import { milliseconds, type WatchEvent, watchReader } from "./wire";
 
 /** A bookmark arrives every second. */
 const SILENCE_MAX_MS = 3_000;
@@ -29,7 +29,8 @@ export async function watch(
 
 /** Resolves when the stream has ended, for whatever reason. */
 function follow(channel: Channel, directory: Directory, network: string, signal: AbortSignal): Promise<void> {
-  const { node, stream } = channel.watch({ afterRevision: directory.revision, network });
+  const { node, stream } = channel.watch({ afterRevision: directory.revision, network, externalCaOnce: true });
+  const resolutionOf = watchReader();
   const listed = new Set<string>();
   let inContact = now();
   let isOpen = true;

@@ -40,6 +40,8 @@ export interface WireResolution {
   write: Address | null;
   read: Address[];
   serverCaPem: string;
+  external: boolean;
+  externalCaSha256: Uint8Array;
   schemaVersion: number;
   channel: string;
   labels: Record<string, string>;
@@ -185,11 +187,30 @@ export function structOf(settings: Settings): Struct {
   return { fields };
 }
 
-/** Every resolution carries the same CA; this keeps one copy of it. */
-let lastServerCa = "";
+/** Many resolutions carry the same CA; this keeps one copy of each. */
+const serverCas = new Map<string, string>();
+const SERVER_CAS_MAX = 64;
+
+function shared(pem: string): string {
+  const known = serverCas.get(pem);
+  if (known !== undefined) return known;
+  if (serverCas.size >= SERVER_CAS_MAX) serverCas.clear();
+  serverCas.set(pem, pem);
+  return pem;
+}
+
+/** Returns a reader for one watch with `externalCaOnce`, on which only the first resolution has each provider's CA. */
+export function watchReader(): (wire: WireResolution) => Resolution {
+  const sent = new Map<string, string>();
+  return (wire) => {
+    if (!wire.external) return resolutionOf(wire);
+    const sha256 = Buffer.from(wire.externalCaSha256).toString("hex");
+    if (wire.serverCaPem) sent.set(sha256, wire.serverCaPem);
+    return resolutionOf({ ...wire, serverCaPem: sent.get(sha256) ?? "" });
+  };
+}
 
 export function resolutionOf(wire: WireResolution): Resolution {
-  if (wire.serverCaPem !== lastServerCa) lastServerCa = wire.serverCaPem;
   const { tenantId: id, slug, region, schemaVersion } = wire;
   const address = ({ host, port }: Address) => ({ host: host.replace(/^\[|\]$/g, ""), port });
   return {
@@ -207,6 +228,7 @@ export function resolutionOf(wire: WireResolution): Resolution {
     write: wire.write ? address(wire.write) : undefined,
     read: wire.read.map(address),
     changingPrimary: wire.changingPrimary,
-    serverCa: lastServerCa,
+    serverCa: shared(wire.serverCaPem),
+    external: wire.external,
   };
 }

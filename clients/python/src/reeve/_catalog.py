@@ -26,6 +26,8 @@ class Resolution:
     write: Endpoint | None = None
     read: tuple[Endpoint, ...] = ()
     roots: str = ""
+    external: bool = False
+    """A provider runs the server, and `roots` are the provider's."""
     changing_primary: bool = False
     revision: int = 0
     """The registry's revision at which this was true."""
@@ -35,7 +37,11 @@ class Resolution:
     is_copy: bool = False
 
     @staticmethod
-    def of(wire: Any, revision: int) -> "Resolution":
+    def of(wire: Any, revision: int, sent_roots: dict[bytes, str] | None = None) -> "Resolution":
+        """`sent_roots` remembers the providers' CAs of a watch, which sends each only once."""
+        roots = sys.intern(wire.server_ca_pem)
+        if wire.external and sent_roots is not None:
+            roots = sent_roots.setdefault(wire.external_ca_sha256, roots)
         settings = {name: int(value) if isinstance(value, float) else value for name, value in wire.settings.items()}
         claims = {
             Claim(cast(Kind, _wire.enum_name(claim, "kind").removeprefix("KIND_").lower()), claim.key)
@@ -51,7 +57,8 @@ class Resolution:
             credential_version=wire.credential_version,
             write=(wire.write.host, wire.write.port) if wire.HasField("write") else None,
             read=tuple((endpoint.host, endpoint.port) for endpoint in wire.read),
-            roots=sys.intern(wire.server_ca_pem),
+            roots=roots,
+            external=wire.external,
             changing_primary=wire.changing_primary,
             revision=revision,
             channel=sys.intern(wire.channel),

@@ -72,7 +72,7 @@ class Session:
 
     async def login(self, resolution: Resolution, endpoint: Endpoint, wait: Wait) -> Login:
         tenant_id = resolution.tenant.id
-        roots = await wait(self._background.submit(self._roots_file(resolution.roots)))
+        roots = await wait(self._background.submit(self._roots_file(resolution)))
         while (credential := self._credentials.take(tenant_id, resolution.credential_version)) is None:
             await wait(self._background.submit(self._fetch_password(tenant_id)))
         parameters = {
@@ -191,9 +191,11 @@ class Session:
         # The tenant may have changed during the call.
         self._changed(tenant_id)
 
-    async def _roots_file(self, roots: str) -> str:
+    async def _roots_file(self, resolution: Resolution) -> str:
         """libpq reads roots only from a file. During a change of CA, either source may have the new root first."""
-        text = f"{roots}\n{(await self._link())[1].identity.roots}"
+        text = resolution.roots
+        if not resolution.external:
+            text += f"\n{(await self._link())[1].identity.roots}"
         if self._roots_folder is None or not self._roots_folder.is_dir():
             self._roots_folder = Path(tempfile.mkdtemp(prefix=f"reeve-{os.getpid()}-"))
         path = self._roots_folder / f"{hashlib.sha256(text.encode()).hexdigest()}.crt"

@@ -40,7 +40,7 @@ class Watch:
         while True:
             confirmed = self._confirmed
             try:
-                request = {"after_revision": self._resume_after, "network": self._network}
+                request = {"after_revision": self._resume_after, "network": self._network, "external_ca_once": True}
                 async with registry.stream("ResolverService/Watch", **request) as stream:
                     await self._follow(stream)
             except (GRPCError, *CONNECTION_ERRORS) as error:
@@ -59,6 +59,7 @@ class Watch:
 
     async def _follow(self, stream: Any) -> None:
         listed: list[Resolution] = []
+        sent_roots: dict[bytes, str] = {}
         useful = time.monotonic()
         while True:
             async with asyncio.timeout(SILENCE_MAX):
@@ -67,12 +68,12 @@ class Watch:
                 return
             event = response.WhichOneof("event")
             if event == "initial":
-                listed.append(Resolution.of(response.initial, 0))
+                listed.append(Resolution.of(response.initial, 0, sent_roots))
             elif event == "initial_done":
                 self._replace(listed, response.initial_done.revision)
                 listed = []
             elif event == "delta":
-                self._apply(response.delta)
+                self._apply(response.delta, sent_roots)
             elif event == "bookmark" and not self._confirm(response.bookmark.freshness):
                 if time.monotonic() - useful > NODE_STALENESS_MAX:
                     raise ConnectionError("the node has no contact with a quorum")
@@ -89,11 +90,11 @@ class Watch:
         self._catalog.replace((replace(resolution, revision=revision) for resolution in listed), revision)
         self.revision = self._resume_after = revision
 
-    def _apply(self, delta: Any) -> None:
+    def _apply(self, delta: Any, sent_roots: dict[bytes, str]) -> None:
         for tenant_id in delta.removed_tenant_ids:
             self._catalog.remove(tenant_id, delta.revision)
         for wire in delta.changed:
-            self._catalog.put(Resolution.of(wire, delta.revision))
+            self._catalog.put(Resolution.of(wire, delta.revision, sent_roots))
         self.revision = self._resume_after = delta.revision
 
     def _confirm(self, freshness: Any) -> bool:

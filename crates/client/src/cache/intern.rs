@@ -39,6 +39,7 @@ mod tests {
             read: Vec::new(),
             changing_primary: false,
             server_ca_pem: String::new(),
+            is_external: false,
         })
     }
 

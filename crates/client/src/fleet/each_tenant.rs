@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
+use reeve_proto::server_ca::ExternalCas;
 use reeve_proto::v1::WatchRequest;
 use reeve_proto::v1::tenant::State;
 use reeve_proto::v1::watch_response::Event;
@@ -116,20 +117,22 @@ impl Fleet {
         }
         let request = WatchRequest {
             network: self.inner.network.clone(),
+            external_ca_once: true,
             ..Default::default()
         };
         let opened = timeout(SILENCE_MAX, self.inner.api.resolver().watch(request)).await;
         let mut events = opened.map_err(|_| unanswered())??.into_inner();
-        let mut tenants = Vec::new();
+        let (mut tenants, mut external_cas) = (Vec::new(), ExternalCas::default());
         loop {
             let message = timeout(SILENCE_MAX, events.message())
                 .await
                 .map_err(|_| unanswered())??;
-            let tenant = match message.ok_or_else(unanswered)?.event {
+            let mut tenant = match message.ok_or_else(unanswered)?.event {
                 Some(Event::Initial(tenant)) => tenant,
                 Some(Event::InitialDone(_)) => return Ok(tenants),
                 _ => continue,
             };
+            external_cas.complete(&mut tenant);
             if tenant.channel.is_empty() {
                 return Err(Error::Answer(
                     "it does not mark restored copies; upgrade the registry to 0.3".to_owned(),

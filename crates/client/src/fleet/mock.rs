@@ -241,6 +241,7 @@ fn resolution(tenant: &TenantId, slug: &str, names: &[Selector]) -> Resolution {
             read: Vec::new(),
             changing_primary: false,
             server_ca_pem: String::new(),
+            is_external: false,
         }),
         strings: strings.expect("a slug is shorter than 65,536 bytes"),
     }

@@ -12,6 +12,7 @@ use std::{
 };
 
 use futures::{StreamExt, stream};
+use reeve_proto::server_ca::ExternalCas;
 use reeve_proto::{
     error,
     v1::{BatchResolveRequest, ErrorReason, Freshness, batch_resolve_response::Item},
@@ -143,6 +144,7 @@ impl Fleet {
             claims: batch.iter().map(Selector::to_wire).collect(),
             network: self.inner().network().to_owned(),
             known_ca_pem_sha256: ca.sha256(),
+            external_ca_once: true,
             ..Default::default()
         });
         request.set_timeout(TIMEOUT);
@@ -157,7 +159,9 @@ impl Fleet {
             let why = "the batch response does not match the requested selectors";
             return Err(Error::Answer(why.to_owned()));
         }
+        let mut external_cas = ExternalCas::default();
         for resolution in response.items.iter_mut().flat_map(|item| &mut item.resolution) {
+            external_cas.complete(resolution);
             self.inner().server_ca().complete(resolution, &ca);
         }
         Ok(BatchResponse {

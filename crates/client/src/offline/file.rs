@@ -136,6 +136,7 @@ fn to_record(saved: &SavedTenant) -> Record {
         write: from.write().map(endpoint),
         read: from.read().iter().map(endpoint).collect(),
         server_ca_pem: from.server_ca_pem().to_owned(),
+        external: from.is_external(),
         schema_version: from.schema_version,
         claims: claims.map(|selector| selector.to_wire()).collect(),
         mod_revision: from.changed.0,

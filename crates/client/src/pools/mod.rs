@@ -121,6 +121,8 @@ struct OpenPool {
     runtime: Handle,
     /// Cancelled when its server may never answer again.
     abandoned: CancellationToken,
+    /// Its server is verified with the provider's CA, and never with the cluster's roots.
+    is_external: bool,
 }
 
 impl Evictable for OpenPool {
@@ -276,6 +278,7 @@ impl Pools {
             lease: Arc::new(lease),
             runtime: Handle::current(),
             abandoned,
+            is_external: resolution.is_external(),
         };
         if is_standby && !self.standbys.lets_in(&key.host, &pool).await {
             return Ok(None);
@@ -319,11 +322,11 @@ impl Pools {
         self.held.hear(&resolution.tenant, rank);
     }
 
-    /// Verifies the next connections of every pool against these roots. Open connections stay.
+    /// Verifies the next connections to the cluster's own servers against these roots. Open connections stay.
     pub(crate) fn trust(&self, roots_pem: String) {
         self.roots_pem.lock().clone_from(&roots_pem);
         let pool_cache = self.account.pool_cache.lock();
-        for open in pool_cache.all() {
+        for open in pool_cache.all().filter(|open| !open.is_external) {
             let options = PgConnectOptions::clone(&open.pool.connect_options());
             open.pool
                 .set_connect_options(options.ssl_root_cert_from_pem(roots_pem.clone().into_bytes()));
@@ -451,7 +454,10 @@ impl Pools {
                 "the database servers' CA is not the one named with the credential".into(),
             ));
         }
-        let roots = format!("{}\n{}", resolution.server_ca_pem(), self.roots_pem.lock());
+        let roots = match resolution.is_external() {
+            true => resolution.server_ca_pem().to_owned(),
+            false => format!("{}\n{}", resolution.server_ca_pem(), self.roots_pem.lock()),
+        };
         let options = PgConnectOptions::new_without_pgpass()
             .host(&key.host.host)
             .port(key.host.port)

@@ -42,6 +42,7 @@ pub(crate) struct GroupEndpoints {
     pub(crate) read: Vec<Host>,
     pub(crate) changing_primary: bool,
     pub(crate) server_ca_pem: String,
+    pub(crate) is_external: bool,
 }
 
 /// Where a database server listens, as seen from the caller's network.
@@ -103,7 +104,12 @@ impl Resolution {
         &self.home.read
     }
 
-    /// The root that signed the database servers' certificates.
+    /// Whether a provider runs the tenant's server.
+    pub fn is_external(&self) -> bool {
+        self.home.is_external
+    }
+
+    /// The roots of the server's certificate: the cluster's, or the provider's if the server is external.
     pub fn server_ca_pem(&self) -> &str {
         &self.home.server_ca_pem
     }
@@ -187,6 +193,7 @@ impl TryFrom<v1::Resolution> for Resolution {
                 read: read?,
                 changing_primary: wire.changing_primary,
                 server_ca_pem: wire.server_ca_pem,
+                is_external: wire.external,
             }),
             strings: strings.with_settings(wire.settings.map(|settings| Arc::new(known_settings(settings)))),
         })

@@ -18,7 +18,7 @@ use reeve_client::v1::{
 };
 use reeve_client::{IdentityFiles, request_id};
 use reeve_interop::{ResolveQuery, TestFleet, cases, root};
-use reeve_local::{tenants, until};
+use reeve_local::{Provider, provider, tenants, until};
 use serde_json::{Value, json};
 
 use self::driver::{DRIVERS, Driver};
@@ -70,6 +70,36 @@ async fn fifty_tenants_through_a_move_a_failover_renewal_and_an_outage() -> Resu
     step("a failover", contract.failover()).await?;
     step("renewal", contract.renewal(&first_expiry)).await?;
     step("a registry outage", contract.outage()).await?;
+    contract.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clients_reach_an_external_server_and_its_reader_and_follow_a_move() -> Result<()> {
+    let provider = Provider::start(provider::Options {
+        replica: true,
+        ..Default::default()
+    });
+    let world = TestFleet::start_with(|fleet| {
+        let fleet = fleet.schema("visits", root().join("tests/interop/visits"));
+        fleet.regions(["vn", "eu", "us"]).own_groups(["vn", "eu"])
+    });
+    let (provider, mut world) = tokio::try_join!(provider, world)?;
+    let (fleet, address) = (&mut world.fleet, provider.address());
+    fleet.add_external_agent("us-1", "us", "us-1", &address).await?;
+    fleet.add_external_agent("us-2", "us", "us-1", &address).await?;
+    // Two tenants share the provider's CA, which a watch sends only once.
+    let mut contract = Contract::start(world, &["us", "vn", "us"]).await?;
+    for tenant in [&contract.tenants[0], &contract.tenants[2]] {
+        contract.writes_reach_port(tenant, address.port).await?;
+        contract.reads_reach(tenant, true).await?;
+    }
+    step("interleaved requests", contract.interleaved_requests(60)).await?;
+    step("a rotation", contract.rotation()).await?;
+    step("a lost agent", contract.lost_agent()).await?;
+    contract.world.fleet.add_backup_stores(0).await?;
+    for tenant in [&contract.tenants[0], &contract.tenants[2]] {
+        contract.move_to_vn(tenant).await?;
+    }
     contract.finish().await
 }
 
@@ -266,15 +296,7 @@ impl Contract {
         self.writes_reach(&tenant, "us-1").await?;
         let mut load = Load::start(&self.drivers, &self.tenants[..2], 100);
         load.advance(10).await?;
-        let request = MoveTenantRequest {
-            request_id: request_id(),
-            tenant: tenant.id.clone(),
-            to: "vn-1".to_owned(),
-            ..Default::default()
-        };
-        let response = self.world.fleet.api().backups().move_tenant(request).await?;
-        done(&self.world, response.into_inner().operation).await?;
-        self.writes_reach(&tenant, "vn-1").await?;
+        self.move_to_vn(&tenant).await?;
         let writes = load.finish().await?;
         let other = writes
             .iter()
@@ -285,6 +307,32 @@ impl Contract {
         );
         self.writes.extend(writes);
         Ok(())
+    }
+
+    async fn move_to_vn(&self, tenant: &Tenant) -> Result<()> {
+        let request = MoveTenantRequest {
+            request_id: request_id(),
+            tenant: tenant.id.clone(),
+            to: "vn-1".to_owned(),
+            ..Default::default()
+        };
+        let response = self.world.fleet.api().backups().move_tenant(request).await?;
+        done(&self.world, response.into_inner().operation).await?;
+        self.writes_reach(tenant, "vn-1").await
+    }
+
+    /// A spare agent takes over an external group. The server stays, so no write fails.
+    async fn lost_agent(&mut self) -> Result<()> {
+        let mut load = Load::start(&self.drivers, &self.tenants[..1], 100);
+        load.advance(10).await?;
+        let fleet = &self.world.fleet;
+        fleet.agent("us-1")?.kill9()?;
+        until("the spare agent", TIMEOUT, async || {
+            Ok((fleet.group("us-1").await?.primary == "us-2").then_some(()))
+        })
+        .await?;
+        load.advance(10).await?;
+        self.finish_without_failures(load).await
     }
 
     /// Reads go to the standby while there is one. Then the primary's host is lost.
@@ -430,9 +478,13 @@ impl Contract {
     /// Waits until every driver writes to the group's primary.
     async fn writes_reach(&self, tenant: &Tenant, group: &str) -> Result<()> {
         let port = self.world.fleet.primary(group).await?.postgres().port();
+        self.writes_reach_port(tenant, port).await
+    }
+
+    async fn writes_reach_port(&self, tenant: &Tenant, port: u16) -> Result<()> {
         for driver in &self.drivers {
             until(
-                &format!("{} to write to {group}", driver.language),
+                &format!("{} to write to port {port}", driver.language),
                 TIMEOUT,
                 async || {
                     let reply = driver.write(&tenant.host, 0).await?;

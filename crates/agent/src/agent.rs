@@ -1,12 +1,14 @@
 //! Startup and shutdown: joins the cluster if needed, starts PostgreSQL and connects to the registry.
 
 use std::io;
+use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
 use reeve_client::grpc::{Api, reason};
+use reeve_domain::isolation::Rule;
 use reeve_host::pitr::Pitr;
 use reeve_host::reconfigure::task::Tuner;
 use reeve_host::replication::{self, MemberConfig, Replicator};
@@ -15,6 +17,7 @@ use reeve_host::{Host, HostSettings, disk};
 use reeve_pki::signed_record::RecordVerifier;
 use reeve_proto::v1::{ErrorReason, WhoAmIRequest};
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::watch;
 use tracing::{info, warn};
 
 use crate::cdc::continuity::Continuity;
@@ -25,12 +28,15 @@ use crate::config::Config;
 use crate::executor::StepExecutor;
 use crate::executor::fence::Fence;
 use crate::executor::journal::Journal;
+use crate::external::External;
+use crate::hosting::Hosting;
 use crate::identity::IdentityFiles;
 use crate::identity::hostnames::CertificateHostnames;
 use crate::isolation_loop::{self, HostedTenants};
 use crate::link::Link;
 use crate::records::{RecordStore, RecordWriter};
-use crate::steps::backup::Services;
+use crate::repair::lost_logins;
+use crate::steps::backup::{Services, TransferSettings};
 use crate::{audit_log, cdc, http, logins, panics, stores, usage};
 
 const IDENTITY_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -38,7 +44,8 @@ const IDENTITY_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(1);
 const PRUNE_PERIOD: Duration = Duration::from_secs(10);
 
-/// Joins the cluster with a token, and prints the agent's identity.
+/// Joins the cluster with a token, and prints the agent's identity. An external server is checked first, so that
+/// a refusal leaves the token unused.
 pub async fn join(config: &Config, token_file: &Path) -> anyhow::Result<()> {
     let token = std::fs::read_to_string(token_file)
         .with_context(|| format!("cannot read the join token in {}", token_file.display()))?;
@@ -50,18 +57,17 @@ pub async fn join(config: &Config, token_file: &Path) -> anyhow::Result<()> {
             config.data_dir.join("identity").display()
         );
     }
-    if !files.exist() {
+    let is_external = config.external().is_some();
+    if is_external {
+        println!("{}\n", crate::account::report::check(config).await?);
+    } else if !files.exist() {
         replication::expect_group(&config.data_dir).await?;
     }
-    let joined = files
-        .join(
-            &config.registry.nodes,
-            &token,
-            &CertificateHostnames::of(config).wanted(),
-        )
-        .await?;
-    let api = Api::connect(&config.registry.nodes, &files.credentials()?)?;
-    replication::learn_group(&config.data_dir, &config.name, &api).await?;
+    let joined = files.join(config, &token).await?;
+    if !is_external {
+        let api = Api::connect(&config.registry.nodes, &files.credentials()?)?;
+        replication::learn_group(&config.data_dir, &config.name, &api).await?;
+    }
     info!(identity = %joined, "joined the cluster");
     println!("joined as {joined}");
     Ok(())
@@ -124,18 +130,36 @@ async fn serve(config: Config, tasks: &Tasks) -> anyhow::Result<()> {
         "starting the agent"
     );
     let api = Api::connect(&config.registry.nodes, &credentials)?;
-    let member = MemberConfig {
-        name: config.name.clone(),
-        agent_dir: config.data_dir.clone(),
-        registry_nodes: config.registry.nodes.clone(),
+    let (hosting, status, replicator) = match config.external() {
+        Some(settings) => {
+            let (why, reasons) = watch::channel("starting".to_owned());
+            let external = tokio::select! {
+                started = Box::pin(External::start(&config, settings, &api, tasks, why)) => started?,
+                never = http::serve_while_waiting(config.http.listen, reasons) => match never {},
+                stopped = wait_for_stop() => return stopped,
+            };
+            (Hosting::from(external.clone()), external.status(), None)
+        }
+        None => {
+            let member = MemberConfig {
+                name: config.name.clone(),
+                agent_dir: config.data_dir.clone(),
+                registry_nodes: config.registry.nodes.clone(),
+            };
+            let replicator =
+                Replicator::start(&member, settings(&config, &files), &credentials, &api, tasks).await?;
+            (
+                Hosting::Own(replicator.host()),
+                replicator.status(),
+                Some(replicator),
+            )
+        }
     };
-    let replicator = Replicator::start(&member, settings(&config, &files), &credentials, &api, tasks).await?;
-    let host = replicator.host();
 
-    let pitr = Pitr::start(host.clone(), api.clone());
-    stores::start(config.name.clone(), &host, api.clone(), pitr.clone());
+    let pitr = hosting.own().map(|host| Pitr::start(host.clone(), api.clone()));
+    stores::start(config.name.clone(), &hosting, api.clone(), pitr.clone());
     let executor = StepExecutor::new(
-        host.clone(),
+        hosting.clone(),
         Journal::open(&config.data_dir).context("the journal cannot be opened")?,
         Fence::open(&config.data_dir).context("the file of known epochs cannot be opened")?,
         config.schemas.clone(),
@@ -144,7 +168,14 @@ async fn serve(config: Config, tasks: &Tasks) -> anyhow::Result<()> {
     )
     .with_backups(Services {
         api: api.clone(),
-        transfer_port: config.transfer.port,
+        transfer: TransferSettings {
+            listen: hosting
+                .own()
+                .map_or(&config.transfer.listen, |host| &host.settings().listen)
+                .clone(),
+            port: config.transfer.port,
+            tls: files.tls(),
+        },
         pitr,
     })
     .with_channels(api.clone())
@@ -166,13 +197,17 @@ async fn serve(config: Config, tasks: &Tasks) -> anyhow::Result<()> {
         executor: executor.clone(),
     };
     let hosted = Arc::new(hosted);
-    let isolation = IsolationChecker::new(host.clone(), config.isolation_plan(), hosted.clone());
+    let isolation = IsolationChecker::new(hosting.clone(), config.isolation_plan(), hosted.clone());
     let checker = HealthChecker::new(
-        host.clone(),
+        hosting.clone(),
         config.health_plan(),
         hosted.clone(),
         Arc::new(api.clone()),
     );
+    let tuner = match hosting.own() {
+        Some(host) => Some(Tuner::start(host.clone()).await),
+        None => None,
+    };
     let link = Link::new(
         api.clone(),
         executor.clone(),
@@ -180,30 +215,30 @@ async fn serve(config: Config, tasks: &Tasks) -> anyhow::Result<()> {
         record_writer,
         isolation.clone(),
         checker.clone(),
-        Tuner::start(host.clone()).await,
-        replicator.status(),
+        tuner,
+        status.clone(),
     );
 
     audit_log::start(&config.name, executor.clone(), api.clone(), credentials.clone());
     logins::start(executor.clone(), api.clone());
     let usage = usage::start(executor.clone(), api.clone(), config.health.min_free_disk_mb);
-    let continuity = Continuity::new(host.clone(), replicator.status());
-    let streams = cdc::start(host.clone(), api.clone(), continuity);
+    let continuity = Continuity::new(hosting.clone(), status.clone());
+    let streams = cdc::start(hosting.clone(), api.clone(), continuity);
     let integrity = IntegrityChecker::start(
-        host.clone(),
+        hosting.clone(),
         api.clone(),
         config.integrity_plan(),
         &config.data_dir,
     );
     let http = http::serve(
         config.http.listen,
-        host.clone(),
+        hosting.clone(),
         link.clone(),
         isolation.clone(),
         config.health.tenant_metrics.then(|| checker.clone()),
         usage,
         hosted.clone(),
-        replicator.status(),
+        status.clone(),
         streams,
         integrity,
     );
@@ -215,9 +250,16 @@ async fn serve(config: Config, tasks: &Tasks) -> anyhow::Result<()> {
     });
     tasks.spawn(
         "certificate renewal",
-        files.keep_fresh(api, credentials, host.clone(), names),
+        files.keep_fresh(api, credentials, hosting.clone(), names),
     );
-    tasks.spawn("log pruning", prune_logs(host.clone()));
+    if let Some(host) = hosting.own() {
+        tasks.spawn("log pruning", prune_logs(host.clone()));
+    }
+    if hosting.external().is_some() {
+        let repairs_changed = isolation.plan().repair.contains(&Rule::Password);
+        let repair = lost_logins::run(executor.clone(), checker.clone(), repairs_changed);
+        tasks.spawn("lost logins", repair);
+    }
     tasks.spawn(
         "isolation checks",
         isolation_loop::run(isolation, executor, hosted),
@@ -225,8 +267,29 @@ async fn serve(config: Config, tasks: &Tasks) -> anyhow::Result<()> {
     tasks.spawn("health checks", checker.run());
     tasks.spawn("link", link.run());
 
+    if let Some(external) = hosting.external() {
+        return serve_external(external).await;
+    }
     wait_for_stop().await?;
-    replicator.stop().await
+    match replicator {
+        Some(replicator) => replicator.stop().await,
+        None => Ok(()),
+    }
+}
+
+/// Waits for a signal. After a major upgrade of the server the agent starts again, to choose its client programs anew.
+async fn serve_external(external: &External) -> anyhow::Result<()> {
+    let is_upgraded = tokio::select! {
+        stopped = wait_for_stop() => stopped.map(|()| false)?,
+        () = external.upgraded() => true,
+    };
+    external.stop().await;
+    if !is_upgraded {
+        return Ok(());
+    }
+    info!("the server has another major version; the agent starts again");
+    let mut again = std::process::Command::new(std::env::current_exe()?);
+    Err(again.args(std::env::args_os().skip(1)).exec()).context("the agent cannot start again")
 }
 
 /// Removes the temporary files that a crash left.

@@ -19,9 +19,11 @@ const READ_EVERY: Duration = Duration::from_millis(500);
 /// After a start, reading waits this long for the owners of personal logins.
 const OWNERS_WAIT: Duration = Duration::from_secs(3);
 
-/// Starts the tasks, which run as long as the agent does.
+/// Starts the tasks, which run as long as the agent does. An external server's log is the provider's.
 pub fn start(member: &str, executor: Arc<StepExecutor>, api: Api, credentials: Credentials) {
-    let host = executor.host.clone();
+    let Some(host) = executor.hosting.own().cloned() else {
+        return;
+    };
     let Some(collector) = Collector::open(member, host.installation(), host.auditing()) else {
         return;
     };

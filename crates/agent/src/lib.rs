@@ -7,6 +7,7 @@
 //! ```
 //! `checks` observe health and isolation, and `repair` corrects what the isolation checks find.
 
+pub mod account;
 pub mod agent;
 pub mod audit_log;
 pub mod cdc;
@@ -15,12 +16,15 @@ pub mod checks;
 pub mod config;
 pub mod credentials;
 pub mod executor;
+pub mod external;
+pub mod hosting;
 pub mod http;
 pub mod identity;
 pub mod isolation_loop;
 pub mod link;
 pub mod logins;
 mod panics;
+mod plans;
 pub mod records;
 pub mod repair;
 mod software;

@@ -23,8 +23,8 @@ use reeve_proto::convert::time::length;
 use reeve_proto::v1::session_request::{Beat, Findings, Health, Hello, Message as Up};
 use reeve_proto::v1::session_response::Message as Down;
 use reeve_proto::v1::{
-    FolderChannel, HeldEpoch, MemberFacts, NotReady, SchemaSupport, SessionRequest, SessionResponse, StepKey,
-    StepOrder, StepReport, TenantHealth, UnusableChannel,
+    ExternalServer, FolderChannel, HeldEpoch, MemberFacts, NotReady, SchemaSupport, SessionRequest,
+    SessionResponse, StepKey, StepOrder, StepReport, TenantHealth, UnusableChannel,
 };
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
@@ -63,7 +63,7 @@ pub struct Link {
     boot_id: String,
     software: SoftwareReport,
     encryption: Detector,
-    tuner: Tuner,
+    tuner: Option<Tuner>,
     replication: watch::Receiver<Status>,
     unacknowledged: Arc<Mutex<BTreeMap<StepId, PendingReport>>>,
     /// Orders that are being carried out.
@@ -73,6 +73,8 @@ pub struct Link {
     liveness: Arc<Mutex<Liveness>>,
     /// Whether this session's node is new enough to accept health reports.
     takes_health: Arc<std::sync::atomic::AtomicBool>,
+    /// The provider's CA, as this session has sent it.
+    sent_ca: Arc<Mutex<String>>,
 }
 
 /// A report that no node has acknowledged.
@@ -98,7 +100,7 @@ impl Link {
         records: RecordWriter,
         isolation: IsolationChecker,
         checker: HealthChecker,
-        tuner: Tuner,
+        tuner: Option<Tuner>,
         replication: watch::Receiver<Status>,
     ) -> Link {
         Link {
@@ -119,6 +121,7 @@ impl Link {
             connected: Arc::default(),
             liveness: Arc::default(),
             takes_health: Arc::default(),
+            sent_ca: Arc::default(),
         }
     }
 
@@ -140,7 +143,9 @@ impl Link {
     /// Keeps a session open, and reconnects with backoff. Runs as long as the agent does.
     pub async fn run(self) {
         self.software.refresh(&self.executor).await;
-        self.encryption.start(self.executor.host.clone()).await;
+        if let Some(host) = self.executor.hosting.own() {
+            self.encryption.start(host.clone()).await;
+        }
         let mut backoff = Backoff::between(PAUSE_MIN, PAUSE_MAX);
         loop {
             let why = self.session(&mut backoff).await;
@@ -297,8 +302,8 @@ impl Link {
                 if staleness.is_some_and(|age| age > STALENESS_MAX) {
                     return Some(DisconnectReason::Stale);
                 }
-                if let Some(config) = ack.config {
-                    self.tuner.offer(config);
+                if let Some((tuner, config)) = self.tuner.as_ref().zip(ack.config) {
+                    tuner.offer(config);
                 }
             }
             Down::Order(order) => self.begin(order),
@@ -368,12 +373,13 @@ impl Link {
             link.running.lock().remove(&running_key);
             link.finished.notify_one();
         };
-        self.executor.host.tasks().spawn_job(task.instrument(span));
+        self.executor.hosting.tasks().spawn_job(task.instrument(span));
     }
 
     async fn perform_as_primary(&self, kind: StepKind, order: &StepOrder) -> io::Result<StepReport> {
-        if kind.spec().runs_on == RunsOn::Primary {
-            let promoted = tokio::time::timeout(PROMOTION_TIMEOUT, self.executor.host.wait_until_primary());
+        if kind.runs_on(&self.executor.hosting) == RunsOn::Primary {
+            let promoted =
+                tokio::time::timeout(PROMOTION_TIMEOUT, self.executor.hosting.wait_until_primary());
             promoted
                 .await
                 .map_err(|_| io::Error::other("this member is not the primary"))?;
@@ -386,7 +392,7 @@ impl Link {
     }
 
     async fn facts(&self) -> (MemberFacts, u32) {
-        let health = self.executor.host.health().await;
+        let health = self.executor.hosting.health().await;
         let (mut folders, mut unusable_channels) = (Vec::new(), Vec::new());
         for (channel, status) in self.executor.folder_status.borrow().clone() {
             match status {
@@ -397,19 +403,22 @@ impl Link {
                 Err(why) => unusable_channels.push(UnusableChannel { channel, why }),
             }
         }
+        let hosting = &self.executor.hosting;
+        let endpoints = match hosting.external() {
+            Some(external) => external.endpoints().to_vec(),
+            None => self.names.verifiable(),
+        };
         let facts = MemberFacts {
-            endpoints: self
-                .names
-                .verifiable()
-                .iter()
-                .map(AdvertisedEndpoint::endpoint)
-                .collect(),
+            endpoints: endpoints.iter().map(AdvertisedEndpoint::endpoint).collect(),
             postgres_version: health.version,
             postgres_up: self.liveness.lock().record(health.check),
             system_identifier: health.system_identifier,
             unusable_channels,
             schemas: Some(SchemaSupport { folders }),
-            config: Some(convert::config_status(&self.tuner.status())),
+            config: self
+                .tuner
+                .as_ref()
+                .map(|tuner| convert::config_status(&tuner.status())),
             icu_locales: true,
             software: self.software.current(&self.executor),
             encryption: self.encryption.current(),
@@ -424,12 +433,28 @@ impl Link {
                 vec![reeve_domain::keys::CAPABILITY.to_owned()],
                 vec![reeve_domain::login::CAPABILITY.to_owned()],
             ]
-            .concat(),
+            .concat()
+            .into_iter()
+            .filter(|name| hosting.supports(name))
+            .collect(),
+            external: self.external_facts(),
         };
         (facts, health.connections)
     }
 
+    /// The CA, which can be large, is sent once in a session, and again when it changes.
+    fn external_facts(&self) -> Option<ExternalServer> {
+        let mut facts = self.executor.hosting.external()?.facts();
+        let mut sent = self.sent_ca.lock();
+        match *sent == facts.server_ca_pem {
+            true => facts.server_ca_pem.clear(),
+            false => sent.clone_from(&facts.server_ca_pem),
+        }
+        Some(facts)
+    }
+
     async fn hello(&self) -> Hello {
+        self.sent_ca.lock().clear();
         let held = self.executor.fence.held().into_iter();
         Hello {
             boot_id: self.boot_id.clone(),
@@ -442,12 +467,18 @@ impl Link {
 
     async fn beat(&self, sequence: u64) -> Beat {
         let (facts, connections) = self.facts().await;
+        let mut progress = self.executor.progress.list();
+        if let Some(external) = self.executor.hosting.external() {
+            for step in progress.iter_mut().filter(|step| step.transfer_port != 0) {
+                step.transfer_host = external.transfer_host().to_owned();
+            }
+        }
         Beat {
             sequence,
             facts: Some(facts),
             lag_bytes: self.replication.borrow().lag_bytes,
             connections,
-            progress: self.executor.progress.list(),
+            progress,
             open_steps: self.load().0 as u32,
             last_audit: self
                 .isolation

@@ -5,13 +5,15 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use reeve_database::Error;
-use reeve_host::{Host, pitr};
+use reeve_host::pitr;
 use reeve_proto::v1::MemberSoftware;
 use reeve_proto::v1::member_software::Extension;
+use sqlx::Connection;
 use tokio::time::Instant;
 use tracing::debug;
 
 use crate::executor::StepExecutor;
+use crate::hosting::{self, Hosting};
 
 const PERIOD: Duration = Duration::from_secs(30);
 /// After PostgreSQL did not answer.
@@ -41,7 +43,7 @@ impl SoftwareReport {
     pub(crate) fn current(&self, executor: &Arc<StepExecutor>) -> Option<MemberSoftware> {
         let mut reading = self.0.lock();
         if reading.next.take_if(|next| *next <= Instant::now()).is_some() {
-            let tasks = executor.host.tasks();
+            let tasks = executor.hosting.tasks();
             let (report, executor) = (self.clone(), executor.clone());
             tasks.spawn_job(async move { report.refresh(&executor).await });
         }
@@ -50,7 +52,7 @@ impl SoftwareReport {
 
     /// Takes a reading. Call it once before [`SoftwareReport::current`]. A failure keeps the last one.
     pub(crate) async fn refresh(&self, executor: &StepExecutor) {
-        let read = tokio::time::timeout(TIMEOUT, read(&executor.host, &executor.allowed.extensions)).await;
+        let read = tokio::time::timeout(TIMEOUT, read(&executor.hosting, &executor.allowed.extensions)).await;
         let mut reading = self.0.lock();
         reading.next = Some(Instant::now() + RETRY);
         match read {
@@ -63,28 +65,42 @@ impl SoftwareReport {
     }
 }
 
-async fn read(host: &Host, allowed: &[String]) -> Result<MemberSoftware, Error> {
-    if !host.postmaster().is_running() {
-        return Err(Error::retry("CONNECTION", "PostgreSQL is not running"));
-    }
-    let (libc, icu): (Option<String>, Option<String>) = sqlx::query_as(COLLATION_VERSIONS)
-        .fetch_one(host.server())
-        .await?;
+async fn read(hosting: &Hosting, allowed: &[String]) -> Result<MemberSoftware, Error> {
+    let mut session = match hosting {
+        Hosting::Own(host) if host.postmaster().is_running() => host.server().acquire("postgres").await?,
+        Hosting::External(external) if hosting.is_up().await => {
+            external.observer().control("postgres").await?
+        }
+        _ => return Err(Error::retry("CONNECTION", "PostgreSQL is not running")),
+    };
+    let (libc, icu): (Option<String>, Option<String>) =
+        sqlx::query_as(COLLATION_VERSIONS).fetch_one(&mut session).await?;
     let extensions: Vec<(String, String)> = sqlx::query_as(EXTENSIONS)
         .bind(allowed)
-        .fetch_all(host.server())
+        .fetch_all(&mut session)
         .await?;
     let extension = |(name, default_version): (String, String)| Extension {
         name,
         default_version,
     };
-    let pgbackrest_error = pitr::check_pgbackrest(host).await.err();
+    let pgbackrest_error = match hosting.own() {
+        Some(host) => {
+            host.server().release("postgres", session).await;
+            pitr::check_pgbackrest(host)
+                .await
+                .err()
+                .map(|error| error.to_string())
+        }
+        None => {
+            // The readings are taken, so an error in closing does not matter.
+            let _ = session.close().await;
+            Some(hosting::no_wal_archive().to_string())
+        }
+    };
     Ok(MemberSoftware {
         libc_collation: libc.unwrap_or_default(),
         icu_collation: icu.unwrap_or_default(),
         extensions: extensions.into_iter().map(extension).collect(),
-        pgbackrest_error: pgbackrest_error
-            .map(|error| error.to_string())
-            .unwrap_or_default(),
+        pgbackrest_error: pgbackrest_error.unwrap_or_default(),
     })
 }

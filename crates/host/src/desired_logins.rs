@@ -14,8 +14,11 @@ use crate::disk;
 use crate::hba::rules::HbaRules;
 
 /// Each role of a tenant's services that can log in: the tenant, the role, and the checksum of its verifier.
-const CAN_LOG_IN: &str = "SELECT left(rolname, 14), rolname::text, encode(sha256(convert_to(rolpassword, 'UTF8')), 'hex') \
-    FROM pg_authid WHERE rolcanlogin AND rolname ~ '^t_[0-9a-f]{12}_(a|b)$' AND rolpassword LIKE 'SCRAM-SHA-256$%'";
+/// The checksum is empty if the account cannot read verifiers.
+const CAN_LOG_IN: &str = "SELECT left(rolname, 14), rolname::text, \
+        CASE rolpassword WHEN '********' THEN '' ELSE encode(sha256(convert_to(rolpassword, 'UTF8')), 'hex') END \
+    FROM {roles} WHERE rolcanlogin AND rolname ~ '^t_[0-9a-f]{12}_(a|b)$' AND oid IN {our_roles} \
+    AND (rolpassword LIKE 'SCRAM-SHA-256$%' OR rolpassword = '********')";
 
 /// Which tenant roles may log in.
 pub struct DesiredLogins {
@@ -24,7 +27,7 @@ pub struct DesiredLogins {
 }
 
 impl DesiredLogins {
-    pub(crate) fn open(folder: &Path) -> io::Result<DesiredLogins> {
+    pub fn open(folder: &Path) -> io::Result<DesiredLogins> {
         let path = folder.join("logins.json");
         let wanted = disk::read_state(&path, None)?.unwrap_or_default();
         Ok(DesiredLogins {
@@ -61,7 +64,8 @@ impl DesiredLogins {
         if self.path.exists() {
             return Ok(());
         }
-        let there: Vec<(String, String, String)> = sqlx::query_as(CAN_LOG_IN).fetch_all(server).await?;
+        let there: Vec<(String, String, String)> =
+            sqlx::query_as(server.fill(CAN_LOG_IN)).fetch_all(server).await?;
         let open = hba.allowlists();
         let are_lost = hba.are_allowlists_lost();
         let is_open = |id: &str| are_lost || open.keys().any(|tenant| tenant.as_str() == id);
@@ -77,8 +81,9 @@ impl DesiredLogins {
     }
 
     /// After a promotion: another agent set the logins, also those of a tenant that has no HBA rules yet.
-    pub(crate) async fn take_from_catalog(&self, server: &Server) -> Result<(), Error> {
-        let there: Vec<(String, String, String)> = sqlx::query_as(CAN_LOG_IN).fetch_all(server).await?;
+    pub async fn take_from_catalog(&self, server: &Server) -> Result<(), Error> {
+        let there: Vec<(String, String, String)> =
+            sqlx::query_as(server.fill(CAN_LOG_IN)).fetch_all(server).await?;
         let taken: BTreeMap<String, String> = there.into_iter().map(|(_, role, sum)| (role, sum)).collect();
         // A full disk under the agent must not stop a promotion.
         if let Err(error) = self.change(|wanted| wanted.clone_from(&taken)) {

@@ -93,12 +93,20 @@ pub fn progress(state: &State, operation: &Operation, from: &Progress) -> v1::Pr
         port: from.transfer_port.into(),
         ..super::endpoint(endpoint)
     };
+    let transfer_endpoints = match from.transfer_host.is_empty() || from.transfer_port == 0 {
+        true => endpoints.map(with_port).collect(),
+        false => vec![v1::Endpoint {
+            host: from.transfer_host.clone(),
+            port: from.transfer_port.into(),
+            ..Default::default()
+        }],
+    };
     v1::Progress {
         done: from.done,
         total: from.total,
         unit: from.unit.clone(),
         note: from.note.clone(),
-        transfer_endpoints: endpoints.map(with_port).collect(),
+        transfer_endpoints,
     }
 }
 

@@ -22,15 +22,15 @@ use reeve_database::progress::Progress;
 use reeve_database::provision::tenant_roles;
 use reeve_database::roles::migrator;
 use reeve_database::schema::Channel;
-use reeve_database::tenant::{self, Slot, TenantSpec};
+use reeve_database::tenant::{Slot, TenantSpec};
 use reeve_database::{Error, marks};
 use reeve_domain::TenantId;
 use reeve_domain::operation::Goal;
 use reeve_domain::values::Cidr;
 use reeve_host::failpoint::{self, Failpoint};
 use reeve_host::members::standbys;
+use reeve_host::mutant;
 use reeve_host::outcome::Outcome;
-use reeve_host::{Host, mutant};
 use reeve_proto::convert::time::length;
 use reeve_proto::v1::step_key::Direction;
 use reeve_proto::v1::step_report::Outcome as WireOutcome;
@@ -46,6 +46,7 @@ use self::progress::ProgressBoard;
 use crate::channels::folders;
 use crate::channels::pushed::PushedChannels;
 use crate::credentials::{CredentialSelector, CredentialSource, Login};
+use crate::hosting::Hosting;
 use crate::panics;
 use crate::steps::kind::{Lock, RunsOn, StepKind, Timeout};
 use crate::steps::{self, Context, backup};
@@ -61,7 +62,7 @@ const DISK_PAUSE: Duration = Duration::from_secs(10);
 
 /// Executes step orders.
 pub struct StepExecutor {
-    pub host: Host,
+    pub hosting: Hosting,
     pub journal: Journal,
     pub fence: Fence,
     pub schemas: BTreeMap<String, PathBuf>,
@@ -195,7 +196,7 @@ impl From<Error> for StepFailure {
 
 impl StepExecutor {
     pub fn new(
-        host: Host,
+        hosting: impl Into<Hosting>,
         journal: Journal,
         fence: Fence,
         schemas: BTreeMap<String, PathBuf>,
@@ -204,7 +205,7 @@ impl StepExecutor {
     ) -> StepExecutor {
         let permits = Semaphore::new(TENANTS_MAX);
         StepExecutor {
-            host,
+            hosting: hosting.into(),
             journal,
             fence,
             schemas,
@@ -275,9 +276,9 @@ impl StepExecutor {
             let why = "the agent panicked in this step; its log has the place";
             result.unwrap_or_else(|| Err(StepFailure::retry("STEP_FAILED", why)))
         };
-        let result = match kind.spec().runs_on {
+        let result = match kind.runs_on(&self.hosting) {
             RunsOn::AnyMember => Some(execution.await),
-            RunsOn::Primary => self.host.while_primary(execution).await,
+            RunsOn::Primary => self.hosting.while_primary(execution).await,
         };
         let result = result.unwrap_or_else(|| {
             let why = "this member is not the primary; the step is repeated on the one that is";
@@ -325,12 +326,14 @@ impl StepExecutor {
 
     /// Probes a tenant with its current login, under its lock. `None` if it has no login or no HBA rules.
     pub async fn probe(&self, tenant: &TenantId) -> Option<Result<(), Error>> {
-        let logins = self.host.desired_logins().checksums();
+        let logins = self.hosting.desired_logins().checksums();
         let has = |ending| logins.contains_key(Ident::role(tenant, ending).as_str());
         if !has(RoleSuffix::A) && !has(RoleSuffix::B) {
             return None;
         }
-        self.host.hba().allowlist_of(tenant)?;
+        if !self.hosting.has_rules(tenant) {
+            return None;
+        }
         let probe = async {
             let fetched = self.credentials.fetch(tenant, CredentialSelector::InForce).await;
             let login = fetched.map_err(|error| Error::retry("CREDENTIAL", error))?;
@@ -372,7 +375,7 @@ impl StepExecutor {
                 Goal::DropRoles,
                 Goal::ProveAbsence,
             ] {
-                tenant_roles::own_nothing_elsewhere(self.host.server(), tenant).await?;
+                tenant_roles::own_nothing_elsewhere(self.hosting.server(), tenant).await?;
                 let (Outcome::Done(done) | Outcome::AlreadyTrue(done)) =
                     steps::forward(step, &context).await?;
                 proof.extend(done.lines);
@@ -406,7 +409,8 @@ impl StepExecutor {
         let touched = tenants
             .iter()
             .filter(|(_, tenant_lock)| tenant_lock.is_being_modified() || *tenant_lock.ended.lock() >= since);
-        let arrivals = self.backups.iter().flat_map(|services| services.pitr.arrivals());
+        let pitr = self.backups.iter().flat_map(|services| &services.pitr);
+        let arrivals = pitr.flat_map(|pitr| pitr.arrivals());
         touched.map(|(id, _)| id.clone()).chain(arrivals).collect()
     }
 
@@ -435,9 +439,10 @@ impl StepExecutor {
         if key.step == 0 && key.attempt == 1 {
             mutant::panic_if_active(mutant::PANIC_IN_STEP);
         }
-        self.host
-            .auditing()
-            .add_requester(&key.operation_id, &order.requester, limit);
+        if let Some(host) = self.hosting.own() {
+            host.auditing()
+                .add_requester(&key.operation_id, &order.requester, limit);
+        }
         let work = self.run_with_retries(kind, order, &tenant, undo, limit, &progress);
         let result = tokio::select! {
             result = marks::for_operation(&key.operation_id, work) => result,
@@ -466,7 +471,7 @@ impl StepExecutor {
             Lock::Shadow => self
                 .tenants
                 .lock()
-                .entry(tenant::shadow_id())
+                .entry(self.hosting.server().shadow_id())
                 .or_default()
                 .clone(),
             Lock::Operation => {
@@ -495,7 +500,7 @@ impl StepExecutor {
 
     /// Terminates the session that still runs a tenant's migration file, so that it does not race the next step.
     async fn give_up(&self, tenant: &TenantId) -> StepFailure {
-        let ending = tokio::time::timeout(TIMEOUT_DEFAULT, migrator::disable(self.host.server(), tenant));
+        let ending = tokio::time::timeout(TIMEOUT_DEFAULT, migrator::disable(self.hosting.server(), tenant));
         if !matches!(ending.await, Ok(Ok(()))) {
             warn!("the session of an abandoned step may still be running");
         }
@@ -517,7 +522,8 @@ impl StepExecutor {
         // Report a failure before the registry gives the step up as lost.
         let retry_until = began + limit - limit / 6;
         loop {
-            let result = tokio::select! {
+            let tried_at = Instant::now();
+            let mut result = tokio::select! {
                 biased;
                 result = Box::pin(self.step(kind, order, tenant, undo, progress)) => result,
                 () = progress.stalled(began, limit) => {
@@ -528,6 +534,11 @@ impl StepExecutor {
                     Err(StepFailure::retry("TIMEOUT", format!("{what} within {} s", limit.as_secs())))
                 }
             };
+            if let Err(failure) = &mut result
+                && self.hosting.is_outage(&failure.code, tried_at).await
+            {
+                *failure = StepFailure::retry("CONNECTION", &failure.message);
+            }
             let pause = match &result {
                 Ok(_) => None,
                 Err(failure) => failure.pause(kind),
@@ -547,7 +558,7 @@ impl StepExecutor {
         progress: &'a Progress,
     ) -> Context<'a> {
         Context {
-            host: &self.host,
+            hosting: &self.hosting,
             tenant,
             login,
             schemas: &self.schemas,
@@ -570,6 +581,9 @@ impl StepExecutor {
         undo: bool,
         progress: &Progress,
     ) -> Result<Outcome, StepFailure> {
+        if !undo {
+            self.hosting.check_supported(kind.goal(), tenant)?;
+        }
         let login = match steps::needs(kind.goal(), undo, tenant) {
             Some(wanted) => {
                 let fetched = self.credentials.fetch(&tenant.id, wanted).await;
@@ -590,8 +604,8 @@ impl StepExecutor {
             true => steps::undo(kind.goal(), &context).await?,
             false => steps::forward(kind.goal(), &context).await?,
         };
-        if self.host.members().has_standbys() && kind.spec().waits_for_quorum {
-            standbys::wait_for_quorum(self.host.server()).await?;
+        if self.hosting.has_standbys() && kind.spec().waits_for_quorum {
+            standbys::wait_for_quorum(self.hosting.server()).await?;
         }
         Ok(outcome)
     }

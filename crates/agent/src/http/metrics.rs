@@ -9,7 +9,6 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
-use reeve_host::Host;
 use reeve_host::liveness::CheckResult;
 
 use super::integrity_metrics::IntegrityMetrics;
@@ -20,6 +19,7 @@ use super::tenant_metrics::TenantMetrics;
 use super::usage_metrics::UsageMetrics;
 
 use crate::checks::isolation::RoundResult;
+use crate::hosting::Hosting;
 use crate::link::Link;
 
 const STATES: [&str; 3] = ["active", "idle", "idle_in_transaction"];
@@ -29,6 +29,17 @@ const ASKED_OF_POSTGRES: [&str; 4] = [
     "reeve_pg_connections_limit",
     "reeve_pg_timeline",
     "reeve_pg_xid_age",
+];
+
+/// The agent of an external server does not measure these.
+const OF_OWN_SERVERS: [&str; 7] = [
+    "reeve_agent_integrity_databases",
+    "reeve_agent_integrity_oldest_check_seconds",
+    "reeve_pg_catalog_lockers_ended",
+    "reeve_member_streaming",
+    "reeve_member_lag_bytes",
+    "reeve_member_lease_seconds",
+    "reeve_member_quiet_seconds",
 ];
 
 pub(super) struct Metrics {
@@ -154,11 +165,11 @@ impl Metrics {
 
     pub(super) async fn render(
         &self,
-        host: &Host,
+        hosting: &Hosting,
         link: &Link,
         last: Option<(RoundResult, usize)>,
     ) -> (StatusCode, String) {
-        let health = host.health().await;
+        let health = hosting.health().await;
         let (steps, reports) = link.load();
         self.pg_up.set(i64::from(health.check == CheckResult::Answered));
         self.is_primary.set(i64::from(health.is_primary));
@@ -169,14 +180,18 @@ impl Metrics {
             gauge.set(i64::from(value));
         }
         self.connections_limit.set(i64::from(health.connections_limit));
-        self.starts.set(i64::from(host.postmaster().starts()));
-        self.lockers_ended
-            .set(i64::from(host.lock_watchdog().lockers_ended()));
+        self.starts.set(i64::from(hosting.starts()));
+        if let Some(host) = hosting.own() {
+            self.lockers_ended
+                .set(i64::from(host.lock_watchdog().lockers_ended()));
+        }
         self.xid_age.set(i64::from(health.xid_age));
-        self.lags.show(match health.check == CheckResult::Answered {
+        self.lags.show(match hosting.own() {
             // If PostgreSQL has stopped meanwhile, no standby is streaming.
-            true => host.standby_lags().await.unwrap_or_default(),
-            false => Vec::new(),
+            Some(host) if health.check == CheckResult::Answered => {
+                host.standby_lags().await.unwrap_or_default()
+            }
+            _ => Vec::new(),
         });
         self.connected.set(i64::from(link.is_connected()));
         self.steps.set(steps as i64);
@@ -208,6 +223,9 @@ impl Metrics {
             unknown.extend(ASKED_OF_POSTGRES);
         }
         unknown.extend(self.member.unknown());
+        if hosting.own().is_none() {
+            unknown.extend(OF_OWN_SERVERS);
+        }
         match self.page() {
             Ok(page) => (StatusCode::OK, without_samples(&page, &unknown)),
             Err(_) => (StatusCode::INTERNAL_SERVER_ERROR, String::new()),

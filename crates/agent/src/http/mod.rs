@@ -9,16 +9,17 @@ mod stream_metrics;
 mod tenant_metrics;
 mod usage_metrics;
 
+use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use axum::Router;
-use axum::http::StatusCode;
-use axum::http::header::CONTENT_TYPE;
+use axum::http::header::{CONNECTION, CONTENT_TYPE};
+use axum::http::{HeaderValue, StatusCode};
+use axum::response::Response;
 use axum::routing::get;
 use reeve_database::usage::Sample;
-use reeve_host::Host;
 use reeve_host::replication::Status;
 use tokio::sync::watch;
 
@@ -28,6 +29,7 @@ use crate::cdc::Lag;
 use crate::checks::health::HealthChecker;
 use crate::checks::integrity::IntegrityChecker;
 use crate::checks::isolation::IsolationChecker;
+use crate::hosting::Hosting;
 use crate::isolation_loop::HostedTenants;
 use crate::link::Link;
 
@@ -38,7 +40,7 @@ const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=
 #[allow(clippy::too_many_arguments, reason = "one for each source of metrics")]
 pub async fn serve(
     listen: SocketAddr,
-    host: Host,
+    hosting: Hosting,
     link: Link,
     isolation: IsolationChecker,
     checker: Option<HealthChecker>,
@@ -49,9 +51,9 @@ pub async fn serve(
     integrity: IntegrityChecker,
 ) -> io::Result<()> {
     let metrics = Arc::new(Metrics::new());
-    let (ready_host, ready_link) = (host.clone(), link.clone());
+    let (ready_host, ready_link) = (hosting.clone(), link.clone());
     let router = Router::new()
-        .merge(roles::routes(host.clone(), replication.clone()))
+        .merge(roles::routes(hosting.clone(), replication.clone()))
         .route("/livez", get(|| async { "ok\n" }))
         .route(
             "/readyz",
@@ -60,7 +62,7 @@ pub async fn serve(
         .route(
             "/metrics",
             get(move || {
-                let (metrics, host, link) = (metrics.clone(), host.clone(), link.clone());
+                let (metrics, hosting, link) = (metrics.clone(), hosting.clone(), link.clone());
                 let last = isolation.last();
                 metrics.member.show(&replication.borrow());
                 metrics.usage.show(&usage.borrow(), checker.is_some());
@@ -73,7 +75,7 @@ pub async fn serve(
                         .show(checker.results(), checker.valid_for(), |id| facts.facts_of(id));
                 }
                 async move {
-                    let (status, page) = metrics.render(&host, &link, last).await;
+                    let (status, page) = metrics.render(&hosting, &link, last).await;
                     (status, [(CONTENT_TYPE, OPENMETRICS)], page)
                 }
             }),
@@ -82,19 +84,42 @@ pub async fn serve(
     axum::serve(listener, router).await
 }
 
-async fn readiness(host: Host, link: Link) -> (StatusCode, String) {
-    let postgres = host.is_up().await;
+/// Serves the probes while the agent waits to start, with the reason.
+pub(crate) async fn serve_while_waiting(listen: SocketAddr, why: watch::Receiver<String>) -> Infallible {
+    let not_ready =
+        move || std::future::ready((StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", *why.borrow())));
+    let router = Router::new()
+        .route("/livez", get(|| async { "ok\n" }))
+        .route("/readyz", get(not_ready))
+        // A connection that stayed open would get these answers after the start too.
+        .layer(axum::middleware::map_response(closing));
+    // The listener that follows this one reports a port that is taken.
+    if let Ok(listener) = tokio::net::TcpListener::bind(listen).await {
+        let _ = axum::serve(listener, router).await;
+    }
+    std::future::pending().await
+}
+
+async fn closing(mut response: Response) -> Response {
+    let close = HeaderValue::from_static("close");
+    response.headers_mut().insert(CONNECTION, close);
+    response
+}
+
+async fn readiness(hosting: Hosting, link: Link) -> (StatusCode, String) {
+    let postgres = hosting.is_up().await;
     let connected = link.is_connected();
     let code = if postgres && connected {
         StatusCode::OK
     } else {
         StatusCode::SERVICE_UNAVAILABLE
     };
+    let problem = hosting.external().and_then(|external| external.problem());
     (
         code,
         format!(
             "postgres: {}\nregistry: {}\n",
-            state_text(postgres),
+            problem.as_deref().unwrap_or(state_text(postgres)),
             state_text(connected)
         ),
     )

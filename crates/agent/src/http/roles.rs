@@ -6,9 +6,11 @@ use axum::Router;
 use axum::http::{StatusCode, Uri};
 use axum::routing::get;
 use reeve_domain::replication::{LEASE_MS, Role};
+use reeve_host::Mode;
 use reeve_host::replication::Status;
-use reeve_host::{Host, Mode};
 use tokio::sync::watch;
+
+use crate::hosting::Hosting;
 
 /// As in PostgreSQL's settings, each is 1024 times the one before.
 const UNITS: [&str; 5] = ["b", "kb", "mb", "gb", "tb"];
@@ -16,14 +18,14 @@ const UNITS: [&str; 5] = ["b", "kb", "mb", "gb", "tb"];
 type Answer = (StatusCode, String);
 
 /// GET also serves HEAD. HAProxy's default is OPTIONS.
-pub(super) fn routes(host: Host, status: watch::Receiver<Status>) -> Router {
+pub(super) fn routes(hosting: Hosting, status: watch::Receiver<Status>) -> Router {
     let primary = {
-        let (host, status) = (host.clone(), status.clone());
-        move || std::future::ready(answer("primary", check_primary(&host, &status.borrow())))
+        let (hosting, status) = (hosting.clone(), status.clone());
+        move || std::future::ready(answer("primary", check_primary(&hosting, &status.borrow())))
     };
     let replica = move |uri: Uri| {
         std::future::ready(match lag_limit(uri.query().unwrap_or_default()) {
-            Ok(limit) => answer("replica", check_replica(&host, &status.borrow(), limit)),
+            Ok(limit) => answer("replica", check_replica(&hosting, &status.borrow(), limit)),
             Err(why) => (StatusCode::BAD_REQUEST, format!("{why}\n")),
         })
     };
@@ -39,17 +41,17 @@ fn answer(role: &str, checked: Result<(), String>) -> Answer {
     }
 }
 
-fn check_primary(host: &Host, status: &Status) -> Result<(), String> {
-    check_serving(host)?;
-    match host.mode() == Mode::Primary && status.is_open_primary() {
+fn check_primary(hosting: &Hosting, status: &Status) -> Result<(), String> {
+    check_serving(hosting)?;
+    match hosting.mode() == Mode::Primary && status.is_open_primary() {
         true => Ok(()),
         false => Err("this member is not a primary that accepts writes".to_owned()),
     }
 }
 
-fn check_replica(host: &Host, status: &Status, limit: Option<u64>) -> Result<(), String> {
-    check_serving(host)?;
-    if host.mode() != Mode::Standby || status.role != Role::Standby {
+fn check_replica(hosting: &Hosting, status: &Status, limit: Option<u64>) -> Result<(), String> {
+    check_serving(hosting)?;
+    if hosting.mode() != Mode::Standby || status.role != Role::Standby {
         return Err("this member is not a standby that accepts reads".to_owned());
     }
     match limit {
@@ -66,7 +68,10 @@ fn check_replica(host: &Host, status: &Status, limit: Option<u64>) -> Result<(),
     }
 }
 
-fn check_serving(host: &Host) -> Result<(), String> {
+fn check_serving(hosting: &Hosting) -> Result<(), String> {
+    let host = hosting
+        .own()
+        .ok_or("this agent does not run PostgreSQL; use the provider's endpoints")?;
     if !host.postmaster().is_ready() {
         return Err("PostgreSQL does not accept connections".to_owned());
     }

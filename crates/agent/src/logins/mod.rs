@@ -7,6 +7,7 @@
 //! A login is a member of two roles. `pg_hba.conf` admits `TENANT_login`, which has no privileges. Its privileges come
 //! from `TENANT_read` or from the application's group role. So one wrong grant does not open both layers.
 
+pub(crate) mod disable;
 mod reconcile;
 mod sessions;
 
@@ -20,7 +21,6 @@ use reeve_database::logins::Wanted;
 use reeve_domain::ids::LoginId;
 use reeve_domain::login::Access;
 use reeve_domain::{Stamp, TenantId};
-use reeve_host::Host;
 use reeve_proto::convert::time;
 use reeve_proto::v1;
 use tokio::sync::watch;
@@ -28,6 +28,7 @@ use tokio::time::timeout;
 use tracing::debug;
 
 use crate::executor::StepExecutor;
+use crate::hosting::Hosting;
 
 const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -39,17 +40,20 @@ type Latest = watch::Receiver<Option<Arc<Logins>>>;
 
 /// Starts the tasks, which run as long as the agent does.
 pub fn start(executor: Arc<StepExecutor>, api: Api) {
-    let tasks = executor.host.tasks().clone();
+    let tasks = executor.hosting.tasks().clone();
     let (publish, latest) = watch::channel(None);
-    tasks.spawn("login sync", follow(executor.host.clone(), api.clone(), publish));
+    tasks.spawn(
+        "login sync",
+        follow(executor.hosting.clone(), api.clone(), publish),
+    );
     tasks.spawn(
         "login sessions",
-        sessions::run(executor.host.clone(), latest.clone()),
+        sessions::run(executor.hosting.clone(), latest.clone()),
     );
     tasks.spawn("login roles", reconcile::run(executor, api, latest));
 }
 
-async fn follow(host: Host, api: Api, publish: watch::Sender<Option<Arc<Logins>>>) {
+async fn follow(hosting: Hosting, api: Api, publish: watch::Sender<Option<Arc<Logins>>>) {
     let mut known_version = 0;
     loop {
         let request = v1::SyncLoginsRequest {
@@ -72,7 +76,9 @@ async fn follow(host: Host, api: Api, publish: watch::Sender<Option<Arc<Logins>>
             let owners = wanted
                 .iter()
                 .map(|(role, login)| (role.clone(), (login.owner.clone(), login.expires)));
-            host.auditing().add_owners(owners.collect());
+            if let Some(host) = hosting.own() {
+                host.auditing().add_owners(owners.collect());
+            }
             publish.send_replace(Some(Arc::new(wanted)));
         }
     }

@@ -12,12 +12,11 @@ use reeve_database::logins::roles::{self, Role};
 use reeve_domain::TenantId;
 use reeve_domain::login::Access;
 use reeve_host::Mode;
-use reeve_host::sessions::personal_logins;
 use reeve_proto::v1::{LoginStatus, SyncLoginsRequest};
 use tokio::time::{Instant, timeout};
 use tracing::{debug, info, warn};
 
-use super::{Latest, Logins, SYNC_TIMEOUT};
+use super::{Latest, Logins, SYNC_TIMEOUT, disable};
 use crate::executor::StepExecutor;
 use crate::steps::FROZEN;
 
@@ -25,7 +24,7 @@ const ROUND_EVERY: Duration = Duration::from_secs(1);
 /// For a reader's privileges while no step has run, for a role that could not be dropped, and while there is no login.
 const AGAIN_AFTER: Duration = Duration::from_secs(60);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
-const FROZEN_TENANTS: &str = "SELECT DISTINCT left(r.rolname, 14) FROM pg_shdescription d JOIN pg_authid r ON r.oid = d.objoid \
+const FROZEN_TENANTS: &str = "SELECT DISTINCT left(r.rolname, 14) FROM pg_shdescription d JOIN pg_roles r ON r.oid = d.objoid \
     WHERE d.classoid = 'pg_authid'::regclass AND d.description = $1";
 
 struct Reconciler {
@@ -39,7 +38,7 @@ struct Reconciler {
 }
 
 pub(super) async fn run(executor: Arc<StepExecutor>, api: Api, mut latest: Latest) {
-    let host = executor.host.clone();
+    let hosting = executor.hosting.clone();
     let mut reconciler = Reconciler {
         executor,
         readers: BTreeMap::new(),
@@ -52,8 +51,7 @@ pub(super) async fn run(executor: Arc<StepExecutor>, api: Api, mut latest: Lates
             return;
         }
         let wanted = latest.borrow_and_update().clone();
-        let Some(wanted) = wanted.filter(|_| host.mode() == Mode::Primary && host.postmaster().is_ready())
-        else {
+        let Some(wanted) = wanted.filter(|_| hosting.mode() == Mode::Primary && hosting.is_ready()) else {
             // Another primary may create roles meanwhile.
             reconciler.has_roles = true;
             continue;
@@ -61,7 +59,7 @@ pub(super) async fn run(executor: Arc<StepExecutor>, api: Api, mut latest: Lates
         if wanted.is_empty() && !reconciler.has_roles && reconciler.last_round.elapsed() < AGAIN_AFTER {
             continue;
         }
-        match host.while_primary(reconciler.round(&wanted)).await {
+        match hosting.while_primary(reconciler.round(&wanted)).await {
             Some(Ok(statuses)) if !statuses.is_empty() => report(&api, statuses).await,
             Some(Err(error)) => debug!(%error, "personal logins could not be checked"),
             _ => {}
@@ -85,13 +83,13 @@ impl Reconciler {
     /// Returns the statuses that the registry lacks.
     async fn round(&mut self, wanted: &Logins) -> Result<HashMap<String, LoginStatus>, Error> {
         let executor = self.executor.clone();
-        let host = &executor.host;
+        let hosting = &executor.hosting;
         let touched = executor.touched_since(std::mem::replace(&mut self.last_round, Instant::now()));
         self.readers.retain(|tenant, (readiness, at)| {
             *readiness != Readiness::Waiting && at.elapsed() < AGAIN_AFTER && !touched.contains(tenant)
         });
         self.undroppable.retain(|_, at| at.elapsed() < AGAIN_AFTER);
-        let existing = roles::all(host.server()).await?;
+        let existing = roles::all(hosting.server()).await?;
         self.has_roles = !(existing.is_empty() && wanted.is_empty());
         for role in existing
             .iter()
@@ -103,19 +101,18 @@ impl Reconciler {
         }
 
         let frozen = sqlx::query_scalar(FROZEN_TENANTS).bind(FROZEN);
-        let frozen: Vec<String> = frozen.fetch_all(host.server()).await?;
+        let frozen: Vec<String> = frozen.fetch_all(hosting.server()).await?;
         let frozen: BTreeSet<String> = frozen.into_iter().collect();
         let existing: BTreeMap<&str, &Role> =
             existing.iter().map(|role| (role.name.as_str(), role)).collect();
         let mut statuses = HashMap::new();
         // Without HBA rules the tenant is being deleted, or has not arrived yet.
-        for login in wanted
-            .values()
-            .filter(|login| host.hba().allowlist_of(&login.tenant).is_some())
-        {
+        for login in wanted.values().filter(|login| hosting.has_rules(&login.tenant)) {
             let role = existing.get(login.role.as_str()).copied();
             let is_frozen = frozen.contains(login.tenant.as_str());
-            match in_time(self.apply(login, role, is_frozen)).await {
+            let is_closed =
+                (hosting.external()).is_some_and(|external| external.admission().is_frozen(&login.tenant));
+            match in_time(self.apply(login, role, is_frozen, is_closed)).await {
                 // A warning alone is no news: an older registry does not store it.
                 Ok(Some(status))
                     if (status.ready, &status.disabled_because)
@@ -133,9 +130,9 @@ impl Reconciler {
     }
 
     async fn end(&mut self, role: &Role) -> Result<(), Error> {
-        let host = &self.executor.host;
+        let hosting = &self.executor.hosting;
         if role.can_log_in {
-            personal_logins::disable(host, &role.name).await?;
+            disable::one(hosting, &role.name).await?;
             info!(role = role.name.as_str(), "disabled a login that has ended");
         }
         if self.is_busy(&role.tenant) || self.undroppable.contains_key(role.name.as_str()) {
@@ -144,7 +141,7 @@ impl Reconciler {
         // A step may have listed the tenant's roles, and be about to name this one.
         let dropping = self
             .executor
-            .with_tenant_lock_read_only(&role.tenant, roles::remove(host.server(), role));
+            .with_tenant_lock_read_only(&role.tenant, roles::remove(hosting.server(), role));
         let dropped = in_time(dropping).await;
         if dropped.is_err() {
             self.undroppable
@@ -159,9 +156,11 @@ impl Reconciler {
         login: &Wanted,
         role: Option<&Role>,
         is_frozen: bool,
+        is_closed: bool,
     ) -> Result<Option<LoginStatus>, Error> {
-        let mut warning = roles::warning(self.executor.host.server());
+        let mut warning = roles::warning(self.executor.hosting.server());
         let disabled_because = match login.access {
+            _ if is_closed => "the database is closed while it moves; try again afterwards".to_owned(),
             Access::ReadWrite if is_frozen => {
                 "the database is read-only while it moves; try again afterwards".to_owned()
             }
@@ -178,12 +177,12 @@ impl Reconciler {
                 }
             },
         };
-        let (host, ready) = (&self.executor.host, disabled_because.is_empty());
+        let (hosting, ready) = (&self.executor.hosting, disabled_because.is_empty());
         if ready && !role.is_some_and(|role| role.matches(login)) {
-            roles::enable(host.server(), login).await?;
+            roles::enable(hosting.server(), login).await?;
             info!(role = login.role.as_str(), "enabled a login");
         } else if !ready && role.is_some_and(|role| role.can_log_in) {
-            personal_logins::disable(host, &login.role).await?;
+            disable::one(hosting, &login.role).await?;
         }
         Ok(Some(LoginStatus {
             ready,
@@ -214,7 +213,7 @@ async fn prepare_reader(
     tenant: &TenantId,
     is_busy: bool,
 ) -> Result<Readiness, Error> {
-    let server = executor.host.server();
+    let server = executor.hosting.server();
     let mut session = server.control(tenant.as_str()).await?;
     let Some(statements) = reader::setup(server, &mut session, tenant, is_busy).await? else {
         return Ok(Readiness::Waiting);

@@ -5,21 +5,21 @@
 use std::time::Duration;
 
 use reeve_database::Error;
-use reeve_host::Host;
 use tokio::time::{Instant, timeout};
 use tracing::{debug, info};
 
 use super::Latest;
+use crate::hosting::Hosting;
 
 const SWEEP_EVERY: Duration = Duration::from_millis(500);
 /// While there is no login.
 const IDLE_SWEEP_EVERY: Duration = Duration::from_secs(30);
 /// Each login's role, whether it may log in now, and each of its sessions.
 const SESSIONS: &str = "SELECT r.rolname::text, r.rolcanlogin AND coalesce(r.rolvaliduntil > now(), false), a.pid \
-    FROM pg_authid r LEFT JOIN pg_stat_activity a ON a.usesysid = r.oid \
-    WHERE r.rolname ~ '^t_[0-9a-f]{12}_r[ow][0-9a-f]{12}$'";
+    FROM pg_roles r LEFT JOIN pg_stat_activity a ON a.usesysid = r.oid \
+    WHERE r.rolname ~ '^t_[0-9a-f]{12}_r[ow][0-9a-f]{12}$' AND r.oid IN {our_roles}";
 
-pub(super) async fn run(host: Host, mut latest: Latest) {
+pub(super) async fn run(hosting: Hosting, mut latest: Latest) {
     let mut due = Instant::now();
     loop {
         let changed = timeout(SWEEP_EVERY, latest.changed()).await;
@@ -27,10 +27,10 @@ pub(super) async fn run(host: Host, mut latest: Latest) {
             return;
         }
         let is_listed = latest.borrow().as_ref().is_some_and(|all| !all.is_empty());
-        if !(host.postmaster().is_ready() && (is_listed || changed.is_ok() || Instant::now() >= due)) {
+        if !(hosting.is_ready() && (is_listed || changed.is_ok() || Instant::now() >= due)) {
             continue;
         }
-        due = match sweep(&host, &latest).await {
+        due = match sweep(&hosting, &latest).await {
             Ok(false) => Instant::now() + IDLE_SWEEP_EVERY,
             Ok(true) => Instant::now(),
             Err(error) => {
@@ -42,8 +42,10 @@ pub(super) async fn run(host: Host, mut latest: Latest) {
 }
 
 /// Returns whether the server has any login's role.
-async fn sweep(host: &Host, latest: &Latest) -> Result<bool, Error> {
-    let rows: Vec<(String, bool, Option<i32>)> = sqlx::query_as(SESSIONS).fetch_all(host.server()).await?;
+async fn sweep(hosting: &Hosting, latest: &Latest) -> Result<bool, Error> {
+    let rows: Vec<(String, bool, Option<i32>)> = sqlx::query_as(hosting.server().fill(SESSIONS))
+        .fetch_all(hosting.server())
+        .await?;
     // Read after the sessions, so that none is judged by a list that is older than it is.
     let wanted = latest.borrow().clone();
     let is_listed = |role: &String| wanted.as_ref().is_none_or(|all| all.contains_key(role));
@@ -54,7 +56,7 @@ async fn sweep(host: &Host, latest: &Latest) -> Result<bool, Error> {
     if !ended.is_empty() {
         sqlx::query("SELECT pg_terminate_backend(pid) FROM unnest($1::int4[]) AS pid")
             .bind(&ended)
-            .execute(host.server())
+            .execute(hosting.server())
             .await?;
         info!(
             count = ended.len(),

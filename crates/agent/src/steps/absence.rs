@@ -7,23 +7,24 @@ use super::Context;
 
 /// Fails with a list of what is left, if anything is.
 pub(super) async fn prove(context: &Context<'_>) -> StepResult {
-    let (host, id) = (context.host, &context.tenant.id);
+    let (hosting, id) = (context.hosting, &context.tenant.id);
     let mut left = Vec::new();
-    let roles = provision::tenant_roles::existing(host.server(), id).await?;
+    let roles = provision::tenant_roles::existing(hosting.server(), id).await?;
     if !roles.is_empty() {
         left.push(format!("{} roles", roles.len()));
     }
-    if provision::exists(host.server(), id).await? {
+    if provision::exists(hosting.server(), id).await? {
         left.push("a database".to_owned());
     }
-    if host.hba().allowlist_of(id).is_some() || host.hba().file_mentions(id)? {
+    let is_in_file = hosting.own().map(|host| host.hba().file_mentions(id));
+    if hosting.has_rules(id) || is_in_file.transpose()? == Some(true) {
         left.push("HBA rules".to_owned());
     }
     let sessions: i64 = sqlx::query_scalar(
         "SELECT count(*) FROM pg_stat_activity WHERE datname = $1 OR usename LIKE $1 || '%'",
     )
     .bind(id.to_string())
-    .fetch_one(host.server())
+    .fetch_one(hosting.server())
     .await?;
     if sessions > 0 {
         left.push(format!("{sessions} sessions"));
@@ -34,7 +35,8 @@ pub(super) async fn prove(context: &Context<'_>) -> StepResult {
             format!("still present: {}", left.join(", ")),
         ));
     }
-    Ok(Outcome::Done(Proof::of(
-        "absence: no role, no database, no HBA rule, no session",
-    )))
+    Ok(Outcome::Done(Proof::of(match hosting.own() {
+        Some(_) => "absence: no role, no database, no HBA rule, no session",
+        None => "absence: no role, no database, no session",
+    })))
 }

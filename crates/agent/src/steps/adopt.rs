@@ -8,7 +8,6 @@ use reeve_database::roles::migrator;
 use reeve_database::scram::verifier;
 use reeve_domain::relocation::evacuation::NOT_IN_ARCHIVE;
 use reeve_host::outcome::{Outcome, Proof, StepResult};
-use reeve_host::stream_cleanup;
 use reeve_proto::v1::step_order::Input;
 use reeve_proto::v1::{DatabaseLoaded, step_report};
 
@@ -23,12 +22,12 @@ const CHANGED_COLLATIONS: &str = "SELECT 'the default collation' FROM pg_catalog
         THEN collversion <> pg_catalog.pg_collation_actual_version(oid) END";
 
 pub(super) async fn adopt(context: &Context<'_>) -> StepResult {
-    let (host, tenant, login) = (context.host, &context.tenant.id, context.login()?);
+    let (hosting, tenant, login) = (context.hosting, &context.tenant.id, context.login()?);
     let Some(Input::AdoptDatabase(order)) = context.input else {
         return Err(Error::permanent("BAD_ORDER", "it lacks the step's input"));
     };
-    if let Some(services) = context.backups {
-        services.pitr.note_adopted(tenant);
+    if let Some(pitr) = context.backups.and_then(|services| services.pitr.as_ref()) {
+        pitr.note_adopted(tenant);
     }
     let absent = || {
         Error::permanent(
@@ -36,7 +35,7 @@ pub(super) async fn adopt(context: &Context<'_>) -> StepResult {
             "the WAL archive has no complete database of this tenant",
         )
     };
-    if provision::comment(host.server(), tenant.as_str())
+    if provision::comment(hosting.server(), tenant.as_str())
         .await?
         .as_deref()
         != Some(READY)
@@ -45,11 +44,11 @@ pub(super) async fn adopt(context: &Context<'_>) -> StepResult {
     }
     // A database is created empty, before it is migrated or a loaded one is swapped in.
     let (schema_version, schema_checksum) =
-        reeve_database::backup::schema_of(host.server(), tenant.as_str()).await?;
+        reeve_database::backup::schema_of(hosting.server(), tenant.as_str()).await?;
     if order.has_schema && schema_version == 0 {
         return Err(absent());
     }
-    let mut session = reeve_database::backup::dump_session(host.server(), tenant.as_str()).await?;
+    let mut session = reeve_database::backup::dump_session(hosting.server(), tenant.as_str()).await?;
     let changed: Option<String> = sqlx::query_scalar(CHANGED_COLLATIONS)
         .fetch_optional(&mut session)
         .await?;
@@ -65,13 +64,13 @@ pub(super) async fn adopt(context: &Context<'_>) -> StepResult {
 
     // A move or a migration may have been under way.
     relocate::unfreeze(context).await?;
-    migrator::disable(host.server(), tenant).await?;
-    stream_cleanup::remove(host, tenant).await?;
+    migrator::disable(hosting.server(), tenant).await?;
+    hosting.remove_streams(tenant).await?;
     let (ending, verifier) = (login.slot.ending(), verifier(&login.password));
-    host.desired_logins().allow(tenant, ending, &verifier)?;
+    hosting.desired_logins().allow(tenant, ending, &verifier)?;
     let role = Ident::role(tenant, ending).quoted();
     let enable = format!("ALTER ROLE {role} LOGIN PASSWORD {}", literal(&verifier));
-    host.server().in_one_transaction("postgres", &[enable]).await?;
+    hosting.server().in_one_transaction("postgres", &[enable]).await?;
     Ok(Outcome::Done(Proof {
         result: Some(step_report::Result::DatabaseLoaded(DatabaseLoaded {
             schema_version,

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use reeve_database::Error;
+use reeve_database::cdc::polling;
 use reeve_database::identifiers::tenants_own;
 use reeve_database::provision::database_settings;
 use reeve_database::roles::migrator;
@@ -31,7 +32,7 @@ const HALF_APPLIED: &str = "HALF_APPLIED";
 const CLEANUP_WAIT: Duration = Duration::from_secs(5);
 
 pub(super) async fn forward(context: &Context<'_>) -> StepResult {
-    database_settings::catch_up(context.host.server(), context.tenant).await?;
+    database_settings::catch_up(context.hosting.server(), context.tenant).await?;
     run(context, false).await
 }
 
@@ -51,7 +52,7 @@ async fn run(context: &Context<'_>, is_undo: bool) -> StepResult {
         return Err(Error::permanent("BAD_ORDER", "it lacks the step's input"));
     };
     let channel = channel(context).await?;
-    let (host, tenant) = (context.host, &context.tenant.id);
+    let (hosting, tenant) = (context.hosting, &context.tenant.id);
     let mut limits = LockLimits {
         timeout: order.lock_timeout.as_ref().and_then(length).unwrap_or_default(),
         retry_for: order.retry_for.as_ref().and_then(length).unwrap_or_default(),
@@ -60,21 +61,21 @@ async fn run(context: &Context<'_>, is_undo: bool) -> StepResult {
         limits.retry_for = CLEANUP_WAIT;
     }
     let report = |note: &str| context.progress.note(note);
-    let mut session = migrator::open(host.server(), tenant).await?;
+    let mut session = migrator::open(hosting.server(), tenant).await?;
     let mut migrator = Migrator {
         context,
         order,
         channel: &channel,
         live: LiveRunner {
             runner: Runner::new(
-                host.server(),
+                hosting.server(),
                 &mut session,
                 tenant,
                 &channel.setup,
                 extensions::Created::default(),
             ),
             tenant,
-            locks: LockRetry::new(host.server(), tenant, limits, &report),
+            locks: LockRetry::new(hosting.server(), tenant, limits, &report),
         },
         lines: Vec::new(),
     };
@@ -83,7 +84,7 @@ async fn run(context: &Context<'_>, is_undo: bool) -> StepResult {
     } else {
         migrator.advance().await
     };
-    migration_role::close(host, tenant, session, result).await
+    migration_role::close(hosting, tenant, session, result).await
 }
 
 struct Migrator<'a> {
@@ -107,10 +108,10 @@ impl Migrator<'_> {
     }
 
     async fn complete(&mut self) -> StepResult {
-        let (host, channel) = (self.context.host, self.channel);
+        let (hosting, channel) = (self.context.hosting, self.channel);
         let is_newest = self.order.target_version as usize == channel.versions.len();
         let warnings =
-            match audited_tables::settle(host.server(), self.session(), &channel.setup, is_newest).await {
+            match audited_tables::settle(hosting.server(), self.session(), &channel.setup, is_newest).await {
                 Ok(warnings) => warnings,
                 Err(error) if self.order.current_version == self.order.target_version => return Err(error),
                 // The new version must be reported first. The next attempt only marks the tables.
@@ -136,7 +137,13 @@ impl Migrator<'_> {
         let ledger = Ledger::read(self.session()).await?;
         let applied = ledger.versions(&self.channel.versions)?;
         let (context, setup) = (self.context, &self.channel.setup);
-        privileges::prepare(context.host.server(), self.session(), &context.tenant.id, setup).await?;
+        privileges::prepare(
+            context.hosting.server(),
+            self.session(),
+            &context.tenant.id,
+            setup,
+        )
+        .await?;
         self.catch_up(&ledger).await?;
         let (version, target) = (applied.version(), self.order.target_version);
         if version != self.order.current_version {
@@ -210,6 +217,7 @@ impl Migrator<'_> {
                 down: None,
                 is_last: false,
             };
+            self.prepare_streams(&change).await?;
             self.live.apply(&change).await?;
             self.lines.push(format!("ran {}", migration.name));
         }
@@ -260,6 +268,7 @@ impl Migrator<'_> {
         if change.down.is_none() {
             self.prepare_extensions(&[change.migration]).await?;
         }
+        self.prepare_streams(change).await?;
         match checkpoint {
             Some(left) if may_resume(&left) => self.live.resume(change, left).await?,
             Some(left) if left.is_half_applied() => {
@@ -299,6 +308,7 @@ impl Migrator<'_> {
                 down: None,
                 is_last: false,
             };
+            self.prepare_streams(&change).await?;
             let skipped = match is_newest {
                 true => self.live.apply(&change).await.map(|()| None)?,
                 false => self.live.apply_if_possible(&change).await?,
@@ -311,15 +321,20 @@ impl Migrator<'_> {
         Ok(())
     }
 
+    async fn prepare_streams(&mut self, change: &Change<'_>) -> Result<(), Error> {
+        let (server, tenant) = (self.context.hosting.server(), &self.context.tenant.id);
+        polling::migration::prepare(server, tenant, Some(change.script())).await
+    }
+
     async fn prepare_extensions(&mut self, migrations: &[&Migration]) -> Result<(), Error> {
         let Context {
-            host,
+            hosting,
             tenant,
             allowed,
             ..
         } = self.context;
         let created = extensions::prepare(
-            host.server(),
+            hosting.server(),
             &tenant.id,
             &allowed.extensions,
             &self.channel.setup,

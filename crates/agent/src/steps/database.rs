@@ -9,8 +9,8 @@ use super::Context;
 
 /// Creates the database, revokes all privileges from PUBLIC, and grants the tenant what it needs.
 pub(crate) async fn create(context: &Context<'_>) -> StepResult {
-    let (host, tenant) = (context.host, context.tenant);
-    if provision::comment(host.server(), tenant.id.as_str())
+    let (hosting, tenant) = (context.hosting, context.tenant);
+    if provision::comment(hosting.server(), tenant.id.as_str())
         .await?
         .as_deref()
         == Some(READY)
@@ -20,21 +20,23 @@ pub(crate) async fn create(context: &Context<'_>) -> StepResult {
         )));
     }
     // A standby cannot admit the dump role when it takes the first backup.
-    let warnings = provision::create_database(host.server(), tenant, host.members().has_standbys()).await?;
+    let warnings = provision::create_database(hosting.server(), tenant, hosting.has_standbys()).await?;
     let proof = Proof::of("database: created, closed to PUBLIC, default privileges set");
     Ok(Outcome::Done(proof.with_warnings(&warnings)))
 }
 
 /// Drops the database and its side databases, and terminates their sessions.
 pub(super) async fn drop(context: &Context<'_>) -> StepResult {
-    let (host, tenant) = (context.host, context.tenant);
-    SideDatabase::drop_all(host.server(), &tenant.id).await?;
-    if !provision::exists(host.server(), &tenant.id).await? {
+    let (hosting, tenant) = (context.hosting, context.tenant);
+    SideDatabase::drop_all(hosting.server(), &tenant.id).await?;
+    if !provision::exists(hosting.server(), &tenant.id).await? {
         return Ok(Outcome::AlreadyTrue(Proof::of("database: does not exist")));
     }
     // A slot that is in use would stop even FORCE.
-    stream_cleanup::drop_slots(host, Some(tenant.id.as_str())).await?;
-    stream_cleanup::let_standbys_drop_copies(host).await;
-    provision::drop_database(host.server(), &tenant.id).await?;
+    hosting.drop_slots(Some(tenant.id.as_str())).await?;
+    if let Some(host) = hosting.own() {
+        stream_cleanup::let_standbys_drop_copies(host).await;
+    }
+    provision::drop_database(hosting.server(), &tenant.id).await?;
     Ok(Outcome::Done(Proof::of("database: dropped")))
 }

@@ -11,7 +11,7 @@ use reeve_database::schema::ledger::{Ledger, Versions};
 use reeve_database::schema::objects::{Expected, Objects};
 use reeve_database::schema::{Channel, pending, templates};
 use reeve_database::scram::random_password;
-use reeve_database::tenant::{Slot, TenantSpec, shadow_id};
+use reeve_database::tenant::{Slot, TenantSpec};
 use reeve_domain::migration::drift::DIFFERENCES_MAX;
 use reeve_host::outcome::{Outcome, Proof, StepResult};
 use reeve_proto::v1;
@@ -32,7 +32,7 @@ pub(super) async fn forward(context: &Context<'_>) -> StepResult {
     };
     let (channel, version) = (channel(context).await?, order.version);
     let expected = expected(context, &channel, order).await?;
-    let found = Objects::read(context.host.server(), &context.tenant.id, &channel.setup).await?;
+    let found = Objects::read(context.hosting.server(), &context.tenant.id, &channel.setup).await?;
     let mut ignored = expected.of_seeds.clone();
     for objects in [&found, &expected.objects] {
         ignored.extend(objects.matching(&channel.drift_ignore));
@@ -57,7 +57,7 @@ pub(super) async fn forward(context: &Context<'_>) -> StepResult {
 }
 
 pub(super) async fn undo(context: &Context<'_>) -> StepResult {
-    let spec = shadow_spec(context.tenant);
+    let spec = shadow_spec(context);
     drop_shadow(&of_shadow(context, &spec, None)).await?;
     Ok(Outcome::Done(Proof::of("no shadow database is left")))
 }
@@ -72,7 +72,7 @@ async fn expected(
         return Ok(cached.clone());
     }
     let expanded = templates::expand(channel, version as usize)?;
-    let spec = shadow_spec(context.tenant);
+    let spec = shadow_spec(context);
     let login = Login {
         slot: Slot::A,
         password: random_password(),
@@ -97,12 +97,15 @@ async fn expected(
 async fn build(shadow: &Context<'_>, channel: &Channel, order: &v1::CheckDrift) -> Result<Expected, Error> {
     roles::create(shadow).await?;
     database::create(shadow).await?;
-    hba::open(shadow).await?;
+    // On an external server the migration role has a CONNECT of its own.
+    if shadow.hosting.own().is_some() {
+        hba::open(shadow).await?;
+    }
     // In a group with standbys, a change of the registry's allowlists removes the shadow's HBA rule.
-    let opened = migrator::open(shadow.host.server(), &shadow.tenant.id).await;
+    let opened = migrator::open(shadow.hosting.server(), &shadow.tenant.id).await;
     let mut session = opened.map_err(|error| Error::retry(error.code(), &error))?;
     let result = apply(shadow, &mut session, channel, order).await;
-    migration_role::close(shadow.host, &shadow.tenant.id, session, result).await
+    migration_role::close(shadow.hosting, &shadow.tenant.id, session, result).await
 }
 
 async fn apply(
@@ -136,11 +139,11 @@ async fn apply(
         file.apply(&mut runner).await?;
         shadow.progress.keep_alive();
     }
-    let mut objects = Objects::read(shadow.host.server(), &shadow.tenant.id, &channel.setup).await?;
+    let mut objects = Objects::read(shadow.hosting.server(), &shadow.tenant.id, &channel.setup).await?;
     let mut changed = [BTreeSet::new(), BTreeSet::new()];
     for (files, changed) in [repeatables, seeds].into_iter().zip(&mut changed) {
         apply_unversioned(&mut runner, &ledger, files, false).await?;
-        let after = Objects::read(shadow.host.server(), &shadow.tenant.id, &channel.setup).await?;
+        let after = Objects::read(shadow.hosting.server(), &shadow.tenant.id, &channel.setup).await?;
         *changed = after.unequal(&objects);
         objects = after;
     }
@@ -158,15 +161,15 @@ async fn drop_shadow(shadow: &Context<'_>) -> Result<(), Error> {
     roles::drop(shadow).await.map(drop)
 }
 
-fn shadow_spec(tenant: &TenantSpec) -> TenantSpec {
+fn shadow_spec(context: &Context<'_>) -> TenantSpec {
     TenantSpec {
-        id: shadow_id(),
+        id: context.hosting.server().shadow_id(),
         allowlist: Vec::new(),
         active_slot: Slot::A,
         credential_version: 1,
         // What it holds is cached for all tenants of the channel.
         database_settings: Default::default(),
-        ..tenant.clone()
+        ..context.tenant.clone()
     }
 }
 

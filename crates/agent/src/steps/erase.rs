@@ -44,7 +44,7 @@ async fn from_server(context: &Context<'_>, id: TenantId) -> Result<String, Erro
         ..*context
     };
     let before = databases(&context).await?;
-    if context.host.hba().allowlist_of(&tenant.id).is_some() {
+    if context.hosting.has_rules(&tenant.id) {
         hba::close(&context).await?;
     }
     database::drop(&context).await?;
@@ -65,5 +65,5 @@ async fn from_server(context: &Context<'_>, id: TenantId) -> Result<String, Erro
 
 async fn databases(context: &Context<'_>) -> Result<Vec<String>, Error> {
     let names = sqlx::query_scalar(DATABASES).bind(context.tenant.id.as_str());
-    Ok(names.fetch_all(context.host.server()).await?)
+    Ok(names.fetch_all(context.hosting.server()).await?)
 }

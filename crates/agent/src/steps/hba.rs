@@ -1,4 +1,6 @@
 //! Adds, changes and removes a tenant's HBA rules, and terminates the sessions that they no longer allow.
+//!
+//! An external server has no HBA rules of Reeve's. There the same steps grant and revoke `CONNECT`.
 
 use reeve_database::identifiers::{Ident, RoleSuffix, literal};
 use reeve_database::logins::roles;
@@ -10,16 +12,21 @@ use reeve_database::{Error, Statement};
 use reeve_domain::TenantId;
 use reeve_host::Host;
 use reeve_host::outcome::{Outcome, Proof, StepResult};
-use reeve_host::sessions::{TerminationProgress, end_all_of, wait_for_connecting_backends};
+use reeve_host::sessions::{TerminationProgress, wait_for_connecting_backends};
 
 use super::Context;
+use crate::hosting::{Hosting, MAY_END};
 
 /// The most networks that the `ENDS_ALL` error lists.
 const NAMED_MAX: usize = 4;
 
 /// Writes the tenant's HBA rules, which admit its own logins over TLS from its allowlist.
 pub(super) async fn open(context: &Context<'_>) -> StepResult {
-    let (host, tenant) = (context.host, context.tenant);
+    let tenant = context.tenant;
+    let host = match context.hosting {
+        Hosting::Own(host) => host,
+        Hosting::External(external) => return external.admission().open(&tenant.id).await,
+    };
     let had_rules = host.hba().allowlist_of(&tenant.id).as_ref() == Some(&tenant.allowlist);
     // The rules may be on disk but not loaded, so they are always written, reloaded and probed.
     host.hba()
@@ -36,15 +43,19 @@ pub(super) async fn open(context: &Context<'_>) -> StepResult {
 /// Changes the allowlist. Without `ends_all`, refuses a change that would disconnect all of the tenant's services. No
 /// probe would notice that mistake, because the agent's own address is always allowed.
 pub(super) async fn change(context: &Context<'_>) -> StepResult {
-    if !context.ends_all {
-        require_one_allowed(&open_sessions(context.host, context.tenant).await?)?;
+    if let Some(host) = context.hosting.own().filter(|_| !context.ends_all) {
+        require_one_allowed(&open_sessions(host, context.tenant).await?)?;
     }
     set(context).await
 }
 
 /// Sets the allowlist, and terminates the sessions that it does not allow.
 pub(super) async fn set(context: &Context<'_>) -> StepResult {
-    let (host, tenant) = (context.host, context.tenant);
+    let (Some(host), tenant) = (context.hosting.own(), context.tenant) else {
+        return Ok(Outcome::AlreadyTrue(Proof::of(
+            "no allowlist: the provider decides which addresses may connect",
+        )));
+    };
     host.hba()
         .set_allowlist(&tenant.id, Some(tenant.allowlist.clone()))
         .await?;
@@ -141,40 +152,49 @@ async fn end_forbidden_sessions(host: &Host, tenant: &TenantSpec) -> Result<u64,
 
 /// Removes the tenant's HBA rules, disables its logins, and terminates its sessions.
 pub(super) async fn close(context: &Context<'_>) -> StepResult {
-    let (host, tenant) = (context.host, context.tenant);
-    let had_rules = host.hba().allowlist_of(&tenant.id).is_some();
+    let (hosting, tenant) = (context.hosting, context.tenant);
+    let had_rules = hosting.has_rules(&tenant.id);
     // Disable the logins and terminate the sessions even if this fails. Its error is returned afterwards.
-    let removed = host.hba().set_allowlist(&tenant.id, None).await;
-    host.desired_logins().revoke_all(&tenant.id)?;
+    let (what, removed) = match hosting {
+        Hosting::Own(host) => (
+            "HBA rules: removed",
+            host.hba().set_allowlist(&tenant.id, None).await,
+        ),
+        Hosting::External(external) => ("CONNECT: revoked", external.admission().close(&tenant.id).await),
+    };
+    hosting.desired_logins().revoke_all(&tenant.id)?;
     // Terminate sessions first: one that has locked its own role's row would block `ALTER ROLE` indefinitely.
-    let mut ended = end_sessions(host, &tenant.id).await?;
-    let roles = tenant_roles::existing(host.server(), &tenant.id).await?;
+    let mut ended = end_sessions(hosting, &tenant.id).await?;
+    let roles = tenant_roles::existing(hosting.server(), &tenant.id).await?;
     let statements: Vec<Statement> = logins(&tenant.id)
         .iter()
         .filter(|login| roles.iter().any(|role| role == login.as_str()))
         .map(|login| format!("ALTER ROLE {} NOLOGIN PASSWORD NULL", login.quoted()))
         .collect();
-    host.server().in_one_transaction("postgres", &statements).await?;
-    ended += end_sessions(host, &tenant.id).await?;
+    hosting
+        .server()
+        .in_one_transaction("postgres", &statements)
+        .await?;
+    ended += end_sessions(hosting, &tenant.id).await?;
     removed?;
     match had_rules || ended > 0 {
         true => Ok(Outcome::Done(Proof::of(format!(
-            "HBA rules: removed, logins disabled, {ended} sessions terminated"
+            "{what}, logins disabled, {ended} sessions terminated"
         )))),
-        false => Ok(Outcome::AlreadyTrue(Proof::of(
-            "HBA rules: removed, no sessions remain",
-        ))),
+        false => Ok(Outcome::AlreadyTrue(Proof::of(format!(
+            "{what}, no sessions remain"
+        )))),
     }
 }
 
 /// Undoes `close`: enables the active login again, and writes the tenant's HBA rules.
 pub(super) async fn reopen(context: &Context<'_>) -> StepResult {
-    let (host, tenant, login) = (context.host, &context.tenant.id, context.login()?);
+    let (hosting, tenant, login) = (context.hosting, &context.tenant.id, context.login()?);
     let (ending, verifier) = (login.slot.ending(), verifier(&login.password));
-    host.desired_logins().allow(tenant, ending, &verifier)?;
+    hosting.desired_logins().allow(tenant, ending, &verifier)?;
     let role = Ident::role(tenant, ending).quoted();
     let enable = format!("ALTER ROLE {role} LOGIN PASSWORD {}", literal(&verifier));
-    host.server().in_one_transaction("postgres", &[enable]).await?;
+    hosting.server().in_one_transaction("postgres", &[enable]).await?;
     open(context).await
 }
 
@@ -184,24 +204,25 @@ fn logins(tenant: &TenantId) -> [Ident; 3] {
 }
 
 /// Terminates every session of the tenant's roles, and every session in its database.
-async fn end_sessions(host: &Host, tenant: &TenantId) -> Result<u64, Error> {
+async fn end_sessions(hosting: &Hosting, tenant: &TenantId) -> Result<u64, Error> {
+    let query = format!(
+        "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE pid <> pg_backend_pid() AND {MAY_END} \
+         AND (datname = $1 OR (usename = $1 OR usename LIKE $2) AND usesysid IN {{our_roles}})"
+    );
     let mut progress = TerminationProgress::default();
     let ended = loop {
-        let found = sqlx::query(
-            "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
-             WHERE (datname = $1 OR usename = $1 OR usename LIKE $2) AND pid <> pg_backend_pid()",
-        )
-        .bind(tenant.to_string())
-        .bind(format!("{}\\_%", tenant.as_str().replace('_', "\\_")))
-        .fetch_all(host.server())
-        .await?;
+        let found = sqlx::query(hosting.server().fill(&query))
+            .bind(tenant.to_string())
+            .bind(format!("{}\\_%", tenant.as_str().replace('_', "\\_")))
+            .fetch_all(hosting.server())
+            .await?;
         if let Some(ended) = progress.record("of the tenant", found.len() as u64).await? {
             break ended;
         }
     };
     let mut all = logins(tenant).to_vec();
-    all.extend(roles::of_tenant(host.server(), tenant).await?);
-    end_all_of(host, &all).await?;
+    all.extend(roles::of_tenant(hosting.server(), tenant).await?);
+    hosting.end_all_of(&all).await?;
     Ok(ended)
 }
 

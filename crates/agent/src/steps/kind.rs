@@ -9,6 +9,8 @@ use reeve_domain::tenant::database_settings;
 use reeve_proto::v1::load_database::Source;
 use reeve_proto::v1::step_order::Input;
 
+use crate::hosting::Hosting;
+
 /// A step that this agent supports. An order's name is parsed into it once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StepKind {
@@ -104,6 +106,11 @@ impl StepKind {
 
     pub fn spec(self) -> StepSpec {
         self.spec
+    }
+
+    /// A spare agent runs nothing.
+    pub fn runs_on(self, hosting: &Hosting) -> RunsOn {
+        hosting.own().map_or(RunsOn::Primary, |_| self.spec.runs_on)
     }
 
     /// An import may run the channel's files in the tenant's own database, which is not in use yet.

@@ -56,9 +56,9 @@ pub(crate) async fn migrate(context: &Context<'_>) -> StepResult {
     let channel = templates::expand(&channel, target)?.map_or(channel.clone(), Arc::new);
     let progress = loop {
         database::create(context).await?;
-        let mut session = migrator::open(context.host.server(), &context.tenant.id).await?;
+        let mut session = migrator::open(context.hosting.server(), &context.tenant.id).await?;
         let result = apply_versions(context, &mut session, &channel, target).await;
-        match migration_role::close(context.host, &context.tenant.id, session, result).await? {
+        match migration_role::close(context.hosting, &context.tenant.id, session, result).await? {
             Some(progress) => break progress,
             // A half-applied file cannot be resumed. The tenant has never been active, so starting over loses nothing.
             None => database::drop(context).await?,
@@ -76,15 +76,15 @@ pub(crate) async fn migrate(context: &Context<'_>) -> StepResult {
 /// Loads the seed files, then verifies that the tenant's login can use the database.
 pub(super) async fn seed(context: &Context<'_>) -> StepResult {
     let channel = channel(context).await?;
-    let (host, tenant) = (context.host, context.tenant);
+    let (hosting, tenant) = (context.hosting, context.tenant);
     let mut progress = Progress::default();
     if !channel.seeds.is_empty() || !channel.earlier.is_empty() {
-        let mut session = migrator::open(host.server(), &tenant.id).await?;
+        let mut session = migrator::open(hosting.server(), &tenant.id).await?;
         let result = apply_seeds(context, &mut session, &channel).await;
-        progress = migration_role::close(host, &tenant.id, session, result).await?;
+        progress = migration_role::close(hosting, &tenant.id, session, result).await?;
     }
     let login = Ident::role(&tenant.id, tenant.active_slot.ending());
-    privileges::verify(host.server(), &tenant.id, &login, &channel.setup).await?;
+    privileges::verify(hosting.server(), &tenant.id, &login, &channel.setup).await?;
     let proof = Proof::of(format!(
         "seed: {} files, {} applied now",
         channel.seeds.len(),
@@ -127,7 +127,7 @@ async fn apply_versions(
     progress.applied += pending.len();
     privileges::grant(session, &channel.setup).await?;
     progress.warnings =
-        audited_tables::settle(context.host.server(), session, &channel.setup, is_newest).await?;
+        audited_tables::settle(context.hosting.server(), session, &channel.setup, is_newest).await?;
     Ok(Some(progress))
 }
 
@@ -200,9 +200,9 @@ pub(super) async fn runner<'a>(
         .chain(&channel.start_callbacks)
         .chain(files)
         .collect();
-    privileges::prepare(context.host.server(), session, tenant, &channel.setup).await?;
+    privileges::prepare(context.hosting.server(), session, tenant, &channel.setup).await?;
     let created = extensions::prepare(
-        context.host.server(),
+        context.hosting.server(),
         tenant,
         &context.allowed.extensions,
         &channel.setup,
@@ -210,7 +210,7 @@ pub(super) async fn runner<'a>(
     )
     .await?;
     Ok(Runner::new(
-        context.host.server(),
+        context.hosting.server(),
         session,
         tenant,
         &channel.setup,

@@ -24,6 +24,7 @@ mod relocate;
 mod roles;
 mod rotate;
 mod run_command;
+mod shared_probe;
 mod standbys;
 
 pub(crate) use self::relocate::FROZEN;
@@ -39,18 +40,18 @@ use reeve_database::progress::Progress;
 use reeve_database::schema::Channel;
 use reeve_database::tenant::TenantSpec;
 use reeve_domain::operation::Goal;
-use reeve_host::Host;
 use reeve_host::outcome::{Outcome, Proof, StepResult};
 use reeve_proto::v1::step_order;
 
 use crate::credentials::{CredentialSelector, Login};
+use crate::hosting::Hosting;
 
 #[cfg(feature = "mutants")]
 pub use self::escape_probe::refused_statements;
 
 /// What a step works with.
 pub struct Context<'a> {
-    pub host: &'a Host,
+    pub hosting: &'a Hosting,
     pub tenant: &'a TenantSpec,
     pub login: Option<&'a Login>,
     /// The agent's own migration folders, by channel.

@@ -1,22 +1,24 @@
 //! The steps of a move that run on the group that the tenant leaves: `freeze_writes`, `confirm_freeze` and
 //! `retire_database`.
+//!
+//! An own server goes on serving reads. An external server cannot refuse only writes, so there the tenant is closed.
 
 use std::time::Duration;
 
 use reeve_database::backup::side::SideDatabase;
 use reeve_database::identifiers::{Ident, RoleSuffix, literal, quoted};
 use reeve_database::provision::{self, database_settings};
-use reeve_database::{Error, Statement, freeze};
+use reeve_database::{Capability, Error, Server, Statement, freeze};
 use reeve_domain::TenantId;
 use reeve_host::catalog_edits::RESTORE_SEQUENCE_FUNCTIONS;
 use reeve_host::outcome::{Outcome, Proof, StepResult};
 use reeve_host::sessions::POLL_INTERVAL;
-use reeve_host::sessions::personal_logins;
-use reeve_host::{Host, stream_cleanup};
 use reeve_proto::v1::step_order::Input;
 use tokio::time::Instant;
 
 use super::Context;
+use crate::hosting::{Hosting, MAY_END};
+use crate::logins::disable;
 
 /// The comment on a frozen login. With it, the isolation check accepts the read-only default.
 pub(crate) const FROZEN: &str = "reeve: read-only for a move";
@@ -44,13 +46,19 @@ const END_EARLIER: &str = "SELECT count(*), count(CASE WHEN state = 'idle' OR $3
 const END_EARLIER_TRANSACTIONS: &str = "SELECT count(*), count(CASE WHEN $3 THEN pg_terminate_backend(pid) END) \
     FROM pg_stat_activity WHERE datname::text = ANY ($1) AND left(usename, 14) = datname AND xact_start < $2::timestamptz";
 
+/// The schemas on which the account can grant privileges.
+const OWNED_SCHEMAS: &str = "SELECT nspname::text FROM pg_namespace WHERE pg_has_role(nspowner, 'USAGE')";
+
 /// Afterwards no write can commit, except those that `confirm_freeze` looks for.
 pub(super) async fn freeze(context: &Context<'_>) -> StepResult {
-    let (host, tenant) = (context.host, &context.tenant.id);
+    let (hosting, tenant) = (context.hosting, &context.tenant.id);
+    if let Some(external) = hosting.external() {
+        return external.admission().freeze(tenant).await;
+    }
     // If the account cannot freeze the database, this fails before anything has changed.
-    let refuse_ddl = freeze::refuse_ddl(host.server())?;
-    set_read_only(host, tenant, true).await?;
-    personal_logins::disable_writers(host, tenant).await?;
+    let refuse_ddl = freeze::refuse_ddl(hosting.server())?;
+    set_read_only(hosting, tenant, true).await?;
+    disable::writers(hosting, tenant).await?;
 
     let mut guards = vec![
         RESTORE_SEQUENCE_FUNCTIONS.to_owned(),
@@ -64,14 +72,16 @@ pub(super) async fn freeze(context: &Context<'_>) -> StepResult {
             Ident::of(tenant).quoted()
         ));
     }
-    host.server()
+    hosting
+        .server()
         .execute_ending_blockers(tenant.as_str(), &guards)
         .await?;
     // An earlier session may be creating a table.
-    end_earlier_sessions(host, tenant).await?;
+    end_earlier_sessions(hosting, tenant).await?;
 
     // The set of tables is final now. A read-only default can be overridden, as `BEGIN READ WRITE` does, and a trigger cannot.
-    host.server()
+    hosting
+        .server()
         .execute_ending_blockers(tenant.as_str(), &[freeze::refuse_writes()])
         .await?;
     Ok(Outcome::Done(Proof::of(
@@ -86,29 +96,33 @@ pub(super) async fn freeze(context: &Context<'_>) -> StepResult {
 /// `EXPLAIN ANALYZE CREATE TABLE … TABLESPACE … AS` gets past the freeze, and PostgreSQL has no way to refuse it. Where a
 /// function could run it, the logins stay closed from here until the switch, or until `unfreeze`.
 pub(super) async fn confirm_freeze(context: &Context<'_>) -> StepResult {
-    let (host, tenant) = (context.host, &context.tenant.id);
+    let (hosting, tenant) = (context.hosting, &context.tenant.id);
+    if let Some(external) = hosting.external() {
+        return external.admission().confirm_freeze(tenant).await;
+    }
     // One may have been enabled just as the freeze began.
-    personal_logins::disable_writers(host, tenant).await?;
-    let mut session = host.server().control(tenant.as_str()).await?;
+    disable::writers(hosting, tenant).await?;
+    let mut session = hosting.server().control(tenant.as_str()).await?;
     let mut statements = vec![freeze::REFUSE_SEQUENCES.to_owned()];
     if freeze::is_of_0_2(&mut session).await? {
         statements.extend([
             RESTORE_SEQUENCE_FUNCTIONS.to_owned(),
-            freeze::convert_0_2(host.server())?,
+            freeze::convert_0_2(hosting.server())?,
         ]);
     }
-    host.server()
+    hosting
+        .server()
         .execute_ending_blockers(tenant.as_str(), &statements)
         .await?;
     if sqlx::query_scalar(HAS_DEFINER_FUNCTIONS)
         .fetch_one(&mut session)
         .await?
     {
-        set_connection_limit(host, tenant, 0).await?;
-        end_earlier_sessions(host, tenant).await?;
+        set_connection_limit(hosting, tenant, 0).await?;
+        end_earlier_sessions(hosting, tenant).await?;
     }
     // PostgreSQL checks the privilege to call `nextval` when a statement starts, or once in a transaction.
-    end_earlier(host, END_EARLIER_TRANSACTIONS, &[tenant.to_string()]).await?;
+    end_earlier(hosting, END_EARLIER_TRANSACTIONS, &[tenant.to_string()]).await?;
     let changes = freeze::changes(&mut session).await?;
     if !changes.is_empty() {
         let why = format!("{} while the database was copied", changes.join(", "));
@@ -119,37 +133,42 @@ pub(super) async fn confirm_freeze(context: &Context<'_>) -> StepResult {
     )))
 }
 
-async fn set_connection_limit(host: &Host, tenant: &TenantId, limit: u32) -> Result<(), Error> {
+async fn set_connection_limit(hosting: &Hosting, tenant: &TenantId, limit: u32) -> Result<(), Error> {
     let statements =
         logins(tenant).map(|login| format!("ALTER ROLE {} CONNECTION LIMIT {limit}", login.quoted()));
-    host.server()
+    hosting
+        .server()
         .execute_ending_blockers("postgres", &statements)
         .await
 }
 
 pub(super) async fn unfreeze(context: &Context<'_>) -> StepResult {
-    let (host, tenant) = (context.host, &context.tenant.id);
-    if provision::exists(host.server(), tenant).await? {
+    let (hosting, tenant) = (context.hosting, &context.tenant.id);
+    if let Some(external) = hosting.external() {
+        return external.admission().unfreeze(tenant).await;
+    }
+    if provision::exists(hosting.server(), tenant).await? {
         let mut statements = vec![RESTORE_SEQUENCE_FUNCTIONS.to_owned(), freeze::remove()];
         if context.tenant.large_objects {
             statements.push(format!(
                 "GRANT EXECUTE ON FUNCTION {CHANGE_LARGE_OBJECTS} TO PUBLIC"
             ));
         }
-        host.server()
+        hosting
+            .server()
             .execute_ending_blockers(tenant.as_str(), &statements)
             .await?;
-        database_settings::catch_up(context.host.server(), context.tenant).await?;
+        database_settings::catch_up(context.hosting.server(), context.tenant).await?;
     }
-    set_read_only(host, tenant, false).await?;
-    set_connection_limit(host, tenant, context.tenant.connection_limit).await?;
+    set_read_only(hosting, tenant, false).await?;
+    set_connection_limit(hosting, tenant, context.tenant.connection_limit).await?;
     Ok(Outcome::Done(Proof::of(
         "PostgreSQL accepts the tenant's writes again",
     )))
 }
 
 /// A session keeps the defaults that it began with, so the earlier ones are ended.
-async fn set_read_only(host: &Host, tenant: &TenantId, is_on: bool) -> Result<(), Error> {
+async fn set_read_only(hosting: &Hosting, tenant: &TenantId, is_on: bool) -> Result<(), Error> {
     let comment = if is_on { literal(FROZEN) } else { "NULL".to_owned() };
     let mut statements = Vec::new();
     for login in logins(tenant).iter().map(Ident::quoted) {
@@ -159,28 +178,29 @@ async fn set_read_only(host: &Host, tenant: &TenantId, is_on: bool) -> Result<()
         }));
         statements.push(format!("COMMENT ON ROLE {login} IS {comment}"));
     }
-    host.server()
+    hosting
+        .server()
         .execute_ending_blockers("postgres", &statements)
         .await?;
-    end_earlier_sessions(host, tenant).await
+    end_earlier_sessions(hosting, tenant).await
 }
 
-async fn end_earlier_sessions(host: &Host, tenant: &TenantId) -> Result<(), Error> {
+async fn end_earlier_sessions(hosting: &Hosting, tenant: &TenantId) -> Result<(), Error> {
     let names = logins(tenant).map(|login| login.as_str().to_owned());
-    end_earlier(host, END_EARLIER, &names).await
+    end_earlier(hosting, END_EARLIER, &names).await
 }
 
 /// Repeats `query` until it counts nothing.
-async fn end_earlier(host: &Host, query: &'static str, names: &[String]) -> Result<(), Error> {
+async fn end_earlier(hosting: &Hosting, query: &'static str, names: &[String]) -> Result<(), Error> {
     let now: String = sqlx::query_scalar("SELECT clock_timestamp()::text")
-        .fetch_one(host.server())
+        .fetch_one(hosting.server())
         .await?;
     let began = Instant::now();
     loop {
         let end = sqlx::query_scalar(query).bind(names).bind(&now);
         let left: i64 = end
             .bind(began.elapsed() >= GRACE)
-            .fetch_one(host.server())
+            .fetch_one(hosting.server())
             .await?;
         if left == 0 {
             return Ok(());
@@ -195,39 +215,33 @@ fn logins(tenant: &TenantId) -> [Ident; 2] {
 
 /// Keeps the database under another name, and makes all kept ones independent of the tenant's roles.
 pub(super) async fn retire(context: &Context<'_>) -> StepResult {
-    let (host, tenant) = (context.host, &context.tenant.id);
+    let (hosting, tenant) = (context.hosting, &context.tenant.id);
     let Some(Input::RetireDatabase(order)) = context.input else {
         return Err(Error::permanent("BAD_ORDER", "it lacks the step's input"));
     };
-    let kept = SideDatabase::new(host.server(), tenant, &order.keep_as)?;
-    if provision::exists(host.server(), tenant).await? {
-        stream_cleanup::drop_slots(host, Some(tenant.as_str())).await?;
-        let end =
-            sqlx::query("SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE datname = $1");
-        end.bind(tenant.as_str()).execute(host.server()).await?;
+    let kept = SideDatabase::new(hosting.server(), tenant, &order.keep_as)?;
+    if provision::exists(hosting.server(), tenant).await? {
+        hosting.drop_slots(Some(tenant.as_str())).await?;
+        let end = sqlx::query(hosting.server().fill(&format!(
+            "SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE datname = $1 AND {MAY_END}"
+        )));
+        end.bind(tenant.as_str()).execute(hosting.server()).await?;
         let rename = format!(
             "ALTER DATABASE {} RENAME TO {}",
             quoted(tenant.as_str()),
             quoted(kept.name())
         );
-        host.server()
+        hosting
+            .server()
             .execute_ending_blockers("postgres", &[rename])
             .await?;
     }
-    let roles: Vec<String> = provision::tenant_roles::existing(host.server(), tenant)
-        .await?
-        .iter()
-        .map(|role| quoted(role))
-        .collect();
-    let roles = roles.join(", ");
-    let disown: [Statement; 2] = [
-        format!("REASSIGN OWNED BY {roles} TO ctl_owner"),
-        format!("DROP OWNED BY {roles}"),
-    ];
-    let names = sqlx::query_scalar(
-        "SELECT datname::text FROM pg_database WHERE datname ~ ('^' || $1 || '_old_[0-9a-f]{16}$')",
-    );
-    let names: Vec<String> = names.bind(tenant.as_str()).fetch_all(host.server()).await?;
+    let roles = provision::tenant_roles::existing(hosting.server(), tenant).await?;
+    let names = sqlx::query_scalar(hosting.server().fill(
+        "SELECT datname::text FROM pg_database WHERE datname ~ ('^' || $1 || '_old_[0-9a-f]{16}$') \
+         AND oid IN {our_databases}",
+    ));
+    let names: Vec<String> = names.bind(tenant.as_str()).fetch_all(hosting.server()).await?;
     for name in names {
         let allow = |is_on: bool| {
             [format!(
@@ -236,15 +250,17 @@ pub(super) async fn retire(context: &Context<'_>) -> StepResult {
             )]
         };
         if !roles.is_empty() {
-            host.server()
+            hosting
+                .server()
                 .execute_ending_blockers("postgres", &allow(true))
                 .await?;
-            host.server().execute_ending_blockers(&name, &disown).await?;
+            disown(hosting.server(), &name, &roles).await?;
         }
         // The isolation check accepts a database's settings only while the tenant's roles exist.
         let [close] = allow(false);
         let reset = format!("ALTER DATABASE {} RESET ALL", quoted(&name));
-        host.server()
+        hosting
+            .server()
             .execute_ending_blockers("postgres", &[close, reset])
             .await?;
     }
@@ -252,4 +268,20 @@ pub(super) async fn retire(context: &Context<'_>) -> StepResult {
         "the former database is kept as {}",
         kept.name()
     ))))
+}
+
+/// Gives what `roles` own in a kept database to the owner of the databases, and revokes their privileges.
+async fn disown(server: &Server, database: &str, roles: &[String]) -> Result<(), Error> {
+    let owner = quoted(server.owner_role());
+    let mut statements: Vec<Statement> = Vec::new();
+    // Only a superuser may give a function to a role that could not have created it.
+    if !server.capabilities().has(Capability::ActAsAnyRole) {
+        let schemas: Vec<String> = sqlx::query_scalar(OWNED_SCHEMAS)
+            .fetch_all(&mut server.control(database).await?)
+            .await?;
+        let grant = |schema: &String| format!("GRANT CREATE ON SCHEMA {} TO {owner}", quoted(schema));
+        statements.extend(schemas.iter().map(grant));
+    }
+    statements.extend(reeve_database::roles::disown(server, roles, &owner));
+    server.execute_ending_blockers(database, &statements).await
 }

@@ -7,22 +7,23 @@ use reeve_host::outcome::{Outcome, Proof, StepResult};
 use super::Context;
 
 pub(super) async fn create(context: &Context<'_>) -> StepResult {
-    let (host, tenant) = (context.host, context.tenant);
-    if tenant_roles::are_current(host.server(), tenant).await? {
+    let (hosting, tenant) = (context.hosting, context.tenant);
+    if tenant_roles::are_current(hosting.server(), tenant).await? {
         return Ok(Outcome::AlreadyTrue(Proof::of("roles: all five exist")));
     }
     let login = context.login()?;
     let verifier = verifier(&login.password);
-    if !tenant_roles::existing(host.server(), &tenant.id)
+    if !tenant_roles::existing(hosting.server(), &tenant.id)
         .await?
         .is_empty()
     {
         // Left by an earlier credential or an earlier tenant. Nothing depends on them before there is a database.
         drop(context).await?;
     }
-    host.desired_logins()
+    hosting
+        .desired_logins()
         .allow(&tenant.id, login.slot.ending(), &verifier)?;
-    tenant_roles::create(host.server(), tenant, login.slot, &verifier).await?;
+    tenant_roles::create(hosting.server(), tenant, login.slot, &verifier).await?;
     Ok(Outcome::Done(Proof::of(
         "roles: group, owner, two logins, migration role; none has special attributes",
     )))
@@ -30,9 +31,9 @@ pub(super) async fn create(context: &Context<'_>) -> StepResult {
 
 /// Only a role that owns nothing can be dropped, so this proves that too.
 pub(super) async fn drop(context: &Context<'_>) -> StepResult {
-    let (host, tenant) = (context.host, context.tenant);
-    host.desired_logins().revoke_all(&tenant.id)?;
-    Ok(match tenant_roles::remove(host.server(), &tenant.id).await? {
+    let (hosting, tenant) = (context.hosting, context.tenant);
+    hosting.desired_logins().revoke_all(&tenant.id)?;
+    Ok(match tenant_roles::remove(hosting.server(), &tenant.id).await? {
         0 => Outcome::AlreadyTrue(Proof::of("roles: none exist")),
         count => Outcome::Done(Proof::of(format!("roles: {count} dropped"))),
     })

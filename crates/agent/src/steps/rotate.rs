@@ -9,15 +9,15 @@ use std::time::Duration;
 use reeve_database::identifiers::{Ident, literal};
 use reeve_database::scram::verifier;
 use reeve_database::tenant::{Slot, TenantSpec};
-use reeve_database::{Error, Statement};
-use reeve_host::Host;
+use reeve_database::{Capability, Error, Statement};
 use reeve_host::failpoint::{self, Failpoint};
 use reeve_host::outcome::{Outcome, Proof, StepResult};
-use reeve_host::sessions::{POLL_INTERVAL, end_all_of};
+use reeve_host::sessions::POLL_INTERVAL;
 use sqlx::Connection;
 
 use super::{Context, standbys};
 use crate::credentials::Login;
+use crate::hosting::{BLOCKED, Hosting};
 
 /// Attempts to alter a role. Each waits at most 1.5 s for the lock.
 const TRIES_MAX: u32 = 12;
@@ -25,7 +25,8 @@ const LOCK_NOT_AVAILABLE: &str = "55P03";
 /// "tuple concurrently updated": the session that held the row has changed it.
 const CHANGED_MEANWHILE: &str = "XX000";
 /// The SQLSTATEs of a wrong password, and of a role that may not log in.
-const LOGIN_REFUSED: [&str; 2] = ["28P01", "28000"];
+const LOGIN_REFUSED: [&str; 2] = ["28P01", NOT_ADMITTED];
+const NOT_ADMITTED: &str = "28000";
 /// How often the active login's password is reset if a session keeps changing it.
 const RESETS_MAX: u32 = 3;
 
@@ -37,7 +38,7 @@ const END_ALTERING: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_stat_acti
 
 /// Sets the next password on the inactive login, verifies it, and waits for the standbys to replay that.
 pub(super) async fn prepare(context: &Context<'_>) -> StepResult {
-    let (host, tenant, next) = (context.host, context.tenant, context.login()?);
+    let (hosting, tenant, next) = (context.hosting, context.tenant, context.login()?);
     if next.slot == tenant.active_slot {
         return Err(Error::permanent(
             "BAD_ORDER",
@@ -46,19 +47,30 @@ pub(super) async fn prepare(context: &Context<'_>) -> StepResult {
     }
     let role = Ident::role(&tenant.id, next.slot.ending());
     // An interrupted attempt may have saved a verifier's checksum without setting the verifier.
-    let was_set = can_log_in(host, &role).await?
-        && has_saved_verifier(host, &role).await?
-        && host
+    let was_set = can_log_in(hosting, &role).await?
+        && has_saved_verifier(hosting, &role).await? != Some(false)
+        && match hosting
             .as_tenant(&tenant.id, next.slot.ending(), &next.password)
             .await
-            .is_ok();
+        {
+            Ok(_) => true,
+            Err(error) => error.code() == BLOCKED,
+        };
     let mut proof = match was_set {
         true => Proof::of(format!("login {}: accepts the new password", role.as_str())),
         false => set(context, &role, next).await?,
     };
     // A standby that lacks the next password does less harm than a leaked password that stays valid.
     let timeout = (!context.leaked).then_some(context.timeout);
-    let standby_lines = standbys::wait_for_replay(context, timeout, None).await?;
+    let standby_lines = match hosting {
+        Hosting::Own(host) => standbys::wait_for_replay(host, timeout, None).await?,
+        Hosting::External(external) => {
+            external
+                .reader()
+                .wait_for_login(&tenant.id, next, timeout)
+                .await?
+        }
+    };
     proof.lines.extend(standby_lines);
     Ok(match was_set {
         true => Outcome::AlreadyTrue(proof),
@@ -68,7 +80,7 @@ pub(super) async fn prepare(context: &Context<'_>) -> StepResult {
 
 /// Sets the next password on the inactive login, and logs in with it.
 async fn set(context: &Context<'_>, role: &Ident, next: &Login) -> Result<Proof, Error> {
-    let (host, tenant) = (context.host, context.tenant);
+    let (hosting, tenant) = (context.hosting, context.tenant);
     let verifier = verifier(&next.password);
     let name = role.quoted();
     // Remove any settings from when this login was last active.
@@ -85,15 +97,23 @@ async fn set(context: &Context<'_>, role: &Ident, next: &Login) -> Result<Proof,
         ),
     ];
     // Disable it first: its password may have leaked and never been retired.
-    disable(host, role).await?;
-    host.desired_logins()
+    disable(hosting, role).await?;
+    hosting
+        .desired_logins()
         .allow(&tenant.id, next.slot.ending(), &verifier)?;
     failpoint::at("prepare_login", false, Failpoint::WrittenDown).await;
-    alter(host, role, END_ALL, &statements).await?;
+    alter(hosting, role, END_ALL, &statements).await?;
     failpoint::at("prepare_login", false, Failpoint::Set).await;
-    let mut tried = host
-        .as_tenant(&tenant.id, next.slot.ending(), &next.password)
-        .await?;
+    let tried = hosting.as_tenant(&tenant.id, next.slot.ending(), &next.password);
+    let mut tried = match tried.await {
+        Err(error) if error.code() == BLOCKED => {
+            return Ok(Proof::of(format!(
+                "login {}: password set, verified over TLS; the tenant is blocked, so no session was opened",
+                role.as_str()
+            )));
+        }
+        tried => tried?,
+    };
     let (who, database): (String, String) =
         sqlx::query_as("SELECT session_user::text, current_database()::text")
             .fetch_one(&mut tried)
@@ -121,21 +141,21 @@ pub(super) async fn undo_prepare(context: &Context<'_>) -> StepResult {
 }
 
 async fn close(context: &Context<'_>, timeout: Option<Duration>) -> StepResult {
-    let (host, tenant) = (context.host, context.tenant);
+    let (hosting, tenant) = (context.hosting, context.tenant);
     let slot = tenant.active_slot.other();
     let role = Ident::role(&tenant.id, slot.ending());
-    let could_log_in = can_log_in(host, &role).await?;
+    let could_log_in = can_log_in(hosting, &role).await?;
     let in_use = context.login.filter(|login| login.slot == tenant.active_slot);
     if let Some(in_use) = in_use.filter(|_| !context.leaked) {
-        ensure_password(host, tenant, in_use).await?;
+        ensure_password(hosting, tenant, in_use).await?;
     }
-    host.desired_logins().revoke(&tenant.id, slot.ending())?;
-    let ended = disable(host, &role).await?;
+    hosting.desired_logins().revoke(&tenant.id, slot.ending())?;
+    let ended = disable(hosting, &role).await?;
     // Disable a leaked login first, even if the new one does not work.
     if let Some(in_use) = in_use.filter(|_| context.leaked) {
-        ensure_password(host, tenant, in_use).await?;
+        ensure_password(hosting, tenant, in_use).await?;
     }
-    prove_one_is_left(host, tenant).await?;
+    prove_one_is_left(hosting, tenant).await?;
     let mut proof = Proof::of(format!(
         "login {}: disabled, {ended} sessions terminated; {} is the only one",
         role.as_str(),
@@ -143,7 +163,10 @@ async fn close(context: &Context<'_>, timeout: Option<Duration>) -> StepResult {
     ));
     // An unpublished password cannot have opened a session on a standby.
     let former = timeout.map(|_| &role);
-    let standby_lines = standbys::wait_for_replay(context, timeout, former).await?;
+    let standby_lines = match hosting {
+        Hosting::Own(host) => standbys::wait_for_replay(host, timeout, former).await?,
+        Hosting::External(external) => external.reader().wait_for_retirement(&role, timeout).await?,
+    };
     proof.lines.extend(standby_lines);
     Ok(match could_log_in || ended > 0 {
         true => Outcome::Done(proof),
@@ -152,80 +175,88 @@ async fn close(context: &Context<'_>, timeout: Option<Duration>) -> StepResult {
 }
 
 /// Disables a login, and returns how many of its sessions were terminated.
-async fn disable(host: &Host, role: &Ident) -> Result<u64, Error> {
+async fn disable(hosting: &Hosting, role: &Ident) -> Result<u64, Error> {
     let statement = [format!("ALTER ROLE {} NOLOGIN PASSWORD NULL", role.quoted())];
-    let mut ended = alter(host, role, END_ALL, &statement).await?;
-    ended += end(host, role, END_ALL).await?;
-    end_all_of(host, std::slice::from_ref(role)).await?;
+    let mut ended = alter(hosting, role, END_ALL, &statement).await?;
+    ended += end(hosting, role, END_ALL).await?;
+    hosting.end_all_of(std::slice::from_ref(role)).await?;
     // A session may have set a new password before it was terminated.
-    alter(host, role, END_ALL, &statement).await?;
+    alter(hosting, role, END_ALL, &statement).await?;
     Ok(ended)
 }
 
 /// Verifies the active login's password, and resets it if one of its sessions has changed it. Succeeds even if the
 /// password keeps changing: that locks out only the tenant itself, and must not keep the former login enabled.
-async fn ensure_password(host: &Host, tenant: &TenantSpec, in_use: &Login) -> Result<(), Error> {
+async fn ensure_password(hosting: &Hosting, tenant: &TenantSpec, in_use: &Login) -> Result<(), Error> {
     let ending = in_use.slot.ending();
     let role = Ident::role(&tenant.id, ending);
     for _ in 0..RESETS_MAX {
-        if check_password(host, tenant, in_use).await? {
+        if check_password(hosting, tenant, in_use).await? {
             return Ok(());
         }
         let verifier = verifier(&in_use.password);
-        host.desired_logins().allow(&tenant.id, ending, &verifier)?;
+        hosting.desired_logins().allow(&tenant.id, ending, &verifier)?;
         let reset = format!(
             "ALTER ROLE {} LOGIN PASSWORD {}",
             role.quoted(),
             literal(&verifier)
         );
-        alter(host, &role, END_ALTERING, &[reset]).await?;
+        alter(hosting, &role, END_ALTERING, &[reset]).await?;
     }
     Ok(())
 }
 
 /// Logs in, and returns whether the role has the verifier that the agent set. A reached connection limit is no error.
-async fn check_password(host: &Host, tenant: &TenantSpec, login: &Login) -> Result<bool, Error> {
+async fn check_password(hosting: &Hosting, tenant: &TenantSpec, login: &Login) -> Result<bool, Error> {
     let ending = login.slot.ending();
-    let refused = match host.as_tenant(&tenant.id, ending, &login.password).await {
+    let refused = match hosting.as_tenant(&tenant.id, ending, &login.password).await {
         Ok(tried) => {
             // The login worked, so an error in closing does not matter.
             let _ = tried.close().await;
             None
         }
-        Err(error) if error.is_full() => None,
+        Err(error) if error.is_full() || error.code() == BLOCKED => None,
         Err(error) if LOGIN_REFUSED.contains(&error.code()) => Some(error),
         Err(error) => return Err(error),
     };
-    let has_verifier = has_saved_verifier(host, &Ident::role(&tenant.id, ending)).await?;
-    match refused {
+    let role = Ident::role(&tenant.id, ending);
+    match (refused, has_saved_verifier(hosting, &role).await?) {
         // The verifier is already right, so resetting it would not help.
-        Some(error) if has_verifier => Err(error),
-        _ => Ok(has_verifier),
+        (Some(error), Some(true)) => Err(error),
+        (_, Some(has_verifier)) => Ok(has_verifier),
+        // Nor would it if the server's own rules refuse the login.
+        (Some(error), None) if error.code() == NOT_ADMITTED && can_log_in(hosting, &role).await? => {
+            Err(error)
+        }
+        (refused, None) => Ok(refused.is_none()),
     }
 }
 
-/// Whether the role can log in and has the verifier that the agent set.
-async fn has_saved_verifier(host: &Host, role: &Ident) -> Result<bool, Error> {
+/// Whether the role can log in and has the verifier that the agent set. `None`: the account cannot read verifiers.
+async fn has_saved_verifier(hosting: &Hosting, role: &Ident) -> Result<Option<bool>, Error> {
+    if !hosting.server().capabilities().has(Capability::ReadVerifiers) {
+        return Ok(None);
+    }
     let same: i64 = sqlx::query_scalar(
         "SELECT count(*) FROM pg_authid WHERE rolname = $1 AND rolcanlogin \
          AND encode(sha256(convert_to(rolpassword, 'UTF8')), 'hex') = $2",
     )
     .bind(role.as_str())
-    .bind(host.desired_logins().checksums().remove(role.as_str()))
-    .fetch_one(host.server())
+    .bind(hosting.desired_logins().checksums().remove(role.as_str()))
+    .fetch_one(hosting.server())
     .await?;
-    Ok(same == 1)
+    Ok(Some(same == 1))
 }
 
-/// Verifies that only the active login can log in or has a password.
-async fn prove_one_is_left(host: &Host, tenant: &TenantSpec) -> Result<(), Error> {
+/// Verifies that only the active login can log in or, if the account can see that, has a password.
+async fn prove_one_is_left(hosting: &Hosting, tenant: &TenantSpec) -> Result<(), Error> {
     let names = [Slot::A, Slot::B].map(|slot| Ident::role(&tenant.id, slot.ending()).as_str().to_owned());
-    let usable: Vec<String> = sqlx::query_scalar(
-        "SELECT rolname::text FROM pg_authid WHERE rolname::text = ANY ($1) \
-         AND (rolcanlogin OR rolpassword IS NOT NULL)",
-    )
+    let usable: Vec<String> = sqlx::query_scalar(hosting.server().fill(
+        "SELECT rolname::text FROM {roles} WHERE rolname::text = ANY ($1) \
+         AND (rolcanlogin OR rolpassword <> '********')",
+    ))
     .bind(&names[..])
-    .fetch_all(host.server())
+    .fetch_all(hosting.server())
     .await?;
     let in_use = Ident::role(&tenant.id, tenant.active_slot.ending());
     match usable.as_slice() {
@@ -241,10 +272,10 @@ async fn prove_one_is_left(host: &Host, tenant: &TenantSpec) -> Result<(), Error
     }
 }
 
-async fn can_log_in(host: &Host, role: &Ident) -> Result<bool, Error> {
+async fn can_log_in(hosting: &Hosting, role: &Ident) -> Result<bool, Error> {
     let can: Option<bool> = sqlx::query_scalar("SELECT rolcanlogin FROM pg_roles WHERE rolname = $1")
         .bind(role.as_str())
-        .fetch_optional(host.server())
+        .fetch_optional(hosting.server())
         .await?;
     can.ok_or_else(|| Error::permanent("ROLES", format!("role {} does not exist", role.as_str())))
 }
@@ -252,7 +283,7 @@ async fn can_log_in(host: &Host, role: &Ident) -> Result<bool, Error> {
 /// Alters the role, and runs the query `in_the_way` to terminate sessions for as long as it is blocked. New sessions
 /// queue after it for the row's lock. Returns how many sessions were terminated.
 async fn alter(
-    host: &Host,
+    hosting: &Hosting,
     role: &Ident,
     in_the_way: &'static str,
     statements: &[Statement],
@@ -260,13 +291,13 @@ async fn alter(
     let mut ended = 0;
     for tried in 0..TRIES_MAX {
         if tried > 0 {
-            ended += end(host, role, in_the_way).await?;
+            ended += end(hosting, role, in_the_way).await?;
         }
-        let mut altering = pin!(host.server().in_one_transaction("postgres", statements));
+        let mut altering = pin!(hosting.server().in_one_transaction("postgres", statements));
         let altered = loop {
             tokio::select! {
                 altered = &mut altering => break altered,
-                () = tokio::time::sleep(POLL_INTERVAL) => ended += end(host, role, in_the_way).await?,
+                () = tokio::time::sleep(POLL_INTERVAL) => ended += end(hosting, role, in_the_way).await?,
             }
         };
         match altered {
@@ -281,10 +312,10 @@ async fn alter(
 }
 
 /// Runs a query that terminates some of the role's sessions, and returns how many it found.
-async fn end(host: &Host, role: &Ident, those: &'static str) -> Result<u64, Error> {
+async fn end(hosting: &Hosting, role: &Ident, those: &'static str) -> Result<u64, Error> {
     let found = sqlx::query(those)
         .bind(role.as_str())
-        .fetch_all(host.server())
+        .fetch_all(hosting.server())
         .await?;
     Ok(found.len() as u64)
 }

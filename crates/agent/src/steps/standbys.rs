@@ -16,8 +16,6 @@ use reeve_host::Host;
 use reeve_host::members::SLOT_PREFIX;
 use tokio::time::Instant;
 
-use super::Context;
-
 /// The pause between checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A member that is further behind is dead, remote or still being cloned. It gets the change with the WAL.
@@ -53,11 +51,10 @@ struct Standby {
 ///
 /// `former`: a disabled login that may still have sessions on a standby.
 pub(super) async fn wait_for_replay(
-    context: &Context<'_>,
+    host: &Host,
     timeout: Option<Duration>,
     former: Option<&Ident>,
 ) -> Result<Vec<String>, Error> {
-    let host = context.host;
     let late = &host.settings().standbys.late;
     let until = Instant::now() + timeout.unwrap_or_default();
     let members_until = until.min(Instant::now() + MEMBER_TIMEOUT);

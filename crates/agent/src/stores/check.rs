@@ -24,7 +24,7 @@ const ORIGINAL_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct Check {
     pub(super) order: StoreCheckOrder,
     pub(super) member: String,
-    pub(super) pitr: Pitr,
+    pub(super) pitr: Option<Pitr>,
 }
 
 impl Check {
@@ -45,9 +45,10 @@ impl Check {
             return;
         };
         let deleting = async {
-            self.pitr
-                .remove_test_repository(&store, &self.name_of(&self.member))
-                .await?;
+            if let Some(pitr) = &self.pitr {
+                pitr.remove_test_repository(&store, &self.name_of(&self.member))
+                    .await?;
+            }
             store.delete(&self.marker()).await
         };
         if let Ok(Err(error)) = timeout(TIMEOUT, deleting).await {
@@ -61,12 +62,12 @@ impl Check {
 
     async fn test(&self, report: &mut StoreCheckReport) -> Result<(), String> {
         let (store, own) = (self.open()?, self.name_of(&self.member));
-        let archives_wal = self.order.pitr_days > 0;
-        store.check(&own, archives_wal).await.map_err(why)?;
+        let archiver = self.pitr.as_ref().filter(|_| self.order.pitr_days > 0);
+        store.check(&own, archiver.is_some()).await.map_err(why)?;
         self.test_backups(&store).await?;
-        if archives_wal {
+        if let Some(pitr) = archiver {
             let access = self.order.store.clone().unwrap_or_default();
-            let tested = self.pitr.test_repository(&store, access, &own).await;
+            let tested = pitr.test_repository(&store, access, &own).await;
             let skipped = tested.map_err(|error| format!("cannot archive WAL there: {error}"))?;
             report.skipped = skipped.unwrap_or_default().to_owned();
         }
@@ -78,7 +79,9 @@ impl Check {
             .filter(|name| reeve_domain::values::Name::parse(name).is_ok());
         report.seen = seen.collect();
         for other in &report.seen {
-            if !self.pitr.can_take_over(&store, &self.name_of(other)).await {
+            if let Some(pitr) = &self.pitr
+                && !pitr.can_take_over(&store, &self.name_of(other)).await
+            {
                 return Err(format!(
                     "PostgreSQL's user cannot write to what it created on {other}; give it the same user id on every host"
                 ));

@@ -7,7 +7,7 @@ use std::time::Duration;
 use reeve_client::grpc::Api;
 use reeve_database::backoff::Backoff;
 use reeve_host::pitr::Pitr;
-use reeve_host::{Host, Mode, store};
+use reeve_host::{Mode, store};
 use reeve_proto::v1::{BackupRef, StoreCopyOrder, StoreCopyReport};
 use reeve_storage::backup::{check_mounted, create_key, holds, missing_key, read_key, start_copy};
 use reeve_storage::store::{Store, StoreError};
@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use tracing::warn;
 
 use super::access;
+use crate::hosting::Hosting;
 
 /// A round begins no new backup after this, so that its progress is reported.
 const ROUND_MAX: Duration = Duration::from_secs(60);
@@ -27,9 +28,9 @@ const RETRY_MIN: Duration = Duration::from_secs(3);
 const RETRY_MAX: Duration = Duration::from_secs(60);
 
 pub(super) struct Copier {
-    host: Host,
+    hosting: Hosting,
     api: Api,
-    pitr: Pitr,
+    pitr: Option<Pitr>,
     backups: Rounds,
     archives: Rounds,
     asked: Option<Instant>,
@@ -50,9 +51,9 @@ struct Round {
 }
 
 impl Copier {
-    pub(super) fn new(host: Host, api: Api, pitr: Pitr) -> Copier {
+    pub(super) fn new(hosting: Hosting, api: Api, pitr: Option<Pitr>) -> Copier {
         Copier {
-            host,
+            hosting,
             api,
             pitr,
             backups: Rounds::new(),
@@ -67,7 +68,7 @@ impl Copier {
     }
 
     pub(super) fn wants_orders(&self) -> bool {
-        self.host.mode() == Mode::Primary
+        self.hosting.mode() == Mode::Primary
             && self.asked.is_none_or(|at| at.elapsed() >= ASK_EVERY)
             && (self.backups.is_free() || self.archives.is_free())
     }
@@ -90,16 +91,18 @@ impl Copier {
             copy_backups(self.api.clone(), orders.clone()),
         );
 
+        let Some(pitr) = self.pitr.clone() else {
+            return;
+        };
         let archives = orders.iter().flat_map(|order| &order.archives);
         let folders: Vec<_> = archives.map(|archive| &archive.folder).collect();
         let news = format!("{stores:?} {folders:?} {:?}", self.archived_segments().await);
-        self.archives
-            .start_if_due(news, copy_archives(self.pitr.clone(), orders));
+        self.archives.start_if_due(news, copy_archives(pitr, orders));
     }
 
     async fn archived_segments(&self) -> Option<i64> {
-        let count =
-            sqlx::query_scalar("SELECT archived_count FROM pg_stat_archiver").fetch_one(self.host.server());
+        let count = sqlx::query_scalar("SELECT archived_count FROM pg_stat_archiver")
+            .fetch_one(self.hosting.server());
         tokio::time::timeout(ASK_EVERY, count).await.ok()?.ok()
     }
 }

@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use reeve_client::grpc::Api;
-use reeve_host::Host;
 use reeve_host::pitr::Pitr;
 use reeve_host::tasks::Tasks;
 use reeve_proto::v1::{StoreCheckOrder, StoreCheckReport, SyncStoresRequest, SyncStoresResponse};
@@ -19,6 +18,8 @@ use tonic::Code;
 use tracing::{debug, warn};
 
 use self::copy::Copier;
+
+use crate::hosting::Hosting;
 
 const SYNC_EVERY: Duration = Duration::from_secs(2);
 const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
@@ -31,15 +32,17 @@ struct Checks {
 }
 
 /// Starts the tasks, which run as long as the agent does.
-pub(crate) fn start(name: String, host: &Host, api: Api, pitr: Pitr) {
-    host.tasks().spawn("store keys", keys::run(api.clone()));
-    host.tasks().spawn("stores", run(name, host.clone(), api, pitr));
+pub(crate) fn start(name: String, hosting: &Hosting, api: Api, pitr: Option<Pitr>) {
+    hosting.tasks().spawn("store keys", keys::run(api.clone()));
+    hosting
+        .tasks()
+        .spawn("stores", run(name, hosting.clone(), api, pitr));
 }
 
-async fn run(name: String, host: Host, api: Api, pitr: Pitr) {
-    let tasks = host.tasks().clone();
+async fn run(name: String, hosting: Hosting, api: Api, pitr: Option<Pitr>) {
+    let tasks = hosting.tasks().clone();
     let mut request = SyncStoresRequest::default();
-    let (mut checks, mut copier) = (Checks::default(), Copier::new(host, api.clone(), pitr.clone()));
+    let (mut checks, mut copier) = (Checks::default(), Copier::new(hosting, api.clone(), pitr.clone()));
     loop {
         request.copies.extend(copier.reports());
         request.wants_copy_orders = copier.wants_orders();
@@ -74,7 +77,7 @@ async fn sync(api: &Api, request: SyncStoresRequest) -> Result<SyncStoresRespons
 }
 
 impl Checks {
-    fn follow(&mut self, orders: Vec<StoreCheckOrder>, member: &str, pitr: &Pitr, tasks: &Tasks) {
+    fn follow(&mut self, orders: Vec<StoreCheckOrder>, member: &str, pitr: &Option<Pitr>, tasks: &Tasks) {
         self.open
             .retain(|id, _| orders.iter().any(|order| order.check_id == *id));
         for order in orders {

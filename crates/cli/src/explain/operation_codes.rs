@@ -371,6 +371,16 @@ pub(super) const CODES: &[Row] = &[
         "Add the addresses that the message names, or repeat the command with `--ends-all`.",
     ),
     (
+        "TENANT_BLOCKED",
+        "The password is right, and the external server refuses the tenant because it is suspended, fenced or moving.",
+        "Resume the tenant, unfence its group, or wait for the move. Then retry the operation.",
+    ),
+    (
+        "ANOTHER_SERVER",
+        "The external server's address leads to a server that does not hold this group's tenants.",
+        "Correct `external.host` in the agent's configuration, or the name at the provider.",
+    ),
+    (
         "STANDBY_BEHIND",
         "A standby has not yet replayed the change.",
         "Check replication lag with `reeve group get`, and repair or remove the standby.",

@@ -50,6 +50,9 @@ pub struct Progress {
     pub note: String,
     /// Where the agent waits for a client that sends or receives a dump; 0 if it does not.
     pub transfer_port: u16,
+    /// Set by an agent that does not run at its server's address.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub transfer_host: String,
 }
 
 impl Progress {

@@ -5,6 +5,7 @@
 //!                                                                                └─► confirmed in the next report
 //! ```
 
+pub mod list;
 mod sessions;
 
 pub use self::sessions::SessionSweeper;
@@ -15,18 +16,12 @@ use std::time::Duration;
 
 use reeve_client::grpc::Api;
 use reeve_database::Error;
-use reeve_domain::TenantId;
-use reeve_domain::values::Cidr;
-use reeve_proto::v1::{GetAdmissionRequest, GetAdmissionResponse};
 use tokio::sync::watch;
 use tracing::{debug, warn};
 
 use crate::handle::Host;
-use crate::hba::access::{Allowlists, Blocked};
 use crate::mode::Mode;
 
-/// The client leaves a silent node much sooner, and then asks again with more time.
-const FETCH_TIMEOUT: Duration = Duration::from_secs(30);
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const SWEEP_EVERY: Duration = Duration::from_millis(500);
@@ -158,35 +153,15 @@ async fn is_enforced(host: &Host) -> bool {
 }
 
 async fn fetch_and_apply(api: &Api, host: &Host) -> Result<u64, Error> {
-    let mut request = tonic::Request::new(GetAdmissionRequest {});
-    request.set_timeout(FETCH_TIMEOUT);
-    let answer = (api.agents().get_admission(request).await)
-        .map_err(|status| Error::retry("REGISTRY", format!("GetAdmission: {}", status.message())))?
-        .into_inner();
-    let (allowlists, blocked) = parse(&answer, host)?;
-    host.hba().admit(allowlists, blocked)?;
-    Ok(answer.admission_version)
-}
-
-fn parse(answer: &GetAdmissionResponse, host: &Host) -> Result<(Allowlists, Blocked), Error> {
-    let mut allowlists = Allowlists::new();
-    let mut blocked = Blocked {
-        all: answer.fenced,
-        ..Blocked::default()
-    };
-    let invalid = |why: String| Error::permanent("REGISTRY", format!("GetAdmission: {why}"));
-    for tenant in &answer.tenants {
-        let id = TenantId::parse(&tenant.tenant_id).map_err(|error| invalid(error.to_string()))?;
-        let cidrs: Result<Vec<Cidr>, _> = tenant.allowlist_cidrs.iter().map(|c| Cidr::parse(c)).collect();
-        if tenant.blocked {
-            blocked.tenants.insert(id.clone());
+    let mut list = list::fetch(api).await?;
+    // A session that was ended cannot be brought back, so the rules stay until the step has succeeded.
+    for id in list.changing {
+        if let Some(kept) = host.hba().allowlist_of(&id) {
+            list.allowlists.insert(id, kept);
         }
-        let listed = cidrs.map_err(|error| invalid(error.to_string()))?;
-        // The step may still refuse the change, and a session that was ended cannot be brought back.
-        let kept = host.hba().allowlist_of(&id).filter(|_| tenant.changing);
-        allowlists.insert(id, kept.unwrap_or(listed));
     }
-    Ok((allowlists, blocked))
+    host.hba().admit(list.allowlists, list.blocked)?;
+    Ok(list.version)
 }
 
 /// Sweeps after every change, and periodically: a client may finish logging in long after the rules were checked, and a

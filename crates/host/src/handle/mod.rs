@@ -33,6 +33,8 @@ use crate::supervisor::Supervisor;
 use crate::tasks::Tasks;
 use crate::tuning::Tuning;
 
+pub use self::health::ServerHealth;
+
 /// One PostgreSQL instance on this machine. Cheap to clone.
 #[derive(Clone)]
 pub struct Host {

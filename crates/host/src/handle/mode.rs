@@ -14,7 +14,7 @@ impl Host {
     }
 
     /// Changes only when the mode does.
-    pub(crate) fn watch_mode(&self) -> watch::Receiver<Mode> {
+    pub fn watch_mode(&self) -> watch::Receiver<Mode> {
         self.hba.mode.subscribe()
     }
 

@@ -85,6 +85,16 @@ pub struct Status {
 }
 
 impl Status {
+    /// That of an agent that does not run PostgreSQL itself.
+    pub fn without_lease(role: Role, epoch: u64) -> Status {
+        Status {
+            role,
+            epoch,
+            is_open: role == Role::Primary,
+            ..Status::default()
+        }
+    }
+
     /// Whether it is the primary, admits tenants, and has a lease if it needs one.
     pub fn is_open_primary(&self) -> bool {
         self.role == Role::Primary && self.is_open && self.has_lease()

@@ -3,8 +3,6 @@
 //! A tenant can connect again and again, and slowly. So only the backends that existed when the rules changed are
 //! awaited or ended.
 
-pub mod personal_logins;
-
 use std::time::Duration;
 
 use reeve_database::Error;

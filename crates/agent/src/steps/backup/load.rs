@@ -39,7 +39,7 @@ const IS_WORKING: &str = "SELECT EXISTS (SELECT FROM pg_stat_activity WHERE datn
     AND coalesce(wait_event_type, '') NOT IN ('Client', 'Lock', 'Timeout'))";
 
 pub(super) async fn load(services: &Services, context: &Context<'_>, order: &LoadDatabase) -> StepResult {
-    let side = SideDatabase::new(context.host.server(), &context.tenant.id, &order.database)?;
+    let side = SideDatabase::new(context.hosting.server(), &context.tenant.id, &order.database)?;
     let loaded = tokio::select! {
         loaded = load_into(services, context, order, &side) => loaded,
         error = watch(context, &side) => Err(error),
@@ -73,7 +73,7 @@ async fn load_into(
     let total = manifest.as_ref().map_or(0, |manifest| manifest.parts.dump_bytes);
     context.progress.begin("loading", total, "bytes");
     let mut archive = Archive::open(chunks).await?;
-    archive.convert(context.host.server()).await?;
+    archive.convert(context.hosting.server()).await?;
     let recorded = manifest.as_ref().and_then(|manifest| manifest.contents.as_ref());
     let recorded = recorded.filter(|recorded| recorded.version == contents::VERSION);
     let loader = side.create(context.tenant).await?;
@@ -82,14 +82,14 @@ async fn load_into(
         None => Some(channel(context).await?),
     };
     let restore = Restore {
-        server: context.host.server(),
+        server: context.hosting.server(),
         tenant: &context.tenant.id,
         allowed_extensions: &context.allowed.extensions,
         progress: context.progress,
         side,
         loader: &loader,
         upload_channel: upload_channel.as_deref(),
-        catalog_edits: Some(&catalog_edits::FOR_RESTORE),
+        catalog_edits: context.hosting.own().map(|_| &catalog_edits::FOR_RESTORE),
         order,
         // The backup's own rows of generated columns and materialized views are computed from unmasked values.
         row_sets: recorded
@@ -113,7 +113,7 @@ async fn load_into(
     let mut about_indexes = Differences::default();
     let (mut loaded, indexes) = tokio::try_join!(
         source.compare_rows(
-            context.host.server(),
+            context.hosting.server(),
             context.progress,
             side.name(),
             &mut differences
@@ -125,7 +125,7 @@ async fn load_into(
     let _ = session.close().await;
     side.drop_login().await?;
     let compared = source
-        .compare_definitions(context.host.server(), side.name(), &mut differences)
+        .compare_definitions(context.hosting.server(), side.name(), &mut differences)
         .await?;
     for difference in differences.all() {
         warn!(
@@ -157,9 +157,9 @@ async fn prepare_for_use(
         let setup = channel(context)
             .await
             .map_or(Layout::Numbered.into(), |channel| channel.setup.clone());
-        audited_tables::prepare(context.host.server(), &setup).await?;
+        audited_tables::prepare(context.hosting.server(), &setup).await?;
         if restore::privileges::options(entries).is_none() {
-            privileges::prepare(context.host.server(), session, tenant, &setup).await?;
+            privileges::prepare(context.hosting.server(), session, tenant, &setup).await?;
         }
         return privileges::grant(session, &setup).await;
     }
@@ -168,7 +168,8 @@ async fn prepare_for_use(
     let channel = channel(context).await?;
     baseline::record(session, &channel, order).await?;
     let grants =
-        restore::imported::prepare(context.host.server(), tenant, &channel.setup, session, entries).await?;
+        restore::imported::prepare(context.hosting.server(), tenant, &channel.setup, session, entries)
+            .await?;
     let of_files = match grants.dump_decides {
         true => Vec::new(),
         false => privileges_of_files(context, &channel, session, differences).await?,
@@ -214,7 +215,7 @@ async fn check_and_analyze(
     restored: Restored,
     differences: &mut Differences,
 ) -> Result<usize, Error> {
-    let indexes = verify::indexes(context.host.server(), side, session, differences).await?;
+    let indexes = verify::indexes(context.hosting.server(), side, session, differences).await?;
     // Without statistics, the first queries after the swap would get bad plans.
     attempt(session, restored.set_path).await?;
     if let Some(rejection) = attempt(session, "ANALYZE".to_owned()).await? {
@@ -289,17 +290,19 @@ async fn open_source(
 
 /// Counts PostgreSQL's work as progress, and returns if the disk is about to fill.
 async fn watch(context: &Context<'_>, side: &SideDatabase<'_>) -> Error {
-    let data_dir = &context.host.settings().data_dir;
-    loop {
-        if let Some(error) = [data_dir, &data_dir.join("pg_wal")]
+    let data_dir = context.hosting.own().map(|host| &host.settings().data_dir);
+    let folders = Vec::from_iter(
+        data_dir
             .into_iter()
-            .find_map(|path| lacks_space(path))
-        {
+            .flat_map(|dir| [dir.clone(), dir.join("pg_wal")]),
+    );
+    loop {
+        if let Some(error) = folders.iter().find_map(|path| lacks_space(path)) {
             return error;
         }
         if let Ok(true) = sqlx::query_scalar(IS_WORKING)
             .bind(side.name())
-            .fetch_one(context.host.server())
+            .fetch_one(context.hosting.server())
             .await
         {
             context.progress.keep_alive();
@@ -319,8 +322,8 @@ fn lacks_space(folder: &Path) -> Option<Error> {
 }
 
 async fn check_isolation(context: &Context<'_>, side: &SideDatabase<'_>) -> Result<(), Error> {
-    let findings = reeve_host::isolation::check_side_database(
-        context.host,
+    let findings = crate::checks::isolation::rules::check_side_database(
+        context.hosting,
         context.allowed,
         &context.tenant.id,
         side.name(),
@@ -362,7 +365,7 @@ async fn privileges_of_files(
         ..*context
     };
     match Box::pin(migrate::migrate(&context)).await {
-        Ok(_) => privileges::current(context.host.server(), &tenant.id).await,
+        Ok(_) => privileges::current(context.hosting.server(), &tenant.id).await,
         Err(error) if error.is_permanent() => {
             differences.add(
                 "what the channel's files revoke",

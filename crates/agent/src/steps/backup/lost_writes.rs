@@ -26,14 +26,14 @@ pub(super) async fn list(services: &Services, context: &Context<'_>, backup: &Ba
             .filter(|recorded| recorded.version == contents::VERSION),
     };
     let database = context.tenant.id.as_str();
-    roles::admit_dump(context.host.server(), database).await?;
+    roles::admit_dump(context.hosting.server(), database).await?;
     context.progress.note("comparing");
     let mut found = Differences::default();
     source
-        .compare_rows(context.host.server(), context.progress, database, &mut found)
+        .compare_rows(context.hosting.server(), context.progress, database, &mut found)
         .await?;
     source
-        .compare_definitions(context.host.server(), database, &mut found)
+        .compare_definitions(context.hosting.server(), database, &mut found)
         .await?;
 
     let mut lines: Vec<String> = found.all().iter().take(LINES_MAX).cloned().collect();

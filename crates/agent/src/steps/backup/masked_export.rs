@@ -50,10 +50,10 @@ pub(super) async fn draft(services: &Services, context: &Context<'_>, order: &Ma
 }
 
 async fn send_dump(services: &Services, context: &Context<'_>, order: &MaskedExport) -> Result<Proof, Error> {
-    let (host, database) = (context.host, context.tenant.id.as_str());
+    let (hosting, database) = (context.hosting, context.tenant.id.as_str());
     let masker = backup::masker(services, order.masking.as_ref()).await?;
-    let mut session = dump_session(host.server(), database).await?;
-    let (pg_dump, stdout) = dump::start(host.server(), database, &ARGS)?;
+    let mut session = dump_session(hosting.server(), database).await?;
+    let (pg_dump, stdout) = dump::start(hosting.server(), database, &ARGS)?;
     // The bytes that were read until the table of contents ended.
     let start = Mutex::new(Some(Vec::new()));
     let chunks = chunks(stdout)
@@ -188,9 +188,9 @@ async fn send_draft(
     context: &Context<'_>,
     order: &MaskedExport,
 ) -> Result<Proof, Error> {
-    let (host, database) = (context.host, context.tenant.id.as_str());
-    let mut session = dump_session(host.server(), database).await?;
-    let (pg_dump, stdout) = dump::start(host.server(), database, &["--schema-only", QUOTE_ALL])?;
+    let (hosting, database) = (context.hosting, context.tenant.id.as_str());
+    let mut session = dump_session(hosting.server(), database).await?;
+    let (pg_dump, stdout) = dump::start(hosting.server(), database, &["--schema-only", QUOTE_ALL])?;
     let read = async {
         let mut archive = Archive::open(chunks(stdout)).await?;
         archive.next_block().await?;

@@ -22,20 +22,36 @@ use reeve_database::backup::side::SideDatabase;
 use reeve_database::mask::Masker;
 use reeve_host::outcome::{Outcome, Proof, StepResult};
 use reeve_host::pitr::Pitr;
-use reeve_host::store;
+use reeve_host::{TlsFiles, store};
 use reeve_proto::v1::step_order::Input;
 use reeve_proto::v1::{self, BackupRef, DeleteBackups, StoreAccess};
 use zeroize::Zeroizing;
 
 use super::Context;
+use crate::hosting;
 use crate::stores::access;
 
 /// What these steps need in addition to a step's context.
 pub struct Services {
     pub api: Api,
+    pub transfer: TransferSettings,
+    /// `None` on an external server.
+    pub pitr: Option<Pitr>,
+}
+
+/// How the agent listens for the client of an import, an export or a command.
+pub struct TransferSettings {
+    /// Addresses, written as in `postgres.listen`.
+    pub listen: String,
     /// 0: any free port.
-    pub transfer_port: u16,
-    pub pitr: Pitr,
+    pub port: u16,
+    pub tls: TlsFiles,
+}
+
+impl Services {
+    fn pitr(&self) -> Result<&Pitr, Error> {
+        self.pitr.as_ref().ok_or_else(hosting::no_wal_archive)
+    }
 }
 
 pub(crate) async fn forward(context: &Context<'_>) -> StepResult {
@@ -53,8 +69,8 @@ pub(crate) async fn forward(context: &Context<'_>) -> StepResult {
         Some(Input::ExportDatabase(order)) => transfer::export(services, context, order).await,
         Some(Input::ExportMasked(order)) => masked_export::dump(services, context, order).await,
         Some(Input::DraftMaskRules(order)) => masked_export::draft(services, context, order).await,
-        Some(Input::RestoreServer(order)) => services.pitr.restore_server(order, context.progress).await,
-        Some(Input::ReplaceServer(order)) => services.pitr.replace_server(order, context.progress).await,
+        Some(Input::RestoreServer(order)) => services.pitr()?.restore_server(order, context.progress).await,
+        Some(Input::ReplaceServer(order)) => services.pitr()?.replace_server(order, context.progress).await,
         _ => Err(bad_order("it lacks the step's input")),
     }
 }
@@ -64,7 +80,7 @@ pub(crate) async fn undo(context: &Context<'_>) -> StepResult {
     match context.input {
         Some(Input::LoadDatabase(order)) => drop_side(context, std::slice::from_ref(&order.database)).await,
         Some(Input::RestoreServer(_)) => match context.backups {
-            Some(services) => services.pitr.discard_restored_server().await,
+            Some(services) => services.pitr()?.discard_restored_server().await,
             None => Err(bad_order("this agent was started without backups")),
         },
         _ => Ok(Outcome::AlreadyTrue(Proof::of("the work has stopped"))),
@@ -113,7 +129,7 @@ async fn delete_from(store: &StoreAccess, backup: &BackupRef) -> Result<(), Erro
 
 async fn drop_side(context: &Context<'_>, names: &[String]) -> StepResult {
     for name in names {
-        SideDatabase::new(context.host.server(), &context.tenant.id, name)?
+        SideDatabase::new(context.hosting.server(), &context.tenant.id, name)?
             .remove()
             .await?;
         context.progress.keep_alive();

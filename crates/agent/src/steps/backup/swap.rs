@@ -7,19 +7,19 @@ use reeve_database::Error;
 use reeve_database::backup::side::SideDatabase;
 use reeve_database::identifiers::quoted;
 use reeve_host::outcome::{Outcome, Proof, StepResult};
-use reeve_host::{Host, stream_cleanup};
 use reeve_proto::v1::SwapDatabase;
 use tokio::time::Instant;
 
+use crate::hosting::{Hosting, MAY_END};
 use crate::steps::{Context, database};
 
 const TERMINATE_EVERY: Duration = Duration::from_millis(10);
 
 pub(super) async fn swap(context: &Context<'_>, order: &SwapDatabase) -> StepResult {
-    let (host, tenant) = (context.host, &context.tenant.id);
-    let incoming = SideDatabase::new(host.server(), tenant, &order.database)?;
-    let kept = SideDatabase::new(host.server(), tenant, &order.keep_as)?;
-    if oid(host, kept.name()).await?.is_some() {
+    let (hosting, tenant) = (context.hosting, &context.tenant.id);
+    let incoming = SideDatabase::new(hosting.server(), tenant, &order.database)?;
+    let kept = SideDatabase::new(hosting.server(), tenant, &order.keep_as)?;
+    if oid(hosting, kept.name()).await?.is_some() {
         return Ok(Outcome::AlreadyTrue(Proof::of("the databases are swapped")));
     }
     if !incoming.is_ready().await? {
@@ -29,15 +29,15 @@ pub(super) async fn swap(context: &Context<'_>, order: &SwapDatabase) -> StepRes
         );
         return Err(Error::permanent("SWAP_FAILED", why));
     }
-    if oid(host, tenant.as_str()).await?.is_none() {
+    if oid(hosting, tenant.as_str()).await?.is_none() {
         // The tenant's database was lost. An empty one takes its place, so that a repeated swap sees that it is done.
         database::create(context).await?;
     }
     // The database may be damaged, which must not keep it from being replaced.
-    if let Err(error) = stream_cleanup::remove(host, tenant).await {
+    if let Err(error) = hosting.remove_streams(tenant).await {
         tracing::warn!(%error, "the replaced database keeps what its change streams installed");
     }
-    let outgoing = oid(host, tenant.as_str()).await?;
+    let outgoing = oid(hosting, tenant.as_str()).await?;
 
     let (live, incoming, kept) = (
         quoted(tenant.as_str()),
@@ -45,17 +45,25 @@ pub(super) async fn swap(context: &Context<'_>, order: &SwapDatabase) -> StepRes
         quoted(kept.name()),
     );
     // The first rename locks out new sessions, and then waits for the others to end.
-    let statements = [
+    let renames = [
         format!("ALTER DATABASE {live} RENAME TO {kept}"),
         format!("ALTER DATABASE {incoming} RENAME TO {live}"),
         format!("ALTER DATABASE {kept} ALLOW_CONNECTIONS false"),
         format!("ALTER DATABASE {live} ALLOW_CONNECTIONS true"),
     ];
-    stream_cleanup::expect_in(host, tenant.as_str());
+    hosting.expect_streams_in(tenant.as_str());
+    let (_unchanged, mut statements) = match hosting.external() {
+        Some(external) => {
+            let (guard, grants) = external.admission().hand_over(tenant, &order.database).await?;
+            (Some(guard), grants)
+        }
+        None => (None, Vec::new()),
+    };
+    statements.extend(renames);
     let began = Instant::now();
     tokio::select! {
-        swapped = host.server().execute_ending_blockers("postgres", &statements) => swapped?,
-        never = end_sessions(host, outgoing) => match never {},
+        swapped = hosting.server().execute_ending_blockers("postgres", &statements) => swapped?,
+        never = end_sessions(hosting, outgoing) => match never {},
     }
     Ok(Outcome::Done(Proof::of(format!(
         "swapped in {} ms; the replaced database is {}",
@@ -65,16 +73,21 @@ pub(super) async fn swap(context: &Context<'_>, order: &SwapDatabase) -> StepRes
 }
 
 /// By OID, so that no session is ended that has reached the new database under the same name.
-async fn end_sessions(host: &Host, database: Option<i64>) -> Infallible {
+async fn end_sessions(hosting: &Hosting, database: Option<i64>) -> Infallible {
+    let query = format!(
+        "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datid::bigint = $1 AND {MAY_END}"
+    );
     loop {
-        let query = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datid::bigint = $1";
         // If sessions stay, the rename fails and says so.
-        let _ = sqlx::query(query).bind(database).execute(host.server()).await;
+        let _ = sqlx::query(hosting.server().fill(&query))
+            .bind(database)
+            .execute(hosting.server())
+            .await;
         tokio::time::sleep(TERMINATE_EVERY).await;
     }
 }
 
-async fn oid(host: &Host, database: &str) -> Result<Option<i64>, Error> {
+async fn oid(hosting: &Hosting, database: &str) -> Result<Option<i64>, Error> {
     let query = sqlx::query_scalar("SELECT oid::bigint FROM pg_database WHERE datname = $1");
-    Ok(query.bind(database).fetch_optional(host.server()).await?)
+    Ok(query.bind(database).fetch_optional(hosting.server()).await?)
 }

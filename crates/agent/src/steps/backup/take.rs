@@ -58,8 +58,11 @@ pub(super) async fn take(services: &Services, context: &Context<'_>, order: &Tak
                 order,
                 repository: &repository,
                 backup,
-                server: context.host.server().clone(),
-                is_standby: context.host.mode() != Mode::Primary,
+                server: context.hosting.server().clone(),
+                is_standby: context
+                    .hosting
+                    .own()
+                    .is_some_and(|host| host.mode() != Mode::Primary),
                 is_point_in_time: false,
                 hash_rows: order.hash_rows,
                 data_time_micros: now.as_micros() as i64,
@@ -83,7 +86,7 @@ impl Attempt<'_> {
     /// Reads from a scratch server that was recovered to a point in time.
     async fn run_at(self, services: &Services, point: &v1::PointInTime) -> Result<Manifest, Error> {
         let (database, progress) = (&self.backup.tenant_id, self.context.progress);
-        let recovered = services.pitr.recover(point, database, progress).await?;
+        let recovered = services.pitr()?.recover(point, database, progress).await?;
         let attempt = Attempt {
             server: recovered.server.clone(),
             is_standby: false,
@@ -117,11 +120,11 @@ impl Attempt<'_> {
                 .bulk_options(&self.server.connector().account, "postgres"),
         )
         .await?;
-        if !self.is_standby {
+        let Some(host) = self.context.hosting.own().filter(|_| self.is_standby) else {
             return roles::admit_dump_in(&self.server, &mut admin, database).await;
-        }
+        };
         self.context.progress.note("waiting for this standby to catch up");
-        catch_up(self.context.host).await?;
+        catch_up(host).await?;
         match roles::is_dump_admitted(&mut admin, database).await? {
             true => Ok(()),
             false => Err(needs_primary(

@@ -68,7 +68,7 @@ pub(super) async fn left_to_do(context: &Context<'_>) -> Result<Vec<String>, Err
     }
     let query = "SELECT string_agg(DISTINCT role::regrole::text, ', ') FROM pg_policy, unnest(polroles) AS role WHERE role <> 0";
     let roles: Option<String> = sqlx::query_scalar(query)
-        .fetch_one(&mut context.host.server().control(tenant.id.as_str()).await?)
+        .fetch_one(&mut context.hosting.server().control(tenant.id.as_str()).await?)
         .await?;
     warnings.extend(
         roles.map(|roles| {
@@ -79,11 +79,11 @@ pub(super) async fn left_to_do(context: &Context<'_>) -> Result<Vec<String>, Err
 }
 
 async fn send(services: &Services, context: &Context<'_>, order: &Transfer) -> Result<u64, Error> {
-    let (host, database) = (context.host, context.tenant.id.as_str());
-    roles::admit_dump(host.server(), database).await?;
+    let (hosting, database) = (context.hosting, context.tenant.id.as_str());
+    roles::admit_dump(hosting.server(), database).await?;
     let mut client = Sender::new(accept(services, context, order).await?, context.progress);
     // Privileges name Reeve's roles, which another server lacks.
-    let (pg_dump, stdout) = dump::start(host.server(), database, &["--no-privileges", QUOTE_ALL])?;
+    let (pg_dump, stdout) = dump::start(hosting.server(), database, &["--no-privileges", QUOTE_ALL])?;
     let mut archive = match dump::without_agent_triggers(stdout).await {
         Ok(archive) => archive,
         // If pg_dump has failed, that is why its output ends early.
@@ -165,14 +165,14 @@ pub(crate) async fn accept(
     context: &Context<'_>,
     order: &Transfer,
 ) -> Result<TlsStream<TcpStream>, Error> {
-    let settings = context.host.settings();
+    let settings = &services.transfer;
     let acceptor = acceptor(&settings.tls).map_err(|error| failed(format!("cannot set up TLS: {error}")))?;
     context.progress.note("waiting for the client");
-    let _port = match services.transfer_port {
+    let _port = match settings.port {
         0 => None,
         _ => Some(FIXED_PORT.lock().await),
     };
-    let listeners = bind(&settings.listen, services.transfer_port).await;
+    let listeners = bind(&settings.listen, settings.port).await;
     let (listeners, port) =
         listeners.map_err(|error| failed(format!("cannot listen on transfer.port: {error}")))?;
     context.progress.set_transfer_port(port);
@@ -186,7 +186,7 @@ pub(crate) async fn accept(
     })
 }
 
-/// Listens on one port of every address that PostgreSQL listens on.
+/// Listens on one port of each of these addresses.
 async fn bind(addresses: &str, mut port: u16) -> io::Result<(Vec<TcpListener>, u16)> {
     let addresses = listen::addresses(addresses).replace('*', "::,0.0.0.0");
     let mut listeners = Vec::new();

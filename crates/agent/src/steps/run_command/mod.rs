@@ -11,6 +11,7 @@ use std::time::Duration;
 use reeve_client::tunnel::{Event, FRAME_BYTES_MAX, Tunnel};
 use reeve_database::Error;
 use reeve_database::backup::template;
+use reeve_database::cdc::polling;
 use reeve_database::identifiers::{Ident, RoleSuffix, tenants_own};
 use reeve_database::provision::database_settings;
 use reeve_database::roles::migrator;
@@ -41,7 +42,7 @@ pub(super) async fn forward(context: &Context<'_>) -> StepResult {
     };
     let channel = channel(context).await?;
     let target = order.target_version as usize;
-    database_settings::catch_up(context.host.server(), context.tenant).await?;
+    database_settings::catch_up(context.hosting.server(), context.tenant).await?;
     // An earlier attempt may have got that far.
     let version = record(context, &channel, 0).await?;
     if target > 0 && version >= target {
@@ -56,7 +57,7 @@ pub(super) async fn forward(context: &Context<'_>) -> StepResult {
             .and_then(|templates| templates.at(target)),
     );
     extensions::prepare(
-        context.host.server(),
+        context.hosting.server(),
         &context.tenant.id,
         &context.allowed.extensions,
         &channel.setup,
@@ -79,7 +80,7 @@ pub(super) async fn forward(context: &Context<'_>) -> StepResult {
 
 /// Ends the command's sessions, and lets the tenant's logins use what it has committed.
 pub(super) async fn undo(context: &Context<'_>) -> StepResult {
-    migrator::disable(context.host.server(), &context.tenant.id).await?;
+    migrator::disable(context.hosting.server(), &context.tenant.id).await?;
     let cleanup = async {
         let channel = channel(context).await?;
         let version = record(context, &channel, 0).await?;
@@ -100,18 +101,18 @@ async fn migrate(
     channel: &Channel,
     mut tunnel: Tunnel,
 ) -> Result<Proof, Error> {
-    let (host, tenant) = (context.host, &context.tenant.id);
+    let (hosting, tenant) = (context.hosting, &context.tenant.id);
     let sessions = match lend_login(context, order, &mut tunnel).await {
         Ok(sessions) => sessions,
         Err(error) => {
-            migrator::disable_after_error(host.server(), tenant).await;
+            migrator::disable_after_error(hosting.server(), tenant).await;
             return Err(error);
         }
     };
     context.progress.note("checking");
     grant(context, channel).await?;
     let login = Ident::role(tenant, context.tenant.active_slot.ending());
-    privileges::verify(host.server(), tenant, &login, &channel.setup).await?;
+    privileges::verify(hosting.server(), tenant, &login, &channel.setup).await?;
     // Running the command again would not change a finding.
     let checked = isolation_check::audit(context)
         .await
@@ -132,7 +133,7 @@ async fn migrate(
         let version = record(context, channel, order.target_version as usize).await?;
         return Ok(proof(channel, version, true, lines));
     }
-    let dump = template::dump(host.server(), tenant).await?;
+    let dump = template::dump(hosting.server(), tenant).await?;
     for piece in dump.chunks(FRAME_BYTES_MAX) {
         tunnel.send(piece).await;
     }
@@ -147,10 +148,11 @@ async fn migrate(
 
 /// Relays the command's sessions until it ends. Returns how many it had.
 async fn lend_login(context: &Context<'_>, order: &RunCommand, tunnel: &mut Tunnel) -> Result<u32, Error> {
-    let (host, tenant) = (context.host, &context.tenant.id);
+    let (hosting, tenant) = (context.hosting, &context.tenant.id);
     let lock_timeout = order.lock_timeout.as_ref().and_then(length).unwrap_or_default();
-    let relay = Arc::new(Relay::new(host, tenant, lock_timeout));
-    let password = migrator::enable_for_tool(host.server(), tenant).await?;
+    let relay = Arc::new(Relay::new(hosting, tenant, lock_timeout));
+    let password = migrator::enable_for_tool(hosting.server(), tenant).await?;
+    polling::migration::prepare(hosting.server(), tenant, None).await?;
     let login = Zeroizing::new(format!(
         "{}\n{tenant}\n{}",
         Ident::role(tenant, RoleSuffix::Mig).as_str(),
@@ -172,7 +174,7 @@ async fn lend_login(context: &Context<'_>, order: &RunCommand, tunnel: &mut Tunn
                 }
             },
             Some(_) = sessions.join_next() => {}
-            _ = renewal.tick() => if let Err(error) = migrator::renew(host.server(), tenant).await {
+            _ = renewal.tick() => if let Err(error) = migrator::renew(hosting.server(), tenant).await {
                 warn!(%error, "the migration role's password was not renewed");
             },
         }
@@ -201,7 +203,7 @@ async fn create_extensions(context: &Context<'_>, names: &[String]) -> Result<()
             cascade: true,
         };
         extensions::create_if_privileged(
-            context.host.server(),
+            context.hosting.server(),
             tenant.as_str(),
             tenant,
             allowed,
@@ -214,22 +216,22 @@ async fn create_extensions(context: &Context<'_>, names: &[String]) -> Result<()
 
 /// Opening the role also changes its password and ends its other sessions.
 async fn grant(context: &Context<'_>, channel: &Channel) -> Result<(), Error> {
-    let (host, tenant) = (context.host, &context.tenant.id);
-    let mut session = migrator::open(host.server(), tenant).await?;
+    let (hosting, tenant) = (context.hosting, &context.tenant.id);
+    let mut session = migrator::open(hosting.server(), tenant).await?;
     let granted = privileges::grant(&mut session, &channel.setup).await;
-    migration_role::close(host, tenant, session, granted).await
+    migration_role::close(hosting, tenant, session, granted).await
 }
 
 /// Adds the versions up to `target` that the ledger lacks. Returns the database's version.
 async fn record(context: &Context<'_>, channel: &Channel, target: usize) -> Result<usize, Error> {
-    let (host, tenant) = (context.host, &context.tenant.id);
-    let mut session = migrator::open(host.server(), tenant).await?;
+    let (hosting, tenant) = (context.hosting, &context.tenant.id);
+    let mut session = migrator::open(hosting.server(), tenant).await?;
     let recorded = async {
-        privileges::prepare(host.server(), &mut session, tenant, &channel.setup).await?;
+        privileges::prepare(hosting.server(), &mut session, tenant, &channel.setup).await?;
         record_in(&mut session, channel, target).await
     }
     .await;
-    migration_role::close(host, tenant, session, recorded).await
+    migration_role::close(hosting, tenant, session, recorded).await
 }
 
 async fn record_in(session: &mut PgConnection, channel: &Channel, target: usize) -> Result<usize, Error> {

@@ -1,29 +1,34 @@
-//! Passes a command's sessions to PostgreSQL's socket, as the tenant's migration role only.
+//! Passes a command's sessions to PostgreSQL, as the tenant's migration role only.
 //!
-//! On that socket PostgreSQL trusts the agent's OS user with the superuser role. So a client's startup message is never
+//! On its socket PostgreSQL trusts the agent's OS user with the superuser role. So a client's startup message is never
 //! forwarded: the relay writes its own, which names no other role and no other database.
 
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use reeve_database::Server;
 use reeve_database::identifiers::{Ident, RoleSuffix};
 use reeve_database::server::settings::SessionSettings;
+use reeve_database::server::stream;
 use reeve_domain::TenantId;
-use reeve_host::Host;
-use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
-use tokio::net::UnixStream;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, DuplexStream};
+
+use crate::hosting::Hosting;
 
 const CANCEL_REQUEST: u32 = 80_877_102;
 const SSL_REQUEST: u32 = 80_877_103;
 const GSS_REQUEST: u32 = 80_877_104;
 /// PostgreSQL's own limit.
 const STARTUP_BYTES_MAX: usize = 10_000;
+/// Of the server's first message, which may quote the startup message.
+const ANSWER_BYTES_MAX: usize = 1 << 16;
+const AUTHENTICATION: u8 = b'R';
+const NEGOTIATE_VERSION: u8 = b'v';
 
 pub(super) struct Relay {
-    socket: PathBuf,
+    server: Server,
     role: String,
     database: String,
     /// They come before the client's own, which may change them.
@@ -32,14 +37,17 @@ pub(super) struct Relay {
 }
 
 impl Relay {
-    pub(super) fn new(host: &Host, tenant: &TenantId, lock_timeout: Duration) -> Relay {
-        let settings = host.settings();
+    pub(super) fn new(hosting: &Hosting, tenant: &TenantId, lock_timeout: Duration) -> Relay {
+        let server = hosting.server().clone();
+        let major = hosting.own().map_or(server.connector().major, |host| {
+            host.installation().data_version()
+        });
         Relay {
-            socket: settings.socket_dir.join(format!(".s.PGSQL.{}", settings.port)),
+            server,
             role: Ident::role(tenant, RoleSuffix::Mig).as_str().to_owned(),
             database: tenant.to_string(),
             // A group's settings may limit the first two for tenants.
-            options: SessionSettings::migration(host.installation().data_version())
+            options: SessionSettings::migration(major)
                 .with([("lock_timeout", lock_timeout.as_millis().to_string().as_str())])
                 .text(),
             sessions: AtomicU32::new(0),
@@ -70,8 +78,19 @@ impl Relay {
                 },
             }
         };
-        let mut server = UnixStream::connect(&self.socket).await?;
+        let mut server = stream::open(self.server.connector()).await?;
         server.write_all(&first).await?;
+        server.flush().await?;
+        // The answer to a cancel request is the end of the connection.
+        loop {
+            let (kind, body) = read_message(&mut server).await?;
+            client
+                .write_all(&message(kind, &without_channel_binding(kind, body)))
+                .await?;
+            if kind != NEGOTIATE_VERSION {
+                break;
+            }
+        }
         tokio::io::copy_bidirectional(&mut client, &mut server)
             .await
             .map(drop)
@@ -113,9 +132,32 @@ impl Relay {
              use DATABASE_URL or the PG variables as they are\0\0",
             self.role, self.database
         );
-        let length = fields.len() as u32 + 4;
-        [&b"E"[..], &length.to_be_bytes(), fields.as_bytes()].concat()
+        message(b'E', fields.as_bytes())
     }
+}
+
+async fn read_message(server: &mut (impl AsyncRead + Unpin)) -> io::Result<(u8, Vec<u8>)> {
+    let (kind, length) = (server.read_u8().await?, server.read_u32().await? as usize);
+    if !(4..=ANSWER_BYTES_MAX).contains(&length) {
+        return Err(io::ErrorKind::InvalidData.into());
+    }
+    let mut body = vec![0; length - 4];
+    server.read_exact(&mut body).await?;
+    Ok((kind, body))
+}
+
+/// Over TLS the server offers channel binding. The command sees no TLS, and libpq then takes the offer for an attack.
+fn without_channel_binding(kind: u8, mut body: Vec<u8>) -> Vec<u8> {
+    const MECHANISM: &[u8] = b"SCRAM-SHA-256-PLUS\0";
+    if let Some(at) = memchr::memmem::find(&body, MECHANISM).filter(|_| kind == AUTHENTICATION) {
+        body.drain(at..at + MECHANISM.len());
+    }
+    body
+}
+
+fn message(kind: u8, body: &[u8]) -> Vec<u8> {
+    let length = body.len() as u32 + 4;
+    [&[kind][..], &length.to_be_bytes(), body].concat()
 }
 
 fn packet(code: u32, body: &[u8]) -> Vec<u8> {

@@ -125,6 +125,7 @@ fn a_step_that_its_agent_lists_does_not_time_out() {
             unit: "bytes".into(),
             note: String::new(),
             transfer_port: 0,
+            transfer_host: String::new(),
         }];
         let decision = decide_next(&world.state, world.op(&operation), &agents, Stamp(world.now));
         matches!(decision, Some(OperationDecision::Timeout(_)))

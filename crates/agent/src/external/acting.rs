@@ -1,0 +1,121 @@
+//! Acts while the registry names this agent and it holds the group's lock on the server.
+//!
+//! The lock is kept while the registry is away. Once lost, it is taken again only on an answer from after the loss:
+//! another agent may have been named meanwhile.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use reeve_database::acting::Lock;
+use reeve_database::{Error, shared};
+use reeve_host::Mode;
+use tokio::time::{Instant, sleep};
+use tracing::{info, warn};
+
+use super::External;
+use super::monitor::{another_server, in_time};
+use super::sync::CALL_TIMEOUT_MAX;
+
+const CHECK_EVERY: Duration = Duration::from_millis(500);
+const POLL: Duration = Duration::from_millis(50);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+pub(super) async fn run(external: External) {
+    let shared = &external.0;
+    loop {
+        let epoch = wait_until_named(&external).await;
+        let starts = external.starts();
+        let begun = begin(&external, epoch).await;
+        let failure = begun
+            .as_ref()
+            .err()
+            .map(|error| format!("the agent cannot act: {error}"));
+        if let Some(why) = failure
+            .as_ref()
+            .filter(|why| shared.cannot_act.lock().as_ref() != Some(why))
+        {
+            warn!(why, "the agent keeps trying");
+        }
+        *shared.cannot_act.lock() = failure;
+        let Ok(lock) = begun else {
+            // It finds a changed password, and stops the attempts meanwhile.
+            shared.check_now.notify_one();
+            sleep(RETRY_PAUSE).await;
+            continue;
+        };
+        info!(epoch, "this agent acts");
+        shared.mode.send_replace(Mode::Primary);
+        let why = tokio::select! {
+            why = hold(&lock) => why,
+            why = until_unfit(&external, starts) => why,
+        };
+        shared.mode.send_replace(Mode::Standby);
+        drop(lock);
+        external.server().close_idle_sessions();
+        shared.check_now.notify_one();
+        info!(why, "this agent has stopped acting");
+    }
+}
+
+/// Returns the epoch of a new answer that names this agent, once the server can be used.
+async fn wait_until_named(external: &External) -> u64 {
+    let (shared, since) = (&external.0, Instant::now());
+    let mut answers = shared.answer.subscribe();
+    loop {
+        let answer = answers.borrow_and_update().clone();
+        let is_fresh = answer.asked_at >= since && answer.asked_at.elapsed() <= CALL_TIMEOUT_MAX;
+        if answer.topology.leader != shared.name {
+            *shared.cannot_act.lock() = None;
+        } else if is_fresh
+            && shared.observation.borrow().problem.is_none()
+            && !shared.is_stopping.load(Ordering::SeqCst)
+        {
+            return answer.topology.epoch;
+        }
+        // The sender lives as long as `external`.
+        let _ = answers.changed().await;
+    }
+}
+
+/// Takes the lock, and reads what another agent may have changed.
+async fn begin(external: &External, epoch: u64) -> Result<Lock, Error> {
+    let (server, admission) = (external.server(), external.admission());
+    admission.fetch_unless(|_| false).await?;
+    server.close_idle_sessions();
+    // Before anything is created: an empty server must not pass for the group's.
+    if admission.has_tenants() && !in_time(shared::has_claim(external.observer())).await? {
+        return Err(another_server());
+    }
+    let lock = in_time(Lock::take(server, epoch)).await?;
+    in_time(shared::claim(server)).await?;
+    in_time(external.desired_logins().take_from_catalog(server)).await?;
+    // A standby that the provider has promoted may lack the last changes.
+    in_time(admission.enforce()).await?;
+    Ok(lock)
+}
+
+/// Returns why the lock was lost.
+async fn hold(lock: &Lock) -> String {
+    loop {
+        sleep(CHECK_EVERY).await;
+        if let Err(error) = lock.check().await {
+            return error.to_string();
+        }
+    }
+}
+
+/// The lock's session can outlive its use: it may still reach a former primary.
+async fn until_unfit(external: &External, starts: u32) -> String {
+    loop {
+        if external.0.answer.borrow().topology.leader != external.0.name {
+            return "the registry no longer names it".to_owned();
+        }
+        if let Some(why) = external.problem() {
+            return why;
+        }
+        if external.starts() != starts {
+            return "the server has restarted or failed over".to_owned();
+        }
+        sleep(POLL).await;
+    }
+}

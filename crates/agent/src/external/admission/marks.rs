@@ -1,0 +1,58 @@
+//! Records in the server what steps have done to a tenant's admission, where the next acting agent finds it.
+//!
+//! The mark is the comment on the tenant's migration role; that of its `_ddl` role holds the database's settings.
+//! The tenant's own logins cannot change it.
+
+use std::collections::BTreeMap;
+
+use reeve_database::identifiers::{Ident, RoleSuffix, literal};
+use reeve_database::{Error, Server};
+use reeve_domain::TenantId;
+
+const ALL: &str = "SELECT left(r.rolname, 14), d.description FROM pg_shdescription d JOIN pg_roles r ON r.oid = d.objoid \
+    WHERE d.classoid = 'pg_authid'::regclass AND r.rolname ~ '^t_[0-9a-f]{12}_mig$' AND r.oid IN {our_roles}";
+
+/// A tenant without a mark is being created or removed, and is never admitted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Mark {
+    /// Admitted whenever the registry allows it.
+    Open,
+    /// Closed until its move ends or is undone.
+    Frozen,
+}
+
+impl Mark {
+    fn text(self) -> &'static str {
+        match self {
+            Mark::Open => "reeve: in service",
+            Mark::Frozen => "reeve: closed for a move",
+        }
+    }
+
+    fn parse(text: &str) -> Option<Mark> {
+        [Mark::Open, Mark::Frozen]
+            .into_iter()
+            .find(|mark| mark.text() == text)
+    }
+}
+
+pub(super) async fn all(server: &Server) -> Result<BTreeMap<TenantId, Mark>, Error> {
+    let rows: Vec<(String, String)> = sqlx::query_as(server.fill(ALL)).fetch_all(server).await?;
+    let parse = |(id, text): (String, String)| Some((TenantId::parse(&id).ok()?, Mark::parse(&text)?));
+    Ok(rows.into_iter().filter_map(parse).collect())
+}
+
+pub(super) async fn of(server: &Server, tenant: &TenantId) -> Result<Option<Mark>, Error> {
+    let query = sqlx::query_scalar("SELECT shobj_description(to_regrole($1)::oid, 'pg_authid')");
+    let role = Ident::role(tenant, RoleSuffix::Mig);
+    let text: Option<String> = query.bind(role.as_str()).fetch_one(server).await?;
+    Ok(text.as_deref().and_then(Mark::parse))
+}
+
+/// The tenant's roles must exist.
+pub(super) async fn set(server: &Server, tenant: &TenantId, mark: Option<Mark>) -> Result<(), Error> {
+    let comment = mark.map_or("NULL".to_owned(), |mark| literal(mark.text()));
+    let role = Ident::role(tenant, RoleSuffix::Mig).quoted();
+    let statement = [format!("COMMENT ON ROLE {role} IS {comment}")];
+    server.execute_ending_blockers("postgres", &statement).await
+}

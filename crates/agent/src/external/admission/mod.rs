@@ -1,0 +1,248 @@
+//! Makes `CONNECT` match the registry's list of tenants and the marks that steps have left.
+//!
+//! | The tenant is | Its database is |
+//! |---|---|
+//! | blocked, in a fenced group, or marked as frozen | closed, and its sessions are ended |
+//! | otherwise listed, and marked as open | opened |
+//! | anything else | left as it is |
+//!
+//! The list may be older than a step. It cannot undo one, because only steps write marks.
+
+mod marks;
+mod steps;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use reeve_client::grpc::Api;
+use reeve_database::{Error, Server, admission};
+use reeve_domain::TenantId;
+use reeve_host::Mode;
+use reeve_host::admission::list::{self, List};
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tracing::{debug, info, warn};
+
+use self::marks::Mark;
+use super::{External, sessions};
+
+const SWEEP_EVERY: Duration = Duration::from_millis(500);
+/// Also without a change of the list, since the provider's administrators can grant and revoke too.
+const ENFORCE_EVERY: Duration = Duration::from_secs(5);
+
+/// Who may connect to the tenants' databases.
+pub(crate) struct Admission {
+    server: Server,
+    api: Api,
+    /// Empty, with version 0, until the registry has answered.
+    list: watch::Sender<Arc<List>>,
+    /// Held during a fetch, so that an older answer never replaces a newer one.
+    fetching: tokio::sync::Mutex<()>,
+    /// Held while a mark or `CONNECT` is read and changed.
+    changing: tokio::sync::Mutex<()>,
+    marks: Mutex<BTreeMap<TenantId, Mark>>,
+    /// The tenants that were blocked in the last round. One that is resumed counts as blocked until it is opened.
+    kept_closed: Mutex<BTreeSet<TenantId>>,
+    /// The tenants whose `CONNECT` could not be changed in the last round.
+    failing: Mutex<BTreeSet<TenantId>>,
+    /// Frozen tenants that a round has found open, so that their move fails.
+    reopened: Mutex<BTreeSet<TenantId>>,
+    confirmed: AtomicU64,
+}
+
+impl Admission {
+    pub(super) fn new(server: Server, api: Api) -> Admission {
+        Admission {
+            server,
+            api,
+            list: watch::Sender::default(),
+            fetching: Default::default(),
+            changing: Default::default(),
+            marks: Mutex::default(),
+            kept_closed: Mutex::default(),
+            failing: Mutex::default(),
+            reopened: Mutex::default(),
+            confirmed: AtomicU64::new(0),
+        }
+    }
+
+    pub(crate) fn has_rules(&self, tenant: &TenantId) -> bool {
+        self.marks.lock().contains_key(tenant)
+    }
+
+    pub(crate) fn is_frozen(&self, tenant: &TenantId) -> bool {
+        self.marks.lock().get(tenant) == Some(&Mark::Frozen)
+    }
+
+    pub(crate) fn is_blocked(&self, tenant: &TenantId) -> bool {
+        self.list().blocked.contains(tenant)
+            || self.is_frozen(tenant)
+            || self.kept_closed.lock().contains(tenant)
+    }
+
+    /// Whether the registry has tenants on this group.
+    pub(super) fn has_tenants(&self) -> bool {
+        !self.list().allowlists.is_empty()
+    }
+
+    /// The last awaited revision whose admission the server enforces.
+    pub(super) fn confirmed(&self) -> u64 {
+        self.confirmed.load(Ordering::SeqCst)
+    }
+
+    /// The tenants that may have no session, and whether that holds for all.
+    pub(super) fn blocked(&self) -> (Vec<String>, bool) {
+        let (list, marks) = (self.list(), self.marks.lock());
+        let frozen = marks.iter().filter(|(_, mark)| **mark == Mark::Frozen);
+        let tenants = frozen.map(|(id, _)| id).chain(&list.blocked.tenants);
+        (tenants.map(ToString::to_string).collect(), list.blocked.all)
+    }
+
+    fn list(&self) -> Arc<List> {
+        self.list.borrow().clone()
+    }
+
+    /// Fetches the list, unless the one at hand `is_enough`.
+    pub(super) async fn fetch_unless(&self, is_enough: impl Fn(&List) -> bool) -> Result<(), Error> {
+        let _fetching = self.fetching.lock().await;
+        if !is_enough(&self.list()) {
+            self.list.send_replace(Arc::new(list::fetch(&self.api).await?));
+        }
+        Ok(())
+    }
+
+    /// One round over all tenants. Returns the version of the list that the server then enforces.
+    pub(super) async fn enforce(&self) -> Result<u64, Error> {
+        let _changing = self.changing.lock().await;
+        let (list, marks) = (self.list(), marks::all(&self.server).await?);
+        self.marks.lock().clone_from(&marks);
+        let (mut closed, mut failing) = (BTreeSet::new(), BTreeSet::new());
+        for (tenant, is_open) in admission::all(&self.server).await? {
+            let Some(wanted) = wanted(&list, &tenant, marks.get(&tenant).copied()) else {
+                continue;
+            };
+            if !wanted {
+                self.kept_closed.lock().insert(tenant.clone());
+                closed.insert(tenant.clone());
+            }
+            if wanted == is_open {
+                continue;
+            }
+            if self.is_frozen(&tenant) {
+                self.reopened.lock().insert(tenant.clone());
+            }
+            match admission::set(&self.server, &tenant, wanted).await {
+                Ok(_) => info!(%tenant, is_open = wanted, "changed a tenant's admission"),
+                // One damaged tenant must not keep the others closed. Its health check reports it.
+                Err(error) if error.is_permanent() => {
+                    if !self.failing.lock().contains(&tenant) {
+                        warn!(%tenant, %error, "a tenant's admission was not changed; the agent keeps trying");
+                    }
+                    failing.insert(tenant);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        *self.kept_closed.lock() = closed;
+        *self.failing.lock() = failing;
+        Ok(list.version)
+    }
+}
+
+/// Whether the tenant's database must be open. `None`: it is left as it is.
+fn wanted(list: &List, tenant: &TenantId, mark: Option<Mark>) -> Option<bool> {
+    if list.blocked.contains(tenant) || mark == Some(Mark::Frozen) {
+        return Some(false);
+    }
+    (mark == Some(Mark::Open) && list.allowlists.contains_key(tenant)).then_some(true)
+}
+
+/// Fetches the list whenever the registry announces another version.
+pub(super) async fn follow(external: External) {
+    let mut answers = external.0.answer.subscribe();
+    loop {
+        let version = answers.borrow_and_update().admission_version;
+        let fetched = external.admission().fetch_unless(|list| list.version == version);
+        if let Err(error) = fetched.await {
+            debug!(%error, "the list of admitted tenants may be out of date");
+        }
+        // The sender lives as long as `external`.
+        let _ = answers.changed().await;
+    }
+}
+
+/// Enforces the list while this agent acts.
+pub(super) async fn enforce(external: External) {
+    let mut mode = external.watch_mode();
+    loop {
+        let is_acting = *mode.borrow_and_update() == Mode::Primary;
+        tokio::select! {
+            _ = mode.changed() => {}
+            () = run_rounds(&external), if is_acting => {}
+        }
+    }
+}
+
+async fn run_rounds(external: &External) {
+    let admission = external.admission();
+    let (mut lists, mut answers) = (admission.list.subscribe(), external.0.answer.subscribe());
+    // The version of the last round that succeeded, and when it ended.
+    let mut enforced: Option<(u64, Instant)> = None;
+    loop {
+        let version = lists.borrow_and_update().version;
+        if enforced.is_none_or(|(known, at)| known != version || at.elapsed() >= ENFORCE_EVERY) {
+            let round = admission.enforce().await;
+            let round = round.inspect_err(|error| debug!(%error, "admission is not enforced yet"));
+            enforced = round.ok().map(|version| (version, Instant::now()));
+        }
+        let answer = answers.borrow_and_update().clone();
+        if enforced.is_some_and(|(version, _)| version == answer.admission_version) {
+            admission
+                .confirmed
+                .store(answer.awaited_revision, Ordering::SeqCst);
+        }
+        // In every round: a client may finish logging in long after its privilege was checked.
+        let (tenants, is_fenced) = admission.blocked();
+        if (is_fenced || !tenants.is_empty())
+            && let Err(error) = sessions::end_blocked(external.server(), &tenants, is_fenced, false).await
+        {
+            debug!(%error, "tenants' sessions could not be checked");
+        }
+        tokio::select! {
+            _ = lists.changed() => {}
+            _ = answers.changed() => {}
+            () = tokio::time::sleep(SWEEP_EVERY) => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_listed_tenant_that_a_step_has_opened_is_admitted() {
+        let tenant = TenantId::from_random(1);
+        let (open, frozen) = (Some(Mark::Open), Some(Mark::Frozen));
+        for (is_listed, is_blocked, is_fenced, mark, expected) in [
+            (true, false, false, open, Some(true)),
+            (true, false, false, None, None),
+            (true, false, false, frozen, Some(false)),
+            (true, true, false, open, Some(false)),
+            (true, true, false, None, Some(false)),
+            (false, false, false, open, None),
+            (false, false, false, frozen, Some(false)),
+            (false, false, true, open, Some(false)),
+        ] {
+            let mut list = List::default();
+            list.allowlists
+                .extend(is_listed.then(|| (tenant.clone(), Vec::new())));
+            list.blocked.tenants.extend(is_blocked.then(|| tenant.clone()));
+            list.blocked.all = is_fenced;
+            assert_eq!(wanted(&list, &tenant, mark), expected, "{list:?} {mark:?}");
+        }
+    }
+}

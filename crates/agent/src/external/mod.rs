@@ -1,0 +1,239 @@
+//! Manages a PostgreSQL server that a provider runs, through an account.
+//!
+//! ```text
+//! monitor: can the server be used? ──┬─► acting: holds the lock while the registry names this agent ─► mode
+//! sync: reports to the registry ─────┤
+//!                                    └─► admission: grants and revokes CONNECT, ends sessions ◄─ reader
+//! ```
+//! A spare agent runs the same tasks. They only read until it acts.
+
+mod acting;
+mod admission;
+mod monitor;
+mod reader;
+mod sessions;
+mod start;
+mod sync;
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
+use reeve_client::grpc::Api;
+use reeve_database::identifiers::{Ident, RoleSuffix};
+use reeve_database::{Error, Server};
+use reeve_domain::TenantId;
+use reeve_host::Mode;
+use reeve_host::desired_logins::DesiredLogins;
+use reeve_host::handle::ServerHealth;
+use reeve_host::liveness::CheckResult;
+use reeve_host::replication::Status;
+use reeve_host::streams::StreamState;
+use reeve_host::tasks::Tasks;
+use reeve_proto::v1;
+use sqlx::PgConnection;
+use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
+
+use self::admission::Admission;
+use self::monitor::Observation;
+use self::reader::Reader;
+use self::sync::Answer;
+use crate::config::{AdvertisedEndpoint, ExternalSettings};
+
+/// The code with which a login as a tenant fails if the password is right and the tenant is blocked.
+pub const BLOCKED: &str = "TENANT_BLOCKED";
+/// A read-only server, a wrong password, and a login that the server's rules refuse.
+const OUTAGE_CODES: [&str; 3] = ["25006", "28P01", "28000"];
+
+/// A handle to an external server and its tasks. Cheap to clone.
+#[derive(Clone)]
+pub struct External(Arc<Shared>);
+
+struct Shared {
+    name: String,
+    settings: ExternalSettings,
+    endpoints: Vec<AdvertisedEndpoint>,
+    transfer_host: String,
+    api: Api,
+    tasks: Tasks,
+    server: Server,
+    observer: Server,
+    admission: Admission,
+    reader: Reader,
+    desired_logins: DesiredLogins,
+    streams: StreamState,
+    mode: watch::Sender<Mode>,
+    status: watch::Sender<Status>,
+    /// The registry's latest answer.
+    answer: watch::Sender<Answer>,
+    /// The latest check of the server.
+    observation: watch::Sender<Observation>,
+    /// Asks the monitor for a check with a new login.
+    check_now: Notify,
+    /// Why this agent does not act although the registry names it.
+    cannot_act: Mutex<Option<String>>,
+    is_stopping: AtomicBool,
+}
+
+impl External {
+    /// Its admin sessions open only while this agent acts.
+    pub fn server(&self) -> &Server {
+        &self.0.server
+    }
+
+    /// For reading, also as a spare agent.
+    pub fn observer(&self) -> &Server {
+        &self.0.observer
+    }
+
+    pub fn tasks(&self) -> &Tasks {
+        &self.0.tasks
+    }
+
+    pub fn mode(&self) -> Mode {
+        *self.0.mode.borrow()
+    }
+
+    pub(crate) fn watch_mode(&self) -> watch::Receiver<Mode> {
+        self.0.mode.subscribe()
+    }
+
+    /// The role and the epoch, for probes and metrics.
+    pub fn status(&self) -> watch::Receiver<Status> {
+        self.0.status.subscribe()
+    }
+
+    pub(crate) fn admission(&self) -> &Admission {
+        &self.0.admission
+    }
+
+    pub(crate) fn reader(&self) -> &Reader {
+        &self.0.reader
+    }
+
+    pub fn desired_logins(&self) -> &DesiredLogins {
+        &self.0.desired_logins
+    }
+
+    pub fn streams(&self) -> &StreamState {
+        &self.0.streams
+    }
+
+    pub fn has_streams(&self) -> bool {
+        self.0.answer.borrow().topology.has_streams
+    }
+
+    /// How many incarnations of the server this process has seen.
+    pub fn starts(&self) -> u32 {
+        self.0.observation.borrow().starts
+    }
+
+    /// The writer endpoint, in each network.
+    pub fn endpoints(&self) -> &[AdvertisedEndpoint] {
+        &self.0.endpoints
+    }
+
+    /// Where clients reach the agent itself.
+    pub fn transfer_host(&self) -> &str {
+        &self.0.transfer_host
+    }
+
+    /// Why the agent cannot use the server.
+    pub fn problem(&self) -> Option<String> {
+        let observed = self.0.observation.borrow().problem.clone();
+        observed.or_else(|| self.0.cannot_act.lock().clone())
+    }
+
+    /// A server that the agent cannot use counts as down.
+    pub fn health(&self) -> ServerHealth {
+        let check = match self.problem() {
+            Some(_) => CheckResult::Refused,
+            None => CheckResult::Answered,
+        };
+        ServerHealth {
+            check,
+            ..self.0.observation.borrow().health.clone()
+        }
+    }
+
+    /// What the registry is sent about the server.
+    pub fn facts(&self) -> v1::ExternalServer {
+        let seen = self.0.observation.borrow().clone();
+        let reader = self.0.settings.reader().filter(|_| self.reader().is_usable());
+        let readers = reader.zip(self.endpoints().first());
+        let readers = readers.map(|((host, port), writer)| v1::Endpoint {
+            host: host.to_owned(),
+            port: port.into(),
+            ..writer.endpoint()
+        });
+        v1::ExternalServer {
+            server_ca_pem: seen.ca_pem.to_string(),
+            readers: readers.into_iter().collect(),
+            capabilities: crate::account::capabilities(self.server()),
+            account: self.0.settings.user.clone(),
+            provider: self.server().provider().to_owned(),
+            incarnation: seen.incarnation,
+            problem: self.problem().unwrap_or_default(),
+        }
+    }
+
+    /// Logs in as one of the tenant's logins, at the writer endpoint.
+    pub async fn as_tenant(
+        &self,
+        tenant: &TenantId,
+        login: RoleSuffix,
+        password: &str,
+    ) -> Result<PgConnection, Error> {
+        let was_blocked = self.admission().is_blocked(tenant);
+        match sessions::log_in(self.server(), tenant, login, password).await {
+            Err(error)
+                if error.code() == sessions::NO_CONNECT
+                    && (was_blocked || self.admission().is_blocked(tenant)) =>
+            {
+                let why = "the password is right, and PostgreSQL refuses the tenant because it is blocked";
+                Err(Error::retry(BLOCKED, why))
+            }
+            opened => opened,
+        }
+    }
+
+    /// Ends all sessions of these logins, which can no longer log in.
+    pub async fn end_all_of(&self, logins: &[Ident]) -> Result<(), Error> {
+        sessions::end_all_of(self.server(), logins).await
+    }
+
+    /// Whether a failure with this code was the server's doing. A tenant's own SQL can cause the same codes.
+    pub(crate) async fn is_outage(&self, code: &str, since: Instant) -> bool {
+        if !OUTAGE_CODES.contains(&code) {
+            return false;
+        }
+        let (asked, mut observations) = (Instant::now(), self.0.observation.subscribe());
+        self.0.check_now.notify_one();
+        let is_disturbed = |seen: &Observation| seen.problem.is_some() || seen.disturbed_at >= Some(since);
+        let seen = observations.wait_for(|seen| is_disturbed(seen) || seen.logged_in_at >= Some(asked));
+        seen.await.is_ok_and(|seen| is_disturbed(&seen))
+    }
+
+    /// Returns once the server runs another major version than the one that the agent chose its SQL and programs for.
+    pub(crate) async fn upgraded(&self) {
+        let (known, mut observations) = (self.server().connector().major, self.0.observation.subscribe());
+        // The sender lives as long as `self`.
+        let _ = observations.wait_for(|seen| seen.major != known).await;
+    }
+
+    /// Stops acting, and reports that, so that a spare agent need not wait for this one's silence.
+    pub(crate) async fn stop(&self) {
+        self.0.is_stopping.store(true, Ordering::SeqCst);
+        self.0.mode.send_replace(Mode::Standby);
+        // Without the report, the registry notices the silence.
+        let _ = sync::call(&self.0.api, sync::report(self), sync::CALL_TIMEOUT_MIN).await;
+    }
+}
+
+impl fmt::Debug for External {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("External").field(&self.0.settings.host).finish()
+    }
+}

@@ -1,0 +1,334 @@
+//! Checks twice a second whether the server can be used, and follows what the provider changes.
+//!
+//! An open session says nothing about where the name points now, or whether the password and the CA still work. So the
+//! session is replaced every few seconds.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use reeve_database::backoff::Backoff;
+use reeve_database::{Error, Server, shared};
+use reeve_host::handle::ServerHealth;
+use sqlx::{Connection, PgConnection};
+use tokio::time::{Instant, timeout};
+use tracing::{info, warn};
+use zeroize::Zeroizing;
+
+use super::External;
+use crate::account;
+use crate::config::ExternalSettings;
+
+const PERIOD: Duration = Duration::from_millis(500);
+const LOGIN_EVERY: Duration = Duration::from_secs(5);
+const MEASURE_EVERY: Duration = Duration::from_secs(30);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
+/// Logins that fail in a row while the open session works. One failure must not cancel a long backup.
+const FAILED_LOGINS_MAX: u32 = 3;
+/// Between logins with a password that was refused. A provider may lock the account after several.
+pub(super) const LOGIN_PAUSE_MIN: Duration = Duration::from_secs(5);
+pub(super) const LOGIN_PAUSE_MAX: Duration = Duration::from_secs(300);
+/// Between reads of the password's source, which may be Vault.
+const READ_PAUSE_MIN: Duration = Duration::from_secs(1);
+pub(super) const READ_PAUSE_MAX: Duration = Duration::from_secs(15);
+pub(super) const WRONG_PASSWORD: &str = "28P01";
+
+const STATE: &str = "SELECT split_part(current_setting('server_version'), ' ', 1), \
+    (extract(epoch FROM pg_postmaster_start_time()) * 1e6)::bigint::text, \
+    pg_is_in_recovery() OR current_setting('default_transaction_read_only')::bool, \
+    ARRAY[count(*), count(*) FILTER (WHERE state = 'idle'), count(*) FILTER (WHERE state LIKE 'idle in%'), \
+        current_setting('max_connections')::bigint, (SELECT max(age(datfrozenxid)) FROM pg_database)] \
+    FROM pg_stat_activity WHERE backend_type = 'client backend'";
+const IDENTITY: &str =
+    "SELECT system_identifier::text, timeline_id::bigint FROM pg_control_system(), pg_control_checkpoint()";
+
+/// The version, the incarnation, whether it is read-only, and the counters of [`ServerHealth`].
+type State = (String, String, bool, [i64; 5]);
+
+/// The result of a check. While there is a problem, the other fields are from the last check without one.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Observation {
+    pub problem: Option<String>,
+    pub health: ServerHealth,
+    /// When the writable server was started. A promoted standby has another start time than the former primary.
+    pub incarnation: String,
+    pub starts: u32,
+    pub major: u32,
+    pub ca_pem: Arc<str>,
+    /// When the last check with a new login began.
+    pub logged_in_at: Option<Instant>,
+    /// When a check last found a problem, another incarnation or another password.
+    pub disturbed_at: Option<Instant>,
+}
+
+pub(super) struct Monitor {
+    server: Server,
+    settings: ExternalSettings,
+    session: Option<PgConnection>,
+    seen: Observation,
+    measured_at: Option<Instant>,
+    is_claimed: bool,
+    failed_logins: u32,
+    refusal: Option<Refusal>,
+}
+
+/// The server has refused the account's password.
+struct Refusal {
+    /// What the source held when it was last read and tried.
+    tried: Option<Zeroizing<String>>,
+    why: String,
+    logins: Backoff,
+    reads: Backoff,
+}
+
+impl Monitor {
+    pub(super) fn new(server: Server, settings: ExternalSettings) -> Monitor {
+        Monitor {
+            seen: Observation {
+                major: server.connector().major,
+                ..Observation::default()
+            },
+            server,
+            settings,
+            session: None,
+            measured_at: None,
+            is_claimed: false,
+            failed_logins: 0,
+            refusal: None,
+        }
+    }
+
+    pub(super) async fn run(mut self, external: External) {
+        loop {
+            let is_asked = timeout(PERIOD, external.0.check_now.notified()).await.is_ok();
+            let seen = self.check(is_asked, external.admission().has_tenants()).await;
+            external.0.observation.send_replace(seen);
+            external.server().close_old_sessions();
+        }
+    }
+
+    /// `has_tenants`: the registry has tenants on this group, so the server must have the group's marks.
+    pub(super) async fn check(&mut self, must_log_in: bool, has_tenants: bool) -> Observation {
+        let checked = self.try_check(must_log_in, has_tenants).await;
+        let problem = checked.err().map(|error| error.to_string());
+        match &problem {
+            _ if problem == self.seen.problem => {}
+            Some(why) => warn!(why, "the external server cannot be used"),
+            None => info!("the external server can be used again"),
+        }
+        if problem.is_some() {
+            self.seen.disturbed_at = Some(Instant::now());
+            // The name may point elsewhere by the next check.
+            (self.session, self.measured_at) = (None, None);
+        }
+        self.seen.problem = problem;
+        self.seen.clone()
+    }
+
+    async fn try_check(&mut self, must_log_in: bool, has_tenants: bool) -> Result<(), Error> {
+        let is_due = self
+            .seen
+            .logged_in_at
+            .is_none_or(|at| at.elapsed() >= LOGIN_EVERY);
+        let open = match must_log_in || is_due || self.failed_logins > 0 {
+            true => None,
+            false => self.read_state().await.ok(),
+        };
+        let state = match open {
+            Some(state) => state,
+            None => self.read_state_anew().await?,
+        };
+        let (version, incarnation, is_read_only, counters) = state;
+        if is_read_only {
+            return Err(Error::retry("25006", "the server is read-only"));
+        }
+        let is_new = incarnation != self.seen.incarnation;
+        let is_old = self.measured_at.is_none_or(|at| at.elapsed() >= MEASURE_EVERY);
+        if is_new || is_old || has_tenants && !self.is_claimed {
+            in_time(self.measure()).await?;
+        }
+        if has_tenants && !self.is_claimed {
+            return Err(another_server());
+        }
+        if is_new {
+            (self.seen.incarnation, self.seen.starts) = (incarnation, self.seen.starts + 1);
+            self.seen.disturbed_at = Some(Instant::now());
+        }
+        let [connections, idle, idle_in_transaction, connections_limit, xid_age] =
+            counters.map(|count| u32::try_from(count).unwrap_or(u32::MAX));
+        self.seen.health = ServerHealth {
+            version,
+            is_primary: true,
+            connections,
+            idle,
+            idle_in_transaction,
+            connections_limit,
+            xid_age,
+            ..self.seen.health.clone()
+        };
+        Ok(())
+    }
+
+    /// In the open session, which is closed if it fails.
+    async fn read_state(&mut self) -> Result<State, Error> {
+        let mut session = self.session.take().ok_or_else(no_answer)?;
+        let state = sqlx::query_as(STATE).fetch_one(&mut session);
+        let state = timeout(QUERY_TIMEOUT, state).await.map_err(|_| no_answer())??;
+        self.session = Some(session);
+        Ok(state)
+    }
+
+    async fn read_state_anew(&mut self) -> Result<State, Error> {
+        let began = Instant::now();
+        let opened = self.log_in().await;
+        self.seen.logged_in_at = Some(began);
+        let error = match opened {
+            Ok(session) => {
+                self.failed_logins = 0;
+                if let Some(former) = self.session.replace(session) {
+                    // It may lead to a server that no longer answers.
+                    let _ = timeout(PERIOD, former.close()).await;
+                }
+                // Clients get this file, so it is read when a login has just succeeded with it.
+                self.seen.ca_pem = account::ca_pem(&self.settings)?.into();
+                return self.read_state().await;
+            }
+            Err(error) => error,
+        };
+        // A server without a free connection is busy, and not down.
+        self.failed_logins += u32::from(!error.is_full());
+        if error.code() == WRONG_PASSWORD || self.failed_logins >= FAILED_LOGINS_MAX {
+            return Err(error);
+        }
+        self.read_state().await.map_err(|_| error)
+    }
+
+    /// Reads the password's source again if the server refuses the password.
+    async fn log_in(&mut self) -> Result<PgConnection, Error> {
+        let mut refusal = match self.refusal.take() {
+            Some(refusal) => refusal,
+            None => match self.open().await {
+                Err(error) if error.code() == WRONG_PASSWORD => Refusal::new(&self.settings),
+                opened => return opened,
+            },
+        };
+        self.seen.disturbed_at = Some(Instant::now());
+        let opened = match refusal.is_worth_trying(&self.server, &self.settings).await {
+            true => self.open().await,
+            false => Err(Error::retry(WRONG_PASSWORD, "")),
+        };
+        match opened {
+            Ok(session) => {
+                info!("the server accepts the account's password again");
+                Ok(session)
+            }
+            Err(error) if error.code() == WRONG_PASSWORD => {
+                let error = Error::retry(WRONG_PASSWORD, &refusal.why);
+                self.refusal = Some(refusal);
+                Err(error)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn open(&self) -> Result<PgConnection, Error> {
+        account::refresh_ca_copy(&self.server, &self.settings)?;
+        let error = match self.server.control_as_configured().await {
+            Ok(session) => return Ok(session),
+            Err(error) => error,
+        };
+        if error.code() != "CONNECTION" {
+            return Err(error.of(format!("cannot log in as {}", self.settings.user)));
+        }
+        // Only this names the cause, such as a certificate that the CA file does not cover.
+        let cause = reeve_database::server::stream::open(self.server.connector())
+            .await
+            .err();
+        let cause = cause.map_or("it does not answer".to_owned(), |error| error.to_string());
+        let ExternalSettings { host, port, .. } = &self.settings;
+        Err(Error::retry(
+            "CONNECTION",
+            format!("cannot connect to {host} port {port}: {cause}"),
+        ))
+    }
+
+    /// Reads what rarely changes: the capabilities, the major version, and which server this is.
+    async fn measure(&mut self) -> Result<(), Error> {
+        self.seen.major = self.server.remeasure().await?;
+        self.is_claimed = shared::has_claim(&self.server).await?;
+        let session = self.session.as_mut().ok_or_else(no_answer)?;
+        let (identifier, timeline) = identity(session).await?;
+        (self.seen.health.system_identifier, self.seen.health.timeline) = (identifier, timeline);
+        self.measured_at = Some(Instant::now());
+        Ok(())
+    }
+}
+
+impl Refusal {
+    fn new(settings: &ExternalSettings) -> Refusal {
+        Refusal {
+            tried: None,
+            why: refused(settings),
+            logins: Backoff::between(LOGIN_PAUSE_MIN, LOGIN_PAUSE_MAX),
+            reads: Backoff::between(READ_PAUSE_MIN, READ_PAUSE_MAX),
+        }
+    }
+
+    /// Gives the server a password that the source has newly got. The same one is tried again only after a pause.
+    async fn is_worth_trying(&mut self, server: &Server, settings: &ExternalSettings) -> bool {
+        if self.reads.is_due(Instant::now()) {
+            self.reads.note(Instant::now());
+            match account::password(settings).await {
+                Ok(password) => {
+                    self.why = refused(settings);
+                    if self.tried.as_ref() != Some(&password) {
+                        server.set_password(password.clone());
+                        self.tried = Some(password);
+                        self.logins.reset();
+                    }
+                }
+                Err(error) => self.why = format!("{}; it cannot be read again: {error}", refused(settings)),
+            }
+        }
+        let is_due = self.logins.is_due(Instant::now());
+        if is_due {
+            self.logins.note(Instant::now());
+        }
+        is_due
+    }
+}
+
+/// The system identifier and the timeline. Empty and 0 if the provider does not let the account read them.
+pub(super) async fn identity(session: &mut PgConnection) -> Result<(String, u32), Error> {
+    match sqlx::query_as::<_, (String, i64)>(IDENTITY)
+        .fetch_one(session)
+        .await
+        .map_err(Error::from)
+    {
+        Ok((identifier, timeline)) => Ok((identifier, u32::try_from(timeline).unwrap_or_default())),
+        Err(error) if error.is_permanent() => Ok(Default::default()),
+        Err(error) => Err(error),
+    }
+}
+
+/// Ends work that waits for a server which has gone without closing its connections.
+pub(super) async fn in_time<T>(work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    const TIMEOUT: Duration = Duration::from_secs(30);
+    timeout(TIMEOUT, work).await.unwrap_or_else(|_| Err(no_answer()))
+}
+
+pub(super) fn another_server() -> Error {
+    let why = "the server has none of this group's objects, although tenants are placed on it: the name leads to \
+               another server, or they were removed; check external.host";
+    Error::retry("ANOTHER_SERVER", why)
+}
+
+fn refused(settings: &ExternalSettings) -> String {
+    format!(
+        "the server refuses the password of {}; update it where the agent reads it",
+        settings.user
+    )
+}
+
+fn no_answer() -> Error {
+    Error::retry("CONNECTION", "the server does not answer")
+}

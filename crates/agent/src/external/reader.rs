@@ -1,0 +1,211 @@
+//! Checks the provider's reader endpoint, and ends the sessions there that are no longer admitted.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use reeve_database::identifiers::Ident;
+use reeve_database::server::connector::Transport;
+use reeve_database::{Error, Server, shared};
+use reeve_domain::TenantId;
+use reeve_host::Mode;
+use tokio::time::{Instant, sleep, timeout};
+use tracing::{info, warn};
+
+use super::{External, monitor, sessions};
+use crate::config::ExternalSettings;
+use crate::credentials::Login;
+
+const PERIOD: Duration = Duration::from_millis(500);
+/// The name may lead to another replica with each connection.
+const LOGIN_EVERY: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// After a wrong password: the replica may not have the account's new one yet, and failed logins may lock the account.
+const REFUSED_PAUSE: Duration = Duration::from_secs(30);
+const POLL: Duration = Duration::from_millis(100);
+
+/// The reader endpoint, which need not be configured.
+pub(crate) struct Reader {
+    writer: Server,
+    address: Option<(String, u16)>,
+    /// Set while it answers, and is a replica of the writer.
+    usable: Mutex<Option<Arc<Server>>>,
+}
+
+impl Reader {
+    pub(super) fn new(writer: Server, settings: &ExternalSettings) -> Reader {
+        Reader {
+            writer,
+            address: settings.reader().map(|(host, port)| (host.to_owned(), port)),
+            usable: Mutex::default(),
+        }
+    }
+
+    pub(super) fn is_usable(&self) -> bool {
+        self.usable.lock().is_some()
+    }
+
+    /// Waits until the reader accepts a new password. Returns lines for the step's proof. Without a `limit` it checks
+    /// only once.
+    pub(crate) async fn wait_for_login(
+        &self,
+        tenant: &TenantId,
+        login: &Login,
+        limit: Option<Duration>,
+    ) -> Result<Vec<String>, Error> {
+        let role = &Ident::role(tenant, login.slot.ending());
+        let accepts = |server: Arc<Server>| async move {
+            // The catalog is asked first, since a provider may count failed logins.
+            if !can_log_in(&server, role).await? {
+                return Ok(false);
+            }
+            match sessions::log_in(&server, tenant, login.slot.ending(), &login.password).await {
+                Err(error) if error.code() != sessions::NO_CONNECT && !error.is_full() => Err(error),
+                _ => Ok(true),
+            }
+        };
+        self.wait("accepts the new password", limit, accepts).await
+    }
+
+    /// Waits until the reader refuses a login that was disabled, and ends its sessions there.
+    pub(crate) async fn wait_for_retirement(
+        &self,
+        role: &Ident,
+        limit: Option<Duration>,
+    ) -> Result<Vec<String>, Error> {
+        let refuses = |server: Arc<Server>| async move {
+            if can_log_in(&server, role).await? {
+                return Ok(false);
+            }
+            sessions::end_all_of(&server, std::slice::from_ref(role)).await?;
+            Ok(true)
+        };
+        self.wait(
+            "refuses the former login, and has no session of it",
+            limit,
+            refuses,
+        )
+        .await
+    }
+
+    async fn wait<F: Future<Output = Result<bool, Error>>>(
+        &self,
+        what: &str,
+        limit: Option<Duration>,
+        holds: impl Fn(Arc<Server>) -> F,
+    ) -> Result<Vec<String>, Error> {
+        if self.address.is_none() {
+            return Ok(vec!["the provider's replicas: not checked".to_owned()]);
+        }
+        let until = Instant::now() + limit.unwrap_or_default();
+        loop {
+            let Some(server) = self.usable.lock().clone() else {
+                return Ok(vec![
+                    "reader endpoint: not checked, since it is not in use".to_owned(),
+                ]);
+            };
+            let (why, pause) = match timeout(TIMEOUT, holds(server)).await {
+                Ok(Ok(true)) => return Ok(vec![format!("reader endpoint: {what}")]),
+                Ok(Ok(false)) => ("it is behind".to_owned(), POLL),
+                Ok(Err(error)) => (error.to_string(), TIMEOUT),
+                Err(_) => ("it does not answer".to_owned(), POLL),
+            };
+            if limit.is_none() {
+                return Ok(vec![format!(
+                    "reader endpoint: {why}; the step did not wait for it"
+                )]);
+            }
+            if Instant::now() >= until {
+                return Err(Error::retry("STANDBY_BEHIND", format!("reader endpoint: {why}")));
+            }
+            sleep(pause).await;
+        }
+    }
+
+    /// A new handle, with the account's current password.
+    fn connect(&self) -> Option<Server> {
+        let (host, port) = self.address.clone()?;
+        let mut transport = self.writer.connector().transport.clone();
+        if let Transport::Tls { host: writer, .. } = &mut transport {
+            *writer = host;
+        }
+        Some(self.writer.copy_at(transport, port))
+    }
+}
+
+pub(super) async fn run(external: External) {
+    let reader = external.reader();
+    let mut problem = None;
+    while let Some(server) = reader.connect().map(Arc::new) {
+        let Err(error) = serve(&external, &server).await else {
+            if problem.take().is_some() {
+                info!("the reader endpoint can be used again");
+            }
+            continue;
+        };
+        *reader.usable.lock() = None;
+        if problem.as_ref() != Some(&error) {
+            warn!(%error, "the reader endpoint is not used; reads go to the writer");
+        }
+        sleep(if error.code() == monitor::WRONG_PASSWORD {
+            REFUSED_PAUSE
+        } else {
+            PERIOD * 2
+        })
+        .await;
+        problem = Some(error);
+    }
+}
+
+/// Checks the reader, and sweeps it until the next login is due.
+async fn serve(external: &External, server: &Arc<Server>) -> Result<(), Error> {
+    let began = Instant::now();
+    let silent = |_| Error::retry("CONNECTION", "it does not answer");
+    let identifier = external.health().system_identifier;
+    timeout(TIMEOUT, check_origin(server, &identifier))
+        .await
+        .map_err(silent)??;
+    while began.elapsed() < LOGIN_EVERY {
+        timeout(TIMEOUT, sweep(external, server))
+            .await
+            .map_err(silent)??;
+        *external.reader().usable.lock() = Some(server.clone());
+        sleep(PERIOD).await;
+    }
+    Ok(())
+}
+
+async fn check_origin(server: &Server, writers_identifier: &str) -> Result<(), Error> {
+    let mut session = server.acquire("postgres").await?;
+    let (identifier, _) = monitor::identity(&mut session).await?;
+    server.release("postgres", session).await;
+    match identifier == writers_identifier && shared::has_claim(server).await? {
+        true => Ok(()),
+        false => Err(Error::retry(
+            "ANOTHER_SERVER",
+            "it is not a replica of the writer endpoint's server",
+        )),
+    }
+}
+
+async fn sweep(external: &External, server: &Server) -> Result<(), Error> {
+    if !sqlx::query_scalar::<_, bool>("SELECT pg_is_in_recovery()")
+        .fetch_one(server)
+        .await?
+    {
+        return Err(Error::retry(
+            "ANOTHER_SERVER",
+            "it accepts writes, so it is no replica",
+        ));
+    }
+    if external.mode() == Mode::Primary {
+        let (tenants, is_fenced) = external.admission().blocked();
+        sessions::end_blocked(server, &tenants, is_fenced, true).await?;
+    }
+    Ok(())
+}
+
+async fn can_log_in(server: &Server, role: &Ident) -> Result<bool, Error> {
+    let query = sqlx::query_scalar("SELECT EXISTS (SELECT FROM pg_roles WHERE rolname = $1 AND rolcanlogin)");
+    Ok(query.bind(role.as_str()).fetch_one(server).await?)
+}

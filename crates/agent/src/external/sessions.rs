@@ -1,0 +1,144 @@
+//! Opens and ends tenants' sessions on a server whose processes the agent cannot see.
+
+use std::time::Duration;
+
+use reeve_database::identifiers::{Ident, RoleSuffix};
+use reeve_database::server::connector::Transport;
+use reeve_database::server::settings::SessionSettings;
+use reeve_database::server::{PROBE, connect};
+use reeve_database::{Error, Server};
+use reeve_domain::TenantId;
+use reeve_host::sessions::{POLL_INTERVAL, TerminationProgress};
+use sqlx::PgConnection;
+use sqlx::postgres::PgSslMode;
+use tokio::time::Instant;
+use tracing::info;
+
+/// `insufficient_privilege`. PostgreSQL checks `CONNECT` after the password.
+pub(super) const NO_CONNECT: &str = "42501";
+/// A login that takes longer is stalling on purpose, as with `post_auth_delay`.
+const LOGIN_MAX: Duration = Duration::from_secs(5);
+
+/// The backends that are logging in to the databases `$1`. Each holds this lock from before its check of `CONNECT` until
+/// `pg_stat_activity` shows it.
+const LOGGING_IN: &str = "SELECT l.pid FROM pg_locks l JOIN pg_database d ON d.oid = l.objid \
+    WHERE l.locktype = 'object' AND l.classid = 'pg_database'::regclass AND l.mode = 'RowExclusiveLock' \
+    AND l.pid IS NOT NULL AND d.datname::text = ANY ($1) \
+    AND NOT EXISTS (SELECT FROM pg_stat_activity a WHERE a.pid = l.pid AND a.datid IS NOT NULL)";
+const END_OF_LOGINS: &str =
+    "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename::text = ANY ($1)";
+/// The sessions of the services and personal logins of the tenants `$1`, or with `$2` of all tenants. With `$3`, also
+/// those that could not be opened again: on a replica, no step ends them.
+const END_BLOCKED: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_stat_activity a JOIN pg_roles r ON r.oid = a.usesysid \
+    WHERE r.rolname ~ '^t_[0-9a-f]{12}_(a|b|r[ow][0-9a-f]{12})$' AND r.oid IN {our_roles} \
+    AND (left(r.rolname, 14) = ANY ($1) OR $2 OR $3 AND (NOT r.rolcanlogin OR r.rolvaliduntil < now() \
+        OR a.datname ~ '^t_[0-9a-f]{12}_old_' OR NOT has_database_privilege(r.oid, a.datid, 'CONNECT')))";
+
+/// Logs in as one of the tenant's logins, as its services do.
+pub(super) async fn log_in(
+    server: &Server,
+    tenant: &TenantId,
+    login: RoleSuffix,
+    password: &str,
+) -> Result<PgConnection, Error> {
+    let connector = server.connector();
+    let Transport::Tls { host, ca, .. } = &connector.transport else {
+        return Err(Error::permanent(
+            "CONNECTION",
+            "an external server is reached over TLS",
+        ));
+    };
+    let options = SessionSettings::unprivileged(connector.major)
+        .with([
+            ("role", "none"),
+            ("statement_timeout", "5s"),
+            ("lock_timeout", "2s"),
+        ])
+        .connect_options()
+        .host(host)
+        .port(connector.port)
+        .username(Ident::role(tenant, login).as_str())
+        .password(password)
+        .database(tenant.as_str())
+        .application_name(PROBE)
+        .ssl_mode(PgSslMode::VerifyFull)
+        .ssl_root_cert(ca);
+    Ok(connect(&options).await?)
+}
+
+/// Ends all sessions of these logins, which can no longer log in, and waits until they are gone.
+pub(super) async fn end_all_of(server: &Server, logins: &[Ident]) -> Result<(), Error> {
+    let names: Vec<&str> = logins.iter().map(Ident::as_str).collect();
+    // A login's name begins with its tenant's id, which is also the database's name.
+    let databases: Vec<&str> = names
+        .iter()
+        .filter_map(|name| Some(name.rsplit_once('_')?.0))
+        .collect();
+    wait_for_logins(server, &databases).await?;
+    let mut progress = TerminationProgress::default();
+    loop {
+        let found = sqlx::query(END_OF_LOGINS).bind(&names).fetch_all(server).await?;
+        if found.is_empty() {
+            return Ok(());
+        }
+        progress.record("of a disabled login", found.len() as u64).await?;
+    }
+}
+
+/// Ends all sessions of a tenant that has lost `CONNECT`, and returns how many there were.
+pub(super) async fn end_of_tenant(server: &Server, tenant: &TenantId) -> Result<u64, Error> {
+    wait_for_logins(server, &[tenant.as_str()]).await?;
+    let mut progress = TerminationProgress::default();
+    loop {
+        let found = end_blocked(server, &[tenant.to_string()], false, false).await?;
+        if let Some(ended) = progress.record("of the tenant", found).await? {
+            return Ok(ended);
+        }
+    }
+}
+
+/// One round of [`END_BLOCKED`]. Returns how many sessions it found.
+pub(super) async fn end_blocked(
+    server: &Server,
+    tenants: &[String],
+    is_fenced: bool,
+    is_replica: bool,
+) -> Result<u64, Error> {
+    let query = sqlx::query(server.fill(END_BLOCKED)).bind(tenants);
+    let count = query
+        .bind(is_fenced)
+        .bind(is_replica)
+        .fetch_all(server)
+        .await?
+        .len();
+    if count > 0 {
+        info!(count, is_replica, "ended sessions that are no longer admitted");
+    }
+    Ok(count as u64)
+}
+
+/// Waits for the logins that are under way now, which may have been admitted by the earlier privileges.
+async fn wait_for_logins(server: &Server, databases: &[&str]) -> Result<(), Error> {
+    let logging_in = || {
+        sqlx::query_scalar::<_, i32>(LOGGING_IN)
+            .bind(databases)
+            .fetch_all(server)
+    };
+    let (began, mut pending) = (Instant::now(), logging_in().await?);
+    while !pending.is_empty() {
+        if began.elapsed() >= LOGIN_MAX {
+            let end = sqlx::query("SELECT pg_terminate_backend(pid, 5000) FROM unnest($1::int4[]) AS pid");
+            let ended = end.bind(&pending).execute(server).await;
+            ended.map_err(|_| {
+                Error::retry(
+                    "SESSIONS",
+                    "a session that is still logging in does not terminate",
+                )
+            })?;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let still = logging_in().await?;
+        pending.retain(|pid| still.contains(pid));
+    }
+    Ok(())
+}

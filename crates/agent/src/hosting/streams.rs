@@ -1,0 +1,52 @@
+//! The state and the slots of change streams.
+
+use reeve_database::Error;
+use reeve_domain::TenantId;
+use reeve_host::stream_cleanup;
+use reeve_host::streams::StreamState;
+
+use super::Hosting;
+
+impl Hosting {
+    pub fn streams(&self) -> &StreamState {
+        match self {
+            Hosting::Own(host) => host.streams(),
+            Hosting::External(external) => external.streams(),
+        }
+    }
+
+    /// Whether the registry has a stream for a tenant of this group.
+    pub fn has_streams(&self) -> bool {
+        match self {
+            Hosting::Own(host) => host.tuning().has_streams(),
+            Hosting::External(external) => external.has_streams(),
+        }
+    }
+
+    /// Drops Reeve's slots of one database, or of all. Their streams go on with a gap event and a new snapshot.
+    pub async fn drop_slots(&self, database: Option<&str>) -> Result<(), Error> {
+        match self {
+            Hosting::Own(host) => stream_cleanup::drop_slots(host, database).await,
+            Hosting::External(external) => {
+                reeve_database::cdc::slots::drop_all(external.server(), database).await
+            }
+        }
+    }
+
+    /// Call before a database comes back, which may have the publications of a stream that is gone.
+    pub fn expect_streams_in(&self, database: &str) {
+        if let Some(registered) = self.streams().registered.lock().as_mut() {
+            registered.insert(database.to_owned(), database.to_owned());
+        }
+    }
+
+    /// Drops the tenant's slots, and what streams installed in its database.
+    pub async fn remove_streams(&self, tenant: &TenantId) -> Result<(), Error> {
+        use reeve_database::cdc::objects;
+        self.drop_slots(Some(tenant.as_str())).await?;
+        if objects::installed(self.server()).await?.contains(tenant) {
+            objects::uninstall(self.server(), tenant).await?;
+        }
+        Ok(())
+    }
+}

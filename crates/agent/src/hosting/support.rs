@@ -1,0 +1,46 @@
+//! What only an agent that runs PostgreSQL itself can do.
+
+use reeve_database::Error;
+use reeve_database::server::capabilities::MISSING_CAPABILITY;
+use reeve_database::tenant::TenantSpec;
+use reeve_domain::operation::Goal;
+use reeve_domain::{audit_store, integrity, replication};
+
+use super::Hosting;
+
+/// The steps that restore a whole server from its WAL archive.
+const FROM_WAL_ARCHIVE: [Goal; 3] = [Goal::RestoreServer, Goal::ReplaceServer, Goal::AdoptDatabase];
+const OWN_CAPABILITIES: [&str; 3] = [
+    audit_store::alerts::CAPABILITY,
+    integrity::CAPABILITY,
+    replication::lease::CAPABILITY,
+];
+
+impl Hosting {
+    /// Whether the agent announces this step or capability to the registry.
+    pub(crate) fn supports(&self, name: &str) -> bool {
+        let needs_own =
+            OWN_CAPABILITIES.contains(&name) || FROM_WAL_ARCHIVE.map(Goal::as_str).contains(&name);
+        self.own().is_some() || !needs_own
+    }
+
+    /// Refuses a step that would silently do less than its order asks for.
+    pub(crate) fn check_supported(&self, goal: Goal, tenant: &TenantSpec) -> Result<(), Error> {
+        if !self.supports(goal.as_str()) {
+            return Err(no_wal_archive());
+        }
+        let admits = matches!(goal, Goal::CreateRoles | Goal::OpenDoors | Goal::ChangeDoors);
+        if admits && !tenant.allowlist.is_empty() && self.own().is_none() {
+            let why = "an allowlist needs pg_hba.conf, which is the provider's on an external server; \
+                       use the provider's firewall, or place the tenant on an own group";
+            return Err(Error::permanent(MISSING_CAPABILITY, why));
+        }
+        Ok(())
+    }
+}
+
+pub(crate) fn no_wal_archive() -> Error {
+    let why =
+        "point-in-time recovery of an external server is the provider's: Reeve has no WAL archive of it";
+    Error::permanent(MISSING_CAPABILITY, why)
+}

@@ -1,0 +1,140 @@
+//! Backups, restores, masked copies, imports, exports and moves on an external server.
+
+use anyhow::{Context, Result, ensure};
+use sqlx::ConnectOptions;
+
+use super::life_cycle::{NO_CONNECT, expect_names, is_ended, is_refused, kept_login, write};
+use super::{Channel, External, GROUP, OWN_GROUP, Options, PATIENT};
+use crate::backups::fixture::Failpoints;
+
+/// Objects whose change of owner PostgreSQL checks more strictly than a table's.
+const MORE_OBJECTS: &str = "CREATE SCHEMA lab; CREATE TYPE lab.unit AS ENUM ('mg'); \
+    CREATE FUNCTION lab.one() RETURNS int LANGUAGE sql RETURN 1; CREATE VIEW lab.names AS SELECT name FROM patient;";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tenant_is_backed_up_restored_masked_exported_and_imported() -> Result<()> {
+    let external = External::start(Options::default()).await?;
+    copies(&external).await?;
+    external.expect_foreign_unchanged().await?;
+    external.fleet.shutdown().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tenant_moves_in_both_directions_and_back() -> Result<()> {
+    moves(false).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_superuser_account_copies_and_moves_alike() -> Result<()> {
+    let options = Options {
+        superuser: true,
+        ..Options::default()
+    };
+    let external = External::start(options).await?;
+    copies(&external).await?;
+    external.expect_foreign_unchanged().await?;
+    external.fleet.shutdown().await?;
+    moves(true).await
+}
+
+async fn copies(external: &External) -> Result<()> {
+    let app = external.app(&["hue"]).await?;
+    write(&app, "hue", "An").await?;
+    app.expect("backup create hue", 0, &[])?;
+    app.expect("backup verify hue --drill", 0, &[])?;
+    write(&app, "hue", "Binh").await?;
+    app.expect("restore hue --backup latest --confirm hue", 0, &[])?;
+    expect_names(&app, "hue", "An").await?;
+    app.expect("restore undo hue --confirm hue", 0, &[])?;
+    expect_names(&app, "hue", "An Binh").await?;
+
+    let login = kept_login(&app, "hue").await?;
+    app.expect("tenant suspend hue", 0, &[])?;
+    is_refused(&login, NO_CONNECT).await?;
+    app.expect("restore hue --backup latest --confirm hue", 0, &[])?;
+    let id = external.id("hue")?;
+    let open = format!(
+        "SELECT datname FROM pg_database WHERE datname ~ '^{id}' AND has_database_privilege('{id}', oid, 'CONNECT')"
+    );
+    let open = external.provider.sql("postgres", &open).await?;
+    ensure!(open.is_empty(), "a suspended tenant can connect to {open}");
+    app.expect("tenant resume hue", 0, &[])?;
+    expect_names(&app, "hue", "An").await?;
+
+    let rules = "[tables.\"public.patient\"]\nid = \"keep\"\nname = { constant = \"masked\" }\n";
+    app.write(&[(".mask.toml", rules)])?;
+    app.expect(
+        &format!("restore hue --as test --mask {}/.mask.toml", app.folder()),
+        0,
+        &[],
+    )?;
+    ensure!(external.sql("test", "SELECT name FROM patient").await? == "masked");
+    app.expect(&format!("tenant import vinh {}", app.export("hue")?), 0, &[])?;
+    ensure!(external.sql("vinh", "SELECT name FROM patient").await? == "An");
+    Ok(())
+}
+
+async fn moves(superuser: bool) -> Result<()> {
+    let options = Options {
+        own_group: true,
+        superuser,
+        ..Options::default()
+    };
+    let failpoints = Failpoints::new()?;
+    let builder = failpoints.enable(reeve_local::Fleet::builder().direct());
+    let external = External::start_with(options, builder).await?;
+    let files = [("1_init.sql", PATIENT), ("2_lab.sql", MORE_OBJECTS)];
+    let app = Channel::new(&external.fleet, "app", &files).await?;
+    app.expect(
+        "tenant create hue --region vn --allow-region eu --channel app --domain hue.example",
+        0,
+        &[],
+    )?;
+    write(&app, "hue", "An").await?;
+    let (login, id) = (kept_login(&app, "hue").await?, external.id("hue")?);
+
+    // A frozen tenant has no session, and a move fails if the tenant was opened meanwhile.
+    let mut session = login.connect().await?;
+    failpoints.set("load_database forward before")?;
+    let moving = app
+        .admin
+        .command(&format!("tenant move hue --to {OWN_GROUP} --timeout 120s"));
+    let interfering = async {
+        failpoints.reached().await?;
+        is_ended(&mut session).await?;
+        is_refused(&login, NO_CONNECT).await?;
+        external
+            .provider
+            .sql("postgres", &format!("GRANT CONNECT ON DATABASE {id} TO {id}"))
+            .await?;
+        failpoints.release()
+    };
+    let mut moving = tokio::process::Command::from(moving);
+    let (ran, interfered) = tokio::join!(moving.output(), interfering);
+    let ran = interfered.and(ran.context("tenant move"))?;
+    let output = String::from_utf8_lossy(&[ran.stdout, ran.stderr].concat()).into_owned();
+    ensure!(
+        !ran.status.success() && output.contains("could connect"),
+        "{output}"
+    );
+    write(&app, "hue", "Binh").await?;
+
+    app.expect(&format!("tenant move hue --to {OWN_GROUP}"), 0, &[])?;
+    write(&app, "hue", "Chi").await?;
+    app.expect_sql("hue", "SELECT count(*) FROM lab.names", "3")
+        .await?;
+    let roles = format!("SELECT rolname FROM pg_roles WHERE rolname ~ '^{id}'");
+    ensure!(external.provider.sql("postgres", &roles).await?.is_empty());
+
+    app.expect("tenant move-back hue --confirm hue", 0, &[])?;
+    expect_names(&app, "hue", "An Binh").await?;
+    app.expect(&format!("tenant move hue --to {OWN_GROUP}"), 0, &[])?;
+    app.expect(&format!("tenant move hue --to {GROUP}"), 0, &[])?;
+    write(&app, "hue", "Dung").await?;
+    ensure!(external.sql("hue", "SELECT count(*) FROM lab.names").await? == "3");
+    app.expect("tenant move-back hue --confirm hue", 0, &[])?;
+    expect_names(&app, "hue", "An Binh").await?;
+    external.expect_foreign_unchanged().await?;
+    drop(app);
+    external.fleet.shutdown().await
+}

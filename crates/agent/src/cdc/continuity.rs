@@ -9,19 +9,25 @@
 //! - run inside [`Continuity::while_sending`], which unlike `Host::while_primary` lasts through a drain,
 //! - call [`Continuity::wait_until_safe`] before each request to a sink, also for a snapshot's consistent point,
 //! - confirm at once what the sink has stored, and a keepalive's position when nothing is waiting to be sent.
+//!
+//! A provider keeps no such rule, and the agent does not know its standbys. There changes are sent at once; see `timeline`.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use reeve_database::Error;
+use reeve_host::Mode;
 use reeve_host::replication::Status;
-use reeve_host::{Host, Mode};
 use sqlx::PgConnection;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+use super::timeline::Timelines;
+use crate::hosting::Hosting;
+
 const POLL: Duration = Duration::from_millis(100);
+pub(super) const FELL_BEHIND: &str = "the stream fell behind by more WAL than the server keeps";
 
 /// Whether the slot is in the database `$2` and complete, why it is invalid, whether streams' publications exist, and the
 /// end of the WAL. PostgreSQL 17 added `invalidation_reason`.
@@ -34,13 +40,23 @@ const SLOT: &str = "SELECT coalesce(database = $2 AND confirmed_flush_lsn IS NOT
 /// The stream loop's view of replication. Cheap to clone.
 #[derive(Clone)]
 pub struct Continuity {
-    host: Host,
+    hosting: Hosting,
     status: watch::Receiver<Status>,
+    timelines: Timelines,
 }
 
 impl Continuity {
-    pub fn new(host: Host, status: watch::Receiver<Status>) -> Continuity {
-        Continuity { host, status }
+    pub fn new(hosting: impl Into<Hosting>, status: watch::Receiver<Status>) -> Continuity {
+        Continuity {
+            hosting: hosting.into(),
+            status,
+            timelines: Timelines::default(),
+        }
+    }
+
+    /// Where the agent does not replicate the server itself.
+    pub(super) fn timelines(&self) -> Option<&Timelines> {
+        self.hosting.own().is_none().then_some(&self.timelines)
     }
 
     /// The epoch in which this member is the primary.
@@ -52,13 +68,13 @@ impl Continuity {
     ///
     /// Cancelling must close every replication connection, because PostgreSQL's shutdown waits for their clients.
     pub async fn while_sending<T>(&self, work: impl Future<Output = T>) -> Option<T> {
-        let is_sending = || self.may_send() && self.host.postmaster().is_ready();
+        let is_sending = || self.may_send() && self.hosting.is_ready();
         while !is_sending() {
             sleep(POLL).await;
         }
-        let starts = self.host.postmaster().starts();
+        let starts = self.hosting.starts();
         let ended = async {
-            while is_sending() && self.host.postmaster().starts() == starts {
+            while is_sending() && self.hosting.starts() == starts {
                 sleep(POLL).await;
             }
         };
@@ -70,7 +86,8 @@ impl Continuity {
 
     /// Returns once no failover can undo the WAL up to `lsn`, at a moment when no other member can be the primary.
     pub async fn wait_until_safe(&self, lsn: u64) {
-        let mut safe_lsn = self.host.streams().safe_lsn.subscribe();
+        let lsn = self.hosting.own().map_or(0, |_| lsn);
+        let mut safe_lsn = self.hosting.streams().safe_lsn.subscribe();
         loop {
             // The sender lives as long as the instance.
             let _ = safe_lsn.wait_for(|safe| *safe >= lsn).await;
@@ -84,12 +101,13 @@ impl Continuity {
     /// Names the slots that the isolation check accepts, each with the database in which it also accepts publications and
     /// event triggers. Add a stream before any of those is created, and remove it after the last is dropped.
     pub fn register(&self, databases: BTreeMap<String, String>) {
-        *self.host.streams().registered.lock() = Some(databases);
+        self.timelines.retain(|slot| databases.contains_key(slot));
+        *self.hosting.streams().registered.lock() = Some(databases);
     }
 
     fn may_send(&self) -> bool {
-        let is_draining = self.host.streams().is_draining.load(Ordering::SeqCst);
-        (is_draining || self.host.mode() == Mode::Primary) && self.status.borrow().has_lease()
+        let is_draining = self.hosting.streams().is_draining.load(Ordering::SeqCst);
+        (is_draining || self.hosting.mode() == Mode::Primary) && self.status.borrow().has_lease()
     }
 }
 
@@ -109,7 +127,7 @@ fn reason(slot: Option<(bool, Option<String>, bool, i64)>, position: u64) -> Opt
         return Some("a failover, move, restore or stop left the stream without its replication slot");
     };
     Some(match invalid.as_deref() {
-        Some("wal_removed") => "the stream fell behind by more WAL than the server keeps",
+        Some("wal_removed") => FELL_BEHIND,
         Some(_) => {
             "PostgreSQL invalidated the stream's replication slot, as it can on a standby before a failover"
         }

@@ -112,7 +112,7 @@ impl<'a> Delivery<'a> {
         // A standby can have a part of a commit record. All that PostgreSQL has decoded was flushed, though.
         let mut needed = batch.position;
         if batch.unfinished.is_some() && batch.unfinished != self.checked {
-            needed = needed.max(slots::flushed_lsn(stream.host().server()).await?);
+            needed = needed.max(slots::flushed_lsn(stream.server()).await?);
         }
         let standbys = || async {
             "a standby to store the changes, since a failover could undo them; see `reeve group ls`"
@@ -122,6 +122,7 @@ impl<'a> Delivery<'a> {
             .waiting_for(standbys, continuity.wait_until_safe(needed))
             .await;
         self.checked = batch.unfinished.or(self.checked);
+        stream.note_sent(0, needed);
 
         let (has_events, has_position, edit) = (!batch.events.is_empty(), batch.position > 0, batch.edit);
         let position = progress.position().max(batch.held_at.unwrap_or(batch.position));
@@ -139,6 +140,7 @@ impl<'a> Delivery<'a> {
         } else {
             return Ok(());
         }
+        stream.note_sent(position, 0);
         let mut achieved = progress.lock();
         (achieved.report.position, achieved.waiting_since) = (position, None);
         achieved.delivered = Some(Instant::now());

@@ -9,6 +9,7 @@
 //! ```
 //! `continuity` decides what is safe to send, and whether a stream can continue where it stopped. Each generation of a
 //! stream has a slot. All streams of a tenant share two publications and four event triggers; see `objects`.
+//! On an external server they poll the catalogs instead (`polling`), and `timeline` notices the provider's failover.
 //! After a schema change or an edit, `outdated` and `resend` send single tables again while the others go on.
 
 pub mod continuity;
@@ -19,6 +20,7 @@ mod runner;
 mod sink;
 mod snapshot;
 mod stream;
+mod timeline;
 
 pub use self::runner::Runner;
 
@@ -26,13 +28,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use reeve_client::grpc::Api;
-use reeve_host::Host;
 use reeve_proto::v1::SyncStreamsRequest;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::debug;
 
 use self::continuity::Continuity;
+use crate::hosting::Hosting;
 
 const SYNC_EVERY: Duration = Duration::from_secs(1);
 /// In a group without streams.
@@ -52,12 +54,13 @@ pub struct Lag {
 }
 
 /// Starts the task that runs the registry's streams whenever this member may send.
-pub fn start(host: Host, api: Api, continuity: Continuity) -> watch::Receiver<Vec<Lag>> {
+pub fn start(hosting: impl Into<Hosting>, api: Api, continuity: Continuity) -> watch::Receiver<Vec<Lag>> {
     let (publish, lags) = watch::channel(Vec::new());
-    let tasks = host.tasks().clone();
+    let hosting = hosting.into();
+    let tasks = hosting.tasks().clone();
     tasks.spawn("change streams", async move {
         loop {
-            let work = sync(&host, &api, &continuity, &publish);
+            let work = sync(&hosting, &api, &continuity, &publish);
             continuity.while_sending(work).await;
             publish.send_replace(Vec::new());
         }
@@ -66,13 +69,13 @@ pub fn start(host: Host, api: Api, continuity: Continuity) -> watch::Receiver<Ve
 }
 
 /// Never returns. Cancelling it stops the streams.
-async fn sync(host: &Host, api: &Api, continuity: &Continuity, publish: &watch::Sender<Vec<Lag>>) {
-    let mut runner = Runner::new(host.clone(), continuity.clone());
+async fn sync(hosting: &Hosting, api: &Api, continuity: &Continuity, publish: &watch::Sender<Vec<Lag>>) {
+    let mut runner = Runner::new(hosting.clone(), continuity.clone());
     let mut synced = None::<Instant>;
     loop {
         let is_due = synced.is_none_or(|at| at.elapsed() >= IDLE_SYNC_EVERY);
-        let has_new_streams = host.streams().has_new_streams.load(Ordering::SeqCst);
-        if is_due || has_new_streams || host.tuning().has_streams() || !runner.is_idle() {
+        let has_new_streams = hosting.streams().has_new_streams.load(Ordering::SeqCst);
+        if is_due || has_new_streams || hosting.has_streams() || !runner.is_idle() {
             synced = Some(Instant::now());
             let request = SyncStreamsRequest {
                 reports: runner.reports().await,

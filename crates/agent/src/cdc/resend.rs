@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::future::ready;
+use std::pin::pin;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -10,6 +12,7 @@ use reeve_database::Error;
 use reeve_database::backoff::Backoff;
 use reeve_database::cdc::changes::{Catalog, Changes};
 use reeve_database::cdc::envelope::Batch;
+use reeve_database::cdc::polling::{self, Poller};
 use reeve_database::cdc::{RESEND_SUFFIX, Stop};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
@@ -94,6 +97,19 @@ impl<'a> Resender<'a> {
         }
     }
 
+    /// Lets the resend work while `other` runs, which may wait for a lock that the resend holds.
+    pub(super) async fn during<T>(&mut self, other: impl Future<Output = T>) -> T {
+        let mut other = pin!(other);
+        if let Some(running) = &mut self.running {
+            let ended = tokio::select! {
+                done = &mut other => return done,
+                ended = &mut running.work => ended,
+            };
+            running.work = Box::pin(ready(ended));
+        }
+        other.await
+    }
+
     /// An error of the resend does not stop the other tables.
     pub(super) fn take(&mut self, news: News, changes: &mut Changes<'_>) -> Result<(), Stop> {
         match news {
@@ -131,11 +147,17 @@ async fn read(
     connection.start(&slot, lsn).await?;
     let catalog = Catalog {
         tables: tables.into_iter().map(|table| (table.id, table)).collect(),
+        is_polled: polling::is_used(stream.server()),
         ..Catalog::default()
     };
     let mut changes = Changes::of_resend(&stream.origin, &stream.selection, catalog);
+    let mut poller = Poller::new(stream.server(), stream.database());
     loop {
         changes.read(&mut connection)?;
+        if changes.needs_journal().is_some() {
+            poller.answer(&mut changes).await?;
+            continue;
+        }
         let needs_bytes = changes.wants_more();
         if changes.has_events() || changes.has_position() {
             // The queue closes only when this is cancelled.

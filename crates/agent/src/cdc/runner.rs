@@ -5,18 +5,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use reeve_database::Error;
+use reeve_database::cdc::polling::{self, Poller};
 use reeve_database::cdc::{RESEND_SUFFIX, objects, slots};
-use reeve_host::{Host, stream_cleanup};
+use reeve_host::stream_cleanup;
 use reeve_proto::v1::{StreamOrder, StreamReport, StreamRules, StreamState, SyncStreamsResponse};
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tracing::{Instrument, info_span, warn};
 
-use super::continuity::Continuity;
+use super::continuity::{Continuity, FELL_BEHIND};
 use super::progress::Progress;
 use super::sink::Sink;
 use super::{Lag, stream};
+use crate::hosting::Hosting;
 
 /// A channel's stream starts for all its tenants at once.
 pub(super) const SNAPSHOTS_MAX: usize = 4;
@@ -36,7 +38,7 @@ pub struct Runner {
 
 /// What the tasks share.
 pub(super) struct Context {
-    pub host: Host,
+    pub hosting: Hosting,
     pub continuity: Continuity,
     pub snapshots: Semaphore,
     /// A report should not wait for the next sync.
@@ -61,12 +63,24 @@ struct Running {
     task: JoinSet<()>,
     /// Checks the rules of a proposed edit.
     check: JoinSet<()>,
+    /// Polls the tenant's tables while the task does not.
+    poll: JoinSet<()>,
+}
+
+impl Context {
+    /// Drops a slot if it exists, and ends the session that uses it.
+    pub(super) async fn drop_slot(&self, name: &str) -> Result<(), Error> {
+        match self.hosting.own() {
+            Some(host) => stream_cleanup::drop_slot(host, name).await,
+            None => slots::remove(self.hosting.server(), name).await.map(drop),
+        }
+    }
 }
 
 impl Runner {
-    pub fn new(host: Host, continuity: Continuity) -> Runner {
+    pub fn new(hosting: impl Into<Hosting>, continuity: Continuity) -> Runner {
         let context = Context {
-            host,
+            hosting: hosting.into(),
             continuity,
             snapshots: Semaphore::new(SNAPSHOTS_MAX),
             news: Notify::new(),
@@ -93,7 +107,7 @@ impl Runner {
             self.swept = None;
             self.registered.extend(wanted.clone());
             // Before the first sweep, what an earlier run left is not listed yet.
-            let is_listed = self.context.host.streams().registered.lock().is_some();
+            let is_listed = self.context.hosting.streams().registered.lock().is_some();
             if is_listed {
                 self.context.continuity.register(self.registered.clone());
             }
@@ -112,6 +126,10 @@ impl Runner {
         }
 
         if self.swept.is_none_or(|at| at.elapsed() >= SWEEP_EVERY) {
+            self.poll_for_idle_streams();
+            if let Err(error) = self.limit_wal().await {
+                warn!(%error, "cannot drop a slot that holds too much WAL yet");
+            }
             match self.sweep(wanted).await {
                 Ok(()) => self.swept = Some(Instant::now()),
                 Err(error) => warn!(%error, "cannot remove a former stream's slot or publications yet"),
@@ -124,7 +142,7 @@ impl Runner {
         if self.streams.is_empty() {
             return Vec::new();
         }
-        let end = slots::flushed_lsn(self.context.host.server()).await.ok();
+        let end = slots::flushed_lsn(self.context.hosting.server()).await.ok();
         let report = |running: &Running| StreamReport {
             rules_hash: running.rules.as_ref().map_or(0, |rules| rules.hash),
             ..running.progress.lock().measure(end)
@@ -236,13 +254,51 @@ impl Runner {
         }
     }
 
+    /// A published table that has lost its key refuses updates until a poll finds it, also while no stream reads it.
+    fn poll_for_idle_streams(&mut self) {
+        if !polling::is_used(self.context.hosting.server()) {
+            return;
+        }
+        for running in self.streams.values_mut() {
+            while running.poll.try_join_next().is_some() {}
+            let achieved = running.progress.lock();
+            let is_polling = achieved.report.state() == StreamState::Streaming;
+            let has_tables = achieved.report.position > 0 && running.order.end_reason.is_empty();
+            if has_tables && !is_polling && running.poll.is_empty() {
+                let (context, tenant) = (self.context.clone(), running.order.tenant_id.clone());
+                running.poll.spawn(async move {
+                    if let Err(error) = Poller::new(context.hosting.server(), &tenant).poll().await {
+                        warn!(tenant, %error, "cannot poll the tables of a stream");
+                    }
+                });
+            }
+        }
+    }
+
+    /// Does the work of `max_slot_wal_keep_size` on an external server, where that setting is the provider's.
+    async fn limit_wal(&mut self) -> Result<(), Error> {
+        if self.context.hosting.own().is_some() || self.streams.is_empty() {
+            return Ok(());
+        }
+        let behind = slots::too_far_behind(self.context.hosting.server()).await?;
+        for running in self.streams.values_mut() {
+            let slot = slots::name(&running.order);
+            if behind.contains(&slot) {
+                running.task.shutdown().await;
+                FELL_BEHIND.clone_into(&mut running.progress.lock().report.gap);
+                self.context.drop_slot(&slot).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Drops the slots, and the objects in tenants' databases, of streams that are not in `wanted`.
     async fn sweep(&mut self, wanted: BTreeMap<String, String>) -> Result<(), Error> {
         let context = self.context.clone();
-        let host = &context.host;
-        let mut slots = slots::list(host.server()).await?;
+        let server = context.hosting.server();
+        let mut slots = slots::list(server).await?;
         slots.retain(|slot| !wanted.contains_key(&slot.name));
-        let mut tenants = objects::installed(host.server()).await?;
+        let mut tenants = objects::installed(server).await?;
         tenants.retain(|tenant| !wanted.values().any(|own| own == tenant.as_str()));
 
         // They are no findings while they are being removed.
@@ -256,12 +312,11 @@ impl Runner {
 
         let mut result = Ok(());
         for slot in &slots {
-            result =
-                result.and(slots::release(host.server(), &format!("{}{RESEND_SUFFIX}", slot.name)).await);
-            result = result.and(stream_cleanup::drop_slot(host, &slot.name).await);
+            result = result.and(slots::release(server, &format!("{}{RESEND_SUFFIX}", slot.name)).await);
+            result = result.and(context.drop_slot(&slot.name).await);
         }
         for tenant in &tenants {
-            result = result.and(objects::uninstall(host.server(), tenant).await);
+            result = result.and(objects::uninstall(server, tenant).await);
         }
         result?;
         context.continuity.register(wanted.clone());

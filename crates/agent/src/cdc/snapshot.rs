@@ -8,17 +8,16 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use futures::TryStreamExt;
-use reeve_database::Error;
 use reeve_database::cdc::connection::{Connection, ROW_BYTES_MAX, row_too_large};
 use reeve_database::cdc::envelope::{self, Batch, Change, Commit, EditStage, RowWriter};
 use reeve_database::cdc::pgoutput::{Malformed, Tuple};
-use reeve_database::cdc::table::{self, Table};
+use reeve_database::cdc::table::Table;
 use reeve_database::cdc::value::SETTINGS;
-use reeve_database::cdc::{APPLICATION_NAME, Stop, objects, slots};
+use reeve_database::cdc::{APPLICATION_NAME, Stop, objects, polling, slots};
 use reeve_database::identifiers::{literal, quoted};
 use reeve_database::roles::{DUMP_ROLE, admit_dump_in};
 use reeve_database::server::connect;
-use reeve_host::Host;
+use reeve_database::{Error, Server};
 use serde_json::json;
 use sqlx::{AssertSqlSafe, PgConnection};
 use tokio::sync::{SemaphorePermit, mpsc};
@@ -28,6 +27,7 @@ use super::runner::SNAPSHOTS_MAX;
 use super::stream::Stream;
 
 const BLOCKING_POLL: Duration = Duration::from_millis(100);
+const MIGRATION_POLL: Duration = Duration::from_secs(1);
 const IS_BLOCKING: &str =
     "SELECT EXISTS (SELECT FROM pg_locks WHERE NOT granted AND $1 = ANY (pg_blocking_pids(pid)))";
 
@@ -46,12 +46,17 @@ const IS_UNCHANGED: &str = "SELECT coalesce(oid = to_regclass($2) AND relfilenod
 
 /// Creates the stream's slot, and queues the whole snapshot. Its last batch has the slot's position.
 pub(super) async fn read(stream: &Stream, batches: mpsc::Sender<Batch>) -> Result<(), Stop> {
-    let (exporter, mut session, mut reader) = begin(stream, &stream.slot, false, batches).await?;
+    let (mut exporter, mut session, mut reader) = begin(stream, &stream.slot, false, batches).await?;
+    if let Some(timelines) = stream.context.continuity.timelines() {
+        let mut admin = stream.server().control(stream.database()).await?;
+        let start = stream.start(&mut admin, &mut exporter);
+        timelines.begin(start, reader.lsn).await?;
+    }
     drop(exporter);
     let pid = reader.pid;
     tokio::select! {
         read = reader.all_tables(&mut session) => read?,
-        Err(error) = give_way(stream.host(), pid) => return Err(error.into()),
+        Err(error) = give_way(stream.server(), pid) => return Err(error.into()),
     }
     drop(session);
     reader.batch.edit = EditStage::Applied;
@@ -67,12 +72,12 @@ pub(super) async fn read_again(
     batches: mpsc::Sender<Batch>,
 ) -> Result<(Connection, u64, Vec<Table>), Error> {
     // The session of a cancelled one may still wait for a transaction.
-    slots::release(stream.host().server(), slot).await?;
+    slots::release(stream.server(), slot).await?;
     let (connection, mut session, mut reader) = begin(stream, slot, true, batches).await?;
     let (pid, lsn) = (reader.pid, reader.lsn);
     let tables = tokio::select! {
         read = reader.some_tables(&mut session, reasons) => read?,
-        Err(error) = give_way(stream.host(), pid) => return Err(error),
+        Err(error) = give_way(stream.server(), pid) => return Err(error),
     };
     drop(session);
     reader.finish().await;
@@ -86,23 +91,36 @@ async fn begin<'a>(
     is_temporary: bool,
     batches: mpsc::Sender<Batch>,
 ) -> Result<(Connection, PgConnection, Reader<'a>), Error> {
-    let (host, progress) = (stream.host(), &stream.progress);
+    let (server, progress) = (stream.server(), &stream.progress);
     let others = || async { format!("other streams' snapshots: a server sends {SNAPSHOTS_MAX} at a time") };
     let permit = progress
         .waiting_for(others, stream.context.snapshots.acquire())
         .await;
-    let mut session = host.server().control(stream.database()).await?;
-    admit_dump_in(host.server(), &mut session, stream.database()).await?;
-    objects::install(host.server(), &mut session, &stream.selection).await?;
+    let mut session = server.control(stream.database()).await?;
+    admit_dump_in(server, &mut session, stream.database()).await?;
+    let install = async {
+        while !objects::install(server, &mut session, &stream.selection).await? {
+            sleep(MIGRATION_POLL).await;
+        }
+        Ok::<_, Error>(())
+    };
+    match polling::is_used(server) {
+        true => {
+            let migration =
+                || async { "its tables to be published, which is not done during a migration".to_owned() };
+            progress.waiting_for(migration, install).await?;
+        }
+        false => install.await?,
+    }
     drop(session);
 
-    let mut exporter = Connection::open(host.server(), stream.database()).await?;
-    let writers = || blockers(host, "the server's open write transactions to end", None, slot);
+    let mut exporter = Connection::open(server, stream.database()).await?;
+    let writers = || blockers(server, "the server's open write transactions to end", None, slot);
     let (lsn, name) = progress
         .waiting_for(writers, exporter.create_slot(slot, is_temporary))
         .await?;
 
-    let options = host.server().bulk_options(DUMP_ROLE, stream.database());
+    let options = server.bulk_options(DUMP_ROLE, stream.database());
     let mut session = connect(&options.application_name(APPLICATION_NAME)).await?;
     // A policy that applied after all would then raise an error, and not hide rows.
     let mut begin = format!(
@@ -129,9 +147,9 @@ async fn begin<'a>(
 }
 
 /// Adds to `what` the sessions that a session, or the creation of a slot, waits for.
-async fn blockers(host: &Host, what: &str, pid: Option<i32>, slot: &str) -> String {
+async fn blockers(server: &Server, what: &str, pid: Option<i32>, slot: &str) -> String {
     let query = sqlx::query_scalar(BLOCKERS).bind(pid).bind(slot);
-    let sessions: Vec<String> = query.fetch_all(host.server()).await.unwrap_or_default();
+    let sessions: Vec<String> = query.fetch_all(server).await.unwrap_or_default();
     match sessions.is_empty() {
         true => what.to_owned(),
         false => format!("{what}: {}; see `reeve tenant activity`", sessions.join(", and ")),
@@ -140,12 +158,12 @@ async fn blockers(host: &Host, what: &str, pid: Option<i32>, slot: &str) -> Stri
 
 /// Fails as soon as a migration, or anything else, waits for the snapshot's session. The application's writes would
 /// queue after it.
-async fn give_way(host: &Host, pid: i32) -> Result<Infallible, Error> {
+async fn give_way(server: &Server, pid: i32) -> Result<Infallible, Error> {
     loop {
         sleep(BLOCKING_POLL).await;
         let is_blocking: bool = sqlx::query_scalar(IS_BLOCKING)
             .bind(pid)
-            .fetch_one(host.server())
+            .fetch_one(server)
             .await?;
         if is_blocking {
             return Err(begins_again("a statement needed a lock that it held"));
@@ -223,11 +241,14 @@ impl Reader<'_> {
 
     /// The stream's tables.
     async fn describe(&self, session: &mut PgConnection) -> Result<Vec<Table>, Error> {
-        let selection = &self.stream.selection;
-        if let Some(table) = objects::unfollowed(session, selection).await?.first() {
-            return Err(begins_again(&format!("table {} was just created", table.name)));
+        let (server, selection) = (self.stream.server(), &self.stream.selection);
+        if let Some(table) = objects::unfollowed(server, session, selection).await?.first() {
+            return Err(begins_again(&format!(
+                "table {} was just created or altered",
+                table.name
+            )));
         }
-        let mut tables = table::describe(session).await?;
+        let mut tables = objects::describe(server, session).await?;
         tables.retain(|table| selection.includes(table));
         Ok(tables)
     }
@@ -258,7 +279,7 @@ impl Reader<'_> {
         let lock = format!("SAVEPOINT one; LOCK TABLE ONLY {name} IN ACCESS SHARE MODE");
         let changed = || begins_again(&format!("table {} was altered or truncated", table.name));
         let what = format!("a lock on table {}", table.name);
-        let holders = || blockers(stream.host(), &what, Some(pid), "");
+        let holders = || blockers(stream.server(), &what, Some(pid), "");
         let locked = sqlx::raw_sql(AssertSqlSafe(lock)).execute(&mut *session);
         let locked = stream.progress.waiting_for(holders, locked).await;
         locked.map_err(|error| changed().of(Error::from(error)))?;

@@ -4,16 +4,16 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use reeve_database::Error;
 use reeve_database::backoff::Backoff;
 use reeve_database::cdc::changes::{Catalog, Changes};
 use reeve_database::cdc::connection::Connection;
 use reeve_database::cdc::envelope::{self, Batch, Origin};
 use reeve_database::cdc::outdated::Edit;
+use reeve_database::cdc::polling::{self, Poller};
 use reeve_database::cdc::selection::Selection;
 use reeve_database::cdc::slots::{self, STREAMS_MAX};
-use reeve_database::cdc::{RESEND_SUFFIX, Stop, objects, table};
-use reeve_host::{Host, stream_cleanup};
+use reeve_database::cdc::{RESEND_SUFFIX, Stop, objects};
+use reeve_database::{Error, Server};
 use reeve_proto::v1::{StreamOrder, StreamRules, StreamState};
 use serde_json::json;
 use sqlx::PgConnection;
@@ -26,6 +26,7 @@ use super::progress::Progress;
 use super::resend::Resender;
 use super::runner::{Context, Rules};
 use super::sink::Sink;
+use super::timeline::Start;
 use super::{continuity, snapshot};
 
 const RETRY_FIRST: Duration = Duration::from_millis(250);
@@ -92,8 +93,8 @@ pub(super) async fn check_proposal(
     rules: Arc<Rules>,
     progress: Progress,
 ) {
-    let describe =
-        || async { table::describe(&mut context.host.server().control(&order.tenant_id).await?).await };
+    let server = context.hosting.server();
+    let describe = || async { objects::describe(server, &mut server.control(&order.tenant_id).await?).await };
     let tables = loop {
         match describe().await {
             Ok(tables) => break tables,
@@ -112,8 +113,30 @@ pub(super) async fn check_proposal(
 }
 
 impl Stream {
-    pub(super) fn host(&self) -> &Host {
-        &self.context.host
+    pub(super) fn server(&self) -> &Server {
+        self.context.hosting.server()
+    }
+
+    /// The sink has all WAL before `stored`, and may get that up to `at_most`.
+    pub(super) fn note_sent(&self, stored: u64, at_most: u64) {
+        let continuity = &self.context.continuity;
+        if let Some(timelines) = continuity.timelines() {
+            timelines.advance(&self.slot, continuity.epoch(), stored, at_most);
+        }
+    }
+
+    pub(super) fn start<'a>(
+        &'a self,
+        session: &'a mut PgConnection,
+        connection: &'a mut Connection,
+    ) -> Start<'a> {
+        Start {
+            server: self.server(),
+            session,
+            connection,
+            slot: &self.slot,
+            epoch: self.context.continuity.epoch(),
+        }
     }
 
     pub(super) fn database(&self) -> &str {
@@ -144,7 +167,7 @@ impl Stream {
             self.progress.set(state, Some(&error));
             if has_begun && self.progress.position() == 0 {
                 // It would only hold WAL. If this fails, so does the next attempt, which reports it.
-                let _ = stream_cleanup::drop_slot(self.host(), &self.slot).await;
+                let _ = self.context.drop_slot(&self.slot).await;
             }
             if delivery.recover(&error).await || began.elapsed() >= RECOVERED_AFTER {
                 backoff.reset();
@@ -164,20 +187,32 @@ impl Stream {
 
     /// `has_begun`: this task has begun a snapshot in this generation.
     async fn attempt(&self, delivery: &mut Delivery<'_>, has_begun: &mut bool) -> Result<Infallible, Stop> {
-        let host = self.host();
+        let server = self.server();
+        // An own server is restarted with the settings that streams need.
+        let is_configurable = self.context.hosting.own().is_some();
         let is_accepted = self.progress.lock().report.accepted;
         if !is_accepted {
-            let tables = table::describe(&mut host.server().control(self.database()).await?).await?;
+            if !is_configurable {
+                let refused = |error: Error| match error.is_permanent() {
+                    true => Stop::Refused(error),
+                    false => Stop::Failed(error),
+                };
+                slots::check_server(server).await.map_err(refused)?;
+            }
+            let tables = objects::describe(server, &mut server.control(self.database()).await?).await?;
             self.selection.check(&tables, None).map_err(Stop::Refused)?;
             self.progress.lock().report.accepted = true;
         }
-        let is_logical: bool = sqlx::query_scalar(IS_LOGICAL).fetch_one(host.server()).await?;
+        let is_logical: bool = sqlx::query_scalar(IS_LOGICAL).fetch_one(server).await?;
         if !is_logical {
+            if !is_configurable {
+                slots::check_server(server).await?;
+            }
             return Err(Stop::AwaitingRestart);
         }
         if self.progress.position() == 0 {
             if !*has_begun
-                && slots::list(host.server())
+                && slots::list(server)
                     .await?
                     .iter()
                     .any(|slot| slot.name == self.slot)
@@ -191,10 +226,10 @@ impl Stream {
     }
 
     async fn send_snapshot(&self, delivery: &mut Delivery<'_>) -> Result<(), Stop> {
-        let host = self.host();
+        let server = self.server();
         self.progress.set(StreamState::Snapshot, None);
-        stream_cleanup::drop_slot(host, &self.slot).await?;
-        if slots::list(host.server()).await?.len() >= STREAMS_MAX {
+        self.context.drop_slot(&self.slot).await?;
+        if slots::list(server).await?.len() >= STREAMS_MAX {
             let why = format!("the server has {STREAMS_MAX} streams already; remove one");
             return Err(Error::retry("STREAMS", why).into());
         }
@@ -205,32 +240,40 @@ impl Stream {
     }
 
     async fn follow(&self, delivery: &mut Delivery<'_>) -> Result<Infallible, Stop> {
-        let (host, position) = (self.host(), self.progress.position());
+        let (server, position) = (self.server(), self.progress.position());
         // An earlier session may linger.
-        slots::release(host.server(), &self.slot).await?;
-        slots::release(host.server(), &format!("{}{RESEND_SUFFIX}", self.slot)).await?;
-        let mut session = host.server().control(self.database()).await?;
+        slots::release(server, &self.slot).await?;
+        slots::release(server, &format!("{}{RESEND_SUFFIX}", self.slot)).await?;
+        let mut session = server.control(self.database()).await?;
         if let Some(why) = continuity::gap(&mut session, &self.slot, self.database(), position).await? {
             return Err(Stop::Gap(why.to_owned()));
         }
-        objects::install(host.server(), &mut session, &self.selection).await?;
-        let tables = table::describe(&mut session).await?;
+        objects::install(server, &mut session, &self.selection).await?;
+        let tables = objects::reported(server, &mut session).await?;
         let types: Vec<(i64, String)> = sqlx::query_as(TYPES).fetch_all(&mut session).await?;
         let edit = self.pending_edit(&mut session).await?;
-        drop(session);
         let catalog = Catalog {
             tables: tables.into_iter().map(|table| (table.id, table)).collect(),
             types: types.into_iter().map(|(id, name)| (id as u32, name)).collect(),
+            is_polled: polling::is_used(server),
         };
         // The registry's position is committed rarely.
-        let own = slots::list(host.server())
+        let own = slots::list(server)
             .await?
             .into_iter()
             .find(|slot| slot.name == self.slot);
-        let position = position.max(own.map_or(0, |slot| slot.confirmed));
+        let confirmed = own.map_or(0, |slot| slot.confirmed);
+        let mut connection = Connection::open(server, self.database()).await?;
+        let position = match self.context.continuity.timelines() {
+            Some(timelines) => {
+                let start = self.start(&mut session, &mut connection);
+                timelines.resume(start, position, confirmed).await?
+            }
+            None => position.max(confirmed),
+        };
+        drop(session);
         self.progress.lock().report.position = position;
 
-        let mut connection = Connection::open(host.server(), self.database()).await?;
         connection.enable_failover(&self.slot).await?;
         connection.start(&self.slot, position).await?;
         let mut changes = Changes::new(
@@ -279,8 +322,13 @@ impl Stream {
         mut stored: watch::Receiver<u64>,
     ) -> Result<Infallible, Stop> {
         let (mut idle_due, mut resender) = (Instant::now(), Resender::new(self));
+        let mut poller = Poller::new(self.server(), self.database());
         loop {
             changes.read(connection)?;
+            if changes.needs_journal().is_some() {
+                resender.during(poller.answer(changes)).await?;
+                continue;
+            }
             resender.steer(changes);
             if let Some((not_streamed, resending)) = changes.take_table_news() {
                 let mut achieved = self.progress.lock();
@@ -288,8 +336,12 @@ impl Stream {
             }
             let has_position = changes.has_position();
             let is_due = changes.has_events() || (has_position && Instant::now() >= idle_due);
+            let poll_due = poller.due();
             tokio::select! {
                 biased;
+                () = sleep_until(poll_due.unwrap_or(idle_due)), if poll_due.is_some() => {
+                    resender.during(poller.poll()).await?;
+                }
                 Ok(()) = stored.changed() => {
                     let position = *stored.borrow_and_update();
                     connection.confirm(position).await?;

@@ -11,6 +11,7 @@ use super::envelope::{Batch, Change, Commit, EventId, Origin, RowWriter};
 use super::objects::{SCHEMA_CHANGES, SCHEMA_CHANGES_0_2};
 use super::outdated::{Edit, Outdated};
 use super::pgoutput::{self, Malformed, Message, Relation, Tuple};
+use super::polling::{Journal, Verdict};
 use super::selection::Selection;
 use super::table::{Column, Name, SchemaChange, Table};
 use crate::agent_schema;
@@ -21,6 +22,15 @@ pub struct Catalog {
     pub tables: HashMap<u32, Table>,
     /// Names of types, for columns that have changed since.
     pub types: HashMap<u32, String>,
+    /// Schema changes come as the markers of `polling`, and after the first rows that they affect.
+    pub is_polled: bool,
+}
+
+/// A message that only the journal of `polling` can explain, with its table.
+#[derive(Clone, Copy)]
+enum Question {
+    Relation(u32),
+    Marker(u32),
 }
 
 pub struct Changes<'a> {
@@ -35,7 +45,16 @@ pub struct Changes<'a> {
     targets: HashMap<u32, Target>,
     /// Tables whose changes were left out.
     ignored: HashSet<u32>,
+    /// Decoding waits until it is answered.
+    question: Option<Question>,
+    /// The changes of these tables are left out up to an LSN; see [`Verdict::SkipUntil`].
+    skipped: HashMap<u32, u64>,
+    /// Each table's former description, where the catalog's must be announced before its next row.
+    unannounced: HashMap<u32, Table>,
+    /// The last description that was announced of each table, ahead of its marker or with it.
+    announced: HashMap<u32, Table>,
     transaction: Option<Commit>,
+    xid: u32,
     /// Advances alike whatever is selected or sent, so that an event keeps its ID.
     number: u64,
     /// All transactions that committed before this LSN are decoded.
@@ -78,7 +97,12 @@ impl<'a> Changes<'a> {
             relations: HashMap::new(),
             targets: HashMap::new(),
             ignored: HashSet::new(),
+            question: None,
+            skipped: HashMap::new(),
+            unannounced: HashMap::new(),
+            announced: HashMap::new(),
             transaction: None,
+            xid: 0,
             number: 0,
             position: 0,
             has_open_event: false,
@@ -126,7 +150,47 @@ impl<'a> Changes<'a> {
 
     pub fn wants_more(&self) -> bool {
         let awaits_resend = self.transaction.is_none() && self.outdated.is_close(self.position);
-        !(awaits_resend || self.batch.is_full() && self.has_events())
+        !(self.question.is_some() || awaits_resend || self.batch.is_full() && self.has_events())
+    }
+
+    /// The transaction that a poll must have seen before decoding goes on.
+    pub fn needs_journal(&self) -> Option<u32> {
+        self.question.map(|_| self.xid)
+    }
+
+    /// Answers the question, or returns the table whose verdict is [`Verdict::Unknown`].
+    pub(super) fn consult(&mut self, journal: &Journal) -> Result<Option<u32>, Stop> {
+        match self.question {
+            Some(Question::Marker(id)) => {
+                self.number += self.step();
+                if let Some(change) = journal.change_of(self.xid, id) {
+                    self.schema_change(change.clone(), false)?;
+                }
+            }
+            Some(Question::Relation(id)) => {
+                let relation = self.relations.get(&id).ok_or(Malformed)?;
+                let lsn = self.transaction.as_ref().ok_or(Malformed)?.lsn;
+                self.skipped.remove(&id);
+                match journal.judge(relation, lsn, self.selection.is_masked()) {
+                    Verdict::Send => {}
+                    Verdict::SendAfter { old, new } => {
+                        self.catalog.tables.insert(id, new.clone());
+                        if self.announced.get(&id) != Some(new) {
+                            self.unannounced.insert(id, old.clone());
+                        }
+                    }
+                    Verdict::SkipUntil(end) => drop(self.skipped.insert(id, end)),
+                    Verdict::Dropped => {
+                        self.skipped.insert(id, u64::MAX);
+                        self.ignored.insert(id);
+                    }
+                    Verdict::Unknown => return Ok(Some(id)),
+                }
+            }
+            None => {}
+        }
+        self.question = None;
+        Ok(None)
     }
 
     /// Whether [`Changes::take_batch`] would return an event.
@@ -174,16 +238,24 @@ impl<'a> Changes<'a> {
                 xid,
             } => {
                 self.transaction = Some(self.origin.commit(commit_lsn, commit_time, Some(xid)));
-                self.number = 0;
+                (self.xid, self.number) = (xid, 0);
             }
             Message::Commit { end_lsn } => self.commit(end_lsn),
             Message::Relation(relation) => {
+                let is_read = !self.is_resend || self.catalog.tables.contains_key(&relation.id);
+                if self.catalog.is_polled && is_read {
+                    self.question = Some(Question::Relation(relation.id));
+                }
                 self.targets.remove(&relation.id);
                 self.relations.insert(relation.id, relation);
             }
+            Message::Marker(table) if !self.is_resend => self.question = Some(Question::Marker(table)),
             Message::Insert { relation, new } => match self.next(relation)? {
                 Target::Rows(writer) => self.add(0, &writer, event("c", None, Some(&new)))?,
-                Target::SchemaChanges { is_of_0_2 } => self.schema_change(&new, is_of_0_2)?,
+                Target::SchemaChanges { is_of_0_2 } => {
+                    let text = new.values.first().copied().flatten().ok_or(Malformed)?;
+                    self.schema_change(serde_json::from_str(text).map_err(|_| Malformed)?, is_of_0_2)?;
+                }
                 Target::Ignored | Target::HeldBack(_) => {}
             },
             Message::Update { relation, old, new } => {
@@ -203,7 +275,7 @@ impl<'a> Changes<'a> {
                     }
                 }
             }
-            Message::Other => {}
+            Message::Marker(_) | Message::Other => {}
         }
         Ok(())
     }
@@ -264,9 +336,7 @@ impl<'a> Changes<'a> {
         Ok(())
     }
 
-    fn schema_change(&mut self, row: &Tuple<'_>, is_of_0_2: bool) -> Result<(), Stop> {
-        let text = row.values.first().copied().flatten().ok_or(Malformed)?;
-        let change: SchemaChange = serde_json::from_str(text).map_err(|_| Malformed)?;
+    fn schema_change(&mut self, change: SchemaChange, is_of_0_2: bool) -> Result<(), Stop> {
         let table = change.before.as_ref().or(change.after.as_ref());
         let id = table.ok_or(Malformed)?.id;
         self.selection.check_new_names(&change)?;
@@ -291,7 +361,12 @@ impl<'a> Changes<'a> {
         // An event that release 0.2 may have sent keeps its ID.
         let number = self.number + u64::from(!is_of_0_2 || discarded.is_some());
         let (old, new) = (before.map(Table::to_json), after.map(Table::to_json));
-        if (old != new || why.is_some()) && commit.id(number) > self.stored {
+        self.unannounced.remove(&id);
+        let is_known = self.announced.remove(&id).is_some_and(|it| Some(&it) == after);
+        if let Some(table) = after.filter(|_| self.catalog.is_polled) {
+            self.announced.insert(id, table.clone());
+        }
+        if (old != new && !is_known || why.is_some()) && commit.id(number) > self.stored {
             let details = json!({"old_table": old, "table": new, "reason": why});
             self.batch.announce(commit, number, "schema_change", &details);
         }
@@ -316,7 +391,11 @@ impl<'a> Changes<'a> {
 
     /// Numbers the next change, which may become two events, and finds out where it goes.
     fn next(&mut self, id: u32) -> Result<Target, Stop> {
-        self.number += 2;
+        self.number += self.step();
+        let lsn = self.transaction.as_ref().map_or(0, |commit| commit.lsn);
+        if self.skipped.get(&id).is_some_and(|end| lsn < *end) {
+            return Ok(Target::Ignored);
+        }
         let target = match self.targets.get(&id) {
             Some(target) => target.clone(),
             None => {
@@ -332,7 +411,31 @@ impl<'a> Changes<'a> {
             self.held_back.insert(name.clone());
             self.outdated.note_held_back(id, commit.lsn);
         }
+        if matches!(target, Target::Rows(_))
+            && let Some(old) = self.unannounced.remove(&id)
+        {
+            self.announce_ahead(&old)?;
+        }
         Ok(target)
+    }
+
+    /// How many numbers each change has. With polling, one before its own is for [`Changes::announce_ahead`].
+    fn step(&self) -> u64 {
+        if self.catalog.is_polled { 3 } else { 2 }
+    }
+
+    /// Announces a table's new columns before the first row that has them.
+    fn announce_ahead(&mut self, old: &Table) -> Result<(), Malformed> {
+        let commit = self.transaction.as_ref().ok_or(Malformed)?;
+        let new = self.catalog.tables.get(&old.id).ok_or(Malformed)?;
+        if commit.id(self.number - 1) > self.stored {
+            let details = json!({"old_table": old.to_json(), "table": new.to_json(), "reason": null});
+            self.batch
+                .announce(commit, self.number - 1, "schema_change", &details);
+            self.has_open_event = !self.is_resend;
+        }
+        self.announced.insert(old.id, new.clone());
+        Ok(())
     }
 
     fn target(&self, relation: &Relation) -> Result<Target, Stop> {

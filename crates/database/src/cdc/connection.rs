@@ -10,6 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::APPLICATION_NAME;
 use super::objects::PUBLICATIONS;
 use super::pgoutput::{Input, Malformed};
+use super::polling;
 use super::value::SETTINGS;
 use crate::error::Error;
 use crate::marks;
@@ -36,6 +37,8 @@ pub struct Connection {
     to_skip: usize,
     /// The server can copy slots to its standbys.
     has_failover_slots: bool,
+    /// Its options for `pgoutput`, after the version.
+    publications: String,
 }
 
 /// A message from the WAL sender.
@@ -58,6 +61,10 @@ impl Connection {
             buffer: BytesMut::new(),
             to_skip: 0,
             has_failover_slots: capabilities.has(Capability::FailoverSlots),
+            publications: match polling::is_used(server) {
+                true => format!("publication_names '{}', messages 'true'", polling::PUBLICATION),
+                false => format!("publication_names '{}'", PUBLICATIONS.join(",")),
+            },
         };
         let name = marks::marked(APPLICATION_NAME);
         let options = server
@@ -149,13 +156,35 @@ impl Connection {
         Ok(())
     }
 
+    /// The server's system identifier and timeline. A promotion begins another timeline.
+    pub async fn identify(&mut self) -> Result<(String, u32), Error> {
+        let row = self.query("IDENTIFY_SYSTEM", b'Z').await?;
+        match Input(&row).row()?[..] {
+            [Some(system), Some(timeline), ..] => {
+                Ok((system.to_owned(), timeline.parse().map_err(|_| Malformed)?))
+            }
+            _ => Err(Malformed.into()),
+        }
+    }
+
+    /// The LSN up to which `timeline` has the WAL of an `earlier` one. `None`: it does not descend from that.
+    pub async fn fork(&mut self, timeline: u32, earlier: u32) -> Result<Option<u64>, Error> {
+        let row = self.query(&format!("TIMELINE_HISTORY {timeline}"), b'Z').await?;
+        let [_, Some(history)] = Input(&row).row()?[..] else {
+            return Err(Malformed.into());
+        };
+        let start = format!("{earlier}\t");
+        let line = history.lines().find_map(|line| line.strip_prefix(&start));
+        Ok(line.and_then(|rest| parse_lsn(rest.split('\t').next()?)))
+    }
+
     /// Asks for the transactions that commit at or after `lsn`.
     pub async fn start(&mut self, slot: &str, lsn: u64) -> Result<(), Error> {
         let start = format!(
-            "START_REPLICATION SLOT \"{slot}\" LOGICAL {:X}/{:X} (proto_version '1', publication_names '{}')",
+            "START_REPLICATION SLOT \"{slot}\" LOGICAL {:X}/{:X} (proto_version '1', {})",
             lsn >> 32,
             lsn & 0xffff_ffff,
-            PUBLICATIONS.join(",")
+            self.publications
         );
         self.query(&start, b'W').await.map(drop)
     }
@@ -167,16 +196,16 @@ impl Connection {
             self.buffer.advance(skipped);
             self.to_skip -= skipped;
             if let Some(length) = self.next_length().filter(|length| *length > ROW_BYTES_MAX) {
-                // Only an insert, update or delete is so large. Its relation follows its tag.
-                let Some(relation) = self
-                    .buffer
-                    .get(5 + DATA_HEADER + 1..)
-                    .and_then(<[u8]>::first_chunk)
-                else {
+                // It is a logical decoding message, or else a change of a row, whose relation follows its tag.
+                let start = self.buffer.get(5 + DATA_HEADER..);
+                let Some(&[tag, relation @ ..]) = start.and_then(<[u8]>::first_chunk::<5>) else {
                     return Ok(None);
                 };
                 self.to_skip = 5 + length;
-                return Ok(Some(Received::TooLarge(u32::from_be_bytes(*relation))));
+                if tag == b'M' {
+                    continue;
+                }
+                return Ok(Some(Received::TooLarge(u32::from_be_bytes(relation))));
             }
             let Some((tag, body)) = self.frame()? else {
                 return Ok(None);
@@ -272,7 +301,12 @@ fn refusal(fields: &[u8]) -> Error {
     let mut fields = fields.split(|byte| *byte == 0);
     let code = fields.find_map(|field| field.strip_prefix(b"C"));
     let code = String::from_utf8_lossy(code.unwrap_or_default());
-    let why = format!("PostgreSQL ended the replication session with SQLSTATE {code}: see its log");
+    let advice = match code.as_ref() {
+        "53400" => "it has no free replication slot; raise max_replication_slots",
+        "53300" => "it has no free connection; raise max_wal_senders, or the database's connection limit",
+        _ => "see its log",
+    };
+    let why = format!("PostgreSQL ended the replication session with SQLSTATE {code}: {advice}");
     Error::retry(&code, why)
 }
 

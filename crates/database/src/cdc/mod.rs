@@ -3,7 +3,8 @@
 //! ```text
 //! slot ─► connection ─► pgoutput ─► changes (table, selection, outdated) ─► envelope (value) ─► batches
 //! ```
-//! `objects` installs what that needs in the database. Nothing here knows where the events are sent.
+//! `objects` installs what that needs in the database, and `polling` stands in for its event triggers where there can
+//! be none. Nothing here knows where the events are sent.
 
 pub mod changes;
 pub mod connection;
@@ -11,6 +12,7 @@ pub mod envelope;
 pub mod objects;
 pub mod outdated;
 pub mod pgoutput;
+pub mod polling;
 pub mod selection;
 pub mod slots;
 pub mod table;

@@ -1,15 +1,16 @@
 //! Installs and removes what streams need inside a tenant's database: two publications, and the event triggers that
-//! maintain them and report schema changes. All streams of a tenant share them; see `install.sql`.
+//! maintain them and report schema changes. All streams of a tenant share them; see `install.sql`. Where there can be
+//! no event triggers, each function here leaves its work to `polling`.
 
 use reeve_domain::TenantId;
 use sqlx::{AssertSqlSafe, PgConnection};
 
+use super::polling;
 use super::selection::Selection;
 use super::table::{self, TABLES, Table};
 use crate::agent_schema;
 use crate::error::Error;
 use crate::server::Server;
-use crate::server::capabilities::Capability;
 
 /// PostgreSQL rejects updates and deletes in a table without a replica identity if one of its publications publishes
 /// them. So the first publication has the inserts and truncates of all tables, and the second the updates and deletes
@@ -47,19 +48,20 @@ const IS_INSTALLED: &str = "SELECT EXISTS (SELECT FROM pg_event_trigger WHERE ev
     to_regclass('pg_catalog.reeve_cdc_schema_changes') IS NOT NULL";
 /// `pg_shdepend` is shared, so no tenant's database has to be opened.
 const DATABASES: &str = "SELECT DISTINCT d.datname::text FROM pg_shdepend s JOIN pg_database d ON d.oid = s.dbid \
-    WHERE s.classid = 'pg_publication'::regclass AND s.refobjid = 'ctl_owner'::regrole AND d.datallowconn";
+    WHERE s.classid = 'pg_publication'::regclass AND s.refobjid = to_regrole({owner}) AND d.datallowconn";
 const UNFOLLOWED: &str = "(is_published <> (description ->> 'problem' IS NULL) OR description IS DISTINCT FROM \
     (SELECT known.description FROM _reeve_agent.cdc_tables known WHERE known.id = described.id))";
 
 /// Makes the WAL hold all changes of the selected tables from now on. Locks no other table. Safe to repeat.
+/// Returns false if some of them have to wait until a migration has ended.
 pub async fn install(
     server: &Server,
     session: &mut PgConnection,
     selection: &Selection,
-) -> Result<(), Error> {
-    server
-        .capabilities()
-        .require(Capability::EventTriggers, "a change stream")?;
+) -> Result<bool, Error> {
+    if polling::is_used(server) {
+        return polling::install(server, session, selection).await;
+    }
     let create = agent_schema::create(PREFIX, &INSTALL.replace("{tables}", TABLES));
     let script = match begin(session).await? {
         (true, _) => String::new(),
@@ -73,7 +75,7 @@ pub async fn install(
         .await?;
 
     // One table in each transaction, so that no migration can deadlock with this.
-    for table in unfollowed(session, selection).await? {
+    for table in unfollowed(server, session, selection).await? {
         let follow = format!(
             "BEGIN; LOCK TABLE ONLY {} IN SHARE UPDATE EXCLUSIVE MODE; SELECT _reeve_agent.cdc_follow({}, false); COMMIT",
             table.name.quoted(),
@@ -82,12 +84,35 @@ pub async fn install(
         let followed = sqlx::raw_sql(AssertSqlSafe(follow)).execute(&mut *session).await;
         followed.map_err(|error| Error::from(error).of(format!("cannot publish table {}", table.name)))?;
     }
-    Ok(())
+    Ok(true)
+}
+
+/// The tables that hold rows, by ID.
+pub async fn describe(server: &Server, session: &mut PgConnection) -> Result<Vec<Table>, Error> {
+    match polling::is_used(server) {
+        true => polling::describe(server, session).await,
+        false => table::describe(session).await,
+    }
+}
+
+/// The same as the schema changes that are in the WAL have left them. Call after [`install`].
+pub async fn reported(server: &Server, session: &mut PgConnection) -> Result<Vec<Table>, Error> {
+    match polling::is_used(server) {
+        true => polling::recorded(session).await,
+        false => table::describe(session).await,
+    }
 }
 
 /// The selected tables that the event triggers have not published or described as they are. A table is among them until
 /// a stream selects it, or if a transaction that began before the triggers existed has changed it.
-pub async fn unfollowed(session: &mut PgConnection, selection: &Selection) -> Result<Vec<Table>, Error> {
+pub async fn unfollowed(
+    server: &Server,
+    session: &mut PgConnection,
+    selection: &Selection,
+) -> Result<Vec<Table>, Error> {
+    if polling::is_used(server) {
+        return polling::unfollowed(server, session, selection).await;
+    }
     let mut tables = table::describe_where(session, UNFOLLOWED).await?;
     tables.retain(|table| selection.includes(table));
     Ok(tables)
@@ -96,6 +121,9 @@ pub async fn unfollowed(session: &mut PgConnection, selection: &Selection) -> Re
 /// Removes the publications and event triggers from a tenant's database, if it has them.
 pub async fn uninstall(server: &Server, tenant: &TenantId) -> Result<(), Error> {
     let mut session = server.control(tenant.as_str()).await?;
+    if polling::is_used(server) {
+        return polling::uninstall(&mut session).await;
+    }
     let remove = match begin(&mut session).await? {
         (true, _) => format!("{LOCK_OUT_MIGRATIONS}; {};", agent_schema::remove(PREFIX)),
         (_, true) => format!("{UNINSTALL_0_2};"),
@@ -108,7 +136,9 @@ pub async fn uninstall(server: &Server, tenant: &TenantId) -> Result<(), Error> 
 
 /// The tenants whose databases have the objects.
 pub async fn installed(server: &Server) -> Result<Vec<TenantId>, Error> {
-    let names: Vec<String> = sqlx::query_scalar(DATABASES).fetch_all(server).await?;
+    let names: Vec<String> = sqlx::query_scalar(server.fill(DATABASES))
+        .fetch_all(server)
+        .await?;
     Ok(names
         .iter()
         .filter_map(|name| TenantId::parse(name).ok())

@@ -1,5 +1,7 @@
 //! Decodes the messages of `pgoutput`, protocol version 1, with values as text. It knows nothing of sinks or envelopes.
 
+use super::polling::MARKER;
+
 /// PostgreSQL counts time from 2000.
 const EPOCH_MICROS: i64 = 946_684_800_000_000;
 
@@ -37,7 +39,9 @@ pub(super) enum Message<'a> {
         old: Tuple<'a>,
     },
     Truncate(Vec<u32>),
-    /// An origin, or a type's name.
+    /// It claims that the journal of `polling` has a change of this table.
+    Marker(u32),
+    /// An origin, a type's name, or another logical decoding message.
     Other,
 }
 
@@ -103,6 +107,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Message<'_>, Malformed> {
             let (count, _options) = (input.u32()?, input.u8()?);
             Message::Truncate((0..count).map(|_| input.u32()).collect::<Result<_, _>>()?)
         }
+        b'M' => input.marker().map_or(Message::Other, Message::Marker),
         b'O' | b'Y' => Message::Other,
         _ => return Err(Malformed),
     })
@@ -157,6 +162,14 @@ impl<'a> Input<'a> {
             length => self.text(length as usize).map(Some),
         };
         (0..count).map(value).collect()
+    }
+
+    /// Any login can write a logical decoding message, with any content.
+    fn marker(&mut self) -> Option<u32> {
+        let (is_transactional, _lsn) = (self.u8().ok()? == 1, self.u64().ok()?);
+        let (prefix, length) = (self.name().ok()?, self.u32().ok()?);
+        let table = self.text(length as usize).ok()?.parse().ok();
+        table.filter(|_| is_transactional && prefix == MARKER)
     }
 
     fn relation(&mut self) -> Result<Relation, Malformed> {

@@ -28,6 +28,10 @@ impl Selection {
         })
     }
 
+    pub(super) fn is_masked(&self) -> bool {
+        self.masker.is_some()
+    }
+
     /// A table with a problem is included: the consumer must learn that it is not streamed.
     pub fn includes(&self, table: &Table) -> bool {
         let root = table.root();

@@ -5,6 +5,7 @@ use std::time::Duration;
 use reeve_proto::v1::StreamOrder;
 use tokio::time::{Instant, sleep};
 
+use super::RESEND_SUFFIX;
 use crate::error::Error;
 use crate::server::Server;
 use crate::server::capabilities::Capability;
@@ -18,8 +19,12 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 const RELEASE_POLL: Duration = Duration::from_millis(20);
 const IN_USE: &str = "55006";
 
-const LIST: &str = "SELECT slot_name::text, database::text, coalesce(confirmed_flush_lsn - '0/0', 0)::bigint \
-    FROM pg_replication_slots WHERE slot_type = 'logical' AND slot_name ~ '^reeve_cdc_[0-9a-z]{12}_[0-9]+$'";
+/// The most WAL that a stream's slot may hold. On an own server, PostgreSQL enforces the same limit.
+const WAL_BYTES_MAX: i64 = 4 << 30;
+
+/// A slot in another database belongs to another program or cluster, whatever its name.
+const OURS: &str = "FROM pg_replication_slots WHERE datoid IN {our_databases} AND";
+const OF_STREAMS: &str = "slot_name ~ '^reeve_cdc_[0-9a-z]{12}_[0-9]+$'";
 
 /// A stream's slot on this server.
 pub struct Slot {
@@ -37,7 +42,10 @@ pub fn name(order: &StreamOrder) -> String {
 
 /// The slots of all streams on the server.
 pub async fn list(server: &Server) -> Result<Vec<Slot>, Error> {
-    let rows: Vec<(String, String, i64)> = sqlx::query_as(LIST).fetch_all(server).await?;
+    let list = server.fill(&format!(
+        "SELECT slot_name::text, database::text, coalesce(confirmed_flush_lsn - '0/0', 0)::bigint {OURS} {OF_STREAMS}"
+    ));
+    let rows: Vec<(String, String, i64)> = sqlx::query_as(list).fetch_all(server).await?;
     let slot = |(name, database, confirmed): (String, String, i64)| Slot {
         name,
         database,
@@ -46,16 +54,65 @@ pub async fn list(server: &Server) -> Result<Vec<Slot>, Error> {
     Ok(rows.into_iter().map(slot).collect())
 }
 
+/// The names of the streams' slots that hold more WAL than they may.
+pub async fn too_far_behind(server: &Server) -> Result<Vec<String>, Error> {
+    let query =
+        format!("SELECT slot_name::text {OURS} {OF_STREAMS} AND pg_current_wal_lsn() - restart_lsn > $1");
+    let query = sqlx::query_scalar(server.fill(&query)).bind(WAL_BYTES_MAX);
+    Ok(query.fetch_all(server).await?)
+}
+
+/// Refuses a new stream on a server whose settings the agent cannot change, if it could not run there.
+pub async fn check_server(server: &Server) -> Result<(), Error> {
+    let query = "SELECT current_setting('wal_level') = 'logical', \
+        current_setting('max_replication_slots')::integer - (SELECT count(*) FROM pg_replication_slots), \
+        current_setting('max_wal_senders')::integer - (SELECT count(*) FROM pg_stat_replication)";
+    let why = match sqlx::query_as::<_, (bool, i64, i64)>(query)
+        .fetch_one(server)
+        .await?
+    {
+        (false, ..) => {
+            "the server does not allow logical decoding; set wal_level = logical and restart it (on RDS and Aurora: \
+             rds.logical_replication = 1; on Cloud SQL: cloudsql.logical_decoding = on)"
+        }
+        (_, ..2, _) => {
+            "the server has fewer than two free replication slots, one for the stream and one to send tables again; \
+             raise max_replication_slots"
+        }
+        (_, _, ..2) => {
+            "the server has fewer than two free WAL senders, one for the stream and one to send tables again; raise \
+             max_wal_senders"
+        }
+        _ => {
+            return server
+                .capabilities()
+                .require(Capability::Replication, "a change stream");
+        }
+    };
+    Err(Error::permanent("SERVER_SETTINGS", why))
+}
+
+/// Drops the streams' slots of one database, or of all.
+pub async fn drop_all(server: &Server, database: Option<&str>) -> Result<(), Error> {
+    let mut slots = list(server).await?;
+    slots.retain(|slot| database.is_none_or(|database| slot.database == database));
+    for slot in &slots {
+        release(server, &format!("{}{RESEND_SUFFIX}", slot.name)).await?;
+        remove(server, &slot.name).await?;
+    }
+    Ok(())
+}
+
 /// Drops a slot if it exists, and ends the session that uses it. Returns whether it existed.
 pub async fn remove(server: &Server, name: &str) -> Result<bool, Error> {
     server
         .capabilities()
         .require(Capability::Replication, "dropping a slot")?;
-    let drop = "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = $1";
+    let drop = format!("SELECT pg_drop_replication_slot(slot_name) {OURS} slot_name = $1");
     let until = Instant::now() + RELEASE_TIMEOUT;
     loop {
         release(server, name).await?;
-        let dropped = sqlx::query(drop).bind(name).execute(server).await;
+        let dropped = sqlx::query(server.fill(&drop)).bind(name).execute(server).await;
         match dropped.map_err(Error::from) {
             Err(error) if error.code() == IN_USE && Instant::now() < until => sleep(RELEASE_POLL).await,
             dropped => return Ok(dropped?.rows_affected() > 0),
@@ -65,8 +122,8 @@ pub async fn remove(server: &Server, name: &str) -> Result<bool, Error> {
 
 /// Ends the session that uses a slot, and waits until it is gone.
 pub async fn release(server: &Server, name: &str) -> Result<(), Error> {
-    let end = "SELECT pg_terminate_backend(active_pid, 2000) FROM pg_replication_slots WHERE slot_name = $1";
-    sqlx::query(end).bind(name).execute(server).await?;
+    let end = format!("SELECT pg_terminate_backend(active_pid, 2000) {OURS} slot_name = $1");
+    sqlx::query(server.fill(&end)).bind(name).execute(server).await?;
     Ok(())
 }
 

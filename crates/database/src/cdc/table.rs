@@ -1,6 +1,6 @@
 //! Describes tables, and decides whether a schema change makes a consumer's rows wrong.
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sqlx::{AssertSqlSafe, PgConnection};
 
@@ -12,7 +12,7 @@ use crate::identifiers::quoted;
 pub(super) const TABLES: &str = include_str!("tables.sql");
 
 /// A table as `tables.sql` describes it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Table {
     pub id: u32,
     #[serde(flatten)]
@@ -31,13 +31,13 @@ pub struct Table {
     pub problem: Option<String>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Name {
     pub schema: String,
     pub table: String,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Column {
     pub number: u16,
     pub name: String,
@@ -49,13 +49,16 @@ pub struct Column {
     pub is_filled: bool,
 }
 
-/// What one statement did to one table, as the event trigger reports it.
-#[derive(Clone, Debug, Default, Deserialize)]
+/// What happened to one table: in one statement as the event trigger reports it, or between two polls.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct SchemaChange {
     pub before: Option<Table>,
     pub after: Option<Table>,
     /// Its values may have changed.
     pub is_rewritten: bool,
+    /// The stream may lack some of its changes.
+    #[serde(default)]
+    pub is_incomplete: bool,
     /// It has no rows afterwards.
     pub is_empty: bool,
     /// The number of a column, and a `schema.table` and a name that it has had. Release 0.2 sent none.
@@ -64,7 +67,7 @@ pub(super) struct SchemaChange {
 }
 
 /// The tables that hold rows, by ID.
-pub async fn describe(session: &mut PgConnection) -> Result<Vec<Table>, Error> {
+pub(super) async fn describe(session: &mut PgConnection) -> Result<Vec<Table>, Error> {
     describe_where(session, "true").await
 }
 
@@ -131,9 +134,19 @@ impl SchemaChange {
             (Some(_), None) => self.after.as_ref().map(|_| "it can no longer be streamed"),
             _ if self.is_empty => None,
             (None, Some(_)) => Some("it joined the stream with rows"),
-            (Some(before), Some(after)) => {
-                difference(before, after).or(self.is_rewritten.then_some("it was rewritten"))
-            }
+            (Some(before), Some(after)) => difference(before, after)
+                .or(self.is_rewritten.then_some("it was rewritten"))
+                .or(self
+                    .is_incomplete
+                    .then_some("it could not be followed through a schema change")),
+        }
+    }
+
+    /// Whether each stream that has the table afterwards sends it again.
+    pub(super) fn is_harmful(&self) -> bool {
+        match [&self.before, &self.after].map(|it| it.as_ref().filter(|table| table.problem.is_none())) {
+            [Some(before), Some(after)] => self.harm(Some(before), Some(after)).is_some(),
+            _ => true,
         }
     }
 }

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use crate::cdc::RESEND_SUFFIX;
 use crate::cdc::slots::PREFIX;
 
-/// What the check reports of the objects that a tenant's streams share. Only a superuser can create these: the subject of
+/// What the check reports of the objects that a tenant's streams share. Only the account can create these: the subject of
 /// a tenant's publication goes on after its name, and its function runs as another role.
-const OBJECTS: [&str; 6] = [
+const OBJECTS: [&str; 7] = [
+    "publication reeve_cdc_tables",
     "publication reeve_cdc_inserts",
     "publication reeve_cdc_updates",
     "event trigger reeve_cdc_start",

@@ -17,21 +17,14 @@ async fn an_account_with_replication_receives_changes(postgres: &Postgres) {
     let (mut server, tenant) = (postgres.server.clone(), postgres.tenant_with_patient().await);
     let (database, all) = (tenant.database(), Selection::default());
     if !postgres.is_superuser {
-        let mut admin = server.control(database).await.unwrap();
-        assert_missing(
-            Capability::EventTriggers,
-            objects::install(&server, &mut admin, &all).await,
-        );
         assert_missing(Capability::Replication, Connection::open(&server, database).await);
         postgres
             .as_operator(&format!("ALTER ROLE {ADMIN} REPLICATION"))
             .await;
         server = Server::measure(server.connector().clone()).await.unwrap();
     }
-    let mut superuser = postgres.operator.control(database).await.unwrap();
-    objects::install(&postgres.operator, &mut superuser, &all)
-        .await
-        .unwrap();
+    let mut admin = server.control(database).await.unwrap();
+    assert!(objects::install(&server, &mut admin, &all).await.unwrap());
 
     let mut connection = Connection::open(&server, database).await.unwrap();
     let (lsn, _) = connection.create_slot(SLOT, false).await.unwrap();

@@ -1,0 +1,196 @@
+//! Decides whether a stream on an external server can continue, where the provider may have failed over.
+//!
+//! The provider's standby may lack commits that the sink has, and its copy of the slot may be ahead of the sink. The
+//! database records on which timeline each stream last sent. On that one the slot is trusted. On another, only the agent
+//! that was sending knows enough to prove that nothing is lost.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use reeve_database::cdc::connection::Connection;
+use reeve_database::cdc::{Stop, polling, slots};
+use reeve_database::{Error, Server};
+use sqlx::PgConnection;
+
+/// From this version a standby invalidates a slot for which it has removed rows of the catalogs.
+const COPIES_CHECKED_SINCE: u32 = 16;
+const LOST_CHANGES: &str = "the server has lost changes that were sent";
+
+/// What this process has sent, by slot. Cheap to clone.
+#[derive(Clone, Default)]
+pub(super) struct Timelines(Arc<Mutex<BTreeMap<String, Sent>>>);
+
+#[derive(Clone, Debug)]
+struct Sent {
+    system: String,
+    timeline: u32,
+    /// The last one in which this agent sent.
+    epoch: u64,
+    /// The sink has everything before this LSN, and nothing after `at_most`.
+    stored: u64,
+    at_most: u64,
+}
+
+/// The server as a stream finds it.
+#[derive(Clone, Copy)]
+struct Found {
+    /// The LSN up to which it has the WAL that was sent from. `None`: it does not descend from that.
+    common_until: Option<u64>,
+    confirmed: u64,
+    /// The slot is a standby's copy that PostgreSQL would not have invalidated.
+    may_be_damaged: bool,
+}
+
+/// A stream that is about to send.
+pub(super) struct Start<'a> {
+    pub server: &'a Server,
+    pub session: &'a mut PgConnection,
+    pub connection: &'a mut Connection,
+    pub slot: &'a str,
+    pub epoch: u64,
+}
+
+impl Timelines {
+    /// Call when the stream's slot was created at `lsn`, before its snapshot is sent.
+    pub(super) async fn begin(&self, start: Start<'_>, lsn: u64) -> Result<(), Stop> {
+        // The sink would skip a snapshot whose IDs are below those of an interrupted one.
+        if self
+            .0
+            .lock()
+            .get(start.slot)
+            .is_some_and(|sent| sent.at_most > lsn)
+        {
+            return Err(Stop::Gap(LOST_CHANGES.to_owned()));
+        }
+        let (system, timeline) = start.connection.identify().await?;
+        let sent = Sent {
+            system,
+            timeline,
+            epoch: start.epoch,
+            stored: lsn,
+            at_most: lsn,
+        };
+        Ok(self.record(start, sent).await?)
+    }
+
+    /// Returns the position from which the stream continues. `position` is the registry's, or a later one.
+    pub(super) async fn resume(&self, start: Start<'_>, position: u64, confirmed: u64) -> Result<u64, Stop> {
+        let (system, timeline) = start.connection.identify().await?;
+        let end = slots::flushed_lsn(start.server).await?;
+        let recorded = polling::timeline(start.session, start.slot).await?;
+        // A failover raises the epoch by one. A handover to another agent and back raises it by two.
+        let is_last = |sent: &Sent| {
+            start.epoch <= sent.epoch + 1 && recorded == Some(name(&sent.system, sent.timeline))
+        };
+        let known = self.0.lock().get(start.slot).cloned().filter(is_last);
+        let (stored, at_most) = match known {
+            Some(sent) => {
+                let common_until = match (sent.system == system, sent.timeline == timeline) {
+                    (true, true) => Some(end),
+                    (true, false) if sent.timeline < timeline => {
+                        start.connection.fork(timeline, sent.timeline).await?
+                    }
+                    _ => None,
+                };
+                let found = Found {
+                    common_until,
+                    confirmed,
+                    may_be_damaged: sent.timeline != timeline
+                        && start.server.connector().major < COPIES_CHECKED_SINCE,
+                };
+                if let Some(why) = sent.gap(found) {
+                    return Err(Stop::Gap(why.to_owned()));
+                }
+                (sent.stored.max(position), sent.at_most)
+            }
+            // Another agent may have sent anything that the server has.
+            None if recorded == Some(name(&system, timeline)) => (position.max(confirmed), end),
+            None => {
+                let why = "the provider failed over, and the agent cannot tell what was sent before";
+                return Err(Stop::Gap(why.to_owned()));
+            }
+        };
+        let sent = Sent {
+            system,
+            timeline,
+            epoch: start.epoch,
+            stored,
+            at_most,
+        };
+        self.record(start, sent).await?;
+        Ok(stored)
+    }
+
+    /// Call before the sink gets anything up to `at_most`, and before the slot confirms `stored`.
+    pub(super) fn advance(&self, slot: &str, epoch: u64, stored: u64, at_most: u64) {
+        if let Some(sent) = self.0.lock().get_mut(slot) {
+            (sent.epoch, sent.stored) = (epoch, sent.stored.max(stored));
+            sent.at_most = sent.at_most.max(at_most).max(stored);
+        }
+    }
+
+    /// Forgets the other slots.
+    pub(super) fn retain(&self, is_kept: impl Fn(&str) -> bool) {
+        self.0.lock().retain(|slot, _| is_kept(slot));
+    }
+
+    async fn record(&self, start: Start<'_>, sent: Sent) -> Result<(), Error> {
+        let timeline = name(&sent.system, sent.timeline);
+        polling::set_timeline(start.server, start.session, start.slot, &timeline).await?;
+        self.0.lock().insert(start.slot.to_owned(), sent);
+        Ok(())
+    }
+}
+
+impl Sent {
+    fn gap(&self, found: Found) -> Option<&'static str> {
+        if found.common_until.is_none_or(|lsn| lsn < self.at_most) {
+            Some(LOST_CHANGES)
+        } else if found.confirmed > self.stored {
+            Some("the stream's replication slot is ahead of what was sent")
+        } else if found.may_be_damaged {
+            Some(
+                "the provider failed over, and PostgreSQL 15 does not check its copy of the replication slot",
+            )
+        } else {
+            None
+        }
+    }
+}
+
+fn name(system: &str, timeline: u32) -> String {
+    format!("{system}/{timeline}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stream_continues_only_if_the_server_has_all_that_was_sent_and_the_slot_all_that_was_not() {
+        let sent = Sent {
+            system: String::new(),
+            timeline: 1,
+            epoch: 1,
+            stored: 10,
+            at_most: 20,
+        };
+        for (common_until, confirmed, may_be_damaged, expected) in [
+            (Some(20), 10, false, "None"),
+            (Some(30), 5, false, "None"),
+            (Some(19), 5, false, "lost changes"),
+            (None, 5, false, "lost changes"),
+            (Some(30), 11, false, "ahead"),
+            (Some(30), 5, true, "PostgreSQL 15"),
+        ] {
+            let found = Found {
+                common_until,
+                confirmed,
+                may_be_damaged,
+            };
+            let gap = format!("{:?}", sent.gap(found));
+            assert!(gap.contains(expected), "{gap} is not {expected}");
+        }
+    }
+}

@@ -54,7 +54,7 @@ async fn operations_resume_and_clients_reconnect_after_a_switchover_and_a_crash(
 
     app.expect("backup create busy", 0, &[])?;
     app.expect("restore busy --backup latest --confirm busy", 0, &[])?;
-    app.expect("tenant rotate busy", 0, &[])?;
+    app.expect("secret rotate busy", 0, &[])?;
     until("a read from the replica", TIMEOUT, async || {
         let resolution = app.service.resolve(&Selector::domain("busy.example")?).await?;
         let reader = app.service.pool(&resolution, Access::Read).await?;
@@ -82,7 +82,7 @@ async fn inject_faults(app: &Channel<'_>, patroni: &Patroni, last_written: &Atom
     app.expect("tenant migrate busy --to 2 --no-wait", 0, &[])?;
     patroni.wait_for_statement("pg_sleep(6)").await?;
     patroni.switch_over().await?;
-    app.eventually("tenant get busy", |tenant| tenant["schema_version"] == 2)
+    app.eventually("schema status app --tenants", |status| status["tenants"][0]["version"] == 2)
         .await?;
     writes_advance().await?;
 

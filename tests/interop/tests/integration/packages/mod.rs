@@ -326,7 +326,7 @@ impl Contract {
         let mut load = Load::start(&self.drivers, &self.tenants[..1], 100);
         load.advance(10).await?;
         let fleet = &self.world.fleet;
-        fleet.agent("us-1")?.kill9()?;
+        fleet.agent("us-1")?.kill9_and_keep_down()?;
         until("the spare agent", TIMEOUT, async || {
             Ok((fleet.group("us-1").await?.primary == "us-2").then_some(()))
         })

@@ -6,7 +6,7 @@ reeve := $(CARGO_TARGET_DIR)/debug/reeve
 override POSTGRES := $(value POSTGRES)
 export POSTGRES
 
-.PHONY: help setup build release release-pgo demo dev lint test test-all chaos sim coverage bench bench-audit bench-audit-search bench-backup bench-cdc bench-console bench-databases bench-failover bench-keys bench-mask bench-policy bench-rest bench-node bench-rollout alerts deny buf docs package check-install
+.PHONY: help setup build release release-pgo demo dev lint test test-all chaos sim coverage bench bench-audit bench-audit-search bench-backup bench-cdc bench-console bench-databases bench-external bench-failover bench-keys bench-mask bench-policy bench-rest bench-node bench-rollout alerts deny buf docs package check-install
 .DEFAULT_GOAL := help
 
 help: ## list the targets
@@ -91,6 +91,10 @@ bench-console: ## time the console's list of tenants with 100 and with 100,000 o
 bench-databases: setup ## time onboarding, connecting, the isolation check and pgbench, with up to 1,000 tenants on one PostgreSQL
 	@scripts/bench-build.sh reeve reeve-registry reeve-agent
 	@scripts/bench-databases.sh "$(CARGO_TARGET_DIR)/release"
+
+bench-external: setup ## compare an external group with an own one, and count an idle agent's connections; ARGS is the two numbers of tenants
+	@scripts/bench-build.sh reeve reeve-registry reeve-agent
+	@scripts/bench_external.py "$(CARGO_TARGET_DIR)/release" $(ARGS)
 
 bench-failover: setup ## compare write downtime with Patroni: TRIALS (10) each of a lost host, a killed PostgreSQL and a switchover
 	@scripts/setup.sh bench

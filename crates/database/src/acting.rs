@@ -31,6 +31,7 @@ const FORMER: &str = "SELECT pid FROM pg_stat_activity WHERE pid <> pg_backend_p
     (application_name = $1 OR starts_with(application_name, 'reeve-cdc') AND datid IN {our_databases}) \
         AND (usename = session_user OR pg_has_role(usesysid, to_regrole($2)::oid, 'MEMBER')) \
     OR usesysid IN {our_roles} AND usename ~ '^t_[0-9a-f]{12}_(mig|dump|new_[0-9a-f]{16})$')";
+const TAKE_TOKEN: &str = "SELECT pg_backend_pid() FROM pg_advisory_lock($1, 0)";
 const END: &str = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE pid = ANY ($1)";
 
 /// The group's lock. Dropping it releases it, and the server's handles then open no admin session.
@@ -44,22 +45,21 @@ impl Lock {
     /// Takes the lock, also from an agent whose epoch is not higher, and ends the sessions of former agents.
     pub async fn take(server: &Server, epoch: u64) -> Result<Lock, Error> {
         let sharing = server.require_sharing()?;
-        let name = format!(
-            "{} {epoch} {:016x}",
-            sharing.session_name("lock"),
-            rand::random::<u64>()
-        );
+        let name = format!("{} {epoch}", sharing.session_name("lock"));
+        let token = rand::random::<i32>() & i32::MAX;
         server.set_holder(Holder::Lost);
         let mut session = server.open_for_lock(&name).await?;
         let taking = async {
             refuse_read_only(&mut session).await?;
             acquire(sharing, &mut session, epoch).await?;
-            end_former_sessions(server, sharing, &mut session).await
+            end_former_sessions(server, sharing, &mut session).await?;
+            let pid = sqlx::query_scalar(TAKE_TOKEN).bind(token);
+            Ok::<i32, Error>(pid.fetch_one(&mut session).await?)
         };
         // Each part gives up earlier, unless the server stops answering.
-        within(TIMEOUT * 3, taking).await?;
-        let holder = Holder::Session(name);
-        server.set_holder(holder.clone());
+        let pid = within(TIMEOUT * 3, taking).await?;
+        let holder = Holder::Session { pid, token };
+        server.set_holder(holder);
         Ok(Lock {
             server: server.clone(),
             session: Mutex::new(session),
@@ -86,7 +86,7 @@ impl Drop for Lock {
     }
 }
 
-async fn within(limit: Duration, work: impl Future<Output = Result<(), Error>>) -> Result<(), Error> {
+async fn within<T>(limit: Duration, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
     let silent = |_| Error::retry("CONNECTION", "PostgreSQL does not answer");
     tokio::time::timeout(limit, work).await.map_err(silent)?
 }
@@ -125,7 +125,7 @@ async fn acquire(sharing: &Sharing, session: &mut PgConnection, epoch: u64) -> R
 }
 
 fn epoch_of(name: &str, prefix: &str) -> Option<u64> {
-    name.strip_prefix(prefix)?.split_whitespace().next()?.parse().ok()
+    name.strip_prefix(prefix)?.trim().parse().ok()
 }
 
 /// A session that begins later finds that its agent has lost the lock.

@@ -103,6 +103,19 @@ fn plain_ca_file(config: &Config, settings: &ExternalSettings) -> Result<PathBuf
     Ok(copy)
 }
 
+/// Writes the converted copy again, if `server` uses one and the CA file has been renewed.
+pub fn refresh_ca_copy(server: &Server, settings: &ExternalSettings) -> Result<(), Error> {
+    if let Transport::Tls { ca, .. } = &server.connector().transport
+        && *ca != settings.ca_file
+    {
+        let pem = ca_pem(settings)?;
+        if std::fs::read(ca).ok().as_deref() != Some(pem.as_bytes()) {
+            disk::write_durably(ca, pem.as_bytes())?;
+        }
+    }
+    Ok(())
+}
+
 /// `host:port`, for messages.
 fn address(host: &str, port: u16) -> String {
     match host.contains(':') {

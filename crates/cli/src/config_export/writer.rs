@@ -244,6 +244,7 @@ impl<'a> ConfigWriter<'a> {
             after_revision: self.roll.revision(),
             network: self.plan.network.clone(),
             bookmark_interval: prost_types::Duration::try_from(BOOKMARK_EVERY).ok(),
+            external_ca_once: false,
         };
         let answer = self.api.resolver().watch(request).await?;
         let node = answer.extensions().get::<AnsweredBy>().copied();

@@ -153,7 +153,11 @@ pub fn grants_on(server: &Server, database: &str, tenant: &TenantId) -> Vec<Stat
         true => Ident::role(tenant, RoleSuffix::Mig),
         false => Ident::of(tenant),
     };
-    grants_with_connect(database, tenant, &connects)
+    let mut grants = grants_with_connect(database, tenant, &connects);
+    // Otherwise each of its logins would search all the roles that it has joined, thousands of them, for the owner.
+    let direct = format!("GRANT CONNECT ON DATABASE {} TO CURRENT_USER", quoted(database));
+    grants.extend((!server.capabilities().has(Capability::ActAsAnyRole)).then_some(direct));
+    grants
 }
 
 fn grants_with_connect(database: &str, tenant: &TenantId, connects: &Ident) -> Vec<Statement> {

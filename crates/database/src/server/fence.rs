@@ -8,7 +8,7 @@ use sqlx::{AssertSqlSafe, PgConnection, Row};
 use super::Server;
 use super::sharing::foreign;
 use crate::error::Error;
-use crate::identifiers::{literal, tenant_of};
+use crate::identifiers::tenant_of;
 
 /// The code of the error of an agent that does not hold the lock.
 pub const NOT_PRIMARY: &str = "NOT_PRIMARY";
@@ -17,13 +17,16 @@ pub const NOT_PRIMARY: &str = "NOT_PRIMARY";
 #[derive(Default)]
 pub(crate) struct Fence(pub(crate) Mutex<Holder>);
 
-#[derive(Clone, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Holder {
     /// It has never asked for the lock.
     #[default]
     Unknown,
-    /// Its session of this unique `application_name` took the lock.
-    Session(String),
+    /// Its session took the lock, and a second one on `token`, because another server may have a process of this id.
+    Session {
+        pid: i32,
+        token: i32,
+    },
     Lost,
 }
 
@@ -43,7 +46,8 @@ impl Server {
         }
     }
 
-    /// One round trip, which any role can make.
+    /// One round trip, which any role can make. It avoids `pg_stat_activity`, for which PostgreSQL first lists all the
+    /// roles that the account has joined.
     pub(super) async fn check_session(
         &self,
         session: &mut PgConnection,
@@ -54,12 +58,9 @@ impl Server {
             Holder::Lost => return Err(not_acting()),
             Holder::Unknown if !is_tenants => return Ok(()),
             Holder::Unknown => "true".to_owned(),
-            Holder::Session(name) => format!(
-                "EXISTS (SELECT FROM pg_catalog.pg_locks l, pg_catalog.pg_stat_get_activity(l.pid) a \
-                 WHERE l.locktype = 'advisory' AND l.granted AND a.application_name = {} \
-                    AND pg_catalog.pg_get_userbyid(a.usesysid) = {})",
-                literal(&name),
-                literal(&self.connector().account)
+            Holder::Session { pid, token } => format!(
+                "(SELECT pg_catalog.count(*) = 2 AND pg_catalog.bool_or(classid = {token}) \
+                 FROM pg_catalog.pg_locks WHERE locktype = 'advisory' AND granted AND pid = {pid})"
             ),
         };
         let query = format!(
@@ -76,7 +77,7 @@ impl Server {
     }
 
     pub(crate) fn holder(&self) -> Holder {
-        let known = self.fence.as_ref().map(|fence| fence.0.lock().clone());
+        let known = self.fence.as_ref().map(|fence| *fence.0.lock());
         known.unwrap_or_default()
     }
 

@@ -202,7 +202,7 @@ impl Feature {
             ),
             Feature::ChangeStreams if !has("replication") => (
                 Unavailable,
-                "the account may not use logical decoding; give it REPLICATION, or the provider's role for that",
+                "logical decoding is not allowed; set wal_level = logical, and give the account REPLICATION or the provider's role for that",
             ),
             Feature::PersonalLogins if !has("event_triggers") => (
                 Limited,
@@ -238,7 +238,7 @@ impl Feature {
             ),
             Feature::ChangeStreams => (
                 Limited,
-                "the server needs wal_level = logical, and the provider's failover may cause a gap",
+                "schema changes are found by polling, and the provider's failover may cause a gap",
             ),
             Feature::StatementLogging => (
                 Limited,

@@ -175,6 +175,13 @@ impl Provider {
         self.primary.start().await
     }
 
+    /// Replaces the CA and the server's certificate, and restarts the primary.
+    pub async fn renew_ca(&self) -> Result<()> {
+        fs::remove_file(self.dir.join(certificate::CA_FILE))?;
+        instance::give_to_postgres(&certificate::ensure(&self.dir)?.key).await?;
+        self.restart().await
+    }
+
     pub async fn stop_replica(&self) -> Result<()> {
         self.replica.as_ref().context("there is no replica")?.stop().await
     }

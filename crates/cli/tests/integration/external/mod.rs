@@ -1,8 +1,16 @@
 //! Tenants on a PostgreSQL server that a provider runs.
 
+mod copies;
 mod dev;
+mod life_cycle;
+mod outages;
+mod takeover;
+mod isolation;
 mod join;
+mod patroni;
+mod provider_copy;
 mod refusals;
+mod streams;
 
 use std::collections::BTreeSet;
 

@@ -69,7 +69,7 @@ async fn break_every_wall(
     let named = |text: &str| text.replace("{a}", a).replace("{b}", b);
     // The first of each rule; the right on a database is the one that lets somebody in.
     let seeds = SEEDS.iter().rev();
-    let seeds = seeds.filter(|seed| seed.rule != Rule::Grant || seed.gives_away());
+    let seeds = seeds.filter(|seed| seed.rule != Rule::Grant || seed.grants_access());
     let seeds: BTreeMap<Rule, &Seed> = seeds.map(|seed| (seed.rule, seed)).collect();
     let mut broken = BTreeMap::new();
     for (rule, seed) in seeds {

@@ -172,13 +172,11 @@ pub(crate) async fn manage(
             }
             action
         }
-        RequestedAction::DismissWal(_) if state.is_external(&name) => {
-            return Err(error::refusal(&handover::providers_replication(&name)));
-        }
         RequestedAction::DismissWal(member) => {
             let details = view.details.get(&member);
             let end = details.and_then(|d| d.undismissed_wal(&state.replication_of(group), &member));
-            if end.is_none() && !is_repeated {
+            // The state machine refuses it for an external group, with the reason.
+            if end.is_none() && !is_repeated && !state.is_external(&name) {
                 let why = format!("group {name} has no member {member} that reports diverged WAL");
                 return Err(error::refusal(&Refusal::field("member", why)));
             }

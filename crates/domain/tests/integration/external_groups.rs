@@ -204,12 +204,14 @@ fn a_spare_takes_over_from_an_agent_that_is_silent_or_cannot_use_the_server() {
         ((Stopped, 500), (Standby, GRACE_MS), None),
         // The server is back, and the spare has noticed first.
         ((Stopped, 600_000), (Standby, 500), None),
-        ((Stopped, GRACE_MS), (Standby, GRACE_MS), stopped.clone()),
+        ((Stopped, GRACE_MS), (Standby, GRACE_MS), stopped),
     ] {
         let roles = [("rds-1", acting.0, acting.1), ("rds-2", spare.0, spare.1)];
         assert_eq!(plan(&world, &roles), expected, "{roles:?}");
     }
-    commit(&mut world, stopped.unwrap()).outcome.unwrap();
+    commit(&mut world, hand_over("rds-2", Cause::PrimaryStopped))
+        .outcome
+        .unwrap();
     let back = [("rds-2", Stopped, GRACE_MS), ("rds-1", Standby, GRACE_MS)];
     assert_eq!(plan(&world, &back), None);
 
@@ -376,6 +378,14 @@ fn a_restore_keeps_the_kind_and_the_id_that_marks_the_servers_objects() {
         assert_eq!(marks, ["c-1", "c-1"]);
         assert_ne!(next.state.cluster.id, "c-1");
     }
+}
+
+#[test]
+fn an_external_group_is_read_as_it_was_written() {
+    let mut world = fleet();
+    switch_to(&mut world, "rds-2").outcome.unwrap();
+    let stored = (world.state.external_groups, world.state.groups);
+    crate::gold::check("state.v11/external_groups", &stored);
 }
 
 #[test]

@@ -278,6 +278,8 @@ fn a_state_with_every_noun_in_it_is_read_as_it_was_written() {
         former_sinks: _,
         logins: _,
         erasures: _,
+        // Covered in `external_groups`.
+        external_groups: _,
         // Covered by the replayed log.
         masks: _,
         key_failures: _,

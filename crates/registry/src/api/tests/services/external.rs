@@ -9,6 +9,8 @@ use reeve_proto::v1::resolver_service_client::ResolverServiceClient;
 use reeve_proto::v1::session_request::{Beat, Message as Up};
 use reeve_proto::v1::tenant_service_client::TenantServiceClient;
 use reeve_proto::v1::watch_response::Event;
+use tokio::task::JoinHandle;
+use tokio_util::task::TaskTracker;
 use tonic::Streaming;
 
 use crate::api::tests::fake_agent::{FakeAgent, ONBOARD, resolve, session_request, wait_for};
@@ -88,12 +90,25 @@ pub(in crate::api::tests) async fn join_external(node: &TestNode, name: &str) ->
     dialed.unwrap().0
 }
 
-async fn beat(agent: &FakeAgent, facts: v1::MemberFacts) {
-    let beat = Beat {
+fn heartbeat(facts: v1::MemberFacts) -> v1::SessionRequest {
+    session_request(Up::Beat(Beat {
         facts: Some(facts),
         ..Default::default()
-    };
-    agent.up.send(session_request(Up::Beat(beat))).await.unwrap();
+    }))
+}
+
+async fn beat(agent: &FakeAgent, facts: v1::MemberFacts) {
+    agent.up.send(heartbeat(facts)).await.unwrap();
+}
+
+/// Sends heartbeats until the task is aborted or the session ends.
+fn keep_alive(agent: &FakeAgent) -> JoinHandle<()> {
+    let up = agent.up.clone();
+    tokio::spawn(async move {
+        while up.send(heartbeat(facts(String::new()))).await.is_ok() {
+            tokio::time::sleep(Duration::from_millis(250)).await;
+        }
+    })
 }
 
 async fn sync(node: &TestNode, agent: &str, role: MemberRole) -> v1::SyncReplicationResponse {
@@ -177,21 +192,28 @@ async fn agents_of_the_wrong_kind_and_the_providers_host_names_are_refused() {
 #[tokio::test]
 async fn a_spare_finishes_the_operation_of_a_silent_agent_and_can_hand_the_group_back() {
     let node = TestNode::founded().await;
+    crate::controllers::spawn(
+        &node.node,
+        Default::default(),
+        &TaskTracker::new(),
+        &node.shutdown,
+    );
     let mut first = join_external(&node, "rds-1").await;
+    let first_beats = keep_alive(&first);
     let switchover = || Action::Switchover(Switchover::default());
     assert_refused(manage(&node, &id(), switchover()).await, "has no spare agent");
     let mut second = join_external(&node, "rds-2").await;
-    beat(&first, facts(String::new())).await;
+    keep_alive(&second);
     create(&node, "cho-ray").await;
     first.carry_out(&ONBOARD[..2]).await;
     let answer = sync(&node, "rds-2", MemberRole::Standby).await;
     assert_eq!(answer.cluster_id, node.state().cluster.id);
     assert_eq!(answer.topology.unwrap().leader, "rds-1");
+    first_beats.abort();
     drop(first);
 
     let taking_over = async {
         loop {
-            beat(&second, facts(String::new())).await;
             let topology = sync(&node, "rds-2", MemberRole::Standby).await.topology.unwrap();
             if topology.leader == "rds-2" {
                 return topology.epoch;
@@ -208,9 +230,7 @@ async fn a_spare_finishes_the_operation_of_a_silent_agent_and_can_hand_the_group
 
     let dialed = FakeAgent::dial_as(channel_of(&node, "rds-1"), facts(bundle("A"))).await;
     let (first, name) = (dialed.unwrap().0, Name::parse("rds-1").unwrap());
-    for agent in [&first, &second] {
-        beat(agent, facts(String::new())).await;
-    }
+    keep_alive(&first);
     wait_for(&node, |state| !state.is_silent(&name)).await;
     sync(&node, "rds-2", MemberRole::Primary).await;
     sync(&node, "rds-1", MemberRole::Standby).await;
@@ -266,7 +286,6 @@ async fn clients_get_the_providers_ca_and_no_message_repeats_it_too_often() {
     let node = TestNode::founded().await;
     let mut agent = join_external(&node, "rds-1").await;
     for number in 0..TENANTS {
-        beat(&agent, facts(String::new())).await;
         create(&node, &format!("clinic-{number}")).await;
         agent.carry_out(&ONBOARD).await;
     }
@@ -302,7 +321,8 @@ async fn clients_get_the_providers_ca_and_no_message_repeats_it_too_often() {
         tenant_id,
         ..Default::default()
     };
-    let credential = resolver.get_credential(request).await.unwrap().into_inner();
+    let mut service = ResolverServiceClient::new(enrol(&node, v1::Role::Service, "portal", &[]).await);
+    let credential = service.get_credential(request).await.unwrap().into_inner();
     assert_eq!(
         credential.server_ca_sha256,
         digest::of_bytes(&[&vec![0; CA_DER_BYTES]])

@@ -33,6 +33,8 @@ use crate::fixture::standbys::{set_policy, zone};
 use crate::fixture::{TestCluster, name};
 
 const EXTERNAL: &str = "vn-2";
+/// The fixture's tenants are at version 6.
+const VERSIONS: &str = "1 2 3 4 5 6";
 
 /// Tenants 1 and 2 are on the own group vn-1. vn-2 is external and empty. Their region archives WAL.
 fn world(capabilities: &[&str]) -> TestCluster {
@@ -43,7 +45,7 @@ fn world(capabilities: &[&str]) -> TestCluster {
         facts.schemas = Some(Default::default());
         world.say(Command::ReportMember(ReportMember { agent, facts }));
     }
-    world.push("1", push_of("1")).unwrap();
+    world.push(VERSIONS, push_of(VERSIONS)).unwrap();
     let steps = [
         cdc::CAPABILITY,
         usage::CAPABILITY,
@@ -145,20 +147,20 @@ fn set_quota(world: &mut TestCluster, blocks_growth: bool) -> Result<(), Refusal
 }
 
 fn audit_tables(world: &mut TestCluster) -> Result<(), Refusal> {
-    let mut push = push_of("1");
+    let mut push = push_of(VERSIONS);
     push.settings.options = Some(Box::new(Options {
         audited_tables: vec!["public.patient".to_owned()],
         ..Options::default()
     }));
-    world.push("1", push).map(drop)
+    world.push(VERSIONS, push).map(drop)
 }
 
 fn allow_large_objects(world: &mut TestCluster) -> Result<(), Refusal> {
     let push = Push {
         large_objects: true,
-        ..push_of("1")
+        ..push_of(VERSIONS)
     };
-    world.push("1", push).map(drop)
+    world.push(VERSIONS, push).map(drop)
 }
 
 /// Gives tenant 1 a need, and returns once it has it.

@@ -1,10 +1,13 @@
 //! What cannot work on an external group is refused at once, and is never shown as passed.
 
+use std::net::TcpListener;
+
 use anyhow::{Context, Result, ensure};
+use reeve_client::v1;
 use reeve_local::console::Console;
 use serde_json::Value;
 
-use super::{AGENT, Channel, External, Options, PATIENT, SPARE};
+use super::{AGENT, Channel, External, Options, PATIENT, SPARE, TIMEOUT};
 use crate::migrations::fixture::all_of;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -20,6 +23,7 @@ async fn what_cannot_work_is_refused_with_its_reason_and_shown_as_the_providers(
         shows(&app).context("displays"),
         reports(&app).context("compliance"),
         in_the_console(&external).await.context("console"),
+        over_rest(&external).await.context("REST"),
     ])?;
     names_the_problem(&external, &app).await?;
     drop(app);
@@ -29,6 +33,9 @@ async fn what_cannot_work_is_refused_with_its_reason_and_shown_as_the_providers(
 fn refuses(app: &Channel<'_>) -> Result<()> {
     let push = |flags: &str| format!("schema push app {} {flags}", app.folder());
     let (audited, large) = (push("--audit-tables patient"), push("--large-objects"));
+    let sink = TcpListener::bind("127.0.0.1:0")?;
+    let stream = format!("cdc create acme --to http://{}/changes", sink.local_addr()?);
+    app.expect("allowed-host add loopback", 0, &[])?;
     let changes = [
         ("group failover ext --accept-data-loss", "the provider"),
         ("group pause ext --reason test", "the provider"),
@@ -63,10 +70,7 @@ fn refuses(app: &Channel<'_>) -> Result<()> {
         ),
         (audited.as_str(), "audited tables"),
         (large.as_str(), "large objects"),
-        (
-            "cdc create acme --to https://sink.example/changes",
-            "change streams",
-        ),
+        (stream.as_str(), "change streams"),
     ];
     let others = [
         ("group config get ext", "settings and restarts"),
@@ -101,7 +105,7 @@ fn shows(app: &Channel<'_>) -> Result<()> {
     ensure!(!shown.contains("LAG") && !shown.contains("DISK"), "{shown}");
     app.expect("backup ls acme", 0, &["the provider keeps the WAL"])?;
     app.expect("integrity status acme", 10, &["not checked", "the provider's"])?;
-    app.expect("encryption status", 0, &["not checked", "the provider's"])?;
+    app.expect("encryption status -o wide", 0, &["not checked", "the provider's"])?;
     for command in ["tenant status acme", "audit search --tenant acme"] {
         let (_, output) = app.admin.code_and_output(command)?;
         let output = output.split_whitespace().collect::<Vec<_>>().join(" ");
@@ -152,7 +156,6 @@ async fn in_the_console(external: &External) -> Result<()> {
         ("/tenants/acme", ">external<", "too old"),
         ("/tenants/acme/restore", "Into a new tenant", "name=\"time\""),
         ("/tenants/acme/move", "reads and writes", "too old"),
-        ("/v1/groups/ext", "point_in_time_restore", "too old"),
     ] {
         let page = console.get(path).await?.into_body();
         ensure!(
@@ -160,6 +163,30 @@ async fn in_the_console(external: &External) -> Result<()> {
             "{path}: {page}"
         );
     }
+    Ok(())
+}
+
+async fn over_rest(external: &External) -> Result<()> {
+    let fleet = &external.fleet;
+    let request = v1::CreateApiTokenRequest {
+        name: "siem".into(),
+        role: v1::Role::Auditor.into(),
+        ..Default::default()
+    };
+    let created = fleet.api().identities().create_api_token(request).await?;
+    let url = format!("{}/v1/groups/ext", fleet.node(1)?.web_url());
+    let rest = reeve_storage::http_client::builder(&url.parse()?, "".as_ref(), TIMEOUT)
+        .map_err(anyhow::Error::msg)?;
+    let request = rest.build()?.get(url).bearer_auth(created.into_inner().token);
+    let body: Value = serde_json::from_str(&request.send().await?.text().await?)?;
+    let group = &body["group"];
+    let features = group["features"].as_array().with_context(|| body.to_string())?;
+    let failover = features.iter().find(|row| row["name"] == "failover");
+    let level = failover.and_then(|row| row["level"].as_str()).unwrap_or_default();
+    ensure!(
+        level.to_lowercase().ends_with("providers") && group["external"]["account"] == "admin",
+        "{group}"
+    );
     Ok(())
 }
 

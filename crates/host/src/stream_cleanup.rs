@@ -1,12 +1,10 @@
-//! Removes the slots of streams that cannot continue, and what they left in a database that is replaced or recovered.
+//! Removes the slots of streams that cannot continue.
 
 use std::time::Duration;
 
 use reeve_database::Capability;
 use reeve_database::Error;
-use reeve_database::cdc::objects;
 use reeve_database::cdc::slots::{self, PREFIX};
-use reeve_domain::TenantId;
 use tokio::time::{Instant, sleep_until};
 
 use crate::handle::Host;
@@ -30,15 +28,6 @@ const END_SENDERS: &str = of_slots!(
 const DROP_SLOTS: &str = of_slots!("SELECT pg_drop_replication_slot(slot_name)", "NOT temporary");
 /// A standby drops its temporary copy of a dropped slot within about two seconds; see `replication/slot_sync.rs`.
 const COPIES_DROPPED_AFTER: Duration = Duration::from_secs(3);
-
-/// A stream that still exists installs its objects again. Those of any other would be an isolation finding.
-pub async fn remove(host: &Host, tenant: &TenantId) -> Result<(), Error> {
-    drop_slots(host, Some(tenant.as_str())).await?;
-    if objects::installed(host.server()).await?.contains(tenant) {
-        objects::uninstall(host.server(), tenant).await?;
-    }
-    Ok(())
-}
 
 /// Of one database, or of all. Their streams go on with a gap event and a new snapshot.
 pub async fn drop_slots(host: &Host, database: Option<&str>) -> Result<(), Error> {
@@ -76,13 +65,5 @@ pub async fn let_standbys_drop_copies(host: &Host) {
         && host.server().capabilities().has(Capability::FailoverSlots)
     {
         sleep_until(at + COPIES_DROPPED_AFTER).await;
-    }
-}
-
-/// A database that comes back can have the publications of a stream that is gone. They are no finding of the isolation
-/// check until the streams' next sweep, which removes them.
-pub fn expect_in(host: &Host, database: &str) {
-    if let Some(registered) = host.streams().registered.lock().as_mut() {
-        registered.insert(database.to_owned(), database.to_owned());
     }
 }

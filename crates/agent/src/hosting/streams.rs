@@ -1,6 +1,7 @@
 //! The state and the slots of change streams.
 
 use reeve_database::Error;
+use reeve_database::cdc::{objects, slots};
 use reeve_domain::TenantId;
 use reeve_host::stream_cleanup;
 use reeve_host::streams::StreamState;
@@ -27,9 +28,7 @@ impl Hosting {
     pub async fn drop_slots(&self, database: Option<&str>) -> Result<(), Error> {
         match self {
             Hosting::Own(host) => stream_cleanup::drop_slots(host, database).await,
-            Hosting::External(external) => {
-                reeve_database::cdc::slots::drop_all(external.server(), database).await
-            }
+            Hosting::External(external) => slots::drop_all(external.server(), database).await,
         }
     }
 
@@ -42,7 +41,6 @@ impl Hosting {
 
     /// Drops the tenant's slots, and what streams installed in its database.
     pub async fn remove_streams(&self, tenant: &TenantId) -> Result<(), Error> {
-        use reeve_database::cdc::objects;
         self.drop_slots(Some(tenant.as_str())).await?;
         if objects::installed(self.server()).await?.contains(tenant) {
             objects::uninstall(self.server(), tenant).await?;

@@ -167,13 +167,26 @@ fn packet(code: u32, body: &[u8]) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
+    use reeve_database::server::capabilities::Capabilities;
+    use reeve_database::server::connector::{Connector, Programs, Transport};
+
     use super::*;
 
     const V3: u32 = 3 << 16;
 
     fn relay() -> Relay {
+        let connector = Connector {
+            transport: Transport::Socket(Default::default()),
+            port: 5432,
+            account: String::new(),
+            major: 18,
+            programs: Programs {
+                bin_dir: Default::default(),
+                run_as: None,
+            },
+        };
         Relay {
-            socket: PathBuf::new(),
+            server: Server::new(connector, Capabilities::of_superuser(18)),
             role: "t_mig".into(),
             database: "t".into(),
             options: "-c a=1".into(),

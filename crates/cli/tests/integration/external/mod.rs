@@ -2,6 +2,7 @@
 
 mod copies;
 mod dev;
+mod failover;
 mod life_cycle;
 mod outages;
 mod takeover;
@@ -11,6 +12,7 @@ mod patroni;
 mod provider_copy;
 mod refusals;
 mod streams;
+mod switchover;
 
 use std::collections::BTreeSet;
 

@@ -1,0 +1,173 @@
+//! One address leads to another server: a promoted replica, or a server of a later major version.
+
+use std::path::Path;
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU16, Ordering};
+
+use anyhow::{Context, Result, ensure};
+use reeve_client::v1::operation::State;
+use reeve_local::provider::{self, ACCOUNT, ExternalAddress, Provider};
+use reeve_local::{Builder, Fleet, tenants, until};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+
+use super::life_cycle::{NO_CONNECT, expect_names, is_refused, kept_login, write};
+use super::{AGENT, Channel, GROUP, PATIENT, REGION, TIMEOUT};
+use crate::backups::fixture::Failpoints;
+
+/// As with a DNS name, open connections stay with the server that they reached.
+struct Name {
+    port: u16,
+    target: Arc<AtomicU16>,
+    _serving: JoinSet<()>,
+}
+
+impl Name {
+    async fn of(provider: &Provider) -> Result<Name> {
+        let listener = TcpListener::bind("127.0.0.1:0").await?;
+        let (port, target) = (listener.local_addr()?.port(), provider.address().port);
+        let target = Arc::new(AtomicU16::new(target));
+        let (mut serving, current) = (JoinSet::new(), target.clone());
+        serving.spawn(async move {
+            let mut connections = JoinSet::new();
+            while let Ok((mut client, _)) = listener.accept().await {
+                let port = current.load(Ordering::SeqCst);
+                connections.spawn(async move {
+                    let mut server = TcpStream::connect(("127.0.0.1", port)).await?;
+                    client.set_nodelay(true).and(server.set_nodelay(true))?;
+                    tokio::io::copy_bidirectional(&mut client, &mut server).await
+                });
+            }
+        });
+        Ok(Name {
+            port,
+            target,
+            _serving: serving,
+        })
+    }
+
+    fn point_to(&self, port: u16) {
+        self.target.store(port, Ordering::SeqCst);
+    }
+
+    async fn fleet(&self, builder: Builder, address: ExternalAddress) -> Result<Fleet> {
+        let builder = builder.direct().nodes(1).regions([REGION]).own_groups(None);
+        let mut fleet = builder.start().await?;
+        let address = ExternalAddress {
+            port: self.port,
+            reader: None,
+            ..address
+        };
+        fleet.add_external_agent(AGENT, REGION, GROUP, &address).await?;
+        fleet.add_backup_stores(0).await?;
+        Ok(fleet)
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_step_resumes_on_a_promoted_replica_while_the_former_primary_is_silent() -> Result<()> {
+    let options = provider::Options {
+        replica: true,
+        ..Default::default()
+    };
+    let (provider, failpoints) = (Provider::start(options).await?, Failpoints::new()?);
+    let name = Name::of(&provider).await?;
+    let fleet = name
+        .fleet(failpoints.enable(Fleet::builder()), provider.address())
+        .await?;
+    let app = Channel::new(&fleet, "app", &[("1_init.sql", PATIENT)]).await?;
+    app.onboard(REGION, &["hue", "vinh"]).await?;
+    write(&app, "hue", "An").await?;
+    let suspended = kept_login(&app, "vinh").await?;
+    app.expect("tenant suspend vinh", 0, &[])?;
+    is_refused(&suspended, NO_CONNECT).await?;
+
+    failpoints.set("migrate forward before")?;
+    let operation =
+        tenants::create(fleet.api(), tenants::order("late", "late.example", REGION, "app")).await?;
+    failpoints.reached().await?;
+    let replica = provider.replica().context("no replica")?;
+    let written = provider
+        .sql("postgres", "SELECT pg_current_wal_flush_lsn()")
+        .await?;
+    until("the replica", TIMEOUT, async || {
+        let has_all = format!("SELECT pg_last_wal_replay_lsn() >= '{written}'");
+        Ok((replica.ask("postgres", &has_all).await? == "t").then_some(()))
+    })
+    .await?;
+    provider.postgres().freeze();
+    let resumed = async {
+        failpoints.release()?;
+        replica.ask("postgres", "SELECT pg_promote()").await?;
+        name.point_to(replica.port());
+        let ended = tenants::ended(fleet.api(), &operation.id, TIMEOUT).await?;
+        ensure!(ended.state() == State::Done, "{ended:?}");
+        write(&app, "hue", "Binh").await?;
+        expect_names(&app, "hue", "An Binh").await?;
+        is_refused(&suspended, NO_CONNECT).await?;
+        app.expect("backup create late", 0, &[])
+    };
+    let resumed = resumed.await;
+    provider.postgres().thaw();
+    resumed?;
+
+    // Without the registry, the agent still undoes a grant by hand.
+    let id = suspended.get_database().context("no database")?;
+    fleet.node(1)?.stop().await?;
+    tokio::time::sleep(std::time::Duration::from_secs(10)).await;
+    replica
+        .ask("postgres", &format!("GRANT CONNECT ON DATABASE {id} TO {id}"))
+        .await?;
+    is_refused(&suspended, NO_CONNECT).await?;
+    fleet.node(1)?.start()?;
+    drop(app);
+    fleet.shutdown().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_agent_follows_its_server_from_15_to_18() -> Result<()> {
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scripts/postgres.sh");
+    let (found, oldest) = (Command::new(script).output()?, "/usr/lib/postgresql/15/bin");
+    if found.status.code() == Some(3) || !Path::new(oldest).exists() {
+        let why = "install postgresql-15, and postgresql-18 or micromamba";
+        return Ok(reeve_support::skip(why)?);
+    }
+    ensure!(found.status.success(), "{found:?}");
+    let newest = String::from_utf8(found.stdout)?.trim().to_owned();
+    let start = |bin_dir: &str| {
+        Provider::start(provider::Options {
+            bin_dir: Some(bin_dir.into()),
+            ..Default::default()
+        })
+    };
+    let (old, new) = tokio::try_join!(start(oldest), start(&newest))?;
+    let same_password = format!("ALTER ROLE {ACCOUNT} PASSWORD '{}'", old.password()?);
+    new.sql("postgres", &same_password).await?;
+    let both = [&old, &new].map(|provider| std::fs::read_to_string(provider.address().ca_file));
+    std::fs::write(
+        old.address().ca_file,
+        both.into_iter().collect::<Result<String, _>>()?,
+    )?;
+
+    let name = Name::of(&old).await?;
+    let path = format!("{newest}:{}", std::env::var("PATH")?);
+    let fleet = name
+        .fleet(Fleet::builder().agent_env("PATH", &path), old.address())
+        .await?;
+    let app = Channel::new(&fleet, "app", &[("1_init.sql", PATIENT)]).await?;
+    let (agent, pid) = (fleet.agent(AGENT)?, fleet.agent(AGENT)?.pid());
+    name.point_to(new.address().port);
+    until("the agent's new start", TIMEOUT, async || {
+        let log = std::fs::read_to_string(agent.log())?;
+        let after = log.split_once("another major version").map(|(_, after)| after);
+        Ok(after.filter(|after| after.contains("this agent acts")).map(drop))
+    })
+    .await?;
+    app.expect("tenant create hue --region vn --channel app", 0, &[])?;
+    // PostgreSQL 15's pg_dump refuses this server.
+    app.expect("backup create hue", 0, &[])?;
+    ensure!(agent.pid() == pid);
+    drop(app);
+    fleet.shutdown().await
+}

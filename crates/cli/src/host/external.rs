@@ -138,13 +138,14 @@ impl ExternalArgs {
 
     /// The key of `[external]` that says where the agent finds the password, and its value.
     fn password_source(&self, vault: Option<Table>) -> Result<(&'static str, Value), Failure> {
+        let is_pipe = |path: &str| path == "/dev/stdin" || path.starts_with("/dev/fd/");
         let is_variable = |name: &str| {
             name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
                 && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
                 && !name.to_ascii_uppercase().starts_with("REEVE_AGENT_")
         };
         match (self.password_file.as_deref(), self.password_env.as_deref(), vault) {
-            (Some(path), ..) if Path::new(path).is_absolute() && !path.starts_with("/dev/") => {
+            (Some(path), ..) if Path::new(path).is_absolute() && !is_pipe(path) => {
                 Ok(("password_file", path.into()))
             }
             (Some(_), ..) => Err(unusable("--password-file", "it is not the absolute path of a file")

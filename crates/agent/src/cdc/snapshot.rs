@@ -40,8 +40,11 @@ const BLOCKERS: &str = "SELECT CASE pid WHEN 0 THEN 'a prepared transaction' \
 
 /// Small tables first, since those are the ones that applications truncate.
 const BY_SIZE: &str = "SELECT oid::bigint FROM pg_class WHERE relkind = 'r' ORDER BY relpages, oid";
-/// The snapshot shows `pg_class` as it was, and the functions as it is. A rewritten table would look empty.
+/// The snapshot shows `pg_class` as it was, and the functions as it is. A rewritten table would look empty, and
+/// `COPY` would read a column that has taken another's name under that one's masking rule.
 const IS_UNCHANGED: &str = "SELECT coalesce(oid = to_regclass($2) AND relfilenode = pg_relation_filenode(oid), false) \
+        AND NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = $1::oid AND attnum > 0 AND attname::text IS DISTINCT FROM \
+            (pg_identify_object_as_address('pg_class'::regclass, attrelid, attnum)).object_names[3]) \
     FROM pg_class WHERE oid = $1::oid";
 
 /// Creates the stream's slot, and queues the whole snapshot. Its last batch has the slot's position.

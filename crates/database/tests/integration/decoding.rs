@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use reeve_database::Capability;
 use reeve_database::cdc::connection::{Connection, Received};
 use reeve_database::cdc::selection::Selection;
 use reeve_database::cdc::{objects, slots};
-use reeve_database::{Capability, Server};
 
 use crate::fixture::{ADMIN, Postgres, assert_missing, run};
 
@@ -14,14 +14,14 @@ const SLOT: &str = "reeve_cdc_000000000001_1";
 as_both_accounts!(an_account_with_replication_receives_changes);
 
 async fn an_account_with_replication_receives_changes(postgres: &Postgres) {
-    let (mut server, tenant) = (postgres.server.clone(), postgres.tenant_with_patient().await);
+    let (server, tenant) = (postgres.server.clone(), postgres.tenant_with_patient().await);
     let (database, all) = (tenant.database(), Selection::default());
     if !postgres.is_superuser {
         assert_missing(Capability::Replication, Connection::open(&server, database).await);
         postgres
             .as_operator(&format!("ALTER ROLE {ADMIN} REPLICATION"))
             .await;
-        server = Server::measure(server.connector().clone()).await.unwrap();
+        server.remeasure().await.unwrap();
     }
     let mut admin = server.control(database).await.unwrap();
     assert!(objects::install(&server, &mut admin, &all).await.unwrap());

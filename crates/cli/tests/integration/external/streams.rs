@@ -43,6 +43,14 @@ const MIGRATIONS: [(&str, &str); 3] = [
     ),
     ("4_enum.sql", "ALTER TYPE mood RENAME VALUE 'calm' TO 'quiet';"),
 ];
+const WHILE_PAUSED: [&str; 6] = [
+    "INSERT INTO note VALUES (2, 2); ALTER TABLE note RENAME TO memo; DELETE FROM memo WHERE id = 1",
+    "ALTER TABLE visit RENAME n TO m; INSERT INTO visit VALUES (3, 3)",
+    "ALTER TABLE visit RENAME m TO n; DELETE FROM visit WHERE id = 1",
+    "TRUNCATE ward; INSERT INTO ward VALUES (2, 5)",
+    "ALTER TABLE ward ADD floor int; UPDATE ward SET floor = 1",
+    "DROP TABLE log_0",
+];
 /// Afterwards the table has the same names in the same order, and the secrets are in `city`.
 const SWAP: &str = "ALTER TABLE person DROP city; ALTER TABLE person RENAME secret TO city; \
     ALTER TABLE person ADD secret text; INSERT INTO person VALUES (3, 'classified-3')";
@@ -133,7 +141,25 @@ async fn a_consumer_has_the_tenants_rows_through_migrations() -> Result<()> {
         .await?;
     let has_two = async || Ok((masked.replica(&id).rows("public.person").len() == 2).then_some(()));
     until("the masked rows", TIMEOUT, has_two).await?;
-    it.sql("hue", SWAP).await?;
+    // Both streams are behind: their agent finds the tables as they are after all of this.
+    for stream in [&stream, &masked_stream] {
+        app.expect(&format!("cdc pause {stream}"), 0, &[])?;
+    }
+    until("the streams to pause", TIMEOUT, async || {
+        Ok(it
+            .sql("hue", &format!("{SLOTS} AND active"))
+            .await?
+            .is_empty()
+            .then_some(()))
+    })
+    .await?;
+    for statements in WHILE_PAUSED.into_iter().chain([SWAP]) {
+        it.sql("hue", statements).await?;
+    }
+    for stream in [&stream, &masked_stream] {
+        app.expect(&format!("cdc resume {stream}"), 0, &[])?;
+    }
+    tables = vec!["log_1", "memo", "person", "visit", "ward"];
     until("the masked stream to stop", TIMEOUT, async || {
         let status = app.expect(
             &format!("cdc status {masked_stream}"),

@@ -121,6 +121,9 @@ impl Login<'_> {
         let why = match code.as_str() {
             // A protocol violation: PgBouncer's answer to startup options, and to every other refusal.
             "08P01" => return self.pooler(),
+            "28P01" if self.password.trim() != self.password => {
+                "the password is wrong; it begins or ends with a space, which counts as part of it"
+            }
             "28P01" => "the password is wrong, or the account does not exist",
             "28000" => {
                 "the account does not exist or may not log in, or the server's pg_hba.conf has no rule for \

@@ -106,12 +106,12 @@ fn parse(bytes: &[u8]) -> Answer {
         None => str::from_utf8(bytes).ok().map(str::to_owned),
     };
     let text = Zeroizing::new(text.ok_or("it is not UTF-8 text")?);
-    match text.trim_start_matches('\u{feff}').trim_matches(['\r', '\n']) {
-        "" => Err("it is empty".to_owned()),
-        line if line.contains(['\r', '\n', '\0']) => {
-            Err("it must hold only the password, on one line".to_owned())
-        }
-        line => Ok(Zeroizing::new(line.to_owned())),
+    let lines = text.trim_start_matches('\u{feff}').split(['\r', '\n']);
+    let mut lines = lines.filter(|line| !line.trim().is_empty());
+    match (lines.next(), lines.next()) {
+        (None, _) => Err("it is empty".to_owned()),
+        (Some(line), None) if !line.contains('\0') => Ok(Zeroizing::new(line.to_owned())),
+        _ => Err("it must hold only the password, on one line".to_owned()),
     }
 }
 
@@ -124,7 +124,7 @@ mod tests {
         let utf16 = "\u{feff} mật khẩu \r\n".encode_utf16();
         let forms: [Vec<u8>; 4] = [
             " mật khẩu ".into(),
-            " mật khẩu \n\n".into(),
+            " mật khẩu \n  \n\n".into(),
             "\u{feff} mật khẩu \r\n".into(),
             utf16.flat_map(u16::to_le_bytes).collect(),
         ];

@@ -215,8 +215,8 @@ async fn an_invited_agent_joins_once_its_account_has_the_rights_and_a_second_is_
 
     // One token outlasts all of these refusals.
     site.join("one", 1, &["cannot read the account's password"])?;
-    fs::write(&password_file, "wrong")?;
-    site.join("one", 1, &["the password is wrong"])?;
+    fs::write(&password_file, format!("{password} \n"))?;
+    site.join("one", 1, &["the password is wrong", "ends with a space"])?;
     fs::write(&password_file, format!("\u{feff}{password}\r\n"))?;
     let revoke = format!("ALTER ROLE {ACCOUNT} NOCREATEDB; REVOKE pg_monitor FROM {ACCOUNT}");
     site.provider.sql("postgres", &revoke).await?;

@@ -236,12 +236,12 @@ impl Borrowed {
             true => say!("    They stay when it stops, for the next start with the same --persist."),
             false => say!("    Ctrl-C removes them, with the tenants' data. Add --persist DIR to keep them."),
         }
-        describe_open_databases(&self.open_databases);
         if let Some(forwarder) = &self.forwarder {
             let port = forwarder.port();
             say!("    Reeve's clients need TLS, so they connect through a forwarder at 127.0.0.1:{port}.");
             say!("    From there to the server, on the loopback, there is no TLS (isolation warning F15).");
         }
+        describe_open_databases(&self.open_databases);
         if self.server.is_passwordless {
             say!(
                 "    WARNING: it asks for no password, so any program on this machine can log in as any tenant."
@@ -265,6 +265,7 @@ fn describe_open_databases(names: &[String]) {
     if !names.is_empty() {
         let names = cleanup::some_of(names);
         say!("    Like every login, a tenant's can also connect to {names} (isolation warning F14).");
+        say!("    Such warnings appear in `reeve alert ls`, and stop no tenant.");
     }
 }
 

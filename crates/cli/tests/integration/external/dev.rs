@@ -77,7 +77,10 @@ async fn the_readme_serves_a_tenant_from_a_server_without_tls_and_ctrl_c_removes
 
     // A restore leaves a second database and further roles, and a person's login one more.
     user.run("reeve backup create acme && reeve restore acme --backup latest --confirm acme")?;
-    expect(&user.run(&SELECT.replace("acme", "acme --read-only"))?, &["Lan"])?;
+    expect(
+        &user.run(&SELECT.replace("acme", "acme --read-only --reason test"))?,
+        &["Lan"],
+    )?;
     ensure!(
         before.is_subset(&server.objects().await?),
         "an object of the user's has changed"

@@ -185,6 +185,9 @@ async fn load(
     let mut session = loader.session().await.unwrap();
     let passed = verify::indexes(server, &side, &mut session, &mut differences).await;
     assert_eq!(passed.unwrap() > 0, postgres.is_superuser);
+    for statement in &restored.cleanup {
+        run(&mut session, statement).await.unwrap();
+    }
     let names = run(&mut session, query).await.unwrap();
     drop(session);
     side.drop_login().await.unwrap();

@@ -14,7 +14,7 @@ use reeve_domain::isolation::{ObservedFinding, Rule};
 use reeve_domain::login::Access;
 use sha2::{Digest, Sha256};
 
-use crate::fixture::{PROVIDER, Postgres, run};
+use crate::fixture::{Postgres, run};
 use crate::logins::wanted;
 
 as_both_accounts!(
@@ -31,22 +31,17 @@ async fn isolation_checks_report_what_is_open_or_not_checked(postgres: &Postgres
     logins::roles::enable(server, &wanted(&tenant, Access::ReadWrite))
         .await
         .unwrap();
-    let mut allowed = AllowedObjects {
+    let allowed = AllowedObjects {
         extensions: vec!["plpgsql".to_owned()],
         ..AllowedObjects::default()
     };
-    let (mut open, mut open_inside) = (BTreeSet::new(), BTreeSet::new());
-    if !postgres.is_superuser {
-        allowed.roles.push(PROVIDER.to_owned());
-        allowed.databases = ["postgres", "template0", "template1"].map(str::to_owned).into();
-        let privileges = ["postgres: CONNECT", "postgres: TEMPORARY", "template1: CONNECT"];
-        open.extend(privileges.map(|what| format!("database {what} to PUBLIC")));
-        let functions = ["lo_creat(integer)", "lo_create(oid)", "lo_from_bytea(oid,bytea)"];
-        open_inside.extend(functions.map(|name| format!("{id}: function {name} is executable by PUBLIC")));
-        open_inside.insert(format!("{id}: language plpgsql is usable by PUBLIC"));
+    let mut open = BTreeSet::new();
+    if server.is_shared() {
+        let warning = |name| format!("database {name}: tenants' logins may connect to it");
+        open.extend(["postgres", "template1"].map(warning));
     }
     let inside = isolation::database::check(server, &allowed, id, id.as_str(), || Registered(None)).await;
-    assert_eq!(subjects(inside.unwrap()), open_inside);
+    assert_eq!(subjects(inside.unwrap()), BTreeSet::new());
     let known = [id.clone(), other.clone()].into();
     let mut session = isolation::begin(server).await.unwrap();
     let shared = shared_catalogs::check(server, &mut session, &allowed, CheckTarget::All(&known)).await;
@@ -109,7 +104,7 @@ async fn a_tenants_load_is_measured(postgres: &Postgres) {
             .await
             .unwrap()
             .statements_error;
-        assert!(why.contains("untrusted_extensions"), "{why}");
+        assert!(why.contains("CREATE EXTENSION pg_stat_statements"), "{why}");
         postgres
             .as_operator("CREATE EXTENSION pg_stat_statements SCHEMA public")
             .await;

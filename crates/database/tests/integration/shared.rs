@@ -256,7 +256,8 @@ async fn what_a_tenant_leaves_in_other_databases_does_not_keep_it_from_being_dro
         .await;
     assert_eq!(code(tenant_roles::remove(server, id).await), "OWNS");
     postgres.as_operator("DROP TABLE public.kept").await;
-    assert_eq!(tenant_roles::remove(server, id).await.unwrap(), 5);
+    tenant_roles::remove(server, id).await.unwrap();
+    assert!(tenant_roles::existing(server, id).await.unwrap().is_empty());
     let mut operator = postgres.operator.control("postgres").await.unwrap();
     let left = run(&mut operator, "SELECT oid::text FROM pg_largeobject_metadata").await;
     assert_eq!(left.unwrap(), ["1"]);
@@ -342,6 +343,38 @@ async fn the_lock_goes_to_the_higher_epoch_and_the_former_agent_can_change_nothi
     drop(third_lock);
     assert_eq!(code(third.control("postgres").await), NOT_PRIMARY);
     assert_eq!(code(Lock::take(&third, 7).await), READ_ONLY);
+}
+
+#[tokio::test]
+async fn the_schema_public_is_taken_over_from_a_providers_role() {
+    let postgres = Postgres::start(Account::Ordinary).await;
+    postgres
+        .as_operator("CREATE ROLE azure_pg_admin; ALTER DATABASE template0 ALLOW_CONNECTIONS true")
+        .await;
+    let mut template = postgres.operator.control("template0").await.unwrap();
+    let give = "ALTER SCHEMA public OWNER TO azure_pg_admin; GRANT ALL ON SCHEMA public TO PUBLIC";
+    run(&mut template, give).await.unwrap();
+    drop(template);
+    let (server, first) = (&postgres.server, spec(TenantId::from_random(1)));
+    let verifier = reeve_database::scram::verifier("unused");
+    tenant_roles::create(server, &first, Slot::A, &verifier)
+        .await
+        .unwrap();
+    let error = provision::create_database(server, &first, false)
+        .await
+        .unwrap_err();
+    assert!(error.to_string().contains("owns the schema public"), "{error}");
+
+    postgres
+        .as_operator(&format!("GRANT azure_pg_admin TO {ADMIN}"))
+        .await;
+    provision::create_database(server, &first, false).await.unwrap();
+    let mut session = postgres.application(&postgres.tenant_with_patient().await).await;
+    assert_eq!(
+        run(&mut session, "SELECT name FROM patient").await.unwrap(),
+        ["Lan"]
+    );
+    assert_eq!(code(run(&mut session, "CREATE TABLE own ()").await), "42501");
 }
 
 #[tokio::test]

@@ -14,7 +14,7 @@ use crate::identifiers::quoted;
 const RELATIONS: &str = include_str!("relations.sql");
 
 /// Whether the names `$2` still mean the relations `$1`, and the planner can call none of the tenant's functions for them.
-/// The dump role may execute such a function only if the tenant has granted it to PUBLIC.
+/// The dump role may execute such a function only if the tenant has granted it to PUBLIC, or on a shared server.
 const IS_SAFE_TO_PLAN: &str = "
     SELECT NOT EXISTS (SELECT FROM unnest($1::bigint[], $2::text[]) AS r (id, name) WHERE to_regclass(name) IS DISTINCT FROM id::oid)
     AND NOT EXISTS (

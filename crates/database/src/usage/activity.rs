@@ -42,7 +42,7 @@ const CREATE_VIEW: [&str; 2] = [
 ];
 const NOT_LOADED: &str = "PostgreSQL runs without pg_stat_statements. \
     Set shared_preload_libraries=pg_stat_statements with `reeve group config set`, then run `reeve group restart`";
-const NOT_PROVIDED: &str = "not checked: at the provider, add pg_stat_statements to shared_preload_libraries, \
+const NOT_PROVIDED: &str = "at the provider, add pg_stat_statements to shared_preload_libraries, \
     and run CREATE EXTENSION pg_stat_statements in the database postgres";
 
 /// A migration's session is not signalled: its operation would only try again.

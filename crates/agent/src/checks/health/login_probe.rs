@@ -27,10 +27,12 @@ pub(super) struct LoginSuccess {
     pub schema_version: Option<u32>,
 }
 
-/// Whether the tenant has rules of admission and an enabled login.
+/// Whether the tenant has rules of admission and an enabled login. On an external server the list of logins comes from
+/// the catalog, so it lacks one that a failover has lost, and the rules alone decide.
 pub(super) fn is_served(hosting: &Hosting, logins: &BTreeMap<String, String>, tenant: &TenantId) -> bool {
     let has = |ending| logins.contains_key(Ident::role(tenant, ending).as_str());
-    (has(RoleSuffix::A) || has(RoleSuffix::B)) && hosting.has_rules(tenant)
+    let has_login = has(RoleSuffix::A) || has(RoleSuffix::B);
+    (has_login || hosting.external().is_some()) && hosting.has_rules(tenant)
 }
 
 /// Probes the login. `None` if the registry returns no password. A rejected password may have been rotated, so the

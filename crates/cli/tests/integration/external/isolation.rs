@@ -1,12 +1,13 @@
 //! Isolation, health and load checks on a server that also has other people's databases and roles.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use reeve_local::{Fleet, until};
 use serde_json::Value;
 
-use super::{Channel, External, GROUP, Options, REGION, TIMEOUT};
+use super::{Channel, External, Options, REGION, TIMEOUT};
 
 const FOUND: i32 = 10;
 /// Another cluster's tenant, as far as its names go.
@@ -121,11 +122,9 @@ const VIOLATIONS: [[&str; 4]; 13] = [
     ],
 ];
 
-async fn start(options: Options, repair: &str) -> Result<External> {
-    let settings = format!(
-        "[isolation]\nevery_s = 1\nprobe_every_s = 2\nreap_after_s = 1\ndatabases = ['template1']\nrepair = {repair}\n\
-         [health]\nevery_s = 1"
-    );
+/// `isolation` has the lines of the agent's table of that name.
+async fn start(options: Options, isolation: &str) -> Result<External> {
+    let settings = format!("[isolation]\n{isolation}\n[health]\nevery_s = 1");
     let builder = Fleet::builder()
         .direct()
         .agent_settings(toml::from_str(&settings)?);
@@ -162,7 +161,9 @@ async fn checks_and_repairs(superuser: bool) -> Result<()> {
         plain_text: true,
         ..Options::default()
     };
-    let external = start(options, "['F1', 'F6', 'F7', 'F8', 'F9', 'F10', 'F11']").await?;
+    let isolation = "every_s = 1\nprobe_every_s = 2\nreap_after_s = 1\ndatabases = ['template1']\n\
+        repair = ['F1', 'F6', 'F7', 'F8', 'F9', 'F10', 'F11']";
+    let external = start(options, isolation).await?;
     let provider = &external.provider;
     for (database, statement) in FOREIGN {
         provider.sql(database, statement).await?;
@@ -255,7 +256,7 @@ async fn checks_and_repairs(superuser: bool) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn health_and_load_are_measured_and_a_lost_login_is_set_again() -> Result<()> {
-    let external = start(Options::default(), "[]").await?;
+    let external = start(Options::default(), "").await?;
     let provider = &external.provider;
     let app = external.app(&["hue", "vinh", "kon-tum"]).await?;
     provider
@@ -281,19 +282,30 @@ async fn health_and_load_are_measured_and_a_lost_login_is_set_again() -> Result<
     })
     .await?;
     app.expect("tenant activity hue", 0, &["CREATE EXTENSION pg_stat_statements"])?;
-    let extension = "CREATE SCHEMA \"Stats\"; CREATE EXTENSION pg_stat_statements SCHEMA \"Stats\"";
+    let extension =
+        "CREATE SCHEMA \"Stats\" AUTHORIZATION admin; CREATE EXTENSION pg_stat_statements SCHEMA \"Stats\"";
     provider.sql("postgres", extension).await?;
     app.eventually("tenant activity hue", |seen| seen["statements"][0].is_object())
         .await?;
-    for command in [
-        "integrity status hue".to_owned(),
-        "tenant errors hue --reason test".to_owned(),
-        format!("group get {GROUP}"),
+    for (command, expected) in [
+        ("integrity status hue", "provider"),
+        (
+            "tenant errors hue --reason test",
+            "the provider keeps the server's log",
+        ),
+        ("tenant status hue", "not checked"),
     ] {
-        let (_, output) = app.admin.code_and_output(&command)?;
-        let is_unchecked = output.contains("not checked") || output.contains("provider's");
+        let (_, output) = app.admin.code_and_output(command)?;
+        let is_unchecked = output.contains(expected) || output.contains("not checked");
         ensure!(is_unchecked && !output.contains("intact"), "{command}: {output}");
     }
+    let sessions = format!("SELECT sessions FROM pg_stat_database WHERE datname = '{kon_tum}'");
+    until("three rounds without a login", TIMEOUT, async || {
+        let before = provider.sql("postgres", &sessions).await?;
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        Ok((provider.sql("postgres", &sessions).await? == before).then_some(()))
+    })
+    .await?;
 
     // A password that is changed on the running server is noticed, and left to the operator.
     app.expect("tenant suspend vinh", 0, &[])?;

@@ -185,9 +185,11 @@ pub(crate) async fn revoked(server: &Server, tenant: &TenantId) -> Result<String
 /// Checks in the catalogs that `login` lacks only what a file has revoked or not granted.
 pub async fn verify(server: &Server, tenant: &TenantId, login: &Ident, setup: &Setup) -> Result<(), Error> {
     let mut session = server.control(tenant.as_str()).await?;
+    // On a shared server, the provider's template0 may bring objects of its own.
+    let is_ours = server.fill("owner IN {our_roles}").0;
     let sql = format!(
         "SELECT privilege || ' on ' || target FROM ({}) AS m \
-         WHERE pg_get_userbyid(owner) NOT IN ('{tenant}', '{tenant}_ddl') ORDER BY 1",
+         WHERE pg_get_userbyid(owner) NOT IN ('{tenant}', '{tenant}_ddl') AND {is_ours} ORDER BY 1",
         missing(login, setup)
     );
     let lacking: Vec<String> = sqlx::query_scalar(sqlx::AssertSqlSafe(sql))

@@ -3,6 +3,7 @@
 //! Steps and loops ask a [`Hosting`] for the few things that differ between the two.
 
 mod admission;
+pub(crate) mod disable;
 mod streams;
 mod support;
 

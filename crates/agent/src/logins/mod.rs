@@ -7,7 +7,6 @@
 //! A login is a member of two roles. `pg_hba.conf` admits `TENANT_login`, which has no privileges. Its privileges come
 //! from `TENANT_read` or from the application's group role. So one wrong grant does not open both layers.
 
-pub(crate) mod disable;
 mod reconcile;
 mod sessions;
 

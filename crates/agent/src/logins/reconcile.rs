@@ -16,8 +16,9 @@ use reeve_proto::v1::{LoginStatus, SyncLoginsRequest};
 use tokio::time::{Instant, timeout};
 use tracing::{debug, info, warn};
 
-use super::{Latest, Logins, SYNC_TIMEOUT, disable};
+use super::{Latest, Logins, SYNC_TIMEOUT};
 use crate::executor::StepExecutor;
+use crate::hosting::disable;
 use crate::steps::FROZEN;
 
 const ROUND_EVERY: Duration = Duration::from_secs(1);

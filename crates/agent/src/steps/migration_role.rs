@@ -6,8 +6,7 @@ use reeve_domain::TenantId;
 use sqlx::{Connection, PgConnection};
 use tracing::warn;
 
-use crate::hosting::Hosting;
-use crate::logins::disable;
+use crate::hosting::{Hosting, disable};
 
 /// Ends the session and disables the role, then returns the result of the work done in it. Read-only logins that the
 /// work has let change data are disabled too.

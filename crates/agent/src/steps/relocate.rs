@@ -17,8 +17,7 @@ use reeve_proto::v1::step_order::Input;
 use tokio::time::Instant;
 
 use super::Context;
-use crate::hosting::{Hosting, MAY_END};
-use crate::logins::disable;
+use crate::hosting::{Hosting, MAY_END, disable};
 
 /// The comment on a frozen login. With it, the isolation check accepts the read-only default.
 pub(crate) const FROZEN: &str = "reeve: read-only for a move";

@@ -126,7 +126,7 @@ async fn a_blocked_tenant_is_refused_from_every_address_while_its_steps_go_on() 
     // The block is saved: no registry repeats it after the restart.
     instance.host.supervisor().stop().await?;
     instance.host = Host::start(instance.settings.clone(), Tasks::default()).await?;
-    tenant.host = instance.host.clone();
+    (tenant.host, tenant.hosting) = (instance.host.clone(), instance.host.clone().into());
     tenant.login = Login {
         slot: Slot::B,
         password: random_password(),

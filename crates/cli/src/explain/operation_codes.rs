@@ -371,6 +371,61 @@ pub(super) const CODES: &[Row] = &[
         "Add the addresses that the message names, or repeat the command with `--ends-all`.",
     ),
     (
+        "ADMISSION",
+        "The agent could not grant or revoke a tenant's `CONNECT` on an external server.",
+        "On the server, revoke what Reeve did not grant, or restore the tenant. Then retry the operation.",
+    ),
+    (
+        "CLAIMED",
+        "Another group of this cluster already uses the external server.",
+        "Use that group. If it was removed, run the statements that the message gives.",
+    ),
+    (
+        "EXTERNAL_SETTINGS",
+        "A setting of the external server cannot be used, such as its CA file.",
+        "Correct the key that the message names in the agent's configuration.",
+    ),
+    (
+        "FOREIGN_OBJECT",
+        "A database or role on the external server has one of Reeve's names, but this cluster did not create it.",
+        "Rename or drop it on the server. Reeve never changes it.",
+    ),
+    (
+        "NOT_SHARED",
+        "The agent tried something on its own server that is only for an external one.",
+        "Report it as a bug, with the agent's log.",
+    ),
+    (
+        "SHARED",
+        "The agent tried something on an external server that is only for its own one.",
+        "Report it as a bug, with the agent's log.",
+    ),
+    (
+        "NO_PASSWORD",
+        "The agent cannot read the account's password from its file, its variable or Vault.",
+        "Correct the source that the message names.",
+    ),
+    (
+        "PUBLICATION",
+        "The publication of a tenant's change streams belongs to another role, or its record is damaged.",
+        "Do what the message says.",
+    ),
+    (
+        "READ_ONLY",
+        "The external server is in recovery, or read-only.",
+        "Wait for the provider, or point `external.host` at the writer endpoint.",
+    ),
+    (
+        "SERVER_SETTINGS",
+        "The external server's settings do not allow logical decoding.",
+        "Change the setting that the message names at the provider.",
+    ),
+    (
+        "UNSUITABLE_SERVER",
+        "The address leads to a pooler, or to a PostgreSQL that Reeve does not support.",
+        "Give the agent the direct address of PostgreSQL 15 or later.",
+    ),
+    (
         "TENANT_BLOCKED",
         "The password is right, and the external server refuses the tenant because it is suspended, fenced or moving.",
         "Resume the tenant, unfence its group, or wait for the move. Then retry the operation.",

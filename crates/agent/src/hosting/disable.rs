@@ -8,7 +8,7 @@ use reeve_database::roles::expiring;
 use reeve_domain::TenantId;
 use reeve_domain::login::Access;
 
-use crate::hosting::Hosting;
+use super::Hosting;
 
 /// Disables one login, and ends its sessions.
 pub(crate) async fn one(hosting: &Hosting, role: &Ident) -> Result<(), Error> {

@@ -78,7 +78,7 @@ enum Mode {
     Default,
 }
 
-/// Remove a standby from its group
+/// Remove a standby or a spare agent from its group
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  reeve group remove-member vn-1 vn-3 --reason 'host retired'\n  reeve group remove-member vn-1 vn-3 --confirm vn-3\n\nIts agent is revoked, and its data stays on its host. To remove the primary, run `reeve group switchover` first."
@@ -323,7 +323,7 @@ fn quorum_pending(status: &ReplicationStatus) -> Option<String> {
     let quorum = status.quorum.clone().unwrap_or_default();
     let is_wanted = quorum.synchronous == (status.durability() != v1::Durability::Async);
     let is_done = status.quorum_confirmed && (is_wanted || quorum.standbys.is_empty());
-    (!is_done).then(|| "the primary to apply the change".to_owned())
+    (!is_done && !status.external).then(|| "the primary to apply the change".to_owned())
 }
 
 fn clone_pending(status: &ReplicationStatus, name: &str) -> Option<String> {

@@ -411,16 +411,21 @@ impl Show for History {
 
     fn page(&self) -> Page {
         let row = |one: &Promotion| {
+            // Timelines begin at 1. A handover between an external group's agents has none.
+            let measured = |text: String| match one.timeline {
+                Some(0) => String::new(),
+                _ => text,
+            };
+            let timeline = one.timeline.map(|number| number.to_string());
             vec![
                 to_the_second(&one.began),
                 one.epoch.to_string(),
                 one.cause.replace('_', " "),
                 one.from.clone(),
                 one.to.clone(),
-                one.timeline
-                    .map_or_else(|| "abandoned".to_owned(), |number| number.to_string()),
-                one.lsn.clone(),
-                one.took.clone(),
+                measured(timeline.unwrap_or_else(|| "abandoned".to_owned())),
+                measured(one.lsn.clone()),
+                measured(one.took.clone()),
                 // The cluster's name is the same in every row.
                 one.actor.splitn(4, '/').last().unwrap_or_default().to_owned(),
                 one.reason.clone(),

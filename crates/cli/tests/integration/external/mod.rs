@@ -3,16 +3,16 @@
 mod copies;
 mod dev;
 mod failover;
-mod life_cycle;
-mod outages;
-mod takeover;
 mod isolation;
 mod join;
+mod life_cycle;
+mod outages;
 mod patroni;
 mod provider_copy;
 mod refusals;
 mod streams;
 mod switchover;
+mod takeover;
 
 use std::collections::BTreeSet;
 

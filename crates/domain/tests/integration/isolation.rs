@@ -184,7 +184,7 @@ fn what_is_everybodys_bars_everybody_when_it_is_critical_and_nobody_otherwise() 
         assert_eq!(Rule::parse(rule.code()), Some(rule));
     }
     let codes: std::collections::BTreeSet<_> = Rule::ALL.map(Rule::code).into();
-    assert_eq!(codes.len(), 15);
+    assert_eq!(codes.len(), 17);
 }
 
 #[test]

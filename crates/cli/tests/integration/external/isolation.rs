@@ -211,8 +211,11 @@ async fn checks_and_repairs(superuser: bool) -> Result<()> {
         "refused (42501): another tenant's database",
     ];
     app.expect("isolation scan vinh -o json", 0, &closed)?;
-    for [database, statement, ..] in VIOLATIONS {
-        provider.sql(&named(database), &named(statement)).await?;
+    // In one transaction, because a repair also removes what was added after the round that reported.
+    for database in ["postgres", "{a}", "{b}"] {
+        let here = VIOLATIONS.iter().filter(|one| one[0] == database);
+        let script = here.map(|one| one[1]).collect::<Vec<_>>().join("; ");
+        provider.sql(&named(database), &named(&script)).await?;
     }
     let planted: BTreeSet<String> = VIOLATIONS.iter().map(|one| named(one[2])).collect();
     app.eventually("isolation report --closed", |report| {
@@ -247,11 +250,36 @@ async fn checks_and_repairs(superuser: bool) -> Result<()> {
             || **line == plain_text)
     };
     ensure!(!ever.iter().any(|line| about_others(&line)), "{ever:#?}");
+    only_marked_leftovers_are_removed(&external, &app, &b).await?;
     let after = provider.objects().await?;
     let changed: Vec<_> = before.difference(&after).collect();
     ensure!(changed.is_empty(), "{changed:#?}");
     external.expect_foreign_unchanged().await?;
     external.fleet.shutdown().await
+}
+
+/// A deleted tenant's role comes back, and a foreign database and role take two of its other names.
+async fn only_marked_leftovers_are_removed(external: &External, app: &Channel<'_>, id: &str) -> Result<()> {
+    // The backup has the objects that came from template0, and a load refuses those.
+    app.expect("tenant delete vinh --confirm vinh --no-drill", 0, &[])?;
+    let sql = async |statement: String| external.provider.sql("postgres", &statement).await;
+    let mark = sql("SELECT rolname FROM pg_roles WHERE rolname ~ '^ctl_mark_'".to_owned()).await?;
+    sql(format!("CREATE DATABASE {id}_old_0123456789abcdef")).await?;
+    sql(format!("CREATE ROLE {id}_rw0123456789ab")).await?;
+    sql(format!("SET ROLE admin; CREATE ROLE {id}_b ROLE {mark}")).await?;
+    let left = format!(
+        "SELECT rolname FROM pg_roles WHERE rolname ~ '^{id}' \
+         UNION ALL SELECT datname FROM pg_database WHERE datname ~ '^{id}'"
+    );
+    until("the marked role to be removed", TIMEOUT, async || {
+        let left = sql(left.clone()).await?;
+        ensure!(
+            left == format!("{id}_rw0123456789ab\n{id}_old_0123456789abcdef"),
+            "{left}"
+        );
+        Ok(Some(()))
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -53,12 +53,18 @@ pub(super) fn copy_files(
     files: &Files,
     writer: &mut Writer<'_>,
 ) -> io::Result<()> {
+    let mut large_objects = None;
     for entry in entries.iter().filter(|entry| entry.has_data) {
         if entry.kind != "BLOBS" {
             writer.begin(ROWS_BLOCK, entry.id)?;
-            copy_rows(entry, toc.encoding, &mut files.open(&entry.file)?, writer)?;
+            // A file has no length to check, but pg_dump ends INSERT statements with two empty lines.
+            let empty_lines = copy_rows(entry, toc.encoding, &mut files.open(&entry.file)?, writer)?;
+            if entry.copy.is_empty() && empty_lines < 2 {
+                return Err(incomplete(entry));
+            }
             continue;
         }
+        let copied = large_objects.get_or_insert(0);
         writer.begin(LARGE_OBJECTS_BLOCK, entry.id)?;
         // A tar archive's entry names a file that is never written.
         let lists = [format!("blobs_{}.toc", entry.id), "blobs.toc".to_owned()];
@@ -71,24 +77,45 @@ pub(super) fn copy_files(
             writer.int(oid.cast_signed().into())?;
             io::copy(&mut files.open(file)?, writer)?;
             writer.end()?;
+            *copied += 1;
         }
         writer.int(0)?;
     }
-    Ok(())
+    let definitions = entries.iter().filter(|entry| entry.kind.starts_with("BLOB"));
+    let defined = definitions.map(|entry| entry.definition.matches("lo_create(").count());
+    match large_objects {
+        Some(copied) if copied < defined.sum::<usize>() => Err(invalid(
+            "its list of large objects is incomplete; make the dump again".to_owned(),
+        )),
+        _ => Ok(()),
+    }
 }
 
+fn incomplete(entry: &Entry) -> io::Error {
+    invalid(format!(
+        "the rows of table {} are incomplete; make the dump again",
+        entry.qualified_name()
+    ))
+}
+
+/// Returns the number of empty lines at the end, outside quotes.
+///
 /// No encoding has a line feed inside a character, so each line is converted by itself.
 fn copy_rows(
     entry: &Entry,
     encoding: Encoding,
     rows: &mut dyn BufRead,
     writer: &mut Writer<'_>,
-) -> io::Result<()> {
+) -> io::Result<usize> {
     let (mut line, mut number, mut has_end) = (Vec::new(), 0, entry.copy.is_empty());
-    let mut quote = String::new();
+    let (mut quote, mut empty_lines) = (String::new(), 0);
     while rows.read_until(b'\n', &mut line)? > 0 {
         number += 1;
         has_end |= line == b"\\.\n";
+        empty_lines = match line == b"\n" && quote.is_empty() {
+            true => empty_lines + 1,
+            false => 0,
+        };
         match encoding.decode(&line) {
             Some(text) if entry.copy.is_empty() => {
                 let sql = match quote.is_empty() {
@@ -104,12 +131,9 @@ fn copy_rows(
         line.clear();
     }
     if !has_end {
-        return Err(invalid(format!(
-            "the rows of table {} are incomplete; make the dump again",
-            entry.qualified_name()
-        )));
+        return Err(incomplete(entry));
     }
-    writer.end()
+    writer.end().map(|()| empty_lines)
 }
 
 /// The quote that is still open at the end of `sql`, with its prefix.

@@ -115,6 +115,33 @@ fn a_directory_is_read_like_a_tar_archive_and_must_be_whole() {
 }
 
 #[test]
+fn a_directory_whose_inserts_or_list_of_large_objects_were_cut_is_refused() {
+    let folder = tempfile::tempdir().unwrap();
+    let packed = bytes("15-inserts.tar.gz");
+    let mut tar = tar::Archive::new(flate2::read::GzDecoder::new(packed.as_slice()));
+    tar.unpack(folder.path()).unwrap();
+    let read = || written(Dump::of_path(folder.path(), None));
+    assert!(contains(&read().unwrap(), b"VALUES ('2');"));
+    let rows = std::fs::read_to_string(folder.path().join("3342.dat")).unwrap();
+    for (name, kept, expected) in [
+        ("3342.dat", 0, "table public.a are incomplete"),
+        (
+            "3342.dat",
+            rows.find('\n').unwrap() + 1,
+            "table public.a are incomplete",
+        ),
+        ("blobs.toc", 0, "list of large objects is incomplete"),
+    ] {
+        let file = folder.path().join(name);
+        let intact = std::fs::read(&file).unwrap();
+        std::fs::write(&file, &intact[..kept]).unwrap();
+        let refusal = read().unwrap_err().to_string();
+        assert!(refusal.contains(expected), "{name} cut at {kept}: {refusal}");
+        std::fs::write(&file, intact).unwrap();
+    }
+}
+
+#[test]
 fn a_plain_dump_is_the_same_however_it_was_saved() {
     let sql = String::from_utf8(bytes("18.sql")).unwrap();
     let expected = written(open(sql.clone(), None)).unwrap();

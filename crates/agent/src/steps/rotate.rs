@@ -7,6 +7,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use reeve_database::identifiers::{Ident, literal};
+use reeve_database::provision::large_objects;
 use reeve_database::scram::verifier;
 use reeve_database::tenant::{Slot, TenantSpec};
 use reeve_database::{Capability, Error, Statement};
@@ -60,6 +61,10 @@ pub(super) async fn prepare(context: &Context<'_>) -> StepResult {
         true => Proof::of(format!("login {}: accepts the new password", role.as_str())),
         false => set(context, &role, next).await?,
     };
+    // A leaked password is replaced first.
+    if !context.leaked {
+        large_objects::share_between_logins(hosting.server(), &tenant.id).await?;
+    }
     // A standby that lacks the next password does less harm than a leaked password that stays valid.
     let timeout = (!context.leaked).then_some(context.timeout);
     let standby_lines = match hosting {
@@ -156,6 +161,7 @@ async fn close(context: &Context<'_>, timeout: Option<Duration>) -> StepResult {
         ensure_password(hosting, tenant, in_use).await?;
     }
     prove_one_is_left(hosting, tenant).await?;
+    large_objects::share_between_logins(hosting.server(), &tenant.id).await?;
     let mut proof = Proof::of(format!(
         "login {}: disabled, {ended} sessions terminated; {} is the only one",
         role.as_str(),

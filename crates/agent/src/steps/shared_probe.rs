@@ -6,6 +6,7 @@
 use reeve_database::Error;
 use reeve_database::identifiers::Ident;
 use reeve_database::isolation::attempts::refusal;
+use reeve_domain::isolation::ESCAPES_NOT_CHECKED;
 use reeve_host::outcome::{Outcome, Proof, StepResult};
 
 use super::{Context, probe};
@@ -17,7 +18,7 @@ pub(super) async fn run(context: &Context<'_>) -> StepResult {
     proof.lines.push(check_login(context).await?);
     proof.lines.push(match probe::check_escapes(context).await {
         Err(error) if error.code() == BLOCKED => {
-            "not checked: escapes from its database: the tenant is blocked, so it cannot connect".to_owned()
+            format!("{ESCAPES_NOT_CHECKED}: the tenant is blocked, so it cannot connect")
         }
         other => other?,
     });

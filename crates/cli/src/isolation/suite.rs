@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use clap::Args as ClapArgs;
+use reeve_domain::isolation::ESCAPES_NOT_CHECKED;
 use serde::Serialize;
 
 use super::{ReportArgs, everybody, findings, scan_one, was_checked};
@@ -179,8 +180,9 @@ async fn scanned_case(tenant: String, session: &Session) -> Result<Case, Failure
 /// A refusal between two successes is a pass, what was found is a failure, and all else proves nothing.
 fn verdict_of(scan: Scan) -> (Verdict, Vec<String>) {
     let why = format!("{} {}", scan.reason, scan.detail).trim().to_owned();
+    let skipped = scan.proof.iter().find(|line| line.contains(ESCAPES_NOT_CHECKED));
     let verdict = match (scan.stands, scan.reason.as_str()) {
-        (true, _) => Verdict::Passed,
+        (true, _) => skipped.cloned().map_or(Verdict::Passed, Verdict::Unproved),
         (false, "LEAK" | "FINDING") => Verdict::Failed(why),
         (false, _) => Verdict::Unproved(why),
     };

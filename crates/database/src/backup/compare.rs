@@ -127,7 +127,7 @@ impl Source<'_> {
         Ok(format!(
             "{} definitions and {} row hashes are the backup's",
             found.len(),
-            recorded.rows.len()
+            recorded.rows.len() - differences.refreshed.len()
         ))
     }
 }
@@ -192,7 +192,14 @@ async fn compare_hashes(
             reset.execute(&mut snapshot.session).await?;
         }
         rows += if set.is_view { 0 } else { found.count };
-        compare_digests(&object, &set.digest, &found, "rows", differences);
+        if set.is_view && differences.refreshes_views && found != set.digest {
+            differences.refreshed.push(format!(
+                "{object} was refreshed, and its {} rows differ from the {} that it had",
+                found.count, set.digest.count
+            ));
+        } else {
+            compare_digests(&object, &set.digest, &found, "rows", differences);
+        }
     }
     if recorded.large_objects.count > 0 {
         let found = hash_large_objects(snapshot, progress).await?;

@@ -19,6 +19,10 @@ pub struct Differences {
     pub unchecked: Vec<String>,
     /// The rows were masked, so the rules are the likely cause.
     pub is_masked: bool,
+    /// The load cannot store a materialized view's own rows. A stale view is ordinary, so one that comes out differently
+    /// is listed in `refreshed`, and does not fail the load.
+    pub refreshes_views: bool,
+    pub refreshed: Vec<String>,
 }
 
 impl Differences {

@@ -2,6 +2,7 @@
 
 pub mod database_settings;
 pub mod grants;
+pub mod large_objects;
 mod locale;
 pub mod tenant_roles;
 

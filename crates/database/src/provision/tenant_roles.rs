@@ -98,9 +98,9 @@ pub async fn remove(server: &Server, tenant: &TenantId) -> Result<usize, Error> 
             dropped => return dropped.map(|()| roles.len()),
         }
     }
-    let named = naming
-        .iter()
-        .map(|database| format!("; database {database} refers to it"));
+    let named = naming.iter().map(|database| {
+        format!("; database {database} refers to it, so revoke what was granted to it there")
+    });
     let why = format!("a role is still in use{}", named.collect::<String>());
     Err(Error::retry(IN_USE[0], why))
 }

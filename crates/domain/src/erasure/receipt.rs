@@ -311,7 +311,7 @@ fn wal_archives(state: &State, erasure: &Erasure) -> Vec<Entry> {
         let reaches_back = |a: &&Archive| a.ranges().first().is_none_or(|range| range.from <= cutoff);
         let archives = wal_archive::of(state, group).iter();
         let holding: Vec<&Archive> = archives.filter(reaches_back).collect();
-        if holding.is_empty() {
+        if holding.is_empty() && !state.is_external(group) {
             let why = "the registry lists no archive of the group that reaches back to the tenant";
             let fate = match state.was_restored() {
                 true => Fate::NotChecked,

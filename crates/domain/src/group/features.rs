@@ -197,7 +197,7 @@ impl Feature {
             ),
             Feature::ForcedRowSecurity if !has("bypass_rls") => (
                 Unavailable,
-                "a tenant with FORCE ROW LEVEL SECURITY on a table can be dumped only by an account with \
+                "a tenant with FORCE ROW LEVEL SECURITY on a table can be dumped or loaded only by an account with \
                  BYPASSRLS, or by a superuser on PostgreSQL 15",
             ),
             Feature::ChangeStreams if !has("replication") => (

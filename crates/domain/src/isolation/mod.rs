@@ -59,6 +59,8 @@ pub struct ObservedFinding {
 
 /// How the subject begins of what stands for more findings of its rule about its tenant than are told.
 const MORE: &str = "and more of them";
+/// How a scan's proof says that the tenant could not connect, so that its statements were not tried.
+pub const ESCAPES_NOT_CHECKED: &str = "not checked: escapes from its database";
 /// Findings of one instance that may be open at once; an agent tells the worst of them first.
 pub const OPEN_MAX: usize = 500;
 /// Closed findings that stay in State; the audit log keeps all.

@@ -99,6 +99,7 @@ async fn load_into(
     };
     let mut differences = Differences::default();
     differences.is_masked = masker.is_some();
+    differences.refreshes_views = restore.catalog_edits.is_none();
     let restored = restore.run(archive, masker, &mut differences).await?;
     let mut session = loader.session().await?;
     prepare_for_use(context, order, &mut session, &restored.entries, &mut differences).await?;
@@ -140,7 +141,9 @@ async fn load_into(
     if let Some((summary, repository)) = proof.lines.last_mut().zip(repository) {
         *summary += &access::fallback_note(&repository);
     }
-    Ok(proof.with_warnings(&manifest.map(|manifest| manifest.warnings).unwrap_or_default()))
+    let mut warnings = manifest.map(|manifest| manifest.warnings).unwrap_or_default();
+    warnings.extend(differences.refreshed);
+    Ok(proof.with_warnings(&warnings))
 }
 
 /// Grants what the tenant's logins need, and records the schema version of an upload.
@@ -233,9 +236,10 @@ fn proof(loaded: v1::DatabaseLoaded, compared: &str, indexes: usize, differences
         .iter()
         .map(|one| format!("accepted: {one}"))
         .collect();
-    lines.push(format!(
-        "amcheck passed on {indexes} indexes; no isolation finding"
-    ));
+    lines.push(match indexes {
+        0 => "no isolation finding".to_owned(),
+        _ => format!("amcheck passed on {indexes} indexes; no isolation finding"),
+    });
     let mut summary = format!(
         "loaded {} rows at schema version {}; ",
         loaded.rows, loaded.schema_version

@@ -39,11 +39,16 @@ async fn a_superuser_account_copies_and_moves_alike() -> Result<()> {
 
 async fn copies(external: &External) -> Result<()> {
     let app = external.app(&["hue"]).await?;
+    app.push(&[("2_view.sql", "CREATE MATERIALIZED VIEW stale AS TABLE patient;")])?;
+    app.expect("tenant migrate hue --to 2", 0, &[])?;
     write(&app, "hue", "An").await?;
     app.expect("backup create hue", 0, &[])?;
     app.expect("backup verify hue --drill", 0, &[])?;
     write(&app, "hue", "Binh").await?;
-    app.expect("restore hue --backup latest --confirm hue", 0, &[])?;
+    let refreshed =
+        "materialized view public.stale was refreshed, and its 1 rows differ from the 0 that it had";
+    let restored = app.expect("restore hue --backup latest --confirm hue", 0, &[refreshed])?;
+    ensure!(!restored.contains("amcheck passed on 0"), "{restored}");
     expect_names(&app, "hue", "An").await?;
     app.expect("restore undo hue --confirm hue", 0, &[])?;
     expect_names(&app, "hue", "An Binh").await?;

@@ -191,6 +191,9 @@ async fn a_rotation_fails_no_transaction_and_reaches_the_reader() -> Result<()> 
     let first = kept_login(&app, "hue").await?;
     let mut reading = first.clone().port(reader_port).connect().await?;
 
+    let create = "SELECT lo_from_bytea(n, 'scan') FROM generate_series(1, 1500) AS n";
+    sqlx::raw_sql(create).execute(&app.pool("hue").await?).await?;
+
     let is_done = AtomicBool::new(false);
     let load = async {
         let mut count = 0;
@@ -225,8 +228,12 @@ async fn a_rotation_fails_no_transaction_and_reaches_the_reader() -> Result<()> 
     is_ended(&mut reading).await?;
     is_refused(&current, NO_CONNECT).await?;
     app.expect("secret rotate hue --leaked", 0, &[])?;
+    app.expect("isolation test hue", 10, &["unproved", "the tenant is blocked"])?;
     app.expect("tenant resume hue", 0, &[])?;
     write(&app, "hue", "An").await?;
+    let read = sqlx::query_scalar("SELECT count(lo_get(oid)) FROM pg_largeobject_metadata");
+    let read: i64 = read.fetch_one(&app.pool("hue").await?).await?;
+    ensure!(read == 1500, "the other login reads {read} large objects");
 
     let replica = external.provider.replica().context("no replica")?;
     replica.ask("postgres", "SELECT pg_promote()").await?;

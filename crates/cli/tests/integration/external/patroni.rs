@@ -82,8 +82,10 @@ async fn inject_faults(app: &Channel<'_>, patroni: &Patroni, last_written: &Atom
     app.expect("tenant migrate busy --to 2 --no-wait", 0, &[])?;
     patroni.wait_for_statement("pg_sleep(6)").await?;
     patroni.switch_over().await?;
-    app.eventually("schema status app --tenants", |status| status["tenants"][0]["version"] == 2)
-        .await?;
+    app.eventually("schema status app --tenants", |status| {
+        status["tenants"][0]["version"] == 2
+    })
+    .await?;
     writes_advance().await?;
 
     let onboarding = app.onboard(REGION, &["late"]);

@@ -22,6 +22,7 @@ function resolution(slug: string, revision: number, change: Partial<Resolution> 
     read: [],
     changingPrimary: false,
     serverCa: "",
+    external: false,
     ...change,
   };
 }

@@ -191,6 +191,9 @@ async fn serve(config: Config, tasks: &Tasks) -> anyhow::Result<()> {
     let store = RecordStore::open(&config.data_dir, &config.name, verifier)
         .context("the records cannot be opened")?;
     let record_writer = RecordWriter::start(store).context("the records' thread cannot be started")?;
+    if let Some(external) = hosting.external() {
+        external.admission().use_records(record_writer.clone());
+    }
     let executor = Arc::new(executor);
     let hosted = HostedTenants {
         records: record_writer.clone(),

@@ -600,6 +600,7 @@ impl StepExecutor {
             input: order.input.as_ref(),
             ..self.context(tenant, login.as_ref(), progress)
         };
+        steps::recreate_if_lost(kind.goal(), undo, &context, &*self.credentials).await?;
         let outcome = match undo {
             true => steps::undo(kind.goal(), &context).await?,
             false => steps::forward(kind.goal(), &context).await?,

@@ -66,6 +66,7 @@ async fn wait_until_named(external: &External) -> u64 {
         let is_fresh = answer.asked_at >= since && answer.asked_at.elapsed() <= CALL_TIMEOUT_MAX;
         if answer.topology.leader != shared.name {
             *shared.cannot_act.lock() = None;
+            external.admission().forget_swaps();
         } else if is_fresh
             && shared.observation.borrow().problem.is_none()
             && !shared.is_stopping.load(Ordering::SeqCst)

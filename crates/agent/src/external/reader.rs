@@ -22,6 +22,8 @@ const LOGIN_EVERY: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// After a wrong password: the replica may not have the account's new one yet, and failed logins may lock the account.
 const REFUSED_PAUSE: Duration = Duration::from_secs(30);
+/// A reader that has not replayed what the writer wrote this long ago gets no clients.
+const LAG_MAX: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(100);
 
 /// The reader endpoint, which need not be configured.
@@ -135,9 +137,9 @@ impl Reader {
 
 pub(super) async fn run(external: External) {
     let reader = external.reader();
-    let mut problem = None;
+    let (mut problem, mut awaited) = (None, None);
     while let Some(server) = reader.connect().map(Arc::new) {
-        let Err(error) = serve(&external, &server).await else {
+        let Err(error) = serve(&external, &server, &mut awaited).await else {
             if problem.take().is_some() {
                 info!("the reader endpoint can be used again");
             }
@@ -158,21 +160,59 @@ pub(super) async fn run(external: External) {
 }
 
 /// Checks the reader, and sweeps it until the next login is due.
-async fn serve(external: &External, server: &Arc<Server>) -> Result<(), Error> {
+async fn serve(
+    external: &External,
+    server: &Arc<Server>,
+    awaited: &mut Option<Position>,
+) -> Result<(), Error> {
     let began = Instant::now();
     let silent = |_| Error::retry("CONNECTION", "it does not answer");
     let identifier = external.health().system_identifier;
     timeout(TIMEOUT, check_origin(server, &identifier))
         .await
         .map_err(silent)??;
+    let is_current = timeout(TIMEOUT, is_current(external, server, awaited)).await;
+    // Aurora's replicas share the writer's storage, and refuse the query.
+    let is_current = !matches!(is_current, Ok(Ok(false)));
     while began.elapsed() < LOGIN_EVERY {
         timeout(TIMEOUT, sweep(external, server))
             .await
             .map_err(silent)??;
-        *external.reader().usable.lock() = Some(server.clone());
+        *external.reader().usable.lock() = is_current.then(|| server.clone());
         sleep(PERIOD).await;
     }
-    Ok(())
+    match is_current {
+        true => Ok(()),
+        false => Err(Error::retry("STANDBY_BEHIND", "it is more than 30 s behind")),
+    }
+}
+
+/// A position in the writer's WAL, when it was read, and how often the server had started by then.
+type Position = (String, Instant, u32);
+
+/// Whether the reader reaches each position of the writer in time.
+async fn is_current(
+    external: &External,
+    server: &Server,
+    awaited: &mut Option<Position>,
+) -> Result<bool, Error> {
+    let mut is_current = true;
+    if let Some((lsn, since, _)) = awaited
+        .as_ref()
+        .filter(|(.., starts)| *starts == external.starts())
+    {
+        let query = sqlx::query_scalar("SELECT pg_last_wal_replay_lsn() >= $1::pg_lsn").bind(lsn);
+        let has_reached: bool = query.fetch_one(server).await?;
+        if !has_reached {
+            return Ok(since.elapsed() < LAG_MAX);
+        }
+        // After a long stall, it must first reach a recent position too.
+        is_current = since.elapsed() < LAG_MAX;
+    }
+    let query = sqlx::query_scalar("SELECT pg_current_wal_flush_lsn()::text");
+    let lsn = query.fetch_one(external.observer()).await?;
+    *awaited = Some((lsn, Instant::now(), external.starts()));
+    Ok(is_current)
 }
 
 async fn check_origin(server: &Server, writers_identifier: &str) -> Result<(), Error> {

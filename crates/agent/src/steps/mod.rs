@@ -29,6 +29,8 @@ mod standbys;
 
 pub(crate) use self::relocate::FROZEN;
 
+pub(crate) use self::roles::recreate_if_lost;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -1,10 +1,13 @@
 //! Creates and drops the tenant's roles, and records which of them may log in.
 
+use reeve_database::Error;
 use reeve_database::provision::tenant_roles;
 use reeve_database::scram::verifier;
+use reeve_domain::operation::Goal;
 use reeve_host::outcome::{Outcome, Proof, StepResult};
 
 use super::Context;
+use crate::credentials::{CredentialSelector, CredentialSource};
 
 pub(super) async fn create(context: &Context<'_>) -> StepResult {
     let (hosting, tenant) = (context.hosting, context.tenant);
@@ -37,4 +40,39 @@ pub(super) async fn drop(context: &Context<'_>) -> StepResult {
         0 => Outcome::AlreadyTrue(Proof::of("roles: none exist")),
         count => Outcome::Done(Proof::of(format!("roles: {count} dropped"))),
     })
+}
+
+/// Creates the roles of a tenant again if an external server has lost them, so that the tenant can be restored, moved
+/// back or deleted like one that has lost only its database.
+pub(crate) async fn recreate_if_lost(
+    goal: Goal,
+    undo: bool,
+    context: &Context<'_>,
+    credentials: &dyn CredentialSource,
+) -> Result<(), Error> {
+    let (server, tenant) = (context.hosting.server(), &context.tenant.id);
+    let needs_roles = matches!(
+        (goal, undo),
+        (Goal::LoadDatabase | Goal::FreezeWrites | Goal::RetireLogin, false)
+            | (Goal::PrepareLogin, _)
+            | (Goal::CloseDoors, true)
+    );
+    let Some(external) = context.hosting.external().filter(|_| needs_roles) else {
+        return Ok(());
+    };
+    let admission = external.admission();
+    if admission.has_rules(tenant) || !admission.is_listed(tenant).await? {
+        return Ok(());
+    }
+    if tenant_roles::existing(server, tenant).await?.is_empty() {
+        let login = credentials.fetch(tenant, CredentialSelector::InForce).await;
+        let login = login.map_err(|error| Error::retry("CREDENTIAL", error))?;
+        let context = Context {
+            login: Some(&login),
+            pushed: None,
+            ..*context
+        };
+        create(&context).await?;
+    }
+    admission.note_recreated(tenant).await
 }

@@ -431,6 +431,16 @@ pub(super) const CODES: &[Row] = &[
         "Resume the tenant, unfence its group, or wait for the move. Then retry the operation.",
     ),
     (
+        "TENANT_LOST",
+        "An external server lacks a tenant that is placed on it, as after a failover to a replica that was behind.",
+        "Restore a backup, or run `reeve tenant move-back` if it had just arrived. A tenant without either can be deleted with --no-backup.",
+    ),
+    (
+        "RESTORE_LOST",
+        "After a failover, an external server has the tenant's database from before its last restore again.",
+        "Restore again. To keep the present data instead, take a backup and restore that.",
+    ),
+    (
         "ANOTHER_SERVER",
         "The external server's address leads to a server that does not hold this group's tenants.",
         "Correct `external.host` in the agent's configuration, or the name at the provider.",

@@ -49,12 +49,29 @@ pub async fn suspend(args: Suspend, session: &Session) -> Result<(), Failure> {
         .await;
     let stays = |status| Failure::from(status).doing(format!("{} was not suspended", tenant.slug));
     let would = format!("{} would be suspended", tenant.slug);
-    super::print(
-        answer.map_err(stays)?.into_inner().tenant,
-        would,
-        args.trial,
-        session,
-    )
+    let suspended = answer.map_err(stays)?.into_inner().tenant;
+    let group = suspended.as_ref().and_then(|tenant| tenant.placement.as_ref());
+    if let Some(why) = pending_because(group.map_or("", |placement| &placement.group), session).await {
+        session.complain(&format!(
+            "warning: the tenant no longer resolves, but PostgreSQL accepts its logins until the agent can close it: {why}"
+        ));
+    }
+    super::print(suspended, would, args.trial, session)
+}
+
+/// Why the group's agent cannot enforce a suspension now. A caller that may not read the group gets no answer.
+async fn pending_because(group: &str, session: &Session) -> Option<String> {
+    let request = v1::GetGroupRequest {
+        group: group.to_owned(),
+        ..Default::default()
+    };
+    let answer = session.api().ok()?.groups().get_group(session.ask(request)).await;
+    let group = answer.ok()?.into_inner().group?;
+    let agent = group.members.iter().find(|member| member.name == group.primary)?;
+    match agent.silent {
+        true => Some(format!("agent {} sends no heartbeats", agent.name)),
+        false => Some(agent.problem.clone()).filter(|problem| !problem.is_empty()),
+    }
 }
 
 pub async fn resume(args: Resume, session: &Session) -> Result<(), Failure> {

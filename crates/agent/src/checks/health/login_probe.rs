@@ -33,6 +33,11 @@ pub(super) fn is_served(hosting: &Hosting, logins: &BTreeMap<String, String>, te
     let has = |ending| logins.contains_key(Ident::role(tenant, ending).as_str());
     let has_login = has(RoleSuffix::A) || has(RoleSuffix::B);
     (has_login || hosting.external().is_some()) && hosting.has_rules(tenant)
+        || loss_of(hosting, tenant).is_some()
+}
+
+fn loss_of(hosting: &Hosting, tenant: &TenantId) -> Option<Error> {
+    hosting.external()?.admission().loss_of(tenant)
 }
 
 /// Probes the login. `None` if the registry returns no password. A rejected password may have been rotated, so the
@@ -42,6 +47,9 @@ pub(super) async fn probe(
     passwords: &PasswordCache,
     tenant: &TenantId,
 ) -> Option<Result<LoginSuccess, Error>> {
+    if let Some(loss) = loss_of(hosting, tenant) {
+        return Some(Err(loss));
+    }
     let now = Instant::now();
     let login = passwords.login(tenant, now).await?;
     let mut tried = try_once(hosting, tenant, &login).await;
@@ -106,8 +114,9 @@ pub(super) fn cause(error: &Error) -> (Cause, String) {
     let code = error.code();
     let cause = match code {
         "53300" => Cause::Full,
+        "RESTORE_LOST" => Cause::Schema,
         // The database does not exist, accepts no connections, or the role lacks CONNECT.
-        "3D000" | "55000" | "42501" => Cause::TurnedAway,
+        "3D000" | "55000" | "42501" | "TENANT_LOST" => Cause::TurnedAway,
         code if code.starts_with("28") => Cause::TurnedAway,
         _ => Cause::Unreachable,
     };

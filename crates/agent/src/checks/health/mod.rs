@@ -315,6 +315,10 @@ impl HealthChecker {
             .cloned()
             .collect();
         let mut results = self.results.lock();
+        // A database that is missing has no statistics, and so no entry yet.
+        for tenant in &served {
+            results.entry(tenant.clone()).or_default();
+        }
         // Routine probes go to verified tenants only: one that already fails cannot reveal a fault that affects all.
         let is_verified = |id: &TenantId| results.get(id).is_some_and(DatabaseHealth::is_verified);
         let (verified, mut due): (BTreeSet<_>, BTreeSet<_>) = served.iter().cloned().partition(is_verified);

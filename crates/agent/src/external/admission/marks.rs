@@ -19,6 +19,8 @@ pub(super) enum Mark {
     Open,
     /// Closed until its move ends or is undone.
     Frozen,
+    /// As `Open`, but a failover has brought back the database that a restore had replaced.
+    Reverted,
 }
 
 impl Mark {
@@ -26,11 +28,12 @@ impl Mark {
         match self {
             Mark::Open => "reeve: in service",
             Mark::Frozen => "reeve: closed for a move",
+            Mark::Reverted => "reeve: in service, but its last restore was lost",
         }
     }
 
     fn parse(text: &str) -> Option<Mark> {
-        [Mark::Open, Mark::Frozen]
+        [Mark::Open, Mark::Frozen, Mark::Reverted]
             .into_iter()
             .find(|mark| mark.text() == text)
     }

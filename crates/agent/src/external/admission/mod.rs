@@ -4,16 +4,18 @@
 //! |---|---|
 //! | blocked, in a fenced group, or marked as frozen | closed, and its sessions are ended |
 //! | otherwise listed, and marked as open | opened |
+//! | unlisted, and its signed record says that it has moved or was deleted | closed, and no longer marked |
 //! | anything else | left as it is |
 //!
 //! The list may be older than a step. It cannot undo one, because only steps write marks.
 
+mod lost_work;
 mod marks;
 mod steps;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -28,6 +30,7 @@ use tracing::{debug, info, warn};
 
 use self::marks::Mark;
 use super::{External, sessions};
+use crate::records::RecordWriter;
 
 const SWEEP_EVERY: Duration = Duration::from_millis(500);
 /// Also without a change of the list, since the provider's administrators can grant and revoke too.
@@ -51,6 +54,9 @@ pub(crate) struct Admission {
     /// Frozen tenants that a round has found open, so that their move fails.
     reopened: Mutex<BTreeSet<TenantId>>,
     confirmed: AtomicU64,
+    /// The OID of each database that this agent has swapped in, since another agent last acted.
+    swapped_in: Mutex<BTreeMap<TenantId, i64>>,
+    records: OnceLock<RecordWriter>,
 }
 
 impl Admission {
@@ -66,6 +72,8 @@ impl Admission {
             failing: Mutex::default(),
             reopened: Mutex::default(),
             confirmed: AtomicU64::new(0),
+            swapped_in: Mutex::default(),
+            records: OnceLock::new(),
         }
     }
 
@@ -117,7 +125,9 @@ impl Admission {
     /// One round over all tenants. Returns the version of the list that the server then enforces.
     pub(super) async fn enforce(&self) -> Result<u64, Error> {
         let _changing = self.changing.lock().await;
-        let (list, marks) = (self.list(), marks::all(&self.server).await?);
+        let (list, mut marks) = (self.list(), marks::all(&self.server).await?);
+        self.close_departed(&list, &mut marks).await?;
+        self.mark_reverted(&mut marks).await?;
         self.marks.lock().clone_from(&marks);
         let (mut closed, mut failing) = (BTreeSet::new(), BTreeSet::new());
         for (tenant, is_open) in admission::all(&self.server).await? {
@@ -157,7 +167,7 @@ fn wanted(list: &List, tenant: &TenantId, mark: Option<Mark>) -> Option<bool> {
     if list.blocked.contains(tenant) || mark == Some(Mark::Frozen) {
         return Some(false);
     }
-    (mark == Some(Mark::Open) && list.allowlists.contains_key(tenant)).then_some(true)
+    (mark.is_some() && list.allowlists.contains_key(tenant)).then_some(true)
 }
 
 /// Fetches the list whenever the registry announces another version.

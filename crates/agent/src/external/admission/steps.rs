@@ -39,6 +39,7 @@ impl Admission {
     pub(crate) async fn close(&self, tenant: &TenantId) -> Result<(), Error> {
         let _changing = self.changing.lock().await;
         self.mark(tenant, None).await?;
+        self.swapped_in.lock().remove(tenant);
         admission::set(&self.server, tenant, false).await.map(drop)
     }
 
@@ -84,12 +85,13 @@ impl Admission {
         incoming: &str,
     ) -> Result<(MutexGuard<'_, ()>, Vec<Statement>), Error> {
         let changing = self.changing.lock().await;
+        self.swapped_in.lock().remove(tenant);
         let statements = admission::copy_statements(&self.server, tenant, tenant.as_str(), incoming).await?;
         Ok((changing, statements))
     }
 
     /// Returns the mark that it replaces.
-    async fn mark(&self, tenant: &TenantId, mark: Option<Mark>) -> Result<Option<Mark>, Error> {
+    pub(super) async fn mark(&self, tenant: &TenantId, mark: Option<Mark>) -> Result<Option<Mark>, Error> {
         let before = marks::of(&self.server, tenant).await?;
         if before != mark {
             marks::set(&self.server, tenant, mark).await?;

@@ -2,7 +2,7 @@
 
 use reeve_database::backup::differences::{self, Differences};
 use reeve_database::backup::{compare, contents};
-use reeve_database::roles;
+use reeve_database::{provision, roles};
 use reeve_host::outcome::{Outcome, Proof, StepResult};
 use reeve_proto::v1::BackupRef;
 
@@ -26,6 +26,11 @@ pub(super) async fn list(services: &Services, context: &Context<'_>, backup: &Ba
             .filter(|recorded| recorded.version == contents::VERSION),
     };
     let database = context.tenant.id.as_str();
+    if !provision::exists(context.hosting.server(), &context.tenant.id).await? {
+        return Ok(Outcome::Done(Proof::of(
+            "not checked: the server lacks the tenant's database",
+        )));
+    }
     roles::admit_dump(context.hosting.server(), database).await?;
     context.progress.note("comparing");
     let mut found = Differences::default();

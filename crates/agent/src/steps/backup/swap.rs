@@ -17,6 +17,17 @@ const TERMINATE_EVERY: Duration = Duration::from_millis(10);
 
 pub(super) async fn swap(context: &Context<'_>, order: &SwapDatabase) -> StepResult {
     let (hosting, tenant) = (context.hosting, &context.tenant.id);
+    let outcome = rename(context, order).await?;
+    if let Some(external) = hosting.external()
+        && let Some(oid) = oid(hosting, tenant.as_str()).await?
+    {
+        external.admission().note_swapped(tenant, oid).await?;
+    }
+    Ok(outcome)
+}
+
+async fn rename(context: &Context<'_>, order: &SwapDatabase) -> StepResult {
+    let (hosting, tenant) = (context.hosting, &context.tenant.id);
     let incoming = SideDatabase::new(hosting.server(), tenant, &order.database)?;
     let kept = SideDatabase::new(hosting.server(), tenant, &order.keep_as)?;
     if oid(hosting, kept.name()).await?.is_some() {

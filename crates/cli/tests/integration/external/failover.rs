@@ -13,7 +13,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
 use super::life_cycle::{NO_CONNECT, expect_names, is_refused, kept_login, write};
-use super::{AGENT, Channel, GROUP, PATIENT, REGION, TIMEOUT};
+use super::{AGENT, Channel, GROUP, OWN_REGION, PATIENT, REGION, TIMEOUT};
 use crate::backups::fixture::Failpoints;
 
 /// As with a DNS name, open connections stay with the server that they reached.
@@ -66,6 +66,107 @@ impl Name {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn what_a_lagging_replica_lacks_is_closed_or_reported_and_can_be_repaired() -> Result<()> {
+    let options = provider::Options {
+        replica: true,
+        ..Default::default()
+    };
+    let builder = Fleet::builder().direct().nodes(1).regions([REGION, OWN_REGION]);
+    let (provider, mut fleet) =
+        tokio::try_join!(Provider::start(options), builder.own_groups([OWN_REGION]).start())?;
+    let name = Name::of(&provider).await?;
+    let address = ExternalAddress {
+        port: name.port,
+        ..provider.address()
+    };
+    fleet.add_external_agent(AGENT, REGION, GROUP, &address).await?;
+    fleet.add_backup_stores(0).await?;
+    let app = Channel::new(&fleet, "app", &[("1_init.sql", PATIENT)]).await?;
+    app.expect("backup policy --every off", 0, &[])?;
+    for slug in ["leaves", "deleted", "restored"] {
+        app.create(slug)?;
+    }
+    app.expect(
+        "tenant create arrives --region eu --allow-region vn --channel app",
+        0,
+        &[],
+    )?;
+    let mut former_logins = Vec::new();
+    for slug in ["leaves", "deleted", "restored", "arrives"] {
+        app.expect(&format!("tenant set {slug} --add-domain {slug}.example"), 0, &[])?;
+        write(&app, slug, "An").await?;
+        former_logins.push(kept_login(&app, slug).await?);
+    }
+    app.expect("backup create restored", 0, &[])?;
+    write(&app, "restored", "wrong").await?;
+    let replica = provider.replica().context("no replica")?;
+    wait_replayed(&provider).await?;
+    replica
+        .ask("postgres", "ALTER SYSTEM SET primary_conninfo = ''")
+        .await?;
+    provider.restart_replica().await?;
+
+    app.onboard(REGION, &["backed-up", "empty"]).await?;
+    write(&app, "backed-up", "An").await?;
+    for command in [
+        "backup create backed-up",
+        "tenant move leaves --to eu-1",
+        "tenant move arrives --to ext",
+        "tenant delete deleted --confirm deleted --no-backup",
+        "restore restored --backup latest --confirm restored",
+    ] {
+        app.expect(command, 0, &[])?;
+    }
+    until("a stalled reader to be withdrawn", TIMEOUT, async || {
+        let server = fleet.group(GROUP).await?.external.context("not external")?;
+        Ok(server.readers.is_empty().then_some(()))
+    })
+    .await?;
+    provider.stop().await?;
+    replica.ask("postgres", "SELECT pg_promote()").await?;
+    name.point_to(replica.port());
+
+    for login in &former_logins[..2] {
+        is_refused(login, NO_CONNECT).await?;
+    }
+    let is_reported = async |slug: &str, text: &str, wanted: bool| {
+        let command = format!("tenant status {slug}");
+        app.eventually(&command, |tenant| tenant.to_string().contains(text) == wanted)
+            .await
+    };
+    for slug in ["backed-up", "empty", "arrives"] {
+        is_reported(slug, "TENANT_LOST", true).await?;
+    }
+    is_reported("restored", "RESTORE_LOST", true).await?;
+    app.expect("tenant delete empty --confirm empty --no-backup", 0, &[])?;
+    for (slug, repair) in [
+        ("backed-up", "restore backed-up --backup latest"),
+        ("restored", "restore restored --backup latest"),
+        ("arrives", "tenant move-back arrives"),
+    ] {
+        app.expect(&format!("{repair} --confirm {slug}"), 0, &[])?;
+        expect_names(&app, slug, "An").await?;
+        is_reported(slug, "_LOST", false).await?;
+    }
+    app.expect("tenant move leaves --to ext", 0, &[])?;
+    expect_names(&app, "leaves", "An").await?;
+    drop(app);
+    fleet.shutdown().await
+}
+
+async fn wait_replayed(provider: &Provider) -> Result<()> {
+    let replica = provider.replica().context("no replica")?;
+    let written = provider
+        .sql("postgres", "SELECT pg_current_wal_flush_lsn()")
+        .await?;
+    until("the replica", TIMEOUT, async || {
+        let has_all = format!("SELECT pg_last_wal_replay_lsn() >= '{written}'");
+        Ok((replica.ask("postgres", &has_all).await? == "t").then_some(()))
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_step_resumes_on_a_promoted_replica_while_the_former_primary_is_silent() -> Result<()> {
     let options = provider::Options {
         replica: true,
@@ -88,14 +189,7 @@ async fn a_step_resumes_on_a_promoted_replica_while_the_former_primary_is_silent
         tenants::create(fleet.api(), tenants::order("late", "late.example", REGION, "app")).await?;
     failpoints.reached().await?;
     let replica = provider.replica().context("no replica")?;
-    let written = provider
-        .sql("postgres", "SELECT pg_current_wal_flush_lsn()")
-        .await?;
-    until("the replica", TIMEOUT, async || {
-        let has_all = format!("SELECT pg_last_wal_replay_lsn() >= '{written}'");
-        Ok((replica.ask("postgres", &has_all).await? == "t").then_some(()))
-    })
-    .await?;
+    wait_replayed(&provider).await?;
     provider.postgres().freeze();
     let resumed = async {
         failpoints.release()?;

@@ -7,6 +7,7 @@ use anyhow::{Result, ensure};
 use reeve_local::{Fleet, until};
 use serde_json::Value;
 
+use super::life_cycle::{NO_CONNECT, is_refused, kept_login};
 use super::{Channel, External, Options, REGION, TIMEOUT};
 
 const FOUND: i32 = 10;
@@ -205,7 +206,9 @@ async fn checks_and_repairs(superuser: bool) -> Result<()> {
     })
     .await?;
 
+    let login = kept_login(&app, "vinh").await?;
     app.expect("tenant suspend vinh", 0, &[])?;
+    is_refused(&login, NO_CONNECT).await?;
     let closed = [
         "not checked: escapes",
         "refused (42501): another tenant's database",

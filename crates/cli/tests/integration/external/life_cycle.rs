@@ -228,7 +228,11 @@ async fn a_rotation_fails_no_transaction_and_reaches_the_reader() -> Result<()> 
     is_ended(&mut reading).await?;
     is_refused(&current, NO_CONNECT).await?;
     app.expect("secret rotate hue --leaked", 0, &[])?;
-    app.expect("isolation test hue", 10, &["unproved", "the tenant is blocked"])?;
+    app.expect(
+        "isolation test hue",
+        10,
+        &["hue UNPROVED", "the tenant is blocked"],
+    )?;
     app.expect("tenant resume hue", 0, &[])?;
     write(&app, "hue", "An").await?;
     let read = sqlx::query_scalar("SELECT count(lo_get(oid)) FROM pg_largeobject_metadata");

@@ -73,6 +73,12 @@ async fn operations_outlast_a_read_only_server_a_restart_and_a_changed_password(
 
     let writable_again = async {
         external.has_problem("read-only").await?;
+        app.expect(
+            "tenant suspend hue",
+            0,
+            &["PostgreSQL accepts its logins", "read-only"],
+        )?;
+        app.expect("tenant resume hue", 0, &[])?;
         // Longer than all attempts of a step would take.
         tokio::time::sleep(Duration::from_secs(40)).await;
         external.set_read_only("off").await

@@ -68,9 +68,12 @@ pub struct Args {
     /// PGPASSWORD, ~/.pgpass or a prompt. A server on another machine needs ?sslrootcert=FILE or ?sslrootcert=system
     #[arg(long, value_name = "URL", conflicts_with = "members")]
     pub postgres: Option<String>,
-    /// Start nothing; remove what killed runs, and fleets whose folder is deleted, left in the server of --postgres
+    /// Start nothing; remove what killed runs left in the server of --postgres
     #[arg(long, requires = "postgres", conflicts_with = "persist")]
     pub clean: bool,
+    /// With --clean, also remove the data of persisted fleets whose folder is gone
+    #[arg(long, requires = "clean")]
+    pub force: bool,
 }
 
 impl Args {
@@ -82,7 +85,7 @@ impl Args {
 /// Starts the fleet, waits for Ctrl-C, and takes everything away again.
 pub async fn run(args: Args) -> Result<(), Failure> {
     if let Some(url) = args.postgres.as_ref().filter(|_| args.clean) {
-        return external::clean(url).await;
+        return external::clean(url, args.force).await;
     }
     let schemas = schemas::read(&args.schema, &args.folder)?;
     let mut external = External::prepare(&args).await?;

@@ -59,6 +59,25 @@ pub(super) async fn check_row_security(server: &Server, session: &mut PgConnecti
     }
 }
 
+/// On a shared server the dump role has only the tenant's privileges, and an administrator may have added a table.
+async fn check_readable(server: &Server, session: &mut PgConnection) -> Result<(), Error> {
+    if !server.is_shared() {
+        return Ok(());
+    }
+    let query = "SELECT c.oid::regclass::text, c.relowner::regrole::text, left(current_database(), 14) FROM pg_class c \
+        WHERE c.relkind = 'r' AND c.oid >= 16384 AND c.relpersistence <> 't' \
+        AND NOT (has_schema_privilege(c.relnamespace, 'USAGE') AND has_table_privilege(c.oid, 'SELECT')) \
+        AND NOT EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = (c.tableoid, c.oid, 'e')) LIMIT 1";
+    let found: Option<(String, String, String)> = sqlx::query_as(query).fetch_optional(session).await?;
+    let Some((table, owner, tenant)) = found else {
+        return Ok(());
+    };
+    let why = format!(
+        "the tenant cannot read table {table}, which {owner} owns; drop it, or give it and its schema to {tenant}_ddl"
+    );
+    Err(Error::permanent("DUMP_FAILED", why))
+}
+
 /// Starts `pg_dump`, which writes an archive in the custom format to the returned pipe.
 pub fn start(server: &Server, database: &str, args: &[&str]) -> Result<(Program, ChildStdout), Error> {
     let mut command = program::command(server, "pg_dump");
@@ -131,6 +150,7 @@ impl Snapshot {
         let options = server.bulk_options(DUMP_ROLE, database);
         let mut session = connect(&options).await?;
         check_row_security(server, &mut session).await?;
+        check_readable(server, &mut session).await?;
         let names: Vec<String> = sqlx::query_scalar(TABLES).fetch_all(&mut session).await?;
         // Before the snapshot, which would see a table as empty that is truncated or rewritten after it.
         let locks = names

@@ -9,8 +9,9 @@ use crate::failure::Failure;
 
 const NAMES_SHOWN: usize = 5;
 
-/// `reeve dev --postgres URL --clean`.
-pub(in crate::dev) async fn clean(url: &str) -> Result<(), Failure> {
+/// `reeve dev --postgres URL --clean`. A persisted fleet whose folder is gone may only have been moved, so it is
+/// removed only with `force`.
+pub(in crate::dev) async fn clean(url: &str, force: bool) -> Result<(), Failure> {
     let server = super::log_in(url).await?;
     // A killed run's agent may still be running, and would create its objects again.
     reeve_local::stop_orphans()?;
@@ -22,10 +23,18 @@ pub(in crate::dev) async fn clean(url: &str) -> Result<(), Failure> {
             server.url
         );
     }
-    for (run, _) in abandoned {
-        remove_run(&server, run).await?;
+    let mut kept = Vec::new();
+    for (run, objects) in abandoned {
+        match run.run.persist.as_ref().filter(|_| !force) {
+            Some(dir) => kept.push(format!("the fleet that was in {} has {objects}", dir.display())),
+            None => remove_run(&server, run).await?,
+        }
     }
-    Ok(())
+    if kept.is_empty() {
+        return Ok(());
+    }
+    let failure = Failure::usage("a persisted fleet was not removed", kept.join("; "));
+    Err(failure.fix("if its folder was moved, start it once with --persist; to delete its data, add --force"))
 }
 
 /// Drops a run's objects, and verifies that none is left.

@@ -156,7 +156,10 @@ impl External {
             (Some(run), Some(dir)) => {
                 say!("the fleet's databases and roles stay in {}", borrowed.server.url);
                 let command = cleanup::command(&run.run.url);
-                say!("to remove them, delete {} and run: {command}", dir.display());
+                say!(
+                    "to remove them, delete {} and run: {command} --force",
+                    dir.display()
+                );
                 Ok(())
             }
         }

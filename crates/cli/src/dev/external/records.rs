@@ -52,7 +52,7 @@ pub(super) struct Run {
     pub cluster_id: String,
     /// Without the password.
     pub url: String,
-    persist: Option<PathBuf>,
+    pub persist: Option<PathBuf>,
 }
 
 /// A run's record, locked so that no other process takes the run for abandoned.

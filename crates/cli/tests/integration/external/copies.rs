@@ -42,6 +42,13 @@ async fn copies(external: &External) -> Result<()> {
     app.push(&[("2_view.sql", "CREATE MATERIALIZED VIEW stale AS TABLE patient;")])?;
     app.expect("tenant migrate hue --to 2", 0, &[])?;
     write(&app, "hue", "An").await?;
+    external.sql("hue", "CREATE TABLE of_the_dba ()").await?;
+    app.expect(
+        "backup create hue",
+        8,
+        &["cannot read table public.of_the_dba, which provider owns"],
+    )?;
+    external.sql("hue", "DROP TABLE of_the_dba").await?;
     app.expect("backup create hue", 0, &[])?;
     app.expect("backup verify hue --drill", 0, &[])?;
     write(&app, "hue", "Binh").await?;

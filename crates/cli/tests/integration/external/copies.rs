@@ -39,6 +39,8 @@ async fn a_superuser_account_copies_and_moves_alike() -> Result<()> {
 
 async fn copies(external: &External) -> Result<()> {
     let app = external.app(&["hue"]).await?;
+    // A scheduled backup could become the latest.
+    app.expect("backup policy --every off", 0, &[])?;
     app.push(&[("2_view.sql", "CREATE MATERIALIZED VIEW stale AS TABLE patient;")])?;
     app.expect("tenant migrate hue --to 2", 0, &[])?;
     write(&app, "hue", "An").await?;

@@ -201,7 +201,8 @@ async fn serve(config: Config, tasks: &Tasks) -> anyhow::Result<()> {
         executor: executor.clone(),
     };
     let hosted = Arc::new(hosted);
-    let isolation = IsolationChecker::new(hosting.clone(), config.isolation_plan(), hosted.clone());
+    let isolation = IsolationChecker::new(hosting.clone(), config.isolation_plan(), hosted.clone())
+        .with_registry(api.clone());
     let checker = HealthChecker::new(
         hosting.clone(),
         config.health_plan(),

@@ -124,6 +124,13 @@ pub(crate) async fn drop_by_name(server: &Server, database: &str) -> Result<(), 
                 "a superuser is connected to database {database}, and the account cannot end that session"
             ),
         ),
+        "55006" => Error::retry(
+            "55006",
+            format!(
+                "database {database} is still in use; look for it in pg_prepared_xacts, pg_replication_slots, \
+                 pg_subscription and pg_stat_activity"
+            ),
+        ),
         _ => error,
     })
 }

@@ -261,6 +261,23 @@ pub fn kept_database(tenant: &TenantId, operation: &OperationId) -> String {
     format!("{tenant}_old_{}", operation.digits())
 }
 
+/// How many names an agent may ask [`unlisted_databases`] about in one call.
+pub const UNLISTED_QUERY_MAX: usize = 1_000;
+
+/// Those of the replaced databases on a group's server that are neither kept there nor made by an open operation.
+pub fn unlisted_databases(state: &State, group: &Name, mut names: Vec<String>) -> Vec<String> {
+    names.retain(|name| {
+        let tenant = name.split("_old_").next().and_then(|id| TenantId::parse(id).ok());
+        tenant.is_some_and(|tenant| {
+            let mut kept = state.backups.get(&tenant).into_iter().flat_map(|c| &c.kept);
+            let mut open = state.open_operations().filter(|open| open.tenant == tenant);
+            !kept.any(|kept| &kept.name == name && &kept.group == group)
+                && !open.any(|open| &kept_database(&tenant, &open.id) == name)
+        })
+    });
+    names
+}
+
 /// The backups that an agent's open steps name. It gets the stores and keys of these, and of no others.
 pub fn open_to<'a>(state: &'a State, agent: &Name) -> impl Iterator<Item = &'a BackupRef> + use<'a> {
     operation::assigned_to(state, agent).flat_map(Operation::backups)

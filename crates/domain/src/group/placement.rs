@@ -265,7 +265,7 @@ impl fmt::Display for PlacementObstacle {
                 f.write_str("is silent: the agent of its primary sends no heartbeats")
             }
             PlacementObstacle::NotReady(MemberStatus::Down) => {
-                f.write_str("is down: its PostgreSQL does not answer")
+                f.write_str("is down: its PostgreSQL does not answer, or takes no writes")
             }
             PlacementObstacle::NotReady(_) => f.write_str("is not ready yet"),
             PlacementObstacle::Full(capacity) => write!(f, "is full: it holds {capacity} databases"),

@@ -26,7 +26,7 @@ pub struct List {
 }
 
 pub async fn fetch(api: &Api) -> Result<List, Error> {
-    let mut request = tonic::Request::new(GetAdmissionRequest {});
+    let mut request = tonic::Request::new(GetAdmissionRequest::default());
     request.set_timeout(FETCH_TIMEOUT);
     let answer = (api.agents().get_admission(request).await)
         .map_err(|status| Error::retry("REGISTRY", format!("GetAdmission: {}", status.message())))?

@@ -221,6 +221,7 @@ pub fn admission(state: &State, group: &Group) -> v1::GetAdmissionResponse {
         admission_version: admission::version(state, group),
         fenced: group.fenced,
         tenants: tenants.collect(),
+        unlisted_databases: Vec::new(),
     }
 }
 

@@ -53,9 +53,13 @@ pub(super) fn specs() -> Vec<RpcSpec> {
         RpcSpec {
             call: "AgentService/GetAdmission",
             who: Caller::Agent,
-            base: json!({}),
+            base: json!({"replaced_databases": ["t_000000000001_old_0123456789abcdef"]}),
             ends: BaselineOutcome::Done,
-            fields: Vec::new(),
+            fields: vec![
+                ("replaced_databases", FieldKind::Many(1_000)),
+                // A name of another form is ignored.
+                ("replaced_databases[]", FieldKind::Text(|_| true)),
+            ],
         },
         RpcSpec {
             call: "GroupService/GetReplication",

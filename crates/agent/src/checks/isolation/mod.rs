@@ -6,6 +6,7 @@
 
 mod delivery;
 mod open_server;
+mod replaced;
 pub mod rules;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use reeve_client::grpc::Api;
 use reeve_database::Error;
 use reeve_database::isolation::{AllowedObjects, CheckTarget, found};
 use reeve_domain::TenantId;
@@ -25,6 +27,7 @@ use tracing::{info, warn};
 
 use self::delivery::DeliveryState;
 use self::open_server::OpenServerCheck;
+use self::replaced::ReplacedCheck;
 use self::rules::{check, check_database};
 use crate::hosting::Hosting;
 
@@ -99,6 +102,7 @@ pub struct IsolationChecker {
     hosting: Hosting,
     plan: Arc<IsolationPlan>,
     tenants: Arc<dyn TenantSource>,
+    registry: Option<Api>,
     state: Arc<Mutex<FindingsState>>,
     news: Arc<Notify>,
 }
@@ -122,9 +126,16 @@ impl IsolationChecker {
             hosting: hosting.into(),
             plan: Arc::new(plan),
             tenants,
+            registry: None,
             state: Arc::default(),
             news: Arc::default(),
         }
+    }
+
+    /// Also checks that the registry lists each replaced database on the server.
+    pub fn with_registry(mut self, api: Api) -> IsolationChecker {
+        self.registry = Some(api);
+        self
     }
 
     /// The last completed round, and the number of open findings.
@@ -195,6 +206,11 @@ impl IsolationChecker {
                 .open_server
                 .check(server, idle.first(), self.plan.probe_every);
             found.extend(tried.await?);
+        }
+        if let Some(api) = &self.registry {
+            let tenants = &known | &self.tenants.departed();
+            let unlisted = schedule.replaced.check(server, api, &self.plan.allowed, &tenants);
+            found.extend(unlisted.await?);
         }
         for tenant in schedule
             .round_robin
@@ -308,6 +324,7 @@ pub struct IsolationSchedule {
     number: u64,
     round_robin: RoundRobin,
     open_server: OpenServerCheck,
+    replaced: ReplacedCheck,
     /// How often in a row the check of each database has failed.
     failures: BTreeMap<TenantId, u32>,
 }

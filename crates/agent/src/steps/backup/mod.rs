@@ -136,26 +136,17 @@ async fn drop_side(context: &Context<'_>, names: &[String]) -> StepResult {
     let (server, tenant) = (context.hosting.server(), &context.tenant.id);
     let query = "SELECT datname::text FROM pg_database WHERE starts_with(datname, $1 || '_') AND oid IN {our_databases}";
     let found = sqlx::query_scalar(server.fill(query)).bind(tenant.as_str());
-    let mut others: Vec<String> = found.fetch_all(server).await?;
-    let (mut lines, mut lacks_kept) = (Vec::new(), false);
+    let found: Vec<String> = found.fetch_all(server).await?;
+    let mut lines = Vec::new();
     for name in names {
         SideDatabase::new(server, tenant, name)?.remove().await?;
         context.progress.keep_alive();
-        let existed = others.contains(name);
-        lacks_kept |= !existed && name.contains("_old_");
-        lines.push(match existed {
+        lines.push(match found.contains(name) {
             true => format!("dropped {name}"),
             false => format!("{name} was not on the server"),
         });
     }
-    // A failover that has lost a swap leaves the replaced database under its earlier name.
-    others.retain(|name| lacks_kept && name.contains("_old_") && !names.contains(name));
-    let warning =
-        |name| format!("{name} stays on the server; if `reeve backup ls` does not list it, drop it there");
-    let warnings: Vec<String> = others.iter().map(warning).collect();
-    Ok(Outcome::Done(
-        Proof::of(lines.join("; ")).with_warnings(&warnings),
-    ))
+    Ok(Outcome::Done(Proof::of(lines.join("; "))))
 }
 
 /// Rules with the caller's key, or with a random one.

@@ -84,7 +84,7 @@ async fn what_a_lagging_replica_lacks_is_closed_or_reported_and_can_be_repaired(
     fleet.add_backup_stores(0).await?;
     let app = Channel::new(&fleet, "app", &[("1_init.sql", PATIENT)]).await?;
     app.expect("backup policy --every off", 0, &[])?;
-    for slug in ["leaves", "deleted", "restored", "leaked", "twice"] {
+    for slug in ["leaves", "deleted", "restored", "leaked", "twice", "undone"] {
         app.create(slug)?;
     }
     app.expect(
@@ -100,6 +100,11 @@ async fn what_a_lagging_replica_lacks_is_closed_or_reported_and_can_be_repaired(
     }
     app.expect("backup create restored", 0, &[])?;
     write(&app, "restored", "wrong").await?;
+    app.expect("backup create undone", 0, &[])?;
+    app.expect("restore undone --backup latest --confirm undone", 0, &[])?;
+    let replaced = "SELECT datname FROM pg_database WHERE datname ~ '_old_'";
+    let replaced = provider.sql("postgres", replaced).await?;
+    let unlisted = format!("replaced database {replaced}: the registry does not list it");
     let replica = provider.replica().context("no replica")?;
     wait_replayed(&provider).await?;
     replica
@@ -120,9 +125,15 @@ async fn what_a_lagging_replica_lacks_is_closed_or_reported_and_can_be_repaired(
         "secret rotate twice --leaked",
         "secret rotate twice --leaked",
         "restore restored --backup latest --confirm restored",
+        "restore undo undone --confirm undone",
+        "restore discard undone --confirm undone",
     ] {
         app.expect(command, 0, &[])?;
     }
+    app.eventually("isolation report --closed", |report| {
+        !report.to_string().contains("replaced database")
+    })
+    .await?;
     until("a stalled reader to be withdrawn", TIMEOUT, async || {
         let server = fleet.group(GROUP).await?.external.context("not external")?;
         Ok(server.readers.is_empty().then_some(()))
@@ -146,6 +157,10 @@ async fn what_a_lagging_replica_lacks_is_closed_or_reported_and_can_be_repaired(
         is_reported(slug, "TENANT_LOST", true).await?;
     }
     is_reported("restored", "RESTORE_LOST", true).await?;
+    app.eventually("isolation report", |report| {
+        report.to_string().contains(&unlisted)
+    })
+    .await?;
     is_refused(&former_logins[4], "28P01").await?;
     let is_back = |receipt: &serde_json::Value| receipt.to_string().contains("roles again");
     app.eventually(receipt, is_back).await?;
@@ -173,6 +188,14 @@ async fn what_a_lagging_replica_lacks_is_closed_or_reported_and_can_be_repaired(
         0,
         &["was not on the server"],
     )?;
+    app.expect("restore undone --backup latest --confirm undone", 0, &[])?;
+    replica
+        .ask("postgres", &format!("DROP DATABASE {replaced}"))
+        .await?;
+    app.eventually("isolation report", |report| {
+        !report.to_string().contains("replaced database")
+    })
+    .await?;
     app.expect("tenant move leaves --to ext", 0, &[])?;
     expect_names(&app, "leaves", "An").await?;
     drop(app);

@@ -70,7 +70,7 @@ fn what_keeps_a_tenant_out_of_each_group_is_said() {
     world.up("vn-2", false);
     let all = [
         "vn-1 is dedicated to one tenant",
-        "vn-2 is down: its PostgreSQL does not answer",
+        "vn-2 is down: its PostgreSQL does not answer, or takes no writes",
     ];
     assert_eq!(obstacles_for(&world, Class::Shared), all);
     assert!(

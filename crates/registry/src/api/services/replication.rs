@@ -9,7 +9,7 @@ use reeve_domain::integrity::guard;
 use reeve_domain::replication::commands::{Action, Manage, switchover_target};
 use reeve_domain::replication::{Blocker, Decision, data_loss, members_to_await, plan};
 use reeve_domain::values::Name;
-use reeve_domain::{Command, Refusal, State, version};
+use reeve_domain::{Command, Refusal, State, backup, version};
 use reeve_proto::convert::replication::{self as convert, LeaderView, RequestedAction};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1::{self, manage_replication_request};
@@ -89,10 +89,19 @@ pub(crate) async fn sync(
 pub(crate) async fn admission(
     ctx: &HandlerContext,
     call: &AdmittedCall,
+    wire: v1::GetAdmissionRequest,
 ) -> Result<v1::GetAdmissionResponse, Status> {
     let agent = calling_agent(call)?;
+    if wire.replaced_databases.len() > backup::UNLISTED_QUERY_MAX {
+        let why = format!("has more than {} names", backup::UNLISTED_QUERY_MAX);
+        return Err(error::refusal(&Refusal::field("replaced_databases", why)));
+    }
     let state = read(ctx, call).await?;
-    Ok(convert::admission(&state, group_of(&state, &agent)?))
+    let group = group_of(&state, &agent)?;
+    Ok(v1::GetAdmissionResponse {
+        unlisted_databases: backup::unlisted_databases(&state, &group.name, wire.replaced_databases),
+        ..convert::admission(&state, group)
+    })
 }
 
 /// A group's replication status.

@@ -102,8 +102,10 @@ impl AgentService for AgentHandler {
         &self,
         request: Request<v1::GetAdmissionRequest>,
     ) -> Result<Response<v1::GetAdmissionResponse>, Status> {
-        let (call, _) = self.ctx.admit(request)?;
-        replication::admission(&self.ctx, &call).await.map(Response::new)
+        let (call, wire) = self.ctx.admit(request)?;
+        replication::admission(&self.ctx, &call, wire)
+            .await
+            .map(Response::new)
     }
 
     async fn get_backup_store(

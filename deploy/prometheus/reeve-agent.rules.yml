@@ -36,7 +36,7 @@ groups:
           severity: critical
         annotations:
           summary: Logins to tenant databases on {{ $labels.instance }} fail
-          description: "Tenants whose login probe fails: {{ $value }}. The series reeve_tenant_up shows which."
+          description: "Tenants whose login probe fails: {{ $value }}. `reeve alert ls` names the first, and the series reeve_tenant_up has the ids of all."
           runbook_url: docs/runbooks/TenantsNotReady.md
 
       - alert: DiskSpaceLow
@@ -72,7 +72,7 @@ groups:
           severity: warning
         annotations:
           summary: Tenant {{ $labels.tenant }} has a long transaction on {{ $labels.instance }}
-          description: It has been open for {{ $value | humanizeDuration }}. It holds locks, and keeps vacuum from removing rows.
+          description: It has been open for {{ $value | humanizeDuration }}. It holds locks, and keeps vacuum from removing rows. `reeve tenant activity {{ $labels.tenant }}` shows its session.
           runbook_url: docs/runbooks/LongTransaction.md
 
       - alert: ConnectionsNearLimit

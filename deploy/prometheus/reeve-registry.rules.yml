@@ -442,7 +442,7 @@ groups:
           severity: warning
         annotations:
           summary: Backups of group {{ $labels.group }} of {{ $labels.job }} are overdue
-          description: "Tenants that have missed their scheduled backup: {{ $value }}. `reeve alert ls` names them."
+          description: "Tenants that have missed their scheduled backup: {{ $value }}. `reeve alert ls` names the first."
           runbook_url: docs/runbooks/BackupOverdue.md
 
       - alert: RestoreDrillFailed
@@ -451,7 +451,7 @@ groups:
           severity: warning
         annotations:
           summary: A restore drill failed in group {{ $labels.group }} of {{ $labels.job }}
-          description: "Tenants whose backup could not be restored: {{ $value }}. `reeve alert ls` names them."
+          description: "Tenants whose backup could not be restored: {{ $value }}. `reeve alert ls` names the first."
           runbook_url: docs/runbooks/RestoreDrillFailed.md
 
       - alert: RestoreFailed
@@ -460,7 +460,7 @@ groups:
           severity: warning
         annotations:
           summary: A restore failed in group {{ $labels.group }} of {{ $labels.job }}
-          description: "Tenants whose last restore failed: {{ $value }}. `reeve alert ls` names them."
+          description: "Tenants whose last restore failed: {{ $value }}. `reeve alert ls` names the first."
           runbook_url: docs/runbooks/RestoreFailed.md
 
       - alert: BackupCopyBehind

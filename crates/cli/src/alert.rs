@@ -1,10 +1,10 @@
-//! `reeve alert`: lists, acknowledges and tests alerts.
+//! `reeve alert`: lists, shows, acknowledges and tests alerts.
 
 use clap::{Args, Subcommand};
 use reeve_client::v1;
 
 use crate::args::dry_run::DryRunArgs;
-use crate::failure::Failure;
+use crate::failure::{Exit, Failure};
 use crate::output::Freshness;
 use crate::output::views::alert::{Alert, Alerts};
 use crate::session::Session;
@@ -18,6 +18,7 @@ pub struct AlertArgs {
 #[derive(Debug, Subcommand)]
 enum Verb {
     Ls(LsArgs),
+    Get(GetArgs),
     Ack(AckArgs),
     Test(TestArgs),
 }
@@ -25,12 +26,26 @@ enum Verb {
 /// List open alerts, most severe first
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve alert ls\n  reeve alert ls --all\n  reeve alert ls -o json\n\nSENT shows whether the webhook was notified. docs/runbooks/KIND.md explains each kind and what to do."
+    after_help = "Examples:\n  reeve alert ls\n  reeve alert ls --all\n  reeve alert ls --tenant cho-ray\n  reeve alert ls -o json\n\nSENT shows whether the webhook was notified. Each kind has a runbook that says what to do: docs/runbooks/KIND.md, or /runbooks/KIND in the console."
 )]
 struct LsArgs {
     /// Include recently resolved alerts
     #[arg(long)]
     all: bool,
+    /// Only alerts that may affect this tenant, by id or slug
+    #[arg(long)]
+    tenant: Option<String>,
+    /// Only alerts about this group or its members
+    #[arg(long)]
+    group: Option<String>,
+}
+
+/// Show an alert with its tenant, group and runbook
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  reeve alert get a_0123456789abcdef")]
+struct GetArgs {
+    /// The alert's id
+    alert: String,
 }
 
 /// Acknowledge an alert; it stays open until its cause is gone
@@ -65,36 +80,67 @@ struct TestArgs {
 pub async fn run(alert: AlertArgs, session: &Session) -> Result<(), Failure> {
     match alert.verb {
         Verb::Ls(args) => ls(args, session).await,
+        Verb::Get(args) => get(args, session).await,
         Verb::Ack(args) => ack(args, session).await,
         Verb::Test(args) => test(args, session).await,
     }
 }
 
 async fn ls(args: LsArgs, session: &Session) -> Result<(), Failure> {
+    let request = v1::ListAlertsRequest {
+        include_resolved: args.all,
+        tenant: args.tenant.unwrap_or_default(),
+        group: args.group.unwrap_or_default(),
+        ..Default::default()
+    };
+    session.print(&list(request, session).await?)
+}
+
+async fn get(args: GetArgs, session: &Session) -> Result<(), Failure> {
+    let request = v1::ListAlertsRequest {
+        include_resolved: true,
+        ..Default::default()
+    };
+    let all = list(request, session).await?.alerts;
+    let Some(alert) = all.iter().find(|alert| alert.id == args.alert) else {
+        let what = format!("alert {} was not found", args.alert);
+        let failure = Failure::new(
+            Exit::NotFound,
+            what,
+            "no open or recently resolved alert has this id",
+        );
+        return Err(failure.fix("`reeve alert ls --all` lists them"));
+    };
+    session.print(alert)
+}
+
+/// All alerts that match, most severe first.
+pub(crate) async fn list(mut request: v1::ListAlertsRequest, session: &Session) -> Result<Alerts, Failure> {
+    let is_filtered = !request.tenant.is_empty() || !request.group.is_empty();
     let mut alerts = Alerts::default();
-    let mut page_token = String::new();
+    request.page_size = 1000;
     loop {
-        let request = v1::ListAlertsRequest {
-            page_size: 1000,
-            page_token,
-            include_resolved: args.all,
-            ..Default::default()
-        };
         let answer = session
             .api()?
             .alerts()
-            .list_alerts(session.ask(request))
+            .list_alerts(session.ask(request.clone()))
             .await?
             .into_inner();
+        // A registry that sends no messages also ignores the filters.
+        if is_filtered && answer.alerts.iter().any(|alert| alert.message.is_empty()) {
+            return Err(Failure::too_old(
+                "the alerts were not listed",
+                "--tenant and --group",
+            ));
+        }
         alerts.alerts.extend(answer.alerts.into_iter().map(Alert::from));
         alerts.freshness = Some(Freshness::of(answer.freshness));
-        page_token = answer.next_page_token;
-        if page_token.is_empty() {
-            break;
+        request.page_token = answer.next_page_token;
+        if request.page_token.is_empty() {
+            alerts.sort();
+            return Ok(alerts);
         }
     }
-    alerts.sort();
-    session.print(&alerts)
 }
 
 async fn ack(args: AckArgs, session: &Session) -> Result<(), Failure> {

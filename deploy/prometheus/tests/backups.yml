@@ -48,7 +48,7 @@ tests:
               group: vn-1
             exp_annotations:
               summary: Backups of group vn-1 of reeve-registry are overdue
-              description: "Tenants that have missed their scheduled backup: 2. `reeve alert ls` names them."
+              description: "Tenants that have missed their scheduled backup: 2. `reeve alert ls` names the first."
               runbook_url: docs/runbooks/BackupOverdue.md
       - eval_time: 5m
         alertname: RestoreDrillFailed
@@ -62,7 +62,7 @@ tests:
               group: vn-1
             exp_annotations:
               summary: A restore drill failed in group vn-1 of reeve-registry
-              description: "Tenants whose backup could not be restored: 1. `reeve alert ls` names them."
+              description: "Tenants whose backup could not be restored: 1. `reeve alert ls` names the first."
               runbook_url: docs/runbooks/RestoreDrillFailed.md
       - eval_time: 6m
         alertname: RestoreFailed
@@ -73,7 +73,7 @@ tests:
               group: vn-1
             exp_annotations:
               summary: A restore failed in group vn-1 of reeve-registry
-              description: "Tenants whose last restore failed: 1. `reeve alert ls` names them."
+              description: "Tenants whose last restore failed: 1. `reeve alert ls` names the first."
               runbook_url: docs/runbooks/RestoreFailed.md
       - eval_time: 11m
         alertname: RestoreFailed

@@ -78,7 +78,7 @@ tests:
               instance: vn-1:7413
             exp_annotations:
               summary: Logins to tenant databases on vn-1:7413 fail
-              description: "Tenants whose login probe fails: 2. The series reeve_tenant_up shows which."
+              description: "Tenants whose login probe fails: 2. `reeve alert ls` names the first, and the series reeve_tenant_up has the ids of all."
               runbook_url: docs/runbooks/TenantsNotReady.md
 
   # One instance fills up; another one is half full.

@@ -67,5 +67,5 @@ tests:
           - exp_labels: {severity: warning, instance: "vn-1:7413", tenant: t_1}
             exp_annotations:
               summary: Tenant t_1 has a long transaction on vn-1:7413
-              description: It has been open for 32m 0s. It holds locks, and keeps vacuum from removing rows.
+              description: It has been open for 32m 0s. It holds locks, and keeps vacuum from removing rows. `reeve tenant activity t_1` shows its session.
               runbook_url: docs/runbooks/LongTransaction.md

@@ -14,6 +14,7 @@ pub fn alert(state: &State, from: &Alert) -> v1::Alert {
         Severity::Critical => v1::alert::Severity::Critical,
     };
     let acknowledgement = from.acknowledged.as_ref().map(acknowledgement);
+    let names = from.names(state);
     v1::Alert {
         id: from.id.to_string(),
         kind: from.kind.name().to_owned(),
@@ -27,6 +28,12 @@ pub fn alert(state: &State, from: &Alert) -> v1::Alert {
         times: from.times,
         told: was_delivered(state.alerts_told, from),
         mod_revision: from.modified.0,
+        message: from.message(&names),
+        tenant_id: names.tenant.map(|id| id.to_string()).unwrap_or_default(),
+        tenant_slug: names.slug.map(|slug| slug.to_string()).unwrap_or_default(),
+        group: names.group.map(|name| name.to_string()).unwrap_or_default(),
+        runbook: format!("docs/runbooks/{}.md", from.kind.name()),
+        count: from.count,
     }
 }
 

@@ -7,12 +7,15 @@
 
 mod acknowledge;
 mod kind;
+mod message;
 mod report;
 
 use serde::{Deserialize, Serialize};
 
 pub use acknowledge::{Acknowledge, AlertAcknowledgement, NOTE_BYTES_MAX, TestAlert, acknowledge, test};
 pub use kind::Kind;
+pub(crate) use message::FIRST;
+pub use message::{Names, STORED_CHECKPOINTS, Subject};
 pub(crate) use report::clip;
 pub use report::{MarkDelivered, RaisedAlert, ReportAlerts, mark_delivered, report, undelivered};
 

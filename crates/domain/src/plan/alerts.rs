@@ -158,7 +158,7 @@ impl AlertEvaluation {
             count: details.len() as u32,
             detail: match details.len() {
                 1 => first.to_owned(),
-                all => format!("{all}, the first: {first}"),
+                all => format!("{all}{}{first}", alert::FIRST),
             },
         };
         self.wrong.insert(raised.id(), raised);

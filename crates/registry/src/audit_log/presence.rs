@@ -15,7 +15,7 @@ use super::store::{self, AuditStore, Found};
 use crate::NodeContext;
 
 /// Takes the place of a member's name in the record and the alert of a lost checkpoint.
-const CHECKPOINTS: &str = "audit-checkpoints";
+const CHECKPOINTS: &str = reeve_domain::alert::STORED_CHECKPOINTS;
 /// As long as a break in a member's chain is reported.
 const REPORT_FOR_MS: u64 = 3_600_000;
 /// A segment can have a part for each tenant.

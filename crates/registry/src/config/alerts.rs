@@ -21,9 +21,11 @@ pub struct Alerts {
     pub token_file: PathBuf,
     /// The timeout of a delivery that makes no progress, 100 ms to 60 s. The delivery is retried.
     pub patience_ms: u64,
-    /// The URL of the folder with the runbooks, which has a page `NAME.md` for each alert. Empty: alerts name
-    /// the path `docs/runbooks/NAME.md`.
+    /// The URL of the folder with the runbooks, which has a page `NAME.md` for each alert. Empty: the
+    /// console's runbooks, or without a console the path `docs/runbooks/NAME.md`.
     pub runbooks: String,
+    /// Whether notifications name tenants by their slugs. `false`: only by their ids.
+    pub tenant_slugs: bool,
 }
 
 impl Default for Alerts {
@@ -34,6 +36,7 @@ impl Default for Alerts {
             token_file: PathBuf::new(),
             patience_ms: 10_000,
             runbooks: String::new(),
+            tenant_slugs: true,
         }
     }
 }
@@ -86,6 +89,15 @@ impl Alerts {
             return wrong("contains a user name or password, which every alert would disclose; remove it");
         }
         Ok(())
+    }
+
+    /// These settings, with the runbooks of the console at this URL unless they name others.
+    pub(crate) fn with_console(&self, url: Option<String>) -> Alerts {
+        let mut settings = self.clone();
+        if let Some(url) = url.filter(|_| self.runbooks.is_empty()) {
+            settings.runbooks = format!("{url}/runbooks");
+        }
+        settings
     }
 
     /// Where the runbook of a kind of alert is.

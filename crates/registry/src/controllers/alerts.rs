@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use reeve_domain::Command;
-use reeve_domain::alert::ReportAlerts;
+use reeve_domain::alert::{RaisedAlert, ReportAlerts};
+use reeve_domain::ids::AlertId;
 use reeve_domain::plan::alerts::{AlertHistory, AlertInputs, delta, evaluate};
 use reeve_domain::tenant::counts::TenantCounts;
-use reeve_domain::{audit_store, integrity, usage};
+use reeve_domain::{Command, State, audit_store, integrity, usage};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
@@ -63,14 +63,24 @@ async fn round(node: &NodeContext, led: &mut Option<TermState>) {
     let Some(order) = news(node, &mut term.memory, &mut term.census).await else {
         return;
     };
-    info!(changes = %order.summary(), "alerts changed");
+    let raised = order.raised.iter().map(RaisedAlert::id);
+    let changed: Vec<AlertId> = raised.chain(order.resolved.iter().cloned()).collect();
     match policy::propose(node, permit, Command::ReportAlerts(order), TIMEOUT).await {
-        Ok(committed) => {
-            if let Err(refusal) = committed.outcome {
-                warn!(%refusal, "alert changes were not committed; they will be evaluated again");
-            }
-        }
+        Ok(committed) => match committed.outcome {
+            Ok(_) => log(&node.consensus.published().state, &changed),
+            Err(refusal) => warn!(%refusal, "alert changes were not committed; they will be evaluated again"),
+        },
         Err(error) => warn!(%error, "alert changes were not committed; retrying"),
+    }
+}
+
+fn log(state: &State, changed: &[AlertId]) {
+    for alert in changed.iter().filter_map(|id| state.alerts.get(id)) {
+        let (kind, problem) = (alert.kind.name(), alert.message(&alert.names(state)));
+        match alert.is_open() {
+            true => info!(alert = %alert.id, kind, problem, "an alert is open"),
+            false => info!(alert = %alert.id, kind, problem, "an alert has resolved"),
+        }
     }
 }
 

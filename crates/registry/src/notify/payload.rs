@@ -55,11 +55,17 @@ pub(super) fn body(state: &State, alert: &Alert, settings: &Alerts) -> Bytes {
         ("severity", alert.kind.severity().as_str().to_owned()),
         ("subject", alert.subject.clone()),
     ]);
-    let annotations = LabelMap::from([
-        ("summary", alert.kind.summary().to_owned()),
+    let mut names = alert.names(state);
+    names.slug = names.slug.filter(|_| settings.tenant_slugs);
+    let mut annotations = LabelMap::from([
+        ("summary", alert.message(&names)),
         ("description", alert.detail.clone()),
         ("runbook_url", settings.runbook(kind)),
     ]);
+    // Not labels: receivers identify an alert by its labels, and these may change while it is open.
+    annotations.extend(names.tenant.map(|id| ("tenant_id", id.to_string())));
+    annotations.extend(names.slug.map(|slug| ("tenant_slug", slug.to_string())));
+    annotations.extend(names.group.map(|name| ("group", name.to_string())));
     let named: Vec<String> = labels
         .iter()
         .map(|(name, value)| format!("{name}={value:?}"))

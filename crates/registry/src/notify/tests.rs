@@ -65,7 +65,8 @@ fn a_message_reads_as_one_of_alertmanagers() {
             "subject": "vn-0",
         });
         let annotations = json!({
-            "summary": "services cannot connect to the databases of active tenants",
+            "summary": "Services cannot connect to tenant t_000000000001: turned away.",
+            "tenant_id": "t_000000000001",
             "description": "t_000000000001 turned away",
             "runbook_url": runbook,
         });
@@ -93,6 +94,32 @@ fn a_message_reads_as_one_of_alertmanagers() {
         });
         assert_eq!(body, expected);
         report(&mut state, Vec::new(), vec![raised(0).id()]);
+    }
+}
+
+#[test]
+fn runbooks_are_the_consoles_unless_the_settings_name_others() {
+    for (runbooks, console, expected) in [
+        ("", None, "docs/runbooks/Test.md"),
+        (
+            "",
+            Some("https://reeve.example"),
+            "https://reeve.example/runbooks/Test.md",
+        ),
+        (
+            "https://wiki.example",
+            Some("https://reeve.example"),
+            "https://wiki.example/Test.md",
+        ),
+    ] {
+        let settings = Alerts {
+            runbooks: runbooks.to_owned(),
+            ..Alerts::default()
+        };
+        assert_eq!(
+            settings.with_console(console.map(str::to_owned)).runbook("Test"),
+            expected
+        );
     }
 }
 

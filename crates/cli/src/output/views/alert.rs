@@ -3,7 +3,9 @@
 use reeve_client::v1;
 use serde::Serialize;
 
-use crate::output::{Freshness, Page, Show, col, cut, lines, plain, table, time, to_the_second, wide, wrap};
+use crate::output::{
+    Freshness, Page, Show, col, cut, lines, pairs, plain, table, time, to_the_second, wide, wrap,
+};
 
 #[derive(Clone, Debug, Serialize)]
 pub struct Alert {
@@ -20,14 +22,31 @@ pub struct Alert {
     pub note: String,
     pub times: u32,
     pub told: bool,
+    pub message: String,
+    pub tenant_id: String,
+    pub tenant_slug: String,
+    pub group: String,
+    pub runbook: String,
+    pub count: u32,
 }
 
 impl From<v1::Alert> for Alert {
     fn from(alert: v1::Alert) -> Alert {
         let severity = plain(alert.severity().as_str_name(), "SEVERITY_");
         let by = alert.acknowledgement.unwrap_or_default();
+        // A registry of release 0.2 sends no message.
+        let message = match alert.message.is_empty() {
+            true => format!("{}: {}", alert.summary, alert.detail),
+            false => alert.message,
+        };
         Alert {
             severity,
+            message,
+            tenant_id: alert.tenant_id,
+            tenant_slug: alert.tenant_slug,
+            group: alert.group,
+            runbook: alert.runbook,
+            count: alert.count,
             raise_time: time(alert.raise_time),
             resolve_time: time(alert.resolve_time),
             acknowledged_by: by.principal,
@@ -54,6 +73,41 @@ impl Alert {
             true => &self.severity,
             false => "resolved",
         }
+    }
+
+    fn handler(&self) -> String {
+        let by = reeve_domain::identity::profile::short_id(&self.acknowledged_by);
+        match (by.is_empty(), self.note.is_empty()) {
+            (true, _) => "none".to_owned(),
+            (false, true) => by.to_owned(),
+            (false, false) => format!("{by}: {}", self.note),
+        }
+    }
+}
+
+impl Show for Alert {
+    fn page(&self) -> Page {
+        let tenant = match self.tenant_slug.as_str() {
+            "" => self.tenant_id.clone(),
+            slug => format!("{slug} ({})", self.tenant_id),
+        };
+        let facts = [
+            ("alert", self.id.clone()),
+            ("state", self.state().to_owned()),
+            ("kind", self.kind.clone()),
+            ("about", self.subject.clone()),
+            ("tenant", tenant),
+            ("group", self.group.clone()),
+            ("detail", self.detail.clone()),
+            ("since", to_the_second(&self.raise_time)),
+            ("resolved", to_the_second(&self.resolve_time)),
+            ("times", self.times.to_string()),
+            ("acked by", self.handler()),
+            ("sent", if self.told { "yes" } else { "no" }.to_owned()),
+            ("runbook", self.runbook.clone()),
+        ];
+        Page::sentences(self.message.clone())
+            .and(pairs(facts.into_iter().filter(|(_, value)| !value.is_empty())))
     }
 }
 
@@ -87,20 +141,18 @@ impl Show for Alerts {
 
     fn page(&self) -> Page {
         let row = |alert: &Alert| {
-            let by = reeve_domain::identity::profile::short_id(&alert.acknowledged_by);
-            let after = match (by.is_empty(), alert.note.is_empty()) {
-                (true, _) => "none".to_owned(),
-                (false, true) => by.to_owned(),
-                (false, false) => format!("{by}: {}", alert.note),
-            };
             vec![
                 alert.id.clone(),
                 alert.state().to_owned(),
                 alert.kind.clone(),
                 alert.subject.clone(),
                 to_the_second(&alert.raise_time),
-                after,
+                alert.handler(),
                 if alert.told { "yes" } else { "no" }.to_owned(),
+                alert.message.clone(),
+                alert.tenant_slug.clone(),
+                alert.group.clone(),
+                alert.runbook.clone(),
                 alert.detail.clone(),
                 alert.summary.clone(),
                 alert.times.to_string(),
@@ -117,6 +169,10 @@ impl Show for Alerts {
             cut("ACKED BY"),
             col("SENT"),
             wrap("WHAT"),
+            wide("TENANT"),
+            wide("GROUP"),
+            wide("RUNBOOK"),
+            wide("DETAIL"),
             wide("SUMMARY"),
             wide("TIMES"),
             wide("RESOLVED"),

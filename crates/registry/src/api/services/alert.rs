@@ -1,8 +1,8 @@
 //! AlertService: lists and acknowledges alerts, and raises test alerts.
 
-use reeve_domain::alert::{Acknowledge, Alert, Kind, TestAlert};
-use reeve_domain::group::Group;
+use reeve_domain::alert::{Acknowledge, Alert, Kind, Subject, TestAlert};
 use reeve_domain::ids::AlertId;
+use reeve_domain::tenant::Tenant;
 use reeve_domain::{Answer, Command, Refusal, State};
 use reeve_proto::convert::BadField;
 use reeve_proto::error::Reason;
@@ -30,17 +30,28 @@ impl AlertService for AlertHandler {
     ) -> Result<Response<v1::ListAlertsResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
         let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
-        let query = format!("alerts resolved={}", wire.include_resolved);
+        let group = parse::name_or_none("group", &wire.group)?;
+        let mut query = format!("alerts resolved={}", wire.include_resolved);
+        if group.is_some() || !wire.tenant.is_empty() {
+            query.push_str(&format!(" group={} tenant={}", wire.group, wire.tenant));
+        }
         let page = Page::parse(wire.page_size, &wire.page_token, query)?;
         let after = pagination::key(page.after.as_deref(), AlertId::parse)?;
 
         let reading = self.ctx.read(&call, level).await?;
         let state = &reading.state;
         let grant = check(state, &call)?;
+        if let Some(name) = &group {
+            state.group(name).map_err(|refusal| error::refusal(&refusal))?;
+        }
+        let tenant = named_tenant(state, &grant, &wire.tenant)?;
         let entries = pagination::behind(&state.alerts, after.as_ref())
             .map(|(_, alert)| alert)
             .filter(|alert| wire.include_resolved || alert.is_open())
-            .filter_map(|alert| shown(state, &grant, alert));
+            .filter_map(|alert| Some((alert, shown(state, &grant, alert)?)))
+            .filter(|(_, shown)| group.as_ref().is_none_or(|name| name.as_str() == shown.group))
+            .filter(|(alert, shown)| tenant.is_none_or(|tenant| may_affect(alert, shown, tenant)))
+            .map(|(_, shown)| shown);
         let (alerts, next_page_token) = page.cut(entries, |alert| alert.id.clone());
         Ok(Response::new(v1::ListAlertsResponse {
             alerts,
@@ -127,30 +138,54 @@ fn shown(state: &State, grant: &RoleGrant<'_>, alert: &Alert) -> Option<v1::Aler
     let Some(policy) = grant.visibility().and_then(|policies| policies.hiding_any()) else {
         return Some(shown);
     };
-    let is_about = |group: &&Group| {
-        group.name.as_str() == alert.subject
-            || group
-                .members
-                .iter()
-                .any(|member| member.name.as_str() == alert.subject)
-    };
-    // These name tenants that were deleted or have moved, or that are not on the subject's group.
-    let is_local = !matches!(
-        alert.kind,
-        Kind::RestoreFailed | Kind::RolloutStuck | Kind::SchemaDrift
-    );
-    if let Some(group) = state.groups.values().find(is_about).filter(|_| is_local) {
-        let placed = state.placed.get(&group.name).into_iter().flatten();
+    let names = alert.names(state);
+    // A failed restore may name a tenant that was deleted from the group.
+    let is_local = alert.kind != Kind::RestoreFailed;
+    if let Some(group) = names.group.as_ref().filter(|_| is_local) {
+        let placed = state.placed.get(group).into_iter().flatten();
         let hidden = placed.filter(|id| grant.hiding(id).is_some()).count();
-        if hidden > 0 && hidden == state.databases_in(&group.name) {
+        if hidden > 0 && hidden == state.databases_in(group) {
             return None;
         }
-        if hidden == 0 && alert.is_open() {
+        // The tenant may have left the group since the alert was last evaluated.
+        let names_hidden = names.tenant.as_ref().is_some_and(|id| grant.hiding(id).is_some());
+        if hidden == 0 && !names_hidden && alert.is_open() {
             return Some(shown);
         }
     }
     shown.detail = format!("not shown, because it may name a tenant that policy {policy} hides");
+    shown.message = alert.general_message(&names);
+    shown.tenant_id.clear();
+    shown.tenant_slug.clear();
+    shown.count = 0;
     Some(shown)
+}
+
+/// The tenant of a filter. One that a policy hides is not found.
+fn named_tenant<'a>(
+    state: &'a State,
+    grant: &RoleGrant<'_>,
+    text: &str,
+) -> Result<Option<&'a Tenant>, Status> {
+    if text.is_empty() {
+        return Ok(None);
+    }
+    let found = state
+        .find_tenant(text)
+        .ok()
+        .filter(|tenant| grant.sees(state, tenant));
+    found
+        .map(Some)
+        .ok_or_else(|| error::refusal(&Refusal::TenantNotFound(text.to_owned())))
+}
+
+/// An alert names only the first of several tenants. This reads what the caller is shown, so it reveals no hidden detail.
+fn may_affect(alert: &Alert, shown: &v1::Alert, tenant: &Tenant) -> bool {
+    let is_nearby = match alert.subject_type() {
+        Subject::Channel => alert.subject == tenant.schema.channel.as_str(),
+        _ => shown.group == tenant.placement.group.as_str(),
+    };
+    shown.tenant_id == tenant.id.as_str() || (is_nearby && (shown.tenant_id.is_empty() || shown.count > 1))
 }
 
 /// Any alert may name tenants, so alerts need a scope with all tenants.

@@ -1,16 +1,15 @@
 //! The overview: what needs attention, most urgent first.
 
-use std::cmp::Reverse;
-
 use reeve_domain::policy::Action;
 use reeve_proto::v1;
 use reeve_proto::v1::alert::Severity;
-use reeve_proto::v1::alert_service_client::AlertServiceClient;
 use reeve_proto::v1::backup_service_client::BackupServiceClient;
+use reeve_proto::v1::list_tenant_load_request::Order;
 use reeve_proto::v1::operation::State;
+use reeve_proto::v1::usage_service_client::UsageServiceClient;
 use tonic::Status;
 
-use super::{groups, operations};
+use super::{alerts, groups, operations};
 use crate::console::format::path;
 use crate::console::markup::{
     self, Markup, Tone, badge, join, lines, link, message, muted, nothing, table, text,
@@ -20,19 +19,21 @@ use crate::console::visit::{Visit, local, read};
 
 /// The most rows of one section.
 const ROWS_MAX: usize = 20;
+/// The most tenants with lock waits. No other page lists them.
+const WAITING_MAX: usize = 200;
 
 /// A section's rows, and how many things it found.
 struct Findings {
     count: usize,
-    /// There are more than `count`.
+    /// There are more than `count`, or may be.
     has_more: bool,
     body: Markup,
 }
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
-    let sees_alerts = visit.may(Action::ReadAlert) && visit.sees_fleet();
+    let sees_alerts = alerts::are_visible(visit);
     let alerts = if sees_alerts {
-        open_alerts(visit).await
+        alerts::list(visit, v1::ListAlertsRequest::default()).await
     } else {
         Ok(Vec::new())
     };
@@ -48,6 +49,10 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
             .any(|alert| alert.severity() == Severity::Critical);
         let tone = if is_critical { Tone::Bad } else { Tone::Warning };
         sections.push((visit.t("Open alerts"), tone, found));
+    }
+    if visit.may(Action::ReadTenant) {
+        let found = lock_waits(visit).await.map(|load| waiting_rows(visit, &load));
+        sections.push((visit.t("Tenants waiting for locks"), Tone::Warning, found));
     }
     if visit.may(Action::ReadGroup) {
         let found = groups_at_risk(visit, alerts.as_deref().unwrap_or_default()).await;
@@ -87,6 +92,7 @@ fn arrange(visit: &Visit, sections: Vec<(String, Tone, Result<Findings, Status>)
     let (mut figures, mut first, mut last) = (Vec::new(), Vec::new(), Vec::new());
     for (title, tone, found) in sections {
         let figure = match &found {
+            Ok(found) if found.count == 0 && found.has_more => badge(Tone::Neutral, "?"),
             Ok(Findings { count: 0, .. }) => badge(Tone::Good, "0"),
             Ok(found) => badge(
                 tone,
@@ -96,7 +102,11 @@ fn arrange(visit: &Visit, sections: Vec<(String, Tone, Result<Findings, Status>)
         };
         figures.push((title.clone(), figure));
         match found {
-            Ok(Findings { count: 0, body, .. }) => last.push(markup::half_section(title, nothing(), body)),
+            Ok(Findings {
+                count: 0,
+                has_more: false,
+                body,
+            }) => last.push(markup::half_section(title, nothing(), body)),
             found => first.push(markup::section(
                 title,
                 nothing(),
@@ -112,67 +122,59 @@ fn arrange(visit: &Visit, sections: Vec<(String, Tone, Result<Findings, Status>)
     .concat()
 }
 
-/// Critical ones first, then the newest.
-async fn open_alerts(visit: &Visit) -> Result<Vec<v1::Alert>, Status> {
-    let mut client = AlertServiceClient::new(visit.channel());
-    let (mut alerts, mut page_token) = (Vec::new(), String::new());
-    loop {
-        let request = v1::ListAlertsRequest {
-            page_size: 1000,
-            page_token,
-            read: local(),
-            ..Default::default()
-        };
-        let page = client.list_alerts(read(request)).await?.into_inner();
-        alerts.extend(page.alerts);
-        page_token = page.next_page_token;
-        if page_token.is_empty() {
-            alerts.sort_by_key(|alert| Reverse((alert.severity, alert.raise_time.map(|time| time.seconds))));
-            return Ok(alerts);
-        }
+fn alert_rows(visit: &Visit, open: &[v1::Alert]) -> Findings {
+    let rows = alerts::rows(visit, &open[..open.len().min(ROWS_MAX)]);
+    let all = (open.len() > ROWS_MAX)
+        .then(|| link("/alerts", visit.fill("Show all {}", &[&open.len().to_string()])));
+    Findings {
+        count: open.len(),
+        has_more: false,
+        body: join([rows, all.unwrap_or_default()]),
     }
 }
 
-fn alert_rows(visit: &Visit, alerts: &[v1::Alert]) -> Findings {
-    let row = |alert: &v1::Alert| {
-        let tone = if alert.severity() == Severity::Critical {
-            Tone::Bad
-        } else {
-            Tone::Warning
-        };
-        let handler = alert
-            .acknowledgement
-            .as_ref()
-            .map(|acknowledged| visit.name(&acknowledged.principal));
-        let handler = handler
-            .map(|name| visit.fill("Acknowledged by {}", &[&name]))
-            .unwrap_or_default();
-        [
-            badge(tone, visit.word(alert.severity().as_str_name())),
-            lines([markup::strong(&alert.kind), muted(&alert.subject)]),
-            lines([
-                message(&alert.summary),
-                markup::block("muted", message(&alert.detail)),
-                muted(handler),
-            ]),
-            visit.relative(alert.raise_time),
-        ]
+async fn lock_waits(visit: &Visit) -> Result<v1::ListTenantLoadResponse, Status> {
+    visit.require_leader()?;
+    let request = v1::ListTenantLoadRequest {
+        order: Order::LockWaits.into(),
+        limit: WAITING_MAX as u32 + 1,
+        ..Default::default()
     };
-    let headings = [
-        visit.t("Severity"),
-        visit.t("Alert"),
-        visit.t("Details"),
-        visit.t("Raised"),
-    ];
-    let rows = table(
-        headings,
-        alerts.iter().take(ROWS_MAX).map(row),
-        visit.t("No alert is open."),
-    );
+    let response = UsageServiceClient::new(visit.channel())
+        .list_tenant_load(read(request))
+        .await?;
+    Ok(response.into_inner())
+}
+
+fn waiting_rows(visit: &Visit, ranking: &v1::ListTenantLoadResponse) -> Findings {
+    let waiting = ranking.tenants.iter().filter_map(|tenant| {
+        let waits = tenant.load.as_ref()?.lock_waits;
+        (waits > 0).then(|| {
+            [
+                link(path(&["tenants", &tenant.slug]) + "#sessions", &tenant.slug),
+                text(&tenant.group),
+                badge(Tone::Warning, waits.to_string()),
+            ]
+        })
+    });
+    let mut rows: Vec<_> = waiting.collect();
+    let is_cut = rows.len() > WAITING_MAX;
+    rows.truncate(WAITING_MAX);
+    let count = rows.len();
+    let silent = &ranking.members_not_checked;
+    let (if_empty, not_checked) = match silent.is_empty() {
+        true => (visit.t("No session waits for a lock."), nothing()),
+        false => {
+            let why = format!("no recent figures from {}", silent.join(", "));
+            (String::new(), visit.checked(Err(Status::unavailable(why))))
+        }
+    };
+    let headings = [visit.t("Tenant"), visit.t("Group"), visit.t("Waiting sessions")];
+    let more = rest(visit, is_cut, "reeve top --sort lock-waits --limit 1000");
     Findings {
-        count: alerts.len(),
-        has_more: false,
-        body: join([rows, rest(visit, alerts.len() > ROWS_MAX, "reeve alert ls")]),
+        count,
+        has_more: is_cut || !silent.is_empty(),
+        body: join([table(headings, rows, if_empty), more, not_checked]),
     }
 }
 
@@ -277,6 +279,39 @@ mod tests {
     use super::*;
 
     #[test]
+    fn lock_waits_link_to_the_sessions_and_a_silent_member_is_not_zero() {
+        let visit = Visit::with_role(Role::Auditor, "");
+        let shown = |waits: &[u32], silent: &[&str]| {
+            let tenant = |waits: &u32| v1::TenantLoad {
+                slug: format!("t{waits}"),
+                load: Some(v1::DatabaseLoad {
+                    lock_waits: *waits,
+                    ..Default::default()
+                }),
+                ..Default::default()
+            };
+            let ranking = v1::ListTenantLoadResponse {
+                tenants: waits.iter().map(tenant).collect(),
+                members_not_checked: silent.iter().map(ToString::to_string).collect(),
+                ..Default::default()
+            };
+            let section = (String::new(), Tone::Warning, Ok(waiting_rows(&visit, &ranking)));
+            join(arrange(&visit, vec![section])).to_string()
+        };
+        let html = shown(&[3, 0], &[]);
+        assert!(
+            html.contains("/tenants/t3#sessions") && !html.contains("/tenants/t0"),
+            "{html}"
+        );
+        assert!(shown(&[0], &[]).contains("No session waits"));
+        let html = shown(&[0], &["vn-2"]);
+        assert!(
+            html.contains(">?<") && html.contains("vn-2") && !html.contains("No session"),
+            "{html}"
+        );
+    }
+
+    #[test]
     fn sections_with_findings_or_errors_come_before_empty_ones() {
         let visit = Visit::with_role(Role::Auditor, "");
         let alert = v1::Alert {
@@ -302,7 +337,7 @@ mod tests {
             shown[0]
         );
         assert!(shown[1].contains("not checked") && shown[1].contains("no answer"));
-        assert!(shown[2].contains("Acknowledged by") && shown[2].contains("reeve alert ls lists all"));
+        assert!(shown[2].contains("Acknowledged by") && shown[2].contains("Show all 21"));
         assert!(shown[3].contains("No alert is open."));
         assert!(
             arrange(&visit, Vec::new())[0]

@@ -124,10 +124,11 @@ async fn lists_and_logs_leave_a_hidden_tenant_out() {
 async fn an_alert_shows_no_hidden_tenant() {
     let fleet = Fleet::start().await;
     let bob = fleet.person(v1::Role::Operator, "bob").await;
+    let detail = format!("{} full", fleet.id_of("prod"));
     let raised = RaisedAlert {
         kind: Kind::TenantsNotReady,
         subject: "vn-1".into(),
-        detail: "prod".into(),
+        detail: detail.clone(),
         count: 1,
     };
     let report = reeve_domain::Command::ReportAlerts(ReportAlerts {
@@ -142,7 +143,7 @@ async fn an_alert_shows_no_hidden_tenant() {
         .unwrap();
     let rule = hide_prod_from(r#"Person::"bob""#);
     for (text, expected) in [
-        (rule.replace("env=prod", "env=none"), Some("prod")),
+        (rule.replace("env=prod", "env=none"), Some(detail.as_str())),
         (
             rule.clone(),
             Some("not shown, because it may name a tenant that policy hide hides"),
@@ -159,6 +160,17 @@ async fn an_alert_shows_no_hidden_tenant() {
             expected,
             "{text}"
         );
+        let is_visible = expected == Some(detail.as_str());
+        let all = format!("{listed:?}");
+        for name in ["prod".to_owned(), fleet.id_of("prod").to_string()] {
+            assert_eq!(all.contains(&name), is_visible, "{all}");
+        }
+        let of_tenant = v1::ListAlertsRequest {
+            tenant: "prod".into(),
+            ..Default::default()
+        };
+        let filtered = AlertServiceClient::new(bob.clone()).list_alerts(of_tenant).await;
+        assert_eq!(filtered.is_ok(), is_visible, "{filtered:?}");
     }
 }
 

@@ -1,0 +1,141 @@
+//! An alert leads to its tenant and its runbook, in the CLI and in the console, and is acknowledged there.
+
+use anyhow::{Result, ensure};
+use reeve_client::v1::Role;
+use reeve_local::console::{self, Console};
+use reeve_local::{Fleet, until};
+
+use super::chromium;
+use super::person::{Person, find};
+use crate::migrations::fixture::{Channel, PATIENT, TIMEOUT};
+
+const MESSAGE: &str = "Tenant cho-ray has reached its quota of 12.0 MiB (warn).";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_alert_leads_to_its_fix() -> Result<()> {
+    let fleet = Fleet::builder().nodes(1).regions(["vn"]).direct().start().await?;
+    let app = Channel::new(&fleet, "clinic", &[("1_init.sql", PATIENT)]).await?;
+    app.onboard("vn", &["cho-ray", "bach-mai"]).await?;
+    let grow = "INSERT INTO patient (name) SELECT repeat('x', 1000) FROM generate_series(1, 8000)";
+    app.sql("cho-ray", grow).await?;
+    app.expect("tenant set cho-ray --quota 12MB", 0, &[])?;
+    app.eventually("alert ls", |alerts| alerts.to_string().contains(MESSAGE))
+        .await?;
+
+    let id = in_the_cli(&app)?;
+    let admin = Person {
+        console: Console::sign_in(fleet.node(1)?, fleet.admin()).await?,
+        app: &app,
+    };
+    follows_the_links(&admin).await?;
+    acknowledges(&admin, &id).await?;
+    finds_lock_waits(&admin).await?;
+    let node = fleet.node(1)?;
+    chromium::run("alerts.js", async |_: &str| {
+        Ok(node.web_url() + &console::sign_in_path(node, fleet.admin()).await?)
+    })
+    .await?;
+
+    let auditor = fleet.enroll(Role::Auditor, "auditing", &[]).await?;
+    let auditor = Person {
+        console: Console::sign_in(fleet.node(1)?, &auditor).await?,
+        app: &app,
+    };
+    ensure!(
+        !auditor
+            .sees("/alerts", 200, &[MESSAGE])
+            .await?
+            .contains("/acknowledge")
+    );
+    auditor
+        .sees(&format!("/alerts/{id}/acknowledge"), 403, &[])
+        .await?;
+    drop((admin, auditor));
+    drop(app);
+    fleet.shutdown().await
+}
+
+/// Returns the alert's id.
+fn in_the_cli(app: &Channel<'_>) -> Result<String> {
+    for filter in ["--tenant cho-ray", "--group vn-1"] {
+        app.expect(&format!("alert ls {filter}"), 0, &[MESSAGE])?;
+    }
+    ensure!(
+        !app.expect("alert ls --tenant bach-mai", 0, &[])?
+            .contains("QuotaReached")
+    );
+    app.expect("alert ls --tenant unknown", 3, &["TENANT_NOT_FOUND"])?;
+    app.expect("alert ls --group unknown", 3, &["GROUP_NOT_FOUND"])?;
+    app.expect("alert get a_0000000000000000", 3, &["alert ls --all"])?;
+    let id = find(
+        &app.expect("alert ls", 0, &[])?,
+        r"(a_\w+) +critical +QuotaReached",
+    )?;
+    app.expect(
+        &format!("alert get {id}"),
+        0,
+        &[MESSAGE, "docs/runbooks/QuotaReached.md"],
+    )?;
+    Ok(id)
+}
+
+async fn follows_the_links(admin: &Person<'_>) -> Result<()> {
+    let overview = admin.sees("/", 200, &[MESSAGE]).await?;
+    for label in ["cho-ray", "Group vn-1"] {
+        let page = find(&overview, &format!("href=\"([^\"]*)\">{label}<"))?;
+        admin.sees(&page, 200, &["Open alerts", MESSAGE]).await?;
+    }
+    ensure!(!admin.sees("/tenants/bach-mai", 200, &[]).await?.contains(MESSAGE));
+    let runbook = find(&overview, "href=\"([^\"]*)\">QuotaReached<")?;
+    for path in [runbook.as_str(), "/runbooks/QuotaReached.md"] {
+        admin.sees(path, 200, &["Diagnosis", "reeve tenant set"]).await?;
+    }
+    admin.sees("/runbooks", 200, &["RegistryNoLeader"]).await?;
+    admin.sees("/runbooks/..%2FREADME", 404, &[]).await?;
+    admin.sees("/alerts?page=99999&show=all", 200, &[MESSAGE]).await?;
+    admin
+        .sees("/alerts?tenant=unknown", 200, &["not checked"])
+        .await
+        .map(drop)
+}
+
+async fn acknowledges(admin: &Person<'_>, id: &str) -> Result<()> {
+    let path = format!("/alerts/{id}/acknowledge");
+    admin
+        .is_refused(&path, &[("step", "run"), ("subject", "1-7")], "out of date")
+        .await?;
+    let page = admin
+        .changes(&path, &[("note", "-on <b>it")], "", &[MESSAGE])
+        .await?;
+    ensure!(
+        page.contains("Acknowledged by") && page.contains("-on &#60;b&#62;it"),
+        "{page}"
+    );
+    let undo = find(&page, "href=\"([^\"]*)\">Undo<")?;
+    let page = admin.changes(&undo, &[], "", &["--undo"]).await?;
+    ensure!(!page.contains("Acknowledged by"), "{page}");
+    admin
+        .sees("/alerts/a_0/acknowledge", 404, &["ALERT_NOT_FOUND"])
+        .await
+        .map(drop)
+}
+
+async fn finds_lock_waits(admin: &Person<'_>) -> Result<()> {
+    let pool = admin.app.pool("bach-mai").await?;
+    let mut holder = pool.begin().await?;
+    let lock = "SELECT pg_advisory_xact_lock(1)";
+    sqlx::query(lock).execute(&mut *holder).await?;
+    let find_and_release = async {
+        until("the overview to link to the tenant", TIMEOUT, async || {
+            let page = admin.sees("/", 200, &[]).await?;
+            ensure!(!page.contains("/tenants/cho-ray#sessions"), "{page}");
+            Ok(page.contains("href=\"/tenants/bach-mai#sessions\"").then_some(()))
+        })
+        .await?;
+        anyhow::Ok(holder.rollback().await?)
+    };
+    let (waited, found) = tokio::join!(sqlx::query(lock).execute(&pool), find_and_release);
+    found?;
+    waited?;
+    Ok(())
+}

@@ -1,0 +1,107 @@
+//! An alert names its tenant and its group, and says what is wrong in one sentence.
+
+use reeve_domain::alert::{Alert, Kind, Names, id};
+use reeve_domain::isolation::{ObservedFinding, Rule};
+use reeve_domain::{Revision, Stamp, TenantId};
+
+use crate::fixture::{TestCluster, name};
+
+/// `{t}` in the detail stands for the id of cho-ray.
+fn alert(kind: Kind, subject: &str, count: u32, detail: &str) -> Alert {
+    Alert {
+        id: id(kind, subject),
+        kind,
+        subject: subject.to_owned(),
+        detail: detail.replace("{t}", TenantId::from_random(1).as_str()),
+        count,
+        raised: Stamp(0),
+        resolved: None,
+        acknowledged: None,
+        times: 1,
+        turned: Revision(1),
+        modified: Revision(1),
+    }
+}
+
+#[test]
+#[rustfmt::skip]
+fn messages_name_the_tenant_and_the_cause() {
+    let state = TestCluster::hospital().state;
+    for (kind, subject, count, detail, expected) in [
+        (Kind::TenantsNotReady, "vn-1", 1, "{t} full", "Services cannot connect to tenant cho-ray: it or its server has no connection left."),
+        (Kind::TenantsNotReady, "vn-1", 3, "3, the first: {t} login refused", "Services cannot connect to tenant cho-ray: PostgreSQL refuses its login (and 2 more)."),
+        (Kind::QuotaReached, "vn-1", 1, "{t} has reached its quota of 1 GiB", "Tenant cho-ray has reached its quota of 1 GiB."),
+        (Kind::QuotaReached, "vn-1", 1, "t_0000000000ff has reached its quota of 1 GiB", "Tenant t_0000000000ff has reached its quota of 1 GiB."),
+        (Kind::OperationStuck, "vn-1", 1, "op_1 of {t}", "Operation op_1 of tenant cho-ray is stuck and needs an operator."),
+        (Kind::StreamDown, "vn-1", 2, "cdc_1 of {t} is failed", "Change stream cdc_1 of tenant cho-ray is failed (and 1 more)."),
+        (Kind::CredentialOverdue, "vn-1", 1, "{t}", "The password of tenant cho-ray is overdue for rotation."),
+        (Kind::BackupOverdue, "vn-1", 1, "{t}: copy of x\n\tfailed.", "Tenant cho-ray has missed its scheduled backup: copy of x failed."),
+        (Kind::DataDamaged, "vn-1", 1, "server: a page", "Data is damaged on member vn-1 of group vn-1: server: a page."),
+        (Kind::StandbyDown, "vn-9", 1, "of group vn-1: its agent does not answer", "Standby member vn-9 is down: its agent does not answer."),
+        (Kind::DiskSpaceLow, "store/vn", 1, "it has under 9 % free", "Backup store vn is running out of disk space: it has under 9 % free."),
+        (Kind::AuditLogGap, "audit-checkpoints", 1, "a file is gone", "Audit records of the registry were lost: a file is gone."),
+        (Kind::BackupOverdue, "vn-1", 1, "an unknown form", "Group vn-1: tenants have missed their scheduled backups."),
+        (Kind::Test, "alerts", 1, "", "This is a test of alert delivery."),
+    ] {
+        let alert = alert(kind, subject, count, detail);
+        assert_eq!(alert.message(&alert.names(&state)), expected);
+    }
+}
+
+#[test]
+fn every_kind_makes_one_sentence_of_any_detail() {
+    let state = TestCluster::hospital().state;
+    for kind in Kind::ALL {
+        for detail in [
+            "",
+            "{t}: why",
+            "op_1 of {t} waits",
+            "ẫ\n\u{1b}[2J",
+            "2, the first: ",
+        ] {
+            let alert = alert(kind, "vn-1", 2, detail);
+            let names = alert.names(&state);
+            let message = alert.message(&names);
+            assert!(
+                message.starts_with(char::is_uppercase) && message.ends_with('.'),
+                "{message}"
+            );
+            assert!(!message.contains(char::is_control), "{message:?}");
+            assert!(!alert.general_message(&names).contains("cho-ray"), "{kind:?}");
+        }
+    }
+}
+
+#[test]
+fn a_name_or_an_id_in_another_role_is_not_taken_for_the_group_or_the_tenant() {
+    let state = TestCluster::hospital().state;
+    for other in [
+        alert(Kind::Test, "alerts", 1, "{t} is fine"),
+        alert(Kind::RolloutStuck, "vn-1", 1, "ro_1: the failure of {t}"),
+        alert(Kind::WebhookFailing, "vn-1", 1, "since today"),
+    ] {
+        assert_eq!(other.names(&state), Names::default(), "{other:?}");
+    }
+}
+
+#[test]
+fn a_finding_names_its_own_tenant_and_not_the_one_in_its_text() {
+    let mut world = TestCluster::hospital();
+    let found = ObservedFinding {
+        rule: Rule::Grant,
+        tenant: Some(TenantId::from_random(2)),
+        subject: format!("{} may connect", TenantId::from_random(1)),
+        detail: String::new(),
+    };
+    world.find("vn-1", vec![found]);
+    let finding = world.state.findings.values().next().unwrap();
+    let detail = format!("{} {} {}", finding.id, finding.rule, finding.subject);
+    let alert = alert(Kind::IsolationFindingCritical, "vn-1", 1, &detail);
+    let names = alert.names(&world.state);
+    assert_eq!(names.group, Some(name("vn-1")));
+    let message = alert.message(&names);
+    assert!(
+        message.starts_with("The isolation of tenant bach-mai is broken on member vn-1"),
+        "{message}"
+    );
+}

@@ -1,0 +1,80 @@
+//! Acknowledges an alert, or removes its acknowledgement.
+
+use reeve_proto::error::{self, Reason};
+use reeve_proto::v1;
+use reeve_proto::v1::alert_service_client::AlertServiceClient;
+use tonic::Status;
+
+use super::{Attempt, Change, Dialog, Outcome, arguments};
+use crate::console::form::Field;
+use crate::console::format::path;
+use crate::console::markup::{message, text};
+use crate::console::pages::alerts;
+use crate::console::visit::{Visit, change};
+
+pub(super) enum Acknowledge {
+    Add,
+    Undo,
+}
+
+#[tonic::async_trait]
+impl Change for Acknowledge {
+    async fn dialog(&self, visit: &Visit) -> Result<Dialog, Status> {
+        let open = alerts::list(visit, v1::ListAlertsRequest::default()).await?;
+        let Some(alert) = open.into_iter().find(|alert| alert.id == visit.target()) else {
+            let why = "no open alert has this id; it may have resolved";
+            return Err(error::status(Reason::AlertNotFound, why, &[]));
+        };
+        let (verb, effect, fields) = match self {
+            Acknowledge::Add => (
+                visit.t("Acknowledge"),
+                visit.t("Others will see that you are working on it. It stays open until its cause is gone."),
+                vec![
+                    Field::text("note", visit.t("Note"), visit.field("note"))
+                        .with_hint(visit.t("Optional. One line for other operators.")),
+                ],
+            ),
+            Acknowledge::Undo => (
+                visit.t("Undo the acknowledgement"),
+                visit.t("The alert will show that no one is working on it."),
+                Vec::new(),
+            ),
+        };
+        Ok(Dialog {
+            title: format!("{verb}: {}", alert.kind),
+            effect: format!("{} {effect}", alert.message),
+            verb,
+            back: path(&["alerts"]),
+            fields,
+            // An alert keeps its id when it recurs or covers more tenants. A form must not acknowledge what it did not show.
+            subject: format!("{}-{}", alert.times, alert.count),
+            ..Dialog::default()
+        })
+    }
+
+    async fn call(&self, visit: &Visit, attempt: Attempt) -> Result<Outcome, Status> {
+        let undo = matches!(self, Acknowledge::Undo);
+        let (id, note) = (visit.target(), if undo { "" } else { visit.field("note") });
+        let request = v1::AcknowledgeAlertRequest {
+            request_id: attempt.request_id,
+            alert: id.to_owned(),
+            note: note.to_owned(),
+            undo,
+            validate_only: attempt.validate_only,
+        };
+        let response = AlertServiceClient::new(visit.channel())
+            .acknowledge_alert(change(request))
+            .await?;
+        let alert = response.into_inner().alert.unwrap_or_default();
+        let mut command = arguments(&["alert", "ack", id], &[("--note", note)]);
+        command.extend(undo.then(|| "--undo".to_owned()));
+        Ok(Outcome {
+            command,
+            facts: vec![
+                (visit.t("Alert"), message(&alert.message)),
+                (visit.t("Note"), text(note)),
+            ],
+            next: path(&["alerts"]),
+        })
+    }
+}

@@ -1,0 +1,248 @@
+//! Alerts, each with links to its tenant, its group and its runbook: their own page, and their section of other pages.
+
+use std::cmp::Reverse;
+
+use reeve_domain::policy::Action;
+use reeve_proto::v1;
+use reeve_proto::v1::alert::Severity;
+use reeve_proto::v1::alert_service_client::AlertServiceClient;
+use tonic::Status;
+
+use crate::console::form::{self, Field};
+use crate::console::format::{path, with_query};
+use crate::console::markup::{
+    self, Emphasis, Markup, Tone, badge, join, lines, link, message, muted, nothing, table,
+};
+use crate::console::page::Page;
+use crate::console::visit::{Visit, local, read};
+
+const PAGE_SIZE: usize = 100;
+/// The most rows on a tenant's or a group's page.
+const SECTION_ROWS_MAX: usize = 10;
+
+/// Alerts cover the whole fleet, so a person who is limited to some tenants sees none.
+pub(super) fn are_visible(visit: &Visit) -> bool {
+    visit.may(Action::ReadAlert) && visit.sees_fleet()
+}
+
+/// All that match: open before resolved, critical ones first, then the newest.
+pub async fn list(visit: &Visit, mut request: v1::ListAlertsRequest) -> Result<Vec<v1::Alert>, Status> {
+    let mut client = AlertServiceClient::new(visit.channel());
+    let mut alerts = Vec::new();
+    (request.page_size, request.read) = (1000, local());
+    loop {
+        let page = client.list_alerts(read(request.clone())).await?.into_inner();
+        alerts.extend(page.alerts);
+        request.page_token = page.next_page_token;
+        if request.page_token.is_empty() {
+            break;
+        }
+    }
+    alerts.sort_by_key(|alert| match alert.resolve_time {
+        None => Reverse((true, alert.severity, alert.raise_time.map(|time| time.seconds))),
+        Some(resolved) => Reverse((false, 0, Some(resolved.seconds))),
+    });
+    Ok(alerts)
+}
+
+pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
+    let request = v1::ListAlertsRequest {
+        include_resolved: visit.field("show") == "all",
+        tenant: visit.field("tenant").to_owned(),
+        group: visit.field("group").to_owned(),
+        ..Default::default()
+    };
+    let listed = list(visit, request).await.map(|alerts| {
+        let skipped = visit.field("page").parse::<usize>().unwrap_or(0);
+        // Alerts may have resolved since the link to this page was made.
+        let start = if skipped < alerts.len() { skipped } else { 0 };
+        let end = alerts.len().min(start + PAGE_SIZE);
+        let next = (end < alerts.len()).then(|| end.to_string());
+        join([
+            rows(visit, &alerts[start..end]),
+            visit.pager(&next.unwrap_or_default()),
+        ])
+    });
+    let choices = vec![
+        (String::new(), visit.t("Open alerts")),
+        ("all".to_owned(), visit.t("Also resolved ones")),
+    ];
+    let filters = [
+        Field::select("show", visit.t("State"), visit.field("show"), choices),
+        Field::text("tenant", visit.t("Tenant"), visit.field("tenant")),
+        Field::text("group", visit.t("Group"), visit.field("group")),
+    ];
+    let body = vec![
+        form::filters("/alerts", &filters, &visit.t("Show")),
+        markup::block("card", visit.checked(listed)),
+    ];
+    Ok(Page {
+        buttons: markup::button(Emphasis::Plain, "/runbooks", visit.t("Runbooks")),
+        refresh_ms: 5_000,
+        ..Page::live(visit.t("Alerts"), body)
+    })
+}
+
+/// The section of open alerts that may affect a tenant. Nothing if there are none.
+pub(super) async fn of_tenant(visit: &Visit, tenant: &v1::Tenant) -> Markup {
+    let request = v1::ListAlertsRequest {
+        tenant: tenant.id.clone(),
+        ..Default::default()
+    };
+    section(visit, request, ("tenant", &tenant.slug)).await
+}
+
+/// The section of open alerts about a group or its members. Nothing if there are none.
+pub(super) async fn of_group(visit: &Visit, group: &v1::Group) -> Markup {
+    let request = v1::ListAlertsRequest {
+        group: group.name.clone(),
+        ..Default::default()
+    };
+    section(visit, request, ("group", &group.name)).await
+}
+
+async fn section(visit: &Visit, request: v1::ListAlertsRequest, filter: (&str, &str)) -> Markup {
+    if !are_visible(visit) {
+        return nothing();
+    }
+    let (label, body) = match list(visit, request).await {
+        Ok(alerts) if alerts.is_empty() => return nothing(),
+        Ok(alerts) if alerts.len() > SECTION_ROWS_MAX => (
+            visit.fill("Show all {}", &[&alerts.len().to_string()]),
+            Ok(rows(visit, &alerts[..SECTION_ROWS_MAX])),
+        ),
+        listed => (visit.t("Show all"), listed.map(|alerts| rows(visit, &alerts))),
+    };
+    let all = link(with_query("/alerts", &[filter]), label);
+    markup::section(visit.t("Open alerts"), all, visit.checked(body))
+}
+
+pub(super) fn rows(visit: &Visit, alerts: &[v1::Alert]) -> Markup {
+    let row = |alert: &v1::Alert| {
+        let runbook = path(&["runbooks", &alert.kind]);
+        [
+            state(visit, alert),
+            message(&alert.message),
+            about(visit, alert),
+            link(runbook, &alert.kind),
+            visit.relative(alert.raise_time),
+            acknowledgement(visit, alert),
+        ]
+    };
+    let headings = [
+        visit.t("Severity"),
+        visit.t("Alert"),
+        visit.t("About"),
+        visit.t("Runbook"),
+        visit.t("Raised"),
+        visit.t("Acknowledgement"),
+    ];
+    let rows = table(headings, alerts.iter().map(row), visit.t("No alert is open."));
+    markup::block("alerts", rows)
+}
+
+fn state(visit: &Visit, alert: &v1::Alert) -> Markup {
+    let tone = match alert.severity() {
+        _ if alert.resolve_time.is_some() => {
+            return lines([
+                badge(Tone::Good, visit.t("resolved")),
+                visit.relative(alert.resolve_time),
+            ]);
+        }
+        Severity::Critical => Tone::Bad,
+        Severity::Warning | Severity::Unspecified => Tone::Warning,
+    };
+    badge(tone, visit.word(alert.severity().as_str_name()))
+}
+
+/// Links to the pages where the cause can be seen.
+fn about(visit: &Visit, alert: &v1::Alert) -> Markup {
+    let mut links = Vec::new();
+    if !alert.tenant_slug.is_empty() {
+        // By id, because a deleted tenant's slug may be another tenant's by now.
+        let mut page = path(&["tenants", &alert.tenant_id]);
+        if matches!(alert.kind.as_str(), "LongTransaction" | "ConnectionsNearLimit") {
+            page.push_str("#sessions");
+        }
+        links.push(link(page, &alert.tenant_slug));
+    }
+    if !alert.group.is_empty() && visit.may(Action::ReadGroup) {
+        links.push(link(
+            path(&["groups", &alert.group]),
+            visit.fill("Group {}", &[&alert.group]),
+        ));
+    }
+    links.push(match alert.kind.as_str() {
+        "RolloutStuck" => link("/rollouts", visit.t("Rollouts")),
+        "WebhookFailing" => link("/webhooks", visit.t("Webhooks")),
+        "StreamDown" | "StreamLagging" => link("/streams", visit.t("Change streams")),
+        _ => nothing(),
+    });
+    lines(links)
+}
+
+fn acknowledgement(visit: &Visit, alert: &v1::Alert) -> Markup {
+    let may_change = visit.may(Action::ChangeAlert) && alert.resolve_time.is_none();
+    let button = |verb: &str, label: String| match may_change {
+        true => markup::button(Emphasis::Plain, path(&["alerts", &alert.id, verb]), label),
+        false => nothing(),
+    };
+    match &alert.acknowledgement {
+        None => button("acknowledge", visit.t("Acknowledge")),
+        Some(acknowledged) => lines([
+            muted(visit.fill("Acknowledged by {}", &[&visit.name(&acknowledged.principal)])),
+            markup::text(&acknowledged.note),
+            button("unacknowledge", visit.t("Undo")),
+        ]),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use reeve_domain::policy::Role;
+
+    use super::*;
+
+    #[test]
+    fn a_row_links_to_the_fix_and_offers_only_what_the_role_may_do() {
+        let open = v1::Alert {
+            id: "a_1".into(),
+            kind: "LongTransaction".into(),
+            message: "<b>".into(),
+            tenant_id: "t_1".into(),
+            tenant_slug: "cho-ray".into(),
+            group: "vn-1".into(),
+            ..Default::default()
+        };
+        let shown = |role, alert: &v1::Alert| {
+            rows(&Visit::with_role(role, ""), std::slice::from_ref(alert)).to_string()
+        };
+        let html = shown(Role::Operator, &open);
+        for href in [
+            "/tenants/t_1#sessions",
+            "/groups/vn-1",
+            "/runbooks/LongTransaction",
+            "/alerts/a_1/acknowledge",
+        ] {
+            assert!(html.contains(&format!("href=\"{href}\"")), "{href}: {html}");
+        }
+        assert!(!html.contains("<b>"), "{html}");
+        assert!(!shown(Role::Auditor, &open).contains("/alerts/"));
+        let resolved = v1::Alert {
+            resolve_time: Some(prost_types::Timestamp::default()),
+            ..open
+        };
+        let html = shown(Role::Operator, &resolved);
+        assert!(
+            html.contains(">resolved<") && !html.contains("/alerts/"),
+            "{html}"
+        );
+    }
+
+    #[tokio::test]
+    async fn alerts_that_cannot_be_read_are_not_checked() {
+        let visit = Visit::with_role(Role::Auditor, "");
+        let html = of_group(&visit, &v1::Group::default()).await.to_string();
+        assert!(html.contains("not checked"), "{html}");
+    }
+}

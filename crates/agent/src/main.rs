@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::Context;
 use clap::{Parser, Subcommand};
 use reeve_agent::config::{self, LogFormat, Logs};
-use reeve_agent::{account, agent, records};
+use reeve_agent::{account, agent, emergency_psql, records};
 use reeve_host::guard;
 use reeve_host::postmaster::orphan;
 use rustix::process::{Resource, Rlimit, setrlimit};
@@ -24,7 +24,7 @@ const BLOCKING_WORK_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Parser)]
 #[command(
     version,
-    after_help = "Examples:\n  reeve-agent --config agent.toml join --token-file token\n  reeve-agent --config agent.toml\n  reeve-agent --config agent.toml check\n  reeve-agent --config agent.toml records export vn-1.records\n  reeve-agent --config agent.toml config check\n  reeve-agent --config agent.toml config print --provenance"
+    after_help = "Examples:\n  reeve-agent --config agent.toml join --token-file token\n  reeve-agent --config agent.toml\n  reeve-agent --config agent.toml check\n  reeve-agent --config agent.toml psql --reason 'incident 4411' cho-ray\n  reeve-agent --config agent.toml records export vn-1.records\n  reeve-agent --config agent.toml config check\n  reeve-agent --config agent.toml config print --provenance"
 )]
 struct Cli {
     /// The configuration file (TOML).
@@ -49,6 +49,10 @@ enum AgentCommand {
     },
     /// Connect to the external server, check the account, and print what will and will not work. Changes nothing.
     Check,
+    /// Open psql as superuser, for an emergency. Works without the registry and the agent.
+    ///
+    /// Your name, the reason and every statement are written to the audit log, and the alert EmergencyAccess is raised.
+    Psql(emergency_psql::Arguments),
     /// Shut down a PostgreSQL that was left running by a crashed agent, and wait for it.
     StopPostgres,
     /// Export the registry's signed records of this server's tenants.
@@ -157,6 +161,9 @@ fn start() -> anyhow::Result<()> {
             .block_on(account::report::check(&layered.config))
             .map(|report| println!("{report}"))
             .map_err(anyhow::Error::from),
+        Some(AgentCommand::Psql(arguments)) => {
+            runtime.block_on(emergency_psql::run(&layered.config, arguments))
+        }
         _ => runtime.block_on(agent::run(layered.config)),
     };
     runtime.shutdown_timeout(BLOCKING_WORK_TIMEOUT);

@@ -20,6 +20,10 @@ use crate::sql::command::Kind;
 pub const SUPERUSER: &str = "ctl_agent";
 /// Begins the line that stands in for a script with a password.
 pub const ANNOUNCED: &str = "reeve-agent runs: ";
+/// Begins the `application_name` of a person's session from `reeve-agent psql`. The percent-encoded OS user follows.
+pub const EMERGENCY_SESSION: &str = "reeve-psql:";
+/// Begins the comment with which `reeve-agent psql` writes its reason to PostgreSQL's log.
+pub const EMERGENCY_REASON: &str = "-- reason for emergency access: ";
 
 /// PostgreSQL keeps 63 bytes of an `application_name`.
 const NAME_CHARS_MAX: usize = 12;

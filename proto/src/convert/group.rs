@@ -108,6 +108,9 @@ pub fn group(state: &State, group: &Group, liveness: &AgentLiveness, now: Stamp)
         only_zone: policy::only_zone(state, group)
             .map(ToString::to_string)
             .unwrap_or_default(),
+        slow_statement_threshold: state
+            .slow_statement_ms(&group.name)
+            .map(|ms| time::duration(std::time::Duration::from_millis(ms.into()))),
         automatic_restarts_off: maintenance.is_some_and(|maintenance| maintenance.restarts_off),
         maintenance_window: maintenance
             .and_then(|maintenance| maintenance.window)

@@ -369,6 +369,16 @@ pub fn export(data_dir: &Path, agent: &str, file: &Path) -> anyhow::Result<usize
     Ok(count)
 }
 
+/// The slug and the id of each hosted tenant. The signatures are not checked, so that it works with expired certificates.
+pub(crate) fn hosted_slugs(data_dir: &Path) -> io::Result<Vec<(String, TenantId)>> {
+    let stored = files(&data_dir.join("records"))?.into_iter();
+    let hosted = stored.filter_map(|(_, signed)| match signed_record::read(&signed?).ok()?.said {
+        StatementBody::Hosts(tenant) => Some((tenant.slug.to_string(), tenant.id.clone())),
+        StatementBody::Group(_) | StatementBody::Gone(_) => None,
+    });
+    Ok(hosted.collect())
+}
+
 /// Locks the folder until the returned file is dropped.
 fn lock(folder: &Path) -> Result<File, Error> {
     let path = folder.join("lock");

@@ -9,6 +9,7 @@ mod offline;
 mod policy;
 mod promote;
 mod restart;
+mod slow_statements;
 pub(crate) mod status;
 mod wait;
 
@@ -65,6 +66,7 @@ enum Verb {
     DismissWal(dismiss::DismissWal),
     SetMember(policy::SetMember),
     Maintenance(policy::Maintenance),
+    SlowStatements(slow_statements::SlowStatements),
     /// Stop placing and moving tenants onto a group; those that it has are served as before
     #[command(after_help = "Examples:\n  reeve group cordon vn-1 --reason 'to be replaced'")]
     Cordon(cordon::Cordon),
@@ -130,6 +132,7 @@ pub async fn run(group: Group, session: &Session) -> Result<(), Failure> {
         Verb::DismissWal(args) => dismiss::run(args, session).await,
         Verb::SetMember(args) => policy::set_member(args, session).await,
         Verb::Maintenance(args) => policy::maintenance(args, session).await,
+        Verb::SlowStatements(args) => slow_statements::run(args, session).await,
         Verb::Cordon(args) => cordon::run(args, true, session).await,
         Verb::Uncordon(args) => cordon::run(args, false, session).await,
         Verb::Offline(args) => offline::run(args, session).await,

@@ -99,7 +99,8 @@ pub(super) async fn maintenance(args: Maintenance, session: &Session) -> Result<
     send(&args.group, action, &args.reason, args.trial, what, session).await
 }
 
-async fn send(
+/// Makes the change, and shows the group.
+pub(super) async fn send(
     group: &str,
     action: Action,
     reason: &str,

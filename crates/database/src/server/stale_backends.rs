@@ -6,14 +6,17 @@ use tokio::time::Instant;
 
 use super::Server;
 use crate::error::Error;
+use crate::marks::EMERGENCY_SESSION;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Control and migration sessions other than this one; ending one again does no harm.
+/// Control and migration sessions other than this one; ending one again does no harm. A person's session, whose
+/// name begins with `$1`, stays.
 const END: &str = "SELECT count(*) FROM (
     SELECT pg_terminate_backend(pid) FROM pg_stat_activity
-    WHERE pid <> pg_backend_pid() AND (usename = session_user OR usename ~ '^t_[0-9a-f]{12}_mig$')
+    WHERE pid <> pg_backend_pid()
+        AND (usename = session_user AND NOT starts_with(application_name, $1) OR usename ~ '^t_[0-9a-f]{12}_mig$')
 ) AS ended";
 
 impl Server {
@@ -22,7 +25,8 @@ impl Server {
         let mut session = self.control("postgres").await?;
         let until = Instant::now() + TIMEOUT;
         loop {
-            let left: i64 = sqlx::query_scalar(END).fetch_one(&mut session).await?;
+            let end = sqlx::query_scalar(END).bind(EMERGENCY_SESSION);
+            let left: i64 = end.fetch_one(&mut session).await?;
             if left == 0 {
                 return Ok(());
             }

@@ -13,6 +13,8 @@ use crate::values::Name;
 
 /// What an agent lists with its steps if it records what happens in PostgreSQL.
 pub const CAPABILITY: &str = "audit_log";
+/// The action of the record, and the kind of the report, that a use of `reeve-agent psql` leaves.
+pub const EMERGENCY_ACCESS: &str = "EMERGENCY ACCESS";
 /// An older report counts as missing.
 const FRESH_MS: u64 = 30_000;
 /// Records that wait for longer raise an alert.
@@ -29,6 +31,8 @@ pub struct Report {
     /// Its logging was changed, or something happened that it did not log.
     pub tampering: Vec<String>,
     pub gaps: Vec<String>,
+    /// Who last opened psql as superuser, if that was in the last hour.
+    pub emergency_access: Option<String>,
     /// Since when it has had segments without any being stored.
     pub stalled_since: Option<Stamp>,
     /// It has more segments than it could send.
@@ -90,6 +94,7 @@ pub fn evaluate(
                 Kind::AuditLoggingChanged,
                 Kind::AuditLogGap,
                 Kind::AuditRecordsNotStored,
+                Kind::EmergencyAccess,
             ] {
                 evaluation.cannot_tell(kind, name);
             }
@@ -105,6 +110,9 @@ pub fn evaluate(
         };
         if !report.tampering.is_empty() {
             evaluation.say_all(Kind::AuditLoggingChanged, name, &report.tampering);
+        }
+        if let Some(detail) = &report.emergency_access {
+            evaluation.say(Kind::EmergencyAccess, name, detail.clone());
         }
         // Without any store, BackupStoreMissing says what to do.
         match report.stalled_since.filter(|_| !state.backup_stores.is_empty()) {

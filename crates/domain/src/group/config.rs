@@ -35,6 +35,9 @@ pub struct Config {
     pub restart_requester: Option<Requester>,
     #[serde(default, skip_serializing_if = "Maintenance::is_default")]
     pub maintenance: Maintenance,
+    /// Agents log the statements that run for longer than this. It is not a setting of PostgreSQL.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub slow_statement_ms: Option<u32>,
 }
 
 /// The desired value of one setting.

@@ -1,6 +1,8 @@
-//! What operators choose for a group and its members: zones, failover priorities, and when restarts are automatic.
+//! What operators choose for a group and its members: zones, failover priorities, when restarts are automatic, and
+//! which statements are logged as slow.
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
@@ -17,6 +19,8 @@ pub const NEVER: u8 = 0;
 pub const PRIORITY_DEFAULT: u8 = 50;
 /// The highest priority.
 pub const PRIORITY_MAX: u8 = 100;
+/// The thresholds for slow statements. Sampling would miss most statements that are shorter.
+pub const SLOW_STATEMENT_MS: RangeInclusive<u32> = 100..=3_600_000;
 
 /// When PostgreSQL may be restarted without a person.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,6 +48,8 @@ pub enum Edit {
     Priority { member: Name, priority: u8 },
     AutomaticRestarts(bool),
     Window(Option<Window>),
+    // The threshold in milliseconds, or `None` for off.
+    SlowStatements(Option<u32>),
 }
 
 impl Maintenance {
@@ -53,6 +59,12 @@ impl Maintenance {
 }
 
 impl SetPolicy {
+    /// Whether it has an edit that came with cluster version 11.
+    pub(crate) fn needs_version_11(&self) -> bool {
+        let is_new = |edit: &Edit| matches!(edit, Edit::SlowStatements(_));
+        self.edits.iter().any(is_new)
+    }
+
     /// One line for the audit log.
     pub(crate) fn summary(&self) -> String {
         let edits = self.edits.iter().map(|edit| match edit {
@@ -65,6 +77,8 @@ impl SetPolicy {
             }
             Edit::Window(None) => "window: any".to_owned(),
             Edit::Window(Some(window)) => format!("window: {window}"),
+            Edit::SlowStatements(None) => "slow statements: off".to_owned(),
+            Edit::SlowStatements(Some(ms)) => format!("slow statements: over {ms} ms"),
         });
         let reason = Some(self.reason.clone()).filter(|reason| !reason.is_empty());
         edits.chain(reason).collect::<Vec<_>>().join("; ")
@@ -89,6 +103,8 @@ pub fn set(state: &mut State, order: SetPolicy) -> Result<Change, Refusal> {
         let feature = match edit {
             // It also orders spare agents.
             Edit::Priority { .. } => None,
+            // The agent samples them, which needs no setting of PostgreSQL.
+            Edit::SlowStatements(_) => None,
             Edit::Zone { .. } => Some(Feature::Failover),
             Edit::AutomaticRestarts(_) | Edit::Window(_) => Some(Feature::Settings),
         };
@@ -102,6 +118,7 @@ pub fn set(state: &mut State, order: SetPolicy) -> Result<Change, Refusal> {
             }
             Edit::AutomaticRestarts(is_on) => config.maintenance.restarts_off = !is_on,
             Edit::Window(window) => config.maintenance.window = window,
+            Edit::SlowStatements(ms) => config.slow_statement_ms = ms,
         }
     }
     if group == *before && config == config_before {
@@ -113,6 +130,13 @@ pub fn set(state: &mut State, order: SetPolicy) -> Result<Change, Refusal> {
         state.group_configs.insert(order.group.clone(), config);
     }
     Ok(Change::group(&order.group))
+}
+
+impl State {
+    /// The group's threshold for slow statements, if it logs them.
+    pub fn slow_statement_ms(&self, group: &Name) -> Option<u32> {
+        self.group_configs.get(group)?.slow_statement_ms
+    }
 }
 
 impl Group {

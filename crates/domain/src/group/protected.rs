@@ -119,6 +119,9 @@ pub fn protection(name: &str, value: &str) -> Option<&'static str> {
             .find_map(library_protection)
             .filter(|_| !value.trim().is_empty());
     }
+    if name == "log_min_duration_statement" {
+        return Some("it writes tenants' values to the log; `reeve group slow-statements` logs without them");
+    }
     let is_among = |patterns: &str| patterns.split_whitespace().any(|pattern| matches(pattern, &name));
     let found = PROTECTED.iter().find(|(_, patterns)| is_among(patterns));
     found.filter(|_| !is_among(ALLOWED)).map(|(reason, _)| *reason)

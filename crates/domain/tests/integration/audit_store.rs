@@ -155,6 +155,10 @@ fn each_fault_has_its_alert_and_its_caveat() {
         (with(&|r| r.gaps.push("lost".into())), "AuditLogGap"),
         (with(&|r| r.stalled_since = Some(now)), ""),
         (
+            with(&|r| r.emergency_access = Some("os:ann".into())),
+            "EmergencyAccess",
+        ),
+        (
             with(&|r| r.stalled_since = Some(Stamp(0))),
             "AuditRecordsNotStored",
         ),

@@ -10,12 +10,14 @@ use reeve_database::schema::audited_tables::AUDIT_ROLE;
 use reeve_database::sql::command::{Command, Kind};
 use reeve_database::sql::{self, Statement};
 use reeve_domain::TenantId;
+use reeve_domain::audit_store::alerts::EMERGENCY_ACCESS;
 use reeve_proto::convert::time;
 use serde::{Deserialize, Serialize};
 
 use super::line::{Event, Line, PgauditEntry};
 use super::names::Redactor;
 use super::{Owners, Problem, Record, Scope, probes, runs_files, settings, tenant_of};
+use crate::installation::emergency_psql;
 use crate::members::standbys::STANDBY;
 
 /// A login's last session may outlive its expiry a little.
@@ -56,6 +58,9 @@ pub(super) struct Interpreter {
 struct Session {
     line_num: u64,
     os_user: String,
+    /// The person who opened it with `reeve-agent psql`, as that command named them.
+    #[serde(default)]
+    emergency_user: Option<String>,
     is_own: bool,
     /// Each of its scripts names its operation.
     is_pooled: bool,
@@ -213,6 +218,17 @@ impl Interpreter {
                 }
             }
             Event::Statement(text) => {
+                if let Some(reason) =
+                    emergency_psql::reason_in(text).filter(|_| session.emergency_user.is_some())
+                {
+                    found.records.push(Record {
+                        kind: "login".to_owned(),
+                        action: EMERGENCY_ACCESS.to_owned(),
+                        detail: reason.chars().map(sql::visible).collect(),
+                        ..self.base(line, session)
+                    });
+                    return;
+                }
                 let statements = match session.is_own || runs_files(&line.user) {
                     true => redactor.trusted_statements(text),
                     false => redactor.statements(&line.dbname, text, true, is_application(&line.user)),
@@ -284,10 +300,18 @@ impl Interpreter {
         if let Some(operation) = self.operations.get(&line.user) {
             session.operation.clone_from(operation);
         }
+        // Any other client could name a person falsely. A superuser on the socket can edit the log anyway.
+        if line.user == marks::SUPERUSER && !session.is_own && !session.os_user.is_empty() {
+            session.emergency_user = emergency_psql::user_in(application_name).map(|user| printable(&user));
+        }
         if !session.is_own && !is_routine(&line.user) {
             found.records.push(Record {
                 kind: "login".to_owned(),
                 action: "LOGIN".to_owned(),
+                detail: match session.emergency_user {
+                    Some(_) => format!("with reeve-agent psql, as the OS user {}", session.os_user),
+                    None => String::new(),
+                },
                 ..self.base(line, session)
             });
         }
@@ -336,7 +360,10 @@ impl Interpreter {
         {
             Some((owner, _)) => owner.clone(),
             None if session.is_own || session.os_user.is_empty() => String::new(),
-            None => format!("os:{}", session.os_user),
+            None => format!(
+                "os:{}",
+                session.emergency_user.as_ref().unwrap_or(&session.os_user)
+            ),
         };
         Record {
             time: Some(time::from_micros(line.time_ms * 1_000)),

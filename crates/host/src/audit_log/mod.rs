@@ -31,6 +31,7 @@ use parking_lot::Mutex;
 use reeve_database::marks;
 use reeve_database::redact::Names;
 use reeve_database::roles::DUMP_ROLE;
+use reeve_domain::audit_store::alerts::EMERGENCY_ACCESS;
 use reeve_domain::{Stamp, TenantId};
 use reeve_proto::convert::time;
 use reeve_proto::v1::{AuditLogProblem, DatabaseAuditRecord as Record};
@@ -156,8 +157,20 @@ impl Auditing {
         self.shared.lock().reported.push(record);
     }
 
-    /// Reports the problem that a record describes, if it describes one.
+    /// Reports the problem or the emergency access that a record describes, if it describes one.
     fn note(&self, record: &Record) {
+        if record.action == EMERGENCY_ACCESS && record.kind == "login" {
+            warn!(
+                person = record.person,
+                database = record.database,
+                "a person opened psql as superuser"
+            );
+            // The reason may name a tenant, so it stays in the record.
+            self.renew(
+                EMERGENCY_ACCESS,
+                &format!("the latest use was by {}", record.person),
+            );
+        }
         if matches!(record.kind.as_str(), "tampering" | "gap") {
             warn!(
                 kind = record.action,

@@ -4,6 +4,7 @@ pub(crate) mod auto_conf;
 mod binaries;
 pub(crate) mod control_file;
 mod data_dir;
+pub mod emergency_psql;
 pub(crate) mod leftovers;
 pub mod listen;
 pub(crate) mod logs;

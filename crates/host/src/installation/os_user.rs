@@ -79,7 +79,7 @@ impl OsUser {
     }
 }
 
-fn user_of(uid: u32) -> Result<String, Error> {
+pub(super) fn user_of(uid: u32) -> Result<String, Error> {
     let users = fs::read_to_string("/etc/passwd")?;
     let known = users.lines().find_map(|line| {
         let mut fields = line.split(':');

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use reeve_domain::State;
+use reeve_domain::audit_store::alerts::EMERGENCY_ACCESS;
 use reeve_domain::values::Name;
 use reeve_proto::{audit_segment, v1};
 use tokio::time::{Instant, timeout_at};
@@ -93,24 +94,31 @@ fn verify(
 
 fn note_report(node: &NodeContext, member: &Name, wire: &v1::SyncAuditLogRequest) {
     let now = controllers::wall();
+    let plain = |text: &str| -> String {
+        text.chars()
+            .filter(|c| !c.is_control())
+            .take(DETAIL_CHARS_MAX)
+            .collect()
+    };
+    let (accesses, problems): (Vec<_>, Vec<_>) = wire
+        .problems
+        .iter()
+        .take(PROBLEMS_MAX)
+        .partition(|problem| problem.kind == EMERGENCY_ACCESS);
     let details = |is_gap: bool| {
-        let problems = wire.problems.iter().take(PROBLEMS_MAX);
-        let text = |problem: &v1::AuditLogProblem| -> String {
-            let text = format!("{}: {}", problem.kind, problem.detail);
-            text.chars()
-                .filter(|c| !c.is_control())
-                .take(DETAIL_CHARS_MAX)
-                .collect()
-        };
-        let wanted =
-            problems.filter(|problem| matches!(problem.kind.as_str(), "LOG_LOST" | "SPOOL_FULL") == is_gap);
-        wanted.map(text).collect::<Vec<String>>()
+        let wanted = problems
+            .iter()
+            .filter(|problem| matches!(problem.kind.as_str(), "LOG_LOST" | "SPOOL_FULL") == is_gap);
+        wanted
+            .map(|problem| plain(&format!("{}: {}", problem.kind, problem.detail)))
+            .collect::<Vec<String>>()
     };
     let mut memory = memory(node);
     let report = memory.reports.members.entry(member.clone()).or_default();
     report.received = now;
     report.gaps = details(true);
     report.tampering = details(false);
+    report.emergency_access = accesses.first().map(|access| plain(&access.detail));
     report.has_backlog = wire.spooled_segments > wire.segments.len() as u64;
     let has_segments = wire.spooled_segments > 0 || !wire.segments.is_empty();
     report.stalled_since = has_segments.then(|| report.stalled_since.unwrap_or(now));

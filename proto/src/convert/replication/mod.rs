@@ -258,6 +258,9 @@ pub fn action_from_wire(wire: Option<&WireAction>) -> Result<RequestedAction, Ba
         WireAction::SetMaintenance(wire) => {
             return policy::maintenance_edits(wire).map(RequestedAction::Policy);
         }
+        WireAction::SetSlowStatementThreshold(wire) => {
+            return policy::slow_statement_edits(wire).map(RequestedAction::Policy);
+        }
         WireAction::Resume(_) => Action::Resume,
         WireAction::SetLease(wire) => {
             let ms = time::length(wire).and_then(|length| u64::try_from(length.as_millis()).ok());

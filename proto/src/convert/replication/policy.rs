@@ -1,10 +1,10 @@
-//! Reads changes of zones, priorities and maintenance windows.
+//! Reads changes of zones, priorities, maintenance windows and the threshold for slow statements.
 
-use reeve_domain::group::policy::{Edit, PRIORITY_MAX};
+use reeve_domain::group::policy::{Edit, PRIORITY_MAX, SLOW_STATEMENT_MS};
 use reeve_domain::group::window::Window;
 
 use super::name;
-use crate::convert::BadField;
+use crate::convert::{BadField, time};
 use crate::v1::manage_replication_request::{SetMaintenance, SetMember};
 
 pub(super) fn member_edits(wire: &SetMember) -> Result<Vec<Edit>, BadField> {
@@ -37,4 +37,19 @@ pub(super) fn maintenance_edits(wire: &SetMaintenance) -> Result<Vec<Edit>, BadF
         ));
     }
     Ok(edits)
+}
+
+pub(super) fn slow_statement_edits(wire: &prost_types::Duration) -> Result<Vec<Edit>, BadField> {
+    let length = time::length(wire);
+    if length.is_some_and(|length| length.is_zero()) {
+        return Ok(vec![Edit::SlowStatements(None)]);
+    }
+    let ms = length.and_then(|length| u32::try_from(length.as_millis()).ok());
+    match ms.filter(|ms| SLOW_STATEMENT_MS.contains(ms)) {
+        Some(ms) => Ok(vec![Edit::SlowStatements(Some(ms))]),
+        None => Err(BadField::new(
+            "set_slow_statement_threshold",
+            "must be between 100 ms and 1 hour, or zero to turn it off",
+        )),
+    }
 }

@@ -87,6 +87,10 @@ pub(super) fn specs() -> Vec<RpcSpec> {
                 ("failover.confirm", ANY),
                 ("pause", FieldKind::Length(|_, _| false)),
                 ("set_lease", FieldKind::Length(|_, _| false)),
+                (
+                    "set_slow_statement_threshold",
+                    FieldKind::Length(|seconds, nanos| (seconds, nanos) == (0, 0)),
+                ),
                 ("resume", FieldKind::Part(Some("action"))),
                 ("set_durability", FieldKind::Enum(true)),
                 ("remove_member", NEVER),

@@ -71,6 +71,7 @@ impl ExternalServer {
                     .unwrap_or_default(),
             ),
             ("account", self.account.clone()),
+            group.policy.slow_log(),
             ("problem", self.problem.clone()),
         ];
         let about = about.into_iter().filter(|(_, value)| !value.is_empty());

@@ -1,4 +1,4 @@
-//! Output for a group's zones, failover priorities and automatic restarts.
+//! Output for a group's zones, failover priorities, automatic restarts and threshold for slow statements.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use reeve_client::v1;
 use reeve_domain::group::policy::NEVER;
 use serde::Serialize;
 
-use crate::output::Page;
+use crate::output::{Page, ago_ms};
 
 /// Each field is left out while it has its default.
 #[derive(Clone, Debug, Serialize)]
@@ -23,6 +23,8 @@ pub struct GroupPolicy {
     pub automatic_restarts_off: bool,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub maintenance_window: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub slow_statement_threshold_ms: Option<u64>,
     /// The members whose PostgreSQL was updated and has not restarted.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub restart_pending: Vec<String>,
@@ -42,6 +44,7 @@ impl From<&v1::Group> for GroupPolicy {
                 .collect(),
             automatic_restarts_off: group.automatic_restarts_off,
             maintenance_window: group.maintenance_window.clone(),
+            slow_statement_threshold_ms: group.slow_statement_threshold.map(ago_ms),
             restart_pending: members()
                 .filter(|member| member.programs_replaced)
                 .map(|member| member.name.clone())
@@ -55,7 +58,7 @@ impl GroupPolicy {
         self.priorities.get(member) == Some(&u32::from(NEVER))
     }
 
-    pub fn summary(&self) -> [(&'static str, String); 3] {
+    pub fn summary(&self) -> [(&'static str, String); 4] {
         let zones = self
             .zones
             .iter()
@@ -76,7 +79,14 @@ impl GroupPolicy {
             ("zones", zones.collect::<Vec<_>>().join(", ")),
             ("priority", priorities.collect::<Vec<_>>().join(", ")),
             ("restarts", restarts),
+            self.slow_log(),
         ]
+    }
+
+    pub fn slow_log(&self) -> (&'static str, String) {
+        let threshold = self.slow_statement_threshold_ms;
+        let logged = threshold.map(|ms| format!("statements over {ms} ms"));
+        ("slow log", logged.unwrap_or_default())
     }
 
     pub fn warnings(&self, group: &str) -> Page {

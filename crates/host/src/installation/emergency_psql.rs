@@ -1,0 +1,181 @@
+//! Builds the psql commands with which a person works as superuser, and reads their traces in PostgreSQL's log.
+//!
+//! The person's name is in each session's `application_name`, and the reason is in a comment that is sent first. Both
+//! reach the audit log through PostgreSQL's own log, so neither the agent nor the registry has to run.
+
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::{env, fs, io};
+
+use anyhow::{Context, bail, ensure};
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use reeve_database::marks::{EMERGENCY_REASON, EMERGENCY_SESSION, SUPERUSER};
+use reeve_database::server::settings::SessionSettings;
+
+use super::binaries;
+use super::os_user::{OsUser, user_of};
+
+/// In characters.
+const REASON_MAX: usize = 500;
+/// PostgreSQL cuts an `application_name` after this many bytes.
+const APPLICATION_NAME_MAX: usize = 63;
+
+/// Where the instance is, from the agent's configuration.
+pub struct Instance<'a> {
+    pub bin_dir: Option<&'a Path>,
+    pub data_dir: &'a Path,
+    pub socket_dir: &'a Path,
+    pub port: u16,
+    pub run_as: Option<&'a str>,
+}
+
+/// Checks a reason, and returns it without the space around it.
+pub fn parse_reason(text: &str) -> Result<String, String> {
+    let reason = text.trim();
+    match reason.chars().count() {
+        0 => Err("say why you need a superuser; the audit log keeps the reason".to_owned()),
+        1..=REASON_MAX if !reason.contains(char::is_control) => Ok(reason.to_owned()),
+        _ => Err(format!("must be one line of at most {REASON_MAX} characters")),
+    }
+}
+
+/// The person who runs this process: the user who called sudo, or who logged in to the machine.
+pub fn person() -> String {
+    let by_sudo = env::var("SUDO_USER").ok();
+    let by_sudo = by_sudo.filter(|user| !["", "root"].contains(&user.as_str()));
+    by_sudo.unwrap_or_else(|| {
+        // The kernel keeps it through `su` and nested uses of sudo. The highest number means that there was no login.
+        let logged_in = fs::read_to_string("/proc/self/loginuid").unwrap_or_default();
+        let logged_in = logged_in.trim().parse().ok().filter(|uid| *uid != u32::MAX);
+        let uid = logged_in.unwrap_or_else(|| rustix::process::getuid().as_raw());
+        user_of(uid).unwrap_or_else(|_| format!("uid-{uid}"))
+    })
+}
+
+/// Writes the reason to PostgreSQL's log, and returns the command that opens the person's session.
+pub async fn prepare(
+    instance: &Instance<'_>,
+    database: &str,
+    person: &str,
+    reason: &str,
+) -> anyhow::Result<Command> {
+    let version = data_version(instance.data_dir)?;
+    let program = binaries::find(instance.bin_dir, Some(&version))
+        .await?
+        .join("psql");
+    let owner = OsUser::find(instance.run_as)?;
+    // The agent's settings keep the group's timeouts and the tenant's search path away from a superuser.
+    let settings = SessionSettings::superuser(version.parse().unwrap_or_default()).with([
+        ("log_statement", "all"),
+        ("client_min_messages", "notice"),
+        ("idle_in_transaction_session_timeout", "10min"),
+    ]);
+    let psql = || {
+        let mut command = Command::new(&program);
+        if let Some((uid, gid)) = owner.ids {
+            // That user may not read root's home, where libpq looks for its files.
+            command.uid(uid).gid(gid).env_remove("HOME");
+        }
+        // A variable such as PGSERVICE or PGHOSTADDR would lead to another server.
+        for (name, _) in env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"PG")) {
+            command.env_remove(name);
+        }
+        command
+            .arg("--no-psqlrc")
+            .env("PGHOST", instance.socket_dir)
+            .env("PGPORT", instance.port.to_string())
+            .env("PGUSER", SUPERUSER)
+            .env("PGDATABASE", database)
+            .env("PGAPPNAME", application_name(person))
+            .env("PGOPTIONS", settings.text())
+            // The history would keep tenants' values on disk.
+            .env("PSQL_HISTORY", "/dev/null");
+        command
+    };
+    let logged = psql()
+        .args([
+            "--no-password",
+            "--command",
+            &format!("{EMERGENCY_REASON}{reason}"),
+        ])
+        .env("PGCLIENTENCODING", "UTF8")
+        .env("PGCONNECT_TIMEOUT", "30")
+        .current_dir("/")
+        .stdin(Stdio::null())
+        .output()
+        .with_context(|| format!("cannot run {}", program.display()))?;
+    ensure!(
+        logged.status.success(),
+        "cannot open the database {database}. PostgreSQL must be running on this host, and have that database\n{}",
+        String::from_utf8_lossy(&logged.stderr).trim_end()
+    );
+    Ok(psql())
+}
+
+fn data_version(data_dir: &Path) -> anyhow::Result<String> {
+    let folder = data_dir.display();
+    match fs::read_to_string(data_dir.join("PG_VERSION")) {
+        Ok(version) => Ok(version.trim().to_owned()),
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+            bail!("you may not read {folder}; run this command with sudo")
+        }
+        Err(error) => Err(error).with_context(|| format!("{folder} holds no PostgreSQL instance")),
+    }
+}
+
+fn application_name(person: &str) -> String {
+    // Usual names stay readable in pg_stat_activity, and take less room.
+    const ENCODED: &percent_encoding::AsciiSet = &NON_ALPHANUMERIC
+        .remove(b'.')
+        .remove(b'-')
+        .remove(b'_')
+        .remove(b'@');
+    let mut name = format!("{EMERGENCY_SESSION}{}", utf8_percent_encode(person, ENCODED));
+    name.truncate(APPLICATION_NAME_MAX);
+    name
+}
+
+/// The person that a session's `application_name` names, if `prepare` chose it.
+pub(crate) fn user_in(application_name: &str) -> Option<String> {
+    let encoded = application_name.strip_prefix(EMERGENCY_SESSION)?;
+    let user = percent_decode_str(encoded).decode_utf8_lossy();
+    (!user.is_empty()).then(|| user.into_owned())
+}
+
+/// The reason, if this query is the comment that `prepare` sends. SQL after a line break makes it an ordinary query.
+pub(crate) fn reason_in(query: &str) -> Option<String> {
+    let rest = query.strip_prefix(EMERGENCY_REASON)?;
+    parse_reason(rest).ok().filter(|reason| reason == rest)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_survives_the_application_name() {
+        for person in ["ann", "ann.le@example.org", "CORP\\ann le", "ngọc"] {
+            let name = application_name(person);
+            assert!(name.is_ascii() && !name.contains(' '), "{name}");
+            assert_eq!(user_in(&name).as_deref(), Some(person));
+        }
+        assert_eq!(user_in("psql"), None);
+        assert_eq!(user_in(EMERGENCY_SESSION), None);
+    }
+
+    #[test]
+    fn a_reason_is_one_line_and_cannot_hide_a_statement() {
+        let query = |rest: &str| reason_in(&format!("{EMERGENCY_REASON}{rest}"));
+        assert_eq!(query("sự cố 'A'; 4411").as_deref(), Some("sự cố 'A'; 4411"));
+        for rest in [
+            "x\nDROP TABLE a",
+            "x\rDROP TABLE a",
+            "\nDROP TABLE a",
+            " ",
+            &"x".repeat(501),
+        ] {
+            assert_eq!(query(rest), None, "{rest:?}");
+        }
+    }
+}

@@ -428,6 +428,8 @@ impl Link {
                 vec![store_check::CAPABILITY.to_owned()],
                 replication::capabilities(),
                 vec![reeve_domain::usage::CAPABILITY.to_owned()],
+                vec![reeve_domain::usage::DIAGNOSIS_CAPABILITY.to_owned()],
+                vec![reeve_domain::usage::history::CAPABILITY.to_owned()],
                 vec![reeve_domain::integrity::CAPABILITY.to_owned()],
                 vec![reeve_domain::audit_store::alerts::CAPABILITY.to_owned()],
                 vec![reeve_domain::keys::CAPABILITY.to_owned()],

@@ -30,7 +30,7 @@ pub(super) async fn answer(hosting: &Hosting, question: &ActivityQuestion) -> Me
             0 => activity(hosting.server(), &tenant, hosting.mode() == Mode::Primary)
                 .await
                 .map_err(|error| error.to_string()),
-            pid => signal(hosting.server(), &tenant, pid, question.terminate).await,
+            _ => signal(hosting.server(), &tenant, question).await,
         }
     };
     let answered = tokio::time::timeout(TIMEOUT, work).await;

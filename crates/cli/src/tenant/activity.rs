@@ -1,4 +1,4 @@
-//! `reeve tenant activity`: shows a tenant's sessions and slowest statements, or cancels one.
+//! `reeve tenant activity`: shows a tenant's sessions, slowest statements and largest tables, or signals a session.
 
 use clap::{ArgGroup, Args};
 use reeve_client::v1;
@@ -15,7 +15,7 @@ const HELP: &str = "Examples:
 
 Statements are shown without literals and comments. --cancel and --terminate are written to the audit log.";
 
-/// Show a tenant's sessions, blockers and slowest statements, or cancel one
+/// Show a tenant's sessions, slowest statements and largest tables, or cancel a statement
 #[derive(Debug, Args)]
 #[command(after_help = HELP, group = ArgGroup::new("signal").args(["cancel", "terminate"]))]
 pub struct Activity {
@@ -70,6 +70,7 @@ pub async fn run(args: Activity, session: &Session) -> Result<(), Failure> {
         pid,
         member: signalled.member,
         terminate: signalled.terminated,
+        ..Default::default()
     };
     let answer = session
         .api()?

@@ -1,12 +1,13 @@
-//! Lists one tenant's sessions and slowest statements, and signals one of its sessions.
+//! Lists one tenant's sessions, slowest statements and largest tables, and signals one of its sessions.
 
 use std::time::Duration;
 
 use reeve_domain::TenantId;
-use reeve_proto::v1::{DatabaseSession, MemberActivity, StatementStatistics};
+use reeve_proto::convert::time;
+use reeve_proto::v1::{ActivityQuestion, DatabaseSession, MemberActivity, StatementStatistics};
 use sqlx::Row;
 
-use super::unsigned;
+use super::{tables, unsigned};
 use crate::error::Error;
 use crate::redact;
 use crate::server::Server;
@@ -23,8 +24,11 @@ const SESSIONS: &str = "
         coalesce(state, ''), coalesce(wait_event_type || ':' || wait_event, ''),
         (extract(epoch FROM clock_timestamp() - xact_start) * 1000)::bigint,
         coalesce(extract(epoch FROM clock_timestamp() - state_change) * 1000, 0)::bigint, blockers,
-        CASE WHEN usename IS NULL OR left(usename, 14) = datname THEN coalesce(query, '') ELSE '' END, count(*) OVER ()
-    FROM s ORDER BY pid IN (SELECT unnest(blockers) FROM s) DESC, blockers = '{}', xact_start NULLS LAST, pid LIMIT 200";
+        CASE WHEN usename IS NULL OR left(usename, 14) = datname THEN coalesce(query, '') ELSE '' END, count(*) OVER (),
+        (extract(epoch FROM backend_start) * 1000000)::bigint, (extract(epoch FROM query_start) * 1000000)::bigint,
+        coalesce(usename ~ $2, false)
+    FROM s ORDER BY CASE WHEN blockers <> '{}' THEN 2 WHEN pid IN (SELECT unnest(blockers) FROM s) THEN 1 ELSE 3 END,
+        xact_start NULLS LAST, pid LIMIT 200";
 
 /// Of the tenant's services. Its two logins run the same statements in turn, so their rows are added up.
 const STATEMENTS: &str = "
@@ -45,23 +49,39 @@ const NOT_LOADED: &str = "PostgreSQL runs without pg_stat_statements. \
 const NOT_PROVIDED: &str = "at the provider, add pg_stat_statements to shared_preload_libraries, \
     and run CREATE EXTENSION pg_stat_statements in the database postgres";
 
-/// A migration's session is not signalled: its operation would only try again.
-const SIGNAL: &str = "SELECT CASE WHEN $3 THEN pg_terminate_backend(pid) WHEN state = 'active' THEN pg_cancel_backend(pid) \
-    ELSE false END FROM pg_stat_activity WHERE pid = $2 AND datname = $1 AND usename IN ($1 || '_a', $1 || '_b')";
+/// NULL if the session has begun another statement.
+const SIGNAL: &str = "
+    SELECT CASE WHEN $6::bigint IS NOT NULL AND (extract(epoch FROM query_start) * 1000000)::bigint IS DISTINCT FROM $6 THEN NULL
+        WHEN $4 THEN pg_terminate_backend(pid) WHEN state = 'active' THEN pg_cancel_backend(pid) ELSE false END
+    FROM pg_stat_activity WHERE datname = $1 AND usename ~ $2 AND pid = $3
+        AND ($5::bigint IS NULL OR (extract(epoch FROM backend_start) * 1000000)::bigint = $5)";
 
-/// The tenant's sessions and slowest statements, without their values.
+/// Matches the services' two logins and personal logins. A migration's operation would only try again.
+fn cancellable_roles(tenant: &TenantId) -> String {
+    format!("^{tenant}_(a|b|r[ow][0-9a-f]+)$")
+}
+
+/// The tenant's sessions and slowest statements without their values, and on a primary its largest tables.
 pub async fn activity(server: &Server, tenant: &TenantId, is_primary: bool) -> Result<MemberActivity, Error> {
     let mut activity = MemberActivity::default();
     let sessions = sqlx::query(SESSIONS)
         .bind(tenant.as_str())
+        .bind(cancellable_roles(tenant))
         .fetch_all(server)
         .await?;
     // If its catalog is locked, the names that are known already have to do.
-    let names =
-        async { Ok::<_, Error>(redact::catalog_names(&mut server.control(tenant.as_str()).await?).await?) };
     let known = server.names();
-    if let Ok(Ok(names)) = tokio::time::timeout(NAMES_TIMEOUT, names).await {
-        known.add(names);
+    let open = async {
+        let mut session = server.control(tenant.as_str()).await?;
+        known.add(redact::catalog_names(&mut session).await?);
+        Ok::<_, Error>(session)
+    };
+    let session = match tokio::time::timeout(NAMES_TIMEOUT, open).await {
+        Ok(opened) => opened.map_err(|error| error.to_string()),
+        Err(_) => Err(tables::CATALOG_TIMED_OUT.to_owned()),
+    };
+    if is_primary {
+        activity.largest_tables = Some(tables::largest(session).await);
     }
     let redact =
         |text: &str| known.with(|known| reeve_schema::redact(text, |token| known.allows_token(token)));
@@ -79,6 +99,9 @@ pub async fn activity(server: &Server, tenant: &TenantId, is_primary: bool) -> R
             state_ms: unsigned(row.try_get(7)?),
             blocked_by: blockers.into_iter().map(i32::unsigned_abs).collect(),
             statement: redact(&row.try_get::<String, _>(9)?),
+            start_time: row.try_get::<Option<i64>, _>(11)?.map(time::from_micros),
+            statement_start_time: row.try_get::<Option<i64>, _>(12)?.map(time::from_micros),
+            cancellable: row.try_get(13)?,
         });
     }
     match statements(server, tenant, is_primary, &redact).await {
@@ -142,22 +165,32 @@ async fn statements(
 pub async fn signal(
     server: &Server,
     tenant: &TenantId,
-    pid: u32,
-    terminate: bool,
+    question: &ActivityQuestion,
 ) -> Result<MemberActivity, String> {
+    let (pid, terminate) = (question.cancel_pid, question.terminate);
+    // A time that is not valid matches no session.
+    let [session_start, statement_start] = [question.session_start_time, question.statement_start_time]
+        .map(|start| start.map(|start| time::micros(&start).unwrap_or(-1)));
     let query = sqlx::query_scalar(SIGNAL)
         .bind(tenant.as_str())
+        .bind(cancellable_roles(tenant))
         .bind(i64::from(pid))
-        .bind(terminate);
-    let signalled: Option<bool> = query
+        .bind(terminate)
+        .bind(session_start)
+        .bind(statement_start);
+    let signalled: Option<Option<bool>> = query
         .fetch_optional(server)
         .await
         .map_err(|error| Error::from(error).to_string())?;
     match signalled {
-        Some(true) => Ok(MemberActivity::default()),
-        Some(false) if !terminate => Err(format!(
+        Some(Some(true)) => Ok(MemberActivity::default()),
+        Some(None) => Err(format!("that statement of session {pid} has already ended")),
+        None if session_start.is_some() => Err(format!("session {pid} has already ended")),
+        Some(Some(false)) if !terminate => Err(format!(
             "session {pid} runs no statement, so only --terminate can end its transaction"
         )),
-        _ => Err(format!("the tenant's services have no session {pid}")),
+        _ => Err(format!(
+            "the tenant's services and personal logins have no session {pid}"
+        )),
     }
 }

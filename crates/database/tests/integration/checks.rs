@@ -12,6 +12,7 @@ use reeve_database::{Capability, logins, roles, statistics};
 use reeve_domain::health::DatabaseMeasurements;
 use reeve_domain::isolation::{ObservedFinding, Rule};
 use reeve_domain::login::Access;
+use reeve_proto::v1::ActivityQuestion;
 use sha2::{Digest, Sha256};
 
 use crate::fixture::{Postgres, run};
@@ -19,7 +20,8 @@ use crate::logins::wanted;
 
 as_both_accounts!(
     isolation_checks_report_what_is_open_or_not_checked,
-    a_tenants_load_is_measured
+    a_tenants_load_is_measured,
+    the_largest_tables_are_listed_while_one_is_locked
 );
 
 async fn isolation_checks_report_what_is_open_or_not_checked(postgres: &Postgres) {
@@ -121,9 +123,24 @@ async fn a_tenants_load_is_measured(postgres: &Postgres) {
         .sessions
         .iter()
         .find(|one| one.role == tenant.login().as_str());
-    activity::signal(server, id, own.unwrap().pid, true)
-        .await
-        .unwrap();
+    let own = own.unwrap();
+    assert!(own.cancellable);
+    let exact = ActivityQuestion {
+        cancel_pid: own.pid,
+        terminate: true,
+        session_start_time: own.start_time,
+        statement_start_time: own.statement_start_time,
+        ..Default::default()
+    };
+    // What a caller sends who saw an earlier session with this pid, or an earlier statement.
+    let (mut earlier_session, mut earlier_statement) = (exact.clone(), exact.clone());
+    earlier_session.session_start_time.as_mut().unwrap().seconds -= 1;
+    earlier_statement.statement_start_time.as_mut().unwrap().seconds -= 1;
+    for stale in [earlier_session, earlier_statement] {
+        let why = activity::signal(server, id, &stale).await.unwrap_err();
+        assert!(why.contains("has already ended"), "{why}");
+    }
+    activity::signal(server, id, &exact).await.unwrap();
     assert!(run(&mut session, "SELECT pg_sleep(5)::text").await.is_err());
 
     let relations = integrity::list(server, id.as_str()).await.unwrap();
@@ -136,6 +153,36 @@ async fn a_tenants_load_is_measured(postgres: &Postgres) {
     let checked = amcheck::run(server, id.as_str(), &own, u64::MAX, &mut failed).await;
     postgres.needs(Capability::UntrustedExtensions, checked);
     assert!(failed.is_empty(), "{failed:?}");
+}
+
+async fn the_largest_tables_are_listed_while_one_is_locked(postgres: &Postgres) {
+    let server = &postgres.server;
+    let id = &postgres.tenant().await.spec.id;
+    let mut session = server.control(id.as_str()).await.unwrap();
+    let create = "CREATE TABLE public.\"Locked\" AS SELECT generate_series(1, 5000) AS n; \
+        ANALYZE public.\"Locked\"; \
+        CREATE TABLE public.visit (n int) PARTITION BY RANGE (n); \
+        CREATE TABLE public.visit_1 PARTITION OF public.visit FOR VALUES FROM (0) TO (10000); \
+        CREATE TABLE public.visit_2 PARTITION OF public.visit DEFAULT; \
+        INSERT INTO public.visit SELECT generate_series(1, 20000)";
+    for sql in [create, "BEGIN; LOCK public.\"Locked\""] {
+        sqlx::raw_sql(sql).execute(&mut session).await.unwrap();
+    }
+    let seen = activity::activity(server, id, true).await.unwrap();
+    let largest = seen.largest_tables.unwrap();
+    let listed: Vec<_> = largest
+        .tables
+        .iter()
+        .map(|table| (table.name.as_str(), table.size_is_estimate))
+        .collect();
+    assert_eq!(
+        listed,
+        [("public.visit", false), ("public.\"Locked\"", true)],
+        "{largest:?}"
+    );
+    assert!(largest.tables[0].size_bytes > 20_000 * 32 && largest.tables[1].size_bytes > 5_000 * 32);
+    assert_eq!(largest.tables[1].estimated_rows, Some(5_000));
+    assert!(!seen.sessions.is_empty() && seen.sessions.iter().all(|admin| !admin.cancellable));
 }
 
 fn subjects(findings: Vec<ObservedFinding>) -> BTreeSet<String> {

@@ -3,8 +3,10 @@
 //! Measurements stay in the leader's memory. Only a tenant's limits and a group's shortage are in State.
 
 pub mod alerts;
+pub mod average;
 pub mod copies;
 pub mod disk;
+pub mod history;
 pub mod limits;
 pub mod shortage;
 pub mod top;
@@ -23,6 +25,8 @@ use crate::version::RELEASE_0_2;
 
 /// What an agent lists with its steps if it reports usage, answers questions about sessions and applies limits.
 pub const CAPABILITY: &str = "usage";
+/// What an agent lists if it reports the largest tables, and checks a session's start times before it signals it.
+pub const DIAGNOSIS_CAPABILITY: &str = "diagnosis";
 /// An older report counts as missing.
 const FRESH_MS: u64 = 30_000;
 
@@ -130,7 +134,7 @@ impl Reports {
 }
 
 /// A size for messages, in the largest unit that keeps it above one.
-fn size_text(bytes: u64) -> String {
+pub(crate) fn size_text(bytes: u64) -> String {
     let (unit, shift) = match bytes.checked_ilog2().unwrap_or(0) {
         40.. => ("TiB", 40),
         30..40 => ("GiB", 30),

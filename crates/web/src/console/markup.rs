@@ -169,6 +169,41 @@ pub fn command(words: &[String]) -> Markup {
     styled("pre", "command", &line)
 }
 
+/// Lines of source code to copy.
+pub fn snippet(source: &str) -> Markup {
+    styled("pre", "command", source)
+}
+
+#[derive(Template)]
+#[template(
+    ext = "html",
+    source = r#"<details class="expandable"><summary>{{ title }}</summary>{{ body }}</details>"#
+)]
+struct Expandable<'a> {
+    title: &'a str,
+    body: Markup,
+}
+
+/// A title that shows its body when it is clicked.
+pub fn expandable(title: impl AsRef<str>, body: Markup) -> Markup {
+    Markup::of(&Expandable {
+        title: title.as_ref(),
+        body,
+    })
+}
+
+#[derive(Template)]
+#[template(ext = "html", source = r#"<div id="{{ id }}">{{ body }}</div>"#)]
+struct LinkTarget {
+    id: &'static str,
+    body: Markup,
+}
+
+/// A part of a page to which a link that ends in `#id` scrolls.
+pub fn link_target(id: &'static str, body: Markup) -> Markup {
+    Markup::of(&LinkTarget { id, body })
+}
+
 #[derive(Template)]
 #[template(
     ext = "html",
@@ -322,7 +357,8 @@ pub fn table<const N: usize>(
     }
 }
 
-fn table_of(headings: Vec<String>, rows: Vec<Vec<Markup>>) -> Markup {
+/// A table whose columns are known only at run time.
+pub fn table_of(headings: Vec<String>, rows: Vec<Vec<Markup>>) -> Markup {
     let rows = rows
         .into_iter()
         .map(|row| labelled(headings.iter().cloned().zip(row)))

@@ -26,6 +26,13 @@ pub(super) fn specs() -> Vec<RpcSpec> {
             ],
         },
         RpcSpec {
+            call: "UsageService/GetLoadHistory",
+            who: Caller::Admin,
+            base: json!({"tenant": "nobody"}),
+            ends: BaselineOutcome::Refused(Reason::TenantNotFound),
+            fields: vec![("tenant", NEVER), ("group", EMPTY_OR_NOT)],
+        },
+        RpcSpec {
             call: "UsageService/GetActivity",
             who: Caller::Admin,
             base: json!({"tenant": "nobody"}),
@@ -42,6 +49,8 @@ pub(super) fn specs() -> Vec<RpcSpec> {
                 ("pid", FieldKind::Number(|pid| pid > 0)),
                 ("member", EMPTY_OR_NOT),
                 ("terminate", ANY),
+                ("session_start_time", FieldKind::Length(backups::is_time)),
+                ("statement_start_time", FieldKind::Length(backups::is_time)),
             ],
         },
         RpcSpec {
@@ -86,7 +95,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
             base: json!({}),
             ends: BaselineOutcome::Done,
             // The leader's memory: what cannot be read is left out.
-            fields: vec![("report.*", ANY), ("answers{}", ANY)],
+            fields: vec![("report.*", ANY), ("answers{}", ANY), ("absent_tenants[]", ANY)],
         },
     ]
 }

@@ -3,7 +3,8 @@
 use reeve_client::v1;
 use serde::Serialize;
 
-use crate::output::{Page, Show, col, cut, rough, spare, table, wide};
+use super::slow_statements::SlowLog;
+use crate::output::{Page, Show, bytes, col, cut, rough, spare, table, wide};
 
 #[derive(Debug, Default, Serialize)]
 pub struct Activity {
@@ -11,6 +12,11 @@ pub struct Activity {
     /// Including those that are not listed.
     pub session_count: u32,
     pub statements: Vec<Statement>,
+    /// The largest, from the primary.
+    pub tables: Vec<Table>,
+    /// Only if the group logs slow statements.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub slow_log: Option<SlowLog>,
     /// What is missing, and why.
     pub not_checked: Vec<String>,
 }
@@ -41,9 +47,20 @@ pub struct Statement {
     pub rows: u64,
 }
 
+#[derive(Debug, Serialize)]
+pub struct Table {
+    pub name: String,
+    pub size_bytes: u64,
+    pub size_is_estimate: bool,
+    pub estimated_rows: Option<u64>,
+}
+
 impl From<Vec<v1::MemberActivity>> for Activity {
     fn from(members: Vec<v1::MemberActivity>) -> Activity {
-        let mut all = Activity::default();
+        let mut all = Activity {
+            slow_log: SlowLog::of(&members),
+            ..Activity::default()
+        };
         for one in members {
             let member = one.member;
             all.session_count += one.session_count;
@@ -71,7 +88,18 @@ impl From<Vec<v1::MemberActivity>> for Activity {
                     max_ms: statement.max_ms,
                     rows: statement.rows,
                 }));
-            for (what, why) in [("sessions", one.error), ("statements", one.statements_error)] {
+            let largest = one.largest_tables.unwrap_or_default();
+            all.tables.extend(largest.tables.into_iter().map(|table| Table {
+                name: table.name,
+                size_bytes: table.size_bytes,
+                size_is_estimate: table.size_is_estimate,
+                estimated_rows: table.estimated_rows,
+            }));
+            for (what, why) in [
+                ("sessions", one.error),
+                ("statements", one.statements_error),
+                ("tables", largest.not_checked),
+            ] {
                 all.not_checked
                     .extend((!why.is_empty()).then(|| format!("{what} on {member}: {why}")));
             }
@@ -145,9 +173,26 @@ impl Show for Activity {
         if !self.statements.is_empty() {
             page = page.and(table(head, self.statements.iter().map(statement)).under("Slowest statements"));
         }
+        if let Some(log) = &self.slow_log {
+            page = page.and(log.page());
+        }
+        if !self.tables.is_empty() {
+            let head = [col("SIZE"), col("ESTIMATED ROWS"), cut("TABLE")];
+            page = page.and(table(head, self.tables.iter().map(table_row)).under("Largest tables"));
+        }
         let missing = self.not_checked.iter().map(|what| format!("not checked: {what}"));
         missing.fold(page, |page, line| page.and(Page::sentences(line)))
     }
+}
+
+fn table_row(table: &Table) -> Vec<String> {
+    let about = if table.size_is_estimate { "about " } else { "" };
+    let rows = table.estimated_rows.map(|rows| rows.to_string());
+    vec![
+        format!("{about}{}", bytes(table.size_bytes)),
+        rows.unwrap_or_default(),
+        table.name.clone(),
+    ]
 }
 
 fn time(ms: f64) -> String {

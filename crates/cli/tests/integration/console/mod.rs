@@ -1,7 +1,9 @@
 //! The web console against a real fleet: most of it over plain HTTP, and what needs a browser in Chromium.
 
+mod alerts;
 mod approvals;
 mod chromium;
+mod diagnose;
 pub(crate) mod person;
 mod story;
 
@@ -379,7 +381,7 @@ async fn restores_moves_and_deletes(admin: &Person<'_>) -> Result<()> {
     let backup = find(&page, "restore\\?backup=(\\w+)")?;
     app.sql("cho-ray", "INSERT INTO patient (name) VALUES ('later')")
         .await?;
-    admin
+    let restore = admin
         .changes(
             "/tenants/cho-ray/restore",
             &[("backup", &backup)],
@@ -389,6 +391,16 @@ async fn restores_moves_and_deletes(admin: &Person<'_>) -> Result<()> {
         .await?;
     app.expect_sql("cho-ray", "SELECT count(*) FROM patient", "0")
         .await?;
+    let undo = find(&restore, "href=\"([^\"]*)\">Undo this restore")?;
+    let page = admin.sees("/tenants/cho-ray", 200, &[]).await?;
+    ensure!(find(&page, "href=\"([^\"]*)\">Undo the last restore")? == undo);
+    admin
+        .changes(&undo, &[], "cho-ray", &["reeve restore undo cho-ray"])
+        .await?;
+    app.expect_sql("cho-ray", "SELECT count(*) FROM patient", "1")
+        .await?;
+    // Following the old link again would undo the undo.
+    admin.sees(&undo, 409, &["out of date"]).await?;
     admin
         .changes(
             "/tenants/cho-ray/restore",

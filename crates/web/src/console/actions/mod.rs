@@ -2,11 +2,13 @@
 //! change itself. A destructive one also needs a name typed.
 
 mod access;
+mod alert;
 mod approval;
 mod group;
 mod moving;
 mod restore;
 mod rollout;
+mod session;
 mod stream;
 mod tenant;
 mod tenant_edit;
@@ -51,6 +53,21 @@ pub(super) fn all() -> Vec<ChangeRoute> {
             Action::DeleteTenant,
             &restore::Restore,
         ),
+        route(
+            "/tenants/{tenant}/undo-restore",
+            Action::DeleteTenant,
+            &restore::Undo,
+        ),
+        route(
+            "/tenants/{tenant}/cancel-statement",
+            Action::ChangeTenant,
+            &session::Signal::Cancel,
+        ),
+        route(
+            "/tenants/{tenant}/end-session",
+            Action::ChangeTenant,
+            &session::Signal::End,
+        ),
         route("/tenants/{tenant}/delete", Action::DeleteTenant, &tenant::Delete),
         route(
             "/groups/{group}/switchover",
@@ -91,6 +108,16 @@ pub(super) fn all() -> Vec<ChangeRoute> {
             "/streams/{stream}/rm",
             Action::ChangeTenant,
             &stream::Manage::Delete,
+        ),
+        route(
+            "/alerts/{alert}/acknowledge",
+            Action::ChangeAlert,
+            &alert::Acknowledge::Add,
+        ),
+        route(
+            "/alerts/{alert}/unacknowledge",
+            Action::ChangeAlert,
+            &alert::Acknowledge::Undo,
         ),
         route(
             "/approvals/{approval}/approve",

@@ -1,4 +1,4 @@
-//! Restores a tenant from a backup or to a point in time, in place or into a new tenant.
+//! Restores a tenant from a backup or to a point in time, in place or into a new tenant, and undoes a restore.
 
 use reeve_domain::group::features::Feature;
 use reeve_proto::convert::time;
@@ -125,6 +125,52 @@ impl Change for Restore {
             ]),
         };
         Ok(Outcome::of_operation(visit, command, operation).with_fact(visit.t("Restores"), restored))
+    }
+}
+
+/// Brings back the database that the last restore replaced.
+pub(super) struct Undo;
+
+#[tonic::async_trait]
+impl Change for Undo {
+    async fn dialog(&self, visit: &Visit) -> Result<Dialog, Status> {
+        let tenant = tenant::get(visit).await?;
+        let list = backups::list(visit, &tenant.id).await?;
+        let Some(kept) = backups::last_replaced(&list) else {
+            let why = visit.t("No replaced database is kept. Restore a backup instead.");
+            return Err(Status::failed_precondition(why));
+        };
+        let effect = visit.fill(
+            "The database that was replaced at {} comes back, and the tenant's sessions end. What was written since then is not in it. The current database is kept for a while, so a second undo returns to it.",
+            &[&format::utc(kept.replace_time.unwrap_or_default())],
+        );
+        let title = visit.fill("Undo the restore of {}", &[&tenant.slug]);
+        Ok(Dialog {
+            name_to_type: Some(tenant.slug.clone()),
+            // After another restore or undo, this form would bring back a different database.
+            subject: kept.name.clone(),
+            ..about(&tenant, title, effect, visit.t("Undo the restore"))
+        })
+    }
+
+    async fn call(&self, visit: &Visit, attempt: Attempt) -> Result<Outcome, Status> {
+        let slug = attempt.confirm;
+        let command = arguments(&["restore", "undo", &slug], &[("--confirm", &slug)]);
+        let request = v1::UndoRestoreRequest {
+            request_id: attempt.request_id,
+            // Links to this form name the tenant by its id.
+            tenant: visit.target().to_owned(),
+            confirm: slug,
+            validate_only: attempt.validate_only,
+            ..Default::default()
+        };
+        let mut client = BackupServiceClient::new(visit.channel());
+        let response = client.undo_restore(visit.change_with_reason(request)).await?;
+        Ok(Outcome::of_operation(
+            visit,
+            command,
+            response.into_inner().operation,
+        ))
     }
 }
 

@@ -22,6 +22,8 @@ function update(current, next) {
     current.replaceWith(next);
     return;
   }
+  // What the person has expanded stays so.
+  if (current instanceof HTMLDetailsElement) next.toggleAttribute("open", current.open);
   for (const name of current.getAttributeNames()) {
     if (!next.hasAttribute(name)) current.removeAttribute(name);
   }

@@ -1,6 +1,8 @@
 //! What can be restored of one tenant: a timeline of its backups and of the times that its WAL archive covers.
 
+use reeve_domain::backup::kept_database;
 use reeve_domain::policy::Action;
+use reeve_domain::{OperationId, TenantId};
 use reeve_proto::v1;
 use reeve_proto::v1::backup::State;
 use reeve_proto::v1::backup_service_client::BackupServiceClient;
@@ -8,7 +10,7 @@ use tonic::Status;
 
 use crate::console::format::{self, path, with_query};
 use crate::console::markup::{
-    self, Markup, Timeline, Tone, badge, block, join, lines, message, muted, nothing, text,
+    self, Emphasis, Markup, Timeline, Tone, badge, block, join, lines, message, muted, nothing, text,
 };
 use crate::console::visit::{Visit, local, read};
 
@@ -24,6 +26,50 @@ pub async fn list(visit: &Visit, tenant: &str) -> Result<v1::ListBackupsResponse
         .list_backups(read(request))
         .await?
         .into_inner())
+}
+
+/// The database that an undo would bring back: the last that was replaced.
+pub fn last_replaced(list: &v1::ListBackupsResponse) -> Option<&v1::ReplacedDatabase> {
+    list.summary.as_ref()?.replaced.first()
+}
+
+/// Offers to undo the tenant's last restore. What a move has left on another group cannot be brought back this way.
+pub(super) fn undo_button(visit: &Visit, tenant: &v1::Tenant, list: &v1::ListBackupsResponse) -> Markup {
+    let is_here =
+        |kept: &&v1::ReplacedDatabase| tenant.placement.as_ref().is_some_and(|at| at.group == kept.group);
+    last_replaced(list).filter(is_here).map_or_else(nothing, |kept| {
+        offer_undo(visit, &tenant.id, kept, visit.t("Undo the last restore"))
+    })
+}
+
+/// Offers to undo a restore, as long as it is its tenant's last and the database that it replaced is kept.
+pub(super) async fn undo_button_of(visit: &Visit, operation: &v1::Operation) -> Markup {
+    let (Ok(tenant), Ok(id)) = (
+        TenantId::parse(&operation.tenant_id),
+        OperationId::parse(&operation.id),
+    ) else {
+        return nothing();
+    };
+    if (operation.kind(), operation.state()) != (v1::operation::Kind::Restore, v1::operation::State::Done) {
+        return nothing();
+    }
+    let list = list(visit, tenant.as_str()).await.unwrap_or_default();
+    let own = last_replaced(&list).filter(|kept| kept.name == kept_database(&tenant, &id));
+    own.map_or_else(nothing, |kept| {
+        offer_undo(visit, tenant.as_str(), kept, visit.t("Undo this restore"))
+    })
+}
+
+fn offer_undo(visit: &Visit, tenant_id: &str, kept: &v1::ReplacedDatabase, label: String) -> Markup {
+    if !visit.may(Action::DeleteTenant) {
+        return nothing();
+    }
+    let action = path(&["tenants", tenant_id, "undo-restore"]);
+    markup::button(
+        Emphasis::Plain,
+        with_query(&action, &[("subject", &kept.name)]),
+        label,
+    )
 }
 
 pub(super) fn restorable(visit: &Visit, list: &v1::ListBackupsResponse) -> Markup {

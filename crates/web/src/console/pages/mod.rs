@@ -1,10 +1,13 @@
 //! The pages that show the fleet, and the table that routes to them.
 
 mod access;
+pub(super) mod activity;
+pub(super) mod alerts;
 mod approvals;
 mod audit;
 pub(super) mod backups;
 mod compliance;
+mod connect;
 pub(super) mod external_server;
 pub(super) mod groups;
 mod integrity;
@@ -13,6 +16,9 @@ mod operations;
 mod overview;
 mod registry;
 pub(super) mod rollouts;
+mod runbooks;
+pub(super) mod sessions;
+mod slow_statements;
 pub(super) mod streams;
 pub(super) mod tenant;
 mod tenants;
@@ -41,6 +47,16 @@ pub(super) struct PageRoute {
 pub(super) fn all() -> Vec<PageRoute> {
     vec![
         page("/", Action::KnowSelf, |visit| Box::pin(overview::page(visit))).in_menu("Overview"),
+        page("/alerts", Action::ReadAlert, |visit| {
+            Box::pin(alerts::page(visit))
+        })
+        .in_menu("Alerts"),
+        page("/runbooks", Action::KnowSelf, |visit| {
+            Box::pin(async move { runbooks::page(visit) })
+        }),
+        page("/runbooks/{runbook}", Action::KnowSelf, |visit| {
+            Box::pin(async move { runbooks::page(visit) })
+        }),
         page("/tenants", Action::ReadTenant, |visit| {
             Box::pin(tenants::page(visit))
         })

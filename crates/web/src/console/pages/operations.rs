@@ -98,7 +98,11 @@ pub(super) fn rows(visit: &Visit, operations: &[v1::Operation], if_empty: String
 }
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
-    Ok(describe(visit, &get(visit, visit.target()).await?))
+    let operation = get(visit, visit.target()).await?;
+    Ok(Page {
+        buttons: super::backups::undo_button_of(visit, &operation).await,
+        ..describe(visit, &operation)
+    })
 }
 
 pub(super) async fn get(visit: &Visit, id: &str) -> Result<v1::Operation, Status> {

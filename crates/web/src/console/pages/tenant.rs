@@ -1,4 +1,4 @@
-//! One tenant: its health, load, domains, schema version, backups, operations and audit records.
+//! One tenant: its health, load, sessions, domains, schema version, backups, operations and audit records.
 //!
 //! Its settings are left out, because services may keep secrets in them.
 
@@ -11,7 +11,7 @@ use reeve_proto::v1::tenant_service_client::TenantServiceClient;
 use reeve_proto::v1::usage_service_client::UsageServiceClient;
 use tonic::Status;
 
-use super::{audit, backups, external_server, groups, moves, operations};
+use super::{activity, audit, backups, connect, external_server, groups, moves, operations};
 use crate::console::format::{self, path, with_query};
 use crate::console::markup::{
     self, Emphasis, Markup, Tone, badge, code, join, lines, link, message, nothing, text,
@@ -33,24 +33,33 @@ pub async fn get(visit: &Visit) -> Result<v1::Tenant, Status> {
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
     let tenant = get(visit).await?;
-    let (group, health, load, backups) = tokio::join!(
+    let (group, health, load, activity, backups) = tokio::join!(
         groups::of_tenant(visit, &tenant),
         health(visit, &tenant),
         load(visit, &tenant),
+        activity::sections(visit, &tenant),
         backups::list(visit, &tenant.id)
     );
     let mut body = notices(visit, &tenant);
+    body.push(super::alerts::of_tenant(visit, &tenant).await);
     if !tenant.current_operation.is_empty() && visit.may(Action::ReadOperation) {
         let running = operations::get(visit, &tenant.current_operation).await;
         body.extend(running.map(|operation| moves::section(visit, &operation)));
     }
     body.extend([
         markup::section(visit.t("Load"), nothing(), visit.checked(load)),
+        activity.sessions,
         markup::half_section(visit.t("Health"), nothing(), visit.checked(health)),
         markup::half_section(visit.t("Details"), nothing(), details(visit, &tenant, &group)),
+        activity.statements,
+        activity.slow_log,
+        activity.tables,
+        connect::section(visit, &tenant),
         markup::section(
             visit.t("What can be restored"),
-            nothing(),
+            backups
+                .as_ref()
+                .map_or_else(|_| nothing(), |list| backups::undo_button(visit, &tenant, list)),
             visit.checked(backups.map(|list| backups::restorable(visit, &list))),
         ),
     ]);
@@ -83,6 +92,12 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
         parent: link("/tenants", visit.t("Tenants")),
         subtitle: join([code(&tenant.slug), state_badge(visit, &tenant)]),
         buttons: buttons(visit, &tenant, &group),
+        // Each update asks the group's agents.
+        refresh_ms: if tenant.current_operation.is_empty() {
+            5_000
+        } else {
+            2_000
+        },
         ..Page::live(tenant.display_name.clone(), body)
     })
 }

@@ -11,7 +11,7 @@ use reeve_domain::group::features::{self, Feature};
 use reeve_domain::operation::{Goal, StepAssignee, Task};
 use reeve_domain::values::Name;
 use reeve_domain::{Command, State, TenantId, usage};
-use reeve_proto::convert::BadField;
+use reeve_proto::convert::{BadField, time};
 use reeve_proto::{error, v1};
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
@@ -21,6 +21,7 @@ use crate::api::context::HandlerContext;
 use crate::api::middleware::admission::AdmittedCall;
 use crate::api::request::{lookup, parse};
 use crate::api::status;
+use crate::controllers::wall;
 use crate::policy::{self, Intent};
 
 /// Agents call every second. A forwarded call has five in all.
@@ -43,17 +44,60 @@ pub(super) async fn get(
     let group = state
         .group(&tenant.placement.group)
         .map_err(|refusal| error::refusal(&refusal))?;
+    let liveness = ctx.node.liveness.own();
+    let slow_statement_ms = state.slow_statement_ms(&group.name);
     let mut answers = Vec::new();
     for member in group.servers(&state) {
         let question = v1::ActivityQuestion {
             tenant_id: tenant.id.to_string(),
             ..Default::default()
         };
-        answers.push(ask(ctx, call, member, question));
+        // A new leader has no heartbeats yet, so a missing one alone does not show that waiting is useless.
+        let is_silent = !liveness.hears(&member.name, wall())
+            && (liveness.agents.contains_key(&member.name) || state.is_silent(&member.name));
+        let is_primary = member.name == group.primary;
+        answers.push(async move {
+            if is_silent {
+                return v1::MemberActivity {
+                    member: member.name.to_string(),
+                    error: "its agent does not report".to_owned(),
+                    ..Default::default()
+                };
+            }
+            let mut activity = ask(ctx, call, member, question).await;
+            if is_primary && activity.error.is_empty() && activity.largest_tables.is_none() {
+                activity.largest_tables = Some(tables_not_checked(member));
+            }
+            if activity.error.is_empty() && activity.slow_log.is_none() {
+                activity.slow_log = slow_statement_ms.map(slow_log_not_checked);
+            }
+            activity
+        });
     }
     Ok(v1::GetActivityResponse {
         members: join_all(answers).await,
     })
+}
+
+/// For a member that does not log slow statements although its group does.
+fn slow_log_not_checked(threshold_ms: u32) -> v1::SlowStatementLog {
+    v1::SlowStatementLog {
+        threshold_ms,
+        not_checked: "its agent has not applied the threshold yet, or is too old for it".to_owned(),
+        ..Default::default()
+    }
+}
+
+/// Why the answer of a group's primary has no tables.
+fn tables_not_checked(primary: &Member) -> v1::LargestTables {
+    let why = match primary.facts.steps.contains(usage::DIAGNOSIS_CAPABILITY) {
+        true => "it does not run as the primary at the moment",
+        false => TOO_OLD,
+    };
+    v1::LargestTables {
+        not_checked: why.to_owned(),
+        ..Default::default()
+    }
 }
 
 pub(super) async fn cancel(
@@ -65,6 +109,15 @@ pub(super) async fn cancel(
     let named = parse::name_or_none("member", &wire.member)?;
     if wire.pid == 0 {
         return Err(BadField::new("pid", "is required").into());
+    }
+    let starts = [
+        ("session_start_time", wire.session_start_time),
+        ("statement_start_time", wire.statement_start_time),
+    ];
+    for (field, start) in starts {
+        if start.is_some_and(|start| time::micros(&start).is_none()) {
+            return Err(BadField::new(field, "is not a valid time").into());
+        }
     }
     let Some(state) = state_if_leader(ctx, call).await? else {
         // A second attempt could cancel the session's next statement.
@@ -80,6 +133,12 @@ pub(super) async fn cancel(
     let Some(member) = group.members.iter().find(|member| member.name == *name) else {
         return Err(BadField::new("member", format!("group {} has no member {name}", group.name)).into());
     };
+    // An older agent would ignore the times, and signal whichever session has the pid.
+    if let Some((field, _)) = starts.into_iter().find(|(_, start)| start.is_some())
+        && !member.facts.steps.contains(usage::DIAGNOSIS_CAPABILITY)
+    {
+        return Err(BadField::new(field, format!("{name}: {TOO_OLD}")).into());
+    }
 
     let verb = if wire.terminate { "terminate" } else { "cancel" };
     let record = AuditOnly {
@@ -95,6 +154,8 @@ pub(super) async fn cancel(
         tenant_id: tenant.id.to_string(),
         cancel_pid: wire.pid,
         terminate: wire.terminate,
+        session_start_time: wire.session_start_time,
+        statement_start_time: wire.statement_start_time,
         ..Default::default()
     };
     let answer = ask(ctx, call, member, question).await;

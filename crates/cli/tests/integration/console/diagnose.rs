@@ -1,0 +1,181 @@
+//! A tenant's page shows who blocks whom, and frees the tenant.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail, ensure};
+use reeve_local::console::{self, Console};
+use reeve_local::{Fleet, until};
+use sqlx::PgPool;
+use tokio::task::JoinHandle;
+
+use super::chromium;
+use super::person::{Person, find, text};
+use crate::migrations::fixture::{Channel, PATIENT, TIMEOUT};
+
+const PAGE: &str = "/tenants/cho-ray";
+const LOCK: &str = "SELECT pg_backend_pid() FROM patient WHERE name = 'Secret' FOR UPDATE";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_blocked_tenant_is_found_and_freed_in_four_clicks() -> Result<()> {
+    let fleet = Fleet::builder().nodes(1).regions(["vn"]).direct().start().await?;
+    let app = clinic(&fleet).await?;
+    app.expect("tenant set cho-ray --display-name Chợ-Rẫy", 0, &[])?;
+    let pool = app.pool("cho-ray").await?;
+    let mut idle = pool.begin().await?;
+    let blocker: i32 = sqlx::query_scalar(LOCK).fetch_one(&mut *idle).await?;
+    // The second waits behind the first.
+    let mut waiters = vec![update(&pool), update(&pool)];
+    wait_for_waiters(&app, 2).await?;
+
+    let node = fleet.node(1)?;
+    chromium::run("diagnose.js", async |request: &str| {
+        if let Some(command) = request.strip_prefix("reeve ") {
+            return app.expect(command, 0, &[]).map(|_| String::new());
+        }
+        Ok(match request {
+            "sign-in link" => node.web_url() + &console::sign_in_path(node, fleet.admin()).await?,
+            "blocker" => blocker.to_string(),
+            "is blocked" => waiters.iter().all(|one| !one.is_finished()).to_string(),
+            "wait until freed" => {
+                for waiter in waiters.drain(..) {
+                    ensure!(tokio::time::timeout(TIMEOUT, waiter).await??? == 1);
+                }
+                String::new()
+            }
+            other => bail!("unknown request {other}"),
+        })
+    })
+    .await?;
+    ensure!(waiters.is_empty() && idle.commit().await.is_err());
+    drop(app);
+    fleet.shutdown().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_the_statement_that_was_shown_is_cancelled_and_a_silent_agent_delays_nothing() -> Result<()> {
+    let fleet = Fleet::builder().nodes(1).regions(["vn"]).direct().start().await?;
+    let app = clinic(&fleet).await?;
+    let admin = Person {
+        console: Console::sign_in(fleet.node(1)?, fleet.admin()).await?,
+        app: &app,
+    };
+    cancels_a_statement(&admin).await.context("cancel")?;
+    ends_a_personal_login(&admin).await.context("personal login")?;
+
+    let agent = fleet.primary("vn-1").await?;
+    agent.pause();
+    let silent = ["not checked vn-1: its agent does not report"];
+    until("the agent to count as silent", TIMEOUT, async || {
+        admin.sees(PAGE, 200, &silent).await.map(Some)
+    })
+    .await?;
+    let asked = Instant::now();
+    let page = admin.sees(PAGE, 200, &silent).await?;
+    let took = asked.elapsed();
+    agent.resume();
+    // Waiting for the agent would take over 3.5 s.
+    ensure!(took < Duration::from_secs(3), "{took:?}");
+    ensure!(!page.contains("No session is open"), "{}", text(&page));
+    drop(admin);
+    drop(app);
+    fleet.shutdown().await
+}
+
+async fn cancels_a_statement(admin: &Person<'_>) -> Result<()> {
+    let app = admin.app;
+    let pool = app.pool("cho-ray").await?;
+    let mut idle = pool.begin().await?;
+    sqlx::query(LOCK).execute(&mut *idle).await?;
+    let waiter = update(&pool);
+    wait_for_waiters(app, 1).await?;
+    let shown = [
+        "blocks 1 other session",
+        "UPDATE patient SET name = ?",
+        "INSERT INTO patient (name) VALUES ($1)",
+        "public.patient",
+        "reeve psql cho-ray --read-only",
+    ];
+    let page = admin.sees(PAGE, 200, &shown).await?;
+    ensure!(!page.contains("Secret"), "{}", text(&page));
+    app.expect(
+        "tenant activity cho-ray",
+        0,
+        &["Largest tables", "public.patient"],
+    )?;
+
+    // The forms of an earlier session with the same pid, and of an earlier statement.
+    let cancel = find(&page, "href=\"([^\"]*cancel-statement[^\"]*)")?;
+    let end = cancel.replace("cancel-statement", "end-session");
+    for (form, field) in [(&end, "session_start"), (&cancel, "statement_start")] {
+        let earlier = [("step", "run"), (field, "1700000000000000")];
+        admin.is_refused(form, &earlier, "has already ended").await?;
+    }
+    ensure!(!waiter.is_finished());
+
+    admin
+        .changes(&cancel, &[], "", &["UPDATE patient SET name = ?"])
+        .await?;
+    let error = waiter.await?.err().context("the statement was not cancelled")?;
+    let code = error.as_database_error().and_then(|error| error.code());
+    ensure!(code.as_deref() == Some("57014"), "{error}");
+    Ok(idle.commit().await?)
+}
+
+/// The idle transaction is often a person's.
+async fn ends_a_personal_login(admin: &Person<'_>) -> Result<()> {
+    let app = admin.app;
+    let mut psql = app
+        .admin
+        .command("psql cho-ray --read-write --reason ticket")
+        .args(["--", "-c", "BEGIN; LOCK patient IN SHARE MODE", "-f", "-"])
+        .stdin(std::process::Stdio::piped())
+        .stdout(std::process::Stdio::null())
+        .spawn()?;
+    let locked =
+        "SELECT count(*) FROM pg_locks WHERE relation = 'public.patient'::regclass AND mode = 'ShareLock'";
+    until("the person's lock", TIMEOUT, async || {
+        app.expect_sql("cho-ray", locked, "1").await.map(Some)
+    })
+    .await?;
+    let waiter = update(&app.pool("cho-ray").await?);
+    wait_for_waiters(app, 1).await?;
+    let page = admin.sees(PAGE, 200, &["blocks 1 other session"]).await?;
+    let end = find(&page, "href=\"([^\"]*end-session[^\"]*)")?;
+    admin
+        .changes(&end, &[], "", &["idle in transaction", "_rw"])
+        .await?;
+    ensure!(tokio::time::timeout(TIMEOUT, waiter).await??? == 1);
+    // Closes its input.
+    psql.wait()?;
+    Ok(())
+}
+
+/// A tenant with one patient.
+async fn clinic(fleet: &Fleet) -> Result<Channel<'_>> {
+    let app = Channel::new(fleet, "clinic", &[("1_init.sql", PATIENT)]).await?;
+    app.onboard("vn", &["cho-ray"]).await?;
+    let insert = sqlx::query("INSERT INTO patient (name) VALUES ('Secret')");
+    insert.execute(&app.pool("cho-ray").await?).await?;
+    Ok(app)
+}
+
+/// Returns how many rows it changed.
+fn update(pool: &PgPool) -> JoinHandle<sqlx::Result<u64>> {
+    let pool = pool.clone();
+    tokio::spawn(async move {
+        let done = sqlx::query("UPDATE patient SET name = 'Secret'")
+            .execute(&pool)
+            .await?;
+        Ok(done.rows_affected())
+    })
+}
+
+async fn wait_for_waiters(app: &Channel<'_>, count: usize) -> Result<()> {
+    let waiting = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'";
+    until("sessions to wait for a lock", TIMEOUT, async || {
+        app.expect_sql("cho-ray", waiting, &count.to_string())
+            .await
+            .map(Some)
+    })
+    .await
+}

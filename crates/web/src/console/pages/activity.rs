@@ -1,0 +1,203 @@
+//! Asks a tenant's agents what happens in its database, and shows its slowest statements and largest tables.
+
+use std::time::Duration;
+
+use reeve_proto::v1;
+use reeve_proto::v1::tenant::State;
+use reeve_proto::v1::usage_service_client::UsageServiceClient;
+use tonic::{Request, Status};
+
+use super::sessions;
+use crate::console::format;
+use crate::console::markup::{self, Markup, code, join, lines, muted, nothing, table, text};
+use crate::console::visit::Visit;
+
+/// An agent gets its questions once a second. The registry returns the answers that it has by this time.
+const TIMEOUT: Duration = Duration::from_secs(4);
+/// Of statements and of tables. `reeve tenant activity` lists more.
+const ROWS_MAX: usize = 10;
+
+/// The sections of a tenant's page that one question to its agents fills.
+#[derive(Default)]
+pub(super) struct Sections {
+    pub sessions: Markup,
+    pub statements: Markup,
+    pub slow_log: Markup,
+    pub tables: Markup,
+}
+
+pub(super) async fn sections(visit: &Visit, tenant: &v1::Tenant) -> Sections {
+    if !matches!(tenant.state(), State::Active | State::Suspended) {
+        return Sections::default();
+    }
+    let members = get(visit, &tenant.id).await;
+    let section = |title: String, body: &dyn Fn(&[v1::MemberActivity]) -> Markup| {
+        let body = members.as_deref().map(body).map_err(Status::clone);
+        markup::section(title, nothing(), visit.checked(body))
+    };
+    let sessions = section(visit.t("Sessions"), &|members| {
+        sessions::list(visit, tenant, members)
+    });
+    Sections {
+        sessions: markup::link_target("sessions", sessions),
+        statements: section(visit.t("Slowest statements"), &|members| {
+            statements(visit, members)
+        }),
+        slow_log: super::slow_statements::section(visit, members.as_deref().unwrap_or_default()),
+        tables: section(visit.t("Largest tables"), &|members| tables(visit, members)),
+    }
+}
+
+/// The primary comes first.
+pub async fn get(visit: &Visit, tenant_id: &str) -> Result<Vec<v1::MemberActivity>, Status> {
+    visit.require_leader()?;
+    let mut request = Request::new(v1::GetActivityRequest {
+        tenant: tenant_id.to_owned(),
+    });
+    request.set_timeout(TIMEOUT);
+    let response = UsageServiceClient::new(visit.channel())
+        .get_activity(request)
+        .await?;
+    Ok(response.into_inner().members)
+}
+
+/// Says that a member was not checked; nothing if `why` is empty.
+pub(super) fn not_checked(visit: &Visit, member: &v1::MemberActivity, why: &str) -> Markup {
+    match why {
+        "" => nothing(),
+        why => visit.checked(Err(Status::unavailable(format!("{}: {why}", member.member)))),
+    }
+}
+
+/// A statement, from which the agent has removed the values.
+pub fn statement(sql: &str) -> Markup {
+    const CHARACTERS_MAX: usize = 400;
+    let shown = match sql.char_indices().nth(CHARACTERS_MAX) {
+        Some((end, _)) => format!("{}…", &sql[..end]),
+        None => sql.to_owned(),
+    };
+    markup::block("statement", code(shown))
+}
+
+fn statements(visit: &Visit, members: &[v1::MemberActivity]) -> Markup {
+    let (mut all, mut missing) = (Vec::new(), Vec::new());
+    for member in members {
+        all.extend(member.statements.iter().map(|one| (&member.member, one)));
+        let mut reasons = [&member.error, &member.statements_error].into_iter();
+        missing.extend(
+            reasons
+                .find(|why| !why.is_empty())
+                .map(|why| not_checked(visit, member, why)),
+        );
+    }
+    if missing.len() == members.len() {
+        return join(missing);
+    }
+    all.sort_by(|(_, one), (_, other)| other.total_ms.total_cmp(&one.total_ms));
+    let time = |ms: f64| match ms {
+        ..1_000.0 => text(format!("{ms:.1}\u{a0}ms")),
+        _ => text(format!("{:.1}\u{a0}s", ms / 1_000.0)),
+    };
+    let rows = all.into_iter().take(ROWS_MAX).map(|(member, one)| {
+        let place = if members.len() > 1 {
+            muted(member)
+        } else {
+            nothing()
+        };
+        [
+            lines([statement(&one.statement), place]),
+            time(one.total_ms),
+            text(visit.count(one.calls)),
+            time(one.total_ms / one.calls.max(1) as f64),
+            time(one.max_ms),
+        ]
+    });
+    let headings = [
+        visit.t("Statement"),
+        visit.t("Total time"),
+        visit.t("Calls"),
+        visit.t("Mean"),
+        visit.t("Longest"),
+    ];
+    let scope = visit.t("By total time since PostgreSQL's statistics were reset. Values are removed.");
+    let list = table(headings, rows, visit.t("No statement has been recorded."));
+    join([markup::empty(scope), list, join(missing)])
+}
+
+fn tables(visit: &Visit, members: &[v1::MemberActivity]) -> Markup {
+    let Some(primary) = members.first() else {
+        return nothing();
+    };
+    let Some(largest) = &primary.largest_tables else {
+        return not_checked(visit, primary, &primary.error);
+    };
+    if !largest.not_checked.is_empty() {
+        return not_checked(visit, primary, &largest.not_checked);
+    }
+    let rows = largest.tables.iter().take(ROWS_MAX).map(|table| {
+        let size = format::bytes(table.size_bytes);
+        let size = match table.size_is_estimate {
+            true => visit.fill("about {}", &[&size]),
+            false => size,
+        };
+        let rows = table.estimated_rows.map(|rows| text(visit.count(rows)));
+        [
+            markup::block("statement", code(&table.name)),
+            text(size),
+            rows.unwrap_or_else(|| muted(visit.t("unknown"))),
+        ]
+    });
+    let headings = [
+        visit.t("Table"),
+        visit.t("Size with indexes"),
+        visit.t("Estimated rows"),
+    ];
+    let more = match largest.table_count as usize > ROWS_MAX {
+        true => markup::empty(visit.fill("It has {} tables in all.", &[&visit.count(largest.table_count)])),
+        false => nothing(),
+    };
+    join([table(headings, rows, visit.t("It has no tables.")), more])
+}
+
+#[cfg(test)]
+mod tests {
+    use reeve_domain::policy::Role;
+
+    use super::*;
+
+    #[test]
+    fn what_was_not_checked_is_never_shown_as_empty() {
+        let visit = Visit::with_role(Role::Operator, "");
+        let silent = v1::MemberActivity {
+            error: "the reason".to_owned(),
+            ..Default::default()
+        };
+        let partial = v1::MemberActivity {
+            statements_error: "the reason".to_owned(),
+            largest_tables: Some(v1::LargestTables {
+                not_checked: "the reason".to_owned(),
+                ..Default::default()
+            }),
+            ..Default::default()
+        };
+        for members in [[silent], [partial]] {
+            for shown in [statements(&visit, &members), tables(&visit, &members)] {
+                let shown = shown.to_string();
+                assert!(
+                    shown.contains("not checked") && shown.contains("the reason"),
+                    "{shown}"
+                );
+                assert!(!shown.contains("class=\"empty\""), "{shown}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_long_statement_is_cut_between_characters() {
+        let shown = statement(&"ệ".repeat(500)).to_string();
+        assert!(
+            shown.matches('ệ').count() == 400 && shown.contains('…'),
+            "{shown}"
+        );
+    }
+}

@@ -1,0 +1,335 @@
+//! A tenant's database sessions, and which of them block the others.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use reeve_domain::policy::Action;
+use reeve_proto::convert::time;
+use reeve_proto::v1::{self, DatabaseSession};
+
+use super::activity::{not_checked, statement};
+use crate::console::format::{path, with_query};
+use crate::console::markup::{
+    self, Emphasis, Markup, Tone, badge, block, code, join, lines, link, message, muted, nothing, strong,
+    table, text,
+};
+use crate::console::visit::Visit;
+
+/// For each member, until all are asked for.
+const ROWS_MAX: usize = 15;
+/// Root blockers that get a notice above the table.
+const NOTICES_MAX: usize = 3;
+
+pub(super) fn list(visit: &Visit, tenant: &v1::Tenant, members: &[v1::MemberActivity]) -> Markup {
+    join(members.iter().map(|member| {
+        if !member.error.is_empty() {
+            return not_checked(visit, member, &member.error);
+        }
+        let title = match members.len() {
+            1 => nothing(),
+            _ => markup::subheading(text(&member.member)),
+        };
+        join([
+            title,
+            Sessions {
+                visit,
+                tenant,
+                member,
+            }
+            .show(),
+        ])
+    }))
+}
+
+/// A session, and how many sessions wait for it, directly or behind others.
+struct Ranked<'a> {
+    session: &'a DatabaseSession,
+    waiters: usize,
+}
+
+impl Ranked<'_> {
+    /// It blocks others, and waits for no lock itself.
+    fn is_root_blocker(&self) -> bool {
+        self.waiters > 0 && self.session.blocked_by.is_empty()
+    }
+}
+
+/// Root blockers come first, then the sessions that wait. In both, the one that blocks the most leads.
+fn rank(sessions: &[DatabaseSession]) -> Vec<Ranked<'_>> {
+    let ranked = sessions.iter().map(|session| Ranked {
+        session,
+        waiters: count_waiters(sessions, session.pid),
+    });
+    let mut ranked: Vec<Ranked<'_>> = ranked.collect();
+    ranked.sort_by_key(|one| {
+        (
+            !one.is_root_blocker(),
+            one.session.blocked_by.is_empty(),
+            Reverse(one.waiters),
+        )
+    });
+    ranked
+}
+
+/// How many sessions wait for this one, directly or behind others.
+pub fn count_waiters(sessions: &[DatabaseSession], pid: u32) -> usize {
+    // In a deadlock the waits form a circle, until PostgreSQL breaks it.
+    let mut found = BTreeSet::from([pid]);
+    loop {
+        let before = found.len();
+        for session in sessions {
+            if !found.contains(&session.pid)
+                && session.blocked_by.iter().any(|blocker| found.contains(blocker))
+            {
+                found.insert(session.pid);
+            }
+        }
+        if found.len() == before {
+            return before - 1;
+        }
+    }
+}
+
+/// Its state, and for how long it has been in it.
+pub fn state(visit: &Visit, session: &DatabaseSession) -> Markup {
+    let since = visit.fill("for {}", &[&length(visit, session.state_ms)]);
+    join([message(&session.state), muted(since)])
+}
+
+/// Its application, address and role.
+pub fn client(session: &DatabaseSession) -> Markup {
+    lines([
+        text(&session.application),
+        muted(&session.client_address),
+        muted(&session.role),
+    ])
+}
+
+pub fn length(visit: &Visit, ms: u64) -> String {
+    visit.length((ms / 1_000) as i64)
+}
+
+/// A start time as links and forms carry it; empty if it is not known.
+pub fn start_field(start: Option<prost_types::Timestamp>) -> String {
+    let micros = start.as_ref().and_then(time::micros);
+    micros.map(|micros| micros.to_string()).unwrap_or_default()
+}
+
+/// The sessions on one member.
+struct Sessions<'a> {
+    visit: &'a Visit,
+    tenant: &'a v1::Tenant,
+    member: &'a v1::MemberActivity,
+}
+
+impl Sessions<'_> {
+    fn show(&self) -> Markup {
+        let visit = self.visit;
+        let ranked = rank(&self.member.sessions);
+        let roots = ranked.iter().filter(|one| one.is_root_blocker());
+        let notices = join(roots.take(NOTICES_MAX).map(|root| self.notice(root)));
+        let shown = match visit.field("sessions") {
+            "all" => ranked.len(),
+            _ => ranked.len().min(ROWS_MAX),
+        };
+        let headings = [
+            visit.t("Session"),
+            visit.t("State"),
+            visit.t("Locks"),
+            visit.t("Client"),
+            visit.t("Statement"),
+            visit.t("Action"),
+        ];
+        let rows = ranked.iter().take(shown).map(|one| self.row(one));
+        let mut parts = vec![notices, table(headings, rows, visit.t("No session is open."))];
+        if self.member.session_count as usize > shown {
+            let counts = [shown.to_string(), self.member.session_count.to_string()];
+            let all = match ranked.len() > shown {
+                true => link(
+                    visit.href_with(&[("sessions", "all")]) + "#sessions",
+                    visit.t("Show more"),
+                ),
+                false => nothing(),
+            };
+            let part = muted(visit.fill("{} of {} sessions are shown.", &[&counts[0], &counts[1]]));
+            parts.push(block("line", join([part, all])));
+        }
+        if ranked.iter().any(|one| one.session.start_time.is_none()) {
+            let why = visit.t("Upgrade the agent to cancel statements and end sessions from this page.");
+            parts.push(markup::empty(why));
+        }
+        join(parts)
+    }
+
+    fn notice(&self, root: &Ranked<'_>) -> Markup {
+        let (visit, session) = (self.visit, root.session);
+        let pid = session.pid.to_string();
+        let what = match root.waiters {
+            1 => visit.fill("Session {} blocks 1 other session.", &[&pid]),
+            count => visit.fill(
+                "Session {} blocks {} other sessions.",
+                &[&pid, &count.to_string()],
+            ),
+        };
+        let remedy = match self.href(session, "end-session", "") {
+            Some(href) => markup::button(Emphasis::Danger, href, visit.fill("End session {}", &[&pid])),
+            None if session.cancellable || session.start_time.is_none() => nothing(),
+            None => text(
+                visit.t("It belongs to Reeve, PostgreSQL or an administrator, and cannot be ended here."),
+            ),
+        };
+        let summary = block("line", join([strong(what), state(visit, session)]));
+        markup::notice(Tone::Warning, block("blocker", join([summary, remedy])))
+    }
+
+    fn row(&self, one: &Ranked<'_>) -> [Markup; 6] {
+        let (visit, session) = (self.visit, one.session);
+        let transaction = session
+            .transaction_ms
+            .map(|ms| muted(visit.fill("transaction: {}", &[&length(visit, ms)])));
+        let mut locks = Vec::new();
+        if one.waiters > 0 {
+            let tone = if one.is_root_blocker() {
+                Tone::Bad
+            } else {
+                Tone::Warning
+            };
+            locks.push(badge(tone, visit.fill("blocks {}", &[&one.waiters.to_string()])));
+        }
+        if !session.blocked_by.is_empty() {
+            locks.push(text(visit.fill("waits for {}", &[&self.blockers(session)])));
+            locks.push(muted(&session.wait_event));
+        }
+        let statement_start = start_field(session.statement_start_time);
+        let cancel = self
+            .href(session, "cancel-statement", &statement_start)
+            .filter(|_| session.state == "active")
+            .map(|href| link(href, visit.t("Cancel statement")));
+        let end = self.href(session, "end-session", "");
+        let end = end.map(|href| link(href, visit.t("End session")));
+        [
+            code(session.pid.to_string()),
+            lines([state(visit, session), transaction.unwrap_or_default()]),
+            lines(locks),
+            client(session),
+            statement(&session.statement),
+            block("row-actions", join(cancel.into_iter().chain(end))),
+        ]
+    }
+
+    /// The first few of the sessions that this one waits for. In a queue, each waits for all before it.
+    fn blockers(&self, session: &DatabaseSession) -> String {
+        const NAMED_MAX: usize = 3;
+        let name = |pid: &u32| match *pid {
+            0 => self.visit.t("a prepared transaction"),
+            pid if self.member.sessions.iter().any(|listed| listed.pid == pid) => pid.to_string(),
+            pid => self.visit.fill("{} (not listed)", &[&pid.to_string()]),
+        };
+        let mut names: Vec<String> = session.blocked_by.iter().take(NAMED_MAX).map(name).collect();
+        names.extend((session.blocked_by.len() > NAMED_MAX).then(|| "…".to_owned()));
+        names.join(", ")
+    }
+
+    /// The form that signals exactly this session. `None` if the person may not, or the session cannot be signalled.
+    fn href(&self, session: &DatabaseSession, verb: &str, statement_start: &str) -> Option<String> {
+        let parameters: [(&str, &str); 5] = [
+            ("subject", self.tenant.id.as_str()),
+            ("member", &self.member.member),
+            ("pid", &session.pid.to_string()),
+            ("session_start", &start_field(session.start_time)),
+            ("statement_start", statement_start),
+        ];
+        let is_offered = session.cancellable && self.visit.may(Action::ChangeTenant);
+        is_offered.then(|| with_query(&path(&["tenants", &self.tenant.slug, verb]), &parameters))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use reeve_domain::policy::Role;
+
+    use super::*;
+
+    fn session(pid: u32, blocked_by: &[u32]) -> DatabaseSession {
+        DatabaseSession {
+            pid,
+            blocked_by: blocked_by.to_vec(),
+            start_time: Some(time::from_micros(77)),
+            cancellable: true,
+            ..Default::default()
+        }
+    }
+
+    fn shown(role: Role, query: &str, sessions: Vec<DatabaseSession>) -> String {
+        let member = v1::MemberActivity {
+            session_count: sessions.len() as u32,
+            sessions,
+            ..Default::default()
+        };
+        list(&Visit::with_role(role, query), &v1::Tenant::default(), &[member]).to_string()
+    }
+
+    #[test]
+    fn the_root_blocker_with_the_most_waiters_comes_first() {
+        let sessions = [
+            session(1, &[]),
+            session(2, &[3]),
+            session(3, &[4]),
+            session(5, &[]),
+            session(4, &[]),
+            session(6, &[5]),
+            // A deadlock has no root.
+            session(7, &[8]),
+            session(8, &[7]),
+        ];
+        let ranked: Vec<_> = rank(&sessions)
+            .iter()
+            .map(|one| (one.session.pid, one.waiters))
+            .collect();
+        assert_eq!(
+            ranked,
+            [(4, 2), (5, 1), (3, 1), (7, 1), (8, 1), (2, 0), (6, 0), (1, 0)]
+        );
+    }
+
+    #[test]
+    fn a_session_is_offered_for_ending_only_if_that_can_work() {
+        let blocked = |blocker: DatabaseSession| {
+            let mut waiter = session(2, &[1, 0, 9]);
+            waiter.cancellable = false;
+            vec![waiter, blocker]
+        };
+        let page = shown(Role::Operator, "", blocked(session(1, &[])));
+        for expected in [
+            "End session 1",
+            "session_start=77",
+            "1, a prepared transaction, 9 (not listed)",
+        ] {
+            assert!(page.contains(expected), "{expected}: {page}");
+        }
+        let mut migration = session(1, &[]);
+        migration.cancellable = false;
+        let mut of_old_agent = migration.clone();
+        of_old_agent.start_time = None;
+        for (role, blocker, expected) in [
+            (
+                Role::Auditor,
+                session(1, &[]),
+                "Session 1 blocks 1 other session.",
+            ),
+            (Role::Operator, migration, "cannot be ended here"),
+            (Role::Operator, of_old_agent, "Upgrade the agent"),
+        ] {
+            let page = shown(role, "", blocked(blocker));
+            assert!(page.contains(expected) && !page.contains("end-session"), "{page}");
+        }
+    }
+
+    #[test]
+    fn a_long_list_is_cut_until_all_are_asked_for() {
+        let many = || (1..=40).map(|pid| session(pid, &[])).collect();
+        assert!(shown(Role::Auditor, "", many()).contains("15 of 40 sessions"));
+        let all = shown(Role::Auditor, "sessions=all", many());
+        assert_eq!(all.matches("data-label=\"Session\"").count(), 40);
+    }
+}

@@ -19,8 +19,6 @@ const AFTER_HELP: &str = "Examples:
   reeve dev                                     run a fleet on this machine
   reeve tenant create cho-ray --region vn --domain cho-ray.example --channel ehr
   reeve psql cho-ray
-  reeve resolve cho-ray.example --explain
-  reeve audit export audit.jsonl && reeve audit verify audit.jsonl
 
 Exit codes:
   0 ok                   4 conflict, precondition   8 operation failed, undone
@@ -42,6 +40,7 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum TopCommand {
+    Status(crate::status::Status),
     /// Create, list, change and delete tenants
     Tenant(tenant::Tenant),
     /// Push and list the migrations that new tenants get
@@ -141,6 +140,7 @@ enum TopCommand {
 
 /// `dev` has a `--nodes` of its own (how many), so this one is given to the nouns that ask a registry.
 const ASKING: &[&str] = &[
+    "status",
     "key",
     "tenant",
     "schema",
@@ -196,7 +196,8 @@ pub fn command() -> Command {
         true => with_nodes(noun),
         false => noun,
     });
-    crate::args::flags::forgiving(command)
+    let command = crate::args::synonyms::add(command);
+    crate::help::grouped(crate::args::flags::forgiving(command))
 }
 
 /// The arguments bring their own words about themselves; the noun keeps its.
@@ -280,6 +281,7 @@ pub fn walk(command: &Command, path: &str, visit: &mut impl FnMut(&str, &Command
 
 async fn lead(noun: TopCommand, session: &Session) -> Result<(), Failure> {
     match noun {
+        TopCommand::Status(args) => crate::status::run(args, session).await,
         TopCommand::Tenant(tenant) => tenant::run(tenant, session).await,
         TopCommand::Schema(schema) => schema::run(schema, session).await,
         TopCommand::Rollout(rollout) => rollout::run(rollout, session).await,
@@ -345,7 +347,9 @@ mod tests {
 
     #[test]
     fn every_noun_says_what_it_is() {
-        let help = command().render_help().to_string();
+        let root = command();
+        let about = |noun: &Command| noun.get_about().unwrap().to_string();
+        let help = root.get_subcommands().map(about).collect::<Vec<_>>().join("\n");
         assert!(!help.contains("Which nodes to ask"), "{help}");
         assert!(help.contains("Read, export and verify the audit log"), "{help}");
     }
@@ -362,6 +366,7 @@ mod tests {
             }
         });
         let expected = [
+            "status",
             "tenant create",
             "tenant apply",
             "tenant ls",
@@ -466,6 +471,7 @@ mod tests {
             "group dismiss-wal",
             "group set-member",
             "group maintenance",
+            "group slow-statements",
             "group cordon",
             "group uncordon",
             "group offline",
@@ -495,6 +501,7 @@ mod tests {
             "ca rotate finish",
             "ca rotate revert",
             "alert ls",
+            "alert get",
             "alert ack",
             "alert test",
             "webhook add",
@@ -593,6 +600,7 @@ mod tests {
         (
             "only look",
             &[
+                "status",
                 "tenant ls",
                 "tenant get",
                 "tenant status",
@@ -637,6 +645,7 @@ mod tests {
                 "ca status",
                 "ca bundle",
                 "alert ls",
+                "alert get",
                 "secret age",
                 "key ls",
                 "key check",
@@ -744,7 +753,7 @@ mod tests {
         let help = command().render_long_help().to_string();
         for noun in command().get_subcommands() {
             assert!(
-                help.contains(&format!("\n  {}", noun.get_name())),
+                help.contains(&format!(" {}  ", noun.get_name())),
                 "{}: {help}",
                 noun.get_name()
             );
@@ -773,6 +782,19 @@ mod tests {
         let cli = parse("reeve dev --nodes 5").unwrap();
         assert!(matches!(cli.noun, TopCommand::Dev(dev::Args { nodes: 5, .. })));
         assert!(cli.link.nodes.is_empty());
+    }
+
+    #[test]
+    fn a_synonym_has_the_formats_and_options_of_its_verb() {
+        for (typed, meant) in [
+            ("tenant list -o name", "tenant ls -o name"),
+            ("tenant show hue -o env", "tenant get hue -o env"),
+            ("tenant rm hue --reason gone", "tenant delete hue --reason gone"),
+            ("backup store remove vn", "backup store rm vn"),
+        ] {
+            let parsed = |words| format!("{:?}", parse(&format!("reeve {words}")).unwrap());
+            assert_eq!(parsed(typed), parsed(meant));
+        }
     }
 
     #[test]

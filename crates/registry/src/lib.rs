@@ -24,6 +24,7 @@ pub mod notify;
 pub mod policy;
 pub mod recovery;
 pub mod sign_in;
+pub mod tenant_index;
 pub mod watch;
 pub mod webhooks;
 

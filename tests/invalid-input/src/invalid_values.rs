@@ -302,6 +302,7 @@ fn repeat(message: &mut DynamicMessage, path: &str, count: usize) -> Result<()> 
     let first = match (known, field.kind()) {
         (Some(first), _) => first,
         (None, prost_reflect::Kind::Message(kind)) => Value::Message(DynamicMessage::new(kind)),
+        (None, prost_reflect::Kind::Enum(_)) => Value::EnumNumber(1),
         (None, _) => anyhow::bail!("{path} has none to be repeated"),
     };
     parent.set_field(&field, Value::List(vec![first; count]));

@@ -15,7 +15,7 @@ use reeve_local::{Binaries, Fleet, fake_agent, registry_program, tenants};
 const FEW: usize = 100;
 const GROUPS: usize = 4;
 const REGION: &str = "vn";
-/// What is timed. The first is the list page itself. The last reads the whole index, and finds one tenant.
+/// What is timed. The first is the list page itself. The last finds one tenant among many similar ones.
 const PAGES: [&str; 5] = [
     "/tenants",
     "/tenants?sort=newest",

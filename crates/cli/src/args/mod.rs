@@ -11,4 +11,5 @@ pub(crate) mod question;
 pub(crate) mod reason;
 pub(crate) mod scheduling;
 pub(crate) mod sink;
+pub(crate) mod synonyms;
 pub(crate) mod timestamp;

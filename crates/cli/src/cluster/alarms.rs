@@ -32,6 +32,18 @@ pub enum Level {
     Failure,
 }
 
+impl Level {
+    /// The result of a check that found problems of these levels.
+    pub fn result(found: impl Iterator<Item = Level>) -> &'static str {
+        match found.max() {
+            None => "ok",
+            Some(Level::Note) => "note",
+            Some(Level::Warning) => "warning",
+            Some(Level::Failure) => "failure",
+        }
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Alarm {
     pub level: Level,

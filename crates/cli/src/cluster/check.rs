@@ -81,12 +81,7 @@ impl CheckReport {
                 .filter(|alarm| kinds.contains(&alarm.kind))
                 .cloned()
                 .collect();
-            let result = match found.iter().map(|alarm| alarm.level).max() {
-                None => "ok",
-                Some(Level::Note) => "note",
-                Some(Level::Warning) => "warning",
-                Some(Level::Failure) => "failure",
-            };
+            let result = Level::result(found.iter().map(|alarm| alarm.level));
             CheckResult {
                 question,
                 result,

@@ -46,10 +46,7 @@ enum Verb {
     Status(status::Status),
     Drift(drift::Drift),
     /// Delete a pushed channel that no tenant uses
-    #[command(
-        alias = "rm",
-        after_help = "Examples:\n  reeve schema delete beta --confirm beta"
-    )]
+    #[command(after_help = "Examples:\n  reeve schema delete beta --confirm beta")]
     Delete {
         /// The channel's name
         channel: String,

@@ -9,13 +9,14 @@ mod edit;
 mod erase;
 mod errors;
 mod limits;
+pub(crate) mod ls;
 mod migrate;
 mod set;
 mod set_channel;
 pub(crate) mod setting;
 mod suspend;
 
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Args, Subcommand};
 use reeve_client::v1::{self, operation, tenant};
 
 use crate::args::dry_run::DryRunArgs;
@@ -23,7 +24,7 @@ use crate::failure::Failure;
 use crate::output::Freshness;
 use crate::output::views::health::Health;
 use crate::output::views::operation::Operation;
-use crate::output::views::tenant::{Growth, Status, Tenant as Shown, Tenants};
+use crate::output::views::tenant::{Growth, Status, Tenant as Shown};
 use crate::session::Session;
 use crate::{backup, group, op};
 
@@ -37,11 +38,7 @@ pub struct Tenant {
 enum Verb {
     Create(create::Create),
     Apply(apply::Apply),
-    /// List the tenants that you may see
-    #[command(
-        after_help = "Examples:\n  reeve tenant ls\n  reeve tenant ls --region vn --state active -o json"
-    )]
-    Ls(ListArgs),
+    Ls(ls::Ls),
     /// Show everything about one tenant
     #[command(
         after_help = "Examples:\n  reeve tenant get cho-ray\n  reeve tenant get t_0123456789ab -o json"
@@ -88,42 +85,11 @@ struct TenantArg {
     tenant: String,
 }
 
-#[derive(Debug, Args)]
-struct ListArgs {
-    /// Only tenants with this home region
-    #[arg(long, value_name = "REGION")]
-    region: Option<String>,
-    /// Only those in this state
-    #[arg(long, value_enum)]
-    state: Option<State>,
-}
-
-#[derive(Clone, Copy, Debug, ValueEnum)]
-enum State {
-    Provisioning,
-    Active,
-    Suspended,
-    Deleting,
-    Failed,
-}
-
-impl From<State> for tenant::State {
-    fn from(state: State) -> tenant::State {
-        match state {
-            State::Provisioning => tenant::State::Provisioning,
-            State::Active => tenant::State::Active,
-            State::Suspended => tenant::State::Suspended,
-            State::Deleting => tenant::State::Deleting,
-            State::Failed => tenant::State::Failed,
-        }
-    }
-}
-
 pub async fn run(tenant: Tenant, session: &Session) -> Result<(), Failure> {
     match tenant.verb {
         Verb::Create(args) => create::run(args, session).await,
         Verb::Apply(args) => apply::run(args, session).await,
-        Verb::Ls(args) => ls(args, session).await,
+        Verb::Ls(args) => ls::run(args, session).await,
         Verb::Get(named) => {
             let (tenant, _) = get(session, &named.tenant).await?;
             session.print(&Shown::from(tenant))
@@ -186,41 +152,19 @@ fn print(
     }
 }
 
-async fn ls(args: ListArgs, session: &Session) -> Result<(), Failure> {
-    let state = args.state.map_or(tenant::State::Unspecified, Into::into);
-    let (tenants, freshness) = list(session, &args.region.unwrap_or_default(), state).await?;
-    let tenants = tenants.into_iter().map(Shown::from).collect();
-    session.print(&Tenants { tenants, freshness })
-}
-
 /// The tenants of a region, or of all of them, in a state or in any, over as many pages as it takes.
 pub async fn list(
     session: &Session,
     region: &str,
     state: tenant::State,
 ) -> Result<(Vec<v1::Tenant>, Freshness), Failure> {
-    let mut tenants = Vec::new();
-    let mut page_token = String::new();
-    loop {
-        let request = v1::ListTenantsRequest {
-            page_size: 1000,
-            page_token,
-            region: region.to_owned(),
-            state: state.into(),
-            ..Default::default()
-        };
-        let answer = session
-            .api()?
-            .tenants()
-            .list_tenants(session.ask(request))
-            .await?
-            .into_inner();
-        tenants.extend(answer.tenants);
-        page_token = answer.next_page_token;
-        if page_token.is_empty() {
-            return Ok((tenants, Freshness::of(answer.freshness)));
-        }
-    }
+    let request = v1::ListTenantsRequest {
+        region: region.to_owned(),
+        state: state.into(),
+        ..Default::default()
+    };
+    let listed = ls::fetch(session, request, usize::MAX).await?;
+    Ok((listed.tenants, Freshness::of(listed.freshness)))
 }
 
 async fn status(named: &str, session: &Session) -> Result<(), Failure> {

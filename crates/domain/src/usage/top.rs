@@ -19,7 +19,8 @@ pub enum By {
 }
 
 impl By {
-    fn value(self, load: &Load) -> f64 {
+    /// The figure by which a load is ranked.
+    pub fn value(self, load: &Load) -> f64 {
         match self {
             By::QueryTime => load.query_seconds,
             By::Transactions => load.transactions,
@@ -72,6 +73,26 @@ pub fn rank<'a>(
         by_value.then_with(|| one.slug.cmp(&other.slug))
     });
     ranking
+}
+
+/// One tenant's load on all members together, and whether each of them has recent figures. `None` if the primary has none.
+pub fn of_tenant(state: &State, tenant: &Tenant, reports: &Reports, now: Stamp) -> Option<(Load, bool)> {
+    let group = state.groups.get(&tenant.placement.group)?;
+    let report = |member: &Name| {
+        reports
+            .with_load(member, now)
+            .filter(|_| !state.is_silent(member))
+    };
+    let mut load = *report(&group.primary)?.databases.get(&tenant.id)?;
+    let mut is_complete = true;
+    for standby in group.servers(state).filter(|member| member.name != group.primary) {
+        match report(&standby.name).map(|report| report.databases.get(&tenant.id)) {
+            Some(Some(more)) => load = sum(load, *more),
+            Some(None) => {}
+            None => is_complete = false,
+        }
+    }
+    Some((load, is_complete))
 }
 
 fn sum(first: Load, next: Load) -> Load {

@@ -35,6 +35,8 @@ pub struct NodeContext {
     pub replication: ReplicationTracker,
     /// What members last reported about disks and load.
     pub usage: UsageTracker,
+    /// The tenants in the orders in which they are listed.
+    pub tenant_index: crate::tenant_index::TenantIndex,
     /// What members last reported about their integrity checks.
     pub integrity: crate::controllers::IntegrityTracker,
     /// How far the deliveries to each webhook are.

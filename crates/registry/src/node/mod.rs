@@ -139,7 +139,8 @@ fn spawn_loops(
     ));
     controllers::spawn(node, config.rotation, tasks, stop);
     tasks.spawn(crate::webhooks::run(node.clone(), stop.clone()));
-    tasks.spawn(notify::run(node.clone(), config.alerts.clone(), stop.clone()));
+    let alerts = config.alerts.with_console(config.web_url());
+    tasks.spawn(notify::run(node.clone(), alerts, stop.clone()));
     tasks.spawn(backup::schedule::run(
         node.clone(),
         config.backup.clone(),
@@ -277,6 +278,7 @@ async fn build(
         authority: Authority::new(root, consensus.clone(), config.access),
         liveness: LivenessTracker::new(consensus.clone()),
         database_stats: DatabaseStatsTracker::new(consensus.clone()),
+        tenant_index: Default::default(),
         usage: Default::default(),
         integrity: Default::default(),
         webhooks: Default::default(),

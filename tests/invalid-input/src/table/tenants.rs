@@ -84,6 +84,8 @@ fn lifecycle() -> Vec<RpcSpec> {
                 vec![("region", EMPTY_OR_NOT), ("state", FieldKind::Enum(true))],
                 vec![
                     ("search", NOTE),
+                    ("health", FieldKind::Many(4)),
+                    ("with_overviews", ANY),
                     ("order", FieldKind::Enum(true)),
                     ("group", EMPTY_OR_NOT),
                 ],

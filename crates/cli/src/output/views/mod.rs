@@ -23,4 +23,6 @@ pub mod region;
 pub mod replication;
 pub mod resolution;
 pub mod secret;
+pub mod slow_statements;
 pub mod tenant;
+pub mod tenant_overview;

@@ -38,6 +38,7 @@ async fn a_change_waits_for_a_second_person() -> Result<()> {
             .await?;
         ensure!(!own.contains("/approve\""), "{own}");
         let list = admin.sees("/approvals", 200, &["bob"]).await?;
+        app.expect("status", 0, &["waits for a second person", "reeve approval ls"])?;
         let badge = "id=\"pending-approvals\"><span[^>]*>([0-9]+)<";
         ensure!(find(&list, badge)? == "1" && find(&own, badge).is_err());
         let link = find(&list, &format!("href=\"(/approvals/[^\"]*/{verb})\""))?;

@@ -198,9 +198,11 @@ async fn searches_and_pages(admin: &Person<'_>) -> Result<()> {
     admin
         .sees("/tenants?page=odd", 200, &["belongs to another query"])
         .await?;
-    for (order, expected) in [
-        (Order::Newest, ["bach-mai", "cho-ray"]),
-        (Order::Oldest, ["cho-ray", "bach-mai"]),
+    for (order, search, expected) in [
+        (Order::Newest, "", ["bach-mai", "cho-ray"]),
+        (Order::Oldest, "", ["cho-ray", "bach-mai"]),
+        (Order::Newest, ".example", ["bach-mai", "cho-ray"]),
+        (Order::Oldest, ".example", ["cho-ray", "bach-mai"]),
     ] {
         let mut page_token = String::new();
         for slug in expected {
@@ -208,6 +210,7 @@ async fn searches_and_pages(admin: &Person<'_>) -> Result<()> {
                 page_size: 1,
                 page_token,
                 order: order.into(),
+                search: search.to_owned(),
                 ..Default::default()
             };
             let page = admin

@@ -18,6 +18,7 @@ mod residency;
 pub(crate) mod scheduling;
 pub(crate) mod schema;
 mod silence;
+mod status;
 pub(crate) mod tenant_files;
 pub(crate) mod tenant_health;
 pub(crate) mod tenant_lifecycle;

@@ -4,7 +4,6 @@ pub(super) mod operation_index;
 mod policies;
 pub(super) mod read_batch;
 pub(super) mod state_hash;
-pub(super) mod tenant_index;
 pub(super) mod waker_relay;
 
 use std::borrow::Borrow;
@@ -30,7 +29,6 @@ use tonic::{Request, Status};
 use self::operation_index::OperationIndex;
 use self::read_batch::ReadBatcher;
 use self::state_hash::StateHashCache;
-use self::tenant_index::TenantIndex;
 use self::waker_relay::WakerRelay;
 use super::limits::concurrency::ConcurrencyLimiter;
 use super::limits::fair_semaphore::FairSemaphore;
@@ -82,7 +80,6 @@ pub(super) struct Shared {
     pub hashes: StateHashCache,
     pub content_hashes: StateHashCache,
     pub newest: OperationIndex,
-    pub tenant_index: TenantIndex,
     relay: WakerRelay,
     linearizing: ReadBatcher<ReadView>,
     /// Cancelled when this node is about to stop.
@@ -163,7 +160,6 @@ impl HandlerContext {
             hashes: StateHashCache::by(State::hash),
             content_hashes: StateHashCache::by(State::content_hash),
             newest: OperationIndex::default(),
-            tenant_index: TenantIndex::default(),
             relay: WakerRelay::begin(),
             linearizing: ReadBatcher::default(),
             shutdown,

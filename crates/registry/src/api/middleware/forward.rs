@@ -195,6 +195,14 @@ impl ForwardedCallHandler for ForwardedCallExecutor {
                 .list_tenant_load(request(call, decode(&forwarded)?))
                 .await
                 .map(written),
+            Rpc::UsageGetLoadHistory => usage()
+                .get_load_history(request(call, decode(&forwarded)?))
+                .await
+                .map(written),
+            Rpc::UsageGetRebalancePlan => usage()
+                .get_rebalance_plan(request(call, decode(&forwarded)?))
+                .await
+                .map(written),
             Rpc::UsageGetActivity => usage()
                 .get_activity(request(call, decode(&forwarded)?))
                 .await
@@ -239,6 +247,10 @@ impl ForwardedCallHandler for ForwardedCallExecutor {
                 let answer = cdc::change::manage(ctx, &call, &read(rpc, &forwarded)?).await;
                 answer.map(|answer| answer.encode_to_vec())
             }
+            Rpc::TenantListTenants => TenantHandler { ctx: ctx.clone() }
+                .list_tenants(request(call, decode(&forwarded)?))
+                .await
+                .map(written),
             Rpc::TenantUpdateTenant => {
                 let tenants = TenantHandler { ctx: ctx.clone() };
                 tenants

@@ -32,6 +32,7 @@ pub(super) mod resolver;
 pub(super) mod schema;
 mod scratch;
 pub(super) mod tenant;
+mod tenant_overview;
 mod tenant_search;
 pub(super) mod usage;
 pub(super) mod webhook;

@@ -107,7 +107,10 @@ impl TenantService for TenantHandler {
         let region = parse::name_or_none("region", &wire.region)?;
         let wanted = filter(&wire)?;
         if let Some(search) = TenantSearch::parse(&wire, region.clone(), wanted)? {
-            return search.list(&self.ctx, &call, level).await.map(Response::new);
+            return search
+                .list(&self.ctx, &call, &wire, level)
+                .await
+                .map(Response::new);
         }
         let query = format!("tenants region={} state={}", wire.region, wire.state);
         let page = Page::parse(wire.page_size, &wire.page_token, query)?;
@@ -133,6 +136,7 @@ impl TenantService for TenantHandler {
                 .collect(),
             next_page_token,
             freshness: Some(reading.freshness),
+            overviews: Vec::new(),
         }))
     }
 

@@ -1,32 +1,54 @@
-//! Answers a ListTenants request that searches, sorts or names a group.
+//! Answers a ListTenants request that searches, sorts, names a group, or asks for health and load.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::Instant;
 
 use reeve_domain::tenant::Status as TenantStatus;
+use reeve_domain::usage::top::By;
 use reeve_domain::values::Name;
+use reeve_domain::{Refusal, State, Tenant, TenantId, version};
 use reeve_proto::convert::{self, BadField};
-use reeve_proto::v1;
 use reeve_proto::v1::list_tenants_request::Order;
+use reeve_proto::v1::tenant_overview::Health;
+use reeve_proto::{error, v1};
 use tonic::Status;
 
 use super::tenant::region_of;
+use super::tenant_overview::Overviews;
 use crate::api::context::HandlerContext;
-use crate::api::context::tenant_index::fold;
 use crate::api::middleware::admission::AdmittedCall;
 use crate::api::request::pagination::Page;
 use crate::api::request::parse;
 use crate::api::request::read_level::ReadConsistency;
 use crate::api::status;
 use crate::policy;
+use crate::tenant_index::rankings::Ranking;
+use crate::tenant_index::{SortOrder, TenantIndex, fold};
 
 const SEARCH_BYTES_MAX: usize = 200;
+const GRADES_MAX: usize = 4;
 
 pub(super) struct TenantSearch {
     words: Vec<String>,
-    order: Order,
+    sort: Sort,
     region: Option<Name>,
     group: Option<Name>,
     status: Option<TenantStatus>,
+    /// Empty: any health.
+    health: Vec<Health>,
+    with_overviews: bool,
     page: Page,
 }
+
+#[derive(Clone, Copy)]
+enum Sort {
+    Indexed(SortOrder),
+    Load(By),
+}
+
+/// The tenants of one page, each with its overview if the request asks for those, and the next page's token.
+type Listed = (Vec<(v1::Tenant, Option<v1::TenantOverview>)>, String);
 
 impl TenantSearch {
     /// `None` if the request is for the plain list by id, which needs no index.
@@ -37,65 +59,176 @@ impl TenantSearch {
     ) -> Result<Option<TenantSearch>, BadField> {
         let order =
             Order::try_from(wire.order).map_err(|_| BadField::new("order", "is not a known order"))?;
+        let sort = match order {
+            Order::Unspecified | Order::Slug => Sort::Indexed(SortOrder::Slug),
+            Order::DisplayName => Sort::Indexed(SortOrder::DisplayName),
+            Order::Newest => Sort::Indexed(SortOrder::Newest),
+            Order::Oldest => Sort::Indexed(SortOrder::Oldest),
+            Order::Load => Sort::Load(By::QueryTime),
+            Order::Connections => Sort::Load(By::Connections),
+            Order::LockWaits => Sort::Load(By::LockWaits),
+            Order::Size => Sort::Load(By::Size),
+        };
         let group = parse::name_or_none("group", &wire.group)?;
-        if wire.search.is_empty() && order == Order::Unspecified && group.is_none() {
+        let health = parse_health(&wire.health)?;
+        let with_overviews = wire.with_overviews || !health.is_empty() || matches!(sort, Sort::Load(_));
+        if wire.search.is_empty() && order == Order::Unspecified && group.is_none() && !with_overviews {
             return Ok(None);
         }
         convert::line("search", &wire.search, SEARCH_BYTES_MAX)?;
-        let query = format!(
+        let mut query = format!(
             "tenants region={} state={} group={} order={} search={}",
             wire.region, wire.state, wire.group, wire.order, wire.search
         );
+        if !health.is_empty() {
+            query += &format!("\nhealth={:?}", wire.health);
+        }
         Ok(Some(TenantSearch {
             words: fold(&wire.search).split_whitespace().map(str::to_owned).collect(),
-            order,
+            sort,
             region,
             group,
             status,
+            health,
+            with_overviews,
             page: Page::parse(wire.page_size, &wire.page_token, query)?,
         }))
     }
 
-    /// Runs on a blocking thread: the first call builds the index, and a search with few results reads all of it.
+    /// Runs on a blocking thread: the first call builds the index, and a filter with few results reads every tenant.
     pub(super) async fn list(
         self,
         ctx: &HandlerContext,
         call: &AdmittedCall,
+        wire: &v1::ListTenantsRequest,
         level: ReadConsistency,
     ) -> Result<v1::ListTenantsResponse, Status> {
         let reading = ctx.read(call, level).await?;
-        let (index, caller, action) = (ctx.tenant_index.clone(), call.caller.clone(), call.action());
+        let mut overviews = None;
+        if self.with_overviews {
+            policy::authorize_role(&reading.state, &call.caller, call.action())?;
+            check_version(&reading.state)?;
+            if !ctx.node.consensus.is_leader() {
+                return ctx.at_leader(call, wire, |_| false).await;
+            }
+            overviews = Some(Overviews::read(ctx).await);
+        }
+        let (index, caller, action) = (ctx.node.tenant_index.clone(), call.caller.clone(), call.action());
         let search = move || -> Result<v1::ListTenantsResponse, Status> {
             let state = &reading.state;
             let grant = policy::authorize_role(state, &caller, action)?;
-            let sorted = index.of(&state.tenants);
-            let entries = sorted
-                .after(self.order, self.page.after.as_ref())
-                .filter(|(_, entry)| {
-                    let tenant = entry.tenant.as_ref();
-                    self.words.iter().all(|word| entry.text.contains(word.as_str()))
-                        && self.status.is_none_or(|status| tenant.status == status)
-                        && self
-                            .group
-                            .as_ref()
-                            .is_none_or(|group| tenant.placement.group == *group)
-                        && self
-                            .region
-                            .as_ref()
-                            .is_none_or(|region| region_of(state, tenant) == Some(region))
-                        && grant.sees(state, tenant)
-                });
-            let (shown, next_page_token) = self.page.cut(entries, |(key, _)| String::clone(key));
-            let tenants = shown
-                .iter()
-                .map(|(_, entry)| convert::tenant(state, &entry.tenant));
+            let sees = |tenant: &Tenant| grant.sees(state, tenant);
+            let (listed, next_page_token) = self.find(state, &index, overviews.as_ref(), &sees)?;
+            let (tenants, overviews): (Vec<_>, Vec<_>) = listed.into_iter().unzip();
             Ok(v1::ListTenantsResponse {
-                tenants: tenants.collect(),
+                tenants,
                 next_page_token,
                 freshness: Some(reading.freshness),
+                overviews: overviews.into_iter().flatten().collect(),
             })
         };
         let found = tokio::task::spawn_blocking(search).await;
         found.map_err(|error| status::internal("searching tenants", &error))?
     }
+
+    fn find(
+        &self,
+        state: &State,
+        index: &TenantIndex,
+        overviews: Option<&Overviews>,
+        sees: &dyn Fn(&Tenant) -> bool,
+    ) -> Result<Listed, BadField> {
+        let by = match self.sort {
+            Sort::Load(by) => by,
+            Sort::Indexed(order) => {
+                let found = index.find(&state.tenants, &self.words, order, self.page.after.as_ref());
+                return Ok(self.cut(state, found.tenants(), overviews, sees, |tenant| {
+                    order.key(tenant)
+                }));
+            }
+        };
+        let (ranking, start) = match &self.page.after {
+            Some(after) => continue_ranking(index, after)?,
+            None => {
+                let rank = || overviews.map(|all| all.rank(state, by)).unwrap_or_default();
+                (index.rankings().current(by, Instant::now(), rank), 0)
+            }
+        };
+        let matching: Option<HashSet<TenantId>> = (!self.words.is_empty()).then(|| {
+            let found = index.find(&state.tenants, &self.words, SortOrder::Slug, None);
+            found.tenants().map(|tenant| tenant.id.clone()).collect()
+        });
+        let tenants = ranking.tenants[start..]
+            .iter()
+            .filter(|id| matching.as_ref().is_none_or(|matching| matching.contains(*id)))
+            .filter_map(|id| state.tenants.get(id).map(Arc::as_ref));
+        // Not the position, which would show a limited caller how many other tenants there are.
+        let key = |tenant: &Tenant| format!("{} {}", ranking.id, tenant.id);
+        Ok(self.cut(state, tenants, overviews, sees, key))
+    }
+
+    /// Filters tenants that come in order, up to the end of the page.
+    fn cut<'a>(
+        &self,
+        state: &State,
+        tenants: impl Iterator<Item = &'a Tenant>,
+        overviews: Option<&Overviews>,
+        sees: &dyn Fn(&Tenant) -> bool,
+        key: impl Fn(&Tenant) -> String,
+    ) -> Listed {
+        let (region, group) = (self.region.as_ref(), self.group.as_ref());
+        let has_health = |overview: &v1::TenantOverview| self.health.contains(&overview.health());
+        let entries = tenants
+            .filter(|tenant| self.status.is_none_or(|status| tenant.status == status))
+            .filter(|tenant| group.is_none_or(|group| tenant.placement.group == *group))
+            .filter(|tenant| region.is_none_or(|region| region_of(state, tenant) == Some(region)))
+            .filter(|tenant| sees(tenant))
+            .map(|tenant| (tenant, overviews.map(|all| all.of(state, tenant))))
+            .filter(|(_, overview)| self.health.is_empty() || overview.as_ref().is_some_and(has_health));
+        let (shown, next_page_token) = self.page.cut(entries, |(tenant, _)| key(tenant));
+        let shown = shown
+            .into_iter()
+            .map(|(tenant, overview)| (convert::tenant(state, tenant), overview));
+        (shown.collect(), next_page_token)
+    }
+}
+
+fn parse_health(wire: &[i32]) -> Result<Vec<Health>, BadField> {
+    if wire.len() > GRADES_MAX {
+        return Err(BadField::new(
+            "health",
+            format!("has more than {GRADES_MAX} values"),
+        ));
+    }
+    let parse = |number: &i32| match Health::try_from(*number) {
+        Ok(Health::Unspecified) | Err(_) => {
+            Err(BadField::new("health", "must be good, unknown, warning or bad"))
+        }
+        Ok(health) => Ok(health),
+    };
+    wire.iter().map(parse).collect()
+}
+
+/// The ranking that a page token names, and the position after the token's tenant.
+fn continue_ranking(index: &TenantIndex, after: &str) -> Result<(Arc<Ranking>, usize), BadField> {
+    let found = after.split_once(' ').and_then(|(ranking, last)| {
+        let ranking = index.rankings().get(ranking.parse().ok()?, Instant::now())?;
+        let position = ranking.tenants.iter().position(|id| id.as_str() == last)?;
+        Some((ranking, position + 1))
+    });
+    let why = "has expired, or the leader has changed; start again at the first page";
+    found.ok_or_else(|| BadField::new("page_token", why))
+}
+
+/// Until then, the leader may run a release that does not report health and load in a list.
+fn check_version(state: &State) -> Result<(), Status> {
+    if state.cluster.version >= version::RELEASE_0_3 {
+        return Ok(());
+    }
+    Err(error::refusal(&Refusal::ClusterVersionTooLow {
+        command: "ListTenants with health or load".to_owned(),
+        needs: version::RELEASE_0_3,
+        is: state.cluster.version,
+        behind: String::new(),
+    }))
 }

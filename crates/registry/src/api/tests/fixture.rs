@@ -233,6 +233,7 @@ async fn node(folder: &TempDir, key: Arc<KeyRing>, signer: Credentials) -> NodeC
         authority: Authority::new(key, consensus.clone(), Default::default()),
         liveness: LivenessTracker::new(consensus.clone()),
         database_stats: DatabaseStatsTracker::new(consensus.clone()),
+        tenant_index: Default::default(),
         usage: Default::default(),
         integrity: Default::default(),
         webhooks: Default::default(),

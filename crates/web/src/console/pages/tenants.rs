@@ -4,13 +4,16 @@ use reeve_domain::policy::Action;
 use reeve_proto::v1;
 use reeve_proto::v1::list_tenants_request::Order;
 use reeve_proto::v1::tenant::State;
+use reeve_proto::v1::tenant_overview::Health;
 use reeve_proto::v1::tenant_service_client::TenantServiceClient;
 use tonic::Status;
 
 use super::{groups, tenant};
 use crate::console::form::{self, Field};
-use crate::console::format::path;
-use crate::console::markup::{self, Emphasis, Markup, join, link, table, text};
+use crate::console::format::{self, path};
+use crate::console::markup::{
+    self, Emphasis, Markup, Tone, badge, join, lines, link, muted, nothing, table, text,
+};
 use crate::console::page::{self, Page};
 use crate::console::visit::{Visit, local, read};
 
@@ -21,6 +24,19 @@ const STATES: [(&str, State); 5] = [
     ("suspended", State::Suspended),
     ("deleting", State::Deleting),
     ("failed", State::Failed),
+];
+const GRADES: [(&str, &[Health]); 5] = [
+    ("attention", &[Health::Bad, Health::Warning]),
+    ("bad", &[Health::Bad]),
+    ("warning", &[Health::Warning]),
+    ("unknown", &[Health::Unknown]),
+    ("good", &[Health::Good]),
+];
+const ORDERS_BY_LOAD: [(&str, Order); 4] = [
+    ("load", Order::Load),
+    ("connections", Order::Connections),
+    ("lock-waits", Order::LockWaits),
+    ("size", Order::Size),
 ];
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
@@ -41,15 +57,25 @@ fn filters(visit: &Visit, mut regions: Vec<(String, String)>) -> Markup {
     regions.insert(0, (String::new(), visit.t("All")));
     let mut states = vec![(String::new(), visit.t("All"))];
     states.extend(STATES.map(|(name, _)| (name.to_owned(), visit.t(name))));
+    let mut grades = vec![(String::new(), visit.t("All"))];
+    grades.extend(GRADES.map(|(name, _)| match name {
+        "attention" => (name.to_owned(), visit.t("bad or warning")),
+        _ => (name.to_owned(), visit.t(name)),
+    }));
     let orders = vec![
         (String::new(), visit.t("Slug")),
         ("name".to_owned(), visit.t("Display name")),
         ("newest".to_owned(), visit.t("Newest first")),
         ("oldest".to_owned(), visit.t("Oldest first")),
+        ("load".to_owned(), visit.t("Load")),
+        ("connections".to_owned(), visit.t("Connections")),
+        ("lock-waits".to_owned(), visit.t("Waiting for a lock")),
+        ("size".to_owned(), visit.t("Size")),
     ];
     let mut fields = vec![
         Field::text("q", visit.t("Search names, domains and labels"), visit.field("q")),
         Field::select("state", visit.t("State"), visit.field("state"), states),
+        Field::select("health", visit.t("Health"), visit.field("health"), grades),
         Field::select("region", visit.t("Region"), visit.field("region"), regions),
         Field::select("sort", visit.t("Sort by"), visit.field("sort"), orders),
     ];
@@ -60,13 +86,59 @@ fn filters(visit: &Visit, mut regions: Vec<(String, String)>) -> Markup {
 }
 
 async fn list(visit: &Visit) -> Result<Markup, Status> {
+    let page = fetch(visit).await?;
+    let row = |(position, tenant): (usize, &v1::Tenant)| {
+        let placement = tenant.placement.clone().unwrap_or_default();
+        let overview = page.overviews.get(position);
+        let load = overview.and_then(|overview| overview.load.as_ref());
+        let size = load.and_then(|load| load.size_bytes);
+        [
+            link(path(&["tenants", &tenant.slug]), &tenant.slug),
+            text(&tenant.display_name),
+            tenant::state_badge(visit, tenant),
+            health_cell(visit, overview),
+            load_cell(visit, load),
+            size.map_or_else(|| muted(visit.t("not checked")), |size| text(format::bytes(size))),
+            lines([text(&placement.group), muted(&placement.region)]),
+            text(tenant::schema_version(tenant)),
+            visit.relative(tenant.create_time),
+        ]
+    };
+    let headings = [
+        visit.t("Slug"),
+        visit.t("Display name"),
+        visit.t("State"),
+        visit.t("Health"),
+        visit.t("Load"),
+        visit.t("Size"),
+        visit.t("Group"),
+        visit.t("Schema version"),
+        visit.t("Created"),
+    ];
+    let rows = table(
+        headings,
+        page.tenants.iter().enumerate().map(row),
+        visit.t("No tenant was found."),
+    );
+    Ok(join([rows, visit.pager(&page.next_page_token)]))
+}
+
+/// Only the leader knows health and load. Without it, a list that does not depend on them is still shown.
+async fn fetch(visit: &Visit) -> Result<v1::ListTenantsResponse, Status> {
     let state = STATES.into_iter().find(|(name, _)| *name == visit.field("state"));
+    let grades = GRADES
+        .into_iter()
+        .find(|(name, _)| *name == visit.field("health"));
+    let by_load = ORDERS_BY_LOAD
+        .into_iter()
+        .find(|(name, _)| *name == visit.field("sort"));
     let order = match visit.field("sort") {
         "name" => Order::DisplayName,
         "newest" => Order::Newest,
         "oldest" => Order::Oldest,
-        _ => Order::Slug,
+        _ => by_load.map_or(Order::Slug, |(_, order)| order),
     };
+    let health = grades.into_iter().flat_map(|(_, grades)| grades);
     let request = v1::ListTenantsRequest {
         page_size: PAGE_SIZE,
         page_token: visit.field("page").to_owned(),
@@ -76,36 +148,78 @@ async fn list(visit: &Visit) -> Result<Markup, Status> {
         search: visit.field("q").to_owned(),
         order: order.into(),
         group: visit.field("group").to_owned(),
+        health: health.map(|grade| i32::from(*grade)).collect(),
+        with_overviews: false,
     };
-    let page = TenantServiceClient::new(visit.channel())
-        .list_tenants(read(request))
-        .await?
-        .into_inner();
-    let row = |tenant: &v1::Tenant| {
-        let placement = tenant.placement.clone().unwrap_or_default();
-        [
-            link(path(&["tenants", &tenant.slug]), &tenant.slug),
-            text(&tenant.display_name),
-            tenant::state_badge(visit, tenant),
-            text(&placement.region),
-            text(&placement.group),
-            text(tenant::schema_version(tenant)),
-            visit.relative(tenant.create_time),
-        ]
+    let mut client = TenantServiceClient::new(visit.channel());
+    let detailed = v1::ListTenantsRequest {
+        with_overviews: true,
+        ..request.clone()
     };
-    let headings = [
-        visit.t("Slug"),
-        visit.t("Display name"),
-        visit.t("State"),
-        visit.t("Region"),
-        visit.t("Group"),
-        visit.t("Schema version"),
-        visit.t("Created"),
-    ];
-    let rows = table(
-        headings,
-        page.tenants.iter().map(row),
-        visit.t("No tenant was found."),
-    );
-    Ok(join([rows, visit.pager(&page.next_page_token)]))
+    let answer = match visit.require_leader() {
+        Ok(()) => client.list_tenants(read(detailed)).await,
+        Err(status) => Err(status),
+    };
+    let answer = match answer {
+        Err(_) if grades.is_none() && by_load.is_none() => client.list_tenants(read(request)).await,
+        answer => answer,
+    };
+    Ok(answer?.into_inner())
+}
+
+fn health_cell(visit: &Visit, overview: Option<&v1::TenantOverview>) -> Markup {
+    let Some(overview) = overview else {
+        return badge(Tone::Neutral, visit.t("not checked"));
+    };
+    let (tone, reason) = match overview.health() {
+        Health::Good => (Tone::Good, nothing()),
+        Health::Warning => (Tone::Warning, muted(&overview.message)),
+        Health::Bad => (Tone::Bad, muted(&overview.message)),
+        Health::Unknown | Health::Unspecified => (Tone::Neutral, muted(visit.t(&overview.condition))),
+    };
+    lines([badge(tone, visit.word(overview.health().as_str_name())), reason])
+}
+
+/// 100 % is one statement that runs all the time.
+fn load_cell(visit: &Visit, load: Option<&v1::tenant_overview::Load>) -> Markup {
+    let Some(load) = load else {
+        return muted(visit.t("not checked"));
+    };
+    let at_least = if load.incomplete { "≥\u{a0}" } else { "" };
+    let waiting = match load.lock_waits {
+        0 => nothing(),
+        count => badge(
+            Tone::Warning,
+            visit.fill("{} waiting for a lock", &[&visit.count(count)]),
+        ),
+    };
+    lines([
+        text(format!(
+            "{at_least}{:.0}\u{a0}%",
+            load.query_seconds_per_second * 100.0
+        )),
+        muted(visit.fill("{} connected", &[&visit.count(load.connections)])),
+        waiting,
+    ])
+}
+
+#[cfg(test)]
+mod tests {
+    use reeve_domain::policy::Role;
+
+    use super::*;
+
+    #[test]
+    fn missing_health_and_load_are_not_shown_as_good_or_zero() {
+        let visit = Visit::with_role(Role::Operator, "");
+        assert_eq!(health_cell(&visit, None), badge(Tone::Neutral, "not checked"));
+        assert_eq!(load_cell(&visit, None), muted("not checked"));
+        let unspecified = health_cell(&visit, Some(&v1::TenantOverview::default()));
+        assert!(unspecified.to_string().contains("unknown"));
+        let partial = v1::tenant_overview::Load {
+            incomplete: true,
+            ..Default::default()
+        };
+        assert!(load_cell(&visit, Some(&partial)).to_string().contains('≥'));
+    }
 }

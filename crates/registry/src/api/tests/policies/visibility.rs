@@ -67,6 +67,15 @@ async fn lists_and_logs_leave_a_hidden_tenant_out() {
         .map(|tenant| tenant.slug)
         .collect();
     assert_eq!(slugs, ["dev"]);
+    let by_load = v1::ListTenantsRequest {
+        page_size: 1,
+        order: v1::list_tenants_request::Order::Load.into(),
+        ..Default::default()
+    };
+    let ranked = TenantServiceClient::new(bob.clone()).list_tenants(by_load).await;
+    let ranked = ranked.unwrap().into_inner();
+    assert_eq!(ranked.overviews[0].tenant_id, fleet.id_of("dev"));
+    assert_eq!(ranked.next_page_token, "");
     let listed = OperationServiceClient::new(bob.clone())
         .list_operations(v1::ListOperationsRequest::default())
         .await;

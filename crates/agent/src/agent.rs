@@ -304,7 +304,9 @@ async fn serve_external(external: &External) -> anyhow::Result<()> {
 
 /// Removes the temporary files that a crash left.
 fn sweep(data_dir: &Path) -> io::Result<()> {
-    for folder in ["", "audit", "identity", "doors", "journal", "moves", "records"] {
+    for folder in [
+        "", "audit", "identity", "doors", "history", "journal", "moves", "records",
+    ] {
         match disk::sweep(&data_dir.join(folder)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}

@@ -1,15 +1,16 @@
-//! `reeve top`: lists tenants by their load.
+//! `reeve top`: lists tenants by their load, or shows the last 24 hours of one tenant or group.
 
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
-use clap::{Args, ValueEnum};
+use clap::{ArgGroup, Args, ValueEnum};
 use reeve_client::v1::{self, list_tenant_load_request::Order};
 
 use crate::failure::{Exit, Failure};
 use crate::output::Show;
 use crate::output::format::OutputFormat;
 use crate::output::views::load::Ranking;
+use crate::output::views::load_history::LoadHistory;
 use crate::session::Session;
 
 const REFRESH: Duration = Duration::from_secs(2);
@@ -19,13 +20,14 @@ const HELP: &str = "Examples:
   reeve top
   reeve top --sort size --region vn
   reeve top --group vn-1 --limit 5 -o json
+  reeve top --history --tenant cho-ray
 
 On a terminal the table is refreshed until Ctrl-C. Rates are of the last five seconds.
 QUERY TIME is the time spent in statements per second: 100 % is one statement running all the time.";
 
 /// List the tenants with the most load
 #[derive(Debug, Args)]
-#[command(after_help = HELP)]
+#[command(after_help = HELP, group(ArgGroup::new("subject").args(["tenant", "group"])))]
 pub struct Top {
     /// What to sort by
     #[arg(long, value_enum, default_value_t = Sort::QueryTime)]
@@ -42,6 +44,12 @@ pub struct Top {
     /// Print once, also on a terminal
     #[arg(long)]
     once: bool,
+    /// Show the last 24 hours of one --tenant or --group, with its rollouts, failovers, restores and moves
+    #[arg(long, requires = "subject", conflicts_with_all = ["sort", "limit", "region"])]
+    history: bool,
+    /// The tenant for --history: its slug or id
+    #[arg(long, value_name = "TENANT", requires = "history")]
+    tenant: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -55,6 +63,18 @@ enum Sort {
 }
 
 pub async fn run(args: Top, session: &Session) -> Result<(), Failure> {
+    if args.history {
+        let request = v1::GetLoadHistoryRequest {
+            tenant: args.tenant.unwrap_or_default(),
+            group: args.group.unwrap_or_default(),
+        };
+        let answer = session
+            .api()?
+            .usage()
+            .get_load_history(session.ask(request))
+            .await?;
+        return session.print(&LoadHistory::from(answer.into_inner()));
+    }
     let order = match args.sort {
         Sort::QueryTime => Order::QueryTime,
         Sort::Transactions => Order::Transactions,

@@ -16,6 +16,7 @@ mod external;
 mod group;
 mod group_config;
 mod health;
+pub mod history;
 pub mod integrity;
 mod isolation;
 pub mod key;

@@ -3,13 +3,16 @@
 //! ```text
 //! sampler (every 5 s) ─► Sample ─► sync (every second) ◄─► the registry's leader
 //!                          ├─► /metrics     └─► orders
+//!                          ├─► history              │
 //!                          └─► limits, moves ◄────┘
 //! ```
 //! Measuring uses a few queries in the database `postgres`, and connects to no tenant's database.
 
 mod activity;
+mod history;
 mod limits;
 mod moves;
+mod slow;
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
@@ -28,7 +31,9 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 use tracing::debug;
 
+use self::history::History;
 use self::moves::OpenMoves;
+use self::slow::SlowLog;
 use crate::executor::StepExecutor;
 use crate::hosting::Hosting;
 
@@ -43,6 +48,8 @@ struct Orders {
     store_folders: HashMap<String, String>,
     /// A connection limit and a quota.
     limits: BTreeMap<TenantId, (u32, Option<Quota>)>,
+    /// 0: slow statements are not logged.
+    slow_statement_ms: u32,
 }
 
 /// `None` until the registry has answered. Until then no limit is changed.
@@ -72,9 +79,23 @@ pub fn start(
         "abandoned moves",
         moves::sweep(hosting.clone(), agent_dir.to_owned(), open_moves),
     );
+    let history = History::start(&hosting, agent_dir, samples.clone());
+    let slow_log = SlowLog::default();
+    tasks.spawn(
+        "slow statements",
+        slow_log.clone().run(hosting.clone(), orders.clone()),
+    );
     tasks.spawn(
         "usage sync",
-        sync(hosting, api, samples.clone(), publish_orders, publish_moves),
+        sync(
+            hosting,
+            api,
+            history,
+            slow_log,
+            samples.clone(),
+            publish_orders,
+            publish_moves,
+        ),
     );
     tasks.spawn("limits", limits::run(executor, samples.clone(), orders));
     samples
@@ -125,6 +146,8 @@ async fn sample(
 async fn sync(
     hosting: Hosting,
     api: Api,
+    history: History,
+    slow_log: SlowLog,
     mut samples: watch::Receiver<Arc<Sample>>,
     publish: watch::Sender<Option<Arc<Orders>>>,
     publish_moves: watch::Sender<Option<OpenMoves>>,
@@ -134,7 +157,11 @@ async fn sync(
         let mut request = v1::SyncUsageRequest::default();
         tokio::select! {
             () = tokio::time::sleep(SYNC_EVERY) => {}
-            Ok(()) = samples.changed() => request.report = Some(convert::report(&samples.borrow_and_update().report)),
+            Ok(()) = samples.changed() => {
+                let sample = samples.borrow_and_update().clone();
+                request.report = Some(convert::report(&sample.report));
+                request.absent_tenants = history.absent(&sample);
+            }
             Some(Ok((id, answer))) = answering.join_next() => drop(request.answers.insert(id, answer)),
         }
         let (mut usage, asked) = (api.usage(), Instant::now());
@@ -145,14 +172,26 @@ async fn sync(
                 continue;
             }
         };
+        history.forget(&response.deleted_tenants);
         if let Some(orders) = response.orders {
             publish_moves.send_replace(Some(OpenMoves::new(asked, &orders.open_moves)));
             let orders = Arc::new(Orders::from(orders));
             publish.send_if_modified(|known| known.replace(orders.clone()) != Some(orders));
         }
         for question in response.questions {
-            let hosting = hosting.clone();
-            answering.spawn(async move { (question.id, activity::answer(&hosting, &question).await) });
+            if question.history {
+                answering.spawn(std::future::ready((
+                    question.id,
+                    history.answer(&question.tenant_id),
+                )));
+                continue;
+            }
+            let (hosting, slow_log) = (hosting.clone(), slow_log.clone());
+            answering.spawn(async move {
+                let mut answer = activity::answer(&hosting, &question).await;
+                slow_log.add_to(&mut answer, &question);
+                (question.id, answer)
+            });
         }
     }
 }
@@ -166,6 +205,7 @@ impl From<v1::UsageOrders> for Orders {
         Orders {
             limits: limits.collect(),
             store_folders: wire.store_folders,
+            slow_statement_ms: wire.slow_statement_ms,
         }
     }
 }

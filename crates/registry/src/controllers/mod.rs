@@ -14,6 +14,7 @@ mod cluster_version;
 mod database_stats;
 mod ended_streams;
 mod evacuations;
+mod history_cache;
 mod integrity;
 mod keys;
 mod liveness;

@@ -5,14 +5,18 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use reeve_domain::Command;
+use reeve_domain::group::Group;
+use reeve_domain::relocation::rebalance::Measurements;
+use reeve_domain::usage::average::Averages;
 use reeve_domain::usage::{Order, Report, Reports, shortage};
 use reeve_domain::values::Name;
+use reeve_domain::{Command, State};
 use reeve_proto::v1::{ActivityQuestion, MemberActivity};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+use super::history_cache::HistoryCache;
 use super::{Shared, wall};
 use crate::{NodeContext, policy};
 
@@ -23,7 +27,9 @@ const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Clone, Default)]
 pub struct UsageTracker {
     reports: Shared<Reports>,
+    averages: Shared<Averages>,
     questions: Shared<BTreeMap<u64, OpenQuestion>>,
+    pub history: HistoryCache,
 }
 
 struct OpenQuestion {
@@ -34,12 +40,22 @@ struct OpenQuestion {
 }
 
 impl UsageTracker {
-    pub fn record(&self, member: Name, report: Report) {
+    pub fn record(&self, state: &State, group: &Group, member: Name, report: Report) {
+        self.averages.lock().add(state, group, &member, &report, wall());
         self.reports.lock().insert(member, report, wall());
     }
 
     pub fn with_reports<T>(&self, read: impl FnOnce(&Reports) -> T) -> T {
         read(&self.reports.lock())
+    }
+
+    pub fn with_measurements<T>(&self, read: impl FnOnce(Measurements<'_>) -> T) -> T {
+        let (reports, averages) = (self.reports.lock(), self.averages.lock());
+        read(Measurements {
+            reports: &reports,
+            averages: &averages,
+            now: wall(),
+        })
     }
 
     /// Keeps a question for a member's next call. Dropping the receiver withdraws it.
@@ -85,6 +101,7 @@ pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
             () = stop.cancelled() => return,
             () = tokio::time::sleep(EVERY) => {}
         }
+        node.usage.history.expire(tokio::time::Instant::now());
         if !node.consensus.is_leader() {
             continue;
         }

@@ -345,6 +345,8 @@ fn row(rpc: Rpc) -> Row {
         Rpc::IntegrityCheckIntegrity => change(ChangeTenant, "integrity.check", "check {} for damage"),
 
         Rpc::UsageGetGroupUsage => plain(ReadGroup),
+        Rpc::UsageGetRebalancePlan => plain(ReadTenant),
+        Rpc::UsageGetLoadHistory => plain(ReadTenant),
         Rpc::UsageListTenantLoad | Rpc::UsageGetActivity => plain(ReadTenant),
         Rpc::UsageCancelSession => change(ChangeTenant, "session.cancel", "cancel a database session of {}"),
 

@@ -40,7 +40,7 @@ pub enum Tone {
 }
 
 impl Tone {
-    fn class(self) -> &'static str {
+    pub(super) fn class(self) -> &'static str {
         match self {
             Tone::Neutral => "neutral",
             Tone::Good => "good",

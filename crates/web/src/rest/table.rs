@@ -114,6 +114,9 @@ pub(super) const ROUTES: &[(Rpc, &str)] = &[
 
     (UsageGetGroupUsage, "GET /v1/groups/{group}/usage"),
     (UsageListTenantLoad, "GET /v1/tenant-load"),
+    (UsageGetRebalancePlan, "GET /v1/rebalance-plan"),
+    (UsageGetLoadHistory, "GET /v1/groups/{group}/load-history"),
+    (UsageGetLoadHistory, "GET /v1/tenants/{tenant}/load-history"),
     (UsageGetActivity, "GET /v1/tenants/{tenant}/activity"),
     (UsageReadErrors, "POST /v1/tenants/{tenant}/read-errors"),
     (UsageCancelSession, "POST /v1/tenants/{tenant}/sessions/{pid}/cancel"),

@@ -33,6 +33,20 @@ pub(super) fn specs() -> Vec<RpcSpec> {
             fields: vec![("tenant", NEVER), ("group", EMPTY_OR_NOT)],
         },
         RpcSpec {
+            call: "UsageService/GetRebalancePlan",
+            who: Caller::Admin,
+            base: json!({}),
+            ends: BaselineOutcome::Done,
+            fields: vec![
+                ("region", EMPTY_OR_NOT),
+                ("exclude", FieldKind::Many(10_000)),
+                ("exclude[]", NEVER),
+                ("tolerance_percent", FieldKind::Number(|percent| percent <= 90)),
+                ("min_size_gap_bytes", ANY),
+                ("max_moves", FieldKind::Number(|moves| moves <= 1_000)),
+            ],
+        },
+        RpcSpec {
             call: "UsageService/GetActivity",
             who: Caller::Admin,
             base: json!({"tenant": "nobody"}),

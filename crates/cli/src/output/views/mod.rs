@@ -16,6 +16,7 @@ pub mod health;
 pub mod integrity;
 pub mod isolation;
 pub mod load;
+pub mod load_history;
 pub mod moving;
 pub mod operation;
 pub mod principal;

@@ -10,6 +10,7 @@ pub(crate) mod group_config;
 mod hostile_settings;
 pub(crate) mod integrity;
 mod isolation;
+mod load_history;
 pub(crate) mod maintenance;
 pub(crate) mod networks;
 pub(crate) mod offline;

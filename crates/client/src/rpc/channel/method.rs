@@ -143,7 +143,11 @@ fn describe(method: &MethodDescriptorProto, request_id: Option<u32>) -> Method {
         // The registry waits for the identity provider.
         false if name.ends_with("SignIn") || name == "CreateEnrollmentToken" => None,
         // The registry waits for an agent.
-        false if begins(&["GetActivity", "CancelSession", "ReadErrors"]) => Some(TRANSFER_TIMEOUT),
+        false if begins(&["GetActivity", "GetLoadHistory", "CancelSession", "ReadErrors"]) => {
+            Some(TRANSFER_TIMEOUT)
+        }
+        // The registry searches among all tenants.
+        false if name == "GetRebalancePlan" => Some(TRANSFER_TIMEOUT),
         // The registry reads it from the store.
         false if name == "GetSignedCheckpoint" => Some(TRANSFER_TIMEOUT),
         // It waits for an agent until the caller's deadline, and cannot be repeated.

@@ -130,11 +130,18 @@ pub(super) async fn list_page(visit: &Visit) -> Result<Page, Status> {
         ));
     }
     body.push(visit.pager(&page.next_page_token));
-    Ok(Page::live(visit.t("Groups"), body))
+    Ok(Page {
+        buttons: super::rebalance::button(visit),
+        ..Page::live(visit.t("Groups"), body)
+    })
 }
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
-    let observed = observe(visit, get(visit).await?).await;
+    let group = get(visit).await?;
+    let (observed, charts) = tokio::join!(
+        observe(visit, group.clone()),
+        super::charts::of_group(visit, &group)
+    );
     let group = &observed.group;
     let replication = |show: fn(&Visit, &v1::ReplicationStatus) -> Markup| {
         visit.checked(
@@ -145,9 +152,10 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
                 .map_err(Status::clone),
         )
     };
-    let body = if group.external.is_some() {
+    let mut body = if group.external.is_some() {
         vec![
             markup::section(visit.t("External server"), nothing(), picture(visit, &observed)),
+            charts,
             markup::section(
                 visit.t("What works here"),
                 nothing(),
@@ -158,11 +166,13 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
         let integrity = super::integrity::of_group(visit, &group.name).await;
         vec![
             markup::section(visit.t("Members"), nothing(), picture(visit, &observed)),
+            charts,
             markup::section(visit.t("Failover"), nothing(), replication(failover)),
             markup::section(visit.t("Integrity"), nothing(), visit.checked(integrity)),
             markup::section(visit.t("Changes of primary"), nothing(), replication(history)),
         ]
     };
+    body.insert(0, super::alerts::of_group(visit, group).await);
     let tenants = with_query("/tenants", &[("group", &group.name)]);
     let mut buttons = vec![markup::button(
         Emphasis::Plain,
@@ -222,10 +232,8 @@ pub(super) fn risks(visit: &Visit, group: &v1::Group, alerts: &[v1::Alert]) -> V
     for member in &group.members {
         risks.extend(problem(visit, member).map(|problem| format!("{}: {problem}", member.name)));
     }
-    let is_about =
-        |subject: &str| subject == group.name || group.members.iter().any(|member| member.name == subject);
-    let about = alerts.iter().filter(|alert| is_about(&alert.subject));
-    risks.extend(about.map(|alert| format!("{}: {}", alert.subject, alert.summary)));
+    let about = alerts.iter().filter(|alert| alert.group == group.name);
+    risks.extend(about.map(|alert| alert.message.clone()));
     risks
 }
 
@@ -451,9 +459,10 @@ mod tests {
 
     #[test]
     fn risks_name_members_and_alerts_of_this_group_only() {
-        let alert = |subject: &str| v1::Alert {
-            subject: subject.to_owned(),
-            summary: "a disk is low".to_owned(),
+        let alert = |group: &str| v1::Alert {
+            subject: "g".to_owned(),
+            group: group.to_owned(),
+            message: format!("A disk of {group} is low."),
             ..Default::default()
         };
         let fenced = v1::Group {
@@ -464,14 +473,13 @@ mod tests {
             risks(
                 &Visit::with_role(Role::Auditor, ""),
                 &fenced,
-                &[alert("a"), alert("other"), alert("g")]
+                &[alert(""), alert("other"), alert("g")]
             ),
             [
                 "The group is fenced.",
                 "b: down",
                 "c: agent not reporting",
-                "a: a disk is low",
-                "g: a disk is low"
+                "A disk of g is low."
             ]
         );
     }

@@ -6,6 +6,7 @@ pub(super) mod alerts;
 mod approvals;
 mod audit;
 pub(super) mod backups;
+mod charts;
 mod compliance;
 mod connect;
 pub(super) mod external_server;
@@ -14,6 +15,7 @@ mod integrity;
 mod moves;
 mod operations;
 mod overview;
+mod rebalance;
 mod registry;
 pub(super) mod rollouts;
 mod runbooks;
@@ -70,6 +72,9 @@ pub(super) fn all() -> Vec<PageRoute> {
         .in_menu("Groups"),
         page("/groups/{group}", Action::ReadGroup, |visit| {
             Box::pin(groups::page(visit))
+        }),
+        page("/rebalance", Action::ReadTenant, |visit| {
+            Box::pin(rebalance::page(visit))
         }),
         page("/rollouts", Action::ReadTenant, |visit| {
             Box::pin(rollouts::list_page(visit))

@@ -33,11 +33,12 @@ pub async fn get(visit: &Visit) -> Result<v1::Tenant, Status> {
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
     let tenant = get(visit).await?;
-    let (group, health, load, activity, backups) = tokio::join!(
+    let (group, health, load, activity, charts, backups) = tokio::join!(
         groups::of_tenant(visit, &tenant),
         health(visit, &tenant),
         load(visit, &tenant),
         activity::sections(visit, &tenant),
+        super::charts::of_tenant(visit, &tenant),
         backups::list(visit, &tenant.id)
     );
     let mut body = notices(visit, &tenant);
@@ -49,6 +50,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
     body.extend([
         markup::section(visit.t("Load"), nothing(), visit.checked(load)),
         activity.sessions,
+        charts,
         markup::half_section(visit.t("Health"), nothing(), visit.checked(health)),
         markup::half_section(visit.t("Details"), nothing(), details(visit, &tenant, &group)),
         activity.statements,

@@ -1,6 +1,8 @@
 //! UsageService: disk space, load and sessions. Every call runs on the leader, which holds the agents' reports.
 
 mod activity;
+mod history;
+mod rebalance;
 mod sync;
 
 use reeve_domain::usage::{limits, top};
@@ -117,6 +119,22 @@ impl UsageService for UsageHandler {
         }))
     }
 
+    async fn get_load_history(
+        &self,
+        request: Request<v1::GetLoadHistoryRequest>,
+    ) -> Result<Response<v1::GetLoadHistoryResponse>, Status> {
+        let (call, wire) = self.ctx.admit(request)?;
+        history::get(&self.ctx, &call, &wire).await.map(Response::new)
+    }
+
+    async fn get_rebalance_plan(
+        &self,
+        request: Request<v1::GetRebalancePlanRequest>,
+    ) -> Result<Response<v1::GetRebalancePlanResponse>, Status> {
+        let (call, wire) = self.ctx.admit(request)?;
+        rebalance::plan(&self.ctx, &call, &wire).await.map(Response::new)
+    }
+
     async fn get_activity(
         &self,
         request: Request<v1::GetActivityRequest>,
@@ -163,7 +181,8 @@ async fn state_if_leader(ctx: &HandlerContext, call: &AdmittedCall) -> Result<Op
 /// Until then, the leader may run a release that does not know these calls.
 fn check_version(state: &State, call: &AdmittedCall) -> Result<(), Status> {
     let needs = match call.rpc {
-        reeve_proto::Rpc::UsageReadErrors => version::RELEASE_0_3,
+        reeve_proto::Rpc::UsageGetLoadHistory | reeve_proto::Rpc::UsageReadErrors => version::RELEASE_0_3,
+        reeve_proto::Rpc::UsageGetRebalancePlan => version::RELEASE_0_3,
         _ => version::RELEASE_0_2,
     };
     if state.cluster.version >= needs {

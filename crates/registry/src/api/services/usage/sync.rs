@@ -2,7 +2,7 @@
 
 use reeve_domain::group::Group;
 use reeve_domain::operation::Task;
-use reeve_domain::{Refusal, State};
+use reeve_domain::{Refusal, State, TenantId};
 use reeve_proto::convert::usage as convert;
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;
@@ -32,9 +32,10 @@ pub(super) async fn sync(
         let removed = || error::refusal(&Refusal::GroupNotFound(format!("of agent {agent}")));
         let group = state.group_of_agent(&agent).ok_or_else(removed)?;
         response.orders = Some(orders(&state, group));
-        ctx.node
-            .usage
-            .record(agent.clone(), convert::report_from_wire(report));
+        let is_deleted = |id: &&String| TenantId::parse(id).is_ok_and(|id| !state.tenants.contains_key(&id));
+        response.deleted_tenants = wire.absent_tenants.iter().filter(is_deleted).cloned().collect();
+        let report = convert::report_from_wire(report);
+        ctx.node.usage.record(&state, group, agent.clone(), report);
     }
     response.questions = ctx.node.usage.exchange(&agent, wire.answers);
     Ok(response)
@@ -64,6 +65,7 @@ fn orders(state: &State, group: &Group) -> v1::UsageOrders {
         .open_operations()
         .filter(|open| matches!(open.task.as_deref(), Some(Task::Move(task)) if task.from == group.name));
     v1::UsageOrders {
+        slow_statement_ms: state.slow_statement_ms(&group.name).unwrap_or_default(),
         open_moves: moves.map(|open| open.id.to_string()).collect(),
         store_folders: folders.collect(),
         limits: limits.collect(),

@@ -1,0 +1,226 @@
+//! The last 24 hours of load, against real PostgreSQL: in the CLI, and on the console's pages.
+
+use std::path::Path;
+
+use anyhow::{Context, Result, ensure};
+use reeve_client::v1::{self, Role};
+use reeve_local::console::Console;
+use reeve_local::{Fleet, until};
+use serde_json::Value;
+
+use crate::console::person::Person;
+use crate::fixtures::leak_scan::files;
+use crate::migrations::fixture::{Channel, PATIENT, TIMEOUT};
+
+const BUSY: &str = "top --history --tenant busy";
+/// Longer than the registry keeps an answer, and than the time between an agent's saves.
+const SETTLE: std::time::Duration = std::time::Duration::from_secs(90);
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn load_and_rollouts_are_shown_for_a_tenant_and_its_group() -> Result<()> {
+    let fleet = Fleet::builder().nodes(1).regions(["vn"]).direct().start().await?;
+    let app = Channel::new(&fleet, "clinic", &[("1_init.sql", PATIENT)]).await?;
+    app.onboard("vn", &["busy", "quiet"]).await?;
+    let second = ("2_visit.sql", "CREATE TABLE visit (id int)");
+    app.roll_out(&[("1_init.sql", PATIENT), second], "", 0, &[])?;
+    wait_for_a_lock(&app).await?;
+
+    let busy = app.admin.json(BUSY, 0)?;
+    ensure!(
+        peak(&busy, "lock_waits") == 1.0 && peak(&busy, "connections") >= 2.0,
+        "{busy}"
+    );
+    ensure!(peak(&busy, "query_seconds_per_second") > 0.5, "{busy}");
+    ensure!(marks(&busy) == ["busy was migrated to version 2"], "{busy}");
+    let quiet = app.admin.json("top --history --tenant quiet", 0)?;
+    ensure!(
+        quiet["points"][0]["size_bytes"].as_u64() > Some(1 << 20),
+        "{quiet}"
+    );
+    ensure!(peak(&quiet, "lock_waits") == 0.0, "{quiet}");
+    ensure!(quiet["points"][0]["replication_lag_seconds"].is_null(), "{quiet}");
+    let group = app.admin.json("top --history --group vn-1", 0)?;
+    ensure!(
+        peak(&group, "lock_waits") == 1.0 && marks(&group).len() == 1,
+        "{group}"
+    );
+    app.expect(
+        BUSY,
+        0,
+        &["···█ 1", "lag not measured", "rollout busy was migrated"],
+    )?;
+
+    app.expect("top --history", 2, &["--tenant"])?;
+    app.expect("top --history --tenant busy --group vn-1", 2, &[])?;
+    app.expect("top --history --tenant missing", 3, &["missing"])?;
+    app.expect("top --history --group missing", 3, &["missing"])?;
+    a_limited_operator_sees_only_its_tenant(&fleet, &app).await?;
+
+    let admin = Person {
+        console: Console::sign_in(fleet.node(1)?, fleet.admin()).await?,
+        app: &app,
+    };
+    for path in ["/tenants/busy", "/groups/vn-1"] {
+        let texts = [
+            "Last 24 hours",
+            "Waiting for a lock Peak 1 at",
+            "migrated to version 2",
+        ];
+        let html = admin.sees(path, 200, &texts).await?;
+        ensure!(
+            html.matches("class=\"chart-means\" d=\"M28").count() == 5,
+            "{html}"
+        );
+    }
+    drop(admin);
+    drop(app);
+    fleet.shutdown().await
+}
+
+async fn a_limited_operator_sees_only_its_tenant(fleet: &Fleet, app: &Channel<'_>) -> Result<()> {
+    let quiet = id_of(app, "quiet")?;
+    let credentials = fleet.enroll(Role::Operator, "limited", &[&quiet]).await?;
+    let api = reeve_client::grpc::Api::connect(&fleet.addresses(), &credentials)?;
+    for (tenant, group, expected) in [
+        ("quiet", "", None),
+        ("busy", "", Some(tonic::Code::NotFound)),
+        ("", "vn-1", Some(tonic::Code::PermissionDenied)),
+    ] {
+        let request = v1::GetLoadHistoryRequest {
+            tenant: tenant.to_owned(),
+            group: group.to_owned(),
+        };
+        let refusal = api.usage().get_load_history(request).await.err();
+        ensure!(
+            refusal.as_ref().map(tonic::Status::code) == expected,
+            "{refusal:?}"
+        );
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_peak_outlasts_a_restart_a_switchover_and_a_move_but_not_its_tenant() -> Result<()> {
+    // With three nodes, calls are forwarded to the leader.
+    let mut fleet = Fleet::builder().regions(["vn", "eu"]).direct().start().await?;
+    fleet.add_member("vn-1", "vn").await?;
+    fleet.wait_replicated("vn-1").await?;
+    let app = Channel::new(&fleet, "clinic", &[("1_init.sql", PATIENT)]).await?;
+    app.expect("backup policy --every off", 0, &[])?;
+    fleet.add_backup_stores(0).await?;
+    app.onboard("vn", &["busy"]).await?;
+    let id = id_of(&app, "busy")?;
+    wait_for_a_lock(&app).await?;
+
+    // Only this agent has the peak. Each save replaces the current interval's file.
+    let former = fleet.agent("vn-1")?;
+    let measured = std::time::SystemTime::now();
+    until("a save", SETTLE, async || {
+        let is_new = |file: &std::path::PathBuf| {
+            file.metadata()
+                .and_then(|file| file.modified())
+                .is_ok_and(|at| at > measured)
+        };
+        Ok(files_with(former.dir(), &id)?.iter().any(is_new).then_some(()))
+    })
+    .await?;
+    app.expect("group switchover vn-1", 0, &[])?;
+    fleet.wait_replicated("vn-1").await?;
+    former.stop().await?;
+    let without = app.admin.json(BUSY, 0)?;
+    ensure!(without["members_not_checked"][0]["member"] == "vn-1", "{without}");
+    ensure!(peak(&without, "lock_waits") == 0.0, "{without}");
+    former.start()?;
+    fleet.wait_replicated("vn-1").await?;
+
+    app.expect("backup create busy", 0, &[])?;
+    app.expect("restore busy --backup latest --confirm busy", 0, &[])?;
+    app.expect("tenant set busy --allow-region eu", 0, &[])?;
+    app.expect("tenant move busy --to eu-1", 0, &[])?;
+    let moved = app.admin.json(BUSY, 0)?;
+    let expected = [
+        "group vn-1 switched over from vn-1 to vn-2",
+        "busy was restored",
+        "busy was moved from vn-1 to eu-1",
+    ];
+    ensure!(
+        marks(&moved) == expected && peak(&moved, "lock_waits") == 1.0,
+        "{moved}"
+    );
+    ensure!(moved["members_not_checked"] == serde_json::json!([]), "{moved}");
+    ensure!(
+        points(&moved).any(|point| point["replication_lag_seconds"].is_number()),
+        "{moved}"
+    );
+    ensure!(marks(&app.admin.json("top --history --group vn-1", 0)?) == expected);
+    ensure!(marks(&app.admin.json("top --history --group eu-1", 0)?) == expected[2..]);
+
+    ensure!(!files_with(fleet.agent("vn-2")?.dir(), &id)?.is_empty());
+    app.expect("tenant delete busy --confirm busy", 0, &[])?;
+    until("the samples to go from every agent", SETTLE, async || {
+        let mut left = Vec::new();
+        for agent in fleet.agents() {
+            left.extend(files_with(agent.dir(), &id)?);
+        }
+        ensure!(left.is_empty(), "{left:?}");
+        Ok(Some(()))
+    })
+    .await?;
+    drop(app);
+    fleet.shutdown().await
+}
+
+/// Makes one session of `busy` wait for a lock, until a whole sample has seen it.
+async fn wait_for_a_lock(app: &Channel<'_>) -> Result<()> {
+    let pool = app.pool("busy").await?;
+    let mut holder = pool.begin().await?;
+    let lock = "SELECT pg_advisory_xact_lock(1)";
+    sqlx::query(lock).execute(&mut *holder).await?;
+    let waiter = tokio::spawn({
+        let pool = pool.clone();
+        async move { sqlx::query(lock).execute(&pool).await }
+    });
+    app.eventually("top --sort lock-waits", |top| {
+        let first = &top["tenants"][0];
+        first["lock_waits"] == 1 && first["query_seconds_per_second"].as_f64() > Some(0.9)
+    })
+    .await?;
+    holder.rollback().await?;
+    tokio::time::timeout(TIMEOUT, waiter).await???;
+    pool.close().await;
+    Ok(())
+}
+
+fn id_of(app: &Channel<'_>, slug: &str) -> Result<String> {
+    let top = app.admin.json("top", 0)?;
+    let mut tenants = top["tenants"].as_array().into_iter().flatten();
+    let tenant = tenants.find(|tenant| tenant["slug"] == slug);
+    let id = tenant.and_then(|tenant| tenant["id"].as_str());
+    id.map(str::to_owned)
+        .with_context(|| format!("no {slug} in {top}"))
+}
+
+fn points(history: &Value) -> impl Iterator<Item = &Value> {
+    history["points"].as_array().into_iter().flatten()
+}
+
+fn peak(history: &Value, figure: &str) -> f64 {
+    let peaks = points(history).filter_map(|point| point[figure]["peak"].as_f64());
+    peaks.fold(0.0, f64::max)
+}
+
+fn marks(history: &Value) -> Vec<&str> {
+    let marks = history["marks"].as_array().into_iter().flatten();
+    marks.filter_map(|mark| mark["description"].as_str()).collect()
+}
+
+/// The agent's files of samples that name this tenant.
+fn files_with(agent: &Path, tenant: &str) -> Result<Vec<std::path::PathBuf>> {
+    let mut found = Vec::new();
+    for file in files(&agent.join("agent/history"))? {
+        if String::from_utf8_lossy(&std::fs::read(&file)?).contains(tenant) {
+            found.push(file);
+        }
+    }
+    Ok(found)
+}

@@ -1,0 +1,121 @@
+//! Asks agents for the last 24 hours of a tenant's or a group's load, merges their answers, and adds the marks.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use reeve_domain::group::Member;
+use reeve_domain::usage::history::{self, Point, marks};
+use reeve_domain::{State, Tenant, TenantId};
+use reeve_proto::convert::{BadField, history as convert, time};
+use reeve_proto::error::{self, Reason};
+use reeve_proto::v1;
+use tokio::time::{Instant, timeout_at};
+use tonic::Status;
+
+use super::state_if_leader;
+use crate::api::context::HandlerContext;
+use crate::api::middleware::admission::AdmittedCall;
+use crate::api::request::{lookup, parse};
+use crate::controllers::wall;
+use crate::policy;
+
+/// Time for the response to reach the caller.
+const MARGIN: Duration = Duration::from_millis(300);
+
+pub(super) async fn get(
+    ctx: &HandlerContext,
+    call: &AdmittedCall,
+    wire: &v1::GetLoadHistoryRequest,
+) -> Result<v1::GetLoadHistoryResponse, Status> {
+    let group = parse::name_or_none("group", &wire.group)?;
+    match (&group, wire.tenant.as_str()) {
+        (None, "") => return Err(BadField::new("tenant", "is required unless a group is named").into()),
+        (None, tenant) => lookup::check_short_text("tenant", tenant)?,
+        (Some(_), "") => {}
+        (Some(_), _) => return Err(BadField::new("group", "cannot be combined with a tenant").into()),
+    }
+    let Some(state) = state_if_leader(ctx, call).await? else {
+        return ctx.at_leader(call, wire, |_| false).await;
+    };
+    let grant = policy::authorize_role(&state, &call.caller, call.action())?;
+    let window = history::window(wall());
+    let (tenant, (marks, groups)) = match &group {
+        Some(name) => {
+            state.group(name).map_err(|refusal| error::refusal(&refusal))?;
+            let sees = |tenant: &Tenant| grant.sees(&state, tenant);
+            let mut placed = state.placed.get(name).into_iter().flatten();
+            if !placed.all(|id| state.tenant(id).is_ok_and(sees)) {
+                let why =
+                    "a group's history includes tenants that you may not see; ask for one tenant's history";
+                return Err(error::status(Reason::PermissionDenied, why, &[]));
+            }
+            let marks = marks::of_group(&state, name, window.start, sees);
+            (None, (marks, BTreeSet::from([name])))
+        }
+        None => {
+            let tenant = lookup::tenant(&state, &grant, "tenant", &wire.tenant)?;
+            (Some(&tenant.id), marks::of_tenant(&state, tenant, window.start))
+        }
+    };
+
+    // A spare agent is asked too: it may have been the acting one.
+    let (mut members, mut answers) = (Vec::new(), Vec::new());
+    for name in groups {
+        for member in state.groups.get(name).map_or(&[][..], |group| &group.members[..]) {
+            members.push(member);
+            answers.push(ask(ctx, call, &state, member, tenant));
+        }
+    }
+    let (mut points, mut members_not_checked) = (Vec::new(), Vec::new());
+    let answers = join_all(answers).await;
+    for (member, answer) in members.into_iter().zip(answers) {
+        match answer {
+            Ok(own) => points.extend_from_slice(&own),
+            Err(reason) => members_not_checked.push(v1::UncheckedMember {
+                member: member.name.to_string(),
+                reason: reason.to_owned(),
+            }),
+        }
+    }
+    Ok(v1::GetLoadHistoryResponse {
+        start_time: Some(time::timestamp(window.start)),
+        end_time: Some(time::timestamp(window.end)),
+        interval: Some(time::duration(Duration::from_millis(history::INTERVAL_MS))),
+        points: history::merge(points, &window)
+            .iter()
+            .map(convert::point)
+            .collect(),
+        marks: marks.into_iter().map(convert::mark).collect(),
+        members_not_checked,
+    })
+}
+
+async fn ask(
+    ctx: &HandlerContext,
+    call: &AdmittedCall,
+    state: &State,
+    member: &Member,
+    tenant: Option<&TenantId>,
+) -> Result<Arc<[Point]>, &'static str> {
+    if state.is_silent(&member.name) {
+        return Err("its agent is not reporting");
+    }
+    if !member.facts.steps.contains(history::CAPABILITY) {
+        return Err("its agent is too old to keep a history, and must be upgraded");
+    }
+    let usage = &ctx.node.usage;
+    let answer = usage
+        .history
+        .get((member.name.clone(), tenant.cloned()), Instant::now(), || {
+            let question = v1::ActivityQuestion {
+                tenant_id: tenant.map(ToString::to_string).unwrap_or_default(),
+                history: true,
+                ..Default::default()
+            };
+            usage.ask(member.name.clone(), question)
+        });
+    let answer = timeout_at(call.deadline - MARGIN, answer).await;
+    answer.ok().flatten().ok_or("its agent did not answer in time")
+}

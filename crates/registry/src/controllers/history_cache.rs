@@ -1,0 +1,102 @@
+//! Keeps agents' answers about the history of load for a short time, so that a live page does not ask at each refresh.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use reeve_domain::TenantId;
+use reeve_domain::usage::history::Point;
+use reeve_domain::values::Name;
+use reeve_proto::convert::history::points_from_wire;
+use reeve_proto::v1::MemberActivity;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout_at};
+
+use super::Shared;
+
+const KEEP: Duration = Duration::from_secs(30);
+/// Agents call every second.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
+/// About 23 MB. Further answers are not kept.
+const ENTRIES_MAX: usize = 1_000;
+
+/// A member's points, or `None` if it sent none in time. All callers wait for the same answer.
+type Answer = futures::future::Shared<BoxFuture<'static, Option<Arc<[Point]>>>>;
+/// A member, and a tenant or else all of its tenants.
+type Key = (Name, Option<TenantId>);
+
+/// A cloneable handle.
+#[derive(Clone, Default)]
+pub struct HistoryCache(Shared<BTreeMap<Key, (Instant, Answer)>>);
+
+impl HistoryCache {
+    /// A recent or pending answer, or else the one that `ask` requests.
+    pub fn get(
+        &self,
+        key: Key,
+        now: Instant,
+        ask: impl FnOnce() -> oneshot::Receiver<MemberActivity>,
+    ) -> Answer {
+        self.expire(now);
+        let mut entries = self.0.lock();
+        if let Some((_, answer)) = entries.get(&key) {
+            return answer.clone();
+        }
+        let receiver = ask();
+        let answer = async move {
+            let answer = timeout_at(now + ANSWER_TIMEOUT, receiver).await.ok()?.ok()?;
+            let history = answer.history?;
+            let mut points = points_from_wire(&history.as_primary, true);
+            points.extend(points_from_wire(&history.as_standby, false));
+            Some(Arc::<[Point]>::from(points))
+        };
+        let answer = answer.boxed().shared();
+        if entries.len() < ENTRIES_MAX {
+            entries.insert(key, (now, answer.clone()));
+        }
+        answer
+    }
+
+    /// Removes old answers, and questions that got none.
+    pub(super) fn expire(&self, now: Instant) {
+        let is_good = |asked: &Instant, answer: &Answer| now < *asked + KEEP && answer.peek() != Some(&None);
+        self.0.lock().retain(|_, (asked, answer)| is_good(asked, answer));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use reeve_proto::v1::MemberHistory;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn an_agent_is_asked_again_only_after_a_failure_or_half_a_minute() {
+        let (cache, questions) = (HistoryCache::default(), Cell::new(0));
+        let began = Instant::now();
+        let get = |second: u64, answers: bool| {
+            let now = began + Duration::from_secs(second);
+            cache.get((Name::parse("vn-1").unwrap(), None), now, || {
+                questions.set(questions.get() + 1);
+                let (send, receiver) = oneshot::channel();
+                let answer = MemberActivity {
+                    history: answers.then(MemberHistory::default),
+                    ..Default::default()
+                };
+                send.send(answer).unwrap();
+                receiver
+            })
+        };
+        assert!(get(0, false).await.is_none());
+        // A caller that gives up leaves the answer to the next one.
+        drop(get(1, true));
+        assert!(get(30, true).await.is_some());
+        assert_eq!(questions.get(), 2);
+        assert!(get(31, true).await.is_some());
+        assert_eq!(questions.get(), 3);
+    }
+}

@@ -31,6 +31,7 @@ pub fn options_from_wire(state: &State, wire: Option<&v1::MoveOptions>) -> Resul
         None => Options::default(),
         Some(wire) => Options {
             offline: wire.offline,
+            online_only: wire.online_only,
             max_pause_ms: millis(
                 "options.max_pause",
                 wire.max_pause.as_ref(),
@@ -46,7 +47,8 @@ pub fn options_from_wire(state: &State, wire: Option<&v1::MoveOptions>) -> Resul
             )?,
         },
     };
-    let is_plain = options.max_pause_ms.is_none() && options.switch_mode != SwitchMode::Manual;
+    let is_plain =
+        options.max_pause_ms.is_none() && options.switch_mode != SwitchMode::Manual && !options.online_only;
     Ok((state.cluster.version >= version::RELEASE_0_3 || !is_plain).then_some(options))
 }
 
@@ -95,6 +97,7 @@ fn options(from: Options) -> v1::MoveOptions {
     };
     v1::MoveOptions {
         offline: from.offline,
+        online_only: from.online_only,
         max_pause: from.max_pause_ms.map(duration),
         switch_mode: switch_mode.into(),
         transaction_wait: from.transaction_wait_ms.map(duration),

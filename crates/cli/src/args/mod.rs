@@ -11,5 +11,6 @@ pub(crate) mod question;
 pub(crate) mod reason;
 pub(crate) mod scheduling;
 pub(crate) mod sink;
+pub(crate) mod size;
 pub(crate) mod synonyms;
 pub(crate) mod timestamp;

@@ -56,6 +56,9 @@ pub struct MoveArgs {
     /// Refuse writes for the whole copy, instead of pausing them only to switch
     #[arg(long, conflicts_with_all = ["switch_mode", "transaction_wait"])]
     pub offline: bool,
+    /// Fail instead of moving offline where an online move is not possible
+    #[arg(long, conflicts_with = "offline")]
+    pub online_only: bool,
     #[command(flatten)]
     pub switching: SwitchArgs,
 }
@@ -65,6 +68,7 @@ impl MoveArgs {
     pub fn wire(self) -> Option<v1::MoveOptions> {
         let options = v1::MoveOptions {
             offline: self.offline,
+            online_only: self.online_only,
             max_pause: self.switching.max_pause.map(time::duration),
             switch_mode: self.switching.mode().into(),
             transaction_wait: self.switching.transaction_wait.map(time::duration),
@@ -75,6 +79,7 @@ impl MoveArgs {
     /// Refuses the flags that an older registry would ignore. Its moves are all offline, and begin at once.
     pub async fn check_supported(self, session: &Session, not_done: &str) -> Result<(), Failure> {
         let ignored = match self.switching {
+            _ if self.online_only => "--online-only",
             SwitchArgs {
                 max_pause: Some(_), ..
             } => "--max-pause",

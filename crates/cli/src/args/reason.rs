@@ -20,6 +20,7 @@ const VERBS: &[&str] = &[
     "mask check",
     "mask init",
     "principal edit",
+    "rebalance",
     "restore",
     "restore discard",
     "restore undo",

@@ -10,6 +10,7 @@ pub(crate) mod import;
 pub(crate) mod move_back;
 mod move_plan;
 mod policy;
+pub(crate) mod rebalance;
 pub(crate) mod recover;
 pub(crate) mod relocate;
 mod remove;

@@ -120,6 +120,9 @@ impl<'a> Planner<'a> {
         if plan.online == Some(false) && switching.switch_mode == SwitchMode::Manual {
             return Some(format!("--switch manual needs an online move: {obstacles}"));
         }
+        if plan.online == Some(false) && self.options.online_only {
+            return Some(format!("its move cannot be online: {obstacles}"));
+        }
         let limit = switching.max_pause.filter(|_| plan.online.is_some())?;
         let too_long = match plan.expected_pause_ms {
             Some(ms) if Duration::from_millis(ms) <= limit => return None,

@@ -437,8 +437,8 @@ pub(super) const CODES: &[Row] = &[
     ),
     (
         "ONLINE_NOT_POSSIBLE",
-        "A move with --switch manual was not begun, because it cannot be online.",
-        "Remove the obstacle that the message names, or leave out --switch manual to move the tenant offline.",
+        "A move of `reeve rebalance`, or one with --online-only or --switch manual, was not begun, because it cannot be online.",
+        "Remove the obstacle that the message names, or move the tenant offline with `reeve tenant move --offline`.",
     ),
     (
         "SWITCH_FAILED",

@@ -67,6 +67,7 @@ const LISTING: [&str; 12] = [
 
 /// What shows one thing.
 const SHOWING: &[&str] = &[
+    "rebalance",
     "key rotate",
     "key retire",
     "key schedule",
@@ -108,6 +109,7 @@ const SHOWING: &[&str] = &[
     "rollout abort",
     "rollout rollback",
     "group get",
+    "alert get",
     "group fence",
     "group unfence",
     "webhook add",
@@ -144,6 +146,7 @@ const SHOWING: &[&str] = &[
     "group dismiss-wal",
     "group set-member",
     "group maintenance",
+    "group slow-statements",
     "region create",
     "principal edit",
     "principal revoke",

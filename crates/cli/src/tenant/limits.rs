@@ -47,11 +47,7 @@ fn size(text: &str) -> Result<u64, String> {
     if text.eq_ignore_ascii_case("none") {
         return Ok(0);
     }
-    let has_unit = text.ends_with(|c: char| c.is_ascii_alphabetic());
-    let bytes = parse_size::Config::new().with_binary().parse_size(text).ok();
-    bytes
-        .filter(|bytes| has_unit && *bytes > 0)
-        .ok_or_else(|| "must be a size with a unit, such as 500MB or 20GB, or none".to_owned())
+    crate::args::size::with_unit(text).map_err(|why| format!("{why}, or none"))
 }
 
 impl LimitArgs {

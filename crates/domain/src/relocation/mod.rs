@@ -5,6 +5,7 @@
 pub mod evacuation;
 pub mod move_back;
 pub mod online;
+pub mod rebalance;
 pub mod relocate;
 pub mod trial;
 pub mod upgrade;

@@ -68,6 +68,7 @@ fn move_options() -> Fields {
     vec![
         ("options", FieldKind::Part(None)),
         ("options.offline", ANY),
+        ("options.online_only", ANY),
         (
             "options.max_pause",
             FieldKind::Length(|seconds, nanos| {

@@ -40,9 +40,9 @@ async fn a_copy_waits_for_a_manual_switch_or_for_the_window() -> Result<()> {
 }
 
 /// Part of the obstacle that [`add_obstacle`] causes.
-const OBSTACLE: &str = "_reeve_move";
+pub(super) const OBSTACLE: &str = "_reeve_move";
 
-async fn add_obstacle(app: &Hospitals<'_>, slug: &str) -> Result<()> {
+pub(super) async fn add_obstacle(app: &Hospitals<'_>, slug: &str) -> Result<()> {
     let id = app.sql(slug, "SELECT current_database()").await?;
     let sql = format!("SET ROLE {id}_ddl; CREATE SCHEMA _reeve_move");
     app.sql(slug, &sql).await.map(drop)

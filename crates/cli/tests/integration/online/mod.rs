@@ -3,6 +3,7 @@
 mod commands;
 mod following;
 mod import;
+mod rebalance;
 mod slots;
 
 use anyhow::{Context, Result, ensure};

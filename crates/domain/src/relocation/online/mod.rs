@@ -37,6 +37,9 @@ pub struct Options {
     pub switch_mode: SwitchMode,
     /// `None`: [`TRANSACTION_WAIT_MS`].
     pub transaction_wait_ms: Option<u64>,
+    /// Fails instead of becoming offline.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub online_only: bool,
 }
 
 /// When the switch may begin, once the copy is current.
@@ -101,6 +104,10 @@ pub struct MoveProgress {
 
 impl Options {
     pub(crate) fn check(&self) -> Result<(), Refusal> {
+        if self.offline && self.online_only {
+            let why = "a move cannot be both offline and online only; leave out one of the two";
+            return Err(Refusal::field("options.online_only", why));
+        }
         match self.offline && self.switch_mode == SwitchMode::Manual {
             true => Err(Refusal::field(
                 "options.switch_mode",

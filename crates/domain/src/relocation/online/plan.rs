@@ -16,7 +16,7 @@ use crate::version::RELEASE_0_3;
 
 /// The reason of a move whose expected pause is beyond its limit.
 pub const PAUSE_TOO_LONG: &str = "PAUSE_TOO_LONG";
-/// The reason of a move that was to wait for a manual switch, and cannot be online.
+/// The reason of a move that was to be online only, or to wait for a manual switch, and cannot be online.
 pub const ONLINE_NOT_POSSIBLE: &str = "ONLINE_NOT_POSSIBLE";
 /// For the steps of an offline move whose duration does not depend on the size.
 const FIXED_PAUSE_MS: u64 = 5_000;
@@ -200,6 +200,13 @@ impl Online {
                 code: ONLINE_NOT_POSSIBLE,
                 field: "options.switch_mode",
                 why: format!("only an online move can wait for a manual switch{because}"),
+            });
+        }
+        if self.is_offline() && self.options.online_only {
+            return Some(Objection {
+                code: ONLINE_NOT_POSSIBLE,
+                field: "options.online_only",
+                why: format!("the move may only be online{because}"),
             });
         }
         let limit = self.options.max_pause_ms?;

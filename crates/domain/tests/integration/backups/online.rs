@@ -32,6 +32,7 @@ const AUTOMATIC: Options = Options {
     max_pause_ms: None,
     switch_mode: SwitchMode::Automatic,
     transaction_wait_ms: None,
+    online_only: false,
 };
 const MANUAL: Options = Options {
     switch_mode: SwitchMode::Manual,
@@ -40,6 +41,7 @@ const MANUAL: Options = Options {
 pub const EVERY_OPTION: Options = Options {
     max_pause_ms: Some(60_000),
     transaction_wait_ms: Some(500),
+    online_only: true,
     ..MANUAL
 };
 
@@ -366,7 +368,13 @@ fn the_plan_decides_between_online_offline_and_failure() {
         max_pause_ms: Some(1_000),
         ..AUTOMATIC
     };
+    let online_only = Options {
+        online_only: true,
+        ..AUTOMATIC
+    };
     for (options, has_obstacle, pause_ms, expected) in [
+        (online_only, false, 900, Ok(Goal::FollowChanges)),
+        (online_only, true, 0, Err(plan::ONLINE_NOT_POSSIBLE)),
         (limit, false, 900, Ok(Goal::FollowChanges)),
         (limit, false, 1_100, Err(plan::PAUSE_TOO_LONG)),
         (AUTOMATIC, true, 0, Ok(Goal::FreezeWrites)),

@@ -1,6 +1,8 @@
 //! Tenants' limits, and what follows from agents' reports of disks and load.
 
 mod limits;
+mod rebalance;
+mod rebalance_search;
 mod reports;
 
 use reeve_domain::group::ReportMember;

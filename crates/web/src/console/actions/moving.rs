@@ -41,6 +41,10 @@ impl Change for Move {
                 visit.t("Switch when the copy is current, inside the maintenance window"),
             ),
             (
+                "online".to_owned(),
+                visit.t("The same, but fail if the move cannot be online"),
+            ),
+            (
                 "now".to_owned(),
                 visit.t("Switch when the copy is current, at any time"),
             ),
@@ -65,6 +69,7 @@ impl Change for Move {
     async fn call(&self, visit: &Visit, attempt: Attempt) -> Result<Outcome, Status> {
         let (switch_mode, flags): (_, &[&str]) = match visit.field("mode") {
             "" | "auto" => (v1::SwitchMode::Unspecified, &[]),
+            "online" => (v1::SwitchMode::Unspecified, &["--online-only"]),
             "now" => (v1::SwitchMode::Now, &["--switch", "now"]),
             "manual" => (v1::SwitchMode::Manual, &["--switch", "manual"]),
             "offline" => (v1::SwitchMode::Unspecified, &["--offline"]),
@@ -82,6 +87,7 @@ impl Change for Move {
             validate_only: attempt.validate_only,
             options: (!flags.is_empty()).then(|| v1::MoveOptions {
                 offline,
+                online_only: visit.field("mode") == "online",
                 switch_mode: switch_mode.into(),
                 ..Default::default()
             }),

@@ -42,7 +42,7 @@ pub(super) struct FollowArgs {
     #[command(flatten)]
     switching: SwitchArgs,
     /// With --follow: give up if the source keeps more WAL than this for the import
-    #[arg(long, value_parser = size, default_value = "10GB", value_name = "SIZE", requires = "follow")]
+    #[arg(long, value_parser = crate::args::size::with_unit, default_value = "10GB", value_name = "SIZE", requires = "follow")]
     max_retained_wal: u64,
     /// Only remove what a killed --follow has left in the database --from; it needs no SLUG
     #[arg(long)]
@@ -143,15 +143,4 @@ async fn clean_up(address: &Address, is_dry_run: bool, session: &Session) -> Res
     }
     foreign.remove_leftovers(&publications, session).await?;
     session.print(&Removed { publications })
-}
-
-fn size(text: &str) -> Result<u64, String> {
-    let has_unit = text.trim().ends_with(|c: char| c.is_ascii_alphabetic());
-    let bytes = parse_size::Config::new()
-        .with_binary()
-        .parse_size(text.trim())
-        .ok();
-    bytes
-        .filter(|bytes| has_unit && *bytes > 0)
-        .ok_or_else(|| "must be a size with a unit, such as 500MB or 20GB".to_owned())
 }

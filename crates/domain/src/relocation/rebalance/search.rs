@@ -1,0 +1,415 @@
+//! Searches for few moves that even out groups. It knows only figures; the caller decides where a tenant may go.
+//!
+//! Each step takes the two groups that differ most, and moves the tenant that most lowers the sum of the squares of all
+//! groups' size and load. That sum only falls, so the search ends. Then every move that has become needless is dropped.
+//! Finding the very smallest set of moves is NP-hard, so a plan may have a few more.
+
+use std::collections::BTreeSet;
+
+use crate::values::Name;
+
+/// A smaller difference in load is never worth a move: a quarter of one statement that runs all the time.
+pub const MIN_LOAD_GAP_MS: u64 = 250;
+/// A gain below this is a rounding error.
+const MIN_GAIN: f64 = 1e-12;
+/// Bounds the steps that only redirect a tenant that moves already.
+const STEPS_PER_MOVE: usize = 10;
+
+/// What is evened out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Measure {
+    Size,
+    Load,
+}
+
+const MEASURES: [Measure; 2] = [Measure::Size, Measure::Load];
+
+/// What a tenant uses, or all tenants of a group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Usage {
+    pub bytes: u64,
+    /// Milliseconds spent in statements per second.
+    pub load_ms: u64,
+}
+
+/// When groups count as even, and how long a plan may be.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Limits {
+    /// Two groups are even while their difference is at most this part of the higher figure.
+    pub tolerance_percent: u32,
+    /// A smaller difference in size is never worth a move.
+    pub min_size_gap_bytes: u64,
+    pub max_moves: usize,
+}
+
+/// A group that takes part.
+#[derive(Clone, Debug)]
+pub struct Group<'a> {
+    pub region: &'a Name,
+    /// A larger disk gets a larger share. `None`: it counts as the mean of the others.
+    pub disk_bytes: Option<u64>,
+    /// The size of the databases that may still arrive. Departures free nothing, so moves can run in any order.
+    pub room_bytes: u64,
+    /// The number of databases that may still arrive.
+    pub room_databases: usize,
+    /// Its load was watched for long enough to be the reason for a move.
+    pub is_load_settled: bool,
+}
+
+/// A tenant of one of those groups.
+#[derive(Clone, Debug)]
+pub struct Tenant<'a> {
+    pub group: usize,
+    pub regions: &'a [Name],
+    pub usage: Usage,
+}
+
+/// Whether a tenant may move from its own group to another, both by index. The error says why not.
+pub type Check<'a> = &'a dyn Fn(usize, usize) -> Result<(), String>;
+
+/// One move of a plan.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Move {
+    pub tenant: usize,
+    pub to: usize,
+    pub evens: Measure,
+}
+
+/// Two groups that the plan leaves uneven.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Uneven {
+    pub high: usize,
+    pub low: usize,
+    pub measure: Measure,
+    /// What keeps the most useful tenant where it is. `None`: no move would help enough.
+    pub obstacle: Option<String>,
+}
+
+/// The result of a search.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Found {
+    /// A tenant moves at most once.
+    pub moves: Vec<Move>,
+    /// The search stopped at `max_moves`.
+    pub is_limited: bool,
+    /// At most one for each group and measure. Empty if the search was limited.
+    pub uneven: Vec<Uneven>,
+}
+
+/// Finds the moves.
+pub fn search(groups: &[Group<'_>], tenants: &[Tenant<'_>], limits: Limits, check: Check<'_>) -> Found {
+    let mut search = Search::new(groups, tenants, limits, check);
+    let mut moves: Vec<Move> = Vec::new();
+    let mut steps = 0;
+    while let Some(step) = search.next_move() {
+        if moves.len() >= limits.max_moves || steps >= limits.max_moves * STEPS_PER_MOVE {
+            return Found {
+                moves,
+                is_limited: true,
+                uneven: Vec::new(),
+            };
+        }
+        steps += 1;
+        search.place(step.tenant, step.to);
+        moves.retain(|earlier| earlier.tenant != step.tenant);
+        moves.extend((step.to != tenants[step.tenant].group).then_some(step));
+    }
+    moves.retain(|step| !search.undo_if_needless(*step));
+    Found {
+        moves,
+        is_limited: false,
+        uneven: search.uneven(),
+    }
+}
+
+impl Usage {
+    fn of(self, measure: Measure) -> f64 {
+        match measure {
+            Measure::Size => self.bytes as f64,
+            Measure::Load => self.load_ms as f64,
+        }
+    }
+
+    /// The sum of both.
+    pub fn plus(self, other: Usage) -> Usage {
+        Usage {
+            bytes: self.bytes.saturating_add(other.bytes),
+            load_ms: self.load_ms.saturating_add(other.load_ms),
+        }
+    }
+
+    /// What is left without the other.
+    pub fn minus(self, other: Usage) -> Usage {
+        Usage {
+            bytes: self.bytes.saturating_sub(other.bytes),
+            load_ms: self.load_ms.saturating_sub(other.load_ms),
+        }
+    }
+}
+
+impl Default for Limits {
+    fn default() -> Limits {
+        Limits {
+            tolerance_percent: 20,
+            min_size_gap_bytes: 1 << 30,
+            max_moves: 100,
+        }
+    }
+}
+
+impl Limits {
+    fn min_gap(self, measure: Measure) -> f64 {
+        let gap = Usage {
+            bytes: self.min_size_gap_bytes,
+            load_ms: MIN_LOAD_GAP_MS,
+        };
+        gap.of(measure)
+    }
+
+    fn tolerance(self) -> f64 {
+        f64::from(self.tolerance_percent) / 100.0
+    }
+}
+
+/// A group as the moves so far leave it.
+#[derive(Clone, Default)]
+struct Planned {
+    tenants: BTreeSet<usize>,
+    usage: Usage,
+    arriving_bytes: u64,
+    arriving_databases: usize,
+    /// Its disk's size, relative to the mean.
+    disk_share: f64,
+    /// The value of `Search::clock` at its last change.
+    changed: u32,
+}
+
+struct Search<'a> {
+    groups: &'a [Group<'a>],
+    tenants: &'a [Tenant<'a>],
+    limits: Limits,
+    check: Check<'a>,
+    planned: Vec<Planned>,
+    placed: Vec<usize>,
+    /// By measure: a typical group's figure, which makes size and load comparable.
+    scales: [f64; 2],
+    clock: u32,
+    /// By source, target and measure: the clock when no move was found. That holds until one of the two groups changes.
+    exhausted: Vec<[u32; 2]>,
+}
+
+impl<'a> Search<'a> {
+    fn new(groups: &'a [Group<'a>], tenants: &'a [Tenant<'a>], limits: Limits, check: Check<'a>) -> Self {
+        let disks: Vec<f64> = groups.iter().filter_map(|g| Some(g.disk_bytes? as f64)).collect();
+        let mean_disk = disks.iter().sum::<f64>() / disks.len().max(1) as f64;
+        let empty = |group: &Group<'_>| Planned {
+            disk_share: group.disk_bytes.map_or(1.0, |bytes| bytes as f64 / mean_disk),
+            changed: 1,
+            ..Planned::default()
+        };
+        let mut planned: Vec<Planned> = groups.iter().map(empty).collect();
+        let mut total = Usage::default();
+        for (index, tenant) in tenants.iter().enumerate() {
+            let group = &mut planned[tenant.group];
+            group.tenants.insert(index);
+            group.usage = group.usage.plus(tenant.usage);
+            total = total.plus(tenant.usage);
+        }
+        // The lower bound keeps the noise of an idle fleet's load from outweighing its sizes, and the reverse.
+        let scale = |measure| {
+            let mean = total.of(measure) / groups.len().max(1) as f64;
+            mean.max(limits.min_gap(measure) / limits.tolerance()).max(1.0)
+        };
+        Search {
+            groups,
+            tenants,
+            limits,
+            check,
+            planned,
+            placed: tenants.iter().map(|tenant| tenant.group).collect(),
+            scales: MEASURES.map(scale),
+            clock: 1,
+            exhausted: vec![[0; 2]; groups.len() * groups.len()],
+        }
+    }
+
+    fn next_move(&mut self) -> Option<Move> {
+        let best = MEASURES.map(|measure| self.next_move_for(measure));
+        let best = best.into_iter().flatten().max_by(|a, b| a.0.total_cmp(&b.0));
+        best.map(|(_, step)| step)
+    }
+
+    /// The best move from the highest group that has one, to the lowest group that it can reach, with its gain.
+    fn next_move_for(&mut self, measure: Measure) -> Option<(f64, Move)> {
+        let order = self.lowest_first(measure);
+        for &from in order.iter().rev() {
+            for &to in &order {
+                if !self.is_above(from, to, measure) {
+                    break;
+                }
+                let pair = from * self.groups.len() + to;
+                let changed = self.planned[from].changed.max(self.planned[to].changed);
+                if self.exhausted[pair][measure as usize] >= changed {
+                    continue;
+                }
+                match self.best_move(from, to, measure) {
+                    Some(found) => return Some(found),
+                    None => self.exhausted[pair][measure as usize] = self.clock,
+                }
+            }
+        }
+        None
+    }
+
+    /// There is none unless the tenants that may go could together narrow the gap by the tolerance. Otherwise a group
+    /// with one huge tenant would lose all its small ones, for almost nothing.
+    fn best_move(&self, from: usize, to: usize, evens: Measure) -> Option<(f64, Move)> {
+        let mut missing = self.tolerated(from, evens);
+        let mut best: Option<(f64, Move)> = None;
+        for (tenant, narrows, gain) in self.useful(from, to, evens) {
+            let is_better = best.is_none_or(|(known, _)| gain > known);
+            if (is_better || missing > 0.0) && self.admit(tenant, to).is_ok() {
+                missing -= narrows;
+                if is_better {
+                    best = Some((gain, Move { tenant, to, evens }));
+                }
+            }
+        }
+        best.filter(|_| missing <= 0.0)
+    }
+
+    /// The tenants whose move would help, each with how much it narrows the gap, and with its gain in both measures.
+    fn useful(&self, from: usize, to: usize, measure: Measure) -> impl Iterator<Item = (usize, f64, f64)> {
+        let gaps = MEASURES.map(|m| self.level(from, m) - self.level(to, m));
+        let per_unit = MEASURES.map(|m| 1.0 / self.share(from, m) + 1.0 / self.share(to, m));
+        let (gap, tolerated) = (gaps[measure as usize], self.tolerated(from, measure));
+        let is_known = self.is_known(from, measure) && self.is_known(to, measure);
+        let tenants = self.planned[from].tenants.iter().take_while(move |_| is_known);
+        tenants.filter_map(move |&index| {
+            let tenant = &self.tenants[index];
+            if !tenant.regions.contains(self.groups[to].region) {
+                return None;
+            }
+            let left = gap - tenant.usage.of(measure) * per_unit[measure as usize];
+            let narrows = gap - left.abs();
+            let gains = MEASURES.map(|m| {
+                let (amount, at) = (tenant.usage.of(m), m as usize);
+                amount * (2.0 * gaps[at] - amount * per_unit[at]) / self.scales[at].powi(2)
+            });
+            let gain = gains[0] + gains[1];
+            // A move that only turns the gap around would be moved back after the slightest change.
+            let helps = narrows > 0.0 && (left >= 0.0 || narrows >= tolerated);
+            (helps && gain > MIN_GAIN).then_some((index, narrows, gain))
+        })
+    }
+
+    fn admit(&self, tenant: usize, to: usize) -> Result<(), String> {
+        let Tenant {
+            group: home, usage, ..
+        } = &self.tenants[tenant];
+        if *home == to {
+            return Ok(());
+        }
+        (self.check)(tenant, to)?;
+        let (group, planned) = (&self.groups[to], &self.planned[to]);
+        if planned.arriving_databases >= group.room_databases {
+            return Err("the target would be full".to_owned());
+        }
+        if planned.arriving_bytes.saturating_add(usage.bytes) > group.room_bytes {
+            return Err("the target would be short of disk space".to_owned());
+        }
+        Ok(())
+    }
+
+    fn place(&mut self, tenant: usize, to: usize) {
+        let (home, usage) = (self.tenants[tenant].group, self.tenants[tenant].usage);
+        let from = std::mem::replace(&mut self.placed[tenant], to);
+        self.clock += 1;
+        let source = &mut self.planned[from];
+        source.tenants.remove(&tenant);
+        (source.usage, source.changed) = (source.usage.minus(usage), self.clock);
+        if from != home {
+            source.arriving_bytes = source.arriving_bytes.saturating_sub(usage.bytes);
+            source.arriving_databases -= 1;
+        }
+        let target = &mut self.planned[to];
+        target.tenants.insert(tenant);
+        (target.usage, target.changed) = (target.usage.plus(usage), self.clock);
+        if to != home {
+            target.arriving_bytes = target.arriving_bytes.saturating_add(usage.bytes);
+            target.arriving_databases += 1;
+        }
+    }
+
+    /// Takes a move back if its two groups are even without it, and no other move becomes due.
+    fn undo_if_needless(&mut self, step: Move) -> bool {
+        let home = self.tenants[step.tenant].group;
+        self.place(step.tenant, home);
+        let is_even = !MEASURES.iter().any(|m| self.is_above(home, step.to, *m));
+        let is_needless = is_even && self.next_move().is_none();
+        if !is_needless {
+            self.place(step.tenant, step.to);
+        }
+        is_needless
+    }
+
+    /// Compares each group with the lowest one in its own region, or in a region that one of its tenants allows.
+    fn uneven(&self) -> Vec<Uneven> {
+        let mut found = Vec::new();
+        for measure in MEASURES {
+            let mut order = self.lowest_first(measure);
+            order.retain(|group| self.is_known(*group, measure));
+            for &high in order.iter().rev() {
+                let tenants = self.planned[high].tenants.iter();
+                let allowed = tenants.flat_map(|tenant| self.tenants[*tenant].regions);
+                let regions: BTreeSet<&Name> = allowed.chain([self.groups[high].region]).collect();
+                let lowest = order
+                    .iter()
+                    .find(|low| regions.contains(self.groups[**low].region));
+                let Some(&low) = lowest.filter(|low| self.is_above(high, **low, measure)) else {
+                    continue;
+                };
+                let mut useful: Vec<_> = self.useful(high, low, measure).collect();
+                useful.sort_by(|a, b| b.2.total_cmp(&a.2));
+                let mut tenants = useful.into_iter().map(|(tenant, ..)| tenant);
+                found.push(Uneven {
+                    high,
+                    low,
+                    measure,
+                    obstacle: tenants.find_map(|tenant| self.admit(tenant, low).err()),
+                });
+            }
+        }
+        found
+    }
+
+    fn lowest_first(&self, measure: Measure) -> Vec<usize> {
+        let mut order: Vec<usize> = (0..self.groups.len()).collect();
+        order.sort_by(|a, b| self.level(*a, measure).total_cmp(&self.level(*b, measure)));
+        order
+    }
+
+    fn is_above(&self, high: usize, low: usize, measure: Measure) -> bool {
+        self.level(high, measure) - self.level(low, measure) > self.tolerated(high, measure)
+    }
+
+    /// How far another group may be below this one.
+    fn tolerated(&self, group: usize, measure: Measure) -> f64 {
+        (self.level(group, measure) * self.limits.tolerance()).max(self.limits.min_gap(measure))
+    }
+
+    fn is_known(&self, group: usize, measure: Measure) -> bool {
+        measure == Measure::Size || self.groups[group].is_load_settled
+    }
+
+    fn level(&self, group: usize, measure: Measure) -> f64 {
+        self.planned[group].usage.of(measure) / self.share(group, measure)
+    }
+
+    fn share(&self, group: usize, measure: Measure) -> f64 {
+        match measure {
+            Measure::Size => self.planned[group].disk_share,
+            Measure::Load => 1.0,
+        }
+    }
+}

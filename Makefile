@@ -6,7 +6,7 @@ reeve := $(CARGO_TARGET_DIR)/debug/reeve
 override POSTGRES := $(value POSTGRES)
 export POSTGRES
 
-.PHONY: help setup build release release-pgo demo dev lint test test-all chaos sim coverage bench bench-audit bench-audit-search bench-backup bench-cdc bench-console bench-databases bench-external bench-failover bench-keys bench-mask bench-move bench-policy bench-rest bench-node bench-rollout alerts deny buf docs package check-install
+.PHONY: help setup build release release-pgo demo dev lint test test-all chaos sim coverage bench bench-audit bench-audit-search bench-backup bench-cdc bench-console bench-databases bench-external bench-failover bench-keys bench-mask bench-move bench-policy bench-rest bench-node bench-rollout alerts deny buf docs site package check-install
 .DEFAULT_GOAL := help
 
 help: ## list the targets
@@ -146,6 +146,9 @@ buf: ## lint the proto files
 
 alerts: ## check the alerts and run their tests
 	@scripts/alerts.sh
+
+site: ## build the manual into a searchable static site; fails on a broken link
+	@scripts/site.sh
 
 docs: ## build the API documentation of every crate
 	@AWS_LC_SYS_NO_JITTER_ENTROPY=1 cargo doc --locked --workspace --no-deps --features reeve-client/axum,reeve-client/metrics,reeve-client/mock,reeve-client/token

@@ -14,6 +14,8 @@ mypy_venv=$HOME/.cache/reeve/mypy-$mypy_version
 git ls-files -z '*.sh' .ci/run ':!scripts/bench.sh' | xargs -0 shellcheck
 "$venv/bin/ruff" check --no-cache
 "$mypy_venv/bin/mypy" --strict --cache-dir=/dev/null scripts/*.py scripts/tests/*.py
+sphinx_python=$(scripts/site.sh --python)
+"$mypy_venv/bin/mypy" --strict --cache-dir=/dev/null --python-executable "$sphinx_python" scripts/site/conf.py
 scripts/python.sh check
 node=$(scripts/tool.sh node)
 PATH=${node%/*}:$PATH

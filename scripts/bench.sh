@@ -6,14 +6,14 @@
 #   scripts/bench.sh --pgo [OPTIONS] measures the registry of `make release-pgo`, not that of the packages
 #   scripts/bench.sh --part profile  only where the nodes' processor time goes
 #   scripts/bench.sh --plot SUMMARY --to DIR   draws a kept summary, and measures nothing
-#   scripts/bench.sh --write-docs    copies the last full run and profile into docs/reference/benchmark-results.md
+#   scripts/bench.sh --write-docs    copies the last full run and profile into docs/performance.md
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 : "${CARGO_TARGET_DIR:=$HOME/.cache/reeve/target}"
 export CARGO_TARGET_DIR BENCH_PROFILE=release
 results=$CARGO_TARGET_DIR/bench
-docs=docs/reference/benchmark-results.md
+docs=docs/performance.md
 
 # Puts a text between two marks of the page: `<!-- NAME: …` and `<!-- end of NAME -->`.
 put() {
@@ -36,8 +36,9 @@ write_docs() {
         exit 1
     }
     put measured "$(cat "$results/machine.md" && echo && cat "$results/summary.md" && echo && cat "$results/plots.md")"
-    rm -f docs/reference/benchmarks/*.svg
-    cp "$results"/*.svg docs/reference/benchmarks/
+    mkdir -p docs/benchmarks
+    rm -f docs/benchmarks/*.svg
+    cp "$results"/*.svg docs/benchmarks/
     if [ -s "$results/profile.md" ]; then
         put profiled "$(cat "$results/profile.md")"
     else

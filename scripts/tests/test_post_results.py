@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import subprocess
 import tempfile
 import threading
@@ -74,8 +75,8 @@ class PostResultsTest(unittest.TestCase):
         )
 
     def test_the_posted_benchmark_rows_exist(self) -> None:
-        results = (SCRIPTS.parent / "docs/reference/benchmark-results.md").read_text(encoding="utf-8")
-        names = [line.split("`")[1] for line in results.splitlines() if line.startswith("| `")]
+        sources = (SCRIPTS.parent / "crates/bench/src/bin/reeve-bench").glob("*.rs")
+        names = [name for source in sources for name in re.findall(r'"(\w+)"', source.read_text(encoding="utf-8"))]
         rows: dict[str, object] = {name: {"ours": 3927.4, "ratio": 1.314, "unit": "1/s"} for name in names}
         rows["tenants_100k_bytes_per_tenant"] = {"ours": 3553, "ratio": None, "unit": "B"}
         text = self.posted("benchmark", self.write("summary.json", rows))

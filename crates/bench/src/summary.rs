@@ -264,7 +264,7 @@ impl Summary {
         table.trim_fmt()
     }
 
-    /// The same for docs/reference/benchmark-results.md; the settings of each row stay in the JSON.
+    /// The same for docs/performance.md; the settings of each row stay in the JSON.
     pub fn markdown(&self) -> String {
         let line = |cells: &[String]| format!("| {} |\n", cells.join(" | "));
         let mut text =

@@ -56,7 +56,7 @@ pub fn all(seen: &StoredResults) -> [Plot; 5] {
     ]
 }
 
-/// How docs/reference/benchmark-results.md shows those that were drawn.
+/// How docs/performance.md shows those that were drawn.
 pub fn markdown(plots: &[Plot]) -> String {
     let drawn = plots.iter().filter(|plot| plot.drawn.is_ok());
     drawn

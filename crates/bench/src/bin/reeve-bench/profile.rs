@@ -148,7 +148,7 @@ fn circumstances(plan: &Plan) -> String {
     format!("{quick}commit {commit}, {cores} cores, {tenants} tenants, {CONNECTIONS} connections")
 }
 
-/// How docs/reference/benchmark-results.md shows it.
+/// How docs/performance.md shows it.
 fn page(profiles: &[Profile], plan: &Plan, call_graph: &str) -> String {
     let samples: Vec<_> = profiles.iter().map(|p| p.stacks.count().to_string()).collect();
     format!(

@@ -41,6 +41,7 @@ pub fn code(reason: Reason) -> Code {
         | Reason::StoreNotFound
         | Reason::BackupNotFound
         | Reason::RolloutNotFound
+        | Reason::MaintenanceNotFound
         | Reason::StreamNotFound
         | Reason::NodeNotFound
         | Reason::PrincipalNotFound => Code::NotFound,
@@ -257,6 +258,7 @@ pub fn reason(refusal: &Refusal) -> Reason {
         Refusal::StoreNotFound(_) => Reason::StoreNotFound,
         Refusal::BackupNotFound(_) => Reason::BackupNotFound,
         Refusal::RolloutNotFound(_) => Reason::RolloutNotFound,
+        Refusal::MaintenanceNotFound(_) => Reason::MaintenanceNotFound,
         Refusal::StreamNotFound(_) => Reason::StreamNotFound,
         Refusal::CaState(_) => Reason::WrongState,
         Refusal::RolloutState { .. } => Reason::WrongState,

@@ -272,6 +272,7 @@ pub fn fix_of(reason: ErrorReason) -> &'static str {
         R::AlertNotFound => "`reeve alert ls --all` lists open and recently resolved alerts",
         R::SchemaNotFound => "`reeve schema ls` shows the channels",
         R::StreamNotFound => "`reeve cdc ls` lists them",
+        R::MaintenanceNotFound => "`reeve maintain ls` lists them",
         R::RolloutNotFound => "`reeve rollout ls` lists them",
         R::StoreNotFound => "`reeve backup store ls` shows the stores, and `reeve backup store add` adds one",
         R::BackupNotFound => {

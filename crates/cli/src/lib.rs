@@ -48,6 +48,7 @@ mod identity;
 mod integrity;
 mod isolation;
 mod key;
+mod maintain;
 mod mask;
 mod op;
 pub mod output;

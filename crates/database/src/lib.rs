@@ -15,6 +15,7 @@ pub mod identifiers;
 pub mod integrity;
 pub mod isolation;
 pub mod logins;
+pub mod maintenance;
 pub mod marks;
 pub mod mask;
 pub mod online;

@@ -213,6 +213,12 @@ hex_id!(
     16
 );
 hex_id!(
+    /// A maintenance run.
+    MaintenanceId,
+    "mt_",
+    12
+);
+hex_id!(
     /// A rollout of a schema version.
     RolloutId,
     "ro_",

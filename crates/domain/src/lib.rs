@@ -35,6 +35,7 @@ pub mod isolation;
 pub mod keys;
 pub mod lineage;
 pub mod login;
+pub mod maintenance;
 pub mod mask;
 pub mod migration;
 pub mod operation;

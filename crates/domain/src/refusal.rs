@@ -215,6 +215,9 @@ pub enum Refusal {
         /// What to do.
         next: String,
     },
+    /// No such maintenance run.
+    #[error("no maintenance run {0}; `reeve maintain ls` lists them")]
+    MaintenanceNotFound(String),
 }
 
 impl Refusal {

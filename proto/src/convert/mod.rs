@@ -20,6 +20,7 @@ pub mod history;
 pub mod integrity;
 mod isolation;
 pub mod key;
+pub mod maintenance;
 pub mod mask;
 pub mod migration;
 pub mod online;

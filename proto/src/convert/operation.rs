@@ -31,6 +31,7 @@ pub fn operation(from: &Operation, waits_for: String) -> v1::Operation {
         Kind::Move => v1::operation::Kind::Move,
         Kind::PlanMove => v1::operation::Kind::PlanMove,
         Kind::Erase => v1::operation::Kind::Erase,
+        Kind::Maintain => v1::operation::Kind::Maintain,
     };
     let backup = from
         .backups()

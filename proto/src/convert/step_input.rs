@@ -5,6 +5,7 @@ use reeve_domain::backup::restore::{Loaded, Restore, Source};
 use reeve_domain::backup::take::{Take, Taken};
 use reeve_domain::backup::{self, BackupRef, deleted, differences, former};
 use reeve_domain::erasure;
+use reeve_domain::maintenance::task::INVALID_INDEXES_MAX;
 use reeve_domain::migration::trial::Trial;
 use reeve_domain::operation::{Goal, StepResult, Task};
 use reeve_domain::relocation::online::slot_name;
@@ -81,6 +82,7 @@ pub(super) fn input(state: &State, operation: &Operation, goal: Goal) -> Option<
             state,
             state.tenants.get(&operation.tenant)?,
         )),
+        (Task::Maintain(task), _) => Input::Maintain(super::maintenance::step(task)),
         (Task::Move(task), _) => move_input(state, operation, task, goal)?,
         (Task::TrialLoad(trial), Goal::TakeBackup) => Input::TakeBackup(take_backup(state, &trial.take)),
         (Task::TrialLoad(trial), Goal::LoadDatabase) => Input::LoadDatabase(v1::LoadDatabase {
@@ -279,6 +281,13 @@ pub(super) fn result(wire: v1::step_report::Result) -> Result<StepResult, BadFie
                 schema_version: taken.schema_version,
                 slot_lsn: taken.slot_lsn,
             })
+        }
+        v1::step_report::Result::InvalidIndexes(invalid) => {
+            if invalid.oids.len() > INVALID_INDEXES_MAX {
+                let why = format!("at most {INVALID_INDEXES_MAX} are allowed");
+                return Err(BadField::new("invalid_indexes.oids", why));
+            }
+            StepResult::InvalidIndexes(invalid.oids)
         }
         v1::step_report::Result::MovePlanned(plan) => StepResult::MovePlanned(online::plan_from_wire(&plan)),
         v1::step_report::Result::ChangesPublished(published) => online::published_from_wire(published)?,

@@ -10,7 +10,6 @@ pub mod progress;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 
@@ -50,6 +49,7 @@ use crate::credentials::{CredentialSelector, CredentialSource, Login};
 use crate::hosting::{BLOCKED, Hosting};
 use crate::panics;
 use crate::steps::kind::{Lock, RunsOn, StepKind, Timeout};
+use crate::steps::tenant_lock::{ReadOnlyGuard, StepEndGuard, TenantLock};
 use crate::steps::{self, Context, backup};
 
 /// Tenants worked on at once.
@@ -84,57 +84,6 @@ pub struct StepExecutor {
     ordered: Mutex<BTreeMap<TenantId, bool>>,
     /// Tenants whose isolation a step has verified, and which no round has reported yet.
     proved: Mutex<BTreeSet<TenantId>>,
-}
-
-/// Serializes the steps of one tenant.
-struct TenantLock {
-    mutex: tokio::sync::Mutex<()>,
-    /// When a step last ended.
-    ended: Mutex<Instant>,
-    /// The lock's holder only reads, so no change is half done.
-    read_only: AtomicBool,
-}
-
-impl TenantLock {
-    /// Whether a step or another change to the tenant is running.
-    fn is_being_modified(&self) -> bool {
-        self.mutex.try_lock().is_err() && !self.read_only.load(Ordering::Relaxed)
-    }
-}
-
-impl Default for TenantLock {
-    fn default() -> TenantLock {
-        TenantLock {
-            mutex: tokio::sync::Mutex::default(),
-            ended: Mutex::new(Instant::now()),
-            read_only: AtomicBool::new(false),
-        }
-    }
-}
-
-/// Marks the lock's holder as read-only until dropped.
-struct ReadOnlyGuard<'a>(&'a TenantLock);
-
-impl ReadOnlyGuard<'_> {
-    fn begin(tenant_lock: &TenantLock) -> ReadOnlyGuard<'_> {
-        tenant_lock.read_only.store(true, Ordering::Relaxed);
-        ReadOnlyGuard(tenant_lock)
-    }
-}
-
-impl Drop for ReadOnlyGuard<'_> {
-    fn drop(&mut self) {
-        self.0.read_only.store(false, Ordering::Relaxed);
-    }
-}
-
-/// Records when a step ends, whatever its outcome.
-struct StepEndGuard<'a>(&'a TenantLock);
-
-impl Drop for StepEndGuard<'_> {
-    fn drop(&mut self) {
-        *self.0.ended.lock() = Instant::now();
-    }
 }
 
 /// Why an attempt failed.
@@ -583,6 +532,7 @@ impl StepExecutor {
             attempt: None,
             backups: self.backups.as_ref(),
             progress,
+            tenant_lock: None,
         }
     }
 
@@ -605,6 +555,8 @@ impl StepExecutor {
             None => None,
         };
         let pushed = self.pushed_channel(kind, order, undo).await;
+        let tenant_lock = (kind.goal() == Goal::Maintain)
+            .then(|| self.tenants.lock().entry(tenant.id.clone()).or_default().clone());
         let context = Context {
             pushed: pushed.map_err(StepFailure::from)?,
             timeout: limit_of(order) / 3,
@@ -612,6 +564,7 @@ impl StepExecutor {
             ends_all: order.ends_all,
             input: order.input.as_ref(),
             attempt: order.key.as_ref().map(|key| (key, order.epoch)),
+            tenant_lock: tenant_lock.as_deref(),
             ..self.context(tenant, login.as_ref(), progress)
         };
         steps::recreate_if_lost(kind.goal(), undo, &context, &*self.credentials).await?;

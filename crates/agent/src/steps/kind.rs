@@ -207,6 +207,8 @@ fn spec_of(goal: Goal) -> Option<StepSpec> {
         | Goal::AdmitChanges
         | Goal::FollowChanges
         | Goal::ReceiveChanges => (Operation, NoProgress, Primary, true, Unused),
+        // It may take hours, in which rotations and isolation checks must go on.
+        Goal::Maintain => (Operation, NoProgress, Primary, false, Unused),
         Goal::FinishCopy => (Tenant, NoProgress, Primary, true, Unused),
         Goal::Activate
         | Goal::Release

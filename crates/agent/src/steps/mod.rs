@@ -17,6 +17,7 @@ mod escape_probe;
 mod hba;
 mod isolation_check;
 pub mod kind;
+mod maintain;
 pub mod migrate;
 mod migration_role;
 pub(crate) mod online;
@@ -28,6 +29,7 @@ mod rotate;
 mod run_command;
 mod shared_probe;
 mod standbys;
+pub mod tenant_lock;
 
 pub(crate) use self::relocate::FROZEN;
 
@@ -76,6 +78,8 @@ pub struct Context<'a> {
     pub attempt: Option<(&'a StepKey, u64)>,
     pub backups: Option<&'a backup::Services>,
     pub progress: &'a Progress,
+    /// For a step that runs without the tenant's lock, and needs it for a moment.
+    pub tenant_lock: Option<&'a tenant_lock::TenantLock>,
 }
 
 impl Context<'_> {
@@ -111,6 +115,7 @@ pub async fn forward(goal: Goal, context: &Context<'_>) -> StepResult {
         Goal::ChangeSchema => change_schema::forward(context).await,
         Goal::RunCommand => Box::pin(run_command::forward(context)).await,
         Goal::CheckDrift => drift::forward(context).await,
+        Goal::Maintain => Box::pin(maintain::forward(context)).await,
         Goal::Probe => probe::probe(context).await,
         Goal::Audit => isolation_check::audit(context).await,
         Goal::ChangeDoors => hba::change(context).await,
@@ -166,6 +171,7 @@ pub async fn undo(goal: Goal, context: &Context<'_>) -> StepResult {
         Goal::ChangeSchema => change_schema::undo(context).await,
         Goal::RunCommand => run_command::undo(context).await,
         Goal::CheckDrift => drift::undo(context).await,
+        Goal::Maintain => Box::pin(maintain::undo(context)).await,
         Goal::PublishChanges => Box::pin(online::publish::undo(context)).await,
         Goal::FollowChanges => Box::pin(online::follow::undo(context)).await,
         // The undo of `load_database` drops the copy and its login, and that of `create_database` a swapped copy.

@@ -1,4 +1,4 @@
-//! `--lock-timeout` and `--retry-for`: how long a migration waits for locks.
+//! `--lock-timeout` and `--retry-for`: how long a migration or a maintenance statement waits for locks.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ pub struct LockArgs {
     /// Lock timeout of each attempt, which is also the longest that it blocks the tenant's queries [default: 500ms]
     #[arg(long, value_parser = duration, value_name = "TIME")]
     lock_timeout: Option<Duration>,
-    /// How long to keep trying for locks before the migration fails [default: 10m]
+    /// How long to keep trying for locks before giving up [default: 10m]
     #[arg(long, value_parser = duration, value_name = "TIME")]
     retry_for: Option<Duration>,
 }

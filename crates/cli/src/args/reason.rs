@@ -17,6 +17,8 @@ const VERBS: &[&str] = &[
     "group drain",
     "group recover",
     "group upgrade",
+    "maintain reindex",
+    "maintain vacuum",
     "mask check",
     "mask init",
     "principal edit",

@@ -6,8 +6,8 @@ use super::operation::Row;
 pub(super) const CODES: &[Row] = &[
     (
         "PREEMPTED",
-        "A scheduled backup, drill or expiry was stopped because another operation needed the tenant's database.",
-        "Nothing: the schedule starts it again.",
+        "A scheduled backup, drill or expiry, or maintenance, was stopped because another operation needed the tenant's database.",
+        "Nothing: it starts again by itself.",
     ),
     (
         "ABANDONED",
@@ -118,6 +118,32 @@ pub(super) const CODES: &[Row] = &[
         "The migrations recorded in the tenant's database differ from the channel's: the channel lacks one, or \
          its file changed after it was applied.",
         "Push a folder that has the file as the tenant applied it; add `--repair` if the channel has another text.",
+    ),
+    (
+        "MAINTENANCE_INCOMPLETE",
+        "Some tables or indexes were not vacuumed, analyzed or rebuilt. The message names them, each with its cause.",
+        "Remove the cause, then run `reeve maintain retry`.",
+    ),
+    (
+        "MAINTENANCE_NOT_STARTED",
+        "The tenant's maintenance could not begin, for example because its agent is too old, or because its group \
+         has no integrity checks.",
+        "The message says why. Remove the cause, then run `reeve maintain retry`.",
+    ),
+    (
+        "TABLE_NOT_FOUND",
+        "The tenant's database lacks a table that `reeve maintain --table` names. Nothing was done in it.",
+        "Check the spelling. Write SCHEMA.TABLE for a table outside the database's search path.",
+    ),
+    (
+        "DATA_DAMAGED",
+        "`reeve maintain check` found damage in the tenant's database. The message names the member and the relation.",
+        "Follow the runbook DataDamaged.",
+    ),
+    (
+        "NOT_CHECKED",
+        "`reeve maintain check` got no result from one of the group's members. The message says why.",
+        "Remove the cause, then run `reeve maintain retry`.",
     ),
     (
         "LOCK_TIMEOUT",

@@ -211,6 +211,11 @@ const TENANTS: &[(R, &str)] = &[
          tables at creation. `reeve cdc ls` lists them.",
     ),
     (
+        R::MaintenanceNotFound,
+        "No maintenance run has this id, or it has a tenant that you may not see. The registry keeps the open runs \
+         and the last 50 that ended; `reeve maintain ls` lists them.",
+    ),
+    (
         R::RolloutNotFound,
         "No rollout has this id, or the channel has had none. The registry keeps the open rollouts and the \
          last 100 that ended; `reeve rollout ls` lists them.",

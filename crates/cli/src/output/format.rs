@@ -26,6 +26,7 @@ const NAMING: &[&str] = &[
     "tenant ls",
     "schema ls",
     "rollout ls",
+    "maintain ls",
     "cdc ls",
     "op ls",
     "group ls",

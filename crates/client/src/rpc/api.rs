@@ -19,6 +19,7 @@ use reeve_proto::v1::erasure_service_client::ErasureServiceClient;
 use reeve_proto::v1::group_service_client::GroupServiceClient;
 use reeve_proto::v1::identity_service_client::IdentityServiceClient;
 use reeve_proto::v1::integrity_service_client::IntegrityServiceClient;
+use reeve_proto::v1::maintenance_service_client::MaintenanceServiceClient;
 use reeve_proto::v1::key_service_client::KeyServiceClient;
 use reeve_proto::v1::login_service_client::LoginServiceClient;
 use reeve_proto::v1::mask_service_client::MaskServiceClient;
@@ -99,6 +100,7 @@ services! {
     groups: GroupServiceClient,
     identities: IdentityServiceClient,
     integrity: IntegrityServiceClient,
+    maintenance: MaintenanceServiceClient,
     erasures: ErasureServiceClient,
     logins: LoginServiceClient,
     keys: KeyServiceClient,

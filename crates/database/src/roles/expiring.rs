@@ -21,15 +21,20 @@ pub fn enable(role: &Ident, verifier: &str, until: &str) -> Statement {
     )
 }
 
-/// Takes a role's login away, and ends its sessions.
-pub async fn disable(server: &Server, role: &Ident, connection_limit: u32) -> Result<(), Error> {
+/// Takes a role's login away. Open sessions are not affected.
+pub(super) async fn refuse_logins(server: &Server, role: &Ident, connection_limit: u32) -> Result<(), Error> {
     let name = role.quoted();
     let mut disabled = format!("ALTER ROLE {name} NOLOGIN PASSWORD NULL CONNECTION LIMIT {connection_limit}");
     if server.capabilities().has(Capability::BypassRls) {
         disabled.push_str(" NOBYPASSRLS");
     }
     // A session may have changed its own role, and hold that row.
-    server.execute_ending_blockers("postgres", &[disabled]).await?;
+    server.execute_ending_blockers("postgres", &[disabled]).await
+}
+
+/// Takes a role's login away, and ends its sessions.
+pub async fn disable(server: &Server, role: &Ident, connection_limit: u32) -> Result<(), Error> {
+    refuse_logins(server, role, connection_limit).await?;
     for attempt in 1..=POLLS_MAX {
         let ended = sqlx::query("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = $1")
             .bind(role.as_str())

@@ -24,6 +24,13 @@ pub async fn open(server: &Server, tenant: &TenantId) -> Result<PgConnection, Er
     session
 }
 
+/// Like [`open`], but the role cannot log in again while the session lasts. For work that may take hours.
+pub async fn open_once(server: &Server, tenant: &TenantId) -> Result<PgConnection, Error> {
+    let session = open(server, tenant).await?;
+    expiring::refuse_logins(server, &Ident::role(tenant, RoleSuffix::Mig), 2).await?;
+    Ok(session)
+}
+
 /// Like [`disable`], but only logs a failure, so that the earlier error is reported.
 pub async fn disable_after_error(server: &Server, tenant: &TenantId) {
     if let Err(error) = disable(server, tenant).await {

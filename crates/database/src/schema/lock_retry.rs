@@ -65,7 +65,7 @@ impl<'a> LockRetry<'a> {
     }
 
     /// Returns when the next try is due. Fails with `error` if it is not about locks, or if the time is used up.
-    pub(super) async fn wait_after(&mut self, error: Error, tried_since: Instant) -> Result<(), Error> {
+    pub(crate) async fn wait_after(&mut self, error: Error, tried_since: Instant) -> Result<(), Error> {
         if !CONFLICTS.contains(&error.code()) {
             return Err(error);
         }

@@ -95,6 +95,10 @@ pub(crate) fn object(state: &State, change: &Change) -> Hash {
     if let Some(id) = change.resource.strip_prefix(rollout::RESOURCE_PREFIX) {
         return digest::of(&(&change.resource, rollout::find(state, id).ok().map(Rollout::hash)));
     }
+    if let Some(id) = change.resource.strip_prefix(crate::maintenance::RESOURCE_PREFIX) {
+        let id = crate::ids::MaintenanceId::parse(id).ok();
+        return digest::of(&(&change.resource, id.and_then(|id| state.maintenance.get(&id))));
+    }
     if let Some(member) = change.resource.strip_prefix(crate::integrity::RESOURCE_PREFIX) {
         let damaged = Name::parse(member).ok().and_then(|name| state.damage.get(&name));
         return digest::of(&(&change.resource, damaged));

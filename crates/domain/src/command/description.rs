@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::backup::store;
 use crate::cdc::Spec;
-use crate::ids::{ApprovalId, NodeId, OperationId, StreamId, TenantId};
+use crate::ids::{ApprovalId, MaintenanceId, NodeId, OperationId, StreamId, TenantId};
 use crate::migration::{migrate, rollout};
 use crate::policy::{Action, Role};
 use crate::relocation::evacuation;
@@ -129,6 +129,10 @@ pub enum Effect<'a> {
     /// The fleet, and every tenant.
     AllTenants,
     Tenant(&'a TenantId),
+    /// These tenants, which the response names.
+    Tenants(&'a [TenantId]),
+    /// The tenants of this maintenance run.
+    Maintenance(&'a MaintenanceId),
     /// The tenant of this operation.
     Operation(&'a OperationId),
     /// The tenants in this region.

@@ -125,6 +125,7 @@ pub enum Command {
     Keys(crate::keys::Order),
     Identity(crate::identity::Command),
     Login(crate::login::Order),
+    Maintenance(crate::maintenance::Order),
     /// What a later release might bring: a command that only rehearsals of an upgrade know.
     #[cfg(feature = "mutants")]
     Rehearse(Region),
@@ -232,6 +233,7 @@ impl Command {
             Command::AuditStore(order) => Ok(plain(order.apply(state, at))),
             Command::Keys(order) => order.apply(state, at).map(plain),
             Command::Login(order) => order.apply(state, at, actor),
+            Command::Maintenance(order) => order.apply(state, at, actor),
             Command::Policy(order) => order.apply(state, at, actor).map(plain),
             Command::ReportStep(report) => operation::report(state, at, report).map(plain),
             Command::TimeoutStep(order) => operation::timeout(state, at, order).map(plain),
@@ -311,6 +313,7 @@ impl Command {
             Command::Identity(command) => command.describe(),
             Command::Keys(order) => order.describe(),
             Command::Login(order) => order.describe(),
+            Command::Maintenance(order) => order.describe(),
             Command::ManageReplication(order) => order.describe(),
             Command::Migration(order) => order.describe(),
             Command::Policy(order) => order.describe(),
@@ -423,6 +426,7 @@ impl Command {
                     .detail(move || order.summary()),
             Command::SetGroupPolicy(order) =>
                 Description::new(RELEASE_0_2, "group.set_policy", on_fleet(ChangeGroup), Effect::Group(&order.group))
+                    .since_if(RELEASE_0_3, order.needs_version_11())
                     .detail(move || order.summary()),
             Command::SetOfflineLimit(order) =>
                 Description::new(RELEASE_0_2, "group.offline", on_fleet(ChangeCluster), Effect::Group(&order.group))
@@ -548,4 +552,5 @@ pub enum Answer {
     Alert(AlertId),
     Schema(Box<Pushed>),
     Rollout(RolloutId),
+    Maintenance(crate::ids::MaintenanceId),
 }

@@ -127,6 +127,8 @@ pub enum Kind {
     Erase,
     /// Checks whether a tenant can be moved online.
     PlanMove,
+    /// Vacuums, analyzes or reindexes a tenant's database.
+    Maintain,
 }
 
 /// What an operation keeps from others of its tenant.
@@ -157,7 +159,7 @@ impl Kind {
             Kind::Scan | Kind::Allow | Kind::Rotate => Lock::Tenant,
             Kind::Backup | Kind::Verify | Kind::Drill | Kind::Expire | Kind::Export => Lock::Shared,
             Kind::TrialLoad => Lock::Exclusive,
-            Kind::CheckDrift | Kind::Erase | Kind::PlanMove => Lock::Shared,
+            Kind::CheckDrift | Kind::Erase | Kind::PlanMove | Kind::Maintain => Lock::Shared,
             Kind::Migrate | Kind::Move => Lock::Exclusive,
             Kind::Onboard | Kind::Offboard | Kind::Restore | Kind::Recover => Lock::Exclusive,
         }

@@ -106,11 +106,13 @@ pub enum Goal {
     FinishCopy,
     /// An import's client has applied all of its source's changes to the copy.
     ReceiveChanges,
+    /// The tenant's tables are vacuumed, analyzed or reindexed.
+    Maintain,
 }
 
 impl Goal {
     /// All of them.
-    pub const ALL: [Goal; 45] = [
+    pub const ALL: [Goal; 46] = [
         Goal::CreateRoles,
         Goal::CreateDatabase,
         Goal::OpenDoors,
@@ -156,6 +158,7 @@ impl Goal {
         Goal::FollowChanges,
         Goal::FinishCopy,
         Goal::ReceiveChanges,
+        Goal::Maintain,
     ];
 
     /// Its name on the wire and on the operator's screen.
@@ -206,6 +209,7 @@ impl Goal {
             Goal::FollowChanges => "follow_changes",
             Goal::FinishCopy => "finish_copy",
             Goal::ReceiveChanges => "receive_changes",
+            Goal::Maintain => "maintain",
         }
     }
 
@@ -234,6 +238,7 @@ impl Goal {
                 | Goal::RunCommand
                 | Goal::CheckDrift
                 | Goal::ReceiveChanges
+                | Goal::Maintain
         )
     }
 
@@ -269,7 +274,7 @@ impl Goal {
             Goal::CheckDrift => 1_200_000,
             Goal::TakeBackup | Goal::VerifyBackup | Goal::DeleteBackups => 600_000,
             Goal::LoadDatabase | Goal::DropSideDatabase | Goal::ExportDatabase => 600_000,
-            Goal::CompareBackup | Goal::EraseTenant => 600_000,
+            Goal::CompareBackup | Goal::EraseTenant | Goal::Maintain => 600_000,
             Goal::RestoreServer | Goal::ReplaceServer => 600_000,
             Goal::PlanMove | Goal::PublishChanges | Goal::UnpublishChanges => 600_000,
             Goal::FollowChanges | Goal::FinishCopy | Goal::ReceiveChanges => 600_000,

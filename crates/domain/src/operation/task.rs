@@ -31,6 +31,7 @@ pub enum Task {
     Erase(erasure::erase::Erase),
     Trial(migration::trial::Trial),
     PlanMove(relocation::online::plan::PlanMove),
+    Maintain(crate::maintenance::task::Maintain),
 }
 
 /// What a step returns.
@@ -46,6 +47,8 @@ pub enum StepResult {
     MovePlanned(relocation::online::plan::Plan),
     /// The SCRAM verifier of the temporary login's password.
     ChangesPublished(String),
+    /// The OIDs of the indexes that are invalid before a reindex.
+    InvalidIndexes(Vec<u32>),
 }
 
 /// How an operation goes on after a step has succeeded.
@@ -79,6 +82,7 @@ macro_rules! with_workflow {
             Task::Erase($workflow) => $call,
             Task::Trial($workflow) => $call,
             Task::PlanMove($workflow) => $call,
+            Task::Maintain($workflow) => $call,
         }
     };
 }

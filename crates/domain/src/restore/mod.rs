@@ -123,6 +123,7 @@ pub fn restore(state: &mut State, now: Stamp, order: Restore) -> Result<Restored
     operation::end_restored(state, at);
     // Like their operations, they may have finished after the copy was made.
     state.evacuations.clear();
+    crate::maintenance::cancel_restored(state, at);
     crate::mask::copy::keep_all(state);
     crate::migration::rollout::pause_restored(state);
     fence_all(state, revision_bump, revision);

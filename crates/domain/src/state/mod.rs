@@ -208,6 +208,9 @@ pub struct State {
     /// API tokens, sessions, and the people who use single sign-on. Left out while empty.
     #[serde(default, skip_serializing_if = "crate::identity::Identities::is_empty")]
     pub identities: crate::identity::Identities,
+    /// The open maintenance runs, and the latest that ended. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub maintenance: OrdMap<crate::ids::MaintenanceId, Arc<crate::maintenance::Run>>,
 }
 
 /// The cluster itself.
@@ -498,6 +501,7 @@ impl State {
         self.masks.copies.remove(id);
         self.database_settings.remove(id);
         self.migrations.remove_tenant(id);
+        crate::maintenance::remove_tenant(self, at, id);
         self.tombstones.insert(id.clone(), at);
     }
 

@@ -25,6 +25,7 @@ mod full_log;
 mod gold;
 
 // Tests.
+mod alert_messages;
 mod alerts;
 mod approvals;
 mod audit;
@@ -41,6 +42,7 @@ mod integrity;
 mod isolation;
 mod keys;
 mod logins;
+mod maintenance;
 mod model;
 mod people;
 mod scenarios;

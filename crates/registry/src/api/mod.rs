@@ -37,6 +37,7 @@ use reeve_proto::v1::erasure_service_server::ErasureServiceServer;
 use reeve_proto::v1::group_service_server::GroupServiceServer;
 use reeve_proto::v1::identity_service_server::IdentityServiceServer;
 use reeve_proto::v1::integrity_service_server::IntegrityServiceServer;
+use reeve_proto::v1::maintenance_service_server::MaintenanceServiceServer;
 use reeve_proto::v1::key_service_server::KeyServiceServer;
 use reeve_proto::v1::login_service_server::LoginServiceServer;
 use reeve_proto::v1::mask_service_server::MaskServiceServer;
@@ -196,6 +197,10 @@ pub fn routes(node: NodeContext, options: Options, shutdown: CancellationToken) 
         .add_service(serve!(
             KeyServiceServer,
             services::key::KeyHandler { ctx: context_of() }
+        ))
+        .add_service(serve!(
+            MaintenanceServiceServer,
+            services::maintenance::MaintenanceHandler { ctx: context_of() }
         ))
         .add_service(serve!(
             IntegrityServiceServer,

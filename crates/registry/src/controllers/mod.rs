@@ -18,6 +18,7 @@ mod history_cache;
 mod integrity;
 mod keys;
 mod liveness;
+mod maintenance;
 mod migrations;
 mod operations;
 mod partial_streams;
@@ -55,6 +56,7 @@ pub fn spawn(node: &NodeContext, rotation: Rotation, tasks: &TaskTracker, stop: 
     tasks.spawn(evacuations::run(node.clone(), stop.clone()));
     tasks.spawn(integrity::run(node.clone(), stop.clone()));
     tasks.spawn(keys::run(node.clone(), stop.clone()));
+    tasks.spawn(maintenance::run(node.clone(), stop.clone()));
     tasks.spawn(migrations::run(node.clone(), stop.clone()));
     tasks.spawn(operations::run(node.clone(), stop.clone()));
     tasks.spawn(replication::run(node.clone(), stop.clone()));

@@ -341,6 +341,12 @@ fn row(rpc: Rpc) -> Row {
         Rpc::LoginReleaseLogin => plain(KnowSelf),
         Rpc::LoginSyncLogins => plain(ServeAsAgent),
 
+        Rpc::MaintenanceGetMaintenance | Rpc::MaintenanceListMaintenance => plain(ReadTenant),
+        Rpc::MaintenanceStartMaintenance => change(ChangeTenant, "maintenance.start", "run maintenance in {}"),
+        Rpc::MaintenanceCancelMaintenance =>
+            change(ChangeTenant, "maintenance.cancel", "cancel the maintenance of {}"),
+        Rpc::MaintenanceRetryMaintenance => change(ChangeTenant, "maintenance.retry", "retry the maintenance of {}"),
+
         Rpc::IntegrityGetIntegrity => plain(ReadTenant),
         Rpc::IntegrityCheckIntegrity => change(ChangeTenant, "integrity.check", "check {} for damage"),
 

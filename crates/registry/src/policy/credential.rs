@@ -86,6 +86,8 @@ fn check_limited_token(state: &State, caller: &Caller, rpc: Rpc) -> Result<(), &
                 | Rpc::TenantListTenants
                 | Rpc::BackupListBackups
                 | Rpc::DatabaseGetHealth
+                | Rpc::MaintenanceGetMaintenance
+                | Rpc::MaintenanceListMaintenance
                 | Rpc::OperationGetOperation
                 | Rpc::OperationListOperations
                 | Rpc::OperationWaitOperation

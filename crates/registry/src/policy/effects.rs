@@ -79,6 +79,12 @@ impl Effects {
                 self.tenants = state.tenants.keys().cloned().collect();
             }
             Effect::Tenant(id) => self.tenants = vec![id.clone()],
+            Effect::Tenants(ids) => (self.tenants, self.shows_tenants) = (ids.to_vec(), true),
+            Effect::Maintenance(id) => {
+                let run = state.maintenance.get(id).into_iter();
+                self.tenants = run.flat_map(|run| run.tenants()).cloned().collect();
+                self.shows_tenants = true;
+            }
             Effect::Operation(id) => self.operation(state, id),
             Effect::Region(region) => {
                 let groups = state.groups.values().filter(|group| group.region == *region);

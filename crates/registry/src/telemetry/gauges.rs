@@ -28,7 +28,7 @@ const EVERY: Duration = Duration::from_secs(1);
 const BACKUP_TICKS: u64 = 10;
 const TENANT_STATES: [&str; 5] = ["provisioning", "active", "suspended", "deleting", "failed"];
 const AGENT_STATES: [&str; 4] = ["joining", "ready", "down", "unknown"];
-const OPERATION_KINDS: [&str; 17] = [
+const OPERATION_KINDS: [&str; 18] = [
     "onboard",
     "offboard",
     "scan",
@@ -46,6 +46,7 @@ const OPERATION_KINDS: [&str; 17] = [
     "trial_load",
     "move",
     "erase",
+    "maintain",
 ];
 const OPERATION_STATES: [&str; 5] = ["running", "undoing", "done", "undone", "stuck"];
 
@@ -367,6 +368,7 @@ fn kind_of(operation: &Operation) -> &'static str {
         operation::Kind::CheckDrift => "check_drift",
         operation::Kind::TrialLoad => "trial_load",
         operation::Kind::Erase => "erase",
+        operation::Kind::Maintain => "maintain",
         operation::Kind::Move => "move",
         operation::Kind::PlanMove => "plan_move",
     }

@@ -107,6 +107,12 @@ pub(super) const ROUTES: &[(Rpc, &str)] = &[
     (KeySetRecoveryKey, "PUT /v1/recovery-key required=public_key"),
     (KeySetKeySchedule, "PUT /v1/key-schedule required=rotate_every"),
 
+    (MaintenanceListMaintenance, "GET /v1/maintenance"),
+    (MaintenanceStartMaintenance, "POST /v1/maintenance"),
+    (MaintenanceGetMaintenance, "GET /v1/maintenance/{maintenance}"),
+    (MaintenanceCancelMaintenance, "POST /v1/maintenance/{maintenance}/cancel"),
+    (MaintenanceRetryMaintenance, "POST /v1/maintenance/{maintenance}/retry"),
+
     (IntegrityGetIntegrity, "GET /v1/groups/{group}/integrity"),
     (IntegrityGetIntegrity, "GET /v1/tenants/{tenant}/integrity"),
     (IntegrityCheckIntegrity, "POST /v1/groups/{group}/integrity-checks"),

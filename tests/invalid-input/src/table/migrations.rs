@@ -171,7 +171,7 @@ fn waves() -> Fields {
     ]
 }
 
-fn locks() -> Fields {
+pub(super) fn locks() -> Fields {
     vec![
         ("locks", FieldKind::Part(None)),
         // Every length that is sent is under a millisecond, negative or too long.

@@ -11,6 +11,7 @@ mod identity;
 mod keys;
 mod logins;
 mod masks;
+mod maintenance;
 mod migrations;
 mod policies;
 mod registry;
@@ -56,6 +57,7 @@ pub fn rpc_specs(world: &TestFleet) -> Vec<RpcSpec> {
     let mut all = tenants::rpc_specs(world);
     all.extend(registry::rpc_specs(world));
     all.extend(schemas::rpc_specs());
+    all.extend(maintenance::specs());
     all.extend(migrations::specs());
     all.extend(backups::specs());
     all.extend(cdc::specs());

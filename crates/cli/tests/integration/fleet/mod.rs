@@ -11,6 +11,7 @@ mod hostile_settings;
 pub(crate) mod integrity;
 mod isolation;
 mod load_history;
+mod maintain;
 pub(crate) mod maintenance;
 pub(crate) mod networks;
 pub(crate) mod offline;

@@ -271,6 +271,7 @@ fn commands() -> Vec<Command> {
         crate::keys::commands().remove(0).1,
         crate::identity::commands().remove(0).1,
         crate::logins::commands().remove(0).1,
+        crate::maintenance::commands().remove(0).1,
         Command::PushSchema(Push {
             versions: vec![Migration {
                 down_file: Some(file("d")),
@@ -555,6 +556,7 @@ fn grown() -> Vec<(&'static str, Command)> {
     grown.extend(crate::people::commands());
     grown.extend(crate::identity::commands().into_iter().skip(1));
     grown.extend(crate::logins::commands().into_iter().skip(1));
+    grown.extend(crate::maintenance::commands().into_iter().skip(1));
     grown.extend(commands().into_iter().find_map(|command| match command {
         Command::ReportMember(mut order) => {
             order.facts.replication = true;
@@ -563,6 +565,11 @@ fn grown() -> Vec<(&'static str, Command)> {
         _ => None,
     }));
     grown.extend(crate::fixture::external::commands());
+    let slow = vec![reeve_domain::group::policy::Edit::SlowStatements(Some(500))];
+    grown.push((
+        "SetGroupPolicy.slow_statements",
+        crate::fixture::standbys::set_policy("vn-1", slow),
+    ));
     grown.push(("ReportMember.schemas", schemas.unwrap()));
     grown.push(("ReportMember.unusable_channels", unusable.unwrap()));
     grown.push(("MintToken.former", former.unwrap()));

@@ -285,6 +285,7 @@ fn a_state_with_every_noun_in_it_is_read_as_it_was_written() {
         key_failures: _,
         silent: _,
         damage: _,
+        maintenance: _,
         policies: _,
         identities: _,
         allowed_hosts: _,
@@ -459,6 +460,7 @@ fn every_answer_is_read_as_it_was_written() {
             Answer::Alert(AlertId::from_random(3)),
             Answer::Schema(Box::default()),
             Answer::Rollout(RolloutId::from_random(1)),
+            Answer::Maintenance(reeve_domain::ids::MaintenanceId::from_random(1)),
         ],
     );
 }
@@ -532,6 +534,7 @@ fn every_refusal_is_read_as_it_was_written() {
             Refusal::CaState(text()),
             Refusal::StreamNotFound(text()),
             Refusal::RolloutNotFound(text()),
+            Refusal::MaintenanceNotFound(text()),
             Refusal::RolloutState {
                 rollout: RolloutId::from_random(1),
                 state: text(),

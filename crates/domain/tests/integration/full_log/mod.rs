@@ -45,6 +45,7 @@ pub fn entries() -> Vec<Entry> {
     backups::life_cycle(&mut world);
     migrations::rollout(&mut world);
     migrations::code(&mut world);
+    crate::maintenance::add_to_log(&mut world);
     crate::webhooks::add_to_log(&mut world);
     crate::usage::add_to_log(&mut world);
     crate::audit_store::add_to_log(&mut world);

@@ -21,6 +21,7 @@ pub(super) mod health;
 mod history;
 pub(super) mod identity;
 pub(super) mod integrity;
+pub(super) mod maintenance;
 pub(super) mod key;
 pub(super) mod login;
 mod mask;

@@ -689,6 +689,8 @@ async fn what_was_only_tried_changes_nothing_and_can_be_meant_under_the_same_id(
     all.retain(|call| !call.starts_with("PolicyService/"));
     // `policies::streams` has these.
     all.retain(|call| !call.starts_with("CdcService/"));
+    // The feature test `maintenance` has these.
+    all.retain(|call| !call.starts_with("MaintenanceService/"));
     // `services::keys` has its own.
     all.retain(|call| !call.starts_with("KeyService/"));
     assert_eq!(seen.len() + 2, all.len(), "{seen:?} of {all:?}");

@@ -5,6 +5,7 @@ mod access;
 mod alert;
 mod approval;
 mod group;
+mod maintenance;
 mod moving;
 mod restore;
 mod rollout;
@@ -46,6 +47,21 @@ pub(super) fn all() -> Vec<ChangeRoute> {
         ),
         route("/tenants/{tenant}/resume", Action::ChangeTenant, &tenant::Resume),
         route("/tenants/{tenant}/back-up", Action::ChangeTenant, &tenant::BackUp),
+        route(
+            "/tenants/{tenant}/maintain",
+            Action::ChangeTenant,
+            &maintenance::Start,
+        ),
+        route(
+            "/maintenance/{maintenance}/cancel",
+            Action::ChangeTenant,
+            &maintenance::Manage::Cancel,
+        ),
+        route(
+            "/maintenance/{maintenance}/retry",
+            Action::ChangeTenant,
+            &maintenance::Manage::Retry,
+        ),
         route("/tenants/{tenant}/move", Action::ChangeTenant, &moving::Move),
         route("/tenants/{tenant}/switch", Action::ChangeTenant, &moving::Switch),
         route(

@@ -12,6 +12,7 @@ mod connect;
 pub(super) mod external_server;
 pub(super) mod groups;
 mod integrity;
+pub(super) mod maintenance;
 mod moves;
 mod operations;
 mod overview;
@@ -82,6 +83,13 @@ pub(super) fn all() -> Vec<PageRoute> {
         .in_menu("Rollouts"),
         page("/rollouts/{rollout}", Action::ReadTenant, |visit| {
             Box::pin(rollouts::page(visit))
+        }),
+        page("/maintenance", Action::ReadTenant, |visit| {
+            Box::pin(maintenance::list_page(visit))
+        })
+        .in_menu("Maintenance"),
+        page("/maintenance/{maintenance}", Action::ReadTenant, |visit| {
+            Box::pin(maintenance::page(visit))
         }),
         page("/streams", Action::ReadTenant, |visit| {
             Box::pin(streams::list_page(visit))

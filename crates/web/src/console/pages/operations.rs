@@ -182,6 +182,7 @@ fn kind(visit: &Visit, operation: &v1::Operation) -> String {
         Kind::Migrate => visit.t("Migrate schema"),
         Kind::CheckDrift => visit.t("Check schema drift"),
         Kind::Move => visit.t("Move"),
+        Kind::Maintain => visit.t("Maintenance"),
         Kind::PlanMove => visit.t("Check a move"),
         other => visit.word(other.as_str_name()),
     }

@@ -65,6 +65,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
             visit.checked(backups.map(|list| backups::restorable(visit, &list))),
         ),
     ]);
+    body.push(super::maintenance::of_tenant(visit, &tenant).await);
     let streams = super::streams::list(visit, &tenant.id, "").await;
     body.push(markup::section(
         visit.t("Change streams"),

@@ -1,0 +1,97 @@
+//! The step `maintain`: vacuums, analyzes or reindexes a tenant's database.
+//!
+//! A concurrent reindex takes two attempts. The first returns the indexes that are invalid already, and the registry
+//! stores them. So any later attempt, on any agent, can tell which invalid copies are this operation's.
+
+use reeve_database::Error;
+use reeve_database::maintenance::{self, Maintenance, catalogs};
+use reeve_database::roles::migrator;
+use reeve_domain::maintenance::task::INVALID_INDEXES_MAX;
+use reeve_host::outcome::{Outcome, Proof, StepResult};
+use reeve_proto::v1::step_order::Input;
+use reeve_proto::v1::{self, step_report};
+use sqlx::{Connection, PgConnection};
+
+use super::Context;
+
+pub(super) async fn forward(context: &Context<'_>) -> StepResult {
+    let maintenance = maintenance(context)?;
+    let job = maintenance.job;
+    if maintenance.is_concurrent_reindex() && job.invalid_before.is_none() {
+        return list_invalid_indexes(&maintenance).await;
+    }
+    let mut session = log_in(context).await?;
+    let result = maintenance.run(&mut session).await;
+    // A session that does not close ends with its socket.
+    let _ = session.close().await;
+    let mut summary = result.map_err(count_attempt)?;
+    if job.freeze && job.tables.is_empty() {
+        catalogs::freeze(&maintenance, &mut summary).await?;
+    }
+    let proof = Proof {
+        lines: summary.lines,
+        ..Proof::default()
+    };
+    Ok(Outcome::Done(proof.with_warnings(&summary.warnings)))
+}
+
+/// Ends the statement that was running, and drops the invalid indexes that it left.
+pub(super) async fn undo(context: &Context<'_>) -> StepResult {
+    let maintenance = maintenance(context)?;
+    if maintenance.job.invalid_before.is_none() {
+        migrator::disable(maintenance.server, maintenance.tenant).await?;
+        return Ok(Outcome::Done(Proof::of("the work has stopped")));
+    }
+    let mut session = log_in(context).await?;
+    let dropped = maintenance.drop_leftovers(&mut session).await;
+    let _ = session.close().await;
+    let line = format!(
+        "the work has stopped; invalid copies of indexes dropped: {}",
+        dropped?
+    );
+    Ok(Outcome::Done(Proof::of(line)))
+}
+
+fn maintenance<'a>(context: &Context<'a>) -> Result<Maintenance<'a>, Error> {
+    let Some(Input::Maintain(job)) = context.input else {
+        return Err(Error::permanent("BAD_ORDER", "it lacks the step's input"));
+    };
+    Ok(Maintenance {
+        server: context.hosting.server(),
+        tenant: &context.tenant.id,
+        job,
+        progress: context.progress,
+    })
+}
+
+async fn list_invalid_indexes(maintenance: &Maintenance<'_>) -> StepResult {
+    let mut session = maintenance.server.control(maintenance.tenant.as_str()).await?;
+    let oids = maintenance::invalid_indexes(&mut session).await?;
+    let _ = session.close().await;
+    if oids.len() > INVALID_INDEXES_MAX {
+        let why = format!("the database has over {INVALID_INDEXES_MAX} invalid indexes; drop them first");
+        return Err(Error::permanent("MAINTENANCE_NOT_STARTED", why));
+    }
+    Ok(Outcome::Done(Proof {
+        result: Some(step_report::Result::InvalidIndexes(v1::InvalidIndexes { oids })),
+        ..Proof::default()
+    }))
+}
+
+/// Also ends the session of an earlier attempt. The tenant's lock keeps the isolation check from reporting the
+/// migration role in the moment in which it can log in.
+async fn log_in(context: &Context<'_>) -> Result<PgConnection, Error> {
+    let open = migrator::open_once(context.hosting.server(), &context.tenant.id);
+    match context.tenant_lock {
+        Some(lock) => lock.change(open).await,
+        None => open.await,
+    }
+}
+
+/// Under its own code a lost connection costs no attempt, and a table that crashes the server would be tried for ever.
+fn count_attempt(error: Error) -> Error {
+    match error.is_permanent() {
+        true => error,
+        false => Error::retry("STEP_FAILED", error),
+    }
+}

@@ -1,0 +1,205 @@
+//! Output of the `reeve maintain` commands.
+
+use reeve_client::v1;
+use serde::Serialize;
+
+use crate::output::{
+    Freshness, Page, Show, col, cut, lines, pairs, plain, table, time, to_the_second, wide, wrap,
+};
+
+#[derive(Debug, Serialize)]
+pub struct Run {
+    id: String,
+    kind: String,
+    state: String,
+    freeze: bool,
+    full: bool,
+    analyze: bool,
+    tables: Vec<String>,
+    per_group: u32,
+    total: u32,
+    waiting: u32,
+    running: u32,
+    done: u32,
+    failed: u32,
+    cancelled: u32,
+    /// The first 1,000, with those that need attention first.
+    tenants: Vec<Tenant>,
+    actor: String,
+    create_time: String,
+    end_time: String,
+}
+
+#[derive(Debug, Serialize)]
+struct Tenant {
+    id: String,
+    slug: String,
+    group: String,
+    state: String,
+    operation: String,
+    code: String,
+    detail: String,
+    warning: bool,
+}
+
+impl From<v1::Maintenance> for Run {
+    fn from(wire: v1::Maintenance) -> Run {
+        let tenant = |one: v1::MaintenanceTenant| Tenant {
+            state: plain(one.state().as_str_name(), "STATE_"),
+            id: one.tenant_id,
+            slug: one.slug,
+            group: one.group,
+            operation: one.operation_id,
+            code: one.code,
+            detail: one.detail,
+            warning: one.warning,
+        };
+        Run {
+            kind: plain(wire.kind().as_str_name(), "KIND_"),
+            state: plain(wire.state().as_str_name(), "STATE_"),
+            id: wire.id,
+            freeze: wire.freeze,
+            full: wire.full,
+            analyze: wire.analyze,
+            tables: wire.tables,
+            per_group: wire.per_group,
+            total: wire.waiting_count
+                + wire.running_count
+                + wire.done_count
+                + wire.failed_count
+                + wire.cancelled_count,
+            waiting: wire.waiting_count,
+            running: wire.running_count,
+            done: wire.done_count,
+            failed: wire.failed_count,
+            cancelled: wire.cancelled_count,
+            tenants: wire.tenants.into_iter().map(tenant).collect(),
+            actor: wire.actor,
+            create_time: time(wire.create_time),
+            end_time: time(wire.end_time),
+        }
+    }
+}
+
+impl Run {
+    /// Where it stands, in one line.
+    pub(super) fn progress(&self) -> String {
+        let is_open =
+            |one: &&Tenant| matches!(one.state.as_str(), "running" | "waiting") && !one.detail.is_empty();
+        match self.tenants.iter().find(is_open) {
+            Some(tenant) => format!("{}; {}: {}", self.counts(), tenant.slug, tenant.detail),
+            None => self.counts(),
+        }
+    }
+
+    fn counts(&self) -> String {
+        let others = [(self.failed, "failed"), (self.cancelled, "cancelled")].into_iter();
+        let others = others.filter(|(count, _)| *count > 0);
+        let mut parts = vec![format!("{} of {} done", self.done, self.total)];
+        parts.extend(others.map(|(count, what)| format!("{count} {what}")));
+        parts.join(", ")
+    }
+
+    fn job(&self) -> String {
+        let flags = [
+            (self.freeze, "--freeze"),
+            (self.full, "--full"),
+            (self.analyze, "--analyze"),
+        ];
+        let mut words = vec![self.kind.as_str()];
+        words.extend(
+            flags
+                .into_iter()
+                .filter_map(|(is_set, flag)| is_set.then_some(flag)),
+        );
+        words.join(" ")
+    }
+}
+
+impl Show for Run {
+    fn page(&self) -> Page {
+        let page = pairs([
+            ("run", self.id.clone()),
+            ("job", self.job()),
+            ("tables", self.tables.join(", ")),
+            // The result of a dry run has no id, and is not running.
+            (
+                "state",
+                if self.id.is_empty() {
+                    String::new()
+                } else {
+                    self.state.clone()
+                },
+            ),
+            ("tenants", self.counts()),
+            ("per group", self.per_group.to_string()),
+            ("started", to_the_second(&self.create_time)),
+            ("ended", to_the_second(&self.end_time)),
+        ]);
+        let head = [
+            col("TENANT"),
+            col("GROUP"),
+            col("STATE"),
+            wide("OPERATION"),
+            wide("CODE"),
+            wrap("DETAIL"),
+        ];
+        let row = |one: &Tenant| {
+            let cells = [
+                &one.slug,
+                &one.group,
+                &one.state,
+                &one.operation,
+                &one.code,
+                &one.detail,
+            ];
+            cells.into_iter().cloned().collect::<Vec<String>>()
+        };
+        let rows = table(head, self.tenants.iter().map(row));
+        page.and(match (self.total as usize).saturating_sub(self.tenants.len()) {
+            0 => rows,
+            more => rows.over(format!("and {more} more")),
+        })
+    }
+}
+
+/// The result of `maintain ls`.
+#[derive(Debug, Serialize)]
+pub struct Runs {
+    pub runs: Vec<Run>,
+    pub freshness: Freshness,
+}
+
+impl Show for Runs {
+    fn lines(&self) -> Vec<String> {
+        lines(&self.runs)
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.runs.iter().map(|run| run.id.clone()).collect()
+    }
+
+    fn page(&self) -> Page {
+        let head = [
+            col("ID"),
+            col("JOB"),
+            col("STATE"),
+            cut("TENANTS"),
+            cut("STARTED"),
+            wide("BY"),
+        ];
+        let row = |one: &Run| {
+            let started = to_the_second(&one.create_time);
+            vec![
+                one.id.clone(),
+                one.job(),
+                one.state.clone(),
+                one.counts(),
+                started,
+                one.actor.clone(),
+            ]
+        };
+        table(head, self.runs.iter().map(row))
+            .or("no maintenance runs; start one with `reeve maintain vacuum TENANT`")
+    }
+}

@@ -1,0 +1,234 @@
+//! `reeve maintain` on real databases: its effects, its locks, and what an interrupted reindex leaves.
+
+use anyhow::{Context, Result, ensure};
+use reeve_client::{request_id, v1};
+use reeve_local::console::Console;
+use reeve_local::until;
+use serde_json::Value;
+
+use crate::backups::fixture::{GROUP, Hospitals, TIMEOUT, small_fleet};
+use crate::external::{External, Options};
+use crate::migrations::fixture::Channel;
+
+const INVALID: &str = "SELECT coalesce(string_agg(indexrelid::regclass::text, ' ' ORDER BY indexrelid), '') \
+    FROM pg_index WHERE NOT indisvalid";
+/// Its index takes seconds to build while `maintain.slow` is set, and fails in a superuser's session.
+const SLOW: &str = "CREATE FUNCTION slow(n int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
+        IF (SELECT rolsuper FROM pg_catalog.pg_roles WHERE rolname = session_user) THEN RAISE 'superuser'; END IF;
+        IF current_setting('maintain.slow', true) = 'on' THEN PERFORM pg_sleep(60); END IF;
+        RETURN n; END $$;
+    CREATE TABLE scan (id int); INSERT INTO scan VALUES (1), (1); CREATE INDEX scan_slow ON scan (slow(id));";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn maintain_works_through_a_selection_and_retries_only_what_failed() -> Result<()> {
+    let fleet = small_fleet().start().await?;
+    let app = Hospitals::new(&fleet, &["hue", "vinh"]).await?;
+    let vacuums = "SELECT vacuum_count FROM pg_stat_user_tables WHERE relname = 'patient'";
+
+    app.expect(
+        "maintain vacuum --region vn --dry-run",
+        0,
+        &["nothing was changed", "hue", "vinh"],
+    )?;
+    app.expect("maintain ls", 0, &["no maintenance runs"])?;
+    app.expect("maintain vacuum --group vn-9", 3, &["vn-9"])?;
+    app.expect(
+        "maintain vacuum --label tier=none",
+        2,
+        &["no active or suspended tenant"],
+    )?;
+    app.expect("maintain vacuum hue --full", 2, &["--confirm full"])?;
+
+    // PostgreSQL skips a table of another owner with a warning.
+    app.sql("vinh", "ALTER TABLE patient OWNER TO ctl_owner").await?;
+    let run = app
+        .admin
+        .json("maintain vacuum --all --table Patient --analyze", 9)?;
+    let failed = &run["tenants"][0];
+    ensure!(run["done"] == 1 && failed["slug"] == "vinh", "{run}");
+    ensure!(failed["detail"].to_string().contains("skipped"), "{run}");
+    let id = run["id"].as_str().context("no id")?;
+    let owner = app.sql("vinh", "SELECT current_database() || '_ddl'").await?;
+    app.sql("vinh", &format!("ALTER TABLE patient OWNER TO {owner}"))
+        .await?;
+    app.expect(
+        &format!("maintain retry {id} --dry-run"),
+        0,
+        &["nothing was changed"],
+    )?;
+    app.expect(&format!("maintain retry {id}"), 0, &["2 of 2 done"])?;
+    for slug in ["hue", "vinh"] {
+        app.expect_sql(slug, vacuums, "1").await?;
+    }
+    app.expect(
+        "maintain analyze hue --table missing",
+        9,
+        &["has no table missing"],
+    )?;
+    app.expect("maintain analyze hue", 0, &["analyzed"])?;
+    let parent = "SELECT last_analyze IS NOT NULL FROM pg_stat_user_tables WHERE relname = 'visit'";
+    app.expect_sql("hue", parent, "t").await?;
+
+    let frozen = "SELECT datfrozenxid::text::bigint FROM pg_database WHERE datname = current_database()";
+    let before: u64 = app.sql("hue", frozen).await?.parse()?;
+    app.expect(
+        "maintain vacuum hue --freeze --cost-delay 0",
+        0,
+        &["system tables"],
+    )?;
+    ensure!(app.sql("hue", frozen).await?.parse::<u64>()? > before);
+
+    let digest = app.digest("hue").await?;
+    for (command, relation) in [
+        ("vacuum hue --full --confirm full", "patient"),
+        ("reindex hue", "ward.visit_rest_day_idx"),
+        ("reindex hue --full --confirm full", "patient_pkey"),
+    ] {
+        app.sql("hue", "CREATE INDEX IF NOT EXISTS by_day ON ward.visit (day)")
+            .await?;
+        let file = format!("SELECT pg_relation_filenode('{relation}')");
+        let before = app.sql("hue", &file).await?;
+        app.expect(&format!("maintain {command}"), 0, &["1 of 1 done"])?;
+        ensure!(app.sql("hue", &file).await? != before, "{command}");
+    }
+    app.sql("hue", "DROP INDEX ward.by_day").await?;
+    app.expect_digest("hue", &digest).await?;
+    app.expect("schema drift app", 0, &[])?;
+    app.expect("maintain check hue", 0, &["intact on vn-1"])?;
+    app.expect(
+        "audit search --action maintenance.start",
+        0,
+        &["maintenance.start"],
+    )?;
+
+    let console = Console::sign_in(fleet.node(1)?, fleet.admin()).await?;
+    for (path, expected) in [
+        ("/maintenance".to_owned(), id),
+        (format!("/maintenance/{id}"), "vacuumed 1 of 1 tables"),
+        ("/tenants/hue".to_owned(), "intact on vn-1"),
+        ("/tenants/hue/maintain".to_owned(), "Reindex"),
+    ] {
+        let page = console.get(&path).await?.into_body();
+        ensure!(page.contains(expected), "{path}: {page}");
+    }
+
+    // A principal that is limited to one tenant sees and changes nothing of the other.
+    let credentials = fleet.enroll(v1::Role::Operator, "lan", &[&owner[..14]]).await?;
+    let limited = reeve_client::grpc::Api::connect(&fleet.addresses(), &credentials)?;
+    let listed = limited
+        .maintenance()
+        .list_maintenance(v1::ListMaintenanceRequest::default())
+        .await?;
+    ensure!(listed.into_inner().runs.is_empty());
+    for (slug, is_allowed) in [("hue", false), ("vinh", true)] {
+        let request = v1::StartMaintenanceRequest {
+            request_id: request_id(),
+            kind: v1::maintenance::Kind::Analyze.into(),
+            tenants: vec![slug.to_owned()],
+            ..Default::default()
+        };
+        ensure!(
+            limited.maintenance().start_maintenance(request).await.is_ok() == is_allowed,
+            "{slug}"
+        );
+    }
+    drop(app);
+    fleet.shutdown().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn maintain_gives_way_to_the_application_and_leaves_no_invalid_index() -> Result<()> {
+    let fleet = small_fleet().start().await?;
+    let app = Channel::new(&fleet, "app", &[("1_init.sql", SLOW)]).await?;
+    app.onboard("vn", &["hue"]).await?;
+    // It has the name of a copy, but is not Reeve's.
+    let foreign = "CREATE UNIQUE INDEX CONCURRENTLY theirs_ccnew ON scan (id)";
+    ensure!(app.sql("hue", foreign).await.is_err());
+    let database = app.sql("hue", "SELECT current_database()").await?;
+    let set_slow = async |value: &str| {
+        let set = format!("ALTER DATABASE {database} SET maintain.slow = '{value}'");
+        app.sql("hue", &set).await
+    };
+    set_slow("on").await?;
+
+    let run = app.admin.json("maintain reindex hue --no-wait", 0)?;
+    let id = run["id"].as_str().context("no id")?;
+    let first = building(&app, "").await?;
+    app.sql(
+        "hue",
+        "BEGIN; SET LOCAL lock_timeout = '10s'; LOCK TABLE scan; COMMIT",
+    )
+    .await?;
+    let second = building(&app, &first).await?;
+
+    let agent = fleet.agent(GROUP)?;
+    agent.kill9_and_keep_down()?;
+    agent.start()?;
+    building(&app, &second).await?;
+    app.expect_sql("hue", INVALID, "theirs_ccnew scan_slow_ccnew")
+        .await?;
+    app.expect(
+        &format!("maintain cancel {id} --dry-run"),
+        0,
+        &["nothing was changed"],
+    )?;
+    app.expect(&format!("maintain cancel {id}"), 0, &["1 cancelled"])?;
+    app.expect_sql("hue", INVALID, "theirs_ccnew").await?;
+
+    set_slow("off").await?;
+    app.expect(
+        &format!("maintain retry {id}"),
+        0,
+        &["rebuilt 1 of 1", "theirs_ccnew"],
+    )?;
+    app.expect_sql("hue", INVALID, "theirs_ccnew").await?;
+    app.expect("maintain analyze hue", 0, &[])?;
+
+    // A transaction in the way fails its table only, and the reindex's copy is dropped when that has ended.
+    let mut blocker = app.pool("hue").await?.begin().await?;
+    sqlx::query("INSERT INTO scan VALUES (2)")
+        .execute(&mut *blocker)
+        .await?;
+    let full = "maintain vacuum hue --full --confirm full --retry-for 1s";
+    app.expect(full, 9, &["public.scan", "oldest transaction"])?;
+    let run = app
+        .admin
+        .json("maintain reindex hue --retry-for 1s --no-wait", 0)?;
+    let status = format!("maintain status {}", run["id"].as_str().context("no id")?);
+    let is_cleaning = |run: &Value| run["tenants"][0]["detail"] == "stopping and cleaning up";
+    app.eventually(&status, is_cleaning).await?;
+    blocker.commit().await?;
+    app.expect(&format!("{status} --wait"), 9, &["rebuilt 0 of 1"])?;
+    app.expect_sql("hue", INVALID, "theirs_ccnew").await?;
+    let can_log_in = "SELECT rolcanlogin FROM pg_roles WHERE rolname = current_database() || '_mig'";
+    app.expect_sql("hue", can_log_in, "f").await?;
+    drop(app);
+    fleet.shutdown().await
+}
+
+/// Waits until a copy of the slow index other than `former` is being built, and returns its OID.
+async fn building(app: &Channel<'_>, former: &str) -> Result<String> {
+    let copy = "SELECT coalesce(to_regclass('scan_slow_ccnew')::oid::text, '') \
+        FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
+    until("a reindex", TIMEOUT, async || {
+        let oid = app.sql("hue", copy).await?;
+        Ok((!oid.is_empty() && oid != former).then_some(oid))
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn maintain_works_on_an_external_group_without_a_superuser() -> Result<()> {
+    let external = External::start(Options::default()).await?;
+    let app = external.app(&["acme"]).await?;
+    app.expect(
+        "maintain vacuum acme --freeze --analyze",
+        0,
+        &["vacuumed", "left to autovacuum"],
+    )?;
+    app.expect("maintain reindex acme --table patient", 0, &["rebuilt 1 of 1"])?;
+    app.expect("maintain check acme", 2, &["external group"])?;
+    external.expect_foreign_unchanged().await?;
+    drop(app);
+    external.fleet.shutdown().await
+}

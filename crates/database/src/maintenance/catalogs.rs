@@ -1,0 +1,70 @@
+//! Freezes the tables of a tenant's database that the tenant does not own, so that the database's age can fall.
+//!
+//! These are the system catalogs, and the tables of extensions and of the agent. The admin account vacuums them. A tenant
+//! can create no index on them, so none of its functions runs.
+
+use std::time::Duration;
+
+use super::{Maintenance, Summary};
+use crate::error::Error;
+use crate::identifiers::ours;
+
+/// Each with whether the account may vacuum it.
+const TABLES: &str = "SELECT format('%I.%I', n.nspname, c.relname), \
+        pg_has_role(c.relowner, 'USAGE') OR NOT c.relisshared AND pg_has_role(d.datdba, 'USAGE') \
+    FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace JOIN pg_database d ON d.datname = current_database() \
+    WHERE c.relkind IN ('r', 'm') AND c.relpersistence <> 't' \
+        AND NOT starts_with(pg_get_userbyid(c.relowner), current_database())";
+const AGE: &str = "SELECT age(datfrozenxid) FROM pg_database WHERE datname = current_database()";
+/// PostgreSQL's default `vacuum_freeze_min_age`. A database that is older after a freeze is being held back.
+const AGE_EXPECTED_MAX: i32 = 50_000_000;
+const LOCK_TIMEOUT: &str = "30s";
+const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(1);
+
+/// Call after the tenant's own tables were frozen. Adds the database's new age to the summary.
+pub async fn freeze(maintenance: &Maintenance<'_>, summary: &mut Summary) -> Result<(), Error> {
+    let Maintenance {
+        server,
+        tenant,
+        job,
+        progress,
+    } = maintenance;
+    let mut session = server.control(tenant.as_str()).await?;
+    let settings = format!(
+        "SET vacuum_cost_delay = {}; SET lock_timeout = '{LOCK_TIMEOUT}'",
+        job.cost_delay_ms
+    );
+    sqlx::raw_sql(ours(settings)).execute(&mut session).await?;
+    let tables: Vec<(String, bool)> = sqlx::query_as(TABLES).fetch_all(&mut session).await?;
+    let (allowed, refused): (Vec<_>, Vec<_>) = tables.into_iter().partition(|(_, is_allowed)| *is_allowed);
+    progress.begin("system catalogs", allowed.len() as u64, "tables");
+    for (name, _) in &allowed {
+        // Truncating would lock the catalog against every session.
+        let vacuum = format!("VACUUM (FREEZE, TRUNCATE false, PARALLEL 0) {name}");
+        let vacuum = sqlx::raw_sql(ours(vacuum)).execute(&mut session);
+        tokio::pin!(vacuum);
+        let result = loop {
+            match tokio::time::timeout(KEEP_ALIVE_EVERY, &mut vacuum).await {
+                Ok(result) => break result,
+                Err(_) => progress.keep_alive(),
+            }
+        };
+        result.map_err(|error| Error::from(error).of(name))?;
+        progress.advance(1);
+    }
+    let age: i32 = sqlx::query_scalar(AGE).fetch_one(&mut session).await?;
+    summary.lines.push(format!(
+        "froze {} system tables; the transaction id age is {age}",
+        allowed.len()
+    ));
+    if !refused.is_empty() {
+        summary.warnings.push(format!(
+            "the account may not freeze {} system tables, which are left to autovacuum",
+            refused.len()
+        ));
+    } else if age > AGE_EXPECTED_MAX {
+        let why = "an old transaction, a temporary table or a replication slot keeps the age high";
+        summary.warnings.push(why.to_owned());
+    }
+    Ok(())
+}

@@ -1,0 +1,109 @@
+//! Advances the maintenance runs, on the leader only: begins with waiting tenants, and follows their checks.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use reeve_domain::ids::MaintenanceId;
+use reeve_domain::maintenance::check::{self, Verdict};
+use reeve_domain::maintenance::{self, Begin, EndCheck, Order, plan};
+use reeve_domain::{Command, OperationId, Stamp, State, TenantId};
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+use super::wall;
+use crate::{NodeContext, policy};
+
+const EVERY: Duration = Duration::from_millis(250);
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// When this leader requested each running check. A new leader requests them again.
+type Requested = BTreeMap<(MaintenanceId, TenantId), Stamp>;
+
+pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
+    let mut requested = Requested::new();
+    loop {
+        tokio::select! {
+            () = stop.cancelled() => return,
+            () = tokio::time::sleep(EVERY) => {}
+        }
+        if !node.consensus.is_leader() {
+            requested.clear();
+            continue;
+        }
+        let orders: Vec<Order> = {
+            let published = node.consensus.published();
+            let ended = follow_checks(&node, &published.state, &mut requested);
+            let due = plan::due(&published.state).into_iter().map(|(id, tenant)| {
+                let operation = OperationId::from_random(rand::random());
+                Order::Begin(Begin {
+                    id,
+                    tenant,
+                    operation,
+                })
+            });
+            ended.into_iter().map(Order::EndCheck).chain(due).collect()
+        };
+        for order in orders {
+            if let Err(error) = propose(&node, order).await {
+                warn!(
+                    error,
+                    "a maintenance run was not continued; the leader keeps trying"
+                );
+                break;
+            }
+        }
+    }
+}
+
+/// Requests the checks that have begun or were lost, and returns those that have ended.
+fn follow_checks(node: &NodeContext, state: &State, requested: &mut Requested) -> Vec<EndCheck> {
+    let before = std::mem::take(requested);
+    let mut ended = Vec::new();
+    for run in maintenance::open(state) {
+        let checks = run.running.iter().filter(|(_, operation)| operation.is_none());
+        for tenant in checks.filter_map(|(id, _)| state.tenants.get(id)) {
+            let Some(group) = state.groups.get(&tenant.placement.group) else {
+                continue;
+            };
+            let key = (run.id.clone(), tenant.id.clone());
+            let mut since = before.get(&key).copied();
+            // First, so that a request that ends meanwhile is in the report.
+            let members = group.members.iter().map(|member| &member.name);
+            let unanswered: Vec<_> = members
+                .filter(|name| node.integrity.is_requested(name, tenant.id.as_str()))
+                .collect();
+            let verdict = since.map_or(Verdict::Lost, |since| {
+                node.integrity.with_reports(|reports| {
+                    check::verdict(state, tenant, reports, (since, wall()), |member| {
+                        unanswered.contains(&&member.name)
+                    })
+                })
+            });
+            match verdict {
+                Verdict::Pending => {}
+                Verdict::Lost => {
+                    since = since.or(Some(wall()));
+                    for member in &group.members {
+                        node.integrity
+                            .request(member.name.clone(), [tenant.id.to_string()]);
+                    }
+                }
+                Verdict::Ended(result) => ended.push(EndCheck {
+                    id: run.id.clone(),
+                    tenant: tenant.id.clone(),
+                    result,
+                }),
+            }
+            requested.extend(since.map(|since| (key, since)));
+        }
+    }
+    ended
+}
+
+async fn propose(node: &NodeContext, order: Order) -> Result<(), String> {
+    let permit = policy::for_controller(&node.consensus).await;
+    let permit = permit.map_err(|error| error.to_string())?;
+    let committed = policy::propose(node, permit, Command::Maintenance(order), PROPOSE_TIMEOUT).await;
+    let outcome = committed.map_err(|error| error.to_string())?.outcome;
+    outcome.map(drop).map_err(|refusal| refusal.to_string())
+}

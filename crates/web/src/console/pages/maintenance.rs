@@ -1,0 +1,242 @@
+//! Maintenance runs: their list, each run's tenants, and a tenant's latest runs.
+
+use reeve_domain::policy::Action;
+use reeve_proto::v1;
+use reeve_proto::v1::maintenance::{Kind, State};
+use reeve_proto::v1::maintenance_service_client::MaintenanceServiceClient;
+use tonic::Status;
+
+use crate::console::format::{self, path};
+use crate::console::markup::{
+    self, Emphasis, Markup, Tone, badge, code, join, link, message, nothing, table, text,
+};
+use crate::console::page::Page;
+use crate::console::visit::{Visit, local, read};
+
+/// Runs on a tenant's page.
+const LATEST_MAX: usize = 3;
+
+/// The run that the path names.
+pub async fn get(visit: &Visit) -> Result<v1::Maintenance, Status> {
+    let request = v1::GetMaintenanceRequest {
+        maintenance: visit.target().to_owned(),
+        read: local(),
+    };
+    let mut client = MaintenanceServiceClient::new(visit.channel());
+    let response = client.get_maintenance(read(request)).await?;
+    Ok(response.into_inner().maintenance.unwrap_or_default())
+}
+
+async fn list(visit: &Visit, tenant: &str) -> Result<Vec<v1::Maintenance>, Status> {
+    let request = v1::ListMaintenanceRequest {
+        tenant: tenant.to_owned(),
+        read: local(),
+    };
+    let mut client = MaintenanceServiceClient::new(visit.channel());
+    Ok(client.list_maintenance(read(request)).await?.into_inner().runs)
+}
+
+pub(super) async fn list_page(visit: &Visit) -> Result<Page, Status> {
+    let runs = list(visit, "").await?;
+    let row = |run: &v1::Maintenance| {
+        [
+            link(path(&["maintenance", &run.id]), job(visit, run)),
+            state_badge(visit, run.state(), false),
+            progress(visit, run),
+            visit.relative(run.create_time),
+        ]
+    };
+    let headings = [
+        visit.t("Maintenance"),
+        visit.t("State"),
+        visit.t("Progress"),
+        visit.t("Started"),
+    ];
+    let none = visit.t("There has been no maintenance. Start it on a tenant's page, or with reeve maintain.");
+    let rows = table(headings, runs.iter().map(row), none);
+    Ok(Page::live(
+        visit.t("Maintenance"),
+        vec![markup::block("card", rows)],
+    ))
+}
+
+/// The section of a tenant's page.
+pub(super) async fn of_tenant(visit: &Visit, tenant: &v1::Tenant) -> Markup {
+    let rows = list(visit, &tenant.id).await.map(|runs| {
+        let rows = runs.iter().take(LATEST_MAX).filter_map(|run| {
+            let own = run.tenants.first()?;
+            Some([
+                link(path(&["maintenance", &run.id]), job(visit, run)),
+                state_badge(visit, own.state(), own.warning),
+                message(&own.detail),
+                visit.relative(run.create_time),
+            ])
+        });
+        let headings = [
+            visit.t("Maintenance"),
+            visit.t("State"),
+            visit.t("Details"),
+            visit.t("Started"),
+        ];
+        table(headings, rows, visit.t("No recent maintenance."))
+    });
+    let is_in_use = matches!(
+        tenant.state(),
+        v1::tenant::State::Active | v1::tenant::State::Suspended
+    );
+    let start = match is_in_use && visit.may(Action::ChangeTenant) {
+        true => markup::button(
+            Emphasis::Plain,
+            path(&["tenants", &tenant.slug, "maintain"]),
+            visit.t("Start maintenance"),
+        ),
+        false => nothing(),
+    };
+    markup::section(visit.t("Maintenance"), start, visit.checked(rows))
+}
+
+pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
+    Ok(describe(visit, &get(visit).await?))
+}
+
+fn describe(visit: &Visit, run: &v1::Maintenance) -> Page {
+    let row = |one: &v1::MaintenanceTenant| {
+        [
+            link(path(&["tenants", &one.slug]), &one.slug),
+            state_badge(visit, one.state(), one.warning),
+            message(&one.detail),
+            match one.operation_id.as_str() {
+                "" => nothing(),
+                id => link(path(&["operations", id]), id),
+            },
+        ]
+    };
+    let headings = [
+        visit.t("Tenant"),
+        visit.t("State"),
+        visit.t("Details"),
+        visit.t("Operation"),
+    ];
+    let more = match total(run).saturating_sub(run.tenants.len() as u32) {
+        0 => nothing(),
+        more => markup::muted(visit.fill("and {} more", &[&visit.count(more)])),
+    };
+    let tenants = join([table(headings, run.tenants.iter().map(row), ""), more]);
+    let details = markup::facts(vec![
+        (visit.t("Id"), code(&run.id)),
+        (visit.t("Progress"), progress(visit, run)),
+        (visit.t("Tables"), markup::lines(run.tables.iter().map(code))),
+        (visit.t("By"), text(visit.name(&run.actor))),
+        (visit.t("Started"), format::date(run.create_time)),
+        (visit.t("Ended"), format::date(run.end_time)),
+    ]);
+    let body = vec![
+        markup::section(visit.t("Details"), nothing(), details),
+        markup::section(visit.t("Tenants"), nothing(), tenants),
+    ];
+    Page {
+        parent: link("/maintenance", visit.t("Maintenance")),
+        subtitle: state_badge(visit, run.state(), false),
+        buttons: buttons(visit, run),
+        ..Page::live(job(visit, run), body)
+    }
+}
+
+fn buttons(visit: &Visit, run: &v1::Maintenance) -> Markup {
+    if !visit.may(Action::ChangeTenant) || (total(run) > 1 && !visit.sees_fleet()) {
+        return nothing();
+    }
+    let button = |verb: &str, label: String| {
+        markup::button(Emphasis::Plain, path(&["maintenance", &run.id, verb]), label)
+    };
+    match run.state() {
+        State::Running => button("cancel", visit.t("Stop the run")),
+        State::Failed | State::Cancelled => button("retry", visit.t("Retry")),
+        _ => nothing(),
+    }
+}
+
+pub fn kind_name(visit: &Visit, kind: Kind) -> String {
+    match kind {
+        Kind::Vacuum => visit.t("Vacuum"),
+        Kind::Analyze => visit.t("Analyze"),
+        Kind::Reindex => visit.t("Reindex"),
+        Kind::Check => visit.t("Check for damage"),
+        Kind::Unspecified => visit.t("Maintenance"),
+    }
+}
+
+fn job(visit: &Visit, run: &v1::Maintenance) -> String {
+    let options = [
+        (run.freeze, "FREEZE"),
+        (run.full, "FULL"),
+        (run.analyze, "ANALYZE"),
+    ];
+    let options: Vec<&str> = options
+        .into_iter()
+        .filter_map(|(is_set, name)| is_set.then_some(name))
+        .collect();
+    match options.is_empty() {
+        true => kind_name(visit, run.kind()),
+        false => format!("{} ({})", kind_name(visit, run.kind()), options.join(", ")),
+    }
+}
+
+fn state_badge(visit: &Visit, state: State, has_warning: bool) -> Markup {
+    match state {
+        State::Done if has_warning => badge(Tone::Warning, visit.t("done, with a warning")),
+        State::Done => badge(Tone::Good, visit.t("done")),
+        State::Running => badge(Tone::Busy, visit.t("running")),
+        State::Failed => badge(Tone::Bad, visit.t("failed")),
+        State::Waiting => badge(Tone::Neutral, visit.t("waiting")),
+        State::Cancelled => badge(Tone::Neutral, visit.t("cancelled")),
+        State::Unspecified => badge(Tone::Neutral, visit.t("unknown")),
+    }
+}
+
+fn total(run: &v1::Maintenance) -> u32 {
+    run.waiting_count + run.running_count + run.done_count + run.failed_count + run.cancelled_count
+}
+
+pub fn progress(visit: &Visit, run: &v1::Maintenance) -> Markup {
+    let done = visit.fill(
+        "{} of {} done",
+        &[&visit.count(run.done_count), &visit.count(total(run))],
+    );
+    match run.failed_count {
+        0 => text(done),
+        failed => join([
+            text(done),
+            badge(Tone::Bad, visit.fill("{} failed", &[&visit.count(failed)])),
+        ]),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use reeve_domain::policy::Role;
+
+    use super::*;
+
+    #[test]
+    fn the_buttons_of_a_maintenance_run_follow_its_state_and_the_role() {
+        for (role, state, expected) in [
+            (Role::Operator, State::Running, "cancel"),
+            (Role::Operator, State::Failed, "retry"),
+            (Role::Operator, State::Cancelled, "retry"),
+            (Role::Operator, State::Done, ""),
+            (Role::Auditor, State::Running, ""),
+        ] {
+            let run = v1::Maintenance {
+                state: state.into(),
+                tenants: vec![v1::MaintenanceTenant::default()],
+                ..Default::default()
+            };
+            let shown = describe(&Visit::with_role(role, ""), &run).buttons.to_string();
+            let offered = ["cancel", "retry"]
+                .into_iter()
+                .filter(|verb| shown.contains(&format!("/{verb}\"")));
+            assert_eq!(offered.collect::<String>(), expected, "{role:?} {state:?}");
+        }
+    }
+}

@@ -64,9 +64,9 @@ async fn a_group_of_one_is_repaired_by_a_reindex_and_by_a_restore() -> Result<()
     .await?;
     app.expect("integrity status hue", 10, &["damaged", "patient_pkey"])?;
 
-    let reindex = "REINDEX INDEX CONCURRENTLY INDEX_NAME";
+    let reindex = "REINDEX INDEX CONCURRENTLY SCHEMA.INDEX_NAME";
     ensure!(RUNBOOK.contains(reindex));
-    app.sql("hue", &reindex.replace("INDEX_NAME", "public.patient_pkey"))
+    app.sql("hue", &reindex.replace("SCHEMA.INDEX_NAME", "public.patient_pkey"))
         .await?;
     wait_until_intact(&app).await?;
     ensure!(app.sql("hue", query).await?.contains(NAME));

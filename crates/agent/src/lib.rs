@@ -15,6 +15,7 @@ mod channels;
 pub mod checks;
 pub mod config;
 pub mod credentials;
+pub mod emergency_psql;
 pub mod executor;
 pub mod external;
 pub mod hosting;

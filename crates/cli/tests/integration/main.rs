@@ -18,6 +18,7 @@ mod sign_in;
 mod api_coverage;
 mod audit_search;
 mod completion;
+mod dba;
 mod documented_commands;
 mod explain;
 mod file_overwrite;

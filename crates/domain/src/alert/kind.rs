@@ -108,11 +108,13 @@ pub enum Kind {
     SpareAgentDown,
     /// Online moves do not catch up, or cannot switch.
     MoveStalled,
+    /// A person has opened psql as superuser on a member.
+    EmergencyAccess,
 }
 
 impl Kind {
     /// All of them; the worst are the first.
-    pub const ALL: [Kind; 50] = [
+    pub const ALL: [Kind; 51] = [
         Kind::GroupWithoutPrimary,
         Kind::AgentSilent,
         Kind::PostgresDown,
@@ -140,6 +142,7 @@ impl Kind {
         Kind::SpareAgentDown,
         Kind::RestartPending,
         Kind::IsolationFindingWarning,
+        Kind::EmergencyAccess,
         Kind::AuditLogSilent,
         Kind::AuditRecordsNotStored,
         Kind::AuditForwardingStalled,
@@ -196,6 +199,7 @@ impl Kind {
             Kind::LongTransaction => "LongTransaction",
             Kind::AuditLoggingChanged => "AuditLoggingChanged",
             Kind::AuditLogGap => "AuditLogGap",
+            Kind::EmergencyAccess => "EmergencyAccess",
             Kind::AuditLogSilent => "AuditLogSilent",
             Kind::AuditRecordsNotStored => "AuditRecordsNotStored",
             Kind::AuditForwardingStalled => "AuditForwardingStalled",
@@ -273,6 +277,7 @@ impl Kind {
             | Kind::ExternalServerUnusable
             | Kind::SpareAgentDown
             | Kind::MoveStalled
+            | Kind::EmergencyAccess
             | Kind::KeyProviderFailing => RELEASE_0_3,
         }
     }
@@ -329,6 +334,7 @@ impl Kind {
             | Kind::KeyChangeStalled
             | Kind::SpareAgentDown
             | Kind::MoveStalled
+            | Kind::EmergencyAccess
             | Kind::Test => Severity::Warning,
         }
     }
@@ -352,6 +358,7 @@ impl Kind {
             Kind::TransactionIdsAging => "vacuum is not freezing old rows fast enough",
             Kind::AuditLoggingChanged => "PostgreSQL's audit logging was changed or bypassed",
             Kind::AuditLogGap => "some of PostgreSQL's audit records were lost",
+            Kind::EmergencyAccess => "a person has opened psql as superuser on a member",
             Kind::AuditLogSilent => "a member has stopped reporting PostgreSQL's audit records",
             Kind::AuditRecordsNotStored => "PostgreSQL's audit records cannot be stored",
             Kind::AuditForwardingStalled => "audit records cannot be forwarded to the SIEM",

@@ -115,7 +115,7 @@ async fn get(args: GetArgs, session: &Session) -> Result<(), Failure> {
 }
 
 /// All alerts that match, most severe first.
-pub(crate) async fn list(mut request: v1::ListAlertsRequest, session: &Session) -> Result<Alerts, Failure> {
+async fn list(mut request: v1::ListAlertsRequest, session: &Session) -> Result<Alerts, Failure> {
     let is_filtered = !request.tenant.is_empty() || !request.group.is_empty();
     let mut alerts = Alerts::default();
     request.page_size = 1000;

@@ -6,7 +6,7 @@ use askama::Template;
 
 use super::markup::{self, Markup, text};
 
-/// Renders a link from its target, as the document has it, and its label.
+/// Renders a link from its target and its label, as the document has them.
 pub type Linker<'a> = &'a dyn Fn(&str, &str) -> Markup;
 
 #[derive(Template)]
@@ -148,7 +148,7 @@ fn span<'a>(from: &'a str, link: Linker<'_>) -> Option<(Markup, &'a str)> {
     }
     let (label, after) = from.strip_prefix('[')?.split_once(']')?;
     let (target, after) = after.strip_prefix('(')?.split_once(')')?;
-    Some((link(target, &label.replace('`', "")), after))
+    Some((link(target, label), after))
 }
 
 #[cfg(test)]
@@ -175,7 +175,7 @@ mod tests {
             ),
             (
                 "([`a`](b)), [c] * ẫ `",
-                r#"<p>(<a class="link" href="/b">a</a>), [c] * ẫ `</p>"#,
+                r#"<p>(<a class="link" href="/b">`a`</a>), [c] * ẫ `</p>"#,
             ),
             (
                 "| A | B |\n|---|---|\n| | a \\| b |",

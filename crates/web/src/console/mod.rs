@@ -12,6 +12,7 @@ mod form;
 mod format;
 mod headers;
 mod language;
+mod markdown;
 mod markup;
 mod page;
 mod pages;

@@ -381,7 +381,15 @@ fn alerts() -> Vec<RpcSpec> {
             who: Caller::Admin,
             base: json!({}),
             ends: BaselineOutcome::Done,
-            fields: all([page(), vec![("include_resolved", ANY)], read()]),
+            fields: all([
+                page(),
+                vec![
+                    ("include_resolved", ANY),
+                    ("tenant", EMPTY_OR_NOT),
+                    ("group", EMPTY_OR_NOT),
+                ],
+                read(),
+            ]),
         },
         RpcSpec {
             call: "AlertService/AcknowledgeAlert",

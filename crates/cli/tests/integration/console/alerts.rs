@@ -4,23 +4,29 @@ use anyhow::{Result, ensure};
 use reeve_client::v1::Role;
 use reeve_local::console::{self, Console};
 use reeve_local::{Fleet, until};
+use serde_json::Value;
 
 use super::chromium;
 use super::person::{Person, find};
+use crate::fixtures::webhook::{self, WebhookState};
 use crate::migrations::fixture::{Channel, PATIENT, TIMEOUT};
 
 const MESSAGE: &str = "Tenant cho-ray has reached its quota of 12.0 MiB (warn).";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_alert_leads_to_its_fix() -> Result<()> {
-    let fleet = Fleet::builder().nodes(1).regions(["vn"]).direct().start().await?;
-    let app = Channel::new(&fleet, "clinic", &[("1_init.sql", PATIENT)]).await?;
-    app.onboard("vn", &["cho-ray", "bach-mai"]).await?;
-    let grow = "INSERT INTO patient (name) SELECT repeat('x', 1000) FROM generate_series(1, 8000)";
-    app.sql("cho-ray", grow).await?;
-    app.expect("tenant set cho-ray --quota 12MB", 0, &[])?;
-    app.eventually("alert ls", |alerts| alerts.to_string().contains(MESSAGE))
-        .await?;
+    let (fleet, received) = start("").await?;
+    let app = exceed_a_quota(&fleet).await?;
+    let sent = notification(&received).await?;
+    let runbook = fleet.node(1)?.web_url() + "/runbooks/QuotaReached.md";
+    ensure!(
+        sent["summary"] == MESSAGE && sent["runbook_url"] == runbook,
+        "{sent}"
+    );
+    ensure!(
+        sent["tenant_slug"] == "cho-ray" && sent["group"] == "vn-1",
+        "{sent}"
+    );
 
     let id = in_the_cli(&app)?;
     let admin = Person {
@@ -30,11 +36,6 @@ async fn an_alert_leads_to_its_fix() -> Result<()> {
     follows_the_links(&admin).await?;
     acknowledges(&admin, &id).await?;
     finds_lock_waits(&admin).await?;
-    let node = fleet.node(1)?;
-    chromium::run("alerts.js", async |_: &str| {
-        Ok(node.web_url() + &console::sign_in_path(node, fleet.admin()).await?)
-    })
-    .await?;
 
     let auditor = fleet.enroll(Role::Auditor, "auditing", &[]).await?;
     let auditor = Person {
@@ -53,6 +54,50 @@ async fn an_alert_leads_to_its_fix() -> Result<()> {
     drop((admin, auditor));
     drop(app);
     fleet.shutdown().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pages_pass_axe_and_a_webhook_can_do_without_slugs() -> Result<()> {
+    let (fleet, received) = start("tenant_slugs = false").await?;
+    let app = exceed_a_quota(&fleet).await?;
+    let sent = notification(&received).await?.to_string();
+    ensure!(sent.contains("Tenant t_") && !sent.contains("cho-ray"), "{sent}");
+    let node = fleet.node(1)?;
+    chromium::run("alerts.js", async |_: &str| {
+        Ok(node.web_url() + &console::sign_in_path(node, fleet.admin()).await?)
+    })
+    .await?;
+    drop(app);
+    fleet.shutdown().await
+}
+
+/// A fleet with a webhook, and these further settings of `[alerts]`.
+async fn start(settings: &str) -> Result<(Fleet, WebhookState)> {
+    let (url, received) = webhook::listen().await?;
+    let settings = toml::from_str(&format!("[alerts]\nwebhook = {url:?}\n{settings}"))?;
+    let fleet = Fleet::builder().nodes(1).regions(["vn"]).direct();
+    Ok((fleet.node_settings(settings).start().await?, received))
+}
+
+async fn exceed_a_quota(fleet: &Fleet) -> Result<Channel<'_>> {
+    let app = Channel::new(fleet, "clinic", &[("1_init.sql", PATIENT)]).await?;
+    app.onboard("vn", &["cho-ray", "bach-mai"]).await?;
+    let grow = "INSERT INTO patient (name) SELECT repeat('x', 1000) FROM generate_series(1, 8000)";
+    app.sql("cho-ray", grow).await?;
+    app.expect("tenant set cho-ray --quota 12MB", 0, &[])?;
+    Ok(app)
+}
+
+/// Waits for the webhook to receive the alert, and returns its annotations.
+async fn notification(received: &WebhookState) -> Result<Value> {
+    until("the notification", TIMEOUT, async || {
+        let found = received
+            .all()
+            .into_iter()
+            .find(|sent| sent.kind == "QuotaReached");
+        Ok(found.map(|sent| sent.annotations))
+    })
+    .await
 }
 
 /// Returns the alert's id.

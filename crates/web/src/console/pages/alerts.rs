@@ -135,7 +135,7 @@ pub(super) fn rows(visit: &Visit, alerts: &[v1::Alert]) -> Markup {
         visit.t("About"),
         visit.t("Runbook"),
         visit.t("Raised"),
-        visit.t("Acknowledgement"),
+        visit.t("Handled by"),
     ];
     let rows = table(headings, alerts.iter().map(row), visit.t("No alert is open."));
     markup::block("alerts", rows)

@@ -39,15 +39,20 @@ pub(super) fn page(visit: &Visit) -> Result<Page, Status> {
 /// A link to another runbook. The console does not have the rest of the manual, so those pages are named by their path.
 fn reference(target: &str, label: &str) -> Markup {
     let (file, _) = target.split_once('#').unwrap_or((target, ""));
+    let plain = label.replace('`', "");
+    let shown = match label.starts_with('`') && label.ends_with('`') {
+        true => markup::code(&plain),
+        false => text(&plain),
+    };
     match file.strip_prefix("../") {
-        _ if file.is_empty() => text(label),
-        None if !file.contains('/') => link(format!("/runbooks/{}", target.replacen(".md", "", 1)), label),
-        None => join([text(label), muted(format!("({target})"))]),
+        _ if file.is_empty() => shown,
+        None if !file.contains('/') => link(format!("/runbooks/{}", target.replacen(".md", "", 1)), plain),
+        None => join([shown, muted(format!("({target})"))]),
         Some(path) => {
             let path = path
                 .strip_prefix("../")
                 .map_or_else(|| format!("docs/{path}"), str::to_owned);
-            join([text(label), muted(format!("({path})"))])
+            join([shown, muted(format!("({path})"))])
         }
     }
 }

@@ -3,7 +3,6 @@
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use reeve_client::v1::{self, Role};
 use reeve_local::console::Console;
 use reeve_local::{Fleet, until};
 use serde_json::Value;
@@ -54,7 +53,6 @@ async fn load_and_rollouts_are_shown_for_a_tenant_and_its_group() -> Result<()> 
     app.expect("top --history --tenant busy --group vn-1", 2, &[])?;
     app.expect("top --history --tenant missing", 3, &["missing"])?;
     app.expect("top --history --group missing", 3, &["missing"])?;
-    a_limited_operator_sees_only_its_tenant(&fleet, &app).await?;
 
     let admin = Person {
         console: Console::sign_in(fleet.node(1)?, fleet.admin()).await?,
@@ -73,29 +71,20 @@ async fn load_and_rollouts_are_shown_for_a_tenant_and_its_group() -> Result<()> 
         );
     }
     drop(admin);
+    a_hidden_tenant_stays_hidden(&app)?;
     drop(app);
     fleet.shutdown().await
 }
 
-async fn a_limited_operator_sees_only_its_tenant(fleet: &Fleet, app: &Channel<'_>) -> Result<()> {
-    let quiet = id_of(app, "quiet")?;
-    let credentials = fleet.enroll(Role::Operator, "limited", &[&quiet]).await?;
-    let api = reeve_client::grpc::Api::connect(&fleet.addresses(), &credentials)?;
-    for (tenant, group, expected) in [
-        ("quiet", "", None),
-        ("busy", "", Some(tonic::Code::NotFound)),
-        ("", "vn-1", Some(tonic::Code::PermissionDenied)),
-    ] {
-        let request = v1::GetLoadHistoryRequest {
-            tenant: tenant.to_owned(),
-            group: group.to_owned(),
-        };
-        let refusal = api.usage().get_load_history(request).await.err();
-        ensure!(
-            refusal.as_ref().map(tonic::Status::code) == expected,
-            "{refusal:?}"
-        );
-    }
+fn a_hidden_tenant_stays_hidden(app: &Channel<'_>) -> Result<()> {
+    let policy = format!("{}/.hide.cedar", app.folder());
+    let rule = r#"forbid (principal, action == Action::"tenant.read", resource is Tenant) when { resource.slug == "busy" };"#;
+    std::fs::write(&policy, rule)?;
+    app.expect(&format!("policy apply {policy} --name hide"), 0, &[])?;
+    app.expect("top --history --tenant quiet", 0, &["lock waits"])?;
+    app.expect(BUSY, 3, &[])?;
+    let (code, output) = app.admin.code_and_output("top --history --group vn-1")?;
+    ensure!(code != Some(0) && output.contains("may not see"), "{output}");
     Ok(())
 }
 

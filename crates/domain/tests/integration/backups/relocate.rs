@@ -5,7 +5,8 @@ use reeve_domain::group::admission::{self, VersionCache};
 use reeve_domain::isolation::{NOBODYS, ObservedFinding, Rule};
 use reeve_domain::operation::{Goal, Status};
 use reeve_domain::relocation::relocate;
-use reeve_domain::{Command, OperationId, Refusal};
+use reeve_domain::usage::history::marks;
+use reeve_domain::{Command, OperationId, Refusal, Stamp};
 
 use super::fixture::{HOUR, assert_refused, tenant};
 use super::wal_archive::{archive_of, archiving, at, report, send};
@@ -62,6 +63,26 @@ fn the_copy_that_a_move_left_is_no_orphan_after_its_tenant_is_deleted() {
     world.now += 100 * 24 * HOUR;
     world.run_schedule();
     assert!(is_orphan(&world, "vn-1", &kept));
+}
+
+#[test]
+fn a_move_is_marked_once_also_after_its_operation_has_left_the_state() {
+    let mut world = archiving();
+    let moved = start(&mut world, None).unwrap();
+    assert_eq!(world.finish(&moved), Status::Done);
+    let mut forgotten = world.state.clone();
+    forgotten.operations.remove(&moved);
+    for state in [&world.state, &forgotten] {
+        let own = state.tenant(&tenant(1)).unwrap();
+        let (found, groups) = marks::of_tenant(state, own, Stamp(0));
+        assert_eq!(found.len(), 1, "{found:?}");
+        assert!(found[0].description.ends_with("was moved from vn-1 to vn-2"));
+        assert_eq!(Vec::from_iter(groups), [&name("vn-1"), &name("vn-2")]);
+        assert_eq!(marks::of_group(state, &name("vn-2"), Stamp(0), |_| true), found);
+        assert!(marks::of_group(state, &name("vn-2"), Stamp(0), |_| false).is_empty());
+        let (later, groups) = marks::of_tenant(state, own, state.clock.plus_millis(1));
+        assert!(later.is_empty() && groups.len() == 1);
+    }
 }
 
 #[test]

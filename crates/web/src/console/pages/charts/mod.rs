@@ -70,7 +70,7 @@ fn show(visit: &Visit, history: &v1::GetLoadHistoryResponse) -> Markup {
             .filter_map(|mark| MarkLine::of(mark, start))
             .collect();
         let charts = Metric::ALL.map(|metric| chart(visit, metric, &points, start, &marks));
-        let key = visit.t("Each step is five minutes. The line is the mean, and the shaded area reaches the peak. Grey times have no samples.");
+        let key = visit.t("Each step is five minutes. The line is the mean, and the shaded area reaches the peak. Size and lag show only the peak. Grey times have no samples.");
         parts.extend([block("charts", join(charts)), markup::empty(key)]);
     }
     if !history.marks.is_empty() {
@@ -119,7 +119,7 @@ fn chart(visit: &Visit, metric: Metric, points: &[Point], start: Stamp, marks: &
     let (series, top) = (metric.series(points, start), plot::top(metric, peak));
     let caption = visit.fill("Peak {} at {}", &[&value(peak), &clock(peak_at)]);
     let details = visit.fill(
-        "The latest mean is {}, at {}. {} of {} steps have samples.",
+        "The line ends at {}, at {}. {} of {} steps have samples.",
         &[
             &value(latest.mean),
             &clock(latest_at),
@@ -225,7 +225,7 @@ mod tests {
         history.points.push(convert::point(&point));
         let html = show(&visit, &history).to_string();
         for expected in [
-            "Connections. Peak 30 at 12:00. The latest mean is 20, at 12:00. 1 of 288 steps have samples.",
+            "Connections. Peak 30 at 12:00. The line ends at 20, at 12:00. 1 of 288 steps have samples.",
             r#"class="chart-mark bad" d="M144.0 100V0H145.0""#,
             "The samples of vn-2 are missing",
             "Not measured",

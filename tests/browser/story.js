@@ -19,6 +19,7 @@ const PAGES = [
   "/tenants/cho-ray/delete",
   "/groups",
   "/groups/vn-1",
+  "/rebalance",
   "/rollouts",
   "/rollouts/clinic",
   "/operations",

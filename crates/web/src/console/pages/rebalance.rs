@@ -96,15 +96,16 @@ fn moves(visit: &Visit, plan: &v1::GetRebalancePlanResponse) -> Markup {
             &path(&["tenants", &step.slug, "move"]),
             &[("to", &step.to_group), ("mode", "online")],
         );
+        let action = match visit.may(Action::ChangeTenant) {
+            true => link(form, visit.fill("Move {}", &[&step.slug])),
+            false => nothing(),
+        };
+        let unbroken = |figure: String| text(figure.replace(' ', "\u{a0}"));
         [
             link(path(&["tenants", &step.slug]), &step.slug),
-            match visit.may(Action::ChangeTenant) {
-                true => lines([text(route), link(form, visit.fill("Move {}", &[&step.slug]))]),
-                false => text(route),
-            },
-            text(format::bytes(step.size_bytes)),
-            text(percent(step.query_seconds_per_second)),
-            text(&step.reason),
+            lines([text(route), muted(&step.reason), action]),
+            unbroken(format::bytes(step.size_bytes)),
+            unbroken(percent(step.query_seconds_per_second)),
         ]
     });
     let headings = [
@@ -112,7 +113,6 @@ fn moves(visit: &Visit, plan: &v1::GetRebalancePlanResponse) -> Markup {
         visit.t("Group"),
         visit.t("Size"),
         visit.t("Load"),
-        visit.t("Reason"),
     ];
     let table = markup::table(headings, rows, visit.t("No move is proposed."));
     if plan.moves.is_empty() {

@@ -35,8 +35,8 @@ pub(super) fn specs() -> Vec<RpcSpec> {
         RpcSpec {
             call: "UsageService/GetRebalancePlan",
             who: Caller::Admin,
-            base: json!({}),
-            ends: BaselineOutcome::Done,
+            base: json!({"exclude": ["missing"]}),
+            ends: BaselineOutcome::Refused(Reason::TenantNotFound),
             fields: vec![
                 ("region", EMPTY_OR_NOT),
                 ("exclude", FieldKind::Many(10_000)),

@@ -109,7 +109,12 @@ pub(super) fn specs() -> Vec<RpcSpec> {
             base: json!({}),
             ends: BaselineOutcome::Done,
             // The leader's memory: what cannot be read is left out.
-            fields: vec![("report.*", ANY), ("answers{}", ANY), ("absent_tenants[]", ANY)],
+            fields: vec![
+                ("report.*", ANY),
+                ("answers{}", ANY),
+                ("absent_tenants", ANY),
+                ("absent_tenants[]", ANY),
+            ],
         },
     ]
 }

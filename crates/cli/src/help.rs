@@ -60,7 +60,7 @@ const TASKS: &[(&str, &[(&str, &str)])] = &[
             ("group", "Manage primaries and standbys"),
             ("region", "List and create regions"),
             ("rebalance", "Even out disk use and load"),
-            ("bench", "Measure throughput and latency"),
+            ("bench", "Run benchmarks"),
         ],
     ),
     (
@@ -68,8 +68,8 @@ const TASKS: &[(&str, &[(&str, &str)])] = &[
         &[
             ("login", "Sign in"),
             ("logout", "Sign out"),
-            ("whoami", "Show your role and permissions"),
-            ("session", "List and end people's sessions"),
+            ("whoami", "Show your identity and role"),
+            ("session", "List and end sign-in sessions"),
             ("principal", "List and revoke identities"),
             ("policy", "Restrict what roles allow"),
             ("token", "Manage API tokens"),

@@ -72,8 +72,13 @@ async fn blocked_tenant(app: &Channel<'_>) -> Result<()> {
     ensure!(slugs(&app.admin.json("tenant ls --health good", 0)?).is_empty());
     let found = app
         .admin
-        .json("tenant ls --sort load --search L --group vn-1", 0)?;
-    ensure!(slugs(&found) == ["locked", "calm"], "{found}");
+        .json("tenant ls --sort load --search LOCK --group vn-1", 0)?;
+    ensure!(slugs(&found) == ["locked"], "{found}");
+    app.expect(
+        "tenant ls --sort load --search lock --group eu-1",
+        0,
+        &["no tenant matches"],
+    )?;
     for node in 1..=3 {
         let admin = person(app, node).await?;
         let page = admin

@@ -175,7 +175,10 @@ fn health_cell(visit: &Visit, overview: Option<&v1::TenantOverview>) -> Markup {
         Health::Good => (Tone::Good, nothing()),
         Health::Warning => (Tone::Warning, muted(&overview.message)),
         Health::Bad => (Tone::Bad, muted(&overview.message)),
-        Health::Unknown | Health::Unspecified => (Tone::Neutral, muted(visit.t(&overview.condition))),
+        Health::Unknown | Health::Unspecified => (
+            Tone::Neutral,
+            muted(format!("{}: {}", visit.t(&overview.condition), overview.message)),
+        ),
     };
     lines([badge(tone, visit.word(overview.health().as_str_name())), reason])
 }

@@ -3,10 +3,11 @@
 use anyhow::{Context, Result, ensure};
 use reeve_client::{request_id, v1};
 use reeve_local::console::Console;
-use reeve_local::until;
+use reeve_local::{Fleet, until};
 use serde_json::Value;
 
 use crate::backups::fixture::{GROUP, Hospitals, TIMEOUT, small_fleet};
+use crate::console::person::{Person, find};
 use crate::external::{External, Options};
 use crate::migrations::fixture::Channel;
 
@@ -101,39 +102,93 @@ async fn maintain_works_through_a_selection_and_retries_only_what_failed() -> Re
         &["maintenance.start"],
     )?;
 
-    let console = Console::sign_in(fleet.node(1)?, fleet.admin()).await?;
-    for (path, expected) in [
-        ("/maintenance".to_owned(), id),
-        (format!("/maintenance/{id}"), "vacuumed 1 of 1 tables"),
-        ("/tenants/hue".to_owned(), "intact on vn-1"),
-        ("/tenants/hue/maintain".to_owned(), "Reindex"),
-    ] {
-        let page = console.get(&path).await?.into_body();
-        ensure!(page.contains(expected), "{path}: {page}");
-    }
-
-    // A principal that is limited to one tenant sees and changes nothing of the other.
-    let credentials = fleet.enroll(v1::Role::Operator, "lan", &[&owner[..14]]).await?;
-    let limited = reeve_client::grpc::Api::connect(&fleet.addresses(), &credentials)?;
-    let listed = limited
-        .maintenance()
-        .list_maintenance(v1::ListMaintenanceRequest::default())
-        .await?;
-    ensure!(listed.into_inner().runs.is_empty());
-    for (slug, is_allowed) in [("hue", false), ("vinh", true)] {
-        let request = v1::StartMaintenanceRequest {
-            request_id: request_id(),
-            kind: v1::maintenance::Kind::Analyze.into(),
-            tenants: vec![slug.to_owned()],
-            ..Default::default()
-        };
-        ensure!(
-            limited.maintenance().start_maintenance(request).await.is_ok() == is_allowed,
-            "{slug}"
-        );
-    }
+    in_the_console(&app, id).await?;
+    limited_token_over_rest(&fleet, id).await?;
     drop(app);
     fleet.shutdown().await
+}
+
+async fn in_the_console(app: &Channel<'_>, retried: &str) -> Result<()> {
+    let console = Console::sign_in(app.fleet.node(1)?, app.fleet.admin()).await?;
+    let person = Person { console, app };
+    person
+        .sees("/maintenance", 200, &["Vacuum (ANALYZE) done 2 of 2 done"])
+        .await?;
+    person
+        .sees(
+            &format!("/maintenance/{retried}"),
+            200,
+            &["vinh done vacuumed 1 of 1 tables"],
+        )
+        .await?;
+    person.sees("/tenants/hue", 200, &["intact on vn-1"]).await?;
+
+    // The lock keeps the run open.
+    let mut blocker = app.pool("hue").await?.begin().await?;
+    sqlx::query("LOCK TABLE patient").execute(&mut *blocker).await?;
+    let fields = [("kind", "analyze"), ("table", "patient")];
+    let command = "reeve maintain analyze hue --table patient";
+    let page = person
+        .changes("/tenants/hue/maintain", &fields, "", &[command])
+        .await?;
+    let id = find(&page, "/maintenance/(mt_\\w+)/cancel")?;
+    person
+        .changes(&format!("/maintenance/{id}/cancel"), &[], "", &[])
+        .await?;
+    app.expect(&format!("maintain status {id} --wait"), 4, &["was cancelled"])?;
+    blocker.commit().await?;
+    person
+        .changes(&format!("/maintenance/{id}/retry"), &[], "", &[])
+        .await?;
+    app.expect(&format!("maintain status {id} --wait"), 0, &["analyzed 1 of 1"])
+        .map(drop)
+}
+
+/// A token that is limited to `vinh` sees and changes nothing of `hue`. The run `shared` has both.
+async fn limited_token_over_rest(fleet: &Fleet, shared: &str) -> Result<()> {
+    let request = v1::CreateApiTokenRequest {
+        name: "vinh-only".into(),
+        role: v1::Role::Operator.into(),
+        tenants: vec!["vinh".into()],
+        ..Default::default()
+    };
+    let token = fleet
+        .api()
+        .identities()
+        .create_api_token(request)
+        .await?
+        .into_inner()
+        .token;
+    let url = format!("{}/v1/maintenance", fleet.node(1)?.web_url());
+    let rest = reeve_storage::http_client::builder(&url.parse()?, "".as_ref(), TIMEOUT);
+    let rest = rest.map_err(anyhow::Error::msg)?.build()?;
+    for (path, body, expected) in [
+        (String::new(), r#"{"kind": "analyze", "tenants": ["hue"]}"#, 404),
+        (String::new(), r#"{"kind": "analyze", "all": true}"#, 403),
+        (format!("/{shared}/retry"), "{}", 404),
+        (String::new(), r#"{"kind": "analyze", "tenants": ["vinh"]}"#, 200),
+    ] {
+        let request = rest.post(format!("{url}{path}")).bearer_auth(&token);
+        let request = request.header("Content-Type", "application/json");
+        let response = request
+            .header("Idempotency-Key", request_id())
+            .body(body)
+            .send()
+            .await?;
+        let status = response.status();
+        ensure!(
+            status == expected,
+            "{path} {body}: {status} {}",
+            response.text().await?
+        );
+    }
+    let listed = rest.get(url).bearer_auth(&token).send().await?.text().await?;
+    let runs: Value = serde_json::from_str(&listed)?;
+    ensure!(
+        runs["runs"].as_array().map(Vec::len) == Some(1) && !listed.contains(shared),
+        "{listed}"
+    );
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -151,7 +206,7 @@ async fn maintain_gives_way_to_the_application_and_leaves_no_invalid_index() -> 
     };
     set_slow("on").await?;
 
-    let run = app.admin.json("maintain reindex hue --no-wait", 0)?;
+    let run = app.admin.json("maintain reindex hue --table scan --no-wait", 0)?;
     let id = run["id"].as_str().context("no id")?;
     let first = building(&app, "").await?;
     app.sql(
@@ -193,7 +248,7 @@ async fn maintain_gives_way_to_the_application_and_leaves_no_invalid_index() -> 
     app.expect(full, 9, &["public.scan", "oldest transaction"])?;
     let run = app
         .admin
-        .json("maintain reindex hue --retry-for 1s --no-wait", 0)?;
+        .json("maintain reindex hue --table scan --retry-for 1s --no-wait", 0)?;
     let status = format!("maintain status {}", run["id"].as_str().context("no id")?);
     let is_cleaning = |run: &Value| run["tenants"][0]["detail"] == "stopping and cleaning up";
     app.eventually(&status, is_cleaning).await?;

@@ -11,8 +11,9 @@ use reeve_domain::request::Key;
 use reeve_domain::values::Name;
 use reeve_domain::{Answer, Command, Refusal, State, Tenant, TenantId};
 use reeve_proto::convert::{BadField, labels_from_wire, maintenance as convert};
+use reeve_proto::error::{self, Reason};
+use reeve_proto::v1;
 use reeve_proto::v1::maintenance_service_server::MaintenanceService;
-use reeve_proto::{error, v1};
 use tonic::{Request, Response, Status};
 
 use crate::api::context::HandlerContext;
@@ -206,7 +207,7 @@ fn activity(operation: v1::Operation) -> String {
     match (operation.state(), operation.progress) {
         (Stage::Stuck, _) => format!("{}; run `reeve op retry {}`", operation.detail, operation.id),
         (Stage::Undoing, _) => "stopping and cleaning up".to_owned(),
-        (_, Some(at)) if at.total > 0 => {
+        (_, Some(at)) if at.total > 0 && !at.note.is_empty() => {
             format!("{} of {} {} done; at {}", at.done, at.total, at.unit, at.note)
         }
         _ => operation.waits_for,
@@ -284,6 +285,10 @@ fn select(
         let field = format!("tenants[{at}]");
         named.insert(lookup::tenant(state, &grant, &field, text)?.id.clone());
     }
+    if named.len() != 1 && !grant.has_fleet_scope() {
+        let why = "a caller that is limited to tenants must name exactly one of them in each run";
+        return Err(error::status(Reason::PermissionDenied, why, &[]));
+    }
     let bad = |why: &str| Err(BadField::new("tenants", why).into());
     match (named.is_empty(), wire.all || !filters.is_empty()) {
         (false, false) => return Ok(named.into_iter().collect()),
@@ -291,8 +296,6 @@ fn select(
         (true, false) => return bad("name some, or give a filter, or choose all"),
         (true, true) => {}
     }
-    // Otherwise the refusals would show which groups and regions exist.
-    policy::decide(state, &call.caller, call.action(), None)?;
     filters
         .check_names(state)
         .map_err(|refusal| error::refusal(&refusal))?;

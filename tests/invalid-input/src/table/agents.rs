@@ -127,6 +127,7 @@ fn report() -> RpcSpec {
             ("report.server_replaced.*", ANY),
             ("report.move_planned.*", ANY),
             ("report.changes_published.*", ANY),
+            ("report.invalid_indexes.*", ANY),
         ],
     }
 }

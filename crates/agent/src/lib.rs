@@ -31,4 +31,5 @@ pub mod repair;
 mod software;
 pub mod steps;
 mod stores;
+mod unlisted;
 pub mod usage;

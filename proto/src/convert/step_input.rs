@@ -32,7 +32,10 @@ pub(super) fn input(state: &State, operation: &Operation, goal: Goal) -> Option<
     let drop = |databases| Input::DropSideDatabase(v1::DropSideDatabase { databases });
     Some(match (operation.task.as_deref()?, goal) {
         (Task::Backup(take), Goal::TakeBackup) => Input::TakeBackup(take_backup(state, take)),
-        (Task::Delete(delete), Goal::TakeBackup) => Input::TakeBackup(take_backup(state, &delete.take)),
+        (Task::Delete(delete), Goal::TakeBackup) => Input::TakeBackup(v1::TakeBackup {
+            is_final: true,
+            ..take_backup(state, &delete.take)
+        }),
         (Task::Delete(delete), Goal::LoadDatabase) => {
             Input::LoadDatabase(load_backup(staged(), &delete.take.backup))
         }

@@ -522,8 +522,13 @@ pub(super) const CODES: &[Row] = &[
     ),
     (
         "RESTORE_LOST",
-        "After a failover, an external server has the tenant's database from before its last restore again.",
-        "Restore again. To keep the present data instead, take a backup and restore that.",
+        "After a failover, an external server has the tenant's database from before its last restore, or from before the undo of that restore.",
+        "Restore again, and name the backup by its id, because `latest` may have been taken since the failover. After a lost undo, `reeve isolation report` names the closed database that has the tenant's rows. To keep the present data instead, take a backup and restore that.",
+    ),
+    (
+        "UNLISTED_DATABASE",
+        "A failover has brought back a replaced database of the tenant. Deleting the tenant would drop it, and the final backup would not have its rows.",
+        "Save its rows as the guide to external servers describes, and drop it. To lose them, delete the tenant with `--no-backup`.",
     ),
     (
         "ANOTHER_SERVER",

@@ -6,7 +6,6 @@
 
 mod delivery;
 mod open_server;
-mod replaced;
 pub mod rules;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,9 +26,9 @@ use tracing::{info, warn};
 
 use self::delivery::DeliveryState;
 use self::open_server::OpenServerCheck;
-use self::replaced::ReplacedCheck;
 use self::rules::{check, check_database};
 use crate::hosting::Hosting;
+use crate::unlisted::UnlistedCheck;
 
 /// The most findings of one rule about one tenant. More would crowd out other tenants' findings.
 const ALIKE_MAX: usize = 10;
@@ -209,7 +208,7 @@ impl IsolationChecker {
         }
         if let Some(api) = &self.registry {
             let tenants = &known | &self.tenants.departed();
-            let unlisted = schedule.replaced.check(server, api, &self.plan.allowed, &tenants);
+            let unlisted = schedule.unlisted.check(server, api, &self.plan.allowed, &tenants);
             found.extend(unlisted.await?);
         }
         for tenant in schedule
@@ -324,7 +323,7 @@ pub struct IsolationSchedule {
     number: u64,
     round_robin: RoundRobin,
     open_server: OpenServerCheck,
-    replaced: ReplacedCheck,
+    unlisted: UnlistedCheck,
     /// How often in a row the check of each database has failed.
     failures: BTreeMap<TenantId, u32>,
 }

@@ -31,7 +31,7 @@ impl Admission {
             )),
             Some(Mark::Reverted) => Some(Error::permanent(
                 "RESTORE_LOST",
-                "the server has gone back to the database from before the last restore or its undo; restore again",
+                "a failover has lost the last restore or its undo; see `reeve explain RESTORE_LOST`",
             )),
             _ => None,
         }

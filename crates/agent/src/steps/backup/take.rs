@@ -23,6 +23,7 @@ use tracing::warn;
 use super::Services;
 use crate::steps::Context;
 use crate::stores::access;
+use crate::unlisted;
 
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 const CATCH_UP_POLL: Duration = Duration::from_millis(50);
@@ -50,6 +51,9 @@ pub(super) async fn take(services: &Services, context: &Context<'_>, order: &Tak
         .backup
         .as_ref()
         .ok_or_else(|| bad_order("it names no backup"))?;
+    if order.is_final {
+        unlisted::refuse_any(context.hosting.server(), &services.api, &context.tenant.id).await?;
+    }
     let repository = access::writable(&services.api, backup, order).await?;
     let (manifest, source) = match repository.find(&backup.backup_id).await? {
         Some(committed) => (committed, "an earlier attempt"),

@@ -104,7 +104,7 @@ async fn what_a_lagging_replica_lacks_is_closed_or_reported_and_can_be_repaired(
     app.expect("restore undone --backup latest --confirm undone", 0, &[])?;
     let replaced = "SELECT datname FROM pg_database WHERE datname ~ '_old_'";
     let replaced = provider.sql("postgres", replaced).await?;
-    let unlisted = format!("replaced database {replaced}: the registry does not list it");
+    let unlisted = format!("replaced database {replaced}: is unlisted");
     let replica = provider.replica().context("no replica")?;
     wait_replayed(&provider).await?;
     replica
@@ -188,6 +188,12 @@ async fn what_a_lagging_replica_lacks_is_closed_or_reported_and_can_be_repaired(
         0,
         &["was not on the server"],
     )?;
+    app.expect(
+        "tenant delete undone --confirm undone",
+        8,
+        &["UNLISTED_DATABASE", &replaced],
+    )?;
+    is_reported("undone", "RESTORE_LOST", true).await?;
     app.expect("restore undone --backup latest --confirm undone", 0, &[])?;
     replica
         .ask("postgres", &format!("DROP DATABASE {replaced}"))

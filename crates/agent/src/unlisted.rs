@@ -1,0 +1,94 @@
+//! Finds replaced databases that the registry does not list.
+//!
+//! A failover to a lagging replica leaves one when it loses the undo of a restore, or the drop of a replaced database.
+//! No expiry would drop it, and after a lost undo it may hold the only copy of some of the tenant's rows.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use reeve_client::grpc::Api;
+use reeve_database::isolation::{AllowedObjects, found};
+use reeve_database::{Error, Server};
+use reeve_domain::TenantId;
+use reeve_domain::backup::UNLISTED_QUERY_MAX;
+use reeve_domain::isolation::{ObservedFinding, Rule};
+use reeve_proto::v1::GetAdmissionRequest;
+use tracing::debug;
+
+const REPLACED: &str = "SELECT datname::text FROM pg_database \
+    WHERE datname ~ '^t_[0-9a-f]{12}_old_[0-9a-f]{16}$' AND left(datname, 14) = ANY ($1) AND oid IN {our_databases}";
+/// The findings of the other isolation rules wait for this call.
+const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Fails if the tenant has such a database, which its deletion would drop without a backup.
+pub(crate) async fn refuse_any(server: &Server, api: &Api, tenant: &TenantId) -> Result<(), Error> {
+    let replaced = replaced(server, &BTreeSet::from([tenant.clone()])).await?;
+    match unlisted(api, &replaced).await?.first() {
+        None => Ok(()),
+        Some(name) => Err(Error::permanent(
+            "UNLISTED_DATABASE",
+            format!(
+                "the server also has the tenant's database {name}, which may hold rows that no backup has; save \
+                 its rows and drop it, or delete the tenant with --no-backup"
+            ),
+        )),
+    }
+}
+
+/// The part of the isolation rule F5 that reports them.
+#[derive(Debug, Default)]
+pub(crate) struct UnlistedCheck {
+    /// The registry's last answer, which stands until it answers again.
+    unlisted: BTreeSet<String>,
+}
+
+impl UnlistedCheck {
+    /// Checks the replaced databases of `tenants`. Those of any other tenant are reported as its leftovers.
+    pub(crate) async fn check(
+        &mut self,
+        server: &Server,
+        api: &Api,
+        allowed: &AllowedObjects,
+        tenants: &BTreeSet<TenantId>,
+    ) -> Result<Vec<ObservedFinding>, Error> {
+        let mut names = replaced(server, tenants).await?;
+        names.retain(|name| !allowed.databases.contains(name));
+        match unlisted(api, &names).await {
+            Ok(names) => self.unlisted = names,
+            Err(error) => debug!(%error, "the registry's list of replaced databases was not read"),
+        }
+        if !self.unlisted.is_empty() {
+            // The registry also stops listing a database that a step has dropped or renamed meanwhile.
+            let remaining = replaced(server, tenants).await?;
+            self.unlisted.retain(|name| remaining.contains(name));
+        }
+        // A finding of the tenant itself would block the restore that repairs it.
+        let finding = |name| {
+            let subject =
+                format!("replaced database {name}: is unlisted, and may hold rows that its tenant lacks");
+            let remedy = "a failover may have lost the undo of a restore; save its rows before you drop it";
+            found(Rule::Unknown, None, subject, remedy)
+        };
+        Ok(self.unlisted.iter().map(finding).collect())
+    }
+}
+
+async fn replaced(server: &Server, tenants: &BTreeSet<TenantId>) -> Result<Vec<String>, Error> {
+    let tenants: Vec<&str> = tenants.iter().map(TenantId::as_str).collect();
+    let query = sqlx::query_scalar(server.fill(REPLACED)).bind(tenants);
+    Ok(query.fetch_all(server).await?)
+}
+
+async fn unlisted(api: &Api, replaced: &[String]) -> Result<BTreeSet<String>, Error> {
+    let mut unlisted = BTreeSet::new();
+    for names in replaced.chunks(UNLISTED_QUERY_MAX) {
+        let mut request = tonic::Request::new(GetAdmissionRequest {
+            replaced_databases: names.to_vec(),
+        });
+        request.set_timeout(REGISTRY_TIMEOUT);
+        let answer = (api.agents().get_admission(request).await)
+            .map_err(|status| Error::retry("REGISTRY", format!("GetAdmission: {}", status.message())))?;
+        unlisted.extend(answer.into_inner().unlisted_databases);
+    }
+    Ok(unlisted)
+}

@@ -117,15 +117,15 @@ impl<'a> Survey<'a> {
                 });
             }
         }
-        let rules = Rules::new(self.state, &self.request.excluded);
-        let check = |tenant: usize, to: usize| {
+        let mut rules = Rules::new(self.state, &self.request.excluded);
+        let mut check = |tenant: usize, to: usize| {
             rules.check(
                 rows[tenant],
                 checked[tenants[tenant].group].group,
                 checked[to].group,
             )
         };
-        let found = search::search(&groups, &tenants, self.request.limits, &check);
+        let found = search::search(&groups, &tenants, self.request.limits, &mut check);
 
         let mut balances: Vec<(&Group, Balance)> = checked.iter().map(|f| (f.group, balance(f))).collect();
         let mut moves = Vec::new();

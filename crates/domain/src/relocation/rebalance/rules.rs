@@ -1,6 +1,5 @@
 //! Decides where a rebalance may take a tenant: where a move may, and only if the tenant loses nothing by it.
 
-use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::backup::store;
@@ -17,7 +16,7 @@ pub(super) struct Rules<'a> {
     state: &'a State,
     excluded: &'a BTreeSet<TenantId>,
     /// By source and target. The answer is the same for every tenant.
-    routes: RefCell<BTreeMap<(&'a Name, &'a Name), Option<String>>>,
+    routes: BTreeMap<(&'a Name, &'a Name), Option<String>>,
 }
 
 impl<'a> Rules<'a> {
@@ -25,17 +24,16 @@ impl<'a> Rules<'a> {
         Rules {
             state,
             excluded,
-            routes: RefCell::default(),
+            routes: BTreeMap::new(),
         }
     }
 
     /// The error says why the tenant may not move.
-    pub fn check(&self, tenant: &Tenant, from: &'a Group, to: &'a Group) -> Result<(), String> {
+    pub fn check(&mut self, tenant: &Tenant, from: &'a Group, to: &'a Group) -> Result<(), String> {
         if tenant.placement.group != from.name {
             return Err("a move to it has not finished".to_owned());
         }
-        let mut routes = self.routes.borrow_mut();
-        let route = routes.entry((&from.name, &to.name));
+        let route = self.routes.entry((&from.name, &to.name));
         if let Some(why) = route.or_insert_with(|| route_obstacle(self.state, from, to)) {
             return Err(why.clone());
         }

@@ -65,7 +65,7 @@ pub struct Tenant<'a> {
 }
 
 /// Whether a tenant may move from its own group to another, both by index. The error says why not.
-pub type Check<'a> = &'a dyn Fn(usize, usize) -> Result<(), String>;
+pub type Check<'a> = &'a mut dyn FnMut(usize, usize) -> Result<(), String>;
 
 /// One move of a plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -263,7 +263,7 @@ impl<'a> Search<'a> {
 
     /// There is none unless the tenants that may go could together narrow the gap by the tolerance. Otherwise a group
     /// with one huge tenant would lose all its small ones, for almost nothing.
-    fn best_move(&self, from: usize, to: usize, evens: Measure) -> Option<(f64, Move)> {
+    fn best_move(&mut self, from: usize, to: usize, evens: Measure) -> Option<(f64, Move)> {
         let mut missing = self.tolerated(from, evens);
         let mut best: Option<(f64, Move)> = None;
         for (tenant, narrows, gain) in self.useful(from, to, evens) {
@@ -279,13 +279,14 @@ impl<'a> Search<'a> {
     }
 
     /// The tenants whose move would help, each with how much it narrows the gap, and with its gain in both measures.
-    fn useful(&self, from: usize, to: usize, measure: Measure) -> impl Iterator<Item = (usize, f64, f64)> {
+    fn useful(&self, from: usize, to: usize, measure: Measure) -> Vec<(usize, f64, f64)> {
         let gaps = MEASURES.map(|m| self.level(from, m) - self.level(to, m));
         let per_unit = MEASURES.map(|m| 1.0 / self.share(from, m) + 1.0 / self.share(to, m));
         let (gap, tolerated) = (gaps[measure as usize], self.tolerated(from, measure));
-        let is_known = self.is_known(from, measure) && self.is_known(to, measure);
-        let tenants = self.planned[from].tenants.iter().take_while(move |_| is_known);
-        tenants.filter_map(move |&index| {
+        if !self.is_known(from, measure) || !self.is_known(to, measure) {
+            return Vec::new();
+        }
+        let useful = self.planned[from].tenants.iter().filter_map(|&index| {
             let tenant = &self.tenants[index];
             if !tenant.regions.contains(self.groups[to].region) {
                 return None;
@@ -300,10 +301,11 @@ impl<'a> Search<'a> {
             // A move that only turns the gap around would be moved back after the slightest change.
             let helps = narrows > 0.0 && (left >= 0.0 || narrows >= tolerated);
             (helps && gain > MIN_GAIN).then_some((index, narrows, gain))
-        })
+        });
+        useful.collect()
     }
 
-    fn admit(&self, tenant: usize, to: usize) -> Result<(), String> {
+    fn admit(&mut self, tenant: usize, to: usize) -> Result<(), String> {
         let Tenant {
             group: home, usage, ..
         } = &self.tenants[tenant];
@@ -354,7 +356,7 @@ impl<'a> Search<'a> {
     }
 
     /// Compares each group with the lowest one in its own region, or in a region that one of its tenants allows.
-    fn uneven(&self) -> Vec<Uneven> {
+    fn uneven(&mut self) -> Vec<Uneven> {
         let mut found = Vec::new();
         for measure in MEASURES {
             let mut order = self.lowest_first(measure);
@@ -369,7 +371,7 @@ impl<'a> Search<'a> {
                 let Some(&low) = lowest.filter(|low| self.is_above(high, **low, measure)) else {
                     continue;
                 };
-                let mut useful: Vec<_> = self.useful(high, low, measure).collect();
+                let mut useful = self.useful(high, low, measure);
                 useful.sort_by(|a, b| b.2.total_cmp(&a.2));
                 let mut tenants = useful.into_iter().map(|(tenant, ..)| tenant);
                 found.push(Uneven {

@@ -1,6 +1,5 @@
 //! The search for a rebalance's moves, on figures alone.
 
-use std::cell::Cell;
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;
@@ -59,7 +58,7 @@ fn moves(fleet: &str, change: fn(&mut [Group<'_>])) -> String {
     let mut groups = vec![group(&regions[0]); fleet.split('|').count()];
     change(&mut groups);
     let tenants = tenants(fleet, &regions);
-    let found = search(&groups, &tenants, NO_LIMIT, &|_, _| Ok(()));
+    let found = search(&groups, &tenants, NO_LIMIT, &mut |_, _| Ok(()));
     let moves = found.moves.iter();
     let moves = moves.map(|step| format!("{}>{}", tenants[step.tenant].usage.bytes / GIB, step.to));
     moves.collect::<Vec<_>>().join(" ")
@@ -131,7 +130,7 @@ fn a_plan_says_that_it_was_cut_short() {
                 max_moves,
                 ..NO_LIMIT
             },
-            &|_, _| Ok(()),
+            &mut |_, _| Ok(()),
         );
         assert_eq!((found.moves.len(), found.is_limited), (max_moves, is_limited));
     }
@@ -144,15 +143,15 @@ fn ten_thousand_tenants_need_few_checks() {
     let groups = vec![group(&regions[0]); 100];
     let spread = |n: u64| tenant((n % 95) as usize, &regions, 1 + n * 7_919 % 40, n * 104_729 % 50);
     let tenants: Vec<_> = (0..10_000).map(spread).collect();
-    let checks = Cell::new(0);
-    let found = search(&groups, &tenants, NO_LIMIT, &|_, _| {
-        checks.set(checks.get() + 1);
+    let mut checks = 0;
+    let found = search(&groups, &tenants, NO_LIMIT, &mut |_, _| {
+        checks += 1;
         Ok(())
     });
     assert_eq!((found.is_limited, &found.uneven), (false, &Vec::new()));
     // An even share for the five empty groups is 500 average tenants.
     assert!(found.moves.len() < 400, "{} moves", found.moves.len());
-    assert!(checks.get() < 50_000, "{} checks", checks.get());
+    assert!(checks < 50_000, "{checks} checks");
 }
 
 proptest! {
@@ -174,9 +173,9 @@ proptest! {
             let (at, home) = (at % groups.len(), disks[at % groups.len()].0);
             tenant(at, if *is_free { &regions } else { &regions[home..=home] }, *gib, *load)
         }).collect();
-        let check = |tenant: usize, _: usize| if rows[tenant].4 == 0 { Err("busy".to_owned()) } else { Ok(()) };
+        let mut check = |tenant: usize, _: usize| if rows[tenant].4 == 0 { Err("busy".to_owned()) } else { Ok(()) };
 
-        let found = search(&groups, &tenants, NO_LIMIT, &check);
+        let found = search(&groups, &tenants, NO_LIMIT, &mut check);
         prop_assert!(!found.is_limited);
         let moved: BTreeSet<_> = found.moves.iter().map(|step| step.tenant).collect();
         prop_assert_eq!(moved.len(), found.moves.len());
@@ -190,7 +189,7 @@ proptest! {
         }
         // Finished moves make room on their sources, which a second plan may use.
         if room.is_none() {
-            prop_assert_eq!(search(&groups, &after(&tenants, &found), NO_LIMIT, &check).moves, vec![]);
+            prop_assert_eq!(search(&groups, &after(&tenants, &found), NO_LIMIT, &mut check).moves, vec![]);
         }
     }
 }

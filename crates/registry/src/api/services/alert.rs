@@ -12,6 +12,7 @@ use tonic::{Request, Response, Status};
 
 use crate::api::context::HandlerContext;
 use crate::api::middleware::admission::AdmittedCall;
+use crate::api::request::lookup;
 use crate::api::request::pagination::{self, Page};
 use crate::api::request::parse;
 use crate::api::request::read_level::{self, ReadConsistency};
@@ -44,7 +45,8 @@ impl AlertService for AlertHandler {
         if let Some(name) = &group {
             state.group(name).map_err(|refusal| error::refusal(&refusal))?;
         }
-        let tenant = named_tenant(state, &grant, &wire.tenant)?;
+        let named = (!wire.tenant.is_empty()).then(|| lookup::tenant(state, &grant, "tenant", &wire.tenant));
+        let tenant = named.transpose()?;
         let entries = pagination::behind(&state.alerts, after.as_ref())
             .map(|(_, alert)| alert)
             .filter(|alert| wire.include_resolved || alert.is_open())
@@ -159,24 +161,6 @@ fn shown(state: &State, grant: &RoleGrant<'_>, alert: &Alert) -> Option<v1::Aler
     shown.tenant_slug.clear();
     shown.count = 0;
     Some(shown)
-}
-
-/// The tenant of a filter. One that a policy hides is not found.
-fn named_tenant<'a>(
-    state: &'a State,
-    grant: &RoleGrant<'_>,
-    text: &str,
-) -> Result<Option<&'a Tenant>, Status> {
-    if text.is_empty() {
-        return Ok(None);
-    }
-    let found = state
-        .find_tenant(text)
-        .ok()
-        .filter(|tenant| grant.sees(state, tenant));
-    found
-        .map(Some)
-        .ok_or_else(|| error::refusal(&Refusal::TenantNotFound(text.to_owned())))
 }
 
 /// An alert names only the first of several tenants. This reads what the caller is shown, so it reveals no hidden detail.

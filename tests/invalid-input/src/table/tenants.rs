@@ -85,6 +85,7 @@ fn lifecycle() -> Vec<RpcSpec> {
                 vec![
                     ("search", NOTE),
                     ("health", FieldKind::Many(4)),
+                    ("health[]", FieldKind::Enum(false)),
                     ("with_overviews", ANY),
                     ("order", FieldKind::Enum(true)),
                     ("group", EMPTY_OR_NOT),

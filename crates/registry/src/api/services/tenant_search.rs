@@ -200,13 +200,14 @@ fn parse_health(wire: &[i32]) -> Result<Vec<Health>, BadField> {
             format!("has more than {GRADES_MAX} values"),
         ));
     }
-    let parse = |number: &i32| match Health::try_from(*number) {
-        Ok(Health::Unspecified) | Err(_) => {
-            Err(BadField::new("health", "must be good, unknown, warning or bad"))
-        }
+    let parse = |(position, number): (usize, &i32)| match Health::try_from(*number) {
+        Ok(Health::Unspecified) | Err(_) => Err(BadField::new(
+            format!("health[{position}]"),
+            "must be good, unknown, warning or bad",
+        )),
         Ok(health) => Ok(health),
     };
-    wire.iter().map(parse).collect()
+    wire.iter().enumerate().map(parse).collect()
 }
 
 /// The ranking that a page token names, and the position after the token's tenant.

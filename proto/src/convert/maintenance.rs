@@ -139,6 +139,7 @@ pub fn run(run: &Run) -> v1::Maintenance {
         done_count: run.count(Outcome::Done) as u32,
         failed_count: run.count(Outcome::Failed) as u32,
         cancelled_count: run.count(Outcome::Cancelled) as u32,
+        deleted_count: run.deleted,
         tenants: Vec::new(),
         actor: run.actor.clone(),
         create_time: Some(time::timestamp(run.started)),

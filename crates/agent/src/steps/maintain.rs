@@ -35,7 +35,7 @@ pub(super) async fn forward(context: &Context<'_>) -> StepResult {
     Ok(Outcome::Done(proof.with_warnings(&summary.warnings)))
 }
 
-/// Ends the statement that was running, and drops the invalid indexes that it left.
+/// Ends the statement that was running, and drops the invalid indexes that it left, or names those that are in use.
 pub(super) async fn undo(context: &Context<'_>) -> StepResult {
     let maintenance = maintenance(context)?;
     if maintenance.job.invalid_before.is_none() {
@@ -43,13 +43,11 @@ pub(super) async fn undo(context: &Context<'_>) -> StepResult {
         return Ok(Outcome::Done(Proof::of("the work has stopped")));
     }
     let mut session = log_in(context).await?;
-    let dropped = maintenance.drop_leftovers(&mut session).await;
+    let left = maintenance.drop_leftovers(&mut session).await;
     let _ = session.close().await;
-    let line = format!(
-        "the work has stopped; invalid copies of indexes dropped: {}",
-        dropped?
-    );
-    Ok(Outcome::Done(Proof::of(line)))
+    Ok(Outcome::Done(
+        Proof::of("the work has stopped").with_warnings(&left?),
+    ))
 }
 
 fn maintenance<'a>(context: &Context<'a>) -> Result<Maintenance<'a>, Error> {

@@ -23,6 +23,7 @@ pub struct Run {
     done: u32,
     failed: u32,
     cancelled: u32,
+    deleted: u32,
     /// The first 1,000, with those that need attention first.
     tenants: Vec<Tenant>,
     actor: String,
@@ -67,12 +68,14 @@ impl From<v1::Maintenance> for Run {
                 + wire.running_count
                 + wire.done_count
                 + wire.failed_count
-                + wire.cancelled_count,
+                + wire.cancelled_count
+                + wire.deleted_count,
             waiting: wire.waiting_count,
             running: wire.running_count,
             done: wire.done_count,
             failed: wire.failed_count,
             cancelled: wire.cancelled_count,
+            deleted: wire.deleted_count,
             tenants: wire.tenants.into_iter().map(tenant).collect(),
             actor: wire.actor,
             create_time: time(wire.create_time),
@@ -93,7 +96,12 @@ impl Run {
     }
 
     fn counts(&self) -> String {
-        let others = [(self.failed, "failed"), (self.cancelled, "cancelled")].into_iter();
+        let others = [
+            (self.failed, "failed"),
+            (self.cancelled, "cancelled"),
+            (self.deleted, "deleted"),
+        ]
+        .into_iter();
         let others = others.filter(|(count, _)| *count > 0);
         let mut parts = vec![format!("{} of {} done", self.done, self.total)];
         parts.extend(others.map(|(count, what)| format!("{count} {what}")));
@@ -156,10 +164,12 @@ impl Show for Run {
             cells.into_iter().cloned().collect::<Vec<String>>()
         };
         let rows = table(head, self.tenants.iter().map(row));
-        page.and(match (self.total as usize).saturating_sub(self.tenants.len()) {
-            0 => rows,
-            more => rows.over(format!("and {more} more")),
-        })
+        page.and(
+            match ((self.total - self.deleted) as usize).saturating_sub(self.tenants.len()) {
+                0 => rows,
+                more => rows.over(format!("and {more} more")),
+            },
+        )
     }
 }
 

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::{Maintenance, Summary};
+use super::{Maintenance, Summary, explained};
 use crate::error::Error;
 use crate::identifiers::ours;
 
@@ -18,6 +18,8 @@ const TABLES: &str = "SELECT format('%I.%I', n.nspname, c.relname), \
 const AGE: &str = "SELECT age(datfrozenxid) FROM pg_database WHERE datname = current_database()";
 /// PostgreSQL's default `vacuum_freeze_min_age`. A database that is older after a freeze is being held back.
 const AGE_EXPECTED_MAX: i32 = 50_000_000;
+/// The table, or its schema, has been dropped meanwhile.
+const DROPPED: [&str; 2] = ["42P01", "3F000"];
 const LOCK_TIMEOUT: &str = "30s";
 const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(1);
 
@@ -49,7 +51,10 @@ pub async fn freeze(maintenance: &Maintenance<'_>, summary: &mut Summary) -> Res
                 Err(_) => progress.keep_alive(),
             }
         };
-        result.map_err(|error| Error::from(error).of(name))?;
+        match result.map_err(Error::from) {
+            Err(error) if !DROPPED.contains(&error.code()) => return Err(explained(error).of(name)),
+            _ => {}
+        }
         progress.advance(1);
     }
     let age: i32 = sqlx::query_scalar(AGE).fetch_one(&mut session).await?;

@@ -4,6 +4,8 @@
 //! some relations with only a warning, so each statement is verified by its effect.
 
 pub mod catalogs;
+mod dead_rows;
+mod leftovers;
 mod relations;
 mod statement;
 
@@ -12,20 +14,19 @@ use std::time::Duration;
 use reeve_domain::TenantId;
 use reeve_proto::v1::{self, maintenance::Kind};
 use sqlx::PgConnection;
+use tokio::time::Instant;
 
-use self::relations::Relation;
-pub use self::relations::invalid_indexes;
+pub use self::leftovers::invalid_indexes;
+use self::relations::{Action, Relation};
 use self::statement::Statements;
 use crate::error::Error;
 use crate::identifiers::tenants_own;
 use crate::progress::Progress;
-use crate::schema::lock_retry::{LockLimits, LockRetry};
+use crate::schema::lock_retry::LockLimits;
 use crate::server::Server;
 
 /// The code of an operation that left some relations out.
 const INCOMPLETE: &str = "MAINTENANCE_INCOMPLETE";
-/// How long one attempt waits to drop what an interrupted reindex left.
-const CLEANUP_WAIT: Duration = Duration::from_secs(60);
 /// Relations that a message names.
 const NAMED_MAX: usize = 5;
 
@@ -53,29 +54,37 @@ impl Maintenance<'_> {
     /// Works through the relations. One that fails fails the result, after the others have run.
     pub async fn run(&self, session: &mut PgConnection) -> Result<Summary, Error> {
         let mut statements = self.statements(session).await?;
-        self.drop_leftovers_in(&mut statements).await?;
-        let (done, unit) = self.words();
-        let mut relations = relations::list(statements.session, self.job).await?;
-        let mut summary = Summary::default();
-        let invalid: Vec<Relation> = relations.extract_if(.., |one| !one.is_valid).collect();
-        if !invalid.is_empty() {
-            let names: Vec<String> = invalid.into_iter().map(|one| one.name).collect();
-            let warning = format!("invalid indexes were left as they are: {}", some_of(&names));
-            summary.warnings.push(warning);
-        }
-        self.progress.begin("", relations.len() as u64, unit);
-        let (mut succeeded, mut failures) = (0, Vec::new());
-        let mut limits = LockLimits {
-            timeout: Duration::from_millis(self.job.lock_timeout_ms),
-            retry_for: Duration::from_millis(self.job.retry_for_ms),
+        let left = match self.job.kind() {
+            Kind::Reindex => self.clean_up(&mut statements).await?,
+            _ => Vec::new(),
         };
+        let mut relations = relations::list(statements.session, self.job).await?;
+        relations.retain(|one| left.iter().all(|copy| copy.name != one.name));
+        let mut summary = Summary {
+            lines: Vec::new(),
+            warnings: self.leave_out(statements.session, &mut relations).await?,
+        };
+        let (done, unit) = self.words();
+        self.progress.begin("", relations.len() as u64, unit);
+        let (mut succeeded, mut dropped, mut failures) = (0, Vec::new(), Vec::new());
+        let (mut limits, mut held_back) = (self.limits(), None);
         for relation in &relations {
+            let began = Instant::now();
             match self.maintain(&mut statements, relation, limits).await {
-                Ok(()) => succeeded += 1,
+                Ok(()) => {
+                    succeeded += 1;
+                    if held_back.is_none() && matches!(relation.action, Action::Vacuum { .. }) {
+                        held_back = dead_rows::warning(&mut statements, relation, began.elapsed()).await?;
+                    }
+                }
                 Err(error) if ends_session(&error) => return Err(error),
+                Err(_) if relation.is_dropped(statements.session).await? => {
+                    dropped.push(relation.name.clone())
+                }
                 Err(error) => {
-                    failures.push(format!("{}: {error}", relation.name));
-                    if error.code() == "LOCK_TIMEOUT" {
+                    let is_blocked = error.code() == "LOCK_TIMEOUT";
+                    failures.push(format!("{}: {}", relation.name, explained(error)));
+                    if is_blocked {
                         // The same transaction would hold up every other index, and each would leave a copy.
                         if self.is_concurrent_reindex() {
                             break;
@@ -86,19 +95,72 @@ impl Maintenance<'_> {
             }
             self.progress.advance(1);
         }
-        let line = format!("{done} {succeeded} of {} {unit}", relations.len());
+        summary.warnings.extend(held_back);
+        let line = format!("{done} {succeeded} of {} {unit}", relations.len() - dropped.len());
         if !failures.is_empty() {
             // The step's undo drops the copies of the indexes that failed.
-            let why = format!("{line}; {}", some_of(&failures));
-            return Err(Error::permanent(INCOMPLETE, why));
+            let parts = [line, some_of(&failures)].into_iter().chain(summary.warnings);
+            return Err(Error::permanent(INCOMPLETE, parts.collect::<Vec<_>>().join("; ")));
+        }
+        if !left.is_empty() {
+            let left = self.clean_up(&mut statements).await?;
+            summary.warnings.extend(left.into_iter().map(|copy| copy.warning));
         }
         summary.lines.push(line);
+        if !dropped.is_empty() {
+            summary
+                .lines
+                .push(format!("dropped meanwhile: {}", some_of(&dropped)));
+        }
         Ok(summary)
     }
 
-    /// Drops the invalid copies of indexes that this operation's reindex has left, and returns how many there were.
-    pub async fn drop_leftovers(&self, session: &mut PgConnection) -> Result<usize, Error> {
-        self.drop_leftovers_in(&mut self.statements(session).await?).await
+    /// Drops the copies of indexes that a reindex has left. Returns a warning for each that it cannot drop within seconds.
+    pub async fn drop_leftovers(&self, session: &mut PgConnection) -> Result<Vec<String>, Error> {
+        let left = self.clean_up(&mut self.statements(session).await?).await?;
+        Ok(left.into_iter().map(|copy| copy.warning).collect())
+    }
+
+    /// Removes the relations that the job cannot maintain, and returns warnings about all that it leaves out.
+    async fn leave_out(
+        &self,
+        session: &mut PgConnection,
+        relations: &mut Vec<Relation>,
+    ) -> Result<Vec<String>, Error> {
+        let mut remove = |is_left_out: &dyn Fn(&Relation) -> bool| -> Vec<String> {
+            let removed = relations.extract_if(.., |one| is_left_out(one));
+            removed.map(|one| one.name).collect()
+        };
+        let invalid = remove(&|one| !one.is_valid);
+        let exclusions = remove(&|one| one.is_exclusion && !self.job.full);
+        let needs_full = "indexes of exclusion constraints need `reindex --full`, and were not rebuilt";
+        if relations.is_empty() && !exclusions.is_empty() {
+            return Err(Error::permanent(
+                INCOMPLETE,
+                format!("{needs_full}: {}", some_of(&exclusions)),
+            ));
+        }
+        // A freeze of the whole tenant covers them as the admin account.
+        let of_others = match self.job.tables.is_empty() && !self.job.freeze {
+            true => relations::of_other_owners(session).await?,
+            false => Vec::new(),
+        };
+        let groups = [
+            (needs_full, exclusions),
+            ("invalid indexes were left as they are", invalid),
+            ("tables that the tenant does not own were left out", of_others),
+        ];
+        let groups = groups.iter().filter(|(_, names)| !names.is_empty());
+        Ok(groups
+            .map(|(what, names)| format!("{what}: {}", some_of(names)))
+            .collect())
+    }
+
+    fn limits(&self) -> LockLimits {
+        LockLimits {
+            timeout: Duration::from_millis(self.job.lock_timeout_ms),
+            retry_for: Duration::from_millis(self.job.retry_for_ms),
+        }
     }
 
     async fn statements<'s>(&'s self, session: &'s mut PgConnection) -> Result<Statements<'s>, Error> {
@@ -112,36 +174,13 @@ impl Maintenance<'_> {
         let pid = sqlx::query_scalar("SELECT pg_catalog.pg_backend_pid()");
         Ok(Statements {
             server: self.server,
+            tenant: self.tenant,
             progress: self.progress,
+            blocker: None,
             pid: pid.fetch_one(&mut *session).await?,
             session,
             gives_way: !self.job.full,
         })
-    }
-
-    async fn drop_leftovers_in(&self, statements: &mut Statements<'_>) -> Result<usize, Error> {
-        let Some(before) = &self.job.invalid_before else {
-            return Ok(0);
-        };
-        let limits = LockLimits {
-            timeout: Duration::from_millis(self.job.lock_timeout_ms),
-            retry_for: CLEANUP_WAIT,
-        };
-        let leftovers = relations::leftovers(statements.session, &before.oids).await?;
-        for name in &leftovers {
-            let drop = format!("DROP INDEX CONCURRENTLY IF EXISTS {name}");
-            let not_dropped = |error| {
-                let why = format!("the invalid index {name} is not dropped yet: {error}");
-                Error::retry(INCOMPLETE, why)
-            };
-            let mut retry = LockRetry::new(self.server, self.tenant, limits, &ignore_note);
-            let mut is_dropped = false;
-            while !is_dropped {
-                let attempt = statements.attempt(&drop, name, CLEANUP_WAIT, &mut retry);
-                is_dropped = attempt.await.map_err(not_dropped)?;
-            }
-        }
-        Ok(leftovers.len())
     }
 
     async fn maintain(
@@ -150,41 +189,30 @@ impl Maintenance<'_> {
         relation: &Relation,
         limits: LockLimits,
     ) -> Result<(), Error> {
-        if relation.is_exclusion && !self.job.full {
-            let why = "the index of an exclusion constraint cannot be rebuilt concurrently; use --full";
-            return Err(Error::permanent(INCOMPLETE, why));
-        }
-        let before = relations::marker(statements.session, self.job, relation).await?;
-        let sql = format!("{} {}", self.command(), relation.name);
+        let before = relation.markers(statements.session, self.job).await?;
+        let sql = relation.statement(self.job);
         // A concurrent reindex waits for older transactions without blocking any, so it waits long, and only once.
         let wait = match self.is_concurrent_reindex() {
             true => limits.retry_for.max(limits.timeout),
             false => limits.timeout,
         };
-        let mut retry = LockRetry::new(self.server, self.tenant, limits, &ignore_note);
+        let mut retry = statements.retry(limits);
         while !statements.attempt(&sql, &relation.name, wait, &mut retry).await? {
-            self.drop_leftovers_in(statements).await?;
+            if self.is_concurrent_reindex() {
+                self.drop_copies_on(statements, relation.table, wait).await?;
+            }
         }
-        match relations::marker(statements.session, self.job, relation).await? == before {
-            true => Err(Error::permanent(
-                INCOMPLETE,
-                "PostgreSQL skipped it; check that the tenant's role owns it",
-            )),
-            false => Ok(()),
+        let mut unchanged = relation.markers(statements.session, self.job).await?;
+        unchanged.retain(|name, marker| before.get(name) == Some(&*marker));
+        if unchanged.is_empty() {
+            return Ok(());
         }
-    }
-
-    fn command(&self) -> String {
-        let job = self.job;
-        match job.kind() {
-            Kind::Reindex if job.full => "REINDEX INDEX".to_owned(),
-            Kind::Reindex => "REINDEX INDEX CONCURRENTLY".to_owned(),
-            Kind::Analyze => "ANALYZE".to_owned(),
-            _ => format!(
-                "VACUUM (FULL {}, FREEZE {}, ANALYZE {})",
-                job.full, job.freeze, job.analyze
-            ),
-        }
+        let skipped = match unchanged.contains_key(&relation.name) {
+            true => "it".to_owned(),
+            false => some_of(&unchanged.into_keys().collect::<Vec<_>>()),
+        };
+        let why = format!("PostgreSQL skipped {skipped}; check that the tenant's role owns it");
+        Err(Error::permanent(INCOMPLETE, why))
     }
 
     fn words(&self) -> (&'static str, &'static str) {
@@ -196,8 +224,16 @@ impl Maintenance<'_> {
     }
 }
 
-/// The progress names the relation instead.
-fn ignore_note(_: &str) {}
+/// Says what the SQLSTATEs mean that maintenance commonly meets.
+fn explained(error: Error) -> Error {
+    let meaning = match error.code() {
+        "XX001" | "XX002" => "the table or one of its indexes is damaged; follow the runbook DataDamaged",
+        "23505" => "the table has duplicates that its unique index forbids; follow the runbook DataDamaged",
+        "42501" => "the tenant does not own the table, or may not use its schema or a function in its index",
+        _ => return error,
+    };
+    Error::permanent(error.code(), format!("{meaning} (SQLSTATE {})", error.code()))
+}
 
 /// Whether the session was lost, or ended by an operator or a shutdown.
 fn ends_session(error: &Error) -> bool {

@@ -1,4 +1,6 @@
-//! Finds the relations to maintain, and the invalid indexes that a reindex has left.
+//! Finds the relations to maintain, and what a statement has done to them.
+
+use std::collections::BTreeMap;
 
 use reeve_proto::v1::{self, maintenance::Kind};
 use sqlx::PgConnection;
@@ -11,24 +13,38 @@ const TABLE: &str = "SELECT c.oid::bigint FROM pg_catalog.pg_class c \
     JOIN (VALUES (1, $1), (2, pg_catalog.replace($1, '\"', '')), (3, pg_catalog.lower($1))) AS typed (rank, name) \
         ON typed.name = n.nspname || '.' || c.relname OR typed.name = c.relname AND pg_catalog.pg_table_is_visible(c.oid) \
     WHERE c.relkind IN ('r', 'm', 'p') AND c.relpersistence <> 't' ORDER BY rank LIMIT 1";
-const INVALID: &str = "SELECT indexrelid::bigint FROM pg_catalog.pg_index WHERE NOT indisvalid";
-/// The indexes that have become invalid, other than `$1`, and have the name of a reindex's new or old copy.
-const LEFTOVERS: &str = "SELECT pg_catalog.format('%I.%I', n.nspname, c.relname) FROM pg_catalog.pg_index i \
-    JOIN pg_catalog.pg_class c ON c.oid = i.indexrelid JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace \
-    WHERE NOT i.indisvalid AND i.indexrelid::bigint <> ALL ($1) AND c.relname ~ '_cc(new|old)[0-9]*$' \
-        AND n.nspname <> 'pg_toast' AND pg_catalog.pg_has_role(c.relowner, 'USAGE')";
-/// What a statement changes about the relation `$1`. A concurrent reindex changes the OID, so it goes by name.
-const MARKER: &str = "SELECT CASE $2 WHEN 'file' THEN pg_catalog.pg_relation_filenode($1::regclass)::text \
-    WHEN 'analyze' THEN pg_catalog.pg_stat_get_last_analyze_time($1::regclass)::text \
-    ELSE pg_catalog.pg_stat_get_last_vacuum_time($1::regclass)::text END";
+/// The tables that none of the tenant's roles owns, other than those of PostgreSQL, of extensions and of Reeve.
+const OF_OTHERS: &str = "SELECT pg_catalog.format('%I.%I', n.nspname, c.relname) FROM pg_catalog.pg_class c \
+    JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace \
+    WHERE c.relkind IN ('r', 'm', 'p') AND n.nspname !~ '^(pg_|(information_schema|_reeve|_reeve_agent)$)' \
+        AND NOT pg_catalog.starts_with(pg_catalog.pg_get_userbyid(c.relowner), pg_catalog.current_database()) \
+        AND NOT EXISTS (SELECT FROM pg_catalog.pg_depend d \
+            WHERE (d.classid, d.objid) = (c.tableoid, c.oid) AND d.deptype = 'e') ORDER BY 1";
+/// A renamed table keeps its OID, and a rebuilt index keeps its name.
+const IS_DROPPED: &str = "SELECT NOT EXISTS (SELECT FROM pg_catalog.pg_class c \
+    JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace \
+    WHERE c.oid::bigint = $1 OR pg_catalog.format('%I.%I', n.nspname, c.relname) = $2)";
+
+/// What to do to a relation.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Action {
+    Vacuum { analyze: bool },
+    Analyze,
+    Reindex,
+}
 
 /// A table or an index.
 pub(super) struct Relation {
     /// With its schema, and quoted where SQL needs it.
     pub name: String,
+    pub oid: i64,
+    /// The OID of the table, or of the index's table.
+    pub table: i64,
+    pub action: Action,
     pub is_valid: bool,
     /// It is the index of an exclusion constraint.
     pub is_exclusion: bool,
+    needs_only: bool,
 }
 
 /// Fails if the database lacks one of the job's tables.
@@ -40,49 +56,71 @@ pub(super) async fn list(session: &mut PgConnection, job: &v1::Maintain) -> Resu
         let missing = || Error::permanent("TABLE_NOT_FOUND", format!("the database has no table {table}"));
         named.push(found.ok_or_else(missing)?);
     }
-    let query = sqlx::query_as(include_str!("relations.sql")).bind(named);
-    let rows: Vec<(String, bool, bool)> = query.bind(kind_of(job)).fetch_all(session).await?;
-    let relations = rows.into_iter().map(|(name, is_valid, is_exclusion)| Relation {
-        name,
-        is_valid,
-        is_exclusion,
-    });
+    let query = sqlx::query_as(include_str!("relations.sql"))
+        .bind(named)
+        .bind(job.kind() == Kind::Vacuum)
+        .bind(job.kind() == Kind::Analyze || job.analyze)
+        .bind(job.kind() == Kind::Reindex);
+    let rows: Vec<(String, i64, i64, String, bool, bool, bool)> = query.fetch_all(session).await?;
+    let relations =
+        rows.into_iter().map(
+            |(name, oid, table, action, is_valid, is_exclusion, needs_only)| Relation {
+                name,
+                oid,
+                table,
+                action: match action.as_str() {
+                    "reindex" => Action::Reindex,
+                    "analyze" => Action::Analyze,
+                    other => Action::Vacuum {
+                        analyze: other == "vacuum_analyze",
+                    },
+                },
+                is_valid,
+                is_exclusion,
+                needs_only,
+            },
+        );
     Ok(relations.collect())
 }
 
-/// A value that differs after the job's statement, unless PostgreSQL has skipped the relation.
-pub(super) async fn marker(
-    session: &mut PgConnection,
-    job: &v1::Maintain,
-    relation: &Relation,
-) -> Result<Option<String>, Error> {
-    let rewrites = job.full || job.kind() == Kind::Reindex;
-    let query = sqlx::query_scalar(MARKER).bind(relation.name.as_str());
-    let query = query.bind(if rewrites { "file" } else { kind_of(job) });
-    Ok(query.fetch_one(session).await?)
+/// The names of the tables that a job over the whole tenant leaves out.
+pub(super) async fn of_other_owners(session: &mut PgConnection) -> Result<Vec<String>, Error> {
+    Ok(sqlx::query_scalar(OF_OTHERS).fetch_all(session).await?)
 }
 
-/// The OIDs of the database's invalid indexes.
-pub async fn invalid_indexes(session: &mut PgConnection) -> Result<Vec<u32>, Error> {
-    let oids: Vec<i64> = sqlx::query_scalar(INVALID).fetch_all(session).await?;
-    Ok(oids.into_iter().map(|oid| oid as u32).collect())
-}
+impl Relation {
+    pub fn statement(&self, job: &v1::Maintain) -> String {
+        let command = match self.action {
+            Action::Reindex if job.full => "REINDEX INDEX".to_owned(),
+            Action::Reindex => "REINDEX INDEX CONCURRENTLY".to_owned(),
+            Action::Analyze => "ANALYZE".to_owned(),
+            Action::Vacuum { analyze } => format!(
+                "VACUUM (FULL {}, FREEZE {}, ANALYZE {analyze})",
+                job.full, job.freeze
+            ),
+        };
+        let only = if self.needs_only { "ONLY " } else { "" };
+        format!("{command} {only}{}", self.name)
+    }
 
-pub(super) async fn leftovers(
-    session: &mut PgConnection,
-    invalid_before: &[u32],
-) -> Result<Vec<String>, Error> {
-    let before: Vec<i64> = invalid_before.iter().copied().map(i64::from).collect();
-    Ok(sqlx::query_scalar(LEFTOVERS)
-        .bind(before)
-        .fetch_all(session)
-        .await?)
-}
+    /// For each relation that the statement covers, a value that differs afterwards, unless PostgreSQL has skipped it.
+    pub async fn markers(
+        &self,
+        session: &mut PgConnection,
+        job: &v1::Maintain,
+    ) -> Result<BTreeMap<String, Option<String>>, Error> {
+        let value = match self.action {
+            Action::Analyze => "analyze",
+            Action::Vacuum { .. } if !job.full => "vacuum",
+            Action::Vacuum { .. } | Action::Reindex => "file",
+        };
+        let query = sqlx::query_as(include_str!("markers.sql")).bind(self.name.as_str());
+        let rows: Vec<(String, Option<String>)> = query.bind(value).fetch_all(session).await?;
+        Ok(rows.into_iter().collect())
+    }
 
-fn kind_of(job: &v1::Maintain) -> &'static str {
-    match job.kind() {
-        Kind::Reindex => "reindex",
-        Kind::Analyze => "analyze",
-        _ => "vacuum",
+    pub async fn is_dropped(&self, session: &mut PgConnection) -> Result<bool, Error> {
+        let query = sqlx::query_scalar(IS_DROPPED).bind(self.oid);
+        Ok(query.bind(self.name.as_str()).fetch_one(session).await?)
     }
 }

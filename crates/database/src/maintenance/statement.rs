@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use reeve_domain::TenantId;
 use sqlx::PgConnection;
 use tokio::time::Instant;
 
 use crate::error::Error;
-use crate::identifiers::tenants_own;
+use crate::identifiers::{ours, tenants_own};
 use crate::progress::Progress;
-use crate::schema::lock_retry::LockRetry;
+use crate::schema::lock_retry::{LockLimits, LockRetry};
 use crate::server::Server;
 
 const WATCH_EVERY: Duration = Duration::from_millis(100);
@@ -22,17 +23,42 @@ const GIVE_WAY: &str = "SELECT pg_cancel_backend(own.pid) FROM pg_stat_activity 
             THEN own.pid = ANY (pg_blocking_pids(other.pid)) AND EXISTS (SELECT FROM pg_locks l WHERE l.pid = other.pid \
                 AND l.waitstart < clock_timestamp() - $2 * interval '1 millisecond') END)";
 
+/// Describes the row `other` of `pg_stat_activity`.
+pub(super) const PROCESS: &str = "format('process %s (%s, open for %s s)', other.pid, \
+    coalesce(nullif(other.state, 'active'), other.backend_type), round(extract(epoch FROM now() - other.xact_start)))";
+
 /// A session of the migration role.
 pub(super) struct Statements<'a> {
     pub server: &'a Server,
+    pub tenant: &'a TenantId,
     pub progress: &'a Progress,
     pub session: &'a mut PgConnection,
     pub pid: i32,
     /// False if the user has accepted that the application is blocked.
     pub gives_way: bool,
+    /// The process for which the latest attempt waited last.
+    pub blocker: Option<String>,
 }
 
-impl Statements<'_> {
+impl<'a> Statements<'a> {
+    pub fn retry(&self, limits: LockLimits) -> LockRetry<'a> {
+        // The progress names the relation and its blocker instead.
+        LockRetry::new(self.server, self.tenant, limits, &|_| {})
+    }
+
+    /// Tries a statement until it succeeds, or `limits` are used up.
+    pub async fn run(
+        &mut self,
+        sql: &str,
+        relation: &str,
+        wait: Duration,
+        limits: LockLimits,
+    ) -> Result<(), Error> {
+        let mut retry = self.retry(limits);
+        while !self.attempt(sql, relation, wait, &mut retry).await? {}
+        Ok(())
+    }
+
     /// Tries a statement about `relation`, which may `wait` for each lock. False: it is time to try again.
     pub async fn attempt(
         &mut self,
@@ -42,6 +68,7 @@ impl Statements<'_> {
         retry: &mut LockRetry<'_>,
     ) -> Result<bool, Error> {
         self.progress.note(relation);
+        self.blocker = None;
         let timeout = format!("SET lock_timeout = {}", wait.as_millis());
         sqlx::raw_sql(tenants_own(timeout))
             .execute(&mut *self.session)
@@ -57,6 +84,10 @@ impl Statements<'_> {
                     break result;
                 }
                 progress.keep_alive();
+                match blocker_of(server, pid).await? {
+                    Some(blocker) => progress.note(&waiting(relation, Some(self.blocker.insert(blocker)))),
+                    None => progress.note(relation),
+                }
                 // Awaited here, so that a late cancellation cannot hit the next statement.
                 if let Some(blocked_max) = blocked_max {
                     let query = sqlx::query(GIVE_WAY)
@@ -74,12 +105,33 @@ impl Statements<'_> {
                 (Error::retry(LOCK_NOT_AVAILABLE, why), Instant::now())
             }
             Err(error) if error.code() == LOCK_NOT_AVAILABLE => {
-                let why = "another transaction was in the way";
+                let blocker = self.blocker.as_deref().unwrap_or("another transaction");
+                let why = format!("{blocker} was in the way");
                 (Error::retry(LOCK_NOT_AVAILABLE, why), began)
             }
             Err(error) => (error, began),
         };
-        progress.note(&format!("{relation}: waiting for a lock"));
+        progress.note(&waiting(relation, self.blocker.as_ref()));
         retry.wait_after(error, waiting_since).await.map(|()| false)
     }
+}
+
+fn waiting(relation: &str, blocker: Option<&String>) -> String {
+    format!(
+        "{relation}: waiting for {}",
+        blocker.map_or("a lock", String::as_str)
+    )
+}
+
+/// The oldest transaction for which process `pid` is waiting.
+async fn blocker_of(server: &Server, pid: i32) -> Result<Option<String>, Error> {
+    let query = format!(
+        "SELECT {PROCESS} FROM pg_stat_activity own JOIN pg_stat_activity other \
+            ON other.pid = ANY (CASE own.wait_event_type WHEN 'Lock' THEN pg_blocking_pids(own.pid) END) \
+         WHERE own.pid = $1 ORDER BY other.xact_start LIMIT 1"
+    );
+    Ok(sqlx::query_scalar(ours(query))
+        .bind(pid)
+        .fetch_optional(server)
+        .await?)
 }

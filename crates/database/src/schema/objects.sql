@@ -46,6 +46,9 @@ UNION ALL
 SELECT 'index ' || i.indexrelid::regclass::text, r.name, concat_ws('|', pg_get_indexdef(i.indexrelid, 0, true), i.indisvalid)
 FROM relations r JOIN pg_index i ON i.indrelid = r.oid
 WHERE NOT EXISTS (SELECT FROM pg_constraint WHERE conindid = i.indexrelid AND contype IN ('p', 'u', 'x'))
+    -- The next `reeve maintain reindex` drops these.
+    AND NOT EXISTS (SELECT FROM pg_description WHERE (classoid, objoid) = ('pg_class'::regclass, i.indexrelid)
+        AND description = 'reeve: left by an interrupted reindex')
 UNION ALL
 SELECT format('trigger %I on %s', t.tgname, r.qualified), r.name, concat_ws('|', pg_get_triggerdef(t.oid, true), t.tgenabled)
 FROM relations r JOIN pg_trigger t ON t.tgrelid = r.oid WHERE NOT t.tgisinternal

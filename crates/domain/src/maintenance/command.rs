@@ -179,6 +179,8 @@ fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Chan
         waiting: order.tenants.iter().cloned().collect(),
         running: OrdMap::new(),
         results: OrdMap::new(),
+        deleted: 0,
+        warnings: OrdMap::new(),
         is_cancelled: false,
         actor: actor.to_owned(),
         started: at,

@@ -34,7 +34,7 @@ pub(crate) const RESOURCE_PREFIX: &str = "maintenance/";
 const OPEN_MAX: usize = 64;
 /// Ended runs that stay in State.
 const ENDED_MAX: usize = 50;
-const DETAIL_BYTES_MAX: usize = 400;
+const DETAIL_BYTES_MAX: usize = 800;
 
 /// What a run does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,6 +72,13 @@ pub struct Run {
     /// With the operation, which a check does not have.
     pub running: OrdMap<TenantId, Option<OperationId>>,
     pub results: OrdMap<TenantId, TenantResult>,
+    /// How many of its tenants have been deleted since it started.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub deleted: u32,
+    /// What an operation that gave way has left in a tenant's database. It becomes part of the tenant's result, unless
+    /// a later operation has dealt with it.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub warnings: OrdMap<TenantId, String>,
     /// It was cancelled, and has not been retried since.
     pub is_cancelled: bool,
     pub actor: String,
@@ -175,7 +182,10 @@ impl Run {
         Some(found.unwrap_or(Outcome::Done))
     }
 
-    fn record(&mut self, tenant: &TenantId, result: TenantResult) {
+    fn record(&mut self, tenant: &TenantId, mut result: TenantResult) {
+        if let Some(warning) = self.warnings.remove(tenant) {
+            result.detail = clip(format!("{warning}; {}", result.detail).trim_end_matches("; "));
+        }
         self.waiting.remove(tenant);
         self.running.remove(tenant);
         self.results.insert(tenant.clone(), result);
@@ -221,7 +231,7 @@ fn edit(state: &mut State, at: Stamp, id: &MaintenanceId, change: impl FnOnce(&m
     }
 }
 
-/// Forgets a deleted tenant. Its results name its tables.
+/// Keeps only the count of a deleted tenant, because its results name its tables.
 pub(crate) fn remove_tenant(state: &mut State, at: Stamp, tenant: &TenantId) {
     let runs = state.maintenance.values().filter(|run| run.has(tenant));
     for id in runs.map(|run| run.id.clone()).collect::<Vec<_>>() {
@@ -229,6 +239,8 @@ pub(crate) fn remove_tenant(state: &mut State, at: Stamp, tenant: &TenantId) {
             run.waiting.remove(tenant);
             run.running.remove(tenant);
             run.results.remove(tenant);
+            run.warnings.remove(tenant);
+            run.deleted += 1;
         });
     }
 }
@@ -238,6 +250,10 @@ pub(crate) fn cancel_restored(state: &mut State, at: Stamp) {
     for id in open(state).map(|run| run.id.clone()).collect::<Vec<_>>() {
         edit(state, at, &id, Run::stop);
     }
+}
+
+fn is_zero(number: &u32) -> bool {
+    *number == 0
 }
 
 fn clip(text: &str) -> String {

@@ -2,11 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Job, Outcome, Run, TenantResult, command, edit};
+use super::{Job, Outcome, Run, TenantResult, clip, command, edit};
 use crate::ids::{MaintenanceId, OperationId, Stamp, TenantId};
 use crate::operation::task::{self, NewTask, StepResult, Task, Workflow};
 use crate::operation::{
-    CANCELLED, Executor, Goal, Kind, Operation, PREEMPTED, Priority, SchedulingOptions, Status,
+    CANCELLED, Executor, Goal, Kind, Operation, PREEMPTED, Priority, SchedulingOptions, Status, WARNING,
 };
 use crate::refusal::Refusal;
 use crate::state::{Change, State};
@@ -87,11 +87,20 @@ impl Workflow for Maintain {
             if run.running.remove(tenant).is_none() {
                 return;
             }
-            let mut result = match (operation.status, operation.reason.as_str()) {
-                (Status::Done, _) => {
-                    let proof = operation.steps.iter().flat_map(|step| step.proof.iter().cloned());
-                    TenantResult::new(Outcome::Done, "", &proof.collect::<Vec<_>>().join("; "))
+            let proof = operation.steps.iter().flat_map(|step| &step.proof);
+            let mut proof: Vec<&str> = proof.map(String::as_str).collect();
+            if self.invalid_before.is_some() {
+                // This operation has dropped the earlier leftovers, or names them itself.
+                run.warnings.remove(tenant);
+            }
+            if operation.status != Status::Done {
+                proof.retain(|line| line.starts_with(WARNING));
+                if !proof.is_empty() {
+                    run.warnings.insert(tenant.clone(), clip(&proof.join("; ")));
                 }
+            }
+            let mut result = match (operation.status, operation.reason.as_str()) {
+                (Status::Done, _) => TenantResult::new(Outcome::Done, "", &proof.join("; ")),
                 (_, PREEMPTED) if !run.is_cancelled => {
                     run.waiting.insert(tenant.clone());
                     return;

@@ -158,6 +158,24 @@ fn maintenance_gives_way_to_a_backup_waits_for_a_silent_agent_and_forgets_a_dele
     assert_eq!(advance(&mut world), []);
     world.finish(&delete);
     assert!(run(&world).ended.is_some() && !run(&world).has(&tenant(1)));
+    assert_eq!(run(&world).deleted, 1);
+}
+
+#[test]
+fn maintenance_that_gave_way_and_is_then_cancelled_names_what_it_left() {
+    let mut world = cluster();
+    world.say(start(1, Kind::Reindex, &[1])).outcome.unwrap();
+    advance(&mut world);
+    let id = operation_of(&world, 1);
+    world.start_backup(1).unwrap();
+    let undone = Report {
+        proof: vec!["warning: a copy was left".into(), "the work has stopped".into()],
+        ..world.step_report(&id, operation::Outcome::Done).unwrap()
+    };
+    world.say_report(undone).outcome.unwrap();
+    assert!(run(&world).waiting.contains(&tenant(1)));
+    world.say(manage(Order::Cancel)).outcome.unwrap();
+    assert_eq!(run(&world).results[&tenant(1)].detail, "warning: a copy was left");
 }
 
 #[test]

@@ -64,10 +64,21 @@ async fn a_group_of_one_is_repaired_by_a_reindex_and_by_a_restore() -> Result<()
     .await?;
     app.expect("integrity status hue", 10, &["damaged", "patient_pkey"])?;
 
+    let table = [("TENANT", "hue"), ("TABLE", "patient")];
+    let rebuild = "reeve maintain reindex TENANT --table TABLE";
+    follow(&app, rebuild, &table, 0, &["rebuilt 2 of 2"])?;
+    wait_until_intact(&app).await?;
+    ensure!(app.sql("hue", query).await?.contains(NAME));
+
+    damage(&app, agent, "patient_pkey", 1).await?;
+    follow(&app, CHECK, &[], 10, &["index public.patient_pkey"])?;
     let reindex = "REINDEX INDEX CONCURRENTLY SCHEMA.INDEX_NAME";
     ensure!(RUNBOOK.contains(reindex));
-    app.sql("hue", &reindex.replace("SCHEMA.INDEX_NAME", "public.patient_pkey"))
-        .await?;
+    app.sql(
+        "hue",
+        &reindex.replace("SCHEMA.INDEX_NAME", "public.patient_pkey"),
+    )
+    .await?;
     wait_until_intact(&app).await?;
     ensure!(app.sql("hue", query).await?.contains(NAME));
 
@@ -100,6 +111,46 @@ async fn a_group_of_one_is_repaired_by_a_reindex_and_by_a_restore() -> Result<()
     app.eventually("alert ls", |alerts| !alerts.to_string().contains("DataDamaged"))
         .await?;
     app.expect("isolation scan hue", 0, &[])?;
+    drop(app);
+    fleet.shutdown().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn maintenance_names_a_damaged_table_and_rebuilds_the_indexes_of_a_truncated_one() -> Result<()> {
+    let fleet = small_fleet().start().await?;
+    fleet.add_backup_stores(0).await?;
+    let app = Hospitals::new(&fleet, &["hue"]).await?;
+    let agent = fleet.agent(GROUP)?;
+    // A restart makes PostgreSQL read the table from the disk.
+    let restart = async || {
+        fleet.lose_host(GROUP)?;
+        fleet.restore_host(GROUP)?;
+        until("PostgreSQL", TIMEOUT, async || {
+            app.sql("hue", "SELECT 1").await.map(Some)
+        })
+        .await
+    };
+    let path = app.sql("hue", "SELECT pg_relation_filepath('patient')").await?;
+    damage(&app, agent, "patient", 0).await?;
+    restart().await?;
+    let table = [("TENANT", "hue"), ("TABLE", "patient")];
+    let rebuild = "reeve maintain reindex TENANT --table TABLE";
+    follow(
+        &app,
+        rebuild,
+        &table,
+        9,
+        &["is damaged; follow the runbook DataDamaged"],
+    )?;
+    app.expect_sql("hue", "SELECT count(*) FROM pg_index WHERE NOT indisvalid", "0")
+        .await?;
+
+    File::create(agent.postgres().data_dir().join(path))?;
+    restart().await?;
+    let rebuild = "reeve maintain reindex TENANT --full --confirm full --table TABLE";
+    follow(&app, rebuild, &table, 0, &["rebuilt 2 of 2"])?;
+    wait_until_intact(&app).await?;
+    app.back_up("hue").await?;
     drop(app);
     fleet.shutdown().await
 }

@@ -5,6 +5,7 @@ use reeve_client::{request_id, v1};
 use reeve_local::console::Console;
 use reeve_local::{Fleet, until};
 use serde_json::Value;
+use sqlx::PgConnection;
 
 use crate::backups::fixture::{GROUP, Hospitals, TIMEOUT, small_fleet};
 use crate::console::person::{Person, find};
@@ -239,24 +240,178 @@ async fn maintain_gives_way_to_the_application_and_leaves_no_invalid_index() -> 
     app.expect_sql("hue", INVALID, "theirs_ccnew").await?;
     app.expect("maintain analyze hue", 0, &[])?;
 
-    // A transaction in the way fails its table only, and the reindex's copy is dropped when that has ended.
+    // A transaction in the way fails its table only, and the next reindex drops the copy that it held.
     let mut blocker = app.pool("hue").await?.begin().await?;
     sqlx::query("INSERT INTO scan VALUES (2)")
         .execute(&mut *blocker)
         .await?;
     let full = "maintain vacuum hue --full --confirm full --retry-for 1s";
     app.expect(full, 9, &["public.scan", "oldest transaction"])?;
-    let run = app
-        .admin
-        .json("maintain reindex hue --table scan --retry-for 1s --no-wait", 0)?;
-    let status = format!("maintain status {}", run["id"].as_str().context("no id")?);
-    let is_cleaning = |run: &Value| run["tenants"][0]["detail"] == "stopping and cleaning up";
-    app.eventually(&status, is_cleaning).await?;
+    let process = format!("process {}", pid_of(&mut blocker).await?);
+    let drop_copy = "`DROP INDEX CONCURRENTLY IF EXISTS public.scan_slow_ccnew`";
+    let reindex = "maintain reindex hue --table scan --retry-for 1s";
+    app.expect(reindex, 9, &["rebuilt 0 of 1", &process, drop_copy])?;
     blocker.commit().await?;
-    app.expect(&format!("{status} --wait"), 9, &["rebuilt 0 of 1"])?;
+    app.expect_sql("hue", INVALID, "theirs_ccnew scan_slow_ccnew")
+        .await?;
+    app.expect(reindex, 0, &["rebuilt 1 of 1"])?;
     app.expect_sql("hue", INVALID, "theirs_ccnew").await?;
     let can_log_in = "SELECT rolcanlogin FROM pg_roles WHERE rolname = current_database() || '_mig'";
     app.expect_sql("hue", can_log_in, "f").await?;
+    drop(app);
+    fleet.shutdown().await
+}
+
+async fn pid_of(session: &mut PgConnection) -> Result<i32> {
+    Ok(sqlx::query_scalar("SELECT pg_backend_pid()")
+        .fetch_one(session)
+        .await?)
+}
+
+/// Starts a run, and returns the command that shows it once it waits for the session `blocker`.
+async fn blocked_run(app: &Channel<'_>, command: &str, blocker: &mut PgConnection) -> Result<String> {
+    let waiting = format!(
+        "waiting for process {} (idle in transaction",
+        pid_of(blocker).await?
+    );
+    let run = app.admin.json(&format!("maintain {command} --no-wait"), 0)?;
+    let status = format!("maintain status {}", run["id"].as_str().context("no id")?);
+    app.eventually(&status, |run| run.to_string().contains(&waiting))
+        .await?;
+    Ok(status)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn maintain_lets_other_operations_pass_while_a_transaction_blocks_its_cleanup() -> Result<()> {
+    let fleet = small_fleet().start().await?;
+    fleet.add_backup_stores(0).await?;
+    let app = Hospitals::new(&fleet, &["hue"]).await?;
+    let (read, reindex) = ("SELECT count(*) FROM patient", "reindex hue --table patient");
+
+    // The backup interrupts the reindex, and ends while the transaction is open. The resumed run drops the copy.
+    let mut blocker = app.pool("hue").await?.begin().await?;
+    sqlx::query(read).execute(&mut *blocker).await?;
+    let status = blocked_run(&app, reindex, &mut blocker).await?;
+    app.back_up("hue").await?;
+    ensure!(app.sql("hue", INVALID).await?.contains("_ccold"));
+    blocker.commit().await?;
+    app.expect(&format!("{status} --wait"), 0, &["done rebuilt 2 of 2"])?;
+    app.expect_sql("hue", INVALID, "").await?;
+
+    // A cancelled run names the copy, which is not drift.
+    let mut blocker = app.pool("hue").await?.begin().await?;
+    sqlx::query(read).execute(&mut *blocker).await?;
+    let status = blocked_run(&app, reindex, &mut blocker).await?;
+    app.expect(
+        &status.replace("status", "cancel"),
+        0,
+        &["1 cancelled", "DROP INDEX CONCURRENTLY"],
+    )?;
+    app.expect("schema drift app", 0, &[])?;
+
+    let status = blocked_run(&app, reindex, &mut blocker).await?;
+    app.expect(
+        "restore hue --backup latest --confirm hue --priority urgent",
+        0,
+        &[],
+    )?;
+    drop(blocker);
+    app.expect(&format!("{status} --wait"), 0, &["done rebuilt 2 of 2"])?;
+    app.expect_sql("hue", INVALID, "").await?;
+    app.expect("tenant delete hue --confirm hue", 0, &[])?;
+    app.expect(&status, 0, &["0 of 1 done, 1 deleted"])?;
+    drop(app);
+    fleet.shutdown().await
+}
+
+const KINDS: &str = "CREATE TABLE top (a int, b int) PARTITION BY LIST (a);
+    CREATE TABLE mid PARTITION OF top FOR VALUES IN (1) PARTITION BY LIST (b);
+    CREATE TABLE leaf PARTITION OF mid DEFAULT; CREATE INDEX ON top (b);
+    CREATE TABLE childless PARTITION OF top FOR VALUES IN (2) PARTITION BY LIST (b);
+    CREATE TABLE parent (a int); CREATE TABLE child () INHERITS (parent);
+    CREATE MATERIALIZED VIEW summary AS SELECT 1 AS a;
+    CREATE TABLE booking (during tsrange, EXCLUDE USING gist (during WITH &&));
+    CREATE TABLE queue (a int) WITH (autovacuum_enabled = false); CREATE TABLE scratch (a int);
+    INSERT INTO top VALUES (1, 1); INSERT INTO child VALUES (1);";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn maintain_covers_every_kind_of_table_or_says_what_it_left_out() -> Result<()> {
+    let fleet = small_fleet().start().await?;
+    let app = Channel::new(&fleet, "app", &[("1_init.sql", KINDS)]).await?;
+    app.onboard("vn", &["hue"]).await?;
+    let analyzed = "SELECT string_agg(relname || '=' || analyze_count, ' ' ORDER BY relname) FROM pg_stat_user_tables \
+        WHERE relname IN ('top', 'mid', 'leaf', 'parent', 'child', 'summary')";
+    for (command, expected) in [
+        (
+            "vacuum hue --analyze",
+            "child=1 leaf=1 mid=1 parent=1 summary=1 top=1",
+        ),
+        (
+            "vacuum hue --analyze --table mid --table parent",
+            "child=2 leaf=2 mid=2 parent=2 summary=1 top=1",
+        ),
+        (
+            "vacuum hue --analyze --full --confirm full --table top",
+            "child=2 leaf=3 mid=3 parent=2 summary=1 top=2",
+        ),
+        (
+            "analyze hue --table parent --table top",
+            "child=3 leaf=4 mid=4 parent=3 summary=1 top=3",
+        ),
+    ] {
+        let run = app.admin.json(&format!("maintain {command}"), 0)?;
+        ensure!(run["tenants"][0]["warning"] == false, "{run}");
+        app.expect_sql("hue", analyzed, expected).await?;
+    }
+
+    let needs_full = ["public.booking_during_excl", "`reindex --full`"];
+    app.expect(
+        "maintain reindex hue",
+        0,
+        &["warning:", needs_full[0], needs_full[1]],
+    )?;
+    app.expect("maintain reindex hue --table booking", 9, &needs_full)?;
+    app.expect(
+        "maintain reindex hue --table booking --full --confirm full",
+        0,
+        &["rebuilt 1 of 1"],
+    )?;
+
+    // The run waits at `queue` while the next table is dropped.
+    let mut blocker = app.pool("hue").await?.begin().await?;
+    sqlx::query("LOCK TABLE queue").execute(&mut *blocker).await?;
+    let status = blocked_run(&app, "vacuum hue", &mut blocker).await?;
+    app.sql("hue", "DROP TABLE scratch").await?;
+    blocker.commit().await?;
+    app.expect(
+        &format!("{status} --wait"),
+        0,
+        &["dropped meanwhile: public.scratch"],
+    )?;
+
+    let mut old = app.pool("hue").await?.begin().await?;
+    sqlx::query("INSERT INTO parent VALUES (1)")
+        .execute(&mut *old)
+        .await?;
+    let churn = "INSERT INTO queue SELECT generate_series(1, 2000); DELETE FROM queue; SELECT pg_sleep(1.1)";
+    app.sql("hue", churn).await?;
+    let process = format!("warning: process {}", pid_of(&mut old).await?);
+    app.expect(
+        "maintain vacuum hue --table queue",
+        0,
+        &[&process, "dead rows in public.queue"],
+    )?;
+    old.commit().await?;
+    app.expect("maintain vacuum hue --table queue", 0, &["done vacuumed 1 of 1"])?;
+
+    app.sql("hue", "ALTER TABLE leaf OWNER TO ctl_owner").await?;
+    app.expect("maintain analyze hue --table top", 9, &["skipped public.leaf"])?;
+    app.expect("maintain reindex hue --table top", 9, &["does not own the table"])?;
+    app.expect(
+        "maintain vacuum hue",
+        0,
+        &["does not own were left out: public.leaf"],
+    )?;
     drop(app);
     fleet.shutdown().await
 }

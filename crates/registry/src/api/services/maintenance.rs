@@ -206,10 +206,12 @@ fn activity(operation: v1::Operation) -> String {
     use v1::operation::State as Stage;
     match (operation.state(), operation.progress) {
         (Stage::Stuck, _) => format!("{}; run `reeve op retry {}`", operation.detail, operation.id),
+        (Stage::Undoing, Some(at)) if !at.note.is_empty() => format!("stopping and cleaning up {}", at.note),
         (Stage::Undoing, _) => "stopping and cleaning up".to_owned(),
         (_, Some(at)) if at.total > 0 && !at.note.is_empty() => {
             format!("{} of {} {} done; at {}", at.done, at.total, at.unit, at.note)
         }
+        (_, Some(at)) if !at.note.is_empty() => format!("at {}", at.note),
         _ => operation.waits_for,
     }
 }
@@ -330,5 +332,6 @@ fn is_visible(state: &State, grant: &RoleGrant<'_>, run: &Run) -> bool {
             .get(id)
             .is_some_and(|tenant| grant.sees(state, tenant))
     };
-    grant.sees_everything() || (run.tenants().next().is_some() && run.tenants().all(sees))
+    let may_see_deleted = run.deleted == 0 || grant.has_fleet_scope();
+    grant.sees_everything() || (may_see_deleted && run.tenants().next().is_some() && run.tenants().all(sees))
 }

@@ -117,7 +117,7 @@ fn describe(visit: &Visit, run: &v1::Maintenance) -> Page {
         visit.t("Details"),
         visit.t("Operation"),
     ];
-    let more = match total(run).saturating_sub(run.tenants.len() as u32) {
+    let more = match (total(run) - run.deleted_count).saturating_sub(run.tenants.len() as u32) {
         0 => nothing(),
         more => markup::muted(visit.fill("and {} more", &[&visit.count(more)])),
     };
@@ -195,7 +195,12 @@ fn state_badge(visit: &Visit, state: State, has_warning: bool) -> Markup {
 }
 
 fn total(run: &v1::Maintenance) -> u32 {
-    run.waiting_count + run.running_count + run.done_count + run.failed_count + run.cancelled_count
+    run.waiting_count
+        + run.running_count
+        + run.done_count
+        + run.failed_count
+        + run.cancelled_count
+        + run.deleted_count
 }
 
 pub fn progress(visit: &Visit, run: &v1::Maintenance) -> Markup {
@@ -203,13 +208,15 @@ pub fn progress(visit: &Visit, run: &v1::Maintenance) -> Markup {
         "{} of {} done",
         &[&visit.count(run.done_count), &visit.count(total(run))],
     );
-    match run.failed_count {
-        0 => text(done),
-        failed => join([
-            text(done),
-            badge(Tone::Bad, visit.fill("{} failed", &[&visit.count(failed)])),
-        ]),
-    }
+    let failed = match run.failed_count {
+        0 => nothing(),
+        count => badge(Tone::Bad, visit.fill("{} failed", &[&visit.count(count)])),
+    };
+    let deleted = match run.deleted_count {
+        0 => nothing(),
+        count => badge(Tone::Neutral, visit.fill("{} deleted", &[&visit.count(count)])),
+    };
+    join([text(done), failed, deleted])
 }
 
 #[cfg(test)]

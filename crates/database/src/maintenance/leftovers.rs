@@ -1,0 +1,110 @@
+//! Drops the copies of indexes that an interrupted concurrent reindex has left.
+//!
+//! A drop waits for every open transaction on the table, and a restore or a move may be waiting for the cleanup. So a
+//! copy first gets a comment, which waits for no reader or writer. Any later reindex drops the copies with that comment.
+
+use std::time::Duration;
+
+use sqlx::PgConnection;
+use tokio::time::Instant;
+
+use super::statement::Statements;
+use super::{Maintenance, ends_session};
+use crate::error::Error;
+use crate::identifiers::literal;
+use crate::schema::lock_retry::LockLimits;
+
+/// Also in `schema/objects.sql`, so that such a copy is not drift.
+const MARK: &str = "reeve: left by an interrupted reindex";
+/// How long a cleanup waits for transactions.
+const CLEANUP_WAIT: Duration = Duration::from_secs(2);
+/// What each statement may still wait after that.
+const WAIT_MIN: Duration = Duration::from_millis(100);
+
+const INVALID: &str = "SELECT indexrelid::bigint FROM pg_catalog.pg_index WHERE NOT indisvalid";
+/// The indexes with the name of a reindex's new or old copy that have the comment `$2`, or have become invalid and are
+/// not among `$1`. A `TRUNCATE` can make a copy valid.
+const LEFTOVERS: &str = "SELECT pg_catalog.format('%I.%I', n.nspname, c.relname), i.indrelid::bigint \
+    FROM pg_catalog.pg_index i \
+    JOIN pg_catalog.pg_class c ON c.oid = i.indexrelid JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace \
+    WHERE c.relname ~ '_cc(new|old)[0-9]*$' AND n.nspname <> 'pg_toast' AND pg_catalog.pg_has_role(c.relowner, 'USAGE') \
+        AND (pg_catalog.obj_description(c.oid, 'pg_class') = $2 OR NOT i.indisvalid AND c.oid::bigint <> ALL ($1)) \
+    ORDER BY 1";
+
+/// A copy that a cleanup could not drop.
+pub(super) struct Left {
+    pub name: String,
+    /// Names it, the cause, and the statement that drops it.
+    pub warning: String,
+}
+
+/// The OIDs of the database's invalid indexes.
+pub async fn invalid_indexes(session: &mut PgConnection) -> Result<Vec<u32>, Error> {
+    let oids: Vec<i64> = sqlx::query_scalar(INVALID).fetch_all(session).await?;
+    Ok(oids.into_iter().map(|oid| oid as u32).collect())
+}
+
+impl Maintenance<'_> {
+    /// Drops the copies that it can drop within seconds, and returns the others.
+    pub(super) async fn clean_up(&self, statements: &mut Statements<'_>) -> Result<Vec<Left>, Error> {
+        let limits = LockLimits {
+            retry_for: Duration::ZERO,
+            ..self.limits()
+        };
+        let deadline = Instant::now() + CLEANUP_WAIT;
+        let mut left = Vec::new();
+        for (name, _) in self.leftovers(statements.session).await? {
+            let mark = format!("COMMENT ON INDEX {name} IS {}", literal(MARK));
+            let is_marked = match statements.run(&mark, &name, WAIT_MIN, limits).await {
+                Err(error) if ends_session(&error) => return Err(error),
+                result => result.is_ok(),
+            };
+            let wait = deadline.saturating_duration_since(Instant::now()).max(WAIT_MIN);
+            let error = match statements.run(&drop_statement(&name), &name, wait, limits).await {
+                Ok(()) => continue,
+                Err(error) if ends_session(&error) => return Err(error),
+                Err(error) => error,
+            };
+            let why = match &statements.blocker {
+                Some(blocker) => format!("{blocker} was in the way"),
+                None => error.to_string(),
+            };
+            let how = if is_marked { "reindex again, or run" } else { "run" };
+            let warning = format!(
+                "an invalid copy of an index was left, because {why}; to drop it, {how} `{}`",
+                drop_statement(&name)
+            );
+            left.push(Left { name, warning });
+        }
+        Ok(left)
+    }
+
+    /// Drops the copies on one table before another attempt, so that they do not pile up. It waits as long as a reindex.
+    pub(super) async fn drop_copies_on(
+        &self,
+        statements: &mut Statements<'_>,
+        table: i64,
+        wait: Duration,
+    ) -> Result<(), Error> {
+        let leftovers = self.leftovers(statements.session).await?;
+        for (name, _) in leftovers.iter().filter(|(_, on)| *on == table) {
+            statements
+                .run(&drop_statement(name), name, wait, self.limits())
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Each with the OID of its table.
+    async fn leftovers(&self, session: &mut PgConnection) -> Result<Vec<(String, i64)>, Error> {
+        let before = self.job.invalid_before.as_ref();
+        let before: Option<Vec<i64>> =
+            before.map(|before| before.oids.iter().copied().map(i64::from).collect());
+        let query = sqlx::query_as(LEFTOVERS).bind(before).bind(MARK);
+        Ok(query.fetch_all(session).await?)
+    }
+}
+
+fn drop_statement(index: &str) -> String {
+    format!("DROP INDEX CONCURRENTLY IF EXISTS {index}")
+}

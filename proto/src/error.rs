@@ -74,6 +74,7 @@ pub fn code(reason: Reason) -> Code {
         | Reason::NotCaughtUp
         | Reason::NodeStopping
         | Reason::Sealed
+        | Reason::AgentUnavailable
         | Reason::ArchiveIncomplete => Code::Unavailable,
         Reason::ApprovalRequired => Code::PermissionDenied,
         Reason::NotOffered => Code::Unimplemented,

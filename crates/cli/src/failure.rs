@@ -305,6 +305,9 @@ pub fn fix_of(reason: ErrorReason) -> &'static str {
         R::LastAdmin => "enroll another admin first",
         R::SignInRequired => "run `reeve login`",
         R::SignInFailed => "run `reeve login` again, or ask an admin",
+        R::AgentUnavailable => {
+            "`reeve tenant activity` shows whether the session is still there, once its agent answers"
+        }
         R::SsoUnavailable => "try again later, or use an enrolled certificate",
         R::SessionNotFound => "`reeve session ls` shows the open sessions",
         R::QuorumAtRisk => "run `reeve cluster check`; restore the other nodes, or add a node first",

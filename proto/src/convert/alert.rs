@@ -29,11 +29,19 @@ pub fn alert(state: &State, from: &Alert) -> v1::Alert {
         told: was_delivered(state.alerts_told, from),
         mod_revision: from.modified.0,
         message: from.message(&names),
+        tenants: names.all.iter().map(tenant).collect(),
         tenant_id: names.tenant.map(|id| id.to_string()).unwrap_or_default(),
         tenant_slug: names.slug.map(|slug| slug.to_string()).unwrap_or_default(),
         group: names.group.map(|name| name.to_string()).unwrap_or_default(),
         runbook: format!("docs/runbooks/{}.md", from.kind.name()),
         count: from.count,
+    }
+}
+
+fn tenant(from: &alert::NamedTenant) -> v1::AlertTenant {
+    v1::AlertTenant {
+        id: from.id.to_string(),
+        slug: from.slug.as_ref().map(ToString::to_string).unwrap_or_default(),
     }
 }
 

@@ -69,6 +69,12 @@ const CALLER: &[(R, &str)] = &[
          has a role, or the person was revoked.",
     ),
     (
+        R::AgentUnavailable,
+        "An agent or its PostgreSQL did not answer a request to cancel a statement or end a session. The \
+         request may still have been carried out. Before you repeat it, check with `reeve tenant activity` \
+         that the session is still there. `reeve tenant status` shows whether the agent is connected.",
+    ),
+    (
         R::SsoUnavailable,
         "The node cannot reach the identity provider, or the provider does not work as `[sso]` describes \
          it. The node's log has the details. Open sessions, API tokens and enrolled certificates keep \

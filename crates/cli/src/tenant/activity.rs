@@ -58,7 +58,16 @@ pub async fn run(args: Activity, session: &Session) -> Result<(), Failure> {
         let is_named =
             |one: &&v1::MemberActivity| signalled.member.is_empty() || one.member == signalled.member;
         let has_session = |one: &&v1::MemberActivity| one.sessions.iter().any(|listed| listed.pid == pid);
-        let Some(member) = members.iter().find(is_named).filter(has_session) else {
+        let member = members.iter().find(is_named);
+        if let Some(failed) = member.filter(|member| !member.error.is_empty()) {
+            let why = format!("{}: {}", failed.member, failed.error);
+            return Err(Failure::new(
+                Exit::Unavailable,
+                format!("session {pid} was not checked"),
+                why,
+            ));
+        }
+        let Some(member) = member.filter(has_session) else {
             let why = format!("it is not among the sessions of {} on that member", args.tenant);
             return Err(Failure::new(Exit::NotFound, format!("no session {pid}"), why));
         };

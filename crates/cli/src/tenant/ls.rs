@@ -135,7 +135,16 @@ pub async fn run(mut args: Ls, session: &Session) -> Result<(), Failure> {
         ..Default::default()
     };
     let limit = args.limit.map_or(usize::MAX, |limit| limit as usize);
+    let group = request.group.clone();
     let listed = fetch(session, request, limit).await?;
+    if listed.tenants.is_empty() && !group.is_empty() {
+        let found = crate::group::get(&group, session).await;
+        if found.is_err_and(|failure| failure.reason == Some(v1::ErrorReason::GroupNotFound)) {
+            session.say(&format!(
+                "warning: there is no group {group}; `reeve group ls` lists the groups"
+            ));
+        }
+    }
     if !listed.next_page_token.is_empty() {
         session.say("there are more tenants; a higher --limit lists them");
     }

@@ -82,6 +82,7 @@ pub fn test(state: &mut State, at: Stamp, order: TestAlert) -> Result<(Change, A
         state,
         at,
         RaisedAlert {
+            tenants: Vec::new(),
             kind: Kind::Test,
             subject: TEST_SUBJECT.to_owned(),
             count: 1,

@@ -6,6 +6,7 @@ use super::{Alert, Kind};
 use crate::backup::deleted;
 use crate::health::Cause;
 use crate::ids::{FindingId, TenantId};
+use crate::isolation::Rule;
 use crate::state::State;
 use crate::values::{Name, Slug};
 
@@ -13,6 +14,8 @@ use crate::values::{Name, Slug};
 pub(crate) const FIRST: &str = ", the first: ";
 /// The subject of `AuditLogGap` when checkpoints are missing from a store.
 pub const STORED_CHECKPOINTS: &str = "audit-checkpoints";
+/// How many tenants a message names after the first.
+const OTHERS_MAX: usize = 3;
 
 /// The tenant and the group that an alert is about.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -23,6 +26,45 @@ pub struct Names {
     pub slug: Option<Slug>,
     /// The group that the subject is, or is a member of.
     pub group: Option<Name>,
+    /// Each tenant that it lists, once, beginning with `tenant`.
+    pub all: Vec<NamedTenant>,
+}
+
+/// One of an alert's tenants.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NamedTenant {
+    pub id: TenantId,
+    pub slug: Option<Slug>,
+}
+
+impl Names {
+    /// Makes messages name tenants only by their ids.
+    pub fn remove_slugs(&mut self) {
+        self.slug = None;
+        self.all.iter_mut().for_each(|tenant| tenant.slug = None);
+    }
+
+    /// Makes sure that a message names this tenant, if the alert lists it.
+    pub fn prefer(&mut self, tenant: &TenantId) {
+        self.all.sort_by_key(|one| one.id != *tenant);
+    }
+
+    /// Such as ", including bach-mai, viet-duc". Empty if only the first tenant is known.
+    fn others(&self) -> String {
+        let others = self
+            .all
+            .iter()
+            .filter(|one| Some(&one.id) != self.tenant.as_ref());
+        let names: Vec<&str> = others
+            .map(|one| one.slug.as_ref().map_or(one.id.as_str(), Slug::as_str))
+            .take(OTHERS_MAX)
+            .collect();
+        match names.len() {
+            0 => String::new(),
+            1 => format!(", including tenant {}", names[0]),
+            _ => format!(", including tenants {}", names.join(", ")),
+        }
+    }
 }
 
 /// What an alert's subject names. A group, a member and a channel may have the same name.
@@ -112,11 +154,29 @@ impl Alert {
             Subject::Member => subject.and_then(|name| state.group_of_agent(&name)),
             _ => None,
         };
-        let slug = tenant.as_ref().and_then(|id| deleted::slug_of(state, id).ok());
+        let slug_of = |id: &TenantId| deleted::slug_of(state, id).ok().cloned();
+        let mut all: Vec<NamedTenant> = Vec::new();
+        for id in tenant.iter().chain(&self.tenants) {
+            if all.iter().all(|known| known.id != *id) {
+                let (id, slug) = (id.clone(), slug_of(id));
+                all.push(NamedTenant { id, slug });
+            }
+        }
         Names {
-            slug: slug.cloned(),
+            slug: tenant.as_ref().and_then(slug_of),
+            all,
             tenant,
             group: group.map(|group| group.name.clone()),
+        }
+    }
+
+    /// Whether it affects only the tenants in `names`. Otherwise it may affect every tenant of its group or channel.
+    pub fn lists_all_tenants(&self, names: &Names) -> bool {
+        match self.count {
+            // One database's age stops the whole server.
+            _ if self.kind == Kind::TransactionIdsEnding => false,
+            0 | 1 => names.tenant.is_some(),
+            count => self.tenants.len() == count as usize,
         }
     }
 
@@ -131,7 +191,7 @@ impl Alert {
         };
         let more = match self.count {
             0 | 1 => String::new(),
-            count => format!(" (and {} more)", count - 1),
+            count => format!(" (and {} more{})", count - 1, names.others()),
         };
         sentence(&format!("{problem}{cause}{more}"))
     }
@@ -176,8 +236,8 @@ impl Alert {
             Kind::NoSafeStandby => (format!("{place} cannot fail over automatically if it loses its primary"), ""),
             Kind::RestartPending => (format!("PostgreSQL of {place} was updated and needs a restart {rest}"), ""),
             Kind::TenantsNotReady => (format!("services cannot connect to {}", tenant?), explain(rest)),
-            Kind::IsolationFindingCritical => (format!("the isolation{of_tenant} is broken on {place}"), rest),
-            Kind::IsolationFindingWarning => (format!("the isolation{of_tenant} is weakened on {place}"), rest),
+            Kind::IsolationFindingCritical => (format!("the isolation{of_tenant} is broken on {place}{}", finding(rest)), ""),
+            Kind::IsolationFindingWarning => (format!("the isolation{of_tenant} is weakened on {place}{}", finding(rest)), ""),
             Kind::IsolationAuditStale => (format!("the isolation check on {place} has not completed recently"), ""),
             Kind::TransactionIdsEnding => (
                 format!("{place} will soon refuse writes, because {} has unfrozen rows that are {rest}", tenant?),
@@ -233,29 +293,18 @@ impl Alert {
         }
     }
 
-    /// A detail about a tenant begins with `TENANT` or `OBJECT of TENANT`. An id further on is part of an error or of
-    /// an object's name, and may be another tenant's.
     fn item(&self) -> Item<'_> {
-        let whole = self.first_item();
-        let (object, text) = match whole.split_once(" of ") {
-            Some((object, text)) if !object.contains([' ', ':']) => (object, text),
-            _ => ("", whole),
-        };
-        let (id, rest) = text.split_once(' ').unwrap_or((text, ""));
-        match TenantId::parse(id.trim_end_matches(':')) {
+        match self.kind {
             // A test's detail is an operator's note.
-            Ok(tenant) if self.kind != Kind::Test => Item {
-                object,
-                tenant: Some(tenant),
-                rest,
-            },
-            _ => Item {
-                object: "",
-                tenant: None,
-                rest: whole,
-            },
+            Kind::Test => Item::without_tenant(self.first_item()),
+            _ => Item::parse(self.first_item()),
         }
     }
+}
+
+/// The tenant that one item of a detail is about.
+pub(crate) fn tenant_of(item: &str) -> Option<TenantId> {
+    Item::parse(item).tenant
 }
 
 /// The parts of the first item of a detail.
@@ -264,6 +313,45 @@ struct Item<'a> {
     object: &'a str,
     tenant: Option<TenantId>,
     rest: &'a str,
+}
+
+impl<'a> Item<'a> {
+    /// An item about a tenant begins with `TENANT` or `OBJECT of TENANT`. An id further on is part of an error or of
+    /// an object's name, and may be another tenant's.
+    fn parse(whole: &'a str) -> Item<'a> {
+        let (object, text) = match whole.split_once(" of ") {
+            Some((object, text)) if !object.contains([' ', ':']) => (object, text),
+            _ => ("", whole),
+        };
+        let (id, rest) = text.split_once(' ').unwrap_or((text, ""));
+        match TenantId::parse(id.trim_end_matches(':')) {
+            Ok(tenant) => Item {
+                object,
+                tenant: Some(tenant),
+                rest,
+            },
+            Err(_) => Item::without_tenant(whole),
+        }
+    }
+
+    fn without_tenant(rest: &'a str) -> Item<'a> {
+        Item {
+            object: "",
+            tenant: None,
+            rest,
+        }
+    }
+}
+
+/// Turns `FINDING RULE SUBJECT` into the end of a sentence.
+fn finding(item: &str) -> String {
+    let mut words = item.splitn(3, ' ').skip(1);
+    match (words.next().and_then(Rule::parse), words.next()) {
+        (Some(rule), Some(subject)) => {
+            format!(", because {} (rule {rule} found \"{subject}\")", rule.cause())
+        }
+        _ => String::new(),
+    }
 }
 
 /// Spells out why a tenant is not ready. The stored label is a word or two.

@@ -14,13 +14,13 @@ use serde::{Deserialize, Serialize};
 
 pub use acknowledge::{Acknowledge, AlertAcknowledgement, NOTE_BYTES_MAX, TestAlert, acknowledge, test};
 pub use kind::Kind;
-pub(crate) use message::FIRST;
-pub use message::{Names, STORED_CHECKPOINTS, Subject};
+pub(crate) use message::{FIRST, tenant_of};
+pub use message::{NamedTenant, Names, STORED_CHECKPOINTS, Subject};
 pub(crate) use report::clip;
 pub use report::{MarkDelivered, RaisedAlert, ReportAlerts, mark_delivered, report, undelivered};
 
 use crate::digest;
-use crate::ids::{AlertId, Revision, Stamp};
+use crate::ids::{AlertId, Revision, Stamp, TenantId};
 
 /// Something that somebody should know of, about one subject.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,12 +42,17 @@ pub struct Alert {
     /// When it was last raised or resolved, or became worse: what the webhook is told of.
     pub turned: Revision,
     pub modified: Revision,
+    /// See [`RaisedAlert::tenants`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tenants: Vec<TenantId>,
 }
 
 /// Alerts that may be open at once; the pilot tells the worst of them first.
 pub const OPEN_MAX: usize = 2_000;
 /// Resolved ones that stay in State; the audit log keeps all.
 pub const RESOLVED_MAX: usize = 500;
+/// The most tenants that one alert lists.
+pub const TENANTS_MAX: usize = 50;
 /// The longest detail, in bytes.
 pub const DETAIL_BYTES_MAX: usize = 240;
 

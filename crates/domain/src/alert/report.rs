@@ -2,9 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Alert, DETAIL_BYTES_MAX, Kind, OPEN_MAX, RESOLVED_MAX, id};
+use super::{Alert, DETAIL_BYTES_MAX, Kind, OPEN_MAX, RESOLVED_MAX, TENANTS_MAX, id};
 use crate::audit;
-use crate::ids::{AlertId, Revision, Stamp};
+use crate::ids::{AlertId, Revision, Stamp, TenantId};
 use crate::refusal::Refusal;
 use crate::state::{Change, State};
 
@@ -17,12 +17,27 @@ pub struct RaisedAlert {
     /// How many things of the kind it stands for.
     pub count: u32,
     pub detail: String,
+    /// If it stands for several things: the tenant of each, the most severe first. There are fewer than `count` if some
+    /// are about a whole server, beyond [`TENANTS_MAX`], and before cluster version 11.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tenants: Vec<TenantId>,
 }
 
 impl RaisedAlert {
     /// The id that it has whenever it is the case.
     pub fn id(&self) -> AlertId {
         id(self.kind, &self.subject)
+    }
+
+    /// Counts one more thing, which is about this tenant.
+    pub fn add(&mut self, tenant: &TenantId) {
+        if self.count == 1 {
+            self.tenants.extend(super::tenant_of(&self.detail));
+        }
+        if self.count > 0 && self.tenants.len() < TENANTS_MAX {
+            self.tenants.push(tenant.clone());
+        }
+        self.count += 1;
     }
 }
 
@@ -85,13 +100,17 @@ pub fn report(state: &mut State, at: Stamp, order: ReportAlerts) -> Result<Chang
 }
 
 /// Writes down that something is wrong; false when that is known.
-pub(super) fn raise(state: &mut State, at: Stamp, raised: RaisedAlert) -> bool {
+pub(super) fn raise(state: &mut State, at: Stamp, mut raised: RaisedAlert) -> bool {
+    raised.tenants.truncate(TENANTS_MAX);
     let id = raised.id();
     let detail = clip(&raised.detail).to_owned();
     let modified = state.revision.next();
     let before = state.alerts.get(&id);
     let alert = match before {
-        Some(open) if open.is_open() && (&open.detail, open.count) == (&detail, raised.count) => {
+        Some(open)
+            if open.is_open()
+                && (&open.detail, open.count, &open.tenants) == (&detail, raised.count, &raised.tenants) =>
+        {
             return false;
         }
         Some(open) if open.is_open() => {
@@ -101,6 +120,7 @@ pub(super) fn raise(state: &mut State, at: Stamp, raised: RaisedAlert) -> bool {
             Alert {
                 detail,
                 count: raised.count,
+                tenants: raised.tenants,
                 modified,
                 turned: if is_worse { modified } else { open.turned },
                 acknowledged: open.acknowledged.clone().filter(|_| !is_worse),
@@ -113,6 +133,7 @@ pub(super) fn raise(state: &mut State, at: Stamp, raised: RaisedAlert) -> bool {
             subject: raised.subject,
             detail,
             count: raised.count,
+            tenants: raised.tenants,
             raised: at,
             resolved: None,
             acknowledged: None,

@@ -296,12 +296,14 @@ fn detail_of(seen: &Observed) -> String {
 
 /// Adds the alerts about streams to an evaluation: one of each kind for a group.
 pub fn alerts(evaluation: &mut AlertEvaluation, state: &State, observations: &Observations, now: Stamp) {
-    let mut details: BTreeMap<(Kind, &Name), Vec<String>> = BTreeMap::new();
+    let mut details: BTreeMap<(Kind, &Name), Vec<(bool, String)>> = BTreeMap::new();
     for view in views(state, None) {
         let (status, group) = (view.status(observations, now), &view.group.name);
         let mut add = |kind: Kind, what: &str| {
             let detail = format!("{} of {} is {what}", view.stream.id, view.tenant.id);
-            details.entry((kind, group)).or_default().push(detail);
+            let all = details.entry((kind, group)).or_default();
+            // A stream that only waits is the least severe.
+            all.push((status.is_waiting(), detail));
         };
         if view.is_down(&status) {
             // An alert's text is stored, so it leaves out the blocker, which changes.
@@ -322,7 +324,9 @@ pub fn alerts(evaluation: &mut AlertEvaluation, state: &State, observations: &Ob
             _ => {}
         }
     }
-    for ((kind, group), details) in details {
+    for ((kind, group), mut details) in details {
+        details.sort_by_key(|(is_waiting, _)| *is_waiting);
+        let details: Vec<String> = details.into_iter().map(|(_, detail)| detail).collect();
         evaluation.say_all(kind, group.as_str(), &details);
     }
 }

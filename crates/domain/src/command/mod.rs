@@ -508,7 +508,7 @@ impl Command {
                 }),
 
             Command::ReportAlerts(order) => {
-                let since = order.raised.iter().map(|alert| alert.kind.since()).max().unwrap_or(OLDEST);
+                let since = order.raised.iter().map(|alert| if alert.tenants.is_empty() { alert.kind.since() } else { RELEASE_0_3 }).max().unwrap_or(OLDEST);
                 Description::new(since, "alert.report", Requirement::Pilot, Effect::Plain).detail(move || order.summary())
             }
             Command::NoteTold(order) =>

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::writes::{self, Growth};
 use crate::backup;
 use crate::credential;
 use crate::group::features::{self, Feature};
@@ -52,6 +53,9 @@ pub struct DatabaseMeasurements {
     /// When the primary's last integrity check of it began. Unset: never, or that check is overdue or has failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub integrity_checked: Option<Stamp>,
+    /// Only for a tenant that has or had a quota, and only from cluster version 11 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub growth: Option<Growth>,
     /// How long coming in took.
     pub tried_ms: Option<u64>,
     pub connections: u32,
@@ -109,9 +113,11 @@ pub fn conditions(
         schema(state, tenant),
         operation(state, tenant),
         load(tenant, fresh),
-        upkeep(fresh),
+        writes::wraparound(state, tenant)
+            .map_or_else(|| upkeep(fresh), |why| condition("upkeep", Grade::Bad, why)),
         intact(state, tenant, fresh, now),
         backups(state, tenant, now),
+        storage(state, tenant, fresh, now),
     ]
 }
 
@@ -165,6 +171,11 @@ fn backups(state: &State, tenant: &Tenant, now: Stamp) -> Condition {
     condition("backup", grade, text)
 }
 
+fn storage(state: &State, tenant: &Tenant, stats: Option<&DatabaseMeasurements>, now: Stamp) -> Condition {
+    let (grade, text) = writes::storage(state, tenant, stats.and_then(|stats| stats.growth), now);
+    condition("storage", grade, text)
+}
+
 fn condition(name: &'static str, grade: Grade, message: impl Into<String>) -> Condition {
     Condition {
         name,
@@ -186,6 +197,9 @@ fn serving(state: &State, tenant: &Tenant) -> Condition {
             format!("clients are sent to group {}, which is silent", resolution.group),
         ),
         Status::Active if resolution.serves() => {
+            if let Some((grade, why)) = writes::obstacle(state, tenant) {
+                return tell(grade, why);
+            }
             let message = format!(
                 "group {}, epoch {}, placement {}",
                 resolution.group, resolution.epoch, resolution.number

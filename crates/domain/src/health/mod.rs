@@ -2,6 +2,7 @@
 
 pub mod check_schedule;
 mod conditions;
+mod writes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 pub use conditions::{AgeLimits, Condition, DatabaseMeasurements, Grade, conditions, recent, worst};
 pub(crate) use conditions::{MEASURED_MS, XID_BAD, XID_WARNING};
+pub use writes::Growth;
 
 use crate::ids::{Epoch, Stamp, TenantId};
 use crate::refusal::Refusal;

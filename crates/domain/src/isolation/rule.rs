@@ -110,6 +110,29 @@ impl Rule {
         }
     }
 
+    /// What a finding of this rule means, as the end of a sentence.
+    pub fn cause(self) -> &'static str {
+        match self {
+            Rule::Grant => "a database or a catalog has a wrong privilege or owner",
+            Rule::Membership => "a role has a membership that it must not have",
+            Rule::Attribute => "a role has an attribute that it must not have",
+            Rule::Reference => "an object names another tenant's role",
+            Rule::Unknown => "the server has a role, a database or a rule that Reeve does not know",
+            Rule::Session => "a session is connected where it must not be",
+            Rule::Clear => "a session is connected without TLS",
+            Rule::Hba => "a configuration file was edited or admits too much",
+            Rule::RoleSetting => "a setting was made outside Reeve",
+            Rule::Login => "a login is wrongly enabled, disabled or protected",
+            Rule::Password => "a login has a password that the registry did not issue",
+            Rule::Setting => "a protected setting was changed",
+            Rule::Object => "an object or a privilege could reach outside its database",
+            Rule::ForeignDatabase => "tenants can connect to a database that Reeve did not create",
+            Rule::OpenServer => "the server accepts connections without TLS or without a password",
+            Rule::Leak => "a probe succeeded where it must be refused",
+            Rule::Unproved => "three probes in a row were inconclusive",
+        }
+    }
+
     /// The rule of a code.
     pub fn parse(code: &str) -> Option<Rule> {
         Rule::ALL.into_iter().find(|rule| rule.code() == code)

@@ -18,6 +18,7 @@ use crate::state::State;
 use crate::stored_text;
 use crate::tenant::counts::TenantCounts;
 use crate::values::Name;
+use crate::version::RELEASE_0_3;
 
 /// An agent that is not heard for so long is worth waking somebody. It is counted by this leader's looks alone: of what was
 /// before, and of an agent that has just come, it knows nothing.
@@ -149,13 +150,28 @@ impl AlertEvaluation {
         self.say_all(kind, subject, &[detail]);
     }
 
-    /// All of these at once: how many, and which is the first.
+    /// Raises one alert for all of these. The caller puts the most severe first, since only its detail is kept.
     pub(crate) fn say_all(&mut self, kind: Kind, subject: &str, details: &[String]) {
+        let tenants = details.iter().filter_map(|detail| alert::tenant_of(detail));
+        self.say_of_tenants(kind, subject, details, tenants);
+    }
+
+    fn say_of_tenants(
+        &mut self,
+        kind: Kind,
+        subject: &str,
+        details: &[String],
+        tenants: impl Iterator<Item = TenantId>,
+    ) {
         let first = details.first().map_or("", String::as_str);
         let raised = RaisedAlert {
             kind,
             subject: subject.to_owned(),
             count: details.len() as u32,
+            tenants: match details.len() {
+                1 => Vec::new(),
+                _ => tenants.take(alert::TENANTS_MAX).collect(),
+            },
             detail: match details.len() {
                 1 => first.to_owned(),
                 all => format!("{all}{}{first}", alert::FIRST),
@@ -309,7 +325,8 @@ fn is_dismissed(state: &State, group: &Group, agent: &Name) -> bool {
 }
 
 fn findings(evaluation: &mut AlertEvaluation, state: &State) {
-    let mut open: BTreeMap<(&Name, Severity), Vec<String>> = BTreeMap::new();
+    type DetailsAndTenants = (Vec<String>, Vec<TenantId>);
+    let mut open: BTreeMap<(&Name, Severity), DetailsAndTenants> = BTreeMap::new();
     for finding in state.findings.values().filter(|finding| finding.is_open()) {
         let detail = format!(
             "{} {} {}",
@@ -317,16 +334,16 @@ fn findings(evaluation: &mut AlertEvaluation, state: &State) {
             finding.rule,
             stored_text::finding_subject(&finding.subject)
         );
-        open.entry((&finding.agent, finding.rule.severity()))
-            .or_default()
-            .push(detail);
+        let (details, tenants) = open.entry((&finding.agent, finding.rule.severity())).or_default();
+        details.push(detail);
+        tenants.extend(finding.tenant.clone());
     }
-    for ((agent, severity), detail) in open {
+    for ((agent, severity), (details, tenants)) in open {
         let kind = match severity {
             Severity::Critical => Kind::IsolationFindingCritical,
             Severity::Warning => Kind::IsolationFindingWarning,
         };
-        evaluation.say_all(kind, agent.as_str(), &detail);
+        evaluation.say_of_tenants(kind, agent.as_str(), &details, tenants.into_iter());
     }
 }
 
@@ -439,6 +456,7 @@ pub fn delta(
         .wrong_since
         .retain(|id, _| evaluation.wrong.contains_key(id));
     let open = |id: &AlertId| state.alerts.get(id).filter(|alert| alert.is_open());
+    let lists_tenants = state.cluster.version >= RELEASE_0_3;
     let mut raised: Vec<(&AlertId, &RaisedAlert)> = Vec::new();
     for (id, wrong) in &evaluation.wrong {
         let since = *memory.wrong_since.entry(id.clone()).or_insert(now);
@@ -461,7 +479,11 @@ pub fn delta(
         };
         let is_news = match open(id) {
             None => now.millis_since(since) >= delay,
-            Some(known) => known.detail != alert::clip(&wrong.detail) && memory.may_retell(id, now),
+            Some(known) => {
+                let has_other_tenants = lists_tenants && known.tenants != wrong.tenants;
+                (known.detail != alert::clip(&wrong.detail) || has_other_tenants)
+                    && memory.may_retell(id, now)
+            }
         };
         if is_news {
             raised.push((id, wrong));
@@ -503,10 +525,13 @@ pub fn delta(
     }
     let is_reported = |id: &AlertId| evaluation.wrong.contains_key(id) || open(id).is_some();
     memory.last_reported.retain(|id, _| is_reported(id));
-    let order = ReportAlerts {
+    let mut order = ReportAlerts {
         raised: raised.into_iter().map(|(_, raised)| raised.clone()).collect(),
         resolved,
     };
+    if !lists_tenants {
+        order.raised.iter_mut().for_each(|raised| raised.tenants.clear());
+    }
     (!order.raised.is_empty() || !order.resolved.is_empty()).then_some(order)
 }
 

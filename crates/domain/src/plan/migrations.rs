@@ -203,7 +203,13 @@ pub(super) fn alerts(state: &State, now: Stamp) -> BTreeMap<(AlertKind, &Name), 
             let causes = alerts
                 .entry((AlertKind::SchemaDrift, &tenant.schema.channel))
                 .or_default();
-            causes.push(format!("{id}: {why}"));
+            // A half-applied file is worse than drift, so it comes first.
+            let position = if schema.half_applied.is_some() {
+                0
+            } else {
+                causes.len()
+            };
+            causes.insert(position, format!("{id}: {why}"));
         }
     }
     alerts

@@ -2,6 +2,7 @@
 //!
 //! Details hold no exact figures, since each change of a detail is written to the log.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use super::disk::{Disk, Level, Purpose};
@@ -86,14 +87,19 @@ fn sessions(evaluation: &mut AlertEvaluation, state: &State, group: &Group, memb
         let limit = report.connection_limit;
         crowded.push(format!("the server uses 90 % or more of {limit} connections"));
     }
-    for (tenant, load) in hosted(state, group, report) {
+    let mut all: Vec<_> = hosted(state, group, report).collect();
+    // Those that have no connection left come first.
+    all.sort_by_key(|(tenant, load)| load.connections < tenant.connections_max);
+    for (tenant, load) in &all {
         let (id, limit) = (&tenant.id, tenant.connections_max);
         if is_near_limit(load.connections, limit) {
             crowded.push(format!("{id} uses 90 % or more of {limit} connections"));
         }
-        if load.oldest_transaction_s >= LONG_TRANSACTION_S {
-            long.push(format!("{id} has a transaction that is over 30 minutes old"));
-        }
+    }
+    all.retain(|(_, load)| load.oldest_transaction_s >= LONG_TRANSACTION_S);
+    all.sort_by_key(|(_, load)| Reverse(load.oldest_transaction_s));
+    for (Tenant { id, .. }, _) in all {
+        long.push(format!("{id} has a transaction that is over 30 minutes old"));
     }
     raise(evaluation, Kind::ConnectionsNearLimit, member, &crowded);
     raise(evaluation, Kind::LongTransaction, member, &long);
@@ -105,10 +111,11 @@ fn quotas(evaluation: &mut AlertEvaluation, state: &State, group: &Group, report
         return unknown(evaluation, kinds, subject);
     };
     let (mut near, mut reached) = (Vec::new(), Vec::new());
-    for (tenant, load) in hosted(state, group, report) {
-        let (id, Some(quota)) = (&tenant.id, limits::quota_of(state, &tenant.id)) else {
-            continue;
-        };
+    let mut all: Vec<_> = hosted(state, group, report)
+        .filter_map(|(tenant, load)| Some((&tenant.id, limits::quota_of(state, &tenant.id)?, load)))
+        .collect();
+    all.sort_by_key(|(_, quota, _)| !quota.blocks_growth);
+    for (id, quota, load) in all {
         match load.size_bytes {
             None => unknown(evaluation, kinds, subject),
             Some(size) if quota.is_reached(size) => {

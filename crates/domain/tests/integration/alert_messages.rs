@@ -14,6 +14,7 @@ fn alert(kind: Kind, subject: &str, count: u32, detail: &str) -> Alert {
         subject: subject.to_owned(),
         detail: detail.replace("{t}", TenantId::from_random(1).as_str()),
         count,
+        tenants: Vec::new(),
         raised: Stamp(0),
         resolved: None,
         acknowledged: None,
@@ -100,8 +101,38 @@ fn a_finding_names_its_own_tenant_and_not_the_one_in_its_text() {
     let names = alert.names(&world.state);
     assert_eq!(names.group, Some(name("vn-1")));
     let message = alert.message(&names);
-    assert!(
-        message.starts_with("The isolation of tenant bach-mai is broken on member vn-1"),
-        "{message}"
+    let expected = format!(
+        "The isolation of tenant bach-mai is broken on member vn-1 of group vn-1, because a database or a catalog \
+         has a wrong privilege or owner (rule F1 found \"{}\").",
+        finding.subject
     );
+    assert_eq!(message, expected);
+}
+
+#[test]
+fn an_alert_of_several_tenants_names_them_and_knows_whether_that_is_all() {
+    let state = TestCluster::hospital().state;
+    let mut both = alert(
+        Kind::QuotaReached,
+        "vn-1",
+        2,
+        "2, the first: {t} has reached its quota",
+    );
+    assert!(
+        !both.lists_all_tenants(&both.names(&state)),
+        "raised by release 0.2"
+    );
+    both.tenants = [1, 2].map(TenantId::from_random).to_vec();
+    let mut names = both.names(&state);
+    assert!(both.lists_all_tenants(&names));
+    assert_eq!(
+        both.message(&names),
+        "Tenant cho-ray has reached its quota (and 1 more, including tenant bach-mai)."
+    );
+    names.remove_slugs();
+    assert!(!both.message(&names).contains("bach-mai"));
+    both.count = 3;
+    assert!(!both.lists_all_tenants(&names));
+    let ending = alert(Kind::TransactionIdsEnding, "vn-1", 1, "{t}: over 1500 million");
+    assert!(!ending.lists_all_tenants(&ending.names(&state)));
 }

@@ -116,6 +116,7 @@ fn acknowledge(world: &mut TestCluster, alert: &AlertId, note: &str, undo: bool)
 
 fn raised(serial: usize, kind: Kind) -> RaisedAlert {
     RaisedAlert {
+        tenants: Vec::new(),
         kind,
         subject: format!("g-{serial}"),
         count: 1,
@@ -467,6 +468,7 @@ fn what_becomes_worse_is_told_again_and_nobody_looks_after_it_yet() {
     let mut world = TestCluster::hospital();
     let say = |world: &mut TestCluster, kind: Kind, count: u32, detail: &str| {
         let raised = RaisedAlert {
+            tenants: Vec::new(),
             count,
             detail: detail.to_owned(),
             ..raised(1, kind)

@@ -267,6 +267,7 @@ fn the_audit_log_passes_once_it_is_stored_signed_and_locked() {
         Actor::Pilot,
         Command::ReportAlerts(alert::ReportAlerts {
             raised: vec![alert::RaisedAlert {
+                tenants: Vec::new(),
                 kind: alert::Kind::AuditLogGap,
                 subject: "vn-1".into(),
                 count: 1,

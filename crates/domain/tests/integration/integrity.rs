@@ -250,6 +250,7 @@ fn a_damaged_tenants_backups_and_replaced_databases_are_kept() {
 fn damage_and_its_alerts_need_the_cluster_version_of_their_release() {
     let alert = |kind| {
         let raised = RaisedAlert {
+            tenants: Vec::new(),
             kind,
             subject: "vn-1".to_owned(),
             count: 1,

@@ -5,7 +5,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use reeve_domain::health::DatabaseMeasurements;
+use reeve_domain::health::{DatabaseMeasurements, Growth};
+use reeve_domain::usage::Load;
 use reeve_domain::{Stamp, TenantId};
 use serde::{Deserialize, Serialize};
 
@@ -101,6 +102,7 @@ impl DatabaseStatsTracker {
             for one in measured {
                 let stats = DatabaseMeasurements {
                     at: now,
+                    growth: own.stats.get(&one.tenant).and_then(|known| known.growth),
                     tried: one.tried_ago_ms.map(at),
                     audited: one.audited_ago_ms.map(at),
                     integrity_checked: own
@@ -120,6 +122,22 @@ impl DatabaseStatsTracker {
             for (tenant, checked) in checked {
                 if let Some(known) = own.stats.get_mut(tenant) {
                     known.integrity_checked = checked;
+                }
+            }
+        });
+    }
+
+    /// Adds what a primary has reported for its tenants' quotas.
+    pub fn note_growth<'a>(&self, loads: impl Iterator<Item = (&'a TenantId, &'a Load)>) {
+        let at = wall();
+        self.this_term(|own| {
+            for (tenant, load) in loads {
+                if let Some(known) = own.stats.get_mut(tenant) {
+                    known.growth = Some(Growth {
+                        at,
+                        size_bytes: load.size_bytes,
+                        is_blocked: load.growth_blocked,
+                    });
                 }
             }
         });

@@ -13,12 +13,14 @@ pub(super) fn alerts(found: &mut AlertEvaluation, state: &State, observations: &
         if view.status(observations, now).is_partial() {
             let (stream, tenant) = (&view.stream.id, &view.tenant.id);
             let alert = RaisedAlert {
+                tenants: Vec::new(),
                 kind: Kind::StreamDown,
                 subject: view.group.name.to_string(),
                 count: 0,
                 detail: format!("{stream} of {tenant} leaves out tables; see `reeve cdc ls`"),
             };
-            found.wrong.entry(alert.id()).or_insert(alert).count += 1;
+            let alert = found.wrong.entry(alert.id()).or_insert(alert);
+            alert.add(tenant);
         }
     }
 }

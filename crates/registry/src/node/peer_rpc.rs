@@ -337,6 +337,7 @@ mod tests {
             tried: Some(Stamp(8)),
             audited: None,
             integrity_checked: None,
+            growth: None,
             tried_ms: Some(12),
             connections: 3,
             slow_statements: 1,

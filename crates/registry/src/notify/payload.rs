@@ -56,7 +56,9 @@ pub(super) fn body(state: &State, alert: &Alert, settings: &Alerts) -> Bytes {
         ("subject", alert.subject.clone()),
     ]);
     let mut names = alert.names(state);
-    names.slug = names.slug.filter(|_| settings.tenant_slugs);
+    if !settings.tenant_slugs {
+        names.remove_slugs();
+    }
     let mut annotations = LabelMap::from([
         ("summary", alert.message(&names)),
         ("description", alert.detail.clone()),

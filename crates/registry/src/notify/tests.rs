@@ -25,6 +25,7 @@ fn with(alerts: usize) -> State {
 
 fn raised(serial: usize) -> RaisedAlert {
     RaisedAlert {
+        tenants: Vec::new(),
         kind: Kind::TenantsNotReady,
         subject: format!("vn-{serial}"),
         count: 1,

@@ -92,6 +92,8 @@ fn check_limited_token(state: &State, caller: &Caller, rpc: Rpc) -> Result<(), &
                 | Rpc::OperationListOperations
                 | Rpc::OperationWaitOperation
                 | Rpc::OperationWatchOperation
+                | Rpc::UsageGetActivity
+                | Rpc::UsageGetLoadHistory
         ),
     };
     let why = "this API token is limited to tenants, and the call is about more than those; use a token without that limit";

@@ -16,6 +16,7 @@ mod markdown;
 mod markup;
 mod page;
 mod pages;
+mod sent_forms;
 mod sign_in;
 mod visit;
 
@@ -32,6 +33,7 @@ use tonic::{Code, Status};
 use self::actions::{Change, Reply};
 use self::language::Language;
 use self::page::Page;
+use self::sent_forms::SentForms;
 use self::visit::{Address, Parameters, Visit};
 use crate::Gateway;
 use crate::session::{self, Destination, Notice, SIGN_IN_PAGE, Sessions, SignedIn};
@@ -40,7 +42,11 @@ const FORM_BYTES_MAX: usize = 128 << 10;
 
 /// The console's routes, and the page for unknown paths. Requests must carry a `ConnectInfo<SocketAddr>`.
 pub fn router(gateway: Gateway, sessions: Sessions) -> Router {
-    let console = Console { gateway, sessions };
+    let console = Console {
+        gateway,
+        sessions,
+        sent: SentForms::default(),
+    };
     let handler = |needs: Action, work: Work| {
         let console = console.clone();
         move |request: Request| console.clone().serve(needs, work, request)
@@ -66,6 +72,7 @@ pub fn router(gateway: Gateway, sessions: Sessions) -> Router {
 struct Console {
     gateway: Gateway,
     sessions: Sessions,
+    sent: SentForms,
 }
 
 #[derive(Clone, Copy)]
@@ -86,16 +93,21 @@ impl Console {
             address.target = parameters.iter().map(|(_, value)| value).collect();
         }
         let is_post = parts.method == Method::POST;
+        let mut posted = None;
         if is_post {
-            match axum::body::to_bytes(body, FORM_BYTES_MAX).await {
-                Ok(form) => address.parameters = Parameters::parse(&form),
-                Err(_) => return http::StatusCode::PAYLOAD_TOO_LARGE.into_response(),
-            }
+            let Ok(form) = axum::body::to_bytes(body, FORM_BYTES_MAX).await else {
+                return http::StatusCode::PAYLOAD_TOO_LARGE.into_response();
+            };
+            address.parameters = Parameters::parse(&form);
+            posted = Some(form);
         }
         let visit = match Visit::begin(address.clone(), self.gateway.channel(signed_in.caller)).await {
             Ok(visit) => visit,
             Err(status) => return failure(&address, None, work, &status),
         };
+        let key = posted
+            .filter(|_| !visit.field("request_id").is_empty())
+            .map(|form| sent_forms::Key::of(&visit.principal.id, &address.path, &form));
         let reply = match work {
             _ if !visit.may(needs) => {
                 let why = visit.fill("Your role lacks the permission {}.", &[needs.as_str()]);
@@ -106,8 +118,16 @@ impl Console {
         };
         match reply {
             Ok(Reply::Page(page)) => respond(&address, Some(&visit), *page),
-            Ok(Reply::Redirect(path)) => Redirect::to(&path).into_response(),
-            Err(status) => failure(&address, Some(&visit), work, &status),
+            Ok(Reply::Redirect(path)) => {
+                if let Some(key) = key {
+                    self.sent.remember(key, &path);
+                }
+                Redirect::to(&path).into_response()
+            }
+            Err(status) => match key.and_then(|key| self.sent.next(key)) {
+                Some(path) => Redirect::to(&path).into_response(),
+                None => failure(&address, Some(&visit), work, &status),
+            },
         }
     }
 }

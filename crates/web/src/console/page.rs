@@ -44,6 +44,7 @@ impl Page {
         let title = match status.code() {
             Code::NotFound => language.t("Not found"),
             Code::PermissionDenied => language.t("Not allowed"),
+            Code::Aborted => language.t("This page is out of date"),
             _ => language.t("This page could not be read"),
         };
         Page {

@@ -192,6 +192,23 @@ impl Visit {
         self.field_or(name, "").trim()
     }
 
+    /// What a filter's value stands for, or `None` if it is empty. An unknown value must not list everything.
+    pub fn choice<T: Copy>(&self, name: &str, choices: &[(&str, T)]) -> Result<Option<T>, Status> {
+        let value = self.field(name);
+        match choices
+            .iter()
+            .find(|(known, _)| known.eq_ignore_ascii_case(value))
+        {
+            Some((_, choice)) => Ok(Some(*choice)),
+            None if value.is_empty() => Ok(None),
+            None => {
+                let known: Vec<&str> = choices.iter().map(|(known, _)| *known).collect();
+                let why = self.fill("The parameter {} must be one of: {}.", &[name, &known.join(", ")]);
+                Err(Status::invalid_argument(why))
+            }
+        }
+    }
+
     /// A field as it was sent, or `default` if it was not.
     pub fn field_or<'a>(&'a self, name: &str, default: &'a str) -> &'a str {
         self.address.parameters.get(name).unwrap_or(default)

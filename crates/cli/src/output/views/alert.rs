@@ -28,6 +28,22 @@ pub struct Alert {
     pub group: String,
     pub runbook: String,
     pub count: u32,
+    pub tenants: Vec<AlertTenant>,
+}
+
+#[derive(Clone, Debug, Serialize)]
+pub struct AlertTenant {
+    pub id: String,
+    pub slug: String,
+}
+
+impl AlertTenant {
+    fn label(&self) -> String {
+        match self.slug.as_str() {
+            "" => self.id.clone(),
+            slug => format!("{slug} ({})", self.id),
+        }
+    }
 }
 
 impl From<v1::Alert> for Alert {
@@ -39,7 +55,11 @@ impl From<v1::Alert> for Alert {
             true => format!("{}: {}", alert.summary, alert.detail),
             false => alert.message,
         };
+        let tenants = alert.tenants.into_iter();
         Alert {
+            tenants: tenants
+                .map(|v1::AlertTenant { id, slug }| AlertTenant { id, slug })
+                .collect(),
             severity,
             message,
             tenant_id: alert.tenant_id,
@@ -87,16 +107,16 @@ impl Alert {
 
 impl Show for Alert {
     fn page(&self) -> Page {
-        let tenant = match self.tenant_slug.as_str() {
-            "" => self.tenant_id.clone(),
-            slug => format!("{slug} ({})", self.tenant_id),
-        };
+        let tenants: Vec<String> = self.tenants.iter().map(AlertTenant::label).collect();
         let facts = [
             ("alert", self.id.clone()),
             ("state", self.state().to_owned()),
             ("kind", self.kind.clone()),
             ("about", self.subject.clone()),
-            ("tenant", tenant),
+            (
+                if tenants.len() > 1 { "tenants" } else { "tenant" },
+                tenants.join(", "),
+            ),
             ("group", self.group.clone()),
             ("detail", self.detail.clone()),
             ("since", to_the_second(&self.raise_time)),

@@ -130,6 +130,9 @@ impl Person<'_> {
         if let Some(id) = next.strip_prefix("/operations/") {
             let ended = tenants::ended(self.app.fleet.api(), id, TIMEOUT).await?;
             ensure!(ended.state() == State::Done, "{path}: {ended:?}");
+            let again = self.console.post(path, &with_hidden(&last, &hidden)).await?;
+            ensure!(again.status() == 303, "{path} again: {}", text(again.body()));
+            ensure!(location(&again) == next, "{path} started a second operation");
         }
         self.sees(next, 200, &[]).await
     }

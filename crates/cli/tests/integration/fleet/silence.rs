@@ -31,6 +31,12 @@ async fn a_lost_host_is_shown_as_unknown_and_gets_no_tenant_until_it_returns() -
         ("tenant ls", 0, "active, health unknown"),
         ("group config get eu-1 work_mem", 0, "unknown"),
         ("top", 0, "eu-1"),
+        ("tenant activity paris --terminate 4711", 6, "not known whether"),
+        (
+            "tenant activity paris --terminate 4711 --dry-run",
+            6,
+            "not checked",
+        ),
     ] {
         app.expect(command, code, &[text])?;
     }

@@ -152,6 +152,7 @@ async fn quota(case: &Channel<'_>) -> Result<()> {
     case.eventually("alert ls", |alerts| has_alert(alerts, "QuotaReached"))
         .await?;
     ensure!(sqlstate(&pool, "INSERT INTO visit VALUES (2)").await?.is_empty());
+    shows(case, "tenant ls --health warning", &["busy", "over its quota"]).await?;
     // A new leader knows the size only from the agent's next report.
     until("a refusal", TIMEOUT, async || {
         let block = "tenant set busy --on-quota block --dry-run";
@@ -168,6 +169,23 @@ async fn quota(case: &Channel<'_>) -> Result<()> {
     })
     .await?;
     case.expect("tenant status busy", 0, &["BLOCKED by its quota of 12.0 MiB"])?;
+    shows(case, "tenant ls --health bad", &["busy", "refuses inserts"]).await?;
+    // A tenant that only warns joins the alert, behind the blocked one.
+    let quiet = case.pool("quiet").await?;
+    let fill = "INSERT INTO patient (name) SELECT repeat('x', 1000) FROM generate_series(1, 2000)";
+    sqlx::raw_sql(fill).execute(&quiet).await?;
+    case.expect("tenant set quiet --quota 8MB --force", 0, &[])?;
+    case.eventually("alert ls", |alerts| {
+        let mut all = alerts["alerts"].as_array().into_iter().flatten();
+        all.any(|one| one["tenants"][0]["slug"] == "busy" && one["tenants"][1]["slug"] == "quiet")
+    })
+    .await?;
+    case.expect("tenant set quiet --quota 1GB", 0, &[])?;
+    let (code, printed) = case.admin.code_and_output("tenant ls --group nosuch")?;
+    ensure!(
+        code == Some(0) && printed.contains("there is no group nosuch"),
+        "{printed}"
+    );
     for (sql, expected) in [
         ("INSERT INTO visit VALUES (2)", "53400"),
         ("UPDATE patient SET name = 'y'", "53400"),

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::backup::restore::Purpose;
+use crate::backup::restore::{Purpose, Source};
 use crate::ids::{Stamp, TenantId};
 use crate::operation::{Operation, Status, Task};
 use crate::replication::Cause;
@@ -78,9 +78,11 @@ pub fn of_group(state: &State, group: &Name, since: Stamp, is_shown: impl Fn(&Te
 enum Change<'a> {
     Migrated(u32),
     Restored,
+    RestoreUndone,
     /// It was restored on another group, because this one was lost.
     Recovered(&'a Name),
-    /// The database on this group was replaced: by a move if the tenant then was on another, or else by a restore.
+    /// The database on this group was replaced: by a move if the tenant then was on another, or else by a restore
+    /// or its undo.
     Left(&'a Name),
 }
 
@@ -117,6 +119,7 @@ fn event_of(operation: &Operation) -> Option<Event<'_>> {
         Task::MoveBack(task) => Change::Left(&task.from),
         Task::Restore(task) => match &task.purpose {
             Purpose::Recover { from, .. } => Change::Recovered(from),
+            Purpose::Replace if matches!(task.source, Source::Kept(_)) => Change::RestoreUndone,
             Purpose::Replace | Purpose::NewTenant(_) | Purpose::Undelete(_) => Change::Restored,
         },
         _ => return None,
@@ -178,7 +181,9 @@ fn place<'a>(slug: &str, mut group: &'a Name, mut events: Vec<Event<'a>>) -> Vec
             Change::Migrated(version) => (Kind::Rollout, format!("migrated to version {version}")),
             Change::Recovered(from) => (Kind::Restore, format!("recovered from {from} on {to}")),
             Change::Left(from) if from != to => (Kind::Move, format!("moved from {from} to {to}")),
-            Change::Left(_) | Change::Restored => (Kind::Restore, "restored".to_owned()),
+            Change::Left(_) => (Kind::Restore, "restored, or a restore was undone".to_owned()),
+            Change::Restored => (Kind::Restore, "restored".to_owned()),
+            Change::RestoreUndone => (Kind::Restore, "switched back by the undo of a restore".to_owned()),
         };
         let mark = Mark {
             began: event.began,
@@ -272,9 +277,17 @@ mod tests {
                 ("shop was recovered from vn-2 on vn-3", &b, &c),
                 ("shop was migrated to version 7", &b, &b),
                 ("shop was moved from vn-1 to vn-2", &a, &b),
-                ("shop was restored", &a, &a),
+                ("shop was restored, or a restore was undone", &a, &a),
             ]
         );
+    }
+
+    #[test]
+    fn an_undo_is_not_called_a_restore() {
+        let group = Name::parse("vn-1").unwrap();
+        let placed = place("shop", &group, vec![event(1, Change::RestoreUndone)]);
+        let expected = "shop was switched back by the undo of a restore";
+        assert_eq!(placed[0].mark.description, expected);
     }
 
     #[test]

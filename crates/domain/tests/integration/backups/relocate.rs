@@ -2,6 +2,7 @@
 
 use reeve_domain::backup;
 use reeve_domain::group::admission::{self, VersionCache};
+use reeve_domain::health;
 use reeve_domain::isolation::{NOBODYS, ObservedFinding, Rule};
 use reeve_domain::operation::{Goal, Status};
 use reeve_domain::relocation::relocate;
@@ -82,6 +83,56 @@ fn a_move_is_marked_once_also_after_its_operation_has_left_the_state() {
         assert!(marks::of_group(state, &name("vn-2"), Stamp(0), |_| false).is_empty());
         let (later, groups) = marks::of_tenant(state, own, state.clock.plus_millis(1));
         assert!(later.is_empty() && groups.len() == 1);
+    }
+}
+
+#[test]
+fn the_undo_of_a_restore_has_its_own_mark() {
+    let mut world = archiving();
+    world.back_up(1);
+    let restore = world.start_restore(1, backup::restore::Point::Latest).unwrap();
+    assert_eq!(world.finish(&restore), Status::Done);
+    world.now += HOUR;
+    let undo = world.start_undo(1).unwrap();
+    assert_eq!(world.finish(&undo), Status::Done);
+    let (found, _) = marks::of_tenant(&world.state, &world.state.tenants[&tenant(1)], Stamp(0));
+    let what = found
+        .iter()
+        .filter_map(|mark| mark.description.split(" was ").nth(1));
+    assert_eq!(
+        Vec::from_iter(what),
+        ["restored", "switched back by the undo of a restore"]
+    );
+}
+
+#[test]
+fn health_says_that_an_offline_move_refuses_writes_until_its_switch() {
+    let mut world = archiving();
+    let moved = start(&mut world, None).unwrap();
+    for (goal, is_frozen) in [
+        (Goal::OpenDoors, false),
+        (Goal::LoadDatabase, true),
+        (Goal::DropRoles, false),
+    ] {
+        world.run_until(&moved, goal);
+        let (own, limits) = (
+            &world.state.tenants[&tenant(1)],
+            health::AgeLimits { credential_ms: 0 },
+        );
+        let all = health::conditions(
+            &world.state,
+            own,
+            &Default::default(),
+            None,
+            limits,
+            Stamp(world.now),
+        );
+        assert_eq!(
+            all[0].message.contains("writes are refused"),
+            is_frozen,
+            "{:?}",
+            all[0]
+        );
     }
 }
 

@@ -238,6 +238,7 @@ fn commands() -> Vec<Command> {
         }),
         Command::ReportAlerts(ReportAlerts {
             raised: vec![RaisedAlert {
+                tenants: Vec::new(),
                 kind: Kind::TenantsNotReady,
                 subject: "vn-1".into(),
                 count: 1,
@@ -570,6 +571,13 @@ fn grown() -> Vec<(&'static str, Command)> {
         "SetGroupPolicy.slow_statements",
         crate::fixture::standbys::set_policy("vn-1", slow),
     ));
+    grown.extend(commands().into_iter().find_map(|command| match command {
+        Command::ReportAlerts(mut order) => {
+            order.raised[0].tenants = [1, 2].map(reeve_domain::TenantId::from_random).to_vec();
+            Some(("ReportAlerts.tenants", Command::ReportAlerts(order)))
+        }
+        _ => None,
+    }));
     grown.push(("ReportMember.schemas", schemas.unwrap()));
     grown.push(("ReportMember.unusable_channels", unusable.unwrap()));
     grown.push(("MintToken.former", former.unwrap()));

@@ -173,6 +173,7 @@ fn busy() -> State {
         turned: vec![turned],
     }));
     let raised = RaisedAlert {
+        tenants: Vec::new(),
         kind: Kind::PostgresDown,
         subject: "vn-1".into(),
         count: 1,

@@ -368,6 +368,7 @@ fn walls(world: &mut TestCluster) {
 
 fn alerts(world: &mut TestCluster) {
     let raised = RaisedAlert {
+        tenants: Vec::new(),
         kind: Kind::PostgresDown,
         subject: "vn-1".into(),
         count: 1,

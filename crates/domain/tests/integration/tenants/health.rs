@@ -409,3 +409,90 @@ fn each_thing_that_is_wrong_is_graded() {
         [("credential", Grade::Warning)]
     );
 }
+
+#[test]
+fn a_quota_is_graded_by_what_the_primary_reports() {
+    use reeve_domain::health::Growth;
+    use reeve_domain::usage::limits::{Limits, Quota};
+
+    for (blocks_growth, mebibytes, is_blocked, age_ms, expected) in [
+        (true, 100, true, 0, Some(Grade::Bad)),
+        (false, 100, false, 0, Some(Grade::Warning)),
+        (true, 90, false, 0, Some(Grade::Warning)),
+        (false, 90, false, 0, None),
+        (true, 10, false, 0, None),
+        (true, 10, false, 61_000, Some(Grade::Unknown)),
+    ] {
+        let mut world = TestCluster::hospital();
+        world.now += 100_000;
+        let bytes = 100 << 20;
+        let quota = Some(Quota { bytes, blocks_growth });
+        world.state.tenant_limits.insert(tenant(1), Limits { quota });
+        let mut seen = stats(&world);
+        seen.growth = Some(Growth {
+            at: Stamp(world.now - age_ms),
+            size_bytes: Some(mebibytes << 20),
+            is_blocked,
+        });
+        let found = bad(&world, &liveness(&world), Some(&seen), NO_TERMS);
+        assert_eq!(found, Vec::from_iter(expected.map(|grade| ("storage", grade))));
+    }
+}
+
+#[test]
+fn what_stops_the_whole_server_is_bad_for_each_tenant() {
+    use reeve_domain::alert::{Kind, RaisedAlert, ReportAlerts};
+
+    for (kind, detail, condition) in [
+        (
+            Kind::DiskAlmostFull,
+            "the data disk has under 1 % free".to_owned(),
+            "storage",
+        ),
+        (
+            Kind::TransactionIdsEnding,
+            format!("{}: over 1500 million", tenant(2)),
+            "upkeep",
+        ),
+    ] {
+        let mut world = TestCluster::hospital();
+        let raised = vec![RaisedAlert {
+            kind,
+            subject: "vn-1".to_owned(),
+            count: 1,
+            detail,
+            tenants: Vec::new(),
+        }];
+        let order = ReportAlerts {
+            raised,
+            resolved: Vec::new(),
+        };
+        reeve_domain::alert::report(&mut world.state, Stamp(world.now), order).unwrap();
+        let found = bad(&world, &liveness(&world), Some(&stats(&world)), NO_TERMS);
+        assert_eq!(found, [(condition, Grade::Bad)]);
+    }
+}
+
+#[test]
+fn a_server_that_is_down_or_cannot_commit_does_not_serve() {
+    use reeve_domain::group::MemberStatus;
+    use reeve_domain::replication::Replication;
+
+    let mut world = TestCluster::hospital();
+    let mut group = world.state.groups[&name("vn-1")].clone();
+    let mut replication = Replication::of_single_member(&group);
+    replication.quorums = vec![crate::fixture::standbys::quorum(&["vn-1b"])];
+    world.state.replication.insert(name("vn-1"), replication);
+    let mut standby = group.members[0].clone();
+    standby.name = name("vn-1b");
+    group.members.push(standby);
+    for (down, expected) in [(None, 0), (Some(0), 1), (Some(1), 1)] {
+        let mut group = group.clone();
+        if let Some(position) = down {
+            group.members[position].status = MemberStatus::Down;
+        }
+        world.state.groups.insert(name("vn-1"), group);
+        let found = bad(&world, &liveness(&world), Some(&stats(&world)), NO_TERMS);
+        assert_eq!(found, vec![("serving", Grade::Bad); expected], "{down:?}");
+    }
+}

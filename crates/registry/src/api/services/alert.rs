@@ -50,9 +50,9 @@ impl AlertService for AlertHandler {
         let entries = pagination::behind(&state.alerts, after.as_ref())
             .map(|(_, alert)| alert)
             .filter(|alert| wire.include_resolved || alert.is_open())
-            .filter_map(|alert| Some((alert, shown(state, &grant, alert)?)))
+            .filter_map(|alert| Some((alert, shown(state, &call, &grant, alert, tenant)?)))
             .filter(|(_, shown)| group.as_ref().is_none_or(|name| name.as_str() == shown.group))
-            .filter(|(alert, shown)| tenant.is_none_or(|tenant| may_affect(alert, shown, tenant)))
+            .filter(|(alert, shown)| tenant.is_none_or(|tenant| may_affect(state, alert, shown, tenant)))
             .map(|(_, shown)| shown);
         let (alerts, next_page_token) = page.cut(entries, |alert| alert.id.clone());
         Ok(Response::new(v1::ListAlertsResponse {
@@ -77,7 +77,7 @@ impl AlertService for AlertHandler {
         if state
             .alerts
             .get(&alert)
-            .is_some_and(|known| shown(&state, &grant, known).is_none())
+            .is_some_and(|known| shown(&state, &call, &grant, known, None).is_none())
         {
             return Err(error::refusal(&Refusal::AlertNotFound(alert.to_string())));
         }
@@ -129,18 +129,28 @@ impl AlertHandler {
             .state
             .alerts
             .get(id)
-            .and_then(|alert| shown(&answered.state, &grant, alert));
+            .and_then(|alert| shown(&answered.state, call, &grant, alert, None));
         found.ok_or_else(|| error::refusal(&Refusal::AlertNotFound(id.to_string())))
     }
 }
 
 /// An alert is hidden if policies hide every tenant that it can be about. If they hide some, its detail is.
-fn shown(state: &State, grant: &RoleGrant<'_>, alert: &Alert) -> Option<v1::Alert> {
+fn shown(
+    state: &State,
+    call: &AdmittedCall,
+    grant: &RoleGrant<'_>,
+    alert: &Alert,
+    asked_for: Option<&Tenant>,
+) -> Option<v1::Alert> {
     let mut shown = convert::alert(state, alert);
+    let mut names = alert.names(state);
+    if let Some(tenant) = asked_for {
+        names.prefer(&tenant.id);
+        shown.message = alert.message(&names);
+    }
     let Some(policy) = grant.visibility().and_then(|policies| policies.hiding_any()) else {
         return Some(shown);
     };
-    let names = alert.names(state);
     // A failed restore may name a tenant that was deleted from the group.
     let is_local = alert.kind != Kind::RestoreFailed;
     if let Some(group) = names.group.as_ref().filter(|_| is_local) {
@@ -150,7 +160,7 @@ fn shown(state: &State, grant: &RoleGrant<'_>, alert: &Alert) -> Option<v1::Aler
             return None;
         }
         // The tenant may have left the group since the alert was last evaluated.
-        let names_hidden = names.tenant.as_ref().is_some_and(|id| grant.hiding(id).is_some());
+        let names_hidden = names.all.iter().any(|tenant| grant.hiding(&tenant.id).is_some());
         if hidden == 0 && !names_hidden && alert.is_open() {
             return Some(shown);
         }
@@ -160,16 +170,29 @@ fn shown(state: &State, grant: &RoleGrant<'_>, alert: &Alert) -> Option<v1::Aler
     shown.tenant_id.clear();
     shown.tenant_slug.clear();
     shown.count = 0;
+    let is_visible = |id: &str| {
+        state
+            .find_tenant(id)
+            .is_ok_and(|tenant| grant.sees(state, tenant))
+    };
+    shown.tenants.retain(|tenant| is_visible(&tenant.id));
+    // A note or the name of a token may name a tenant too.
+    let acknowledgement = shown.acknowledgement.as_mut();
+    if let Some(theirs) = acknowledgement.filter(|one| one.principal != **call.caller.id()) {
+        theirs.principal = "(not shown)".to_owned();
+        theirs.note.clear();
+    }
     Some(shown)
 }
 
-/// An alert names only the first of several tenants. This reads what the caller is shown, so it reveals no hidden detail.
-fn may_affect(alert: &Alert, shown: &v1::Alert, tenant: &Tenant) -> bool {
+/// Whether the alert lists the tenant, or is about its group or channel and may affect more tenants than it lists.
+fn may_affect(state: &State, alert: &Alert, shown: &v1::Alert, tenant: &Tenant) -> bool {
     let is_nearby = match alert.subject_type() {
         Subject::Channel => alert.subject == tenant.schema.channel.as_str(),
         _ => shown.group == tenant.placement.group.as_str(),
     };
-    shown.tenant_id == tenant.id.as_str() || (is_nearby && (shown.tenant_id.is_empty() || shown.count > 1))
+    let is_listed = shown.tenants.iter().any(|one| one.id == tenant.id.as_str());
+    is_listed || (is_nearby && !alert.lists_all_tenants(&alert.names(state)))
 }
 
 /// Any alert may name tenants, so alerts need a scope with all tenants.

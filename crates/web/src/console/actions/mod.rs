@@ -286,7 +286,7 @@ pub(super) async fn advance(visit: &Visit, change: &dyn Change, is_post: bool) -
     let shown = visit.field("subject");
     if shown != dialog.subject && (is_post || !shown.is_empty()) {
         return Err(Status::aborted(visit.t(
-            "The page was out of date: what it showed has been replaced. This request changed nothing.",
+            "The page was out of date: what it showed has been replaced. This request changed nothing. If you sent the form before, that request may have made the change.",
         )));
     }
     let step = if is_post { visit.field("step") } else { "" };

@@ -19,6 +19,8 @@ use crate::console::visit::{Visit, local, read};
 const PAGE_SIZE: usize = 100;
 /// The most rows on a tenant's or a group's page.
 const SECTION_ROWS_MAX: usize = 10;
+/// The most tenants that one row links to. Its message counts the others.
+const TENANT_LINKS_MAX: usize = 10;
 
 /// Alerts cover the whole fleet, so a person who is limited to some tenants sees none.
 pub(super) fn are_visible(visit: &Visit) -> bool {
@@ -47,7 +49,7 @@ pub async fn list(visit: &Visit, mut request: v1::ListAlertsRequest) -> Result<V
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
     let request = v1::ListAlertsRequest {
-        include_resolved: visit.field("show") == "all",
+        include_resolved: visit.choice("show", &[("all", true), ("open", false)])? == Some(true),
         tenant: visit.field("tenant").to_owned(),
         group: visit.field("group").to_owned(),
         ..Default::default()
@@ -158,13 +160,14 @@ fn state(visit: &Visit, alert: &v1::Alert) -> Markup {
 /// Links to the pages where the cause can be seen.
 fn about(visit: &Visit, alert: &v1::Alert) -> Markup {
     let mut links = Vec::new();
-    if !alert.tenant_slug.is_empty() {
+    let named = alert.tenants.iter().filter(|tenant| !tenant.slug.is_empty());
+    for tenant in named.take(TENANT_LINKS_MAX) {
         // By id, because a deleted tenant's slug may be another tenant's by now.
-        let mut page = path(&["tenants", &alert.tenant_id]);
+        let mut page = path(&["tenants", &tenant.id]);
         if matches!(alert.kind.as_str(), "LongTransaction" | "ConnectionsNearLimit") {
             page.push_str("#sessions");
         }
-        links.push(link(page, &alert.tenant_slug));
+        links.push(link(page, &tenant.slug));
     }
     if !alert.group.is_empty() && visit.may(Action::ReadGroup) {
         links.push(link(
@@ -209,8 +212,12 @@ mod tests {
             id: "a_1".into(),
             kind: "LongTransaction".into(),
             message: "<b>".into(),
-            tenant_id: "t_1".into(),
-            tenant_slug: "cho-ray".into(),
+            tenants: [("t_1", "cho-ray"), ("t_2", "bach-mai")]
+                .map(|(id, slug)| v1::AlertTenant {
+                    id: id.into(),
+                    slug: slug.into(),
+                })
+                .to_vec(),
             group: "vn-1".into(),
             ..Default::default()
         };
@@ -220,6 +227,7 @@ mod tests {
         let html = shown(Role::Operator, &open);
         for href in [
             "/tenants/t_1#sessions",
+            "/tenants/t_2#sessions",
             "/groups/vn-1",
             "/runbooks/LongTransaction",
             "/alerts/a_1/acknowledge",

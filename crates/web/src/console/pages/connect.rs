@@ -69,7 +69,7 @@ pub(super) fn section(visit: &Visit, tenant: &v1::Tenant) -> Markup {
         ),
         client(
             visit.t("A URL for other tools"),
-            visit.t("The URL contains the tenant's password, and stops working at the next rotation."),
+            visit.t("This needs a certificate with the service role; operators and admins are refused. The URL contains the tenant's password, and stops working at the next rotation."),
             &[URL],
         ),
     ];

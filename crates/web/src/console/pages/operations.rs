@@ -45,8 +45,7 @@ pub(super) async fn list(
 }
 
 pub(super) async fn list_page(visit: &Visit) -> Result<Page, Status> {
-    let state = STATES.into_iter().find(|(name, _)| *name == visit.field("state"));
-    let state = state.map_or(State::Unspecified, |(_, state)| state);
+    let state = visit.choice("state", &STATES)?.unwrap_or(State::Unspecified);
     let found = match list(
         visit,
         visit.field("tenant"),

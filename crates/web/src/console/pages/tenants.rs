@@ -32,6 +32,12 @@ const GRADES: [(&str, &[Health]); 5] = [
     ("unknown", &[Health::Unknown]),
     ("good", &[Health::Good]),
 ];
+const ORDERS: [(&str, Order); 4] = [
+    ("slug", Order::Slug),
+    ("name", Order::DisplayName),
+    ("newest", Order::Newest),
+    ("oldest", Order::Oldest),
+];
 const ORDERS_BY_LOAD: [(&str, Order); 4] = [
     ("load", Order::Load),
     ("connections", Order::Connections),
@@ -125,25 +131,17 @@ async fn list(visit: &Visit) -> Result<Markup, Status> {
 
 /// Only the leader knows health and load. Without it, a list that does not depend on them is still shown.
 async fn fetch(visit: &Visit) -> Result<v1::ListTenantsResponse, Status> {
-    let state = STATES.into_iter().find(|(name, _)| *name == visit.field("state"));
-    let grades = GRADES
-        .into_iter()
-        .find(|(name, _)| *name == visit.field("health"));
-    let by_load = ORDERS_BY_LOAD
-        .into_iter()
-        .find(|(name, _)| *name == visit.field("sort"));
-    let order = match visit.field("sort") {
-        "name" => Order::DisplayName,
-        "newest" => Order::Newest,
-        "oldest" => Order::Oldest,
-        _ => by_load.map_or(Order::Slug, |(_, order)| order),
-    };
-    let health = grades.into_iter().flat_map(|(_, grades)| grades);
+    let state = visit.choice("state", &STATES)?;
+    let grades = visit.choice("health", &GRADES)?;
+    let order = visit.choice("sort", &[ORDERS, ORDERS_BY_LOAD].concat())?;
+    let order = order.unwrap_or(Order::Slug);
+    let is_by_load = ORDERS_BY_LOAD.iter().any(|(_, known)| *known == order);
+    let health = grades.into_iter().flatten();
     let request = v1::ListTenantsRequest {
         page_size: PAGE_SIZE,
         page_token: visit.field("page").to_owned(),
         region: visit.field("region").to_owned(),
-        state: state.map_or(State::Unspecified, |(_, state)| state).into(),
+        state: state.unwrap_or(State::Unspecified).into(),
         read: local(),
         search: visit.field("q").to_owned(),
         order: order.into(),
@@ -161,7 +159,7 @@ async fn fetch(visit: &Visit) -> Result<v1::ListTenantsResponse, Status> {
         Err(status) => Err(status),
     };
     let answer = match answer {
-        Err(_) if grades.is_none() && by_load.is_none() => client.list_tenants(read(request)).await,
+        Err(_) if grades.is_none() && !is_by_load => client.list_tenants(read(request)).await,
         answer => answer,
     };
     Ok(answer?.into_inner())
@@ -211,6 +209,18 @@ mod tests {
     use reeve_domain::policy::Role;
 
     use super::*;
+
+    #[tokio::test]
+    async fn an_unknown_filter_is_refused_and_not_ignored() {
+        for name in ["health", "state", "sort"] {
+            let visit = Visit::with_role(Role::Operator, &format!("{name}=sick"));
+            let refusal = fetch(&visit).await.unwrap_err();
+            assert!(
+                refusal.message().contains(&format!("{name} must be one of")),
+                "{refusal}"
+            );
+        }
+    }
 
     #[test]
     fn missing_health_and_load_are_not_shown_as_good_or_zero() {

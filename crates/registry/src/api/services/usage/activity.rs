@@ -159,6 +159,15 @@ pub(super) async fn cancel(
         ..Default::default()
     };
     let answer = ask(ctx, call, member, question).await;
+    // Every refusal of an agent names the session. After any other error, the signal may have been sent.
+    let is_refusal = answer.error.contains(&format!("session {}", wire.pid)) || answer.error == TOO_OLD;
+    if !answer.error.is_empty() && !is_refusal {
+        let why = format!(
+            "{name}: {}, so it is not known whether session {} was signalled",
+            answer.error, wire.pid
+        );
+        return Err(error::status(error::Reason::AgentUnavailable, why, &[]));
+    }
     if !answer.error.is_empty() {
         let hint = match named.is_none() && group.members.len() > 1 {
             true => ", and one on a standby needs --member",

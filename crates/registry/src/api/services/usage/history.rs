@@ -46,7 +46,8 @@ pub(super) async fn get(
             state.group(name).map_err(|refusal| error::refusal(&refusal))?;
             let sees = |tenant: &Tenant| grant.sees(&state, tenant);
             let mut placed = state.placed.get(name).into_iter().flatten();
-            if !placed.all(|id| state.tenant(id).is_ok_and(sees)) {
+            // The samples also include tenants that have left the group.
+            if !grant.has_fleet_scope() || !placed.all(|id| state.tenant(id).is_ok_and(sees)) {
                 let why =
                     "a group's history includes tenants that you may not see; ask for one tenant's history";
                 return Err(error::status(Reason::PermissionDenied, why, &[]));

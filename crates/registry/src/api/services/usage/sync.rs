@@ -35,6 +35,13 @@ pub(super) async fn sync(
         let is_deleted = |id: &&String| TenantId::parse(id).is_ok_and(|id| !state.tenants.contains_key(&id));
         response.deleted_tenants = wire.absent_tenants.iter().filter(is_deleted).cloned().collect();
         let report = convert::report_from_wire(report);
+        // A node of an earlier release could not read these statistics.
+        if group.primary == agent && state.cluster.version >= reeve_domain::version::RELEASE_0_3 {
+            let placed = state.placed.get(&group.name).into_iter().flatten();
+            let limited = placed.filter(|id| state.tenant_limits.contains_key(*id));
+            let loads = limited.filter_map(|id| report.databases.get_key_value(id));
+            ctx.node.database_stats.note_growth(loads);
+        }
         ctx.node.usage.record(&state, group, agent.clone(), report);
     }
     response.questions = ctx.node.usage.exchange(&agent, wire.answers);

@@ -130,11 +130,43 @@ async fn lists_and_logs_leave_a_hidden_tenant_out() {
 }
 
 #[tokio::test]
+async fn an_alert_of_several_tenants_is_listed_only_for_those() {
+    let fleet = Fleet::start().await;
+    let prod = reeve_domain::TenantId::parse(&fleet.id_of("prod")).unwrap();
+    let state = fleet.world.node.consensus.published().state.clone();
+    let other = state.tenants.keys().find(|id| **id != prod).unwrap().clone();
+    let gone = reeve_domain::TenantId::from_random(77);
+    for (second, count, is_listed) in [(&prod, 2, true), (&gone, 2, false), (&gone, 3, true)] {
+        let raised = vec![RaisedAlert {
+            kind: Kind::QuotaReached,
+            subject: "vn-1".into(),
+            detail: format!("{count}, the first: {other} has reached its quota"),
+            count,
+            tenants: vec![other.clone(), second.clone()],
+        }];
+        let resolved = Vec::new();
+        let report = reeve_domain::Command::ReportAlerts(ReportAlerts { raised, resolved });
+        let permit = policy::for_controller(&fleet.world.node.consensus).await.unwrap();
+        let committed = policy::propose(&fleet.world.node, permit, report, TIMEOUT).await;
+        committed.unwrap().outcome.unwrap();
+        let of_tenant = v1::ListAlertsRequest {
+            tenant: "prod".into(),
+            ..Default::default()
+        };
+        let mut client = AlertServiceClient::new(fleet.admin.clone());
+        let alerts = client.list_alerts(of_tenant).await.unwrap().into_inner().alerts;
+        let found = alerts.iter().any(|alert| alert.kind == "QuotaReached");
+        assert_eq!(found, is_listed, "{second} of {count}");
+    }
+}
+
+#[tokio::test]
 async fn an_alert_shows_no_hidden_tenant() {
     let fleet = Fleet::start().await;
     let bob = fleet.person(v1::Role::Operator, "bob").await;
     let detail = format!("{} full", fleet.id_of("prod"));
     let raised = RaisedAlert {
+        tenants: Vec::new(),
         kind: Kind::TenantsNotReady,
         subject: "vn-1".into(),
         detail: detail.clone(),
@@ -150,6 +182,14 @@ async fn an_alert_shows_no_hidden_tenant() {
         .unwrap()
         .outcome
         .unwrap();
+    let acknowledge = v1::AcknowledgeAlertRequest {
+        request_id: uuid::Uuid::new_v4().to_string(),
+        alert: reeve_domain::alert::id(Kind::TenantsNotReady, "vn-1").to_string(),
+        note: "calling prod".into(),
+        ..Default::default()
+    };
+    let mut alerts = AlertServiceClient::new(fleet.admin.clone());
+    alerts.acknowledge_alert(acknowledge).await.unwrap();
     let rule = hide_prod_from(r#"Person::"bob""#);
     for (text, expected) in [
         (rule.replace("env=prod", "env=none"), Some(detail.as_str())),

@@ -215,7 +215,8 @@ pub async fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let parsed = command().try_get_matches_from(arguments);
     let (cli, matches) = match parsed.and_then(|matches| Ok((read(&matches)?, matches))) {
         Ok(parsed) => parsed,
-        Err(parse_error) => {
+        Err(mut parse_error) => {
+            crate::args::synonyms::name_verbs(&mut parse_error, &command());
             // Help and usage go where clap sends them; a closed stream has nobody to tell.
             let _ = parse_error.print();
             return if parse_error.use_stderr() {

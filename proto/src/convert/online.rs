@@ -17,8 +17,10 @@ use crate::convert::{BadField, agent, endpoint, line, time};
 use crate::v1;
 use crate::v1::step_order::Input;
 
-const MAX_PAUSE_MS: RangeInclusive<u64> = 100..=7 * 86_400_000;
-const TRANSACTION_WAIT_MS: RangeInclusive<u64> = 0..=60_000;
+/// The values that a move's `max_pause` may have.
+pub const MAX_PAUSE_MS: RangeInclusive<u64> = 100..=7 * 86_400_000;
+/// The values that a move's `transaction_wait` may have.
+pub const TRANSACTION_WAIT_MS: RangeInclusive<u64> = 0..=60_000;
 /// Of a plan's obstacles, and of its notes.
 const SENTENCES_MAX: usize = 32;
 const SENTENCE_CHARS_MAX: usize = 400;
@@ -288,9 +290,15 @@ pub(super) fn input(state: &State, operation: &Operation, goal: Goal) -> Option<
     let database = backup::staged_database(&operation.tenant, &operation.id);
     let name = online::slot_name(&operation.id);
     Some(match goal {
-        Goal::PlanMove => Input::PlanMove(v1::PlanMove {
-            target: target(state, operation),
-        }),
+        Goal::PlanMove => {
+            let limits = online::loadable::limits(state, operation);
+            Input::PlanMove(v1::PlanMove {
+                target: target(state, operation),
+                refuses_large_objects: limits.refuses_large_objects,
+                extensions: limits.extensions,
+                offline: known.is_offline(),
+            })
+        }
         Goal::PublishChanges => Input::PublishChanges(v1::PublishChanges { name }),
         Goal::UnpublishChanges => Input::UnpublishChanges(v1::PublishChanges { name }),
         Goal::AdmitChanges => Input::AdmitChanges(v1::AdmitChanges {

@@ -1,10 +1,12 @@
 //! `--offline`, `--switch`, `--max-pause` and `--transaction-wait`: how a move or an import switches to its copy.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use reeve_client::v1;
 use reeve_domain::version::RELEASE_0_3;
+use reeve_proto::convert::online::{MAX_PAUSE_MS, TRANSACTION_WAIT_MS};
 use reeve_proto::convert::time;
 
 use crate::failure::Failure;
@@ -28,10 +30,10 @@ pub struct SwitchArgs {
     #[arg(long = "switch", value_enum, default_value_t, value_name = "WHEN")]
     pub switch_mode: SwitchMode,
     /// Fail instead of stopping writes for longer than this, such as 5s
-    #[arg(long, value_parser = above_zero, value_name = "TIME")]
+    #[arg(long, value_parser = max_pause, value_name = "TIME")]
     pub max_pause: Option<Duration>,
     /// How long each attempt to switch waits for open transactions, while new ones are held [default: 2s]
-    #[arg(long, value_parser = session::duration, value_name = "TIME")]
+    #[arg(long, value_parser = transaction_wait, value_name = "TIME")]
     pub transaction_wait: Option<Duration>,
 }
 
@@ -100,10 +102,18 @@ impl MoveArgs {
     }
 }
 
-fn above_zero(text: &str) -> Result<Duration, String> {
+fn max_pause(text: &str) -> Result<Duration, String> {
+    within(text, MAX_PAUSE_MS, "100ms to 7d")
+}
+
+fn transaction_wait(text: &str) -> Result<Duration, String> {
+    within(text, TRANSACTION_WAIT_MS, "0s to 60s")
+}
+
+fn within(text: &str, allowed_ms: RangeInclusive<u64>, in_words: &str) -> Result<Duration, String> {
     let length = session::duration(text)?;
-    match length.as_millis() {
-        0 => Err("it must be at least 1ms".to_owned()),
-        _ => Ok(length),
+    match u64::try_from(length.as_millis()).is_ok_and(|ms| allowed_ms.contains(&ms)) {
+        true => Ok(length),
+        false => Err(format!("it must be {in_words}")),
     }
 }

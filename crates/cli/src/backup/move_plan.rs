@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::StreamExt;
-use reeve_client::v1::{self, operation};
+use reeve_client::v1::{self, ErrorReason, operation};
+use tonic::Status;
 
 use crate::args::moving::{MoveArgs, SwitchMode};
 use crate::failure::{Exit, Failure};
@@ -15,6 +16,8 @@ use crate::wait;
 
 /// How long the source's agent has for one inspection, without `--timeout`.
 const INSPECTION_TIMEOUT: Duration = Duration::from_secs(60);
+/// The reason of an inspection that found something that the target would not load.
+const LOAD_FAILED: &str = "LOAD_FAILED";
 const CONCURRENT_INSPECTIONS: usize = 4;
 
 /// Asks the source's agent about one tenant after the other.
@@ -42,7 +45,7 @@ impl<'a> Planner<'a> {
             to: to.to_owned(),
             validate_only: true,
             options: self.options.wire(),
-            plan: !self.options.offline,
+            plan: true,
             ..Default::default()
         }
     }
@@ -65,18 +68,19 @@ impl<'a> Planner<'a> {
             _ => {
                 self.is_agent_silent.set(true);
                 self.cancel(id).await;
-                return Ok(Plan::not_checked(
-                    "the source's agent did not answer in time",
-                    offline_ms,
-                ));
+                return Ok(self.not_checked("the source's agent did not answer in time", offline_ms));
             }
         };
         Ok(match &ended.move_status {
+            _ if ended.reason == LOAD_FAILED => Plan {
+                failure: Some(ended.detail),
+                ..Plan::default()
+            },
             Some(status) if status.plan.is_some() => Plan::from(status),
             _ if ended.state() == operation::State::Done => {
-                Plan::not_checked(&format!("{id} has no plan"), offline_ms)
+                self.not_checked(&format!("{id} has no plan"), offline_ms)
             }
-            _ => Plan::not_checked(&format!("{}: {}", ended.reason, ended.detail), offline_ms),
+            _ => self.not_checked(&format!("{}: {}", ended.reason, ended.detail), offline_ms),
         })
     }
 
@@ -97,10 +101,7 @@ impl<'a> Planner<'a> {
             return Ok(Plan::offline(tenant.obstacles.clone(), offline_ms));
         }
         if self.is_agent_silent.get() {
-            return Ok(Plan::not_checked(
-                "the source's agent did not answer in time",
-                offline_ms,
-            ));
+            return Ok(self.not_checked("the source's agent did not answer in time", offline_ms));
         }
         let to = match tenant.to_group.as_str() {
             "" => default_target,
@@ -109,12 +110,35 @@ impl<'a> Planner<'a> {
         let request = self.session.ask(self.request(&tenant.tenant_id, to));
         match self.session.api()?.backups().move_tenant(request).await {
             Ok(response) => self.plan(&response.into_inner()).await,
-            Err(status) => Ok(Plan::not_checked(status.message(), offline_ms)),
+            Err(status) => Ok(Plan {
+                refused: is_about_the_move(&status).then(|| status.message().to_owned()),
+                ..self.not_checked(status.message(), offline_ms)
+            }),
         }
     }
 
-    /// Why the flags would make a move with this plan fail.
+    fn not_checked(&self, why: &str, offline_ms: Option<u64>) -> Plan {
+        let notes = vec![format!("the database was not inspected: {why}")];
+        match self.options {
+            MoveArgs {
+                online_only: true, ..
+            } => Plan {
+                notes,
+                ..Plan::default()
+            },
+            MoveArgs { offline: true, .. } => Plan {
+                notes,
+                ..Plan::offline(Vec::new(), offline_ms)
+            },
+            _ => Plan::not_checked(why, offline_ms),
+        }
+    }
+
+    /// Why a move with this plan and these flags would fail.
     pub fn refusal(&self, plan: &Plan) -> Option<String> {
+        if plan.failure.is_some() {
+            return plan.failure.clone();
+        }
         let switching = self.options.switching;
         let obstacles = plan.obstacles.join("; ");
         if plan.online == Some(false) && switching.switch_mode == SwitchMode::Manual {
@@ -135,7 +159,7 @@ impl<'a> Planner<'a> {
         })
     }
 
-    /// Fails if the flags would make any of these moves fail.
+    /// Fails if any of these moves would fail.
     pub fn verdict(
         &self,
         evacuation: &v1::Evacuation,
@@ -172,5 +196,16 @@ impl<'a> Planner<'a> {
         if let Ok(api) = self.session.api() {
             let _ = api.operations().cancel_operation(self.session.ask(request)).await;
         }
+    }
+}
+
+/// Whether a dry run was refused for this tenant or target, and not for the caller's role or an outage.
+fn is_about_the_move(status: &Status) -> bool {
+    let by_policy = reeve_proto::error::info(status).metadata.contains_key("policy");
+    let failure = Failure::from(status.clone());
+    match failure.reason {
+        Some(ErrorReason::PermissionDenied) => by_policy,
+        Some(ErrorReason::ApprovalRequired) => false,
+        _ => matches!(failure.exit, Exit::Usage | Exit::NotFound | Exit::Conflict),
     }
 }

@@ -132,7 +132,7 @@ pub(super) const CODES: &[Row] = &[
     ),
     (
         "TABLE_NOT_FOUND",
-        "The tenant's database lacks a table that `reeve maintain --table` names. Nothing was done in it.",
+        "The tenant's database lacks a table that `--table` of `reeve maintain` names. Nothing was done in it.",
         "Check the spelling. Write SCHEMA.TABLE for a table outside the database's search path.",
     ),
     (
@@ -193,8 +193,8 @@ pub(super) const CODES: &[Row] = &[
     ),
     (
         "LOAD_FAILED",
-        "The dump cannot be read, or holds large objects that the tenant may not have. No database was \
-         replaced.",
+        "The dump cannot be read, or the database has large objects or an extension that the target does not \
+         allow. No database was replaced.",
         "Do what the message says. For an import, check that the dump is complete.",
     ),
     (

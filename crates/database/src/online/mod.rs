@@ -16,6 +16,7 @@ pub mod finish;
 pub mod follow;
 mod identity;
 pub mod import;
+pub mod loadable;
 pub mod login;
 mod monitor;
 pub mod plan;

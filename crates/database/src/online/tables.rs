@@ -20,7 +20,7 @@ const RELATIONS: &str = "
     WHERE c.relkind IN ('r', 'm', 'S') AND n.nspname NOT IN ('information_schema', '_reeve_agent', '_reeve_move')
         AND NOT starts_with(n.nspname, 'pg_') AND (x.id IS NOT NULL OR c.oid NOT IN (TABLE members))
     ORDER BY n.nspname, c.relname";
-const HAS_LARGE_OBJECTS: &str = "SELECT EXISTS (SELECT FROM pg_largeobject_metadata)";
+pub(super) const HAS_LARGE_OBJECTS: &str = "SELECT EXISTS (SELECT FROM pg_largeobject_metadata)";
 
 /// Everything that holds data. Each list is sorted by schema and name.
 #[derive(Clone, Debug, Default)]

@@ -11,7 +11,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::online::switch::{self, Closed};
-use super::online::{self, Online, Options, plan, supervise};
+use super::online::{self, Online, Options, loadable, plan, supervise};
 use crate::backup::take::Take;
 use crate::backup::{self, BackupRef, KeptDatabase, differences, policy, window};
 use crate::group::{self, Group};
@@ -84,14 +84,19 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
         }
         task.online = Some(online);
     }
+    let steps = match task.first() {
+        Some(_) => task.online_steps(),
+        None => {
+            let check = loadable::needs_check(state, &order.tenant, &task);
+            let check = check.then(|| (Goal::PlanMove, Executor::PrimaryOf(task.from.clone())));
+            check.into_iter().chain(task.offline_steps(state)).collect()
+        }
+    };
     let new = NewTask {
         id: order.operation,
         kind: Kind::Move,
         tenant: order.tenant,
-        steps: match task.first() {
-            Some(_) => task.online_steps(),
-            None => task.offline_steps(state),
-        },
+        steps,
         task: Task::Move(task),
         turn: order.turn,
     };
@@ -404,11 +409,11 @@ impl Workflow for Move {
     }
 
     fn ended(&self, state: &mut State, at: Stamp, operation: &Operation) {
-        // An online move that ends before its first backup has no failed backup to record.
+        // A move with a plan that ends before its first backup has no failed backup to record.
         let has_begun = operation
             .step(Goal::TakeBackup)
             .is_some_and(|step| step.attempt > 0);
-        if has_begun || !online::is_online_move(operation) {
+        if has_begun || operation.step(Goal::PlanMove).is_none() {
             self.current_take().ended(state, at, operation);
         }
     }

@@ -1,29 +1,37 @@
-//! The step `plan_move`: finds out whether a move can be online. It changes nothing.
+//! The step `plan_move`: finds out whether the target can load the database, and whether the move can be online.
+//! It changes nothing.
 
 use std::io;
 use std::time::Duration;
 
 use futures::future::select_ok;
 use reeve_database::backup::bad_order;
-use reeve_database::online::plan;
 use reeve_database::online::source::Source;
+use reeve_database::online::{loadable, plan};
 use reeve_database::server::stream;
 use reeve_host::outcome::{Outcome, Proof, StepResult};
 use reeve_proto::v1::step_order::Input;
-use reeve_proto::v1::{Endpoint, MoveTarget, step_report};
+use reeve_proto::v1::{Endpoint, MovePlan, MoveTarget, step_report};
 
 use crate::steps::Context;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) async fn forward(context: &Context<'_>) -> StepResult {
-    let target = match context.input {
-        Some(Input::PlanMove(order)) => order.target.as_ref(),
+    let input = match context.input {
+        Some(Input::PlanMove(order)) => order.target.as_ref().map(|target| (order, target)),
         _ => None,
     };
-    let target = target.ok_or_else(|| bad_order("it lacks the step's input"))?;
+    let (order, target) = input.ok_or_else(|| bad_order("it lacks the step's input"))?;
     // Nothing has a name yet.
     let source = Source::of_tenant(context.hosting.server(), &context.tenant.id, "");
+    loadable::check(&source, order).await?;
+    if order.offline {
+        return Ok(done(
+            MovePlan::default(),
+            "nothing was found that the target would refuse".to_owned(),
+        ));
+    }
     let (plan, reached) = tokio::join!(plan::inspect(&source), reach(target));
     let mut plan = plan?;
     if let Err(why) = reached {
@@ -37,10 +45,14 @@ pub(crate) async fn forward(context: &Context<'_>) -> StepResult {
         ),
         false => format!("the move cannot be online: {}", plan.obstacles.join("; ")),
     };
-    Ok(Outcome::Done(Proof {
+    Ok(done(plan, line))
+}
+
+fn done(plan: MovePlan, line: String) -> Outcome {
+    Outcome::Done(Proof {
         result: Some(step_report::Result::MovePlanned(plan)),
         ..Proof::of(line)
-    }))
+    })
 }
 
 /// Completes a TLS handshake with any of the target's endpoints. The move's login does not exist yet.

@@ -23,7 +23,7 @@ use crate::session::Session;
 
 const NOT_MOVED: &str = "no tenant was moved";
 /// How often the plan is made again without the tenants that turn out to have an obstacle.
-const REPLANS_MAX: usize = 10;
+const REPLANS_MAX: usize = 50;
 
 const HELP: &str = "Examples:
   reeve rebalance --dry-run
@@ -78,12 +78,13 @@ pub async fn run(args: Rebalance, session: &Session) -> Result<(), Failure> {
         let streams = Change::Move(moves.collect());
         summary += &streams.clauses(session, DryRunArgs { dry_run: true }).await;
     }
+    let verdict = plan.verdict();
     if args.trial.dry_run {
-        return args.trial.print(session, summary, plan);
+        return args.trial.print(session, summary, plan).and(verdict);
     }
     if plan.moves.is_empty() {
         session.say(&summary);
-        return session.print(&plan);
+        return session.print(&plan).and(verdict);
     }
     let shown = format!("{summary}\n\n{}\n", plan.page().shown(&session.page_options())?);
     if args.yes || !question::can_ask() {
@@ -121,10 +122,11 @@ async fn make_plan(args: &Rebalance, options: MoveArgs, session: &Session) -> Re
         let mut found = planner.plan_all(&to_inspect(&new)).await?;
         let staying_before = staying.len();
         for step in new {
-            let Some(inspection) = found.remove(&step.tenant_id) else {
+            let Some(mut inspection) = found.remove(&step.tenant_id) else {
                 continue;
             };
-            if let Some(why) = planner.refusal(&inspection).filter(|_| replans < REPLANS_MAX) {
+            inspection.failure = inspection.refused.take().or_else(|| planner.refusal(&inspection));
+            if let Some(why) = inspection.failure.clone().filter(|_| replans < REPLANS_MAX) {
                 request.exclude.push(step.tenant_id.clone());
                 let slug = step.slug.clone();
                 staying.push(Staying { slug, why });

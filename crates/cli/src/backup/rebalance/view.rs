@@ -3,6 +3,7 @@
 use reeve_client::v1;
 use serde::Serialize;
 
+use crate::failure::{Exit, Failure};
 use crate::output::views::moving::{Plan as Inspection, short_time};
 use crate::output::{Page, Show, ago_ms, bytes, col, rough, spare, table, wrap};
 
@@ -10,7 +11,7 @@ use crate::output::{Page, Show, ago_ms, bytes, col, rough, spare, table, wrap};
 pub(super) struct Plan {
     pub moves: Vec<Move>,
     groups: Vec<Group>,
-    /// The tenants that were proposed, and cannot move as asked.
+    /// The tenants whose move would help, and that cannot move as asked.
     staying: Vec<Staying>,
     uneven: Vec<String>,
     limited: bool,
@@ -80,9 +81,11 @@ pub(super) struct Outcomes(pub Plan);
 impl Plan {
     pub fn new(
         wire: v1::GetRebalancePlanResponse,
-        staying: Vec<Staying>,
+        mut staying: Vec<Staying>,
         inspection: impl Fn(&v1::RebalanceMove) -> Inspection,
     ) -> Plan {
+        let by_registry = wire.staying.into_iter();
+        staying.extend(by_registry.map(|v1::RebalanceStayingTenant { slug, why }| Staying { slug, why }));
         let moves = wire.moves.into_iter().map(|step| Move {
             plan: inspection(&step),
             tenant_id: step.tenant_id,
@@ -108,13 +111,46 @@ impl Plan {
         }
     }
 
-    /// What the plan comes to, in one clause.
-    pub fn summary(&self) -> String {
-        let compared = self
-            .groups
+    fn compared(&self) -> usize {
+        self.groups
             .iter()
             .filter(|group| group.left_out.is_none())
-            .count();
+            .count()
+    }
+
+    /// Fails if missing figures left nothing to compare, or if the plan still has moves that would fail.
+    pub fn verdict(&self) -> Result<(), Failure> {
+        let reasons = self.groups.iter().filter_map(|group| group.left_out.as_ref());
+        let not_checked = reasons.filter(|why| why.starts_with("not checked")).count();
+        if self.compared() < 2 && self.compared() + not_checked >= 2 {
+            let why = format!(
+                "{not_checked} of {} groups have no recent figures",
+                self.groups.len()
+            );
+            return Err(
+                Failure::new(Exit::Unavailable, "no groups could be compared", why)
+                    .fix("find silent agents with `reeve status`; after a restart, try again in a minute"),
+            );
+        }
+        match self
+            .moves
+            .iter()
+            .filter(|step| step.plan.failure.is_some())
+            .count()
+        {
+            0 => Ok(()),
+            count => Err(Failure::new(
+                Exit::Conflict,
+                format!("{count} of the proposed moves would fail"),
+                "too many tenants cannot move to plan without all of them",
+            )
+            .fix("remove the causes, or name those tenants with --exclude")),
+        }
+    }
+
+    /// What the plan comes to, in one clause.
+    pub fn summary(&self) -> String {
+        let compared = self.compared();
         let size = bytes(self.moves.iter().map(|step| step.size_bytes).sum());
         match self.moves.len() {
             0 if compared < 2 => "no move is proposed: fewer than two groups can be compared".to_owned(),
@@ -144,7 +180,11 @@ impl Plan {
             .map(|it| format!("{} stays: {}", it.slug, it.why));
         let mut notes: Vec<String> = left_out.chain(staying).collect();
         for step in &self.moves {
-            let found = step.plan.obstacles.iter().chain(&step.plan.notes);
+            let found = match &step.plan.failure {
+                Some(why) => std::slice::from_ref(why),
+                None => &step.plan.notes,
+            };
+            let found = found.iter();
             notes.extend(found.map(|text| format!("{}: {text}", step.slug)));
         }
         notes.extend(self.uneven.iter().map(|text| format!("Still uneven: {text}")));
@@ -297,4 +337,38 @@ impl From<v1::RebalanceGroup> for Group {
 
 fn percent(query_seconds_per_second: f64) -> String {
     format!("{:.0} %", query_seconds_per_second * 100.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_figures_fail_a_plan_only_if_they_leave_nothing_to_compare() {
+        let silent = "not checked: agent vn-2 has sent no recent figures";
+        let cases: [(&[&str], Option<Exit>); 6] = [
+            (&[""], None),
+            (&[silent], None),
+            (&["", "it is fenced"], None),
+            (&["", "", silent], None),
+            (&["", silent], Some(Exit::Unavailable)),
+            (&[silent, silent], Some(Exit::Unavailable)),
+        ];
+        for (left_out, expected) in cases {
+            let groups = left_out.iter().map(|why| v1::RebalanceGroup {
+                left_out: (*why).to_owned(),
+                ..Default::default()
+            });
+            let wire = v1::GetRebalancePlanResponse {
+                groups: groups.collect(),
+                ..Default::default()
+            };
+            let verdict = Plan::new(wire, Vec::new(), |_| Inspection::default()).verdict();
+            assert_eq!(
+                verdict.err().map(|failure| failure.exit),
+                expected,
+                "{left_out:?}"
+            );
+        }
+    }
 }

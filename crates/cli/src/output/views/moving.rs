@@ -104,6 +104,12 @@ pub struct Plan {
     /// What an online move copies during its pause.
     pub pause_bytes: Option<u64>,
     pub notes: Vec<String>,
+    /// Why the move would fail, online or offline.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failure: Option<String>,
+    /// Why the registry would refuse this caller's `reeve tenant move`. A drain may still move the tenant.
+    #[serde(skip)]
+    pub refused: Option<String>,
 }
 
 impl From<&v1::MoveStatus> for Plan {
@@ -116,6 +122,7 @@ impl From<&v1::MoveStatus> for Plan {
                 expected_pause_ms: Some(plan.expected_pause_ms),
                 pause_bytes: Some(plan.pause_bytes),
                 notes: plan.notes.clone(),
+                ..Plan::default()
             },
             Some(plan) => Plan::offline(plan.obstacles.clone(), offline_ms),
             // An import's client makes the plan, and follows only if it can.

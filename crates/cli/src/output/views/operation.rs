@@ -108,15 +108,34 @@ impl Operation {
         format!("{done}/{}", self.steps.len())
     }
 
+    /// A dry run's operation has no id, and never starts.
+    fn is_dry_run(&self) -> bool {
+        self.id.is_empty()
+    }
+
+    /// Blanks what would only be true of an operation that has started.
+    fn once_started(&self, text: &str) -> String {
+        if self.is_dry_run() { "" } else { text }.to_owned()
+    }
+
     fn about(&self) -> Page {
+        let waiting = match self.is_dry_run() && self.state == "queued" {
+            true => ("would wait for", self.waits_for.clone()),
+            false => ("waits for", self.once_started(&self.waits_for)),
+        };
+        // Other kinds name a backup that exists.
+        let backup = match self.kind.as_str() {
+            "backup" | "move" => self.once_started(&self.backup_id),
+            _ => self.backup_id.clone(),
+        };
         let first = [
             ("operation", self.id.clone()),
             ("kind", self.kind.clone()),
-            ("state", self.state.clone()),
+            ("state", self.once_started(&self.state)),
             ("tenant", format!("{} ({})", self.tenant_slug, self.tenant_id)),
             ("reason", self.reason.clone()),
             ("detail", self.detail.clone()),
-            ("waits for", self.waits_for.clone()),
+            waiting,
         ];
         let last = [
             (
@@ -126,7 +145,7 @@ impl Operation {
                     .map(ToString::to_string)
                     .unwrap_or_default(),
             ),
-            ("backup", self.backup_id.clone()),
+            ("backup", backup),
             ("data as of", self.data_time.clone()),
             ("warnings", self.warnings.join("\n")),
             ("priority", priority_text(&self.priority)),
@@ -140,6 +159,10 @@ impl Operation {
     }
 
     pub fn steps_page(&self) -> Page {
+        if self.is_dry_run() {
+            let row = |step: &Step| vec![step_label(&step.name), step.addressee.clone()];
+            return table([col("STEP"), col("BY")], self.steps.iter().map(row));
+        }
         let row = |step: &Step| {
             let attempt = if step.attempt > 1 {
                 step.attempt.to_string()

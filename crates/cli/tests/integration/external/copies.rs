@@ -37,6 +37,73 @@ async fn a_superuser_account_copies_and_moves_alike() -> Result<()> {
     moves(true).await
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn what_the_target_would_refuse_is_found_before_the_dump() -> Result<()> {
+    let options = Options {
+        own_group: true,
+        replication: true,
+        ..Options::default()
+    };
+    let external = External::start(options).await?;
+    let app = Channel::new(&external.fleet, "app", &[("1_init.sql", PATIENT)]).await?;
+    for slug in ["hue", "vinh"] {
+        app.expect(
+            &format!(
+                "tenant create {slug} --region vn --allow-region eu --channel app --domain {slug}.example"
+            ),
+            0,
+            &[],
+        )?;
+        sqlx::query("SELECT lo_create(0)")
+            .execute(&app.pool(slug).await?)
+            .await?;
+    }
+    let found = [
+        "the database has large objects",
+        "lo_unlink",
+        "--accept-differences",
+    ];
+    for flags in ["", " --offline"] {
+        let command = format!("tenant move hue --to {OWN_GROUP}{flags}");
+        app.expect(&format!("{command} --dry-run"), 4, &found)?;
+        let shown = app.expect(&command, 8, &found)?;
+        ensure!(!shown.contains("the dump has"), "{shown}");
+    }
+    let backups = app.admin.json("backup ls hue", 0)?;
+    let backups = backups["backups"].as_array().context("no backups")?;
+    ensure!(
+        backups.iter().all(|backup| backup["kind"] != "manual"),
+        "{backups:?}"
+    );
+    app.eventually("rebalance --min-size-gap 4MB --dry-run", |plan| {
+        plan["staying"]
+            .as_array()
+            .is_some_and(|staying| staying.len() == 2)
+            && plan["moves"][0].is_null()
+    })
+    .await?;
+
+    let accepting = format!("tenant move hue --to {OWN_GROUP} --accept-differences");
+    let shown = app.expect(&format!("{accepting} --dry-run"), 0, &["nothing was changed"])?;
+    for word in ["running", "waits for", " b_"] {
+        ensure!(!shown.contains(word), "{shown}");
+    }
+    app.expect(&accepting, 0, &[])?;
+    external.sql("vinh", "CREATE EXTENSION tcn").await?;
+    let remove = "SELECT lo_unlink(oid) FROM pg_largeobject_metadata";
+    sqlx::query(remove).execute(&app.pool("vinh").await?).await?;
+    let offline = format!("tenant move vinh --to {OWN_GROUP} --offline");
+    app.expect(
+        &format!("{offline} --dry-run"),
+        4,
+        &["does not allow extension tcn"],
+    )?;
+    external.sql("vinh", "DROP EXTENSION tcn").await?;
+    app.expect(&offline, 0, &[])?;
+    drop(app);
+    external.fleet.shutdown().await
+}
+
 async fn copies(external: &External) -> Result<()> {
     let app = external.app(&["hue"]).await?;
     // A scheduled backup could become the latest.

@@ -51,7 +51,7 @@ pub(super) async fn add_obstacle(app: &Hospitals<'_>, slug: &str) -> Result<()> 
 fn bad_flags_are_refused(app: &Hospitals<'_>) -> Result<()> {
     for (flags, expected) in [
         ("--offline --switch manual", "cannot be used with"),
-        ("--max-pause 0s", "at least 1ms"),
+        ("--max-pause 0s", "100ms to 7d"),
         ("--max-pause soon", "is not a duration"),
         ("--transaction-wait 1h", "--transaction-wait"),
     ] {

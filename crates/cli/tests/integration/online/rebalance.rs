@@ -25,6 +25,10 @@ async fn a_rebalance_moves_only_online_and_a_second_one_moves_nothing() -> Resul
     .await?;
     bad_input_is_refused(&app).await.context("bad input")?;
     nothing_moves_offline(&app).context("offline")?;
+    a_forbidden_tenant_stays(&app).context("policy")?;
+    an_approval_keeps_its_tenant_in_the_plan(&app)
+        .await
+        .context("approval")?;
     in_the_console(&app).await.context("console")?;
     dry_run_and_question(&app).context("dry run")?;
 
@@ -53,6 +57,7 @@ async fn a_rebalance_moves_only_online_and_a_second_one_moves_nothing() -> Resul
 async fn bad_input_is_refused(app: &Hospitals<'_>) -> Result<()> {
     for (flags, code, expected) in [
         ("--tolerance 0", 2, "from 1 to 90"),
+        ("--max-pause 1ms --dry-run", 2, "100ms to 7d"),
         ("--min-size-gap 5", 2, "with a unit"),
         ("--exclude hue,missing", 3, "missing"),
     ] {
@@ -81,6 +86,46 @@ fn nothing_moves_offline(app: &Hospitals<'_>) -> Result<()> {
         &["ONLINE_NOT_POSSIBLE", OBSTACLE],
     )?;
     expect_group(app, "vinh", SOURCE)
+}
+
+fn a_forbidden_tenant_stays(app: &Hospitals<'_>) -> Result<()> {
+    let rule =
+        "forbid(principal, action == Action::\"tenant.move\", resource) when { resource.slug == \"hue\" };";
+    app.write(&[(".stay.cedar", rule)])?;
+    app.expect(
+        &format!("policy apply {}/.stay.cedar --name stay", app.folder()),
+        0,
+        &[],
+    )?;
+    let stays = ["no move is proposed", "hue stays: policy stay forbids you"];
+    let shown = app.expect(&format!("{REBALANCE} --dry-run"), 0, &stays)?;
+    ensure!(
+        !shown.contains("offline") && !shown.contains("excluded"),
+        "{shown}"
+    );
+    app.expect("policy rm stay", 0, &[]).map(drop)
+}
+
+async fn an_approval_keeps_its_tenant_in_the_plan(app: &Hospitals<'_>) -> Result<()> {
+    let proposed = async || -> Result<String> {
+        let request = v1::GetRebalancePlanRequest {
+            min_size_gap_bytes: 4 << 20,
+            ..Default::default()
+        };
+        let plan = app.fleet.api().usage().get_rebalance_plan(request).await?;
+        Ok(plan.into_inner().moves.pop().context("no move")?.slug)
+    };
+    let other = if proposed().await? == "hue" { "vinh" } else { "hue" };
+    let rule = "forbid(principal, action == Action::\"tenant.move\", resource) unless { context.approved };";
+    app.write(&[(".ask.cedar", rule)])?;
+    app.expect(
+        &format!("policy apply {}/.ask.cedar --name ask", app.folder()),
+        0,
+        &[],
+    )?;
+    app.expect(&format!("tenant move {other} --to eu"), 5, &["APPROVAL_REQUIRED"])?;
+    ensure!(proposed().await? == other);
+    app.expect("policy rm ask", 0, &[]).map(drop)
 }
 
 async fn in_the_console(app: &Hospitals<'_>) -> Result<()> {

@@ -10,6 +10,7 @@
 //! ```
 //! Undo passes the source's steps before it needs the target, so a dead target keeps no source closed.
 
+pub mod loadable;
 pub mod neighbours;
 pub mod plan;
 pub mod supervise;

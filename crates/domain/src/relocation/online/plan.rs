@@ -51,6 +51,9 @@ pub struct PlanMove {
     pub from: Name,
     pub to: Name,
     pub online: Box<Online>,
+    /// As in the move.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accept_differences: bool,
 }
 
 /// Why the options rule a move out.
@@ -158,7 +161,12 @@ pub(crate) fn start(
         kind: Kind::PlanMove,
         tenant: order.tenant,
         steps: vec![(Goal::PlanMove, Executor::PrimaryOf(from.clone()))],
-        task: Task::PlanMove(PlanMove { from, to, online }),
+        task: Task::PlanMove(PlanMove {
+            from,
+            to,
+            online,
+            accept_differences: order.accept_differences,
+        }),
         turn: SchedulingOptions::default(),
     };
     task::start(state, at, actor, new)

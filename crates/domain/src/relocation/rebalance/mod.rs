@@ -4,14 +4,14 @@ mod figures;
 mod rules;
 pub mod search;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use self::figures::Figures;
 pub use self::figures::{Measurements, SETTLED_MS};
 use self::rules::Rules;
 use self::search::{Limits, Measure, Uneven, Usage};
 use crate::group::Group;
-use crate::ids::TenantId;
+use crate::ids::{Stamp, TenantId};
 use crate::state::State;
 use crate::tenant::Tenant;
 use crate::usage::size_text;
@@ -24,6 +24,10 @@ pub struct Request {
     pub region: Option<Name>,
     /// These tenants stay where they are.
     pub excluded: BTreeSet<TenantId>,
+    /// These stay too. The value says what is wrong.
+    pub unhealthy: BTreeMap<TenantId, String>,
+    /// These are chosen first, so that a plan keeps the moves whose approval was asked for while load drifts.
+    pub preferred: BTreeSet<TenantId>,
     pub limits: Limits,
 }
 
@@ -35,6 +39,8 @@ pub struct Plan<'a> {
     pub groups: Vec<(&'a Group, Result<Balance, String>)>,
     /// Each difference that the moves leave, and why, in a sentence.
     pub uneven: Vec<String>,
+    /// By slug: tenants whose move would help, but that are unhealthy or whose last move has failed, and why.
+    pub staying: BTreeMap<String, String>,
     /// More moves would help than the request allows.
     pub is_limited: bool,
 }
@@ -79,6 +85,7 @@ impl Request {
 pub struct Survey<'a> {
     state: &'a State,
     request: &'a Request,
+    now: Stamp,
     checked: Vec<Figures<'a>>,
     left_out: Vec<(&'a Group, Result<Balance, String>)>,
 }
@@ -96,6 +103,7 @@ impl<'a> Survey<'a> {
         Survey {
             state,
             request,
+            now: measured.now,
             checked,
             left_out,
         }
@@ -114,10 +122,11 @@ impl<'a> Survey<'a> {
                     group,
                     regions,
                     usage,
+                    is_preferred: self.request.preferred.contains(&tenant.id),
                 });
             }
         }
-        let mut rules = Rules::new(self.state, &self.request.excluded);
+        let mut rules = Rules::new(self.state, self.request, self.now);
         let mut check = |tenant: usize, to: usize| {
             rules.check(
                 rows[tenant],
@@ -154,6 +163,7 @@ impl<'a> Survey<'a> {
             moves,
             groups,
             uneven,
+            staying: rules.staying,
             is_limited: found.is_limited,
         }
     }

@@ -1,29 +1,40 @@
 //! Decides where a rebalance may take a tenant: where a move may, and only if the tenant loses nothing by it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
+use super::Request;
 use crate::backup::store;
 use crate::group::Group;
-use crate::ids::TenantId;
+use crate::ids::{Stamp, TenantId};
 use crate::integrity::guard;
+use crate::operation::{self, CANCELLED, Goal, Kind, Operation, PREEMPTED};
 use crate::relocation::online::plan;
 use crate::relocation::relocate;
 use crate::state::State;
 use crate::tenant::{Status, Tenant};
 use crate::values::Name;
 
+/// How long a failed move keeps its tenant out of plans.
+const FAILURE_HOURS: u64 = 24;
+const STAYING_MAX: usize = 100;
+
 pub(super) struct Rules<'a> {
     state: &'a State,
-    excluded: &'a BTreeSet<TenantId>,
+    request: &'a Request,
+    failed_moves: BTreeMap<&'a TenantId, &'a Operation>,
+    /// As in the plan.
+    pub staying: BTreeMap<String, String>,
     /// By source and target. The answer is the same for every tenant.
     routes: BTreeMap<(&'a Name, &'a Name), Option<String>>,
 }
 
 impl<'a> Rules<'a> {
-    pub fn new(state: &'a State, excluded: &'a BTreeSet<TenantId>) -> Rules<'a> {
+    pub fn new(state: &'a State, request: &'a Request, now: Stamp) -> Rules<'a> {
         Rules {
             state,
-            excluded,
+            request,
+            failed_moves: failed_moves(state, now),
+            staying: BTreeMap::new(),
             routes: BTreeMap::new(),
         }
     }
@@ -40,13 +51,19 @@ impl<'a> Rules<'a> {
         if let Some(why) = self.tenant_obstacle(tenant) {
             return Err(format!("tenant {} {why}", tenant.slug));
         }
+        if let Some(why) = self.trouble(tenant) {
+            if self.staying.len() < STAYING_MAX {
+                self.staying.insert(tenant.slug.to_string(), why);
+            }
+            return Err(format!("tenant {} is left out", tenant.slug));
+        }
         store::require(self.state, tenant).map_err(|refusal| refusal.to_string())?;
         relocate::check_target(self.state, tenant, to)
     }
 
     fn tenant_obstacle(&self, tenant: &Tenant) -> Option<String> {
         Some(match &tenant.operation {
-            _ if self.excluded.contains(&tenant.id) => "is excluded".to_owned(),
+            _ if self.request.excluded.contains(&tenant.id) => "is left out".to_owned(),
             _ if tenant.status != Status::Active => format!("is {}", tenant.status.as_str()),
             Some(operation) => format!("is busy with operation {operation}"),
             None if tenant.dispute.is_some() || tenant.unready.is_some() => "is not healthy".to_owned(),
@@ -54,6 +71,36 @@ impl<'a> Rules<'a> {
             None => return None,
         })
     }
+
+    /// What an operator should look into before the tenant moves.
+    fn trouble(&self, tenant: &Tenant) -> Option<String> {
+        if let Some(why) = self.request.unhealthy.get(&tenant.id) {
+            return Some(format!("its health is bad: {why}"));
+        }
+        let Operation { id, reason, .. } = self.failed_moves.get(&tenant.id)?;
+        Some(format!(
+            "its last move failed with {reason} within {FAILURE_HOURS} hours; see `reeve op get {id}`, and try again with \
+             `reeve tenant move`"
+        ))
+    }
+}
+
+/// Each tenant's last move, if it failed recently. A move that only got as far as its plan does not count: the next
+/// inspection finds the same cause, or shows that it is gone.
+fn failed_moves(state: &State, now: Stamp) -> BTreeMap<&TenantId, &Operation> {
+    let ended = state.ended.iter();
+    let recent = ended.filter(|(at, _)| now.millis_since(*at) < FAILURE_HOURS * 3_600_000);
+    let mut last = BTreeMap::new();
+    for ended in recent.filter_map(|(_, id)| state.operations.get(id)) {
+        let has_begun = ended.step(Goal::CreateRoles).is_some_and(|step| step.attempt > 0);
+        if ended.kind == Kind::Move && has_begun {
+            last.insert(&ended.tenant, &**ended);
+        }
+    }
+    last.retain(|_, ended| {
+        ended.status != operation::Status::Done && ![CANCELLED, PREEMPTED].contains(&ended.reason.as_str())
+    });
+    last
 }
 
 fn route_obstacle(state: &State, from: &Group, to: &Group) -> Option<String> {

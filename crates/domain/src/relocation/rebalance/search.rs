@@ -62,6 +62,8 @@ pub struct Tenant<'a> {
     pub group: usize,
     pub regions: &'a [Name],
     pub usage: Usage,
+    /// If its move helps, it is chosen before those that help more.
+    pub is_preferred: bool,
 }
 
 /// Whether a tenant may move from its own group to another, both by index. The error says why not.
@@ -267,7 +269,8 @@ impl<'a> Search<'a> {
         let mut missing = self.tolerated(from, evens);
         let mut best: Option<(f64, Move)> = None;
         for (tenant, narrows, gain) in self.useful(from, to, evens) {
-            let is_better = best.is_none_or(|(known, _)| gain > known);
+            let rank = |tenant: usize, gain: f64| (self.tenants[tenant].is_preferred, gain);
+            let is_better = best.is_none_or(|(known, step)| rank(tenant, gain) > rank(step.tenant, known));
             if (is_better || missing > 0.0) && self.admit(tenant, to).is_ok() {
                 missing -= narrows;
                 if is_better {

@@ -16,7 +16,8 @@ use crate::backups::online::order;
 use crate::backups::wal_archive::archiving;
 use crate::fixture::{TestCluster, name};
 
-const NOW: Stamp = Stamp(100_000);
+const DAY_MS: u64 = 86_400_000;
+const NOW: Stamp = Stamp(DAY_MS + 100_000);
 const MOVE: &str = "bach-mai to vn-2: vn-1 holds 20.0 GiB and vn-2 holds 0.0 MiB; this moves 10.0 GiB";
 
 /// vn-1 has cho-ray and bach-mai, vn-2 is empty, and eu-1 has charite. Each tenant has 10 GiB.
@@ -94,7 +95,15 @@ impl Fleet {
             .groups
             .iter()
             .filter_map(|(group, balance)| Some(format!("{}: {}", group.name, balance.as_ref().err()?)));
-        let lines: Vec<String> = moves.chain(left_out).chain(plan.uneven.iter().cloned()).collect();
+        let staying = plan
+            .staying
+            .iter()
+            .map(|(slug, why)| format!("{slug} stays: {why}"));
+        let lines: Vec<String> = moves
+            .chain(left_out)
+            .chain(staying)
+            .chain(plan.uneven.iter().cloned())
+            .collect();
         lines.join("\n")
     }
 }
@@ -111,6 +120,51 @@ fn a_tenant_moves_within_its_regions_and_a_second_plan_is_empty() {
     let moving = fleet.world.start(start).unwrap();
     fleet.world.run_until(&moving, Goal::LoadDatabase);
     assert_eq!(fleet.plan(), "", "a move in progress counts on its target");
+}
+
+#[test]
+fn a_tenant_with_an_approval_is_chosen_first() {
+    let mut fleet = Fleet::new();
+    fleet.request.preferred.insert(tenant(1));
+    assert_eq!(fleet.plan(), MOVE.replace("bach-mai", "cho-ray"));
+}
+
+#[test]
+fn an_unhealthy_tenant_stays_and_the_plan_says_why() {
+    let mut fleet = Fleet::new();
+    fleet.request.unhealthy.insert(tenant(2), "F9".to_owned());
+    let other = MOVE.replace("bach-mai", "cho-ray");
+    assert_eq!(
+        fleet.plan(),
+        format!("{other}\nbach-mai stays: its health is bad: F9")
+    );
+}
+
+#[test]
+fn a_tenant_whose_last_move_failed_stays_for_a_day() {
+    let mut fleet = Fleet::new();
+    fleet.request.excluded.insert(tenant(2));
+    let start = |operation| backup::Command::Move(order(operation, Options::default()));
+    let id = fleet.world.start(start).unwrap();
+    fleet.world.run_until(&id, Goal::LoadDatabase);
+    let mut plan_after = |reason: &str, ago_ms: u64| {
+        let state = &mut fleet.world.state;
+        let ended = std::sync::Arc::make_mut(&mut state.operations[&id]);
+        (ended.status, ended.reason) = (reeve_domain::operation::Status::Undone, reason.to_owned());
+        state.open.remove(&id);
+        state.ended.clear();
+        state.ended.insert((Stamp(NOW.0 - ago_ms), id.clone()));
+        fleet.edit_both(|tenant| tenant.operation = None);
+        fleet.plan()
+    };
+    let plan = plan_after("LOAD_FAILED", DAY_MS - 1);
+    assert!(
+        plan.starts_with("cho-ray stays: its last move failed with LOAD_FAILED"),
+        "{plan}"
+    );
+    let moved = MOVE.replace("bach-mai", "cho-ray");
+    assert_eq!(plan_after("LOAD_FAILED", DAY_MS), moved);
+    assert_eq!(plan_after(reeve_domain::operation::CANCELLED, 0), moved);
 }
 
 #[test]
@@ -165,7 +219,7 @@ fn what_prevents_a_move_is_named() {
         ),
         (
             |fleet| fleet.request.excluded.extend([tenant(1), tenant(2)]),
-            "is excluded",
+            "is left out",
         ),
         (
             |fleet| fleet.world.state.backup_stores.clear(),

@@ -32,6 +32,7 @@ fn tenant(group: usize, regions: &[Name], gib: u64, load_ms: u64) -> Tenant<'_> 
         group,
         regions,
         usage,
+        is_preferred: false,
     }
 }
 

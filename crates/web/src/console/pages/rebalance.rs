@@ -48,6 +48,14 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
         ),
     ];
     let mut body = vec![form::filters("/rebalance", &filters, &visit.t("Show"))];
+    if !plan.staying.is_empty() {
+        let staying = plan
+            .staying
+            .iter()
+            .map(|it| format!("{} stays: {}", it.slug, it.why));
+        let staying: Vec<String> = staying.collect();
+        body.push(markup::notice(Tone::Warning, lines(staying.iter().map(message))));
+    }
     if !plan.uneven.is_empty() {
         let title = markup::strong(visit.t("Still uneven"));
         let sentences = lines([title, lines(plan.uneven.iter().map(message))]);

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use reeve_domain::backup::Command;
+use reeve_domain::operation::Goal;
 use reeve_domain::relocation::online::{self, plan, switch};
 use reeve_domain::relocation::relocate;
 use reeve_domain::values::Name;
@@ -71,7 +72,7 @@ pub(super) async fn start(
     if !wire.options.as_ref().is_some_and(|options| options.offline) {
         response.obstacles = plan::obstacles(&outcome.state, from, to);
     }
-    if wire.plan && online::is_online_move(&operation) {
+    if wire.plan && operation.step(Goal::PlanMove).is_some() {
         (order.operation, order.to) = (new_operation(), Some(to.clone()));
         // Without the request id, which a dry run leaves usable for the move itself.
         let command = Intent::new(reeve_domain::Command::Backup(Command::PlanMove(order)));

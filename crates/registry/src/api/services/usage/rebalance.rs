@@ -1,23 +1,27 @@
 //! Plans a rebalance from the leader's measurements.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use reeve_domain::Refusal;
 use reeve_domain::group::Group;
 use reeve_domain::relocation::rebalance::search::Limits;
 use reeve_domain::relocation::rebalance::{Balance, Move, Plan, Request, SETTLED_MS, Survey, Totals};
+use reeve_domain::{Refusal, State, TenantId};
 use reeve_proto::convert::{BadField, time};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;
+use reeve_proto::v1::tenant_overview::Health;
 use tonic::Status;
 
 use crate::api::context::HandlerContext;
 use crate::api::middleware::admission::AdmittedCall;
 use crate::api::request::{lookup, parse};
+use crate::api::services::tenant_overview::Overviews;
 use crate::api::status;
-use crate::policy;
+use crate::{controllers, policy};
 
 const TOLERANCE_PERCENT_MAX: u32 = 90;
+const MOVE_ACTION: &str = "tenant.move";
 const MOVES_MAX: u32 = 1_000;
 const EXCLUDED_MAX: usize = 10_000;
 
@@ -59,14 +63,41 @@ pub(super) async fn plan(
             request.excluded.insert(tenant.id.clone());
         }
     }
-    let usage = ctx.node.usage.clone();
+    request.preferred = with_open_approval(&state, call.caller.id());
+    let (usage, overviews) = (ctx.node.usage.clone(), Overviews::read(ctx).await);
     let search = tokio::task::spawn_blocking(move || {
+        request.unhealthy = unhealthy(&state, &request, &overviews);
         let survey = usage.with_measurements(|measured| Survey::take(&state, &request, measured));
         response(survey.plan(), request.limits)
     });
     search
         .await
         .map_err(|error| status::internal("planning a rebalance", &error))
+}
+
+/// The tenants whose move the caller has asked to have approved. No other caller can use that approval.
+fn with_open_approval(state: &State, caller: &str) -> BTreeSet<TenantId> {
+    let now = controllers::now(state);
+    let open = state.policies.approvals.values().filter(|approval| {
+        approval.requester == caller
+            && approval.request.action == MOVE_ACTION
+            && approval.status_at(state, now).is_open()
+    });
+    open.filter_map(|approval| approval.request.tenant.clone())
+        .collect()
+}
+
+/// The tenants that `reeve tenant ls --health bad` lists, and what is wrong with each.
+fn unhealthy(state: &State, request: &Request, overviews: &Overviews) -> BTreeMap<TenantId, String> {
+    let placed = request
+        .groups(state)
+        .filter_map(|group| state.placed.get(&group.name));
+    let bad = placed.flatten().filter_map(|id| {
+        let overview = overviews.of(state, state.tenant(id).ok()?);
+        let why = format!("{}: {}", overview.condition, overview.message);
+        (overview.health() == Health::Bad).then(|| (id.clone(), why))
+    });
+    bad.collect()
 }
 
 fn limits(wire: &v1::GetRebalancePlanRequest) -> Result<Limits, BadField> {
@@ -93,6 +124,11 @@ fn response(plan: Plan<'_>, limits: Limits) -> v1::GetRebalancePlanResponse {
         moves: plan.moves.into_iter().map(planned_move).collect(),
         groups: plan.groups.into_iter().map(group).collect(),
         uneven: plan.uneven,
+        staying: plan
+            .staying
+            .into_iter()
+            .map(|(slug, why)| v1::RebalanceStayingTenant { slug, why })
+            .collect(),
         limited: plan.is_limited,
         tolerance_percent: limits.tolerance_percent,
         min_size_gap_bytes: limits.min_size_gap_bytes,

@@ -1,0 +1,61 @@
+//! What a move's target would refuse to load, so that the source's agent can look for it before the dump.
+
+use crate::group::features::{self, Feature};
+use crate::ids::TenantId;
+use crate::operation::{Goal, Operation, Task, supports};
+use crate::relocation::relocate::Move;
+use crate::schema;
+use crate::state::State;
+use crate::values::Name;
+use crate::version::RELEASE_0_3;
+
+/// An agent's list of extensions is cut at this length, so a list that long proves nothing.
+const EXTENSIONS_MAX: usize = 200;
+
+/// The default refuses nothing.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Limits {
+    pub refuses_large_objects: bool,
+    /// Those that the target has and allows. Empty: not known.
+    pub extensions: Vec<String>,
+}
+
+/// Of a move or its plan. One that accepts differences goes on without what cannot be loaded.
+pub fn limits(state: &State, operation: &Operation) -> Limits {
+    let to = match operation.task.as_deref() {
+        Some(Task::Move(task)) if !task.accept_differences => &task.to,
+        Some(Task::PlanMove(task)) if !task.accept_differences => &task.to,
+        _ => return Limits::default(),
+    };
+    let own = state.groups.get(to).filter(|_| !state.is_external(to));
+    let software = own.and_then(|group| group.primary_member()?.facts.software.as_ref());
+    let software = software.filter(|software| software.extensions.len() < EXTENSIONS_MAX);
+    Limits {
+        refuses_large_objects: refuses_large_objects(state, &operation.tenant, to),
+        extensions: software.map_or_else(Vec::new, |software| software.extensions.keys().cloned().collect()),
+    }
+}
+
+/// Whether an offline move begins with `plan_move`: its source lets any tenant create large objects, and its target
+/// would refuse them after writes have been stopped for the whole dump.
+pub(crate) fn needs_check(state: &State, tenant: &TenantId, task: &Move) -> bool {
+    let mut members = state
+        .groups
+        .get(&task.from)
+        .into_iter()
+        .flat_map(|group| &group.members);
+    state.cluster.version >= RELEASE_0_3
+        && task.online.is_some()
+        && !task.accept_differences
+        && features::lacks(state, &task.from, Feature::LargeObjects)
+        && refuses_large_objects(state, tenant, &task.to)
+        && members.all(|member| supports(member, Goal::PlanMove))
+}
+
+/// A group that cannot offer large objects to a channel cannot forbid them either.
+fn refuses_large_objects(state: &State, tenant: &TenantId, to: &Name) -> bool {
+    let is_allowed = state
+        .tenant(tenant)
+        .is_ok_and(|tenant| schema::allows_large_objects(state, &tenant.schema.channel));
+    !is_allowed && !features::lacks(state, to, Feature::LargeObjects)
+}

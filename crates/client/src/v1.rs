@@ -36,6 +36,7 @@ hidden! {
     integrity_service_client integrity_service_server
     key_service_client key_service_server
     login_service_client login_service_server
+    maintenance_service_client maintenance_service_server
     mask_service_client mask_service_server
     migration_service_client migration_service_server
     operation_service_client operation_service_server

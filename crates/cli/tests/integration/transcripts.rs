@@ -232,12 +232,15 @@ fn every_noun_has_a_transcript_with_an_error_and_every_form_is_seen() -> Result<
     }
     let help = Command::new(env!("CARGO_BIN_EXE_reeve")).arg("--help").output()?;
     let help = String::from_utf8(help.stdout)?;
-    let (_, nouns) = help.split_once("Commands:\n").context("no nouns")?;
-    let nouns = nouns.lines().take_while(|line| !line.is_empty());
-    let nouns = nouns.filter(|line| !line.starts_with("   "));
-    for noun in nouns.filter_map(|line| line.split_whitespace().next()) {
+    let (tasks, _) = help.split_once("\nOptions").context("no options")?;
+    let columns = Regex::new(r"  ([a-z-]+)  +[A-Z]")?;
+    let nouns: Vec<&str> = (columns.captures_iter(tasks))
+        .map(|found| found.extract::<1>().1[0])
+        .collect();
+    ensure!(nouns.contains(&"tenant") && nouns.contains(&"version"), "{help}");
+    for noun in nouns {
         // These are whole fleets, and have tests of their own.
-        if !["dev", "demo", "help"].contains(&noun) {
+        if !["dev", "demo"].contains(&noun) {
             ensure!(
                 all.contains(&format!("$ reeve {noun}")),
                 "{noun} is in no transcript"

@@ -19,6 +19,9 @@ pub(crate) async fn create(context: &Context<'_>) -> StepResult {
             "database: exists, closed to PUBLIC",
         )));
     }
+    if let Some(external) = hosting.external() {
+        external.admission().forget_swap(&tenant.id);
+    }
     // A standby cannot admit the dump role when it takes the first backup.
     let warnings = provision::create_database(hosting.server(), tenant, hosting.has_standbys()).await?;
     let proof = Proof::of("database: created, closed to PUBLIC, default privileges set");

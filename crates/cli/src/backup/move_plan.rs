@@ -16,8 +16,8 @@ use crate::wait;
 
 /// How long the source's agent has for one inspection, without `--timeout`.
 const INSPECTION_TIMEOUT: Duration = Duration::from_secs(60);
-/// The reason of an inspection that found something that the target would not load.
-const LOAD_FAILED: &str = "LOAD_FAILED";
+/// The reasons of an inspection with which the move would fail too.
+const FAILS_THE_MOVE: [&str; 3] = ["LOAD_FAILED", "RESTORE_LOST", "TENANT_LOST"];
 const CONCURRENT_INSPECTIONS: usize = 4;
 
 /// Asks the source's agent about one tenant after the other.
@@ -72,7 +72,7 @@ impl<'a> Planner<'a> {
             }
         };
         Ok(match &ended.move_status {
-            _ if ended.reason == LOAD_FAILED => Plan {
+            _ if FAILS_THE_MOVE.contains(&ended.reason.as_str()) => Plan {
                 failure: Some(ended.detail),
                 ..Plan::default()
             },

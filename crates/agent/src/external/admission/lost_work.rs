@@ -1,7 +1,8 @@
 //! Notices steps that a failover to a lagging replica has undone, although the registry has recorded them as done.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use reeve_database::identifiers::{Ident, RoleSuffix, literal};
 use reeve_database::{Error, admission};
 use reeve_domain::TenantId;
 use reeve_host::admission::list::List;
@@ -13,6 +14,11 @@ use crate::external::sessions;
 use crate::records::RecordWriter;
 
 const DATABASES: &str = "SELECT datname::text, oid::bigint FROM pg_database WHERE datname = ANY ($1::name[])";
+/// The comment on a tenant's first login. It is kept apart from the mark of admission, which other steps replace.
+const RESTORE_LOST: &str = "reeve: the last restore was lost";
+const WITH_LOST_RESTORE: &str = "SELECT left(rolname, 14) FROM pg_roles \
+    WHERE rolname ~ '^t_[0-9a-f]{12}_a$' AND oid IN {our_roles} AND oid IN ( \
+        SELECT objoid FROM pg_shdescription WHERE classoid = 'pg_authid'::regclass AND description = $1)";
 
 impl Admission {
     /// Only a signed record proves that a tenant has left. A restored registry may merely not know it.
@@ -29,12 +35,18 @@ impl Admission {
                 "the server lacks this tenant, which a failover may have lost; restore a backup, move it back, \
                  or delete it with --no-backup",
             )),
-            Some(Mark::Reverted) => Some(Error::permanent(
+            _ if self.lost_restores.lock().contains(tenant) => Some(Error::permanent(
                 "RESTORE_LOST",
                 "a failover has lost the last restore or its undo; see `reeve explain RESTORE_LOST`",
             )),
             _ => None,
         }
+    }
+
+    /// Fails if a failover has undone the tenant's creation or restore. Its next group would show it as ready.
+    pub(crate) async fn check_movable(&self, tenant: &TenantId) -> Result<(), Error> {
+        self.enforce().await?;
+        self.loss_of(tenant).map_or(Ok(()), Err)
     }
 
     /// Whether the registry has the tenant on this group now.
@@ -54,13 +66,18 @@ impl Admission {
         let _changing = self.changing.lock().await;
         self.swapped_in.lock().insert(tenant.clone(), oid);
         let mark = marks::of(&self.server, tenant).await?;
-        if mark == Some(Mark::Reverted) {
-            self.mark(tenant, Some(Mark::Open)).await?;
+        if self.read_lost_restores().await?.contains(tenant) {
+            self.set_restore_lost(tenant, false).await?;
         }
         if let Some(is_open) = super::wanted(&self.list(), tenant, mark) {
             admission::set(&self.server, tenant, is_open).await?;
         }
         Ok(())
+    }
+
+    /// Call before a step creates the tenant's database anew.
+    pub(crate) fn forget_swap(&self, tenant: &TenantId) {
+        self.swapped_in.lock().remove(tenant);
     }
 
     /// The next acting agent may swap databases without this one seeing it.
@@ -97,9 +114,11 @@ impl Admission {
     }
 
     /// The tenant stays open: only an operator may take it out of service.
-    pub(super) async fn mark_reverted(&self, marks: &mut BTreeMap<TenantId, Mark>) -> Result<(), Error> {
+    pub(super) async fn note_lost_restores(&self, marks: &BTreeMap<TenantId, Mark>) -> Result<(), Error> {
+        let lost = self.read_lost_restores().await?;
         let mut expected = self.swapped_in.lock().clone();
-        expected.retain(|tenant, _| marks.get(tenant) == Some(&Mark::Open));
+        expected.retain(|tenant, _| marks.contains_key(tenant) && !lost.contains(tenant));
+        *self.lost_restores.lock() = lost;
         if expected.is_empty() {
             return Ok(());
         }
@@ -108,12 +127,37 @@ impl Admission {
         let found: Vec<(String, i64)> = found.await?;
         let found: BTreeMap<String, i64> = found.into_iter().collect();
         for (tenant, oid) in expected {
-            if found.get(tenant.as_str()).is_some_and(|found| *found != oid) {
-                marks::set(&self.server, &tenant, Some(Mark::Reverted)).await?;
+            // A step may have created the database anew during the query.
+            let is_expected = self.swapped_in.lock().contains_key(&tenant);
+            if is_expected && found.get(tenant.as_str()).is_some_and(|found| *found != oid) {
+                self.set_restore_lost(&tenant, true).await?;
                 warn!(%tenant, "the server has gone back to the database from before a restore");
-                marks.insert(tenant, Mark::Reverted);
             }
         }
+        Ok(())
+    }
+
+    async fn read_lost_restores(&self) -> Result<BTreeSet<TenantId>, Error> {
+        let query = sqlx::query_scalar(self.server.fill(WITH_LOST_RESTORE)).bind(RESTORE_LOST);
+        let ids: Vec<String> = query.fetch_all(&self.server).await?;
+        Ok(ids.iter().filter_map(|id| TenantId::parse(id).ok()).collect())
+    }
+
+    async fn set_restore_lost(&self, tenant: &TenantId, is_lost: bool) -> Result<(), Error> {
+        let login = Ident::role(tenant, RoleSuffix::A).quoted();
+        let comment = if is_lost {
+            literal(RESTORE_LOST)
+        } else {
+            "NULL".to_owned()
+        };
+        let statement = [format!("COMMENT ON ROLE {login} IS {comment}")];
+        self.server
+            .execute_ending_blockers("postgres", &statement)
+            .await?;
+        match is_lost {
+            true => self.lost_restores.lock().insert(tenant.clone()),
+            false => self.lost_restores.lock().remove(tenant),
+        };
         Ok(())
     }
 }

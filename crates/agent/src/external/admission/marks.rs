@@ -20,8 +20,6 @@ pub(super) enum Mark {
     Open,
     /// Closed until its move ends or is undone.
     Frozen,
-    /// As `Open`, but a failover has brought back the database that a restore had replaced.
-    Reverted,
 }
 
 impl Mark {
@@ -29,12 +27,11 @@ impl Mark {
         match self {
             Mark::Open => "reeve: in service",
             Mark::Frozen => closing::MARK,
-            Mark::Reverted => "reeve: in service, but its last restore was lost",
         }
     }
 
     fn parse(text: &str) -> Option<Mark> {
-        [Mark::Open, Mark::Frozen, Mark::Reverted]
+        [Mark::Open, Mark::Frozen]
             .into_iter()
             .find(|mark| mark.text() == text)
     }

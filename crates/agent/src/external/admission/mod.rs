@@ -56,6 +56,8 @@ pub(crate) struct Admission {
     confirmed: AtomicU64,
     /// The OID of each database that this agent has swapped in, since another agent last acted.
     swapped_in: Mutex<BTreeMap<TenantId, i64>>,
+    /// The tenants whose last restore a failover has lost, as the server records them.
+    lost_restores: Mutex<BTreeSet<TenantId>>,
     records: OnceLock<RecordWriter>,
 }
 
@@ -73,6 +75,7 @@ impl Admission {
             reopened: Mutex::default(),
             confirmed: AtomicU64::new(0),
             swapped_in: Mutex::default(),
+            lost_restores: Mutex::default(),
             records: OnceLock::new(),
         }
     }
@@ -127,7 +130,7 @@ impl Admission {
         let _changing = self.changing.lock().await;
         let (list, mut marks) = (self.list(), marks::all(&self.server).await?);
         self.close_departed(&list, &mut marks).await?;
-        self.mark_reverted(&mut marks).await?;
+        self.note_lost_restores(&marks).await?;
         self.marks.lock().clone_from(&marks);
         let (mut closed, mut failing) = (BTreeSet::new(), BTreeSet::new());
         for (tenant, is_open) in admission::all(&self.server).await? {

@@ -45,7 +45,6 @@ impl Admission {
     pub(crate) async fn close(&self, tenant: &TenantId) -> Result<(), Error> {
         let _changing = self.changing.lock().await;
         self.mark(tenant, None).await?;
-        self.swapped_in.lock().remove(tenant);
         admission::set(&self.server, tenant, false).await.map(drop)
     }
 

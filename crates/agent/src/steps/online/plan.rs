@@ -23,6 +23,9 @@ pub(crate) async fn forward(context: &Context<'_>) -> StepResult {
         _ => None,
     };
     let (order, target) = input.ok_or_else(|| bad_order("it lacks the step's input"))?;
+    if let Some(external) = context.hosting.external() {
+        external.admission().check_movable(&context.tenant.id).await?;
+    }
     // Nothing has a name yet.
     let source = Source::of_tenant(context.hosting.server(), &context.tenant.id, "");
     loadable::check(&source, order).await?;

@@ -193,8 +193,16 @@ async fn what_a_lagging_replica_lacks_is_closed_or_reported_and_can_be_repaired(
         8,
         &["UNLISTED_DATABASE", &replaced],
     )?;
+    app.expect(
+        "tenant move undone --to eu-1 --dry-run",
+        4,
+        &["lost the last restore"],
+    )?;
+    app.expect("tenant move undone --to eu-1", 8, &["RESTORE_LOST"])?;
+    app.expect("tenant move undone --to eu-1 --offline", 8, &["RESTORE_LOST"])?;
     is_reported("undone", "RESTORE_LOST", true).await?;
     app.expect("restore undone --backup latest --confirm undone", 0, &[])?;
+    is_reported("undone", "RESTORE_LOST", false).await?;
     replica
         .ask("postgres", &format!("DROP DATABASE {replaced}"))
         .await?;

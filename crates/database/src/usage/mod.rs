@@ -4,8 +4,8 @@ pub mod activity;
 pub mod limits;
 pub mod load;
 pub mod sizes;
-mod tables;
 pub mod slow;
+mod tables;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

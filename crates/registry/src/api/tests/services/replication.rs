@@ -337,7 +337,11 @@ async fn a_single_member_gets_leases_and_its_admission_whatever_the_rate_limit()
     let before = one.send(report.clone()).await.unwrap().admission_version;
     agent.carry_out(&ONBOARD).await;
     wait_for(&node, |state| state.open.is_empty()).await;
-    let admission = one.0.clone().get_admission(v1::GetAdmissionRequest::default()).await;
+    let admission = one
+        .0
+        .clone()
+        .get_admission(v1::GetAdmissionRequest::default())
+        .await;
     let admission = admission.unwrap().into_inner();
     assert_eq!(admission.tenants[0].tenant_id, created.tenant.unwrap().id);
     assert_ne!(admission.admission_version, before);

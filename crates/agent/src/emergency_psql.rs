@@ -49,11 +49,15 @@ pub async fn run(config: &Config, arguments: Arguments) -> anyhow::Result<()> {
         run_as: postgres.run_as.as_deref(),
     };
     let person = psql::person();
-    let mut command = psql::prepare(&instance, &database, &person, &arguments.reason).await?;
+    let session = psql::prepare(&instance, &database, &person, &arguments.reason).await?;
+    let mut command = session.command;
     eprintln!(
         "Superuser in {database} on {}. Every statement is written to the audit log as os:{person}.",
         config.name
     );
+    if session.is_read_only {
+        eprintln!("The tenant is moving away from this server, so the session is read-only.");
+    }
     if arguments.command.is_empty() && std::io::stdin().is_terminal() {
         eprintln!("The search path is pg_catalog, so name each table with its schema: public.patient.");
     } else {

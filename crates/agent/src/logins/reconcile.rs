@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use reeve_client::grpc::Api;
 use reeve_database::Error;
+use reeve_database::freeze::FROZEN;
 use reeve_database::logins::Wanted;
 use reeve_database::logins::reader::{self, Readiness};
 use reeve_database::logins::roles::{self, Role};
@@ -19,7 +20,6 @@ use tracing::{debug, info, warn};
 use super::{Latest, Logins, SYNC_TIMEOUT};
 use crate::executor::StepExecutor;
 use crate::hosting::disable;
-use crate::steps::FROZEN;
 
 const ROUND_EVERY: Duration = Duration::from_secs(1);
 /// For a reader's privileges while no step has run, for a role that could not be dropped, and while there is no login.

@@ -31,8 +31,6 @@ mod shared_probe;
 mod standbys;
 pub mod tenant_lock;
 
-pub(crate) use self::relocate::FROZEN;
-
 pub(crate) use self::roles::recreate_if_lost;
 pub(crate) use self::rotate::disable as disable_login;
 

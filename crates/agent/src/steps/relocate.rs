@@ -6,7 +6,9 @@
 use std::time::Duration;
 
 use reeve_database::backup::side::SideDatabase;
+use reeve_database::freeze::FROZEN;
 use reeve_database::identifiers::{Ident, RoleSuffix, literal, quoted};
+use reeve_database::online::closing;
 use reeve_database::provision::{self, database_settings};
 use reeve_database::{Capability, Error, Server, Statement, freeze};
 use reeve_domain::TenantId;
@@ -19,8 +21,6 @@ use tokio::time::Instant;
 use super::Context;
 use crate::hosting::{Hosting, MAY_END, disable};
 
-/// The comment on a frozen login. With it, the isolation check accepts the read-only default.
-pub(crate) const FROZEN: &str = "reeve: read-only for a move";
 /// For transactions that are open when sessions must reconnect.
 const GRACE: Duration = Duration::from_secs(2);
 
@@ -52,12 +52,14 @@ const OWNED_SCHEMAS: &str = "SELECT nspname::text FROM pg_namespace WHERE pg_has
 pub(super) async fn freeze(context: &Context<'_>) -> StepResult {
     let (hosting, tenant) = (context.hosting, &context.tenant.id);
     if let Some(external) = hosting.external() {
+        external.admission().check_movable(tenant).await?;
         return external.admission().freeze(tenant).await;
     }
     // If the account cannot freeze the database, this fails before anything has changed.
     let refuse_ddl = freeze::refuse_ddl(hosting.server())?;
     set_read_only(hosting, tenant, true).await?;
     disable::writers(hosting, tenant).await?;
+    closing::refuse_emergency_session(hosting.server(), tenant).await?;
 
     let mut guards = vec![
         RESTORE_SEQUENCE_FUNCTIONS.to_owned(),

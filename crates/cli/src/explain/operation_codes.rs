@@ -526,6 +526,11 @@ pub(super) const CODES: &[Row] = &[
         "Restore again, and name the backup by its id, because `latest` may have been taken since the failover. After a lost undo, `reeve isolation report` names the closed database that has the tenant's rows. To keep the present data instead, take a backup and restore that.",
     ),
     (
+        "EMERGENCY_SESSION",
+        "A superuser's emergency session was open in the tenant's database when a move had to stop its writes. The tenant stays where it was.",
+        "Move the tenant again after that session has ended. The audit log shows who opened it.",
+    ),
+    (
         "UNLISTED_DATABASE",
         "A failover has brought back a replaced database of the tenant. Deleting the tenant would drop it, and the final backup would not have its rows.",
         "Save its rows as the guide to external servers describes, and drop it. To lose them, delete the tenant with `--no-backup`.",

@@ -5,6 +5,8 @@ use std::path::Path;
 use std::process::{Output, Stdio};
 
 use anyhow::{Context, Result, ensure};
+use reeve_database::freeze::FROZEN;
+use reeve_database::online::closing;
 use reeve_local::console::Console;
 use reeve_local::{Agent, Binaries, until};
 use serde_json::Value;
@@ -142,6 +144,44 @@ async fn a_superuser_session_is_audited_and_needs_neither_the_agent_nor_the_regi
     .await?;
     app.expect("audit search --action emergency", 0, &["os:ann"])?;
     app.expect("audit search --action tampering", 0, &["No record matches"])?;
+    drop(app);
+    fleet.shutdown().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_move_loses_no_write_of_a_superuser_session() -> Result<()> {
+    let fleet = small_fleet().regions(["vn", "eu"]).start().await?;
+    let app = Channel::new(&fleet, "app", &[("1_init.sql", PATIENT)]).await?;
+    fleet.add_backup_stores(0).await?;
+    app.create("hue")?;
+    let id = app.sql("hue", "SELECT current_database()::text").await?;
+    let agent = fleet.agent(GROUP)?;
+    let insert = "INSERT INTO public.patient (name) VALUES ('An') RETURNING name;\n";
+
+    let mut session = psql(agent, &["--reason", "repair", &id, "--", "-Atq"])?
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()?;
+    let mut input = session.stdin.take().context("no stdin")?;
+    let mut lines = BufReader::new(session.stdout.take().context("no stdout")?).lines();
+    for flag in ["--online-only", "--offline"] {
+        input.write_all(insert.as_bytes()).await?;
+        ensure!(lines.next_line().await?.as_deref() == Some("An"));
+        let command = format!("tenant move hue --to eu-1 {flag}");
+        app.expect(&command, 8, &["EMERGENCY_SESSION"])?;
+    }
+    drop(input);
+    ensure!(session.wait().await?.success());
+    app.expect_sql("hue", "SELECT count(*)::text FROM patient", "2")
+        .await?;
+
+    for (role, mark) in [("mig", closing::MARK), ("a", FROZEN)] {
+        let comment = |text: &str| format!("COMMENT ON ROLE {id}_{role} IS '{text}'");
+        expect_psql(agent, &["--reason", "mark", "-c", &comment(mark)], 0, "COMMENT").await?;
+        let write = ["--reason", "late", &id, "-c", insert];
+        expect_psql(agent, &write, 1, "read-only transaction").await?;
+        expect_psql(agent, &["--reason", "mark", "-c", &comment("")], 0, "COMMENT").await?;
+    }
     drop(app);
     fleet.shutdown().await
 }

@@ -10,6 +10,9 @@ use crate::error::Error;
 use crate::server::capabilities::Capability;
 use crate::server::{Server, Statement};
 
+/// The comment on a frozen login. With it, the isolation check accepts the read-only default.
+pub const FROZEN: &str = "reeve: read-only for a move";
+
 /// How the names in the agent's schema begin.
 const PREFIX: &str = "freeze_";
 const INSTALL: &str = include_str!("install.sql");

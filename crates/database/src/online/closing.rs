@@ -11,7 +11,9 @@ use tokio::time::Instant;
 
 use crate::admission;
 use crate::error::Error;
+use crate::freeze::FROZEN;
 use crate::identifiers::literal;
+use crate::marks::EMERGENCY_SESSION;
 use crate::server::{Server, Statement};
 
 /// The comment on the migration role of a tenant that is closed. It tells checks and repairs that this is intended.
@@ -87,6 +89,7 @@ pub async fn end_sessions(server: &Server, tenant: &TenantId) -> Result<(), Erro
             "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = $1 AND usename ~ $2";
         let end = sqlx::query(end).bind(tenant.as_str()).bind(&logins);
         if end.fetch_all(server).await?.is_empty() && starting.is_empty() {
+            refuse_emergency_session(server, tenant).await?;
             return check_closed(server, tenant).await;
         }
         if began.elapsed() >= ENDING_MAX {
@@ -103,6 +106,39 @@ pub async fn end_sessions(server: &Server, tenant: &TenantId) -> Result<(), Erro
             let _ = end.bind(&starting).execute(server).await;
         }
     }
+}
+
+/// Fails if a person works in the database as superuser, whose writes neither closing nor freezing would stop.
+///
+/// Ending the session would not help, because psql connects again. A session that begins later is read-only; see
+/// [`is_moving_query`].
+pub async fn refuse_emergency_session(server: &Server, tenant: &TenantId) -> Result<(), Error> {
+    // A tenant's own sessions can choose any application name.
+    let query = "SELECT min(a.pid) FROM pg_stat_activity a JOIN pg_roles r ON r.oid = a.usesysid \
+        WHERE a.datname = $1 AND r.rolsuper AND starts_with(a.application_name, $2)";
+    let query = sqlx::query_scalar(query).bind(tenant.as_str());
+    let pid: Option<i32> = query.bind(EMERGENCY_SESSION).fetch_one(server).await?;
+    match pid {
+        None => Ok(()),
+        Some(pid) => Err(Error::permanent(
+            "EMERGENCY_SESSION",
+            format!(
+                "a session of `reeve-agent psql` (pid {pid}) is open in the tenant's database, and the move would \
+                 lose its writes; move the tenant after that session has ended"
+            ),
+        )),
+    }
+}
+
+/// A query for whether a move has closed or frozen the current database.
+pub fn is_moving_query() -> String {
+    format!(
+        "SELECT EXISTS (SELECT FROM pg_shdescription d JOIN pg_roles r ON r.oid = d.objoid \
+         WHERE d.classoid = 'pg_authid'::regclass AND starts_with(r.rolname, current_database() || '_') \
+         AND d.description IN ({}, {})) AS is_moving",
+        literal(MARK),
+        literal(FROZEN)
+    )
 }
 
 /// `REVOKE` only warns if it has no effect, and an administrator may have granted the privilege in another way.

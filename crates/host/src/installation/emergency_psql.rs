@@ -11,6 +11,7 @@ use std::{env, fs, io};
 use anyhow::{Context, bail, ensure};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use reeve_database::marks::{EMERGENCY_REASON, EMERGENCY_SESSION, SUPERUSER};
+use reeve_database::online::closing;
 use reeve_database::server::settings::SessionSettings;
 
 use super::binaries;
@@ -53,13 +54,20 @@ pub fn person() -> String {
     })
 }
 
-/// Writes the reason to PostgreSQL's log, and returns the command that opens the person's session.
+/// The session that a person asked for.
+pub struct Session {
+    pub command: Command,
+    /// A move has closed or frozen the database, and would not carry a write.
+    pub is_read_only: bool,
+}
+
+/// Writes the reason to PostgreSQL's log, and prepares the person's session.
 pub async fn prepare(
     instance: &Instance<'_>,
     database: &str,
     person: &str,
     reason: &str,
-) -> anyhow::Result<Command> {
+) -> anyhow::Result<Session> {
     let version = data_version(instance.data_dir)?;
     let program = binaries::find(instance.bin_dir, Some(&version))
         .await?
@@ -71,7 +79,7 @@ pub async fn prepare(
         ("client_min_messages", "notice"),
         ("idle_in_transaction_session_timeout", "10min"),
     ]);
-    let psql = || {
+    let psql = |settings: &SessionSettings| {
         let mut command = Command::new(&program);
         if let Some((uid, gid)) = owner.ids {
             // That user may not read root's home, where libpq looks for its files.
@@ -93,11 +101,14 @@ pub async fn prepare(
             .env("PSQL_HISTORY", "/dev/null");
         command
     };
-    let logged = psql()
+    let logged = psql(&settings)
         .args([
             "--no-password",
             "--command",
             &format!("{EMERGENCY_REASON}{reason}"),
+            "--tuples-only",
+            "--command",
+            &closing::is_moving_query(),
         ])
         .env("PGCLIENTENCODING", "UTF8")
         .env("PGCONNECT_TIMEOUT", "30")
@@ -110,7 +121,12 @@ pub async fn prepare(
         "cannot open the database {database}. PostgreSQL must be running on this host, and have that database\n{}",
         String::from_utf8_lossy(&logged.stderr).trim_end()
     );
-    Ok(psql())
+    let is_read_only = logged.stdout.trim_ascii() == b"t";
+    let settings = settings.with(is_read_only.then_some(("default_transaction_read_only", "on")));
+    Ok(Session {
+        command: psql(&settings),
+        is_read_only,
+    })
 }
 
 fn data_version(data_dir: &Path) -> anyhow::Result<String> {

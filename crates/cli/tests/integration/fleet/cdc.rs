@@ -80,6 +80,8 @@ async fn a_stream_sends_rows_for_as_long_as_it_may() -> Result<()> {
     app.expect(&format!("{create} --tables visit"), 2, &["not an allowed host"])?;
     has_slots(&app, "0").await?;
     app.expect("allowed-host add loopback", 0, &[])?;
+    // Without its slot, the stream starts again with a new snapshot.
+    sink.receives("1st-visit", 3).await?;
     app.eventually("cdc status hue", is_streaming).await?;
     let shown = app.expect("cdc ls -o wide", 0, &["hue", "streaming"])?
         + &app.expect("audit tail --limit 200 -o json", 0, &[])?;

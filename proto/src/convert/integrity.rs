@@ -51,6 +51,10 @@ pub fn database(
     // A report is ahead of State for a moment.
     let found = damage.map(|damage| damage.detail.as_str());
     let found = found.or(check.and_then(|check| check.damage.as_deref()));
+    // The caller would otherwise take the old damage for the result of the check that has just ended it.
+    let is_ending = check
+        .zip(damage)
+        .is_some_and(|(check, damage)| check.ends(damage));
     let gap = match check {
         _ if features::lacks(state, &group.name, Feature::IntegrityChecks) => {
             Some("page checksums and amcheck are the provider's")
@@ -76,7 +80,7 @@ pub fn database(
         detail: detail.to_owned(),
         check_time: check.and_then(|check| check.checked).map(time::timestamp),
         amcheck: check.is_some_and(|check| check.has_amcheck),
-        pending: check.is_some_and(|check| check.is_pending),
+        pending: is_ending || check.is_some_and(|check| check.is_pending),
         damage_time: damage.map(|damage| time::timestamp(damage.since)),
     }
 }

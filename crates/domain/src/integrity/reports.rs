@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{CAPABILITY, FOUND_MAX, ReportDamage, SERVER, damage};
+use super::{CAPABILITY, Damage, FOUND_MAX, ReportDamage, SERVER, damage};
 use crate::alert::Kind;
 use crate::group::features::{self, Feature};
 use crate::ids::{Stamp, TenantId};
@@ -27,6 +27,13 @@ pub struct Check {
     pub is_pending: bool,
     /// No check has finished for two intervals.
     pub is_overdue: bool,
+}
+
+impl Check {
+    /// Whether it found nothing, and began after this damage was found.
+    pub fn ends(&self, damage: &Damage) -> bool {
+        self.damage.is_none() && self.checked > Some(damage.since)
+    }
 }
 
 /// One member's checks, by database.
@@ -65,8 +72,7 @@ pub fn plan(state: &State, reports: &Reports, now: Stamp) -> Vec<ReportDamage> {
         let known = state.damage.get(member).into_iter().flatten();
         let ended = known.filter(|(database, known)| {
             let check = report.and_then(|report| report.get(*database));
-            let is_clean = |check: &Check| check.damage.is_none() && check.checked > Some(known.since);
-            check.is_some_and(is_clean) || !is_hosted(state, member, database)
+            check.is_some_and(|check| check.ends(known)) || !is_hosted(state, member, database)
         });
         ReportDamage {
             member: member.clone(),

@@ -45,6 +45,8 @@ pub(crate) async fn sync(
     // Before the commit, so that a caller who finds its stream accepted also finds whether it waits for a restart.
     {
         let mut all = ctx.node.streams.lock();
+        // An agent reports every stream that it runs, so its earlier reports say nothing about the others.
+        all.retain(|_, seen| seen.agent != agent);
         all.extend(observed);
         all.retain(|id, _| state.cdc.streams.contains_key(id));
     }

@@ -2,8 +2,9 @@
 
 use std::cmp::Reverse;
 
+use jiff::Timestamp;
 use reeve_client::v1::tenant_overview::Health;
-use reeve_client::v1::{self, alert::Severity, operation, rollout, tenant};
+use reeve_client::v1::{self, alert::Severity, maintenance, operation, rollout, tenant};
 
 use super::report::Finding;
 use crate::cluster::alarms::{Alarm, Level, alarms};
@@ -18,6 +19,8 @@ pub type Found = Result<Vec<Finding>, Failure>;
 
 /// The most problems of one kind that are named. A last finding has the command that lists all.
 const NAMED_MAX: usize = 10;
+/// A failed maintenance run needs attention for this long. A weekly job has run again by then.
+const FAILED_RUN_SECONDS: i64 = 7 * 86_400;
 /// The notes of `cluster check` that say what it could not check. Its other notes need no attention.
 const UNCHECKED: [&str; 3] = ["group_unchecked", "key_provider_unchecked", "backup_unknown"];
 
@@ -205,6 +208,27 @@ pub async fn rollouts(session: &Session) -> Found {
             finding(Level::Warning, what.trim_end_matches(": ").to_owned(), fix)
         });
     Ok(shorten(paused.collect(), "reeve rollout ls"))
+}
+
+pub async fn maintenance(session: &Session) -> Found {
+    let request = session.ask(v1::ListMaintenanceRequest::default());
+    let mut client = session.api()?.maintenance();
+    let all = client.list_maintenance(request).await?.into_inner().runs;
+    let since = Timestamp::now().as_second() - FAILED_RUN_SECONDS;
+    let failed = all
+        .iter()
+        .filter(|run| run.state() == maintenance::State::Failed)
+        .filter(|run| run.end_time.is_some_and(|end| end.seconds >= since))
+        .map(|run| {
+            let (id, kind) = (&run.id, plain(run.kind().as_str_name(), "KIND_"));
+            let what = match run.failed_count {
+                1 => format!("{id} ({kind}) has failed for 1 tenant"),
+                count => format!("{id} ({kind}) has failed for {count} tenants"),
+            };
+            let fix = format!("see `reeve maintain status {id}`, then run `reeve maintain retry {id}`");
+            finding(Level::Warning, what, fix)
+        });
+    Ok(shorten(failed.collect(), "reeve maintain ls"))
 }
 
 pub async fn approvals(session: &Session) -> Found {

@@ -14,7 +14,7 @@ const HELP: &str = "Examples:
   reeve status
   reeve status -o json || page-on-call
 
-It checks the registry, groups, alerts, tenants, locks, operations, rollouts and approvals.
+It checks the registry, groups, alerts, tenants, locks, operations, rollouts, maintenance and approvals.
 It exits with 10 if it finds a failure (✗). Warnings (!) do not change the exit code.";
 
 /// Show what needs attention, and the next command for each problem
@@ -30,13 +30,14 @@ pub async fn run(_: Status, session: &Session) -> Result<(), Failure> {
     };
     // Without a leader, each of those calls would wait for its timeout.
     let has_leader = !view.as_ref().is_ok_and(|view| view.leader().is_none());
-    let (groups, alerts, tenants, locks, operations, rollouts, approvals) = tokio::join!(
+    let (groups, alerts, tenants, locks, operations, rollouts, maintenance, approvals) = tokio::join!(
         checks::groups(session, &view),
         on_leader(has_leader, checks::alerts(session)),
         on_leader(has_leader, checks::tenants(session)),
         on_leader(has_leader, checks::locks(session)),
         on_leader(has_leader, checks::operations(session)),
         on_leader(has_leader, checks::rollouts(session)),
+        on_leader(has_leader, checks::maintenance(session)),
         on_leader(has_leader, checks::approvals(session)),
     );
     let registry = view.map(|view| checks::registry(&view));
@@ -48,6 +49,7 @@ pub async fn run(_: Status, session: &Session) -> Result<(), Failure> {
         Check::new("locks", "no session is waiting", locks),
         Check::new("operations", "none is stuck", operations),
         Check::new("rollouts", "none is paused", rollouts),
+        Check::new("maintenance", "no recent run has failed", maintenance),
         Check::new("approvals", "none is pending", approvals),
     ]);
     session.print(&report)?;

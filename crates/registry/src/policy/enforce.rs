@@ -7,7 +7,9 @@ use reeve_domain::access_policy::{Order, Resource, approval};
 use reeve_domain::digest::{self, Hash};
 use reeve_domain::ids::ApprovalId;
 use reeve_domain::policy::Action;
-use reeve_domain::{Command, Entry, Refusal, Stamp, State, TenantId, cdc, identity, login, version};
+use reeve_domain::{
+    Command, Entry, Refusal, Stamp, State, TenantId, cdc, identity, login, maintenance, version,
+};
 use reeve_policy::{ResourceKey, Scope, Verdict};
 use reeve_proto::Rpc;
 use serde::{Deserialize, Serialize};
@@ -102,6 +104,12 @@ impl Need {
         }
         if let Command::Cdc(cdc::Order::Edit(order)) = command {
             words += &format!(" ({} then sends {})", order.spec.id, order.spec.summary());
+        }
+        if let Command::Maintenance(maintenance::Order::Start(order)) = command {
+            words += &match order.job.full {
+                true => format!(" ({}, which blocks the application)", order.job.summary()),
+                false => format!(" ({})", order.job.summary()),
+            };
         }
         if !self.label_changes.is_empty() {
             let changes: Vec<&str> = self.label_changes.iter().map(String::as_str).collect();

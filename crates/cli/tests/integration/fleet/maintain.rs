@@ -50,6 +50,11 @@ async fn maintain_works_through_a_selection_and_retries_only_what_failed() -> Re
     ensure!(run["done"] == 1 && failed["slug"] == "vinh", "{run}");
     ensure!(failed["detail"].to_string().contains("skipped"), "{run}");
     let id = run["id"].as_str().context("no id")?;
+    let (_, status) = app.admin.code_and_output("status")?;
+    ensure!(
+        status.contains(&format!("{id} (vacuum) has failed for 1 tenant")),
+        "{status}"
+    );
     let owner = app.sql("vinh", "SELECT current_database() || '_ddl'").await?;
     app.sql("vinh", &format!("ALTER TABLE patient OWNER TO {owner}"))
         .await?;
@@ -59,6 +64,8 @@ async fn maintain_works_through_a_selection_and_retries_only_what_failed() -> Re
         &["nothing was changed"],
     )?;
     app.expect(&format!("maintain retry {id}"), 0, &["2 of 2 done"])?;
+    let (_, status) = app.admin.code_and_output("status")?;
+    ensure!(status.contains("no recent run has failed"), "{status}");
     for slug in ["hue", "vinh"] {
         app.expect_sql(slug, vacuums, "1").await?;
     }
@@ -105,8 +112,25 @@ async fn maintain_works_through_a_selection_and_retries_only_what_failed() -> Re
 
     in_the_console(&app, id).await?;
     limited_token_over_rest(&fleet, id).await?;
+    an_approver_learns_that_the_run_blocks(&app)?;
     drop(app);
     fleet.shutdown().await
+}
+
+fn an_approver_learns_that_the_run_blocks(app: &Channel<'_>) -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let file = folder.path().join("maintenance.cedar");
+    let rule =
+        r#"forbid (principal, action == Action::"maintenance.start", resource) unless { context.approved };"#;
+    std::fs::write(&file, rule)?;
+    app.expect(&format!("policy apply {}", file.display()), 0, &[])?;
+    app.expect(
+        "maintain vacuum hue --full --confirm full",
+        5,
+        &["reeve approval approve"],
+    )?;
+    let summary = "run maintenance in hue (vacuum --full, which blocks the application)";
+    app.expect("approval ls", 0, &[summary]).map(drop)
 }
 
 async fn in_the_console(app: &Channel<'_>, retried: &str) -> Result<()> {

@@ -107,7 +107,9 @@ fn chart(visit: &Visit, metric: Metric, points: &[Point], start: Stamp, marks: &
         .find_map(|point| Some((metric.of(point)?, point.last)));
     let Some(((peak, peak_at), (latest, latest_at))) = metric.peak(points).zip(latest) else {
         let why = match metric {
-            Metric::Lag => visit.t("Not measured: no standby of Reeve's was streaming."),
+            Metric::Lag => {
+                visit.t("No samples were found. The lag is measured only while a standby of Reeve's streams.")
+            }
             _ => visit.t("No samples were found."),
         };
         return block(

@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 use std::io::IsTerminal;
 use std::os::unix::process::CommandExt;
+use std::path::Path;
 
 use anyhow::{Context, bail};
 use reeve_domain::TenantId;
@@ -56,7 +57,15 @@ pub async fn run(config: &Config, arguments: Arguments) -> anyhow::Result<()> {
         config.name
     );
     if session.is_read_only {
-        eprintln!("The tenant is moving away from this server, so the session is read-only.");
+        eprintln!(
+            "The tenant is moving away from this server, so the session is read-only. \
+             If you make it writable, the move loses your writes."
+        );
+    } else if is_unrecorded(&database, &config.data_dir) {
+        eprintln!(
+            "This host has no record of that tenant. If the tenant is moving here, this database is dropped at the \
+             switch, with your changes. `reeve tenant get {database}` shows the tenant's group."
+        );
     }
     if arguments.command.is_empty() && std::io::stdin().is_terminal() {
         eprintln!("The search path is pg_catalog, so name each table with its schema: public.patient.");
@@ -68,6 +77,14 @@ pub async fn run(config: &Config, arguments: Arguments) -> anyhow::Result<()> {
         command.args(["--command", sql]);
     }
     Err(command.args(&arguments.options).exec()).context("cannot run psql")
+}
+
+/// Whether the database has a tenant's name, and the agent's records do not place that tenant on this host.
+fn is_unrecorded(database: &str, data_dir: &Path) -> bool {
+    TenantId::parse(database).is_ok_and(|tenant| {
+        let hosted = records::hosted_slugs(data_dir).unwrap_or_default();
+        !hosted.iter().any(|(_, id)| *id == tenant)
+    })
 }
 
 /// `hosted` reads the slug and the id of each tenant on this host.

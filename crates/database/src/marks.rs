@@ -24,6 +24,8 @@ pub const ANNOUNCED: &str = "reeve-agent runs: ";
 pub const EMERGENCY_SESSION: &str = "reeve-psql:";
 /// Begins the comment with which `reeve-agent psql` writes its reason to PostgreSQL's log.
 pub const EMERGENCY_REASON: &str = "-- reason for emergency access: ";
+/// A regular expression for an `application_name` that has a mark. It does not show that the mark is genuine.
+pub(crate) const MARKED: &str = " [0-9a-f]+[.][0-9a-f]{16} ";
 
 /// PostgreSQL keeps 63 bytes of an `application_name`.
 const NAME_CHARS_MAX: usize = 12;

@@ -65,7 +65,11 @@ impl Hosting {
             }
         })
         .await?;
-        closing::end_sessions(self.server(), tenant).await
+        closing::end_sessions(self.server(), tenant).await?;
+        match self {
+            Hosting::Own(host) => closing::refuse_emergency_session(host.server(), tenant).await,
+            Hosting::External(_) => Ok(()),
+        }
     }
 
     /// Undoes [`Hosting::close_for_move`], if the tenant is closed.

@@ -527,7 +527,7 @@ pub(super) const CODES: &[Row] = &[
     ),
     (
         "EMERGENCY_SESSION",
-        "A superuser's emergency session was open in the tenant's database when a move had to stop its writes. The tenant stays where it was.",
+        "A superuser's session, such as one of `reeve-agent psql`, was open in the tenant's database when a move had to stop its writes. The tenant stays where it was.",
         "Move the tenant again after that session has ended. The audit log shows who opened it.",
     ),
     (

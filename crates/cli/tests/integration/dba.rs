@@ -164,6 +164,7 @@ async fn a_move_loses_no_write_of_a_superuser_session() -> Result<()> {
         .spawn()?;
     let mut input = session.stdin.take().context("no stdin")?;
     let mut lines = BufReader::new(session.stdout.take().context("no stdout")?).lines();
+    input.write_all(b"SET application_name = 'fix';\n").await?;
     for flag in ["--online-only", "--offline"] {
         input.write_all(insert.as_bytes()).await?;
         ensure!(lines.next_line().await?.as_deref() == Some("An"));
@@ -182,6 +183,12 @@ async fn a_move_loses_no_write_of_a_superuser_session() -> Result<()> {
         expect_psql(agent, &write, 1, "read-only transaction").await?;
         expect_psql(agent, &["--reason", "mark", "-c", &comment("")], 0, "COMMENT").await?;
     }
+
+    let select = ["--reason", "look", &id, "-c", "SELECT 1"];
+    let on_source = texts(&psql(agent, &select)?.output().await?);
+    ensure!(!on_source.contains("no record"), "{on_source}");
+    app.expect("tenant move hue --to eu-1 --switch manual", 0, &[])?;
+    expect_psql(fleet.agent("eu-1")?, &select, 0, "dropped at the switch").await?;
     drop(app);
     fleet.shutdown().await
 }

@@ -13,7 +13,7 @@ use crate::admission;
 use crate::error::Error;
 use crate::freeze::FROZEN;
 use crate::identifiers::literal;
-use crate::marks::EMERGENCY_SESSION;
+use crate::marks::{MARKED, SUPERUSER};
 use crate::server::{Server, Statement};
 
 /// The comment on the migration role of a tenant that is closed. It tells checks and repairs that this is intended.
@@ -30,6 +30,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// A login that takes longer is stalling, as with `post_auth_delay`, and is ended.
 const LOGIN_MAX: Duration = Duration::from_secs(1);
 const ENDING_MAX: Duration = Duration::from_secs(5);
+/// Long enough for a script that only looks at something, so that it does not fail a move.
+const SUPERUSER_WAIT: Duration = Duration::from_secs(1);
 
 /// A regular expression for the names of the tenant's logins: its services', its migrations' and personal ones.
 pub fn logins_of(tenant: &TenantId) -> String {
@@ -89,7 +91,6 @@ pub async fn end_sessions(server: &Server, tenant: &TenantId) -> Result<(), Erro
             "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = $1 AND usename ~ $2";
         let end = sqlx::query(end).bind(tenant.as_str()).bind(&logins);
         if end.fetch_all(server).await?.is_empty() && starting.is_empty() {
-            refuse_emergency_session(server, tenant).await?;
             return check_closed(server, tenant).await;
         }
         if began.elapsed() >= ENDING_MAX {
@@ -108,26 +109,33 @@ pub async fn end_sessions(server: &Server, tenant: &TenantId) -> Result<(), Erro
     }
 }
 
-/// Fails if a person works in the database as superuser, whose writes neither closing nor freezing would stop.
+/// Fails if a person works in the database as the superuser of an own server. Neither closing nor freezing would stop
+/// that session's writes.
 ///
-/// Ending the session would not help, because psql connects again. A session that begins later is read-only; see
-/// [`is_moving_query`].
+/// Ending the session would not help, because psql connects again. An emergency session that begins later is read-only;
+/// see [`is_moving_query`].
 pub async fn refuse_emergency_session(server: &Server, tenant: &TenantId) -> Result<(), Error> {
-    // A tenant's own sessions can choose any application name.
-    let query = "SELECT min(a.pid) FROM pg_stat_activity a JOIN pg_roles r ON r.oid = a.usesysid \
-        WHERE a.datname = $1 AND r.rolsuper AND starts_with(a.application_name, $2)";
-    let query = sqlx::query_scalar(query).bind(tenant.as_str());
-    let pid: Option<i32> = query.bind(EMERGENCY_SESSION).fetch_one(server).await?;
-    match pid {
-        None => Ok(()),
-        Some(pid) => Err(Error::permanent(
-            "EMERGENCY_SESSION",
-            format!(
-                "a session of `reeve-agent psql` (pid {pid}) is open in the tenant's database, and the move would \
-                 lose its writes; move the tenant after that session has ended"
-            ),
-        )),
+    // A person can change a session's name, so this looks for every session that is not the agent's.
+    let sessions = || {
+        let query = "SELECT pid FROM pg_stat_activity \
+            WHERE datname = $1 AND usename = $2 AND backend_type = 'client backend' AND application_name !~ $3";
+        let query = sqlx::query_scalar::<_, i32>(query).bind(tenant.as_str());
+        query.bind(SUPERUSER).bind(MARKED).fetch_all(server)
+    };
+    let (began, mut open) = (Instant::now(), sessions().await?);
+    while let Some(pid) = open.first() {
+        if began.elapsed() >= SUPERUSER_WAIT {
+            let why = format!(
+                "a superuser's session (pid {pid}) is open in the tenant's database, and the move would lose its \
+                 writes; move the tenant after that session has ended"
+            );
+            return Err(Error::permanent("EMERGENCY_SESSION", why));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let still = sessions().await?;
+        open.retain(|pid| still.contains(pid));
     }
+    Ok(())
 }
 
 /// A query for whether a move has closed or frozen the current database.

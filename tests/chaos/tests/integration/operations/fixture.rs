@@ -96,6 +96,8 @@ pub struct PausableFleet {
     folder: tempfile::TempDir,
     /// What the first tenant's book of migrations says; all others' must say the same.
     pub first: std::sync::OnceLock<String>,
+    /// The tenants that were deleted, or whose creation was undone.
+    pub gone: std::sync::Mutex<Vec<String>>,
     /// A service that may ask for every tenant's password.
     service: tokio::sync::OnceCell<reeve_client::Fleet>,
 }
@@ -120,6 +122,7 @@ impl PausableFleet {
             fleet,
             folder,
             first: Default::default(),
+            gone: Default::default(),
             service: Default::default(),
         })
     }

@@ -14,14 +14,26 @@ use reeve_client::v1::{
     Operation, ResolveRequest, ScanIsolationRequest, SetAllowlistRequest, Step, claim, step,
 };
 use reeve_domain::operation::Kind;
-use reeve_local::tenants;
+use reeve_local::{tenants, until};
 
 use super::fixture::{AGENT, Case, PausableFleet, TIMEOUT, Victim};
 
 /// Of the agent's folder: what was done, what the registry said of it, and what PostgreSQL had to say may name who is gone.
 const HISTORY_PATHS: [&str; 4] = ["audit", "journal", "records", "postgres.log"];
 
+/// The agent rewrites these files on a timer, and not in an operation's steps.
+fn is_saved_periodically(file: &str) -> bool {
+    file.starts_with("integrity.json") || file.contains(".samples")
+}
+
 impl PausableFleet {
+    /// The files that name a tenant, and that an operation's steps write.
+    fn written_by_steps(&self, tenant: &str) -> Result<Vec<String>> {
+        let mut files = self.naming(tenant)?;
+        files.retain(|file| !is_saved_periodically(file));
+        Ok(files)
+    }
+
     /// Files of the agent and the instance that name a tenant while it is there.
     fn naming(&self, tenant: &str) -> Result<Vec<String>> {
         let home = self.fleet.dir().join(AGENT);
@@ -78,7 +90,8 @@ impl PausableFleet {
             self.ask("postgres", &logins).await? == format!("{tenant}_a"),
             "logins"
         );
-        ensure!(self.naming(tenant)?.len() == 3, "{:?}", self.naming(tenant)?);
+        let files = self.written_by_steps(tenant)?;
+        ensure!(files.len() == 3, "{files:?}");
         Ok(())
     }
 
@@ -93,11 +106,9 @@ impl PausableFleet {
             self.ask("postgres", &things).await? == "0",
             "roles, databases or sessions are left"
         );
-        ensure!(
-            self.naming(tenant)?.is_empty(),
-            "{:?} name it",
-            self.naming(tenant)?
-        );
+        let files = self.written_by_steps(tenant)?;
+        ensure!(files.is_empty(), "{files:?} name it");
+        self.gone.lock().unwrap().push(tenant.clone());
         let slug = ended.tenant_slug.clone();
         let domain = format!("{slug}.example");
         for (kind, key) in [(claim::Kind::Slug, slug), (claim::Kind::Domain, domain)] {
@@ -412,6 +423,14 @@ impl PausableFleet {
             self.ask("postgres", roles).await? == (5 * tenants).to_string(),
             "roles"
         );
-        Ok(())
+        let gone = self.gone.lock().unwrap().clone();
+        until("no file to name a tenant that is gone", TIMEOUT, async || {
+            for tenant in &gone {
+                let files = self.naming(tenant)?;
+                ensure!(files.is_empty(), "{files:?} name {tenant}");
+            }
+            Ok(Some(()))
+        })
+        .await
     }
 }

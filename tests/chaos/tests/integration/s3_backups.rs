@@ -180,7 +180,8 @@ async fn a_leader_that_dies_between_two_parts_leaves_nothing_behind() -> Result<
 
 /// Brings many tenants on the roll, and nobody who would do anything for them.
 async fn fill(fleet: &Fleet) -> Result<()> {
-    drop(fake_agent::region(fleet, "vn", 1).await?);
+    // A group without heartbeats takes no tenants.
+    let _agent = fake_agent::region(fleet, "vn", 1).await?;
     let orders = (0..MANY).map(|number| {
         let slug = format!("t-{number}");
         let mut order = tenants::order(&slug, &format!("{slug}.example"), "vn", "ehr");

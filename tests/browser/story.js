@@ -11,6 +11,7 @@ const NAME = "Bệnh viện Chợ Rẫy";
 const ROW = "a-private-row";
 const PAGES = [
   "/",
+  "/alerts",
   "/tenants",
   "/new-tenant",
   "/tenants/cho-ray",
@@ -22,6 +23,7 @@ const PAGES = [
   "/rebalance",
   "/rollouts",
   "/rollouts/clinic",
+  "/maintenance",
   "/operations",
   "/audit",
   "/compliance",
@@ -107,7 +109,7 @@ async function watchSwitchover(page) {
     await heading(other, "vn-1");
     await other.close();
     await primary.filter({ hasNotText: before }).waitFor();
-    await page.getByRole("cell", { name: "switchover", exact: true }).waitFor();
+    await page.locator('td[data-label="Cause"]', { hasText: /^switchover$/ }).waitFor();
     await page.getByText("can fail over").waitFor();
   });
 }

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use reeve_local::console::Console;
 use reeve_local::{Fleet, until};
 use serde_json::Value;
@@ -98,7 +98,7 @@ async fn a_peak_outlasts_a_restart_a_switchover_and_a_move_but_not_its_tenant() 
     app.expect("backup policy --every off", 0, &[])?;
     fleet.add_backup_stores(0).await?;
     app.onboard("vn", &["busy"]).await?;
-    let id = id_of(&app, "busy")?;
+    let id = app.sql("busy", "SELECT current_database()::text").await?;
     wait_for_a_lock(&app).await?;
 
     // Only this agent has the peak. Each save replaces the current interval's file.
@@ -178,15 +178,6 @@ async fn wait_for_a_lock(app: &Channel<'_>) -> Result<()> {
     tokio::time::timeout(TIMEOUT, waiter).await???;
     pool.close().await;
     Ok(())
-}
-
-fn id_of(app: &Channel<'_>, slug: &str) -> Result<String> {
-    let top = app.admin.json("top", 0)?;
-    let mut tenants = top["tenants"].as_array().into_iter().flatten();
-    let tenant = tenants.find(|tenant| tenant["slug"] == slug);
-    let id = tenant.and_then(|tenant| tenant["id"].as_str());
-    id.map(str::to_owned)
-        .with_context(|| format!("no {slug} in {top}"))
 }
 
 fn points(history: &Value) -> impl Iterator<Item = &Value> {

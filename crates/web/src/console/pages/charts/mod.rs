@@ -230,7 +230,7 @@ mod tests {
             "Connections. Peak 30 at 12:00. The line ends at 20, at 12:00. 1 of 288 steps have samples.",
             r#"class="chart-mark bad" d="M144.0 100V0H145.0""#,
             "The samples of vn-2 are missing",
-            "Not measured",
+            "The lag is measured only while",
             "<span>18:00</span>",
         ] {
             assert!(html.contains(expected), "{expected} in {html}");

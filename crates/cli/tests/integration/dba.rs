@@ -189,6 +189,12 @@ async fn a_move_loses_no_write_of_a_superuser_session() -> Result<()> {
     ensure!(!on_source.contains("no record"), "{on_source}");
     app.expect("tenant move hue --to eu-1 --switch manual", 0, &[])?;
     expect_psql(fleet.agent("eu-1")?, &select, 0, "dropped at the switch").await?;
+    app.expect("tenant switch hue", 0, &[])?;
+    until("the target's record of the tenant", TIMEOUT, async || {
+        let output = psql(fleet.agent("eu-1")?, &select)?.output().await?;
+        Ok((output.status.success() && !texts(&output).contains("no record")).then_some(()))
+    })
+    .await?;
     drop(app);
     fleet.shutdown().await
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use reeve_database::Error;
 use reeve_database::backup::side::SideDatabase;
 use reeve_database::identifiers::quoted;
+use reeve_database::online::closing;
 use reeve_host::outcome::{Outcome, Proof, StepResult};
 use reeve_proto::v1::SwapDatabase;
 use tokio::time::Instant;
@@ -77,7 +78,7 @@ async fn rename(context: &Context<'_>, order: &SwapDatabase) -> StepResult {
     let began = Instant::now();
     tokio::select! {
         swapped = hosting.server().execute_ending_blockers("postgres", &statements) => swapped?,
-        never = end_sessions(hosting, outgoing) => match never {},
+        never = end_sessions(context, outgoing, &order.database) => match never {},
     }
     Ok(Outcome::Done(Proof::of(format!(
         "swapped in {} ms; the replaced database is {}",
@@ -86,15 +87,21 @@ async fn rename(context: &Context<'_>, order: &SwapDatabase) -> StepResult {
     ))))
 }
 
-/// By OID, so that no session is ended that has reached the new database under the same name.
-async fn end_sessions(hosting: &Hosting, database: Option<i64>) -> Infallible {
+/// Ends the sessions in both databases. A monitoring tool that visits every database may have one in the incoming one.
+///
+/// The tenant's sessions are found by the outgoing database's OID, so that none is ended that has reached the new database.
+async fn end_sessions(context: &Context<'_>, outgoing: Option<i64>, incoming: &str) -> Infallible {
+    let (hosting, logins) = (context.hosting, closing::logins_of(&context.tenant.id));
     let query = format!(
-        "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datid::bigint = $1 AND {MAY_END}"
+        "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
+         WHERE (datid::bigint = $1 OR datname = $2 AND usename !~ $3) AND {MAY_END}"
     );
     loop {
         // If sessions stay, the rename fails and says so.
         let _ = sqlx::query(hosting.server().fill(&query))
-            .bind(database)
+            .bind(outgoing)
+            .bind(incoming)
+            .bind(&logins)
             .execute(hosting.server())
             .await;
         tokio::time::sleep(TERMINATE_EVERY).await;

@@ -50,18 +50,12 @@ pub async fn run(config: &Config, arguments: Arguments) -> anyhow::Result<()> {
         run_as: postgres.run_as.as_deref(),
     };
     let person = psql::person();
-    let session = psql::prepare(&instance, &database, &person, &arguments.reason).await?;
-    let mut command = session.command;
+    let mut command = psql::prepare(&instance, &database, &person, &arguments.reason).await?;
     eprintln!(
         "Superuser in {database} on {}. Every statement is written to the audit log as os:{person}.",
         config.name
     );
-    if session.is_read_only {
-        eprintln!(
-            "The tenant is moving away from this server, so the session is read-only. \
-             If you make it writable, the move loses your writes."
-        );
-    } else if is_unrecorded(&database, &config.data_dir) {
+    if is_unrecorded(&database, &config.data_dir) {
         eprintln!(
             "This host has no record of that tenant. If the tenant is moving here, this database is dropped at the \
              switch, with your changes. `reeve tenant get {database}` shows the tenant's group."

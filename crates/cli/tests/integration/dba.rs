@@ -180,7 +180,10 @@ async fn a_move_loses_no_write_of_a_superuser_session() -> Result<()> {
         let comment = |text: &str| format!("COMMENT ON ROLE {id}_{role} IS '{text}'");
         expect_psql(agent, &["--reason", "mark", "-c", &comment(mark)], 0, "COMMENT").await?;
         let write = ["--reason", "late", &id, "-c", insert];
-        expect_psql(agent, &write, 1, "read-only transaction").await?;
+        expect_psql(agent, &write, 1, "would lose your writes").await?;
+        let connect = format!("\\connect {id}");
+        let read = ["--reason", "late", "-c", &connect, "-c", "TABLE public.patient"];
+        expect_psql(agent, &read, 0, "(2 rows)").await?;
         expect_psql(agent, &["--reason", "mark", "-c", &comment("")], 0, "COMMENT").await?;
     }
 
@@ -189,6 +192,20 @@ async fn a_move_loses_no_write_of_a_superuser_session() -> Result<()> {
     ensure!(!on_source.contains("no record"), "{on_source}");
     app.expect("tenant move hue --to eu-1 --switch manual", 0, &[])?;
     expect_psql(fleet.agent("eu-1")?, &select, 0, "dropped at the switch").await?;
+
+    // A monitoring tool may keep a session in every database, also in the copy.
+    let target = fleet.agent("eu-1")?;
+    let find = format!("SELECT datname FROM pg_database WHERE datname ~ '^{id}_new_'");
+    let mut find = psql(target, &["--reason", "find", "-c", &find, "--", "-At"])?;
+    let copy = String::from_utf8(find.output().await?.stdout)?;
+    let mut monitor = psql(target, &["--reason", "watch", &copy, "--", "-At"])?
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()?;
+    let mut input = monitor.stdin.take().context("no stdin")?;
+    let mut lines = BufReader::new(monitor.stdout.take().context("no stdout")?).lines();
+    input.write_all(b"SELECT current_database();\n").await?;
+    ensure!(lines.next_line().await?.as_deref() == Some(copy.trim()));
     app.expect("tenant switch hue", 0, &[])?;
     until("the target's record of the tenant", TIMEOUT, async || {
         let output = psql(fleet.agent("eu-1")?, &select)?.output().await?;

@@ -112,7 +112,7 @@ pub async fn end_sessions(server: &Server, tenant: &TenantId) -> Result<(), Erro
 /// Fails if a person works in the database as the superuser of an own server. Neither closing nor freezing would stop
 /// that session's writes.
 ///
-/// Ending the session would not help, because psql connects again. An emergency session that begins later is read-only;
+/// Ending the session would not help, because psql connects again. An emergency session that begins later is refused;
 /// see [`is_moving_query`].
 pub async fn refuse_emergency_session(server: &Server, tenant: &TenantId) -> Result<(), Error> {
     // A person can change a session's name, so this looks for every session that is not the agent's.

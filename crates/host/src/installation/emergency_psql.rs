@@ -54,20 +54,16 @@ pub fn person() -> String {
     })
 }
 
-/// The session that a person asked for.
-pub struct Session {
-    pub command: Command,
-    /// A move has closed or frozen the database, and would not carry a write.
-    pub is_read_only: bool,
-}
-
 /// Writes the reason to PostgreSQL's log, and prepares the person's session.
+///
+/// Refuses a database that a move has closed or frozen. A read-only session would not do: PostgreSQL 15 lets it change
+/// large objects.
 pub async fn prepare(
     instance: &Instance<'_>,
     database: &str,
     person: &str,
     reason: &str,
-) -> anyhow::Result<Session> {
+) -> anyhow::Result<Command> {
     let version = data_version(instance.data_dir)?;
     let program = binaries::find(instance.bin_dir, Some(&version))
         .await?
@@ -79,7 +75,7 @@ pub async fn prepare(
         ("client_min_messages", "notice"),
         ("idle_in_transaction_session_timeout", "10min"),
     ]);
-    let psql = |settings: &SessionSettings| {
+    let psql = || {
         let mut command = Command::new(&program);
         if let Some((uid, gid)) = owner.ids {
             // That user may not read root's home, where libpq looks for its files.
@@ -101,7 +97,7 @@ pub async fn prepare(
             .env("PSQL_HISTORY", "/dev/null");
         command
     };
-    let logged = psql(&settings)
+    let logged = psql()
         .args([
             "--no-password",
             "--command",
@@ -121,12 +117,12 @@ pub async fn prepare(
         "cannot open the database {database}. PostgreSQL must be running on this host, and have that database\n{}",
         String::from_utf8_lossy(&logged.stderr).trim_end()
     );
-    let is_read_only = logged.stdout.trim_ascii() == b"t";
-    let settings = settings.with(is_read_only.then_some(("default_transaction_read_only", "on")));
-    Ok(Session {
-        command: psql(&settings),
-        is_read_only,
-    })
+    ensure!(
+        logged.stdout.trim_ascii() != b"t",
+        "the tenant is moving away from this server, and the move would lose your writes. Wait for the move or cancel \
+         it. If you can do neither, open the database postgres, and enter `\\connect {database}` there"
+    );
+    Ok(psql())
 }
 
 fn data_version(data_dir: &Path) -> anyhow::Result<String> {

@@ -64,7 +64,6 @@ coverage: test ## `make test` on a build with counters: check the coverage gate,
 	@scripts/coverage-html.sh "$(CARGO_TARGET_DIR)/profiles"
 
 bench: ## compare the registry with a local etcd: ratios, plots and a CPU profile; ARGS=--quick is a smoke test
-	@scripts/setup.sh bench
 	@scripts/bench.sh $(ARGS)
 
 bench-audit-search: setup ## time the search of one tenant's day among 100,000 audit records and among a million
@@ -84,7 +83,6 @@ bench-cdc: setup ## measure change streams: against pg_recvlogical, with 2,000 t
 	@scripts/bench_cdc.py "$(CARGO_TARGET_DIR)/release" $(ARGS)
 
 bench-console: ## time the console's list of tenants with 100 and with 100,000 of them
-	@scripts/setup.sh bench
 	@scripts/bench-build.sh reeve-registry reeve-bench-console
 	@"$(CARGO_TARGET_DIR)/release/reeve-bench-console" $(ARGS)
 
@@ -97,7 +95,6 @@ bench-external: setup ## compare an external group with an own one, and count an
 	@scripts/bench_external.py "$(CARGO_TARGET_DIR)/release" $(ARGS)
 
 bench-failover: setup ## compare write downtime with Patroni: TRIALS (10) each of a lost host, a killed PostgreSQL and a switchover
-	@scripts/setup.sh bench
 	@scripts/bench-failover.sh --trials "$(or $(TRIALS),10)" $(ARGS)
 
 bench-keys: setup ## compare resolve latency during a rotation of the root key with 10,000 tenants, and without

@@ -6,5 +6,6 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
+scripts/setup.sh bench
 exec cargo build --locked --profile "${BENCH_PROFILE:-release}" -p reeve-registry -p reeve-bench -p reeve-cli -p reeve-agent \
     --features reeve-bench/peer "${@/#/--bin=}"

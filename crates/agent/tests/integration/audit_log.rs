@@ -255,13 +255,12 @@ async fn the_login_of_a_move_raises_no_alert_and_its_writes_are_not_audited_agai
     let insert = sqlx::raw_sql("INSERT INTO public.visit VALUES (2) /* applied */");
     insert.execute(&mut session).await.unwrap();
 
-    assert_eq!(audited.problems().await, [""; 0]);
+    let pgaudit = has_pgaudit(&audited.bench.host).await;
+    let missing = "LOGGING_CHANGED: a channel audits tables on this server, which runs without pgaudit";
+    assert_eq!(audited.problems().await, [missing][..usize::from(!pgaudit)]);
     let files = audited.log_files().into_iter();
     let log: String = files.map(|file| fs::read_to_string(file).unwrap()).collect();
-    assert_eq!(
-        log.contains("AUDIT: OBJECT"),
-        has_pgaudit(&audited.bench.host).await
-    );
+    assert_eq!(log.contains("AUDIT: OBJECT"), pgaudit);
     assert!(!log.contains("/* applied */"));
 }
 

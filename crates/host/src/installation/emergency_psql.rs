@@ -114,7 +114,8 @@ pub async fn prepare(
         .with_context(|| format!("cannot run {}", program.display()))?;
     ensure!(
         logged.status.success(),
-        "cannot open the database {database}. PostgreSQL must be running on this host, and have that database\n{}",
+        "cannot open the database {database}. PostgreSQL must be running on this host, and have that database. \
+         If its tenant has moved, `reeve tenant get` shows where to\n{}",
         String::from_utf8_lossy(&logged.stderr).trim_end()
     );
     ensure!(

@@ -20,7 +20,7 @@ mod standby;
 mod startup;
 mod streams;
 mod sync;
-mod timeline;
+pub(crate) mod timeline;
 mod topology;
 
 pub use self::startup::{expect_group, learn_group};

@@ -110,6 +110,47 @@ pub(super) fn end_of_segments(data_dir: &Path) -> io::Result<u64> {
     Ok(ends.max().unwrap_or_default())
 }
 
+/// Removes each timeline's first segment if it ends before the timeline begins. PostgreSQL must be stopped.
+///
+/// That segment begins with a copy of the previous timeline's WAL, which a standby receives again. If the standby stops
+/// during that, PostgreSQL prefers the incomplete copy to the original, and fails every start. A segment is removed only
+/// if the original has all of its bytes.
+pub(crate) fn remove_incomplete_first_segments(data_dir: &Path) -> io::Result<()> {
+    let (wal, segments) = (data_dir.join("pg_wal"), segments(data_dir)?);
+    for (name, segment) in &segments {
+        let earlier = |(_, other): &&(String, Segment)| {
+            other.start == segment.start && other.timeline < segment.timeline
+        };
+        let original = segments
+            .iter()
+            .filter(earlier)
+            .max_by_key(|(_, one)| one.timeline);
+        let (Some((original, _)), Some(file)) = (original, History::file(segment.timeline)) else {
+            continue;
+        };
+        let history = History::parse(segment.timeline, &fs::read_to_string(data_dir.join(file))?)?;
+        let begins = history.0.last().map_or(0, |(_, lsn)| *lsn);
+        if !(segment.start..segment.end()).contains(&begins) {
+            continue;
+        }
+        let bytes = fs::read(wal.join(name))?;
+        let length = bytes
+            .iter()
+            .rposition(|byte| *byte != 0)
+            .map_or(0, |last| last + 1);
+        if segment.start + (length as u64) < begins
+            && fs::read(wal.join(original))?.starts_with(&bytes[..length])
+        {
+            fs::remove_file(wal.join(name))?;
+            tracing::info!(
+                segment = name,
+                "removed the incomplete first segment of a timeline"
+            );
+        }
+    }
+    Ok(())
+}
+
 /// Copies the segments from the fork up to `end` into a new folder under `parent`.
 pub(super) fn keep_diverged(
     data_dir: &Path,
@@ -158,6 +199,32 @@ mod tests {
             assert_eq!((one.fork(other), other.fork(one)), (expected, expected));
         }
         assert!(History::parse(2, "1 fifty").is_err());
+    }
+
+    #[test]
+    fn a_first_segment_is_removed_only_if_the_previous_timeline_has_all_of_it() {
+        for (received, is_kept) in [
+            (&b"\0\0\0\0\0\0"[..], false),
+            (b"ab\0\0\0\0", false),
+            (b"abcd\0\0", true),
+            (b"ab\0\0E\0", true),
+            (b"xy\0\0\0\0", true),
+        ] {
+            let folder = tempfile::tempdir().unwrap();
+            let wal = folder.path().join("pg_wal");
+            let [original, first] =
+                [1, 2].map(|timeline| wal.join(format!("{timeline:08X}0000000000000003")));
+            fs::create_dir(&wal).unwrap();
+            fs::write(wal.join("00000002.history"), "1\t0/3000004\tx\n").unwrap();
+            fs::write(&original, "abcdef").unwrap();
+            fs::write(&first, received).unwrap();
+            remove_incomplete_first_segments(folder.path()).unwrap();
+            assert_eq!(
+                (original.exists(), first.exists()),
+                (true, is_kept),
+                "{received:?}"
+            );
+        }
     }
 
     #[test]

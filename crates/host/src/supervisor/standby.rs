@@ -5,7 +5,8 @@ use std::sync::atomic::Ordering;
 use reeve_database::Error;
 
 use super::Supervisor;
-use crate::guard;
+use crate::replication::timeline;
+use crate::{disk, guard};
 
 const NO_LISTENER: &str = "--listen_addresses=";
 /// Replay then stops before the first commit that it had not replayed, for longer than any pause has to be put back.
@@ -43,7 +44,11 @@ impl Supervisor {
             return Ok(());
         }
         // The children of a killed postmaster hold its shared memory.
-        guard::kill_postgres(&self.installation.settings.data_dir).await?;
+        let data_dir = &self.installation.settings.data_dir;
+        guard::kill_postgres(data_dir).await?;
+        if let Err(error) = disk::blocking(|| timeline::remove_incomplete_first_segments(data_dir)) {
+            tracing::warn!(%error, "the first WAL segments of the timelines could not be checked");
+        }
         self.installation.write_standby_signal()?;
         let raised = self
             .tuning

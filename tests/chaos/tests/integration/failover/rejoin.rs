@@ -1,9 +1,9 @@
-//! An old primary comes back with WAL that the new one never received, or with a full disk.
+//! A member comes back with WAL that the new primary never received, with an incomplete segment, or with a full disk.
 
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use reeve_chaos::faults::disk::full::SmallDisk;
 use reeve_client::v1::manage_replication_request::{Action, Switchover};
 use reeve_local::{ProxyMode, until};
@@ -51,6 +51,33 @@ async fn a_member_rejoins_after_its_rewind_or_the_source_was_killed_midway() -> 
     let (old, source) = stall_rewind(&group, "second").await?;
     group.fleet.postgres(&source)?.kill9()?;
     has_table_after_recovery(&group, &old, "second").await?;
+    group.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_standby_rejoins_after_a_crash_in_the_first_segment_of_a_new_timeline() -> Result<()> {
+    const SEGMENT_BYTES: u64 = 16 << 20;
+    let group = LoadedGroup::start(builder()).await?;
+    let old = group.recover().await?;
+    group.fleet.lose_host(old.name())?;
+    group.wait_failover(&old).await?;
+    let standbys = group.recover().await?.standbys;
+    let standby = standbys.iter().find(|one| one.name() != old.name());
+    let standby = standby.context("no other standby")?;
+    group.fleet.lose_host(standby.name())?;
+
+    // As if it had received only half of what precedes the new timeline in that segment.
+    let wal = standby.postgres().data_dir().join("pg_wal");
+    let history = std::fs::read_to_string(wal.join("00000002.history"))?;
+    let begins = history.split(['/', '\t']).nth(2).context("no position")?;
+    let begins = u64::from_str_radix(begins, 16)?;
+    let name = format!("00000002{:016X}", begins / SEGMENT_BYTES);
+    let segment = std::fs::File::options().write(true).open(wal.join(&name))?;
+    segment.set_len(begins % SEGMENT_BYTES / 2)?;
+    segment.set_len(SEGMENT_BYTES)?;
+
+    group.recover().await?;
+    ensure!(std::fs::read_to_string(standby.log())?.contains("removed the incomplete first segment"));
     group.finish().await
 }
 

@@ -20,7 +20,7 @@ mod standby;
 mod startup;
 mod streams;
 mod sync;
-pub(crate) mod timeline;
+mod timeline;
 mod topology;
 
 pub use self::startup::{expect_group, learn_group};

@@ -115,7 +115,7 @@ pub(super) fn end_of_segments(data_dir: &Path) -> io::Result<u64> {
 /// That segment begins with a copy of the previous timeline's WAL, which a standby receives again. If the standby stops
 /// during that, PostgreSQL prefers the incomplete copy to the original, and fails every start. A segment is removed only
 /// if the original has all of its bytes.
-pub(crate) fn remove_incomplete_first_segments(data_dir: &Path) -> io::Result<()> {
+pub(super) fn remove_incomplete_first_segments(data_dir: &Path) -> io::Result<()> {
     let (wal, segments) = (data_dir.join("pg_wal"), segments(data_dir)?);
     for (name, segment) in &segments {
         let earlier = |(_, other): &&(String, Segment)| {

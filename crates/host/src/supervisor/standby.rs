@@ -1,12 +1,12 @@
 //! Starts the postmaster of a group with standbys, where it never starts as a primary.
 
+use std::path::Path;
 use std::sync::atomic::Ordering;
 
 use reeve_database::Error;
 
 use super::Supervisor;
-use crate::replication::timeline;
-use crate::{disk, guard};
+use crate::guard;
 
 const NO_LISTENER: &str = "--listen_addresses=";
 /// Replay then stops before the first commit that it had not replayed, for longer than any pause has to be put back.
@@ -34,7 +34,13 @@ impl Supervisor {
     }
 
     /// Starts PostgreSQL as a standby if it is down and the backoff allows. Does not wait for it; call it repeatedly.
-    pub(crate) async fn keep_standby_running(&self, listener: Listener) -> Result<(), Error> {
+    ///
+    /// `repair` gets the data directory before each start, when none of PostgreSQL's processes is left.
+    pub(crate) async fn keep_standby_running(
+        &self,
+        listener: Listener,
+        repair: fn(&Path),
+    ) -> Result<(), Error> {
         if self.postmaster.exists() || self.postmaster.is_stopping() {
             self.postmaster.note_if_ready();
             return Ok(());
@@ -46,9 +52,7 @@ impl Supervisor {
         // The children of a killed postmaster hold its shared memory.
         let data_dir = &self.installation.settings.data_dir;
         guard::kill_postgres(data_dir).await?;
-        if let Err(error) = disk::blocking(|| timeline::remove_incomplete_first_segments(data_dir)) {
-            tracing::warn!(%error, "the first WAL segments of the timelines could not be checked");
-        }
+        repair(data_dir);
         self.installation.write_standby_signal()?;
         let raised = self
             .tuning

@@ -10,6 +10,7 @@ mod slot_sync;
 pub(super) mod upstream;
 
 use std::convert::Infallible;
+use std::path::Path;
 use std::time::Duration;
 
 use reeve_database::Error;
@@ -24,8 +25,9 @@ use self::replay::ReplayCheck;
 use self::slot_sync::SlotSync;
 use super::member::Member;
 use super::saved::Data;
-use super::slots;
 use super::topology::{Phase, Topology};
+use super::{slots, timeline};
+use crate::disk;
 use crate::mode::Mode;
 use crate::supervisor::standby::Listener;
 
@@ -160,6 +162,12 @@ impl Member {
     }
 }
 
+fn repair_wal(data_dir: &Path) {
+    if let Err(error) = disk::blocking(|| timeline::remove_incomplete_first_segments(data_dir)) {
+        tracing::warn!(%error, "the first WAL segments of the timelines could not be checked");
+    }
+}
+
 impl<'a> Supervisor<'a> {
     /// `follows`: whether it streams from the topology's leader.
     pub(super) fn new(member: &'a Member, follows: bool) -> Supervisor<'a> {
@@ -227,7 +235,9 @@ impl<'a> Supervisor<'a> {
         let conninfo = settings.primary_conninfo.clone();
         host.config_files().set_member_settings(settings).await?;
         let listener = self.listening.prepare_start(self.follows).await;
-        host.supervisor().keep_standby_running(listener).await?;
+        host.supervisor()
+            .keep_standby_running(listener, repair_wal)
+            .await?;
         member.set_role(MemberRole::Standby);
         if !host.postmaster().is_ready() {
             return host.postmaster().start_error().map_or(Ok(None), Err);

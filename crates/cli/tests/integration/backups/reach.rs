@@ -13,7 +13,7 @@ use super::fixture::{GROUP, Hospitals, TIMEOUT, files_below, small_fleet};
 use super::point_in_time::restore;
 use super::wal_faults::{moment, switch_wal};
 use super::whole_server::{PATIENTS, ask, open_folder};
-use crate::cluster::certificate_expiry::libfaketime;
+use crate::fixtures::faketime::libfaketime;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_clock_that_jumped_loses_no_row_and_is_named() -> Result<()> {
@@ -216,7 +216,7 @@ impl Clock {
         let wrapper = format!(
             "#!/bin/sh\nLD_PRELOAD={} FAKETIME_TIMESTAMP_FILE={} FAKETIME_CACHE_DURATION=1 \
              FAKETIME_DONT_FAKE_MONOTONIC=1 exec {}/postgres \"$@\"\n",
-            libfaketime().display(),
+            libfaketime()?.display(),
             file.display(),
             real.display()
         );

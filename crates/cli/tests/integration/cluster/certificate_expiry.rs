@@ -3,7 +3,7 @@
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::os::unix::fs::{PermissionsExt, symlink};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, SystemTime};
 
@@ -16,6 +16,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use crate::fixtures::admin::onboard;
+use crate::fixtures::faketime::Clock;
 use crate::fixtures::guide_steps::{self, Step};
 
 /// The sections of the guides whose commands are run here.
@@ -247,11 +248,12 @@ fn a_persisted_development_fleet_starts_again_after_10_days() -> Result<()> {
     // PostgreSQL's user must be able to pass through.
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755))?;
     program("reeve-agent")?;
+    let clock = Clock::new()?;
     for ahead in [0, 10 * DAY] {
         let mut dev = Command::new(env!("CARGO_BIN_EXE_reeve"))
             .args("dev --nodes 1 --regions vn --tenants 0 --persist fleet".split(' '))
             .current_dir(dir.path())
-            .envs(clock(ahead))
+            .envs(clock.ahead(ahead))
             .env("REEVE_CONFIG", dir.path().join("config.toml"))
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
@@ -269,7 +271,8 @@ fn a_persisted_development_fleet_starts_again_after_10_days() -> Result<()> {
 struct Site<'a> {
     fleet: &'a Fleet,
     dir: tempfile::TempDir,
-    clock: Vec<(&'static str, String)>,
+    clock: Clock,
+    env: Vec<(&'static str, String)>,
 }
 
 impl<'a> Site<'a> {
@@ -278,7 +281,8 @@ impl<'a> Site<'a> {
         let site = Site {
             fleet,
             dir: tempfile::tempdir()?,
-            clock: Vec::new(),
+            clock: Clock::new()?,
+            env: Vec::new(),
         };
         symlink(fleet.dir(), site.path("reeve-hospital"))?;
         let files = fleet.admin_files();
@@ -288,10 +292,6 @@ impl<'a> Site<'a> {
             contexts: [("hospital".to_owned(), context)].into(),
         };
         contexts.save(&site.path("home/config.toml"))?;
-        ensure!(
-            libfaketime().exists(),
-            "libfaketime is missing; scripts/setup.sh test installs it"
-        );
         Ok(site)
     }
 
@@ -301,8 +301,8 @@ impl<'a> Site<'a> {
 
     /// Programs that start from now on are this many seconds ahead.
     fn set_clock(&mut self, seconds: u64) {
-        self.clock = clock(seconds);
-        for (key, value) in &self.clock {
+        self.env = self.clock.ahead(seconds);
+        for (key, value) in &self.env {
             self.fleet
                 .nodes()
                 .iter()
@@ -358,7 +358,7 @@ impl<'a> Site<'a> {
         command
             .args(words)
             .current_dir(self.dir.path())
-            .envs(self.clock.iter().map(|(key, value)| (key, value)))
+            .envs(self.env.iter().map(|(key, value)| (key, value)))
             .env("REEVE_CONFIG", self.path("home/config.toml"))
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
@@ -462,26 +462,6 @@ impl<'a> Site<'a> {
 
 fn registry(arguments: &str) -> String {
     format!("reeve-registry --config reeve-hospital/n1/registry.toml {arguments}")
-}
-
-/// The environment of a program whose clock is this many seconds ahead.
-fn clock(seconds: u64) -> Vec<(&'static str, String)> {
-    vec![
-        ("LD_PRELOAD", libfaketime().display().to_string()),
-        ("FAKETIME", format!("+{seconds}")),
-        ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
-        ("NO_FAKE_STAT", "1".to_owned()),
-        // PostgreSQL 15 reloads in a signal handler, where libfaketime returns the real time, so it would have two
-        // clocks. Its certificate is verified by psql and the agent, whose clocks do move.
-        ("FAKETIME_SKIP_CMDS", "postgres".to_owned()),
-    ]
-}
-
-pub(crate) fn libfaketime() -> PathBuf {
-    Path::new("/usr/lib").join(format!(
-        "{}-linux-gnu/faketime/libfaketimeMT.so.1",
-        std::env::consts::ARCH
-    ))
 }
 
 fn expiry(node: &Node) -> Result<SystemTime> {

@@ -8,7 +8,7 @@ use reeve_local::{Fleet, fake_agent, tenants, until};
 use reeve_support::key_services::Kms;
 use serde_json::Value;
 
-use crate::cluster::certificate_expiry::libfaketime;
+use crate::fixtures::faketime::libfaketime;
 use crate::fixtures::recovery::{RecoveryFixture, reeve};
 use crate::migrations::fixture::{Channel, PATIENT, TIMEOUT};
 
@@ -197,7 +197,7 @@ async fn a_locked_bucket_gets_checkpoints_from_each_leader_and_only_unheld_recor
 
     // A day later, the first change brings a checkpoint and the expiry.
     let later = [
-        ("LD_PRELOAD", libfaketime().display().to_string()),
+        ("LD_PRELOAD", libfaketime()?.display().to_string()),
         ("FAKETIME", "+25h".to_owned()),
         ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
     ];

@@ -11,6 +11,8 @@ use reeve_local::{free_ports, registry_program, until};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use crate::fixtures::faketime::libfaketime;
+
 const RELEASE_0_0: Release = Release {
     commit: "348cc66",
     stopped_at: Some(1_798_421_020),
@@ -249,12 +251,6 @@ impl ReleaseData {
             release.commit
         );
         tar::Archive::new(flate2::read::GzDecoder::new(File::open(archive)?)).unpack(dir.path())?;
-        let arch = std::env::consts::ARCH;
-        let libfaketime = PathBuf::from(format!("/usr/lib/{arch}-linux-gnu/faketime/libfaketimeMT.so.1"));
-        ensure!(
-            libfaketime.exists(),
-            "libfaketime is missing; scripts/setup.sh test installs it"
-        );
         let now = i64::try_from(SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs())?;
         let stopped_at = match release.stopped_at {
             Some(time) => time,
@@ -280,7 +276,7 @@ impl ReleaseData {
         fs::write(dir.path().join("registry.toml"), config)?;
         Ok(ReleaseData {
             dir,
-            libfaketime,
+            libfaketime: libfaketime()?,
             clock_offset: format!("{:+}", stopped_at - now),
             api_address: api,
         })

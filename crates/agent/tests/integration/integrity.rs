@@ -5,6 +5,7 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use reeve_database::integrity::list;
 use reeve_domain::integrity::SERVER;
 use reeve_host::integrity::{Outcome, check};
 use sqlx::{AssertSqlSafe, PgConnection};
@@ -173,6 +174,29 @@ async fn each_kind_of_damage_is_named_and_the_check_leaves_nothing_behind() {
     let began = Instant::now();
     check(&one.bench.host, &one.database, size / 2).await;
     assert!(began.elapsed() > Duration::from_secs(3), "{:?}", began.elapsed());
+}
+
+#[tokio::test]
+async fn a_table_may_be_dropped_while_the_relations_are_listed() {
+    let one = Fixture::new().await;
+    let drops = async {
+        let mut session = one.session().await;
+        loop {
+            for sql in ["CREATE TABLE public.churn ()", "DROP TABLE public.churn"] {
+                sqlx::raw_sql(sql).execute(&mut session).await.unwrap();
+            }
+        }
+    };
+    let listings = async {
+        for _ in 0..100 {
+            let relations = list(one.bench.host.server(), &one.database).await.unwrap();
+            assert!(relations.iter().any(|one| one.name == "table public.note"));
+        }
+    };
+    tokio::select! {
+        () = listings => {}
+        () = drops => {}
+    }
 }
 
 #[tokio::test]

@@ -12,13 +12,14 @@ use crate::server::Server;
 /// The size of a page in a default build of PostgreSQL.
 pub const PAGE_BYTES: usize = 8192;
 
-/// The relations that have files. A TOAST table goes by the name of its table.
+/// The relations that have files. A TOAST table goes by the name of its table. Each path is read once, because it becomes
+/// NULL as soon as the relation is dropped, even during this query.
 const RELATIONS: &str = "
-    SELECT c.oid::bigint, pg_relation_filepath(c.oid), c.relpersistence = 'p',
+    SELECT c.oid::bigint, path, c.relpersistence = 'p',
         format('%s %s', CASE c.relkind WHEN 'i' THEN 'index' WHEN 'S' THEN 'sequence' ELSE 'table' END,
             coalesce(parent.oid, c.oid)::regclass)
-    FROM pg_class c LEFT JOIN pg_class parent ON parent.reltoastrelid = c.oid
-    WHERE c.relpersistence <> 't' AND NOT c.relisshared AND pg_relation_filepath(c.oid) IS NOT NULL";
+    FROM pg_class c LEFT JOIN pg_class parent ON parent.reltoastrelid = c.oid, pg_relation_filepath(c.oid) AS path
+    WHERE c.relpersistence <> 't' AND NOT c.relisshared AND path IS NOT NULL";
 
 /// A table, index or sequence that has files.
 pub struct Relation {

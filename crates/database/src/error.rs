@@ -11,6 +11,8 @@ use crate::{agent_schema, redact};
 
 /// The SQLSTATE with which `roles::disown` refuses.
 pub(crate) const OWNS_SHARED_OBJECT: &str = "RV001";
+/// PostgreSQL answered, but not with the rows that the agent expects.
+pub const UNEXPECTED_RESULT: &str = "UNEXPECTED_RESULT";
 
 /// Why an action on the instance failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -122,6 +124,25 @@ fn refused(code: String, relation: Option<&str>) -> Error {
     }
 }
 
+/// Describes an error that PostgreSQL did not report. The text of a decoding error is left out: it may quote a value.
+fn without_sqlstate(error: &sqlx::Error) -> Error {
+    let unexpected = |what| {
+        let message = format!("a query of the agent returned {what}");
+        Error::retry(UNEXPECTED_RESULT, message)
+    };
+    match error {
+        sqlx::Error::RowNotFound => unexpected("no row"),
+        sqlx::Error::ColumnDecode { .. } | sqlx::Error::Decode(_) => {
+            unexpected("a value that it cannot read")
+        }
+        sqlx::Error::Io(error) if error.kind() == io::ErrorKind::TimedOut => Error::retry(
+            "CONNECTION",
+            "PostgreSQL does not answer in time: check the machine's load and the network",
+        ),
+        _ => Error::retry("CONNECTION", "PostgreSQL does not answer: see its log"),
+    }
+}
+
 /// The SQLSTATE that PostgreSQL returned. `None` if the error did not come from the server.
 pub fn sqlstate_of(error: &sqlx::Error) -> Option<String> {
     let refused = error.as_database_error()?;
@@ -136,8 +157,7 @@ impl From<sqlx::Error> for Error {
             return own.clone();
         }
         let sqlx::Error::Database(db_error) = &error else {
-            // Socket, TLS and protocol errors contain no tenant data.
-            return Error::retry("CONNECTION", "PostgreSQL does not answer: see its log");
+            return without_sqlstate(&error);
         };
         let code = db_error.code().map(|c| c.into_owned()).unwrap_or_default();
         // RAISE can put any text into that field.
@@ -196,6 +216,21 @@ mod tests {
             ("V003__x.sql: refused", "42P01")
         );
         assert!(Error::retry("X", "y").for_good().is_permanent());
+    }
+
+    #[test]
+    fn an_unreadable_result_is_not_reported_as_a_lost_connection() {
+        let undecodable = sqlx::Error::ColumnDecode {
+            index: "1".to_owned(),
+            source: "invalid value 'secret'".into(),
+        };
+        for error in [undecodable, sqlx::Error::RowNotFound].map(Error::from) {
+            assert_eq!((error.code(), error.is_permanent()), (UNEXPECTED_RESULT, false));
+            assert!(!error.to_string().contains("secret"), "{error}");
+        }
+        let timed_out = Error::from(sqlx::Error::Io(io::ErrorKind::TimedOut.into()));
+        assert_eq!(timed_out.code(), "CONNECTION");
+        assert!(timed_out.to_string().contains("in time"), "{timed_out}");
     }
 
     #[test]

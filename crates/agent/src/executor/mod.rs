@@ -15,6 +15,7 @@ use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
 use reeve_client::grpc::Api;
+use reeve_database::error::UNEXPECTED_RESULT;
 use reeve_database::identifiers::{Ident, RoleSuffix};
 use reeve_database::isolation::AllowedObjects;
 use reeve_database::progress::Progress;
@@ -126,6 +127,8 @@ impl StepFailure {
         match self.code.as_str() {
             "CONNECTION" | "SCHEMA_FETCH" | "57P01" | "57P02" | "57P03" => Some(RETRY_PAUSE),
             code if code.starts_with("08") => Some(RETRY_PAUSE),
+            // An object was dropped while a query read it.
+            UNEXPECTED_RESULT => Some(RETRY_PAUSE),
             // A probe uses the tenant's own login, whose connection limit its services may exhaust indefinitely.
             "53300" if kind.goal() != Goal::Probe => Some(RETRY_PAUSE),
             // A tenant's migration file may be what fills the disk, so it is not run repeatedly.

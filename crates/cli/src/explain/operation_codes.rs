@@ -556,6 +556,11 @@ pub(super) const CODES: &[Row] = &[
         "Check that PostgreSQL is running, and read its log.",
     ),
     (
+        "UNEXPECTED_RESULT",
+        "A query of the agent returned no row, or a value that it cannot read. An object may have been dropped meanwhile.",
+        "Try again. If it happens again, report it with `reeve debug bundle`.",
+    ),
+    (
         "KNOCK",
         "PostgreSQL did not answer, or closed, a test connection to its network port.",
         "Check that the agent can reach the address in `postgres.listen`, and read PostgreSQL's log.",

@@ -11,9 +11,11 @@ pub(crate) mod sharing;
 mod stale_backends;
 pub mod stream;
 
+use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
+use std::task::Poll;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -35,6 +37,8 @@ use crate::marks;
 use crate::redact::Names;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// How often a login is polled before other tasks get their turn.
+const POLLS_PER_TURN: usize = 64;
 /// The interval between checks for blocking sessions. An incidental blocker is gone by then.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// PostgreSQL needs a moment to free a closed session's connection slot.
@@ -397,8 +401,43 @@ impl Server {
 /// Opens a session within a time limit, and marks it as the agent's own.
 pub async fn connect(options: &PgConnectOptions) -> sqlx::Result<PgConnection> {
     let options = marks::mark(options.clone()).disable_statement_logging();
-    match tokio::time::timeout(TIMEOUT, options.connect()).await {
+    match tokio::time::timeout(TIMEOUT, yielding_rarely(options.connect())).await {
         Ok(session) => session,
         Err(_) => Err(io::Error::from(io::ErrorKind::TimedOut).into()),
+    }
+}
+
+/// sqlx yields over 800 times while it hashes a password, and waits for all other tasks each time. In an agent that is
+/// short of CPU time, no login would finish within its limit. Some yields remain, so that the limit also ends a login
+/// whose verifier has a huge number of iterations.
+async fn yielding_rarely<T>(login: impl Future<Output = T>) -> T {
+    let mut login = Box::pin(login);
+    poll_fn(|context| {
+        let mut polls = (0..POLLS_PER_TURN).map(|_| login.as_mut().poll(context));
+        polls.find(Poll::is_ready).unwrap_or(Poll::Pending)
+    })
+    .await
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::task::yield_now;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_login_waits_for_other_tasks_only_a_few_times() {
+        let mut login = pin!(yielding_rarely(async {
+            for _ in 0..819 {
+                yield_now().await;
+            }
+        }));
+        let mut turns = 0;
+        poll_fn(|context| {
+            turns += 1;
+            login.as_mut().poll(context)
+        })
+        .await;
+        assert!((2..20).contains(&turns), "{turns}");
     }
 }

@@ -197,7 +197,7 @@ run_newest() {
     [ $status = 0 ] || return $status
     "$bin/postgres" --version
     if is_selection || [ -n "$shard" ] || $only_failed; then none=pass; fi
-    REEVE_TEST_PG_BIN=$bin REEVE_AGENT_POSTGRES__BIN_DIR=$bin TMPDIR=$(memory_or_disk) \
+    PATH=$bin:$PATH REEVE_TEST_PG_BIN=$bin REEVE_AGENT_POSTGRES__BIN_DIR=$bin TMPDIR=$(memory_or_disk) \
         nextest tests-postgres-18 tests-postgres-18 \
         "(package(=reeve-agent) | package(=reeve-database) | package(=reeve-cli) & test(/^external::/)) & kind(test) & $filter" --no-tests=$none
 }

@@ -6,6 +6,7 @@ import shutil
 import subprocess
 import tempfile
 import threading
+import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -161,9 +162,26 @@ class Switch(unittest.TestCase):
         with later(hold, switch):
             self.assertEqual(with_psycopg(), "target")
 
-    def test_a_pause_beyond_the_timeout_fails(self):
+    def test_a_pause_may_outlast_the_timeout(self):
+        with_psycopg()
+        reeve._start().pool._timeout = A_WHILE / 6
+        for ask in (with_psycopg, lambda: reeve.resolve("a")):
+            hold()
+            with later(call_off):
+                ask()
+
+    def test_an_election_gets_only_the_timeout(self):
+        reeve._start().pool._timeout = 0.05
+        change(write=None, changing_primary=True)
+        began = time.monotonic()
+        with self.assertRaisesRegex(Unavailable, "is changing its primary"):
+            reeve.resolve("a")
+        self.assertLess(time.monotonic() - began, reeve._switch_timeout)
+
+    def test_a_pause_beyond_the_switch_timeout_fails(self):
         with reeve.run_as("a"):
-            reeve._start().pool._timeout = 0.05
+            pool = reeve._start().pool
+            pool._timeout, pool._switch_timeout = 0.05, 0.1
             hold()
             with self.assertRaisesRegex(Unavailable, "is switching to another group"), reeve.connection():
                 pass

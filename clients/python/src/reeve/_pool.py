@@ -103,6 +103,26 @@ class Lease:
             self._budget.abandon(self._slot)
 
 
+class Deadline:
+    """How long one call may wait."""
+
+    def __init__(self, timeout: float, switch_timeout: float) -> None:
+        began = time.monotonic()
+        self._at = began + timeout
+        self._latest = began + switch_timeout
+        self._timeout = timeout
+
+    def remaining(self) -> float:
+        return max(self._at - time.monotonic(), 0)
+
+    def may_wait(self, is_held: bool) -> bool:
+        """A hold restarts the timeout, so that the caller has time to connect after the switch."""
+        now = time.monotonic()
+        if is_held:
+            self._at = max(self._at, min(now + self._timeout, self._latest))
+        return now < self._at
+
+
 async def pause(wait: Wait, seconds: float) -> None:
     with suppress(TimeoutError):
         await wait(Future(), seconds)
@@ -115,7 +135,7 @@ def _usable(resolution: Resolution, budget: Budget) -> Resolution:
     return resolution
 
 
-async def serving(source: Source, budget: Budget, claim: Claim, deadline: float, wait: Wait) -> Resolution:
+async def serving(source: Source, budget: Budget, claim: Claim, deadline: Deadline, wait: Wait) -> Resolution:
     """The resolution of a tenant that has a primary. Waits for a failover or a switch that is under way."""
     while True:
         resolution = await source.find(claim, wait)
@@ -131,7 +151,7 @@ async def serving(source: Source, budget: Budget, claim: Claim, deadline: float,
             return resolution
         if not resolution.changing_primary:
             raise Unavailable(f"tenant {slug} is fenced, is being moved, or has no address in this service's network")
-        if time.monotonic() >= deadline:
+        if not deadline.may_wait(resolution.switching):
             if resolution.switching:
                 raise Unavailable(f"tenant {slug} is switching to another group")
             raise Unavailable(f"the group of tenant {slug} is changing its primary")
@@ -139,13 +159,17 @@ async def serving(source: Source, budget: Budget, claim: Claim, deadline: float,
 
 
 class Pool:
-    def __init__(self, source: Source, budget: Budget, timeout: float) -> None:
+    def __init__(self, source: Source, budget: Budget, timeout: float, switch_timeout: float) -> None:
         self._source = source
         self._budget = budget
         self._timeout = timeout
+        self._switch_timeout = switch_timeout
+
+    async def resolve(self, claim: Claim, wait: Wait) -> Resolution:
+        return await serving(self._source, self._budget, claim, Deadline(self._timeout, self._switch_timeout), wait)
 
     async def borrow(self, tenant_id: str, read: bool, driver: Driver) -> Lease:
-        deadline, claim = time.monotonic() + self._timeout, Claim("id", tenant_id)
+        deadline, claim = Deadline(self._timeout, self._switch_timeout), Claim("id", tenant_id)
         while True:
             # A tenant that is waiting for its primary holds no part of the budget.
             await serving(self._source, self._budget, claim, deadline, driver.wait)
@@ -163,7 +187,7 @@ class Pool:
             self._budget.release(slot)
             if is_held:
                 continue
-            if time.monotonic() + RETRY_PAUSE >= deadline:
+            if deadline.remaining() <= RETRY_PAUSE:
                 why = f"cannot connect to the database of tenant {tenant_id}: {problem or 'it keeps changing'}"
                 raise Unavailable(why, reason="DATABASE_UNAVAILABLE") from problem
             await pause(driver.wait, RETRY_PAUSE)
@@ -177,13 +201,13 @@ class Pool:
         resolution = self._source.catalog.by_id(tenant_id)
         return _usable(resolution, self._budget) if resolution else None
 
-    async def _slot(self, key: Key, deadline: float, wait: Wait) -> Slot:
+    async def _slot(self, key: Key, deadline: Deadline, wait: Wait) -> Slot:
         future = self._budget.request(key)
         if future.done():
             return future.result()
         try:
             with extra_worker_thread() if wait is blocking else nullcontext():
-                return await wait(future, max(deadline - time.monotonic(), 0))
+                return await wait(future, deadline.remaining())
         except BaseException as error:
             self._budget.cancel(future)
             if isinstance(error, TimeoutError):
@@ -191,7 +215,7 @@ class Pool:
                 raise Unavailable(why, reason="POOL_TIMEOUT") from None
             raise
 
-    async def _open(self, slot: Slot, deadline: float, driver: Driver) -> Exception | None:
+    async def _open(self, slot: Slot, deadline: Deadline, driver: Driver) -> Exception | None:
         """Tries the standbys of a read, and then the primary. Returns the last error."""
         resolution = self._resolution(slot.key.tenant_id)
         if resolution is None or resolution.write is None:
@@ -211,10 +235,10 @@ class Pool:
                 return error
         return problem
 
-    async def _connect(self, resolution: Resolution, endpoint: Endpoint, deadline: float, driver: Driver) -> Opened:
+    async def _connect(self, resolution: Resolution, endpoint: Endpoint, deadline: Deadline, driver: Driver) -> Opened:
         login = await self._source.login(resolution, endpoint, driver.wait)
         parameters = {
-            "connect_timeout": max(2, min(math.ceil(deadline - time.monotonic()), CONNECT_TIMEOUT_MAX)),
+            "connect_timeout": max(2, min(math.ceil(deadline.remaining()), CONNECT_TIMEOUT_MAX)),
             "target_session_attrs": "primary" if endpoint == resolution.write else "any",
             **KEEPALIVES,
             **driver.options,

@@ -5,7 +5,6 @@ import atexit
 import multiprocessing.util
 import os
 import threading
-import time
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -25,7 +24,7 @@ from ._claims import Claim
 from ._connection import AsyncConnection, Connection
 from ._context import Tenant, current_tenant, default_tenant, enter
 from ._identity import Folder
-from ._pool import Driver, Lease, Pool, serving
+from ._pool import Driver, Lease, Pool
 from ._registry import parse_nodes
 from ._routing import Request, Router
 from ._session import Session
@@ -78,14 +77,16 @@ class Reeve:
         max_connections_per_tenant: int = 8,
         idle_timeout: float = 30,
         timeout: float = 5,
+        switch_timeout: float = 30,
     ) -> None:
-        if min(max_connections, max_connections_per_tenant) < 1 or min(idle_timeout, timeout) <= 0:
+        if min(max_connections, max_connections_per_tenant) < 1 or min(idle_timeout, timeout, switch_timeout) <= 0:
             raise ConfigError("the limits on connections and the timeouts must be positive")
         self._nodes, self._identity, self._join_token, self._network = nodes, identity, join_token, network
         self._router = Router(domain, header, token, shared_hosts, trusted_proxies)
         self._limits = (max_connections, max_connections_per_tenant)
         self._idle_timeout = idle_timeout
         self._timeout = timeout
+        self._switch_timeout = switch_timeout
         self._lock = threading.Lock()
         self._running: _Running | None = None
         # Set by `reeve.testing`.
@@ -232,8 +233,7 @@ class Reeve:
         return self
 
     async def _resolve(self, claim: Claim, wait: Wait) -> Tenant:
-        running = self._start()
-        return (await serving(running.source, running.budget, claim, time.monotonic() + self._timeout, wait)).tenant
+        return (await self._start().pool.resolve(claim, wait)).tenant
 
     async def _wait_for_switch(self, tenant_id: str, wait: Wait) -> None:
         if self._start().pool.is_held(tenant_id):
@@ -277,7 +277,8 @@ class Reeve:
                 budget = Budget(*self._limits, lambda tenant_id: source.catalog.by_id(tenant_id))
                 source: Source = open_source(background, budget.tenant_changed)
                 background.submit(_close_idle(budget, self._idle_timeout))
-                self._running = _Running(background, source, budget, Pool(source, budget, self._timeout))
+                pool = Pool(source, budget, self._timeout, self._switch_timeout)
+                self._running = _Running(background, source, budget, pool)
             return self._running
 
     def _source(self) -> OpenSource:

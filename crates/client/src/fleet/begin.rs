@@ -1,9 +1,9 @@
 //! Begins a transaction, and tries again while the tenant changes its server.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Instant};
 
 use sqlx::{Postgres, Transaction};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{sleep, timeout};
 
 use super::{Fleet, RENEWAL_PAUSE};
 use crate::{Access, Error, Resolution};
@@ -16,11 +16,13 @@ impl Fleet {
     ///
     /// Unlike `begin` on a [pool](Fleet::pool), it tries again for up to [`Limits::patience`](crate::Limits::patience)
     /// if the pool closes, or the server refuses or ends the connection. So it also waits for a switch or an election
-    /// that this process learns of late. Only `BEGIN` is ever repeated.
+    /// that this process learns of late. A switch extends the wait to
+    /// [`Builder::switch_timeout`](crate::Builder::switch_timeout). Only `BEGIN` is ever repeated.
     pub async fn begin(&self, tenant: &Resolution) -> Result<Transaction<'static, Postgres>, Error> {
-        let deadline = Instant::now() + self.inner.pools.timeout();
+        let mut deadline = self.deadline();
         let mut newer: Option<Arc<Resolution>> = None;
         loop {
+            let asked_at = Instant::now();
             let pool = self
                 .pool(newer.as_deref().unwrap_or(tenant), Access::Write)
                 .await?;
@@ -28,7 +30,11 @@ impl Fleet {
                 Ok(transaction) => return Ok(transaction),
                 Err(error) => error,
             };
-            let may_retry = may_have_moved(&error) && Instant::now() + RENEWAL_PAUSE < deadline;
+            // sqlx counts the time in a hold towards the pool's one timeout.
+            let was_held = self.inner.pools.was_held(&tenant.tenant, asked_at);
+            let is_transient =
+                may_have_moved(&error) || was_held && matches!(error, sqlx::Error::PoolTimedOut);
+            let may_retry = is_transient && deadline.may_wait(was_held, Instant::now());
             let Some(selector) = tenant.selector().filter(|_| may_retry) else {
                 return Err(Error::Database(Arc::new(error)));
             };
@@ -36,7 +42,7 @@ impl Fleet {
             // Without a watch, the cache would repeat itself until its lease expires.
             if let (0, Ok(_seat)) = (self.inner.cache.watched(), self.inner.asking.try_acquire()) {
                 // The answer goes into the cache. If there is none, the cache stays usable.
-                let _ = timeout_at(deadline, self.ask(&selector)).await;
+                let _ = timeout(deadline.remaining(), self.ask(&selector)).await;
             }
             let found = self.resolve(&selector).await?;
             if found.tenant != tenant.tenant {

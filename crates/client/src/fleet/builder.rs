@@ -2,10 +2,12 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use reeve_pki::Credentials;
 use tokio::sync::{Semaphore, mpsc, watch};
 
+use super::deadline::SWITCH_TIMEOUT;
 use super::reachability::Reachability;
 use super::{ASKING_MAX, Fleet, FleetInner};
 use crate::cache::Cache;
@@ -30,6 +32,7 @@ pub struct Builder {
     identity: Option<IdentitySource>,
     network: String,
     limits: Limits,
+    switch_timeout: Duration,
     watch: bool,
     offline_cache: Option<PathBuf>,
 }
@@ -64,6 +67,13 @@ impl Builder {
     /// Limits for pools and connections.
     pub fn limits(mut self, limits: Limits) -> Builder {
         self.limits = limits;
+        self
+    }
+
+    /// How long [`Fleet::resolve`], [`Fleet::pool`] and [`Fleet::begin`] wait for the switch of an online move, if that
+    /// is longer than [`Limits::patience`]. Default: 30 s.
+    pub fn switch_timeout(mut self, timeout: Duration) -> Builder {
+        self.switch_timeout = timeout;
         self
     }
 
@@ -153,6 +163,7 @@ impl Builder {
             network: self.network,
             cache,
             pools,
+            switch_timeout: self.switch_timeout,
             flights: SingleFlight::default(),
             asking: Semaphore::new(ASKING_MAX),
             away: Reachability::default(),
@@ -183,6 +194,7 @@ impl Fleet {
             identity: None,
             network: "default".to_owned(),
             limits: Limits::default(),
+            switch_timeout: SWITCH_TIMEOUT,
             watch: true,
             offline_cache: None,
         }

@@ -1,8 +1,9 @@
 //! Makes a resolve wait while the tenant's group elects a new primary, or while the tenant switches to another group.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::Fleet;
 use crate::stats::counters::Source;
@@ -24,11 +25,15 @@ pub(super) fn is_under_way<T>(found: &Result<T, Error>) -> bool {
     matches!(found, Err(Error::NotServing { state, .. }) if state == CHANGING_PRIMARY || state == SWITCHING)
 }
 
+fn is_switching<T>(found: &Result<T, Error>) -> bool {
+    matches!(found, Err(Error::NotServing { state, .. }) if state == SWITCHING)
+}
+
 impl Fleet {
-    /// Resolves again until the election or the switch is over, or the timeout in `Limits` has passed.
+    /// Resolves again until the election or the switch is over, or its timeout has passed.
     pub(super) async fn wait_for_primary(&self, selector: &Selector, mut found: Found) -> Found {
-        let began = Instant::now();
-        while is_under_way(&found.1) && began.elapsed() < self.inner.pools.timeout() {
+        let mut deadline = self.deadline();
+        while is_under_way(&found.1) && deadline.may_wait(is_switching(&found.1), Instant::now()) {
             let is_cached = matches!(found.0, Source::Memory);
             sleep(if is_cached { CACHE_POLL } else { REGISTRY_POLL }).await;
             found = match self.remembered(selector) {

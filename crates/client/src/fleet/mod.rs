@@ -2,6 +2,7 @@
 
 mod begin;
 mod builder;
+mod deadline;
 pub(crate) mod each_tenant;
 pub(crate) mod election;
 #[cfg(feature = "mock")]
@@ -66,6 +67,7 @@ pub(crate) struct FleetInner {
     server_ca: ServerCaCache,
     cache: Arc<Cache>,
     pools: Arc<Pools>,
+    switch_timeout: Duration,
     flights: SingleFlight<String>,
     /// Seats for questions that are under way.
     asking: Semaphore,
@@ -93,6 +95,7 @@ impl FleetInner {
             server_ca: ServerCaCache::default(),
             cache: Arc::default(),
             pools: Arc::new(Pools::new(limits, Arc::default(), instance, ack_sender)),
+            switch_timeout: deadline::SWITCH_TIMEOUT,
             flights: SingleFlight::default(),
             asking: Semaphore::new(ASKING_MAX),
             away: Reachability::default(),
@@ -188,8 +191,9 @@ impl Fleet {
     }
 
     /// Finds the tenant. An ACTIVE one is served from memory for a while when no node answers; one that is
-    /// suspended, fenced or unknown is not. While its group elects a new primary, or it switches to another group,
-    /// this waits for up to [`Limits::patience`](crate::Limits::patience).
+    /// suspended, fenced or unknown is not. While its group elects a new primary, this waits for up to
+    /// [`Limits::patience`](crate::Limits::patience). While it switches to another group, this waits for up to
+    /// [`Builder::switch_timeout`].
     pub async fn resolve(&self, selector: &Selector) -> Result<Arc<Resolution>, Error> {
         let span = Span::resolve();
         let (mut source, mut found) = match span.within(|| self.remembered(selector)) {
@@ -298,8 +302,8 @@ impl Fleet {
     /// Returns the pool for a resolved tenant. An outdated resolution is refreshed first; `Superseded` means that the
     /// tenant changed again in the meantime.
     ///
-    /// During the switch of an online move this call waits, and so do callers of a pool that it returned earlier. That
-    /// pool then leads to the new group.
+    /// During the switch of an online move this call waits, for up to [`Builder::switch_timeout`]. Callers of a pool
+    /// that it returned earlier wait for up to [`Limits::patience`], and that pool then leads to the new group.
     ///
     /// If the connection budget is used up, an idle pool that was not requested recently is closed. If there is none
     /// within a tenth of [`Limits::patience`], the least recently used pool is closed. Its connections in use may

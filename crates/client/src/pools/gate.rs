@@ -43,6 +43,8 @@ pub(super) struct Gate {
 struct State {
     /// While the pool is held: the options that it had before.
     held: Option<Arc<PgConnectOptions>>,
+    /// When the last hold ended.
+    released_at: Option<Instant>,
     /// Connections from before this moment lead to a server that the tenant has left.
     moved_at: Option<Instant>,
 }
@@ -50,6 +52,12 @@ struct State {
 impl Gate {
     pub(super) fn is_held(&self) -> bool {
         self.state.borrow().held.is_some()
+    }
+
+    /// Whether the pool is held, or has been at any time after `since`.
+    pub(super) fn was_held(&self, since: Instant) -> bool {
+        let state = self.state.borrow();
+        state.held.is_some() || state.released_at >= Some(since)
     }
 
     /// Waits while the pool is held. Returns whether a connection that was opened at `opened` may still be used.
@@ -93,8 +101,9 @@ impl Gate {
                 return false;
             };
             pool.set_connect_options(change(Arc::unwrap_or_clone(options)));
+            state.released_at = Some(Instant::now());
             if has_moved {
-                state.moved_at = Some(Instant::now());
+                state.moved_at = state.released_at;
             }
             true
         });

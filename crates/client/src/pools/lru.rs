@@ -177,7 +177,7 @@ impl<P: Evictable> PoolCache<P> {
         }
     }
 
-    fn of_tenant(&self, tenant: &str) -> Vec<P> {
+    pub(super) fn of_tenant(&self, tenant: &str) -> Vec<P> {
         let all = self.pools.values().chain(&self.draining);
         let own = all.filter(|slot| slot.key.target.tenant == tenant);
         own.map(|slot| slot.pool.clone()).collect()

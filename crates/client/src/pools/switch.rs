@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Instant};
 
 use super::lru::EvictedPool;
 use super::{Access, OpenPool, Pools, environment, key, rank};
-use crate::{Host, Resolution};
+use crate::{Host, Resolution, TenantId};
 
 impl Pools {
     /// Begins, continues or ends the tenant's hold. Returns whether it is held.
@@ -54,6 +54,12 @@ impl Pools {
         // Reads that are under way finish on the new primary. Later ones get a pool for a standby.
         readers.into_iter().for_each(|one| self.hand_over(one));
         false
+    }
+
+    /// Whether the tenant's pools are held, or have been at any time after `since`.
+    pub(crate) fn was_held(&self, tenant: &TenantId, since: Instant) -> bool {
+        let pools = self.account.pool_cache.lock().of_tenant(tenant.as_str());
+        pools.iter().any(|open| open.gate.was_held(since))
     }
 
     /// Ends a hold whose end the watch has not reported, because the tenant has since resolved in another way.

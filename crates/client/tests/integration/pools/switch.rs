@@ -161,3 +161,37 @@ async fn callers_wait_for_a_switch_and_then_reach_the_group_that_has_the_tenant(
     );
     Ok(timeout(TIMEOUT, fleet.close()).await?)
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_pause_may_outlast_the_default_timeout() -> Result<()> {
+    let server = Server::start(&Cluster::new(), 20).await?;
+    server.populate(1, 1).await?;
+    let limits = Limits {
+        connections_per_pool_max: 1,
+        ..Limits::default()
+    };
+    let pause = limits.patience + A_WHILE;
+    let (fleet, feed) = stand::with_pools(limits, PASSWORD.to_owned());
+    feed.list([at(&server, 1, 5)], 9);
+    let selector = Selector::slug(&slug(0))?;
+    let tenant = fleet.resolve(&selector).await?;
+    let begin = async || port(&mut *fleet.begin(&tenant).await?).await;
+
+    // This caller is already waiting inside the pool when the hold begins.
+    let open = fleet.begin(&tenant).await?;
+    let mut early = begin().boxed_local();
+    ensure!(timeout(A_WHILE, &mut early).await.is_err());
+    feed.change(held(at(&server, 1, 10)), 10);
+    open.commit().await?;
+
+    let with_a_pool = async {
+        let tenant = fleet.resolve(&selector).await?;
+        port(&fleet.pool(&tenant, Access::Write).await?).await
+    };
+    let mut waiting = try_join_all([early, begin().boxed_local(), with_a_pool.boxed_local()]);
+    let ended = timeout(pause, &mut waiting).await;
+    ensure!(ended.is_err(), "{ended:?}");
+    feed.change(at(&server, 1, 11), 11);
+    ensure!(waiting.await? == [server.port; 3]);
+    Ok(timeout(TIMEOUT, fleet.close()).await?)
+}

@@ -1,0 +1,69 @@
+//! How long one call may wait.
+
+use std::time::{Duration, Instant};
+
+use super::Fleet;
+
+/// The default of [`Builder::switch_timeout`](super::Builder::switch_timeout).
+pub(super) const SWITCH_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(super) struct Deadline {
+    began: Instant,
+    /// From `began`.
+    limit: Duration,
+    timeout: Duration,
+    switch_timeout: Duration,
+}
+
+impl Deadline {
+    pub(super) fn remaining(&self) -> Duration {
+        self.limit.saturating_sub(self.began.elapsed())
+    }
+
+    /// A hold restarts the timeout, so that the target has time to admit the tenant after the switch.
+    pub(super) fn may_wait(&mut self, is_held: bool, now: Instant) -> bool {
+        let waited = now - self.began;
+        if is_held {
+            let restarted = waited.saturating_add(self.timeout);
+            self.limit = self.limit.max(restarted.min(self.switch_timeout));
+        }
+        waited < self.limit
+    }
+}
+
+impl Fleet {
+    pub(super) fn deadline(&self) -> Deadline {
+        let timeout = self.inner.pools.timeout();
+        Deadline {
+            began: Instant::now(),
+            limit: timeout,
+            timeout,
+            switch_timeout: self.inner.switch_timeout,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The second at which a caller gives up, if the tenant is held until `held_for`.
+    fn gives_up_after(timeout: u64, held_for: u64) -> Option<u64> {
+        let (began, timeout) = (Instant::now(), Duration::from_secs(timeout));
+        let mut deadline = Deadline {
+            began,
+            limit: timeout,
+            timeout,
+            switch_timeout: SWITCH_TIMEOUT,
+        };
+        (1..100).find(|&second| !deadline.may_wait(second <= held_for, began + Duration::from_secs(second)))
+    }
+
+    #[test]
+    fn a_hold_restarts_the_timeout_up_to_the_switch_timeout() {
+        assert_eq!(gives_up_after(5, 0), Some(5));
+        assert_eq!(gives_up_after(5, 12), Some(17));
+        assert_eq!(gives_up_after(5, 99), Some(30));
+        assert_eq!(gives_up_after(60, 99), Some(60));
+    }
+}

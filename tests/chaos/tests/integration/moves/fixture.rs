@@ -7,14 +7,16 @@ use anyhow::{Context, Result, ensure};
 use reeve_chaos::cluster;
 use reeve_chaos::workloads::bank::{self, Bank};
 use reeve_chaos::workloads::write_sampler::login;
-use reeve_client::request_id;
 use reeve_client::v1::operation::State;
-use reeve_client::v1::{CancelOperationRequest, ListOperationsRequest, MoveTenantRequest, Operation};
+use reeve_client::v1::{CancelOperationRequest, ListOperationsRequest, MoveTenantRequest, Operation, Role};
+use reeve_client::{Limits, request_id};
 use reeve_local::{Agent, Builder, Fleet, tenants, until};
 use tempfile::TempDir;
 
 const CHANNEL: &str = "bank";
 const TIMEOUT: Duration = Duration::from_secs(180);
+/// The writers query their pools directly. The manual asks such a service for a timeout that outlasts the pause.
+const POOL_TIMEOUT: Duration = Duration::from_secs(15);
 /// The reasons for which a move may end where it began, after a fault that can lose its slot or its copy.
 const MAY_END_A_MOVE: [&str; 3] = ["MOVE_GAP", "SWITCH_FAILED", "CANCELLED"];
 
@@ -71,7 +73,14 @@ impl MovingTenant {
         let builder = builder.agent_env("REEVE_HOLD", &failpoints.path().to_string_lossy());
         let fleet = builder.start().await?;
         fleet.add_backup_stores(0).await?;
-        let service = fleet.service_client("bank", &[]).await?;
+        let service = reeve_client::Fleet::builder()
+            .nodes(fleet.addresses())
+            .credentials(fleet.enroll(Role::Service, "bank", &[]).await?)
+            .limits(Limits {
+                patience: POOL_TIMEOUT,
+                ..Limits::default()
+            })
+            .build()?;
         MovingTenant::onboard(fleet, service, failpoints, 1).await
     }
 
@@ -118,9 +127,10 @@ impl MovingTenant {
         let ended = self.finish(&operation).await?;
         ensure!(ended.state() == State::Done, "{ended:?}");
         let errors = self.bank.take_errors();
+        let paused_ms = ended.move_status.and_then(|status| status.paused_ms);
         ensure!(
             errors.is_empty(),
-            "writes failed in a move without faults: {errors:?}"
+            "writes failed in a move without faults, which paused for {paused_ms:?} ms: {errors:?}"
         );
         Ok(())
     }
